@@ -114,8 +114,12 @@ def on_vote_request(r: Raft, message: Message) -> None:
         or (pre and message.term > r.term)
     )
     kind = PRE_VOTE_RESPONSE if pre else VOTE_RESPONSE
-    if r.withheld or not may_vote or not r.log.is_up_to_date(message.index, message.log_term):
+    up_to_date = r.log.is_up_to_date(message.index, message.log_term)
+    if r.withheld or not may_vote or not up_to_date:
         refuse_vote(r, message)
+        if pre and not up_to_date and r.leader_exited and r.role == Role.FOLLOWER \
+                and r.leader == NO_MEMBER:
+            maybe_campaign(r)   # this member has the better log, so it doesn't wait for its turn
         return
     # The term asked for, not the own one: the asker ignores answers to another campaign.
     answer = Message(kind, message.sender, r.id, message.term)
@@ -171,8 +175,12 @@ def on_gone(r: Raft, member: MemberID) -> None:
     """
     if r.role != Role.FOLLOWER or r.leader != member or r.config.read_lease:
         return
+    request = r.ignored_pre_vote     # from a member that noticed the exit first
     r.become_follower(r.term, NO_MEMBER)
+    r.leader_exited = True
     _campaign_in_turn(r, member)
+    if request is not None and r.role == Role.FOLLOWER:
+        on_vote_request(r, request)
 
 
 def on_reached(r: Raft, members: Sequence[MemberID]) -> bool:

@@ -316,6 +316,8 @@ class Node(Raft):
             return True
         if message.term > self.term:
             if kind in (VOTE, PRE_VOTE) and message.context != CONTEXT_TRANSFER and self.in_lease():
+                if kind == PRE_VOTE:
+                    self.ignored_pre_vote = message
                 return False
             # A pre-vote moves nobody's term, neither asked nor granted.
             if kind == PRE_VOTE or (kind == PRE_VOTE_RESPONSE and not message.reject):

@@ -27,6 +27,7 @@ from kvnode.raft.openreads import Reads
 from kvnode.raft.types import (
     ENTRY_NORMAL,
     NO_MEMBER,
+    Message,
     Role,
 )
 
@@ -39,6 +40,8 @@ class Raft(Replication):
         "forwarding_bytes",
         "guard_until",
         "heartbeat_elapsed",
+        "ignored_pre_vote",
+        "leader_exited",
         "muted",
         "proposals_dropped",
         "random_election_ticks",
@@ -67,6 +70,8 @@ class Raft(Replication):
         self.guard_until = config.election_ticks if config.read_lease else 0
         self.votes: dict[MemberID, bool] = {}
         self.timeout_now_sent = False                 # in this term; voids the lease for good
+        self.leader_exited = False                    # the process of this term's leader is gone
+        self.ignored_pre_vote: Message | None = None  # the last one that arrived during the lease
         self.forwarding_bytes = 0
         self.proposals_dropped = 0
         self.muted = False                            # the outside asked for silence
@@ -80,6 +85,8 @@ class Raft(Replication):
             self.vote = NO_MEMBER
             self.timeout_now_sent = False
         self.leader = NO_MEMBER
+        self.leader_exited = False
+        self.ignored_pre_vote = None
         self.election_elapsed = 0
         self.heartbeat_elapsed = 0
         self.draw_election_ticks()
