@@ -5,7 +5,7 @@ other is measured. `--part` runs single rows:
 
     python -m bench.cluster --part put --part range --keys 20000 --rounds 2
     python -m bench.cluster --part failover --kills 5 --only kvnode
-    python -m bench.cluster --part put --tls
+    python -m bench.cluster --part put --tls peers
 
 bulk      as bench/bulk.py (a), to the leader, an empty cluster each time
 put       gRPC Put by h2load at the leader: 10 x 100 and 1 x 1
@@ -47,7 +47,7 @@ from tests.support.cluster import Cluster, EtcdCluster
 from tests.support.etcd import QUOTA_BYTES, find
 
 PARTS = ("bulk", "put", "range", "native", "failover", "catchup")
-LONE_REQUESTS = 2000
+SINGLE_REQUESTS = 4000
 PROBE_SECONDS = 0.005
 OUTAGE_SECONDS_MAX = 60.0
 CATCHUP_BYTES = 1 << 30
@@ -55,7 +55,7 @@ CATCHUP_VALUE_BYTES = 1024
 CATCHUP_SECONDS_MAX = 600.0
 
 
-class Door(NamedTuple):
+class Target(NamedTuple):
     """One member as the tools are pointed at it; its CPU is the whole cluster's."""
 
     cluster: Cluster
@@ -67,9 +67,9 @@ class Door(NamedTuple):
         return sum(node.cpu_seconds() for node in self.cluster.nodes)
 
 
-def door(cluster: Cluster, node: Any) -> Any:
+def target_of(cluster: Cluster, node: Any) -> Any:
     """The tools' view of a member."""
-    return Door(cluster, node.port, node.endpoint)
+    return Target(cluster, node.port, node.endpoint)
 
 
 @contextlib.contextmanager
@@ -77,13 +77,18 @@ def started(args: argparse.Namespace, side: str) -> Iterator[Cluster]:
     """Three empty members that serve."""
     with peers.folder(args) as path:
         made: Cluster
-        flags = Authority(path).peer_flags() if args.tls else []
+        authority = Authority(path)
+        flags = authority.peer_flags() if args.tls else []
         scheme = "https" if args.tls else "http"
         if side == "etcd":
             made = EtcdCluster(path, 3, *flags, scheme=scheme)
         else:
             flags += ["--quota-backend-bytes", str(QUOTA_BYTES), *args.node_flag]
             made = Cluster(path, 3, *flags, scheme=scheme)
+        if args.tls == "all":
+            certificate = authority.server()
+            for node in made.nodes:
+                node.tls_url = f"https://127.0.0.1:{peers.add_tls_port(node, certificate)}"
         try:
             made.start()
             yield made
@@ -118,7 +123,7 @@ def bulk_rows(args: argparse.Namespace) -> list[Row]:
         best: Sample | None = None
         for clients in bulk.CLIENTS:
             with started(args, "etcd") as cluster:
-                leader = door(cluster, cluster.leader())
+                leader = target_of(cluster, cluster.leader())
                 cpu = leader.cpu_seconds()
                 fed = peers.feeder(leader, path, clients=clients, batch=100)
                 sample = Sample(fed.keys_per_s, leader.cpu_seconds() - cpu, fed.cpu_s,
@@ -131,7 +136,7 @@ def bulk_rows(args: argparse.Namespace) -> list[Row]:
 
     def kvnode(_: int) -> Sample:
         with started(args, "kvnode") as cluster:
-            leader = door(cluster, cluster.leader())
+            leader = target_of(cluster, cluster.leader())
             cpu = leader.cpu_seconds()
             fed = feeding.feed(leader.endpoint, bodies)
             assert fed.puts == args.keys
@@ -144,13 +149,15 @@ def bulk_rows(args: argparse.Namespace) -> list[Row]:
 def _h2(args: argparse.Namespace, method: str, body: Path, follower: bool, _: str,
         cluster: Cluster, __: int) -> Sample:
     node = cluster.followers()[0] if follower else cluster.leader()
-    result = h2.run(door(cluster, node), method, body, 10, 100, args.seconds)
+    result = h2.run(target_of(cluster, node), method, body, 10, 100, args.seconds, url=node.tls_url)
     share = args.seconds / (args.seconds + h2.WARM_UP_SECONDS)
     return Sample(result.per_second, result.server_cpu * share, result.tool_cpu * share)
 
 
-def _lone(body: Path, _: str, cluster: Cluster, __: int) -> Sample:
-    result = h2.run(door(cluster, cluster.leader()), "Put", body, 1, 1, requests=LONE_REQUESTS)
+def _single(body: Path, _: str, cluster: Cluster, __: int) -> Sample:
+    node = cluster.leader()
+    result = h2.run(target_of(cluster, node), "Put", body, 1, 1, requests=SINGLE_REQUESTS,
+                    url=node.tls_url)
     return Sample(result.per_second, result.server_cpu, result.tool_cpu,
                   f"p50 {result.p50_us:.0f} us, p99 {result.p99_us:.0f} us")
 
@@ -159,7 +166,7 @@ def _native(args: argparse.Namespace, put: Path, keys: int, side: str, cluster: 
             number: int) -> Sample:
     if side == "etcd":
         return _h2(args, "Put", put, False, side, cluster, number)
-    leader = door(cluster, cluster.leader())
+    leader = target_of(cluster, cluster.leader())
     with native.driver(leader.endpoint, native.PACKED, reads=False, key_space=keys,
                        seed=args.seed, draw_seed=args.seed + 1000 * number) as load:
         load.run(h2.WARM_UP_SECONDS)
@@ -185,9 +192,10 @@ def load_rows(args: argparse.Namespace, parts: Sequence[str]) -> list[Row]:
 
         rows = []
         if "put" in parts:
+            many, single = (4, 1.0) if args.tls else (5, 1.2)
             rows += [
-                row("gRPC Put, h2load 10 x 100", 3, 4, partial(_h2, args, "Put", put, False)),
-                row("gRPC Put, h2load 1 x 1", 0.9, 1.1, partial(_lone, put)),
+                row("gRPC Put, h2load 10 x 100", many, 7, partial(_h2, args, "Put", put, False)),
+                row("gRPC Put, h2load 1 x 1", single, 1.5, partial(_single, put)),
             ]
         if "range" in parts:
             rows += [
@@ -384,7 +392,8 @@ def rows(args: argparse.Namespace) -> list[Row]:
 def add_options(parser: argparse.ArgumentParser) -> None:
     """Options of these rows."""
     parser.add_argument("--part", action="append", choices=PARTS, help="of the cluster's rows")
-    parser.add_argument("--tls", action="store_true", help="members have certificates")
+    parser.add_argument("--tls", choices=("peers", "all"),
+                        help="TLS between members, or on h2load's client port as well")
     parser.add_argument("--kills", type=int, default=20, help="leaders killed a side")
     parser.add_argument("--catchup-bytes", type=int, default=CATCHUP_BYTES)
 

@@ -64,8 +64,12 @@ def txn_body(seed: int, path: Path, puts: int) -> Path:
 
 
 def run(server: Etcd | Node, method: str, body: Path, clients: int, streams: int,
-        seconds: float = 0.0, requests: int = 0) -> H2Result:
-    """`seconds` of load, or `requests` with their latencies. RuntimeError if any failed."""
+        seconds: float = 0.0, requests: int = 0, url: str = "") -> H2Result:
+    """Runs load for `seconds`, or sends `requests` and records their latencies.
+
+    url: the server's plain client port by default. Errors: RuntimeError if a request failed.
+    """
+    url = url or f"http://127.0.0.1:{server.port}"
     program = shutil.which("h2load")
     if program is None:
         raise SystemExit("h2load is missing: apt-get install nghttp2-client")
@@ -79,7 +83,7 @@ def run(server: Etcd | Node, method: str, body: Path, clients: int, streams: int
     done = subprocess.run(
         [program, *amount, "-c", str(clients), "-m", str(streams), "-t", "1", "-d", str(body),
          "-H", "content-type: application/grpc", "-H", "te: trailers",
-         f"http://127.0.0.1:{server.port}/etcdserverpb.KV/{method}"],
+         f"{url}/etcdserverpb.KV/{method}"],
         capture_output=True, text=True, check=True,
     )
     tool, cpu = _children_cpu() - tool, server.cpu_seconds() - cpu

@@ -7,23 +7,26 @@ the same quota. Both live in a directory of their own under --dir, removed at th
 from __future__ import annotations
 
 import argparse
-import base64
 import contextlib
 import json
 import shutil
 import subprocess
 import tempfile
-import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
+
+import grpc
 
 from bench import gen
 from bench.common import progress
 from kvnode._core.loadgen.loadcore import encode_put_batches
 from kvnode.loadgen import bulk
+from kvnode.proto import rpc_pb2 as pb
+from tests.support.authority import Certificate
 from tests.support.etcd import QUOTA_BYTES, Etcd, find, why_missing
 from tests.support.node import Node
+from tests.support.process import free_ports
 
 FILE_KEYS_MAX = 1_000_000
 FEED_BYTES = 1 << 20
@@ -62,6 +65,18 @@ def etcd(path: Path) -> Etcd:
 def node(args: argparse.Namespace, path: Path) -> Node:
     """A fresh node, not started."""
     return Node(path / "node", "--quota-backend-bytes", str(QUOTA_BYTES), *args.node_flag)
+
+
+def add_tls_port(server: Etcd | Node, certificate: Certificate) -> int:
+    """Gives a server that is not started yet a second client port, with TLS, and returns it.
+
+    HTTP/1.1 moves to a third port, because etcd's TLS is several times slower on a shared one.
+    """
+    port, http = free_ports(2)
+    server.argv[server.argv.index("--listen-client-urls") + 1] += f",https://127.0.0.1:{port}"
+    server.argv += [f"--listen-client-http-urls=http://127.0.0.1:{http}",
+                    f"--cert-file={certificate.cert}", f"--key-file={certificate.key}"]
+    return port
 
 
 def record_files(args: argparse.Namespace, count: int,
@@ -109,11 +124,11 @@ def preload(args: argparse.Namespace, server: Etcd | Node, count: int,
 
 
 def revision(server: Etcd | Node) -> int:
-    """The store's revision, by the JSON gateway."""
-    body = json.dumps({"key": base64.b64encode(b"none").decode()}).encode()
-    request = urllib.request.Request(f"http://127.0.0.1:{server.port}/v3/kv/range", body)
-    with urllib.request.urlopen(request, timeout=30) as answer:
-        return int(json.load(answer)["header"]["revision"])
+    """Returns the store's revision."""
+    with grpc.insecure_channel(f"127.0.0.1:{server.port}") as channel:
+        call = channel.unary_unary("/etcdserverpb.KV/Range")
+        response = call(pb.RangeRequest(key=b"none").SerializeToString(), timeout=30)
+    return pb.RangeResponse.FromString(response).header.revision
 
 
 @contextlib.contextmanager

@@ -26,7 +26,6 @@ from kvnode.proto import rpc_pb2 as pb
 from tests.support.authority import Authority
 from tests.support.etcd import Etcd
 from tests.support.node import Node
-from tests.support.process import free_ports
 
 USERS = 100
 PASSWORD = "secret"
@@ -53,18 +52,14 @@ def running(args: argparse.Namespace) -> Iterator[World]:
         certificates = path / "certificates"
         certificates.write_text("".join(f"{one.cert}\n{one.key}\n" for one in clients))
         flags = [
-            "--cert-file", str(own.cert), "--key-file", str(own.key), "--client-cert-auth",
-            "--trusted-ca-file", str(authority.root.cert), "--bcrypt-cost=4",
+            "--client-cert-auth", "--trusted-ca-file", str(authority.root.cert), "--bcrypt-cost=4",
             "--auth-token-ttl=3600",
         ]  # fmt: skip
         world = World({}, {})
         for side in (*common.sides(args), "open"):
             server = peers.etcd(path) if side == "etcd" else peers.node(args, path / side)
             if side != "open":
-                port, http = free_ports(2)
-                server.argv.append(f"--listen-client-http-urls=http://127.0.0.1:{http}")
-                urls = server.argv.index("--listen-client-urls") + 1
-                server.argv[urls] += f",https://127.0.0.1:{port}"
+                port = peers.add_tls_port(server, own)
                 server.argv += flags
                 world.secure[side] = Who(None, certificates, authority.root.cert, port)
             stack.enter_context(server)

@@ -9,10 +9,21 @@ from __future__ import annotations
 
 import argparse
 
-from bench import bulk, cluster, common, door, pythons, restart, secure, single, snapshots, tails
+from bench import (
+    bulk,
+    cluster,
+    common,
+    grpcport,
+    pythons,
+    restart,
+    secure,
+    single,
+    snapshots,
+    tails,
+)
 
 QUESTIONS = {"bulk": bulk.rows, "single": single.rows, "restart": restart.rows,
-             "tails": tails.rows, "door": door.rows, "large": door.large_rows,
+             "tails": tails.rows, "grpc": grpcport.rows, "large": grpcport.large_rows,
              "secure": secure.rows, "cluster": cluster.rows,
              "pythons": pythons.rows, "snapshots": snapshots.rows}
 

@@ -151,6 +151,7 @@ class Server:
     """
 
     name = "server"
+    tls_url = ""    # a second client port with TLS, if a benchmark has added one
 
     def __init__(self, argv: Sequence[str], is_ready: Callable[[str], bool],
                  env: Mapping[str, str] | None = None) -> None:

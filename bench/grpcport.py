@@ -1,4 +1,4 @@
-"""How fast is etcd's own door, gRPC on the client port, beside etcd?
+"""How fast is gRPC on the client port beside etcd?
 
 h2load (one prepared body), etcd's `benchmark`, `fanout` and `reader` (tests/peers) drive both in
 turn through the same port and protocol. Rows marked 1 M hold --keys keys of 32 bytes with values
@@ -23,7 +23,7 @@ from tests.support.node import Node
 
 Server = Etcd | Node
 
-LONE_REQUESTS = 4000
+SINGLE_REQUESTS = 4000
 RANGE_BYTES = 1 << 30
 FANOUT_PUTS = {100: 10_000, 1000: 5_000}
 BENCHMARK_PUTS = 100_000
@@ -108,8 +108,8 @@ def _h2(server: Server, method: str, body: object, clients: int, streams: int,
     return Sample(result.per_second, result.server_cpu * share, result.tool_cpu * share)
 
 
-def _h2_lone(server: Server, method: str, body: object) -> Sample:
-    result = h2.run(server, method, body, 1, 1, requests=LONE_REQUESTS)  # type: ignore[arg-type]
+def _h2_single(server: Server, method: str, body: object) -> Sample:
+    result = h2.run(server, method, body, 1, 1, requests=SINGLE_REQUESTS)  # type: ignore[arg-type]
     return Sample(result.per_second, result.server_cpu, result.tool_cpu,
                   f"p50 {result.p50_us:.0f} us, p99 {result.p99_us:.0f} us")
 
@@ -122,7 +122,7 @@ def _both(args: argparse.Namespace, servers: dict[str, Server],
 
 
 def rows(args: argparse.Namespace) -> list[Row]:
-    """The door's table."""
+    """Measures one member through its gRPC port."""
     with peers.loaded(args, args.keys) as servers:
         put, read = h2.put_body(args.seed, args.dir), h2.range_body(args.seed, args.dir)
         txn = h2.txn_body(args.seed, args.dir, 100)
@@ -137,16 +137,16 @@ def rows(args: argparse.Namespace) -> list[Row]:
                    aim: float) -> Row:
             if shape == (1, 1):
                 return compare(name, "/s", least, aim, True,
-                               lambda s, _: _h2_lone(s, method, body))
+                               lambda s, _: _h2_single(s, method, body))
             return compare(name, "/s", least, aim, True,
                            lambda s, _: _h2(s, method, body, *shape, args.seconds))
 
         return [
-            h2_row("gRPC Put, h2load 10 x 100", "Put", put, (10, 100), 4, 6.2),
-            h2_row("gRPC Put, h2load 100 x 1", "Put", put, (100, 1), 2.2, 3),
-            h2_row("gRPC Put, h2load 1 x 1", "Put", put, (1, 1), 1.1, 1.45),
+            h2_row("gRPC Put, h2load 10 x 100", "Put", put, (10, 100), 5, 7),
+            h2_row("gRPC Put, h2load 100 x 1", "Put", put, (100, 1), 2.3, 4),
+            h2_row("gRPC Put, h2load 1 x 1", "Put", put, (1, 1), 1.15, 1.5),
             h2_row("gRPC Range, h2load 10 x 100", "Range", read, (10, 100), 5, 8.7),
-            h2_row("gRPC Range, h2load 100 x 1", "Range", read, (100, 1), 3, 4.3),
+            h2_row("gRPC Range, h2load 100 x 1", "Range", read, (100, 1), 3, 4),
             h2_row("gRPC Range, h2load 1 x 1", "Range", read, (1, 1), 1.2, 1.4),
             h2_row("gRPC Txn of 100 puts, h2load 10 x 10", "Txn", txn, (10, 10), 2, 2.2),
             compare("benchmark put, 100 connections, 1,000 clients", "/s", 2, 2.5, True,
