@@ -360,6 +360,10 @@ class Script(Cluster):
     def do_hold(self, member: str) -> None:
         self.of(member).node.commits_held = True
 
+    def do_hold_entries(self, member: str) -> None:
+        self.do_hold(member)
+        self.of(member).node.entries_held = True
+
     def do_tell(self, member: str) -> None:
         self.of(member).node.commits_held = False
 

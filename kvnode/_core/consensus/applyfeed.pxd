@@ -20,6 +20,8 @@ cdef class ApplierLink:
     cdef public bint quarantined            # a stand-in is there: this member's state is not to be
     cdef public uint64_t floor              # trusted; what had been applied by then
     cdef public bint installing             # a snapshot's record is being written: INSTALL is first
+    cdef bint held                          # entries wait for the next batch (see batching)
     cdef readonly ApplyFeed ahead
+    cdef bint holds_back(self, uint64_t committed)
     cpdef fed(self)
     cpdef feed(self, log, uint64_t committed)

@@ -146,7 +146,11 @@ cdef class ApplierLink:
 
     cpdef fed(self):
         """The applier, if it may be sent entries."""
-        return None if self.installing or self.quarantined else self.peer
+        return None if self.installing or self.quarantined or self.held else self.peer
+
+    cdef bint holds_back(self, uint64_t committed):
+        """Returns whether committed entries are waiting for the next batch."""
+        return self.held and self.ahead.border < committed
 
     def send_entries(self, border, entries=b""):
         """One frame that `ahead` gives out."""

@@ -18,8 +18,6 @@ from kvnode.server.consensus.snapshots import SnapshotTransfers
 from kvnode.server.loop import Loop
 from kvnode.storage.log.log import Log
 
-BULK: frozenset[int]
-
 class Writing:
     ticket: int
     number: int
@@ -29,9 +27,7 @@ class EntryPath:
     node: Node
     wal: Log
     in_flight: list[Writing]
-    quick: bool
     small_bytes: int
-    unreachable: set[int]
     def __init__(
         self, node: Node, wal: Log, words: SharedCounters, loop: Loop, proposals: Proposals,
         members: MemberLinks, applier: ApplierLink, snapshots: SnapshotTransfers, kept: KeptLog,
@@ -50,4 +46,3 @@ class EntryPath:
     def on_message(self, frame: Incoming) -> None: ...
     def write(self, ready: Ready, small: bool) -> None: ...
     def on_log(self) -> None: ...
-    def on_tick(self) -> None: ...

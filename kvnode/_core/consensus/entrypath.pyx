@@ -1,35 +1,35 @@
-"""What consensus does for each entry: proposes it, sends, writes and syncs it, feeds the applier.
+"""The path of every log entry through consensus: propose, send, write, sync, feed the applier.
 
-Role: every entry passes here, alone or among thousands, on leaders and on followers.
-Caller: server/consensus/consensus, at the end of each turn.
+Single writes and large batches take this path, on leaders and on followers.
+server/consensus/consensus calls `turn` at the end of each turn of its loop:
 
-    gathered proposals -> `propose` -> one entry of Raft
-    Ready -> the shared word -> its messages leave -> `write`: into the log, synced -> `on_log`:
-    what waited for that leaves, Raft counts it -> the next Ready says what is committed -> the
-    applier hears of it
+  1. `propose` merges the waiting proposals into one Raft entry.
+  2. `handle` sends the messages of Raft's Ready, and `write` appends its entries to the log.
+  3. After the sync, `on_log` sends the acknowledgements and reports the entries as durable.
+  4. The next Ready has the new commit index, and `applyfeed` passes it to the applier.
 
-Two ways to a member: `urgent` for what is small and must not wait, `bulk` for APPEND, PROPOSE and
-what snapshots need. All APPENDs go one way: one without entries would else arrive before those
-with entries that it follows, and be refused.
+Each member has an urgent and a bulk connection. All APPENDs use the bulk one. Otherwise an empty
+APPEND could overtake the entries before it, and the follower would refuse it.
 
 Invariants:
-  1. The shared word is stored before anything of a Ready leaves: another member may commit after
-     it.
-  2. What waits for a sync leaves after it.
-  3. While a sync is in flight, small proposals gather for the next entry (group commit); large
-     ones do not wait.
+  1. The commit index is in shared memory before any message of a Ready is sent, because that
+     message may let another member commit.
+  2. A message that depends on a sync is sent after that sync.
+  3. While a sync is in flight, small proposals wait for the next entry (group commit). Large ones
+     do not wait.
 """
 
+from libc.math cimport INFINITY
 from libc.stdint cimport uint64_t
 
 from kvnode._core.applier.lanes cimport is_lone
 from kvnode._core.consensus.applyfeed cimport ApplierLink
-from kvnode._core.consensus.commitnews cimport CommitNews
+from kvnode._core.consensus.batching cimport Batching
 from kvnode._core.consensus.proposals cimport Proposals
 from kvnode._core.log.logend cimport LogEnd
 from kvnode._core.raft.ready cimport Ready
-from kvnode._core.raft.replication cimport LEADER, Replication
-from kvnode._core.shared.counters cimport WORD_COMMIT, SharedCounters
+from kvnode._core.raft.replication cimport FOLLOWER, LEADER, Replication
+from kvnode._core.shared.counters cimport WORD_COMMIT, WORD_WANTED, SharedCounters
 
 import logging
 
@@ -39,7 +39,7 @@ from kvnode._core.consensus.proposals import REMOTE
 from kvnode._core.raft.codec import decode_message, encode_message
 from kvnode.base.errors import DecodeError
 from kvnode.base.failpoint import armed, hit
-from kvnode.base.limits import GATHER_BYTES, MIB
+from kvnode.base.limits import GATHER_BYTES
 from kvnode.net.frames import Frame
 from kvnode.net.peers import PeerFrame
 from kvnode.raft.configuration import encode_configuration
@@ -49,28 +49,46 @@ from kvnode.raft.types import APPEND, PROPOSE, SNAPSHOT
 log = logging.getLogger("consensus")
 
 cdef enum:
-    QUICK_US = 2000           # a longer sync leaves the next to the log's thread, up to a tick
+    QUICK_US = 2000           # after a slower sync, the log's thread does the next one
     SMALL_BYTES = 16384
 
-cdef double FORWARDS_SECONDS = 1.0     # after a proposal, clients of this member wait for it
-cdef size_t FORWARD_BYTES = 4 * MIB
 cdef size_t ENTRY_BYTES = SEND_BYTES
 cdef dict ARMED = armed
 cdef uint64_t SOLE_FLAG = <uint64_t> 1 << 63
-cdef size_t GATHER = GATHER_BYTES
 cdef int MESSAGE = PeerFrame.MESSAGE
 cdef int PROPOSED = Frame.PROPOSE
-BULK = frozenset({APPEND, PROPOSE, SNAPSHOT})
+cdef frozenset BULK = frozenset({APPEND, PROPOSE, SNAPSHOT})
 
 
 cdef class Writing:
-    pass
+    """A Ready that is being written."""
+
+    cdef readonly uint64_t ticket, number   # the log's ticket and the Ready's number
+    cdef readonly list messages             # to send after the sync
+    cdef uint64_t started_us
 
 
 cdef class EntryPath:
-    """The helpers are those of consensus. `before` is called where some of them have something to
-    do before entries; `on_role`, `answer_reads` and `refuse` take what a Ready, or a full disk,
-    says."""
+    """Drives Raft and the log. It calls back into consensus for everything that is rare:
+
+    before()              reads, lease requests or membership requests are waiting
+    on_role(state)        this member's role or the leader has changed
+    answer_reads(states)  reads have got their commit index
+    refuse(proposals)     the disk has no space for these proposals
+    """
+
+    cdef readonly Replication node
+    cdef readonly LogEnd wal
+    cdef SharedCounters words
+    cdef ApplierLink applier
+    cdef Proposals proposals
+    cdef Batching batching
+    cdef object loop, members, snapshots, kept, disk, leases, membership
+    cdef object before, on_role, answer_reads, refuse
+    cdef readonly list in_flight        # of Writing
+    cdef bint quick                     # the last sync took less than QUICK_US
+    cdef public size_t small_bytes
+    cdef set unreachable                # members whose bulk connection dropped a message
 
     def __init__(self, Replication node not None, LogEnd wal not None,
                  SharedCounters words not None, loop, Proposals proposals not None, members,
@@ -92,15 +110,14 @@ cdef class EntryPath:
         self.on_role = on_role
         self.answer_reads = answer_reads
         self.refuse = refuse
-        self.news = CommitNews()
+        self.batching = Batching()
         self.in_flight = []
         self.quick = True
         self.small_bytes = SMALL_BYTES
         self.unreachable = set()
-        self.forwarded_at = -FORWARDS_SECONDS
 
     def on_server(self, server, on_message):
-        """Frames of this node's other processes; `on_message` gets what is no proposal."""
+        """Receives from the node's other processes. All but proposals go to `on_message`."""
         cdef tuple m
         for message in server.receive():
             m = <tuple> message
@@ -112,47 +129,54 @@ cdef class EntryPath:
     # --- a turn ---------------------------------------------------------------------------------
 
     def turn(self):
-        """The end of a turn: one entry of what gathered, then everything that is ready."""
+        """Ends a turn: proposes one entry, then handles everything that Raft has ready."""
         cdef Replication node = self.node
-        cdef double soon
+        cdef ApplierLink applier = self.applier
+        cdef Batching batching = self.batching
+        cdef double now = self.loop.now, due
         reads = node.reads
         if reads.waiting or reads.remote or self.leases.asks.open or self.membership.asks:
+            if reads.remote or node.part != LEADER:
+                batching.on_follower_request(now)
+                node.entries_held = False
             self.before()
         if self.proposals.waiting:
             if node.part == LEADER:
-                if not self.in_flight or self.proposals.bytes >= GATHER:
+                if not self.in_flight or self.proposals.bytes >= <size_t> GATHER_BYTES:
                     self.propose()
             elif node.leader:
                 self.forward()
-        node.commits_held = self.news.waits(node.log.committed, self.loop.now)
+        node.commits_held = batching.holds_followers(node.log.committed, now)
+        applier.held = (node.part == FOLLOWER and batching.holds_applier(now)
+                        and self.words.load(WORD_WANTED) < now * 1e6)
         self.take_readies()
-        soon = self.news.after(node.commits_untold, node.log.committed, self.loop.now)
-        if soon >= 0:
-            self.loop.turn_within(soon)
         if self.snapshots.claimed:
             self.snapshots.turn_ended()
-        self.applier.feed(self.wal, node.released)
+        applier.feed(self.wal, node.log.handed_applying)
+        due = batching.end_turn(
+            node.commits_untold, applier.holds_back(node.log.handed_applying), node.log.committed,
+            now)
+        if due < INFINITY:
+            self.loop.turn_within(due)
 
-    def take_readies(self):
-        """Does all that the node has to say."""
-        while True:
-            ready = self.node.ready()
-            if ready is None:
-                return
-            self.do(ready)
+    cpdef take_readies(self):
+        """Handles Readies until Raft has no more."""
+        while (ready := self.node.ready()) is not None:
+            self.handle(ready)
 
     # --- proposals ------------------------------------------------------------------------------
 
     cpdef propose(self):
-        """Merges the gathered proposals into one entry."""
+        """On a leader, merges the waiting proposals into one entry."""
         cdef Proposals proposals = self.proposals
         cdef list taken, batches
         cdef size_t size = 0
+        cdef double now = self.loop.now
         if not self.disk.roomy or proposals.bytes > SMALL_BYTES:
             self.refuse(self.disk.too_much(proposals))
         taken = proposals.first(ENTRY_BYTES)
         if not taken or self.node.transferee:
-            return   # the next leader takes them, or this one when that failed
+            return   # they wait until the transfer of leadership has ended
         batches = [batch for _, batch in taken]
         for batch in batches:
             size += <size_t> len(batch)
@@ -168,50 +192,48 @@ cdef class EntryPath:
             hit("proposed")
         for peer, _ in taken:
             if peer is REMOTE:
-                self.news.hurry = index
+                self.batching.on_follower_request(now)
+                self.batching.awaited_index = index
+        self.node.entries_held = size <= self.small_bytes and self.batching.holds_entry(now)
         proposals.drop(len(taken))
         if self.leases.proposed:
             self.leases.proposed_to_log(batches)
         if proposals.waiting:
             self.loop.turn_within(0)
 
-    def forward(self):
-        """This member follows: what its gateways propose goes to the leader, once."""
+    cdef forward(self):
+        """On a follower, sends the proposals of its own gateways to the leader, once."""
         cdef Proposals proposals = self.proposals
-        cdef list taken
-        self.forwarded_at = self.loop.now
-        proposals.keep(lambda peer, _: peer is not REMOTE)
-        while True:
-            taken = proposals.first(FORWARD_BYTES)
-            if not taken:
-                return
-            proposals.drop(len(taken))
-            batches = [batch for _, batch in taken]
+        self.batching.on_follower_request(self.loop.now)
+        proposals.on_gone(REMOTE)
+        while proposals.waiting:
+            batches = [batch for _, batch in proposals.first(ENTRY_BYTES)]
+            proposals.drop(len(batches))
             try:
                 self.node.propose(batches[0] if len(batches) == 1 else merge(batches))
             except ProposalRefusedError:
-                proposals.drop(len(proposals.waiting))   # the gateways propose again
+                proposals.drop(len(proposals.waiting))   # the gateways will propose them again
 
     # --- messages -------------------------------------------------------------------------------
 
     cpdef send(self, list messages):
-        """Messages of a Ready leave, or are lost."""
+        """Sends Raft messages to other members. A message is dropped if its queue is full."""
         cdef bint bulk
         net = self.members.net
         for message in messages:
             bulk = (<tuple> message)[0] in BULK
             to = (<tuple> message)[1]
-            taken = net is not None and net.send(to, MESSAGE, encode_message(message), not bulk)
-            if bulk and not taken:
+            queued = net is not None and net.send(to, MESSAGE, encode_message(message), not bulk)
+            if bulk and not queued:
                 self.unreachable.add(to)
 
     def on_message(self, frame):
-        """A message for the node. LogLostError ends the process."""
+        """Passes another member's message to Raft. Errors: LogLostError, which is fatal."""
         cdef Replication node = self.node
         try:
             message = decode_message(frame.payload)
             if message.sender != frame.sender:
-                raise DecodeError(f"a message of {message.sender:x} came from {frame.sender:x}")
+                raise DecodeError(f"{frame.sender:x} sent a message as member {message.sender:x}")
             if message.type == PROPOSE and node.part == LEADER:
                 for entry in message.entries:
                     if entry.data:
@@ -220,41 +242,35 @@ cdef class EntryPath:
                 node.step(message)
         except (DecodeError, MessageError) as error:
             log.warning(
-                "a peer's message is ignored",
+                "ignored an invalid message from a peer",
                 extra={"fields": {"peer": f"{frame.sender:x}", "error": str(error)}},
             )
 
     # --- Ready ----------------------------------------------------------------------------------
 
-    cdef int do(self, Ready ready) except -1:
-        """What one Ready says, in the order of the node's contract."""
-        cdef list due = []
+    cdef handle(self, Ready ready):
+        """Carries out one Ready, in the order that raft/__init__.py prescribes."""
         node, applier = self.node, self.applier
         if ready.soft_state is not None:
             self.on_role(ready.soft_state)
         self.words.store(
-            WORD_COMMIT, <uint64_t> node.released | (SOLE_FLAG if node.sole_voter else 0))
+            WORD_COMMIT, node.log.handed_applying | (SOLE_FLAG if node.sole_voter else 0))
         if ready.messages:
             self.send(ready.messages)
         if ready.committed is not None and ready.entries and applier.ahead.fresh:
-            # What is fresh goes with its border, before more comes after it.
-            if node.part == LEADER or self.loop.now < self.forwarded_at + FORWARDS_SECONDS:
-                applier.feed(self.wal, node.released)
-            else:
-                applier.ahead.feed(self.wal, node.released, applier.fed(),
-                                   lambda *frame: due.append(frame))
+            # The applier gets the committed entry now, so that it doesn't wait for the next sync.
+            applier.feed(self.wal, node.log.handed_applying)
         if ready.needs_persist:
-            self.persist(ready, due)
+            self.persist(ready)
         if ready.snapshot_requests:
             self.snapshots.want(ready.snapshot_requests)
         while self.unreachable:
             node.report_unreachable(self.unreachable.pop())
         if ready.read_states:
             self.answer_reads(ready.read_states)
-        return 0
 
-    cdef int persist(self, Ready ready, list due) except -1:
-        """Writes a Ready, then sends the applier what is `due` and what may go ahead."""
+    cdef persist(self, Ready ready):
+        """Writes a Ready to the log, and offers its entries to the applier's feed."""
         cdef ApplierLink applier = self.applier
         cdef list entries = ready.entries
         cdef size_t size = 0
@@ -264,28 +280,27 @@ cdef class EntryPath:
         for entry in entries:
             size += <size_t> len((<tuple> entry)[3])
         small = size <= self.small_bytes
+        applier.held &= small
         if self.node.sole and self.quick and small and len(entries) == 1 \
                 and is_lone((<tuple> entries[0])[3], size) and self.wal.is_quiet(size) \
                 and applier.ahead.early(entries, applier.fed(), applier.send_entries):
-            entries = []    # the applier executes it while the disk works
+            entries = []    # the applier executes it during the sync
         self.write(ready, small)
-        # After the acknowledgement, which the leader waits for: for these nobody does.
-        for frame in due:
-            applier.send_entries(*frame)
         if entries:
             applier.ahead.persist(entries, small, applier.fed(), applier.send_entries)
         if size and self.members.net is not None:
             self.kept.on_appended(ready.entries[0][0], size)
-        return 0
 
     cpdef write(self, Ready ready, bint small):
-        """Begins to write a Ready. A small one that is alone is durable on return, if the disk is
-        quick: what arrives meanwhile is the next batch, and two wake-ups are saved, which every
-        single put would wait for."""
-        cdef Writing writing = Writing()
-        cdef bint here = small and not self.in_flight and self.quick
-        cdef uint64_t began = self.loop.clock_us()
+        """Starts to write a Ready.
+
+        Blocking: on a fast and idle disk, this thread syncs a small Ready itself. That saves a
+        single put two wake-ups.
+        """
+        cdef Writing writing = Writing.__new__(Writing)
+        cdef bint blocking = small and not self.in_flight and self.quick
         wal = self.wal
+        writing.started_us = self.loop.clock_us()
         if ready.snapshot is None and ready.configuration is not None:
             index, configuration = ready.configuration
             wal.save_configuration(encode_configuration(configuration), index)
@@ -293,31 +308,28 @@ cdef class EntryPath:
             wal.append(ready.entries)
         if ready.hard_state is not None:
             wal.save_hard_state(*ready.hard_state)
-        writing.ticket = self.wal.submit(here)
+        writing.ticket = self.wal.submit(blocking)
         writing.number, writing.messages = ready.number, ready.messages_after_persist
         self.in_flight.append(writing)
         if ARMED:
             hit("submitted")
-        if here:
-            self.quick = self.node.sole or <uint64_t> self.loop.clock_us() - began < QUICK_US
+        if blocking:
             self.on_log()
 
     cpdef on_log(self):
-        """The log's thread has finished something: Readies up to there are durable."""
-        cdef uint64_t done = self.wal.completed(), number = 0
-        cdef Writing writing
+        """Completes the Readies that the log has synced."""
+        cdef uint64_t done = self.wal.completed()
+        cdef Writing writing = None
         while self.in_flight and (<Writing> self.in_flight[0]).ticket <= done:
             writing = self.in_flight.pop(0)
-            number = writing.number
             if writing.messages:
                 self.send(writing.messages)
-        if number:
-            self.node.on_persisted(number)
-            if ARMED:
-                hit("persisted")
-            if self.snapshots.installing is not None:
-                self.snapshots.on_durable(number)
-
-    def on_tick(self):
-        """Tries again whether the disk is quick."""
-        self.quick = not self.in_flight
+        if writing is None:
+            return
+        self.quick = (self.node.sole
+                      or <uint64_t> self.loop.clock_us() - writing.started_us < QUICK_US)
+        self.node.on_persisted(writing.number)
+        if ARMED:
+            hit("persisted")
+        if self.snapshots.installing is not None:
+            self.snapshots.on_durable(writing.number)

@@ -46,6 +46,7 @@ cdef extern from "<sys/uio.h>" nogil:
 
 cdef extern from "<unistd.h>" nogil:
     int c_fdatasync "fdatasync"(int fd)
+    ssize_t c_read "read"(int fd, void *p, size_t n)
     int c_fsync "fsync"(int fd)
     ssize_t c_write "write"(int fd, const void *p, size_t n)
 
@@ -427,10 +428,7 @@ cdef class LogWriter:
         """The highest finished ticket. Clears the eventfd and lets finished buffers go."""
         cdef uint64_t done
         if self.event_fd >= 0:
-            try:
-                os.eventfd_read(self.event_fd)
-            except BlockingIOError:
-                pass
+            c_read(self.event_fd, &done, 8)     # os.eventfd_read would raise after an inline sync
         done = self._done()
         held = self.held
         while held and held[0][0] <= done:

@@ -37,6 +37,7 @@ cdef enum:
 
 assert VERSION == LINK_VERSION
 
+cdef object new_tuple = tuple.__new__
 _SOCKET_BYTES = 4 << 20
 _SNDBUFFORCE, _RCVBUFFORCE = 32, 33
 
@@ -114,7 +115,7 @@ cdef class Stream:
                     memcpy(PyBytes_AS_STRING(self.big), p + HEAD_BYTES, self.big_at)
                     at = end
                 break
-            got.append(Message(self.peer, p[4], p[HEAD_BYTES:HEAD_BYTES + size]))
+            got.append(new_tuple(Message, (self.peer, p[4], p[HEAD_BYTES:HEAD_BYTES + size])))
             at += HEAD_BYTES + size
         self.filled = end - at
         if at and self.filled:
@@ -200,10 +201,9 @@ cdef class Stream:
         if size <= LONE_BYTES:
             # One buffer, one system call.
             for part in parts:
-                view = part
-                if view.shape[0]:
-                    memcpy(head + at, &view[0], view.shape[0])
-                    at += <size_t> view.shape[0]
+                part = bytes(part) if type(part) is not bytes else part
+                memcpy(head + at, <char*>part, len(part))
+                at += len(part)
             return self.put_frame(head, kind, size)
         kv_store_u32(head, <uint32_t> size)
         head[4] = <uint8_t> kind

@@ -50,17 +50,17 @@ cdef size_t entries_size(entries) except? 0:
 
 cdef uint8_t *put_entries(uint8_t *p, entries) except NULL:
     """Entries with their heads, as messages and FEED have them; where they end."""
-    cdef const unsigned char[::1] data
+    cdef bytes data
     for entry in entries:
         data = (<tuple> entry)[3]
         kv_store_u64(p, (<tuple> entry)[0])
         kv_store_u64(p + 8, (<tuple> entry)[1])
         kv_store_u32(p + 16, (<tuple> entry)[2])
-        kv_store_u32(p + 20, <uint32_t> data.shape[0])
+        kv_store_u32(p + 20, <uint32_t> len(data))
         p += ENTRY
-        if data.shape[0]:
-            memcpy(p, &data[0], <size_t> data.shape[0])
-            p += data.shape[0]
+        if len(data):
+            memcpy(p, <const char *> data, <size_t> len(data))
+            p += len(data)
     return p
 
 

@@ -13,6 +13,7 @@ cdef class Progress:
     cdef public bint paused             # a probe is out, or the window asked for a pause
     cdef public uint64_t pending_snapshot   # index of the snapshot under way; 0: not chosen yet
     cdef public bint recent_active      # heard from since the last quorum check
+    cdef bint spare                     # its last acknowledgement was not needed for the quorum
     cdef public uint64_t sent_commit    # commit index the member was told last
     cdef public uint64_t known_commit   # commit index that it said it knows
     cdef public uint64_t acked_round    # newest read round that it answered

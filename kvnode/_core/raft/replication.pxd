@@ -29,6 +29,7 @@ cdef class Replication:
     cdef public bint quiet              # nothing leaves to followers
     cdef public bint withheld           # the state is not to be trusted
     cdef public bint commits_held       # what tells only the commit index waits for entries
+    cdef public bint entries_held       # with commits_held: spare followers get no entries either
     cdef readonly bint commits_untold   # a follower waits for that
     cdef list uncommitted               # (index, bytes)
     cdef readonly size_t uncommitted_bytes

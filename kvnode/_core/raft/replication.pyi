@@ -29,6 +29,7 @@ class Replication:
     quiet: bool
     withheld: bool
     commits_held: bool
+    entries_held: bool
     commits_untold: bool
     uncommitted_bytes: int
     reads: Reads

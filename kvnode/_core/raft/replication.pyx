@@ -111,6 +111,10 @@ cdef class Replication:
             progress = <Progress> one
             if progress.state == SNAPSHOT:
                 continue
+            if self.commits_held and self.entries_held and progress.spare \
+                    and progress.state == REPLICATE:
+                self.commits_untold |= progress.next <= last or progress.sent_commit < committed
+                continue
             while not progress.paused and (progress.next <= last or progress.state == PROBE):
                 if not self.send_append(member, progress):
                     break
@@ -179,6 +183,7 @@ cdef class Replication:
             progress.become_probe()
             progress.become_replicate()
         if news:
+            progress.spare = index <= log.committed
             self.maybe_commit()
         if self.transferee == <uint64_t> member and progress.match == log.last_index:
             self.hand_over(member)

@@ -225,7 +225,6 @@ class Consensus:
         self.snapshots.on_tick()
         self.membership.on_tick()
         self.integrity.on_tick()
-        self.entries.on_tick()
         self.leases.on_tick()
         self.disk.on_tick()
 
