@@ -27,7 +27,7 @@ LIBRARIES = {
     "mapcopy": ["lmdb", "pthread"],
 }
 
-flags = ["-O2", "-g1", "-fno-strict-aliasing", "-Wno-unused-function"]
+flags = ["-O2", "-g1", "-fno-plt", "-fno-strict-aliasing", "-Wno-unused-function"]
 links: list[str] = []
 # C++ containers call the first since GCC 11. With the second, which does the same for a caller that
 # doesn't tell them apart, a wheel runs beside older C++ libraries, too.
@@ -73,6 +73,7 @@ if not {"dist_info", "egg_info", "sdist"}.intersection(sys.argv):
             "cdivision": True,
             "initializedcheck": False,
             "embedsignature": True,
+            "binding": False,
             "linetrace": COVERAGE,
         },
     )
