@@ -31,6 +31,7 @@ from tests.support.warm import Warm
 TICKS_PER_SECOND = os.sysconf("SC_CLK_TCK")
 READY_SECONDS_MAX = 60.0
 PORTS = (12_000, 32_000)
+PORT_BLOCKS = range(10_000, PORTS[0], 100)
 STOP_SECONDS_MAX = 20.0
 
 
@@ -51,6 +52,7 @@ class Peak:
 
 
 _given: deque[int] = deque(maxlen=1000)
+_block_reservation = contextlib.ExitStack()
 
 
 def free_ports(count: int) -> list[int]:
@@ -75,14 +77,22 @@ def free_ports(count: int) -> list[int]:
 
 
 def free_base_port(count: int) -> int:
-    """The first of `count` ports in a row on loopback that nobody listened on a moment ago."""
-    while True:
-        (base,) = free_ports(1)
-        with contextlib.ExitStack() as stack, contextlib.suppress(OSError, OverflowError):
+    """Returns the first of `count` consecutive free ports on loopback.
+
+    They are reserved until this process calls again, even while nothing listens on them: they lie
+    outside the range of `free_ports`, and an abstract Unix socket keeps other processes off them.
+    """
+    assert count <= PORT_BLOCKS.step
+    for base in random.sample(PORT_BLOCKS, len(PORT_BLOCKS)):
+        _block_reservation.close()
+        with contextlib.suppress(OSError):
+            reservation = _block_reservation.enter_context(socket.socket(socket.AF_UNIX))
+            reservation.bind(f"\0kvnode-test-ports-{base}")
             for port in range(base, base + count):
-                stack.enter_context(socket.socket()).bind(("127.0.0.1", port))
-            _given.extend(range(base, base + count))
+                with socket.socket() as sock:
+                    sock.bind(("127.0.0.1", port))
             return base
+    raise RuntimeError(f"no block of ports is free in {PORT_BLOCKS}")
 
 
 def _stat(pid: int) -> list[str] | None:
