@@ -69,7 +69,7 @@ def plain(value: Any, as_hex: bool = False) -> Any:
     if isinstance(value, list):
         return [plain(one, as_hex) for one in value]
     if not isinstance(value, results.Result):
-        return _ENUMS.get(value, value) if isinstance(value, str) else value
+        return value
     kind = type(value).__name__
     if kind in _ALWAYS:
         return _ALWAYS[kind](value)

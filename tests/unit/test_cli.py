@@ -18,10 +18,11 @@ from typing import NamedTuple
 import pytest
 
 from kvnode.base.versions import ETCD_VERSION
-from kvnode.cli import clusterview, printing
+from kvnode.cli import clusterview, formats, printing
 from kvnode.cli.fault import Fault
 from kvnode.cli.main import COMMANDS, run, split
 from kvnode.cli.txn import parse_compare, split_words, unquote
+from kvnode.client.results import RolesResult
 from kvnode.proto import rpc_pb2
 from tests.support import etcd
 from tests.unit.native_server import CLUSTER, MEMBER, FakeNode
@@ -98,6 +99,11 @@ def test_put_and_get(kv: Run) -> None:
     )
     assert ok(kv("get", "", "--prefix", "--sort-by", "value", "--order", "ascend", "--limit=1",
                  "--consistency", "s")) == b"b\n3\n"  # fmt: skip
+
+
+def test_json_keeps_names_that_look_like_enum_values() -> None:
+    data = rpc_pb2.AuthRoleListResponse(roles=["READ", "WRITE"]).SerializeToString()
+    assert formats.plain(RolesResult.decode(data)) == {"roles": ["READ", "WRITE"]}
 
 
 def test_count_only(kv: Run) -> None:
