@@ -1,7 +1,4 @@
-"""TLS cipher suites by the names that etcd's flag takes, and OpenSSL's names of them.
-
-Caller: config (checks --cipher-suites), the gateway's client door.
-"""
+"""Translates the IANA names that --cipher-suites accepts to OpenSSL's names."""
 
 from __future__ import annotations
 
@@ -28,18 +25,18 @@ OPENSSL: dict[str, str] = {
     "TLS_RSA_WITH_AES_128_CBC_SHA": "AES128-SHA",
     "TLS_RSA_WITH_AES_256_CBC_SHA": "AES256-SHA",
 }
-"""Those of TLS 1.2 that Go serves and that count as sound; TLS 1.3 has its own, not chosen here."""
+"""The secure TLS 1.2 suites that Go serves. The suites of TLS 1.3 are not selectable."""
 
 OF_TLS13 = ("TLS_AES_128_GCM_SHA256", "TLS_AES_256_GCM_SHA384", "TLS_CHACHA20_POLY1305_SHA256")
 
 
 def check_suites(names: Sequence[str]) -> None:
-    """ValueError for a name that is no suite."""
+    """Raises ValueError for an unsupported suite."""
     for name in names:
         if name not in OPENSSL and name not in OF_TLS13:
-            raise ValueError(f'has "{name}", which is no cipher suite that is served')
+            raise ValueError(f'"{name}" is not a supported cipher suite')
 
 
 def openssl_list(names: Sequence[str]) -> str:
-    """OpenSSL's list of the suites of TLS 1.2 among `names`."""
+    """Returns OpenSSL's cipher string for the TLS 1.2 suites in `names`."""
     return ":".join(OPENSSL[name] for name in names if name in OPENSSL)

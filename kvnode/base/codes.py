@@ -1,7 +1,7 @@
-"""Request kinds and refusal codes, with the gRPC status and text a client sees.
+"""Request kinds and refusal codes, with the gRPC status and text that a client sees.
 
-Texts and statuses are etcd's where etcd has the error (its rpctypes); the rest are kvnode's own.
-The numbers stand in the log and on the wire: they never change, new ones are added at the end.
+Errors that etcd also has (in its rpctypes) use etcd's status and text. The numbers appear in the
+log and on the wire, so they never change. Add new ones at the end.
 """
 
 from __future__ import annotations
@@ -10,141 +10,133 @@ from enum import IntEnum, unique
 from typing import NamedTuple
 
 
-@unique
-class Kind(IntEnum):
-    """What a request's body is; see `_core/shared/codes.pxd` for the messages."""
+class Need(IntEnum):
+    """The authorization that a request requires while authentication is on."""
 
-    PUT = 1
-    RANGE = 2
-    DELETE_RANGE = 3
-    TXN = 4
-    COMPACT = 5
-    PUT_BATCH = 6
-    PUT_BATCH_ONE = 7
-    TXN_BATCH = 8
-    SESSION_OPEN = 16
-    SESSION_CLOSE = 17
-    ALARM = 18
-    LEASE_GRANT = 19
-    LEASE_REVOKE = 20
-    LEASE_CHECKPOINT = 21
-    QUARANTINE = 22
-    TOKENS = 23
-    STATUS = 32
-    DEFRAG = 33
-    LEASE_KEEP_ALIVE = 34
-    LEASE_TIME_TO_LIVE = 35
-    LEASE_LEASES = 36
-    MEMBER_ADD = 37
-    MEMBER_REMOVE = 38
-    MEMBER_UPDATE = 39
-    MEMBER_LIST = 40
-    MEMBER_PROMOTE = 41
-    MOVE_LEADER = 42
-    HASH_KV = 43
-    AUTH_STATUS = 44
-    AUTHENTICATE = 45
-    USER_GET = 46
-    USER_LIST = 47
-    ROLE_GET = 48
-    ROLE_LIST = 49
-    AUTH_ENABLE = 50
-    AUTH_DISABLE = 51
-    USER_ADD = 52
-    USER_DELETE = 53
-    USER_CHANGE_PASSWORD = 54
-    USER_GRANT_ROLE = 55
-    USER_REVOKE_ROLE = 56
-    ROLE_ADD = 57
-    ROLE_DELETE = 58
-    ROLE_GRANT_PERMISSION = 59
-    ROLE_REVOKE_PERMISSION = 60
-    WATCH = 61
-    RANGE_STREAM = 62
-    SNAPSHOT = 63
-    DOWNGRADE = 64
-    RECORD_BACKUP = 65
-    HASH = 66
+    NOTHING = 0
+    """Open to everybody."""
+    USER = 1
+    """Any user."""
+    ROOT = 2
+    """A user with the role root."""
+    KEYS = 3
+    """Permissions on the request's keys. They are checked where the request is executed."""
+    WATCH = 4
+    """Like KEYS, but a refusal cancels only the watch, not its stream."""
+    TOKEN = 5
+    """Open to everybody, unless the request carries an invalid token."""
 
 
 class Request(NamedTuple):
-    """What a node and its clients know of a kind of request."""
+    """The properties of a request kind, shared by nodes and clients."""
 
     rpc: str = ""
-    """The RPC that says the same, or a path of kvnode's own; none: no client can send it."""
+    """The path of the equivalent RPC, etcd's or kvnode's. Empty if clients cannot send it."""
+    need: Need = Need.ROOT
     operation: str = "unknown"
-    """How metrics name its execution."""
+    """Its label in metrics."""
     writes: bool = False
-    """It goes through the log as it is, exactly once with a sequence of a session."""
+    """It goes through the log unchanged. With a session and sequence it runs exactly once."""
     repeats: bool = False
-    """A client may send it again when its answer is lost."""
+    """A client may send it again if the response is lost."""
     makes_room: bool = False
-    """It is taken on a disk that is nearly full."""
+    """It is accepted even when the disk is nearly full."""
     streams: bool = False
-    """It gets several answers."""
+    """It gets several responses."""
 
 
-_AUTH = "/etcdserverpb.Auth/"
-REQUESTS: dict[int, Request] = {
-    Kind.PUT: Request("/etcdserverpb.KV/Put", "Put", writes=True),
-    Kind.RANGE: Request("/etcdserverpb.KV/Range", "Range", repeats=True),
-    Kind.DELETE_RANGE: Request(
-        "/etcdserverpb.KV/DeleteRange", "DeleteRange", writes=True, makes_room=True),
-    Kind.TXN: Request("/etcdserverpb.KV/Txn", "Txn", writes=True),
-    Kind.COMPACT: Request("/etcdserverpb.KV/Compact", "Compaction", writes=True, makes_room=True),
-    Kind.PUT_BATCH: Request("/kvnodepb/PutBatch", "Put", writes=True),
-    Kind.PUT_BATCH_ONE: Request("/kvnodepb/PutBatch", "Put", writes=True),
-    Kind.TXN_BATCH: Request("/kvnodepb/TxnBatch", "Txn", writes=True),
-    Kind.SESSION_OPEN: Request(makes_room=True),
-    Kind.SESSION_CLOSE: Request("/kvnodepb/SessionClose", makes_room=True),
-    Kind.ALARM: Request("/etcdserverpb.Maintenance/Alarm", "Alarm", makes_room=True),
-    Kind.LEASE_GRANT: Request("/etcdserverpb.Lease/LeaseGrant", "LeaseGrant", writes=True),
-    Kind.LEASE_REVOKE: Request(
-        "/etcdserverpb.Lease/LeaseRevoke", "LeaseRevoke", writes=True, makes_room=True),
-    Kind.LEASE_CHECKPOINT: Request(),
-    Kind.QUARANTINE: Request(operation="Alarm"),
-    Kind.TOKENS: Request(makes_room=True),
-    Kind.STATUS: Request("/etcdserverpb.Maintenance/Status", repeats=True),
-    Kind.DEFRAG: Request("/etcdserverpb.Maintenance/Defragment"),
-    Kind.LEASE_KEEP_ALIVE: Request("/etcdserverpb.Lease/LeaseKeepAlive", repeats=True),
-    Kind.LEASE_TIME_TO_LIVE: Request("/etcdserverpb.Lease/LeaseTimeToLive", repeats=True),
-    Kind.LEASE_LEASES: Request("/etcdserverpb.Lease/LeaseLeases", repeats=True),
-    Kind.MEMBER_ADD: Request("/etcdserverpb.Cluster/MemberAdd"),
-    Kind.MEMBER_REMOVE: Request("/etcdserverpb.Cluster/MemberRemove"),
-    Kind.MEMBER_UPDATE: Request("/etcdserverpb.Cluster/MemberUpdate"),
-    Kind.MEMBER_LIST: Request("/etcdserverpb.Cluster/MemberList", repeats=True),
-    Kind.MEMBER_PROMOTE: Request("/etcdserverpb.Cluster/MemberPromote"),
-    Kind.MOVE_LEADER: Request("/etcdserverpb.Maintenance/MoveLeader"),
-    Kind.HASH: Request("/etcdserverpb.Maintenance/Hash", repeats=True),
-    Kind.HASH_KV: Request("/etcdserverpb.Maintenance/HashKV", repeats=True),
-    Kind.AUTH_STATUS: Request(_AUTH + "AuthStatus", repeats=True),
-    Kind.AUTHENTICATE: Request(_AUTH + "Authenticate", repeats=True),
-    Kind.USER_GET: Request(_AUTH + "UserGet", repeats=True),
-    Kind.USER_LIST: Request(_AUTH + "UserList", repeats=True),
-    Kind.ROLE_GET: Request(_AUTH + "RoleGet", repeats=True),
-    Kind.ROLE_LIST: Request(_AUTH + "RoleList", repeats=True),
-    Kind.AUTH_ENABLE: Request(_AUTH + "AuthEnable", makes_room=True),
-    Kind.AUTH_DISABLE: Request(_AUTH + "AuthDisable", makes_room=True),
-    Kind.USER_ADD: Request(_AUTH + "UserAdd", makes_room=True),
-    Kind.USER_DELETE: Request(_AUTH + "UserDelete", makes_room=True),
-    Kind.USER_CHANGE_PASSWORD: Request(_AUTH + "UserChangePassword", makes_room=True),
-    Kind.USER_GRANT_ROLE: Request(_AUTH + "UserGrantRole", makes_room=True),
-    Kind.USER_REVOKE_ROLE: Request(_AUTH + "UserRevokeRole", makes_room=True),
-    Kind.ROLE_ADD: Request(_AUTH + "RoleAdd", makes_room=True),
-    Kind.ROLE_DELETE: Request(_AUTH + "RoleDelete", makes_room=True),
-    Kind.ROLE_GRANT_PERMISSION: Request(_AUTH + "RoleGrantPermission", makes_room=True),
-    Kind.ROLE_REVOKE_PERMISSION: Request(_AUTH + "RoleRevokePermission", makes_room=True),
-    Kind.WATCH: Request("/etcdserverpb.Watch/Watch", streams=True),
-    Kind.RANGE_STREAM: Request("/etcdserverpb.KV/RangeStream", streams=True),
-    Kind.SNAPSHOT: Request("/etcdserverpb.Maintenance/Snapshot", streams=True),
-    Kind.DOWNGRADE: Request("/etcdserverpb.Maintenance/Downgrade"),
-    Kind.RECORD_BACKUP: Request("/kvnodepb.Backups/Record"),
+_ETCD = "/etcdserverpb."
+
+
+@unique
+class Kind(IntEnum):
+    """The type of a request. `_core/shared/codes.pxd` names the message in each kind's body, and
+    `_core/state/requests` executes the kinds that are logged."""
+
+    _value_: int
+    request: Request
+
+    def __new__(cls, number: int, *row: Request) -> Kind:
+        kind = int.__new__(cls, number)
+        kind._value_, kind.request = number, *row
+        return kind
+
+    PUT = 1, Request(_ETCD + "KV/Put", Need.KEYS, "Put", writes=True)
+    RANGE = 2, Request(_ETCD + "KV/Range", Need.KEYS, "Range", repeats=True)
+    DELETE_RANGE = 3, Request(
+        _ETCD + "KV/DeleteRange", Need.KEYS, "DeleteRange", writes=True, makes_room=True)
+    TXN = 4, Request(_ETCD + "KV/Txn", Need.KEYS, "Txn", writes=True)
+    COMPACT = 5, Request(
+        _ETCD + "KV/Compact", Need.ROOT, "Compaction", writes=True, makes_room=True)
+    PUT_BATCH = 6, Request("/kvnodepb/PutBatch", Need.KEYS, "Put", writes=True)
+    PUT_BATCH_ONE = 7, Request("/kvnodepb/PutBatch", Need.KEYS, "Put", writes=True)
+    TXN_BATCH = 8, Request("/kvnodepb/TxnBatch", Need.KEYS, "Txn", writes=True)
+    SESSION_OPEN = 16, Request(makes_room=True)
+    SESSION_CLOSE = 17, Request("/kvnodepb/SessionClose", Need.NOTHING, makes_room=True)
+    ALARM = 18, Request(_ETCD + "Maintenance/Alarm", Need.USER, "Alarm", makes_room=True)
+    LEASE_GRANT = 19, Request(_ETCD + "Lease/LeaseGrant", Need.KEYS, "LeaseGrant", writes=True)
+    LEASE_REVOKE = 20, Request(
+        _ETCD + "Lease/LeaseRevoke", Need.KEYS, "LeaseRevoke", writes=True, makes_room=True)
+    LEASE_CHECKPOINT = 21, Request()
+    QUARANTINE = 22, Request(operation="Alarm")
+    TOKENS = 23, Request(makes_room=True)
+    STATUS = 32, Request(_ETCD + "Maintenance/Status", Need.USER, repeats=True)
+    DEFRAG = 33, Request(_ETCD + "Maintenance/Defragment", Need.ROOT)
+    LEASE_KEEP_ALIVE = 34, Request(_ETCD + "Lease/LeaseKeepAlive", Need.KEYS, repeats=True)
+    LEASE_TIME_TO_LIVE = 35, Request(_ETCD + "Lease/LeaseTimeToLive", Need.KEYS, repeats=True)
+    LEASE_LEASES = 36, Request(_ETCD + "Lease/LeaseLeases", Need.KEYS, repeats=True)
+    MEMBER_ADD = 37, Request(_ETCD + "Cluster/MemberAdd", Need.ROOT)
+    MEMBER_REMOVE = 38, Request(_ETCD + "Cluster/MemberRemove", Need.ROOT)
+    MEMBER_UPDATE = 39, Request(_ETCD + "Cluster/MemberUpdate", Need.ROOT)
+    MEMBER_LIST = 40, Request(_ETCD + "Cluster/MemberList", Need.USER, repeats=True)
+    MEMBER_PROMOTE = 41, Request(_ETCD + "Cluster/MemberPromote", Need.ROOT)
+    MOVE_LEADER = 42, Request(_ETCD + "Maintenance/MoveLeader", Need.ROOT)
+    HASH_KV = 43, Request(_ETCD + "Maintenance/HashKV", Need.ROOT, repeats=True)
+    AUTH_STATUS = 44, Request(_ETCD + "Auth/AuthStatus", Need.TOKEN, repeats=True)
+    AUTHENTICATE = 45, Request(_ETCD + "Auth/Authenticate", Need.NOTHING, repeats=True)
+    USER_GET = 46, Request(_ETCD + "Auth/UserGet", Need.USER, repeats=True)
+    USER_LIST = 47, Request(_ETCD + "Auth/UserList", Need.ROOT, repeats=True)
+    ROLE_GET = 48, Request(_ETCD + "Auth/RoleGet", Need.USER, repeats=True)
+    ROLE_LIST = 49, Request(_ETCD + "Auth/RoleList", Need.ROOT, repeats=True)
+    AUTH_ENABLE = 50, Request(_ETCD + "Auth/AuthEnable", Need.ROOT, makes_room=True)
+    AUTH_DISABLE = 51, Request(_ETCD + "Auth/AuthDisable", Need.ROOT, makes_room=True)
+    USER_ADD = 52, Request(_ETCD + "Auth/UserAdd", Need.ROOT, makes_room=True)
+    USER_DELETE = 53, Request(_ETCD + "Auth/UserDelete", Need.ROOT, makes_room=True)
+    USER_CHANGE_PASSWORD = 54, Request(
+        _ETCD + "Auth/UserChangePassword", Need.ROOT, makes_room=True)
+    USER_GRANT_ROLE = 55, Request(_ETCD + "Auth/UserGrantRole", Need.ROOT, makes_room=True)
+    USER_REVOKE_ROLE = 56, Request(_ETCD + "Auth/UserRevokeRole", Need.ROOT, makes_room=True)
+    ROLE_ADD = 57, Request(_ETCD + "Auth/RoleAdd", Need.ROOT, makes_room=True)
+    ROLE_DELETE = 58, Request(_ETCD + "Auth/RoleDelete", Need.ROOT, makes_room=True)
+    ROLE_GRANT_PERMISSION = 59, Request(
+        _ETCD + "Auth/RoleGrantPermission", Need.ROOT, makes_room=True)
+    ROLE_REVOKE_PERMISSION = 60, Request(
+        _ETCD + "Auth/RoleRevokePermission", Need.ROOT, makes_room=True)
+    WATCH = 61, Request(_ETCD + "Watch/Watch", Need.WATCH, streams=True)
+    RANGE_STREAM = 62, Request(_ETCD + "KV/RangeStream", Need.KEYS, streams=True)
+    SNAPSHOT = 63, Request(_ETCD + "Maintenance/Snapshot", Need.ROOT, streams=True)
+    DOWNGRADE = 64, Request(_ETCD + "Maintenance/Downgrade", Need.ROOT)
+    RECORD_BACKUP = 65, Request("/kvnodepb.Backups/Record", Need.ROOT)
+    HASH = 66, Request(_ETCD + "Maintenance/Hash", Need.ROOT, repeats=True)
+
+
+REQUESTS: dict[int, Request] = {kind: kind.request for kind in Kind}
+
+NEEDS: dict[str, Need] = {
+    **{request.rpc: request.need for request in REQUESTS.values() if request.rpc},
+    **{f"/v3lockpb.Lock/{name}": Need.KEYS for name in ("Lock", "Unlock")},
+    **{f"/v3electionpb.Election/{name}": Need.KEYS for name in (
+        "Campaign", "Leader", "Observe", "Proclaim", "Resign")},
+    **{f"/grpc.health.v1.Health/{name}": Need.NOTHING for name in ("Check", "List", "Watch")},
+    **{f"/grpc.reflection.{version}.ServerReflection/ServerReflectionInfo": Need.NOTHING
+       for version in ("v1", "v1alpha")},
 }
-"""A new kind that is logged has its row here, and what it does in `_core/state/requests`."""
+"""The authorization for each RPC path. A node refuses to start if an RPC is missing here. Alarm
+also requires ROOT unless it only lists."""
 
 
 class Grpc(IntEnum):
-    """The gRPC status codes that kvnode answers with."""
+    """The gRPC status codes that kvnode responds with."""
 
     OK = 0
     CANCELLED = 1
@@ -169,201 +161,97 @@ class Grpc(IntEnum):
 class Code(IntEnum):
     """Why a request was refused; 0 is success."""
 
-    OK = 0
-    EMPTY_KEY = 1
-    KEY_NOT_FOUND = 2
-    VALUE_PROVIDED = 3
-    LEASE_PROVIDED = 4
-    TOO_MANY_OPS = 5
-    DUPLICATE_KEY = 6
-    INVALID_SORT = 7
-    COMPACTED = 8
-    FUTURE_REV = 9
-    NO_SPACE = 10
-    LEASE_NOT_FOUND = 11
-    LEASE_EXIST = 12
-    LEASE_TTL_TOO_LARGE = 13
-    REQUEST_TOO_LARGE = 14
-    TOO_MANY_REQUESTS = 15
-    TIMEOUT = 16
-    NO_LEADER = 17
-    STOPPED = 18
-    CORRUPT = 19
-    MALFORMED = 20
-    KEY_TOO_LONG = 21
-    UNKNOWN_KIND = 22
-    UNKNOWN_FLAGS = 23
-    OUTCOME_UNKNOWN = 24
-    WINDOW_EXCEEDED = 25
-    APPLIED = 26
-    AUTH_OLD_REVISION = 27
-    PERMISSION_DENIED = 28
-    TOO_MANY_SESSIONS = 29
-    NESTED_TOO_DEEP = 30
-    UNAVAILABLE = 31
-    MEMBER_EXIST = 32
-    PEER_URL_EXIST = 33
-    MEMBER_NOT_FOUND = 34
-    MEMBER_NOT_LEARNER = 35
-    LEARNER_NOT_READY = 36
-    TOO_MANY_LEARNERS = 37
-    MEMBER_BAD_URLS = 38
-    UNHEALTHY = 39
-    NOT_ENOUGH_STARTED = 40
-    NOT_LEADER = 41
-    LEADER_CHANGED = 42
-    BAD_TRANSFEREE = 43
-    TRANSFER_TIMEOUT = 44
-    NOT_FOR_LEARNER = 45
-    QUARANTINED = 46
-    ROOT_USER_NOT_EXIST = 47
-    ROOT_ROLE_NOT_EXIST = 48
-    USER_ALREADY_EXIST = 49
-    USER_EMPTY = 50
-    USER_NOT_FOUND = 51
-    ROLE_ALREADY_EXIST = 52
-    ROLE_NOT_FOUND = 53
-    ROLE_EMPTY = 54
-    AUTH_FAILED = 55
-    PERMISSION_NOT_GIVEN = 56
-    ROLE_NOT_GRANTED = 57
-    PERMISSION_NOT_GRANTED = 58
-    AUTH_NOT_ENABLED = 59
-    INVALID_AUTH_TOKEN = 60
-    INVALID_AUTH_MGMT = 61
-    NO_PASSWORD_USER = 62
-    NAME_TOO_LONG = 63
-    VERIFY_ONLY = 64
-    CANCELLED = 65
+    _value_: int
+    status: tuple[Grpc, str]
+
+    def __new__(cls, number: int, grpc: Grpc = Grpc.OK, text: str = "") -> Code:
+        code = int.__new__(cls, number)
+        code._value_, code.status = number, (grpc, text)
+        return code
+
+    OK = 0, Grpc.OK, ""
+    EMPTY_KEY = 1, Grpc.INVALID_ARGUMENT, "etcdserver: key is not provided"
+    KEY_NOT_FOUND = 2, Grpc.INVALID_ARGUMENT, "etcdserver: key not found"
+    VALUE_PROVIDED = 3, Grpc.INVALID_ARGUMENT, "etcdserver: value is provided"
+    LEASE_PROVIDED = 4, Grpc.INVALID_ARGUMENT, "etcdserver: lease is provided"
+    TOO_MANY_OPS = 5, Grpc.INVALID_ARGUMENT, "etcdserver: too many operations in txn request"
+    DUPLICATE_KEY = 6, Grpc.INVALID_ARGUMENT, "etcdserver: duplicate key given in txn request"
+    INVALID_SORT = 7, Grpc.INVALID_ARGUMENT, "etcdserver: invalid sort option"
+    COMPACTED = 8, Grpc.OUT_OF_RANGE, "etcdserver: mvcc: required revision has been compacted"
+    FUTURE_REV = 9, Grpc.OUT_OF_RANGE, "etcdserver: mvcc: required revision is a future revision"
+    NO_SPACE = 10, Grpc.RESOURCE_EXHAUSTED, "etcdserver: mvcc: database space exceeded"
+    LEASE_NOT_FOUND = 11, Grpc.NOT_FOUND, "etcdserver: requested lease not found"
+    LEASE_EXIST = 12, Grpc.FAILED_PRECONDITION, "etcdserver: lease already exists"
+    LEASE_TTL_TOO_LARGE = 13, Grpc.OUT_OF_RANGE, "etcdserver: too large lease TTL"
+    REQUEST_TOO_LARGE = 14, Grpc.INVALID_ARGUMENT, "etcdserver: request is too large"
+    TOO_MANY_REQUESTS = 15, Grpc.RESOURCE_EXHAUSTED, "etcdserver: too many requests"
+    TIMEOUT = 16, Grpc.UNAVAILABLE, "etcdserver: request timed out"
+    NO_LEADER = 17, Grpc.UNAVAILABLE, "etcdserver: no leader"
+    STOPPED = 18, Grpc.UNAVAILABLE, "etcdserver: server stopped"
+    CORRUPT = 19, Grpc.DATA_LOSS, "etcdserver: corrupt cluster"
+    MALFORMED = 20, Grpc.INTERNAL, "kvnode: request body is not a valid message of its kind"
+    KEY_TOO_LONG = 21, Grpc.INVALID_ARGUMENT, "kvnode: key is longer than 4096 bytes"
+    UNKNOWN_KIND = 22, Grpc.UNIMPLEMENTED, "kvnode: unknown request kind"
+    UNKNOWN_FLAGS = 23, Grpc.INVALID_ARGUMENT, "kvnode: unknown request flags"
+    OUTCOME_UNKNOWN = 24, Grpc.FAILED_PRECONDITION, (
+        "kvnode: outcome unknown: session or sequence is no longer kept, nothing was executed")
+    WINDOW_EXCEEDED = 25, Grpc.RESOURCE_EXHAUSTED, (
+        "kvnode: sequence is beyond the session's window, nothing was executed")
+    APPLIED = 26, Grpc.UNAVAILABLE, (
+        "kvnode: applied by an earlier attempt whose answer is no longer known")
+    AUTH_OLD_REVISION = 27, Grpc.INVALID_ARGUMENT, "etcdserver: revision of auth store is old"
+    PERMISSION_DENIED = 28, Grpc.PERMISSION_DENIED, "etcdserver: permission denied"
+    TOO_MANY_SESSIONS = 29, Grpc.RESOURCE_EXHAUSTED, "kvnode: too many sessions"
+    NESTED_TOO_DEEP = 30, Grpc.INVALID_ARGUMENT, "kvnode: transaction is nested too deep"
+    UNAVAILABLE = 31, Grpc.UNAVAILABLE, "kvnode: the node is restarting one of its processes"
+    MEMBER_EXIST = 32, Grpc.FAILED_PRECONDITION, "etcdserver: member ID already exist"
+    PEER_URL_EXIST = 33, Grpc.FAILED_PRECONDITION, "etcdserver: Peer URLs already exists"
+    MEMBER_NOT_FOUND = 34, Grpc.NOT_FOUND, "etcdserver: member not found"
+    MEMBER_NOT_LEARNER = 35, Grpc.FAILED_PRECONDITION, (
+        "etcdserver: can only promote a learner member")
+    LEARNER_NOT_READY = 36, Grpc.FAILED_PRECONDITION, (
+        "etcdserver: can only promote a learner member which is in sync with leader")
+    TOO_MANY_LEARNERS = 37, Grpc.FAILED_PRECONDITION, (
+        "etcdserver: too many learner members in cluster")
+    MEMBER_BAD_URLS = 38, Grpc.INVALID_ARGUMENT, "etcdserver: given member URLs are invalid"
+    UNHEALTHY = 39, Grpc.UNAVAILABLE, "etcdserver: unhealthy cluster"
+    NOT_ENOUGH_STARTED = 40, Grpc.FAILED_PRECONDITION, (
+        "etcdserver: re-configuration failed due to not enough started members")
+    NOT_LEADER = 41, Grpc.FAILED_PRECONDITION, "etcdserver: not leader"
+    LEADER_CHANGED = 42, Grpc.UNAVAILABLE, "etcdserver: leader changed"
+    BAD_TRANSFEREE = 43, Grpc.FAILED_PRECONDITION, "etcdserver: bad leader transferee"
+    TRANSFER_TIMEOUT = 44, Grpc.UNKNOWN, (
+        "etcdserver: request timed out, leader transfer took too long")
+    NOT_FOR_LEARNER = 45, Grpc.FAILED_PRECONDITION, "etcdserver: rpc not supported for learner"
+    # CORRUPT's status would end clientv3's watches permanently, although other members can serve.
+    QUARANTINED = 46, Grpc.UNAVAILABLE, "etcdserver: corrupt cluster"
+    ROOT_USER_NOT_EXIST = 47, Grpc.FAILED_PRECONDITION, "etcdserver: root user does not exist"
+    ROOT_ROLE_NOT_EXIST = 48, Grpc.FAILED_PRECONDITION, (
+        "etcdserver: root user does not have root role")
+    USER_ALREADY_EXIST = 49, Grpc.FAILED_PRECONDITION, "etcdserver: user name already exists"
+    USER_EMPTY = 50, Grpc.INVALID_ARGUMENT, "etcdserver: user name is empty"
+    USER_NOT_FOUND = 51, Grpc.FAILED_PRECONDITION, "etcdserver: user name not found"
+    ROLE_ALREADY_EXIST = 52, Grpc.FAILED_PRECONDITION, "etcdserver: role name already exists"
+    ROLE_NOT_FOUND = 53, Grpc.FAILED_PRECONDITION, "etcdserver: role name not found"
+    ROLE_EMPTY = 54, Grpc.INVALID_ARGUMENT, "etcdserver: role name is empty"
+    AUTH_FAILED = 55, Grpc.INVALID_ARGUMENT, (
+        "etcdserver: authentication failed, invalid user ID or password")
+    PERMISSION_NOT_GIVEN = 56, Grpc.INVALID_ARGUMENT, "etcdserver: permission not given"
+    ROLE_NOT_GRANTED = 57, Grpc.FAILED_PRECONDITION, "etcdserver: role is not granted to the user"
+    PERMISSION_NOT_GRANTED = 58, Grpc.FAILED_PRECONDITION, (
+        "etcdserver: permission is not granted to the role")
+    AUTH_NOT_ENABLED = 59, Grpc.FAILED_PRECONDITION, "etcdserver: authentication is not enabled"
+    INVALID_AUTH_TOKEN = 60, Grpc.UNAUTHENTICATED, "etcdserver: invalid auth token"
+    INVALID_AUTH_MGMT = 61, Grpc.INVALID_ARGUMENT, "etcdserver: invalid auth management"
+    NO_PASSWORD_USER = 62, Grpc.UNKNOWN, (
+        "auth: authentication failed, password was given for no password user")
+    NAME_TOO_LONG = 63, Grpc.INVALID_ARGUMENT, (
+        "kvnode: a name of a user or role is longer than 500 bytes")
+    VERIFY_ONLY = 64, Grpc.UNKNOWN, "auth: token signing attempted with verify-only key"
+    CANCELLED = 65, Grpc.CANCELLED, "context canceled"
 
 
-STATUS: dict[Code, tuple[Grpc, str]] = {
-    Code.OK: (Grpc.OK, ""),
-    Code.EMPTY_KEY: (Grpc.INVALID_ARGUMENT, "etcdserver: key is not provided"),
-    Code.KEY_NOT_FOUND: (Grpc.INVALID_ARGUMENT, "etcdserver: key not found"),
-    Code.VALUE_PROVIDED: (Grpc.INVALID_ARGUMENT, "etcdserver: value is provided"),
-    Code.LEASE_PROVIDED: (Grpc.INVALID_ARGUMENT, "etcdserver: lease is provided"),
-    Code.TOO_MANY_OPS: (
-        Grpc.INVALID_ARGUMENT,
-        "etcdserver: too many operations in txn request",
-    ),
-    Code.DUPLICATE_KEY: (
-        Grpc.INVALID_ARGUMENT,
-        "etcdserver: duplicate key given in txn request",
-    ),
-    Code.INVALID_SORT: (Grpc.INVALID_ARGUMENT, "etcdserver: invalid sort option"),
-    Code.COMPACTED: (
-        Grpc.OUT_OF_RANGE,
-        "etcdserver: mvcc: required revision has been compacted",
-    ),
-    Code.FUTURE_REV: (
-        Grpc.OUT_OF_RANGE,
-        "etcdserver: mvcc: required revision is a future revision",
-    ),
-    Code.NO_SPACE: (Grpc.RESOURCE_EXHAUSTED, "etcdserver: mvcc: database space exceeded"),
-    Code.LEASE_NOT_FOUND: (Grpc.NOT_FOUND, "etcdserver: requested lease not found"),
-    Code.LEASE_EXIST: (Grpc.FAILED_PRECONDITION, "etcdserver: lease already exists"),
-    Code.LEASE_TTL_TOO_LARGE: (Grpc.OUT_OF_RANGE, "etcdserver: too large lease TTL"),
-    Code.REQUEST_TOO_LARGE: (Grpc.INVALID_ARGUMENT, "etcdserver: request is too large"),
-    Code.TOO_MANY_REQUESTS: (Grpc.RESOURCE_EXHAUSTED, "etcdserver: too many requests"),
-    Code.TIMEOUT: (Grpc.UNAVAILABLE, "etcdserver: request timed out"),
-    Code.NO_LEADER: (Grpc.UNAVAILABLE, "etcdserver: no leader"),
-    Code.STOPPED: (Grpc.UNAVAILABLE, "etcdserver: server stopped"),
-    Code.CORRUPT: (Grpc.DATA_LOSS, "etcdserver: corrupt cluster"),
-    Code.MALFORMED: (Grpc.INTERNAL, "kvnode: request body is not a valid message of its kind"),
-    Code.KEY_TOO_LONG: (Grpc.INVALID_ARGUMENT, "kvnode: key is longer than 4096 bytes"),
-    Code.UNKNOWN_KIND: (Grpc.UNIMPLEMENTED, "kvnode: unknown request kind"),
-    Code.UNKNOWN_FLAGS: (Grpc.INVALID_ARGUMENT, "kvnode: unknown request flags"),
-    Code.OUTCOME_UNKNOWN: (
-        Grpc.FAILED_PRECONDITION,
-        "kvnode: outcome unknown: session or sequence is no longer kept, nothing was executed",
-    ),
-    Code.WINDOW_EXCEEDED: (
-        Grpc.RESOURCE_EXHAUSTED,
-        "kvnode: sequence is beyond the session's window, nothing was executed",
-    ),
-    Code.APPLIED: (
-        Grpc.UNAVAILABLE,
-        "kvnode: applied by an earlier attempt whose answer is no longer known",
-    ),
-    Code.AUTH_OLD_REVISION: (
-        Grpc.INVALID_ARGUMENT,
-        "etcdserver: revision of auth store is old",
-    ),
-    Code.PERMISSION_DENIED: (Grpc.PERMISSION_DENIED, "etcdserver: permission denied"),
-    Code.TOO_MANY_SESSIONS: (Grpc.RESOURCE_EXHAUSTED, "kvnode: too many sessions"),
-    Code.NESTED_TOO_DEEP: (Grpc.INVALID_ARGUMENT, "kvnode: transaction is nested too deep"),
-    Code.UNAVAILABLE: (Grpc.UNAVAILABLE, "kvnode: the node is restarting one of its processes"),
-    Code.MEMBER_EXIST: (Grpc.FAILED_PRECONDITION, "etcdserver: member ID already exist"),
-    Code.PEER_URL_EXIST: (Grpc.FAILED_PRECONDITION, "etcdserver: Peer URLs already exists"),
-    Code.MEMBER_NOT_FOUND: (Grpc.NOT_FOUND, "etcdserver: member not found"),
-    Code.MEMBER_NOT_LEARNER: (
-        Grpc.FAILED_PRECONDITION,
-        "etcdserver: can only promote a learner member",
-    ),
-    Code.LEARNER_NOT_READY: (
-        Grpc.FAILED_PRECONDITION,
-        "etcdserver: can only promote a learner member which is in sync with leader",
-    ),
-    Code.TOO_MANY_LEARNERS: (
-        Grpc.FAILED_PRECONDITION,
-        "etcdserver: too many learner members in cluster",
-    ),
-    Code.MEMBER_BAD_URLS: (Grpc.INVALID_ARGUMENT, "etcdserver: given member URLs are invalid"),
-    Code.UNHEALTHY: (Grpc.UNAVAILABLE, "etcdserver: unhealthy cluster"),
-    Code.NOT_ENOUGH_STARTED: (
-        Grpc.FAILED_PRECONDITION,
-        "etcdserver: re-configuration failed due to not enough started members",
-    ),
-    Code.NOT_LEADER: (Grpc.FAILED_PRECONDITION, "etcdserver: not leader"),
-    Code.LEADER_CHANGED: (Grpc.UNAVAILABLE, "etcdserver: leader changed"),
-    Code.BAD_TRANSFEREE: (Grpc.FAILED_PRECONDITION, "etcdserver: bad leader transferee"),
-    Code.TRANSFER_TIMEOUT: (
-        Grpc.UNKNOWN,
-        "etcdserver: request timed out, leader transfer took too long",
-    ),
-    Code.NOT_FOR_LEARNER: (Grpc.FAILED_PRECONDITION, "etcdserver: rpc not supported for learner"),
-    # Not CORRUPT's status: that ends clientv3's watches for good, and others serve meanwhile.
-    Code.QUARANTINED: (Grpc.UNAVAILABLE, "etcdserver: corrupt cluster"),
-    Code.ROOT_USER_NOT_EXIST: (Grpc.FAILED_PRECONDITION, "etcdserver: root user does not exist"),
-    Code.ROOT_ROLE_NOT_EXIST: (
-        Grpc.FAILED_PRECONDITION,
-        "etcdserver: root user does not have root role",
-    ),
-    Code.USER_ALREADY_EXIST: (Grpc.FAILED_PRECONDITION, "etcdserver: user name already exists"),
-    Code.USER_EMPTY: (Grpc.INVALID_ARGUMENT, "etcdserver: user name is empty"),
-    Code.USER_NOT_FOUND: (Grpc.FAILED_PRECONDITION, "etcdserver: user name not found"),
-    Code.ROLE_ALREADY_EXIST: (Grpc.FAILED_PRECONDITION, "etcdserver: role name already exists"),
-    Code.ROLE_NOT_FOUND: (Grpc.FAILED_PRECONDITION, "etcdserver: role name not found"),
-    Code.ROLE_EMPTY: (Grpc.INVALID_ARGUMENT, "etcdserver: role name is empty"),
-    Code.AUTH_FAILED: (
-        Grpc.INVALID_ARGUMENT,
-        "etcdserver: authentication failed, invalid user ID or password",
-    ),
-    Code.PERMISSION_NOT_GIVEN: (Grpc.INVALID_ARGUMENT, "etcdserver: permission not given"),
-    Code.ROLE_NOT_GRANTED: (
-        Grpc.FAILED_PRECONDITION,
-        "etcdserver: role is not granted to the user",
-    ),
-    Code.PERMISSION_NOT_GRANTED: (
-        Grpc.FAILED_PRECONDITION,
-        "etcdserver: permission is not granted to the role",
-    ),
-    Code.AUTH_NOT_ENABLED: (Grpc.FAILED_PRECONDITION, "etcdserver: authentication is not enabled"),
-    Code.INVALID_AUTH_TOKEN: (Grpc.UNAUTHENTICATED, "etcdserver: invalid auth token"),
-    Code.INVALID_AUTH_MGMT: (Grpc.INVALID_ARGUMENT, "etcdserver: invalid auth management"),
-    Code.NO_PASSWORD_USER: (
-        Grpc.UNKNOWN,
-        "auth: authentication failed, password was given for no password user",
-    ),
-    Code.NAME_TOO_LONG: (
-        Grpc.INVALID_ARGUMENT,
-        "kvnode: a name of a user or role is longer than 500 bytes",
-    ),
-    Code.VERIFY_ONLY: (Grpc.UNKNOWN, "auth: token signing attempted with verify-only key"),
-    Code.CANCELLED: (Grpc.CANCELLED, "context canceled"),
-}
-
+STATUS = {code: code.status for code in Code}
 _BY_STATUS = {row: code for code, row in STATUS.items()}
 NEAREST = {
     Grpc.OK: Code.OK,
@@ -373,11 +261,11 @@ NEAREST = {
     Grpc.RESOURCE_EXHAUSTED: Code.TOO_MANY_REQUESTS,
     Grpc.PERMISSION_DENIED: Code.PERMISSION_DENIED,
 }
-"""For texts that have no code of their own; MALFORMED for other statuses."""
+"""The code for an unknown text, by its gRPC status. Other statuses map to MALFORMED."""
 
 
 def code_of(status: int, text: str) -> tuple[Code, str]:
-    """The code of a gRPC status, and its text where the code does not say it."""
+    """Returns the code for a gRPC status and text, plus the text if the code does not imply it."""
     code = _BY_STATUS.get((Grpc(status), text))
     if code is None:
         return NEAREST.get(Grpc(status), Code.MALFORMED), text
@@ -388,75 +276,22 @@ AGAIN = frozenset({
     Code.TIMEOUT, Code.NO_LEADER, Code.STOPPED, Code.AUTH_OLD_REVISION, Code.UNAVAILABLE,
     Code.NOT_LEADER, Code.QUARANTINED, Code.UNHEALTHY,
 })
-"""The same request may be sent again: a write with its session and sequence."""
+"""After these, the request may be sent again. A write must keep its session and sequence."""
 MAYBE = frozenset({
     Code.TIMEOUT, Code.STOPPED, Code.UNAVAILABLE, Code.LEADER_CHANGED, Code.TRANSFER_TIMEOUT,
 })
-"""Nobody knows whether a write without a session was executed."""
-
-
-class Need(IntEnum):
-    """What a request asks of its user while authentication is on."""
-
-    NOTHING = 0
-    """Open to everybody."""
-    USER = 1
-    """Any user."""
-    ROOT = 2
-    """A user with the role root."""
-    KEYS = 3
-    """Rights on what it names. They are looked at where it is executed or answered."""
-    WATCH = 4
-    """The same; a refusal ends the watch, not its stream."""
-    TOKEN = 5
-    """Open to everybody, but not with a token that does not count."""
-
-
-_ETCD = "/etcdserverpb."
-NEEDS: dict[str, Need] = {
-    _ETCD + "Auth/Authenticate": Need.NOTHING,
-    _ETCD + "Auth/AuthStatus": Need.TOKEN,
-    **{_ETCD + name: Need.USER for name in (
-        "Auth/RoleGet", "Auth/UserGet", "Cluster/MemberList", "Maintenance/Alarm",
-        "Maintenance/Status",
-    )},
-    **{_ETCD + name: Need.ROOT for name in (
-        "Auth/AuthDisable", "Auth/AuthEnable", "Auth/RoleAdd", "Auth/RoleDelete",
-        "Auth/RoleGrantPermission", "Auth/RoleList", "Auth/RoleRevokePermission", "Auth/UserAdd",
-        "Auth/UserChangePassword", "Auth/UserDelete", "Auth/UserGrantRole", "Auth/UserList",
-        "Auth/UserRevokeRole", "Cluster/MemberAdd", "Cluster/MemberPromote",
-        "Cluster/MemberRemove", "Cluster/MemberUpdate", "KV/Compact", "Maintenance/Defragment",
-        "Maintenance/Downgrade", "Maintenance/Hash", "Maintenance/HashKV",
-        "Maintenance/MoveLeader", "Maintenance/Snapshot",
-    )},
-    **{_ETCD + name: Need.KEYS for name in (
-        "KV/DeleteRange", "KV/Put", "KV/Range", "KV/RangeStream", "KV/Txn", "Lease/LeaseGrant",
-        "Lease/LeaseKeepAlive", "Lease/LeaseLeases", "Lease/LeaseRevoke", "Lease/LeaseTimeToLive",
-    )},
-    _ETCD + "Watch/Watch": Need.WATCH,
-    "/kvnodepb/PutBatch": Need.KEYS,
-    "/kvnodepb/TxnBatch": Need.KEYS,
-    "/kvnodepb/SessionClose": Need.NOTHING,
-    "/kvnodepb.Backups/Record": Need.ROOT,
-    **{f"/v3lockpb.Lock/{name}": Need.KEYS for name in ("Lock", "Unlock")},
-    **{f"/v3electionpb.Election/{name}": Need.KEYS for name in (
-        "Campaign", "Leader", "Observe", "Proclaim", "Resign")},
-    **{f"/grpc.health.v1.Health/{name}": Need.NOTHING for name in ("Check", "List", "Watch")},
-    **{f"/grpc.reflection.{version}.ServerReflection/ServerReflectionInfo": Need.NOTHING
-       for version in ("v1", "v1alpha")},
-}
-"""A node starts only if each RPC and each request of native clients has its row. Alarm asks for
-ROOT unless it only lists."""
+"""After these, a write without a session may or may not have been executed."""
 
 USER_NOBODY = 0
-"""A client that named no user."""
+"""The client did not log in."""
 USER_OLD = 0x80000000
-"""Beside a user's number: by a signed token that is older than the last change of users."""
+"""A flag on a user's number: the signed token predates the last change to users or roles."""
 USER_STRANGERS = 0xF0000000
-"""Numbers from here on are no user's; up to the next, calls whose token is not known here yet."""
+"""Numbers from here up are not users. Those below USER_UNKNOWN mark calls whose token this member
+does not know yet."""
 USER_UNKNOWN = 0xFFFFFFFD
-"""A certificate or a signed token names somebody who is not there."""
+"""A certificate or a signed token names a user who does not exist."""
 USER_INVALID = 0xFFFFFFFE
-"""A token that does not count, or not any more."""
+"""The token is invalid or has expired."""
 USER_NODE = 0xFFFFFFFF
 """The node itself, which may do everything."""

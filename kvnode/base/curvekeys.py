@@ -1,9 +1,8 @@
-"""Files of CURVE keys, which protect the native port: a key is 40 characters of ZeroMQ's Z85.
+"""Reads files of CURVE keys, which protect the native port. A key is 40 characters of Z85.
 
     rq:rM>}U?@Lns47E1%kR.o@n%FcmmsL/@{H8]yf7      a deployment script
 
-A line has a key and after it whatever one wants to note; a line that begins with "# " is a note.
-Callers: config's checks, the gateway's native port, the client, the command `zmq-key`.
+Each line has a key, optionally followed by a comment. A line that starts with "# " is a comment.
 """
 
 from __future__ import annotations
@@ -16,7 +15,7 @@ _KEY = re.compile(r"[0-9A-Za-z.\-:+=^!/*?&<>()\[\]{}@%$#]{40}")
 
 
 def read_keys(path: str) -> list[str]:
-    """The keys of a file. Errors: ConfigError."""
+    """Returns the keys in a file. Errors: ConfigError."""
     try:
         with open(path, encoding="utf-8") as file:
             lines = file.read().splitlines()
@@ -29,14 +28,14 @@ def read_keys(path: str) -> list[str]:
             continue
         if _KEY.fullmatch(word) is None:
             # Do not quote the line: it may be a truncated secret.
-            raise ConfigError(f"{path}, line {number}: no key of 40 characters (Z85)")
+            raise ConfigError(f"{path}, line {number}: expected a key of 40 characters (Z85)")
         keys.append(word)
     return keys
 
 
 def read_key(path: str) -> str:
-    """The one key of a file. Errors: ConfigError."""
+    """Returns the only key in a file. Errors: ConfigError."""
     keys = read_keys(path)
     if len(keys) != 1:
-        raise ConfigError(f"{path}: must have one key, and has {len(keys)}")
+        raise ConfigError(f"{path}: must have one key, but has {len(keys)}")
     return keys[0]

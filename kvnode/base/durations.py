@@ -1,4 +1,4 @@
-"""Durations as Go writes them, in flags of nodes and of clients."""
+"""Parses durations in Go's syntax, for the flags of nodes and clients."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ _SECONDS = {"ns": 1e-9, "us": 1e-6, "µs": 1e-6, "ms": 1e-3, "s": 1.0, "m": 60.0
 
 
 def parse_duration(value: object) -> float:
-    """Seconds from Go's form (1h30m, -300ms, 0); an integer of the file is nanoseconds, as etcd's.
+    """Converts 1h30m, -300ms or 0 to seconds. Errors: ValueError.
 
-    Float seconds are given back exactly by `10m`, `0.5s` and the like.
+    As in etcd, an integer in the config file means nanoseconds.
     """
     if isinstance(value, int) and not isinstance(value, bool):
         return value / 1e9

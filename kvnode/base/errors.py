@@ -13,14 +13,14 @@ class KvnodeError(Exception):
 
 
 class CallerError(KvnodeError):
-    """The caller asked for something that can't be done; the text says what to do."""
+    """The caller requested something that can't be done. The message explains what to do."""
 
 
 class RequestError(CallerError):
     """A request was refused by the node.
 
-    `code` is the refusal code, `grpc` its gRPC status, `text` the sentence a gRPC client would see,
-    `detail` what the node added to it.
+    `code` is the refusal code, `grpc` its gRPC status, `text` the message a gRPC client would see,
+    and `detail` any explanation that the node added.
     """
 
     def __init__(self, code: Code, detail: str = "") -> None:
@@ -31,7 +31,7 @@ class RequestError(CallerError):
 
     @classmethod
     def of_grpc(cls, status: int, text: str) -> RequestError:
-        """What a gRPC server said, in its own words; `code` is the nearest for an unknown text."""
+        """Wraps a gRPC status, keeping its text. An unknown text gets the nearest `code`."""
         error = cls(code_of(status, text)[0])
         error.grpc, error.text = Grpc(status), text
         error.args = (text,)
@@ -39,7 +39,7 @@ class RequestError(CallerError):
 
 
 class CompactedError(RequestError):
-    """History that was asked for is gone. `revision`: the oldest that can still be read."""
+    """The requested history was compacted. `revision` is the oldest that can still be read."""
 
     def __init__(self, revision: int) -> None:
         self.revision = revision
@@ -67,19 +67,19 @@ class NewerFormatError(CallerError):
 
 
 class PeerError(KvnodeError):
-    """The other side of a connection broke the protocol; the connection ends."""
+    """The other side broke the protocol, and the connection is closed."""
 
 
 class DecodeError(PeerError):
-    """Bytes are not what their frame or kind says."""
+    """The bytes are not a valid frame or message of the expected kind."""
 
 
 class UnavailableError(PeerError):
-    """No node answered in time, and nothing was changed."""
+    """No node responded in time, and nothing was changed."""
 
 
 class UncertainError(UnavailableError):
-    """The answer to a write was lost: it may have been executed, or not. It is not repeated."""
+    """The response to a write was lost. It may or may not have run, and it is not retried."""
 
 
 class DiskError(KvnodeError):
@@ -87,9 +87,9 @@ class DiskError(KvnodeError):
 
 
 class CorruptionError(DiskError):
-    """Stored bytes are damaged where they were known to be durable.
+    """Data that was known to be durable is damaged.
 
-    `path` and `offset` (bytes) say where; the text says what to do.
+    `path` and `offset` (bytes) locate the damage. The message explains what to do.
     """
 
     def __init__(self, text: str, path: str = "", offset: int = 0) -> None:

@@ -1,7 +1,7 @@
-"""Packages that only a part of kvnode needs, and what is said where they are missing.
+"""Checks for optional dependencies.
 
-`pip install kvnode` brings what a client needs. The packages that run a part call `need`, so that
-their first import says which command installs the rest.
+`pip install kvnode` installs only what a client needs. Other parts of kvnode call `need` when they
+are imported, so that the error shows the command that installs the rest.
 """
 
 from __future__ import annotations
@@ -12,12 +12,10 @@ from kvnode.base.errors import CallerError
 
 
 class MissingExtraError(CallerError, ImportError):
-    """A part of kvnode was asked for whose packages are not installed."""
+    """The dependencies of this part of kvnode are not installed."""
 
 
 def need(extra: str, package: str, what: str) -> None:
-    """Raises MissingExtraError unless `package`, one of the extra's, is installed."""
+    """Raises MissingExtraError unless `package`, which belongs to `extra`, is installed."""
     if find_spec(package) is None:
-        raise MissingExtraError(
-            f"{what} needs packages that a client does without: pip install 'kvnode[{extra}]'"
-        )
+        raise MissingExtraError(f"{what} needs extra packages: pip install 'kvnode[{extra}]'")

@@ -1,83 +1,67 @@
-"""Named places where a process of a test's node dies or drops a message; nothing otherwise.
+"""Named points at which a test can kill a process or make it drop a message.
 
-Role: `hit("name")` stands at places whose failure must be survivable. In normal runs it is one
-look into an empty dictionary.
-Callers: server/. The simulator puts an action at a point; fault tests set points through the
-environment, which children inherit:
+The server calls `hit("name")` wherever it must survive a failure. Outside tests this costs one
+lookup in an empty dictionary. The simulator installs actions with `put`. Fault tests use variables,
+which child processes inherit:
 
     KVNODE_FAILPOINT      ROLE:NAME:N[:drop], several separated by commas
-    KVNODE_FAILPOINT_DIR  folder of the marks of points that fired
+    KVNODE_FAILPOINT_DIR  directory for the marker files of points that have fired
 
-ROLE is gateway, consensus, applier or supervisor. Without `drop` the process sends itself SIGKILL
-at the N-th pass, once for all incarnations: the mark ROLE:NAME:N in the folder says that it did.
-With `drop`, `hit` is True at every N-th pass, and its caller leaves out the message.
+ROLE is gateway, consensus, applier or supervisor. Without `drop`, the process sends itself SIGKILL
+on the N-th pass. The marker file ROLE:NAME:N keeps later incarnations from doing so again. With
+`drop`, `hit` returns True on every N-th pass, and the caller drops its message.
 """
 
 from __future__ import annotations
 
 import os
+import re
 import signal
-from collections.abc import Callable
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator
+from functools import partial
+from itertools import count
 
 VARIABLE = "KVNODE_FAILPOINT"
 FOLDER_VARIABLE = "KVNODE_FAILPOINT_DIR"
 
-
-@dataclass
-class _Point:
-    """One armed point, called at each pass. `mark`: the file to leave before dying; empty: drop
-    instead."""
-
-    every: int
-    mark: str
-    passes: int = 0
-
-    def __call__(self) -> bool:
-        self.passes += 1
-        if self.passes % self.every:
-            return False
-        if not self.mark:
-            return True
-        os.close(os.open(self.mark, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600))
-        os.kill(os.getpid(), signal.SIGKILL)
-        return False
-
-
 armed: dict[str, Callable[[], bool]] = {}
-"""Compiled code looks into it before it calls `hit`."""
+"""The action of each armed point. Compiled code checks this before it calls `hit`."""
+
+
+def _fire(passes: Iterator[int], every: int, marker: str) -> bool:
+    """Counts a pass. When the point is due, dies if there is a `marker`, or else returns True."""
+    due = next(passes) % every == 0
+    if due and marker:
+        os.close(os.open(marker, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600))
+        os.kill(os.getpid(), signal.SIGKILL)
+    return due and not marker
 
 
 def arm(role: str) -> None:
-    """Arms this process' points. ValueError for a point that can't be read."""
+    """Arms the points of this process. Errors: ValueError for a malformed point."""
     armed.clear()
     for text in filter(None, os.environ.get(VARIABLE, "").split(",")):
-        words = text.split(":")
-        if len(words) not in (3, 4) or not words[2].isdigit() or words[3:] not in ([], ["drop"]):
+        point = re.fullmatch(r"(?P<role>[^:]*):(?P<name>[^:]*):(?P<n>\d+)(?P<drop>:drop)?", text)
+        if not point:
             raise ValueError(f'{VARIABLE} has "{text}", not ROLE:NAME:N or ROLE:NAME:N:drop')
-        if words[0] != role:
-            continue
-        mark = ""
-        if len(words) == 3:
-            mark = os.path.join(os.environ[FOLDER_VARIABLE], ":".join(words))
-            if os.path.exists(mark):
-                continue
-        armed[words[1]] = _Point(int(words[2]), mark)
+        if point["role"] == role:
+            marker = "" if point["drop"] else os.path.join(os.environ[FOLDER_VARIABLE], text)
+            if not os.path.exists(marker):
+                armed[point["name"]] = partial(_fire, count(1), int(point["n"]), marker)
 
 
 def put(name: str, action: Callable[[], bool] | None) -> None:
-    """Calls `action` whenever the process passes `name`, in place of what stood there; None: calls
-    nothing any more."""
+    """Sets the action to call whenever the process passes `name`. None disarms the point."""
     armed.pop(name, None)
     if action is not None:
         armed[name] = action
 
 
 def points() -> frozenset[str]:
-    """Names of the armed points."""
+    """Returns the names of the armed points."""
     return frozenset(armed)
 
 
 def hit(name: str) -> bool:
-    """The process passes `name`: True when its message is to be dropped; may not return."""
+    """Passes the point `name`. Returns True if the message must be dropped. May not return."""
     return name in armed and armed[name]()

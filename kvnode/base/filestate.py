@@ -1,4 +1,4 @@
-"""Whether a file has changed since it was last read."""
+"""Detects whether a file has changed since it was last read."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import os
 
 
 def file_state(path: str) -> tuple[int, ...]:
-    """What differs after somebody has written or replaced the file; () if there is none."""
+    """Returns a value that changes when the file is written or replaced, or () if it is missing."""
     try:
         stat = os.stat(path)
     except OSError:

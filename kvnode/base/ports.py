@@ -1,7 +1,4 @@
-"""Network ports and the addresses made of them: defaults, URLs, ZeroMQ endpoints.
-
-Callers: config, supervisor, command line. Only text in and text out; nothing is resolved or bound.
-"""
+"""Default ports, URLs and ZeroMQ endpoints. Nothing here resolves a name or binds a socket."""
 
 from __future__ import annotations
 
@@ -16,20 +13,20 @@ CLIENT_PORT = 2379
 PEER_PORT = 2380
 ZMQ_PORT = 2382
 ZMQ_PORT_OFFSET = ZMQ_PORT - CLIENT_PORT
-"""--listen-zmq-urls by default: on loopback, the client URL's port + this."""
+"""By default the native protocol listens on loopback, this far above the client port."""
 ANY_HOSTS = frozenset({"0.0.0.0", "::", "*"})
 
 DEFAULT_ENDPOINT = f"tcp://127.0.0.1:{ZMQ_PORT}"
 
 
 SCHEMES = ("http", "https", "unix", "unixs")
-"""Of URLs for clients and members; https and unixs have TLS."""
+"""The schemes of client and peer URLs. https and unixs use TLS."""
 
 
 class Address(NamedTuple):
-    """A parsed URL: scheme, host without brackets, port (0: any that is free).
+    """A parsed URL: scheme, host without brackets, and port (0: any free port).
 
-    Of a Unix socket `host` is the path.
+    For a Unix socket, `host` is the path.
     """
 
     scheme: str
@@ -43,7 +40,7 @@ class Address(NamedTuple):
 
     @property
     def netloc(self) -> str:
-        """HOST:PORT, an IPv6 address in brackets."""
+        """HOST:PORT, with brackets around an IPv6 address."""
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
 
     @property
@@ -58,18 +55,18 @@ class Address(NamedTuple):
 
 
 def plain_url(url: str) -> str:
-    """`url` as it is kept and compared: its scheme in lower case."""
+    """Returns `url` with a lower-case scheme, the form in which it is stored and compared."""
     scheme, colon, rest = url.partition(":")
     return scheme.lower() + colon + rest
 
 
 def has_tls(url: str) -> bool:
-    """Whether a client URL is served with TLS."""
+    """Returns whether a URL uses TLS."""
     return url.startswith(("https:", "unixs:"))
 
 
 def parse_url(text: str, schemes: tuple[str, ...]) -> Address:
-    """Reads SCHEME://HOST:PORT or unix:PATH; ConfigError says what is wrong with it."""
+    """Parses SCHEME://HOST:PORT or unix:PATH. Errors: ConfigError."""
     split = urlsplit(text)
     if split.scheme not in schemes:
         raise ConfigError(f'"{text}" must begin with {" or ".join(s + "://" for s in schemes)}')
@@ -92,7 +89,7 @@ def parse_url(text: str, schemes: tuple[str, ...]) -> Address:
 
 
 def zmq_endpoint(address: Address) -> str:
-    """What ZeroMQ binds: it takes numeric addresses and interface names, not "localhost"."""
+    """Returns the ZeroMQ endpoint for an address. ZeroMQ cannot bind to the name "localhost"."""
     if address.is_unix:
         return f"ipc://{address.host}"
     host = "127.0.0.1" if address.host == "localhost" else address.host
@@ -100,8 +97,8 @@ def zmq_endpoint(address: Address) -> str:
 
 
 def default_zmq_url(client_url: str) -> str:
-    """The native listener beside a client URL: for this machine alone, since the native protocol
-    has neither TLS nor users."""
+    """Returns the default native listener for a client URL. It is always on loopback, because the
+    native protocol is not encrypted by default."""
     address = parse_url(client_url, SCHEMES)
     if address.is_unix:
         return DEFAULT_ENDPOINT
@@ -109,18 +106,19 @@ def default_zmq_url(client_url: str) -> str:
         address = address._replace(host="127.0.0.1")
     port = address.port and address.port + ZMQ_PORT_OFFSET
     if port > 65535:
-        raise ConfigError(
-            f'"{client_url}": its port + {ZMQ_PORT_OFFSET} is not a port: set --listen-zmq-urls'
-        )
+        raise ConfigError(f'"{client_url}": native port {port} is too high: set --listen-zmq-urls')
     return zmq_endpoint(Address("tcp", address.host, port))
 
 
 def reachable_zmq_urls(
     listeners: Iterable[str], peer_urls: Iterable[str], client_urls: Iterable[str]
 ) -> tuple[str, ...]:
-    """What a member with these native listeners tells the cluster of them: those on all interfaces
-    by the hosts that it tells its clients, those on loopback only if all its URLs are: then nobody
-    on another machine asks, where the address would name that machine."""
+    """Returns the native URLs that a member advertises.
+
+    A listener on all interfaces is advertised with the hosts of the client URLs. A loopback
+    listener is advertised only if all the member's URLs are on loopback. Otherwise a remote client
+    could receive the address, and would connect to its own machine.
+    """
     clients = [parse_url(url, SCHEMES) for url in client_urls]
     peers = [parse_url(url, SCHEMES) for url in peer_urls]
     own = [parse_url(url, ("tcp",)) for url in listeners]
@@ -131,5 +129,4 @@ def reachable_zmq_urls(
         if address.host in ANY_HOSTS:
             hosts = [client.host for client in clients if not client.is_unix]
         found |= {address._replace(host=host) for host in hosts if host not in ANY_HOSTS}
-    told = (address for address in found if on_one_machine or not address.is_loopback)
-    return tuple(sorted(map(zmq_endpoint, told)))
+    return tuple(sorted(zmq_endpoint(a) for a in found if on_one_machine or not a.is_loopback))

@@ -1,28 +1,29 @@
-"""What the system says of this node's processes, for metrics.
+"""Reads the combined resource usage of a node's processes from /proc, for metrics.
 
-Role: one reading of /proc for a set of process ids, summed up so that it is true of the node.
-Caller: server/gateway/httpsite. Blocking: reads of /proc, some 50 microseconds a process.
+Blocking: about 50 microseconds per process.
 
-Several processes share the pages of the map and of the interpreter: memory is the sum of what is
-each one's own plus the largest share in files, not the sum of the resident sizes. What a process
-still shares with the supervisor that it was forked from, some 10 MB, counts as its own: to know
-better the system would have to walk through every page of the map.
+The processes share the pages of the map and of the interpreter, so their resident sizes can't be
+added up. Memory is the sum of their private memory plus the largest file-backed size. About 10 MB
+that a process still shares with the supervisor after the fork count as private. An exact figure
+would make the kernel walk every page of the map.
 """
 
 from __future__ import annotations
 
 import os
+import re
 import resource
 import time
 from collections.abc import Iterable
 from dataclasses import dataclass
+from pathlib import Path
 
 _TICKS = os.sysconf("SC_CLK_TCK")
 
 
 @dataclass(frozen=True)
 class Use:
-    """Of all processes together; descriptors are those of the one nearest to its limit."""
+    """Totals of all processes. The descriptor counts are from the process nearest its limit."""
 
     cpu_seconds: float
     resident_bytes: int
@@ -30,29 +31,31 @@ class Use:
     descriptors: int
     descriptors_max: int
     start_seconds: float
-    """Unix time at which the oldest of them began."""
+    """The Unix time at which the oldest process started."""
     received_bytes: int = 0
     sent_bytes: int = 0
-    """By IP, of all in this network namespace."""
+    """Both byte counts are the IP traffic of the whole network namespace."""
     virtual_bytes_max: int = 0
 
 
 def read_use(pids: Iterable[int]) -> Use:
-    """A reading; processes that are gone are left out."""
+    """Returns the current usage. Processes that have exited are skipped."""
     cpu = own = files = virtual = 0
     descriptors, descriptors_max = 0, resource.getrlimit(resource.RLIMIT_NOFILE)[0]
     start = 0.0
     for pid in pids:
         try:
-            fields = _read(f"/proc/{pid}/stat").rpartition(") ")[2].split()
-            status = _status(_read(f"/proc/{pid}/status"))
-            opened = _descriptors(pid)
-            limit = _limit(pid)
+            fields = Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2].split()
+            sizes = re.findall(r"(Rss\w+):\s+(\d+) kB", Path(f"/proc/{pid}/status").read_text())
+            # Since Linux 6.2 the directory's size is its number of entries. Before, it was 0.
+            opened = os.stat(f"/proc/{pid}/fd").st_size or len(os.listdir(f"/proc/{pid}/fd"))
+            limit = max(resource.prlimit(pid, resource.RLIMIT_NOFILE)[0], 0) or 1 << 30
         except OSError:
             continue
         cpu += int(fields[11]) + int(fields[12])
-        began = int(fields[19]) / _TICKS
-        start = min(start, began) if start else began
+        status = {name: int(kib) << 10 for name, kib in sizes}
+        started = int(fields[19]) / _TICKS
+        start = min(start, started) if start else started
         virtual += int(fields[20])
         own += status.get("RssAnon", 0) + status.get("RssShmem", 0)
         files = max(files, status.get("RssFile", 0))
@@ -65,36 +68,9 @@ def read_use(pids: Iterable[int]) -> Use:
     )
 
 
-def _read(path: str) -> str:
-    with open(path) as file:
-        return file.read()
-
-
 def _octets() -> tuple[int, int]:
-    """Bytes that came and went."""
-    lines = _read("/proc/net/netstat").splitlines()
+    """Returns the bytes received and sent."""
+    lines = Path("/proc/net/netstat").read_text().splitlines()
     names, values = (line.split() for line in lines if line.startswith("IpExt:"))
     found = dict(zip(names, values, strict=True))
     return int(found["InOctets"]), int(found["OutOctets"])
-
-
-def _status(text: str) -> dict[str, int]:
-    """The sizes of /proc/PID/status, in bytes."""
-    sizes = {}
-    for line in text.splitlines():
-        name, _, value = line.partition(":")
-        words = value.split()
-        if len(words) == 2 and words[1] == "kB":
-            sizes[name] = int(words[0]) << 10
-    return sizes
-
-
-def _descriptors(pid: int) -> int:
-    # Since Linux 6.2 the folder's size is its count; before it was 0.
-    path = f"/proc/{pid}/fd"
-    return os.stat(path).st_size or len(os.listdir(path))
-
-
-def _limit(pid: int) -> int:
-    soft = resource.prlimit(pid, resource.RLIMIT_NOFILE)[0]
-    return soft if soft > 0 else 1 << 30

@@ -1,12 +1,12 @@
-"""The native protocol in one table: messages, their fields, limits.
+"""The definition of the native protocol: messages, fields and limits.
 
-Kinds of requests and refusal codes stand in `codes`. From both are made, by `make data-rewrite`,
-the constants and structs of `_core/codec/native.pxd` and `_core/shared/codes.pxd` and the tables of
-docs/protocol.md; `net/native` packs by these rows.
+Request kinds and refusal codes are in `codes`. From both modules, `make data-rewrite` generates
+`_core/codec/native.pxd`, `_core/shared/codes.pxd` and the tables of docs/protocol.md. `net/native`
+uses these definitions to pack messages.
 
-A number or an offset never changes its meaning. What is new gets a new number, or a field that was
-zero until now: a receiver ignores fields, flags and states that it does not know. So what must not
-be ignored needs a new opcode or kind, which an older receiver refuses.
+A number or offset never changes its meaning. A new feature gets a new number, or a field that used
+to be zero. Receivers ignore unknown fields, flags and states. Anything that must not be ignored
+therefore needs a new opcode or kind, which an older receiver refuses.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from kvnode.base.codes import Kind
 
 MAGIC = b"KVN1"
 VERSION = 1
-"""The one version of the protocol that this code speaks."""
+"""The only protocol version that this code supports."""
 
 
 class Field(NamedTuple):
@@ -28,7 +28,7 @@ class Field(NamedTuple):
     type: str
     """u8, u16, u32, u64, or 4s for four bytes."""
     name: str
-    """As code calls it; "" for what is zero."""
+    """The name used in code. It is empty for reserved fields, which are zero."""
     text: str = ""
 
 
@@ -42,11 +42,10 @@ HEADER = (
     Field("u64", "session", "session, 0 = none (REQUESTS, GOODBYE)"),
     Field("u64", "lowest", "lowest open sequence (REQUESTS)"),
 )
-"""What every message begins with."""
+"""The start of every message."""
 
 REQUEST = (
-    Field("u32", "id", "id, chosen by the client, unused by its unanswered requests of this "
-                       "connection"),
+    Field("u32", "id", "id, chosen by the client, unique among the connection's pending requests"),
     Field("u32", "size", "length of the body"),
     Field("u8", "kind", "kind"),
     Field("u8", "flags", "flags, 0"),
@@ -60,15 +59,16 @@ ANSWER = (
     Field("u32", "id", "id of the request"),
     Field("u32", "size", "length of the body"),
     Field("u8", "code", "code: 0, or why the request was refused"),
-    Field("u8", "state", "state, a sum: 1 repeated (see Sessions); 2 more answers follow, "
-                         "4 the message goes on in the next one (see Streams)"),
+    Field("u8", "state", "state bits: 1 repeated (see Sessions); 2 more responses follow, "
+                         "4 the message continues in the next one (see Streams)"),
     Field("u16", "", "0"),
     Field("u32", "", "0"),
 )
 """An item of ANSWERS; its body follows."""
 
+
 class State(IntFlag):
-    """How an answer came about, and whether it is all."""
+    """Whether a response repeats an earlier outcome, and whether more follows."""
 
     EXECUTED = 0
     REPEATED = 1
@@ -77,7 +77,7 @@ class State(IntFlag):
 
 
 class Opcode(IntEnum):
-    """What a message is."""
+    """The type of a message."""
 
     HELLO = 1
     HELLO_OK = 2
@@ -99,17 +99,17 @@ MESSAGES: dict[Opcode, tuple[str, str]] = {
     Opcode.HELLO_OK: ("gateway", "protobuf `kvnodepb.HelloOk`"),
     Opcode.REQUESTS: ("client", "`count` items"),
     Opcode.ANSWERS: ("gateway", "`count` items"),
-    Opcode.PING: ("client", "any bytes, to come back in PONG"),
+    Opcode.PING: ("client", "any bytes, echoed in PONG"),
     Opcode.PONG: ("gateway", "the bytes of the PING"),
     Opcode.GOODBYE: ("client", "nothing; the session's number is in the header"),
-    Opcode.ERROR: ("gateway", "u32 code, UTF-8 text; the connection has ended"),
+    Opcode.ERROR: ("gateway", "u32 code, UTF-8 text; the connection is closed"),
     Opcode.CREDIT: ("gateway", "u64: the credit from now on, in bytes"),
-    Opcode.UNKNOWN: ("gateway", "u32 opcode of a message that it does not know and has ignored"),
-    Opcode.CANCEL: ("client", "u32 id of a request that it gives up; see Streams"),
-    Opcode.TAKEN: ("client", "u32 id of a stream, u32 bytes that it has used of it; see Streams"),
-    Opcode.LEAVING: ("gateway", "nothing; it ends soon: see The end of a connection"),
+    Opcode.UNKNOWN: ("gateway", "u32 opcode of an unknown message, which was ignored"),
+    Opcode.CANCEL: ("client", "u32 id of the request to cancel; see Streams"),
+    Opcode.TAKEN: ("client", "u32 id of a stream, u32 bytes consumed from it; see Streams"),
+    Opcode.LEAVING: ("gateway", "nothing; the gateway is stopping: see The end of a connection"),
 }
-"""Who sends it, and what follows the header."""
+"""The sender of each message, and the content after its header."""
 
 
 class Part(NamedTuple):
@@ -122,13 +122,13 @@ class Part(NamedTuple):
 
 
 HELLO = (
-    Part(1, "uint32", "version_min", "the oldest version that the client speaks: 1"),
+    Part(1, "uint32", "version_min", "the oldest version that the client supports: 1"),
     Part(2, "uint32", "version_max", "the newest: 1"),
     Part(3, "string", "client_name", "for the node's logs"),
-    Part(4, "string", "token", "of an earlier login, where authentication is on"),
+    Part(4, "string", "token", "from an earlier login, if authentication is on"),
     Part(5, "uint64", "session", "the session to resume, 0 = none"),
-    Part(6, "bool", "want_session", "open one if none is resumed"),
-    Part(7, "string", "user", "who logs in, without a token"),
+    Part(6, "bool", "want_session", "open a session if none is resumed"),
+    Part(7, "string", "user", "the user to log in as, if there is no token"),
     Part(8, "string", "password"),
 )
 HELLO_OK = (
@@ -136,12 +136,12 @@ HELLO_OK = (
     Part(2, "string", "server_version"),
     Part(3, "uint64", "cluster_id"),
     Part(4, "uint64", "member_id"),
-    Part(5, "uint64", "session", "the resumed or opened one, 0 = none; another than asked for: "
-                                 "that one has ended"),
+    Part(5, "uint64", "session", "the resumed or opened session, 0 = none; if it differs from the "
+                                 "requested session, that session has ended"),
     Part(6, "uint32", "window", "W, see Sessions"),
-    Part(7, "uint64", "max_request_bytes", "largest body of a request, but of a batch"),
+    Part(7, "uint64", "max_request_bytes", "largest body of a request, except for batches"),
     Part(8, "uint64", "credit_bytes", "see Credit"),
-    Part(9, "uint32", "max_txn_ops", "most operations in a transaction"),
+    Part(9, "uint32", "max_txn_ops", "maximum operations in a transaction"),
     Part(10, "uint32", "heartbeat_ms", "see Heartbeats"),
     Part(11, "uint64", "leader", "member id of the leader that this member sees; 0: none"),
     Part(12, "uint64", "max_batch_bytes", "largest body of kinds 6, 7 and 8"),
@@ -150,7 +150,7 @@ HELLO_OK = (
 
 
 class Body(NamedTuple):
-    """What a kind's request and answer are, where its RPC does not say it."""
+    """The message types of a kind, where they differ from its RPC's, and a note for the docs."""
 
     request: str = ""
     answer: str = ""
@@ -169,17 +169,17 @@ BODIES: dict[Kind, Body] = {
     Kind.LEASE_CHECKPOINT: Body("etcdserverpb.LeaseCheckpointRequest"),
     Kind.QUARANTINE: Body("etcdserverpb.AlarmRequest"),
     Kind.TOKENS: Body("kvnodepb.TokenChanges"),
-    Kind.LEASE_GRANT: Body(text="ID 0: the node makes one"),
+    Kind.LEASE_GRANT: Body(text="ID 0: the node chooses an ID"),
     Kind.LEASE_KEEP_ALIVE: Body(text="TTL 0: the lease is gone"),
     Kind.MEMBER_LIST: Body("", "kvnodepb.MemberListResponse",
                            "etcd's message, and each member's native URLs"),
-    Kind.MOVE_LEADER: Body(text="to the leader"),
-    Kind.HASH: Body(text="of the member that answers"),
-    Kind.HASH_KV: Body(text="of the member that answers"),
+    Kind.MOVE_LEADER: Body(text="send it to the leader"),
+    Kind.HASH: Body(text="hashes the responding member's data"),
+    Kind.HASH_KV: Body(text="hashes the responding member's data"),
     Kind.WATCH: Body(text="more requests may follow; see Streams"),
-    Kind.RANGE_STREAM: Body(text="for answers of any size; see Streams"),
+    Kind.RANGE_STREAM: Body(text="for responses of any size; see Streams"),
     Kind.SNAPSHOT: Body(text="a file in etcd's format; see Streams"),
-    Kind.RECORD_BACKUP: Body(text="every member's /metrics tells the age of the last backup"),
+    Kind.RECORD_BACKUP: Body(text="every member's /metrics reports the age of the last backup"),
 }
 
 
@@ -194,16 +194,16 @@ class Limit(IntEnum):
 
 
 LIMITS = {
-    Limit.PART_BYTES: "largest body of one answer of a stream",
-    Limit.HEARTBEAT_MS: "what HelloOk says as heartbeat_ms",
-    Limit.HELLO_MS: "a connection without a HELLO ends after it",
-    Limit.SILENT_MS: "a connection ends whose client is silent for so long, if no answer is due",
-    Limit.CREDIT_BYTES: "what HelloOk says as credit_bytes",
+    Limit.PART_BYTES: "largest body of one response in a stream",
+    Limit.HEARTBEAT_MS: "the value of heartbeat_ms in HelloOk",
+    Limit.HELLO_MS: "a connection is closed if no HELLO arrives within this time",
+    Limit.SILENT_MS: "a connection is closed after this much silence, unless a response is due",
+    Limit.CREDIT_BYTES: "the value of credit_bytes in HelloOk",
 }
 
 _FORMATS = {"u8": "B", "u16": "H", "u32": "I", "u64": "Q", "4s": "4s"}
 
 
 def layout(fields: tuple[Field, ...]) -> struct.Struct:
-    """Packs all fields, also those that are zero."""
+    """Returns a Struct that packs all fields, including the reserved ones."""
     return struct.Struct("<" + "".join(_FORMATS[field.type] for field in fields))

@@ -1,6 +1,6 @@
-"""What the flags say of TLS: the same for listeners of clients and of members.
+"""TLS settings, in the same form for client and peer connections.
 
-Callers: config, which makes one of each kind; net/certificates, which reads the files.
+`config` creates them from the flags, and `net/certificates` reads the files.
 """
 
 from __future__ import annotations
@@ -12,17 +12,17 @@ from kvnode.base.ports import has_tls
 
 
 class TlsOptions(NamedTuple):
-    """Files are paths, "" if they are not set."""
+    """The `..._file` fields are paths, or "" if they are not set."""
 
     prefix: str
-    """Of the flags' names: "" or "peer-"."""
+    """The prefix of the flag names: "" or "peer-"."""
     cert_file: str
     key_file: str
     client_cert_file: str
-    """What is shown where this node connects to others, if that is not `cert_file`."""
+    """The certificate for outgoing connections, if it differs from `cert_file`."""
     client_key_file: str
     auto: bool
-    """Whether the node makes `cert_file` itself: nobody can verify it."""
+    """Whether `cert_file` is self-signed by the node, so that nobody can verify it."""
     cert_auth: bool
     trusted_ca_file: str
     crl_file: str
@@ -32,33 +32,32 @@ class TlsOptions(NamedTuple):
     min_version: str
     max_version: str
     checks_addresses: bool
-    """Whether the certificate of who connects has to name the address that he comes from."""
+    """Whether an incoming connection's certificate must cover its source address."""
     urls: tuple[str, ...]
-    """Where is listened."""
+    """The URLs to listen on."""
     validity_years: int
 
     @property
     def used(self) -> bool:
-        """Whether a URL has TLS."""
+        """Whether any URL uses TLS."""
         return any(map(has_tls, self.urls))
 
     @property
     def asks_certificates(self) -> bool:
-        """Whether those who connect must have a certificate."""
+        """Whether incoming connections must present a certificate."""
         return self.cert_auth or bool(self.trusted_ca_file)
 
     def check(self) -> None:
-        """ConfigError for what does not fit together."""
+        """Raises ConfigError if the settings conflict."""
         prefix = self.prefix
         if self.used and not (self.cert_file and self.key_file):
             raise ConfigError(
-                f"a URL has TLS: set --{prefix}cert-file and --{prefix}key-file, or "
-                f"--{prefix}auto-tls for a certificate that nobody else has signed"
+                f"a URL uses TLS: set --{prefix}cert-file and --{prefix}key-file, or "
+                f"--{prefix}auto-tls for a self-signed certificate"
             )
         if bool(self.client_cert_file) != bool(self.client_key_file):
-            raise ConfigError(
-                f"--{prefix}client-cert-file and --{prefix}client-key-file need each other"
-            )
+            client = f"--{prefix}client"
+            raise ConfigError(f"{client}-cert-file and {client}-key-file must be set together")
         if self.allowed_cn and self.allowed_hostname:
             allowed = f"--{prefix or 'client-'}cert-allowed"
             raise ConfigError(f"{allowed}-cn and {allowed}-hostname can't be set together")

@@ -1,14 +1,10 @@
-"""Protobuf's variable-length numbers, for messages that are written by hand.
-
-Callers: net/native, net/members, client/messages, _core/auth/records, which do without the protobuf
-library.
-"""
+"""Protobuf varints, for code that encodes messages without the protobuf library."""
 
 from __future__ import annotations
 
 
 def encode_varint(number: int) -> bytes:
-    """An unsigned number below 2**64 in 1 to 10 bytes, the lowest 7 bits first."""
+    """Encodes an unsigned number below 2**64 in 1 to 10 bytes, lowest 7 bits first."""
     out = bytearray()
     while number > 0x7F:
         out.append(number & 0x7F | 0x80)

@@ -1,24 +1,23 @@
-"""The versions that kvnode tells clients of etcd, and the one that its members tell each other.
+"""The versions that kvnode reports to etcd's clients, and the format version that members exchange.
 
-etcd's clients parse these as semantic versions and switch features by them (Kubernetes asks
-`Status.version` before it uses progress requests), so they are etcd's numbers: the release whose
-API is spoken. kvnode's own version is `kvnode.__version__`; banner, log, `--version` and the native
-protocol say it.
+etcd's clients enable features by version. For example, Kubernetes checks `Status.version` before it
+uses progress requests. So kvnode reports the etcd release whose API it implements. Its own version,
+`kvnode.__version__`, appears in the banner, the log, `--version` and the native protocol.
 """
 
 from __future__ import annotations
 
 ETCD_VERSION = "3.7.1"
-"""Status.version, `etcdserver` of /version, the line of `kvnode --version`."""
+"""Reported in Status.version, in `etcdserver` of /version, and by `kvnode --version`."""
 
 ETCD_CLUSTER_VERSION = "3.7.0"
-"""`etcdcluster` of /version: what all members of the cluster can do."""
+"""The version that all members support. Reported in `etcdcluster` of /version."""
 
 ETCD_STORAGE_VERSION = "3.7.0"
-"""Status.storageVersion, `storage` of /version: what the stored schema can hold."""
+"""The version of the storage schema. Reported in Status.storageVersion and in /version."""
 
 API_VERSION = "3.7"
-"""The API as etcdctl prints it."""
+"""The API version as etcdctl prints it."""
 
 FORMAT_OF_USERS = 2
 """The first format with requests that change users and roles."""

@@ -1,37 +1,36 @@
-"""alarm list, disarm; downgrade validate, enable, cancel: as etcdctl has them."""
+"""The `alarm` and `downgrade` commands, compatible with etcdctl."""
 
 from __future__ import annotations
 
 from kvnode.cli.fault import EXIT_ARGS, Fault
-from kvnode.cli.flags import Given, words
-from kvnode.cli.printing import write_line
-from kvnode.cli.session import ask, client_command, connect, output
+from kvnode.cli.flags import Args, positional
+from kvnode.cli.session import client_command, request
+from kvnode.client.client import Client
 from kvnode.client.results import AlarmResult, Header
 
 
-def _show(answer: AlarmResult) -> None:
-    for alarm in answer.alarms:
-        write_line(f"memberID:{alarm.member_id} alarm:{alarm.alarm}")
+def _lines(response: AlarmResult) -> list[str]:
+    return [f"memberID:{alarm.member_id} alarm:{alarm.alarm}" for alarm in response.alarms]
 
 
 @client_command()
-def list_command(given: Given) -> None:
+def list_command(args: Args) -> None:
     """Lists all alarms."""
-    words(given, 0, "alarm list command accepts no arguments")
-    ask(given, lambda client: client.alarms(), _show, "table")
+    positional(args, 0, "alarm list command accepts no arguments")
+    request(args, Client.alarms, _lines)
 
 
 @client_command()
-def disarm(given: Given) -> None:
+def disarm(args: Args) -> None:
     """Disarms all alarms."""
-    words(given, 0, "alarm disarm command accepts no arguments")
-    out = output(given, "table")
-    with connect(given) as client:
-        gone = [
-            alarm for one in client.alarms().alarms
-            for alarm in client.alarms("DEACTIVATE", one.alarm, one.member_id).alarms
-        ]
-    out.show(AlarmResult(header=Header.decode(b""), alarms=gone), _show)
+    def disarm_all(client: Client) -> AlarmResult:
+        disarmed = []
+        for active in client.alarms().alarms:
+            disarmed += client.alarms("DEACTIVATE", active.alarm, active.member_id).alarms
+        return AlarmResult(header=Header.decode(b""), alarms=disarmed)
+
+    positional(args, 0, "alarm disarm command accepts no arguments")
+    request(args, disarm_all, _lines)
 
 
 alarm = {"list": list_command, "disarm": disarm}
@@ -40,37 +39,35 @@ alarm = {"list": list_command, "disarm": disarm}
 # --- downgrade ------------------------------------------------------------------------------------
 
 
-def _downgrade(given: Given, action: str, version: str = "") -> None:
-    ask(given, lambda client: client.downgrade(action, version), lambda answer: write_line(
-        f"Downgrade {action.lower()} success, cluster version {answer.version}"), "table", "fields")
+def _downgrade(args: Args, action: str, version: str = "") -> None:
+    request(args, lambda client: client.downgrade(action, version), lambda response: [
+        f"Downgrade {action.lower()} success, cluster version {response.version}"], "fields")
 
 
-def _target(given: Given) -> str:
-    if not given.words:
-        raise Fault("TARGET_VERSION not provided", EXIT_ARGS)
-    if len(given.words) > 1:
-        raise Fault("too many arguments", EXIT_ARGS)
-    if not given.words[0]:
+def _target(args: Args) -> str:
+    error = "too many arguments" if args.positional else "TARGET_VERSION not provided"
+    (version,) = positional(args, 1, error)
+    if not version:
         raise Fault("target version not provided", EXIT_ARGS)
-    return str(given.words[0])
+    return version
 
 
 @client_command("TARGET_VERSION")
-def validate(given: Given) -> None:
-    """Says whether the cluster can be downgraded to a version."""
-    _downgrade(given, "VALIDATE", _target(given))
+def validate(args: Args) -> None:
+    """Checks whether the cluster can be downgraded to a version."""
+    _downgrade(args, "VALIDATE", _target(args))
 
 
 @client_command("TARGET_VERSION")
-def enable(given: Given) -> None:
+def enable(args: Args) -> None:
     """Starts a downgrade of the cluster."""
-    _downgrade(given, "ENABLE", _target(given))
+    _downgrade(args, "ENABLE", _target(args))
 
 
 @client_command()
-def cancel(given: Given) -> None:
-    """Cancels the downgrade that is under way."""
-    _downgrade(given, "CANCEL")
+def cancel(args: Args) -> None:
+    """Cancels the downgrade that is in progress."""
+    _downgrade(args, "CANCEL")
 
 
 downgrade = {"validate": validate, "enable": enable, "cancel": cancel}

@@ -1,10 +1,11 @@
-"""backup, backup list, verify, restore: a cluster's backups in a folder or an object store.
+"""The `backup` commands, which keep backups of a cluster in a directory or an object store.
 
-Exit status: 0 done and verified; 1 not, or damaged; 128 wrong flags.
+Exit status: 0 done and verified; 1 failed, or a backup is damaged; 128 wrong flags.
 """
 
 from __future__ import annotations
 
+import json
 import sys
 import time
 from datetime import UTC, datetime
@@ -13,22 +14,22 @@ from typing import TYPE_CHECKING, NoReturn
 from kvnode.base.errors import CorruptionError, KvnodeError
 from kvnode.cli.clusterview import human_bytes
 from kvnode.cli.fault import EXIT_ARGS, EXIT_ERROR, Fault, hint_for
-from kvnode.cli.flags import Given, choice, command, number, option, words
-from kvnode.cli.printing import duration, say, write_line
-from kvnode.cli.session import client_command, connect, seconds
-from kvnode.cli.snapshot import RESTORE_FLAGS, make_member
+from kvnode.cli.flags import Args, Flag, choice, command, number, positional
+from kvnode.cli.printing import duration, report, write_line
+from kvnode.cli.session import client_command, connect, parse_seconds
+from kvnode.cli.snapshot import RESTORE_FLAGS, restore_member
 
 if TYPE_CHECKING:
     from kvnode.backup.archive import Archive, Backup
     from kvnode.etcdfile.source import Source
 
 _CALL_SECONDS = 30.0
-_PLACE = option("to from", "A folder, or a URL such as s3://bucket/folder", value="PLACE")
+_PLACE = Flag("to from", "A directory, or a URL such as s3://bucket/folder", metavar="PLACE")
 
 
 def _archive(place: str) -> Archive:
     if not place:
-        raise Fault("no place of backups is given", EXIT_ARGS, "name it: --to /var/backups/kvnode")
+        raise Fault("no backup location is given", EXIT_ARGS, "add --to /var/backups/kvnode")
     from kvnode.backup.archive import Archive
     from kvnode.backup.storage import open_storage
 
@@ -38,74 +39,62 @@ def _archive(place: str) -> Archive:
 @client_command(
     "[list|verify|restore]",
     _PLACE,
-    option("every", "Go on, and take one at this interval, such as 6h", value="DURATION"),
-    number("keep", "Verified backups to keep of this cluster; 0: all  [0]", 0, least=0),
+    Flag("every", "Keep running and back up at this interval, such as 6h", metavar="DURATION"),
+    number("keep", "Number of verified backups of this cluster to keep (0 = all)  [0]", 0, least=0),
 )
-def take(given: Given) -> None:
-    """Takes a backup: compressed, and read back before it counts. See also
-    `kvnode backup list --help`, `verify` and `restore`.
+def take(args: Args) -> None:
+    """Takes a compressed backup, and verifies it by reading it back.
+
+    See also `kvnode backup list --help`, `verify` and `restore`.
 
     kvnode backup --to /var/backups/kvnode --keep 30                for cron
     kvnode backup --to s3://bucket/folder --every 6h --keep 30      for a service
 
-    For s3:// the variables AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and, for another
-    store than Amazon's, AWS_ENDPOINT_URL count.
+    For s3://, set AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION. For a provider other
+    than Amazon, also set AWS_ENDPOINT_URL.
 
-    It needs room for the cluster's data in TMPDIR [/var/tmp]. One that was interrupted is resumed
-    by the next: what is stored already isn't sent again. Exit status: 0 if the backup is verified.
+    TMPDIR [/var/tmp] needs space for the cluster's data. After an interruption, the next backup
+    skips the parts that are already stored. The exit status is 0 if the backup is verified.
     """
-    words(given, 0, "backup expects list, verify, restore, or flags alone",
-          "`kvnode backup --help` shows how")
-    every = _interval(given.every)
-    archive = _archive(given.to)
+    positional(args, 0, "backup expects list, verify, restore, or only flags",
+               "see `kvnode backup --help`")
+    every = args.every and parse_seconds("every", args.every, positive=True)
+    archive = _archive(args.to)
     if every:
-        _repeat(given, archive, every)
-    _take(given, archive)
+        _repeat(args, archive, every)
+    _take(args, archive)
 
 
-def _interval(text: str) -> float:
-    from kvnode.base.durations import parse_duration
-
-    try:
-        every = parse_duration(text or "0")
-        if every < 0 or (text and not every):
-            raise ValueError("must be more than 0")
-    except ValueError as error:
-        raise Fault(f'invalid argument "{text}" for "--every" flag: {error}', EXIT_ARGS) from None
-    return every
-
-
-def _take(given: Given, archive: Archive) -> None:
-    """One backup, and what is said of it."""
+def _take(args: Args, archive: Archive) -> None:
+    """Takes one backup, records it in the cluster, and removes old backups."""
     from kvnode.backup import job
 
-    began = time.monotonic()
-    with connect(given, timeout=seconds(given, default=_CALL_SECONDS)) as client:
+    started = time.monotonic()
+    with connect(args, timeout=_CALL_SECONDS) as client:
         backup = job.take(client, archive)
-        took = duration(round(time.monotonic() - began, 1))
+        took = duration(round(time.monotonic() - started, 1))
         _log(f"backup {backup.name} is verified: revision {backup.revision}, "
              f"{human_bytes(backup.bytes)}, in {took}")
         try:
             job.tell(client, backup)
         except KvnodeError as error:
-            say(f"Warning: the cluster could not be told of it, so its metrics don't show it: "
-                f"{error}")
-    if given.keep:
-        for old in archive.keep(given.keep, backup):
-            _log(f"backup {old.name} is removed: --keep {given.keep}")
+            report(f"Warning: the cluster's metrics will not show this backup: {error}")
+    if args.keep:
+        for old in archive.keep(args.keep, backup):
+            _log(f"backup {old.name} is removed: --keep {args.keep}")
 
 
-def _repeat(given: Given, archive: Archive, every: float) -> NoReturn:
-    """A backup whenever one is due, however often the last one failed."""
+def _repeat(args: Args, archive: Archive, every: float) -> NoReturn:
+    """Takes a backup whenever one is due, and keeps retrying after failures."""
     from kvnode.backup import job
 
     failures = 0
     while True:
         try:
-            with connect(given, timeout=seconds(given, default=_CALL_SECONDS)) as client:
+            with connect(args, timeout=_CALL_SECONDS) as client:
                 rest = job.due_in(client, archive, every)
             if not rest:
-                _take(given, archive)
+                _take(args, archive)
             failures = 0
         except (KvnodeError, OSError) as error:
             failures += 1
@@ -121,100 +110,97 @@ def _log(text: str) -> None:
     sys.stdout.flush()
 
 
-_FORMAT = choice("write-out w", "simple or json  [simple]", ("simple", "json"), "simple")
-
-
-@command("", _PLACE, _FORMAT)
-def list_backups(given: Given) -> None:
-    """Lists the verified backups of a place, with the revisions that `restore` can go back to.
+@command("", _PLACE, choice("write-out w", "simple or json  [simple]", ("simple", "json")))
+def list_backups(args: Args) -> None:
+    """Lists the verified backups, and the revisions that each of them can restore.
 
     kvnode backup list --from s3://bucket/folder
     """
-    words(given, 0, "backup list takes no arguments", "name the place: --from PLACE")
-    found = _archive(given.to).backups()
-    if given.write_out == "json":
-        import json
-
-        write_line(json.dumps([
-            {name: value for name, value in vars(one).items() if name != "parts"} for one in found
-        ]))
+    positional(args, 0, "backup list takes no arguments", "give the location with --from PLACE")
+    found = _archive(args.to).backups()
+    if args.write_out == "json":
+        rows = [{k: v for k, v in vars(backup).items() if k != "parts"} for backup in found]
+        write_line(json.dumps(rows))
         return
-    for one in found:
-        write_line(f"{one.name}  revisions {one.compacted} to {one.revision}, "
-                   f"{human_bytes(one.bytes)}, cluster {one.cluster}" if one.cluster
-                   else f"{one.name}  damaged")
+    for backup in found:
+        write_line(f"{backup.name}  revisions {backup.compacted} to {backup.revision}, "
+                   f"{human_bytes(backup.bytes)}, cluster {backup.cluster}" if backup.cluster
+                   else f"{backup.name}  damaged")
 
 
 @command("[NAME]...", _PLACE)
-def verify(given: Given) -> int:
-    """Reads backups whole and checks them; all, or those named. Exit status 1: one is damaged, or
-    there is none.
+def verify(args: Args) -> int:
+    """Reads and checks the named backups, or all of them.
+
+    The exit status is 1 if a backup is damaged or there are no backups.
 
     kvnode backup verify --from /var/backups/kvnode
     """
-    archive = _archive(given.to)
+    archive = _archive(args.to)
     found = archive.backups()
-    if given.words:
-        found = [_named(found, name) for name in given.words]
+    if args.positional:
+        found = [_named(found, name) for name in args.positional]
     elif not found:
-        raise Fault(f"there is no backup in {given.to}")
+        raise Fault(f"there is no backup in {args.to}")
     damaged = 0
-    for one in found:
+    for backup in found:
         try:
-            archive.verify(one)
-            write_line(f"{one.name}: sound")
+            archive.verify(backup)
+            write_line(f"{backup.name}: intact")
         except CorruptionError as error:
             damaged += 1
-            say(f"{one.name}: damaged: {error}")
+            report(f"{backup.name}: damaged: {error}")
     return EXIT_ERROR if damaged else 0
 
 
 @command("[NAME]", _PLACE, *RESTORE_FLAGS)
-def restore(given: Given) -> None:
-    """Makes the data directory of a member from a backup: the one named, else the newest; with
-    --revision the first that holds it. Start the node with the same flags.
+def restore(args: Args) -> None:
+    """Creates a member's data directory from a backup.
+
+    Without NAME it uses the newest backup or, with --revision, the oldest one that contains that
+    revision. Afterwards, start the node with the same member flags.
 
     kvnode backup restore --from s3://bucket/folder --data-dir /var/lib/kvnode
     kvnode backup restore --from s3://bucket/folder --data-dir /var/lib/kvnode --revision 81234
 
-    For a cluster of several, do it on each machine, with the same NAME and --initial-cluster.
+    To restore several members, run it on each machine with the same NAME and --initial-cluster.
     """
-    archive = _archive(given.to)
-    backup = _wanted(archive.backups(), given)
+    archive = _archive(args.to)
+    backup = _wanted(archive.backups(), args)
 
-    def find() -> Source:
+    def download() -> Source:
         from kvnode.backup.job import scratch, source_of
 
         with scratch() as file:
             file.writelines(archive.read(backup))
             return source_of(file)
 
-    make_member(given, backup.name, find)
+    restore_member(args, backup.name, download)
 
 
 def _named(found: list[Backup], name: str) -> Backup:
-    for one in found:
-        if one.name == name:
-            return one
-    raise Fault(f"there is no backup {name}", hint="`kvnode backup list` shows all")
+    for backup in found:
+        if backup.name == name:
+            return backup
+    raise Fault(f"there is no backup {name}", hint="`kvnode backup list` shows the names")
 
 
-def _wanted(found: list[Backup], given: Given) -> Backup:
-    if given.words:
-        (name,) = words(given, 1, "backup restore takes one name")
+def _wanted(found: list[Backup], args: Args) -> Backup:
+    if args.positional:
+        (name,) = positional(args, 1, "backup restore takes one name")
         found = [_named(found, name)]
-    found = [one for one in found if one.cluster]
+    found = [backup for backup in found if backup.cluster]
     if not found:
-        raise Fault(f"there is no backup in {given.to}")
-    if len({one.cluster for one in found}) > 1:
+        raise Fault(f"there is no backup in {args.to}")
+    if len({backup.cluster for backup in found}) > 1:
         raise Fault("there are backups of several clusters",
-                    hint="`kvnode backup list` shows them: name one")
-    if not given.revision:
+                    hint="choose one by name from `kvnode backup list`")
+    if not args.revision:
         return found[-1]
-    for one in found:
-        if one.compacted <= given.revision <= one.revision:
-            return one
-    raise Fault(f"no backup holds revision {given.revision}",
+    for backup in found:
+        if backup.compacted <= args.revision <= backup.revision:
+            return backup
+    raise Fault(f"no backup holds revision {args.revision}",
                 hint="`kvnode backup list` shows which revisions each holds")
 
 

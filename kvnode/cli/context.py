@@ -1,6 +1,6 @@
-"""context: endpoints, certificates and users kept under a name, for all commands of clients.
+"""The `context` commands, which save endpoints, certificates and users under a name.
 
-A context is a file of flags, one a line (endpoints=https://a:2379), below `session.home()`.
+A context is a file in `config_path("contexts")` with one flag per line: endpoints=https://a:2379
 """
 
 from __future__ import annotations
@@ -8,90 +8,80 @@ from __future__ import annotations
 import os
 
 from kvnode.cli.fault import EXIT_ARGS, Fault
-from kvnode.cli.flags import Given, command
+from kvnode.cli.flags import Args, command, positional
 from kvnode.cli.printing import write_line
-from kvnode.cli.session import GLOBAL, home, read, saved
+from kvnode.cli.session import GLOBAL, config_path, default_context, read_context
 
 
 @command("NAME", shared=GLOBAL)
-def save(given: Given) -> None:
-    """Keeps the flags given with it under NAME.
+def save(args: Args) -> None:
+    """Saves the given flags under NAME.
 
     kvnode context save prod --endpoints https://a:2379,https://b:2379 --cacert ca.pem --user ann
 
-    Its file can be read by you alone, but a password in it is not encrypted.
+    Only you can read the file, but a password in it is not encrypted.
     """
-    name = _name(given)
+    name = _name(args)
     text = ""
     for flag in GLOBAL:
-        value = getattr(given, flag.name)
-        if value is None or flag.name == "context":
-            continue
-        if flag.value == "FILE":
-            value = os.path.abspath(value)
-        text += f"{flag.name}={value}\n"
+        value = getattr(args, flag.name)
+        if value is not None and flag.name != "context":
+            text += f"{flag.name}={os.path.abspath(value) if flag.metavar == 'FILE' else value}\n"
     if not text:
-        raise Fault("no flags to keep", EXIT_ARGS, f"kvnode context save {name} --endpoints URLS")
+        raise Fault("no flags to save", EXIT_ARGS, f"kvnode context save {name} --endpoints URLS")
     _write(text, "contexts", name)
     write_line(f"Context {name} saved; `kvnode context use {name}` makes it the default")
 
 
 @command("[NAME]")
-def use(given: Given) -> None:
-    """Makes NAME what commands use without --context; without NAME, none.
+def use(args: Args) -> None:
+    """Makes NAME the default context. Without NAME, clears the default.
 
-    Variables such as KVNODE_ENDPOINTS win over it.
+    Variables such as KVNODE_ENDPOINTS override the context.
     """
-    if given.words:
-        saved(_name(given))
-    _write("".join(given.words), "context")
+    if args.positional:
+        read_context(_name(args))
+    _write("".join(args.positional), "context")
 
 
 @command()
-def list_command(given: Given) -> None:
-    """Lists all contexts; the one in use has a star."""
-    used = (read("context") or "").strip()
-    try:
-        found = sorted(os.listdir(os.path.join(home(), "contexts")))
-    except FileNotFoundError:
-        found = []
-    for name in found:
-        write_line(f"{'*' if name == used else ' '} {name}")
+def list_command(args: Args) -> None:
+    """Lists all contexts, and marks the default with a star."""
+    if os.path.exists(config_path("contexts")):
+        for name in sorted(os.listdir(config_path("contexts"))):
+            write_line(f"{'*' if name == default_context() else ' '} {name}")
 
 
 @command("[NAME]")
-def show(given: Given) -> None:
-    """Prints the flags of a context, or of the one in use."""
-    name = _name(given) if given.words else (read("context") or "").strip()
+def show(args: Args) -> None:
+    """Prints the flags of the named context, or of the default context."""
+    name = _name(args) if args.positional else default_context()
     if not name:
         raise Fault("no context is in use", EXIT_ARGS, "`kvnode context use NAME`")
-    for one in saved(name).splitlines():
-        word, _, value = one.partition("=")
-        write_line(f"--{word.replace('_', '-')}={'***' if word == 'password' else value}")
+    for key, value in read_context(name).items():
+        write_line(f"--{key.replace('_', '-')}={'***' if key == 'password' else value}")
 
 
 @command("NAME")
-def delete(given: Given) -> None:
-    """Forgets a context."""
-    name = _name(given)
-    saved(name)
-    os.remove(os.path.join(home(), "contexts", name))
-    if (read("context") or "").strip() == name:
+def delete(args: Args) -> None:
+    """Deletes a context."""
+    name = _name(args)
+    read_context(name)
+    os.remove(config_path("contexts", name))
+    if default_context() == name:
         _write("", "context")
 
 
-def _name(given: Given) -> str:
-    if len(given.words) != 1:
-        raise Fault("the name of one context is needed", EXIT_ARGS)
-    name = str(given.words[0])
+def _name(args: Args) -> str:
+    (name,) = positional(args, 1, "exactly one context name is required")
     if not name or name[0] == "." or "/" in name:
-        raise Fault(f'"{name}" cannot be a name of a context', EXIT_ARGS, "no / and no . before it")
+        raise Fault(f'invalid context name "{name}"', EXIT_ARGS, "avoid slashes and a leading dot")
     return name
 
 
 def _write(text: str, *path: str) -> None:
-    """Replaces a file as a whole."""
-    target = os.path.join(home(), *path)
+    """Replaces a file atomically."""
+    target = config_path(*path)
     os.makedirs(os.path.dirname(target), mode=0o700, exist_ok=True)
     with open(f"{target}~", "w", opener=lambda name, how: os.open(name, how, 0o600)) as file:
         file.write(text)

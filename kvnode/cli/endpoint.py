@@ -1,8 +1,4 @@
-"""endpoint status, health, hashkv, and `status`: what each member says of itself.
-
-Names, output and exit statuses are etcdctl's. With --cluster the endpoints are those that the
-members of the cluster tell; without, those of --endpoints.
-"""
+"""The `endpoint` commands and `status`, which query each member. Compatible with etcdctl."""
 
 from __future__ import annotations
 
@@ -13,121 +9,154 @@ from typing import Any
 
 from kvnode.base.codes import Code
 from kvnode.base.errors import KvnodeError, RequestError
-from kvnode.cli.clusterview import Health, show_hashes, show_health, show_status
+from kvnode.cli import formats
+from kvnode.cli.clusterview import human_bytes, row_lines
 from kvnode.cli.fault import EXIT_ERROR, Fault, hint_for
-from kvnode.cli.flags import Given, number, switch
-from kvnode.cli.printing import duration, say
+from kvnode.cli.flags import Args, number, switch
+from kvnode.cli.printing import duration, report, write_line
 from kvnode.cli.session import client_command, connect, endpoints, login, output
 from kvnode.client.client import Client
 
-_HEALTH_KEY = "health"
-
 CLUSTER = switch("cluster", "Use all endpoints from the cluster's member list")
+
+Columns = dict[str, Callable[[Any], object]]
+"""Maps each heading to a function that reads its cell from a response."""
+
+_STATUS_COLUMNS: Columns = {
+    "ID": lambda s: f"{s.header.member_id:x}",
+    "version": lambda s: s.version,
+    "storage version": lambda s: s.storage_version,
+    "db size": lambda s: human_bytes(s.db_size),
+    "in use": lambda s: human_bytes(s.db_size_in_use),
+    "percentage not in use": lambda s: (
+        f"{100 - s.db_size_in_use * 100 // s.db_size if s.db_size else 0}%"),
+    "quota": lambda s: human_bytes(s.db_size_quota),
+    "is leader": lambda s: s.leader == s.header.member_id,
+    "is learner": lambda s: s.is_learner,
+    "raft term": lambda s: s.raft_term,
+    "raft index": lambda s: s.raft_index,
+    "raft applied index": lambda s: s.raft_applied_index,
+    "errors": lambda s: ", ".join(s.errors),
+    "downgrade target version": lambda s: getattr(s.downgrade_info, "target_version", ""),
+    "downgrade enabled": lambda s: getattr(s.downgrade_info, "enabled", False),
+}
+_HASH_COLUMNS: Columns = {"hash": lambda h: h.hash, "hash revision": lambda h: h.hash_revision}
 
 
 @client_command("", CLUSTER)
-def status(given: Given) -> int:
+def status(args: Args) -> int:
     """Prints the status of each endpoint.
 
     With -w simple: endpoint, member id, version, storage version, size, in use, not in use, quota,
     is leader, is learner, raft term, raft index, applied index, errors, downgrade
     """
-    out = output(given, "protobuf")
-    found, failed = _ask_each(given, "status", lambda client: client.status())
-    show_status(out, found)
-    return EXIT_ERROR if failed else 0
+    return EXIT_ERROR if _show_each(args, "status", "Status", Client.status, _STATUS_COLUMNS) else 0
 
 
 @client_command("", CLUSTER)
-def health(given: Given) -> None:
-    """Checks that each endpoint answers a linearizable read, and that no alarm stands."""
-    out = output(given, "protobuf")
-    login(given)    # it may ask, once
-    wanted = all_endpoints(given)
-    with ThreadPoolExecutor(len(wanted)) as pool:
-        found = list(pool.map(lambda one: _check_health(given, one), wanted))
-    show_health(out, found)
-    if any(one.error for one in found):
+def health(args: Args) -> None:
+    """Checks that each endpoint serves a linearizable read and that no alarm is active."""
+    out = output(args, "protobuf")
+    login(args)    # Prompt for the password once, before the threads start.
+    urls = all_endpoints(args)
+    with ThreadPoolExecutor(len(urls)) as pool:
+        rows = list(pool.map(lambda url: _check_health(args, url), urls))
+    head = "endpoint", "health", "took", "error"
+    if out.name == "json":
+        formats.print_json([
+            {name: cell for name, cell in zip(head, row, strict=True) if cell != ""} for row in rows
+        ])
+    elif out.name == "table":
+        write_line(*row_lines(out, head, rows))
+    else:
+        for url, ok, took, error in rows:
+            if out.name == "fields":
+                formats.fields(Endpoint=formats.quote(url), Health=ok, Took=took, Error=error)
+                write_line("")
+            elif ok:
+                write_line(f"{url} is healthy: successfully committed proposal: took = {took}")
+            else:
+                report(f"{url} is unhealthy: failed to commit proposal: {error}")
+    if any(error for *_, error in rows):
         raise Fault("unhealthy cluster")
 
 
-def _check_health(given: Given, one: str) -> Health:
-    began = time.monotonic()
-    error = ""
+def _check_health(args: Args, url: str) -> tuple[str, bool, str, str]:
+    """Returns the endpoint, whether it is healthy, how long the read took, and the error."""
+    started = time.monotonic()
     try:
-        with connect(given, one) as client:
+        with connect(args, url) as client:
             try:
-                client.get(_HEALTH_KEY)
-            except RequestError as refused:
-                # Who may not read was still answered by a quorum.
-                if refused.code is not Code.PERMISSION_DENIED:
+                client.get("health")
+            except RequestError as error:
+                # A denied read has still been confirmed by a quorum.
+                if error.code is not Code.PERMISSION_DENIED:
                     raise
-            took = duration(time.monotonic() - began)
-            if alarms := client.alarms().alarms:
-                names = "".join(f"{alarm.alarm} " for alarm in alarms)
-                error = f"Active Alarm(s): {names}"
-    except KvnodeError as failure:
-        took = duration(time.monotonic() - began)
-        error = str(failure)
-    return Health(one, took, error)
+            took = duration(time.monotonic() - started)
+            alarms = "".join(f"{alarm.alarm} " for alarm in client.alarms().alarms)
+    except KvnodeError as error:
+        return url, False, duration(time.monotonic() - started), str(error)
+    return url, not alarms, took, f"Active Alarm(s): {alarms}" if alarms else ""
 
 
 @client_command("", number("rev", "Maximum revision to hash  [the latest]"), CLUSTER)
-def hashkv(given: Given) -> None:
+def hashkv(args: Args) -> None:
     """Prints the hash of the key-value history of each endpoint's member."""
-    out = output(given, "protobuf")
-    found, failed = _ask_each(given, "hash", lambda client: client.hash_kv(given.rev))
-    show_hashes(out, found)
-    if failed:
-        raise Fault(str(failed))
+    if error := _show_each(args, "hash", "HashKV", lambda c: c.hash_kv(args.rev), _HASH_COLUMNS):
+        raise Fault(error)
 
 
 endpoint = {"status": status, "health": health, "hashkv": hashkv}
 
 
-def _ask_each(
-    given: Given, what: str, call: Callable[[Client], Any]
-) -> tuple[list[tuple[str, Any]], Exception | None]:
-    """The answers of all endpoints, and the last failure, which has been said."""
-    found: list[tuple[str, Any]] = []
-    failed: Exception | None = None
-    for one in all_endpoints(given):
+def _show_each(args: Args, what: str, json_key: str, call: Callable, columns: Columns) -> str:
+    """Calls each endpoint, and prints the responses and errors. Returns the last error, or ""."""
+    out = output(args, "protobuf")
+    responses, last_error = [], ""
+    for url in all_endpoints(args):
         try:
-            with connect(given, one) as client:
-                found.append((one, call(client)))
+            with connect(args, url) as client:
+                responses.append((url, call(client)))
         except KvnodeError as error:
-            failed = error
-            say(f"Failed to get the {what} of endpoint {one} ({error})")
-            if hint := hint_for(error):
-                say(f"Hint: {hint}")
-    return found, failed
+            last_error = str(error) or repr(error)
+            report(f"Failed to get the {what} of endpoint {url} ({error})", hint_for(error))
+    if out.name == "json":
+        formats.print_json([{"Endpoint": url, json_key: formats.plain(response)}
+                            for url, response in responses] or None)
+    elif out.name == "fields":
+        for url, response in responses:
+            formats.show_endpoint(url, response, out.hex)
+    else:
+        rows = [[url, *(cell(result) for cell in columns.values())] for url, result in responses]
+        for line in row_lines(out, ["endpoint", *columns], rows):
+            write_line(line)
+    return last_error
 
 
-def all_endpoints(given: Given) -> list[str]:
-    """The endpoints given, or with --cluster those of the members."""
-    own = endpoints(given)
-    if not given.cluster:
-        return own
+def all_endpoints(args: Args) -> list[str]:
+    """Returns the configured endpoints or, with --cluster, those that the members advertise."""
+    if not args.cluster:
+        return endpoints(args)
     try:
-        with connect(given) as client:
-            answer = client.member_list()
-            asked = client.endpoint
+        with connect(args) as client:
+            response = client.member_list()
+            connected = client.endpoint
     except KvnodeError as error:
         raise Fault(f"failed to fetch endpoints from etcd cluster member list: {error}",
                     hint=hint_for(error)) from None
     found: list[str] = []
-    for member in answer.members:
-        if not asked.startswith("tcp:"):
+    for member in response.members:
+        if not connected.startswith("tcp:"):
             found += member.client_urls
         elif member.zmq_urls:
             found += member.zmq_urls
-        elif answer.header.member_id == member.id:
-            # It serves its own machine alone, and this is it.
-            found.append(asked)
+        elif response.header.member_id == member.id:
+            # It advertises no native URL because it listens on loopback, on this machine.
+            found.append(connected)
         else:
             why = (f"{member.name} has no native URL, set its --listen-zmq-urls to an address that "
-                   "others reach" if member.name else "it has not started yet")
-            say(f"Warning: member {member.id:x} is left out: {why}")
+                   "other machines can reach" if member.name else "it has not started yet")
+            report(f"Warning: member {member.id:x} is left out: {why}")
     if not found:
         raise Fault("no member of the cluster has a native URL", hint="set --listen-zmq-urls")
     return found

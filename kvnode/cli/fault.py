@@ -1,7 +1,4 @@
-"""What the command line says when something is wrong: exit statuses and next steps.
-
-Callers: every command. The statuses are etcdctl's.
-"""
+"""Errors of the command line: etcdctl's exit statuses, and hints on what to do next."""
 
 from __future__ import annotations
 
@@ -18,25 +15,25 @@ EXIT_ARGS = 128
 
 _HINTS = {
     Code.EMPTY_KEY: 'give a key that is not empty; --prefix "" means all keys',
-    Code.COMPACTED: "that revision is gone for good; read without --rev, or at a later one",
+    Code.COMPACTED: "that revision no longer exists; read without --rev, or at a later revision",
     Code.FUTURE_REV: "`kvnode get KEY -w json` shows the current revision in its header",
     Code.NO_SPACE: "delete keys or run `kvnode compaction REV`; or raise --quota-backend-bytes",
     Code.REQUEST_TOO_LARGE: "send less at once, or raise the node's --max-request-bytes",
     Code.TOO_MANY_OPS: "split the transaction, or raise the node's --max-txn-ops",
     Code.DUPLICATE_KEY: "one transaction may change a key only once",
     Code.KEY_NOT_FOUND: "--ignore-value and --ignore-lease need a key that exists",
-    Code.LEASE_NOT_FOUND: "the lease has ended or was never granted; put without --lease",
+    Code.LEASE_NOT_FOUND: "the lease has expired or was never granted; put without --lease",
     Code.OUTCOME_UNKNOWN: "read the key to see whether the write was executed",
     Code.APPLIED: "the write was executed once; read the key to see its result",
     Code.CORRUPT: "stop the node and run `kvnode verify DATA-DIR`",
-    Code.USER_EMPTY: "authentication is on: say who you are by --user NAME",
+    Code.USER_EMPTY: "authentication is on: log in with --user NAME",
     Code.PERMISSION_DENIED: "`kvnode user get NAME --detail` shows what a user may do",
-    Code.NO_LEADER: "try again; `kvnode status` shows who leads",
+    Code.NO_LEADER: "try again; `kvnode status` shows which member is the leader",
 }
 
 
 class Fault(Exception):
-    """A user's fault, found by the command line itself. `hint` says what to do next."""
+    """An error that ends the command with exit status `status`. `hint` is the next step to take."""
 
     def __init__(self, text: str, status: int = EXIT_ERROR, hint: str = "") -> None:
         self.status = status
@@ -45,12 +42,12 @@ class Fault(Exception):
 
 
 def hint_for(error: Exception) -> str:
-    """The next step after an error of the client; "" if there is none to give."""
+    """Returns the next step to take after an error from the client, or "" if there is none."""
     if isinstance(error, RequestError):
         return _HINTS.get(error.code, "")
     if isinstance(error, UnavailableError):
         if "sees no leader" in str(error):
-            return ("a majority of the members has to be up for that; "
-                    "`kvnode get --consistency s` reads what this one has")
-        return "is the node up? `kvnode serve` starts one; --endpoints names another"
+            return ("a majority of the members must be up; "
+                    "`kvnode get --consistency s` reads this member's local data")
+        return "is the node up? `kvnode serve` starts one; --endpoints selects another"
     return ""

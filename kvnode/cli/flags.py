@@ -1,217 +1,208 @@
-"""A command: what it does, and the flags that it takes.
+"""Declares commands and their flags, parses their arguments, and formats their help.
 
-Role: makes a function a command by its flags, reads a command's words, prints its help. Callers:
-every command; main, which finds commands by name; completion, which tells shells of all flags.
-
-Flags are read as Go's pflag reads etcdctl's: anywhere before a `--`, any word as a value, switches
-also as --prefix=false, and with its complaints. argparse does none of that by itself, and importing
-it would cost a `kvnode get` 0.4 times what Python takes to start (click: 2.5 times).
+Parsing follows Go's pflag, which etcdctl uses: flags may appear anywhere before `--`, a value may
+start with a dash, switches accept --prefix=false, and the error messages are the same. argparse
+does none of this by itself. Importing it would also add 0.4 times Python's start-up time to
+`kvnode get` (click: 2.5 times).
 """
 
 from __future__ import annotations
 
 import sys
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
+from types import SimpleNamespace
+from typing import Any, NamedTuple
 
 from kvnode.cli.fault import EXIT_ARGS, Fault
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Sequence
-    from typing import Any
-
-    Run = Callable[["Given"], "int | None"]
-
-_HELP = frozenset({"-h", "--help"})
 INT64_MIN, INT64_MAX = -(1 << 63), (1 << 63) - 1
 
 
-class Given:
-    """What a command line says: the flags by name, `words`: all others, `dash`: how many of these
-    stood before a `--`, None without one."""
+class Args(SimpleNamespace):
+    """A parsed command line. Each flag is an attribute."""
 
     help = False
-    password: str | None
+    positional: list[str]
     dash: int | None = None
-    words: list[str]
-
-    def __init__(self, **fields: Any) -> None:
-        vars(self).update(fields)
-
-    if TYPE_CHECKING:
-        def __getattr__(self, name: str) -> Any: ...
+    """The number of positional arguments before `--`, or None if there is no `--`."""
 
 
-class Flag:
-    """One flag.
+Run = Callable[[Args], int | None]
 
-    names: its words, with spaces between them; the first is its name in `Given`. read: makes its
-    value of a text, or raises ValueError. value: what --help calls it; "": it is a switch.
-    choices: what a shell completes.
-    """
 
-    repeats = False
+class Flag(NamedTuple):
+    """A flag of a command. By default it accepts any text."""
 
-    def __init__(
-        self, names: str, text: str, read: Callable[[str], Any], default: Any, value: str,
-        choices: Sequence[str] = (),
-    ) -> None:
-        self.words = [f"--{name}" if len(name) > 1 else f"-{name}" for name in names.split()]
-        self.name = names.split()[0].replace("-", "_")
-        self.text = text
-        self.read = read
-        self.default = default
-        self.value = value
-        self.choices = choices
+    names: str
+    """The name and its aliases, separated by spaces and without leading dashes."""
+    help: str
+    default: Any = ""
+    metavar: str = "TEXT"
+    """The placeholder for the value in --help. It is empty for a switch."""
+    choices: Sequence[str] = ()
+    """The values that shell completion offers."""
+    parse: Callable[[str], Any] = str
+    """Converts the value, or raises ValueError."""
+    repeats: bool = False
+    """Whether repeated values are joined with commas. Otherwise the last one wins."""
 
     @property
-    def synopsis(self) -> str:
-        """How it is written."""
-        return f"{', '.join(reversed(self.words))} {self.value}".rstrip()
+    def name(self) -> str:
+        """The attribute of `Args` that holds the value."""
+        return self.names.split()[0].replace("-", "_")
+
+    @property
+    def spellings(self) -> list[str]:
+        """The names as they are typed, aliases first."""
+        return [f"--{name}" if len(name) > 1 else f"-{name}" for name in self.names.split()[::-1]]
 
 
-def switch(names: str, text: str, default: bool | None = False) -> Flag:
-    """A flag that is on or off."""
-    return Flag(names, text, _truth, default, "")
+def switch(names: str, help: str, default: bool | None = False) -> Flag:
+    """Returns a flag that is either on or off."""
+    def parse(text: str) -> bool:
+        if text.lower() not in ("1", "t", "true", "0", "f", "false"):
+            raise ValueError("invalid syntax")
+        return text[0] in "1tT"
+
+    return Flag(names, help, default, "", parse=parse)
 
 
-def option(
-    names: str, text: str, default: str | None = "", choices: Sequence[str] = (),
-    value: str = "TEXT",
-) -> Flag:
-    """A flag with a text."""
-    return Flag(names, text, str, default, value, choices)
-
-
-def choice(names: str, text: str, choices: Sequence[str], default: str | None = None) -> Flag:
-    """A flag with one of a few words."""
-    def one_of(word: str) -> str:
-        if word not in choices:
+def choice(names: str, help: str, choices: Sequence[str], default: str | None = None) -> Flag:
+    """Returns a flag that accepts only one of `choices`."""
+    def parse(text: str) -> str:
+        if text not in choices:
             raise ValueError(f"must be {' or '.join(choices)}")
-        return word
+        return text
 
-    return Flag(names, text, one_of, default, "WORD", choices)
+    return Flag(names, help, default, "WORD", choices, parse)
 
 
 def number(
-    names: str, text: str, default: int | None = 0, least: int = INT64_MIN, most: int = INT64_MAX
+    names: str, help: str, default: int | None = 0, least: int = INT64_MIN, most: int = INT64_MAX
 ) -> Flag:
-    """A flag with an integer."""
-    def integer(word: str) -> int:
-        found = int(word)
-        if not least <= found <= most:
+    """Returns a flag that accepts an integer from `least` to `most`."""
+    def parse(text: str) -> int:
+        if not least <= int(text) <= most:
             raise ValueError("value out of range")
-        return found
+        return int(text)
 
-    return Flag(names, text, integer, default, "INT")
-
-
-def _truth(text: str) -> bool:
-    word = text.lower()
-    if word not in ("1", "t", "true", "0", "f", "false"):
-        raise ValueError
-    return word[0] in "1t"
+    return Flag(names, help, default, "INT", parse=parse)
 
 
-class Command:
-    """A function with its flags. `shared`: those that all of its kind take, which its help leaves
-    out."""
+def parse_int64(text: str | bytes, error: Fault, base: int = 10) -> int:
+    """Returns `text` as a signed 64-bit integer, or raises `error`."""
+    with suppress(ValueError):
+        if INT64_MIN <= int(text, base) <= INT64_MAX:
+            return int(text, base)
+    raise error
 
-    def __init__(
-        self, run: Run, usage: str, flags: Sequence[Flag], shared: Sequence[Flag] = ()
-    ) -> None:
-        self.run = run
-        self.usage = usage
-        self.flags = flags
-        self.shared = shared
-        self.about = run.__doc__ or ""
 
-    def __call__(self, name: str, words: Iterable[str]) -> int:
-        """Runs it as `kvnode NAME WORDS`; its exit status. Errors: Fault, and its own."""
-        given = self.parse(name, words)
-        if given.help:
+class Command(NamedTuple):
+    """A function and its flags. The function's docstring is the help text."""
+
+    run: Run
+    usage: str = ""
+    flags: Sequence[Flag] = ()
+    shared: Sequence[Flag] = ()
+    """Flags that all client commands accept. The help does not list them."""
+
+    def __call__(self, name: str, argv: Iterable[str]) -> int:
+        """Runs `kvnode NAME ARGV` and returns the exit status. Errors: Fault, those of `run`."""
+        args = self.parse(name, argv)
+        if args.help:
             sys.stdout.write(self.help(name))
             return 0
-        return self.run(given) or 0
+        return self.run(args) or 0
 
-    def parse(self, name: str, words: Iterable[str]) -> Given:
-        """What the words say. Errors: Fault."""
-        flags = (*self.flags, *self.shared)
-        known = {word: flag for flag in flags for word in flag.words}
-        given = Given(words=[], **{flag.name: flag.default for flag in flags})
-        rest = iter(words)
+    def parse(self, name: str, argv: Iterable[str]) -> Args:
+        """Parses the arguments that follow the command's name. Errors: Fault."""
+        flags = by_spelling((*self.flags, *self.shared))
+        args = Args(positional=[], **{flag.name: flag.default for flag in flags.values()})
+        rest = iter(argv)
         for word in rest:
             if word == "--":
-                given.dash = len(given.words)
-                given.words += rest
+                args.dash = len(args.positional)
+                args.positional += rest
             elif len(word) < 2 or word[0] != "-":
-                given.words.append(word)
-            elif word in _HELP:
-                given.help = True
+                args.positional.append(word)
+            elif word in ("-h", "--help"):
+                args.help = True
             else:
-                self._read(name, word, rest, known, given)
-        return given
+                flag, value = _read_flag(name, word, rest, flags)
+                before = getattr(args, flag.name)
+                setattr(args, flag.name, f"{before},{value}" if flag.repeats and before else value)
+        return args
 
-    def _read(
-        self, name: str, word: str, rest: Iterable[str], known: dict[str, Flag], given: Given
-    ) -> None:
-        """One flag, of which `rest` may have the value."""
-        start, equals, text = word.partition("=")
-        if start not in known and not word.startswith("--"):
-            start, equals, text = word[:2], "=", word[2:]       # -wjson
-        flag = known.get(start)
-        if flag is None:
-            raise Fault(f"unknown flag: {start}" if word.startswith("--")
-                        else f"unknown shorthand flag: '{word[1]}' in {word}",
-                        hint=f"`kvnode {name} --help` shows all")
-        if not equals:
-            found = next(iter(rest), None) if flag.value else "true"
-            if found is None:
-                raise Fault(f"flag needs an argument: {start}")
-            text = found
-        try:
-            value = flag.read(text)
-        except ValueError as error:
-            why = str(error)
-            if not why or "literal" in why:
-                why = "invalid syntax"
-            words = ", ".join(reversed(flag.words))
-            raise Fault(f'invalid argument "{text}" for "{words}" flag: {why}',
-                        hint=f"`kvnode {name} --help` shows all") from None
-        before = getattr(given, flag.name)
-        setattr(given, flag.name, f"{before},{value}" if flag.repeats and before else value)
+    @property
+    def summary(self) -> str:
+        """The first line of the help text."""
+        return (self.run.__doc__ or "").partition("\n")[0]
 
     def help(self, name: str) -> str:
-        """What --help prints."""
-        text = f"Usage: kvnode {name} [FLAGS] {self.usage}".rstrip()
-        text += f"\n\n{_dedent(self.about)}\n"
+        """Returns the text that --help prints."""
+        about = (self.run.__doc__ or "").rstrip().replace("\n    ", "\n")
+        text = f"Usage: kvnode {name} [FLAGS] {self.usage}".rstrip() + f"\n\n{about}\n"
         if self.flags:
-            text += f"\nFlags:\n{rows((flag.synopsis, flag.text) for flag in self.flags)}"
+            text += f"\nFlags:\n{describe(self.flags)}"
         if self.shared:
-            text += "\n`kvnode options` shows the flags that all commands of clients take.\n"
+            text += "\n`kvnode options` lists the flags that all client commands accept.\n"
         return text
 
 
-def command(
-    usage: str = "", *flags: Flag, shared: Sequence[Flag] = ()
-) -> Callable[[Run], Command]:
-    """Makes a function a command; `usage`: its words other than flags."""
+def by_spelling(flags: Iterable[Flag]) -> dict[str, Flag]:
+    """Maps each spelling, such as -w and --write-out, to its flag."""
+    return {spelling: flag for flag in flags for spelling in flag.spellings}
+
+
+def _read_flag(name: str, word: str, rest: Iterator[str], flags: dict) -> tuple[Flag, Any]:
+    """Returns the flag in `word` and its value, which may be the next item of `rest`."""
+    hint = f"`kvnode {name} --help` lists the flags"
+    start, equals, attached = word.partition("=")
+    if start not in flags and not word.startswith("--"):
+        start, equals, attached = word[:2], "=", word[2:]       # -wjson
+    if start not in flags:
+        raise Fault(f"unknown flag: {start}" if word.startswith("--")
+                    else f"unknown shorthand flag: '{word[1]}' in {word}", hint=hint)
+    flag = flags[start]
+    if not equals and not flag.metavar:
+        return flag, True
+    text = attached if equals else next(rest, None)
+    if text is None:
+        raise Fault(f"flag needs an argument: {start}")
+    try:
+        return flag, flag.parse(text)
+    except ValueError as error:
+        why = "invalid syntax" if "literal" in str(error) else error    # Go's text for int()'s
+        names = ", ".join(flag.spellings)
+        raise Fault(f'invalid argument "{text}" for "{names}" flag: {why}', hint=hint) from None
+
+
+def command(usage: str = "", *flags: Flag, shared: Sequence[Flag] = ()) -> Callable[[Run], Command]:
+    """Turns a function into a command. `usage` describes its positional arguments."""
     return lambda run: Command(run, usage, flags, shared)
 
 
-def words(given: Given, count: int, complaint: str, hint: str = "") -> list[str]:
-    """The words of a command line that are no flags; Fault if they are more or fewer."""
-    if len(given.words) != count:
-        raise Fault(complaint, EXIT_ARGS, hint)
-    return given.words
+def positional(args: Args, count: int, error: str, hint: str = "", optional: int = 0) -> list[str]:
+    """Returns `count` positional arguments plus up to `optional` more, or fails with `error`."""
+    if not count <= len(args.positional) <= count + optional:
+        raise Fault(error, EXIT_ARGS, hint)
+    return args.positional
 
 
-def rows(found: Iterable[tuple[str, str]]) -> str:
-    """Names with what they are, in two columns."""
-    found = list(found)
-    width = max((len(name) for name, _ in found), default=0)
-    return "".join(f"  {name:{width}}  {text}\n" for name, text in found)
+def refuse_both(args: Args, first: str, second: str) -> None:
+    """Fails with etcdctl's message if both flags are set."""
+    if all(getattr(args, name.replace("-", "_")) for name in (first, second)):
+        raise Fault(f"`--{first}` and `--{second}` cannot be set at the same time, choose one",
+                    EXIT_ARGS)
 
 
-def _dedent(text: str) -> str:
-    """A docstring without its indentation."""
-    return "\n".join(line.removeprefix("    ") for line in text.rstrip().split("\n"))
+def describe(flags: Iterable[Flag]) -> str:
+    """Formats flags for a help text."""
+    return columns({f"{', '.join(f.spellings)} {f.metavar}".rstrip(): f.help for f in flags})
+
+
+def columns(descriptions: dict[str, str]) -> str:
+    """Formats names and their descriptions in two columns."""
+    width = max(map(len, descriptions))
+    return "".join(f"  {name:{width}}  {text}\n" for name, text in descriptions.items())

@@ -1,20 +1,21 @@
-"""-w json, fields and protobuf: answers in the words and the order of etcdctl's Go structs.
+"""-w json, fields and protobuf: prints `client.results` with etcdctl's field names and order.
 
-Caller: output, for all commands; clusterview, for those about endpoints. Input: objects of
-`client.results`. JSON leaves zero fields out, except where Go's struct has them always.
+JSON omits fields that are zero, except where etcdctl always prints them. A member's native URLs,
+which etcd does not have, appear only in JSON.
 """
 
 from __future__ import annotations
 
 import base64
 import json
-from collections.abc import Callable
+import sys
 from typing import Any
 
-from kvnode.cli.printing import write, write_line
+from kvnode.cli.printing import write_line
 from kvnode.client import results
 from kvnode.client.messages import message
 
+_ENUM_FIELDS = ("type", "alarm")
 _ENUMS = {"PUT": 0, "DELETE": 1, "READ": 0, "WRITE": 1, "READWRITE": 2, "NONE": 0, "NOSPACE": 1,
           "CORRUPT": 2}
 _NAMES = {
@@ -32,30 +33,40 @@ _NAMES = {
         "db_size_quota": "dbSizeQuota", "downgrade_info": "downgradeInfo",
     },
 }
-"""Fields whose names in JSON are not those of `results`."""
+"""The JSON names that differ from the attribute names."""
+_FIXED_NAMES = {
+    "GrantResult": {"id": "ID", "ttl": "TTL", "error": "Error"},
+    "KeepAliveResult": {"id": "ID", "ttl": "TTL"},
+    "TimeToLiveResult": {"id": "id", "ttl": "ttl", "granted_ttl": "granted-ttl", "keys": "keys"},
+    "LeasesResult": {"leases": "leases"},
+    "LeaseStatus": {"id": "id"},
+    "WatchResult": {"header": "Header", "events": "Events", "compact_revision": "CompactRevision",
+                    "canceled": "Canceled", "created": "Created", "cancel_reason": "CancelReason"},
+}
+"""These results have exactly these JSON fields, even if zero. An unlisted header is inlined."""
 _OPERATIONS = {"RangeResult": "response_range", "PutResult": "response_put",
                "DeleteResult": "response_delete_range", "TxnResult": "response_txn"}
+"""The fields of a ResponseOp, in the order of their numbers."""
+_ETCD_FIELDS_MAX = 15
+"""Protobuf fields with higher numbers are kvnode's extensions."""
 
 
-def show(name: str, answer: results.Result, as_hex: bool) -> None:
-    """Prints an answer as `name`."""
+def show(name: str, response: results.Result, as_hex: bool) -> None:
+    """Prints a response in the format `name`. In JSON, --hex only affects member responses."""
     if name == "protobuf":
-        write(encode(answer))
+        sys.stdout.buffer.write(encode(response))
     elif name == "json":
-        print_json(plain(answer, as_hex and isinstance(answer, _OF_MEMBERS)))
+        has_members = isinstance(response, (results.MembersResult, results.MemberAddResult))
+        print_json(plain(response, as_hex and has_members))
     else:
-        _Fields(as_hex).show(answer)
-
-
-_OF_MEMBERS = (results.MembersResult, results.MemberAddResult)
-"""Only these have their ids in hexadecimal in JSON."""
+        _show_fields(response, as_hex)
 
 
 # --- JSON -----------------------------------------------------------------------------------------
 
 
 def print_json(value: Any) -> None:
-    """One object on a line, with what HTML could take for its own escaped, as Go does."""
+    """Prints one line of JSON. Like Go, it escapes the characters that are special in HTML."""
     text = json.dumps(value, separators=(",", ":"), ensure_ascii=False)
     for char in "<>&\u2028\u2029":
         text = text.replace(char, f"\\u{ord(char):04x}")
@@ -63,233 +74,137 @@ def print_json(value: Any) -> None:
 
 
 def plain(value: Any, as_hex: bool = False) -> Any:
-    """A result as what json writes."""
+    """Converts a result to the built-in types that `json` can write."""
     if isinstance(value, bytes):
         return base64.b64encode(value).decode()
     if isinstance(value, list):
-        return [plain(one, as_hex) for one in value]
+        return [plain(item, as_hex) for item in value]
     if not isinstance(value, results.Result):
         return value
     kind = type(value).__name__
-    if kind in _ALWAYS:
-        return _ALWAYS[kind](value)
-    names = _NAMES.get(kind, {})
+    if names := _FIXED_NAMES.get(kind):
+        out = {} if "header" in names else plain(getattr(value, "header", {}))
+        for name, key in names.items():
+            field = plain(getattr(value, name))
+            out[key] = None if not field and name in ("keys", "events") else field
+        return out
     out = {}
     for name in value._types:
-        found = getattr(value, name)
+        field = getattr(value, name)
         if as_hex and name in ("id", "cluster_id", "member_id"):
-            found = f"{found:x}"
-        elif kind == "TxnResult" and name == "responses":
-            found = [{"Response": {_OPERATIONS[type(one).__name__]: plain(one)}} for one in found]
-        elif name in _ENUM_FIELDS:
-            found = _ENUMS[found]
-        elif not isinstance(found, str):
-            found = plain(found, as_hex)
-        if found or (found == {} and name != "header"):
-            out[names.get(name, name)] = found
+            field = f"{field:x}"
+        elif name == "responses":
+            field = [{"Response": {_OPERATIONS[type(op).__name__]: plain(op)}} for op in field]
+        else:
+            field = _ENUMS[field] if name in _ENUM_FIELDS else plain(field, as_hex)
+        if field or (field == {} and name != "header"):
+            out[_NAMES.get(kind, {}).get(name, name)] = field
     return out
-
-
-_ENUM_FIELDS = frozenset({"type", "alarm"})
-
-
-def _lease(*names: str) -> Callable[[Any], dict[str, Any]]:
-    """A lease's answer: the header's fields among its own, which are there even if zero."""
-    def made(answer: Any) -> dict[str, Any]:
-        fields = {name: plain(getattr(answer, name.lower().replace("-", "_"))) for name in names}
-        return plain(answer.header) | fields    # type: ignore[no-any-return]
-
-    return made
-
-
-def _time_to_live(answer: Any) -> dict[str, Any]:
-    return _lease("id", "ttl", "granted-ttl", "keys")(answer) | {
-        "keys": plain(answer.keys) or None}
-
-
-def _watch(answer: Any) -> dict[str, Any]:
-    return {
-        "Header": plain(answer.header), "Events": plain(answer.events) or None,
-        "CompactRevision": answer.compact_revision, "Canceled": answer.canceled,
-        "Created": answer.created, "CancelReason": answer.cancel_reason,
-    }
-
-
-_ALWAYS: dict[str, Callable[[Any], dict[str, Any]]] = {
-    "GrantResult": _lease("ID", "TTL", "Error"),
-    "KeepAliveResult": _lease("ID", "TTL"),
-    "TimeToLiveResult": _time_to_live,
-    "LeasesResult": _lease("leases"),
-    "LeaseStatus": lambda lease: {"id": lease.id},
-    "WatchResult": _watch,
-}
 
 
 # --- protobuf -------------------------------------------------------------------------------------
 
 
-def encode(answer: results.Result) -> bytes:
-    """An answer as etcd's message."""
-    fields: list[Any] = [None] * (_FIELDS_MAX + 1)
-    for number, name in zip(answer._numbers, answer._types, strict=False):
-        if number <= _FIELDS_MAX:   # not kvnode's own
-            fields[number] = _field(name, getattr(answer, name))
-    return message(*fields[1:])
+def encode(response: results.Result) -> bytes:
+    """Encodes a response as etcd's protobuf message."""
+    values = {number: _encode_field(name, getattr(response, name))
+              for number, name in zip(response._numbers, response._types, strict=False)}
+    return message(*map(values.get, range(1, _ETCD_FIELDS_MAX + 1)))
 
 
-_FIELDS_MAX = 15
-
-
-def _field(name: str, value: Any) -> Any:
+def _encode_field(name: str, value: Any) -> Any:
+    if isinstance(value, list):
+        return [_encode_field(name, item) for item in value]
     if name == "responses":
-        return [message(*[None] * _OPERATIONS_AT[type(one).__name__], [encode(one)])
-                for one in value]
+        return message(*[None] * list(_OPERATIONS).index(type(value).__name__), [encode(value)])
     if isinstance(value, results.Result):
         return encode(value)
-    if isinstance(value, list):
-        return [encode(one) if isinstance(one, results.Result) else one for one in value]
     return _ENUMS[value] if name in _ENUM_FIELDS else value
-
-
-_OPERATIONS_AT = {"RangeResult": 0, "PutResult": 1, "DeleteResult": 2, "TxnResult": 3}
-"""How many fields of a ResponseOp come before this one."""
 
 
 # --- fields ---------------------------------------------------------------------------------------
 
-
-class _Fields:
-    """One field a line: "Name" : value."""
-
-    def __init__(self, as_hex: bool) -> None:
-        self.hex = as_hex
-
-    def show(self, answer: Any) -> None:
-        """An answer, its header first."""
-        self.header(answer.header)
-        shape = getattr(self, type(answer).__name__, None)
-        if shape is not None:
-            shape(answer)
-
-    def header(self, header: results.Header) -> None:
-        self.id("ClusterID", header.cluster_id, "x")
-        self.id("MemberID", header.member_id, "x")
-        if header.revision > 0:
-            field("Revision", header.revision)
-        field("RaftTerm", header.raft_term)
-
-    def id(self, name: str, value: int, form: str = "016x") -> None:
-        field(name, format(value, form) if self.hex else value)
-
-    def pair(self, kv: results.KeyValue, before: str = "") -> None:
-        field(f"{before}Key", quote(kv.key))
-        field(f"{before}CreateRevision", kv.create_revision)
-        field(f"{before}ModRevision", kv.mod_revision)
-        field(f"{before}Version", kv.version)
-        field(f"{before}Value", quote(kv.value))
-        self.id(f"{before}Lease", kv.lease)
-
-    def RangeResult(self, answer: results.RangeResult) -> None:
-        for kv in answer.kvs:
-            self.pair(kv)
-        field("More", answer.more)
-        field("Count", answer.count)
-
-    def PutResult(self, answer: results.PutResult) -> None:
-        if answer.prev_kv is not None:
-            self.pair(answer.prev_kv, "Prev")
-
-    def DeleteResult(self, answer: results.DeleteResult) -> None:
-        field("Deleted", answer.deleted)
-        for kv in answer.prev_kvs:
-            self.pair(kv, "Prev")
-
-    def TxnResult(self, answer: results.TxnResult) -> None:
-        field("Succeeded", answer.succeeded)
-        for one in answer.responses:
-            self.show(one)
-
-    def WatchResult(self, answer: results.WatchResult) -> None:
-        for event in answer.events:
-            field("Type", event.type)
-            if event.prev_kv is not None:
-                self.pair(event.prev_kv, "Prev")
-            self.pair(event.kv)
-
-    def GrantResult(self, answer: Any) -> None:
-        self.id("ID", answer.id)
-        field("TTL", answer.ttl)
-
-    KeepAliveResult = GrantResult
-
-    def TimeToLiveResult(self, answer: results.TimeToLiveResult) -> None:
-        self.GrantResult(answer)
-        field("GrantedTTL", answer.granted_ttl)
-        for key in answer.keys:
-            field("Key", quote(key))
-
-    def LeasesResult(self, answer: results.LeasesResult) -> None:
-        for lease in answer.leases:
-            self.id("ID", lease.id)
-
-    def MembersResult(self, answer: results.MembersResult) -> None:
-        for member in answer.members:
-            self.id("ID", member.id, "x")
-            field("Name", quote(member.name))
-            for url in member.peer_urls:
-                field("PeerURL", quote(url))
-            for url in member.client_urls:
-                field("ClientURL", quote(url))
-            field("IsLearner", member.is_learner)
-            write_line("")
-
-    def AlarmResult(self, answer: results.AlarmResult) -> None:
-        for alarm in answer.alarms:
-            self.id("MemberID", alarm.member_id, "x")
-            field("AlarmType", alarm.alarm)
-            write_line("")
-
-    def RoleResult(self, answer: results.RoleResult) -> None:
-        for permission in answer.permissions:
-            field("PermType", f" {permission.type}")
-            field("Key", quote(permission.key))
-            field("RangeEnd", quote(permission.range_end))
-
-    def RolesResult(self, answer: results.RolesResult) -> None:
-        write_line(" ".join(['"Roles" :', *map(quote, answer.roles)]))
-
-    def StatusResult(self, status: results.StatusResult) -> None:
-        field("Version", quote(status.version))
-        field("StorageVersion", quote(status.storage_version))
-        field("DBSize", status.db_size)
-        field("DBSizeInUse", status.db_size_in_use)
-        field("DBSizeQuota", status.db_size_quota)
-        field("Leader", status.leader)
-        field("IsLearner", status.is_learner)
-        field("RaftIndex", status.raft_index)
-        field("RaftTerm", status.raft_term)
-        field("RaftAppliedIndex", status.raft_applied_index)
-        field("Errors", f"[{' '.join(status.errors)}]")
+_LABELS = {
+    "Header": {"cluster_id": "ClusterID", "member_id": "MemberID", "revision": "Revision",
+               "raft_term": "RaftTerm"},
+    "KeyValue": {"key": "Key", "create_revision": "CreateRevision", "mod_revision": "ModRevision",
+                 "version": "Version", "value": "Value", "lease": "Lease"},
+    "RangeResult": {"kvs": "", "more": "More", "count": "Count"},
+    "PutResult": {"prev_kv": "Prev"},
+    "DeleteResult": {"deleted": "Deleted", "prev_kvs": "Prev"},
+    "TxnResult": {"succeeded": "Succeeded", "responses": ""},
+    "WatchResult": {"events": ""},
+    "Event": {"type": "Type", "prev_kv": "Prev", "kv": ""},
+    "GrantResult": {"id": "ID", "ttl": "TTL"},
+    "KeepAliveResult": {"id": "ID", "ttl": "TTL"},
+    "TimeToLiveResult": {"id": "ID", "ttl": "TTL", "granted_ttl": "GrantedTTL", "keys": "Key"},
+    "LeasesResult": {"leases": ""},
+    "LeaseStatus": {"id": "ID"},
+    "MembersResult": {"members": ""},
+    "Member": {"id": "ID", "name": "Name", "peer_urls": "PeerURL", "client_urls": "ClientURL",
+               "is_learner": "IsLearner"},
+    "AlarmResult": {"alarms": ""},
+    "Alarm": {"member_id": "MemberID", "alarm": "AlarmType"},
+    "RoleResult": {"permissions": ""},
+    "Permission": {"type": "PermType", "key": "Key", "range_end": "RangeEnd"},
+    "StatusResult": {
+        "version": "Version", "storage_version": "StorageVersion", "db_size": "DBSize",
+        "db_size_in_use": "DBSizeInUse", "db_size_quota": "DBSizeQuota", "leader": "Leader",
+        "is_learner": "IsLearner", "raft_index": "RaftIndex", "raft_term": "RaftTerm",
+        "raft_applied_index": "RaftAppliedIndex",
+    },
+}
+"""The attributes that -w fields prints after the header, and their labels. A list prints one field
+per item. The label of a nested result is a prefix for its own labels."""
 
 
-def show_endpoint(endpoint: str, answer: Any, as_hex: bool) -> None:
-    """What the member at an endpoint said, as fields."""
-    _Fields(as_hex).show(answer)
-    field("Endpoint", quote(endpoint))
-    if isinstance(answer, results.StatusResult):
-        info = answer.downgrade_info
-        field("DowngradeTargetVersion", quote(info.target_version if info else ""))
-        field("DowngradeEnabled", bool(info and info.enabled))
+def _show_fields(result: Any, as_hex: bool, prefix: str = "") -> None:
+    kind = type(result).__name__
+    if "header" in result._types:
+        _show_fields(result.header, as_hex)
+    for name, label in _LABELS.get(kind, {}).items():
+        value = getattr(result, name)
+        for item in value if isinstance(value, list) else [value]:
+            if isinstance(item, results.Result):
+                _show_fields(item, as_hex, label)
+            elif item is not None and (name != "revision" or item > 0):
+                write_line(f'"{prefix}{label}" : {_field_text(kind, name, item, as_hex)}')
+    if kind == "RolesResult":
+        write_line(" ".join(['"Roles" :', *map(quote, result.roles)]))
+    elif kind in ("Member", "Alarm"):
+        write_line("")
+
+
+def _field_text(kind: str, name: str, value: Any, as_hex: bool) -> str:
+    if as_hex and name in ("id", "cluster_id", "member_id", "lease"):
+        return f"{value:x}" if kind in ("Header", "Member", "Alarm") else f"{value:016x}"
+    if name in _ENUM_FIELDS:
+        return f" {value}" if kind == "Permission" else value   # etcdctl prints the extra space
+    return quote(value) if isinstance(value, (bytes, str)) else go_text(value)
+
+
+def show_endpoint(url: str, response: Any, as_hex: bool) -> None:
+    """Prints the status or the hash of one endpoint for -w fields."""
+    _show_fields(response, as_hex)
+    if isinstance(response, results.StatusResult):
+        info = response.downgrade_info
+        fields(Errors=f"[{' '.join(response.errors)}]", Endpoint=quote(url),
+               DowngradeTargetVersion=quote(info.target_version if info else ""),
+               DowngradeEnabled=bool(info and info.enabled))
     else:
-        field("Hash", answer.hash)
-        field("HashRevision", answer.hash_revision)
+        fields(Endpoint=quote(url), Hash=response.hash, HashRevision=response.hash_revision)
     write_line("")
 
 
-def field(name: str, value: object) -> None:
-    """One line of -w fields."""
-    text = str(value).lower() if isinstance(value, bool) else value
-    write_line(f'"{name}" : {text}')
+def fields(**values: object) -> None:
+    """Prints one line of -w fields for each keyword argument."""
+    for label, value in values.items():
+        write_line(f'"{label}" : {go_text(value)}')
+
+
+def go_text(value: object) -> str:
+    """Formats a value as Go does, with booleans in lower case."""
+    return str(value).lower() if isinstance(value, bool) else str(value)
 
 
 _ESCAPES = {"\a": r"\a", "\b": r"\b", "\f": r"\f", "\n": r"\n", "\r": r"\r", "\t": r"\t",
@@ -297,7 +212,7 @@ _ESCAPES = {"\a": r"\a", "\b": r"\b", "\f": r"\f", "\n": r"\n", "\r": r"\r", "\t
 
 
 def quote(data: bytes | str) -> str:
-    """In double quotes with Go's escapes."""
+    """Returns `data` as a Go string literal."""
     text = data.decode("utf-8", "surrogateescape") if isinstance(data, bytes) else data
     return f'"{"".join(map(_escape, text))}"'
 

@@ -1,112 +1,104 @@
-"""`kvnode import`: arguments to a job, a job to an exit status.
+"""The `import` command: runs a job of `kvnode.ingest` and turns its outcome into an exit status.
 
-    0 done   1 refused, no answer, taken over
+    0 done   1 refused, no response, or another process took over the job
     3 a bad record (--on-error fail), or records were rejected (--on-error skip)
-    5 interrupted   6 a file can't be read   In each of the last five the same command resumes.
+    5 interrupted   6 a file can't be read
+
+After a failure, the same command resumes the import.
 """
 
 from __future__ import annotations
 
 import os
-import sys
 
 from kvnode.base.limits import REQUEST_BYTES_CEILING, REQUEST_BYTES_DEFAULT
 from kvnode.base.ports import DEFAULT_ENDPOINT
-from kvnode.cli.flags import Given, choice, number, option, switch
-from kvnode.cli.printing import say, write_line
-from kvnode.cli.session import client_command, credentials, flag, seconds
+from kvnode.cli.fault import EXIT_INPUT, EXIT_INTERRUPTED, Fault
+from kvnode.cli.flags import Args, Flag, choice, number, switch
+from kvnode.cli.printing import report
+from kvnode.cli.session import client_command, command_timeout, credentials, flag
 
-EXIT_BAD_RECORD = 3
-EXIT_INTERRUPTED = 5
 _CALL_SECONDS = 30.0
-_BATCH_RECORDS_MAX = 100_000
 
 
 @client_command(
     "[PATH|-]...",
-    choice("format", "Of all sources: jsonl, yaml or json  [by the name's ending]",
-           ("jsonl", "yaml", "json")),
-    option("prefix", "Goes in front of every key"),
-    choice("on-error", "At a bad record: fail, or skip it into --rejects  [fail]",
-           ("fail", "skip"), "fail"),
-    option("rejects", "Where --on-error skip writes bad records  [rejects.jsonl]",
-           "rejects.jsonl"),
-    option("job-id", "Name of the job  [made from the sources]", None),
-    switch("restart", "Begin anew and write every record"),
-    number("batch-size", "Records of a batch, at most; 1 MiB too  [4000]", 4000, 1,
-           _BATCH_RECORDS_MAX),
-    number("in-flight", "Batches that may be unanswered  [8]", 8, 1, 256),
-    number("max-record-bytes", "Bytes of key and value together  [1572864]",
+    choice("format", "jsonl, yaml or json  [by file extension]", ("jsonl", "yaml", "json")),
+    Flag("prefix", "Prefix to add to every key"),
+    choice("on-error", "What to do with a bad record: fail or skip  [fail]", ("fail", "skip")),
+    Flag("rejects", "File for skipped records  [rejects.jsonl]", "rejects.jsonl"),
+    Flag("job-id", "Name of the job  [derived from the sources]"),
+    switch("restart", "Start over and write every record"),
+    number("batch-size", "Maximum records per batch of up to 1 MiB  [4000]", 4000, 1, 100_000),
+    number("in-flight", "Maximum unacknowledged batches  [8]", 8, 1, 256),
+    number("max-record-bytes", "Maximum size of a key plus its value  [1572864]",
            REQUEST_BYTES_DEFAULT, 1, REQUEST_BYTES_CEILING),
-    switch("progress", "Draw a bar  [on a terminal]", None),
-    switch("no-progress", "Draw none"),
+    switch("progress", "Show a progress bar  [on a terminal]", None),
+    switch("no-progress", "Do not show a progress bar"),
 )
-def import_command(given: Given) -> int:
+def import_command(args: Args) -> int:
     """Imports JSONL or Kubernetes manifests in batches, from files, folders or standard input (-).
 
     It needs native endpoints (tcp://).
 
-    JSONL has one record a line: {"key": ..., "value": ...} or {"key": ..., "value_b64": ...}.
+    JSONL has one record per line: {"key": ..., "value": ...} or {"key": ..., "value_b64": ...}.
     Manifests are stored as JSON at /registry/RESOURCE/NAMESPACE/NAME.
 
     kvnode import records.jsonl
     kvnode import manifests/ --on-error skip
     zcat dump.gz | kvnode import - --job-id dump-7
 
-    An import that was killed, or failed, goes on where it stopped when the same command runs
-    again: nothing is left out and nothing is written twice. Standard input needs --job-id for it.
-    One that was done begins anew, and writes only the keys whose values differ.
+    If an import fails or is killed, run the same command again to resume it. No record is skipped
+    or written twice. Resuming from standard input requires --job-id. Repeating a finished import
+    writes only the keys whose values differ.
 
-    Exit status: 0 done; 1 refused, or no answer; 3 bad records; 5 interrupted;
+    Exit status: 0 done; 1 refused, or no response; 3 bad records; 5 interrupted;
     6 a file can't be read.
     """
     from kvnode.ingest.records import BadRecord, IngestError
 
     try:
-        return _import(given)
+        return _import(args)
     except KeyboardInterrupt:
-        say("Error: interrupted; the same command resumes the import")
-        return EXIT_INTERRUPTED
+        raise Fault("interrupted; the same command resumes the import", EXIT_INTERRUPTED) from None
     except BadRecord as error:
-        say(f"Error: {error}\nHint: nothing after it was sent; mend it, or use --on-error skip")
-        return EXIT_BAD_RECORD
+        hint = "nothing after it was sent; fix it, or use --on-error skip"
+        raise Fault(str(error), EXIT_INPUT, hint) from None
     except IngestError as error:
-        say(f"Error: {error}")
-        return error.status
+        raise Fault(str(error), error.status) from None
 
 
-def _import(given: Given) -> int:
+def _import(args: Args) -> int:
     from kvnode.ingest.job import Fenced, Job
     from kvnode.ingest.progress import Bar, summary_line
     from kvnode.ingest.records import Limits
     from kvnode.ingest.run import Importer, Rejects
     from kvnode.ingest.sources import Reader, digest, find_sources
 
-    found = find_sources(tuple(given.words), given.format)
+    found = find_sources(tuple(args.positional), args.format)
     if found.left_out:
         names = ", ".join(found.left_out[:3]) + (", ..." if len(found.left_out) > 3 else "")
-        say(f"Note: {len(found.left_out)} left out (hidden, or no known ending): {names}")
-    skip_bad = given.on_error == "skip"
-    limits = Limits(given.max_record_bytes, os.fsencode(given.prefix))
-    name, content = digest(found.sources, given.prefix, with_times=not given.job_id)
-    patience = seconds(given, default=_CALL_SECONDS)
-    with Fenced(flag(given, "endpoints", DEFAULT_ENDPOINT), patience,
-                token=flag(given, "auth_jwt_token", ""), credentials=credentials(given)) as client:
-        job = Job(client, given.job_id or name, content, given.in_flight,
-                  lasting=bool(given.job_id) or found.bytes_total is not None)
-        state = job.begin(given.restart)
-        reader = Reader(found.sources, given.batch_size, limits, skip_bad,
-                        lambda text: say(f"Warning: {text}"))
-        rejects = Rejects(given.rejects, job.name, state.resumed) if skip_bad else None
-        with Bar(reader, found.bytes_total, False if given.no_progress else given.progress) as bar:
-            importer = Importer(client, job, reader, state, rejects, given.batch_size,
-                                patience_seconds=max(patience, 1.0), on_progress=bar.update)
+        report(f"Note: {len(found.left_out)} left out (hidden, or unknown extension): {names}")
+    skip_bad = args.on_error == "skip"
+    limits = Limits(args.max_record_bytes, os.fsencode(args.prefix))
+    name, content = digest(found.sources, args.prefix, with_times=not args.job_id)
+    timeout = command_timeout(args, _CALL_SECONDS)
+    with Fenced(flag(args, "endpoints", DEFAULT_ENDPOINT), timeout,
+                token=flag(args, "auth_jwt_token", ""), credentials=credentials(args)) as client:
+        job = Job(client, args.job_id or name, content, args.in_flight,
+                  lasting=bool(args.job_id) or found.bytes_total is not None)
+        state = job.begin(args.restart)
+        reader = Reader(found.sources, args.batch_size, limits, skip_bad,
+                        lambda text: report(f"Warning: {text}"))
+        rejects = Rejects(args.rejects, job.name, state.resumed) if skip_bad else None
+        with Bar(reader, found.bytes_total, False if args.no_progress else args.progress) as bar:
+            importer = Importer(client, job, reader, state, rejects, args.batch_size,
+                                patience_seconds=max(timeout, 1.0), on_progress=bar.update)
             summary = importer.run()
-        write_line(summary_line(summary, job.name))
-        sys.stdout.flush()
+        print(summary_line(summary, job.name), flush=True)
         if rejects is not None:
             rejects.close()
         if summary.rejected:
-            say(f"Note: {summary.rejected:,} bad records are in {rejects and rejects.path}")
-            return EXIT_BAD_RECORD
+            report(f"Note: {summary.rejected:,} bad records are in {rejects and rejects.path}")
+            return EXIT_INPUT
     return 0

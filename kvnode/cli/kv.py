@@ -1,7 +1,6 @@
-"""get, put, del, compaction: etcdctl's arguments and flags.
+"""The `get`, `put`, `del` and `compaction` commands, compatible with etcdctl.
 
-The `..._body` functions turn flags into a request's bytes; `txn` uses them for the lines of a
-transaction.
+The `..._body` functions encode a request from the arguments. `txn` also uses them for its lines.
 """
 
 from __future__ import annotations
@@ -9,29 +8,22 @@ from __future__ import annotations
 import os
 import sys
 import time
+from typing import Any
 
 from kvnode.base.codes import Kind
 from kvnode.cli.fault import EXIT_ARGS, EXIT_FEATURE, Fault
-from kvnode.cli.flags import INT64_MAX, INT64_MIN, Given, number, option, switch, words
-from kvnode.cli.printing import say, write_line
-from kvnode.cli.session import client_command, connect, output, seconds
+from kvnode.cli.flags import Args, Flag, number, parse_int64, positional, refuse_both, switch
+from kvnode.cli.printing import report, write_line
+from kvnode.cli.session import COMMAND_SECONDS, client_command, connect, output
 from kvnode.client import messages
-from kvnode.client.results import DeleteResult, PutResult
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
-
-    from kvnode.client.client import Client
-    from kvnode.client.results import RangeResult
+from kvnode.client.client import Client
+from kvnode.client.results import DeleteResult, PutResult, RangeResult
 
 _PHYSICAL_SECONDS = 300.0
 _TOO_MANY = "too many arguments, only accept one argument when `--prefix` or `--from-key` is set"
-_BOTH = "`--prefix` and `--from-key` cannot be set at the same time, choose one"
 _PUT_USAGE = "put command needs 1 argument and input from stdin or 2 arguments"
 _STREAMED = frozenset({"key", "range_end", "limit", "revision", "serializable", "keys_only"})
-CONSISTENCY = option(
-    "consistency", "Linearizable (l) or serializable (s)  [l]", "l", choices=("l", "s"))
+CONSISTENCY = Flag("consistency", "Linearizable (l) or serializable (s)  [l]", "l", choices=[*"ls"])
 
 
 # --- get ------------------------------------------------------------------------------------------
@@ -48,65 +40,62 @@ CONSISTENCY = option(
     number("max-mod-rev", "Maximum modification revision"),
     number("min-create-rev", "Minimum create revision"),
     number("min-mod-rev", "Minimum modification revision"),
-    option("order", "Order of results: ASCEND or DESCEND", choices=("ASCEND", "DESCEND")),
+    Flag("order", "Order of results: ASCEND or DESCEND", choices=("ASCEND", "DESCEND")),
     switch("prefix", "Get keys with matching prefix"),
     switch("print-value-only", "Only write values (with -w simple)"),
     number("rev", "Specify the kv revision"),
-    option("sort-by", "CREATE, KEY, MODIFY, VALUE or VERSION",
-           choices=("CREATE", "KEY", "MODIFY", "VALUE", "VERSION")),
-    switch("stream", "Read a large range in parts"),
+    Flag("sort-by", "CREATE, KEY, MODIFY, VALUE or VERSION",
+         choices=("CREATE", "KEY", "MODIFY", "VALUE", "VERSION")),
+    switch("stream", "Read a large range in chunks"),
 )
-def get(given: Given) -> None:
+def get(args: Args) -> None:
     """Gets the key or a range of keys.
 
     kvnode get greeting
     kvnode get --prefix /registry/ --keys-only --limit 10
     kvnode get greeting --rev 42 -w json
     """
-    asked = _asked(given)
-    out = output(given, "table")
-    if given.print_value_only and out.name != "simple":
+    options = _range_options(args)
+    out = output(args, "table")
+    if args.print_value_only and out.name != "simple":
         raise Fault("print-value-only is only for `--write-out=simple`", EXIT_ARGS)
-    out.value_only = given.print_value_only
-    with connect(given) as client:
-        answer = _stream(client, asked) if given.stream else client.range(**asked)
-    out.show(answer, str(answer.count) if given.count_only else out.range)
+    out.value_only = args.print_value_only
+    with connect(args) as client:
+        response = _stream(client, options) if args.stream else client.range(**options)
+    out.show(response, str(response.count) if args.count_only else out.range)
 
 
-def get_body(given: Given) -> bytes:
-    """RangeRequest of `get`'s flags."""
-    return messages.range_request(**_asked(given))
+def get_body(args: Args) -> bytes:
+    """Encodes the RangeRequest for the arguments of `get`."""
+    return messages.range_request(**_range_options(args))
 
 
-def _stream(client: Client, asked: dict[str, Any]) -> RangeResult:
-    """Reads a range in parts; all of them as one answer."""
-    told = {name: value for name, value in asked.items() if value not in (0, False, "NONE", "KEY")}
-    if told.keys() - _STREAMED:
-        raise Fault("--stream reads keys in their order, without conditions", EXIT_ARGS)
-    parts = list(client.range_stream(**told))
-    parts[-1].kvs = [kv for part in parts for kv in part.kvs]
-    return parts[-1]
+def _stream(client: Client, options: dict[str, Any]) -> RangeResult:
+    """Reads a range in chunks, and merges them into one response."""
+    changed = {name: value for name, value in options.items() if value not in (0, "NONE", "KEY")}
+    if changed.keys() - _STREAMED:
+        raise Fault("--stream does not support sorting, filters or --count-only", EXIT_ARGS)
+    chunks = list(client.range_stream(**changed))
+    chunks[-1].kvs = [kv for chunk in chunks for kv in chunk.kvs]
+    return chunks[-1]
 
 
-def _asked(given: Given) -> dict[str, Any]:
-    """What `get`'s flags ask for, as `Client.range` takes it; Fault with etcdctl's text and status.
-    """
-    if not given.words:
+def _range_options(args: Args) -> dict[str, Any]:
+    """Converts the arguments of `get` to those of `Client.range`. Errors: Fault."""
+    if not args.positional:
         raise Fault("get command needs one argument as key and an optional argument as range_end",
                     EXIT_ARGS, 'kvnode get KEY, or kvnode get --prefix "" for all keys')
-    if given.keys_only and given.count_only:
-        raise Fault("`--keys-only` and `--count-only` cannot be set at the same time, choose one",
-                    EXIT_ARGS)
-    serializable = is_serializable(given.consistency)
-    key, end = _range_of(given)
-    order, target = given.order.upper() or "NONE", given.sort_by.upper() or "KEY"
+    refuse_both(args, "keys-only", "count-only")
+    serializable = is_serializable(args.consistency)
+    key, end = _range_of(args)
+    order, target = args.order.upper() or "NONE", args.sort_by.upper() or "KEY"
     if order not in ("NONE", "ASCEND", "DESCEND"):
-        raise Fault(f"bad sort order {given.order}", EXIT_FEATURE, "use ASCEND or DESCEND")
+        raise Fault(f"bad sort order {args.order}", EXIT_FEATURE, "use ASCEND or DESCEND")
     if target not in messages.SORT_TARGETS:
-        raise Fault(f"bad sort target {given.sort_by}", EXIT_FEATURE,
+        raise Fault(f"bad sort target {args.sort_by}", EXIT_FEATURE,
                     "use CREATE, KEY, MODIFY, VALUE or VERSION")
-    for what, low, high in (("Create", given.min_create_rev, given.max_create_rev),
-                            ("Mod", given.min_mod_rev, given.max_mod_rev)):
+    for what, low, high in (("Create", args.min_create_rev, args.max_create_rev),
+                            ("Mod", args.min_mod_rev, args.max_mod_rev)):
         if 0 < high < low:
             raise Fault(f"getMin{what}Rev(={low}) > getMax{what}Rev(={high})", EXIT_FEATURE)
     if target == "KEY" and order == "ASCEND":
@@ -114,22 +103,22 @@ def _asked(given: Given) -> dict[str, Any]:
     return {
         "key": key,
         "range_end": end,
-        "limit": given.limit,
-        "revision": max(0, given.rev),
+        "limit": args.limit,
+        "revision": max(0, args.rev),
         "sort_order": order,
         "sort_target": target,
         "serializable": serializable,
-        "keys_only": given.keys_only,
-        "count_only": given.count_only,
-        "min_mod_revision": max(0, given.min_mod_rev),
-        "max_mod_revision": max(0, given.max_mod_rev),
-        "min_create_revision": max(0, given.min_create_rev),
-        "max_create_revision": max(0, given.max_create_rev),
+        "keys_only": args.keys_only,
+        "count_only": args.count_only,
+        "min_mod_revision": max(0, args.min_mod_rev),
+        "max_mod_revision": max(0, args.max_mod_rev),
+        "min_create_revision": max(0, args.min_create_rev),
+        "max_create_revision": max(0, args.max_create_rev),
     }
 
 
 def is_serializable(word: str) -> bool:
-    """What --consistency says."""
+    """Parses the value of --consistency."""
     if word not in ("l", "s"):
         raise Fault(f'unknown consistency flag "{word}"', EXIT_FEATURE,
                     "use l (linearizable) or s (serializable)")
@@ -143,55 +132,47 @@ def is_serializable(word: str) -> bool:
     "KEY [VALUE]",
     switch("ignore-lease", "Update the key using its current lease"),
     switch("ignore-value", "Update the key using its current value"),
-    option("lease", "Lease ID (in hexadecimal) to attach to the key", "0"),
+    Flag("lease", "Lease ID (in hexadecimal) to attach to the key", "0"),
     switch("prev-kv", "Return the previous pair"),
 )
-def put(given: Given) -> None:
-    """Puts the given key into the store. Without VALUE it is read from standard input.
+def put(args: Args) -> None:
+    """Puts the given key into the store. Without VALUE, reads the value from standard input.
 
     kvnode put greeting hello
     kvnode put config/app.yaml < app.yaml
-    kvnode put -- -key -value            a key or value that begins with -
+    kvnode put -- -key -value            a key or value that starts with -
     """
-    stdin = b""
-    if len(given.words) == 1 and not given.ignore_value:
-        stdin = sys.stdin.buffer.read()
-    body = put_body(given, stdin)
-    out = output(given, "table")
-    with connect(given) as client:
+    from_stdin = len(args.positional) == 1 and not args.ignore_value
+    body = put_body(args, sys.stdin.buffer.read() if from_stdin else b"")
+    out = output(args, "table")
+    with connect(args) as client:
         out.show(PutResult.decode(client.call(Kind.PUT, body)), out.put)
 
 
-def put_body(given: Given, value: bytes = b"") -> bytes:
-    """PutRequest of `put`'s flags; `value`: for when the words have none."""
-    found = given.words
+def put_body(args: Args, value: bytes = b"") -> bytes:
+    """Encodes the PutRequest for the arguments of `put`. `value` is used if they have none."""
+    found = args.positional
     if not found:
         raise Fault(_PUT_USAGE, EXIT_ARGS, "kvnode put KEY VALUE, or kvnode put KEY < FILE")
-    if given.ignore_value and len(found) > 1:
+    if args.ignore_value and len(found) > 1:
         raise Fault("put command needs only 1 argument when 'ignore-value' is set", EXIT_ARGS)
     if len(found) > 1:
         value = os.fsencode(found[1])
-    elif not value and not given.ignore_value:
+    elif not value and not args.ignore_value:
         raise Fault(_PUT_USAGE, EXIT_ARGS, 'an empty value is written as kvnode put KEY ""')
     return messages.put_request(
         os.fsencode(found[0]),
         value,
-        lease=lease_id(given.lease, "bad lease ID"),
-        prev_kv=given.prev_kv,
-        ignore_value=given.ignore_value,
-        ignore_lease=given.ignore_lease,
+        lease=lease_id(args.lease, "bad lease ID"),
+        prev_kv=args.prev_kv,
+        ignore_value=args.ignore_value,
+        ignore_lease=args.ignore_lease,
     )
 
 
 def lease_id(text: str, what: str = "bad lease ID arg") -> int:
-    """The number of a lease, which is written in hexadecimal."""
-    try:
-        found = int(text, 16)
-        if not INT64_MIN <= found <= INT64_MAX:
-            raise ValueError
-    except ValueError:
-        raise Fault(f'{what} ("{text}"), expecting ID in Hex', EXIT_ARGS) from None
-    return found
+    """Parses a hexadecimal lease ID. Errors: Fault."""
+    return parse_int64(text, Fault(f'{what} ("{text}"), expecting ID in Hex', EXIT_ARGS), 16)
 
 
 # --- del ------------------------------------------------------------------------------------------
@@ -204,70 +185,61 @@ def lease_id(text: str, what: str = "bad lease ID arg") -> int:
     switch("prev-kv", "Return deleted pairs"),
     switch("range", "Delete a range without the delay"),
 )
-def delete(given: Given) -> None:
+def delete(args: Args) -> None:
     """Removes the specified key or range of keys [key, range_end).
 
     kvnode del greeting
     kvnode del --prefix /tmp/ --prev-kv
     kvnode del a f --range
     """
-    body = del_body(given)
-    out = output(given, "table")
-    with connect(given) as client:
+    body = del_body(args)
+    out = output(args, "table")
+    with connect(args) as client:
         out.show(DeleteResult.decode(client.call(Kind.DELETE_RANGE, body)), out.delete)
 
 
-def del_body(given: Given) -> bytes:
-    """DeleteRangeRequest of `del`'s flags; waits before a range that was not asked for."""
-    found = given.words
-    if not 1 <= len(found) <= 2:
-        raise Fault("del command needs one argument as key and an optional argument as range_end",
-                    EXIT_ARGS, "kvnode del KEY, or kvnode del --prefix PREFIX")
-    key, end = _range_of(given)
-    if len(found) == 2 and not given.range:
-        say(f'Warning: Keys between "{found[0]}" and "{found[1]}" will be deleted. Please '
-            "interrupt the command within next 2 seconds to cancel. You can provide `--range` flag "
-            "to avoid the delay.")
+def del_body(args: Args) -> bytes:
+    """Encodes the DeleteRangeRequest for `del`. Warns and waits if a range lacks --range."""
+    found = positional(
+        args, 1, "del command needs one argument as key and an optional argument as range_end",
+        "kvnode del KEY, or kvnode del --prefix PREFIX", optional=1)
+    key, end = _range_of(args)
+    if len(found) == 2 and not args.range:
+        report(f'Warning: Keys between "{found[0]}" and "{found[1]}" will be deleted. Please '
+               "interrupt the command within next 2 seconds to cancel. You can provide `--range` "
+               "flag to avoid the delay.")
         time.sleep(2)
-    return messages.delete_range_request(key, end, prev_kv=given.prev_kv)
+    return messages.delete_range_request(key, end, prev_kv=args.prev_kv)
 
 
 # --- compaction -----------------------------------------------------------------------------------
 
 
 @client_command("REVISION", switch("physical", "Wait until the space is free"))
-def compaction(given: Given) -> None:
-    """Forgets all versions that were superseded before REVISION.
+def compaction(args: Args) -> None:
+    """Discards all versions that were superseded before REVISION.
 
     kvnode compaction 1000
     """
-    (text,) = words(given, 1, "compaction command needs 1 argument", "kvnode compaction REVISION")
-    try:
-        revision = int(text)
-        if abs(revision) > INT64_MAX:
-            raise ValueError
-    except ValueError:
-        raise Fault(f'revision "{text}" is not a number') from None
-    output(given)
-    patience = seconds(given, default=_PHYSICAL_SECONDS) if given.physical else None
-    with connect(given, timeout=patience) as client:
-        client.compact(revision, physical=given.physical)
+    (text,) = positional(args, 1, "compaction command needs 1 argument", "kvnode compaction REV")
+    revision = parse_int64(text, Fault(f'revision "{text}" is not a number'))
+    output(args)
+    with connect(args, timeout=_PHYSICAL_SECONDS if args.physical else COMMAND_SECONDS) as client:
+        client.compact(revision, physical=args.physical)
     write_line(f"compacted revision {revision}")
 
 
 # --- shared ---------------------------------------------------------------------------------------
 
 
-def _range_of(given: Given) -> tuple[bytes, bytes]:
-    """(key, range_end) as etcdctl understands its arguments."""
-    found, prefix, from_key = given.words, given.prefix, given.from_key
-    if prefix and from_key:
-        raise Fault(_BOTH, EXIT_ARGS)
-    key = os.fsencode(found[0])
-    if len(found) > 1:
-        if prefix or from_key:
+def _range_of(args: Args) -> tuple[bytes, bytes]:
+    """Returns (key, range_end) for KEY [RANGE_END], --prefix and --from-key."""
+    refuse_both(args, "prefix", "from-key")
+    key, *rest = map(os.fsencode, args.positional)
+    if rest:
+        if args.prefix or args.from_key:
             raise Fault(_TOO_MANY, EXIT_ARGS)
-        return key, os.fsencode(found[1])
-    if prefix:
+        return key, rest[0]
+    if args.prefix:
         return messages.prefix_range(key)
-    return (key or b"\0", b"\0") if from_key else (key, b"")
+    return (key or b"\0", b"\0") if args.from_key else (key, b"")

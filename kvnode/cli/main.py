@@ -1,15 +1,14 @@
-"""The `kvnode` command: finds the command that is meant, and says what went wrong.
+"""The `kvnode` program: finds the requested command, runs it, and reports errors.
 
-Role: imports only the module of that command, so that `kvnode get` starts fast. Callers: the
-console script; `python -m kvnode`; completion, for all commands.
+It imports only that command's module, so that `kvnode get` starts fast.
 
-Without a command it serves, with the flags of `serve`, as `etcd` does: `kvnode --data-dir x`. Links
-to it can stand where etcd, etcdctl and etcdutl are looked for.
+Without a command it runs `serve`, as `etcd` does: `kvnode --data-dir x`. Links to it can therefore
+replace etcd, etcdctl and etcdutl.
 
-Names, flags, output and exit statuses are etcdctl's where it has the command. Data goes to
-standard output and nothing else does; errors say what, why and what to do next, on standard error.
+Commands that etcdctl also has use its names, flags, output and exit statuses. Only data goes to
+standard output. Errors go to standard error, with the cause and the next step.
 
-    0 done   1 refused or no answer   2 no answer about a lease   3 bad txn or watch input
+    0 done   1 refused or no response   2 a lease request failed   3 bad txn or watch input
     4 unsupported value of a flag   5 interrupted   6 input or output failed   128 wrong arguments
 """
 
@@ -17,60 +16,54 @@ from __future__ import annotations
 
 import os
 import sys
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 
-from kvnode.cli.fault import EXIT_INTERRUPTED, EXIT_IO, Fault, hint_for
-from kvnode.cli.flags import Command, rows
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+from kvnode.base.errors import KvnodeError
+from kvnode.cli.fault import EXIT_ERROR, EXIT_INTERRUPTED, EXIT_IO, Fault, hint_for
+from kvnode.cli.flags import Command, by_spelling, columns
+from kvnode.cli.printing import report
+from kvnode.cli.session import GLOBAL
 
 COMMANDS = {
     "get": ("Key-value", "kv", "get", "Gets the key or a range of keys"),
     "put": ("Key-value", "kv", "put", "Puts the given key into the store"),
-    "del": ("Key-value", "kv", "delete",
-            "Removes the specified key or range of keys [key, range_end)"),
+    "del": ("Key-value", "kv", "delete", "Removes the key or a range of keys"),
     "txn": ("Key-value", "txn", "txn", "Processes all the requests in one transaction"),
     "watch": ("Key-value", "watch", "watch", "Prints changes of keys or prefixes as they happen"),
     "compaction": ("Key-value", "kv", "compaction", "Compacts the event history"),
-    "lease": ("Key-value", "lease", "lease", "Grants, revokes, lists and keeps leases"),
-    "import": ("Key-value", "ingest", "import_command",
-               "Imports JSONL or Kubernetes manifests in batches"),
+    "lease": ("Key-value", "lease", "lease", "Grants, revokes, lists and renews leases"),
+    "import": ("Key-value", "ingest", "import_command", "Imports JSONL or Kubernetes manifests"),
     "lock": ("Concurrency", "lock", "lock", "Acquires a named lock"),
     "elect": ("Concurrency", "lock", "elect", "Observes and participates in leader election"),
     "member": ("Cluster", "member", "member", "Lists, adds, removes, promotes, updates members"),
-    "endpoint": ("Cluster", "endpoint", "endpoint", "Status, health and hash of each endpoint"),
+    "endpoint": ("Cluster", "endpoint", "endpoint", "Shows each endpoint's status, health or hash"),
     "status": ("Cluster", "endpoint", "status", "Prints the status of each endpoint"),
     "alarm": ("Cluster", "alarm", "alarm", "Lists and disarms alarms"),
     "defrag": ("Cluster", "maintenance", "defrag", "Defragments the storage of the members"),
     "downgrade": ("Cluster", "alarm", "downgrade", "Validates, starts and cancels a downgrade"),
-    "move-leader": ("Cluster", "member", "move_leader", "Lets another member lead"),
-    "snapshot": ("Cluster", "snapshot", "snapshot",
-                 "Saves, shows and restores snapshots, in etcd's format"),
-    "backup": ("Cluster", "backup", "backup", "Takes, checks and restores backups that are kept in "
-               "a folder or in S3"),
+    "move-leader": ("Cluster", "member", "move_leader", "Transfers leadership to another member"),
+    "snapshot": ("Cluster", "snapshot", "snapshot", "Saves, inspects and restores etcd snapshots"),
+    "backup": ("Cluster", "backup", "backup", "Takes, checks and restores backups on disk or S3"),
     "auth": ("Authentication", "auth", "auth", "Enables or disables authentication"),
-    "role": ("Authentication", "auth", "role", "Adds, deletes, lists roles; their permissions"),
-    "user": ("Authentication", "auth", "user", "Adds, deletes, lists users; their roles"),
+    "role": ("Authentication", "auth", "role", "Manages roles and their permissions"),
+    "user": ("Authentication", "auth", "user", "Manages users and their roles"),
     "serve": ("Node", "node", "serve_command", "Runs a node in the foreground"),
-    "dev": ("Node", "dev", "dev", "Runs a cluster on loopback in one terminal"),
+    "dev": ("Node", "node", "dev", "Runs a cluster on loopback in one terminal"),
     "config": ("Node", "node", "config", "Shows the configuration of a node"),
     "verify": ("Node", "maintenance", "verify", "Checks a data directory offline"),
     "wal": ("Node", "maintenance", "wal", "Reads and checks the log of a stopped node"),
-    "recover": ("Node", "recover", "recover",
-                "Makes a cluster out of the best survivor after a lost quorum"),
-    "migrate": ("Node", "migrate", "migrate", "Takes over a data directory of etcd"),
-    "zmq-key": ("Node", "keys", "zmq_key", "Makes a key for the native port, or shows it"),
+    "recover": ("Node", "recover", "recover", "Recovers a cluster that has lost its quorum"),
+    "migrate": ("Node", "snapshot", "migrate", "Converts an etcd data directory"),
+    "zmq-key": ("Node", "node", "zmq_key", "Creates or shows a key for the native port"),
     "check": ("Utility", "check", "check", "Measures the performance and the memory of a cluster"),
-    "make-mirror": ("Utility", "mirror", "make_mirror", "Copies keys to another cluster as they "
-                    "change"),
-    "context": ("Utility", "context", "context", "Keeps endpoints and certificates under a name"),
-    "completion": ("Utility", "completion", "completion", "Prints what completes words in a shell"),
-    "options": ("Utility", "completion", "options", "Shows the flags that all commands take"),
+    "make-mirror": ("Utility", "mirror", "make_mirror", "Mirrors keys to another cluster"),
+    "context": ("Utility", "context", "context", "Saves endpoints and certificates under a name"),
+    "completion": ("Utility", "completion", "completion", "Prints a shell completion script"),
+    "options": ("Utility", "completion", "options", "Lists the flags of all client commands"),
     "version": ("Utility", "node", "version", "Prints the version of kvnode"),
 }
-"""name: (group, module, attribute: a Command, or several by their names, one line)"""
+"""name: (heading in the help, module, attribute that `load` returns, summary)"""
 
 _ABOUT = """kvnode: a replicated key-value store for the configuration of other systems.
 
@@ -78,21 +71,19 @@ _ABOUT = """kvnode: a replicated key-value store for the configuration of other 
   kvnode put greeting hello         write a key
   kvnode get --prefix ""            read all keys
 
-Flags of clients can be variables, too: KVNODE_ENDPOINTS, or as etcdctl's ETCDCTL_ENDPOINTS.
+Client flags can also be set in the environment: KVNODE_ENDPOINTS, or etcdctl's ETCDCTL_ENDPOINTS.
 """
 _HELP = frozenset({"-h", "-help", "--help", "help"})
 
 
 def load(name: str) -> Command | dict[str, Command]:
-    """A command, or those of a group, by its name in COMMANDS. "" in a group: the group's own name
-    is a command, too."""
+    """Imports a command, or its subcommands by name. The subcommand named "" is the default."""
     _, module, attribute, _ = COMMANDS[name]
-    made = __import__(f"kvnode.cli.{module}", fromlist=[attribute])
-    return getattr(made, attribute)     # type: ignore[no-any-return]
+    return getattr(__import__(f"kvnode.cli.{module}", fromlist=[attribute]), attribute)
 
 
 def run(arguments: Sequence[str]) -> int:
-    """Runs a command line; returns the exit status. A user's fault never ends in a traceback."""
+    """Runs a command line and returns the exit status. A user's mistake prints no traceback."""
     try:
         status = _run(list(arguments))
         sys.stdout.flush()
@@ -102,18 +93,14 @@ def run(arguments: Sequence[str]) -> int:
     except KeyboardInterrupt:
         return _fail("interrupted", "", EXIT_INTERRUPTED)
     except BrokenPipeError:
-        # The reader of our output has gone: nobody is left to tell.
+        # The reader has closed the pipe. Discard the remaining output.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         return EXIT_IO
     except OSError as error:
         what = f"{error.filename}: {error.strerror}" if error.filename else str(error)
         return _fail(what, "", EXIT_IO)
-    except Exception as error:
-        from kvnode.base.errors import KvnodeError
-
-        if not isinstance(error, KvnodeError):
-            raise
-        return _fail(str(error), hint_for(error), 1)
+    except KvnodeError as error:
+        return _fail(str(error), hint_for(error), EXIT_ERROR)
 
 
 def _run(words: list[str]) -> int:
@@ -131,7 +118,7 @@ def _run(words: list[str]) -> int:
     if "" in found and (at is None or words[at] not in found):
         return found[""](name, words)
     if at is None:
-        about = rows((word, one.about.partition("\n")[0]) for word, one in found.items())
+        about = columns({word: command.summary for word, command in found.items()})
         sys.stdout.write(f"{COMMANDS[name][3]}\n\nUsage: kvnode {name} COMMAND\n\n{about}")
         return 0
     word = _pick(words.pop(at), found, f"kvnode {name}")
@@ -139,8 +126,8 @@ def _run(words: list[str]) -> int:
 
 
 def split(words: list[str]) -> tuple[str, list[str]]:
-    """(the command's name, all other words). What begins with a flag of a node's, or is empty, is
-    `serve`."""
+    """Returns the command's name and all other arguments. The command is `serve` if there are no
+    arguments, or if they start with a flag that is not a client flag."""
     first = words[0].partition("=")[0] if words else ""
     if first in _HELP or (not first.startswith("-") and words):
         return words[0], words[1:]
@@ -151,13 +138,9 @@ def split(words: list[str]) -> tuple[str, list[str]]:
 
 
 def _command_at(words: list[str], known_only: bool = False) -> int | None:
-    """Where the first word stands that is neither a flag nor the value of one; None if nowhere.
-    `known_only`: also if a flag comes before it that not all commands take."""
-    if words and not words[0].startswith("-"):
-        return 0
-    from kvnode.cli.session import GLOBAL
-
-    known = {word: flag for flag in GLOBAL for word in flag.words}
+    """Returns the index of the first positional argument, or None if there is none. With
+    `known_only`, also returns None if a flag that is not in GLOBAL precedes it."""
+    known = by_spelling(GLOBAL)
     at = 0
     while at < len(words) and words[at].startswith("-"):
         word = words[at]
@@ -165,45 +148,40 @@ def _command_at(words: list[str], known_only: bool = False) -> int | None:
         attached = word.partition("=")[0] in known or word.removeprefix("-w") in known["-w"].choices
         if known_only and flag is None and not attached:
             return None
-        at += 2 if flag is not None and flag.value else 1
+        at += 2 if flag is not None and flag.metavar else 1
     return at if at < len(words) else None
 
 
 def _pick(word: str, names: Iterable[str], where: str) -> str:
-    """The name that is meant: this, or the only one that begins so."""
+    """Returns the name that equals `word`, or the only name that starts with it."""
     found = [name for name in names if name.startswith(word)]
     if word in found or len(found) == 1:
         return word if word in found else found[0]
-    raise Fault(f'unknown command "{word}" for "{where}"', hint=f"`{where} --help` shows all")
+    raise Fault(f'unknown command "{word}" for "{where}"', hint=f"see `{where} --help`")
 
 
 def _overview() -> str:
-    text = f"{_ABOUT}\nUsage: kvnode COMMAND [FLAGS] [WORDS]\n"
+    text = f"{_ABOUT}\nUsage: kvnode COMMAND [FLAGS] [ARGUMENTS]\n"
     for group in dict.fromkeys(entry[0] for entry in COMMANDS.values()):
         text += f"\n{group}:\n"
-        text += rows((name, entry[3]) for name, entry in COMMANDS.items() if entry[0] == group)
+        text += columns({name: entry[3] for name, entry in COMMANDS.items() if entry[0] == group})
     return text
 
 
 def _fail(what: str, hint: str, status: int) -> int:
-    sys.stdout.flush()
-    sys.stderr.write(f"Error: {what}\n" + (f"Hint: {hint}\n" if hint else ""))
+    report(f"Error: {what}", hint)
     return status
 
 
 def main() -> None:
-    """The console script."""
-    # Under the names of etcd's tools it is no server.
+    """Runs the console script."""
+    # When it is called etcdctl or etcdutl, an empty command line must not start a server.
     is_tool = os.path.basename(sys.argv[0]) in ("etcdctl", "etcdutl")
     status = run(sys.argv[1:] or (["help"] if is_tool else []))
     if "kvnode.server" in sys.modules:
         sys.exit(status)
-    # All is said and closed. Taking the interpreter apart would be a sixth of a `kvnode get`.
+    # Everything is closed. Shutting down the interpreter would take a sixth of a `kvnode get`.
     with suppress(OSError):
         sys.stdout.flush()
         sys.stderr.flush()
     os._exit(status)
-
-
-if __name__ == "__main__":
-    main()

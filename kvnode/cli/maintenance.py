@@ -1,4 +1,4 @@
-"""defrag, verify, wal: a look at nodes, and into the files of a stopped one."""
+"""The `defrag` command, and `verify` and `wal`, which inspect the files of a stopped node."""
 
 from __future__ import annotations
 
@@ -6,36 +6,34 @@ import sys
 import time
 from pathlib import Path
 
-from kvnode.base.errors import KvnodeError
+from kvnode.base.errors import CorruptionError, KvnodeError
 from kvnode.cli.endpoint import CLUSTER, all_endpoints
 from kvnode.cli.fault import EXIT_ARGS, EXIT_ERROR, EXIT_FEATURE, Fault, hint_for
-from kvnode.cli.flags import Given, command, option, words
-from kvnode.cli.printing import duration, say, write_line
-from kvnode.cli.session import client_command, connect, output, seconds
+from kvnode.cli.flags import Args, Flag, command, positional
+from kvnode.cli.printing import duration, report, write_line
+from kvnode.cli.session import client_command, connect, output
 
 _DEFRAG_SECONDS = 600.0
 _FINDINGS_SHOWN = 20
 
 
 @client_command("", CLUSTER)
-def defrag(given: Given) -> int:
-    """Defragments the storage of each endpoint's member; kvnode's go on writing meanwhile."""
-    output(given)
+def defrag(args: Args) -> int:
+    """Defragments the storage of each endpoint's member. kvnode keeps accepting writes."""
+    output(args)
     failed = False
-    for endpoint in all_endpoints(given):
-        began = time.monotonic()
+    for endpoint in all_endpoints(args):
+        started = time.monotonic()
         try:
-            patience = seconds(given, default=_DEFRAG_SECONDS)
-            with connect(given, endpoint, patience) as client:
+            with connect(args, endpoint, _DEFRAG_SECONDS) as client:
                 client.defragment()
         except KvnodeError as error:
             failed = True
-            took = duration(time.monotonic() - began)
-            say(f"Failed to defragment etcd member[{endpoint}]. took {took}. ({error})")
-            if hint := hint_for(error):
-                say(f"Hint: {hint}")
+            took = duration(time.monotonic() - started)
+            report(f"Failed to defragment etcd member[{endpoint}]. took {took}. ({error})",
+                   hint_for(error))
             continue
-        took = duration(time.monotonic() - began)
+        took = duration(time.monotonic() - started)
         write_line(f"Finished defragmenting etcd member[{endpoint}]. took {took}")
     return EXIT_ERROR if failed else 0
 
@@ -44,40 +42,39 @@ def defrag(given: Given) -> int:
 
 
 @command("DATA-DIR")
-def verify(given: Given) -> int:
-    """Checks the log and the storage of a stopped node; exit status 1 if something is damaged.
+def verify(args: Args) -> int:
+    """Checks the log and the storage of a stopped node. Exits with 1 if either is damaged.
 
     After a crash the storage is first rolled back to its checkpoint, as the next start would do.
     """
-    root = _existing(given)
+    root = _existing(args)
     state = root / "member" / "state"
     folder = _wal_folder(root)
     if not state.is_dir():
         raise Fault(f"{state} is missing: is {root} a kvnode data directory?", EXIT_ARGS)
-    sound = _verify_state(state)
-    return 0 if _verify_wal(folder) and sound else EXIT_ERROR
+    intact = _verify_state(state)
+    return 0 if _verify_wal(folder) and intact else EXIT_ERROR
 
 
 def _verify_state(state: Path) -> bool:
-    from kvnode.base.errors import CorruptionError
     from kvnode.storage.scrub import verify as verify_state
 
     try:
-        report = verify_state(state)
+        result = verify_state(state)
     except CorruptionError as error:
-        say(f"state: damaged: {error}")
+        report(f"state: damaged: {error}")
         return False
-    if not report.ok:
-        say(f"state: damaged: {len(report.findings)} findings")
-        for finding in report.findings[:_FINDINGS_SHOWN]:
-            say(f"       {finding}")
+    if not result.ok:
+        report(f"state: damaged: {len(result.findings)} findings")
+        for finding in result.findings[:_FINDINGS_SHOWN]:
+            report(f"       {finding}")
         return False
-    totals = report.totals
+    totals = result.totals
     write_line(
-        f"state: sound: generation {report.generation}, applied index {report.index}, "
+        f"state: intact: generation {result.generation}, applied index {result.index}, "
         f"{totals.keys} keys ({totals.deleted_keys} deleted), {totals.records} records, "
-        f"{report.used_bytes} bytes"
-        + (", rolled back to its checkpoint" if report.rolled_back else "")
+        f"{result.used_bytes} bytes"
+        + (", rolled back to its checkpoint" if result.rolled_back else "")
     )
     return True
 
@@ -86,21 +83,16 @@ def _verify_wal(folder: Path) -> bool:
     from kvnode.storage.disk import RealDisk
     from kvnode.storage.log import tools
 
-    disk = RealDisk()
-    try:
-        report = tools.verify(disk, str(folder), _checkpointed(folder))
-    finally:
-        disk.shutdown()
-    (write_line if report.ok else say)(f"wal:   {report.text()}")
-    return report.ok
+    result = tools.verify(RealDisk(), str(folder), _checkpointed(folder))
+    (write_line if result.ok else report)(f"wal:   {result.text()}")
+    return result.ok
 
 
 def _checkpointed(folder: Path) -> int:
-    """The index up to which the storage beside a log holds everything: the log may begin there.
+    """Returns the index of the map's checkpoint. The log needs no entries up to that index.
 
-    Of a log alone, such as the folder of --wal-dir, only its own beginning is known.
+    If there is no map next to the log, as with --wal-dir, the log's own start is trusted.
     """
-    from kvnode.base.errors import CorruptionError
     from kvnode.storage.disk import RealDisk
     from kvnode.storage.log.recover import list_segments
     from kvnode.storage.store import checkpointed_index
@@ -114,46 +106,40 @@ def _checkpointed(folder: Path) -> int:
         return 0
 
 
-@command("DIR", option("write-out w", "simple or json", "simple", ("simple", "json")))
-def wal_dump(given: Given) -> int:
-    """Prints one line a record; exit status 1 if some are damaged.
+@command("DIR", Flag("write-out w", "simple or json", "simple", choices=("simple", "json")))
+def wal_dump(args: Args) -> None:
+    """Prints one line per record. Exits with 1 if any record is damaged.
 
     DIR is the data directory of a stopped node, or the wal folder in it.
     """
     from kvnode.storage.disk import RealDisk
     from kvnode.storage.log import tools
 
-    if given.write_out not in ("simple", "json"):
+    if args.write_out not in ("simple", "json"):
         raise Fault("unsupported output format", EXIT_FEATURE, "use -w simple or -w json")
-    disk = RealDisk()
-    try:
-        damaged = tools.dump(disk, str(_wal_folder(_existing(given))), sys.stdout,
-                             given.write_out == "json")
-    finally:
-        disk.shutdown()
-    if damaged:
+    folder = str(_wal_folder(_existing(args)))
+    if damaged := tools.dump(RealDisk(), folder, sys.stdout, args.write_out == "json"):
         raise Fault(f"{damaged} damaged places", hint="restore the files from a copy or a backup")
-    return 0
 
 
 @command("DIR")
-def wal_verify(given: Given) -> int:
-    """Checks every record and the order of the segments; exit status 1 if one is damaged."""
-    return 0 if _verify_wal(_wal_folder(_existing(given))) else EXIT_ERROR
+def wal_verify(args: Args) -> int:
+    """Checks every record and the order of the segments. Exits with 1 if the log is damaged."""
+    return 0 if _verify_wal(_wal_folder(_existing(args))) else EXIT_ERROR
 
 
 wal = {"dump": wal_dump, "verify": wal_verify}
 
 
-def _existing(given: Given) -> Path:
-    (directory,) = words(given, 1, "one directory is needed", "name the data directory of a node")
+def _existing(args: Args) -> Path:
+    (directory,) = positional(args, 1, "one directory is needed", "give a node's data directory")
     path = Path(directory)
     if not path.is_dir():
         what = "is not a directory" if path.exists() else "does not exist"
-        raise Fault(f"{directory} {what}", EXIT_ARGS, "name the data directory of a node")
-    from kvnode.server.datadir import refuse_etcds
+        raise Fault(f"{directory} {what}", EXIT_ARGS, "give a node's data directory")
+    from kvnode.server.datadir import refuse_etcd_dir
 
-    refuse_etcds(directory)
+    refuse_etcd_dir(directory)
     return path
 
 

@@ -1,162 +1,142 @@
-"""member list, add, remove, promote, update; move-leader: the members of a cluster.
-
-Names, output and exit statuses are etcdctl's. Member ids are hexadecimal, as they are printed.
-"""
+"""The `member` commands and `move-leader`, compatible with etcdctl. IDs are hexadecimal."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import re
+from collections.abc import Callable, Iterator
 from typing import Any
 
 from kvnode.base.errors import KvnodeError
-from kvnode.cli.clusterview import show_members
+from kvnode.cli.clusterview import row_lines
 from kvnode.cli.fault import EXIT_ARGS, Fault
-from kvnode.cli.flags import Given, option, switch, words
+from kvnode.cli.flags import Args, Flag, positional, switch
 from kvnode.cli.formats import quote
 from kvnode.cli.kv import CONSISTENCY, is_serializable
-from kvnode.cli.printing import write_line
-from kvnode.cli.session import ask, client_command, connect, endpoints, output
+from kvnode.cli.session import client_command, connect, endpoints, output, request
 from kvnode.client.client import Client
 
-_UINT64_MAX = (1 << 64) - 1
+_HEAD = ("ID", "Status", "Name", "Peer Addrs", "Client Addrs", "Is Learner")
+_ID_HINT = "`kvnode member list` shows the IDs"
 
 
 @client_command("", CONSISTENCY)
-def list_command(given: Given) -> None:
+def list_command(args: Args) -> None:
     """Lists all members in the cluster.
 
     With -w simple: id, status, name, peer URLs, client URLs, is learner
     """
-    out = output(given)
-    serializable = is_serializable(given.consistency)
-    with connect(given) as client:
-        answer = client.member_list(serializable=serializable)
-    out.show(answer, lambda answer: show_members(out, answer))
+    out = output(args)
+    serializable = is_serializable(args.consistency)
+    with connect(args) as client:
+        response = client.member_list(serializable=serializable)
+    rows = [(f"{m.id:x}", "started" if m.name else "unstarted", m.name, ",".join(m.peer_urls),
+             ",".join(m.client_urls), m.is_learner) for m in response.members]
+    out.show(response, lambda _: row_lines(out, _HEAD, rows))
 
 
 @client_command(
     "NAME",
-    option("peer-urls", "Peer URLs of the new member, separated by commas"),
-    switch("learner", "It stays a learner until `member promote`; without, it becomes a voter by "
-           "itself once it has caught up"),
+    Flag("peer-urls", "Peer URLs of the new member, separated by commas"),
+    switch("learner", "Keep it a learner until `member promote`  [promote it once it catches up]"),
 )
-def add(given: Given) -> None:
-    """Adds a member, and prints what to start it with.
+def add(args: Args) -> None:
+    """Adds a member, and prints the settings to start it with.
 
     kvnode member add n4 --peer-urls=http://10.0.0.4:2380
     """
-    if not given.words:
+    if not args.positional:
         raise Fault("member name not provided", EXIT_ARGS, "kvnode member add NAME --peer-urls=URL")
-    if len(given.words) > 1:
-        urls = [text for text in given.words if text.lower().startswith("http")]
-        meant = "".join(f", did you mean --peer-urls={url}" for url in urls)
-        raise Fault(f"too many arguments{meant}", EXIT_ARGS)
-    (name,) = given.words
-    urls = _peer_urls(given)
+    meant = "".join(f", did you mean --peer-urls={text}"
+                    for text in args.positional if text.lower().startswith("http"))
+    (name,) = positional(args, 1, f"too many arguments{meant}")
+    urls = _peer_urls(args)
 
-    def show(done: Any) -> None:
-        new = done.member
+    def lines(response: Any) -> Iterator[str]:
+        new = response.member
         kind = " as learner" if new.is_learner else ""
-        founders = ",".join(
-            f"{name if one.id == new.id else one.name}={url}"
-            for one in done.members for url in one.peer_urls
-        )
-        write_line(
-            f"Member {new.id:16x} added{kind} to cluster {done.header.cluster_id:16x}\n\n"
-            f"ETCD_NAME={quote(name)}\n"
-            f"ETCD_INITIAL_CLUSTER={quote(founders)}\n"
-            f"ETCD_INITIAL_ADVERTISE_PEER_URLS={quote(given.peer_urls)}\n"
-            'ETCD_INITIAL_CLUSTER_STATE="existing"'
-        )
+        cluster = ",".join(f"{name if member.id == new.id else member.name}={url}"
+                           for member in response.members for url in member.peer_urls)
+        yield f"Member {new.id:16x} added{kind} to cluster {response.header.cluster_id:16x}\n"
+        yield f"ETCD_NAME={quote(name)}"
+        yield f"ETCD_INITIAL_CLUSTER={quote(cluster)}"
+        yield f"ETCD_INITIAL_ADVERTISE_PEER_URLS={quote(args.peer_urls)}"
+        yield 'ETCD_INITIAL_CLUSTER_STATE="existing"'
 
-    ask(given, lambda client: client.member_add(urls, learner=given.learner), show,
-        "table", "fields")
+    request(args, lambda client: client.member_add(urls, learner=args.learner), lines, "fields")
 
 
 @client_command("MEMBER-ID")
-def remove(given: Given) -> None:
+def remove(args: Args) -> None:
     """Removes a member from the cluster."""
-    number = _member_id(given)
-    _change(given, number, "removed from", lambda client: client.member_remove(number))
+    _change(args, "removed from", Client.member_remove, _member_id(args))
 
 
 @client_command("MEMBER-ID")
-def promote(given: Given) -> None:
-    """Makes a voter of a learner that has caught up."""
-    number = _member_id(given)
-    _change(given, number, "promoted in", lambda client: client.member_promote(number))
+def promote(args: Args) -> None:
+    """Promotes a learner that has caught up to a voter."""
+    _change(args, "promoted in", Client.member_promote, _member_id(args))
 
 
-@client_command("MEMBER-ID", option("peer-urls", "The member's new peer URLs"))
-def update(given: Given) -> None:
-    """Gives a member other peer URLs."""
-    number = _member_id(given)
-    urls = _peer_urls(given)
-    _change(given, number, "updated in", lambda client: client.member_update(number, urls))
+@client_command("MEMBER-ID", Flag("peer-urls", "The member's new peer URLs"))
+def update(args: Args) -> None:
+    """Changes the peer URLs of a member."""
+    _change(args, "updated in", Client.member_update, _member_id(args), _peer_urls(args))
 
 
 member = {"list": list_command, "add": add, "remove": remove, "promote": promote, "update": update}
 
 
 @client_command("MEMBER-ID")
-def move_leader(given: Given) -> None:
-    """Lets another member lead. One endpoint of any member is enough."""
-    target = _number(*words(given, 1, "move-leader command needs 1 argument"))
-    out = output(given, "table", "fields", "protobuf")
-    leader, endpoint = _find_leader(given)
-    with connect(given, endpoint) as client:
-        answer = client.move_leader(target)
-    out.show(answer, f"Leadership transferred from {leader:x} to {target:x}")
+def move_leader(args: Args) -> None:
+    """Transfers leadership to another member. The endpoint may be any member."""
+    target = _member_id(args, "move-leader command needs 1 argument")
+    out = output(args, "table", "fields", "protobuf")
+    leader, endpoint = _find_leader(args)
+    with connect(args, endpoint) as client:
+        response = client.move_leader(target)
+    out.show(response, f"Leadership transferred from {leader:x} to {target:x}")
 
 
-def _find_leader(given: Given) -> tuple[int, str]:
-    """The leader's id, and an endpoint of it."""
+def _find_leader(args: Args) -> tuple[int, str]:
+    """Returns the leader's ID and its endpoint."""
     leader = 0
     failure: KvnodeError | None = None
-    for one in endpoints(given):
+    for url in endpoints(args):
         try:
-            with connect(given, one) as client:
+            with connect(args, url) as client:
                 status = client.status()
         except KvnodeError as error:
             failure = error
             continue
         leader = status.leader or leader
         if leader and leader == status.header.member_id:
-            return leader, one
+            return leader, url
     if not leader:
         raise failure or Fault("the cluster has no leader", hint="try again in a moment")
-    with connect(given) as client:
+    with connect(args) as client:
         members = client.member_list(serializable=True).members
-    native = endpoints(given)[0].startswith("tcp:")
+    native = endpoints(args)[0].startswith("tcp:")
     for member in members:
         urls = member.zmq_urls if native else member.client_urls
         if member.id == leader and urls:
             return leader, ",".join(urls)
-    raise Fault(f"no leader endpoint given at [{' '.join(endpoints(given))}]", EXIT_ARGS,
-                f"the leader is {leader:x}: name its endpoint by --endpoints")
+    raise Fault(f"no leader endpoint given at [{' '.join(endpoints(args))}]", EXIT_ARGS,
+                f"the leader is {leader:x}: add its endpoint to --endpoints")
 
 
-def _change(given: Given, number: int, done: str, call: Callable[[Client], Any]) -> None:
-    ask(given, call, lambda answer: write_line(
-        f"Member {number:16x} {done} cluster {answer.header.cluster_id:16x}"), "table", "fields")
+def _change(args: Args, done: str, method: Callable[..., Any], member: int, *more: Any) -> None:
+    request(args, lambda client: method(client, member, *more), lambda response: [
+        f"Member {member:16x} {done} cluster {response.header.cluster_id:16x}"], "fields")
 
 
-def _peer_urls(given: Given) -> list[str]:
-    if not given.peer_urls:
+def _peer_urls(args: Args) -> list[str]:
+    if not args.peer_urls:
         raise Fault("member peer urls not provided", EXIT_ARGS, "add --peer-urls=http://HOST:2380")
-    return list(given.peer_urls.split(","))
+    return list(args.peer_urls.split(","))
 
 
-def _member_id(given: Given) -> int:
-    return _number(*words(given, 1, "member ID is not provided", "`kvnode member list` shows them"))
-
-
-def _number(text: str) -> int:
-    try:
-        number = int(text, 16)
-        if not 0 <= number <= _UINT64_MAX or not text[0].isalnum() or "_" in text:
-            raise ValueError
-    except ValueError:
-        raise Fault(f'bad member ID arg ("{text}"), expecting ID in Hex', EXIT_ARGS,
-                    "`kvnode member list` shows them") from None
-    return number
+def _member_id(args: Args, missing: str = "member ID is not provided") -> int:
+    (text,) = positional(args, 1, missing, _ID_HINT)
+    if not re.fullmatch(r"(0x)?0*[0-9a-f]{1,16}\s*", text, re.IGNORECASE):
+        raise Fault(f'bad member ID arg ("{text}"), expecting ID in Hex', EXIT_ARGS, _ID_HINT)
+    return int(text, 16)

@@ -1,13 +1,14 @@
-"""make-mirror: copies the keys of a cluster to another one, and goes on with every change."""
+"""The `make-mirror` command: copies keys to another cluster, then copies every change."""
 
 from __future__ import annotations
 
 import os
 import threading
+import time
+from dataclasses import dataclass
 from itertools import groupby
 
-from kvnode.cli.fault import EXIT_ARGS, Fault
-from kvnode.cli.flags import Given, number, option, switch, words
+from kvnode.cli.flags import Args, Flag, number, positional, refuse_both, switch
 from kvnode.cli.printing import write_line
 from kvnode.cli.session import client_command, connect
 from kvnode.client.client import Client
@@ -17,74 +18,66 @@ from kvnode.client.results import Event
 
 _PAGE = 1000
 _PART_BYTES = 512 << 10
-"""Of keys that were there before, in one transaction."""
+"""The maximum size of one transaction during the initial copy."""
 _REPORT_SECONDS = 30.0
 
 
 @client_command(
     "DESTINATION",
-    option("prefix", "Copy the keys that begin so  [all]"),
-    number("rev", "Copy the changes from this revision on, and no keys before them"),
-    number("max-txn-ops", "Changes in one transaction  [128]", 128, 1, 1 << 31),
-    option("dest-prefix", "In place of --prefix at the destination  [the same]"),
-    switch("no-dest-prefix", "Leave --prefix out at the destination"),
-    option("dest-user", "NAME[:PASSWORD] for the destination"),
-    option("dest-password", "Of --dest-user"),
-    option("dest-cacert", "Authorities that are trusted for the destination"),
-    option("dest-cert", "Your certificate for it"),
-    option("dest-key", "Its private key"),
-    switch("dest-insecure-transport", "--dest-insecure-transport=false: use TLS", True),
+    Flag("prefix", "Copy only the keys with this prefix"),
+    number("rev", "Skip the initial copy, and copy changes from this revision on"),
+    number("max-txn-ops", "Maximum changes per transaction  [128]", 128, 1, 1 << 31),
+    Flag("dest-prefix", "Replace --prefix with this at the destination"),
+    switch("no-dest-prefix", "Remove --prefix at the destination"),
+    Flag("dest-user", "NAME[:PASSWORD] for the destination"),
+    Flag("dest-password", "Password for --dest-user"),
+    Flag("dest-cacert", "CA certificates for verifying the destination"),
+    Flag("dest-cert", "Client certificate for the destination"),
+    Flag("dest-key", "Private key for --dest-cert"),
+    switch("dest-insecure-transport", "Set to false to use TLS for the destination", True),
 )
-def make_mirror(given: Given) -> None:
-    """Copies keys to another cluster until Ctrl-C, and each change as it happens.
+def make_mirror(args: Args) -> None:
+    """Copies keys to another cluster, then copies each change until Ctrl-C.
 
-    Each revision arrives as a whole, if --max-txn-ops allows it. Every 30 seconds it prints how
-    many changes it has copied.
+    Each revision is applied atomically if it fits into --max-txn-ops. The number of copied changes
+    is printed every 30 seconds.
 
     kvnode make-mirror --prefix /config/ http://backup:2379
     """
-    (destination,) = words(given, 1, "make-mirror takes one destination argument")
-    if given.dest_prefix and given.no_dest_prefix:
-        raise Fault("`--dest-prefix` and `--no-dest-prefix` cannot be set at the same time, choose "
-                    "one", EXIT_ARGS)
-    there = Given(**vars(given) | {
-        "endpoints": destination, "auth_jwt_token": "", "user": given.dest_user,
-        "password": given.dest_password, "cacert": given.dest_cacert, "cert": given.dest_cert,
-        "key": given.dest_key, "insecure_transport": given.dest_insecure_transport,
-    })
-    old = os.fsencode(given.prefix)
-    new = b"" if given.no_dest_prefix else os.fsencode(given.dest_prefix) or old
-    with connect(given) as source, connect(there) as target:
-        copy = _Copy(target, old, new, given.max_txn_ops)
-        copy.report()
-        start = given.rev if given.rev > 0 else copy.all_keys(source) + 1
+    (destination,) = positional(args, 1, "make-mirror takes one destination argument")
+    refuse_both(args, "dest-prefix", "no-dest-prefix")
+    # Each --dest-NAME flag replaces --NAME for the destination.
+    dest = {name[5:]: value for name, value in vars(args).items() if name.startswith("dest_")}
+    there = Args(**vars(args) | dest | {"endpoints": destination, "auth_jwt_token": ""})
+    old = os.fsencode(args.prefix)
+    new = b"" if args.no_dest_prefix else os.fsencode(args.dest_prefix) or old
+    with connect(args) as source, connect(there) as target:
+        copy = _Copy(target, old, new, args.max_txn_ops)
+        threading.Thread(target=copy.report, daemon=True).start()
+        start = args.rev if args.rev > 0 else copy.all_keys(source) + 1
         with source.watch(old, prefix=True, start_revision=start) as changes:
             while events := changes.take():
                 copy.changes(events)
 
 
+@dataclass
 class _Copy:
-    """Writes to the destination, with another prefix."""
+    """Writes keys to the destination, replacing the old prefix with the new one."""
 
-    def __init__(self, target: Client, old: bytes, new: bytes, operations_max: int) -> None:
-        self._target = target
-        self._old = old
-        self._new = new
-        self._operations_max = operations_max
-        self._count = 0
+    _target: Client
+    _old: bytes
+    _new: bytes
+    _operations_max: int
+    _count: int = 0
 
     def report(self) -> None:
-        """Prints how much was copied, now and then."""
-        def tell() -> None:
+        """Prints the number of copied changes at regular intervals. Never returns."""
+        while True:
+            time.sleep(_REPORT_SECONDS)
             write_line(str(self._count))
-            self.report()
-
-        timer = threading.Timer(_REPORT_SECONDS, tell)
-        timer.daemon = True
-        timer.start()
 
     def all_keys(self, source: Client) -> int:
-        """Copies what is there; the revision at which it was so."""
+        """Copies the existing keys, and returns the revision at which they were read."""
         key, end = prefix_range(self._old)
         revision = 0
         while True:
@@ -102,7 +95,7 @@ class _Copy:
             key = page.kvs[-1].key + b"\0"
 
     def changes(self, events: list[Event]) -> None:
-        """Copies events: a transaction for each revision."""
+        """Copies events, with one transaction per revision."""
         for _, group in groupby(events, lambda event: event.kv.mod_revision):
             self._write([
                 put(self._renamed(event.kv.key), event.kv.value) if event.type == "PUT"

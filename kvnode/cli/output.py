@@ -1,70 +1,59 @@
-"""Answers as etcdctl prints them, in the format of -w.
+"""Prints responses (`client.results`) in the format selected by -w, as etcdctl does.
 
-Callers: the commands. Input: objects of `client.results`. Data goes to standard output as bytes,
-since keys and values need not be text. What -w simple says is the command's; the other formats are
-in `formats`, which is imported when one is asked for.
+Each command defines its own output for -w simple. The other formats are in `formats`, which is
+imported only when it is needed.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any
+
 from kvnode.cli.fault import EXIT_FEATURE, Fault
-from kvnode.cli.printing import hex_string, write, write_line
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
-    from typing import Any
-
-    from kvnode.client.results import KeyValue
+from kvnode.cli.printing import write_line
 
 FORMATS = ("fields", "json", "protobuf", "simple", "table")
 
+Simple = str | Callable[[Any], Iterable[str | bytes]]
+"""The output for -w simple: a fixed line, or a function from the response to its lines."""
+
 
 class Output:
-    """The format of -w, and --hex. `without`: the formats that the command has not."""
+    """The values of -w and --hex. Raises Fault for a format that is unknown or `unsupported`."""
 
-    def __init__(self, name: str, as_hex: bool, *without: str) -> None:
+    def __init__(self, name: str, as_hex: bool, *unsupported: str) -> None:
         if name not in FORMATS:
             raise Fault("unsupported output format", EXIT_FEATURE, f"use -w {' or '.join(FORMATS)}")
-        if name in without:
+        if name in unsupported:
             raise Fault(f"{name} not supported as output format", EXIT_FEATURE)
         self.name = name
         self.hex = as_hex
         self.value_only = False
 
-    def show(self, answer: Any, simple: str | Callable[[Any], object]) -> None:
-        """Prints an answer. `simple`: a line for -w simple; or who prints it, also as a table if
-        the command has one."""
-        if self.name not in ("simple", "table"):
+    def show(self, response: Any, simple: Simple) -> None:
+        """Prints a response. `simple` also provides -w table, if the command supports it."""
+        if self.name in ("simple", "table"):
+            for line in [simple] if isinstance(simple, str) else simple(response):
+                write_line(line)
+        else:
             from kvnode.cli import formats
 
-            formats.show(self.name, answer, self.hex)
-        elif isinstance(simple, str):
-            write_line(simple)
-        else:
-            simple(answer)
+            formats.show(self.name, response, self.hex)
 
-    # --- what more than one command has -----------------------------------------------------------
+    def range(self, response: Any) -> Iterator[bytes]:
+        """Returns the lines for a get."""
+        return self.pairs(response.kvs)
 
-    def range(self, answer: Any) -> None:
-        """Each pair."""
-        self.pairs(answer.kvs)
+    def put(self, response: Any) -> list[bytes]:
+        """Returns the lines for a put: OK, then the previous pair if it was requested."""
+        return [b"OK", *self.pairs([response.prev_kv])]
 
-    def put(self, answer: Any) -> None:
-        """OK, and the previous pair if it was asked for."""
-        write_line("OK")
-        if answer.prev_kv is not None:
-            self.pairs([answer.prev_kv])
+    def delete(self, response: Any) -> list[bytes]:
+        """Returns the lines for a delete: the count, then the pairs if they were requested."""
+        return [b"%d" % response.deleted, *self.pairs(response.prev_kvs)]
 
-    def delete(self, answer: Any) -> None:
-        """How many, then the previous pairs if they were asked for."""
-        write_line(str(answer.deleted))
-        self.pairs(answer.prev_kvs)
-
-    def pairs(self, kvs: Iterable[KeyValue]) -> None:
-        """One key a line, its value on the next."""
-        text = hex_string if self.hex else bytes
-        for kv in kvs:
-            if not self.value_only:
-                write(text(kv.key) + b"\n")
-            write(text(kv.value) + b"\n")
+    def pairs(self, kvs: Iterable[Any]) -> Iterator[bytes]:
+        """Yields a line for each key and another for its value. Skips None."""
+        for kv in filter(None, kvs):
+            for data in (kv.value,) if self.value_only else (kv.key, kv.value):
+                yield b"".join(b"\\x%02x" % byte for byte in data) if self.hex else data

@@ -1,7 +1,4 @@
-"""What commands print by: bytes and lines to standard output, lines to people on standard error.
-
-Callers: the commands, output, formats.
-"""
+"""Writes data to standard output and messages to standard error."""
 
 from __future__ import annotations
 
@@ -9,29 +6,19 @@ import os
 import sys
 
 
-def write(data: bytes) -> None:
-    """To standard output."""
-    sys.stdout.buffer.write(data)
+def write_line(line: str | bytes) -> None:
+    """Prints a line. Bytes that are not valid text, as in binary keys, are written unchanged."""
+    sys.stdout.buffer.write(os.fsencode(line) + b"\n")
 
 
-def write_line(text: str) -> None:
-    """A line of text; what came from bytes that were none goes out as those bytes."""
-    write(os.fsencode(text + "\n"))
-
-
-def say(text: str) -> None:
-    """A line to people, on standard error, after what was printed before it."""
+def report(text: str, hint: str = "") -> None:
+    """Prints a message and an optional hint to standard error, after all pending output."""
     sys.stdout.flush()
-    sys.stderr.write(text + "\n")
-
-
-def hex_string(data: bytes) -> bytes:
-    r"""b"a" as \x61."""
-    return b"".join(b"\\x%02x" % byte for byte in data)
+    sys.stderr.write(f"{text}\nHint: {hint}\n" if hint else f"{text}\n")
 
 
 def duration(seconds: float) -> str:
-    """Seconds as Go prints a duration: 4.136439ms, 1.5s, 2m3.5s."""
+    """Formats seconds as Go does: 4.136439ms, 1.5s, 2m3.5s."""
     nanoseconds = round(seconds * 1e9)
     for unit, size in (("ns", 1), ("µs", 1000), ("ms", 1_000_000)):
         if nanoseconds < size * 1000:
@@ -45,6 +32,4 @@ def duration(seconds: float) -> str:
 
 
 def _shorten(nanoseconds: int, size: int) -> str:
-    whole, rest = divmod(nanoseconds, size)
-    digits = f"{rest:0{len(str(size)) - 1}d}".rstrip("0") if size > 1 else ""
-    return f"{whole}.{digits}" if digits else str(whole)
+    return f"{nanoseconds / size:.9f}".rstrip("0").rstrip(".")

@@ -1,82 +1,77 @@
-"""recover: a writable cluster out of the best survivor, after the quorum was lost for good."""
+"""The `recover` command: makes a cluster writable again after a permanent loss of quorum."""
 
 from __future__ import annotations
 
 import sys
 
+from kvnode.base.errors import KvnodeError
 from kvnode.cli.fault import EXIT_ARGS, EXIT_INTERRUPTED, Fault
-from kvnode.cli.flags import Given, command, switch
-from kvnode.cli.printing import say, write_line
+from kvnode.cli.flags import Args, command, switch
+from kvnode.cli.printing import report, write_line
 
 
 @command(
     "DATA-DIR...",
-    switch("yes y", "Do not ask"),
-    switch("force", "Also where the directories are a quorum"),
+    switch("yes y", "Do not ask for confirmation"),
+    switch("force", "Recover even if the given members form a quorum"),
 )
-def recover(given: Given) -> int:
-    """Makes the best of stopped members the only member of its cluster.
+def recover(args: Args) -> None:
+    """Makes the most up-to-date stopped member the only member of its cluster.
 
-    Give the data directories of all survivors that can be had (of other machines: copies). The one
-    whose log ends highest goes on with all that is in it; the others are fenced: they refuse to
-    start. Then start that member as before, and add new ones with `kvnode member add`. What only
-    the lost members had is lost.
+    Give the data directories of all surviving members; copy them from other machines if needed.
+    The member with the most recent log keeps all its entries. The others are fenced, so they refuse
+    to start. Then start that member as before, and add new members with `kvnode member add`.
+    Writes that only the lost members had are lost.
     """
     from kvnode.server import recovering
 
-    if not given.words:
-        raise Fault("a data directory is needed", EXIT_ARGS, "those of all survivors are best")
-    found = [recovering.look_at(path) for path in given.words]
-    best = recovering.best_of(found)
-    for one in found:
-        if one.error:
-            say(f"{one.path}: not usable: {one.error}")
-    if best is None:
+    if not args.positional:
+        raise Fault("a data directory is needed", EXIT_ARGS, "give those of all surviving members")
+    usable = []
+    for path in args.positional:
+        try:
+            usable.append(recovering.read_survivor(path))
+        except KvnodeError as error:
+            report(f"{path}: not usable: {error}")
+    if not usable:
         raise Fault("no directory can be used", hint="give the data directory of a stopped member")
-    usable = [one for one in found if not one.error]
-    strange = [one for one in usable if one.cluster != best.cluster]
-    if strange or len({one.member for one in usable}) < len(usable):
-        raise Fault(
-            "these are not different members of one cluster: "
-            + ", ".join(f"{s.path} has member {s.member:x} of cluster {s.cluster:x}"
-                        for s in usable),
-            EXIT_ARGS,
-        )
+    # Raft would elect the member whose log ends with the highest term, then the highest index.
+    best, *others = sorted(usable, key=lambda s: (s.last_term, s.last_index), reverse=True)
+    present = {s.member for s in usable}
+    if len(present) < len(usable) or any(s.cluster != best.cluster for s in others):
+        ids = ", ".join(f"{s.path} is member {s.member:x} of cluster {s.cluster:x}" for s in usable)
+        raise Fault(f"these are not different members of one cluster: {ids}", EXIT_ARGS)
     voters = best.voters or (best.member,)
-    here = [one for one in usable if one.member in voters]
-    if len(here) > len(voters) // 2 and not given.force:
+    here = present.intersection(voters)
+    if len(here) > len(voters) // 2 and not args.force:
         raise Fault(
             f"{len(here)} of {len(voters)} voters are here, a quorum: nothing is lost",
             EXIT_ARGS, "start them as they are, or use --force",
         )
-    for one in sorted(usable, key=lambda one: one.rank, reverse=True):
-        mark = "goes on" if one is best else "fenced"
+    for s in (best, *others):
+        mark = "continues" if s is best else "fenced"
         write_line(
-            f"{one.path}: member {one.member:x} ({one.name}), log ends at entry {one.last_index} "
-            f"of term {one.last_term}, known committed {one.commit}: {mark}"
+            f"{s.path}: member {s.member:x} ({s.name}), log ends at entry {s.last_index} "
+            f"of term {s.last_term}, known committed {s.commit}: {mark}"
         )
-    missing = [m for m in voters if m not in {one.member for one in here}]
-    write_line(
-        f"\nNot here: {len(missing)} of {len(voters)} voters "
-        f"({', '.join(f'{m:x}' for m in missing) or 'none'}).\n"
-        f"Lost: whatever was acknowledged behind entry {best.last_index}, which only they can have."
-    )
+    absent = [f"{member:x}" for member in voters if member not in here]
+    write_line(f"\nAbsent: {len(absent)} of {len(voters)} voters ({', '.join(absent) or 'none'}).")
+    write_line(f"Lost: any writes that they acknowledged after entry {best.last_index}.")
     if best.last_index > best.commit:
         write_line(
-            f"Kept: entries {best.commit + 1} to {best.last_index} of the survivor, though it "
-            "does not know them committed; some of them may never have been acknowledged."
+            f"Kept: entries {best.commit + 1} to {best.last_index}, which are not known to be "
+            "committed. Some of them may never have been acknowledged."
         )
     write_line(
-        f"Member {best.member:x} will be the cluster's only one. The others must never be started "
-        "again over their directories: if they are, it tells them to end as soon as they reach it."
+        f"Member {best.member:x} will be the only member. Never start the others with their old "
+        "directories again. If you do, they exit as soon as they reach this member."
     )
-    if not given.yes:
+    if not args.yes:
         sys.stdout.flush()
-        if input("\nGo on? [y/N]: ").strip().lower() not in ("y", "yes"):
+        if input("\nContinue? [y/N]: ").strip().lower() not in ("y", "yes"):
             raise Fault("nothing was changed", EXIT_INTERRUPTED)
-    index = recovering.recover(best, [one for one in usable if one is not best])
+    index = recovering.recover(best, others)
     write_line(
-        f"Recovered: entry {index} makes member {best.member:x} the only one. Start it with its "
-        f"own flags over {best.path}; then add members: kvnode member add"
+        f"Recovered: entry {index} makes member {best.member:x} the only one. Start it on "
+        f"{best.path} with its usual flags, then add members with `kvnode member add`"
     )
-    return 0

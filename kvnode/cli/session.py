@@ -1,24 +1,22 @@
-"""From the flags that all commands of clients take to a client, and to how its answers are printed.
+"""The flags that all client commands accept, and the client and output format they select.
 
-Each of these flags has a variable, KVNODE_NAME or etcdctl's ETCDCTL_NAME, and a place in a context
-(`kvnode context`). The command line wins over the variable, and this over the context.
+Each flag can also be set by a variable, KVNODE_NAME or etcdctl's ETCDCTL_NAME, or in a context
+(`kvnode context`). The command line overrides the variable, which overrides the context.
 """
 
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING, Any
 
 from kvnode.base.errors import CallerError
 from kvnode.cli.fault import EXIT_ARGS, Fault
-from kvnode.cli.flags import Command, Flag, Given, command, option, switch
-from kvnode.cli.output import FORMATS, Output
+from kvnode.cli.flags import Args, Flag, command, switch
+from kvnode.cli.output import FORMATS, Output, Simple
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable
-    from typing import Any
-
-    from kvnode.cli.flags import Run
     from kvnode.client.client import Client
     from kvnode.client.credentials import Credentials
 
@@ -26,170 +24,155 @@ DEFAULT_ENDPOINT = "127.0.0.1:2379"
 COMMAND_SECONDS = 5.0
 
 GLOBAL = (
-    option("endpoints", "Ports of etcd's API, or native ports of kvnode (tcp://), separated by "
-           f"commas  [{DEFAULT_ENDPOINT}]", None, value="URLS"),
-    option("context", "Use what `kvnode context save` kept under this name", None, value="NAME"),
-    option("write-out w", f"Output format: {', '.join(FORMATS)}  [simple]", None, FORMATS,
-           "FORMAT"),
+    Flag("endpoints", "Comma-separated addresses of the etcd API, or of kvnode's native protocol "
+         f"(tcp://)  [{DEFAULT_ENDPOINT}]", None, "URLS", repeats=True),
+    Flag("context", "Use the flags that `kvnode context save` saved under this name", None, "NAME"),
+    Flag("write-out w", f"Output format: {', '.join(FORMATS)}  [simple]", None, "FORMAT", FORMATS),
     switch("hex", "Print byte strings as hex encoded strings", None),
-    option("command-timeout", "Time for a short command, retries included  [5s]", None,
-           value="DURATION"),
-    option("user", "Who logs in; a missing password is asked for", None, value="NAME[:PASSWORD]"),
-    option("password", "Of --user, which is a name alone then", None),
-    option("auth-jwt-token token", "A token in place of a user", None),
-    option("cacert", "Authorities whose https:// endpoints are trusted", None, value="FILE"),
-    option("cert", "Your certificate for them", None, value="FILE"),
-    option("key", "Its private key", None, value="FILE"),
-    switch("insecure-transport", "--insecure-transport=false: TLS without a scheme, too", None),
-    switch("insecure-skip-tls-verify", "Trust every server: for tests only", None),
-    option("discovery-srv d", "Domain whose SRV records name the endpoints", None, value="DOMAIN"),
-    option("discovery-srv-name", "Name of the service in them", None, value="NAME"),
-    switch("insecure-discovery", "--insecure-discovery=false: found endpoints need TLS", None),
-    option("curve-key", "Your secret key for native ports that ask for one", None, value="FILE"),
-    option("curve-server-key", "The node's public key there", None, value="KEY"),
-    *(option(name, "Accepted as etcdctl's, without effect", None) for name in (
+    Flag("command-timeout", "Timeout for short commands, with retries  [5s]", None, "DURATION"),
+    Flag("user", "User to log in as; prompts for a missing password", None, "NAME[:PASSWORD]"),
+    Flag("password", "Password to log in with; --user is then only a name", None),
+    Flag("auth-jwt-token token", "Token to use instead of a user and password", None),
+    Flag("cacert", "CA certificates for verifying https:// endpoints", None, "FILE"),
+    Flag("cert", "Client certificate for https:// endpoints", None, "FILE"),
+    Flag("key", "Private key for --cert", None, "FILE"),
+    switch("insecure-transport", "Set to false to use TLS for endpoints without a scheme", None),
+    switch("insecure-skip-tls-verify", "Do not verify server certificates (for tests only)", None),
+    Flag("discovery-srv d", "Domain whose SRV records list the endpoints", None, "DOMAIN"),
+    Flag("discovery-srv-name", "Suffix of the service name in the SRV records", None, "NAME"),
+    switch("insecure-discovery", "Set to false to ignore discovered endpoints without TLS", None),
+    Flag("curve-key", "Your secret key, for native endpoints that require one", None, "FILE"),
+    Flag("curve-server-key", "The node's public key, for use with --curve-key", None, "KEY"),
+    *(Flag(name, "Ignored; accepted for compatibility with etcdctl", None) for name in (
         "dial-timeout", "keepalive-time", "keepalive-timeout", "max-request-bytes",
         "max-recv-bytes")),
-    switch("debug", "Accepted as etcdctl's, without effect", None),
+    switch("debug", "Ignored; accepted for compatibility with etcdctl", None),
 )
-GLOBAL[0].repeats = True
+
+client_command = partial(command, shared=GLOBAL)
+"""Turns a function into a command that connects to a cluster."""
 
 
-def client_command(usage: str = "", *flags: Flag) -> Callable[[Run], Command]:
-    """Makes a function a command that talks to a cluster."""
-    return command(usage, *flags, shared=GLOBAL)
+def flag(args: Args, name: str, default: Any = None) -> Any:
+    """Looks up a global flag on the command line, then in the environment, then in the context."""
+    value = getattr(args, name)
+    if value is None:
+        value = _variable(name)
+    if value is None and (context := args.context or _variable("context") or default_context()):
+        value = read_context(context).get(name)
+    return default if value is None else value
 
 
-def flag(given: Given, name: str, default: Any = None) -> Any:
-    """A flag of the command line, else its variable, else what the context has, else `default`."""
-    found = getattr(given, name)
-    if found is None:
-        found = variable(name) or context(given).get(name)
-    return default if found is None else found
+def _is_on(args: Args, name: str, default: bool = False) -> bool:
+    return str(flag(args, name, default)).lower() in ("true", "1", "t")
 
 
-def is_on(given: Given, name: str, default: bool = False) -> bool:
-    """A switch, wherever it was set."""
-    return str(flag(given, name, default)).lower() in ("true", "1", "t")
+def _variable(name: str) -> str | None:
+    return os.getenv(f"KVNODE_{name.upper()}") or os.getenv(f"ETCDCTL_{name.upper()}") or None
 
 
-def variable(name: str) -> str | None:
-    """What the environment says of a flag."""
-    word = name.upper()
-    return os.environ.get(f"KVNODE_{word}") or os.environ.get(f"ETCDCTL_{word}")
+def config_path(*names: str) -> str:
+    """Returns a path in the directory that holds the contexts and the default context's name."""
+    parent = os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config")
+    return os.path.join(parent, "kvnode", *names)
 
 
-def home() -> str:
-    """The folder of contexts, and of the name of the one in use."""
-    above = os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config")
-    return os.path.join(above, "kvnode")
-
-
-def read(*path: str) -> str | None:
-    """A file below `home`; None if there is none."""
+def _read(*names: str) -> str | None:
     try:
-        with open(os.path.join(home(), *path)) as file:
+        with open(config_path(*names)) as file:
             return file.read()
     except (FileNotFoundError, NotADirectoryError):
         return None
 
 
-def saved(name: str) -> str:
-    """The file of a context. Errors: Fault if it is not there."""
-    text = read("contexts", name)
+def default_context() -> str:
+    """Returns the name that `kvnode context use` selected, or ""."""
+    return (_read("context") or "").strip()
+
+
+def read_context(name: str) -> dict[str, str]:
+    """Returns the flags saved in a context. Errors: Fault if it does not exist."""
+    text = _read("contexts", name)
     if text is None:
         raise Fault(f"there is no context {name}", EXIT_ARGS, "`kvnode context list` shows them")
-    return text
+    return {key: value for key, _, value in (line.partition("=") for line in text.splitlines())}
 
 
-def context(given: Given) -> dict[str, str]:
-    """The flags of the context that is named, or in use. Errors: Fault if it is not there."""
-    name = given.context or variable("context") or (read("context") or "").strip()
-    if not name:
-        return {}
-    pairs = (line.partition("=") for line in saved(name).splitlines())
-    return {name: value for name, _, value in pairs}
-
-
-def seconds(given: Given, name: str = "command_timeout", default: float = COMMAND_SECONDS) -> float:
-    """A flag with a duration."""
-    text = flag(given, name)
-    if text is None:
-        return default
+def parse_seconds(name: str, text: str, positive: bool = False) -> float:
+    """Parses the duration given to the flag `name`. Errors: Fault."""
     from kvnode.base.durations import parse_duration
 
     try:
-        return parse_duration(text)
+        seconds = parse_duration(text)
+        if positive and seconds <= 0:
+            raise ValueError("must be more than 0")
     except ValueError as error:
-        raise Fault(f'invalid argument "{text}" for "--{name.replace("_", "-")}" flag: {error}',
-                    EXIT_ARGS) from None
+        raise Fault(f'invalid argument "{text}" for "--{name}" flag: {error}', EXIT_ARGS) from None
+    return seconds
 
 
-def endpoints(given: Given) -> list[str]:
-    """Those given, as they are written; or those that a domain's SRV records name."""
-    if domain := flag(given, "discovery_srv"):
+def command_timeout(args: Args, default: float) -> float:
+    """Returns --command-timeout in seconds."""
+    text = flag(args, "command_timeout")
+    return default if text is None else parse_seconds("command-timeout", text)
+
+
+def endpoints(args: Args) -> list[str]:
+    """Returns --endpoints as they were typed, or the endpoints found through --discovery-srv."""
+    if domain := flag(args, "discovery_srv"):
         from kvnode.client.endpoints import discover
 
-        return discover(domain, flag(given, "discovery_srv_name", ""),
-                        insecure=is_on(given, "insecure_discovery", True))
-    text = flag(given, "endpoints", DEFAULT_ENDPOINT)
-    return [one.strip() for one in text.split(",") if one.strip()]
+        return discover(domain, flag(args, "discovery_srv_name", ""),
+                        insecure=_is_on(args, "insecure_discovery", True))
+    text = flag(args, "endpoints", DEFAULT_ENDPOINT)
+    return [url.strip() for url in text.split(",") if url.strip()]
 
 
-def output(given: Given, *without: str) -> Output:
-    """How answers are printed; `without`: the formats that the command has not."""
-    return Output(flag(given, "write_out", "simple"), is_on(given, "hex"), *without)
+def output(args: Args, *unsupported: str) -> Output:
+    """Returns the selected output format. Errors: Fault if it is unknown or `unsupported`."""
+    return Output(flag(args, "write_out", "simple"), _is_on(args, "hex"), *unsupported)
 
 
-def login(given: Given) -> tuple[str, str]:
-    """(name, password) of --user and --password; asks for a password that is missing."""
-    name, password = flag(given, "user", ""), flag(given, "password", "")
+def login(args: Args) -> tuple[str, str]:
+    """Returns the user's name and password. Prompts for a missing password, and remembers it."""
+    name, password = flag(args, "user", ""), flag(args, "password", "")
     if name and not password:
         name, colon, password = name.partition(":")
         if not colon:
             from getpass import getpass
 
-            given.password = password = getpass("Password: ")
+            args.password = password = getpass("Password: ")
     return name, password
 
 
-def credentials(given: Given) -> Credentials:
-    """What --cacert, --cert, --key and --curve-key name."""
+def credentials(args: Args) -> Credentials:
+    """Returns the TLS and CURVE settings."""
     from kvnode.client.credentials import Credentials
 
-    files = {name: flag(given, name, "") for name in Credentials._fields if name != "insecure"}
-    return Credentials(**files, insecure=is_on(given, "insecure_skip_tls_verify"))
+    files = {name: flag(args, name, "") for name in Credentials._fields if name != "insecure"}
+    return Credentials(**files, insecure=_is_on(args, "insecure_skip_tls_verify"))
 
 
-def connect(given: Given, only: str = "", timeout: float | None = None) -> Client:
-    """A client for one command: of all endpoints, or of one."""
-    secure = flag(given, "cacert") or flag(given, "cert") or not is_on(
-        given, "insecure_transport", True)
-    scheme = "https://" if secure else "http://"
-    urls = [one if "://" in one else scheme + one
-            for one in (only.split(",") if only else endpoints(given))]
+def connect(args: Args, only: str = "", timeout: float = COMMAND_SECONDS) -> Client:
+    """Returns a client for all endpoints, or for `only`. --command-timeout overrides `timeout`."""
     from kvnode.client.client import Client
 
-    user, password = login(given)
+    tls = flag(args, "cacert") or flag(args, "cert") or not _is_on(args, "insecure_transport", True)
+    scheme = "https://" if tls else "http://"
+    urls = [url if "://" in url else scheme + url
+            for url in (only.split(",") if only else endpoints(args))]
+    user, password = login(args)
     try:
         return Client(
-            urls,
-            seconds(given) if timeout is None else timeout,
-            token=flag(given, "auth_jwt_token", ""),
-            name="kvnode-cli",
-            credentials=credentials(given),
-            user=user,
-            password=password,
+            urls, command_timeout(args, timeout), name="kvnode-cli", credentials=credentials(args),
+            token=flag(args, "auth_jwt_token", ""), user=user, password=password,
         )
     except CallerError as error:
         raise Fault(str(error), EXIT_ARGS) from None
 
 
-def ask(
-    given: Given, call: Callable[[Client], Any], simple: str | Callable[[Any], object],
-    *without: str,
-) -> None:
-    """One call, and its answer as -w has it; `simple` is what -w simple prints."""
-    out = output(given, *without)
-    with connect(given) as client:
+def request(args: Args, call: Callable[[Client], Any], simple: Simple, *unsupported: str) -> None:
+    """Connects, makes one call and prints the response. -w table is never supported."""
+    out = output(args, "table", *unsupported)
+    with connect(args) as client:
         out.show(call(client), simple)

@@ -1,20 +1,21 @@
-"""snapshot save, status, restore: with the flags of etcdctl and etcdutl.
+"""Commands for etcd's files: `snapshot`, with the flags of etcdctl and etcdutl, and `migrate`.
 
-The format is etcd's: etcdctl and etcdutl read the snapshots of kvnode, and kvnode reads those of
+Snapshots use etcd's format. etcdctl and etcdutl read kvnode's snapshots, and kvnode reads those of
 etcd 3.5, 3.6 and 3.7.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from kvnode.base.errors import KvnodeError
 from kvnode.cli import formats
-from kvnode.cli.clusterview import human_bytes, show_rows
+from kvnode.cli.clusterview import human_bytes, row_lines
 from kvnode.cli.fault import EXIT_ARGS, EXIT_INTERRUPTED, Fault, hint_for
-from kvnode.cli.flags import Given, command, number, option, switch, words
+from kvnode.cli.flags import Args, Flag, command, number, positional, switch
 from kvnode.cli.printing import write_line
 from kvnode.cli.session import client_command, connect, endpoints, output
 
@@ -25,40 +26,37 @@ _STATUS_HEAD = ("hash", "revision", "total keys", "total size", "version")
 _BUMP = 1_000_000_000
 
 MEMBER_FLAGS = (
-    option("name", "Name of the member  [default]", value="NAME"),
-    option("data-dir", "New data directory  [NAME.kvnode]", value="DIR"),
-    option("wal-dir", "New folder of its log, for a disk of its own", value="DIR"),
-    option("initial-cluster", "All members of the new cluster  [this one alone]",
-           value="NAME=URL,..."),
-    option("initial-cluster-token", "Keeps clusters of equal addresses apart  [etcd-cluster]"),
-    option("initial-advertise-peer-urls", "Peer URLs of this member  [http://localhost:2380]",
-           value="URL,..."),
+    Flag("name", "Name of the member  [default]", metavar="NAME"),
+    Flag("data-dir", "New data directory  [NAME.kvnode]", metavar="DIR"),
+    Flag("wal-dir", "New directory for the log, to put it on a separate disk", metavar="DIR"),
+    Flag("initial-cluster", "Members of the new cluster  [only this one]", metavar="NAME=URL,..."),
+    Flag("initial-cluster-token", "Distinguishes clusters with the same addresses  [etcd-cluster]"),
+    Flag("initial-advertise-peer-urls", "Peer URLs  [http://localhost:2380]", metavar="URL,..."),
 )
-"""Who the new member is, as the flags of `serve` say it."""
+"""The flags of `serve` that identify the new member."""
 RESTORE_FLAGS = (
     *MEMBER_FLAGS,
-    number("revision", "Go back to this revision  [the newest]", 0, least=0),
-    number("bump-revision", "Revisions to add, all up to there compacted: so watchers notice the "
-           f"restore. 0: neither  [{_BUMP}]", _BUMP, least=0),
+    number("revision", "Restore the state as of this revision  [the newest]", 0, least=0),
+    number("bump-revision", "Raise the revision by this much and compact up to it, so that "
+           f"watchers notice the restore (0 = do neither)  [{_BUMP}]", _BUMP, least=0),
 )
-"""Of what makes a member out of a snapshot."""
 
 
 @client_command("FILE")
-def save(given: Given) -> None:
+def save(args: Args) -> None:
     """Saves a snapshot of the member at the endpoint.
 
     kvnode snapshot save --endpoints 10.0.0.1:2379 backup.db
     """
     from kvnode.etcdfile.saving import save as save_file
 
-    (path,) = words(given, 1, "snapshot save expects one argument <filename>")
-    asked = endpoints(given)
-    if len(asked) != 1:
+    (path,) = positional(args, 1, "snapshot save expects one argument <filename>")
+    urls = endpoints(args)
+    if len(urls) != 1:
         raise Fault("snapshot must be requested to one selected node, not multiple "
-                    f"[{' '.join(asked)}]", EXIT_INTERRUPTED, "name one by --endpoints")
+                    f"[{' '.join(urls)}]", EXIT_INTERRUPTED, "choose one with --endpoints")
     try:
-        with connect(given) as client:
+        with connect(args) as client:
             version = save_file(client.snapshot(), Path(path))
     except KvnodeError as error:
         raise Fault(str(error), EXIT_INTERRUPTED, hint_for(error)) from None
@@ -68,72 +66,96 @@ def save(given: Given) -> None:
 
 
 @client_command("FILE")
-def status(given: Given) -> None:
-    """Checks a snapshot and shows what is in it: hash, revision, keys, size, version."""
+def status(args: Args) -> None:
+    """Checks a snapshot and shows its hash, revision, key count, size and version."""
     from kvnode.etcdfile.source import Source
 
-    (path,) = words(given, 1, "snapshot status requires exactly one argument")
-    out = output(given, "protobuf")
-    source = Source(path)
-    try:
+    (path,) = positional(args, 1, "snapshot status requires exactly one argument")
+    out = output(args, "protobuf")
+    with closing(Source(path)) as source:
         if source.has_checksum:
             source.check()
-        found = source.summary()
-    finally:
-        source.close()
+        summary = source.summary()
+    digest, revision, keys, size, version = summary.values()
     if out.name == "json":
-        formats.print_json(found)
+        formats.print_json(summary)
     elif out.name == "fields":
-        for name, value in zip(("Hash", "Revision", "Keys", "Size", "Version"), found.values(),
-                               strict=True):
-            formats.field(name, value)
+        formats.fields(Hash=digest, Revision=revision, Keys=keys, Size=size, Version=version)
     else:
-        show_rows(out, _STATUS_HEAD, [[
-            f"{found['hash']:x}", str(found["revision"]), str(found["totalKey"]),
-            human_bytes(int(found["totalSize"])), str(found["version"]),
-        ]])
+        row = f"{digest:x}", revision, keys, human_bytes(int(size)), version
+        write_line(*row_lines(out, _STATUS_HEAD, [row]))
 
 
 @command(
     "FILE",
     *RESTORE_FLAGS,
-    switch("skip-hash-check", "For a copy of member/snap/db, which has no checksum"),
-    switch("mark-compacted", "As etcdutl's; it belongs to --bump-revision", None),
+    switch("skip-hash-check", "Accept a copy of member/snap/db, which has no checksum"),
+    switch("mark-compacted", "Implied by --bump-revision; accepted as in etcdutl", None),
 )
-def restore(given: Given) -> None:
-    """Makes the data directory of a member from a snapshot. Start the node with the same flags.
+def restore(args: Args) -> None:
+    """Creates a member's data directory from a snapshot.
 
-    For a cluster of several, do it on each machine, with the same file and --initial-cluster.
+    Afterwards, start the node with the same member flags. To restore several members, run it on
+    each machine with the same file and --initial-cluster.
     """
     from kvnode.etcdfile.source import Source
 
-    (path,) = words(given, 1, "snapshot restore requires exactly one argument")
-    if given.mark_compacted is False and given.bump_revision:
-        raise Fault("--bump-revision and --mark-compacted belong together", EXIT_ARGS,
+    (path,) = positional(args, 1, "snapshot restore requires exactly one argument")
+    if args.mark_compacted is False and args.bump_revision:
+        raise Fault("--bump-revision requires --mark-compacted", EXIT_ARGS,
                     "--bump-revision 0 leaves the revisions as they are")
-    make_member(given, path, lambda: Source(path), check=not given.skip_hash_check)
+    restore_member(args, path, lambda: Source(path), check=not args.skip_hash_check)
 
 
-def make_member(
-    given: Given, what: str, find: Callable[[], Source], *, check: bool = True
-) -> None:
-    """Makes the data directory that RESTORE_FLAGS name. find: brings the snapshot of `what`."""
+def restore_member(args: Args, what: str, fetch: Callable[[], Source], check: bool = True) -> None:
+    """Creates the data directory that RESTORE_FLAGS describe. `fetch` opens the snapshot `what`."""
     from kvnode.server.restoring import new_identity, restore
 
-    data_dir, identity = new_identity(member_flags(given))
-    source = find()
-    try:
-        restore(source, data_dir, identity, given.bump_revision, upto=given.revision, check=check,
-                wal_dir=given.wal_dir)
-    finally:
-        source.close()
+    data_dir, identity = new_identity(member_flags(args))
+    with closing(fetch()) as source:
+        restore(source, data_dir, identity, args.bump_revision, upto=args.revision, check=check,
+                wal_dir=args.wal_dir)
     write_line(f"Restored {what} into {data_dir}: start it with "
                f"`kvnode serve --name {identity.name} --data-dir {data_dir}`")
 
 
-def member_flags(given: Given) -> dict[str, str]:
-    """The values of MEMBER_FLAGS by their names."""
-    return {flag.name: getattr(given, flag.name) for flag in MEMBER_FLAGS}
+def member_flags(args: Args) -> dict[str, str]:
+    """Returns the values of MEMBER_FLAGS by name."""
+    return {flag.name: getattr(args, flag.name) for flag in MEMBER_FLAGS}
 
 
 snapshot = {"save": save, "status": status, "restore": restore}
+
+
+@command(
+    "",
+    Flag("from", "Data directory of a stopped etcd. For a cluster, give those of a majority, "
+         "separated by commas or by repeating the flag", metavar="DIR,...", repeats=True),
+    Flag("from-wal-dir", "Directory of etcd's log, if etcd ran with --wal-dir", metavar="DIR"),
+    *MEMBER_FLAGS,
+)
+def migrate(args: Args) -> None:
+    """Converts the data of a stopped etcd: keys and their history, leases, users and alarms.
+
+    The old directory is not modified. Revisions are preserved, so watchers can resume. Members keep
+    their IDs: run it once for each --name, with the same --from. With --initial-cluster, the
+    members form a new cluster instead.
+    """
+    from kvnode.etcdfile.member import best_of
+    from kvnode.server import restoring
+
+    positional(args, 0, "migrate accepts only flags")
+    sources = [path for path in getattr(args, "from").split(",") if path]
+    if not sources:
+        raise Fault("--from is missing", EXIT_ARGS, "give the data directory of a stopped etcd")
+    with best_of(sources, args.from_wal_dir) as best:
+        if args.initial_cluster:
+            data_dir, identity = restoring.new_identity(member_flags(args))
+        else:
+            identity = restoring.same_identity(best, args.name)
+            data_dir = args.data_dir or f"{identity.name}.kvnode"
+        restoring.migrate(best, data_dir, identity, wal_dir=args.wal_dir,
+                          keeps_members=not args.initial_cluster)
+        entries = len(best.log.entries)
+    write_line(f"Migrated {best.path}, including {entries} entries of its log, into {data_dir}: "
+               f"start it with `kvnode serve --name {identity.name} --data-dir {data_dir}`")

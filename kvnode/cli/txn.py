@@ -1,13 +1,13 @@
-"""txn: etcdctl's grammar of a transaction on standard input.
+"""The `txn` command, which reads a transaction in etcdctl's syntax from standard input.
 
-    mod("key1") > "0"            comparisons, one a line, up to an empty line
+    mod("key1") > "0"            comparisons, one per line, up to an empty line
                                  targets: ver(sion), c(reate), m(od), val(ue), lease; = != > <
-    put key1 "overwrote"         requests if all hold (get, put, del with their flags)
+    put key1 "overwrote"         requests if all comparisons hold (get, put, del with their flags)
 
-    put key1 "created"           requests if one does not
-                                 (a last empty line ends the input)
+    put key1 "created"           requests otherwise
+                                 (a final empty line ends the input)
 
-Strings in double quotes have Go's escapes, single quotes have none.
+Double-quoted strings support Go's escapes. Single-quoted strings are literal.
 """
 
 from __future__ import annotations
@@ -15,30 +15,24 @@ from __future__ import annotations
 import os
 import re
 import sys
+from collections.abc import Iterator
+from contextlib import suppress
 
 from kvnode.base.codes import Kind
 from kvnode.cli import kv
 from kvnode.cli.fault import EXIT_INPUT, Fault
-from kvnode.cli.flags import Given, switch, words
+from kvnode.cli.flags import Args, parse_int64, positional, switch
 from kvnode.cli.output import Output
 from kvnode.cli.printing import write_line
 from kvnode.cli.session import client_command, connect, output
 from kvnode.client import messages
 from kvnode.client.results import TxnResult
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import BinaryIO
-
-
 _QUOTED = r'"(?:[^"\\]|\\.)*"'
 _WORDS = re.compile(rf"{_QUOTED}|'[^']*'|[^'\"\s]\S*[^'\"\s]?")
 _COMPARE = re.compile(rf"([^(]*)\(({_QUOTED}|`[^`]*`)\)\s*(\S+)\s+({_QUOTED}|`[^`]*`)")
-_ESCAPE = re.compile(
-    r"\\(?:([abfnrtv\\'\"])|x([0-9a-fA-F]{2})|([0-7]{3})|u([0-9a-fA-F]{4})|U([0-9a-fA-F]{8})|(.?))",
-    re.DOTALL,
-)
-_SIMPLE = {"a": 7, "b": 8, "f": 12, "n": 10, "r": 13, "t": 9, "v": 11}
+_ESCAPE = re.compile(rb"\\(x[0-9a-fA-F]{2}|[0-7]{3}|u[0-9a-fA-F]{4}|U[0-9a-fA-F]{8}|.?)", re.DOTALL)
+_SIMPLE_ESCAPES = dict(zip(b"abfnrtv\\'\"", b"\a\b\f\n\r\t\v\\'\"", strict=True))
 _TARGETS = {
     "ver": "version", "version": "version", "c": "create", "create": "create", "m": "mod",
     "mod": "mod", "val": "value", "value": "value", "lease": "lease",
@@ -46,8 +40,8 @@ _TARGETS = {
 _HINT = 'a comparison looks like mod("key") > "0", a request like put key "value"'
 
 
-@client_command("", switch("interactive i", "Print what is read next"))
-def txn(given: Given) -> None:
+@client_command("", switch("interactive i", "Prompt for each section"))
+def txn(args: Args) -> None:
     """Processes all the requests on standard input in one transaction.
 
     kvnode txn <<'END'
@@ -60,50 +54,39 @@ def txn(given: Given) -> None:
 
     END
     """
-    words(given, 0, "txn command does not accept argument")
-    out = output(given, "table")
-    body = read_txn(sys.stdin.buffer, given.interactive)
-    with connect(given) as client:
-        answer = TxnResult.decode(client.call(Kind.TXN, body))
-    out.show(answer, lambda answer: _show(out, answer))
-
-
-def _show(out: Output, answer: TxnResult) -> None:
-    """SUCCESS or FAILURE, then each answer after an empty line."""
-    write_line("SUCCESS" if answer.succeeded else "FAILURE")
-    shapes = {"PutResult": out.put, "RangeResult": out.range, "DeleteResult": out.delete}
-    for one in answer.responses:
-        write_line("")
-        shapes[type(one).__name__](one)
-
-
-def read_txn(stream: BinaryIO, interactive: bool = False) -> bytes:
-    """TxnRequest of the three sections; Fault (status 3) names the line that is wrong."""
-    requests = "requests (get, put, del):"
-    sections = (
-        ("compares:", parse_compare),
-        (f"success {requests}", parse_request),
-        (f"failure {requests}", parse_request),
+    positional(args, 0, "txn command does not accept argument")
+    out = output(args, "table")
+    body = messages.txn_request(
+        [*map(parse_compare, _section(args, "compares:"))],
+        [*map(parse_request, _section(args, "success requests (get, put, del):"))],
+        [*map(parse_request, _section(args, "failure requests (get, put, del):"))],
     )
-    parsed: list[list[bytes]] = []
-    for title, parse in sections:
-        if interactive:
-            write_line(title)
-        parsed.append([])
-        while True:
-            raw = stream.readline()
-            if not raw.endswith(b"\n"):
-                raise Fault("EOF", EXIT_INPUT, f"each section ends with an empty line; {title} "
-                            f"did not")
-            text = os.fsdecode(raw).strip()
-            if not text:
-                break
-            parsed[-1].append(parse(text))
-    return messages.txn_request(*parsed)
+    with connect(args) as client:
+        response = TxnResult.decode(client.call(Kind.TXN, body))
+    out.show(response, lambda response: _lines(out, response))
+
+
+def _lines(out: Output, response: TxnResult) -> Iterator[str | bytes]:
+    yield "SUCCESS" if response.succeeded else "FAILURE"
+    lines: dict = {"PutResult": out.put, "RangeResult": out.range, "DeleteResult": out.delete}
+    for result in response.responses:
+        yield ""
+        yield from lines[type(result).__name__](result)
+
+
+def _section(args: Args, title: str) -> Iterator[str]:
+    """Yields the lines of standard input up to the next empty line."""
+    if args.interactive:
+        write_line(title)
+    while (line := os.fsdecode(sys.stdin.buffer.readline())).endswith("\n"):
+        if line.isspace():
+            return
+        yield line.strip()
+    raise Fault("EOF", EXIT_INPUT, f'the section "{title}" must end with an empty line')
 
 
 def parse_compare(line: str) -> bytes:
-    """Compare of one line."""
+    """Encodes one line as a Compare. Errors: Fault."""
     match = _COMPARE.match(line)
     if not match:
         raise Fault(f"malformed comparison: {line}", EXIT_INPUT, _HINT)
@@ -115,20 +98,13 @@ def parse_compare(line: str) -> bytes:
         raise Fault(f"malformed comparison: {line} (unknown operator {comparison})", EXIT_INPUT,
                     "operators are = != > <")
     text = unquote(value, line)
-    wanted: bytes | int = text
-    if target != "value":
-        try:
-            wanted = int(text, 16 if target == "lease" else 10)
-            if not -(1 << 63) <= wanted < 1 << 63:
-                raise ValueError
-        except ValueError:
-            raise Fault(f"invalid txn compare request: {line}", EXIT_INPUT,
-                        f"{word} compares with a number in quotes") from None
+    error = Fault(f"invalid txn compare request: {line}", EXIT_INPUT, f"{word} needs a number")
+    wanted = text if target == "value" else parse_int64(text, error, 16 if word == "lease" else 10)
     return messages.compare(unquote(key, line), target, comparison, wanted)
 
 
 def parse_request(line: str) -> bytes:
-    """RequestOp of one line: get, put or del with their flags."""
+    """Encodes a get, put or del line as a RequestOp. Errors: Fault."""
     found = split_words(line)
     if len(found) < 2:
         raise Fault(f"invalid txn request: {line}", EXIT_INPUT, _HINT)
@@ -141,44 +117,30 @@ def parse_request(line: str) -> bytes:
         raise Fault(f"invalid txn request: {line}", EXIT_INPUT, "requests are get, put and del")
     command, body, op = shapes[found[0]]
     try:
-        given = command.parse(found[0], found[1:])
+        args = command.parse(found[0], found[1:])
     except Fault as error:
         raise Fault(f"invalid txn request: {line}", EXIT_INPUT, str(error)) from None
-    return op(body(given))
+    return op(body(args))
 
 
 def split_words(line: str) -> list[str]:
-    """Words, 'as they are' and "with escapes", as etcdctl splits a line."""
-    found = []
-    for word in _WORDS.findall(line):
-        if word[0] == '"':
-            word = os.fsdecode(unquote(word, line))
-        elif word[0] == "'":
-            word = word[1:-1]
-        found.append(word)
-    return found
+    """Splits a line into words and removes their quotes, as etcdctl does."""
+    return [os.fsdecode(unquote(word, line)) if word[0] in "'\"" else word
+            for word in _WORDS.findall(line)]
 
 
 def unquote(text: str, line: str) -> bytes:
-    """The bytes of a Go string literal."""
-    if text[0] == "`":
-        return os.fsencode(text[1:-1])
-    out = bytearray()
-    at = 1
-    for match in _ESCAPE.finditer(text, 1, len(text) - 1):
-        out += os.fsencode(text[at : match.start()])
-        at = match.end()
-        simple, byte, octal, short, long, bad = match.groups()
-        if bad is not None:
-            raise Fault(f"invalid escape {match.group()} in: {line}", EXIT_INPUT)
-        if simple:
-            out.append(_SIMPLE.get(simple, ord(simple)))
-        elif byte or octal:
-            out.append(int(byte, 16) if byte else int(octal, 8) & 0xFF)
-        else:
-            try:
-                out += chr(int(short or long, 16)).encode()
-            except (ValueError, OverflowError):
-                raise Fault(f"invalid escape {match.group()} in: {line}", EXIT_INPUT) from None
-    out += os.fsencode(text[at:-1])
-    return bytes(out)
+    """Returns the bytes of a quoted string. `line` is only used in the error message."""
+    def unescape(match: re.Match[bytes]) -> bytes:
+        escape = match[1]
+        with suppress(LookupError, ValueError, OverflowError):
+            if len(escape) <= 1:
+                return bytes([_SIMPLE_ESCAPES[escape[0]]])
+            if escape.isdigit():
+                return bytes([int(escape, 8) & 0xFF])
+            code = int(escape[1:], 16)
+            return bytes([code]) if escape.startswith(b"x") else chr(code).encode()
+        raise Fault(f"invalid escape {match[0].decode(errors='replace')} in: {line}", EXIT_INPUT)
+
+    data = os.fsencode(text[1:-1])
+    return _ESCAPE.sub(unescape, data) if text[0] == '"' else data

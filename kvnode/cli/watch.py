@@ -1,7 +1,7 @@
-"""watch: prints changes as they happen, runs a command for each, or takes its orders interactively.
+"""The `watch` command, compatible with etcdctl.
 
-Words, output and exit statuses are etcdctl's. What it prints are the events of a client's watch,
-which has each event once; `_Printed` adds what -w json says of the answer that they came in.
+The client's watch delivers each event once, but without the response that carried it. `_Printed`
+keeps that response's header, which -w json needs.
 """
 
 from __future__ import annotations
@@ -12,20 +12,21 @@ import sys
 
 from kvnode.base.errors import RequestError
 from kvnode.cli.fault import EXIT_ARGS, EXIT_INPUT, EXIT_INTERRUPTED, Fault
-from kvnode.cli.flags import Command, Given, number, switch
+from kvnode.cli.flags import Args, Command, number, switch
+from kvnode.cli.formats import quote
 from kvnode.cli.output import Output
-from kvnode.cli.printing import say, write_line
+from kvnode.cli.printing import report, write_line
 from kvnode.cli.session import client_command, connect, output
 from kvnode.cli.txn import split_words
 from kvnode.client.messages import prefix_range
-from kvnode.client.results import Event, Header, WatchResult
+from kvnode.client.results import Header, WatchResult
 from kvnode.client.watch import AsyncWatch, WatchStream
 
 FLAGS = (
-    switch("prefix", "Watch all keys that begin with KEY"),
+    switch("prefix", "Watch all keys that start with KEY"),
     number("rev", "Revision to start from"),
-    switch("prev-kv", "Get the pair before the event, too"),
-    switch("progress-notify", "Print how far the watch is when the server says it"),
+    switch("prev-kv", "Also print the previous key-value pair"),
+    switch("progress-notify", "Print the server's progress notifications"),
 )
 _COUNT = "bad number of arguments"
 
@@ -33,7 +34,7 @@ _COUNT = "bad number of arguments"
 @client_command(
     "[KEY] [RANGE_END] [-- COMMAND...]",
     switch("interactive i", "Read `watch ...` and `progress` from standard input"), *FLAGS)
-def watch(given: Given) -> None:
+def watch(args: Args) -> None:
     """Prints changes of a key, a range or a prefix as they happen.
 
     COMMAND runs once for each event, with ETCD_WATCH_REVISION, ETCD_WATCH_EVENT_TYPE,
@@ -42,21 +43,21 @@ def watch(given: Given) -> None:
     kvnode watch --prefix /config/
     kvnode watch /config/app -- systemctl reload app
     """
-    out = output(given, "table", "protobuf")
-    if given.interactive:
-        _interactive(given, out)
+    out = output(args, "table", "protobuf")
+    if args.interactive:
+        _interactive(args, out)
         return
-    span, words = _parts(given)
-    with connect(given) as client:
-        client._loop.run(_print(_Printed(client._watches, given, span), out, words))
+    span, words = _parts(args)
+    with connect(args) as client:
+        client._loop.run(_print(_Printed(client._watches, args, span), out, words))
     raise Fault("watch is canceled by the server", EXIT_INTERRUPTED)
 
 
-def _parts(given: Given) -> tuple[tuple[bytes, bytes], list[str]]:
-    """((key, range_end), the command for each event). Variables may stand for the key."""
-    words = given.words if given.dash is None else given.words[: given.dash]
-    command = [] if given.dash is None else given.words[given.dash :]
-    if given.dash is not None and not command:
+def _parts(args: Args) -> tuple[tuple[bytes, bytes], list[str]]:
+    """Returns (key, range_end) and the command to run. ETCDCTL_WATCH_* can supply the range."""
+    words = args.positional if args.dash is None else args.positional[: args.dash]
+    command = [] if args.dash is None else args.positional[args.dash :]
+    if args.dash is not None and not command:
         raise Fault(f"{_COUNT} (found separator --, but no commands)", EXIT_ARGS)
     key, end = (os.environ.get(f"ETCDCTL_WATCH_{name}", "") for name in ("KEY", "RANGE_END"))
     if end and not key:
@@ -68,58 +69,57 @@ def _parts(given: Given) -> tuple[tuple[bytes, bytes], list[str]]:
         words = [key, end] if end else [key]
     if not 1 <= len(words) <= 2:
         raise Fault(_COUNT, EXIT_ARGS, "kvnode watch KEY, or kvnode watch --prefix PREFIX")
-    if len(words) == 2 and given.prefix:
+    if len(words) == 2 and args.prefix:
         raise Fault("`range_end` and `--prefix` are mutually exclusive", EXIT_ARGS)
     first, *rest = map(os.fsencode, words)
-    return prefix_range(first) if given.prefix else (first, rest[0] if rest else b""), command
+    return prefix_range(first) if args.prefix else (first, rest[0] if rest else b""), command
 
 
 class _Printed(AsyncWatch):
-    """A watch that knows who answered last, and prints how far it is."""
+    """A watch that keeps the last response header and can print progress notifications."""
 
     header = Header.decode(b"")
 
-    def __init__(self, watches: WatchStream, given: Given, span: tuple[bytes, bytes]) -> None:
-        super().__init__(watches, *span, start_revision=given.rev, prev_kv=given.prev_kv)
-        self._tells_progress = given.progress_notify
+    def __init__(self, watches: WatchStream, args: Args, span: tuple[bytes, bytes]) -> None:
+        super().__init__(watches, *span, start_revision=args.rev, prev_kv=args.prev_kv)
+        self._prints_progress = args.progress_notify
 
-    def on_events(self, answer: WatchResult, size: int) -> None:
-        self.header = answer.header
-        super().on_events(answer, size)
+    def on_events(self, response: WatchResult, size: int) -> None:
+        self.header = response.header
+        super().on_events(response, size)
 
     def on_progress(self, revision: int) -> None:
         super().on_progress(revision)
-        if self._tells_progress:
-            _tell_progress(revision)
+        if self._prints_progress:
+            _print_progress(revision)
 
 
 class _Watches(WatchStream):
-    """The watches of an interactive session, and how often it has asked how far they are."""
+    """The watches of an interactive session. Prints a notification for each `progress` line."""
 
-    asked = 0
+    progress_requests = 0
 
     def on_progress(self, revision: int) -> None:
         super().on_progress(revision)
-        if self.asked:
-            self.asked -= 1
-            _tell_progress(revision)
+        if self.progress_requests:
+            self.progress_requests -= 1
+            _print_progress(revision)
 
 
-def _tell_progress(revision: int) -> None:
+def _print_progress(revision: int) -> None:
     write_line(f"progress notify: {revision}")
     sys.stdout.flush()
 
 
 async def _print(watch: _Printed, out: Output, words: list[str]) -> None:
-    """Prints until the server ends the watch."""
-    from kvnode.cli.formats import quote
-
+    """Prints events, and runs the command `words` for each, until the server cancels the watch."""
     try:
         while events := await watch.take():
-            answer = WatchResult(
+            response = WatchResult(
                 header=watch.header, watch_id=0, created=False, canceled=False, compact_revision=0,
                 cancel_reason="", fragment=False, events=events)
-            out.show(answer, lambda answer: _show(out, answer.events))
+            out.show(response, lambda response: [
+                line for e in response.events for line in (e.type, *out.pairs([e.prev_kv, e.kv]))])
             sys.stdout.flush()
             for event in events if words else ():
                 _execute(words, {
@@ -129,48 +129,41 @@ async def _print(watch: _Printed, out: Output, words: list[str]) -> None:
                     "ETCD_WATCH_VALUE": quote(event.kv.value),
                 })
     except RequestError as error:
-        say(f"watch was canceled ({error})")
-
-
-def _show(out: Output, events: list[Event]) -> None:
-    for event in events:
-        write_line(event.type)
-        out.pairs([event.kv] if event.prev_kv is None else [event.prev_kv, event.kv])
+        report(f"watch was canceled ({error})")
 
 
 def _execute(words: list[str], environment: dict[str, str]) -> None:
     try:
-        status = subprocess.run(words, env=os.environ | environment).returncode
+        if status := subprocess.call(words, env=os.environ | environment):
+            raise Fault(f"command {words} error (exit status {status})")
     except OSError as error:
         raise Fault(f"command {words} error ({error})") from None
-    if status:
-        raise Fault(f"command {words} error (exit status {status})")
 
 
 # --- interactive ----------------------------------------------------------------------------------
 
 
-def _interactive(given: Given, out: Output) -> None:
-    """Begins watches as standard input asks for them; they print from the client's own thread."""
+def _interactive(args: Args, out: Output) -> None:
+    """Starts the watches that standard input requests. They print from the client's thread."""
     command = Command(watch.run, "", FLAGS)
-    with connect(given) as client:
+    with connect(args) as client:
         loop, watches = client._loop, _Watches(client._link, client.timeout)
         loop.hold()
         for line in sys.stdin:
             words = split_words(line.rstrip("\n"))
             if words[:1] == ["progress"]:
-                watches.asked += 1
+                watches.progress_requests += 1
                 loop.call_soon_threadsafe(watches.ask_progress)
             elif words[:1] == ["watch"]:
-                asked = command.parse("watch", words[1:])
-                span, words = _parts(asked)
-                loop.run(_begin(_Printed(watches, asked, span), out, words))
+                options = command.parse("watch", words[1:])
+                span, words = _parts(options)
+                loop.run(_start(_Printed(watches, options, span), out, words))
             else:
-                say(f"Invalid command {line.rstrip()} (only support watch)")
+                report(f"Invalid command {line.rstrip()} (only support watch)")
     raise Fault("error reading watch request line: EOF", EXIT_INPUT)
 
 
-async def _begin(watch: _Printed, out: Output, words: list[str]) -> None:
-    """Leaves a watch printing in the background."""
+async def _start(watch: _Printed, out: Output, words: list[str]) -> None:
+    """Opens a watch, and prints its events in the background."""
     await watch.open()
     watch._stream.link.loop.create_task(_print(watch, out, words))

@@ -1,9 +1,8 @@
-"""What an operator sees once a node serves: who it is, where it listens, what to try.
+"""The banner that the supervisor prints once all processes are ready.
 
-Called by the supervisor when every process has said that it is ready. On a terminal it is a few
-lines ending with `ready`, in a log one JSON record with the same facts. What waits for etcd looks
-for etcd's own sentence (READY): it stands before. The commands it shows can
-be pasted as they stand: by the name `kvnode` only where the shell finds this very program by it.
+On a terminal it is a few lines that end with `ready`. In a JSON log it is one record with the same
+facts. etcd's own message (READY) comes first, because scripts wait for it. The example commands can
+be pasted unchanged.
 """
 
 from __future__ import annotations
@@ -17,17 +16,16 @@ from urllib.parse import urlsplit
 
 from kvnode import __version__
 from kvnode.base.config import Config
-from kvnode.base.ports import SCHEMES, has_tls, parse_url
+from kvnode.base.ports import DEFAULT_ENDPOINT, SCHEMES, has_tls, parse_url
 
 log = logging.getLogger("supervisor")
 
-DEFAULT_ENDPOINT = "tcp://127.0.0.1:2382"
 READY = "ready to serve client requests"
 ANY_HOSTS = {"0.0.0.0": "127.0.0.1", "::": "[::1]", "*": "127.0.0.1"}
 
 
 def command() -> str:
-    """How a shell in the present folder starts this program."""
+    """Returns the shell command that starts this program from the current directory."""
     script = os.path.abspath(os.path.join(os.path.dirname(sys.executable), "kvnode"))
     if not os.path.exists(script):
         return f"{shlex.quote(sys.executable)} -m kvnode"
@@ -39,7 +37,7 @@ def command() -> str:
 
 
 def reachable(url: str) -> str:
-    """The endpoint by which a client on this machine reaches the listener `url`."""
+    """Returns the endpoint at which a client on this machine reaches the listener `url`."""
     parts = urlsplit(url)
     host = ANY_HOSTS.get(parts.hostname or "")
     return url if host is None else f"tcp://{host}:{parts.port}"
@@ -51,18 +49,19 @@ def is_local(url: str) -> bool:
 
 
 def security(config: Config, listeners: list[str], users: bool) -> str:
-    """Who can do what, said loudly where it is not only this machine. users: whether clients have
-    to log in."""
+    """Describes who can access the node, in capitals if it is open to other machines.
+
+    `listeners` are the native URLs. `users` is true if clients have to log in.
+    """
     urls = [*config.listen_client_urls, *config.listen_client_http_urls]
+    keyless = [] if config.zmq_key_file else listeners
     if users:
-        plain = [url for url in urls if not has_tls(url)]
-        plain += [] if config.zmq_key_file else listeners
+        plain = [url for url in urls + keyless if not has_tls(url)]
         if all(map(is_local, plain)):
             return "clients log in as users"
         return f"clients log in as users, but NO TLS on {' '.join(plain)}"
-    free = [] if config.zmq_key_file else [*listeners]
-    """Where clients prove nothing."""
-    free += [url for url in urls if not (config.client_tls.asks_certificates and has_tls(url))]
+    # These URLs accept clients without any credentials.
+    free = [u for u in keyless + urls if not (config.client_tls.asks_certificates and has_tls(u))]
     if not free:
         return "clients need a certificate or a key"
     if all(map(is_local, [*listeners, *urls])):
@@ -78,25 +77,21 @@ def announce(
     config: Config, member: int, cluster: int, data: str, listeners: list[str], took_seconds: float,
     users: bool,
 ) -> None:
-    """Prints the node's facts on standard output, or logs them where the log is JSON."""
+    """Prints the banner on standard output, or logs it if the log format is JSON."""
     if config.log_json:
         log.info(READY)
-        log.info(
-            "ready",
-            extra={
-                "fields": {
-                    "version": __version__,
-                    "name": config.name,
-                    "member-id": f"{member:x}",
-                    "cluster-id": f"{cluster:x}",
-                    "data-dir": data,
-                    "listen-client-urls": list(config.listen_client_urls),
-                    "listen-zmq-urls": listeners,
-                    "security": security(config, listeners, users),
-                    "took-seconds": round(took_seconds, 3),
-                }
-            },
-        )
+        fields = {
+            "version": __version__,
+            "name": config.name,
+            "member-id": f"{member:x}",
+            "cluster-id": f"{cluster:x}",
+            "data-dir": data,
+            "listen-client-urls": list(config.listen_client_urls),
+            "listen-zmq-urls": listeners,
+            "security": security(config, listeners, users),
+            "took-seconds": round(took_seconds, 3),
+        }
+        log.info("ready", extra={"fields": fields})
         return
     lines = [
         f"kvnode {__version__}",
@@ -109,11 +104,6 @@ def announce(
     if listeners:
         endpoint = reachable(listeners[0])
         start = command() + ("" if endpoint == DEFAULT_ENDPOINT else f" --endpoints {endpoint}")
-        lines += [
-            "",
-            "Try, in another terminal:",
-            f"  {start} put greeting hello",
-            f"  {start} get greeting",
-            f"  {start} status",
-        ]
+        lines += ["", "Try, in another terminal:"]
+        lines += [f"  {start} {args}" for args in ("put greeting hello", "get greeting", "status")]
     print("\n".join([*lines, "", READY, "ready"]), flush=True)

@@ -1,16 +1,12 @@
-"""A data directory: recognised, locked, and where its log is.
+"""Checks and locks a data directory before anything is written to it, and locates its log.
 
-Role: what must be true of the folder before anything is written into it.
-Callers: server/supervisor and server/identity at a start; the commands that read stopped members.
-
-`DATA/member/wal` is the log's folder, or a link to the folder that --wal-dir named when the log was
-made. So every command finds the log by the data directory alone, and a start that forgets the flag
-finds it too.
+`DATA/member/wal` is the log's directory, or a link to the directory given by --wal-dir. So every
+command finds the log from the data directory alone, even when the flag is omitted.
 
 Invariants:
-  1. Nothing is written into a folder that etcd uses.
-  2. The link changes only to a folder that has this member's log.
-  3. Two nodes never use one log, also when a data directory was copied with its link.
+  1. Nothing is written into a directory that etcd uses.
+  2. The link changes only to a directory that has this member's log.
+  3. Two nodes never use one log, even if a data directory was copied with its link.
 """
 
 from __future__ import annotations
@@ -19,7 +15,7 @@ import contextlib
 import fcntl
 import logging
 import os
-import re
+from glob import glob
 
 from kvnode.base.errors import ConfigError, DiskError
 from kvnode.net.link import private_folder
@@ -30,27 +26,32 @@ from kvnode.storage.log.recover import log_owner
 
 log = logging.getLogger("supervisor")
 
-_ETCDS_SEGMENT = re.compile(r"[0-9a-f]{16}-[0-9a-f]{16}\.wal")
+_ETCD_SEGMENT = f"{'[0-9a-f]' * 16}-{'[0-9a-f]' * 16}.wal"
+_ETCD_FILES = _ETCD_SEGMENT, f"member/wal/{_ETCD_SEGMENT}", "member/snap/db"
 
 
-def refuse_etcds(path: str, flag: str = "data-dir") -> None:
-    """ConfigError when etcd keeps its data, or its log, in `path`."""
-    names: list[str] = []
-    for folder in (path, os.path.join(path, "member", "wal")):
-        with contextlib.suppress(OSError):
-            names += os.listdir(folder)
-    if os.path.exists(os.path.join(path, "member", "snap", "db")) or any(
-        map(_ETCDS_SEGMENT.fullmatch, names)
-    ):
+def refuse_etcd_dir(path: str, flag: str = "data-dir") -> None:
+    """Raises ConfigError if `path` contains etcd's data or etcd's log."""
+    if any(glob(pattern, root_dir=path) for pattern in _ETCD_FILES):
         source = path if flag == "data-dir" else "DIR"
         raise ConfigError(
-            f"{path}: this is etcd's data directory; take it over with `kvnode migrate --from "
+            f"{path}: this is etcd's data directory; convert it with `kvnode migrate --from "
             f"{source} --data-dir NEW`, or choose another --{flag}"
         )
 
 
+def lock(fd: int, if_busy: str) -> int:
+    """Locks `fd` and returns it. If it is already locked, closes it and raises ConfigError."""
+    try:
+        fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        os.close(fd)
+        raise ConfigError(if_busy) from None
+    return fd
+
+
 def open_data_dir(path: str) -> int:
-    """Makes and locks the data directory; returns the lock's descriptor."""
+    """Creates and locks the data directory. Returns the descriptor that holds the lock."""
     if os.path.exists(path):
         info = os.lstat(path)
         if not os.path.isdir(path):
@@ -61,25 +62,16 @@ def open_data_dir(path: str) -> int:
                 "run as its owner, or change the owner"
             )
         if info.st_mode & 0o077:
-            log.warning(
-                "data directory was open to others, now 0700", extra={"fields": {"path": path}}
-            )
+            fields = {"path": path}
+            log.warning("data directory was open to others, now 0700", extra={"fields": fields})
             os.chmod(path, 0o700)
     try:
         os.makedirs(path, mode=0o700, exist_ok=True)
-        fd = os.open(
-            os.path.join(path, "lock"), os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600
-        )
+        fd = os.open(os.path.join(path, "lock"), os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
     except OSError as error:
         raise ConfigError(f"can't use {path} as --data-dir: {error.strerror}") from None
-    try:
-        fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except BlockingIOError:
-        owner = os.pread(fd, 32, 0).decode(errors="replace").strip() or "unknown"
-        os.close(fd)
-        raise ConfigError(
-            f"{path} is in use by another node (pid {owner}): stop it, or choose another --data-dir"
-        ) from None
+    pid = os.pread(fd, 32, 0).decode(errors="replace").strip() or "unknown"
+    lock(fd, f"{path} is in use by another node (pid {pid}): stop it, or choose another --data-dir")
     os.ftruncate(fd, 0)
     os.pwrite(fd, f"{os.getpid()}\n".encode(), 0)
     return fd
@@ -89,7 +81,7 @@ def open_data_dir(path: str) -> int:
 
 
 def log_folder(layout: Layout) -> str:
-    """The folder that has the log, links followed; DiskError when a link's target is missing."""
+    """Returns the real path of the log's directory. Errors: DiskError if the link is broken."""
     folder = os.path.realpath(layout.wal)
     if os.path.islink(layout.wal) and not os.path.isdir(folder):
         raise DiskError(
@@ -100,10 +92,10 @@ def log_folder(layout: Layout) -> str:
 
 
 def place_log(layout: Layout, wal_dir: str, owner: tuple[int, int] | None) -> None:
-    """Makes the log's folder: in the data directory, or at `wal_dir` with a link to it.
+    """Creates the log's directory inside the data directory, or at `wal_dir` with a link to it.
 
-    `owner`: the directory's (cluster, member); None for a new one, which must not find a log.
-    Errors: ConfigError and DiskError when that folder is not this directory's.
+    `owner` is the data directory's (cluster, member). It is None for a new data directory, which
+    must not find an existing log. Errors: ConfigError or DiskError if it is the wrong log.
     """
     disk = RealDisk()
     here = os.path.realpath(layout.wal)
@@ -133,7 +125,7 @@ def place_log(layout: Layout, wal_dir: str, owner: tuple[int, int] | None) -> No
 
 
 def _link(path: str, target: str) -> None:
-    """`path` is a link to `target` from here on; it was none, another link, or an empty folder."""
+    """Makes `path` a link to `target`. It may be missing, another link, or an empty directory."""
     if os.path.isdir(path) and not os.path.islink(path):
         os.rmdir(path)
     temporary = path + ".tmp"
@@ -145,15 +137,8 @@ def _link(path: str, target: str) -> None:
 
 
 def lock_log(layout: Layout) -> int:
-    """Locks the log's folder; returns the descriptor that holds the lock."""
+    """Locks the log's directory. Returns the descriptor that holds the lock."""
     folder = log_folder(layout)
-    fd = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except BlockingIOError:
-        os.close(fd)
-        raise ConfigError(
-            f"{folder} is in use by another node: is {layout.data} a copy of its data directory? "
-            "Give each its own log"
-        ) from None
-    return fd
+    if_busy = (f"{folder} is in use by another node: is {layout.data} a copy of its data "
+               "directory? Give each node its own log")
+    return lock(os.open(folder, os.O_DIRECTORY), if_busy)

@@ -1,20 +1,18 @@
-"""Who the members of a new cluster are: named by a flag, or found by DNS or a discovery service.
+"""Finds the members of a new cluster, for a node whose data directory is empty.
 
-Role: the flags' --initial-cluster, the SRV records of --discovery-srv, or the members that have
-registered at --discovery-endpoints, as founders.
-Caller: server/identity, for an empty data directory.
+They come from --initial-cluster, from the SRV records of --discovery-srv, or from the discovery
+service at --discovery-endpoints.
 
-_etcd-server._tcp.DOMAIN lists the peer URLs; with --discovery-srv-name NAME it is
-_etcd-server-NAME. Records with "-ssl" after "server" stand for https://, which members don't speak
-yet.
+_etcd-server._tcp.DOMAIN lists the peer URLs. With --discovery-srv-name NAME, the service is
+_etcd-server-NAME. Records with "-ssl" after "server" list https:// URLs.
 
-The discovery service is any etcd, or kvnode, with these keys:
+The discovery service is any etcd or kvnode cluster with these keys:
 
-    /_etcd/registry/TOKEN/_config/size    how many members there will be; an operator puts it
-    /_etcd/registry/TOKEN/members/ID      NAME=PEER-URL,... of each; the first ones count
+    /_etcd/registry/TOKEN/_config/size    the number of members, written by an operator
+    /_etcd/registry/TOKEN/members/ID      NAME=PEER-URL,...; the first to register are the members
 
-Invariant: every member finds the same. Records name no members, so those found by DNS have no name
-here; each tells its own once it has started.
+Invariant: every member finds the same list. SRV records contain no names, so members found through
+DNS have no name until they start and announce it.
 """
 
 from __future__ import annotations
@@ -41,7 +39,7 @@ PAUSE_SECONDS_MAX = 30.0
 
 
 class Found(NamedTuple):
-    """A member, and whether it is this one."""
+    """A discovered member. `own` is true for this node."""
 
     name: str
     peer_urls: tuple[str, ...]
@@ -49,7 +47,7 @@ class Found(NamedTuple):
 
 
 def members_of(config: Config) -> list[Found]:
-    """All members. Errors: ConfigError. Blocking: for name servers."""
+    """Returns all members. Errors: ConfigError. Blocking: on DNS or the discovery service."""
     if config.discovery_srv:
         return by_dns(config)
     if config.discovery_endpoints:
@@ -59,7 +57,7 @@ def members_of(config: Config) -> list[Found]:
 
 
 def by_dns(config: Config) -> list[Found]:
-    """The members that the domain's records name."""
+    """Returns the members that the domain's SRV records list."""
     domain = config.discovery_srv
     suffix = f"-{config.discovery_srv_name}" if config.discovery_srv_name else ""
     urls = [
@@ -67,9 +65,9 @@ def by_dns(config: Config) -> list[Found]:
         for scheme, service in (("https", "etcd-server-ssl"), ("http", "etcd-server"))
         for host, port in srv.lookup(f"{service}{suffix}", domain)
     ]
-    own = places(config.initial_advertise_peer_urls)
-    found = [Found("", (url,), not own.isdisjoint(places([url]))) for url in urls]
-    if sum(one.own for one in found) != 1:
+    own = resolve(config.initial_advertise_peer_urls)
+    found = [Found("", (url,), not own.isdisjoint(resolve([url]))) for url in urls]
+    if sum(member.own for member in found) != 1:
         raise ConfigError(
             f"--discovery-srv {domain}: one record of _etcd-server-ssl{suffix} or "
             f"_etcd-server{suffix} has to be this member's --initial-advertise-peer-urls "
@@ -78,40 +76,43 @@ def by_dns(config: Config) -> list[Found]:
     return found
 
 
+def hash_id(*parts: str) -> int:
+    """Derives an ID that is never 0 and fits 63 bits."""
+    return int.from_bytes(hashlib.sha256("|".join(parts).encode()).digest()[:8], "big") >> 1 or 1
+
+
 def member_id(urls: Iterable[str], token: str) -> int:
-    """From a member's peer URLs and the cluster's token; never 0, fits 63 bits."""
-    text = "|".join(sorted(urls)) + "|" + token
-    return int.from_bytes(hashlib.sha256(text.encode()).digest()[:8], "big") >> 1 or 1
+    """Derives a member's ID from its peer URLs and the cluster's token."""
+    return hash_id("|".join(sorted(urls)), token)
 
 
 def by_service(config: Config) -> list[Found]:
-    """Registers this member, and waits until all others have. Blocking: as long as they take."""
-    from kvnode.client.client import Client  # only for who discovers
+    """Registers this member. Blocking: until all other members have registered too."""
+    from kvnode.client.client import Client  # Most nodes never need the client.
     from kvnode.client.credentials import Credentials
 
     endpoints = [url if "://" in url else f"http://{url}" for url in config.discovery_endpoints]
     pause = POLL_SECONDS
-    credentials = Credentials(
-        config.discovery_cacert, config.discovery_cert, config.discovery_key)
+    credentials = Credentials(config.discovery_cacert, config.discovery_cert, config.discovery_key)
     user, _, password = config.discovery_user.partition(":")
-    with Client(
-        endpoints, user=user, password=config.discovery_password or password,
-        credentials=credentials,
-    ) as client:
+    password = config.discovery_password or password
+    with Client(endpoints, user=user, password=password, credentials=credentials) as client:
         while True:
             try:
-                found = register(client, config)
-                if found:
+                if found := register(client, config):
                     return found
                 pause = POLL_SECONDS
             except UnavailableError as error:
-                log.warning(f"the discovery service does not answer: {error}")
+                log.warning(f"the discovery service does not respond: {error}")
                 pause = min(2 * pause, PAUSE_SECONDS_MAX)
             time.sleep(pause)
 
 
 def register(client: Client, config: Config) -> list[Found]:
-    """One look at who is there; empty: not all of them. Errors: ConfigError, UnavailableError."""
+    """Registers this member if necessary. Returns all members, or [] while some are missing.
+
+    Errors: ConfigError, UnavailableError.
+    """
     place = f"/_etcd/registry/{config.discovery_token}"
     urls = config.initial_advertise_peer_urls
     own = f"{place}/members/{member_id(urls, config.discovery_token):x}".encode()
@@ -132,7 +133,6 @@ def register(client: Client, config: Config) -> list[Found]:
                 "already: use another token, or `kvnode member add`"
             )
         client.put(own, ",".join(f"{config.name}={url}" for url in urls))
-        return []
     if len(first) < wanted:
         return []
     found = []
@@ -142,8 +142,8 @@ def register(client: Client, config: Config) -> list[Found]:
     return found
 
 
-def places(urls: Iterable[str]) -> set[tuple[str, int]]:
-    """(address, port) of all that the URLs' hosts resolve to."""
+def resolve(urls: Iterable[str]) -> set[tuple[str, int]]:
+    """Returns every (address, port) that the URLs resolve to."""
     found = set()
     for address in (parse_url(url, SCHEMES) for url in urls):
         if not address.is_unix:

@@ -1,13 +1,12 @@
-"""The node's processes, forked from the supervisor, which has loaded their code.
+"""Forks the node's processes from the supervisor.
 
-So a node loads Python's modules once, at its start, and its processes share the memory of them.
-Caller: server/supervisor.
+The supervisor imports their code first, so each module is loaded once and its memory is shared.
 
 Invariants:
-  1. A forked process never returns into the supervisor's code, and never frees its objects: they
-     own descriptors whose numbers may be others by then.
-  2. Until it has handlers of its own, a signal ends it, as it would a new program.
-  3. It gets SIGKILL from the system when the supervisor ends, however that ends.
+  1. A child never returns into the supervisor's code and never frees its objects. They own
+     descriptors whose numbers the child may have reused.
+  2. Until a child installs its own handlers, signals have their default effect.
+  3. The kernel sends a child SIGKILL when the supervisor exits, for whatever reason.
 """
 
 from __future__ import annotations
@@ -28,30 +27,30 @@ _PR_SET_PDEATHSIG = 1
 
 
 class Process:
-    """A process that runs `main`, after `leave` let go of what is the supervisor's alone.
+    """A child process that calls `release` to close the supervisor's descriptors, then `main`.
 
-    It ends with what `sys.exit` would give, or with 1 and a traceback.
+    Its exit status is the one passed to `sys.exit`, or 1 after an exception.
     """
 
-    def __init__(self, main: Callable[[], None], leave: Callable[[], None]) -> None:
-        # What is there stays, so that no collection in the children writes to shared memory.
+    def __init__(self, main: Callable[[], None], release: Callable[[], None]) -> None:
+        # Otherwise garbage collection in the child would write to the shared pages.
         gc.freeze()
         parent = os.getpid()
         held = signal.pthread_sigmask(signal.SIG_BLOCK, HANDLED)
         self.pid = os.fork()
         if self.pid == 0:
-            _live(parent, main, leave)
+            _run_child(parent, main, release)
         signal.pthread_sigmask(signal.SIG_SETMASK, held)
         self.pidfd = os.pidfd_open(self.pid)
 
     def send(self, number: signal.Signals) -> None:
-        """Signals it, unless it has ended."""
+        """Sends a signal, unless the process has exited."""
         with contextlib.suppress(ProcessLookupError):
             signal.pidfd_send_signal(self.pidfd, number)  # type: ignore[attr-defined]
 
     def wait(self, seconds: float | None = None) -> int | None:
-        """Its exit status, negative for a signal; then it is not to be asked again. None: it still
-        runs."""
+        """Returns the exit status (negative for a signal), or None if the process is still running.
+        Once it has returned a status, it must not be called again."""
         poll = select.poll()
         poll.register(self.pidfd, select.POLLIN)
         if not poll.poll(None if seconds is None else seconds * 1000):
@@ -62,15 +61,15 @@ class Process:
 
 
 def die_with(parent: int) -> None:
-    """SIGKILL for this process when its parent ends, however it ends."""
+    """Makes the kernel send this process SIGKILL when its parent exits."""
     libc = ctypes.CDLL(None, use_errno=True)
     if libc.prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0) != 0:
         raise OSError(ctypes.get_errno(), "prctl(PR_SET_PDEATHSIG)")
     if os.getppid() != parent:
-        os._exit(1)     # it had ended before
+        os._exit(1)     # The parent has already exited.
 
 
-def _live(parent: int, main: Callable[[], None], leave: Callable[[], None]) -> NoReturn:
+def _run_child(parent: int, main: Callable[[], None], release: Callable[[], None]) -> NoReturn:
     status = 1
     try:
         die_with(parent)
@@ -78,10 +77,9 @@ def _live(parent: int, main: Callable[[], None], leave: Callable[[], None]) -> N
         for number in HANDLED:
             signal.signal(number, signal.SIG_DFL)
         signal.pthread_sigmask(signal.SIG_UNBLOCK, HANDLED)
-        leave()
-        nothing = os.open(os.devnull, os.O_RDONLY)
-        os.dup2(nothing, 0)
-        os.close(nothing)
+        release()
+        with open(os.devnull, "rb") as null:
+            os.dup2(null.fileno(), 0)
         main()
         status = 0
     except SystemExit as end:

@@ -1,27 +1,28 @@
-"""Who a data directory belongs to: the member's and the cluster's ids, and how they came about.
+"""The identity of a data directory: its member ID, its cluster ID and its number of starts.
 
-Role: reads `member/identity.json`, or makes it: for a founder from the flags, for a member that
-joins from what the cluster says. Counts starts: peers refuse a member whose directory was started
-less often than they know, or as often but not by the start they know of (each has a random number
-besides), because it is an older copy and has forgotten what it promised.
-Caller: server/supervisor, before any other process runs.
+The supervisor reads or creates `member/identity.json` before any other process runs. A founding
+member derives its identity from the flags. A joining member requests it from the cluster.
+
+The start count exposes an old copy of a directory, which has forgotten votes and acknowledgements.
+Peers refuse a member whose count is lower than the one they know. Each start also has a random
+number, so they can refuse a different start with the same count.
 
 Invariants:
-  1. The count of this start is durable before anything of this start is sent.
-  2. A directory without an identity, but with a log, is refused.
-  3. An empty directory gets no identity that the others know to have been started: what it has
-     promised and acknowledged is lost with the former directory. Known by whoever of them answers;
-     where none does, there is no quorum to harm until the next one starts.
+  1. The new start count is durable before this node sends anything.
+  2. A directory with a log but without an identity is refused.
+  3. An empty directory does not get the identity of a member that is known to have started, because
+     that member's votes and acknowledgements are lost. Only members that respond can be consulted.
+     If none responds, there is no quorum to harm until another member starts.
 """
 
 from __future__ import annotations
 
-import hashlib
 import json
-import os
 import socket
 import time
 from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
 
 from kvnode import __version__
 from kvnode.base.config import Config
@@ -29,81 +30,78 @@ from kvnode.base.errors import ConfigError, DecodeError, DiskError
 from kvnode.base.ports import SCHEMES, parse_url
 from kvnode.net.ways import Ways
 from kvnode.server.datadir import place_log
-from kvnode.server.discovery import member_id, members_of
+from kvnode.server.discovery import hash_id, member_id, members_of
 from kvnode.server.process import Founder, Layout
 from kvnode.state.members import MemberTable
+from kvnode.storage.wholefile import whole_file
 
 FORMAT = 1
 JOIN_SECONDS = 10.0
-ASK_SECONDS = 1.0
-AGAIN_SECONDS = 0.2
-REACH_SECONDS = 0.5      # a port that takes no connection by then is not asked
-KNOWN_SECONDS = 3.0      # who is there says what it knows by then, or is not waited for
+REQUEST_SECONDS = 1.0
+RETRY_SECONDS = 0.2
+CONNECT_SECONDS = 0.5    # a founder that accepts no connection in this time is skipped
+RESPONSE_SECONDS = 3.0   # how long to wait for a founder that did accept a connection
 
 
 @dataclass(frozen=True)
 class Identity:
-    """Who this data directory belongs to."""
+    """The member and cluster that a data directory belongs to."""
 
     name: str
     member: int
     cluster: int
     founders: tuple[Founder, ...]
-    """The members that the cluster began with; of a member that joined: those it found."""
+    """The cluster's initial members or, if this member joined later, the members at that time."""
     joined: bool = False
     starts: int = 1
 
 
 def found_cluster(config: Config) -> Identity:
-    """Ids from the peer URLs and the cluster's token, so that equal flags give equal ids.
-
-    The member id comes from its peer URLs and the token, the cluster id from its members'. Both
-    are never 0 and fit 63 bits.
-    """
+    """Derives a founder's identity from the peer URLs and the token. Equal flags give equal IDs."""
     founders, own = [], 0
     for name, urls, is_own in members_of(config):
         member = member_id(urls, config.initial_cluster_token)
         founders.append(Founder(member, name, urls))
         own = member if is_own else own
     founders.sort()
-    text = "|".join(f"{founder.id:x}" for founder in founders)
-    digest = hashlib.sha256(text.encode()).digest()
-    cluster = int.from_bytes(digest[:8], "big") >> 1 or 1
+    cluster = hash_id(*(f"{founder.id:x}" for founder in founders))
     return Identity(config.name, own, cluster, tuple(founders))
 
 
+def _query(config: Config, layout: Layout, urls: list[str], seconds: float) -> Any:
+    """Returns (cluster ID, encoded member table) from any of `urls`, or None after `seconds`."""
+    from kvnode.net.peernet import ask_cluster  # Loads libzmq, which a single node does not need.
+
+    return ask_cluster(urls, seconds, Ways(config.peer_tls, layout.run))
+
+
+def _decode_members(data: bytes) -> MemberTable:
+    try:
+        return MemberTable.decode(data)
+    except DecodeError as error:
+        raise ConfigError(f"the cluster's response can't be read: {error}") from None
+
+
 def join_cluster(config: Config, layout: Layout) -> Identity:
-    """Asks the other members of --initial-cluster who this one is: it was added by its peer URLs.
+    """Requests this member's identity from the others, which know it by its peer URLs.
 
-    Blocking: up to JOIN_SECONDS, while nobody answers or knows this member yet.
+    Blocking: up to JOIN_SECONDS, while no member responds or knows this one yet.
     """
-    from kvnode.net.peernet import ask_cluster  # libzmq: only for a member that joins
-
     own = tuple(sorted(config.initial_advertise_peer_urls))
-    peers = [
-        url for member in members_of(config) if not member.own
-        for url in member.peer_urls if url not in own
-    ]
+    others = [member for member in members_of(config) if not member.own]
+    peers = [url for member in others for url in member.peer_urls if url not in own]
     if not peers:
         raise ConfigError(
             "--initial-cluster-state existing: --initial-cluster names no other member; give it "
             "as `kvnode member add` printed it"
         )
     until = time.monotonic() + JOIN_SECONDS
-    why = ""
     while True:
-        answer = ask_cluster(peers, ASK_SECONDS, Ways(config.peer_tls, layout.run))
-        if answer is None:
-            why = f"no member answered at {', '.join(peers)}"
-        else:
-            cluster, data = answer
-            try:
-                table = MemberTable.decode(data)
-            except DecodeError as error:
-                raise ConfigError(f"the cluster's answer can't be read: {error}") from None
-            found = table.holder_of(own)
-            if found is not None:
-                refuse_second_life(table, found.id, config)
+        why = f"no member responded at {', '.join(peers)}"
+        if response := _query(config, layout, peers, REQUEST_SECONDS):
+            cluster, table = response[0], _decode_members(response[1])
+            if (found := table.holder_of(own)) is not None:
+                _refuse_if_started(table, found.id, config)
                 founders = tuple(
                     Founder(m.id, m.name or config.name if m.id == found.id else m.name,
                             m.peer_urls)
@@ -114,82 +112,73 @@ def join_cluster(config: Config, layout: Layout) -> Identity:
                    f"`kvnode member add {config.name} --peer-urls={','.join(own)}`")
         if time.monotonic() > until:
             raise ConfigError(f"--initial-cluster-state existing: {why}")
-        time.sleep(AGAIN_SECONDS)
+        time.sleep(RETRY_SECONDS)
 
 
-def refuse_second_life(table: MemberTable, member: int, config: Config) -> None:
-    """ConfigError: that member was started before, from a directory that is not this one."""
+def _refuse_if_started(table: MemberTable, member: int, config: Config) -> None:
+    """Raises ConfigError if the member has run before, which was with another directory."""
     row = table.members.get(member)
     if member in table.removed or (row is not None and row.starts):
         name, urls = config.name, ",".join(config.initial_advertise_peer_urls)
         raise ConfigError(
-            f"member {member:x} has already been bootstrapped: {config.data_dir} is empty, and "
-            "what the member had promised is lost with its former directory. Put that back, or: "
+            f"member {member:x} has already been bootstrapped, but {config.data_dir} is empty, so "
+            "its votes and acknowledged writes are missing. Restore its former directory, or run "
             f"`kvnode member remove {member:x}`, `kvnode member add {name} --peer-urls={urls}`, "
             "and start with --initial-cluster-state existing"
         )
 
 
 def reachable(url: str) -> bool:
-    """Whether somebody takes connections there."""
+    """Returns whether the URL accepts connections."""
     address = parse_url(url, SCHEMES)
     try:
         if address.is_unix:
             with socket.socket(socket.AF_UNIX) as sock:
                 sock.connect(address.host)
         else:
-            socket.create_connection((address.host, address.port), timeout=REACH_SECONDS).close()
+            socket.create_connection((address.host, address.port), timeout=CONNECT_SECONDS).close()
     except OSError:
         return False
     return True
 
 
-def ask_for_former_life(config: Config, layout: Layout, identity: Identity) -> None:
-    """A founder's directory is empty: refused if another one knows that it once was not.
+def check_first_start(config: Config, layout: Layout, identity: Identity) -> None:
+    """Raises ConfigError if another founder knows that this founder has started before.
 
-    Blocking: KNOWN_SECONDS a founder that is there and says nothing; nearly nothing if none is.
+    Blocking: RESPONSE_SECONDS for each founder that accepts a connection but does not respond.
     """
     urls = [url for f in identity.founders if f.id != identity.member for url in f.peer_urls]
     for url in filter(reachable, urls):
-        from kvnode.net.peernet import ask_cluster  # libzmq: only if somebody is there
-
-        until, answer = time.monotonic() + KNOWN_SECONDS, None
-        while answer is None and time.monotonic() < until:
-            answer = ask_cluster([url], AGAIN_SECONDS, Ways(config.peer_tls, layout.run))
-        if answer is None or answer[0] != identity.cluster:
-            continue
-        try:
-            table = MemberTable.decode(answer[1])
-        except DecodeError as error:
-            raise ConfigError(f"the cluster's answer can't be read: {error}") from None
-        refuse_second_life(table, identity.member, config)
+        until, response = time.monotonic() + RESPONSE_SECONDS, None
+        while response is None and time.monotonic() < until:
+            response = _query(config, layout, [url], RETRY_SECONDS)
+        if response is not None and response[0] == identity.cluster:
+            _refuse_if_started(_decode_members(response[1]), identity.member, config)
 
 
 def open_identity(config: Config, layout: Layout) -> Identity:
-    """Reads the directory's identity, or makes it for an empty one; this start is counted."""
+    """Reads the directory's identity, or creates it for an empty directory. Counts this start."""
+    path = Path(layout.identity)
     try:
-        with open(layout.identity) as file:
-            raw = json.load(file)
+        raw = json.loads(path.read_text())
     except FileNotFoundError:
         place_log(layout, config.wal_dir, None)
-        existing = config.initial_cluster_state == "existing"
-        identity = join_cluster(config, layout) if existing else found_cluster(config)
-        if not existing:
-            ask_for_former_life(config, layout, identity)
-        write_identity(layout, identity)
-        return identity
+        if config.initial_cluster_state == "existing":
+            identity = join_cluster(config, layout)
+        else:
+            identity = found_cluster(config)
+            check_first_start(config, layout, identity)
     except (json.JSONDecodeError, UnicodeDecodeError) as error:
-        raise DiskError(
-            f"{layout.identity} is damaged ({error}): restore it from a backup"
-        ) from None
-    identity = read_identity(config, raw)
-    place_log(layout, config.wal_dir, (identity.cluster, identity.member))
+        raise DiskError(f"{path} is damaged ({error}): restore it from a backup") from None
+    else:
+        identity = read_identity(config, raw)
+        place_log(layout, config.wal_dir, (identity.cluster, identity.member))
     write_identity(layout, identity)
     return identity
 
 
-def read_identity(config: Config, raw: dict[str, object]) -> Identity:
-    """The identity as of this start; ConfigError and DiskError say what does not fit."""
+def read_identity(config: Config, raw: dict[str, Any]) -> Identity:
+    """Returns the stored identity with this start counted. Errors: ConfigError, DiskError."""
     version = raw.get("format", 0)
     if not isinstance(version, int) or version > FORMAT:
         raise DiskError(
@@ -203,19 +192,16 @@ def read_identity(config: Config, raw: dict[str, object]) -> Identity:
         )
     if fence := raw.get("fenced"):
         raise DiskError(f"{config.data_dir} is fenced: {fence}")
-    member = int(str(raw["member"]), 16)
+    member, cluster = int(raw["member"], 16), int(raw["cluster"], 16)
     founders = [
-        Founder(int(number, 16), name, tuple(urls))
-        for number, name, urls in raw.get("founders", ())  # type: ignore[attr-defined]
+        Founder(int(id, 16), name, tuple(urls)) for id, name, urls in raw.get("founders", ())
     ] or [Founder(member, config.name, tuple(config.cluster_members()[config.name]))]
-    return Identity(
-        config.name, member, int(str(raw["cluster"]), 16), tuple(founders),
-        bool(raw.get("joined")), int(str(raw.get("starts", 0))) + 1,
-    )
+    starts = raw.get("starts", 0) + 1
+    return Identity(config.name, member, cluster, tuple(founders), bool(raw.get("joined")), starts)
 
 
 def write_identity(layout: Layout, identity: Identity) -> None:
-    """Durability: the file and its name are synced when it returns."""
+    """Stores the identity. Durability: the file and its directory are synced on return."""
     replace_json(layout.identity, {
         "format": FORMAT,
         "version": __version__,
@@ -229,15 +215,6 @@ def write_identity(layout: Layout, identity: Identity) -> None:
 
 
 def replace_json(path: str, value: object) -> None:
-    """Writes a small file whole or not at all. Durability: synced with its folder."""
-    temporary = path + ".tmp"
-    with open(temporary, "w", opener=lambda p, f: os.open(p, f, 0o600)) as file:
-        json.dump(value, file)
-        file.flush()
-        os.fsync(file.fileno())
-    os.rename(temporary, path)
-    fd = os.open(os.path.dirname(path), os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.fsync(fd)
-    finally:
-        os.close(fd)
+    """Replaces a file atomically. Durability: the file and its directory are synced on return."""
+    with whole_file(Path(path)) as file:
+        file.write(json.dumps(value).encode())

@@ -1,12 +1,10 @@
-"""A file of the log, which all processes of a node append to, and its rotation.
+"""The logging handler for a file in --log-outputs, which all processes of a node append to.
 
-Role: `LogFile` is the handler of a file among --log-outputs. A record is one write at the file's
-end, so lines never mix. When the file was renamed, by another process here or by logrotate, the
-next record begins a new one.
-Callers: server/process.
+Each record is a single append, so lines never interleave. If another process or logrotate renames
+the file, the next record starts a new one.
 
-With --enable-log-rotation a full file is renamed, as etcd does it: kvnode.log becomes
-kvnode-2026-01-31T23-59-59.000000.log. Old ones are deleted then, never compressed.
+With --enable-log-rotation, a full file is renamed as in etcd: kvnode.log becomes
+kvnode-2026-01-31T23-59-59.000000.log. Expired files are then deleted. Files are never compressed.
 """
 
 from __future__ import annotations
@@ -33,7 +31,7 @@ class LogFile(WatchedFileHandler):
         self.rotation = rotation
 
     def emit(self, record: logging.LogRecord) -> None:
-        """Writes a record; a full file is set aside first."""
+        """Writes a record, after rotating the file if it is full."""
         if self.rotation is not None and self.stream is not None:
             with contextlib.suppress(OSError):
                 self._rotate(self.stream.fileno(), self.rotation)
@@ -45,7 +43,7 @@ class LogFile(WatchedFileHandler):
         fcntl.lockf(fd, fcntl.LOCK_EX)
         try:
             if not os.path.samestat(os.fstat(fd), os.stat(self.baseFilename)):
-                return  # another process was first
+                return  # Another process has already rotated it.
             base, extension = os.path.splitext(self.baseFilename)
             now = datetime.now(None if rotation.local_time else UTC)
             os.rename(self.baseFilename, f"{base}-{now:%Y-%m-%dT%H-%M-%S.%f}{extension}")

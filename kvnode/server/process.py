@@ -1,9 +1,4 @@
-"""What every process of a node does first, and what they all know.
-
-Role: `begin` is called at the top of each child's `main`; `Start` is what the supervisor tells it,
-`Layout` says where a node's files and sockets are; the log's formats.
-Callers: server/.
-"""
+"""Code that all processes of a node share: paths, start parameters, exit statuses and logging."""
 
 from __future__ import annotations
 
@@ -27,85 +22,53 @@ from kvnode.base.config import Config, Rotation
 from kvnode.server.logfile import LogFile
 
 EXIT_FATAL = 78
-"""Exit status of a child after which a restart can't help (bad configuration, damaged data)."""
+"""A restart can't help: the configuration is wrong or the data is damaged."""
 
 EXIT_NO_ROOM = 79
-"""Exit status of a child that met a full disk: it is started again and waits for room."""
+"""The disk is full. The child is restarted and waits for space."""
 
 EXIT_AGAIN = 80
-"""Exit status of an applier that goes into quarantine or out of it: it is started again."""
+"""The applier is entering or leaving quarantine, and must be restarted."""
 
 EXIT_REMOVED = 81
-"""Exit status of consensus when this member was removed from the cluster: the node ends, too."""
+"""This member was removed from the cluster, so the whole node exits."""
 
 _SOCKET_PATH_MAX = 100
 
 logging.addLevelName(logging.CRITICAL, "FATAL")     # as etcd's log calls it
 
 
-@dataclass(frozen=True)
 class Layout:
-    """Paths of one node below its data directory and its run folder."""
+    """The paths in a node's data directory and run directory, and its shared memory."""
 
-    data: str
-    run: str
-    words_fd: int = -1
-    tables: tuple[str, ...] = ()
-
-    @property
-    def member(self) -> str:
-        return os.path.join(self.data, "member")
-
-    @property
-    def wal(self) -> str:
-        return os.path.join(self.member, "wal")
-
-    @property
-    def state(self) -> str:
-        return os.path.join(self.member, "state")
-
-    @property
-    def map_opened(self) -> str:
-        """storage/store's mark that this run of the node has opened the map."""
-        return os.path.join(self.state, "RUNNING")
-
-    @property
-    def identity(self) -> str:
-        return os.path.join(self.member, "identity.json")
-
-    @property
-    def lock(self) -> str:
-        return os.path.join(self.data, "lock")
-
-    @property
-    def words(self) -> str:
-        """The shared words: memory of the supervisor's that its children inherit."""
-        if self.words_fd >= 0:
-            return f"fd:{self.words_fd}"
-        return os.path.join(self.run, "words")
-
-    @property
-    def consensus_socket(self) -> str:
-        return os.path.join(self.run, "consensus")
-
-    @property
-    def applier_socket(self) -> str:
-        return os.path.join(self.run, "applier")
+    def __init__(self, data: str, run: str, words_fd: int = -1, tables: tuple[str, ...] = ()):
+        self.data = data
+        self.run = run
+        self.tables = tables
+        self.member = os.path.join(data, "member")
+        self.wal = os.path.join(self.member, "wal")
+        self.state = os.path.join(self.member, "state")
+        self.map_opened = os.path.join(self.state, "RUNNING")
+        """The marker that storage/store creates once this run of the node has opened the map."""
+        self.identity = os.path.join(self.member, "identity.json")
+        self.lock = os.path.join(data, "lock")
+        self.words = f"fd:{words_fd}" if words_fd >= 0 else os.path.join(run, "words")
+        """The shared counters: memory that the children inherit from the supervisor."""
+        self.consensus_socket = os.path.join(run, "consensus")
+        self.applier_socket = os.path.join(run, "applier")
 
 
 def run_folder(data: str) -> str:
-    """The folder of sockets and links: below the data directory, or in the system's temporary
-    folder when that path is too long for a socket's address."""
+    """Returns the directory for the node's sockets. It is inside the data directory, unless that
+    would make a socket's address too long."""
     path = os.path.join(data, "run")
-    if len(path) > _SOCKET_PATH_MAX - 20:
-        path = os.path.join(
-            tempfile.gettempdir(), "kvnode-" + hashlib.sha256(data.encode()).hexdigest()[:16]
-        )
-    return path
+    if len(path) <= _SOCKET_PATH_MAX - 20:
+        return path
+    return f"{tempfile.gettempdir()}/kvnode-{hashlib.sha256(data.encode()).hexdigest()[:16]}"
 
 
 class Founder(NamedTuple):
-    """A member that the cluster began with, or that a member found when it joined."""
+    """An initial member of the cluster, or a member that was present when this one joined."""
 
     id: int
     name: str
@@ -114,7 +77,7 @@ class Founder(NamedTuple):
 
 @dataclass(frozen=True)
 class Start:
-    """How the supervisor starts a child."""
+    """The parameters that the supervisor passes to a child."""
 
     config: Config
     layout: Layout
@@ -123,7 +86,7 @@ class Start:
     founders: tuple[Founder, ...]
     joined: bool
     incarnation: int
-    """Of the data directory: net/peers."""
+    """Identifies this start of the data directory. See net/peers."""
     restart: bool
     number: int
     status_fd: int
@@ -133,15 +96,15 @@ class Start:
     metrics_listeners: dict[str, list[int]]
     command: list[str]
     alive_seconds: float = 0.0
-    """Time between signs of life that the supervisor wants; 0: none."""
+    """The interval between heartbeats to the supervisor. 0 turns them off."""
 
     def ready(
         self, later: Callable[[float, Callable[[], None]], object], users: bool = False
     ) -> None:
-        """Tells the supervisor that this process serves; and from then on that it lives.
+        """Notifies the supervisor that this process is ready, and starts sending heartbeats.
 
-        later: calls back once after some seconds, in the loop that does this process's work.
-        users: clients have to log in, which the banner says.
+        later: schedules a callback after some seconds, on the process's main loop.
+        users: whether clients have to log in. The banner reports this.
         """
 
         def alive() -> None:
@@ -154,8 +117,8 @@ class Start:
 
 
 class JsonFormatter(logging.Formatter):
-    """One JSON object a line with etcd's keys: level, ts, caller, msg, then the fields. No spaces
-    between them: scripts search the log for texts such as "level":"fatal"."""
+    """Formats a record as a line of JSON with etcd's keys: level, ts, caller, msg, then the fields.
+    It adds no spaces, because scripts search the log for texts such as "level":"fatal"."""
 
     def format(self, record: logging.LogRecord) -> str:
         line = {
@@ -172,21 +135,19 @@ class JsonFormatter(logging.Formatter):
 
 
 class TextFormatter(logging.Formatter):
-    """For a person at a terminal."""
+    """Formats a record for a terminal."""
 
-    def format(self, record: logging.LogRecord) -> str:
-        fields = " ".join(f"{k}={v}" for k, v in getattr(record, "fields", {}).items())
-        clock = time.strftime("%H:%M:%S", time.localtime(record.created))
-        text = f"{clock} {record.levelname.lower():7} {record.getMessage()}"
-        text = f"{text} {fields}" if fields else text
-        if record.exc_info:
-            text = f"{text}\n{self.formatException(record.exc_info)}"
-        return text
+    def formatMessage(self, record: logging.LogRecord) -> str:
+        fields = "".join(f" {k}={v}" for k, v in getattr(record, "fields", {}).items())
+        clock = self.formatTime(record, "%H:%M:%S")
+        return f"{clock} {record.levelname.lower():7} {record.message}{fields}"
 
 
 def log_handler(output: str, rotation: Rotation | None = None) -> logging.Handler:
-    """What one of --log-outputs stands for; OSError when a file can't be opened. Under systemd,
-    standard error is the journal."""
+    """Returns the handler for one of --log-outputs. Errors: OSError if a file can't be opened.
+
+    Under systemd, standard error goes to the journal.
+    """
     if output == "stdout":
         return logging.StreamHandler(sys.stdout)
     if output in ("default", "stderr", "systemd/journal"):
@@ -195,7 +156,7 @@ def log_handler(output: str, rotation: Rotation | None = None) -> logging.Handle
 
 
 def set_up_log(config: Config) -> None:
-    """Logs where --log-outputs says, JSON lines or for a person."""
+    """Configures logging from the --log-* options."""
     formatter = JsonFormatter() if config.log_json else TextFormatter()
     handlers = [log_handler(output, config.rotation()) for output in config.log_outputs]
     for handler in handlers:
@@ -206,15 +167,14 @@ def set_up_log(config: Config) -> None:
 
 
 def begin(role: str, start: Start) -> None:
-    """First call of a child's main: it has a title and counts for itself. Its log is the
-    supervisor's."""
+    """Sets up a child's title, metrics and failpoints. Each child's `main` calls this first.
+    Logging is inherited from the supervisor."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     name = start.config.name
     number = f"-{start.number}" if role == "gateway" else ""
     setproctitle.setproctitle(f"kvnode: {role}{number} [{name}] {start.layout.data}")
-    region = {"applier": meters.APPLIER, "consensus": meters.CONSENSUS}.get(role)
-    if region is None:
-        region = meters.GATEWAY + start.number
+    regions = {"applier": meters.APPLIER, "consensus": meters.CONSENSUS}
+    region = regions.get(role, meters.GATEWAY + start.number)
     meters.forked()
     meters.attach(start.layout.words, region, time.time_ns() // 1000)
     failpoint.arm(role)

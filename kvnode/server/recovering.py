@@ -1,41 +1,31 @@
-"""A cluster that lost its quorum for good: one survivor's log goes on alone.
+"""Recovers from a permanent loss of quorum, by making one survivor the only member.
 
-Role: writes into a log that its member is the only one from here on (`--force-new-cluster`,
-`kvnode recover`), and looks at stopped members' directories to find the best survivor.
-Callers: server/consensus/consensus at its start, cli/recover offline.
+Consensus uses this for --force-new-cluster. `kvnode recover` also uses it to inspect the
+directories of stopped members.
 
-What a lost quorum takes with it cannot be known from those that are left: an entry was acknowledged
-when a majority had it, and the majority may be gone. The best survivor is the one whose log ends
-highest (by term, then by index): Raft would elect it. All of its log is kept and counts as
-committed, also what was never acknowledged.
+The survivors cannot know which writes were lost: an entry was acknowledged once a majority had it,
+and that majority may be gone. The chosen survivor keeps its whole log, and all of it counts as
+committed, including entries that were never acknowledged.
 
 Invariants:
-  1. The log is replaced by nothing: one entry is added behind its end, and synced.
-  2. The others are members no more: when they come back they are told so, and end (net/peernet).
+  1. No entry of the log is replaced. One entry is appended and synced.
+  2. The other members are removed. If they return, they are notified and exit (net/peernet).
 """
 
 from __future__ import annotations
 
-import fcntl
 import json
 import os
 from collections.abc import Iterable
-from dataclasses import dataclass
+from contextlib import closing
+from pathlib import Path
+from typing import NamedTuple
 
-from kvnode.base.errors import CallerError, CorruptionError, DecodeError, DiskError
+from kvnode import raft
+from kvnode.base.errors import CallerError
 from kvnode.base.ids import MemberID
-from kvnode.raft import (
-    ENTRY_CONFIGURATION,
-    Change,
-    ChangeType,
-    Configuration,
-    ConfigurationChange,
-    Transition,
-    decode_configuration,
-    encode_configuration,
-)
 from kvnode.raft.configuration import encode_change
-from kvnode.server.datadir import log_folder, refuse_etcds
+from kvnode.server.datadir import lock, log_folder, refuse_etcd_dir
 from kvnode.server.identity import replace_json
 from kvnode.server.process import Layout
 from kvnode.storage.disk import RealDisk
@@ -44,93 +34,59 @@ from kvnode.storage.store import checkpointed_index
 
 
 def is_alone(wal: Log, member: int) -> bool:
-    """Whether the member is the only one already."""
-    if not wal.state.configuration:
-        return False
-    return decode_configuration(wal.state.configuration) == Configuration((MemberID(member),))
+    """Returns whether the member is already the only one."""
+    stored, alone = wal.state.configuration, raft.Configuration((MemberID(member),))
+    return bool(stored) and raft.decode_configuration(stored) == alone
 
 
 def make_alone(wal: Log, member: int) -> int:
-    """Makes the member the cluster's only one; index of the entry that says so.
+    """Appends an entry that removes all other members, and returns its index.
 
     Durability: synced on return. Errors: those of the log.
     """
-    state, alone = wal.state, Configuration((MemberID(member),))
-    index, term = wal.last_index + 1, state.term + 1
-    change = ConfigurationChange(
-        (Change(ChangeType.ADD_VOTER, MemberID(member)),), Transition.REPLACE
-    )
-    wal.append([(index, term, ENTRY_CONFIGURATION, encode_change(change))])
-    wal.save_configuration(encode_configuration(alone), index)
+    alone = raft.Configuration((MemberID(member),))
+    index, term = wal.last_index + 1, wal.state.term + 1
+    add = raft.Change(raft.ChangeType.ADD_VOTER, MemberID(member))
+    change = raft.ConfigurationChange((add,), raft.Transition.REPLACE)
+    wal.append([(index, term, raft.ENTRY_CONFIGURATION, encode_change(change))])
+    wal.save_configuration(raft.encode_configuration(alone), index)
     wal.save_hard_state(term, 0, index)
     wal.submit(here=True)
     wal.completed()
     return index
 
 
-@dataclass
-class Survivor:
-    """What a stopped member's directory holds. `error`: why it can't be used."""
+class Survivor(NamedTuple):
+    """The identity of a stopped member, and the state of its log."""
 
     path: str
-    name: str = ""
-    member: int = 0
-    cluster: int = 0
-    term: int = 0
-    last_term: int = 0
-    last_index: int = 0
-    commit: int = 0
-    voters: tuple[int, ...] = ()
-    members: tuple[int, ...] = ()
-    error: str = ""
-
-    @property
-    def rank(self) -> tuple[int, int]:
-        """Raft's order: who has the more complete log."""
-        return self.last_term, self.last_index
+    name: str
+    member: int
+    cluster: int
+    last_term: int
+    last_index: int
+    commit: int
+    voters: tuple[int, ...]
 
 
-def look_at(path: str) -> Survivor:
-    """Reads a stopped member's directory; what is wrong with it stands in `error`."""
-    found = Survivor(path)
+def read_survivor(path: str) -> Survivor:
+    """Reads a stopped member's directory. Errors: KvnodeError if it can't be used."""
     layout = Layout(os.path.abspath(path), "")
+    refuse_etcd_dir(path)
     try:
-        refuse_etcds(path)
-        with open(layout.identity) as file:
-            raw = json.load(file)
-        found.name = str(raw["name"])
-        found.member, found.cluster = int(raw["member"], 16), int(raw["cluster"], 16)
+        raw = json.loads(Path(layout.identity).read_text())
+        identity = str(raw["name"]), int(raw["member"], 16), int(raw["cluster"], 16)
         if raw.get("fenced"):
-            found.error = f"it is fenced: {raw['fenced']}"
-            return found
-        _lock(layout)
+            raise CallerError(f"it is fenced: {raw['fenced']}")
+        fd = os.open(layout.lock, os.O_RDWR | os.O_CREAT, 0o600)
+        os.close(lock(fd, f"{layout.data} is in use by a running node: stop it first"))
         wal = _open(layout)
     except (OSError, KeyError, ValueError) as error:
-        found.error = f"it is no data directory of a member ({error})"
-        return found
-    except (CallerError, CorruptionError, DiskError, DecodeError) as error:
-        found.error = str(error)
-        return found
-    try:
-        state = wal.state
-        configuration = decode_configuration(state.configuration)
-        found.term, found.commit = state.term, state.commit
-        found.last_index = wal.last_index
-        found.last_term = wal.term(wal.last_index) or state.snapshot_term
-        found.voters, found.members = configuration.all_voters(), configuration.members()
-    finally:
-        wal.close()
-    return found
-
-
-def _lock(layout: Layout) -> None:
-    fd = os.open(layout.lock, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-    try:
-        fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except BlockingIOError:
-        raise CallerError(f"{layout.data} is in use by a running node: stop it first") from None
-    finally:
-        os.close(fd)
+        raise CallerError(f"it is not a member's data directory ({error})") from None
+    with closing(wal):
+        last_term = wal.term(wal.last_index) or wal.state.snapshot_term
+        voters = raft.decode_configuration(wal.state.configuration).all_voters()
+        return Survivor(path, *identity, last_term, wal.last_index, wal.state.commit, voters)
 
 
 def _open(layout: Layout) -> Log:
@@ -138,25 +94,15 @@ def _open(layout: Layout) -> Log:
     return Log.open(RealDisk(), log_folder(layout), known_durable_index=known)
 
 
-def best_of(survivors: Iterable[Survivor]) -> Survivor | None:
-    """The one to go on with; None: none can be used."""
-    return max((s for s in survivors if not s.error), key=lambda s: s.rank, default=None)
-
-
 def recover(best: Survivor, others: Iterable[Survivor]) -> int:
-    """Makes the best survivor the only member and fences the others; the entry's index.
+    """Fences the others, then makes `best` the only member. Returns the index of that entry.
 
-    The others first: when this is interrupted, nobody starts who should not.
+    Fencing comes first, so that an interruption can't leave two clusters that both start.
     """
     fence = (f"the cluster was recovered from member {best.member:x} ({best.name}): remove this "
-             "directory, and add the member anew")
+             "directory, and add the member again")
     for other in others:
-        layout = Layout(os.path.abspath(other.path), "")
-        with open(layout.identity) as file:
-            raw = json.load(file)
-        replace_json(layout.identity, raw | {"fenced": fence})
-    wal = _open(Layout(os.path.abspath(best.path), ""))
-    try:
+        path = Layout(os.path.abspath(other.path), "").identity
+        replace_json(path, json.loads(Path(path).read_text()) | {"fenced": fence})
+    with closing(_open(Layout(os.path.abspath(best.path), ""))) as wal:
         return make_alone(wal, best.member)
-    finally:
-        wal.close()

@@ -1,14 +1,14 @@
-"""A data directory made of etcd's database: for `kvnode snapshot restore` and `kvnode migrate`.
+"""Builds a data directory from an etcd database, for `snapshot restore` and `migrate`.
 
-Role: makes what a stopped member has: its identity, a map with a checkpoint, and a log that begins
-after what the map holds. Then the node starts as after any other stop.
+The result looks like a stopped member: it has an identity, a map with a checkpoint, and a log that
+starts after the map's last entry. The node then starts as usual.
 
 Invariants:
-  1. The directory gets its name when all of it is durable. What an interrupted run left beside it
-     is removed by the next one.
-  2. The source is checked whole while the map is filled, and nothing stays if it is damaged.
-  3. Members that restore the same file with the same --initial-cluster are one cluster: they have
-     the same state, and logs that begin at the same entry.
+  1. The directory gets its final name only when all of it is durable. The next run removes the
+     leftovers of an interrupted run.
+  2. The whole source is checked while the map is filled. If it is damaged, nothing is kept.
+  3. Members that restore the same file with the same --initial-cluster form one cluster. They have
+     the same state, and their logs start at the same entry.
 """
 
 from __future__ import annotations
@@ -46,34 +46,35 @@ from kvnode.storage.log.log import Log
 from kvnode.storage.log.state import LogState
 from kvnode.storage.store import create_generation, set_current
 
-HALF = ".half"
+UNFINISHED = ".half"
 
 
 def new_identity(flags: Mapping[str, str | None]) -> tuple[str, Identity]:
-    """(data directory, who it belongs to) of a founder, by the flags of `serve`. Errors:
-    ConfigError."""
+    """Returns a founder's data directory and identity for flags of `serve`. Errors: ConfigError."""
     given = [f"--{name.replace('_', '-')}={value}" for name, value in flags.items() if value]
     config = load_config(given, {}).config
     return config.data_dir, replace(found_cluster(config), starts=0)
 
 
-def free_place(path: str, flag: str) -> Path:
-    """The path, where nothing is from here on. CallerError: there is something."""
+def unused_path(path: str, flag: str) -> Path:
+    """Returns the absolute path, removing an empty directory there. Errors: CallerError if used."""
     place = Path(os.path.abspath(path))
     if place.is_dir() and not any(place.iterdir()):
         place.rmdir()
     if os.path.lexists(place):
-        raise CallerError(f"{path} is there and not empty: choose another --{flag}")
+        raise CallerError(f"{path} exists and is not empty: choose another --{flag}")
     return place
 
 
 @contextlib.contextmanager
 def new_data_dir(path: str, wal_dir: str = "") -> Iterator[Layout]:
-    """A directory under another name, which becomes `path` when all went well. wal_dir: where its
-    log goes, if not into it. CallerError: there is something at either."""
-    final = free_place(path, "data-dir")
-    log = free_place(wal_dir, "wal-dir") if wal_dir else None
-    half = final.with_name(final.name + HALF)
+    """Yields a temporary directory, and renames it to `path` on success.
+
+    `wal_dir` is an optional separate directory for the log. Errors: CallerError if either is used.
+    """
+    final = unused_path(path, "data-dir")
+    log = unused_path(wal_dir, "wal-dir") if wal_dir else None
+    half = final.with_name(final.name + UNFINISHED)
     shutil.rmtree(half, ignore_errors=True)
     os.makedirs(half, mode=0o700)
     os.mkdir(half / "member", mode=0o700)
@@ -87,7 +88,7 @@ def new_data_dir(path: str, wal_dir: str = "") -> Iterator[Layout]:
         os.rename(half, final)
         fsync_dir(final.parent)
     except BaseException as error:
-        # LMDB calls it an input/output error when a full disk cuts a write short.
+        # LMDB reports an I/O error when a full disk cuts a write short.
         full = isinstance(error, DiskError) and DiskSpace(str(half)).low()
         shutil.rmtree(half, ignore_errors=True)
         if log is not None:
@@ -97,14 +98,14 @@ def new_data_dir(path: str, wal_dir: str = "") -> Iterator[Layout]:
         raise
 
 
-def make_member(
+def create_member(
     layout: Layout, identity: Identity, table: MemberTable, fill: Callable[[LmdbStore], None],
     entries: Iterable[Entry] = (),
 ) -> None:
-    """The files of a stopped member: a map as `fill` leaves it and `entries` of etcd's log lead on,
-    and a log that begins after them."""
-    place: list[tuple[int, int]] = []
-    if len(table.members) == 1:      # nobody else has to read what it writes
+    """Writes the files of a stopped member. `fill` populates the map, and `entries` from etcd's log
+    are applied on top. The new log starts after them."""
+    applied: list[int] = []
+    if len(table.members) == 1:      # No other member has to read its format.
         rows = [row._replace(format=FORMAT) for row in table.members.values()]
         table = MemberTable.of(rows)._replace(removed=table.removed, format=FORMAT)
 
@@ -115,13 +116,13 @@ def make_member(
         txn = WriteTxn(store)
         txn.put(TREE_META, b"members", table.encode())
         txn.commit()
-        place.append((machine.applied_index, machine.applied_term))
+        applied.extend((machine.applied_index, machine.applied_term))
 
     state = Path(layout.state)
     state.mkdir(mode=0o700)
     create_generation(state, 1, QUOTA_BYTES_DEFAULT, complete)
     set_current(state, 1)
-    ((index, term),) = place
+    index, term = applied
     members = table.members.values()
     configuration = Configuration(
         tuple(MemberID(member.id) for member in members if not member.learner),
@@ -139,39 +140,40 @@ def restore(
     source: Source, data_dir: str, identity: Identity, bump: int, *, upto: int = 0,
     check: bool = True, wal_dir: str = "",
 ) -> None:
-    """Makes `data_dir` a member of a new cluster that begins with the snapshot's state.
+    """Creates `data_dir` for a member of a new cluster that starts with the snapshot's state.
 
-    bump: revisions to add, all up to there compacted; 0: neither. upto: the revision to go back to;
-    0: the newest. Errors: CallerError, CorruptionError, DiskError, OSError; nothing is left then.
+    bump: raises the revision by this much and compacts up to it; 0 does neither.
+    upto: the revision to restore; 0 is the newest.
+    Errors: CallerError, CorruptionError, DiskError, OSError. No files are left after an error.
     """
     read_heads(source.file)
     table = founders_of(identity)
-    with new_data_dir(data_dir, wal_dir) as layout, ThreadPoolExecutor(1) as beside:
-        checked = beside.submit(source.check) if check else None
+    with new_data_dir(data_dir, wal_dir) as layout, ThreadPoolExecutor(1) as background:
+        checked = background.submit(source.check) if check else None
 
         def fill(store: LmdbStore) -> None:
             try:
                 fill_store(store, source.file, bump, upto)
             finally:
                 if checked is not None:
-                    checked.result()    # says more than what the damage led to
+                    checked.result()    # A checksum error is clearer than its consequences.
 
-        make_member(layout, identity, table, fill)
+        create_member(layout, identity, table, fill)
 
 
 def founders_of(identity: Identity) -> MemberTable:
-    """The members of a new cluster."""
+    """Returns the member table of a new cluster."""
     return MemberTable.of(Member(*founder) for founder in identity.founders)
 
 
 def same_identity(best: EtcdMember, name: str) -> Identity:
-    """Who a member of etcd is in its cluster, by its name; "": the one whose directory that is.
+    """Returns the identity of the etcd member called `name`, or of `best` itself if `name` is "".
     Errors: CallerError."""
     rows = best.members.members.values()
     own = [row for row in rows if row.name == name or (not name and row.id == best.log.member)]
     if len(own) != 1:
         names = ", ".join(row.name or f"{row.id:x}" for row in rows)
-        raise CallerError(f"the cluster has no one member \"{name}\", but {names}")
+        raise CallerError(f'--name "{name}" must match exactly one of the members: {names}')
     founders = tuple(Founder(row.id, row.name, row.peer_urls) for row in rows)
     return Identity(own[0].name, own[0].id, best.log.cluster, founders, starts=0)
 
@@ -179,9 +181,9 @@ def same_identity(best: EtcdMember, name: str) -> Identity:
 def migrate(
     best: EtcdMember, data_dir: str, identity: Identity, *, keeps_members: bool, wal_dir: str = ""
 ) -> None:
-    """Makes `data_dir` a member that goes on where a cluster of etcd stopped: with its revisions,
-    leases and history. Errors: as `restore`."""
+    """Creates `data_dir` for a member that continues a stopped etcd cluster, with its revisions,
+    leases and history. Errors: the same as `restore`."""
     table = best.members if keeps_members else founders_of(identity)
     with new_data_dir(data_dir, wal_dir) as layout:
-        make_member(layout, identity, table, lambda store: fill_store(store, best.source.file),
+        create_member(layout, identity, table, lambda store: fill_store(store, best.source.file),
                     best.log.entries)

@@ -1,9 +1,7 @@
-"""systemd's notify protocol, sd_notify(3): a service says that it serves, lives and stops.
+"""systemd's notify protocol, sd_notify(3), through which the supervisor reports its state.
 
-Role: one datagram a message to the socket that NOTIFY_SOCKET names. Without it every call does
-nothing. With WatchdogSec= the service manager wants signs of life, too, and ends a node that gives
-none.
-Caller: server/supervisor, the process that the service manager started.
+Each message is one datagram to the socket in NOTIFY_SOCKET. Without that variable, nothing is sent.
+With WatchdogSec=, the service manager also expects heartbeats, and kills a node that sends none.
 """
 
 from __future__ import annotations
@@ -19,31 +17,19 @@ SEND_SECONDS = 1.0
 
 
 class ServiceManager:
-    """Whoever started this process and wants to know how it is."""
+    """The service manager that started this process, if there is one."""
 
     def __init__(self, environ: Mapping[str, str]) -> None:
         self.address = environ.get("NOTIFY_SOCKET", "")
-        if self.address.startswith("@"):    # a name of Linux's abstract namespace
+        if self.address.startswith("@"):    # an address in Linux's abstract namespace
             self.address = "\0" + self.address[1:]
-        asked = environ.get("WATCHDOG_USEC", "")
+        usec = environ.get("WATCHDOG_USEC", "")
         ours = environ.get("WATCHDOG_PID", str(os.getpid())) == str(os.getpid())
-        self.watchdog_seconds = int(asked) / 1e6 if self.address and ours and asked.isdigit() else 0
-        """Longest time between two signs of life; 0: none are asked for."""
+        self.watchdog_seconds = int(usec) / 1e6 if self.address and ours and usec.isdigit() else 0
+        """The maximum time between heartbeats, or 0 if none are expected."""
 
-    def serving(self) -> None:
-        """Start-up is complete."""
-        self._send("READY=1")
-
-    def alive(self) -> None:
-        """A sign of life."""
-        self._send("WATCHDOG=1")
-
-    def stopping(self) -> None:
-        """The end has begun."""
-        self._send("STOPPING=1")
-
-    def _send(self, message: str) -> None:
-        """Blocking: at most SEND_SECONDS, while the other side's queue is full."""
+    def notify(self, message: str) -> None:
+        """Sends READY=1, WATCHDOG=1 or STOPPING=1. Blocking: up to SEND_SECONDS on a full queue."""
         if not self.address:
             return
         try:
@@ -51,4 +37,4 @@ class ServiceManager:
                 sock.settimeout(SEND_SECONDS)
                 sock.sendto(message.encode(), self.address)
         except OSError as error:
-            log.error(f"NOTIFY_SOCKET did not take {message}: {error}")
+            log.error(f"can't send {message} to NOTIFY_SOCKET: {error}")

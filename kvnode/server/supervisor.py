@@ -1,24 +1,22 @@
-"""The supervisor: starts consensus, applier and gateways, restarts the one that died.
+"""The supervisor: starts consensus, the applier and the gateways, and restarts any that die.
 
-Role: the node's first process. It owns the data directory's lock and identity, makes the run
-folder and the shared words, and is the only process that a person or an init system signals.
-Caller: `kvnode serve`.
+It is the node's first process, and the only one that an operator or an init system signals. It
+holds the data directory's lock and identity, and creates the run directory and the shared counters.
+It never handles requests or user data.
 
-Life of a node: lock the directory, read or make the identity, start the children side by side
-(applier and consensus need nothing of each other to open their files; gateways wait for both),
-print the banner and `ready`, then wait for signals and deaths. SIGTERM drains: gateways answer
-what they took, consensus and applier close with durable marks, all within STOP_SECONDS.
+The children start concurrently: the applier and consensus open their files independently, and the
+gateways wait for both. The supervisor then prints the banner, and waits for signals and exits. On
+SIGTERM the gateways finish their requests, then consensus and the applier close their files
+cleanly, all within STOP_SECONDS.
 
 Invariants:
   1. No child outlives the supervisor (PR_SET_PDEATHSIG in each child).
-  2. A child that died is started again at once. One that ended by itself RESTARTS_MAX times
-     within RESTARTS_SECONDS, crashed in the map FAULTS_MAX times, or said that a restart can't
-     help (EXIT_FATAL), stops the node. So does a member's removal, which is no failure: the exit
-     status is 0, as etcd's, and a service manager leaves it at that.
-  3. The first start of the children is `restart=False`: the applier rolls its map back to the
-     last checkpoint unless the clean mark is there; later starts are `restart=True`.
-
-Absent on purpose: any request, any byte of users' data.
+  2. A child that dies is restarted at once. The node stops instead if the child has failed
+     RESTARTS_MAX times within RESTARTS_SECONDS, has crashed in the map FAULTS_MAX times and can't
+     be quarantined, or exits with EXIT_FATAL. The node also stops when its member is removed. The
+     exit status is then 0, as in etcd, so that a service manager does not restart it.
+  3. Children first start with `restart=False`: the applier rolls its map back to the last
+     checkpoint, unless it was closed cleanly. Later starts have `restart=True`.
 """
 
 from __future__ import annotations
@@ -52,7 +50,7 @@ from kvnode.net.link import private_folder
 from kvnode.net.listening import open_sockets, real_url, remedy
 from kvnode.net.peers import incarnation_of
 from kvnode.server.banner import announce
-from kvnode.server.datadir import lock_log, open_data_dir, refuse_etcds
+from kvnode.server.datadir import lock_log, open_data_dir, refuse_etcd_dir
 from kvnode.server.forked import Process
 from kvnode.server.identity import open_identity
 from kvnode.server.process import (
@@ -95,33 +93,27 @@ class Child:
         return f"{self.role}-{self.number}" if self.role == "gateway" else self.role
 
 
-def open_listeners(config: Config) -> dict[str, socket.socket]:
-    """Listening sockets of the native protocol by URL.
+def open_native_listeners(config: Config) -> dict[str, list[socket.socket]]:
+    """Opens one listening socket for each URL of the native protocol.
 
-    They are the supervisor's, so that a gateway's death refuses no connection, all gateways
-    accept from one queue, and a port that another process has is found here. A busy port that
-    nobody asked for leaves the node without the native protocol, with one loud line.
+    If the default port is busy, this logs an error and the node runs without the native protocol.
     """
-    opened: dict[str, socket.socket] = {}
+    opened = {}
     for url in config.listen_zmq_urls:
         address = parse_url(url, ("tcp",))
         try:
-            family, kind, proto, _, place = socket.getaddrinfo(
-                address.host, address.port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
-            )[0]
-            sock = socket.socket(family, kind, proto)
+            family, *_, place = socket.getaddrinfo(
+                address.host, address.port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)[0]
+            sock = socket.socket(family, socket.SOCK_STREAM, socket.IPPROTO_TCP)
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             sock.bind(place)
             sock.listen(1024)
+            opened[real_url(url, address, sock)] = [sock]
         except OSError as error:
             text = f"can't listen on {url}: {error.strerror or error}"
-            if config.listen_zmq_asked:
+            if config.listen_zmq_explicit:
                 raise ConfigError(f"{text}; {remedy(error, 'listen-zmq-urls')}") from None
-            log.error(
-                f"{text}: THE NATIVE PROTOCOL IS NOT SERVED; set --listen-zmq-urls to a free port"
-            )
-            continue
-        opened[real_url(url, address, sock)] = sock
+            log.error(f"{text}: THE NATIVE PROTOCOL IS NOT SERVED; set --listen-zmq-urls")
     return opened
 
 
@@ -130,39 +122,41 @@ def _descriptors(listeners: dict[str, list[socket.socket]]) -> dict[str, list[in
 
 
 def check_certificates(config: Config) -> None:
-    """Makes those that are to be made, and says what can't be used before anything is started."""
+    """Creates self-signed certificates, and reports unusable ones before any child starts."""
     clients, members = config.client_tls, config.peer_tls
     if clients.used or members.cert_file:
-        from kvnode.net import certificates  # OpenSSL: where it is used
+        from kvnode.net import certificates  # Loads OpenSSL.
 
         if clients.used:
             certificates.check(certificates.Certificates, clients)
-        if members.cert_file:     # also for connections to https:// URLs of others
+        if members.cert_file:     # It is also used for outgoing connections.
             certificates.check(certificates.PeerCertificates, members)
     for options in (clients, members):
         if not options.used and (options.cert_file or options.asks_certificates):
             log.warning(f"{' '.join(options.urls)}: none of these URLs begins with https://, so "
-                        "certificates are neither shown nor asked for there")
+                        "certificates are neither presented nor requested there")
 
 
 class Supervisor:
     """Starts, watches and stops the children."""
 
     def __init__(self, config: Config) -> None:
-        self.config = config
         self.data = os.path.abspath(config.data_dir)
-        refuse_etcds(self.data)
+        refuse_etcd_dir(self.data)
         if config.wal_dir:
-            refuse_etcds(config.wal_dir, "wal-dir")
+            refuse_etcd_dir(config.wal_dir, "wal-dir")
         self.lock_fd = open_data_dir(self.data)
-        self.run_folder = self._make_run_folder()
+        self.run_folder = run_folder(self.data)
+        private_folder(self.run_folder)
+        for leftover in list(os.scandir(self.run_folder)):
+            os.unlink(leftover)
         words = os.memfd_create("kvnode-words", os.MFD_CLOEXEC)
         self.tables = make_files()
         self.layout = Layout(self.data, self.run_folder, words, tuple(names_of(self.tables)))
         for folder in (self.layout.member, self.layout.state):
             private_folder(folder)
-        # A mark that a power cut left would make an applier that dies before its opening look like
-        # one that died after it: its successor would take a torn map for sound.
+        # A marker left by a power cut would suggest that this run has already opened the map. If
+        # the first applier died before opening it, the next would treat a torn map as intact.
         with contextlib.suppress(FileNotFoundError):
             os.unlink(self.layout.map_opened)
         check_certificates(config)
@@ -177,21 +171,19 @@ class Supervisor:
 
             Keys(parse_options(config.auth_token))
         for path in filter(None, (config.zmq_key_file, config.zmq_allowed_keys_file)):
-            read_keys(path)   # what can't be used is said before anything is started
-        self.client_listeners = open_sockets(config.listen_client_urls, "listen-client-urls")
-        self.http_listeners = open_sockets(
-            config.listen_client_http_urls, "listen-client-http-urls"
-        )
-        self.metrics_listeners = open_sockets(
-            config.listen_metrics_urls, "listen-metrics-urls"
-        )
-        self.listeners = open_listeners(config)
-        urls = tuple(self.client_listeners)
-        told = config.advertise_client_urls
-        self.config = replace(
-            config, listen_client_urls=urls,
-            advertise_client_urls=urls if told == config.listen_client_urls else told,
-        )
+            read_keys(path)   # Report unusable keys before any child starts.
+        # The supervisor owns the listening sockets. So a gateway's restart refuses no connection,
+        # all gateways accept from one queue, and a busy port is reported here.
+        self.listeners = {
+            "client": open_sockets(config.listen_client_urls, "listen-client-urls"),
+            "http": open_sockets(config.listen_client_http_urls, "listen-client-http-urls"),
+            "metrics": open_sockets(config.listen_metrics_urls, "listen-metrics-urls"),
+            "native": open_native_listeners(config),
+        }
+        urls = tuple(self.listeners["client"])      # Port 0 is now a real port.
+        if config.advertise_client_urls == config.listen_client_urls:
+            config = replace(config, advertise_client_urls=urls)
+        self.config = replace(config, listen_client_urls=urls)
         self.children = [Child("applier"), Child("consensus")]
         self.children += [Child("gateway", n) for n in range(config.gateways)]
         self.poll = select.epoll()
@@ -199,25 +191,16 @@ class Supervisor:
         self.stopping = False
         self.announced = self.has_users = False
         self.exit_status = 0
-        self.began = time.monotonic()
+        self.started = time.monotonic()
         self.manager = ServiceManager(os.environ)
 
-    def _make_run_folder(self) -> str:
-        """The run folder, empty."""
-        path = run_folder(self.data)
-        private_folder(path)
-        for name in os.listdir(path):
-            os.unlink(os.path.join(path, name))
-        return path
-
-    def _http_sockets(self) -> list[socket.socket]:
-        opened = (self.client_listeners, self.http_listeners, self.metrics_listeners)
-        return [sock for listeners in opened for socks in listeners.values() for sock in socks]
+    def _sockets(self) -> list[socket.socket]:
+        return [s for urls in self.listeners.values() for socks in urls.values() for s in socks]
 
     # --- children -------------------------------------------------------------------------------
 
     def start(self, child: Child, restart: bool) -> None:
-        """Starts one child; its death and its readiness come through the poll."""
+        """Starts one child, and polls for its readiness and its exit."""
         read_fd, write_fd = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK)
         start = Start(
             config=self.config,
@@ -230,24 +213,24 @@ class Supervisor:
             restart=restart,
             number=child.number,
             status_fd=write_fd,
-            listeners={url: sock.fileno() for url, sock in self.listeners.items()},
-            client_listeners=_descriptors(self.client_listeners),
-            http_listeners=_descriptors(self.http_listeners),
-            metrics_listeners=_descriptors(self.metrics_listeners),
+            listeners={url: sock.fileno() for url, (sock,) in self.listeners["native"].items()},
+            client_listeners=_descriptors(self.listeners["client"]),
+            http_listeners=_descriptors(self.listeners["http"]),
+            metrics_listeners=_descriptors(self.listeners["metrics"]),
             command=sys.argv,
-            # Twice within the time that the service manager waits for a sign.
+            # Every child then reports at least twice per watchdog period.
             alive_seconds=self.manager.watchdog_seconds / 4,
         )
         main = import_module(f"kvnode.server.{child.role}.{child.role}").main
         child.ready = False
-        child.process = Process(partial(main, start), partial(self._leave, child, read_fd))
+        child.process = Process(partial(main, start), partial(self._release, child, read_fd))
         os.close(write_fd)
         child.status_fd = read_fd
         self.poll.register(child.process.pidfd, select.EPOLLIN)
         self.poll.register(read_fd, select.EPOLLIN)
 
-    def _leave(self, child: Child, read_fd: int) -> None:
-        """In a new child: lets go of what is the supervisor's, or its siblings'."""
+    def _release(self, child: Child, read_fd: int) -> None:
+        """Runs in a new child, and closes the descriptors of the supervisor and other children."""
         self.poll.close()
         for fd in (self.lock_fd, self.log_lock_fd, read_fd, *self.wake):
             os.close(fd)
@@ -257,57 +240,51 @@ class Supervisor:
             if other.status_fd >= 0:
                 os.close(other.status_fd)
         if child.role != "gateway":
-            for sock in self.listeners.values():
-                sock.close()
-            for sock in self._http_sockets():
+            for sock in self._sockets():
                 sock.close()
 
-    def _forget(self, child: Child) -> None:
-        """Of a child that ended; its process' own descriptor is closed."""
+    def _close_status(self, child: Child) -> None:
         if child.status_fd >= 0:
             self.poll.unregister(child.status_fd)
             os.close(child.status_fd)
         child.status_fd = -1
-        child.process = None
 
     def on_status(self, child: Child) -> None:
-        """A child wrote to its status pipe, or closed it."""
+        """Handles data on a child's status pipe, or the pipe's end."""
         data = os.read(child.status_fd, 64)
         if b"ready" in data:
             child.ready = True
             self.has_users |= b"users" in data
             if child.role == "consensus" and self.config.force_new_cluster:
-                # Done. Done again, it would end the members that have joined since.
+                # Repeating it after a restart would remove the members that have joined since.
                 self.config = replace(self.config, force_new_cluster=False)
         if not data:
-            self.poll.unregister(child.status_fd)
-            os.close(child.status_fd)
-            child.status_fd = -1
+            self._close_status(child)
             return
-        # A child that is started again has no time to tell: opening its files may take long.
+        # A restarting child is exempt from heartbeats, because opening its files may take long.
         child.alive = True
         if self.announced and all(c.alive or not c.ready for c in self.children):
-            self.manager.alive()
+            self.manager.notify("WATCHDOG=1")
             for each in self.children:
                 each.alive = False
 
     def on_death(self, child: Child) -> None:
-        """A child ended: start it again, or give up."""
+        """Restarts a child that has exited, or stops the node."""
         assert child.process is not None
-        # The poll would not forget it by itself while a new sibling still has a copy.
+        # Closing the pidfd would not remove it from epoll while a new child still has a copy.
         self.poll.unregister(child.process.pidfd)
         status = child.process.wait()
         assert status is not None
-        self._forget(child)
+        self._close_status(child)
+        child.process = None
         if status == EXIT_REMOVED:
-            # As etcd: systemd takes an end before READY=1 for a failure, and would start it again.
-            self.manager.serving()
+            # systemd treats an exit before READY=1 as a failure and would restart the node.
+            self.manager.notify("READY=1")
             self.stopping = True
         if self.stopping:
             return
         fields = {"process": child.title, "status": status}
-        why = self._hopeless(child, status)
-        if why:
+        if why := self._reason_to_stop(child, status):
             log.critical(f"the node stops: {why}", extra={"fields": fields})
             self.exit_status = 1
             self.stopping = True
@@ -320,14 +297,14 @@ class Supervisor:
         self.start(child, restart=True)
         failpoint.hit("restarted")
 
-    def _hopeless(self, child: Child, status: int) -> str:
-        """Why starting the child again can't help; empty when it can.
+    def _reason_to_stop(self, child: Child, status: int) -> str:
+        """Returns why restarting the child can't help, or "" if it can.
 
-        A SIGKILL came from outside (a person, the kernel for want of memory) and says nothing
-        about the next run; a full disk may have room by then.
+        A SIGKILL comes from outside (an operator or the OOM killer), so it does not count as a
+        failure. Neither does a full disk, which may have space again later.
         """
         if status == EXIT_FATAL:
-            return "a process said that it can't run, see the line above"
+            return "a process reported that it can't run, see the line above"
         if status in (-signal.SIGKILL, EXIT_NO_ROOM, EXIT_AGAIN):
             return ""
         now = time.monotonic()
@@ -338,26 +315,27 @@ class Supervisor:
                 return ""
             if child.faults >= FAULTS_MAX:
                 return (
-                    "reading the map crashed again and again: its file is damaged. Check it with "
-                    "`kvnode verify`, then restore a backup or let this member join anew"
+                    "reading the map crashed repeatedly: its file is damaged. Check it with "
+                    "`kvnode verify`, then restore a backup, or remove this member and add it again"
                 )
         if len(child.deaths) >= RESTARTS_MAX:
-            return "a process ends again and again, see the lines above"
+            return "a process keeps exiting, see the lines above"
         return ""
 
     def _quarantine(self, child: Child) -> bool:
-        """A map that crashes its readers is replaced, where another member could send its own."""
+        """Quarantines a map that crashes its readers. Returns False if no other member could
+        replace it, or if it is already quarantined."""
         others = self.words.get(OTHERS) or len(self.identity.founders) - 1
         if not others or self.words.get(QUARANTINE):
             return False
-        why = f"reading the map crashed {child.title} again and again"
+        why = f"reading the map crashed {child.title} repeatedly"
         log.error(f"this member goes into quarantine: {why}")
         self.words.set(QUARANTINE, 1)
         try:
             write_mark(self.layout.state, self.words.get(APPLIED), why)
         except (DiskError, OSError) as error:
-            # The next applier finds the word without its mark, and writes it.
-            log.error(f"the mark of the quarantine can't be written: {error}")
+            # The next applier sees the counter without a marker, and writes the marker.
+            log.error(f"can't write the quarantine marker: {error}")
         for other in self.children:
             other.faults = 0
             other.deaths.clear()
@@ -365,10 +343,10 @@ class Supervisor:
                 other.process.send(signal.SIGKILL)
         return True
 
-    # --- life -----------------------------------------------------------------------------------
+    # --- running and stopping -------------------------------------------------------------------
 
     def run(self) -> int:
-        """Runs the node until it is told to stop; returns the exit status."""
+        """Runs the node until it stops, and returns the exit status."""
         wake_read, wake_write = self.wake
         signal.set_wakeup_fd(wake_write, warn_on_full_buffer=False)
         for number in (signal.SIGTERM, signal.SIGINT):
@@ -379,68 +357,51 @@ class Supervisor:
             self.start(child, restart=False)
             failpoint.hit("started")
         while not self.stopping:
-            # One event a turn: after a death the numbers of its descriptors are the next child's.
-            for fd, _ in self.poll.poll(maxevents=1):
-                if fd == wake_read:
-                    os.read(wake_read, 64)
-                    self.stopping = True
-                    continue
-                for child in self.children:
-                    if fd == child.status_fd:
-                        self.on_status(child)
-                        break
-                    if child.process is not None and fd == child.process.pidfd:
-                        self.on_death(child)
-                        break
+            # Take one event per turn, because a restarted child reuses descriptor numbers.
+            ((fd, _),) = self.poll.poll(maxevents=1)
+            self.stopping = fd == wake_read
+            for child in self.children:
+                if fd == child.status_fd:
+                    self.on_status(child)
+                elif child.process is not None and fd == child.process.pidfd:
+                    self.on_death(child)
             if not self.announced and all(c.ready for c in self.children):
                 self.announced = True
-                announce(
-                    self.config,
-                    self.identity.member,
-                    self.identity.cluster,
-                    self.data,
-                    list(self.listeners),
-                    time.monotonic() - self.began,
-                    self.has_users,
-                )
-                self.manager.serving()
+                took = time.monotonic() - self.started
+                announce(self.config, self.identity.member, self.identity.cluster, self.data,
+                         list(self.listeners["native"]), took, self.has_users)
+                self.manager.notify("READY=1")
         self.stop()
         return self.exit_status
 
     def stop(self) -> None:
-        """Gateways first, so that what they took is answered; then the others."""
-        self.manager.stopping()
+        """Stops the gateways first, so that they can finish their requests, and then the others."""
+        self.manager.notify("STOPPING=1")
         deadline = time.monotonic() + STOP_SECONDS - 0.5
-        self._stop([c for c in self.children if c.role == "gateway"], deadline - 2.5)
-        self._stop([c for c in self.children if c.role == "consensus"], deadline - 1.5)
-        self._stop([c for c in self.children if c.role == "applier"], deadline)
-        for sock in self._http_sockets():
+        self._stop("gateway", deadline - 2.5)
+        self._stop("consensus", deadline - 1.5)
+        self._stop("applier", deadline)
+        for sock in self._sockets():
             if sock.family == socket.AF_UNIX:
                 with contextlib.suppress(OSError):
                     os.unlink(sock.getsockname())
         shutil.rmtree(self.run_folder, ignore_errors=True)
         log.info("stopped")
 
-    def _stop(self, children: list[Child], deadline: float) -> None:
-        for child in children:
-            if child.process is not None:
-                child.process.send(signal.SIGTERM)
-        for child in children:
-            if child.process is None:
-                continue
-            if child.process.wait(max(0.1, deadline - time.monotonic())) is None:
-                log.warning(
-                    "a process did not stop in time", extra={"fields": {"process": child.title}}
-                )
-                child.process.send(signal.SIGKILL)
-                child.process.wait()
-            self._forget(child)
-            child.process = None
+    def _stop(self, role: str, deadline: float) -> None:
+        running = {c.title: c.process for c in self.children if c.role == role and c.process}
+        for process in running.values():
+            process.send(signal.SIGTERM)
+        for title, process in running.items():
+            if process.wait(max(0.1, deadline - time.monotonic())) is None:
+                log.warning("a process did not stop in time", extra={"fields": {"process": title}})
+                process.send(signal.SIGKILL)
+                process.wait()
 
 
 def _set_title(config: Config) -> None:
-    """What the list of processes shows. Where kvnode is started as `etcd`, scripts look for that
-    name, and audits for the flags after it."""
+    """Sets the title that `ps` shows. When kvnode runs as `etcd`, the title keeps that name and the
+    flags, because scripts and audits look for them."""
     program = os.path.basename(sys.argv[0])
     if program == "etcd":
         setproctitle.setproctitle(" ".join([program, *sys.argv[1:]]))
@@ -453,12 +414,10 @@ def _set_title(config: Config) -> None:
 def run(config: Config, warnings: Sequence[str] = ()) -> int:
     """Runs a node in the foreground; returns the exit status. Blocking: until it is stopped.
 
-    warnings: what the configuration has to say, for the log.
+    warnings: messages from loading the configuration, which are logged.
     """
     if not __debug__:
-        print(
-            "kvnode: assertions are part of its safety: do not run python with -O", file=sys.stderr
-        )
+        print("kvnode: assertions protect your data: do not run python with -O", file=sys.stderr)
         return 2
     try:
         set_up_log(config)

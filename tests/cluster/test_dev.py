@@ -64,7 +64,7 @@ def test_a_cluster_in_one_terminal(tmp_path: Path) -> None:
             found = client.get("a")
             assert found is not None and found.value == b"1"
             os.kill(int(made.rows["n2"][3]), signal.SIGKILL)
-            made.wait_line("ended by signal 9; 2 of 3 members are left. To start it again")
+            made.wait_line("killed by signal 9; 2 of 3 members are left. To start it again")
             client.put("a", "2")
             # The command that was said brings the member back.
             made.wait_line("serve --name=n2")
@@ -109,5 +109,5 @@ def test_a_member_that_does_not_start_takes_the_others_down(tmp_path: Path) -> N
     )  # fmt: skip
     assert done.returncode == 1
     assert re.search(r"n2 \| .* fatal .*use that version", done.stderr)
-    assert "n2 | ended with status 2 before the cluster was ready" in done.stderr
+    assert "n2 | exited with status 2 before the cluster was ready" in done.stderr
     assert "ready: " not in done.stdout

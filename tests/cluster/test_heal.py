@@ -205,7 +205,7 @@ def test_crashes_inside_the_map_of_a_member_among_several(cluster: Cluster) -> N
     began = time.monotonic()
     print(f"\nthree crashes in the map: {follow(cluster, ill, ident, began)}")
     assert map_file(ill) != before
-    assert "crashed applier again and again" in "\n".join(ill.tail)
+    assert "crashed applier repeatedly" in "\n".join(ill.tail)
 
 
 @pytest.mark.slow

@@ -40,7 +40,7 @@ def test_the_best_survivor_goes_on_and_those_that_come_back_end(tmp_path: Path) 
         cluster.kill()
         path = str(survivor.data_dir)
         told = recover(cluster, path, answer="n\n")
-        assert told.returncode == 5 and "Lost: whatever was acknowledged" in told.stdout
+        assert told.returncode == 5 and "Lost: any writes that they" in told.stdout
         two = recover(cluster, path, str(first.data_dir), "--yes")
         assert two.returncode == 128 and "a quorum: nothing is lost" in two.stderr
         began = time.monotonic()
@@ -85,7 +85,7 @@ def test_other_survivors_are_fenced(tmp_path: Path) -> None:
         told = recover(cluster, str(behind.data_dir), str(best.data_dir), "--yes")
         assert told.returncode == 0, told.stderr
         lines = {line.split(":")[0]: line for line in told.stdout.splitlines()}
-        assert lines[str(best.data_dir)].endswith("goes on")
+        assert lines[str(best.data_dir)].endswith("continues")
         assert lines[str(behind.data_dir)].endswith("fenced")
         with pytest.raises(RuntimeError, match="is fenced: the cluster was recovered"):
             behind.start()

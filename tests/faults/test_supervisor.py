@@ -18,15 +18,15 @@ import sys, time
 from kvnode.cli.main import main
 from kvnode.server.supervisor import Supervisor
 
-leave = Supervisor._leave
+release = Supervisor._release
 
 
 def late(self, child, fd):
     time.sleep(0.1 * self.announced)
-    leave(self, child, fd)
+    release(self, child, fd)
 
 
-Supervisor._leave = late
+Supervisor._release = late
 main()
 """
 

@@ -66,7 +66,7 @@ def test_the_page_is_true(
     storage.remove(storage.look().files)
     assert run(["backup", "--to", "s3://backups/kvnode"]) == 0
     assert run(["backup", "verify", "--from", "s3://backups/kvnode"]) == 0
-    assert "revisions 1 to 4, " in said["backup list"] and ": sound\n" in said["backup verify"]
+    assert "revisions 1 to 4, " in said["backup list"] and ": intact\n" in said["backup verify"]
     with Node(Path(restored)) as node, Client(f"http://{node.address}") as client:
         found = client.range("", prefix=True)
         assert [kv.value for kv in found.kvs] == [b"second"]

@@ -41,13 +41,13 @@ def test_a_watchdog_for_another_process_is_not_ours(manager: tuple[str, socket.s
     assert ServiceManager(environ | {"WATCHDOG_PID": "1"}).watchdog_seconds == 0
     assert ServiceManager(environ | {"WATCHDOG_USEC": "x"}).watchdog_seconds == 0
     assert ServiceManager({"WATCHDOG_USEC": "3000000"}).watchdog_seconds == 0
-    ServiceManager({}).serving()
-    ServiceManager(environ).serving()
+    ServiceManager({}).notify("READY=1")
+    ServiceManager(environ).notify("READY=1")
     assert manager[1].recv(64) == b"READY=1"
 
 
 def test_a_manager_that_is_gone_does_no_harm(tmp_path: Path) -> None:
-    ServiceManager({"NOTIFY_SOCKET": str(tmp_path / "gone")}).serving()
+    ServiceManager({"NOTIFY_SOCKET": str(tmp_path / "gone")}).notify("READY=1")
 
 
 @pytest.mark.parametrize("manager", ["path"], indirect=True)

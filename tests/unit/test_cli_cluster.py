@@ -189,7 +189,7 @@ def test_members_without_a_native_url_are_named(ctl: Run, nodes: list[FakeNode])
     assert (done.status, done.out.count(b"\n")) == (0, 1)
     assert done.err == (
         f"Warning: member {OTHER:x} is left out: b has no native URL, set its --listen-zmq-urls "
-        "to an address that others reach\n"
+        "to an address that other machines can reach\n"
         + UNSTARTED
     )
 

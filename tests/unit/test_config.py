@@ -8,11 +8,12 @@ from pathlib import Path
 import pytest
 
 from kvnode.base import foreign
-from kvnode.base.config import OPTIONS, parse_size
+from kvnode.base.config import OPTIONS
 from kvnode.base.configload import flags_help, load_config, parse_flags
 from kvnode.base.durations import parse_duration
 from kvnode.base.errors import ConfigError
 from kvnode.base.ports import default_zmq_url, parse_url, reachable_zmq_urls, zmq_endpoint
+from kvnode.base.values import parse_size
 
 
 def load(*flags: str, **environ: str):  # type: ignore[no-untyped-def]
@@ -82,7 +83,7 @@ def test_rates_of_snapshots() -> None:
     assert rows["snapshot-send-rate-bytes"] == (str(1 << 20), "flag --snapshot-send-rate-bytes")
     assert rows["snapshot-copy-rate-bytes"] == ("0", "variable KVNODE_SNAPSHOT_COPY_RATE_BYTES")
     assert "--snapshot-send-rate-bytes" in flags_help() and "In bytes/s." in flags_help()
-    with pytest.raises(ConfigError, match=r"0 \(no bound\) or at least 64KiB"):
+    with pytest.raises(ConfigError, match=r"0 \(no limit\) or at least 64KiB"):
         load("--snapshot-copy-rate-bytes", "4KiB")
 
 
@@ -100,9 +101,9 @@ def test_default_zmq_listener(client: str, zmq: str) -> None:
     tls = ["--cert-file=/c", "--key-file=/k"]
     config = load("--listen-client-urls", client, *tls).config
     assert config.listen_zmq_urls == (zmq,)
-    assert not config.listen_zmq_asked
+    assert not config.listen_zmq_explicit
     asked = load("--listen-client-urls", client, *tls, "--listen-zmq-urls", zmq).config
-    assert asked.listen_zmq_urls == (zmq,) and asked.listen_zmq_asked
+    assert asked.listen_zmq_urls == (zmq,) and asked.listen_zmq_explicit
 
 
 def test_derived_defaults() -> None:
@@ -136,7 +137,7 @@ def test_derived_defaults() -> None:
         (["--listen-client-urls=https://h:1", "--cert-file=/x"], "set --cert-file and --key-file"),
         (["--tls-min-version=TLS1.3", "--tls-max-version=TLS1.2"], "is below"),
         (["--tls-min-version=TLS1.0"], "must be TLS1.2 or TLS1.3"),
-        (["--cipher-suites=RC4"], "no cipher suite that is served"),
+        (["--cipher-suites=RC4"], "not a supported cipher suite"),
         (["--cipher-suites=TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256", "--tls-min-version=TLS1.3"],
          "leave it out"),
         (["--logger=capnslog"], "must be zap"),
@@ -158,16 +159,16 @@ def test_derived_defaults() -> None:
         (["--auto-compaction-retention=x"], "such as 300ms"),
         (["--auto-compaction-mode=revision", "--auto-compaction-retention=5m"], "count"),
         (["--listen-zmq-urls=tcp://0.0.0.0:1"], "set --zmq-key-file .* or --zmq-insecure"),
-        (["--zmq-key-file=/k"], "need each other"),
+        (["--zmq-key-file=/k"], "must be set together"),
         (["--client-cert-allowed-cn=a", "--client-cert-allowed-hostname=b"], "together"),
         (["--peer-cert-allowed-cn=a", "--peer-cert-allowed-hostname=b"], "together"),
-        (["--peer-client-cert-file=/c"], "need each other"),
+        (["--peer-client-cert-file=/c"], "must be set together"),
         (["--discovery=https://discovery.etcd.io/x"], "use --discovery-endpoints"),
-        (["--discovery-token=t"], "need each other"),
-        (["--discovery-srv=a.example", "--initial-cluster=default=http://a:1"], "set one of"),
+        (["--discovery-token=t"], "must be set together"),
+        (["--discovery-srv=a.example", "--initial-cluster=default=http://a:1"], "choose one of"),
         (["--feature-gates=InitialCorruptChek=true"], "did you mean InitialCorruptCheck"),
         (["--feature-gates=AllBeta"], "did you mean AllBeta=true"),
-        (["--feature-gates=AllBeta=yes"], "no NAME=true"),
+        (["--feature-gates=AllBeta=yes"], "not NAME=true"),
     ],
 )
 def test_wrong_flags(flags: list[str], text: str) -> None:

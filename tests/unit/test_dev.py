@@ -46,7 +46,7 @@ def test_a_folder_keeps_its_cluster(tmp_path: Path, base: int) -> None:
     }  # fmt: skip
     assert plan(tmp_path / "other", 2, base).token != made.token
     for wanted in ({"nodes": 3}, {"port": base + 1}):
-        with pytest.raises(CallerError, match=r"was made with --(nodes 2|base-port)"):
+        with pytest.raises(CallerError, match=r"was created with --(nodes 2|base-port)"):
             plan(folder, **wanted)
 
 
@@ -64,7 +64,7 @@ def test_flags_of_a_member_are_a_configuration(tmp_path: Path, base: int) -> Non
 
 def test_somebody_elses_folder_is_refused(tmp_path: Path, base: int, opened: list[int]) -> None:
     (tmp_path / "notes.txt").write_text("mine")
-    with pytest.raises(CallerError, match="has files in it, but not of `kvnode dev`"):
+    with pytest.raises(CallerError, match="contains unrelated files"):
         plan(tmp_path)
     with pytest.raises(CallerError, match=r"can't use .*notes\.txt as --data-dir"):
         plan(tmp_path / "notes.txt")
@@ -122,8 +122,8 @@ def test_lines_are_cut_and_ended() -> None:
         ("--nodes 8", 'for "--nodes" flag: value out of range'),
         ("--base-port 70000", 'for "--base-port" flag: value out of range'),
         ("--name x", "unknown flag: --name"),
-        ("-- --name=x", "--name is given by `kvnode dev` itself"),
-        ("-- -log-outputs stdout", "--log-outputs is given by `kvnode dev` itself"),
+        ("-- --name=x", "--name is set by `kvnode dev` itself"),
+        ("-- -log-outputs stdout", "--log-outputs is set by `kvnode dev` itself"),
     ],
 )
 def test_refused_command_lines(

@@ -69,15 +69,15 @@ def flags() -> list[str]:
         ]
 
     head = "| flag | default | |"
-    lines = ["etcd's flags that act:", ""]
+    lines = ["Supported flags of etcd:", ""]
     lines += table(head, rows(lambda n: OPTIONS[n].etcd and OPTIONS[n].acts))
-    lines += ["Checked and kept, but nothing acts on them yet; setting one gives a warning:", ""]
+    lines += ["Validated, but without effect; setting one logs a warning:", ""]
     lines += table(head, rows(lambda n: OPTIONS[n].etcd and not OPTIONS[n].acts))
-    lines += ["Accepted; what is said of them once at start:", ""]
+    lines += ["Accepted and ignored, with this warning at start-up:", ""]
     lines += table("| flags | |", grouped({n: why for n, (_, why) in INERT.items()}))
-    lines += ["Refused, because ignoring one would promise what is not kept:", ""]
+    lines += ["Refused, because ignoring them would be misleading:", ""]
     lines += table("| flags | |", grouped({n: why for n, (_, why) in REFUSED.items()}))
-    lines += ["A name with `experimental-` before it is the same flag. kvnode's own:", ""]
+    lines += ["Any flag may have the prefix `experimental-`. These flags are kvnode's own:", ""]
     lines += table(head, rows(lambda n: not OPTIONS[n].etcd))
     return lines[:-1]
 

@@ -128,5 +128,5 @@ def test_rotation_is_configured_as_etcds() -> None:
     assert loaded.config.rotation() == Rotation(5 << 20, backups=3)
     assert load_config(["--enable-log-rotation"], {}).config.rotation() == Rotation(100 << 20)
     for wrong in ("{", "[]", '{"maxsize": "x"}'):
-        with pytest.raises(ConfigError, match="must be an object of JSON"):
+        with pytest.raises(ConfigError, match="must be a JSON object"):
             load_config(["--enable-log-rotation", f"--log-rotation-config-json={wrong}"], {})

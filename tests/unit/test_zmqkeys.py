@@ -109,8 +109,8 @@ def test_files_of_keys(tmp_path: Path) -> None:
     assert read_keys(str(file)) == [public]
     assert read_key(str(file)) == public
     for content, said in (
-        ("", "must have one key, and has 0"), (f"{public}\n{public}", "has 2"),
-        (public[1:], "line 1: no key of 40 characters"), ("é", "line 1"),
+        ("", "must have one key, but has 0"), (f"{public}\n{public}", "has 2"),
+        (public[1:], "line 1: expected a key of 40 characters"), ("é", "line 1"),
     ):
         file.write_text(content)
         with pytest.raises(ConfigError, match=said):
