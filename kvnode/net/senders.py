@@ -57,8 +57,9 @@ class Senders:
         if header.kind in (PeerFrame.REFUSED, PeerFrame.ASK_CLUSTER):
             return header
         if self.cluster and header.cluster != self.cluster:
-            return Refusal(header.sender, f"cluster {header.cluster:x} is not this member's "
-                                          f"cluster {self.cluster:x}")
+            # Bitnami's start script searches the log for etcd's words "cluster ID mismatch".
+            return Refusal(header.sender, f"cluster ID mismatch: cluster {header.cluster:x} is not "
+                                          f"this member's cluster {self.cluster:x}")
         if header.target not in (0, self.member):
             return Refusal(header.sender,
                            f"a frame for member {header.target:x} came to member {self.member:x}")

@@ -142,7 +142,7 @@ def test_queues_are_bounded() -> None:
 
 
 @pytest.mark.parametrize(("cluster", "meant", "words"), [
-    (CLUSTER + 1, 2, "is not this member's cluster 7"),
+    (CLUSTER + 1, 2, "cluster ID mismatch: cluster 8 is not this member's cluster 7"),
     (CLUSTER, 3, "a frame for member 3 came to member 2"),
 ])
 def test_a_wrong_peer_is_refused_and_named(
