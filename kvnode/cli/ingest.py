@@ -16,7 +16,7 @@ from kvnode.base.ports import DEFAULT_ENDPOINT
 from kvnode.cli.fault import EXIT_INPUT, EXIT_INTERRUPTED, Fault
 from kvnode.cli.flags import Args, Flag, choice, number, switch
 from kvnode.cli.printing import report
-from kvnode.cli.session import client_command, command_timeout, credentials, flag
+from kvnode.cli.session import client_command, command_timeout, credentials, flag, login
 
 _CALL_SECONDS = 30.0
 
@@ -83,7 +83,8 @@ def _import(args: Args) -> int:
     limits = Limits(args.max_record_bytes, os.fsencode(args.prefix))
     name, content = digest(found.sources, args.prefix, with_times=not args.job_id)
     timeout = command_timeout(args, _CALL_SECONDS)
-    with Fenced(flag(args, "endpoints", DEFAULT_ENDPOINT), timeout,
+    user, password = login(args)
+    with Fenced(flag(args, "endpoints", DEFAULT_ENDPOINT), timeout, user=user, password=password,
                 token=flag(args, "auth_jwt_token", ""), credentials=credentials(args)) as client:
         job = Job(client, args.job_id or name, content, args.in_flight,
                   lasting=bool(args.job_id) or found.bytes_total is not None)

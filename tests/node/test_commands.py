@@ -186,3 +186,13 @@ def test_check(
     assert not client.range("/etcdctl-check", prefix=True).kvs
     client.put("/etcdctl-check-perf/x", "1")
     assert run([endpoint, "check", "perf"]) == 3
+
+
+def test_import_logs_in(tmp_path: Path) -> None:
+    records = tmp_path / "records.jsonl"
+    records.write_text('{"key": "k", "value": "v"}\n')
+    with Node(tmp_path / "data") as node:
+        endpoint = f"--endpoints={node.endpoint}"
+        assert run(["user", "add", "root:secret", endpoint]) == 0
+        assert run(["auth", "enable", endpoint]) == 0
+        assert run(["import", str(records), "--user=root:secret", endpoint]) == 0
