@@ -459,6 +459,16 @@ def test_pings_without_a_call(server: Server, pair: Pair) -> None:
     assert calm(pair) == b"too_many_pings"
 
 
+@pytest.mark.parametrize("path", ["/t.T/Chat", "/t.T/Unknown"])
+def test_a_call_that_follows_a_flood_is_ignored(server: Server, pair: Pair, path: str) -> None:
+    for _ in range(5):
+        pair.client.ping(b"12345678")
+    pair.send(pair.open(path), message(b"x"), end=True)
+    pair.run()
+    assert calm(pair) == b"too_many_pings"
+    assert server.upcalls() == []
+
+
 GOAWAY_HEAD = bytes.fromhex("0000080700000000")
 PING_FRAME = bytes.fromhex("0000080600000000000000000000000000")
 PRIORITY_FRAME = bytes.fromhex("0000050200000000030000000010")

@@ -632,6 +632,7 @@ cdef class Http2(PyStreams):
     cdef int on_head(self, Conn *c, Stream *s, bint last) except -1:
         """The headers of a call are complete."""
         if s.reset or c.calmed:
+            s.reset = True
             return 0
         s.kept += s.head_bytes
         self.accounts.count_in(c.account, <int64_t> s.head_bytes)
