@@ -20,7 +20,6 @@ ONLY = set(filter(None, os.environ.get("KVNODE_EXT", "").split(",")))
 LIBRARIES = {
     "grpccalls": ["nghttp2"],
     "h2": ["nghttp2"],
-    "webcalls": ["nghttp2"],
     "lmdbstore": ["lmdb"],
     "logwriter": ["pthread"],
     "tlsrelay": ["pthread"],

@@ -4,8 +4,8 @@
 |---|---|
 | ECHO | one message, sent back |
 | CHAT | each message is sent back; ends when the client has half-closed |
-| LONG | the message is a decimal count: one message of so many bytes, in pieces as room allows |
-| FLOOD | the message is a decimal count: so many messages of 1 KiB, as room allows |
+| LONG | the message is a decimal count: one message of so many bytes, in pieces as space allows |
+| FLOOD | the message is a decimal count: so many messages of 1 KiB, as space allows |
 | SHARED | each message goes to every call of this method, encoded once |
 """
 
@@ -13,9 +13,7 @@ from libc.stdint cimport int64_t, uint8_t
 from libc.string cimport memcpy, memset
 
 from kvnode._core.bytes.buf cimport kv_put_bytes
-from kvnode._core.http2.calls cimport (
-    PREFIX_BYTES, Call, Calls, Methods, Shared, shared_drop, shared_new,
-)
+from kvnode._core.http2.calls cimport Call, Calls, Methods, Shared, shared_drop, shared_new
 
 ECHO, CHAT, LONG, FLOOD, SHARED = range(5)
 
@@ -58,14 +56,12 @@ cdef class EchoMethods(Methods):
             kv_put_bytes(self.calls.begin_message(call), p, n)
             self.calls.end_message(call)
             if method == 0:
-                self.calls.finish(call, 0, NULL, 0)
+                self.calls.finish(call, 0, b"")
         elif method == 4:
             m = shared_new(n)
-            if m == NULL:
-                raise MemoryError
-            memcpy(m.data + PREFIX_BYTES, p, n)
+            memcpy(m.data, p, n)
             for number, generation in self.members.items():
-                self.calls.send(Call(number, generation), m)
+                self.calls.send_tail(Call(number, generation), p, 0, m)
             shared_drop(m)
         else:
             self.left[call.number] = int(p[:n])
@@ -76,7 +72,7 @@ cdef class EchoMethods(Methods):
 
     cdef int advance(self, Call call, int method) except -1:
         cdef int64_t left = self.left[call.number], n
-        while left and self.calls.room(call) > 0:
+        while left and self.calls.space(call) > 0:
             if method == 2:
                 n = min(left, <int64_t> PIECE_BYTES)
                 self.calls.add_long(call, self.piece, n)
@@ -88,13 +84,13 @@ cdef class EchoMethods(Methods):
         self.left[call.number] = left
         if left == 0:
             del self.left[call.number]
-            self.calls.finish(call, 0, NULL, 0)
+            self.calls.finish(call, 0, b"")
         return 0
 
     cdef int on_half_close(self, Call call, int method) except -1:
         self.note("half_close", call, method)
         self.members.pop(call.number, None)
-        return self.calls.finish(call, 0, NULL, 0)
+        return self.calls.finish(call, 0, b"")
 
     cdef int on_gone(self, Call call, int method) except -1:
         self.note("gone", call, method)
@@ -102,6 +98,6 @@ cdef class EchoMethods(Methods):
         self.members.pop(call.number, None)
         return 0
 
-    cdef int on_room(self, Call call, int method) except -1:
+    cdef int on_space(self, Call call, int method) except -1:
         self.note("room", call, method)
         return self.advance(call, method)

@@ -1,7 +1,7 @@
 """Calls within this process: streams that end in Python lists. For tests of Methods and benches.
 
 Stands where h2.Http2 stands in a gateway. A stream counts as full from `limit` bytes on that
-nobody took; taking them calls on_room, as a transport that drains does.
+nobody took; taking them calls on_space, as a transport that drains does.
 
 Invariants: upcalls happen inside the methods below, never inside a downcall.
 """
@@ -9,7 +9,7 @@ Invariants: upcalls happen inside the methods below, never inside a downcall.
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_buf_free, kv_buf_init, kv_buf_clear
-from kvnode._core.http2.calls cimport PREFIX_BYTES, Call, Calls, Methods, Shared
+from kvnode._core.http2.calls cimport Call, Calls, Methods, Shared
 
 
 cdef class Stream:
@@ -46,7 +46,7 @@ cdef class LocalCalls(Calls):
     def __dealloc__(self):
         kv_buf_free(&self.buf)
 
-    cdef uint32_t user(self, Call call) noexcept nogil:
+    cdef uint32_t user(self, Call call) noexcept:
         return self.caller
 
     # --- the client's side
@@ -81,7 +81,7 @@ cdef class LocalCalls(Calls):
             s.methods.on_gone(s.call, s.number)
 
     def take(self, unsigned int handle, int count=-1):
-        """The next messages, at most `count`; the stream has room again."""
+        """The next messages, at most `count`; the stream has space again."""
         cdef Stream s = self.streams[handle]
         cdef list taken = s.messages if count < 0 else s.messages[:count]
         s.messages = [] if count < 0 else s.messages[count:]
@@ -89,7 +89,7 @@ cdef class LocalCalls(Calls):
             s.pending -= len(m)
         if s.full and <int64_t> s.pending < self.limit and s.status is None:
             s.full = False
-            s.methods.on_room(s.call, s.number)
+            s.methods.on_space(s.call, s.number)
         return taken
 
     def status(self, unsigned int handle):
@@ -108,20 +108,18 @@ cdef class LocalCalls(Calls):
             return None
         return s
 
-    cdef bint alive(self, Call call) noexcept nogil:
-        with gil:
-            return self.find(call) is not None
+    cdef bint alive(self, Call call) noexcept:
+        return self.find(call) is not None
 
-    cdef int64_t room(self, Call call) noexcept nogil:
+    cdef int64_t space(self, Call call) noexcept:
         cdef int64_t left
-        with gil:
-            s = self.find(call)
-            if s is None:
-                return 0
-            left = self.limit - <int64_t> (<Stream> s).pending
-            if left <= 0:
-                (<Stream> s).full = True
-            return left
+        s = self.find(call)
+        if s is None:
+            return 0
+        left = self.limit - <int64_t> (<Stream> s).pending
+        if left <= 0:
+            (<Stream> s).full = True
+        return left
 
     cdef int put(self, Call call, bytes message) except -1:
         s = self.find(call)
@@ -142,26 +140,23 @@ cdef class LocalCalls(Calls):
     cdef int undo_message(self, Call call) except -1:
         return 0
 
-    cdef int send(self, Call call, Shared *m) except -1:
-        return self.put(call, (<const char *> m.data)[PREFIX_BYTES:m.n])
-
     cdef int send_tail(self, Call call, const uint8_t *head, size_t n, Shared *tail) except -1:
         cdef bytes message
         if self.discard:
             self.sent += 1
-            self.sent_bytes += n + tail.n - PREFIX_BYTES
+            self.sent_bytes += n + tail.n
             return 0
-        message = (<const char *> head)[:n] + (<const char *> tail.data)[PREFIX_BYTES:tail.n]
+        message = (<const char *> head)[:n] + (<const char *> tail.data)[:tail.n]
         return self.put(call, message)
 
     cdef int begin_long(self, Call call, uint64_t n) except -1:
         kv_buf_clear(&self.buf)
         raise NotImplementedError
 
-    cdef int finish(self, Call call, int grpc_status, const uint8_t *text, size_t n) except -1:
+    cdef int finish(self, Call call, int grpc_status, bytes text) except -1:
         s = self.find(call)
         if s is not None:
-            (<Stream> s).status = (grpc_status, (<const char *> text)[:n].decode() if n else "")
+            (<Stream> s).status = (grpc_status, text.decode())
         return 0
 
     cdef bint flush(self) except? True:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 
-from kvnode._core.http2.h2 import Http2
+from kvnode._core.http2.h2 import Connection, Http2
 from tests.ext.echocalls import CHAT, ECHO, EchoMethods
 from tests.support.h2client import Pair, Transport, message
 
@@ -71,10 +71,10 @@ def fuzz(data: bytes, chunk: int = 0) -> None:
     server = new_server()
     accounts = server.accounts
     transport = Transport()
-    number = server.connection_made(transport)
+    connection = Connection(server, transport)  # type: ignore[arg-type]
     step = chunk or len(data) or 1
     for at in range(0, len(data), step):
-        server.received(number, data[at : at + step])
+        connection.received(data[at : at + step])
         server.flush()
         transport.written.clear()
         assert accounts.in_bytes + accounts.out_bytes < BYTES_MAX
@@ -83,7 +83,7 @@ def fuzz(data: bytes, chunk: int = 0) -> None:
     if not transport.closed:
         for _ in range(50):
             server.flush()
-    server.lost(number)
+    connection.connection_lost(None)
     server.flush()
     assert server.open_streams == accounts.in_bytes == accounts.out_bytes == 0
 

@@ -89,7 +89,9 @@ def test_a_sequence_that_would_not_be_kept_is_refused(
     binding.hello(want=session)
     refused = binding.ask(kind, body, sequence=1)
     assert (refused.code, refused.state) == (MALFORMED, 0)
-    assert refused.body == b"only a write of a session has a sequence: nothing was executed"
+    assert refused.body == (
+        b"only a write in a session may have a sequence number: nothing was executed"
+    )
     assert values(binding.ask(RANGE, get(b"once"))) == []
 
 
@@ -112,7 +114,7 @@ def test_a_session_is_resumed_until_it_ends(connect: Connect, binding: Binding) 
 def test_nothing_is_taken_before_hello_ok(binding: Binding) -> None:
     binding.send(HELLO, kvnodepb.Hello(version_max=1, want_session=True).SerializeToString())
     binding.send(PING)
-    assert binding.error() == (MALFORMED, b"HELLO comes first")
+    assert binding.error() == (MALFORMED, b"the first message must be HELLO")
 
 
 def test_a_second_hello_changes_the_session(binding: Binding) -> None:
@@ -203,9 +205,9 @@ def test_after_an_error(connect: Connect, binding: Binding) -> None:
     before = put(b"before", b"1")
     item = REQUEST.pack(1, len(before), PUT, 0, 0, 0, 1) + before
     binding.socket.send(MESSAGE.pack(b"KVN1", REQUESTS, 0, 0, 2, 0, session, 1) + item + b"cut")
-    assert binding.error() == (MALFORMED, b"item header is cut short")
+    assert binding.error() == (MALFORMED, b"item header is truncated")
     binding.request((2, PUT, 2, put(b"after", b"1")))
-    assert binding.error() == (MALFORMED, b"HELLO comes first")
+    assert binding.error() == (MALFORMED, b"the first message must be HELLO")
     again = connect()
     assert again.hello(session).session == session
     assert again.ask(PUT, before, sequence=1)[:2] == (0, 1)
@@ -239,7 +241,7 @@ def test_the_largest_answer(binding: Binding) -> None:
             assert len(values(binding.ask(RANGE, everything))) == 13 * 15
     refused = binding.ask(RANGE, everything)
     assert refused.code == REQUEST_TOO_LARGE
-    assert refused.body == b"the answer has more than 201326592 bytes: read fewer keys at a time"
+    assert refused.body == b"the response is larger than 201326592 bytes: read fewer keys at a time"
     # A transaction can't be refused any more.
     txn = rpcpb.TxnRequest()
     txn.success.add().request_range.ParseFromString(everything)

@@ -102,7 +102,7 @@ class Users:
     # --- who is who -----------------------------------------------------------------------------
 
     def user_of(self, token: bytes) -> int:
-        """As `Admission.who`."""
+        """As `Admission.identify`."""
         login = self.admission.logins.get(token)
         if login is None:
             user = self.tokens.user_of(token) if token else 0

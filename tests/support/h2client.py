@@ -22,7 +22,7 @@ import h2.errors
 import h2.events
 import h2.settings
 
-from kvnode._core.http2.h2 import Http2
+from kvnode._core.http2.h2 import Connection, Http2
 from tests.ext.echocalls import CHAT, ECHO, FLOOD, LONG, SHARED, EchoMethods
 
 START = 1_000_000_000
@@ -101,7 +101,7 @@ class Transport:
 
 
 class Pair:
-    """One connection: a client and its number at `server`."""
+    """One connection: a client and its other end at `server`."""
 
     def __init__(
         self, server: Http2 | Remote, ack_data: bool = True, window: int = 65535, **options: Any
@@ -123,13 +123,16 @@ class Pair:
         self.answers: dict[int, Answer] = {}
         self.events: list[h2.events.Event] = []
         self.goaway: tuple[int, bytes | None] | None = None
-        self.number = server.connection_made(self.transport, **options)
+        self.connection: Any = (
+            server.attach(self.transport) if isinstance(server, Remote)
+            else Connection(server, self.transport, **options)  # type: ignore[arg-type]
+        )
         self.client.initiate_connection()
         self.run()
 
     def give(self, data: bytes) -> None:
         """Raw bytes of a client."""
-        self.server.received(self.number, data)
+        self.connection.received(data)
 
     def take(self) -> bytes:
         """What the server has written since."""
@@ -230,11 +233,11 @@ class Remote:
         self.sock = sock
         sock.setblocking(False)
 
-    def connection_made(self, transport: Transport) -> int:
+    def attach(self, transport: Transport) -> Remote:
         self.transport = transport
-        return 0
+        return self
 
-    def received(self, number: int, data: bytes) -> None:
+    def received(self, data: bytes) -> None:
         while data:
             try:
                 data = data[self.sock.send(data) :]

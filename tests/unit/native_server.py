@@ -327,7 +327,7 @@ class FakeNode:
 
     def _on_requests(self, peer: bytes, header: native.Header, message: bytes) -> None:
         if peer not in self._session_of:
-            self._say(peer, native.encode_error(Code.MALFORMED, "HELLO comes first"))
+            self._say(peer, native.encode_error(Code.MALFORMED, "the first message must be HELLO"))
             return
         if header.session not in (0, self._session_of[peer]):
             self.violations.append(f"session {header.session}")

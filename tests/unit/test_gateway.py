@@ -247,6 +247,6 @@ def test_a_silent_native_client_begins_anew(gateway: Gateway) -> None:
     assert binding.error() == (Code.TIMEOUT, b"silent for too long")
     binding.request((1, Kind.PUT, 0, put(b"k", b"v")))
     turn()
-    assert binding.error() == (MALFORMED, b"HELLO comes first")
+    assert binding.error() == (MALFORMED, b"the first message must be HELLO")
     assert not gateway.proposals.open
     binding.close()

@@ -7,7 +7,7 @@ import re
 
 import pytest
 
-from kvnode._core.http2 import grpcstatus
+from kvnode._core.http2.calls import status_of
 from kvnode.base.codes import STATUS, Code, Grpc
 from kvnode.proto import rpc_pb2 as rpcpb
 from tests.support.onemember import CLUSTER, MEMBER, TERM, OneMember
@@ -55,8 +55,8 @@ def filled(keys: int, value_bytes: int = 100, seed: int = 1, **more: int) -> One
 
 def test_the_table_is_the_one_of_codes() -> None:
     for code, (grpc, text) in STATUS.items():
-        assert grpcstatus.status(code) == (grpc, text)
-    assert grpcstatus.status(len(Code))[0] == Grpc.INTERNAL
+        assert status_of(code) == (grpc, text.encode())
+    assert status_of(len(Code))[0] == Grpc.INTERNAL
 
 
 def test_every_unary_method_answers_with_its_header() -> None:
@@ -343,7 +343,7 @@ def test_an_answer_that_is_gathered_has_a_bound() -> None:
     member.run()
     answers = {token: (code, body) for token, code, body in member.own.take_answers()}
     assert len(rpcpb.RangeResponse.FromString(answers[1][1]).kvs) == 50
-    said = b"the answer has more than 1048576 bytes: read fewer keys at a time"
+    said = b"the response is larger than 1048576 bytes: read fewer keys at a time"
     assert answers[2] == (Code.REQUEST_TOO_LARGE, said)
 
 

@@ -115,9 +115,9 @@ def test_shared_messages_that_nobody_takes(server: Server) -> None:
     for n in range(20):
         writer.send(stream, message(b"%05d" % n * 2000))
         writer.run()
-    assert server.http2.accounts.shared_bytes == 10 * 20 * 10_005
-    assert server.http2.accounts.out_bytes == 0
-    server.http2.lost(pair.number)
+    assert server.http2.accounts.shared_bytes == 10 * 20 * 10_000
+    assert server.http2.accounts.out_bytes == 10 * 20 * 5     # only the prefixes are copied
+    pair.connection.connection_lost(None)
     assert server.http2.accounts.shared_bytes == 0
     assert len(writer.answers[stream].messages) == 20
 
@@ -287,12 +287,11 @@ def test_connection_lost(server: Server, pair: Pair) -> None:
     for _ in range(5):
         pair.open("/t.T/Chat")
     pair.run()
-    server.http2.lost(pair.number)
+    pair.connection.connection_lost(None)
     assert server.upcalls() == ["open"] * 5 + ["gone"] * 5
     assert server.http2.open_streams == server.http2.connections == 0
     server.http2.flush()
     again = Pair(server.http2)
-    assert again.number == pair.number
     assert again.call("/t.T/Echo", message(b"x")).messages == [b"x"]
 
 
@@ -486,7 +485,7 @@ def test_control_frame_floods(server: Server, pair: Pair, frame: bytes) -> None:
 
 
 def test_control_frame_flood_to_a_client_that_reads_nothing(server: Server, pair: Pair) -> None:
-    server.http2.pause_writing(pair.number)
+    pair.connection.pause_writing()
     for _ in range(100):
         pair.give(SETTINGS_FRAME * 1000)
         server.http2.flush()

@@ -11,6 +11,7 @@ import h2.events
 import h2.exceptions
 import pytest
 
+from kvnode._core.http2.h2 import Connection
 from tests.fuzz.fuzz_h2 import fuzz, mutate, session
 from tests.support.h2client import SECOND, SETTINGS_FRAME, Answer, Pair, Server, message
 
@@ -54,14 +55,14 @@ def test_transport_that_takes_nothing(server: Server) -> None:
     pair.run()
     stream = pair.open("/t.T/Long")
     pair.client.send_data(stream, message(b"20000000"), end_stream=True)
-    server.http2.pause_writing(pair.number)
+    pair.connection.pause_writing()
     pair.give(pair.client.data_to_send())
     before = pair.transport.total
     for _ in range(20):
         server.http2.flush()
     assert pair.transport.total == before
     assert server.http2.accounts.out_bytes <= 700_000
-    server.http2.resume_writing(pair.number)
+    pair.connection.resume_writing()
     pair.run()
     assert [len(m) for m in pair.answers[stream].messages] == [20_000_000]
 
@@ -128,7 +129,7 @@ def test_many_answers_that_nobody_takes(server: Server) -> None:
         for _ in range(20):
             pair.call("/t.T/Echo", body)
     assert server.http2.goaways == 1
-    server.http2.lost(pair.number)
+    pair.connection.connection_lost(None)
     assert server.http2.accounts.out_bytes == 0
 
 
@@ -146,7 +147,7 @@ def test_many_messages_that_never_end(server: Server, pair: Pair) -> None:
         assert server.http2.accounts.in_bytes <= 66 << 20
     assert pair.answers[streams[-1]].status == 8
     assert Pair(server.http2).call("/t.T/Echo", message(b"x")).messages == [b"x"]
-    server.http2.lost(pair.number)
+    pair.connection.connection_lost(None)
     assert server.http2.accounts.in_bytes == 0
 
 
@@ -249,7 +250,7 @@ def test_idle_connections_are_cheap(server: Server) -> None:
     preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + SETTINGS_FRAME
     before = resident()
     for _ in range(2000):
-        server.http2.received(server.http2.connection_made(Nothing()), preface)
+        Connection(server.http2, Nothing()).received(preface)  # type: ignore[arg-type]
     server.http2.flush()
     assert (resident() - before) / 2000 < 24_000
 

@@ -216,7 +216,7 @@ def test_an_application_hears_that_its_client_has_gone(lost: bool) -> None:
         pair.send(stream, b"x", end=True)
         await site.until(pair, lambda: pair.answers[stream].data == b"first")
         if lost:
-            site.server.http2.lost(pair.number)
+            pair.connection.connection_lost(None)
         else:
             pair.client.reset_stream(stream)
             pair.run()

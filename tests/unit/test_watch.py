@@ -385,7 +385,6 @@ def test_streams_that_go_leave_nothing() -> None:
         client.close()
     site.settle()
     assert site.hub.watchers == site.hub.stream_count == site.hub.slow == 0
-    assert site.hub.lowest is None
 
 
 def test_damage_ends_the_watchers_it_concerns() -> None:

@@ -1,1 +1,1 @@
-"""Per request work of a gateway: proposals, reads, answers, and the methods of etcd's services."""
+"""A gateway's per-request work: proposals, reads, responses and etcd's most frequent methods."""

@@ -1,5 +1,3 @@
-from types import TracebackType
-
 class Accounts:
     one_max: int
     all_max: int
@@ -12,7 +10,4 @@ class Accounts:
 class Held:
     def __init__(self, accounts: Accounts, n: int) -> None: ...
     def __enter__(self) -> None: ...
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None: ...
+    def __exit__(self, *_: object) -> None: ...

@@ -1,39 +1,36 @@
 # distutils: language = c++
-"""Connections of a gateway's native listener: the table, credit, packed answers, sending.
+"""The connections of native clients: their table, their credit, and sending their responses.
 
-Role: the response writer of native clients; `nativerequests` reads their messages. A connection is
-a routing id of the ROUTER socket; answers to it are packed into one message a turn. The socket is
-pyzmq's: its libzmq's functions are looked up by address (`net/zmqlib`) and called without the GIL.
-One thread only.
+This is the response writer of the native protocol; `nativerequests` reads its requests. A
+connection is a routing id of the ROUTER socket. Its responses are batched into one message per
+turn. The socket belongs to pyzmq, whose libzmq functions are called by address (`net/zmqlib`). It
+is not thread-safe.
 
 Invariants:
-  1. A connection never has more unanswered request bytes than its credit: it is ended instead.
-  2. A RequestHandle is a connection's number and generation, and the client's own id of the
-  request.
-  3. Answers that a client has not taken are counted in its account, where its requests wait for
-     room. A client that sends more than it may have there is ended.
-  4. What libzmq holds of a message without an end is bounded: `end_hoarders` compares what the
-     kernel received with what libzmq delivered.
+  1. A connection whose unanswered requests exceed its credit is closed.
+  2. A RequestHandle holds the connection's number and generation, and the client's request id.
+  3. Unread responses are charged to the client's account, where further requests then wait. A
+     client with too many waiting requests is disconnected.
+  4. The memory that libzmq holds for an incomplete message is bounded: `end_hoarders` compares the
+     bytes that the kernel received with the bytes that libzmq delivered.
 
-Layouts of the messages: docs/protocol.md.
+docs/protocol.md specifies the messages.
 """
 
-from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t, uintptr_t
-from libc.stdlib cimport calloc, free, malloc
+from libc.errno cimport EAGAIN
+from libc.stdint cimport uintptr_t
+from libc.stdlib cimport free, malloc
 from libc.string cimport memcpy
-from libcpp.vector cimport vector
 
 from kvnode._core.bytes.buf cimport (
-    kv_buf_clear, kv_buf_free, kv_buf_grow, kv_buf_init, kv_buf_trim, kv_load_u32, kv_store_u32,
+    kv_buf_free, kv_buf_grow, kv_buf_init, kv_buf_trim, kv_load_u32, kv_store_u32,
 )
 from kvnode._core.codec.envelope cimport STATE_EXECUTED, STATE_REPEATED
 from kvnode._core.codec.native cimport (
     ANSWER_BYTES, ANSWER_EXECUTED, ANSWER_REPEATED, HEADER_BYTES, HELLO_MS,
-    OP_ANSWERS, OP_ERROR, OP_HELLO_OK, OP_LEAVING, SILENT_MS, Header, write_answer, write_header,
+    OP_ANSWERS, OP_ERROR, OP_HELLO_OK, OP_LEAVING, SILENT_MS, write_answer, write_header,
 )
-from kvnode._core.gateway.accounts cimport RequestHandle
-from kvnode._core.gateway.responses cimport ResponseWriter
-from kvnode._core.net.zmqfn cimport ZMQ_DONTWAIT_, ZMQ_SNDMORE_, ZMQ_SRCFD_, zmq_load, zmq_msg
+from kvnode._core.net.zmqfn cimport ZMQ_DONTWAIT_, ZMQ_SNDMORE_, ZMQ_SRCFD_, zmq_load
 from kvnode._core.shared.codes cimport CODE_APPLIED, CODE_TIMEOUT
 from kvnode._core.shared.meters cimport M_CLIENTS_ENDED, meter_add
 
@@ -41,20 +38,18 @@ from kvnode.base.limits import ANSWER_BYTES_MAX
 
 cdef extern from *:
     """
-    #include <string.h>
     #include <netinet/in.h>
     #include <linux/tcp.h>
     #include <sys/socket.h>
-    /* Bytes that the kernel has received on a TCP socket; -1 when it is none (any more). */
+    /* Returns the bytes that the kernel has received, or -1 if fd is not a TCP socket. */
     static inline int64_t kv_tcp_received(int fd) {
-      struct tcp_info info;
+      struct tcp_info info = {};
       socklen_t n = sizeof(info);
-      memset(&info, 0, sizeof(info));
       if (getsockopt(fd, IPPROTO_TCP, TCP_INFO, &info, &n) < 0) return -1;
       return (int64_t)info.tcpi_bytes_received;
     }
     static inline void kv_tcp_end(int fd) { shutdown(fd, SHUT_RDWR); }
-    /* Bytes of a connection's answers that libzmq holds; its I/O thread subtracts. */
+    /* Updates Conn.queued, which libzmq's I/O thread decrements. */
     static inline int64_t kv_count(int64_t *p, int64_t n) {
       return __atomic_add_fetch(p, n, __ATOMIC_RELAXED);
     }
@@ -64,14 +59,12 @@ cdef extern from *:
     void kv_tcp_end(int fd) noexcept nogil
 
 cdef enum:
-    EAGAIN_ = 11
-
     ZERO_COPY_BYTES = 16384
     OUT_KEEP_BYTES = 65536
-    STREAMS_BYTES = 1048576      # of a connection's streams, packed or in libzmq
-    QUEUED_MAX = 33554432        # of a connection in libzmq
-    FAULTS_MAX = 100             # a client that goes on after so many errors is ended
-    OUT_PARTS = 4                # bounds that one answer may have: it is gathered alone (longread)
+    STREAMS_BYTES = 1048576      # a connection's streams pause above this much unsent output
+    QUEUED_MAX = 33554432        # bytes that libzmq may hold for one connection
+    FAULTS_MAX = 100             # a client is disconnected after this many errors
+    OUT_LIMITS = 4               # one long read may exceed the client's limit by this factor
 
 cdef struct Sent:
     int64_t *queued
@@ -86,242 +79,188 @@ cdef void free_data(void *data, void *hint) noexcept nogil:
 
 
 cdef class Conns(ResponseWriter):
-    """`functions` are libzmq's addresses by name, `socket` is the address of a bound ROUTER socket
-    (pyzmq's `underlying`)."""
+    """`functions` maps the names of libzmq's functions to their addresses. `socket` is the address
+    of a bound ROUTER socket (pyzmq's `underlying`)."""
 
     def __cinit__(self, dict functions, uintptr_t socket):
         zmq_load(&self.z, functions)
         self.sock = <void *> socket
         self.events = []
-        self.answer_max = ANSWER_BYTES_MAX
+        self.response_max = ANSWER_BYTES_MAX
 
     def __dealloc__(self):
-        cdef size_t i
-        for i in range(self.conns.size()):
-            kv_buf_free(&self.conns[i].out)
-            free(self.conns[i])
+        cdef Conn *c
+        for c in self.conns:
+            kv_buf_free(&c.out)
+            del c
 
-    cdef uint32_t conn_of(self, const uint8_t *p, size_t n) except? 0xfffffffe:
-        """The connection with this routing id; a new one for a new id. Ids that clients chose
-        themselves (not 0 and four bytes) have none."""
-        cdef uint32_t rid, number
+    cdef Conn *conn_of(self, const uint8_t *p, size_t n) except? NULL:
+        """Returns the connection with this routing id, creating it if necessary.
+
+        Returns NULL for an id that the client chose. libzmq's own are a zero and four more bytes.
+        """
         cdef Conn *c
         if n != 5 or p[0] != 0:
-            return NO_CONN
-        rid = kv_load_u32(p + 1)
-        it = self.by_rid.find(rid)
-        if it != self.by_rid.end():
+            return NULL
+        cdef uint32_t rid = kv_load_u32(p + 1)
+        if self.by_rid.count(rid):
             return self.by_rid[rid]
-        if self.free_conns.size():
-            number = self.free_conns.back()
-            self.free_conns.pop_back()
-            c = self.conns[number]
-        else:
-            c = <Conn *> calloc(1, sizeof(Conn))
-            if c == NULL:
-                raise MemoryError
-            number = <uint32_t> self.conns.size()
+        if self.unused.empty():
+            c = new Conn()
+            c.number = <uint32_t> self.conns.size()
             self.conns.push_back(c)
+        else:
+            c = self.unused.back()
+            self.unused.pop_back()
         c.used = True
-        c.greeted = False
+        c.accepted = False
         c.blocked = False
         c.fd = -1
         c.account = self.accounts.new_account()
-        c.counted = 0
-        c.dirty = False
+        c.charged = 0
         c.rid = rid
         c.generation += 1
-        c.session = 0
         c.inflight = 0
-        c.credit = 0
-        c.answers = 0
-        c.lowest = 0
-        kv_buf_trim(&c.out, 0)
-        self.by_rid[rid] = number
-        return number
+        c.responses = 0
+        self.by_rid[rid] = c
+        return c
 
-    # --- answers --------------------------------------------------------------------------------
-
-    cdef uint8_t *open_answers(self, Conn *c, uint32_t number) except NULL:
-        cdef uint8_t *d
-        if c.answers == 0:
-            kv_buf_clear(&c.out)
-            d = kv_buf_grow(&c.out, HEADER_BYTES)
-            if d == NULL:
-                raise MemoryError
-            write_header(d, OP_ANSWERS, 0)
-        if not c.dirty:
-            c.dirty = True
-            self.dirty.push_back(number)
-        return c.out.p
-
-    cdef bint alive(self, const RequestHandle *ref) noexcept nogil:
-        cdef Conn *c = self.conns[ref.conn]
-        return c.used and c.generation == ref.generation
-
-    cdef bint count(self, uint32_t number) noexcept nogil:
-        """Tells the account what the client has not taken; whether libzmq holds some of it."""
+    cdef Conn *find(self, uint32_t number, uint32_t generation) noexcept:
         cdef Conn *c = self.conns[number]
+        return c if c.used and c.generation == generation else NULL
+
+    # --- responses ------------------------------------------------------------------------------
+
+    cdef bint alive(self, const RequestHandle *ref) noexcept:
+        return self.find(ref.conn, ref.generation) != NULL
+
+    cdef bint charge(self, Conn *c) noexcept:
+        """Charges the unsent responses to the account. Returns whether libzmq holds any."""
         cdef int64_t queued = kv_count(&c.queued, 0)
-        cdef int64_t now = <int64_t> c.out.n + queued
-        if not c.used:
-            return False
-        self.accounts.count_out(c.account, now - c.counted)
-        c.counted = now
+        cdef int64_t unsent = <int64_t> c.out.n + queued
+        self.accounts.count_out(c.account, unsent - c.charged)
+        c.charged = unsent
         return queued > 0
+
+    cdef uint8_t *add_response(self, Conn *c, uint32_t id, int code, int state,
+                               size_t n) except NULL:
+        """Appends a response to the batch and returns where to write its n bytes."""
+        if c.responses == 0:
+            c.out.n = 0
+            kv_buf_grow(&c.out, HEADER_BYTES)    # filled in by send_responses
+        cdef uint8_t *d = kv_buf_grow(&c.out, ANSWER_BYTES + n)
+        if d == NULL:
+            raise MemoryError
+        write_answer(d, id, code, state, n)
+        c.responses += 1
+        if not c.active:
+            c.active = True
+            self.active.push_back(c)
+        return d + ANSWER_BYTES
 
     cdef int answer(self, const RequestHandle *ref, int code, int state, const uint8_t *p,
                     size_t n) except -1:
-        cdef Conn *c = self.conns[ref.conn]
-        cdef uint8_t *d
-        if not c.used or c.generation != ref.generation:
+        cdef Conn *c = self.find(ref.conn, ref.generation)
+        if c == NULL:
             return 0
-        if n > self.answer_max:
-            # A write's (reads are refused before): it is executed, and its answer is given up.
+        if n > self.response_max:
+            # Such reads are refused earlier, so this is a write. Report only that it was executed.
             code = CODE_APPLIED
             n = 0
-        d = self.add_answer(ref.conn, ref.id, code, ANSWER_REPEATED if state == STATE_REPEATED
-                            else ANSWER_EXECUTED, n)
+        cdef uint8_t *d = self.add_response(
+            c, ref.id, code, ANSWER_REPEATED if state == STATE_REPEATED else ANSWER_EXECUTED, n)
         if n:
             memcpy(d, p, n)
         c.inflight -= ref.size
         if c.out.n >= ZERO_COPY_BYTES:
-            self.count(ref.conn)
-            if <int64_t> c.out.n > OUT_PARTS * self.accounts.one_max:
+            self.charge(c)
+            if <int64_t> c.out.n > OUT_LIMITS * self.accounts.one_max:
                 meter_add(M_CLIENTS_ENDED, 1)
-                self.end_blocked(ref.conn)
+                self.disconnect(c)
         return 0
 
-    cdef uint8_t *add_answer(self, uint32_t number, uint32_t id, int code, int state,
-                             size_t n) except NULL:
-        cdef Conn *c = self.conns[number]
-        cdef uint8_t *d
-        self.open_answers(c, number)
-        d = kv_buf_grow(&c.out, ANSWER_BYTES + n)
-        if d == NULL:
-            raise MemoryError
-        write_answer(d, id, code, state, n)
-        c.answers += 1
-        return d + ANSWER_BYTES
-
-    cdef int64_t stream_room(self, uint32_t number) noexcept nogil:
-        cdef Conn *c = self.conns[number]
+    cdef int64_t stream_space(self, Conn *c) noexcept:
+        """Returns the bytes that the connection's streams may send now. If <= 0, they must wait."""
         return STREAMS_BYTES - <int64_t> c.out.n - kv_count(&c.queued, 0)
 
     def answer_request(self, uint32_t number, uint32_t generation, uint32_t rid, uint32_t size,
                        int code, bytes body=b"") -> None:
-        """Answers one request that came as an event."""
-        cdef RequestHandle ref
-        ref.writer = self.number
-        ref.account = self.conns[number].account.number
-        ref.expected = 0
-        ref.conn = number
-        ref.generation = generation
-        ref.id = rid
-        ref.size = size
-        cdef const uint8_t *p = body
-        self.answer(&ref, code, STATE_EXECUTED, p, len(body))
+        """Answers a request that `take_events` returned."""
+        cdef RequestHandle ref = self.handle(number, generation, rid, size, 0, 0)
+        self.answer(&ref, code, STATE_EXECUTED, body, len(body))
 
-    cdef kv_buf *open_answer(self, const RequestHandle *ref) except NULL:
+    cdef kv_buf *open_response(self, const RequestHandle *ref) except NULL:
         cdef Conn *c = self.conns[ref.conn]
-        self.open_answers(c, ref.conn)
-        self.open_at = c.out.n
-        if kv_buf_grow(&c.out, ANSWER_BYTES) == NULL:
-            raise MemoryError
+        self.add_response(c, ref.id, 0, 0, 0)
+        self.open_at = c.out.n - ANSWER_BYTES
         return &c.out
 
-    cdef int close_answer(self, const RequestHandle *ref, int code) except -1:
+    cdef int close_response(self, const RequestHandle *ref, int code) except -1:
         cdef Conn *c = self.conns[ref.conn]
         cdef size_t body_at = self.open_at + ANSWER_BYTES
         if code:
             c.out.n = body_at
         write_answer(c.out.p + self.open_at, ref.id, code, 0, c.out.n - body_at)
-        c.answers += 1
         c.inflight -= ref.size
         if c.out.n >= ZERO_COPY_BYTES:
-            self.count(ref.conn)
+            self.charge(c)
         return 0
 
-    cdef int undo_answer(self, const RequestHandle *ref) except -1:
+    cdef int undo_response(self, const RequestHandle *ref) except -1:
         self.conns[ref.conn].out.n = self.open_at
+        self.conns[ref.conn].responses -= 1
         return 0
 
     cdef bint flush(self) except? True:
-        """Sends what is packed. True while a socket did not take everything, or requests wait for
-        answers that libzmq holds: it does not say when they are gone."""
-        cdef vector[uint32_t] todo
-        cdef bint waiting = False
-        cdef size_t i
-        cdef uint32_t number
-        cdef Conn *c
-        todo.swap(self.dirty)
-        for i in range(todo.size()):
-            number = todo[i]
-            c = self.conns[number]
-            if not c.used or not c.dirty:
-                continue
-            c.dirty = False
-            if c.answers == 0:
-                continue
-            (<Header *> c.out.p).count = c.answers
-            if self.send_buf(c):
-                c.answers = 0
-                c.blocked = False
-            elif c.used:
-                c.dirty = True
-                self.dirty.push_back(number)
+        """Sends the batches. Returns True if the socket refused one, or if requests are waiting
+        for libzmq to send earlier responses, which it does not report."""
+        cdef vector[Conn *] todo
+        cdef bint retry = False
+        todo.swap(self.active)
+        for c in todo:
+            if c.used and c.responses:
                 if not c.blocked:
-                    c.blocked = True
                     c.blocked_us = self.now_us
-            self.lend(number)
-        todo.clear()
-        todo.swap(self.lent)
-        for i in range(todo.size()):
-            self.conns[todo[i]].lent = False
-            if self.count(todo[i]):
-                self.lend(todo[i])
-                waiting = waiting or self.conns[todo[i]].account.first != NULL
-        return waiting or self.dirty.size() > 0
+                c.blocked = not self.send_responses(c)
+            c.active = c.used and (self.charge(c) or c.blocked)
+            if c.active:
+                self.active.push_back(c)
+                retry = retry or c.blocked or not c.account.waiting.empty()
+        return retry
 
-    cdef void lend(self, uint32_t number) noexcept:
-        """What libzmq holds of it is looked after until it is gone."""
-        if not self.conns[number].lent:
-            self.conns[number].lent = True
-            self.lent.push_back(number)
-
-    cdef bint send_ident(self, Conn *c) noexcept nogil:
-        cdef zmq_msg m
-        cdef uint8_t *d
-        self.sends += 1
-        self.z.init_size(&m, 5)
-        d = <uint8_t *> self.z.data(&m)
-        d[0] = 0
-        kv_store_u32(d + 1, c.rid)
-        if self.z.send(&m, self.sock, ZMQ_DONTWAIT_ | ZMQ_SNDMORE_) < 0:
-            self.z.close(&m)
+    cdef bint send_frame(self, zmq_msg *m, int flags) noexcept:
+        if self.z.send(m, self.sock, ZMQ_DONTWAIT_ | flags) < 0:
+            self.z.close(m)
             return False
         return True
 
-    cdef bint send_buf(self, Conn *c) noexcept nogil:
-        """One message with the packed answers; False when the socket is full or the peer gone."""
+    cdef bint send_ident(self, Conn *c) noexcept:
         cdef zmq_msg m
-        cdef Sent *sent = NULL
+        self.sends += 1
+        self.z.init_size(&m, 5)
+        cdef uint8_t *d = <uint8_t *> self.z.data(&m)
+        d[0] = 0
+        kv_store_u32(d + 1, c.rid)
+        return self.send_frame(&m, ZMQ_SNDMORE_)
+
+    cdef bint send_responses(self, Conn *c) noexcept:
+        """Sends the batch. Returns False if the socket is full or the client is gone."""
+        cdef zmq_msg m
         cdef int64_t queued = kv_count(&c.queued, 0)
         if c.out.err:
-            self.drop_conn(c)
+            self.drop(c)
             return False
         if queued and queued + <int64_t> c.out.n > QUEUED_MAX:
             return False
-        if c.out.n >= ZERO_COPY_BYTES:
-            sent = <Sent *> malloc(sizeof(Sent))
         if not self.send_ident(c):
-            free(sent)
-            if self.z.err() != EAGAIN_:
-                self.drop_conn(c)
+            if self.z.err() != EAGAIN:
+                self.drop(c)
             return False
+        write_header(c.out.p, OP_ANSWERS, c.responses)
+        c.responses = 0
+        cdef Sent *sent = <Sent *> malloc(sizeof(Sent)) if c.out.n >= ZERO_COPY_BYTES else NULL
         if sent != NULL:
-            sent.queued = &c.queued
-            sent.n = <int64_t> c.out.n
+            sent[0] = Sent(&c.queued, c.out.n)
             kv_count(&c.queued, sent.n)
             self.z.init_data(&m, c.out.p, c.out.n, free_data, sent)
             kv_buf_init(&c.out)
@@ -329,172 +268,130 @@ cdef class Conns(ResponseWriter):
             self.z.init_size(&m, c.out.n)
             memcpy(self.z.data(&m), c.out.p, c.out.n)
             kv_buf_trim(&c.out, OUT_KEEP_BYTES)
-        if self.z.send(&m, self.sock, ZMQ_DONTWAIT_) < 0:
-            self.z.close(&m)
-            self.drop_conn(c)
-            return False
-        return True
+        if not self.send_frame(&m, 0):
+            self.drop(c)
+        return c.used
 
-    cdef void send_plain(self, uint32_t number, int op, const uint8_t *p, size_t n) noexcept nogil:
-        """One message without items, sent at once; what the socket does not take is lost."""
+    cdef void send_plain(self, Conn *c, int op, bytes body) noexcept:
+        """Sends a message without items at once. It is lost if the socket is full."""
         cdef zmq_msg m
-        cdef uint8_t *d
-        cdef Conn *c = self.conns[number]
-        if not self.send_ident(c):
-            return
-        self.z.init_size(&m, HEADER_BYTES + n)
-        d = write_header(<uint8_t *> self.z.data(&m), op, 0)
-        if n:
-            memcpy(d, p, n)
-        if self.z.send(&m, self.sock, ZMQ_DONTWAIT_) < 0:
-            self.z.close(&m)
+        if self.send_ident(c):
+            self.z.init_size(&m, HEADER_BYTES + len(body))
+            memcpy(write_header(<uint8_t *> self.z.data(&m), op, 0), <char *> body, len(body))
+            self.send_frame(&m, 0)
 
     # --- connections ----------------------------------------------------------------------------
 
     def greet(self, uint32_t number, uint32_t generation, uint64_t session, uint32_t user,
-              uint64_t credit, bytes body) -> None:
-        """Accepts a HELLO: `body` is the HELLO_OK's, `credit` the bytes of unanswered requests
-        that the connection may have."""
-        cdef Conn *c = self.conns[number]
-        if not c.used or c.generation != generation:
-            return
-        c.greeted = True
-        c.session = session
-        c.user = user
-        c.credit = credit
-        cdef const uint8_t *p = body
-        self.send_plain(number, OP_HELLO_OK, p, len(body))
+              uint64_t credit, bytes body not None) -> None:
+        """Accepts a HELLO and sends HELLO_OK with `body`. `credit` limits the connection's
+        unanswered requests, in bytes."""
+        cdef Conn *c = self.find(number, generation)
+        if c != NULL:
+            c.accepted = True
+            c.session = session
+            c.user = user
+            c.credit = credit
+            self.send_plain(c, OP_HELLO_OK, body)
 
     def reject(self, uint32_t number, uint32_t generation, int code, bytes text) -> None:
-        """Ends a connection with an ERROR message."""
-        cdef Conn *c = self.conns[number]
-        if c.used and c.generation == generation:
-            self.fail(number, code, text)
+        """Closes a connection with an ERROR message."""
+        cdef Conn *c = self.find(number, generation)
+        if c != NULL:
+            self.fail(c, code, text)
 
-    cdef int fail(self, uint32_t number, int code, bytes text) except -1:
-        cdef Conn *c = self.conns[number]
-        self.malformed += 1
-        it = self.flows.find(c.fd)
-        if it != self.flows.end():
+    cdef int fail(self, Conn *c, int code, bytes text) except -1:
+        if self.flows.count(c.fd):
             self.flows[c.fd].faults += 1
             if self.flows[c.fd].faults > FAULTS_MAX:
-                # libzmq still delivers what it had read: it is the same client.
+                # libzmq still delivers the messages that it has read. Count the client only once.
                 if self.flows[c.fd].faults == FAULTS_MAX + 1:
                     meter_add(M_CLIENTS_ENDED, 1)
-                self.end_blocked(number)
+                self.disconnect(c)
                 return 0
-        self.send_error(number, code, text)
-        self.drop(number)
+        return self.drop_with_error(c, code, text)
+
+    cdef int drop_with_error(self, Conn *c, int code, bytes text) except -1:
+        self.send_plain(c, OP_ERROR, int(code).to_bytes(4, "little") + text)
+        self.drop(c)
         return 0
 
-    cdef int send_error(self, uint32_t number, int code, bytes text) except -1:
-        cdef bytes body = int(code).to_bytes(4, "little") + text
-        cdef const uint8_t *p = body
-        self.send_plain(number, OP_ERROR, p, len(body))
-        return 0
-
-    cdef void drop_conn(self, Conn *c) noexcept nogil:
-        it = self.by_rid.find(c.rid)
-        if it == self.by_rid.end():
-            return
-        self.drop(self.by_rid[c.rid])
-
-    cdef void drop(self, uint32_t number) noexcept nogil:
-        cdef Conn *c = self.conns[number]
+    cdef void drop(self, Conn *c) noexcept:
+        """Forgets a connection. The client can send a new HELLO over the same TCP connection."""
         if not c.used:
             return
         c.used = False
         self.by_rid.erase(c.rid)
-        self.free_conns.push_back(number)
+        self.unused.push_back(c)
         kv_buf_free(&c.out)
-        c.answers = 0
         if c.streams:
             c.streams = 0
-            self.ended.push_back(self.key(number))
-        self.accounts.count_out(c.account, -c.counted)
+            self.ended.push_back(key_of(c))
+        self.accounts.count_out(c.account, -c.charged)
         self.accounts.close(c.account)
 
-    cdef void end_blocked(self, uint32_t number) noexcept nogil:
-        """Ends a connection whose client does not read: also its TCP, for what libzmq holds."""
-        cdef Conn *c = self.conns[number]
-        if c.used and c.fd >= 0 and self.flows.count(c.fd):
+    cdef void disconnect(self, Conn *c) noexcept:
+        """Drops a connection and shuts down its TCP socket, so that libzmq frees its buffers."""
+        if c.used and self.flows.count(c.fd):
             kv_tcp_end(c.fd)
-        self.drop(number)
+        self.drop(c)
 
     def expire(self, uint64_t now_us) -> int:
-        """Ends connections without a HELLO for HELLO_MS or silent for SILENT_MS."""
-        cdef size_t i
-        cdef Conn *c
-        cdef uint64_t limit
-        cdef int ended = 0
-        for i in range(self.conns.size()):
-            c = self.conns[i]
+        """Closes connections that have no HELLO after HELLO_MS, or have been silent or blocked for
+        SILENT_MS. Returns how many."""
+        cdef size_t before = self.by_rid.size()
+        cdef uint64_t timeout_us
+        for c in self.conns:
+            timeout_us = 1000 * (SILENT_MS if c.accepted else HELLO_MS)
             if c.used and c.blocked and now_us > c.blocked_us + 1000 * SILENT_MS:
-                self.end_blocked(<uint32_t> i)
-                ended += 1
-            if not c.used or c.inflight:
-                continue
-            limit = 1000 * (SILENT_MS if c.greeted else HELLO_MS)
-            if now_us > c.seen_us and now_us - c.seen_us > limit:
-                # Who only listens to a stream must hear it.
-                self.send_error(<uint32_t> i, CODE_TIMEOUT, b"silent for too long" if c.greeted
-                                else b"no HELLO could be accepted in time")
-                self.drop(<uint32_t> i)
-                ended += 1
-        return ended
+                self.disconnect(c)
+            elif c.used and not c.inflight and now_us > c.seen_us + timeout_us:
+                # Without the error, a client that only reads a stream would never notice.
+                self.drop_with_error(c, CODE_TIMEOUT, b"silent for too long" if c.accepted
+                                     else b"no HELLO could be accepted in time")
+        return before - self.by_rid.size()
 
     def leave(self) -> None:
-        """Tells all clients that this gateway ends soon."""
-        cdef size_t i
-        for i in range(self.conns.size()):
-            if self.conns[i].used and self.conns[i].greeted:
-                self.send_plain(<uint32_t> i, OP_LEAVING, NULL, 0)
+        """Notifies all clients that this gateway is about to exit."""
+        for c in self.conns:
+            if c.used and c.accepted:
+                self.send_plain(c, OP_LEAVING, b"")
 
     @property
     def connections(self) -> int:
-        """Connections that are open."""
+        """The number of open connections."""
         return self.by_rid.size()
 
-    cdef void count_flow(self, zmq_msg *m) noexcept nogil:
+    cdef void count_flow(self, zmq_msg *m) noexcept:
         cdef size_t n = self.z.size(m)
-        it = self.flows.find(self.z.get(m, ZMQ_SRCFD_))
-        if it != self.flows.end():
-            # A ZMTP frame's head is 2 bytes, 9 for a long frame.
-            self.flows[self.z.get(m, ZMQ_SRCFD_)].delivered += n + (2 if n < 256 else 9)
+        cdef int fd = self.z.get(m, ZMQ_SRCFD_)
+        if self.flows.count(fd):
+            # A ZMTP frame has a 2-byte header, or a 9-byte header if it is long.
+            self.flows[fd].delivered += n + (2 if n < 256 else 9)
 
     def watch(self, int fd) -> None:
-        """A TCP connection was accepted on `fd`."""
-        cdef Flow flow
-        flow.received = kv_tcp_received(fd)
-        flow.delivered = 0
-        flow.faults = 0
-        if flow.received >= 0:
-            self.flows[fd] = flow
+        """Starts tracking the newly accepted TCP connection `fd`."""
+        cdef int64_t received = kv_tcp_received(fd)
+        if received >= 0:
+            self.flows[fd] = Flow(received=received, delivered=0, faults=0)
 
     def unwatch(self, int fd) -> None:
-        """The connection on `fd` is closed."""
+        """Stops tracking `fd`, which has been closed."""
         self.flows.erase(fd)
 
     def end_hoarders(self, int64_t limit) -> int:
-        """Ends TCP connections whose bytes libzmq holds without delivering them, above `limit`;
-        returns how many."""
+        """Shuts down TCP connections with more than `limit` undelivered bytes. Returns how many."""
         cdef vector[int] ended
-        cdef int64_t received
-        cdef size_t i
-        for pair in self.flows:
-            # Below 0: it is closed, and `unwatch` is on its way.
-            received = kv_tcp_received(pair.first)
-            if received - pair.second.received - pair.second.delivered > limit:
-                ended.push_back(pair.first)
-        for i in range(ended.size()):
-            kv_tcp_end(ended[i])
-            self.flows.erase(ended[i])
-        return <int> ended.size()
+        for flow in self.flows:
+            # A socket that was closed before `unwatch` reports -1 and is left alone.
+            if kv_tcp_received(flow.first) - flow.second.received - flow.second.delivered > limit:
+                ended.push_back(flow.first)
+        for fd in ended:
+            kv_tcp_end(fd)
+            self.flows.erase(fd)
+        return ended.size()
 
     def take_events(self) -> list:
-        """What happened that Python decides: hello, goodbye, request."""
-        if not self.events:
-            return []
-        out = self.events
-        self.events = []
-        return out
+        """Returns and clears the events that Python handles: hello, goodbye and request."""
+        events, self.events = self.events, []
+        return events

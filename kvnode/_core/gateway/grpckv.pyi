@@ -7,7 +7,6 @@ class GrpcResponseWriter:
     def __init__(self, calls: Any) -> None: ...
 
 class KvMethods:
-    refused: int
     def __init__(
         self,
         writer: GrpcResponseWriter,

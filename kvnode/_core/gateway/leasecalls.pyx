@@ -1,39 +1,41 @@
 # distutils: language = c++
-"""Keep-alives and questions about leases, over gRPC streams and for Python.
+"""LeaseKeepAlive, LeaseTimeToLive and LeaseLeases, for gRPC streams and for Python.
 
-Role: a message of a stream becomes an id in the question that goes to consensus at the end of the
-gateway's turn, one frame for all that came; what consensus answers becomes the streams' messages.
-Caller: server/gateway/keepalives. Frames: net/frames (KEEP_ALIVE and KEPT, LEASE_TIMES, LEASE_IDS).
+The requests of one turn are batched into one frame per method and sent to consensus, whose reply is
+split into the clients' responses. server/gateway/keepalives carries the frames (net/frames:
+KEEP_ALIVE and KEPT, LEASE_TIMES, LEASE_IDS).
 
-A keep-alive's header shows the revision from before it was asked: a lease that expires later is
-never seen kept alive at a revision that lacks its keys. The keys of LeaseTimeToLive are read
-through this gateway's map, once the index that consensus named is applied here.
+A keep-alive's header carries the revision from before the request was sent. So if the lease expires
+later, no client sees it renewed at a revision that lacks its keys. The keys of LeaseTimeToLive are
+read from this member's map, once it has applied the index in the reply.
 
 Invariants:
-1. Each keep-alive gets one answer, or its stream is gone or ends with a status.
-2. A stream whose client half-closed ends with OK when nothing is owed to it.
-3. Questions are kept until answered or given up, and asked again of a new consensus: they change
-   nothing but a lease's time.
-4. At most `most` questions are held; a client that doesn't read its answers loses its stream.
-5. A lease is kept alive for who may write its keys; its keys are told to who may read them, and
-   all leases to who may read the keys of all. That is decided in a snapshot of this gateway's map.
+1. Each keep-alive gets one response, unless its stream is gone or ends with an error.
+2. A half-closed stream ends with OK after its last response.
+3. A batch is kept until it is answered or given up, and is resent if consensus restarts. That is
+   safe because it changes nothing but the expiry times of leases.
+4. At most `most` requests are held. A client that does not read its responses loses its stream.
+5. Renewing a lease requires write access to its keys, listing its keys requires read access, and
+   listing all leases requires read access to all their keys. This member's map decides.
 
-Absent on purpose: time, quorums, grants and revokes (grpckv).
+This module deliberately knows nothing of time and quorums. Grants and revokes are in grpckv.
 """
 
-from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
+from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
+from libcpp.unordered_map cimport unordered_map
+from libcpp.vector cimport vector
 
 from kvnode._core.bytes.buf cimport (
-    kv_buf_clear, kv_buf_free, kv_buf_init, kv_buf_trim, kv_load_u32, kv_load_u64, kv_slice,
-    kv_store_u64,
+    kv_buf, kv_buf_free, kv_buf_init, kv_buf_trim, kv_load_u32, kv_load_u64, kv_put_u64, kv_slice,
 )
-from kvnode._core.codec.etcdpb cimport put_compact_response
+from kvnode._core.codec.etcdpb cimport RespHeader, put_header
 from kvnode._core.codec.leasepb cimport (
     LeaseReq, decode_lease, put_lease_key, put_lease_response, put_lease_status, put_time_to_live,
 )
 from kvnode._core.gateway.admission cimport Admission
-from kvnode._core.http2.grpcstatus cimport GRPC_INTERNAL, GRPC_OK, Status, status_of
+from kvnode._core.http2.calls cimport Call, Calls, Methods
 from kvnode._core.lease.leases cimport lease_keys
+from kvnode._core.mvcc.ranges cimport RangeReader
 from kvnode._core.mvcc.records cimport REC_CORRUPT, REC_NOMEM, REC_OK
 from kvnode._core.shared.codes cimport (
     CODE_OK, CODE_STOPPED, CODE_TOO_MANY_REQUESTS, CODE_UNKNOWN_KIND, KIND_LEASE_KEEP_ALIVE,
@@ -46,7 +48,7 @@ cdef enum:
     KEEP_ALIVE = 0
     TIME_TO_LIVE = 1
     LEASES = 2
-    HEAD_BYTES = 16            # token and index of an answer
+    HEAD_BYTES = 16            # a reply starts with u64 token, u64 index
     SCRATCH_KEEP = 1 << 20
 
 METHODS = (
@@ -56,14 +58,20 @@ METHODS = (
 )
 """(path, number, whether both sides stream)."""
 
-cdef bytes MALFORMED_TEXT = (
-    b"grpc: error unmarshalling request: proto: cannot parse invalid wire-format data")
-cdef bytes MALFORMED_STREAM_TEXT = (
-    b"grpc: failed to unmarshal the received message: "
-    b"proto: cannot parse invalid wire-format data")
+cdef tuple KINDS = (KIND_LEASE_KEEP_ALIVE, KIND_LEASE_TIME_TO_LIVE, KIND_LEASE_LEASES)  # by method
 
-cdef int KIND_OF[3]
-KIND_OF[:] = [KIND_LEASE_KEEP_ALIVE, KIND_LEASE_TIME_TO_LIVE, KIND_LEASE_LEASES]
+cdef struct Request:
+    Call call                  # (0, 0), which no stream has, for a request from Python
+    uint64_t callback          # its key in `callbacks` if it is from Python, otherwise 0
+    uint32_t user
+    int64_t lease
+    bint keys
+
+# An open keep-alive stream.
+cdef struct Stream:
+    Call call
+    uint32_t pending           # unanswered requests
+    bint half_closed
 
 
 cdef inline uint64_t key_of(Call call) noexcept nogil:
@@ -71,11 +79,36 @@ cdef inline uint64_t key_of(Call call) noexcept nogil:
 
 
 cdef class Batch:
-    """What one frame asked."""
+    """The requests in one frame to consensus."""
+
+    cdef int method
+    cdef vector[Request] requests
+    cdef bytes payload
+    cdef int64_t revision
+    cdef bytes reply
 
 
 cdef class LeaseCalls(Methods):
-    """`wake()` asks for a turn; `most` questions are held."""
+    """`wake()` requests a turn. At most `most` requests are held."""
+
+    cdef:
+        Calls calls
+        Admission admission
+        object wake
+        bint awake
+        vector[vector[Request]] queued     # by method
+        unordered_map[uint64_t, Stream] streams
+        dict sent                          # by token: batches that wait for their reply
+        dict replied                       # by token: batches that wait for this member's map
+        dict callbacks
+        uint64_t last_callback
+        readonly uint64_t next_token
+        readonly uint64_t open_count       # unanswered requests
+        readonly uint64_t keep_alives      # received so far
+        uint64_t most
+        RespHeader head
+        kv_buf scratch
+        kv_buf list
 
     def __cinit__(self, Calls calls not None, wake, Admission admission=None, *, cluster, member,
                   most=1 << 20):
@@ -85,346 +118,232 @@ cdef class LeaseCalls(Methods):
         self.most = most
         self.head.cluster_id = cluster
         self.head.member_id = member
-        self.open = {}
-        self.locals = {}
-        self.late = []
+        self.queued.resize(len(KINDS))
+        self.sent = {}
+        self.replied = {}
+        self.callbacks = {}
         self.next_token = 1
-        self.next_local = 1
-        kv_buf_init(&self.scratch)
-        kv_buf_init(&self.list)
 
     def __dealloc__(self):
         kv_buf_free(&self.scratch)
         kv_buf_free(&self.list)
 
-    # --- from streams
+    # --- requests -------------------------------------------------------------------------------
 
     cdef int on_open(self, Call call, int method) except -1:
-        cdef Stream s
         if method == KEEP_ALIVE:
-            s.owed = 0
-            s.half_closed = False
-            self.streams[key_of(call)] = s
+            self.streams[key_of(call)] = Stream(call=call, pending=0, half_closed=False)
         return 0
 
     cdef int on_message(self, Call call, int method, const uint8_t *p, size_t n) except -1:
-        cdef const uint8_t *text
-        cdef LeaseReq req
-        cdef Asker a
-        cdef int code
-        code = decode_lease(p, n, &req)
-        if code != CODE_OK:
-            self.streams.erase(key_of(call))
-            if method == KEEP_ALIVE:
-                text = MALFORMED_STREAM_TEXT
-                return self.calls.finish(call, GRPC_INTERNAL, text, len(MALFORMED_STREAM_TEXT))
-            text = MALFORMED_TEXT
-            return self.calls.finish(call, GRPC_INTERNAL, text, len(MALFORMED_TEXT))
-        a.call = call
-        a.id = <uint64_t>req.id
-        a.local = 0
-        a.user = self.calls.user(call)
-        a.keys = req.keys and method == TIME_TO_LIVE
-        if self.waiting >= self.most or (method == KEEP_ALIVE and self.calls.room(call) <= 0):
-            self.streams.erase(key_of(call))
-            return self.refuse(&a, CODE_TOO_MANY_REQUESTS)
         if method == KEEP_ALIVE:
-            self.streams[key_of(call)].owed += 1
-            self.keep_alives += 1
-        self.gathered[method].push_back(a)
-        self.waiting += 1
+            self.streams[key_of(call)].pending += 1
+        return self.enqueue(Request(call, 0, self.calls.user(call), 0, False), method, p, n)
+
+    def ask(self, int kind, bytes body not None, done, uint32_t user=USER_NODE) -> None:
+        """Queues a request of one of the three kinds. `done(code, body)` is called once."""
+        if kind not in KINDS:
+            done(CODE_UNKNOWN_KIND, b"")
+            return
+        self.last_callback += 1
+        self.callbacks[self.last_callback] = done
+        self.enqueue(Request(Call(0, 0), self.last_callback, user, 0, False), KINDS.index(kind),
+                     body, len(body))
+
+    cdef int enqueue(self, Request r, int method, const uint8_t *p, size_t n) except -1:
+        cdef LeaseReq decoded
+        cdef int code = decode_lease(p, n, &decoded)
+        if code or self.open_count >= self.most or method == KEEP_ALIVE and self.is_full(r):
+            return self.refuse(r, code or CODE_TOO_MANY_REQUESTS)
+        r.lease = decoded.id
+        r.keys = decoded.keys
+        self.queued[method].push_back(r)
+        self.keep_alives += method == KEEP_ALIVE
+        self.open_count += 1
         if not self.awake:
             self.awake = True
             self.wake()
         return 0
 
     cdef int on_half_close(self, Call call, int method) except -1:
-        it = self.streams.find(key_of(call))
-        if it == self.streams.end():
-            return 0
-        if self.streams[key_of(call)].owed:
+        if self.streams.count(key_of(call)):
             self.streams[key_of(call)].half_closed = True
-            return 0
-        self.streams.erase(key_of(call))
-        return self.calls.finish(call, GRPC_OK, NULL, 0)
+            if self.streams[key_of(call)].pending == 0:
+                self.finish(call, CODE_OK)
+        return 0
 
     cdef int on_gone(self, Call call, int method) except -1:
         self.streams.erase(key_of(call))
         return 0
 
-    cdef int owe_less(self, const Asker *a) except -1:
-        """One answer less is owed to a stream, which ends when that was the last."""
-        cdef Stream *s
-        it = self.streams.find(key_of(a.call))
-        if it == self.streams.end():
-            return 0
-        s = &self.streams[key_of(a.call)]
-        s.owed -= 1
-        if s.owed == 0 and s.half_closed:
-            self.streams.erase(key_of(a.call))
-            self.calls.finish(a.call, GRPC_OK, NULL, 0)
-        return 0
-
-    # --- from Python
-
-    def ask(self, int kind, bytes body not None, done, uint32_t user=USER_NODE) -> None:
-        """A LeaseKeepAlive, LeaseTimeToLive or LeaseLeases request: `done(code, body)` once."""
-        cdef LeaseReq req
-        cdef Asker a
-        cdef int method
-        cdef int code = decode_lease(<const uint8_t *>PyBytes_AS_STRING(body), len(body), &req)
-        if kind == KIND_LEASE_KEEP_ALIVE:
-            method = KEEP_ALIVE
-        elif kind == KIND_LEASE_TIME_TO_LIVE:
-            method = TIME_TO_LIVE
-        elif kind == KIND_LEASE_LEASES:
-            method = LEASES
-        else:
-            method = -1
-            code = CODE_UNKNOWN_KIND
-        if code == CODE_OK and self.waiting >= self.most:
-            code = CODE_TOO_MANY_REQUESTS
-        if code != CODE_OK:
-            done(code, b"")
-            return
-        a.call.number = a.call.generation = 0
-        a.user = user
-        a.id = <uint64_t>req.id
-        a.keys = req.keys and method == TIME_TO_LIVE
-        a.local = self.next_local
-        self.next_local = self.next_local % 0xFFFFFFF0u + 1
-        self.locals[a.local] = done
-        self.keep_alives += method == KEEP_ALIVE
-        self.gathered[method].push_back(a)
-        self.waiting += 1
-        if not self.awake:
-            self.awake = True
-            self.wake()
-
-    # --- to consensus
+    # --- frames to and from consensus -----------------------------------------------------------
 
     @property
     def wants_turn(self):
-        """Whether something gathered, or waits for this gateway's map."""
-        return self.awake or len(self.late) > 0
-
-    @property
-    def open_count(self):
-        """Questions that are gathered or asked."""
-        return self.waiting
+        """Whether requests are queued or replies are waiting for this member's map."""
+        return self.awake or len(self.replied) > 0
 
     def take_questions(self, RangeReader reader, uint64_t term):
-        """[(KIND_LEASE_*, payload)] of all that gathered; `reader`: this gateway's map, None while
-        there is none."""
+        """Returns the queued requests as [(KIND_LEASE_*, payload)] to send to consensus.
+
+        `reader` reads this member's map. It is None while there is no map.
+        """
         cdef Batch batch
-        cdef uint8_t *d
-        cdef size_t i, n
         cdef int method
         self.awake = False
         self.head.raft_term = term
+        if reader is not None and not self.queued[KEEP_ALIVE].empty():
+            self.admission.look(reader)
+            if self.admission.on:
+                self.refuse_forbidden(reader)
         out = []
-        for method in range(3):
-            n = self.gathered[method].size()
-            if n == 0:
+        for method in range(len(KINDS)):
+            if self.queued[method].empty():
                 continue
             batch = Batch()
-            batch.kind = KIND_OF[method]
-            batch.token = self.next_token
+            batch.method = method
             batch.revision = <int64_t>reader.heads.revision if reader is not None else 0
-            batch.askers.swap(self.gathered[method])
-            if method == KEEP_ALIVE and reader is not None:
-                self.admission.use(reader)
-                if self.admission.on:
-                    n = self.check(batch, reader)
-                    if n == 0:
-                        continue
-            batch.payload = PyBytes_FromStringAndSize(
-                NULL, 8 + (8 * n if method != LEASES else 0))
-            d = <uint8_t *>PyBytes_AS_STRING(batch.payload)
-            kv_store_u64(d, self.next_token)
+            batch.requests.swap(self.queued[method])
+            kv_put_u64(&self.scratch, self.next_token)
             if method != LEASES:
-                for i in range(n):
-                    kv_store_u64(d + 8 + 8 * i, batch.askers[i].id)
-                    if batch.askers[i].keys:
-                        batch.keys = True
-            self.open[self.next_token] = batch
+                for r in batch.requests:
+                    kv_put_u64(&self.scratch, r.lease)
+            batch.payload = self.take_scratch()
+            self.sent[self.next_token] = batch
             self.next_token += 1
-            out.append((batch.kind, batch.payload))
+            out.append((KINDS[method], batch.payload))
         return out
 
-    cdef int check(self, Batch batch, RangeReader reader) except -1:
-        """Refuses keep-alives of who may not; how many are left."""
-        cdef vector[Asker] asked
-        cdef Asker a
+    cdef bytes take_scratch(self):
+        if self.scratch.err:
+            raise MemoryError
+        data = self.scratch.p[:self.scratch.n]
+        kv_buf_trim(&self.scratch, SCRATCH_KEEP)
+        return data
+
+    cdef int refuse_forbidden(self, RangeReader reader) except -1:
+        """Refuses the queued keep-alives whose users lack permission."""
+        cdef vector[Request] requests
         cdef int code
-        asked.swap(batch.askers)
-        for a in asked:
-            code = self.admission.lease(reader, a.user, <int64_t>a.id, True)
+        requests.swap(self.queued[KEEP_ALIVE])
+        for r in requests:
+            code = self.admission.lease(reader, r.user, r.lease, True)
             if code == CODE_OK:
-                batch.askers.push_back(a)
-                continue
-            self.waiting -= 1
-            if not a.local:
-                self.streams.erase(key_of(a.call))
-            self.refuse(&a, code)
-        return <int>batch.askers.size()
+                self.queued[KEEP_ALIVE].push_back(r)
+            else:
+                self.open_count -= 1
+                self.refuse(r, code)
+        return 0
 
     def questions_again(self):
-        """Everything that was asked and not answered, for a new consensus."""
+        """Returns all unanswered frames, to be resent after consensus has restarted."""
         cdef Batch batch
-        return [(batch.kind, batch.payload) for batch in self.open.values()]
+        return [(KINDS[batch.method], batch.payload) for batch in self.sent.values()]
 
     def give_up(self, uint64_t below, int code) -> None:
-        """What was asked with a token below `below` and is not answered ends with `code`; a
-        stream of keep-alives as a whole, as etcd's does."""
+        """Refuses the unanswered batches with a token below `below`. As in etcd, a refused
+        keep-alive ends its whole stream."""
         cdef Batch batch
-        for token in [t for t in self.open if t < below]:
-            self.refuse_batch(self.open.pop(token), code)
-        late, self.late = self.late, []
-        for item in late:
-            batch = item
-            if batch.token < below:
-                self.refuse_batch(batch, code)
-            else:
-                self.late.append(batch)
-
-    cdef int refuse_batch(self, Batch batch, int code) except -1:
-        cdef size_t i
-        cdef Asker *a
-        self.waiting -= batch.askers.size()
-        for i in range(batch.askers.size()):
-            a = &batch.askers[i]
-            if not a.local:
-                if not self.calls.alive(a.call):
-                    continue
-                self.streams.erase(key_of(a.call))
-            self.refuse(a, code)
-        return 0
-
-    # --- answers
+        for batches in (self.sent, self.replied):
+            for batch in [batches.pop(token) for token in list(batches) if token < below]:
+                self.open_count -= batch.requests.size()
+                for r in batch.requests:
+                    self.refuse(r, code)
 
     def on_answer(self, bytes payload not None) -> None:
-        """KEPT, LEASE_TIMES_OK or LEASE_IDS_OK. DecodeError when it isn't well-formed."""
-        cdef const uint8_t *p = <const uint8_t *>PyBytes_AS_STRING(payload)
-        cdef size_t n = <size_t>PyBytes_GET_SIZE(payload), askers
-        cdef Batch batch
+        """Handles KEPT, LEASE_TIMES_OK or LEASE_IDS_OK. Raises DecodeError if it is malformed."""
+        cdef size_t n = len(payload)
         if n < HEAD_BYTES:
-            raise DecodeError("an answer about leases has no head")
-        found = self.open.pop(kv_load_u64(p), None)
-        if found is None:
-            return                        # asked again of a consensus that had it already
-        batch = found
-        askers = batch.askers.size()
-        if batch.kind == KIND_LEASE_KEEP_ALIVE:
-            if n != HEAD_BYTES + 8 * askers:
-                raise DecodeError("KEPT has another length than what was asked")
-            self.answer_kept(batch, p + HEAD_BYTES)
-        elif batch.kind == KIND_LEASE_TIME_TO_LIVE:
-            if n != HEAD_BYTES + 16 * askers:
-                raise DecodeError("LEASE_TIMES_OK has another length than what was asked")
-        if batch.kind == KIND_LEASE_KEEP_ALIVE:
-            self.waiting -= askers
+            raise DecodeError("a lease reply is shorter than its header")
+        cdef Batch batch = self.sent.pop(kv_load_u64(payload), None)
+        if batch is None:
+            return                        # the batch was given up, or sent and answered twice
+        if batch.method == KEEP_ALIVE and n != HEAD_BYTES + 8 * batch.requests.size():
+            raise DecodeError("the length of KEPT does not match its request")
+        if batch.method == TIME_TO_LIVE and n != HEAD_BYTES + 16 * batch.requests.size():
+            raise DecodeError("the length of LEASE_TIMES_OK does not match its request")
+        batch.reply = payload
+        if batch.method == KEEP_ALIVE:
+            self.answer_batch(batch, None)
         else:
-            batch.answer = payload
-            self.late.append(batch)
+            self.replied[kv_load_u64(payload)] = batch
 
     def serve_late(self, RangeReader reader not None):
-        """Questions whose index is applied in the reader's snapshot; whether some are left.
+        """Answers the batches whose index the snapshot includes. Returns whether others remain.
 
-        CorruptionError when an attached key can't be read.
+        Raises CorruptionError if an attached key cannot be read.
         """
         cdef Batch batch
-        late, self.late = self.late, []
-        self.admission.use(reader)
-        for item in late:
-            batch = item
-            if kv_load_u64(<const uint8_t *>PyBytes_AS_STRING(batch.answer) + 8) \
-                    > reader.heads.applied_index:
-                self.late.append(batch)
-                continue
-            self.waiting -= batch.askers.size()
-            if batch.kind == KIND_LEASE_TIME_TO_LIVE:
-                self.answer_times(batch, reader)
+        self.admission.look(reader)
+        for token, batch in list(self.replied.items()):
+            if kv_load_u64(<const uint8_t *>batch.reply + 8) <= reader.heads.applied_index:
+                self.answer_batch(self.replied.pop(token), reader)
+        return len(self.replied) > 0
+
+    # --- responses ------------------------------------------------------------------------------
+
+    cdef bint is_full(self, Request r) noexcept:
+        """Whether the client is gone or is not reading its responses."""
+        return not r.callback and self.calls.space(r.call) <= 0
+
+    cdef int finish(self, Call call, int code) except -1:
+        cdef bint streaming = self.streams.erase(key_of(call))
+        return self.calls.finish_code(call, code, streaming)
+
+    cdef int refuse(self, Request r, int code) except -1:
+        if not r.callback:
+            return self.finish(r.call, code)
+        self.callbacks.pop(r.callback)(code, b"")
+        return 0
+
+    cdef kv_buf *open_response(self, Request r, int64_t revision) except NULL:
+        cdef kv_buf *out = &self.scratch if r.callback else self.calls.begin_message(r.call)
+        self.head.revision = revision
+        put_header(out, &self.head)
+        return out
+
+    cdef int close_response(self, Request r) except -1:
+        cdef Stream *s
+        if r.callback:
+            self.callbacks.pop(r.callback)(CODE_OK, self.take_scratch())
+            return 0
+        self.calls.end_message(r.call)
+        if self.streams.count(key_of(r.call)):
+            s = &self.streams[key_of(r.call)]
+            s.pending -= 1
+            if s.pending or not s.half_closed:
+                return 0
+        return self.finish(r.call, CODE_OK)
+
+    cdef int answer_batch(self, Batch batch, RangeReader reader) except -1:
+        cdef const uint8_t *p = <const uint8_t *>batch.reply + HEAD_BYTES
+        cdef size_t i
+        cdef Request r
+        self.open_count -= batch.requests.size()
+        for i in range(batch.requests.size()):
+            r = batch.requests[i]
+            if batch.method == KEEP_ALIVE:
+                put_lease_response(
+                    self.open_response(r, batch.revision), r.lease, kv_load_u64(p + 8 * i))
+                self.close_response(r)
+            elif self.is_full(r):
+                self.refuse(r, CODE_TOO_MANY_REQUESTS)
+            elif batch.method == TIME_TO_LIVE:
+                self.answer_time(r, reader, kv_load_u64(p + 16 * i), kv_load_u64(p + 16 * i + 8))
             else:
-                self.answer_ids(batch, reader)
-        return len(self.late) > 0
-
-    cdef bint no_room(self, Asker *a) except? True:
-        """Whether a client has gone, or is refused because it does not read its answers."""
-        if a.local or self.calls.room(a.call) > 0:
-            return False
-        self.refuse(a, CODE_TOO_MANY_REQUESTS)
-        return True
-
-    cdef kv_buf *open_answer(self, const Asker *a) except NULL:
-        if a.local:
-            kv_buf_clear(&self.scratch)
-            return &self.scratch
-        return self.calls.begin_message(a.call)
-
-    cdef int close_answer(self, const Asker *a, int method) except -1:
-        if a.local:
-            if self.scratch.err:
-                raise MemoryError
-            done = self.locals.pop(a.local)
-            done(CODE_OK, (<char *>self.scratch.p)[:self.scratch.n])
-            kv_buf_trim(&self.scratch, SCRATCH_KEEP)
-            return 0
-        self.calls.end_message(a.call)
-        if method != KEEP_ALIVE:
-            self.calls.finish(a.call, GRPC_OK, NULL, 0)
+                self.answer_ids(r, reader, batch.revision, p, (len(batch.reply) - HEAD_BYTES) // 8)
         return 0
 
-    cdef int refuse(self, Asker *a, int code) except -1:
-        cdef Status s
-        if a.local:
-            self.locals.pop(a.local)(code, b"")
-            return 0
-        s = status_of(code)
-        return self.calls.finish(a.call, s.grpc, s.text, s.n)
-
-    cdef int answer_kept(self, Batch batch, const uint8_t *p) except -1:
-        cdef size_t i
-        cdef kv_buf *out
-        cdef Asker *a
-        self.head.revision = batch.revision
-        for i in range(batch.askers.size()):
-            a = &batch.askers[i]
-            if not a.local and not self.calls.alive(a.call):
-                continue
-            out = self.open_answer(a)
-            put_compact_response(out, &self.head)
-            put_lease_response(out, <int64_t>a.id, <int64_t>kv_load_u64(p + 8 * i))
-            self.close_answer(a, KEEP_ALIVE)
-            if not a.local:
-                self.owe_less(a)
-        return 0
-
-    cdef int answer_times(self, Batch batch, RangeReader reader) except -1:
-        cdef const uint8_t *p = <const uint8_t *>PyBytes_AS_STRING(batch.answer) + HEAD_BYTES
-        cdef int64_t left, granted
-        cdef size_t i
-        cdef kv_buf *out
-        cdef Asker *a
-        cdef int code
-        self.head.revision = <int64_t>reader.heads.revision
-        for i in range(batch.askers.size()):
-            a = &batch.askers[i]
-            if self.no_room(a):
-                continue
-            code = self.admission.lease(reader, a.user, <int64_t>a.id, False) if a.keys else CODE_OK
-            if code:
-                self.refuse(a, code)
-                continue
-            left = <int64_t>kv_load_u64(p + 16 * i)
-            granted = <int64_t>kv_load_u64(p + 16 * i + 8)
-            out = self.open_answer(a)
-            put_compact_response(out, &self.head)
-            put_time_to_live(out, <int64_t>a.id, left, granted)
-            if a.keys and left >= 0:
-                self.put_keys(reader, <int64_t>a.id, out)
-            self.close_answer(a, TIME_TO_LIVE)
-        return 0
+    cdef int answer_time(self, Request r, RangeReader reader, int64_t left,
+                         int64_t granted) except -1:
+        cdef int code = self.admission.lease(reader, r.user, r.lease, False) if r.keys else CODE_OK
+        if code:
+            return self.refuse(r, code)
+        cdef kv_buf *out = self.open_response(r, reader.heads.revision)
+        put_time_to_live(out, r.lease, left, granted)
+        if r.keys and left >= 0:
+            self.put_keys(reader, r.lease, out)
+        return self.close_response(r)
 
     cdef int put_keys(self, RangeReader reader, int64_t id, kv_buf *out) except -1:
         cdef const uint8_t *p
@@ -437,7 +356,7 @@ cdef class LeaseCalls(Methods):
         try:
             rc = lease_keys(&reader.store.ops, reader.txn, id, &keys, &self.list, &count)
             if rc == REC_CORRUPT:
-                raise CorruptionError("the keys of a lease do not fit their records")
+                raise CorruptionError("the keys of a lease do not match their records")
             if rc == REC_NOMEM:
                 raise MemoryError
             if rc != REC_OK:
@@ -454,42 +373,23 @@ cdef class LeaseCalls(Methods):
             kv_buf_trim(&self.list, SCRATCH_KEEP)
         return 0
 
-    cdef int answer_ids(self, Batch batch, RangeReader reader) except -1:
-        cdef const uint8_t *p = <const uint8_t *>PyBytes_AS_STRING(batch.answer) + HEAD_BYTES
-        cdef size_t i, at, n = <size_t>PyBytes_GET_SIZE(batch.answer) - HEAD_BYTES
+    cdef int answer_ids(self, Request r, RangeReader reader, int64_t revision, const uint8_t *ids,
+                        size_t count) except -1:
+        cdef size_t i
         cdef int code
-        cdef kv_buf *out
-        cdef Asker *a
-        self.head.revision = batch.revision
-        for i in range(batch.askers.size()):
-            a = &batch.askers[i]
-            if self.no_room(a):
-                continue
-            code = CODE_OK
-            for at in range(0, n - n % 8, 8):
-                if code == CODE_OK and self.admission.on:
-                    code = self.admission.lease(reader, a.user, <int64_t>kv_load_u64(p + at), False)
-            if code:
-                self.refuse(a, code)
-                continue
-            out = self.open_answer(a)
-            put_compact_response(out, &self.head)
-            for at in range(0, n - n % 8, 8):
-                put_lease_status(out, <int64_t>kv_load_u64(p + at))
-            self.close_answer(a, LEASES)
-        return 0
+        if self.admission.on:
+            for i in range(count):
+                code = self.admission.lease(reader, r.user, kv_load_u64(ids + 8 * i), False)
+                if code:
+                    return self.refuse(r, code)
+        cdef kv_buf *out = self.open_response(r, revision)
+        for i in range(count):
+            put_lease_status(out, kv_load_u64(ids + 8 * i))
+        return self.close_response(r)
 
     def finish_streams(self) -> None:
-        """The gateway drains: keep-alive streams end, their clients go on elsewhere."""
-        cdef Status s = status_of(CODE_STOPPED)
-        cdef Call call
-        cdef vector[uint64_t] keys
-        cdef uint64_t key
-        for item in self.streams:
-            keys.push_back(item.first)
-        self.streams.clear()
-        for key in keys:
-            call.number = <uint32_t>(key >> 32)
-            call.generation = <uint32_t>key
-            if self.calls.alive(call):
-                self.calls.finish(call, s.grpc, s.text, s.n)
+        """Ends all keep-alive streams at shutdown, so that their clients move to other members."""
+        cdef unordered_map[uint64_t, Stream] streams
+        streams.swap(self.streams)
+        for entry in streams:
+            self.calls.finish_code(entry.second.call, CODE_STOPPED)

@@ -1,93 +1,97 @@
 # distutils: language = c++
-"""Streams of native clients: requests that get several answers, as Watch does.
+"""Streams of native clients: requests that get several responses, such as Watch.
 
-Role: a stream is a call of its RPC, made inside the process (`http2.pycalls`), so it is served and
-bounded by the same code as a call over gRPC and passes the same gate. Here its messages become
-answers of its connection, and the client's requests become its messages.
-Callers: nativerequests for what clients send; a flush of the streams gives them what was answered.
+Each stream is a local call (`http2.pycalls`) to the matching gRPC method, so it has the same
+implementation, limits and gate as a gRPC call. `nativerequests` passes in the client's requests.
+When the streams are flushed, the call's messages become responses on the connection.
 
 Invariants:
-  1. A stream gets answers while its connection has little that its client did not read
-     (`Conns.stream_room`), and while its own window is open. The rest waits in its call, which
-     bounds it and slows down nobody else.
-  2. A message of more than PART_BYTES goes in parts. Those of several streams may mix.
-  3. The last answer has neither ANSWER_MORE nor ANSWER_PART, and comes once.
+  1. A stream sends only while its connection has space (`Conns.stream_space`) and its own window is
+     open. Other output waits in its call, where it is bounded and delays no other stream.
+  2. A message above PART_BYTES is sent in parts. Parts of different streams may interleave.
+  3. Exactly one response, the last, has neither ANSWER_MORE nor ANSWER_PART.
 """
 
-from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from libc.string cimport memcpy
 
-from kvnode._core.bytes.buf cimport kv_load_be32
-from kvnode._core.codec.native cimport (
-    ANSWER_EXECUTED, ANSWER_MORE, ANSWER_PART, PART_BYTES, Item,
-)
-from kvnode._core.gateway.conns cimport Conn, Conns
-from kvnode._core.gateway.responses cimport ResponseWriter
-from kvnode._core.http2.calls cimport PREFIX_BYTES
-from kvnode._core.http2.pycalls cimport LocalReader, PyStreams
+from kvnode._core.codec.native cimport ANSWER_EXECUTED, ANSWER_MORE, ANSWER_PART, PART_BYTES
+from kvnode._core.gateway.conns cimport key_of
 from kvnode._core.http2.streams cimport Stream
 from kvnode._core.shared.codes cimport CODE_CANCELLED, KIND_WATCH
 
 from kvnode.base.codes import REQUESTS, code_of
 
 
-cdef class NativeStream(LocalReader):
-    """One of them."""
+cdef class NativeStream(LocalClient):
+    """One stream of a native connection."""
+
+    cdef NativeStreams table
+    cdef Conn *conn
+    cdef uint64_t key          # of the connection
+    cdef uint32_t id
+    cdef bint bounded          # the client set a window
+    cdef int64_t window        # bytes that may still be sent
+    cdef bint waiting          # in table.waiting
+
+    cdef int open(self, NativeStreams table, Conn *c, const Item *item) except -1:
+        self.table = table
+        self.conn = c
+        self.key = key_of(c)
+        self.id = item.id
+        self.bounded = item.window != 0
+        self.window = item.window
+        table.open.setdefault(self.key, {})[self.id] = self
+        c.streams += 1
+        cdef Stream *s = self.start(table.streams, table.paths[item.kind], c.account)
+        if s != NULL:
+            s.user = c.user
+            s.has_token = True
+            # A watch on a member without a leader would stall, and the client would not notice.
+            s.needs_leader = item.kind == KIND_WATCH
+            self.streams.open_call(s)
+        return 0
 
     cdef int drain(self, Stream *s) except -1:
         cdef Conns conns = self.table.conns
-        cdef uint8_t prefix[PREFIX_BYTES]
         cdef uint8_t *d
         cdef size_t n
-        if not conns.conns[self.conn].used or conns.key(self.conn) != self.key:
-            return 0                         # it went: the table's flush ends this one
+        if not self.conn.used or key_of(self.conn) != self.key:
+            return 0                         # the connection closed; the table's flush cleans up
         while s.queued:
-            if self.bounded and self.window <= 0 and not self.inside:
-                return 0                     # a message that has begun is not held up
-            if conns.stream_room(self.conn) <= 0:
-                if not self.waits:
-                    self.waits = True
+            if self.bounded and self.window <= 0 and self.left == 0:
+                return 0                     # the window applies only between messages
+            if conns.stream_space(self.conn) <= 0:
+                if not self.waiting:
+                    self.waiting = True
                     self.table.waiting.setdefault(self.key, []).append(self)
                 return 0
-            if not self.inside:
-                self.streams.take_out(s, prefix, PREFIX_BYTES)
-                self.left = kv_load_be32(prefix + 1)
-            n = min(min(self.left, s.queued), <size_t> PART_BYTES)
-            self.inside = n < self.left
-            if n == 0 and self.inside:
+            n = self.next_chunk(s, PART_BYTES)
+            if n == 0 and self.left:
                 break
-            d = conns.add_answer(self.conn, self.id, 0,
-                                 ANSWER_MORE | (ANSWER_PART if self.inside else 0), n)
-            self.streams.take_out(s, d, n)
-            self.left -= n
+            d = conns.add_response(self.conn, self.id, 0,
+                                   ANSWER_MORE | (ANSWER_PART if self.left else 0), n)
+            self.streams.take_output(s, d, n)
             self.window -= n
-        if s.finished and s.queued == 0:
-            text = s.text.p[:s.text.n].decode("utf-8", "replace") if s.text.n else ""
-            code, detail = code_of(s.status, text)
+        if s.finished:
+            code, detail = code_of(s.status, s.text.p[:s.text.n].decode("utf-8", "replace"))
             self.finish(code, detail.encode())
-            self.table.forget(self)
         return 0
 
     cdef int finish(self, int code, bytes detail) except -1:
-        """Its last answer."""
-        cdef const uint8_t *p = detail
-        cdef uint8_t *d = self.table.conns.add_answer(
+        """Sends the last response and removes the stream."""
+        cdef uint8_t *d = self.table.conns.add_response(
             self.conn, self.id, code, ANSWER_EXECUTED, len(detail))
-        memcpy(d, p, len(detail))
-        return 0
-
-    cdef int wake(self) except -1:
-        """It may have room again."""
-        cdef Stream *s = self.streams.streams[self.call.number]
-        self.waits = False
-        if s.used and s.generation == self.call.generation:
-            self.streams.touch(s)
-            self.streams.work()
-        return 0
+        memcpy(d, <char *> detail, len(detail))
+        del self.table.open[self.key][self.id]
+        self.conn.streams -= 1
+        if self.conn.streams == 0:
+            del self.table.open[self.key]
+            self.table.waiting.pop(self.key, None)
+        return self.release()
 
 
 cdef class NativeStreams(ResponseWriter):
-    """Those of all connections. It answers no request itself: it is a writer for its flush."""
+    """The streams of all connections. It is a ResponseWriter only so that it gets flushed."""
 
     def __cinit__(self, PyStreams streams not None, Conns conns not None):
         self.streams = streams
@@ -96,95 +100,53 @@ cdef class NativeStreams(ResponseWriter):
         self.open = {}
         self.waiting = {}
 
-    cdef bint knows(self, int kind) except -1:
-        return kind in self.paths
+    cdef object find(self, Conn *c, uint32_t id):
+        return self.open[key_of(c)].get(id) if c.streams else None
 
-    cdef NativeStream find(self, uint32_t conn, uint32_t id):
-        cdef dict mine = self.open.get(self.conns.key(conn))
-        return None if mine is None else mine.get(id)
-
-    cdef int take(self, uint32_t conn, const Item *item, const uint8_t *p) except -1:
-        cdef NativeStream r = self.find(conn, item.id)
-        cdef Stream *s
+    cdef int take(self, Conn *c, const Item *item, const uint8_t *p) except -1:
+        cdef NativeStream r = self.find(c, item.id)
         if r is None:
-            r = self.begin(conn, item)
-        s = self.streams.find(r.call)
+            r = NativeStream()
+            r.open(self, c, item)
+        cdef Stream *s = self.streams.find(r.call)
         if s == NULL:
-            return 0                         # its last answer is on its way
+            return 0                         # its last response is about to be sent
         r.feed(s, p, item.size)
-        if not s.finished and not self.streams.routes[s.route].client_streams:
+        if not s.finished and not s.route.client_streams:
             self.streams.half_close(s)
         return 0
 
-    cdef NativeStream begin(self, uint32_t conn, const Item *item):
-        cdef Conn *c = self.conns.conns[conn]
-        cdef NativeStream r = NativeStream.__new__(NativeStream)
-        cdef Stream *s
-        r.table = self
-        r.conn = conn
-        r.id = item.id
-        r.key = self.conns.key(conn)
-        r.bounded = item.window != 0
-        r.window = item.window
-        self.open.setdefault(r.key, {})[r.id] = r
-        c.streams += 1
-        s = self.streams.begin_local(self.paths[item.kind], c.account, r)
-        if s != NULL:
-            s.user = c.user
-            s.told = True
-            # Without a leader a member's watch would be silent, and the client would not know.
-            s.has_leader = item.kind == KIND_WATCH
-            self.streams.open_call(s)
-        return r
-
-    cdef int taken(self, uint32_t conn, uint32_t id, uint32_t n) except -1:
-        cdef NativeStream r = self.find(conn, id)
-        if r is None:
-            return 0
-        r.window += n
-        if r.window > 0:
-            r.wake()
+    cdef int widen(self, Conn *c, uint32_t id, uint32_t n) except -1:
+        cdef NativeStream r = self.find(c, id)
+        if r is not None:
+            r.window += n
+            if r.window > 0:
+                r.wake()
         return 0
 
-    cdef bint cancel(self, uint32_t conn, uint32_t id) except -1:
-        cdef NativeStream r = self.find(conn, id)
-        if r is None:
-            return False
-        r.finish(CODE_CANCELLED, b"")
-        self.end(r)
-        return True
-
-    cdef int forget(self, NativeStream r) except -1:
-        """It has had its last answer."""
-        cdef dict mine = self.open[r.key]
-        del mine[r.id]
-        if not mine:
-            del self.open[r.key]
-            self.waiting.pop(r.key, None)
-        self.conns.conns[r.conn].streams -= 1
-        return r.release()
-
-    cdef int end(self, NativeStream r) except -1:
-        """Its client wants no more."""
-        self.streams.gone(self.streams.streams[r.call.number])
-        return self.forget(r)
+    cdef bint cancel(self, Conn *c, uint32_t id) except -1:
+        cdef NativeStream r = self.find(c, id)
+        if r is not None:
+            r.finish(CODE_CANCELLED, b"")
+        return r is not None
 
     cdef bint flush(self) except? True:
-        """Ends the streams of connections that went; goes on with those that have room again. True
-        while any waits for that: libzmq does not say when it has sent something."""
+        """Ends the streams of closed connections and resumes those that have space again.
+
+        Returns True while any stream waits for space, because libzmq does not report progress.
+        """
         cdef NativeStream r
-        cdef size_t i
         cdef uint64_t key
-        for i in range(self.conns.ended.size()):
-            self.waiting.pop(self.conns.ended[i], None)
-            for r in self.open.pop(self.conns.ended[i], {}).values():
-                self.streams.gone(self.streams.streams[r.call.number])
+        for key in self.conns.ended:
+            self.waiting.pop(key, None)
+            for r in self.open.pop(key, {}).values():
                 r.release()
         self.conns.ended.clear()
         if not self.waiting:
             return False
         for key in list(self.waiting):
-            if self.conns.stream_room(<uint32_t> key) > 0:
+            if self.conns.stream_space(self.conns.conns[<uint32_t> key]) > 0:
                 for r in self.waiting.pop(key):
+                    r.waiting = False
                     r.wake()
         return True

@@ -1,34 +1,33 @@
 # distutils: language = c++
-"""Writes of a gateway: requests to proposals, results to answers. See proposer.pyx."""
+"""Turns a gateway's writes into proposals, and their results into responses. See proposer.pyx."""
 
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
-from libcpp.deque cimport deque
+from libcpp.set cimport set as ordered_set
 from libcpp.unordered_map cimport unordered_map
 from libcpp.vector cimport vector
 
 from kvnode._core.bytes.buf cimport kv_arena, kv_buf
-from kvnode._core.codec.envelope cimport Group
 from kvnode._core.gateway.accounts cimport Accounts, Account, Origin, Waiting
 from kvnode._core.gateway.admission cimport Admission
 from kvnode._core.gateway.compactionwaiters cimport CompactionWaiters
 from kvnode._core.gateway.readqueue cimport ReadQueue
-from kvnode._core.gateway.responses cimport OwnResponses, RequestHandle, ResponseWriters
+from kvnode._core.gateway.responses cimport RequestHandle, ResponseWriter, ResponseWriters
 
-# Whether requests of this kind go through the log as they are, with a session's outcome.
+# Whether requests of this kind go into the log unchanged, with an outcome that a session stores.
 cdef bint is_write(int kind) noexcept nogil
 
+# The clients that wait for the results of one group.
 cdef struct Slot:
     uint32_t number
-    bint used
-    uint32_t count
+    uint32_t count         # of requests; 0 if the slot is free
     uint64_t proposal
-    uint64_t sequence      # of the gateway's own session, 0: a client's
-    uint64_t since_ns      # when its proposal was begun; 0: its clients were told to wait no more
-    RequestHandle one
-    RequestHandle *many
+    uint64_t sequence      # in the gateway's own session; 0 for a client's session
+    uint64_t since_ns      # when its proposal was started; 0 once it was counted as failed
+    RequestHandle one      # if count is 1
+    RequestHandle *many    # otherwise
 
 cdef struct Proposal:
-    uint32_t left
+    uint32_t left          # unanswered groups
     uint64_t size
 
 
@@ -38,24 +37,23 @@ cdef class Proposer:
         Accounts accounts
         ReadQueue queue
         Admission admission
-        OwnResponses own
+        ResponseWriter own
         CompactionWaiters freed
         Slot *slots
         uint32_t slot_mask
         uint32_t slot_next
         uint32_t slots_used
         unordered_map[uint64_t, Proposal] proposals
-        vector[uint64_t] finished
-        deque[uint64_t] own_open
-        unordered_map[uint64_t, bint] own_done
-        list sealed            # (number, bytes) of proposals that became large
+        list finished
+        ordered_set[uint64_t] own_open     # unanswered sequences of the gateway's own session
+        list sealed            # (number, bytes) of complete proposals
         kv_buf batch
         uint32_t batch_groups
-        readonly uint8_t format  # of what is written: all members read it
+        readonly uint8_t format  # the format to write, which all members can read
         vector[RequestHandle] own_refs
         kv_buf own_body
         kv_arena arena
-        kv_buf grant           # a LeaseGrantRequest with what was added to it
+        kv_buf grant           # a completed LeaseGrantRequest
         uint64_t lease_seed
         int64_t lease_ttl_min
         uint64_t member
@@ -63,37 +61,35 @@ cdef class Proposer:
         uint64_t own_session
         uint64_t own_sequence
         uint64_t proposal_next
-        uint64_t since_ns      # when the proposal being gathered was begun
+        uint64_t since_ns      # when the current proposal was started
         uint64_t max_request
         uint64_t max_batch
         uint64_t soft_bytes
         int64_t max_txn_ops
-        int closed             # the code that requests are refused with; 0: they are taken
-        bint closed_to_all     # serializable reads, too
-        readonly bint session_ended    # the log keeps the own session no more: nothing is executed
+        int64_t response_max
+        int closed             # requests are refused with this code, unless it is 0
+        bint closed_to_all     # including serializable reads and Python's own
+        readonly bint session_ended    # the own session has expired, so nothing is executed
         readonly uint64_t open_bytes
-        readonly uint64_t reads
 
-    # Queues one key-value request; a CODE_ other than 0 refuses it here, and it is not kept.
-    # Bodies of other kinds are refused with CODE_UNKNOWN_KIND.
+    # Queues a key-value request, or returns the CODE_* that the caller must refuse it with.
+    # Returns CODE_UNKNOWN_KIND for all other kinds.
     cdef int take(self, const RequestHandle *ref, int kind, const Origin *origin, const uint8_t *p,
                   size_t n) except -1
-    # A write that was checked goes into the next proposal; False: it must wait for its client.
-    cdef bint begin(self, const RequestHandle *ref, int kind, const Origin *origin,
-                    const uint8_t *p, size_t n) except? True
+    # Returns the size of all unanswered requests: proposed writes, queued writes and reads.
+    cdef uint64_t held_bytes(self) noexcept nogil
+    cdef bint add_write(self, RequestHandle ref, int kind, const Origin *origin, const uint8_t *p,
+                        size_t n) except -1
     cdef int settle(self, RequestHandle *ref, int code, int state, const uint8_t *p,
                     size_t n) except -1
-    # A request that was checked elsewhere, as the gateway's own.
     cdef int add_own(self, const RequestHandle *ref, int kind, const uint8_t *p, size_t n) except -1
-    # Bytes of requests that are not answered: proposed, gathered, reads.
-    cdef uint64_t held_bytes(self) noexcept nogil
     cdef int complete_grant(self, const uint8_t **p, size_t *n) except -1
     cdef int64_t new_lease(self) noexcept nogil
     cdef Slot *new_slot(self) except NULL
-    cdef int open_batch(self) except -1
-    cdef int add_client_group(self, const RequestHandle *ref, int kind, const Origin *origin,
-                              const uint8_t *p, size_t n) except -1
+    cdef Slot *find_slot(self, uint32_t number) noexcept
+    cdef size_t open_group(self, const RequestHandle *refs, uint32_t count, Origin origin,
+                           uint8_t flags) except 0
     cdef int close_own(self) except -1
     cdef int seal(self) except -1
     cdef int end_slot(self, Slot *s) except -1
-    cdef void count_failed(self, Slot *s, const Group *g) noexcept nogil
+    cdef int fail(self, const unsigned char[::1] batch, int code, ResponseWriter writer) except -1

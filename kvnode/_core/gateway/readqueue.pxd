@@ -1,7 +1,8 @@
 # distutils: language = c++
-"""Reads of a gateway: their barrier, their answers. See readqueue.pyx."""
+"""Queues a gateway's reads for read barriers and answers them. See readqueue.pyx."""
 
-from libc.stdint cimport uint8_t, uint64_t
+from libc.stdint cimport int64_t, uint8_t, uint64_t
+from libcpp.vector cimport vector
 
 from kvnode._core.bytes.buf cimport kv_buf
 from kvnode._core.codec.etcdpb cimport RangeReq, RespHeader
@@ -12,7 +13,7 @@ from kvnode._core.gateway.responses cimport RequestHandle, ResponseWriter, Respo
 from kvnode._core.mvcc.ranges cimport RangeReader
 
 cdef enum:
-    READ_SERIALIZABLE = 1    # whatever this member has: no barrier
+    READ_SERIALIZABLE = 1    # needs no barrier
     READ_STREAM = 2          # a RangeStream
 
 cdef struct ReadItem:
@@ -21,12 +22,10 @@ cdef struct ReadItem:
     size_t at
     size_t n
 
-cdef struct ReadSet:
-    uint64_t since_ns      # when the first one came
+cdef cppclass ReadSet:
+    uint64_t since_ns      # when its first read arrived
     kv_buf bodies
-    size_t n
-    size_t cap
-    ReadItem *items
+    vector[ReadItem] items
 
 
 cdef class ReadQueue:
@@ -35,16 +34,17 @@ cdef class ReadQueue:
         Accounts accounts
         Admission admission
         ReadSet waiting
-        ReadSet gathering
+        ReadSet arriving
         ReadSet serial
         LongReads longs
         RespHeader head
 
-    # A checked Range request waits for its turn, and before it for its client.
+    # Queues a valid Range. If its client is full, it waits in the account first.
     cdef int add_read(self, const RequestHandle *ref, int flags, const uint8_t *p,
                       size_t n) except -1
-    cdef int gather(self, const RequestHandle *ref, int flags, const uint8_t *p, size_t n) except -1
-    # what reads that are not answered hold
+    cdef int enqueue(self, const RequestHandle *ref, int flags, const uint8_t *p,
+                     size_t n) except -1
+    # Returns the memory held by queued reads.
     cdef size_t bytes(self) noexcept nogil
     cdef int refuse_set(self, ReadSet *s, int code) except -1
     cdef int serve(self, RangeReader reader, ReadSet *s) except -1

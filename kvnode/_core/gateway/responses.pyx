@@ -1,54 +1,39 @@
-"""Response writers: where answers go, whichever way their requests came.
+"""Response writers: one interface for answering native clients, gRPC streams and Python.
 
-Role: `proposer` and `readqueue` answer native connections, gRPC streams and Python itself in the
-same words. A RequestHandle names the writer and, in the writer's own terms, the request.
-Caller: server/gateway/gateway puts the writers together and flushes them.
+`proposer` and `readqueue` answer through a RequestHandle, which names a writer and identifies the
+request to it. server/gateway/gateway creates the writers and flushes them.
 
 Invariants:
-  1. A RequestHandle outlives its client: a writer checks (`alive`) before it touches anything of
-     the client.
-  2. A writer's number is given once and never changes.
-  3. Between open_answer and close_answer of one request no other is opened on that writer.
+  1. A RequestHandle can outlive its client, so `alive` is checked before the client is touched.
+  2. A writer's number never changes.
+  3. A writer has at most one open response (`open_response`) at a time.
 """
 
-from libc.stdint cimport int64_t, uint8_t, uint64_t
-
-from kvnode._core.bytes.buf cimport kv_buf, kv_buf_free, kv_buf_trim
+from kvnode._core.bytes.buf cimport kv_buf_free, kv_buf_trim
+from kvnode._core.codec.envelope cimport STATE_REFUSED
 
 
 cdef class ResponseWriter:
-    """Abstract: an answer to nobody."""
+    """The abstract base class of response writers."""
 
-    cdef bint alive(self, const RequestHandle *ref) noexcept nogil:
+    cdef bint alive(self, const RequestHandle *ref) noexcept:
         return False
 
     cdef int answer(self, const RequestHandle *ref, int code, int state, const uint8_t *p,
                     size_t n) except -1:
         raise NotImplementedError
 
-    cdef kv_buf *open_answer(self, const RequestHandle *ref) except NULL:
+    cdef kv_buf *open_response(self, const RequestHandle *ref) except NULL:
         raise NotImplementedError
 
-    cdef int close_answer(self, const RequestHandle *ref, int code) except -1:
+    cdef int close_response(self, const RequestHandle *ref, int code) except -1:
         raise NotImplementedError
 
-    cdef int undo_answer(self, const RequestHandle *ref) except -1:
+    cdef int undo_response(self, const RequestHandle *ref) except -1:
         raise NotImplementedError
 
-    cdef int64_t room(self, const RequestHandle *ref) noexcept nogil:
-        return 1
-
-    cdef int begin_long(self, const RequestHandle *ref, uint64_t n) except -1:
-        raise NotImplementedError
-
-    cdef int add_long(self, const RequestHandle *ref, const uint8_t *p, size_t n) except -1:
-        raise NotImplementedError
-
-    cdef int end_long(self, const RequestHandle *ref, int code) except -1:
-        raise NotImplementedError
-
-    cdef int refuse_size(self, const RequestHandle *ref, uint64_t n, uint64_t most) except -1:
-        raise NotImplementedError
+    cdef int refuse(self, const RequestHandle *ref, int code, bytes detail=b"") except -1:
+        return self.answer(ref, code, STATE_REFUSED, detail, len(detail))
 
     cdef bint flush(self) except? True:
         return False
@@ -59,58 +44,54 @@ cdef class ResponseWriters:
 
     def __cinit__(self, Accounts accounts=None):
         self.accounts = Accounts() if accounts is None else accounts
-        self.kept = []
+        self.writers = []
 
     def add(self, ResponseWriter writer not None) -> None:
-        """Gives `writer` its number. Refs of it may be made from now on."""
-        assert self.count < WRITERS_MAX
-        writer.number = self.count
+        """Registers a writer. This must happen before it creates any RequestHandle."""
+        writer.number = len(self.writers)
         writer.accounts = self.accounts
-        self.table[self.count] = <PyObject *> writer
-        self.kept.append(writer)
-        self.count += 1
+        self.writers.append(writer)
 
     def flush(self) -> bool:
-        """Sends what has gathered anywhere; True: try again soon."""
-        cdef bint left = False
-        cdef uint32_t i
-        for i in range(self.count):
-            left = (<ResponseWriter> self.table[i]).flush() or left
-        return left
+        """Flushes all writers. Returns True if it must be called again soon."""
+        cdef bint retry = False
+        for writer in self.writers:
+            retry = (<ResponseWriter> writer).flush() or retry
+        return retry
 
 
 cdef class OwnResponses(ResponseWriter):
-    """Requests of Python's own; a RequestHandle's id is the caller's token."""
+    """Collects the responses to Python's requests. A RequestHandle's id is the caller's token."""
+
+    cdef kv_buf body
+    cdef list responses
 
     def __cinit__(self):
-        self.answers = []
+        self.responses = []
 
     def __dealloc__(self):
         kv_buf_free(&self.body)
 
-    cdef bint alive(self, const RequestHandle *ref) noexcept nogil:
+    cdef bint alive(self, const RequestHandle *ref) noexcept:
         return True
 
-    cdef kv_buf *open_answer(self, const RequestHandle *ref) except NULL:
+    cdef kv_buf *open_response(self, const RequestHandle *ref) except NULL:
         kv_buf_trim(&self.body, 1 << 20)
         return &self.body
 
-    cdef int close_answer(self, const RequestHandle *ref, int code) except -1:
+    cdef int close_response(self, const RequestHandle *ref, int code) except -1:
         return self.answer(ref, code, 0, self.body.p, 0 if code else self.body.n)
 
-    cdef int undo_answer(self, const RequestHandle *ref) except -1:
+    cdef int undo_response(self, const RequestHandle *ref) except -1:
         kv_buf_trim(&self.body, 1 << 20)
         return 0
 
     cdef int answer(self, const RequestHandle *ref, int code, int state, const uint8_t *p,
                     size_t n) except -1:
-        self.answers.append((ref.id, code, p[:n] if n else b""))
+        self.responses.append((ref.id, code, p[:n]))
         return 0
 
     def take_answers(self) -> list:
-        """[(token, code, body)] since the last call."""
-        if not self.answers:
-            return []
-        out = self.answers
-        self.answers = []
-        return out
+        """Returns [(token, code, body)] for the responses since the last call."""
+        responses, self.responses = self.responses, []
+        return responses

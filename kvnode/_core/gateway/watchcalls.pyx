@@ -1,186 +1,140 @@
-"""The Watch method: requests of clients to the hub, in etcd's words.
+# distutils: language = c++
+"""The Watch method: passes the clients' requests to the hub and responds as etcd does.
 
-Called by the floor below (h2.Http2, in tests localcalls.LocalCalls) for each message, and by the
-gateway's loop, `turn`, after its other work. A request is checked when it comes and waits in its
-stream's inbox for the next turn, which takes a snapshot first: so a watch made after a write was
-acknowledged begins behind it, whichever gateway acknowledged it.
+A request is validated when it arrives and then waits in its stream's inbox. The gateway calls
+`turn` after its other work, with a new snapshot. So a watch created after a write was acknowledged
+starts after that write, whichever gateway acknowledged it.
 
 Invariants:
-1. Requests of a stream are answered in their order; a watch's `created` precedes its events.
-2. A full stream's requests wait until it has room; beyond `inbox_max` bytes it is ended. So a
-   client that never reads costs bounded memory.
-3. What is deterministic in etcd 3.7.1 (v3rpc/watch.go) is so here: ids given or made, texts,
-   what a refused creation says, that a half-closed stream goes on getting events.
-4. No watch gets an event of a snapshot in which its user may not read its keys: it ends before.
+1. A stream's requests are answered in order, and a watch's `created` precedes its events.
+2. The requests of a full stream wait until it has space. The stream is ended if they exceed
+   `inbox_max` bytes, so a client that never reads costs bounded memory.
+3. The deterministic behaviour of etcd 3.7.1 (v3rpc/watch.go) is matched: watch ids, error texts,
+   the response to a refused creation, and events continuing on a half-closed stream.
+4. A watch ends before it would get events from a snapshot in which its user may not read its keys.
 
-Where etcd drops a progress request because one of the stream's watchers is behind, here it waits
-until none is.
+etcd drops a progress request if one of the stream's watchers lags. Here it waits until none does.
 """
 
-from libc.stdlib cimport free, realloc
-from libc.string cimport memmove, memset
+from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
+from libc.string cimport memmove
+from libcpp.list cimport list as linked_list
 
 from kvnode._core.bytes.buf cimport kv_buf_trim, kv_load_u32, kv_put_bytes, kv_put_u32
-from kvnode._core.bytes.buf cimport kv_slice
-from kvnode._core.codec.watchpb cimport WATCH_CANCEL, WATCH_CREATE, WATCH_PROGRESS, decode_watch
+from kvnode._core.bytes.slices cimport slice_of
+from kvnode._core.codec.watchpb cimport (
+    WATCH_CANCEL, WATCH_CREATE, WATCH_PROGRESS, WatchReq, decode_watch,
+)
 from kvnode._core.gateway.admission cimport Admission
+from kvnode._core.http2.calls cimport Call, Calls, Methods
 from kvnode._core.mvcc.ranges cimport RangeReader
-from kvnode._core.shared.codes cimport CODE_OK
-from kvnode._core.watch.watchgroup cimport DEAD, Watcher
-from kvnode._core.watch.watchhub cimport MADE, MADE_DUPLICATE, MADE_EMPTY_RANGE
-from kvnode._core.watch.watchindex cimport NODE_FROM
+from kvnode._core.shared.codes cimport CODE_MALFORMED, CODE_OK, CODE_TOO_MANY_REQUESTS
+from kvnode._core.watch.watchgroup cimport DEAD, Stream, Watcher
+from kvnode._core.watch.watchhub cimport WatchHub
 
 from kvnode.base.codes import STATUS
 
 cdef enum:
-    GRPC_RESOURCE_EXHAUSTED = 8
-    GRPC_INTERNAL = 13
-    TURN_REQUESTS = 2048         # of all streams, in one turn: about 1.5 ms
-
-cdef bytes COMPACTED = b"etcdserver: mvcc: required revision has been compacted"
-cdef bytes EMPTY_RANGE = b"mvcc: watcher range is empty"
-cdef bytes DUPLICATE = b"mvcc: duplicate watch ID provided on the WatchStream"
-cdef bytes TOO_MANY = b"etcdserver: too many requests"
-cdef bytes MALFORMED = (
-    b"grpc: failed to unmarshal the received message: proto: cannot parse invalid wire-format data"
-)
+    TURN_REQUESTS = 2048         # per turn, over all streams: about 1.5 ms
 
 
 cdef bytes reason_of(int code):
-    """A refusal as Go prints an error of gRPC; clientv3 looks for these words."""
+    """Formats a refusal as Go formats a gRPC error. clientv3 matches this text."""
     status, text = STATUS[code]
     name = "".join(word.title() for word in status.name.split("_"))
     return f"rpc error: code = {name} desc = {text}".encode()
 
 
 cdef class Watches(Methods):
-    """The watches of one gateway. One method, whatever number it is routed by."""
+    """The Watch streams of one gateway."""
+
+    cdef readonly WatchHub hub
+    cdef Calls calls
+    cdef Admission admission
+    cdef uint64_t epoch                  # the auth epoch in which permissions were last checked
+    cdef linked_list[Stream *] ready     # streams that need the next turn
+    cdef set progress_requests           # the call numbers of streams with an unanswered one
+    cdef size_t inbox_max
 
     def __cinit__(self, WatchHub hub not None, Admission admission=None, *,
                   size_t inbox_max=1 << 22):
         self.hub = hub
         self.admission = Admission() if admission is None else admission
         self.calls = hub.calls
-        self.asking = []
+        self.progress_requests = set()
         self.inbox_max = inbox_max
-
-    def __dealloc__(self):
-        free(self.streams)
 
     @property
     def wants_turn(self):
-        """Whether requests wait."""
-        return self.ready != NULL
+        """Whether a stream has queued requests or has just been unblocked."""
+        return not self.ready.empty()
 
     @property
     def idle(self):
-        """No stream is open: a turn would do nothing."""
-        return self.hub.streams == NULL
+        """Whether no stream is open, so that a turn would do nothing."""
+        return self.hub.streams.empty()
 
     def turn(self, RangeReader reader not None, unsigned long long now_us):
-        """One turn on the reader's snapshot: requests, then about 1 ms of events.
+        """Handles queued requests, then sends about 1 ms of events. Returns True if more is left.
 
-        The snapshot is to be younger than every request that waits; a reader without one takes it
-        here, and the caller closes it. True: there is more to do, call again soon. Blocking: no.
-        Errors: DiskError, CorruptionError (of the store's heads; damaged records end the watchers
-        they concern).
+        The reader's snapshot must be newer than every queued request. If the reader has none, one
+        is opened here and the caller closes it. Blocking: no.
+        Errors: DiskError, and CorruptionError for the store's metadata. A corrupt record only ends
+        the watchers that need it.
         """
         cdef Stream *s
-        cdef int left = TURN_REQUESTS
-        cdef bint more
-        self.hub.look(reader, now_us)
-        self.reader = reader
-        self.admission.use(reader)
+        cdef int budget = TURN_REQUESTS
+        cdef uint32_t number
+        self.hub.use(reader, now_us)
+        self.admission.look(reader)
         if self.epoch != self.admission.grants.epoch:
             self.epoch = self.admission.grants.epoch
             if self.admission.on:
                 self.end_forbidden()
-        while self.ready != NULL and left > 0:
-            s = self.ready
-            self.ready = s.ready_next
-            if self.ready == NULL:
-                self.ready_last = NULL
+        while not self.ready.empty() and budget > 0:
+            s = self.ready.front()
+            self.ready.pop_front()
             s.ready = False
-            left = self.take(s, left)
-        more = self.hub.run()
-        if self.asking:
-            self.answer_asking()
-        return more or self.ready != NULL
+            budget = self.serve_inbox(s, budget)
+        cdef bint more = self.hub.run()
+        if self.progress_requests:
+            for number in list(self.progress_requests):
+                if self.hub.answer_progress(self.hub.streams[number]):
+                    self.progress_requests.remove(number)
+        return more or not self.ready.empty()
 
     def finish_all(self, int status, bytes text not None):
-        """Ends every stream: the gateway is going away."""
-        cdef size_t i
-        for i in range(self.streams_cap):
-            if self.streams[i] != NULL:
-                self.end(self.streams[i], status, text)
+        """Ends every stream with this gRPC status."""
+        streams = self.hub.streams       # a copy
+        for entry in streams:
+            self.calls.finish(entry.second.call, status, text)
+            self.close(entry.second)
 
-    cdef int answer_asking(self) except -1:
-        cdef list waiting = []
-        cdef Stream *s
-        cdef size_t at
-        for at in self.asking:
-            s = <Stream *> at
-            if self.hub.answer_asked(s):
-                s.asked = False
-            else:
-                waiting.append(at)
-        self.asking = waiting
+    cdef Stream *find(self, Call call) noexcept:
+        if not self.hub.streams.count(call.number):
+            return NULL
+        cdef Stream *s = self.hub.streams[call.number]
+        return s if s.call.generation == call.generation else NULL
+
+    cdef int mark_ready(self, Stream *s) except -1:
+        if not s.ready:
+            s.ready = True
+            self.ready.push_back(s)
         return 0
 
-    cdef Stream *find(self, Call call) noexcept nogil:
-        cdef Stream *s
-        if call.number >= self.streams_cap:
-            return NULL
-        s = self.streams[call.number]
-        return s if s != NULL and s.call.generation == call.generation else NULL
-
-    cdef void make_ready(self, Stream *s) noexcept nogil:
+    cdef int close(self, Stream *s) except -1:
         if s.ready:
-            return
-        s.ready = True
-        s.ready_next = NULL
-        if self.ready_last != NULL:
-            self.ready_last.ready_next = s
-        else:
-            self.ready = s
-        self.ready_last = s
-
-    cdef void forget(self, Stream *s) noexcept:
-        """Out of this object's lists."""
-        cdef Stream **link = &self.ready
-        cdef Stream *last = NULL
-        self.streams[s.call.number] = NULL
-        if s.ready:
-            while link[0] != s:
-                last = link[0]
-                link = &link[0].ready_next
-            link[0] = s.ready_next
-            if self.ready_last == s:
-                self.ready_last = last
-        if s.asked:
-            self.asking.remove(<size_t> s)
-
-    cdef int end(self, Stream *s, int status, bytes text) except -1:
-        cdef Call call = s.call
-        self.forget(s)
+            self.ready.remove(s)
+        self.progress_requests.discard(s.call.number)
         self.hub.close(s)
-        self.calls.finish(call, status, text, len(text))
         return 0
 
     # --- upcalls --------------------------------------------------------------------------------
 
     cdef int on_open(self, Call call, int method) except -1:
-        cdef Stream **wider
-        cdef size_t cap = self.streams_cap
-        if call.number >= cap:
-            cap = call.number * 2 + 16
-            wider = <Stream **> realloc(self.streams, cap * sizeof(Stream *))
-            if wider == NULL:
-                raise MemoryError
-            memset(wider + self.streams_cap, 0, (cap - self.streams_cap) * sizeof(Stream *))
-            self.streams = wider
-            self.streams_cap = cap
-        self.streams[call.number] = self.hub.open(call)
+        cdef Stream *s = new Stream()
+        s.call = call
+        self.hub.streams[call.number] = s
         return 0
 
     cdef int on_message(self, Call call, int method, const uint8_t *p, size_t n) except -1:
@@ -189,9 +143,11 @@ cdef class Watches(Methods):
         if s == NULL:
             return 0
         if decode_watch(p, n, &q) != CODE_OK:
-            return self.end(s, GRPC_INTERNAL, MALFORMED)
+            self.close(s)
+            return self.calls.finish_code(call, CODE_MALFORMED, streaming=True)
         if s.inbox.n - s.inbox_at + n + 4 > self.inbox_max:
-            return self.end(s, GRPC_RESOURCE_EXHAUSTED, TOO_MANY)
+            self.close(s)
+            return self.calls.finish_code(call, CODE_TOO_MANY_REQUESTS)
         if s.inbox_at > s.inbox.n // 2:
             s.inbox.n -= s.inbox_at
             memmove(s.inbox.p, s.inbox.p + s.inbox_at, s.inbox.n)
@@ -200,44 +156,40 @@ cdef class Watches(Methods):
         kv_put_bytes(&s.inbox, p, n)
         if s.inbox.err:
             raise MemoryError
-        self.calls.keep(call, n + 4)
-        self.make_ready(s)
-        return 0
+        self.calls.charge(call, n + 4)
+        return self.mark_ready(s)
 
     cdef int on_gone(self, Call call, int method) except -1:
         cdef Stream *s = self.find(call)
-        if s != NULL:
-            self.forget(s)
-            self.hub.close(s)
-        return 0
+        return self.close(s) if s != NULL else 0
 
-    cdef int on_room(self, Call call, int method) except -1:
+    cdef int on_space(self, Call call, int method) except -1:
         cdef Stream *s = self.find(call)
         if s != NULL:
-            self.hub.on_room(s)
-            self.make_ready(s)           # for a turn, whatever waits
+            self.hub.resume(s)
+            self.mark_ready(s)           # even without requests, its watchers need a turn
         return 0
 
     # --- requests -------------------------------------------------------------------------------
 
-    cdef int take(self, Stream *s, int budget) except -1:
-        """Answers what waits, while there is room; what is left of the budget."""
+    cdef int serve_inbox(self, Stream *s, int budget) except -1:
+        """Answers up to `budget` requests while the stream has space. Returns the budget left."""
         cdef WatchReq q
         cdef uint32_t n
         while s.inbox_at < s.inbox.n and budget > 0:
-            if self.calls.room(s.call) <= 0:
-                return budget            # on_room makes it ready again
+            if self.calls.space(s.call) <= 0:
+                return budget            # on_space marks it ready again
             n = kv_load_u32(s.inbox.p + s.inbox_at)
             decode_watch(s.inbox.p + s.inbox_at + 4, n, &q)
             self.answer(s, &q)
             s.inbox_at += 4 + n
-            self.calls.keep(s.call, -<int64_t> (n + 4))
+            self.calls.charge(s.call, -<int64_t> (n + 4))
             budget -= 1
         if s.inbox_at == s.inbox.n:
             s.inbox_at = 0
             kv_buf_trim(&s.inbox, 1 << 14)
         else:
-            self.make_ready(s)
+            self.mark_ready(s)
         return budget
 
     cdef int answer(self, Stream *s, WatchReq *q) except -1:
@@ -246,54 +198,38 @@ cdef class Watches(Methods):
             return self.on_create(s, q)
         if q.kind == WATCH_CANCEL:
             if hub.cancel(s, q.watch_id):
-                hub.control(s, hub.revision, q.watch_id, False, True, 0, None)
-        elif q.kind == WATCH_PROGRESS and not s.asked:
-            s.asked = True
-            self.asking.append(<size_t> s)
+                hub.control(s, hub.revision, q.watch_id, False, True, 0, b"")
+        elif q.kind == WATCH_PROGRESS:
+            self.progress_requests.add(s.call.number)
         return 0
 
     cdef int end_forbidden(self) except -1:
-        """Users have changed: watches that may not go on end."""
-        cdef const uint8_t *zero = b"\0"
-        cdef Stream *s = self.hub.streams
-        cdef kv_slice end
+        """Cancels the watches whose users have lost permission to read their keys."""
+        cdef WatchHub hub = self.hub
         cdef Watcher *w
         cdef int code
-        while s != NULL:
-            w = s.first
-            while w != NULL:
-                if w.state != DEAD:
-                    end = w.node.end
-                    if w.node.kind == NODE_FROM:
-                        end.p = zero
-                        end.n = 1
-                    code = self.admission.read(
-                        self.reader, self.calls.user(s.call), w.node.key, end)
-                    if code:
-                        self.hub.kill(w)
-                        self.hub.control(s, self.hub.revision, w.id, False, True, 0,
-                                         reason_of(code))
-                w = w.stream_next
-            s = s.next
+        for stream in hub.streams:
+            for entry in stream.second.watchers:
+                w = entry.second
+                if w.state == DEAD:
+                    continue
+                code = self.admission.read(
+                    hub.reader, self.calls.user(w.stream.call), w.node.key, w.node.end)
+                if code:
+                    hub.kill(w)
+                    hub.control(w.stream, hub.revision, w.id, False, True, 0, reason_of(code))
         return 0
 
     cdef int on_create(self, Stream *s, WatchReq *q) except -1:
         cdef WatchHub hub = self.hub
-        cdef const uint8_t *zero = b"\0"
-        cdef bytes reason
-        cdef int64_t id = -1
-        cdef int made, code
+        cdef int code
         if q.key.n == 0:
-            q.key.p = zero
-            q.key.n = 1
+            q.key = slice_of(b"\0")
         if q.start_revision < 0:
-            return hub.control(s, hub.revision, -1, True, True, 0, COMPACTED)
-        code = self.admission.read(self.reader, self.calls.user(s.call), q.key, q.range_end)
-        if code:
-            return hub.control(s, hub.revision, -1, True, True, 0, reason_of(code))
-        made = hub.create(s, q, &id)
-        if made == MADE:
-            return hub.control(s, hub.revision, id, True, False, 0, None)
-        reason = (EMPTY_RANGE if made == MADE_EMPTY_RANGE
-                  else DUPLICATE if made == MADE_DUPLICATE else TOO_MANY)
-        return hub.control(s, hub.revision, -1, True, True, 0, reason)
+            error = b"etcdserver: mvcc: required revision has been compacted"
+        else:
+            code = self.admission.read(hub.reader, self.calls.user(s.call), q.key, q.range_end)
+            error = reason_of(code) if code else hub.create(s, q)
+        if error is not None:
+            return hub.control(s, hub.revision, -1, True, True, 0, error)
+        return hub.control(s, hub.revision, q.watch_id, True, False, 0, b"")

@@ -1,71 +1,78 @@
-"""What the code of a method and the HTTP/2 floor below it say to each other. See calls.pyx."""
+"""The interface between gRPC methods and the streams that carry their calls. See calls.pyx."""
 
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_buf
 
-# One stream, by value. A number is used again by later streams, with another generation.
+cdef enum:
+    PREFIX_BYTES = 5
+
+    GRPC_OK = 0
+    GRPC_CANCELLED = 1
+    GRPC_UNKNOWN = 2
+    GRPC_INVALID_ARGUMENT = 3
+    GRPC_DEADLINE_EXCEEDED = 4
+    GRPC_RESOURCE_EXHAUSTED = 8
+    GRPC_UNIMPLEMENTED = 12
+    GRPC_INTERNAL = 13
+    GRPC_UNAVAILABLE = 14
+    GRPC_CODES = 17
+
+# Identifies a stream. Later streams reuse the number with a higher generation.
 cdef struct Call:
     uint32_t number
     uint32_t generation
 
-# One encoded message, its gRPC prefix included, that several streams send: written once, never
-# changed, freed with its last holder.
+# Reference-counted bytes that several streams send.
 cdef struct Shared:
     uint32_t refs
-    uint32_t n             # bytes of data, the prefix of 5 included
+    uint32_t n
     uint8_t data[1]
 
-cdef Shared *shared_new(size_t n) noexcept nogil
-cdef void shared_hold(Shared *m) noexcept nogil
-cdef void shared_drop(Shared *m) noexcept nogil
-
-cdef enum:
-    PREFIX_BYTES = 5
+cdef Shared *shared_new(size_t n) except NULL
+cdef void shared_drop(Shared *m) noexcept
+cpdef tuple status_of(int code)
 
 
-# Downcalls: implemented by the HTTP/2 floor (h2.Http2), used by Methods. Each is harmless on a
-# stream that is gone.
+# Downcalls from methods to streams. Each does nothing if the stream is gone.
 cdef class Calls:
-    # whether the stream still takes messages
-    cdef bint alive(self, Call call) noexcept nogil
-    # the account of its client (accounts), and bytes more or less that a method keeps for the call
-    cdef uint32_t account(self, Call call) noexcept nogil
-    # who made it (gateway/admission)
-    cdef uint32_t user(self, Call call) noexcept nogil
-    cdef void keep(self, Call call, int64_t n) noexcept nogil
-    # bytes that it takes before it counts as full; <= 0: wait for on_room
-    cdef int64_t room(self, Call call) noexcept nogil
-    # a message of its own: append it to the buffer (after what is there), then end_message
+    # Whether the stream still accepts messages.
+    cdef bint alive(self, Call call) noexcept
+    # The number of the client's account (gateway/accounts).
+    cdef uint32_t account(self, Call call) noexcept
+    # The calling user (gateway/admission).
+    cdef uint32_t user(self, Call call) noexcept
+    # Charges the client for n bytes that the method holds for this call. A negative n refunds.
+    cdef void charge(self, Call call, int64_t n) noexcept
+    # Bytes that the stream accepts before it is full. If <= 0, wait for on_space.
+    cdef int64_t space(self, Call call) noexcept
+    # Returns a buffer to append one message to. Then call end_message or undo_message.
     cdef kv_buf *begin_message(self, Call call) except NULL
     cdef int end_message(self, Call call) except -1
-    # drops what begin_message opened
     cdef int undo_message(self, Call call) except -1
-    # a message that others send too: holds it until it is sent
-    cdef int send(self, Call call, Shared *m) except -1
-    # a message of two parts: a head of its own (n bytes without a prefix, copied), then what others
-    # send too: the bytes of tail behind its prefix. Holds tail until it is sent; tail's own prefix
-    # is not sent
+    # Sends a message made of `head`, which is copied, and `tail`, which is referenced until sent.
     cdef int send_tail(self, Call call, const uint8_t *head, size_t n, Shared *tail) except -1
-    # a message of n bytes that come in pieces, as room allows; the pieces sum up to n
+    # Starts a message of n bytes, which add_long supplies in chunks as space allows.
     cdef int begin_long(self, Call call, uint64_t n) except -1
     cdef int add_long(self, Call call, const uint8_t *p, size_t n) except -1
-    # the trailers, after all that was sent; the stream takes nothing more. on_gone does not follow
-    cdef int finish(self, Call call, int grpc_status, const uint8_t *text, size_t n) except -1
-    # Writes out what has gathered. True while something is left that waits for the transport.
+    # Queues the trailers after the messages and ends the call. on_gone does not follow.
+    cdef int finish(self, Call call, int grpc_status, bytes text) except -1
+    # Finishes with the status of a CODE_*. `streaming`: the method is not unary.
+    cdef int finish_code(self, Call call, int code, bint streaming=*) except -1
+    # Writes the queued output. Returns True if some is left.
     cdef bint flush(self) except? True
 
 
-# Upcalls: one object serves the methods that were routed to it, by their number.
+# Upcalls from streams to methods. `method` is the number that the method was routed with.
 cdef class Methods:
-    # headers came; no message yet
+    # The request headers have arrived.
     cdef int on_open(self, Call call, int method) except -1
-    # a whole message, unpacked. For a method whose client sends one message it comes once, and the
-    # client has half-closed by then
+    # A complete, decompressed message has arrived. Unless the client streams, this is called once,
+    # after the client has half-closed.
     cdef int on_message(self, Call call, int method, const uint8_t *p, size_t n) except -1
-    # the client sends no more (only for methods whose client streams)
+    # A streaming client has sent its last message.
     cdef int on_half_close(self, Call call, int method) except -1
-    # reset, deadline or connection lost: nothing is sent any more, forget the call
+    # The call was reset, refused, timed out or lost its connection. The method must forget it.
     cdef int on_gone(self, Call call, int method) except -1
-    # room() was <= 0 and is no longer
-    cdef int on_room(self, Call call, int method) except -1
+    # space() returned <= 0 earlier, and the stream has drained since.
+    cdef int on_space(self, Call call, int method) except -1

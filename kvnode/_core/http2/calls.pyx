@@ -1,40 +1,39 @@
-"""Calls and their methods: the border between gRPC streams and what answers them.
+"""The two abstract classes that connect gRPC streams with the code that serves them.
 
-Role: two abstract classes and the message that streams share. `h2.Http2` is the Calls of a
-gateway; the KV, watch and lease fronts are Methods; Python's own handlers stand behind one too.
-One thread only: everything runs on the gateway's loop.
+`h2.Http2` implements Calls. The KV, watch and lease services implement Methods, and so does the
+adapter for Python handlers. Everything runs on the gateway's event loop.
 
 Invariants:
-  1. After on_gone, or after finish, no upcall names that call again.
-  2. A Shared message is never changed once it was given to `send`.
+  1. After on_gone or finish, no upcall names that call again.
+  2. Shared bytes never change once they have been passed to `send_tail`.
 """
 
-from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport free, malloc
 
-from kvnode._core.bytes.buf cimport kv_buf
+from kvnode._core.shared.codes cimport CODE_COUNT, CODE_MALFORMED, CODE_OK
+
+from kvnode.base.codes import STATUS
+
+cdef list statuses = [(int(STATUS[code][0]), STATUS[code][1].encode()) for code in sorted(STATUS)]
+assert sorted(STATUS) == list(range(<int> CODE_COUNT))
 
 
-cdef Shared *shared_new(size_t n) noexcept nogil:
-    """A message of n bytes to be filled in at data + PREFIX_BYTES; NULL without memory."""
-    cdef Shared *m = <Shared *> malloc(sizeof(Shared) + PREFIX_BYTES + n)
+cpdef tuple status_of(int code):
+    """Returns (gRPC status, encoded text) for a CODE_*."""
+    return statuses[code] if 0 <= code < CODE_COUNT else (GRPC_INTERNAL, b"kvnode: unknown refusal")
+
+
+cdef Shared *shared_new(size_t n) except NULL:
+    """Allocates n bytes for the caller to fill. The caller holds the first reference."""
+    cdef Shared *m = <Shared *> malloc(sizeof(Shared) + n)
     if m == NULL:
-        return NULL
+        raise MemoryError
     m.refs = 1
-    m.n = <uint32_t> (n + PREFIX_BYTES)
-    m.data[0] = 0
-    m.data[1] = <uint8_t> (n >> 24)
-    m.data[2] = <uint8_t> (n >> 16)
-    m.data[3] = <uint8_t> (n >> 8)
-    m.data[4] = <uint8_t> n
+    m.n = <uint32_t> n
     return m
 
 
-cdef void shared_hold(Shared *m) noexcept nogil:
-    m.refs += 1
-
-
-cdef void shared_drop(Shared *m) noexcept nogil:
+cdef void shared_drop(Shared *m) noexcept:
     m.refs -= 1
     if m.refs == 0:
         free(m)
@@ -43,19 +42,19 @@ cdef void shared_drop(Shared *m) noexcept nogil:
 cdef class Calls:
     """The streams of a gateway, as their methods see them."""
 
-    cdef bint alive(self, Call call) noexcept nogil:
+    cdef bint alive(self, Call call) noexcept:
         return False
 
-    cdef uint32_t account(self, Call call) noexcept nogil:
+    cdef uint32_t account(self, Call call) noexcept:
         return 0
 
-    cdef uint32_t user(self, Call call) noexcept nogil:
+    cdef uint32_t user(self, Call call) noexcept:
         return 0
 
-    cdef void keep(self, Call call, int64_t n) noexcept nogil:
+    cdef void charge(self, Call call, int64_t n) noexcept:
         pass
 
-    cdef int64_t room(self, Call call) noexcept nogil:
+    cdef int64_t space(self, Call call) noexcept:
         return 0
 
     cdef kv_buf *begin_message(self, Call call) except NULL:
@@ -67,9 +66,6 @@ cdef class Calls:
     cdef int undo_message(self, Call call) except -1:
         raise NotImplementedError
 
-    cdef int send(self, Call call, Shared *m) except -1:
-        raise NotImplementedError
-
     cdef int send_tail(self, Call call, const uint8_t *head, size_t n, Shared *tail) except -1:
         raise NotImplementedError
 
@@ -79,15 +75,26 @@ cdef class Calls:
     cdef int add_long(self, Call call, const uint8_t *p, size_t n) except -1:
         raise NotImplementedError
 
-    cdef int finish(self, Call call, int grpc_status, const uint8_t *text, size_t n) except -1:
+    cdef int finish(self, Call call, int grpc_status, bytes text) except -1:
         raise NotImplementedError
+
+    cdef int finish_code(self, Call call, int code, bint streaming=False) except -1:
+        if code == CODE_OK:
+            return self.finish(call, GRPC_OK, b"")
+        status, text = status_of(code)
+        if code == CODE_MALFORMED:       # grpc-go's texts
+            status = GRPC_INTERNAL
+            text = (b"grpc: failed to unmarshal the received message" if streaming
+                    else b"grpc: error unmarshalling request")
+            text += b": proto: cannot parse invalid wire-format data"
+        return self.finish(call, status, text)
 
     cdef bint flush(self) except? True:
         raise NotImplementedError
 
 
 cdef class Methods:
-    """What answers the calls of some methods."""
+    """Serves the calls of one or more gRPC methods."""
 
     cdef int on_open(self, Call call, int method) except -1:
         return 0
@@ -101,5 +108,5 @@ cdef class Methods:
     cdef int on_gone(self, Call call, int method) except -1:
         return 0
 
-    cdef int on_room(self, Call call, int method) except -1:
+    cdef int on_space(self, Call call, int method) except -1:
         return 0

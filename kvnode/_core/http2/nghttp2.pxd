@@ -1,18 +1,16 @@
-"""What is used of nghttp2 (1.52 or newer), as its header declares it.
+"""Declarations of the parts of nghttp2 (1.52 or newer) that kvnode uses.
 
-Callbacks run with the GIL: they are only ever called below `nghttp2_session_mem_recv` and
-`nghttp2_session_mem_send`, which keep it.
+Callbacks hold the GIL: only `nghttp2_session_mem_recv` and `nghttp2_session_mem_send` call them,
+and neither releases it.
 """
 
-from libc.stdint cimport int32_t, uint8_t, uint32_t, uint64_t
+from libc.stdint cimport int32_t, uint8_t, uint32_t
 
 cdef extern from "<nghttp2/nghttp2.h>":
-    ctypedef struct nghttp2_session:
-        pass
-    ctypedef struct nghttp2_session_callbacks:
-        pass
-    ctypedef struct nghttp2_option:
-        pass
+    ctypedef struct nghttp2_session
+    ctypedef struct nghttp2_session_callbacks
+    ctypedef struct nghttp2_option
+    ctypedef struct nghttp2_priority_spec
 
     ctypedef struct nghttp2_nv:
         uint8_t *name
@@ -34,23 +32,11 @@ cdef extern from "<nghttp2/nghttp2.h>":
     ctypedef struct nghttp2_headers:
         int cat
 
-    ctypedef struct nghttp2_ping:
-        uint8_t opaque_data[8]
-
-    ctypedef struct nghttp2_data:
-        size_t padlen
-
-    ctypedef struct nghttp2_priority_spec:
-        pass
-
     ctypedef union nghttp2_frame:
         nghttp2_frame_hd hd
         nghttp2_headers headers
-        nghttp2_ping ping
-        nghttp2_data data
 
     ctypedef union nghttp2_data_source:
-        int fd
         void *ptr
 
     ctypedef ssize_t (*nghttp2_data_source_read_callback)(
@@ -67,8 +53,6 @@ cdef extern from "<nghttp2/nghttp2.h>":
         nghttp2_session *, uint8_t, int32_t, const uint8_t *, size_t, void *) noexcept
     ctypedef int (*nghttp2_on_stream_close_callback)(
         nghttp2_session *, int32_t, uint32_t, void *) noexcept
-    ctypedef int (*nghttp2_on_begin_headers_callback)(
-        nghttp2_session *, const nghttp2_frame *, void *) noexcept
     ctypedef int (*nghttp2_on_header_callback)(
         nghttp2_session *, const nghttp2_frame *, const uint8_t *, size_t, const uint8_t *, size_t,
         uint8_t, void *) noexcept
@@ -87,7 +71,7 @@ cdef extern from "<nghttp2/nghttp2.h>":
     void nghttp2_session_callbacks_set_on_stream_close_callback(
         nghttp2_session_callbacks *, nghttp2_on_stream_close_callback)
     void nghttp2_session_callbacks_set_on_begin_headers_callback(
-        nghttp2_session_callbacks *, nghttp2_on_begin_headers_callback)
+        nghttp2_session_callbacks *, nghttp2_on_frame_recv_callback)
     void nghttp2_session_callbacks_set_on_header_callback(
         nghttp2_session_callbacks *, nghttp2_on_header_callback)
     void nghttp2_session_callbacks_set_send_data_callback(
@@ -97,7 +81,6 @@ cdef extern from "<nghttp2/nghttp2.h>":
     void nghttp2_option_del(nghttp2_option *)
     void nghttp2_option_set_no_auto_window_update(nghttp2_option *, int)
     void nghttp2_option_set_no_closed_streams(nghttp2_option *, int)
-    void nghttp2_option_set_no_http_messaging(nghttp2_option *, int)
     void nghttp2_option_set_max_send_header_block_length(nghttp2_option *, size_t)
 
     int nghttp2_session_server_new2(
@@ -116,7 +99,6 @@ cdef extern from "<nghttp2/nghttp2.h>":
     int nghttp2_session_set_stream_user_data(nghttp2_session *, int32_t, void *)
     void *nghttp2_session_get_stream_user_data(nghttp2_session *, int32_t)
     int32_t nghttp2_session_get_last_proc_stream_id(nghttp2_session *)
-    int nghttp2_session_terminate_session(nghttp2_session *, uint32_t)
 
     int nghttp2_submit_settings(
         nghttp2_session *, uint8_t, const nghttp2_settings_entry *, size_t)
@@ -137,7 +119,6 @@ cdef extern from "<nghttp2/nghttp2.h>":
         NGHTTP2_FLAG_NONE
         NGHTTP2_FLAG_END_STREAM
         NGHTTP2_FLAG_ACK
-        NGHTTP2_FLAG_PADDED
 
         NGHTTP2_DATA
         NGHTTP2_HEADERS
@@ -146,7 +127,6 @@ cdef extern from "<nghttp2/nghttp2.h>":
         NGHTTP2_SETTINGS
         NGHTTP2_PING
         NGHTTP2_GOAWAY
-        NGHTTP2_WINDOW_UPDATE
 
         NGHTTP2_HCAT_REQUEST
 
@@ -162,11 +142,9 @@ cdef extern from "<nghttp2/nghttp2.h>":
         NGHTTP2_SETTINGS_ENABLE_PUSH
         NGHTTP2_SETTINGS_MAX_CONCURRENT_STREAMS
         NGHTTP2_SETTINGS_INITIAL_WINDOW_SIZE
-        NGHTTP2_SETTINGS_MAX_FRAME_SIZE
         NGHTTP2_SETTINGS_MAX_HEADER_LIST_SIZE
 
         NGHTTP2_NO_ERROR
-        NGHTTP2_PROTOCOL_ERROR
         NGHTTP2_INTERNAL_ERROR
         NGHTTP2_FRAME_SIZE_ERROR
         NGHTTP2_REFUSED_STREAM
@@ -176,6 +154,4 @@ cdef extern from "<nghttp2/nghttp2.h>":
         NGHTTP2_ERR_DEFERRED
         NGHTTP2_ERR_CALLBACK_FAILURE
         NGHTTP2_ERR_TEMPORAL_CALLBACK_FAILURE
-        NGHTTP2_ERR_NOMEM
         NGHTTP2_ERR_WOULDBLOCK
-        NGHTTP2_ERR_BAD_CLIENT_MAGIC

@@ -1,380 +1,293 @@
 # distutils: language = c++
-"""Calls that Python answers (PyCall) and calls that Python makes inside the process (LocalCall).
+"""Calls that Python serves (PyCall) and calls that Python makes inside the process (LocalCall).
 
-Role: the middle layer of the gRPC server. `route_python` lets a Python handler answer a method;
-`open_local` calls any routed method without a connection: the JSON gateway and tests do. One
-thread only.
+This is the middle layer of the gRPC server. `route_python` assigns a Python handler to a method.
+`open_local` calls any routed method without a connection, as the JSON gateway does.
 
 Invariants:
-  1. An exception of a handler ends its call with INTERNAL and is logged; the process goes on.
-  2. on_end of a local call comes exactly once, from a flush, and nothing after it; after `cancel`
-     it does not come.
+  1. An exception in a handler is logged and ends its call with INTERNAL. The process keeps running.
+  2. A flush calls a local call's on_end exactly once, as its last callback, unless the call was
+     cancelled.
 """
 
 import binascii
 import logging
-from base64 import b64decode
 
-from libc.stdint cimport uint8_t, uint32_t, uint64_t
-from libc.string cimport memcmp
+from cpython.bytes cimport PyBytes_FromStringAndSize
 
-from kvnode._core.bytes.buf cimport (
-    kv_buf_free, kv_buf_grow, kv_buf_trim, kv_load_be32, kv_load_u32, kv_put_bytes, kv_put_u32,
-    kv_store_be32,
-)
-from kvnode._core.gateway.accounts cimport Account
-from kvnode._core.http2.calls cimport PREFIX_BYTES, Call, Methods
-from kvnode._core.http2.streams cimport NO_ROUTE, Stream, Streams, is_token
-from kvnode._core.shared.codes cimport USER_STRANGERS, USER_UNKNOWN
+from kvnode._core.bytes.buf cimport kv_load_be32, kv_put_bytes
+from kvnode._core.bytes.slices cimport slice_of
+from kvnode._core.http2.calls cimport GRPC_INTERNAL, PREFIX_BYTES, Methods
+from kvnode._core.http2.streams cimport metadata_of, write_prefix
 
 log = logging.getLogger("gateway")
 
-cdef enum:
-    GOT_KEEP_BYTES = 65536
-    KEEP_META_BYTES = 4096
-    CODE_INTERNAL_ = 13
-    CODE_UNIMPLEMENTED_ = 12
+
+cdef dict decode_metadata(list pairs):
+    """Returns text values by name, or bytes for names that end in -bin.
+
+    The values of a repeated name are joined with commas. For -bin names the last value wins.
+    """
+    metadata = {}
+    for raw_name, value in pairs:
+        name = raw_name.decode("latin-1")
+        if name.endswith("-bin"):
+            try:
+                metadata[name] = binascii.a2b_base64(value + b"=" * ((4 - len(value) % 4) % 4))
+            except binascii.Error:
+                metadata[name] = value
+        elif name in metadata:
+            metadata[name] += "," + value.decode("latin-1")
+        else:
+            metadata[name] = value.decode("latin-1")
+    return metadata
 
 
 cdef class PyCall:
-    """One call of a method that Python answers. Set `on_message`, `on_half_close`, `on_gone`,
-    `on_room` in the handler."""
+    """One call of a method that Python serves. The handler sets the `on_*` callbacks."""
 
-    def __cinit__(self):
-        self.raw = b""
-
-    @property
-    def metadata(self) -> dict:
-        """What the client sent beside HTTP's own: text, or bytes for names in -bin. A name that
-        came several times has its values joined by a comma; of -bin the last one."""
-        cdef const uint8_t *p = self.raw
-        cdef const uint8_t *end = p + len(self.raw)
-        cdef uint32_t n, m
-        if self.pairs is not None:
-            return self.pairs
-        self.pairs = {}
-        while p < end:
-            n, m = kv_load_u32(p), kv_load_u32(p + 4)
-            name = p[8:8 + n].decode("latin-1")
-            value = p[8 + n:8 + n + m]
-            p += 8 + n + m
-            if name.endswith("-bin"):
-                try:
-                    self.pairs[name] = b64decode(value + b"=" * ((4 - len(value) % 4) % 4))
-                except binascii.Error:
-                    self.pairs[name] = value
-            elif name in self.pairs:
-                self.pairs[name] += "," + value.decode("latin-1")
-            else:
-                self.pairs[name] = value.decode("latin-1")
-        return self.pairs
+    cdef PyMethod method
+    cdef Call call
+    cdef readonly str path
+    cdef readonly dict metadata
+    cdef readonly bint done
+    cdef public object on_message
+    cdef public object on_half_close
+    cdef public object on_gone
+    cdef public object on_room
 
     @property
     def user(self) -> int:
-        """Who made it (gateway/admission); 0: nobody in particular."""
-        return self.streams.user(self.call)
-
-    @property
-    def alive(self) -> bool:
-        """Whether it still takes messages."""
-        return self.streams.alive(self.call)
+        """The calling user (gateway/admission), or 0 for an anonymous call."""
+        return self.method.streams.user(self.call)
 
     def room(self) -> int:
-        """Bytes that it takes before it counts as full; <= 0: wait for on_room."""
-        return self.streams.room(self.call)
+        """Returns the bytes that the call accepts before it is full. If <= 0, wait for on_room."""
+        return self.method.streams.space(self.call)
 
     def send(self, bytes message not None) -> None:
-        """One message; nothing happens once the call has ended."""
-        cdef const uint8_t *p = message
-        kv_put_bytes(self.streams.begin_message(self.call), p, len(message))
-        self.streams.end_message(self.call)
+        """Sends one message, unless the call has ended."""
+        kv_put_bytes(self.method.streams.begin_message(self.call), <char *> message, len(message))
+        self.method.streams.end_message(self.call)
 
     def finish(self, int status=0, str text="") -> None:
-        """Ends the call after what was sent. No callback follows."""
-        cdef bytes raw = text.encode()
-        cdef const uint8_t *p = raw
-        if self.done:
-            return
-        self.done = True
-        self.streams.python.calls.pop(self.call.number, None)
-        self.streams.finish(self.call, status, p, len(raw))
+        """Ends the call after the messages sent so far. No callback follows."""
+        cdef bytes encoded = text.encode()
+        if not self.done:
+            self.done = True
+            self.method.calls.pop(self.call.number, None)
+            self.method.streams.finish(self.call, status, encoded)
 
-    def _run(self, callback, *arguments):
-        if callback is None or self.done:
-            return
+    cdef int run(self, callback, tuple arguments=()) except -1:
         try:
-            callback(*arguments)
+            if callback is not None:
+                callback(*arguments)
         except Exception:
             log.exception("a handler failed", extra={"fields": {"method": self.path}})
-            self.finish(CODE_INTERNAL_, "kvnode: internal error, see the log of this member")
+            self.finish(GRPC_INTERNAL, "kvnode: internal error, see the log of this member")
+        return 0
 
 
-cdef class PyMethods(Methods):
-    """The methods that Python answers."""
+cdef class PyMethod(Methods):
+    """Adapts the upcalls of one method to its Python handler."""
 
-    cdef PyCall of(self, Call call):
-        cdef PyCall c = self.calls.get(call.number)
-        if c is None or c.call.generation != call.generation:
-            return None
-        return c
+    cdef Streams streams
+    cdef str path
+    cdef object handler
+    cdef dict calls            # the open PyCalls by stream number
+
+    def __cinit__(self, Streams streams, str path, handler):
+        self.streams = streams
+        self.path = path
+        self.handler = handler
+        self.calls = {}
 
     cdef int on_open(self, Call call, int method) except -1:
-        cdef PyCall c = PyCall.__new__(PyCall)
-        cdef Stream *s = self.streams.find(call)
-        c.streams = self.streams
+        cdef PyCall c = PyCall()
+        c.method = self
         c.call = call
-        if s != NULL and s.meta.n:
-            c.raw = s.meta.p[:s.meta.n]
-            if not USER_STRANGERS <= s.user < USER_UNKNOWN:      # else its token is still needed
-                kv_buf_trim(&s.meta, KEEP_META_BYTES)
-        path, handler = self.handlers[method]
-        c.path = path
+        c.path = self.path
+        c.metadata = decode_metadata(metadata_of(self.streams.find(call)))
         self.calls[call.number] = c
-        c._run(handler, c)
-        return 0
+        return c.run(self.handler, (c,))
 
     cdef int on_message(self, Call call, int method, const uint8_t *p, size_t n) except -1:
-        cdef PyCall c = self.of(call)
-        if c is not None:
-            c._run(c.on_message, p[:n] if n else b"")
-        return 0
+        cdef PyCall c = self.calls.get(call.number)
+        return 0 if c is None else c.run(c.on_message, (p[:n],))
 
     cdef int on_half_close(self, Call call, int method) except -1:
-        cdef PyCall c = self.of(call)
-        if c is not None:
-            c._run(c.on_half_close)
-        return 0
+        cdef PyCall c = self.calls.get(call.number)
+        return 0 if c is None else c.run(c.on_half_close)
 
     cdef int on_gone(self, Call call, int method) except -1:
-        cdef PyCall c = self.of(call)
+        cdef PyCall c = self.calls.pop(call.number, None)
         if c is not None:
-            del self.calls[call.number]
-            c._run(c.on_gone)
+            c.run(c.on_gone)
             c.done = True
         return 0
 
-    cdef int on_room(self, Call call, int method) except -1:
-        cdef PyCall c = self.of(call)
-        if c is not None:
-            c._run(c.on_room)
-        return 0
+    cdef int on_space(self, Call call, int method) except -1:
+        cdef PyCall c = self.calls.get(call.number)
+        return 0 if c is None else c.run(c.on_room)
 
 
-cdef class LocalReader:
-    """Abstract: who makes a call inside the process."""
+cdef class LocalClient:
+    """The abstract client side of a call made inside the process."""
 
-    cdef int drain(self, Stream *s) except -1:
-        raise NotImplementedError
+    cdef Stream *start(self, PyStreams streams, bytes path, Account *account) except? NULL:
+        """Returns a new stream to pass to `open_call`, or NULL if the path was refused."""
+        cdef Stream *s = streams.new_stream(account)
+        account.refs += 1
+        self.streams = streams
+        self.call = s.call
+        streams.local_clients[s.call.number] = self
+        s.route = streams.find_route(path)
+        if s.route == NULL:
+            streams.refuse_unknown(s, path)
+            return NULL
+        return s
 
     cdef int feed(self, Stream *s, const uint8_t *p, size_t n) except -1:
-        """One message of the client's."""
+        """Sends one request message."""
         cdef uint8_t prefix[PREFIX_BYTES]
-        prefix[0] = 0
-        kv_store_be32(prefix + 1, <uint32_t> n)
+        write_prefix(prefix, n)
         self.streams.feed(s, prefix, PREFIX_BYTES)
         return self.streams.feed(s, p, n)
 
+    cdef int drain(self, Stream *s) except -1:
+        """Is called by a flush when the stream has new output or has finished."""
+        raise NotImplementedError
+
+    cdef size_t next_chunk(self, Stream *s, size_t most) noexcept:
+        """Returns how many bytes of the current message the caller must now `take_output`.
+
+        The stream must have output. Afterwards `left` is 0 if the chunk completes its message.
+        """
+        cdef uint8_t prefix[PREFIX_BYTES]
+        if self.left == 0:
+            self.streams.take_output(s, prefix, PREFIX_BYTES)
+            self.left = kv_load_be32(prefix + 1)
+        cdef size_t n = min(self.left, s.queued, most)
+        self.left -= n
+        return n
+
+    cdef int wake(self) except -1:
+        """Makes the next flush call `drain`, unless the stream has been released."""
+        cdef Stream *s = self.streams.streams[self.call.number]
+        return self.streams.touch(s) if s.used and s.call.generation == self.call.generation else 0
+
     cdef int release(self) except -1:
-        """The call is over: its account loses a holder."""
+        """Cancels the call if it is still open, and frees its stream."""
         cdef Stream *s = self.streams.streams[self.call.number]
         cdef Account *account = s.account
-        self.streams.local_calls.pop(self.call.number, None)
+        self.streams.abandon(s)
+        del self.streams.local_clients[self.call.number]
         self.streams.release(s)
         self.streams.accounts.unref(account)
         return 0
 
 
-cdef class LocalCall(LocalReader):
-    """A call of one of this gateway's methods, made inside the process."""
+cdef class LocalCall(LocalClient):
+    """A call from Python to one of this gateway's methods."""
 
-    def __dealloc__(self):
-        kv_buf_free(&self.got)
+    cdef object on_message
+    cdef object on_end
+    cdef list chunks           # of the current response message
+    cdef bint paused
+    cdef bint draining
+    cdef readonly bint done
 
     def send(self, bytes message not None) -> None:
-        """One message of the client's."""
+        """Sends one request message."""
         cdef Stream *s = self.streams.find(self.call)
-        cdef const uint8_t *p = message
         if s != NULL:
-            self.feed(s, p, len(message))
+            self.feed(s, message, len(message))
 
     def half_close(self) -> None:
-        """The client sends no more."""
+        """Signals that no more request messages follow."""
         cdef Stream *s = self.streams.find(self.call)
         if s != NULL:
             self.streams.half_close(s)
 
     def cancel(self) -> None:
-        """Forgets the call: neither on_message nor on_end follows."""
-        cdef Stream *s
-        if self.done:
-            return
-        self.done = True
-        s = self.streams.streams[self.call.number]
-        self.streams.gone(s)
-        if not self.draining:
-            self.end()
+        """Cancels the call. Neither on_message nor on_end is called again."""
+        if not self.done:
+            self.done = True
+            if not self.draining:
+                self.release()
 
     def pause(self) -> None:
-        """No message from now on: they gather, and the call's room shrinks."""
+        """Stops delivering messages. They queue up in the stream until it is full."""
         self.paused = True
 
     def resume(self) -> None:
-        """Messages again, from the next flush on."""
-        cdef Stream *s
-        if self.paused and not self.done:
+        """Resumes delivery with the next flush."""
+        if self.paused:
             self.paused = False
-            s = self.streams.streams[self.call.number]
-            self.streams.touch(s)
-            self.streams.work()
+            self.wake()
 
-    def end(self):
-        cdef Account *account = self.streams.streams[self.call.number].account
-        self.release()
-        self.streams.accounts.close(account)
-        kv_buf_free(&self.got)
+    cdef int release(self) except -1:
+        self.streams.accounts.close(self.streams.streams[self.call.number].account)
+        self.chunks = []
+        return LocalClient.release(self)
 
     cdef int drain(self, Stream *s) except -1:
-        """Gives on the whole messages that are there, and the end behind them."""
-        cdef uint8_t *d
-        cdef uint64_t need
-        cdef size_t n
-        cdef int status
+        cdef bytes chunk
         self.draining = True
-        while not self.done and not self.paused:
-            n = s.queued
-            if n:
-                d = kv_buf_grow(&self.got, n)
-                if d == NULL:
-                    raise MemoryError
-                self.streams.take_out(s, d, n)
-            while not self.done and not self.paused and self.got.n - self.got_at >= PREFIX_BYTES:
-                d = self.got.p + self.got_at
-                need = kv_load_be32(d + 1)
-                if self.got.n - self.got_at < need + PREFIX_BYTES:
-                    break
-                message = d[PREFIX_BYTES:PREFIX_BYTES + need] if need else b""
-                self.got_at += need + PREFIX_BYTES
+        while s.queued and not self.done and not self.paused:
+            chunk = PyBytes_FromStringAndSize(NULL, self.next_chunk(s, s.queued))
+            self.streams.take_output(s, chunk, len(chunk))
+            self.chunks.append(chunk)
+            if self.left == 0:
+                message, self.chunks = b"".join(self.chunks), []
                 self.run(self.on_message, message)
-            if self.got_at == self.got.n:
-                self.got_at = 0
-                kv_buf_trim(&self.got, GOT_KEEP_BYTES)
-            if s.queued == 0:
-                break
-        if not self.done and not self.paused and s.finished and s.queued == 0:
+        if s.finished and not self.done and not self.paused:
             self.done = True
-            status = CODE_INTERNAL_ if s.broken else s.status
-            text = s.text.p[:s.text.n].decode("utf-8", "replace") if s.text.n else ""
-            self.run(self.on_end, status, text)
+            self.run(self.on_end, GRPC_INTERNAL if s.truncated else s.status,
+                     s.text.p[:s.text.n].decode("utf-8", "replace"))
         self.draining = False
-        if self.done:
-            self.end()
-        return 0
+        return self.release() if self.done else 0
 
     def run(self, callback, *arguments):
         try:
             callback(*arguments)
         except Exception:
-            log.exception("a caller failed")
+            log.exception("a callback of a local call failed")
             self.cancel()
 
 
 cdef class PyStreams(Streams):
-    """Streams, with Python's methods and calls."""
+    """Streams that also support Python handlers and local calls."""
 
     def __cinit__(self, **_):
-        self.python = PyMethods.__new__(PyMethods)
-        self.python.streams = self
-        self.python.handlers = []
-        self.python.calls = {}
-        self.local_calls = {}
+        self.local_clients = {}
 
     def route_python(self, str path not None, handler, bint client_streams=False,
                      bint server_streams=False) -> None:
-        """`handler(PyCall)` is called when the headers of a call of `path` have come."""
-        self.python.handlers.append((path, handler))
-        self.route(path.encode(), self.python, len(self.python.handlers) - 1, client_streams,
-                   server_streams, metadata=True)
+        """Calls `handler(PyCall)` whenever the headers of a call to `path` have arrived."""
+        self.route(path.encode(), PyMethod(self, path, handler), 0, client_streams, server_streams,
+                   metadata=True)
 
     def open_local(self, str path not None, on_message, on_end, dict metadata=None,
                    uint32_t user=0) -> LocalCall:
-        """A call of any routed method; `on_message(bytes)` per message, `on_end(status, text)`
-        once. Both come from a flush. user: who calls, unless a token in `metadata` says it."""
-        cdef LocalCall c = LocalCall.__new__(LocalCall)
-        cdef Stream *s
+        """Calls a routed method as `user`, or as the owner of a token in `metadata`.
+
+        Flushes call `on_message(bytes)` for each response and finally `on_end(status, text)`.
+        """
+        cdef LocalCall c = LocalCall()
         c.on_message = on_message
         c.on_end = on_end
-        s = self.begin_local(path.encode(), self.accounts.new_account(), c)
+        c.chunks = []
+        cdef Stream *s = c.start(self, path.encode(), self.accounts.new_account())
         if s != NULL:
             s.user = user
             for name, value in (metadata or {}).items():
-                self.put_pair(s, name, value)
+                key = name.lower().encode()
+                encoded = (binascii.b2a_base64(value, newline=False) if isinstance(value, bytes)
+                           else str(value).encode("latin-1", "replace"))
+                self.on_metadata(s, slice_of(key), slice_of(encoded))
             self.open_call(s)
         return c
 
-    cdef Stream *begin_local(self, bytes path, Account *account, LocalReader reader) except? NULL:
-        cdef Stream *s = self.new_stream(account)
-        cdef const uint8_t *p = path
-        account.refs += 1
-        reader.streams = self
-        reader.call = Call(s.number, s.generation)
-        s.local = True
-        self.local_calls[s.number] = reader
-        number = self.numbers.get(path)
-        if number is None:
-            self.unknown(s, p, len(path))
-            return NULL
-        s.route = number
-        return s
-
-    cdef int put_pair(self, Stream *s, str name, value) except -1:
-        cdef bytes key = name.lower().encode()
-        cdef bytes raw
-        cdef const uint8_t *p = key
-        cdef const uint8_t *q
-        if isinstance(value, bytes):
-            raw = binascii.b2a_base64(value, newline=False)
-        else:
-            raw = str(value).encode("latin-1", "replace")
-        q = raw
-        self.put_meta(s, p, len(key), q, len(raw))
-        return 0
-
-    cdef void put_meta(self, Stream *s, const uint8_t *name, size_t n, const uint8_t *value,
-                       size_t m) noexcept:
-        """Metadata of a call: kept if its method wants it."""
-        if s.route == NO_ROUTE:
-            return
-        if n == 9 and memcmp(name, b"hasleader", 9) == 0:
-            # etcd's clients send "true"; any other value asks nothing.
-            s.has_leader = m == 4 and memcmp(value, b"true", 4) == 0
-        if is_token(name, n):
-            s.told = True
-            s.user = self.admission.who(value, m, b"")
-        if self.routes[s.route].wants_meta or USER_STRANGERS <= s.user < USER_UNKNOWN:
-            self.add_meta(s, name, n, value, m)
-
-    cdef void add_meta(self, Stream *s, const uint8_t *name, size_t n, const uint8_t *value,
-                       size_t m) noexcept:
-        kv_put_u32(&s.meta, <uint32_t> n)
-        kv_put_u32(&s.meta, <uint32_t> m)
-        kv_put_bytes(&s.meta, name, n)
-        kv_put_bytes(&s.meta, value, m)
-
-    cdef int unknown(self, Stream *s, const uint8_t *path, size_t n) except -1:
-        """A path that nobody answers."""
-        cdef bytes whole = path[:n]
-        cdef bytes service, method
-        at = whole.rfind(b"/")
-        if at < 1 or whole[:1] != b"/":
-            return self.refuse(s, CODE_UNIMPLEMENTED_, b'malformed method name: "%s"' % whole)
-        service, method = whole[1:at], whole[at + 1:]
-        if whole[:at + 1] in self.services:
-            return self.refuse(s, CODE_UNIMPLEMENTED_,
-                               b"unknown method %s for service %s" % (method, service))
-        return self.refuse(s, CODE_UNIMPLEMENTED_, b"unknown service %s" % service)
-
     cdef int drain_local(self, Stream *s) except -1:
-        cdef LocalReader c = self.local_calls.get(s.number)
-        if c is not None and c.call.generation == s.generation:
-            c.drain(s)
-        return 0
+        return (<LocalClient> self.local_clients[s.call.number]).drain(s)

@@ -1,191 +1,169 @@
 # distutils: language = c++
-"""The table of streams below the calls. See streams.pyx."""
+"""The table of gRPC streams. See streams.pyx."""
 
 from libc.stdint cimport int32_t, int64_t, uint8_t, uint32_t, uint64_t
+from libc.string cimport memcmp, strlen
+from libcpp.deque cimport deque
 from libcpp.vector cimport vector
 
-from kvnode._core.bytes.buf cimport kv_buf
+from kvnode._core.bytes.buf cimport kv_buf, kv_slice
 from kvnode._core.gateway.accounts cimport Account, Accounts
 from kvnode._core.gateway.admission cimport Admission
-from kvnode._core.http2.calls cimport Call, Calls, Methods, Shared
+from kvnode._core.http2.calls cimport GRPC_CODES, Call, Calls, Methods, Shared
 
 cdef enum:
-    CODES = 17
     BUCKETS = 11
-    WHEEL_SLOTS = 4096
-    WHEEL_US = 10000
-    NO_ROUTE = -1
-    SLOW_MAX = 64
+    RESERVE_BYTES = 32768
 
-# A part of what a stream has to send.
-cdef struct Item:
-    Shared *m          # NULL: the next n bytes of the stream's own buffer
-    size_t at          # offset in m.data
-    size_t n
+# A run of a stream's output.
+cdef struct Segment:
+    Shared *shared             # NULL: the bytes are the next ones in Stream.out
+    size_t n                   # bytes left to send
 
-# What is counted of a method.
+# The metrics of a method. The fields are keys of `Streams.counters`.
 cdef struct Counts:
     uint64_t started
     uint64_t received
     uint64_t received_bytes
     uint64_t sent
     uint64_t sent_bytes
-    uint64_t handled[CODES]
+    uint64_t handled[GRPC_CODES]
     uint64_t seconds[BUCKETS + 1]
-    uint64_t handling_us
-
-# A unary call that took longer than it should.
-cdef struct Slow:
-    int32_t route
-    int status
-    uint64_t us
-
-cdef struct Stream:
-    uint32_t number
-    uint32_t generation
-    int32_t route              # index of its method; NO_ROUTE: it was refused at its headers
-    int32_t id                 # of its HTTP/2 connection
-    uint32_t owner             # connection, or local call
-    Account *account           # its connection's; of a local call its own
-    uint32_t user              # who made the call
-    void *name                 # bytes of its connection: the user of its certificate; or NULL
-    bint told                  # a token came with it: the certificate is not asked
-    int64_t kept               # counted there, beside messages
-    bint used
-    bint local
-    bint opened                # on_open was called
-    bint touched               # in the list of those with something new to send
-    bint submitted             # its response headers were handed to nghttp2
-    bint deferred              # nghttp2 waits for more
-    bint full                  # somebody asked for room and there was none
-    bint roomy                 # in the list of those that have room again
-    bint half_closed           # the client sends no more
-    bint finished              # trailers were given; no upcall names it any more
-    bint reset                 # closed by its client or lost
-    bint has_leader            # the call wants a member that has a leader
-    bint messages              # headers and messages were sent: no trailers-only answer
-    bint gzip
-    bint delivering            # an upcall reads inb
-    bint parked                # its messages wait until it is known whether they may pass
-    bint broken                # it ended within a long message: it is reset, without trailers
-    int http_status
-    int status
-    kv_buf text                # of the trailers, percent-encoded
-    kv_buf inb                 # what came of messages
-    kv_buf meta                # metadata: u32 n, u32 m, name, value
-    size_t head_bytes          # sum of the header list
-    # of its headers, until they are complete
-    bint is_post, is_grpc, timed, bad
-    kv_buf path                # the path, if it has no route
-    kv_buf fault               # what is wrong with its headers; or its method or content type
-    kv_buf encoding            # grpc-encoding, if it is unknown
-    uint64_t timeout_us
-    # outgoing
-    kv_buf out
-    size_t out_at
-    Item *items
-    size_t items_n, items_at, items_cap
-    size_t tail                # own bytes behind the last item
-    size_t queued              # all bytes to send
-    size_t open_at             # where begin_message began
-    bint open_message
-    uint64_t long_left
-    # time
-    uint64_t began_us
-    uint64_t deadline_us       # 0: none
-    Stream *later
-    Stream **before
-    # its connection's list
-    Stream *next_of
-    Stream **link_of
+    double seconds_sum
 
 cdef struct Route:
-    void *methods              # a Methods, held by Streams.held
+    void *methods              # a Methods; Streams.referenced keeps it alive
+    void *path                 # a str; likewise
     int method
     bint client_streams
     bint server_streams
-    bint wants_meta
-    bint always                # served while the others are closed
-    int need                   # what it asks of its user: NEED_* of codes.pxd
-    bint raw                   # no gRPC calls: their bytes are no messages (webcalls)
+    bint wants_metadata
+    bint always_open           # exempt from close_calls
+    int need                   # the permission that it requires: NEED_* of codes.pxd
+    bint raw                   # for web requests, whose bodies are not gRPC messages
+    Counts counts
 
-cdef uint64_t clock_us() noexcept nogil
-cdef bint is_token(const uint8_t *name, size_t n) noexcept nogil
+# The part of a stream that is zeroed between calls.
+cdef cppclass CallState:
+    Route *route               # NULL if the path is unknown
+    void *conn                 # the h2.Connection; NULL for a local call
+    int32_t id                 # the HTTP/2 stream id
+    Account *account
+    int64_t charged            # bytes charged to the account besides input and output
+    uint32_t user
+    void *name                 # bytes: the user that the client's certificate names; or NULL
+    bint has_token             # the token overrides the certificate
+    bint needs_leader          # the client wants an error if this member has no leader
+    bint gzip
+    bint used
+    bint opened                # it reached open_call
+    bint half_closed           # the client has sent everything
+    bint finished              # the trailers are queued
+    bint reset                 # it was cancelled or lost its connection
+    bint truncated             # it finished inside a long message, so RST_STREAM replaces trailers
+    bint submitted             # nghttp2 has the response headers
+    bint deferred              # nghttp2 is waiting for more output
+    bint blocked               # the method is waiting for on_space
+    bint delivering            # an upcall is reading `input`
+    bint parked                # its messages are waiting for a read barrier (invariant 5)
+    bint in_message            # between begin_message and end_message
+    const char *http_status
+    int status
+    size_t queued              # unsent bytes in all segments
+    size_t segments_at         # the first unsent segment
+    size_t out_at              # the first unsent byte in `out`
+    size_t message_at          # where begin_message started in `out`
+    uint64_t long_left         # bytes that add_long still has to supply
+    uint64_t started_us
+
+cdef cppclass Stream(CallState):
+    Call call
+    bint touched               # in Streams.touched
+    bint unblocked             # in Streams.unblocked
+    kv_buf input               # an incomplete request message
+    kv_buf metadata            # for each pair: u32 name length, u32 value length, name, value
+    kv_buf out
+    vector[Segment] segments
+    kv_buf text                # the status text, percent-encoded unless the call is local
+    Stream *next               # in its connection's list
+    Stream **link              # the pointer to it in that list
+
+
+cdef inline bint is_open(const Stream *s) noexcept:
+    return s.used and not s.finished and not s.reset
+
+
+cdef inline bint equals(kv_slice text, const char *literal) noexcept:
+    return text.n == strlen(literal) and memcmp(text.p, literal, text.n) == 0
+
+
+cdef int write_prefix(uint8_t *d, uint64_t n) except -1
+cdef void add_metadata(Stream *s, kv_slice name, kv_slice value) noexcept
+cdef list metadata_of(Stream *s)
 
 
 cdef class Streams(Calls):
-    cdef vector[Stream *] streams
-    cdef vector[uint32_t] free_streams
-    cdef vector[uint32_t] touched
-    cdef vector[uint32_t] roomy
-    cdef vector[Route] routes
-    cdef vector[Counts] counts
-    cdef Stream *wheel[WHEEL_SLOTS]
-    cdef uint64_t wheel_at
-    cdef readonly uint32_t open_streams
+    cdef vector[Stream *] streams             # by number
+    cdef vector[uint64_t] deadlines_us        # by number; dense, so that scanning it is cheap
+    cdef vector[Stream *] unused
+    cdef vector[Stream *] touched             # streams with new output
+    cdef vector[Stream *] unblocked           # streams that are due an on_space
+    cdef deque[Route] routes
+    cdef dict route_indexes                   # by path
+    cdef Route *web_route
+    cdef list referenced
     cdef readonly Accounts accounts
     cdef readonly Admission admission
-    cdef bint starved                         # a stream had little room for what all have
+    cdef bint starved                         # a stream was limited because the gateway is crowded
     cdef readonly uint64_t max_message_bytes
     cdef readonly bint leader
-    cdef int closed_status                    # what calls are refused with; 0: they are served
+    cdef int closed_status                    # new calls are refused with this status, unless 0
     cdef bytes closed_text
-    cdef dict numbers                         # path -> index of its method
-    cdef list paths
-    cdef list held
-    cdef set services
-    cdef bint busy
+    cdef bint busy                            # inside nghttp2 or a flush
+    cdef bint flush_requested
     cdef public object on_work
-    # by (number, generation): messages that wait; None: the client sends no more
-    cdef dict parked
+    cdef dict parked                          # messages by (number, generation); None: half-close
     cdef public object on_parked
     cdef uint64_t fixed_us
-    cdef kv_buf nowhere
-    cdef uint64_t slow_us                     # a unary call above it is noted; 0: none is
-    cdef Slow slow[SLOW_MAX]
-    cdef uint64_t slow_n                      # noted or not for want of room, since take_slow
+    cdef kv_buf discarded                     # receives the messages of streams that are gone
+    cdef uint64_t slow_us
+    cdef list slow_calls
+    cdef uint64_t slow_count
 
-    cdef uint64_t now(self) noexcept nogil
-    cdef inline Stream *find(self, Call call) noexcept nogil:
-        cdef Stream *s
+    cdef inline Stream *find(self, Call call) noexcept:
         if call.number >= self.streams.size():
             return NULL
-        s = self.streams[call.number]
-        if not s.used or s.generation != call.generation or s.finished or s.reset:
-            return NULL
-        return s
+        cdef Stream *s = self.streams[call.number]
+        return s if s.call.generation == call.generation and is_open(s) else NULL
 
-    cdef int32_t route_raw(self, Methods methods) except -1
+    cdef uint64_t now(self) noexcept
+    cdef Route *add_route(self, Route *r, str path, Methods methods) except NULL
+    cdef Route *find_route(self, bytes path) except? NULL
     cdef Stream *new_stream(self, Account *account) except NULL
     cdef void release(self, Stream *s) noexcept
-    cdef void touch(self, Stream *s) noexcept
-    cdef int work(self) except -1
-    # incoming
-    cdef int end_some(self, bint asked_leader, int status, bytes text) except -1
+    cdef int touch(self, Stream *s) except -1
+    cdef int request_flush(self) except -1
+    # Input.
+    cdef void on_metadata(self, Stream *s, kv_slice name, kv_slice value) noexcept
     cdef int open_call(self, Stream *s) except -1
     cdef int feed(self, Stream *s, const uint8_t *p, size_t n) except -1
+    cdef int buffer_input(self, Stream *s, const uint8_t *p, size_t n) except -1
+    cdef bint check_size(self, Stream *s, uint64_t size) except -1
     cdef int half_close(self, Stream *s) except -1
-    cdef int gone(self, Stream *s) except -1
-    cdef int deliver_inb(self, Stream *s) except -1
-    cdef void drop_in(self, Stream *s) noexcept nogil
+    cdef int deliver_input(self, Stream *s) except -1
+    cdef void drop_input(self, Stream *s) noexcept
     cdef int deliver(self, Stream *s, const uint8_t *p, size_t n) except -1
-    cdef int give(self, Stream *s, int flag, const uint8_t *p, size_t n) except -1
     cdef int hand_over(self, Stream *s, const uint8_t *p, size_t n) except -1
-    cdef int park(self, Stream *s, object message) except -1
-    cdef int resolve(self, Stream *s) except -1
-    cdef int too_large(self, Stream *s, uint64_t n) except -1
+    cdef int park(self, Stream *s, bytes message) except -1
+    # Output.
+    cdef int queue_own(self, Stream *s, size_t n) except -1
+    cdef void take_output(self, Stream *s, uint8_t *to, size_t n) noexcept
+    cdef void unblock(self, Stream *s, size_t queued_max) noexcept
+    cdef bint notify_space(self) except -1
+    # The end of a call.
+    cdef int abandon(self, Stream *s) except -1
     cdef int refuse(self, Stream *s, int status, bytes text) except -1
-    # outgoing
-    cdef int own_bytes(self, Stream *s, size_t n) except -1
-    cdef void count_sent(self, Stream *s, uint64_t n) noexcept nogil
-    cdef void count_end(self, Stream *s, int status) noexcept nogil
-    cdef int add_item(self, Stream *s, Shared *m, size_t at) except -1
-    cdef void take_out(self, Stream *s, uint8_t *to, size_t n) noexcept
-    cdef void drop_out(self, Stream *s) noexcept
-    cdef int end_call(self, Stream *s, int status, const uint8_t *text, size_t n) except -1
-    cdef void feed_starved(self) noexcept
-    cdef int give_room(self) except -1
-    # time
-    cdef void set_deadline(self, Stream *s, uint64_t at_us) noexcept nogil
-    cdef void unset_deadline(self, Stream *s) noexcept nogil
+    cdef int refuse_unknown(self, Stream *s, bytes path) except -1
+    cdef int end_call(self, Stream *s, int status, bytes text) except -1
+    cdef int count_end(self, Stream *s, int status) except -1
     cdef int expire(self, uint64_t now_us) except -1

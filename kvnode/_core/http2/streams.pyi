@@ -3,9 +3,6 @@ from typing import Any
 
 from kvnode._core.gateway.accounts import Accounts
 
-CODE_NAMES: tuple[str, ...]
-BUCKET_SECONDS: tuple[float, ...]
-
 class Streams:
     on_work: Any
     on_parked: Any

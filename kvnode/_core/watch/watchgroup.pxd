@@ -1,96 +1,124 @@
-"""Watchers, their groups and streams, and where the hub keeps them. See watchgroup.pyx."""
+# distutils: language = c++
+"""The watch hub's data structures: watchers, and the nodes, groups and streams that hold them.
+
+A stream owns its watchers. An active watcher is also in two linked lists, its node's and its
+group's. A parked watcher is only in its stream's `parked` list, and a dead one is in no list.
+"""
 
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
+from libcpp.map cimport map
 
-from kvnode._core.bytes.buf cimport kv_buf
+from kvnode._core.bytes.buf cimport kv_buf, kv_slice
 from kvnode._core.http2.calls cimport Call
-from kvnode._core.watch.watchindex cimport Node
 
 cdef enum:
-    W_PREV = 1               # Watcher.flags; the first four make answers differ
+    W_PREV = 1               # Watcher.flags; the first four change the content of a response
     W_NOPUT = 2
     W_NODELETE = 4
     W_FRAGMENT = 8
-    W_VARIANTS = 16
+    W_VARIANTS = 16          # the number of combinations of those four
     W_PROGRESS = 16
-    W_QUIET = 32             # no event since the last tick: the next one sends progress
+    W_QUIET = 32             # no event since the last tick, so the next tick sends progress
 
-    AT_HEAD = 0              # Watcher.state; the first two are sides of a node
+    AT_HEAD = 0              # Watcher.state; the first two also index Node.watchers
     AT_LAG = 1
     PARKED = 2               # its stream is full
-    DEAD = 3                 # ended by us; its id is in use until the client cancels it
+    DEAD = 3                 # the server ended it; its id stays in use until the client cancels
 
-cdef struct Watcher:
+    IN_NODE = 0              # indexes of Watcher.prev and Watcher.next
+    IN_GROUP = 1             # also used for Stream.parked
+
+    NODE_KEY = 0             # Node.kind: a single key
+    NODE_RANGE = 1           # [key, end)
+    NODE_FROM = 2            # all keys from `key` on
+
+cdef cppclass Watcher:
     Stream *stream
     Node *node
-    Group *group             # AT_HEAD, AT_LAG
-    Watcher *node_prev
-    Watcher *node_next
-    Watcher *group_prev      # PARKED: of its stream's parked ones
-    Watcher *group_next
-    Watcher *stream_prev
-    Watcher *stream_next
-    Watcher *id_next         # next in its bucket
+    Group *group             # valid while AT_HEAD or AT_LAG
+    Watcher *prev[2]
+    Watcher *next[2]
     int64_t id
-    int64_t start            # as asked for; 0: from now on
-    int64_t first            # no event below it
-    int64_t cursor           # PARKED: where it goes on
+    int64_t start            # the requested start revision; 0 means "from now on"
+    int64_t first            # it gets no event below this revision; if parked, it resumes here
     uint8_t flags
     uint8_t state
 
-# Watchers of one cursor.
-cdef struct Group:
-    int64_t cursor           # the next main revision that they are owed
-    size_t n
+cdef struct WatcherList:
     Watcher *first
     Watcher *last
-    Group *next_taken
-    uint64_t stamp           # slices begun before it was made
-    bint taken               # the present slice serves it
+    size_t n
+
+# A key or interval, shared by all watchers of exactly that key or interval.
+cdef struct Node:
+    kv_slice key             # the bytes of key and end follow the struct
+    kv_slice end
+    int kind
+    uint32_t refs            # its live watchers, plus one while it is touched
+    uint32_t prevs           # its watchers that want prev_kv
+    WatcherList watchers[2]
+    # Used by watchslice.
+    bint touched             # the current slice has events for it
+    uint32_t hit_first
+    uint32_t hit_last
+    # Used by watchindex.
+    uint64_t hash
+    Node *chain              # the next node in its hash bucket
+    Node *left
+    Node *right
+    Node *far                # the node in its subtree that ends last
+    uint64_t priority
+
+# Watchers with the same cursor.
+cdef cppclass Group:
+    WatcherList watchers
+    int64_t cursor           # the next main revision to send to them
+    uint64_t stamp           # the number of slices started before it was created
+    bint served              # by the current slice
 
 # One Watch call.
-cdef struct Stream:
+cdef cppclass Stream:
     Call call
-    Stream *prev
-    Stream *next
-    Watcher *first
-    Watcher *last
+    map[int64_t, Watcher *] watchers     # by id
+    WatcherList parked
     uint32_t alive           # watchers that are not DEAD
     uint32_t at_head
-    uint32_t progress_n
-    Watcher *parked_first
-    Watcher *parked_last
+    uint32_t progress_n      # live watchers with progress_notify
     int64_t next_id
-    int64_t start_max        # greatest start asked for
-    uint64_t due_us          # of its next progress tick; 0: none
-    bint asked               # a WatchProgressRequest waits
-    # watchcalls': requests that wait for a turn, each u32 length and its bytes
-    kv_buf inbox
+    int64_t start_max        # the highest requested start revision
+    uint64_t due_us          # its next progress tick, or 0
+    # Used by watchcalls.
+    kv_buf inbox             # queued requests, each a u32 length and its bytes
     size_t inbox_at
-    Stream *ready_next
-    bint ready
+    bint ready               # in Watches.ready
 
-cdef void group_add(Group *g, Watcher *w) noexcept nogil
-cdef void group_drop(Group *g, Watcher *w) noexcept nogil
-# all of g behind those of `to`; g is empty then
-cdef void group_append(Group *to, Group *g) noexcept nogil
-cdef void stream_add(Stream *s, Watcher *w) noexcept nogil
-cdef void stream_drop(Stream *s, Watcher *w) noexcept nogil
 
-# Groups by cursor, the lowest first.
-cdef class Heap:
-    cdef Group **groups
-    cdef size_t n
-    cdef size_t cap
-    cdef int room(self) except -1        # for one more; push itself can't fail
-    cdef void push(self, Group *g) noexcept nogil
-    cdef Group *pop(self) noexcept nogil
+cdef inline void list_append(WatcherList *watchers, Watcher *w, int link) noexcept:
+    w.prev[link] = watchers.last
+    w.next[link] = NULL
+    if watchers.last != NULL:
+        watchers.last.next[link] = w
+    else:
+        watchers.first = w
+    watchers.last = w
+    watchers.n += 1
 
-# Watchers by (stream, id).
-cdef class Ids:
-    cdef Watcher **buckets
-    cdef size_t mask
-    cdef size_t n
-    cdef Watcher *find(self, const Stream *s, int64_t id) noexcept nogil
-    cdef int add(self, Watcher *w) except -1
-    cdef void drop(self, Watcher *w) noexcept nogil
+
+cdef inline void list_remove(WatcherList *watchers, Watcher *w, int link) noexcept:
+    if w.prev[link] != NULL:
+        w.prev[link].next[link] = w.next[link]
+    else:
+        watchers.first = w.next[link]
+    if w.next[link] != NULL:
+        w.next[link].prev[link] = w.prev[link]
+    else:
+        watchers.last = w.prev[link]
+    watchers.n -= 1
+
+
+cdef inline uint64_t xorshift(uint64_t *state) noexcept:
+    """Returns the next pseudo-random number."""
+    state[0] ^= state[0] << 13
+    state[0] ^= state[0] >> 7
+    state[0] ^= state[0] << 17
+    return state[0]

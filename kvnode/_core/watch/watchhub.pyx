@@ -1,49 +1,48 @@
-"""The watch hub: reads events out of TREE_REVS and gives them to all watchers of a gateway.
+# distutils: language = c++
+"""The watch hub reads events from TREE_REVS and sends them to all watchers of a gateway.
 
-Called by watchcalls, which owns the requests of clients; a gateway's loop calls its `turn` after
-every word of the applier's. Inputs: snapshots (RangeReader), streams and watchers. Outputs:
-WatchResponses into the streams of a Calls.
+watchcalls handles the clients' requests and drives the hub once per turn. The hub reads snapshots
+(RangeReader) and writes WatchResponses to the streams of a Calls.
 
-A *cursor* is the next main revision that somebody is owed. Watchers of equal cursor are a group.
-The group at the head reads what is new; lagging, new and resumed watchers are groups in a heap by
-cursor. Both are served by the same loop, a *slice* at a time: read records from the lowest cursor
-on, find the nodes of watchers that each key concerns (watchindex), encode each event once, then
-send. A lag slice serves every group whose cursor lies in what it read, and all of them leave it
-as one group, so 10,000 watchers resumed at as many revisions cost one pass; a group that reaches
-the head's cursor joins it.
+A *cursor* is the next main revision that a watcher must be sent. Watchers with the same cursor form
+a group. The head group reads new revisions, and all other groups lag. One loop serves both, a
+*slice* at a time: it reads records from the lowest cursor on, finds the nodes that watch each key
+(watchindex), encodes each event once, and then sends. A lag slice serves every group whose cursor
+lies in the range that it read, and merges them. So 10,000 watchers that resume at as many revisions
+cost one pass. A group that reaches the head's cursor joins the head.
 
-    watcher:  AT_LAG --slices--> AT_HEAD       PARKED --room--> AT_LAG or AT_HEAD
+    watcher:  AT_LAG --slices--> AT_HEAD       PARKED --stream drains--> AT_LAG or AT_HEAD
               AT_HEAD, AT_LAG --its stream is full--> PARKED
-              any --compacted or damaged--> DEAD --client cancels--> gone
+              any --compacted or corrupt--> DEAD --client cancels--> freed
 
-Events of a slice are bytes in one buffer. What watchers of one node and equal wishes are sent is
-one Shared tail; a few bytes before it (header, watch id) are each one's own.
+Watchers with the same node and options share the bytes of their events. Only the header and the
+watch id are written for each of them.
 
 Invariants:
-1. A watcher gets each event of its interest with revision >= its start once, in order of (main,
-   sub), and all events of a main revision in one slice. A slice ends between main revisions; only
-   with `fragment` one response does not.
-2. Whom a slice serves is fixed when it begins reading: groups made later wait (Group.stamp), and
-   watchers that join the head meanwhile begin behind it (Watcher.first).
-3. The compact revision is read in the snapshot of the slice. A lagging cursor below it ends its
-   watchers; equal is served. Watchers at the head saw all up to their cursor: they are ended only
-   if freeing, too, has passed it. A pass under way is given up the same way.
-4. prev_kv is given only if mod_revision - 1 >= the compact revision.
-5. A full stream (room <= 0) gets no event: its watcher is parked at the cursor it had. So a stream
-   holds at most its room, one slice's answer a watcher at most beyond it, and control responses.
-6. Progress R is sent only when the head's cursor is R + 1, no slice of the head is under way, and
-   the watchers it speaks for are at the head.
+1. A watcher gets each matching event with revision >= its start once, in (main, sub) order. A slice
+   contains whole main revisions, and so does a response unless the watcher set `fragment`.
+2. The watchers that a slice serves are fixed when it starts reading. Groups created later wait
+   (Group.stamp), and watchers that join the head meanwhile start after it (Watcher.first).
+3. The compact revision comes from the slice's snapshot. Lagging watchers end if their cursor is
+   strictly below it. Watchers at the head end only if freeing has passed their cursor too. A paused
+   slice is abandoned under the same conditions.
+4. prev_kv is sent only if mod_revision - 1 >= the compact revision.
+5. A full stream (space <= 0) gets no events: its watchers are parked at their cursors. A stream
+   exceeds its limit by at most one watcher's events of one slice, plus control responses.
+6. Progress R is sent only when the head's cursor is R + 1, no head slice is in progress, and the
+   watchers that it covers are at the head.
 7. Downcalls into Calls make no upcalls.
 
-Absent on purpose: clocks, permissions, who asks for a turn.
+The hub deliberately knows nothing of clocks, permissions or the scheduling of turns.
 """
 
-from libc.stdlib cimport calloc, free
-from libc.string cimport memcpy
+from cython.operator cimport dereference, predecrement, preincrement
+from libc.stdint cimport UINT64_MAX, uint8_t
+from libcpp.utility cimport pair
 
-from kvnode._core.bytes.buf cimport (
-    kv_buf, kv_buf_free, kv_buf_init, kv_slice_cmp, kv_varint_size, kv_varint_write,
-)
+from kvnode._core.bytes.buf cimport kv_buf_clear, kv_buf_free, kv_slice_cmp
+from kvnode._core.bytes.pbfield cimport put_int_field
+from kvnode._core.bytes.slices cimport slice_of
 from kvnode._core.codec.etcdpb cimport put_header
 from kvnode._core.codec.watchpb cimport FILTER_NODELETE, FILTER_NOPUT, WatchHead, put_watch_head
 from kvnode._core.mvcc.records cimport (
@@ -52,44 +51,42 @@ from kvnode._core.mvcc.records cimport (
 )
 from kvnode._core.storage.store cimport ST_NOTFOUND, ST_OK, TREE_REVS, kv_store
 from kvnode._core.watch.watchgroup cimport (
-    AT_HEAD, AT_LAG, DEAD, PARKED, W_FRAGMENT, W_NODELETE, W_NOPUT, W_PREV, W_PROGRESS, W_QUIET,
-    group_add, group_append, group_drop, stream_add, stream_drop,
+    AT_HEAD, AT_LAG, DEAD, IN_GROUP, IN_NODE, NODE_FROM, NODE_KEY, NODE_RANGE, PARKED, W_FRAGMENT,
+    W_NODELETE, W_NOPUT, W_PREV, W_PROGRESS, W_QUIET, list_append, list_remove, xorshift,
 )
-from kvnode._core.watch.watchindex cimport NODE_FROM, NODE_KEY, NODE_RANGE, found_free, node_free
-from kvnode._core.watch.watchslice cimport NO_HIT, Answer
+from kvnode._core.watch.watchslice cimport NO_HIT, WORK_BYTES, Response
 
 from kvnode.base.errors import CorruptionError, DiskError
 
 cdef enum:
-    IDLE = 0
+    IDLE = 0                 # the phases of a slice
     SCAN = 1
     SEND = 2
 
-    SCAN_MORE = 64           # beside REC_*: paused inside a main revision
-    WORK_RECORD = 3          # in units of 100 ns, as ranges.pyx counts
+    SCAN_MORE = 64           # distinct from all REC_*: reading paused inside a main revision
+    WORK_RECORD = 3          # in units of 100 ns, as in ranges.pyx
     WORK_SEND = 3
-    WORK_BYTES = 512
+    WATCHER_BYTES = 136      # a Watcher and its entry in Stream.watchers
+
+ctypedef pair[int64_t, Group *] GroupByCursor
 
 
-cdef bytes DAMAGED = b"etcdserver: corrupt cluster"
-
-
-cdef inline Watcher *watcher(void *p) noexcept nogil:
-    return <Watcher *> p
-
-
-cdef inline size_t id_field_size(int64_t id) noexcept nogil:
-    return 1 + kv_varint_size(<uint64_t> id) if id else 0
+cdef void free_stream(Stream *s) noexcept:
+    for entry in s.watchers:
+        del entry.second
+    kv_buf_free(&s.inbox)
+    del s
 
 
 cdef class WatchHub:
     """All watchers of one gateway.
 
-    seed: of the hash tables and of the progress ticks' jitter. slice_work: units of about 100 ns,
-    slice_bytes: of events, that a slice reads before it ends at the next main revision.
-    fragment_bytes: a response of a `fragment` watcher is split from this size on.
-    progress_us: interval of progress_notify. watchers_max, interest_bytes_max (of their keys):
-    more are refused.
+    seed: seeds the index and the jitter of progress ticks.
+    slice_work, slice_bytes: a slice ends at the next main revision once it has done this much work
+        (in units of about 100 ns) or holds this many bytes of events.
+    fragment_bytes: responses of this size or more are split for `fragment` watchers.
+    progress_us: the interval of progress_notify.
+    watchers_max, interest_bytes_max: limit the number of watchers and the total size of their keys.
     """
 
     def __cinit__(self, Calls calls not None, *, unsigned long long seed=0,
@@ -98,35 +95,29 @@ cdef class WatchHub:
                   size_t watchers_max=1_000_000, size_t interest_bytes_max=1 << 28):
         self.calls = calls
         self.index = Index(seed)
-        self.dice = seed ^ 0x2545F4914F6CDD1D
+        self.random = seed ^ 0x2545F4914F6CDD1D
         self.slice_work = slice_work
         self.slice_bytes = slice_bytes
         self.slice = Slice(fragment_bytes)
-        self.lagging = Heap()
-        self.ids = Ids()
         self.progress_us = progress_us
         self.watchers_max = watchers_max
         self.interest_bytes_max = interest_bytes_max
-        self.next_due = 0xFFFFFFFFFFFFFFFF
+        self.next_due = UINT64_MAX
         self.head.cursor = 2
-        self.head.taken = True
-        self.turn_side = AT_HEAD
+        self.head.served = True
 
     def __dealloc__(self):
         cdef Group *g
-        if self.ids is not None and self.index is not None and self.slice is not None:
-            while self.streams != NULL:
-                self.close(self.streams)
-        if self.node != NULL and self.node.refs == 0:
-            node_free(self.node)
-        while self.taken != NULL:
-            g = self.taken
-            self.taken = g.next_taken
-            free(g)
-        found_free(&self.found)
+        for stream in self.streams:
+            free_stream(stream.second)
+        for group in self.lagging:
+            del group.second
+        for g in self.served:
+            del g
+        kv_buf_free(&self.header)
 
     def identify(self, unsigned long long cluster, unsigned long long member):
-        """What response headers say."""
+        """Sets the ids in response headers."""
         self.identity.cluster_id = cluster
         self.identity.member_id = member
 
@@ -134,377 +125,248 @@ cdef class WatchHub:
         self.identity.raft_term = term
 
     @property
-    def watchers(self):
-        """Watchers that can still get events."""
-        return self.alive
-
-    @property
     def stream_count(self):
-        return self.streams_n
+        return self.streams.size()
 
     @property
     def slow(self):
-        """Watchers that are not at the head: they lag, or their stream is full."""
-        return self.alive - self.head.n
+        """The number of watchers that lag or whose stream is full."""
+        return self.watchers - self.head.watchers.n
 
     @property
     def pending(self):
-        """Main revisions that the watchers at the head have not been given."""
-        cdef int64_t behind = self.revision + 1 - self.head.cursor
-        return behind if behind > 0 and self.head.n else 0
-
-    @property
-    def lowest(self):
-        """The lowest cursor that is being read; None without any. Freeing does not wait for it."""
-        if self.lagging.n and (not self.head.n or self.lagging.groups[0].cursor < self.head.cursor):
-            return self.lagging.groups[0].cursor
-        return self.head.cursor if self.head.n else None
+        """The number of main revisions not yet sent to the watchers at the head."""
+        return max(self.revision + 1 - self.head.cursor, 0) if self.head.watchers.n else 0
 
     @property
     def next_due_us(self):
-        """When a turn is due for progress notifications; None without a stream that wants any."""
-        return None if self.next_due == 0xFFFFFFFFFFFFFFFFu else self.next_due
+        """When progress notifications next need a turn, or None if no stream wants them."""
+        return None if self.next_due == UINT64_MAX else self.next_due
 
-    # --- streams and ids ------------------------------------------------------------------------
-
-    cdef int look(self, RangeReader reader, uint64_t now_us) except -1:
-        """Takes note of the reader's snapshot, a new one if it has none."""
+    cdef int use(self, RangeReader reader, uint64_t now_us) except -1:
+        """Uses the reader's snapshot for this turn, opening one if necessary."""
         cdef int rc = REC_OK if reader.txn != NULL else reader.refresh_c()
         if rc == REC_CORRUPT:
-            raise CorruptionError("the store's heads are damaged")
+            raise CorruptionError("the store's revision metadata is damaged")
         if rc != REC_OK:
-            raise DiskError("no snapshot of the store")
+            raise DiskError("could not open a snapshot of the store")
         self.reader = reader
         self.now_us = now_us
         self.revision = <int64_t> reader.heads.revision
         self.compacted = <int64_t> reader.heads.compacted
         self.freed = <int64_t> reader.heads.freed
-        if self.head.n == 0 and not (self.phase != IDLE and self.side == AT_HEAD):
+        if self.head.watchers.n == 0 and not self.head_busy():
             self.head.cursor = self.revision + 1
         return 0
 
-    cdef Stream *open(self, Call call) except NULL:
-        cdef Stream *s = <Stream *> calloc(1, sizeof(Stream))
-        if s == NULL:
-            raise MemoryError
-        s.call = call
-        s.next = self.streams
-        if s.next != NULL:
-            s.next.prev = s
-        self.streams = s
-        self.streams_n += 1
-        return s
+    # --- creating and ending watchers -----------------------------------------------------------
 
-    cdef int close(self, Stream *s) except -1:
-        """Forgets the stream and its watchers. The caller has taken it out of its own lists."""
-        cdef Watcher *w = s.first
-        cdef Watcher *rest
-        while w != NULL:
-            rest = w.stream_next
-            self.kill(w)
-            self.ids.drop(w)
-            free(w)
-            w = rest
-        if s.prev != NULL:
-            s.prev.next = s.next
-        else:
-            self.streams = s.next
-        if s.next != NULL:
-            s.next.prev = s.prev
-        self.streams_n -= 1
-        kv_buf_free(&s.inbox)
-        free(s)
-        return 0
-
-    # --- creation and end of watchers -----------------------------------------------------------
-
-    cdef int create(self, Stream *s, const WatchReq *q, int64_t *id) except -1:
-        """A watcher as etcd's watchStream.Watch makes it; MADE_*, and its id."""
+    cdef bytes create(self, Stream *s, WatchReq *q):
+        """Creates a watcher as etcd does and sets q.watch_id. Returns an error text or None."""
         cdef kv_slice end = q.range_end
-        cdef int kind = NODE_KEY
-        cdef Watcher *w
+        cdef int kind = NODE_RANGE if end.n else NODE_KEY
         if end.n == 1 and end.p[0] == 0:
             kind = NODE_FROM
-        elif end.n:
-            kind = NODE_RANGE
-            if kv_slice_cmp(q.key, end) >= 0:
-                return MADE_EMPTY_RANGE
+        if kind == NODE_RANGE and kv_slice_cmp(q.key, end) >= 0:
+            return b"mvcc: watcher range is empty"
+        if q.watch_id and s.watchers.count(q.watch_id):
+            return b"mvcc: duplicate watch ID provided on the WatchStream"
+        if (self.ids >= self.watchers_max
+                or self.interest_bytes + q.key.n + end.n > self.interest_bytes_max):
+            return b"etcdserver: too many requests"
         if q.watch_id == 0:
-            while self.ids.find(s, s.next_id) != NULL:
+            while s.watchers.count(s.next_id):
                 s.next_id += 1
-            id[0] = s.next_id
-        elif self.ids.find(s, q.watch_id) != NULL:
-            return MADE_DUPLICATE
-        else:
-            id[0] = q.watch_id
-        if self.ids.n >= self.watchers_max or (
-            self.interest_bytes + q.key.n + end.n > self.interest_bytes_max
-        ):
-            return MADE_TOO_MANY
-        if q.watch_id == 0:
+            q.watch_id = s.next_id
             s.next_id += 1
-        w = <Watcher *> calloc(1, sizeof(Watcher))
-        if w == NULL:
-            raise MemoryError
+        cdef Watcher *w = new Watcher()
+        w.state = DEAD                    # until `place`
         w.stream = s
-        w.id = id[0]
+        w.id = q.watch_id
+        s.watchers[w.id] = w
+        self.ids += 1
         w.start = q.start_revision
-        w.state = DEAD
+        w.first = w.start or self.revision + 1
         w.flags = ((W_PREV if q.prev_kv else 0) | (W_FRAGMENT if q.fragment else 0)
                    | (W_NOPUT if q.filters & FILTER_NOPUT else 0)
                    | (W_NODELETE if q.filters & FILTER_NODELETE else 0)
                    | (W_PROGRESS | W_QUIET if q.progress_notify else 0))
-        w.node = self.index.get(q.key, end, kind)
-        if w.node == NULL:
-            free(w)
-            raise MemoryError
-        w.node.refs += 1
+        w.node = self.index.acquire(q.key, end, kind)
         self.interest_bytes += w.node.key.n + w.node.end.n
-        self.calls.keep(s.call, sizeof(Watcher) + w.node.key.n + w.node.end.n)
+        self.calls.charge(s.call, WATCHER_BYTES + w.node.key.n + w.node.end.n)
         if q.prev_kv:
             w.node.prevs += 1
-        self.ids.add(w)
-        stream_add(s, w)
         s.alive += 1
-        self.alive += 1
-        if w.start > s.start_max:
-            s.start_max = w.start
+        self.watchers += 1
+        s.start_max = max(s.start_max, w.start)
         if q.progress_notify:
             s.progress_n += 1
-            if s.due_us == 0:
-                s.due_us = self.now_us + self.interval()
-                if s.due_us < self.next_due:
-                    self.next_due = s.due_us
-        w.first = w.start if w.start else self.revision + 1
-        self.lag_from(w, w.first)
-        return MADE
+            self.schedule(s)
+        self.place(w)
+        return None
 
-    cdef bint cancel(self, Stream *s, int64_t id) except -1:
-        """The client's cancel; False when there is no such watcher."""
-        cdef Watcher *w = self.ids.find(s, id)
-        if w == NULL:
-            return False
-        self.kill(w)
-        self.ids.drop(w)
-        stream_drop(s, w)
-        free(w)
-        return True
-
-    cdef void enter_node(self, Watcher *w, int side) noexcept nogil:
-        cdef Node *node = w.node
-        w.state = side
-        w.node_prev = watcher(node.last[side])
-        w.node_next = NULL
-        if w.node_prev != NULL:
-            w.node_prev.node_next = w
-        else:
-            node.first[side] = w
-        node.last[side] = w
-        if side == AT_HEAD:
-            w.stream.at_head += 1
-
-    cdef void leave_node(self, Watcher *w) noexcept nogil:
-        cdef Node *node = w.node
-        if self.at == w:
-            self.at = w.node_next
-        if w.node_prev != NULL:
-            w.node_prev.node_next = w.node_next
-        else:
-            node.first[w.state] = w.node_next
-        if w.node_next != NULL:
-            w.node_next.node_prev = w.node_prev
-        else:
-            node.last[w.state] = w.node_prev
-        if w.state == AT_HEAD:
-            w.stream.at_head -= 1
-
-    cdef void leave(self, Watcher *w) noexcept nogil:
-        """Out of its node's list and its group, or out of its stream's parked ones."""
-        cdef Stream *s = w.stream
-        if w.state == PARKED:
-            if w.group_prev != NULL:
-                w.group_prev.group_next = w.group_next
-            else:
-                s.parked_first = w.group_next
-            if w.group_next != NULL:
-                w.group_next.group_prev = w.group_prev
-            else:
-                s.parked_last = w.group_prev
-        elif w.state != DEAD:
-            self.leave_node(w)
-            group_drop(w.group, w)
-
-    cdef void release_node(self, Watcher *w) noexcept nogil:
-        cdef Node *node = w.node
-        w.node = NULL
-        self.interest_bytes -= node.key.n + node.end.n
-        self.calls.keep(w.stream.call, -<int64_t> (sizeof(Watcher) + node.key.n + node.end.n))
-        if w.flags & W_PREV:
-            node.prevs -= 1
-        node.refs -= 1
-        if node.refs == 0:
-            self.index.unlink(node)
-            # one that the slice still names is freed when the slice lets go of it
-            if not node.touched and node != self.node:
-                node_free(node)
-
-    cdef void kill(self, Watcher *w) noexcept nogil:
-        """It gets nothing any more; its id stays."""
+    cdef void kill(self, Watcher *w) noexcept:
+        """Stops a watcher's events. Its id stays in use."""
         if w.state == DEAD:
             return
         self.leave(w)
-        self.release_node(w)
-        w.state = DEAD
+        cdef int64_t interest_bytes = w.node.key.n + w.node.end.n
+        self.interest_bytes -= interest_bytes
+        self.calls.charge(w.stream.call, -(WATCHER_BYTES + interest_bytes))
+        if w.flags & W_PREV:
+            w.node.prevs -= 1
+        self.index.release(w.node)
         w.stream.alive -= 1
-        self.alive -= 1
+        self.watchers -= 1
         if w.flags & W_PROGRESS:
             w.stream.progress_n -= 1
 
-    cdef void park(self, Watcher *w, int64_t cursor) noexcept nogil:
-        cdef Stream *s = w.stream
+    cdef bint cancel(self, Stream *s, int64_t id) except -1:
+        """Frees a watcher at its client's request. Returns False if it does not exist."""
+        if not s.watchers.count(id):
+            return False
+        cdef Watcher *w = s.watchers[id]
+        self.kill(w)
+        s.watchers.erase(id)
+        self.ids -= 1
+        del w
+        return True
+
+    cdef void close(self, Stream *s) noexcept:
+        """Frees a stream and its watchers."""
+        for entry in s.watchers:
+            self.kill(entry.second)
+        self.ids -= s.watchers.size()
+        self.streams.erase(s.call.number)
+        free_stream(s)
+
+    # --- groups ---------------------------------------------------------------------------------
+
+    cdef void join(self, Watcher *w, Group *g) noexcept:
+        """Moves a watcher into a group."""
+        self.leave(w)
+        w.group = g
+        w.state = AT_HEAD if g == &self.head else AT_LAG
+        list_append(&g.watchers, w, IN_GROUP)
+        list_append(&w.node.watchers[w.state], w, IN_NODE)
+        if w.state == AT_HEAD:
+            w.stream.at_head += 1
+
+    cdef void leave(self, Watcher *w) noexcept:
+        """Removes a watcher from all lists, which leaves it DEAD."""
+        if self.next_watcher == w:
+            self.next_watcher = w.next[IN_NODE]
+        if w.state == PARKED:
+            list_remove(&w.stream.parked, w, IN_GROUP)
+        elif w.state != DEAD:
+            list_remove(&w.group.watchers, w, IN_GROUP)
+            list_remove(&w.node.watchers[w.state], w, IN_NODE)
+        if w.state == AT_HEAD:
+            w.stream.at_head -= 1
+        w.state = DEAD
+
+    cdef void park(self, Watcher *w, int64_t cursor) noexcept:
         self.leave(w)
         w.state = PARKED
-        w.cursor = cursor
-        w.group_next = NULL
-        w.group_prev = s.parked_last
-        if s.parked_last != NULL:
-            s.parked_last.group_next = w
-        else:
-            s.parked_first = w
-        s.parked_last = w
+        w.first = cursor
+        list_append(&w.stream.parked, w, IN_GROUP)
 
-    cdef int on_room(self, Stream *s) except -1:
-        """Its parked watchers go on from where they were."""
+    cdef int resume(self, Stream *s) except -1:
+        """Resumes the parked watchers of a stream."""
+        while s.parked.n:
+            self.place(s.parked.first)
+        return 0
+
+    cdef int place(self, Watcher *w) except -1:
+        """Moves a watcher to the head, or to a lagging group if the head has passed w.first."""
+        cdef Group *g = &self.head
+        if w.first < (self.end if self.head_busy() else self.head.cursor):
+            # Reuse the newest group with this cursor, unless that would break invariant 2.
+            after = self.lagging.upper_bound(w.first)
+            g = dereference(predecrement(after)).second if after != self.lagging.begin() else NULL
+            if g == NULL or g.cursor != w.first or self.phase != IDLE and g.stamp != self.stamp:
+                g = new Group()
+                g.cursor = w.first
+                g.stamp = self.stamp
+                self.lagging.insert(GroupByCursor(g.cursor, g))
+        self.join(w, g)
+        return 0
+
+    cdef void merge(self, Group *g, Group *into) noexcept:
+        """Moves all watchers of `g` into another group, and frees `g`."""
         cdef Watcher *w
-        while s.parked_first != NULL:
-            w = s.parked_first
-            self.leave(w)
-            w.state = DEAD
-            w.first = w.cursor
-            self.lag_from(w, w.cursor)
-        return 0
-
-    cdef int64_t open_limit(self) noexcept nogil:
-        """From this revision on no slice of the head under way has looked."""
-        if self.side == AT_HEAD:
-            if self.phase == SCAN:
-                return self.limit
-            if self.phase == SEND:
-                return self.end
-        return self.head.cursor
-
-    cdef void join_head(self, Watcher *w) noexcept nogil:
-        self.enter_node(w, AT_HEAD)
-        group_add(&self.head, w)
-
-    cdef int lag_from(self, Watcher *w, int64_t cursor) except -1:
-        """Into the head's group if that has not passed `cursor`, else a group of this cursor."""
-        cdef Group *g
-        cdef size_t at
-        if cursor >= self.open_limit():
-            self.join_head(w)
-            return 0
-        # Often many come with one cursor, one after another.
-        at = self.lagging.n
-        while at and at + 2 > self.lagging.n:
-            at -= 1
-            g = self.lagging.groups[at]
-            if g.cursor == cursor and (self.phase == IDLE or g.stamp == self.stamp):
-                self.enter_node(w, AT_LAG)
-                group_add(g, w)
-                return 0
-        self.lagging.room()
-        g = <Group *> calloc(1, sizeof(Group))
-        if g == NULL:
-            raise MemoryError
-        g.cursor = cursor
-        g.stamp = self.stamp
-        self.enter_node(w, AT_LAG)
-        group_add(g, w)
-        self.lagging.push(g)
-        return 0
-
-    cdef void group_to_head(self, Group *g) noexcept nogil:
-        cdef Watcher *w = g.first
-        while w != NULL:
-            self.leave_node(w)
-            self.enter_node(w, AT_HEAD)
-            if w.first < g.cursor:
-                w.first = g.cursor
-            w = w.group_next
-        group_append(&self.head, g)
-        free(g)
+        while g.watchers.n:
+            w = g.watchers.first
+            w.first = max(w.first, g.cursor)
+            self.join(w, into)
+        del g
 
     cdef int end_group(self, Group *g, int64_t compact_revision, bytes reason) except -1:
-        """Cancels all of a group: their history is gone, or damaged."""
-        cdef Watcher *w = g.first
-        cdef Watcher *rest
-        while w != NULL:
-            rest = w.group_next
-            if compact_revision and w.first >= compact_revision:
-                w = rest                  # at the head: it waits for what is still to come
-                continue
-            self.kill(w)
-            # etcd's header has no revision here: there is none that the watcher has seen.
-            self.control(w.stream, 0, w.id, False, True, compact_revision, reason)
-            if compact_revision:
-                self.compacted_away += 1
-            w = rest
+        """Cancels the watchers of a group whose history is compacted or corrupt."""
+        cdef Watcher *w
+        cdef Watcher *rest = g.watchers.first
+        while rest != NULL:
+            w, rest = rest, rest.next[IN_GROUP]
+            # A watcher at the head may be waiting for a revision that the compaction has spared.
+            if not compact_revision or w.first < compact_revision:
+                self.kill(w)
+                # Like etcd, send no revision in the header.
+                self.control(w.stream, 0, w.id, False, True, compact_revision, reason)
         return 0
 
     # --- a slice: reading -----------------------------------------------------------------------
 
-    cdef void begin_scan(self, int side, int64_t begin, int64_t limit) noexcept nogil:
+    cdef bint head_busy(self) noexcept:
+        return self.phase != IDLE and self.side == AT_HEAD
+
+    cdef void start_scan(self, int side, int64_t start, int64_t end) noexcept:
         self.phase = SCAN
         self.side = side
-        self.begin = begin
-        self.limit = limit
-        self.scan_main = begin
+        self.start = start
+        self.end = end
+        self.scan_main = start
         self.scan_sub = 0
         self.slice_spent = 0
         self.stamp += 1
 
-    cdef bint begin_head(self) except -1:
-        if self.head.n == 0 or self.head.cursor > self.revision:
+    cdef bint start_head(self) except -1:
+        """Starts a slice for the head. Returns False if there is nothing to read."""
+        if self.head.watchers.n == 0 or self.head.cursor > self.revision:
             return False
         if self.head.cursor < self.compacted and self.freed > self.head.cursor:
-            self.end_group(&self.head, self.compacted, None)
+            self.end_group(&self.head, self.compacted, b"")
             self.head.cursor = self.compacted
-            return self.begin_head()
-        self.begin_scan(AT_HEAD, self.head.cursor, self.revision + 1)
+            return self.start_head()
+        self.start_scan(AT_HEAD, self.head.cursor, self.revision + 1)
         return True
 
-    cdef bint begin_lag(self) except -1:
+    cdef bint start_lag(self) except -1:
+        """Starts a slice at the lowest lagging cursor. Returns False if no watcher needs one."""
         cdef Group *g
         cdef Watcher *w
         cdef Watcher *rest
-        while self.lagging.n:
-            g = self.lagging.groups[0]
-            if g.n and g.cursor >= self.head.cursor:
-                self.lagging.pop()
-                self.group_to_head(g)
-                continue
-            if g.cursor < self.compacted:
-                self.end_group(g, self.compacted, None)
-            w = g.first
-            while w != NULL:
-                # nothing is read for streams that take nothing
-                rest = w.group_next
-                if self.calls.room(w.stream.call) <= 0:
-                    self.park(w, g.cursor)
-                w = rest
-            if g.n:
-                self.begin_scan(AT_LAG, g.cursor, self.head.cursor)
-                return True
-            self.lagging.pop()
-            free(g)
+        while not self.lagging.empty():
+            g = dereference(self.lagging.begin()).second
+            if g.cursor < self.head.cursor:
+                if g.cursor < self.compacted:
+                    self.end_group(g, self.compacted, b"")
+                rest = g.watchers.first
+                while rest != NULL:
+                    w, rest = rest, rest.next[IN_GROUP]
+                    if self.calls.space(w.stream.call) <= 0:
+                        self.park(w, g.cursor)
+                if g.watchers.n:
+                    self.start_scan(AT_LAG, g.cursor, self.head.cursor)
+                    return True
+            # The group is empty or has caught up.
+            self.lagging.erase(self.lagging.begin())
+            self.merge(g, &self.head)
         return False
 
-    cdef int scan(self, uint64_t budget, uint64_t *spent) noexcept nogil:
-        """Reads until the slice is full: REC_OK, SCAN_MORE inside a large revision, or REC_*."""
+    cdef int scan(self, uint64_t budget, uint64_t *spent) except? -1 nogil:
+        """Reads until the slice is full. Returns REC_*, or SCAN_MORE inside a large revision."""
         cdef const kv_store *ops = &self.reader.store.ops
-        cdef void *txn = self.reader.txn
-        cdef uint8_t room[REC_KEY_BYTES]
+        cdef uint8_t seek[REC_KEY_BYTES]
         cdef kv_slice key, val
         cdef uint64_t main
         cdef uint32_t sub, chunk
@@ -512,13 +374,12 @@ cdef class WatchHub:
         cdef bint full
         cdef int st, rc = REC_OK
         cdef int64_t reading = self.scan_main if self.scan_sub else 0
-        if ops.cursor_open(txn, TREE_REVS, &cur) != ST_OK:
+        if ops.cursor_open(self.reader.txn, TREE_REVS, &cur) != ST_OK:
             return REC_FAILED
-        self.end = self.limit
-        st = ops.cursor_seek(cur, record_key(room, self.scan_main, self.scan_sub, 0), &key, &val)
+        st = ops.cursor_seek(cur, record_key(seek, self.scan_main, self.scan_sub, 0), &key, &val)
         while st == ST_OK:
             rc = decode_record_key(key, &main, &sub, &chunk)
-            if rc != REC_OK or <int64_t> main >= self.limit:
+            if rc != REC_OK or <int64_t> main >= self.end:
                 break
             if chunk == 0:
                 full = (self.slice_spent + spent[0] >= self.slice_work
@@ -533,11 +394,10 @@ cdef class WatchHub:
                     self.scan_sub = sub
                     rc = SCAN_MORE
                     break
-                rc = self.take_record(val, reading, sub, spent)
+                rc = self.add_record(val, reading, sub, spent)
                 if rc != REC_OK:
                     break
-            else:
-                spent[0] += WORK_RECORD
+            spent[0] += WORK_RECORD
             st = ops.cursor_next(cur, &key, &val)
         ops.cursor_close(cur)
         self.slice_spent += spent[0]
@@ -547,12 +407,12 @@ cdef class WatchHub:
             return REC_NOMEM
         return rc
 
-    cdef int take_record(self, kv_slice val, int64_t main, uint32_t sub,
-                         uint64_t *spent) noexcept nogil:
+    cdef int add_record(self, kv_slice val, int64_t main, uint32_t sub,
+                        uint64_t *spent) except? -1 nogil:
+        """Adds a record to the slice as an event if it has watchers. Returns REC_*."""
         cdef Record rec
         cdef kv_slice key
-        cdef Node *node
-        cdef size_t i, before = self.slice.bytes.n
+        cdef size_t before = self.slice.bytes.n
         cdef bint wanted = False, prevs = False
         cdef int rc = decode_record(val, <uint64_t> main, sub, &rec)
         if rc == REC_OK:
@@ -560,203 +420,141 @@ cdef class WatchHub:
         if rc != REC_OK:
             return rc
         self.events_read += 1
-        spent[0] += WORK_RECORD
-        if not self.index.find(key, &self.found):
-            return REC_NOMEM
-        for i in range(self.found.n):
-            node = self.found.nodes[i]
-            if node.first[self.side] != NULL:
+        self.index.find(key)
+        for node in self.index.found:
+            if node.watchers[self.side].n:
                 wanted = True
                 prevs = prevs or node.prevs != 0
-        spent[0] += self.found.n
-        if not wanted:
-            return REC_OK
-        rc = self.slice.add(&self.reader.store.ops, self.reader.txn, &rec, prevs,
-                            self.compacted)
-        if rc != REC_OK:
-            return rc
-        for i in range(self.found.n):
-            node = self.found.nodes[i]
-            if node.first[self.side] != NULL:
-                if not self.slice.touch(node):
-                    return REC_NOMEM
-        spent[0] += (self.slice.bytes.n - before) // WORK_BYTES
-        return REC_OK
+                self.slice.touch(node)
+        if wanted:
+            rc = self.slice.add(&self.reader.store.ops, self.reader.txn, &rec, prevs,
+                                self.compacted)
+        spent[0] += self.index.found.size() + (self.slice.bytes.n - before) // WORK_BYTES
+        return rc
 
     cdef int end_scan(self) except -1:
-        """Reading is over: who is served is taken out of the heap, and sending begins."""
+        """Selects the groups that the slice serves, and switches from reading to sending."""
         cdef Group *g
-        cdef Group *later = NULL
-        cdef kv_buf b
-        cdef RespHeader h = self.identity
-        self.slices += 1
-        if self.side == AT_LAG:
-            while self.lagging.n and self.lagging.groups[0].cursor < self.end:
-                g = self.lagging.pop()
-                if g.stamp < self.stamp:
-                    g.taken = True
-                    g.next_taken = self.taken
-                    self.taken = g
-                else:
-                    g.next_taken = later
-                    later = g
-            while later != NULL:
-                g = later
-                later = g.next_taken
-                self.lagging.push(g)
-        # The header says up to where this slice read.
-        h.revision = self.end - 1
-        kv_buf_init(&b)
-        put_header(&b, &h)
-        if b.err or b.n > sizeof(self.header):
-            kv_buf_free(&b)
-            raise MemoryError
-        memcpy(self.header, b.p, b.n)
-        self.header_n = b.n
-        kv_buf_free(&b)
+        at = self.lagging.begin()
+        while self.side == AT_LAG and at != self.lagging.end() and dereference(at).first < self.end:
+            g = dereference(at).second
+            if g.stamp < self.stamp:
+                g.served = True
+                self.served.push_back(g)
+                at = self.lagging.erase(at)
+            else:
+                preincrement(at)
+        # The header carries the last revision that this slice covers.
+        self.identity.revision = self.end - 1
+        kv_buf_clear(&self.header)
+        put_header(&self.header, &self.identity)
+        self.header_n = self.header.n
         self.phase = SEND
-        self.at = NULL
-        self.node = NULL
+        self.next_node = 0
         return 0
 
     cdef int fail_slice(self) except -1:
-        """What the slice would have read is damaged: its watchers are told so, and end."""
-        cdef Group *g
+        """Cancels the watchers of a slice that ran into a corrupt record."""
         self.damaged += 1
         if self.side == AT_HEAD:
-            self.end_group(&self.head, 0, DAMAGED)
+            self.end_group(&self.head, 0, b"etcdserver: corrupt cluster")
             self.head.cursor = self.revision + 1
-        elif self.lagging.n:
-            g = self.lagging.pop()
-            self.end_group(g, 0, DAMAGED)
-            free(g)
+        else:
+            self.end_group(dereference(self.lagging.lower_bound(self.start)).second, 0,
+                           b"etcdserver: corrupt cluster")
         self.clear_slice()
         return 0
 
-    cdef void clear_slice(self) noexcept nogil:
-        """Nothing of the slice is left; the phase is IDLE."""
-        if self.node != NULL and self.node.refs == 0:
-            node_free(self.node)
-        self.node = NULL
-        self.at = NULL
-        self.slice.clear()
+    cdef void clear_slice(self) noexcept:
+        self.slice.clear(self.index)
         self.phase = IDLE
 
     cdef int end_slice(self) except -1:
-        """All were served: cursors move to the slice's end, groups of now equal cursor join."""
-        cdef Group *g
-        cdef Group *to = self.taken
+        """Advances the served groups to the slice's end and merges them into the largest."""
+        cdef Group *largest
         if self.side == AT_HEAD:
             self.head.cursor = self.end
-        elif to != NULL:
-            g = to
-            while g != NULL:
-                if g.n > to.n:
-                    to = g
-                g = g.next_taken
-            while self.taken != NULL:
-                g = self.taken
-                self.taken = g.next_taken
-                if g != to:
-                    group_append(to, g)
-                    free(g)
-            to.cursor = self.end
-            to.taken = False
-            to.next_taken = NULL
-            if to.n == 0:
-                free(to)
-            elif to.cursor >= self.head.cursor:
-                self.group_to_head(to)
+        elif not self.served.empty():
+            largest = self.served[0]
+            for g in self.served:
+                if g.watchers.n > largest.watchers.n:
+                    largest = g
+            for g in self.served:
+                if g != largest:
+                    self.merge(g, largest)
+            self.served.clear()
+            largest.cursor = self.end
+            largest.served = False
+            if largest.watchers.n == 0 or largest.cursor >= self.head.cursor:
+                self.merge(largest, &self.head)
             else:
-                self.lagging.room()
-                self.lagging.push(to)
+                self.lagging.insert(GroupByCursor(largest.cursor, largest))
         self.clear_slice()
         return 0
 
     # --- a slice: sending -----------------------------------------------------------------------
 
     cdef bint deliver(self, uint64_t budget, uint64_t *spent) except -1:
-        """Sends to the watchers of the touched nodes; True when all have been seen to."""
+        """Serves the watchers of the touched nodes. Returns False if the budget ran out first."""
         cdef Watcher *w
-        cdef Node *node
-        while True:
-            if self.at == NULL:
-                node = self.node
-                if node != NULL:
-                    self.node = NULL
-                    self.slice.clear_answers()
-                    if node.refs == 0:
-                        node_free(node)
-                node = self.slice.take_touched()
-                if node == NULL:
-                    return True
-                self.node = node
-                self.at = watcher(node.first[self.side])
-                continue
-            if spent[0] >= budget:
+        while self.next_watcher != NULL or self.next_node < self.slice.touched.size():
+            w = self.next_watcher
+            if w == NULL:
+                self.next_watcher = self.slice.touched[self.next_node].watchers[self.side].first
+                self.next_node += 1
+            elif spent[0] >= budget:
                 return False
-            w = self.at
-            self.at = w.node_next
-            spent[0] += 1
-            if w.group.taken:
-                self.serve(w, spent)
+            else:
+                self.next_watcher = w.next[IN_NODE]
+                spent[0] += 1
+                if w.group.served:
+                    self.serve(w, spent)
+        return True
 
     cdef int serve(self, Watcher *w, uint64_t *spent) except -1:
-        """One watcher's events of the slice: sent whole, or it is parked where it was."""
-        cdef int64_t since = w.group.cursor if w.group.cursor > w.first else w.first
-        cdef uint32_t steps
-        cdef uint32_t hit = self.slice.hit_from(self.node, since, &steps)
-        cdef uint8_t head[96]
-        cdef uint8_t *d
-        cdef Answer *a
-        cdef size_t i
-        spent[0] += steps // 16
+        """Sends a watcher all of its events in the slice, or parks it and sends none."""
+        cdef int64_t since = max(w.group.cursor, w.first)
+        cdef uint32_t hit = self.slice.first_hit(w.node, since, spent)
         if hit == NO_HIT:
             return 0
-        a = self.slice.answer(self.node, hit, w.flags, self.header_n, id_field_size(w.id), spent)
-        if a.n == 0:
+        self.header.n = self.header_n
+        put_int_field(&self.header, 0x10, <uint64_t> w.id)       # WatchResponse.watch_id
+        cdef size_t head_n = self.header.n
+        cdef Response *r = self.slice.response(hit, w.flags, head_n, spent)
+        if r.parts.empty():
             return 0
-        if self.calls.room(w.stream.call) <= 0:
+        if self.calls.space(w.stream.call) <= 0:
             self.park(w, since)
             return 0
-        memcpy(head, self.header, self.header_n)
-        d = head + self.header_n
-        if w.id:
-            d[0] = 0x10
-            d = kv_varint_write(d + 1, <uint64_t> w.id)
-        for i in range(a.n):
-            if a.n > 1 and i + 1 < a.n:
-                d[0] = 0x38
-                d[1] = 1
-                self.calls.send_tail(w.stream.call, head, d + 2 - head, a.parts[i])
-            else:
-                self.calls.send_tail(w.stream.call, head, d - head, a.parts[i])
+        put_int_field(&self.header, 0x38, r.parts.size() > 1)    # fragment: all parts but the last
+        if self.header.err:
+            raise MemoryError
+        for part in r.parts:
+            self.calls.send_tail(w.stream.call, self.header.p,
+                                 head_n if part == r.parts.back() else self.header.n, part)
         w.flags &= <uint8_t> ~W_QUIET
-        self.responses += a.n
-        self.events_sent += a.events
-        spent[0] += WORK_SEND * a.n
+        self.events_sent += r.events
+        spent[0] += WORK_SEND * r.parts.size()
         return 0
 
     # --- a turn ---------------------------------------------------------------------------------
 
     cdef bint run(self) except -1:
-        """Slices on the snapshot of `look`, about slice_work in all. True: there is more to do."""
+        """Does about `slice_work` of work on this turn's snapshot. Returns True if more is left."""
         cdef uint64_t spent = 0, part
         cdef int rc
         while spent < self.slice_work:
             part = 0
             if self.phase == IDLE:
-                # head and lag take turns, so neither waits for the other's end
-                self.turn_side = AT_LAG if self.turn_side == AT_HEAD else AT_HEAD
-                if self.turn_side == AT_HEAD:
-                    if not self.begin_head() and not self.begin_lag():
-                        break
-                elif not self.begin_lag() and not self.begin_head():
+                # The head and the lagging groups alternate, so that neither starves.
+                self.lag_first = not self.lag_first
+                if not (self.lag_first and self.start_lag() or self.start_head()
+                        or self.start_lag()):
                     break
             elif self.phase == SCAN and (
-                self.freed > self.begin or (self.side == AT_LAG and self.compacted > self.begin)
+                self.freed > self.start or (self.side == AT_LAG and self.compacted > self.start)
             ):
-                self.clear_slice()        # paused, and meanwhile compacted
+                self.clear_slice()        # its revisions were compacted while it was paused
                 continue
             if self.phase == SCAN:
                 with nogil:
@@ -767,7 +565,7 @@ cdef class WatchHub:
                 elif rc == REC_NOMEM:
                     raise MemoryError("watch")
                 elif rc == REC_FAILED:
-                    raise DiskError("watch: the store failed")
+                    raise DiskError("could not read watch events from the store")
                 elif rc == REC_OK:
                     self.end_scan()
             else:
@@ -775,86 +573,68 @@ cdef class WatchHub:
                     self.end_slice()
                 spent += part + 1
         self.tick()
-        return (self.phase != IDLE or self.lagging.n != 0
-                or (self.head.n != 0 and self.head.cursor <= self.revision))
+        return (self.phase != IDLE or not self.lagging.empty()
+                or (self.head.watchers.n != 0 and self.head.cursor <= self.revision))
 
     # --- control responses and progress ---------------------------------------------------------
 
     cdef int control(self, Stream *s, int64_t revision, int64_t id, bint created, bint canceled,
                      int64_t compact_revision, bytes reason) except -1:
-        """A response without events."""
-        cdef RespHeader h = self.identity
-        cdef WatchHead w
-        h.revision = revision
-        w.watch_id = id
-        w.created = created
-        w.canceled = canceled
-        w.compact_revision = compact_revision
-        w.reason.p = NULL
-        w.reason.n = 0
-        if reason is not None:
-            w.reason.p = reason
-            w.reason.n = len(reason)
-        w.fragment = False
-        put_watch_head(self.calls.begin_message(s.call), &h, &w)
-        self.calls.end_message(s.call)
-        self.responses += 1
-        return 0
+        """Sends a response without events."""
+        cdef WatchHead head = WatchHead(
+            id, created, canceled, compact_revision, slice_of(reason), False)
+        self.identity.revision = revision
+        put_watch_head(self.calls.begin_message(s.call), &self.identity, &head)
+        return self.calls.end_message(s.call)
 
-    cdef bint synced(self) noexcept nogil:
-        """Whether the watchers at the head have been sent all of this turn's snapshot."""
-        return (self.head.cursor == self.revision + 1
-                and not (self.phase != IDLE and self.side == AT_HEAD))
+    cdef bint synced(self) noexcept:
+        """Whether the watchers at the head have been sent everything in this turn's snapshot."""
+        return self.head.cursor == self.revision + 1 and not self.head_busy()
 
-    cdef bint answer_asked(self, Stream *s) except -1:
-        """A WatchProgressRequest: True when it is done with, answered or, as etcd does, dropped
-        (no watchers, or one that waits for a revision to come)."""
-        cdef Watcher *w
+    cdef bint answer_progress(self, Stream *s) except -1:
+        """Handles a WatchProgressRequest. Returns False if it has to wait.
+
+        Like etcd, this drops the request if the stream has no watcher or one that starts at a
+        future revision.
+        """
         if s.alive == 0:
             return True
-        if not self.synced() or s.at_head < s.alive or self.calls.room(s.call) <= 0:
+        if not self.synced() or s.at_head < s.alive or self.calls.space(s.call) <= 0:
             return False
         if s.start_max > self.revision:
-            w = s.first
-            while w != NULL:
-                if w.state == AT_HEAD and w.start > self.revision:
+            for entry in s.watchers:
+                if entry.second.state == AT_HEAD and entry.second.start > self.revision:
                     return True
-                w = w.stream_next
-        self.control(s, self.revision, -1, False, False, 0, None)
+        self.control(s, self.revision, -1, False, False, 0, b"")
         return True
 
-    cdef uint64_t interval(self) noexcept nogil:
-        """With up to a tenth more, so that streams opened together don't all come together."""
-        self.dice ^= self.dice << 13
-        self.dice ^= self.dice >> 7
-        self.dice ^= self.dice << 17
-        return self.progress_us + self.dice % (self.progress_us // 10 + 1)
+    cdef void schedule(self, Stream *s) noexcept:
+        """Makes sure that the stream has a progress tick. Up to 10% jitter spreads the ticks."""
+        if s.due_us == 0:
+            s.due_us = (self.now_us + self.progress_us
+                        + xorshift(&self.random) % (self.progress_us // 10 + 1))
+        self.next_due = min(self.next_due, s.due_us)
 
     cdef int tick(self) except -1:
-        """progress_notify: who got nothing since the last tick hears how far it is."""
-        cdef Stream *s = self.streams
-        cdef uint64_t due = 0xFFFFFFFFFFFFFFFF
+        """Sends progress to the progress_notify watchers that had no event since the last tick."""
+        cdef Stream *s
+        cdef Watcher *w
         if self.now_us < self.next_due or not self.synced():
             return 0
-        while s != NULL:
+        self.next_due = UINT64_MAX
+        for stream in self.streams:
+            s = stream.second
             if s.progress_n == 0:
                 s.due_us = 0
-            elif s.due_us <= self.now_us:
-                self.tick_stream(s)
-                s.due_us = self.now_us + self.interval()
-            if s.due_us and s.due_us < due:
-                due = s.due_us
-            s = s.next
-        self.next_due = due
-        return 0
-
-    cdef int tick_stream(self, Stream *s) except -1:
-        cdef Watcher *w = s.first
-        while w != NULL:
-            if w.flags & W_PROGRESS and w.state == AT_HEAD:
-                if (w.flags & W_QUIET and w.start <= self.revision
-                        and self.calls.room(s.call) > 0):
-                    self.control(s, self.revision, w.id, False, False, 0, None)
-                w.flags |= W_QUIET
-            w = w.stream_next
+                continue
+            if s.due_us <= self.now_us:
+                s.due_us = 0
+                for entry in s.watchers:
+                    w = entry.second
+                    if w.flags & W_PROGRESS and w.state == AT_HEAD:
+                        if (w.flags & W_QUIET and w.start <= self.revision
+                                and self.calls.space(s.call) > 0):
+                            self.control(s, self.revision, w.id, False, False, 0, b"")
+                        w.flags |= W_QUIET
+            self.schedule(s)
         return 0

@@ -1,51 +1,40 @@
-"""The index of watched keys and intervals: a hash table and an interval tree.
+# distutils: language = c++
+"""The watch hub's index of watched keys and intervals: a hash table and an interval tree.
 
-Called by watchhub. Watchers of the same key or the same interval share one node, so an event
-costs one look-up, plus one visit for each distinct interval that holds its key, however many
-watchers stand behind it.
+Watchers of the same key or interval share one node. An event therefore costs one lookup plus one
+visit for each distinct interval that contains its key, regardless of the number of watchers.
 
-Exact keys are in a chained hash table. Intervals are in a treap ordered by (key, end); each node
-knows the one of its subtree that ends last, so a search for the intervals that hold a key leaves
-out subtrees that end before it: O(log n + found).
+Single keys are in a chained hash table. Intervals are in a treap ordered by (key, end). Each tree
+node knows which node in its subtree ends last, so a search skips the subtrees that end before the
+key: O(log n + found).
 
 Invariants:
-1. No two linked nodes have equal kind, key and end.
-2. far(t) ends last among t, its left and its right subtree. NODE_FROM ends after every key.
-3. A priority is drawn when a node is made and never changes: the tree's depth does not depend on
-   the order in which clients bring their intervals.
+1. No two nodes have the same kind, key and end.
+2. t.far ends last among t and its descendants. NODE_FROM ends after every key.
+3. A node's priority is random and never changes, so the tree's depth does not depend on the order
+   in which clients add intervals.
 """
 
-from libc.stdlib cimport calloc, free, malloc, realloc
-from libc.string cimport memcpy, memset
+from libc.stdlib cimport calloc, free
+from libc.string cimport memcpy
 
 from kvnode._core.bytes.buf cimport kv_load_u64, kv_slice_cmp
-
-cdef enum:
-    BUCKETS_MIN = 64
-
-
-cdef void node_free(Node *node) noexcept nogil:
-    free(node)
+from kvnode._core.bytes.slices cimport bytes_of, slice_of
+from kvnode._core.watch.watchgroup cimport NODE_FROM, NODE_KEY, NODE_RANGE, xorshift
 
 
-cdef void found_free(Found *found) noexcept nogil:
-    free(found.nodes)
-    memset(found, 0, sizeof(Found))
-
-
-cdef inline bint add_found(Found *found, Node *node) noexcept nogil:
-    cdef Node **more
-    cdef size_t cap
-    if found.n == found.cap:
-        cap = found.cap * 2 if found.cap else 16
-        more = <Node **> realloc(found.nodes, cap * sizeof(Node *))
-        if more == NULL:
-            return False
-        found.nodes = more
-        found.cap = cap
-    found.nodes[found.n] = node
-    found.n += 1
-    return True
+cdef Node *new_node(kv_slice key, kv_slice end, int kind) except NULL:
+    cdef Node *node = <Node *> calloc(1, sizeof(Node) + key.n + end.n)
+    if node == NULL:
+        raise MemoryError
+    cdef uint8_t *copy = <uint8_t *> (node + 1)
+    memcpy(copy, key.p, key.n)
+    if end.n:
+        memcpy(copy + key.n, end.p, end.n)
+    node.key = kv_slice(copy, key.n)
+    node.end = kv_slice(copy + key.n, end.n)
+    node.kind = kind
+    return node
 
 
 # --- the tree -----------------------------------------------------------------------------------
@@ -61,7 +50,7 @@ cdef inline int node_cmp(const Node *a, const Node *b) noexcept nogil:
     return c if c else end_cmp(a, b)
 
 
-cdef inline bint ends_behind(const Node *node, kv_slice key) noexcept nogil:
+cdef inline bint ends_after(const Node *node, kv_slice key) noexcept nogil:
     return node.kind == NODE_FROM or kv_slice_cmp(key, node.end) < 0
 
 
@@ -74,7 +63,7 @@ cdef inline void set_far(Node *t) noexcept nogil:
 
 
 cdef void split(Node *t, const Node *at, Node **low, Node **high) noexcept nogil:
-    """t without `at` itself, into what sorts before it and what sorts after."""
+    """Splits t, which does not contain `at`, into the nodes before and after `at`."""
     if t == NULL:
         low[0] = NULL
         high[0] = NULL
@@ -128,36 +117,41 @@ cdef Node *remove(Node *t, Node *node) noexcept nogil:
     return t
 
 
-cdef bint stab(Node *t, kv_slice key, Found *found) noexcept nogil:
-    while t != NULL:
-        if not ends_behind(t.far, key):
-            return True
-        if t.left != NULL and not stab(t.left, key, found):
-            return False
+cdef int stab(Node *t, kv_slice key, vector[Node *] &found) except -1 nogil:
+    """Appends the intervals in t that contain `key`."""
+    while t != NULL and ends_after(t.far, key):
+        stab(t.left, key, found)
         if kv_slice_cmp(t.key, key) > 0:
-            return True
-        if ends_behind(t, key) and not add_found(found, t):
-            return False
+            break
+        if ends_after(t, key):
+            found.push_back(t)
         t = t.right
-    return True
+    return 0
 
 
-# --- both ---------------------------------------------------------------------------------------
+cdef void free_nodes(Node *t) noexcept:
+    """Frees a tree or a hash chain."""
+    if t != NULL:
+        free_nodes(t.left)
+        free_nodes(t.right)
+        free_nodes(t.chain)
+        free(t)
+
+
+# --- the index ----------------------------------------------------------------------------------
 
 cdef class Index:
-    """Nodes by what they watch. seed: keeps clients from choosing keys of one bucket."""
+    """Owns the nodes. The seed makes it hard for clients to choose keys that share a bucket."""
 
     def __cinit__(self, unsigned long long seed=0):
         self.seed = seed
-        self.dice = seed ^ 0x9E3779B97F4A7C15
-        self.buckets = <Node **> calloc(BUCKETS_MIN, sizeof(Node *))
-        if self.buckets == NULL:
-            raise MemoryError
-        self.mask = BUCKETS_MIN - 1
+        self.random = seed ^ 0x9E3779B97F4A7C15
+        self.buckets.resize(64)
 
     def __dealloc__(self):
-        # The nodes are the hub's, which unlinks them all.
-        free(self.buckets)
+        free_nodes(self.root)
+        for chain in self.buckets:
+            free_nodes(chain)
 
     cdef uint64_t hash_of(self, kv_slice key) noexcept nogil:
         cdef uint64_t h = self.seed ^ (key.n * <uint64_t>0x9E3779B97F4A7C15)
@@ -175,168 +169,98 @@ cdef class Index:
         h *= <uint64_t>0xD6E8FEB86659FD93
         return h ^ (h >> 29)
 
-    cdef bint grow(self) noexcept nogil:
-        cdef size_t mask = self.mask * 2 + 1, i
-        cdef Node **buckets = <Node **> calloc(mask + 1, sizeof(Node *))
+    cdef Node **link_to(self, kv_slice key, uint64_t hash) noexcept nogil:
+        """Returns the pointer to a key's node, or the NULL pointer at the end of its chain."""
+        cdef Node **link = &self.buckets[hash & (self.buckets.size() - 1)]
+        while link[0] != NULL and (link[0].hash != hash or kv_slice_cmp(link[0].key, key)):
+            link = &link[0].chain
+        return link
+
+    cdef int grow(self) except -1:
+        cdef vector[Node *] buckets
+        cdef size_t mask = 2 * self.buckets.size() - 1
         cdef Node *node
-        cdef Node *rest
-        if buckets == NULL:
-            return False
-        for i in range(self.mask + 1):
-            node = self.buckets[i]
-            while node != NULL:
-                rest = node.chain
+        buckets.resize(mask + 1)
+        for rest in self.buckets:
+            while rest != NULL:
+                node, rest = rest, rest.chain
                 node.chain = buckets[node.hash & mask]
                 buckets[node.hash & mask] = node
-                node = rest
-        free(self.buckets)
-        self.buckets = buckets
-        self.mask = mask
-        return True
+        self.buckets.swap(buckets)
+        return 0
 
-    cdef Node *get(self, kv_slice key, kv_slice end, int kind) noexcept nogil:
-        cdef Node *t
+    cdef Node *acquire(self, kv_slice key, kv_slice end, int kind) except NULL:
+        cdef Node *node = self.root
+        cdef Node **link
         cdef Node probe
-        cdef uint64_t h = 0
-        cdef uint8_t *room
-        cdef int c
         if kind == NODE_KEY:
-            h = self.hash_of(key)
-            t = self.buckets[h & self.mask]
-            while t != NULL:
-                if t.hash == h and kv_slice_cmp(t.key, key) == 0:
-                    return t
-                t = t.chain
+            if self.keys >= self.buckets.size():
+                self.grow()
+            probe.hash = self.hash_of(key)
+            link = self.link_to(key, probe.hash)
+            if link[0] == NULL:
+                link[0] = new_node(key, end, kind)
+                link[0].hash = probe.hash
+                self.keys += 1
+            node = link[0]
         else:
             probe.key = key
             probe.end = end
             probe.kind = kind
-            t = self.root
-            while t != NULL:
-                c = node_cmp(&probe, t)
-                if c == 0:
-                    return t
-                t = t.left if c < 0 else t.right
-        if kind != NODE_RANGE:
-            end.n = 0
-        t = <Node *> malloc(sizeof(Node) + key.n + end.n)
-        if t == NULL:
-            return NULL
-        memset(t, 0, sizeof(Node))
-        room = <uint8_t *> (t + 1)
-        memcpy(room, key.p, key.n)
-        if end.n:
-            memcpy(room + key.n, end.p, end.n)
-        t.key.p = room
-        t.key.n = key.n
-        t.end.p = room + key.n
-        t.end.n = end.n
-        t.kind = kind
-        t.linked = True
-        if kind == NODE_KEY:
-            t.hash = h
-            if self.keys > self.mask:
-                self.grow()               # without memory the chains get longer
-            t.chain = self.buckets[h & self.mask]
-            self.buckets[h & self.mask] = t
-            self.keys += 1
-        else:
-            self.dice ^= self.dice << 13
-            self.dice ^= self.dice >> 7
-            self.dice ^= self.dice << 17
-            t.priority = self.dice
-            self.root = insert(self.root, t)
-            self.intervals += 1
-        return t
+            while node != NULL and node_cmp(&probe, node) != 0:
+                node = node.left if node_cmp(&probe, node) < 0 else node.right
+            if node == NULL:
+                node = new_node(key, end, kind)
+                node.priority = xorshift(&self.random)
+                self.root = insert(self.root, node)
+        node.refs += 1
+        return node
 
-    cdef void unlink(self, Node *node) noexcept nogil:
-        cdef Node **link
-        if not node.linked:
+    cdef void release(self, Node *node) noexcept:
+        node.refs -= 1
+        if node.refs:
             return
-        node.linked = False
         if node.kind == NODE_KEY:
-            link = &self.buckets[node.hash & self.mask]
-            while link[0] != node:
-                link = &link[0].chain
-            link[0] = node.chain
+            self.link_to(node.key, node.hash)[0] = node.chain
             self.keys -= 1
         else:
             self.root = remove(self.root, node)
-            self.intervals -= 1
+        free(node)
 
-    cdef bint find(self, kv_slice key, Found *found) noexcept nogil:
-        cdef Node *t
-        cdef uint64_t h
-        found.n = 0
-        if self.keys:
-            h = self.hash_of(key)
-            t = self.buckets[h & self.mask]
-            while t != NULL:
-                if t.hash == h and kv_slice_cmp(t.key, key) == 0:
-                    if not add_found(found, t):
-                        return False
-                    break
-                t = t.chain
-        return stab(self.root, key, found)
+    cdef int find(self, kv_slice key) except -1 nogil:
+        cdef Node *node = self.link_to(key, self.hash_of(key))[0] if self.keys else NULL
+        self.found.clear()
+        if node != NULL:
+            self.found.push_back(node)
+        return stab(self.root, key, self.found)
 
-
-# --- for tests ----------------------------------------------------------------------------------
 
 cdef class Interests:
-    """An index of its own, with names of nodes as Python values."""
+    """An index as a Python set of (key, end), for tests. `end` is None for a single key, and empty
+    for all keys from `key` on."""
 
     cdef Index index
-    cdef Found found
-    cdef dict held
 
     def __cinit__(self, unsigned long long seed=0):
         self.index = Index(seed)
-        self.held = {}
-        memset(&self.found, 0, sizeof(Found))
 
-    def __dealloc__(self):
-        cdef Node *node
-        for address in self.held.values():
-            node = <Node *> <size_t> address
-            node_free(node)
-        found_free(&self.found)
+    cdef Node *node(self, bytes key, bytes end) except NULL:
+        cdef int kind = NODE_KEY if end is None else NODE_RANGE if end else NODE_FROM
+        cdef Node *node = self.index.acquire(slice_of(key), slice_of(end or b""), kind)
+        node.refs = 1
+        return node
 
     def add(self, bytes key not None, bytes end=None):
-        """Watches one key (end None), a range, or from a key on (end empty)."""
-        cdef kv_slice k, e
-        cdef Node *node
-        k.p = key
-        k.n = len(key)
-        e.p = NULL
-        e.n = 0
-        if end:
-            e.p = end
-            e.n = len(end)
-        node = self.index.get(k, e, NODE_KEY if end is None else NODE_RANGE if end else NODE_FROM)
-        if node == NULL:
-            raise MemoryError
-        self.held[key, end] = <size_t> node
+        self.node(key, end)
 
     def drop(self, bytes key not None, bytes end=None):
-        cdef Node *node = <Node *> <size_t> self.held.pop((key, end))
-        self.index.unlink(node)
-        node_free(node)
+        self.index.release(self.node(key, end))
 
     def find(self, bytes key not None):
-        """{(key, end)} of all that hold `key`."""
-        cdef kv_slice k
-        cdef Node *node
-        cdef size_t i
-        k.p = key
-        k.n = len(key)
-        if not self.index.find(k, &self.found):
-            raise MemoryError
+        """Returns the set of (key, end) that contain `key`."""
+        self.index.find(slice_of(key))
         names = set()
-        for i in range(self.found.n):
-            node = self.found.nodes[i]
-            start = (<const char *> node.key.p)[:node.key.n] if node.key.n else b""
-            end = (<const char *> node.end.p)[:node.end.n] if node.end.n else b""
-            name = (start, None if node.kind == NODE_KEY else end)
-            assert name not in names
-            names.add(name)
+        for node in self.index.found:
+            names.add((bytes_of(node.key), None if node.kind == NODE_KEY else bytes_of(node.end)))
+        assert <size_t> len(names) == self.index.found.size()
         return names
