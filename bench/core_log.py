@@ -183,9 +183,6 @@ def through_the_log(folder: str) -> None:
     begin = time.perf_counter()
     got = len(log.entries(index, index + 50_000, 1 << 30))
     print(f"reading back: {(time.perf_counter() - begin) / got * 1e6:.2f} us an entry")
-    stats = log.stats()
-    print(f"syncs {stats['syncs']}, mean {stats['sync_us_sum'] / stats['syncs']:.0f} us, "
-          f"max {stats['sync_us_max']} us")  # fmt: skip
     log.close()
     begin = time.perf_counter()
     disk = RealDisk()

@@ -61,10 +61,6 @@ class MemWriter:
         self.tickets = self.done = 0
         self.error: tuple[int, str] | None = None
 
-    @property
-    def in_flight_bytes(self) -> int:
-        return sum(len(op[3]) for op in self.queue if op[0] == "write")
-
     def submit(
         self, handle: int, offset: int, data: Any, tail: int = 0, here: bool = False
     ) -> int:
@@ -117,12 +113,6 @@ class MemWriter:
 
     def in_flight_age_us(self) -> int:
         return 0
-
-    def last_progress_us(self) -> int:
-        return 0
-
-    def stats(self) -> dict[str, Any]:
-        return {}
 
     def close(self) -> None:
         self.step()

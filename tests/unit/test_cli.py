@@ -237,7 +237,7 @@ def test_verify_of_a_new_state_and_of_damage(bare: Run, tmp_path: Path) -> None:
     set_current(state, 1)
     done = bare("verify", str(tmp_path))
     assert b"state: intact: generation 1, applied index 0, 0 keys" in done.out
-    assert b"wal:   sound" in done.out or "wal:   damaged" in done.err
+    assert b"wal:   intact" in done.out or "wal:   damaged" in done.err
     checkpoint = next(p for p in (state / "00000001").iterdir() if "checkpoint" in p.name.lower())
     checkpoint.write_bytes(b"x" * checkpoint.stat().st_size)
     done = bare("verify", str(tmp_path))

@@ -166,14 +166,24 @@ def test_every_flip_of_a_record_is_seen() -> None:
             raw[at] ^= bit
 
 
+def add(table: EntryTable, index: int, term: int, segment: int, offset: int, length: int) -> bool:
+    """Encode one entry at `offset`, and return whether the table accepted it."""
+    encoder = Encoder()
+    encoder.begin(0, 0, offset, 0)
+    try:
+        return encoder.entries([(index, term, 0, bytes(length))], 0, table, segment, 0, True) == 1
+    except AssertionError:
+        return False
+
+
 def test_replacement_gap_floor_and_committed() -> None:
     table = EntryTable(5, 2, 4)
     assert table.term(4) == 2 and table.last == 4 and table.term(3) is None
     for i in range(5, 305):
-        assert table.add(i, 3, 1, i * 8, 1)
-    assert not table.add(306, 3, 1, 0, 1)
-    assert not table.add(4, 3, 1, 0, 1)
-    assert table.add(100, 9, 2, 8, 1)
+        assert add(table, i, 3, 1, i * 8, 1)
+    assert not add(table, 306, 3, 1, 0, 1)
+    assert not add(table, 4, 3, 1, 0, 1)
+    assert add(table, 100, 9, 2, 8, 1)
     assert table.last == 100 and table.term(100) == 9 and table.term(101) is None
     assert table.first_in(2) == 100 and table.first_in(3) == 101
     table.cut_below(50)
@@ -197,7 +207,7 @@ def test_replacement_gap_floor_and_committed() -> None:
 def test_table_moves_down_when_cut() -> None:
     table = EntryTable()
     for i in range(1, 20_000):
-        assert table.add(i, i, i // 100, i * 64, i)
+        assert add(table, i, i, i // 100, i * 64, i)
         if i % 7 == 0 and i > 500:
             table.cut_below(i - 400)
     for i in range(table.first, table.last + 1):

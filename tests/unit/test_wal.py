@@ -130,7 +130,7 @@ def test_cut_keeps_the_entry_itself_and_its_term() -> None:
     assert log.first_index > 40
     log = reopen(disk.crash(), known_durable_index=60)
     assert log.term(60) == 1 and log.term(log.first_index - 1) == 1
-    with pytest.raises(CorruptionError, match="the store holds only up to"):
+    with pytest.raises(CorruptionError, match="the store ends at"):
         reopen(disk.crash(), known_durable_index=3)
     with pytest.raises(AssertionError):
         log.cut(61)
@@ -248,16 +248,16 @@ def test_no_space_for_a_segment_leaves_the_log_usable() -> None:
         while True:
             save(log, entries(index, 2))
             index += 2
-    assert log.space_error is not None and log.room_bytes < SMALL
+    assert log.spares.error is not None and not log.spares.ready
     assert log.last_index == index - 1 == log.durable_index
     before = log.last_index
     with pytest.raises(NoSpaceError):
         log.append(entries(index, 50))
     assert log.last_index == before
     disk.faults.clear()
-    log.retry_space()
+    log.spares.retry()
     log.completed()
-    assert log.space_error is None and log.room_bytes > SMALL
+    assert log.spares.error is None and log.spares.ready
     save(log, entries(index, 50))
     assert all_entries(log) == entries(1, index + 49)
 

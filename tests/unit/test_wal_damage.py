@@ -11,7 +11,7 @@ from random import Random
 
 import pytest
 
-from kvnode._core.log.logrec import find_proof
+from kvnode._core.log.logrec import CLOSED, find_proof
 from kvnode.base.errors import CorruptionError
 from kvnode.storage.log import tools
 from kvnode.storage.log.log import Log
@@ -189,7 +189,7 @@ def test_missing_files() -> None:
     log.close()
     names = files(disk)
     assert len(names) > 4
-    for gone, what in ((2, "missing"), (0, "the store holds only"), (-1, "known durable")):
+    for gone, what in ((2, "missing"), (0, "the store ends at"), (-1, "known durable")):
         other = disk.crash()
         del other.names[names[gone]]
         with pytest.raises(CorruptionError, match=what):
@@ -249,12 +249,12 @@ def test_a_cut_zeroes_what_is_left_behind_it() -> None:
     path, seed = log.segments[0].path, log.segments[0].seed
     disk = disk.crash()
     disk.names[path].data[end + 4] ^= 1
-    assert tools.verify(disk, "/wal").torn
+    assert tools.verify(disk, "/wal").result.torn
     log = reopen(disk)
     assert log.last_index == 5
     after = disk.crash(power=True).names[path].data
     assert find_proof(after, end + 48, seed) == (-1, 0, end + 48)
-    assert tools.verify(disk, "/wal").closed
+    assert tools.verify(disk, "/wal").result.reason == CLOSED
 
 
 def test_values_that_look_like_records_do_not_disturb() -> None:
@@ -365,8 +365,9 @@ def test_dump_and_verify() -> None:
     log.save_snapshot(25, 2, b"newer", 24, "gen-2")
     log.close()
     report = tools.verify(disk, "/wal")
-    assert report.ok and report.closed and not report.torn and "sound" in report.text()
-    assert report.state["generation"] == "gen-2" and report.last_index == 25
+    scan = report.result
+    assert report.ok and scan.reason == CLOSED and not scan.torn and "intact" in report.text()
+    assert scan.state.generation == "gen-2" and scan.table.last == 25
     out = io.StringIO()
     assert tools.dump(disk, "/wal", out, as_json=True) == 0
     lines = [json.loads(line) for line in out.getvalue().splitlines()]
@@ -377,6 +378,6 @@ def test_dump_and_verify() -> None:
     assert "hard_state" in out.getvalue() and "vote=3" in out.getvalue()
     disk.names[files(disk)[0]].data[600] ^= 1
     report = tools.verify(disk, "/wal")
-    assert not report.ok and report.path == files(disk)[0] and report.offset
+    assert not report.ok and report.result.path == files(disk)[0] and report.result.offset
     assert "backup" in report.text() and not disk.handles
     assert tools.dump(disk, "/wal", io.StringIO()) >= 1

@@ -45,12 +45,9 @@ def test_writer_writes_in_order_and_marks_only_the_last(file: int, tmp_path: Pat
         ticket = writer.submit(file, i * 10, b"%010dMARK" % i, 4)
         assert ticket == i + 1
     wait(writer, 600)
-    assert writer.in_flight_bytes == 0 and writer.in_flight_age_us() == 0
+    assert writer.in_flight_age_us() == 0
     want = b"".join(b"%010d" % i for i in range(600)) + b"MARK"
     assert (tmp_path / "f").read_bytes() == want
-    stats = writer.stats()
-    assert stats["bytes"] == 6000 and 1 <= stats["syncs"] <= 600
-    assert sum(stats["buckets"]) == stats["syncs"] and stats["sync_us_max"] > 0
     assert not select.select([writer.fileno()], [], [], 0)[0], "nothing new: not readable"
     writer.close()
     assert writer.completed() == 600

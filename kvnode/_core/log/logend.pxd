@@ -1,11 +1,14 @@
-"""The log's open end. See logend.pyx."""
+"""The write path of the log. See logend.pyx."""
 
 from libc.stdint cimport uint64_t
 
 from kvnode._core.log.logrec cimport Chunk, Encoder, EntryTable
 
+cpdef enum:
+    STATE_BYTES = 1024      # kept free after an entry for a few records of state
+
 cdef class Written:
-    """One submitted buffer: where it goes, and the last index that it makes durable."""
+    """A submitted buffer, its position, and the last index that it makes durable."""
     cdef readonly uint64_t ticket, offset
     cdef readonly object segment
     cdef readonly Chunk chunk
@@ -18,14 +21,14 @@ cdef class LogEnd:
     cdef readonly list segments         # the last one is open
     cdef readonly list in_flight        # Written
     cdef readonly uint64_t segment_bytes
-    cdef public uint64_t head_end       # where the open segment's first record after its head is
-    cdef public uint64_t ticket         # of all that was submitted,
-    cdef readonly uint64_t done         # and the last one that is finished
+    cdef public uint64_t head_end       # offset after the head record of the open segment
+    cdef public uint64_t ticket         # the last submitted ticket
+    cdef readonly uint64_t done         # the last finished ticket
     cdef readonly uint64_t durable_index
     cdef public uint64_t term_saved, vote_saved, commit_saved
-    cdef public object failed           # the error that ended it
+    cdef public object failed           # the LogFailedError, or None
     cdef public bint closed
-    cdef readonly object chores         # of the spare segments, under way
+    cdef readonly object spares
 
     cpdef check(self)
     cpdef lower_durable(self, uint64_t last)

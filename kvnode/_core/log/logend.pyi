@@ -1,19 +1,15 @@
-from collections import deque
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
 
 from typing_extensions import Buffer
 
 from kvnode._core.log.logrec import Chunk, Encoder, EntryTable
-
-if TYPE_CHECKING:
-    from kvnode.storage.log.disk import LogFailedError, Writer
-    from kvnode.storage.log.state import Segment
+from kvnode.storage.log.disk import LogFailedError, Writer
+from kvnode.storage.log.spares import Spares
+from kvnode.storage.log.state import Segment
 
 STATE_BYTES: int
 
 class Written:
-    ticket: int
     offset: int
     segment: Segment
     chunk: Chunk
@@ -34,8 +30,9 @@ class LogEnd:
     commit_saved: int
     failed: LogFailedError | None
     closed: bool
+    spares: Spares
     def __init__(
-        self, table: EntryTable, segments: list[Segment], writer: Writer, chores: deque[Any],
+        self, table: EntryTable, segments: list[Segment], writer: Writer, spares: Spares,
         segment_bytes: int, head_end: int,
     ) -> None: ...
     @property

@@ -1,19 +1,13 @@
-"""The log's open end: what each entry needs of the log.
+"""The write path of the log, which is compiled because every entry passes through it.
 
-Caller: `storage/log/log.Log` is built on it and adds segments, reading and cutting (`reserve`,
-`rotate`, `make_room`, `fail` and `maintain`, which are called here). The contract is there.
+The subclass `Log` in storage/log/log.py documents the contract. It adds reading and the management
+of segments, including the methods `reserve`, `rotate`, `try_reserve` and `fail` that are used here.
 """
 
-from libc.stdint cimport uint8_t, uint64_t
+from libc.stdint cimport uint8_t
 
 from kvnode._core.bytes.buf cimport kv_store_u64
-from kvnode._core.log.logrec cimport HEADER, KIND_HARD_STATE, Encoder, EntryTable
-
-
-cdef enum:
-    STATE = 1024
-
-STATE_BYTES = STATE
+from kvnode._core.log.logrec cimport HARD_STATE, HEADER_BYTES
 
 
 cdef class Written:
@@ -21,14 +15,14 @@ cdef class Written:
 
 
 cdef class LogEnd:
-    """Saves entries and the hard state, and tells when they are durable."""
+    """Saves entries and the hard state, and reports when they are durable."""
 
-    def __init__(self, EntryTable table not None, list segments, writer, chores,
+    def __init__(self, EntryTable table not None, list segments, writer, spares,
                  uint64_t segment_bytes, uint64_t head_end):
         self.table = table
         self.segments = segments
         self.writer = writer
-        self.chores = chores
+        self.spares = spares
         self.segment_bytes = segment_bytes
         self.head_end = head_end
         self.encoder = Encoder()
@@ -38,59 +32,54 @@ cdef class LogEnd:
     cpdef check(self):
         if self.failed is not None:
             raise self.failed
-        if self.closed:
-            raise AssertionError("the log is closed")
+        assert not self.closed, "the log is closed"
 
     @property
     def last_index(self):
-        """Of all that was saved, durable or not."""
+        """The index of the last saved entry, whether it is durable or not."""
         return self.table.last
 
     cpdef lower_durable(self, uint64_t last):
-        """Entries above `last` are replaced: nothing under way makes them durable."""
+        """Stop counting earlier writes for the entries above `last`, which are being replaced."""
         cdef Written item
         self.durable_index = min(self.durable_index, last)
         for item in self.in_flight:
             item.last = min(item.last, last)
 
     cdef bint fits(self, size_t size):
-        """Whether records of `size` bytes in all fit into the open segment, with a mark."""
-        return self.encoder.base + self.encoder.buf.n + size + HEADER <= self.segment_bytes
+        """Return whether `size` bytes of records, plus a mark, fit into the open segment."""
+        return self.encoder.base + self.encoder.buf.n + size + HEADER_BYTES <= self.segment_bytes
 
     cpdef bint has_room(self, size_t size) except -1:
-        """Whether a record of `size` bytes can be saved: reserves the blocks that it needs.
-
-        A few records of state fit after it.
-        """
+        """Reserve space for a record of `size` bytes and some state. Return whether it worked."""
         self.check()
-        return self.fits(size + STATE + 2 * (HEADER + 7)) or self.make_room(size)
+        return self.fits(size + STATE_BYTES + 2 * (HEADER_BYTES + 7)) or self.try_reserve(size)
 
     cdef bint is_quiet(self, size_t size):
-        """Whether a record of `size` bytes would be durable when `submit(True)` returns: nothing is
-        under way, and it and a hard state fit into the open segment."""
-        return not self.in_flight and self.ticket == self.done and self.fits(size + STATE)
+        """Return whether a record of `size` bytes would be durable when `submit(True)` returns.
+
+        No write may be in flight, and the record and a hard state must fit into the open segment.
+        """
+        return not self.in_flight and self.ticket == self.done and self.fits(size + STATE_BYTES)
 
     def append(self, entries):
-        """Encodes entries (index, term, type, data), indexes rising by one.
+        """Encode entries (index, term, type, data) with consecutive indexes.
 
-        The first may be any from first_index (above the commit index) to last_index + 1; what
-        stood at and above it is replaced. Errors: NoSpaceError (nothing taken).
+        The first index must be above the commit index and at most last_index + 1. Existing entries
+        from that index on are replaced. After NoSpaceError, no entry has been appended.
         """
         cdef list listed = list(entries)
         cdef Py_ssize_t at = 0, count = len(listed)
         cdef size_t size = 0
-        cdef uint64_t first
-        cdef bint fresh
         self.check()
         if not count:
             return
-        first = listed[0][0]
+        cdef uint64_t first = listed[0][0]
         if first <= <uint64_t> self.table.last:
-            if first <= self.commit_saved:
-                raise AssertionError(f"entry {first} would replace a committed one")
+            assert first > self.commit_saved, f"entry {first} would replace a committed one"
             self.lower_durable(first - 1)
         for entry in listed:
-            size += HEADER + 7 + <size_t> len(entry[3])
+            size += HEADER_BYTES + 7 + <size_t> len(entry[3])
         if not self.fits(size):
             self.reserve([len(memoryview(entry[3])) for entry in listed])
         while True:
@@ -104,20 +93,19 @@ cdef class LogEnd:
             self.rotate()
 
     def save_hard_state(self, uint64_t term, uint64_t vote, uint64_t commit):
-        """Encodes term, vote and commit index. A vote counts when its ticket is completed."""
+        """Encode the term, vote and commit index. A vote counts once its ticket is completed."""
         cdef uint8_t body[8]
         self.check()
-        if not self.fits(HEADER + 8) and self.reserve([8]):
+        if not self.fits(HEADER_BYTES + 8) and self.reserve([8]):
             self.rotate()
         kv_store_u64(body, vote)
-        self.encoder.put(KIND_HARD_STATE, 0, commit, term, body, 8)
+        self.encoder.put(HARD_STATE, 0, commit, term, body, 8)
         self.term_saved, self.vote_saved, self.commit_saved = term, vote, commit
 
     cpdef uint64_t submit(self, bint here=False) except? 0:
-        """Hands what was encoded to the writer; the ticket of all saved so far.
+        """Pass the encoded records to the writer. Return a ticket for everything saved so far.
 
-        `here`: when nothing is in flight, the caller's thread syncs instead of the writer's.
-        Blocking: never; with `here` for that sync.
+        Blocking: with `here`, the calling thread writes and syncs if nothing else is in flight.
         """
         cdef Written item
         cdef uint64_t offset = self.encoder.base
@@ -127,7 +115,7 @@ cdef class LogEnd:
             item = Written()
             item.segment, item.offset, item.last = segment, offset, self.table.last
             item.chunk = self.encoder.take()
-            self.ticket = self.writer.submit(segment.handle, offset, item.chunk, HEADER, here)
+            self.ticket = self.writer.submit(segment.handle, offset, item.chunk, HEADER_BYTES, here)
             item.ticket = self.ticket
             if segment.head_ticket is None:
                 segment.head_ticket = self.ticket
@@ -135,24 +123,24 @@ cdef class LogEnd:
         return self.ticket
 
     cpdef uint64_t completed(self) except? 0:
-        """The highest finished ticket; all up to it is durable. LogFailedError after a failure.
+        """Return the highest ticket up to which everything is durable, or raise LogFailedError.
 
         Blocking: never.
         """
         self.check()
         self.collect()
-        if self.chores:
-            self.maintain()
+        if self.spares.jobs:
+            self.spares.maintain()
         return self.done
 
     def collect(self):
-        """Takes in what the writer has finished."""
+        """Advance `done` and `durable_index` past the writes that have finished."""
         cdef Written item
         self.done = self.writer.completed()
         while self.in_flight and (<Written> self.in_flight[0]).ticket <= self.done:
             item = self.in_flight.pop(0)
             self.durable_index = max(self.durable_index, item.last)
             if item.segment is self.segments[len(self.segments) - 1]:
-                self.encoder.durable_offset = item.offset + item.chunk.buf.n - HEADER
+                self.encoder.durable_offset = item.offset + item.chunk.buf.n - HEADER_BYTES
         if self.writer.error is not None:
             self.fail()

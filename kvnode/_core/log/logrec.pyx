@@ -1,11 +1,10 @@
-"""Records of the log: framing, the batch encoder, the scanner, the table of entries.
+"""The log's record format, with its encoder, its scanner and the table of entry positions.
 
-Callers: storage/log/log.py (encode, read back), storage/log/recover.py (scan), storage/log/tools.py
-(dump, verify). A record is a 48-byte header and its data, zero-padded to a multiple of 8; records
-stand one behind the other from offset 0 of a segment. Integers little-endian:
+A record is a 48-byte header followed by its data, zero-padded to a multiple of 8. Records follow
+each other from offset 0 of a segment. Integers are little-endian:
 
      0 u32 header_crc      CRC32C of bytes 4..47, continued from the segment's seed
-     4 u32 prev_crc        header_crc of the record before, also across segments (0: none)
+     4 u32 prev_crc        header_crc of the previous record, also across segments (0: none)
      8 u32 data_crc        CRC32C of the data and its padding
     12 u32 length          bytes of data, without padding
     16 u16 magic           0x4c4b ("KL")
@@ -15,7 +14,7 @@ stand one behind the other from offset 0 of a segment. Integers little-endian:
     20 u32 zero
     24 u64 index           entry: its index; hard state: commit; snapshot: S; head: next index
     32 u64 term            entry, snapshot: its term; hard state: term; head: term of index - 1
-    40 u64 durable_offset  offset in this segment below which all was synced when this was written
+    40 u64 durable_offset  how far this segment was synced when the record was encoded
     48 data                hard state: u64 vote; snapshot and head: see storage/log/state.py
 
 Hard state of term 7, vote 2, commit 9, first record of a segment of seed 0 (bytes 0..55):
@@ -23,16 +22,16 @@ Hard state of term 7, vote 2, commit 9, first record of a segment of seed 0 (byt
     0000000000000000 0200000000000000
 
 Invariants
- 1. The seed is the CRC of the segment's number and salt. A header is whole only under its own
-    segment's seed, and two seeds never accept the same header (a CRC continued from two
-    different values differs), so bytes of a recycled segment's former life are no records, and
-    nobody who stores a record's bytes as a value can make them one without knowing the salt.
- 2. header_crc covers data_crc and prev_crc, so a record's CRC stands for the whole log below it.
- 3. A mark lies behind the last synced record and is no link of the chain: the next record is
-    written over it. It is written after the sync that it attests, never synced itself.
- 4. An entry whose index was seen replaces it and all behind it; one above last + 1 is a gap.
+ 1. The seed is the CRC of the segment's number and salt. No header is valid under two different
+    seeds. Old bytes in a recycled segment are therefore never taken for records, and a client
+    can't forge a record inside a value without knowing the salt.
+ 2. header_crc covers data_crc and prev_crc, so a record's CRC covers the whole log before it.
+ 3. A mark follows the last synced record as proof of that sync. It is written after the sync and
+    needs none of its own. It is not part of the CRC chain: the next record overwrites it.
+ 4. An entry with an existing index replaces that entry and all later ones. An index above
+    last + 1 is a gap.
 
-Deliberately absent: files, and the decision what damage means (storage/log/recover.py).
+This module does no I/O. storage/log/recover.py decides what damage means.
 """
 
 from cpython.buffer cimport PyBUF_SIMPLE, PyBuffer_FillInfo, PyBuffer_Release, PyObject_GetBuffer
@@ -50,23 +49,16 @@ from kvnode.base.limits import ENTRY_BYTES_MAX
 
 kv_crc_init()
 
-HEADER_BYTES = HEADER
-SEGMENT_HEAD = KIND_SEGMENT_HEAD
-ENTRY = KIND_ENTRY
-HARD_STATE = KIND_HARD_STATE
-CONFIGURATION = KIND_CONFIGURATION
-SNAPSHOT = KIND_SNAPSHOT
-MARK = KIND_MARK
 KIND_NAMES = {
     SEGMENT_HEAD: "segment_head", ENTRY: "entry", HARD_STATE: "hard_state",
     CONFIGURATION: "configuration", SNAPSHOT: "snapshot", MARK: "mark",
 }
-# Ends at which every byte still may be an unsynced write; the others are never a torn tail.
+# An unsynced write can cause these reasons. The others never indicate a torn tail.
 TORN_REASONS = frozenset((END_SPACE, END_CHAIN, END_DATA))
 CLOSED = END_MARK
 REASONS = {
     END_SPACE: "no record header",
-    END_CHAIN: "the record does not follow the one before (CRC chain)",
+    END_CHAIN: "the record does not follow the previous one (broken CRC chain)",
     END_DATA: "the record's data is damaged or incomplete",
     END_MARK: "end of synced records",
     END_GAP: "the record's index leaves a gap",
@@ -75,6 +67,10 @@ REASONS = {
     END_MEMORY: "out of memory",
     END_COMMITTED: "an entry replaces a committed one",
 }
+ADVICE = (
+    "a synced log record can't be read back. Stop this node and keep a copy of its data directory. "
+    "Then restore it from a backup, or remove the member and add it again to get the leader's data"
+)
 
 cdef size_t LENGTH_MAX = ENTRY_BYTES_MAX + (1 << 20)
 
@@ -83,15 +79,19 @@ cdef inline size_t padded(size_t n) noexcept nogil:
     return (n + 7) & ~<size_t>7
 
 
-cdef inline bint whole(const uint8_t *h, uint32_t seed) noexcept nogil:
-    """Whether 48 bytes are a header of this segment."""
+cdef inline bint header_intact(const uint8_t *h, uint32_t seed) noexcept nogil:
+    """Return whether the 48 bytes at `h` are a valid header for the segment with this seed."""
     if kv_load_u16(h + 16) != MAGIC:
         return False
-    return kv_crc32c(seed, h + 4, HEADER - 4) == kv_load_u32(h)
+    return kv_crc32c(seed, h + 4, HEADER_BYTES - 4) == kv_load_u32(h)
+
+
+cdef inline bint data_intact(const uint8_t *h, size_t record_size) noexcept nogil:
+    return kv_crc32c(0, h + HEADER_BYTES, record_size - HEADER_BYTES) == kv_load_u32(h + 8)
 
 
 def segment_seed(number, salt):
-    """The CRC from which a segment's headers are continued (invariant 1)."""
+    """Return the initial value for the header CRCs of a segment (invariant 1)."""
     cdef uint8_t b[12]
     kv_store_u64(b, number)
     kv_store_u32(b + 8, salt)
@@ -99,15 +99,12 @@ def segment_seed(number, salt):
 
 
 def record_bytes(length):
-    """Bytes that a record with `length` bytes of data takes in the file."""
-    return HEADER + padded(length)
+    """Return the size on disk of a record with `length` bytes of data."""
+    return HEADER_BYTES + padded(length)
 
 
 cdef class Chunk:
-    """Encoded bytes on their way to the disk; a read-only buffer, freed with the object."""
-
-    def __cinit__(self):
-        kv_buf_init(&self.buf)
+    """A read-only buffer that owns encoded records until they are written."""
 
     def __dealloc__(self):
         kv_buf_free(&self.buf)
@@ -118,21 +115,16 @@ cdef class Chunk:
     def __getbuffer__(self, Py_buffer *view, int flags):
         PyBuffer_FillInfo(view, self, self.buf.p, <Py_ssize_t>self.buf.n, 1, flags)
 
-    def __releasebuffer__(self, Py_buffer *view):
-        pass
-
 
 cdef class EntryTable:
-    """Where each live entry is: 24 bytes an entry, in C.
+    """The position of each live entry, at 24 bytes per entry.
 
-    `first` is the index of the first row (or of the next entry, when empty), `floor` the index
-    that no entry may be at or below (the snapshot's), `before_term` the term of `first` - 1, 0
-    when not known.
+    `first` is the index of the first row, or of the next entry if the table is empty. `floor` is
+    the snapshot's index, and all entries must be above it. `before_term` is the term of entry
+    `first` - 1, or 0 if it is unknown.
     """
 
     def __cinit__(self, first=1, before_term=0, floor=0):
-        self.rows = NULL
-        self.start = self.count = self.cap = 0
         self.first = first
         self.before_term = before_term
         self.floor = floor
@@ -145,7 +137,7 @@ cdef class EntryTable:
 
     @property
     def last(self):
-        """Index of the last entry; `first` - 1 when there is none."""
+        """The index of the last entry, or `first` - 1 if the table is empty."""
         return self.first + self.count - 1
 
     cdef row_t *at(self, uint64_t index) noexcept nogil:
@@ -154,7 +146,7 @@ cdef class EntryTable:
         return self.rows + self.start + (index - self.first)
 
     cdef int put(self, uint64_t index, const row_t *row) noexcept nogil:
-        """Adds or replaces; 0 or an END_ reason."""
+        """Add a row, replacing all rows from `index` on. Return 0 or an END_ reason."""
         cdef size_t cap
         cdef row_t *rows
         if index <= self.floor:
@@ -164,9 +156,7 @@ cdef class EntryTable:
         if index < self.first:
             self.first = index
             self.before_term = 0
-            self.count = 0
-        else:
-            self.count = index - self.first
+        self.count = index - self.first
         if self.start + self.count == self.cap:
             if self.start > self.cap // 2:
                 memmove(self.rows, self.rows + self.start, self.count * sizeof(row_t))
@@ -182,19 +172,8 @@ cdef class EntryTable:
         self.count += 1
         return 0
 
-    def add(self, uint64_t index, uint64_t term, uint32_t segment, uint64_t offset, uint32_t length,
-            uint32_t kind=0):
-        """Adds one entry as the encoder does; False when the index leaves a gap or is too low."""
-        cdef row_t row
-        row.term = term
-        row.segment = segment
-        row.offset8 = <uint32_t>(offset >> 3)
-        row.length = length
-        row.kind = kind
-        return self.put(index, &row) == 0
-
     def term(self, uint64_t index):
-        """The term of an entry, of `first` - 1 when known, else None."""
+        """Return the term of a live entry or of entry `first` - 1, or None if it is unknown."""
         cdef row_t *r = self.at(index)
         if r != NULL:
             return r.term
@@ -203,16 +182,16 @@ cdef class EntryTable:
         return None
 
     def locate(self, uint64_t index):
-        """(segment, offset, length, entry type) of a live entry, or None."""
+        """Return (segment, offset, length, entry type) of a live entry, or None."""
         cdef row_t *r = self.at(index)
         if r == NULL:
             return None
         return r.segment, <uint64_t>r.offset8 << 3, r.length, r.kind
 
     def span(self, uint64_t lo, uint64_t hi, uint64_t bytes_max):
-        """(segment, offset, size, end): one read that yields the entries lo..end-1.
+        """Plan one read for the entries lo..end-1. Return (segment, offset, size, end), or None.
 
-        All in one segment, end <= hi, together at most `bytes_max` of data unless it is one.
+        The entries are in one segment, and end <= hi. Only a single entry may exceed `bytes_max`.
         """
         cdef row_t *a = self.at(lo)
         cdef row_t *r
@@ -220,32 +199,24 @@ cdef class EntryTable:
         if a == NULL:
             return None
         total = a.length
-        end = (<uint64_t>a.offset8 << 3) + HEADER + padded(a.length)
+        end = (<uint64_t>a.offset8 << 3) + HEADER_BYTES + padded(a.length)
         while i < hi:
             r = self.at(i)
             if r == NULL or r.segment != a.segment or total + r.length > bytes_max:
                 break
-            # A replaced stretch or many other records between two entries: read them apart.
+            # Use separate reads if many replaced entries or other records lie in between.
             if (<uint64_t>r.offset8 << 3) - end > 65536:
                 break
             total += r.length
-            end = (<uint64_t>r.offset8 << 3) + HEADER + padded(r.length)
+            end = (<uint64_t>r.offset8 << 3) + HEADER_BYTES + padded(r.length)
             i += 1
         return a.segment, <uint64_t>a.offset8 << 3, end - (<uint64_t>a.offset8 << 3), i
 
-    def cut_above(self, uint64_t last):
-        """Forgets the entries above `last`."""
-        if last + 1 < self.first:
-            self.count = 0
-        elif last + 1 - self.first < self.count:
-            self.count = last + 1 - self.first
-
     def cut_below(self, uint64_t first):
-        """Forgets the entries below `first`; keeps the term of the one before it."""
-        cdef row_t *r
+        """Remove the entries below `first`, but remember the term of the last one removed."""
         if first <= self.first:
             return
-        r = self.at(first - 1)
+        cdef row_t *r = self.at(first - 1)
         self.before_term = r.term if r != NULL else 0
         if first - self.first >= self.count:
             self.count = 0
@@ -256,19 +227,19 @@ cdef class EntryTable:
         self.first = first
 
     def restart(self, uint64_t floor, uint64_t term, uint64_t last):
-        """A snapshot at `floor` of `term` took the place of all up to it; `last` is kept to."""
+        """Replace the entries up to `floor` by a snapshot, and keep the rest up to `last`."""
         if last <= floor or last > self.first + self.count - 1:
             self.count = self.start = 0
             self.first = floor + 1
         else:
-            self.cut_above(last)
+            self.count = last + 1 - self.first if last >= self.first else 0
             self.cut_below(floor + 1)
         self.floor = floor
         if self.first == floor + 1:
             self.before_term = term
 
     def first_in(self, uint32_t segment):
-        """Index of the first live entry that lies in `segment` or a later one; last + 1: none."""
+        """Return the first live index in `segment` or a later one, or last + 1 if there is none."""
         cdef size_t lo = 0, hi = self.count, mid
         while lo < hi:
             mid = (lo + hi) // 2
@@ -282,15 +253,12 @@ cdef class EntryTable:
 cdef class Encoder:
     """Encodes records for one segment into a growing buffer; `take` hands the buffer out."""
 
-    def __cinit__(self):
-        kv_buf_init(&self.buf)
-
     def __dealloc__(self):
         kv_buf_free(&self.buf)
 
     def begin(self, uint32_t seed, uint32_t crc, uint64_t offset, uint64_t durable_offset):
-        """Continues at `offset` of a segment behind a record whose header_crc is `crc`."""
-        assert self.buf.n == 0, "take() the former segment's bytes first"
+        """Continue at `offset` of a segment, after the record whose header_crc is `crc`."""
+        assert self.buf.n == 0, "take() the previous segment's bytes first"
         self.seed = seed
         self.crc = crc
         self.base = offset
@@ -298,21 +266,14 @@ cdef class Encoder:
 
     @property
     def offset(self):
-        """File offset of the next record."""
+        """The file offset of the next record."""
         return self.base + self.buf.n
-
-    @property
-    def pending_bytes(self):
-        """Bytes encoded and not yet taken."""
-        return self.buf.n
 
     cdef int put(self, int kind, int entry_type, uint64_t index, uint64_t term,
                  const uint8_t *data, size_t n) except -1:
-        cdef size_t size = HEADER + padded(n)
-        cdef uint8_t *h
-        if n > LENGTH_MAX:
-            raise AssertionError("record above the entry limit: the proposer must refuse it")
-        h = kv_buf_grow(&self.buf, size)
+        cdef size_t size = HEADER_BYTES + padded(n)
+        assert n <= LENGTH_MAX, "record above the entry limit: the proposer must refuse it"
+        cdef uint8_t *h = kv_buf_grow(&self.buf, size)
         if h == NULL:
             raise MemoryError
         kv_store_u32(h + 4, self.crc)
@@ -325,62 +286,53 @@ cdef class Encoder:
         kv_store_u64(h + 32, term)
         kv_store_u64(h + 40, self.durable_offset)
         if n:
-            memcpy(h + HEADER, data, n)
-            memset(h + HEADER + n, 0, size - HEADER - n)
-        kv_store_u32(h + 8, kv_crc32c(0, h + HEADER, size - HEADER))
-        self.crc = kv_crc32c(self.seed, h + 4, HEADER - 4)
+            memcpy(h + HEADER_BYTES, data, n)
+            memset(h + HEADER_BYTES + n, 0, size - HEADER_BYTES - n)
+        kv_store_u32(h + 8, kv_crc32c(0, h + HEADER_BYTES, size - HEADER_BYTES))
+        self.crc = kv_crc32c(self.seed, h + 4, HEADER_BYTES - 4)
         kv_store_u32(h, self.crc)
         return 0
 
     def record(self, int kind, uint64_t index, uint64_t term, const uint8_t[::1] data not None):
-        """Encodes one record that is no entry."""
+        """Encode one record that is not an entry."""
         self.put(kind, 0, index, term, &data[0] if data.shape[0] else NULL, data.shape[0])
 
     cpdef Py_ssize_t entries(self, list entries, Py_ssize_t at, EntryTable table, uint32_t segment,
-                             uint64_t room_end, bint fresh) except -1:
-        """Encodes entries[at:], each (index, term, entry type, data), and puts them in `table`.
+                             uint64_t limit, bint fresh) except -1:
+        """Encode entries[at:], each (index, term, entry type, data), and add them to `table`.
 
-        Returns the position of the first one not taken because its record and a mark would pass
-        `room_end`; in a fresh segment the first is taken whatever its size (invariant of
-        storage/log/log.py: a record larger than a segment extends it).
+        Stop at the first entry whose record and a mark would exceed the offset `limit`, and return
+        its position. A `fresh` segment accepts its first entry at any size, and grows if needed.
         """
         cdef Py_buffer view
         cdef row_t row
-        cdef uint64_t index, offset
-        cdef int kind, got
+        cdef uint64_t index, term, offset
+        cdef int kind, reason
         cdef Py_ssize_t i, n = len(entries)
         for i in range(at, n):
-            e_index, e_term, e_type, e_data = entries[i]
-            PyObject_GetBuffer(e_data, &view, PyBUF_SIMPLE)
+            index, term, kind, data = entries[i]
+            PyObject_GetBuffer(data, &view, PyBUF_SIMPLE)
             try:
                 offset = self.base + self.buf.n
-                if not fresh and offset + 2 * HEADER + padded(view.len) > room_end:
+                if not fresh and offset + 2 * HEADER_BYTES + padded(view.len) > limit:
                     return i
-                index = e_index
-                kind = e_type
-                row.term = e_term
-                row.segment = segment
-                row.offset8 = <uint32_t>(offset >> 3)
-                row.length = <uint32_t>view.len
-                row.kind = kind
-                if view.len > <Py_ssize_t>LENGTH_MAX:
-                    raise AssertionError("record above the entry limit")
-                got = table.put(index, &row)
-                if got != 0:
-                    raise AssertionError(f"append of index {index}: {REASONS[got]}")
-                self.put(KIND_ENTRY, kind, index, row.term, <const uint8_t *>view.buf, view.len)
+                assert view.len <= <Py_ssize_t>LENGTH_MAX, "record above the entry limit"
+                row = row_t(term, segment, <uint32_t>(offset >> 3), <uint32_t>view.len, kind)
+                reason = table.put(index, &row)
+                assert reason == 0, f"append of index {index}: {REASONS[reason]}"
+                self.put(ENTRY, kind, index, term, <const uint8_t *>view.buf, view.len)
                 fresh = False
             finally:
                 PyBuffer_Release(&view)
         return n
 
     cpdef Chunk take(self):
-        """The encoded bytes followed by a mark (HEADER bytes), which is not counted in `offset`."""
+        """Return the encoded records followed by a mark. The mark does not count in `offset`."""
         cdef Chunk chunk = Chunk.__new__(Chunk)
         cdef uint32_t crc = self.crc
         cdef uint64_t durable = self.durable_offset, end = self.base + self.buf.n
         self.durable_offset = end
-        self.put(KIND_MARK, 0, 0, 0, NULL, 0)
+        self.put(MARK, 0, 0, 0, NULL, 0)
         self.durable_offset = durable
         self.crc = crc
         chunk.buf = self.buf
@@ -390,145 +342,122 @@ cdef class Encoder:
 
 
 cdef class Scanner:
-    """Reads a segment's records in order, entries into the table, until something else comes.
+    """Reads a segment's records in order.
 
-    `next()` returns the kind of a record that the caller must look at (head, configuration,
-    snapshot; `record_*` describe it) or 0 at the end, where `offset` is the end of the last good
-    record and `reason` says why it ended. Term, vote and commit are kept here. `prev_crc` None
-    accepts any first record (the first segment that is left).
+    Entries go into the table, and hard states into `term`, `vote` and `commit`. The caller sets
+    those three to their initial values. If `prev_crc` is None, any first record is accepted, which
+    is needed for the oldest remaining segment.
     """
 
     def __init__(self, const uint8_t[::1] data not None, uint32_t seed, prev_crc,
                  EntryTable table not None, uint32_t segment):
         self.view = data
-        self.n = data.shape[0]
-        self.p = &data[0] if self.n else NULL
         self.seed = seed
         self.chained = prev_crc is not None
         self.crc = prev_crc if prev_crc is not None else 0
         self.table = table
         self.segment = segment
-        self.offset = self.durable_offset = self.records = 0
-        self.term = self.vote = self.commit = 0
-        self.reason = END_SPACE
-
-    def set_table(self, EntryTable table not None):
-        """The table to fill from here on (the head said where entries begin)."""
-        self.table = table
-
-    def set_hard_state(self, uint64_t term, uint64_t vote, uint64_t commit):
-        """The hard state in force where the scan begins."""
-        self.term = term
-        self.vote = vote
-        self.commit = commit
 
     def next(self):
+        """Advance to the next head, configuration or snapshot record, and return its kind.
+
+        The `record_*` attributes describe it. Return 0 at the end, where `offset` is the end of the
+        last good record and `reason` explains why the scan stopped.
+        """
         cdef int got
         with nogil:
             got = self.step()
         return got
 
     def record_data(self):
-        """Data of the record that next() stopped at."""
-        return bytes(self.view[self.record_offset + HEADER:
-                               self.record_offset + HEADER + self.record_length])
+        """Return the data of the record at which `next` stopped."""
+        start = self.record_offset + HEADER_BYTES
+        return bytes(self.view[start:start + self.record_length])
+
+    cdef int stop(self, int reason) noexcept nogil:
+        self.reason = reason
+        return 0
 
     cdef int step(self) noexcept nogil:
         cdef const uint8_t *h
-        cdef size_t length, size
-        cdef uint64_t index
+        cdef size_t size, n = self.view.shape[0]
+        cdef uint32_t length
+        cdef uint64_t index, term
         cdef row_t row
-        cdef int kind, got
-        while True:
-            if self.offset + HEADER > self.n or not whole(self.p + self.offset, self.seed):
-                self.reason = END_SPACE
-                return 0
-            h = self.p + self.offset
+        cdef int kind, reason
+        while self.offset + HEADER_BYTES <= n and header_intact(&self.view[self.offset], self.seed):
+            h = &self.view[self.offset]
             kind = h[18]
             length = kv_load_u32(h + 12)
             if self.chained and kv_load_u32(h + 4) != self.crc:
-                self.reason = END_CHAIN
-                return 0
-            if kind == KIND_MARK and kv_load_u64(h + 40) == self.offset:
+                return self.stop(END_CHAIN)
+            if kind == MARK and kv_load_u64(h + 40) == self.offset:
                 self.durable_offset = self.offset
-                self.reason = END_MARK
-                return 0
-            size = HEADER + padded(length)
-            if length > LENGTH_MAX or size > self.n - self.offset:
-                self.reason = END_DATA
-                return 0
-            if kv_crc32c(0, h + HEADER, size - HEADER) != kv_load_u32(h + 8):
-                self.reason = END_DATA
-                return 0
+                return self.stop(END_MARK)
+            size = HEADER_BYTES + padded(length)
+            if length > LENGTH_MAX or size > n - self.offset or not data_intact(h, size):
+                return self.stop(END_DATA)
             index = kv_load_u64(h + 24)
-            if kind == KIND_ENTRY:
+            term = kv_load_u64(h + 32)
+            if kind == ENTRY:
                 if index <= self.commit and index - self.table.first < self.table.count:
-                    self.reason = END_COMMITTED
-                    return 0
-                row.term = kv_load_u64(h + 32)
-                row.segment = self.segment
-                row.offset8 = <uint32_t>(self.offset >> 3)
-                row.length = <uint32_t>length
-                row.kind = h[19]
-                got = self.table.put(index, &row)
-                if got != 0:
-                    self.reason = got
-                    return 0
-            elif kind == KIND_HARD_STATE and length == 8:
+                    return self.stop(END_COMMITTED)
+                row = row_t(term, self.segment, <uint32_t>(self.offset >> 3), length, h[19])
+                reason = self.table.put(index, &row)
+                if reason != 0:
+                    return self.stop(reason)
+            elif kind == HARD_STATE and length == 8:
                 self.commit = index
-                self.term = kv_load_u64(h + 32)
-                self.vote = kv_load_u64(h + HEADER)
-            elif kind == KIND_MARK or kind < 1 or kind > KIND_MARK or kind == KIND_HARD_STATE:
-                self.reason = END_UNKNOWN
-                return 0
+                self.term = term
+                self.vote = kv_load_u64(h + HEADER_BYTES)
+            elif kind not in (SEGMENT_HEAD, CONFIGURATION, SNAPSHOT):
+                return self.stop(END_UNKNOWN)
             self.records += 1
-            if kv_load_u64(h + 40) > self.durable_offset:
-                self.durable_offset = kv_load_u64(h + 40)
+            self.durable_offset = max(self.durable_offset, kv_load_u64(h + 40))
             self.record_offset = self.offset
             self.record_index = index
-            self.record_term = kv_load_u64(h + 32)
-            self.record_length = <uint32_t>length
+            self.record_term = term
+            self.record_length = length
             self.record_prev = kv_load_u32(h + 4)
             self.crc = kv_load_u32(h)
             self.chained = True
             self.offset += size
-            if kind != KIND_ENTRY and kind != KIND_HARD_STATE:
+            if kind != ENTRY and kind != HARD_STATE:
                 return kind
+        return self.stop(END_SPACE)
 
 
 def find_proof(const uint8_t[::1] data not None, uint64_t start, uint32_t seed):
-    """Looks at every 8-byte step from `start` on for whole headers of this segment.
+    """Search for intact headers of this segment at every multiple of 8 from `start` on.
 
-    Returns (offset of the first header whose durable_offset is above `start`, or -1; that
-    durable_offset; end of the last whole header, or `start`). The first is the proof that
-    damage at `start` is no torn tail; the last bounds what a cut must zero.
+    Return (proof, durable, end). `proof` is the offset of the first header whose durable_offset
+    (`durable`) is above `start`, or -1. Such a header proves that damage at `start` is not a torn
+    tail. `end` is the end of the last intact header, or `start`. A repair must zero up to there.
     """
-    cdef size_t n = data.shape[0], at = (start + 7) & ~<uint64_t>7, end = start
-    cdef const uint8_t *p
+    cdef size_t n = data.shape[0], at = padded(start), end = start
     cdef Py_ssize_t proof = -1
     cdef uint64_t durable = 0
-    if n == 0:
-        return -1, 0, start
-    p = &data[0]
     with nogil:
-        while at + HEADER <= n:
-            if kv_load_u16(p + at + 16) == MAGIC and whole(p + at, seed):
-                if proof < 0 and kv_load_u64(p + at + 40) > start:
+        while at + HEADER_BYTES <= n:
+            if header_intact(&data[at], seed):
+                if proof < 0 and kv_load_u64(&data[at + 40]) > start:
                     proof = <Py_ssize_t>at
-                    durable = kv_load_u64(p + at + 40)
-                end = at + HEADER
+                    durable = kv_load_u64(&data[at + 40])
+                end = at + HEADER_BYTES
             at += 8
     return proof, durable, end
 
 
 def decode_header(const uint8_t[::1] data not None, uint64_t offset, uint32_t seed):
-    """(header_crc, prev_crc, data_crc, length, kind, entry type, index, term, durable_offset),
-    or None where no whole header of this segment stands."""
-    cdef const uint8_t *h
-    if <uint64_t>data.shape[0] < HEADER or offset > <uint64_t>data.shape[0] - HEADER:
+    """Return the header at `offset`, or None if there is no intact header of this segment.
+
+    The tuple is (header_crc, prev_crc, data_crc, length, kind, entry type, index, term,
+    durable_offset).
+    """
+    if <uint64_t>data.shape[0] < HEADER_BYTES or offset > <uint64_t>data.shape[0] - HEADER_BYTES:
         return None
-    h = &data[offset]
-    if not whole(h, seed):
+    cdef const uint8_t *h = &data[offset]
+    if not header_intact(h, seed):
         return None
     return (kv_load_u32(h), kv_load_u32(h + 4), kv_load_u32(h + 8), kv_load_u32(h + 12), h[18],
             h[19], kv_load_u64(h + 24), kv_load_u64(h + 32), kv_load_u64(h + 40))
@@ -536,9 +465,9 @@ def decode_header(const uint8_t[::1] data not None, uint64_t offset, uint32_t se
 
 def read_entries(const uint8_t[::1] data not None, uint64_t base, uint32_t seed,
                  EntryTable table not None, uint64_t lo, uint64_t hi, path):
-    """Entries lo..hi-1 out of bytes read at file offset `base`, as tuples like append's.
+    """Decode entries lo..hi-1 as (index, term, type, data) from bytes read at file offset `base`.
 
-    CorruptionError where the bytes are not the record that the table names.
+    Raises CorruptionError if the bytes are not the records that the table describes.
     """
     cdef uint64_t i, off
     cdef row_t *r
@@ -547,23 +476,14 @@ def read_entries(const uint8_t[::1] data not None, uint64_t base, uint32_t seed,
     cdef list out = []
     for i in range(lo, hi):
         r = table.at(i)
-        if r == NULL:
-            raise AssertionError(f"entry {i} is not in the log")
+        assert r != NULL, f"entry {i} is not in the log"
         off = (<uint64_t>r.offset8 << 3) - base
-        size = HEADER + padded(r.length)
+        size = HEADER_BYTES + padded(r.length)
         if off > n or size > n - off:
-            raise CorruptionError(f"entry {i} is cut short; {ADVICE}", path, base + off)
+            raise CorruptionError(f"entry {i} is truncated; {ADVICE}", path, base + off)
         h = &data[off]
-        if not whole(h, seed) or kv_load_u64(h + 24) != i or kv_load_u64(h + 32) != r.term \
-                or kv_load_u32(h + 12) != r.length \
-                or kv_crc32c(0, h + HEADER, size - HEADER) != kv_load_u32(h + 8):
+        if not header_intact(h, seed) or kv_load_u64(h + 24) != i or kv_load_u64(h + 32) != r.term \
+                or kv_load_u32(h + 12) != r.length or not data_intact(h, size):
             raise CorruptionError(f"entry {i} is damaged; {ADVICE}", path, base + off)
-        out.append((i, r.term, h[19], (<const char *>h + HEADER)[:r.length]))
+        out.append((i, r.term, h[19], (<const char *>h + HEADER_BYTES)[:r.length]))
     return out
-
-
-ADVICE = (
-    "a synced log record can't be read back. Stop this node, keep a copy of its data directory, "
-    "and restore it from a backup or remove the member and add it anew so that it is filled from "
-    "the leader"
-)

@@ -41,7 +41,7 @@ class DiskWatch:
 
     def on_tick(self) -> None:
         """Says when the disk does not answer, and when it does again."""
-        slow = self.wal.in_flight_age_us() > SLOW_US
+        slow = self.wal.writer.in_flight_age_us() > SLOW_US
         if slow and not self.slow:
             log.error(
                 f"the disk under {self.space.path} has not finished a write for "
@@ -54,8 +54,8 @@ class DiskWatch:
 
     def retry_spares(self) -> None:
         """The log prepares segments ahead again after a full disk."""
-        if self.wal.space_error is not None and not self.space.low():
-            self.wal.retry_space()
+        if self.wal.spares.error is not None and not self.space.low():
+            self.wal.spares.retry()
 
     def too_much(self, proposals: Proposals) -> list[Proposal]:
         """Takes out what can't be written now: below the disk's reserve all that needs more than a

@@ -1,1 +1,1 @@
-"""The log: segments of records over a disk that is handed in."""
+"""The write-ahead log: segments of records on a disk that the caller provides."""

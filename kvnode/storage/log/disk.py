@@ -1,7 +1,7 @@
-"""What the log needs from a disk: the interface that storage/disk.py and the simulator fill.
+"""The disk interface of the log. storage/disk.py and the simulator implement it.
 
-Handles are small integers. All calls raise OSError; `pwrite` writes everything or raises. Only
-`Writer` and `Job` work in the background, so the log itself has no thread, clock or randomness.
+Handles are small integers. Any call may raise OSError, and `pwrite` writes everything or raises.
+Only `Writer` and `Job` run in the background, so the log itself has no thread, clock or randomness.
 """
 
 from __future__ import annotations
@@ -16,20 +16,18 @@ if TYPE_CHECKING:
 
 
 class NoSpaceError(DiskError):
-    """The disk has no room for another segment. Nothing of the call was taken; try again later."""
+    """There is no disk space for another segment. Nothing was saved, so the call can be retried."""
 
 
 class LogFailedError(DiskError):
-    """A write or sync of the log failed. Fatal and never retried: the process must end."""
+    """A write or sync of the log failed. It is never retried, and the process must exit."""
 
 
 class Writer(Protocol):
-    """Writes and syncs in order; the contract is _core/log/logwriter.pyx."""
+    """Writes and syncs in order. The contract is in _core/log/logwriter.pyx."""
 
     @property
     def error(self) -> tuple[int, str] | None: ...
-    @property
-    def in_flight_bytes(self) -> int: ...
     def submit(
         self, handle: int, offset: int, data: Buffer, tail: int = 0, here: bool = False
     ) -> int: ...
@@ -37,13 +35,11 @@ class Writer(Protocol):
     def fileno(self) -> int: ...
     def completed(self) -> int: ...
     def in_flight_age_us(self) -> int: ...
-    def last_progress_us(self) -> int: ...
-    def stats(self) -> Any: ...
     def close(self) -> None: ...
 
 
 class Job(Protocol):
-    """A call that runs in the background, one at a time, in order of submission."""
+    """A background call. Jobs run one at a time, in the order of submission."""
 
     def done(self) -> bool: ...
     def result(self) -> Any: ...
@@ -52,22 +48,22 @@ class Job(Protocol):
 class Disk(Protocol):
     def listdir(self, path: str) -> list[str]: ...
     def mkdir(self, path: str) -> None:
-        """Creates the folder unless it exists, and syncs its parent."""
+        """Create the folder unless it exists, and sync its parent."""
 
     def open(self, path: str, create: bool = False, write: bool = True) -> int: ...
     def open_dir(self, path: str) -> int: ...
     def close(self, handle: int) -> None: ...
     def size(self, handle: int) -> int: ...
     def read(self, handle: int, offset: int, size: int) -> Buffer:
-        """`size` bytes, fewer only at the file's end."""
+        """Read `size` bytes, or fewer at the end of the file."""
 
     def pwrite(self, handle: int, offset: int, data: Buffer) -> None: ...
     def fdatasync(self, handle: int) -> None: ...
     def allocate(self, handle: int, size: int) -> None:
-        """Reserves blocks up to `size` so that a full disk is an error here and not later."""
+        """Reserve blocks up to `size`, so that a full disk fails now rather than during a write."""
 
     def fill_zeros(self, handle: int, size: int) -> None:
-        """Writes zeros up to `size` and syncs: later overwrites change no metadata."""
+        """Write zeros up to `size` and sync, so that later overwrites change no metadata."""
 
     def rename(self, src: str, dst: str) -> None: ...
     def unlink(self, path: str) -> None: ...
@@ -76,4 +72,4 @@ class Disk(Protocol):
     def background(self, call: Callable[..., Any], *args: Any) -> Job: ...
     def random_u32(self) -> int: ...
     def shutdown(self) -> None:
-        """Ends the background thread after what it is doing."""
+        """Wait for the background jobs and stop their thread."""

@@ -1,47 +1,37 @@
-"""The log: segments of records, group commit, rotation, recycling, cutting, reading back.
+"""The write-ahead log: group commit, reading, and the rotation and recycling of segments.
 
-Caller: server/consensus/consensus, in one thread. Disk, writer thread and randomness come with the
-`Disk`.
+The log is used from one thread. The `Disk` provides all I/O, the writer thread and randomness.
 
     log = Log.open(disk, path, known_durable_index=applied)      or Log.create(...)
-    log.append(entries); log.save_hard_state(term, vote, commit) any number, only encodes
-    ticket = log.submit()                                        hands them to the writer
+    log.append(entries); log.save_hard_state(term, vote, commit) these only encode
+    ticket = log.submit()                                        starts the write
     ... poll log.fileno() ...
-    if log.completed() >= ticket: act on it (answer the vote, count the own acknowledgement)
-    log.durable_index                                            entries durable here
+    if log.completed() >= ticket: ...                            now vote or acknowledge
+    log.durable_index                                            the last durable entry
     log.cut(index); log.close()
 
 Invariants
- 1. What was saved before a submit is durable when completed() >= its ticket, not sooner.
- 2. Records are only ever appended. An entry with an index already there replaces it and all
-    behind it, here and in recovery, by the same table.
- 3. Each segment begins with a copy of all in force. A segment is cut only if the head of the one
-    behind it is durable.
- 4. A new segment gets its name after the one before is synced whole (the writer's order).
- 5. After the first failure everything raises LogFailedError; nothing is retried.
- 6. A record larger than a segment stands first in its segment and extends it.
- 7. Space for a segment is reserved before the first record of a call is encoded: NoSpaceError
-    leaves the log as it was.
+ 1. Records saved before a submit count as durable only when completed() >= its ticket.
+ 2. Records are only appended. An entry with an existing index replaces that entry and all later
+    ones. Recovery uses the same table, so it gets the same result.
+ 3. Each segment starts with a head, which is a copy of the current `LogState`. A segment is removed
+    only after the head of the next one is durable.
+ 4. A new segment gets its name only after the previous one is fully synced (the writer's order).
+ 5. After the first failure every call raises LogFailedError. Nothing is retried.
+ 6. A record that is larger than a segment comes first in its segment and extends it.
+ 7. A call reserves its segments before it encodes a record, so NoSpaceError leaves the log
+    unchanged.
 
-Deliberately absent: Raft's rules (raft/), the verdict on damage (recover.py).
+Raft's rules are in raft/, and the handling of damage is in recover.py.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
+from kvnode._core.log import logrec
 from kvnode._core.log.logend import STATE_BYTES, LogEnd
-from kvnode._core.log.logrec import (
-    CONFIGURATION,
-    HEADER_BYTES,
-    SEGMENT_HEAD,
-    SNAPSHOT,
-    Encoder,
-    EntryTable,
-    read_entries,
-    record_bytes,
-    segment_seed,
-)
+from kvnode._core.log.logrec import HEADER_BYTES, Encoder, EntryTable, read_entries, record_bytes
 from kvnode.base.errors import ConfigError
 from kvnode.base.limits import SEGMENT_BYTES_DEFAULT
 from kvnode.storage.log.disk import Disk, LogFailedError, NoSpaceError
@@ -51,41 +41,35 @@ from kvnode.storage.log.state import (
     SUFFIX,
     LogState,
     Segment,
+    decode_snapshot,
     encode_head,
     encode_snapshot,
-    segment_name,
-    with_snapshot,
 )
 
 if TYPE_CHECKING:
     from typing_extensions import Buffer
 
-    Entry = tuple[int, int, int, Buffer]
-
 SEGMENT_BYTES_MIN = 4096
 
 
 class Log(LogEnd):
-    """A member's log. Made by `create` or `open`."""
+    """A member's log. Use `create` or `open` to get one."""
 
     def __init__(self, disk: Disk, path: str, scan: Scan, segment_bytes: int, spares: int) -> None:
         self._disk = disk
         self._path = path
         self._folder = disk.open_dir(path)
-        self._spares = Spares(disk, path, segment_bytes, spares)
-        self._spares.adopt()
-        super().__init__(
-            scan.table, scan.segments, disk.writer(), self._spares.jobs, segment_bytes,
-            scan.head_end,
-        )
+        pool = Spares(disk, path, segment_bytes, spares)
+        writer = disk.writer()
+        super().__init__(scan.table, scan.segments, writer, pool, segment_bytes, scan.head_end)
         self.encoder.begin(scan.segments[-1].seed, scan.crc, scan.end, scan.end)
         state = self._state = scan.state
         self.term_saved, self.vote_saved, self.commit_saved = state.term, state.vote, state.commit
-        self._spares.maintain()
+        self.spares.maintain()
 
     @staticmethod
     def exists(disk: Disk, path: str) -> bool:
-        """Whether a log was made here: then `open` it, damage and all, never `create`."""
+        """Return whether `path` holds a log. Never `create` over one, even if it is damaged."""
         try:
             return any(name.endswith(SUFFIX) for name in disk.listdir(path))
         except FileNotFoundError:
@@ -101,33 +85,30 @@ class Log(LogEnd):
         segment_bytes: int = SEGMENT_BYTES_DEFAULT,
         spares: int = 1,
     ) -> Log:
-        """Makes a new log that begins behind `state.snapshot_index`; durable on return.
+        """Create a log that starts after `state.snapshot_index`. It is durable on return.
 
-        A crash before leaves no segment name. Blocking: fills the first segment.
+        After a crash the log is either complete or absent. Blocking: fills the first segment.
         """
         _check_size(segment_bytes)
         disk.mkdir(path)
-        assert not cls.exists(disk, path), "a log is here already"
-        first, salt = state.snapshot_index + 1, disk.random_u32()
-        name = f"{path}/{segment_name(1, first, salt)}"
+        assert not cls.exists(disk, path), "a log already exists here"
+        segment = Segment.in_folder(path, 1, state.snapshot_index + 1, disk.random_u32())
         temporary = f"{path}/spare-0.fresh"
         disk.unlink(temporary)
-        segment = Segment(1, first, salt, name, disk.open(temporary, create=True), 0)
-        segment.seed = segment_seed(1, salt)
+        segment.handle = disk.open(temporary, create=True)
         disk.fill_zeros(segment.handle, segment_bytes)
         encoder = Encoder()
         encoder.begin(segment.seed, 0, 0, 0)
-        encoder.record(
-            SEGMENT_HEAD, first, state.snapshot_term, encode_head(segment, state, 0, segment_bytes)
-        )
+        head = encode_head(segment, state, 0, segment_bytes)
+        encoder.record(logrec.SEGMENT_HEAD, segment.first, state.snapshot_term, head)
         end = encoder.offset
         disk.pwrite(segment.handle, 0, memoryview(encoder.take())[:end])
         disk.fdatasync(segment.handle)
         write_mark(disk, segment, encoder.crc, end)
-        disk.rename(temporary, name)
+        disk.rename(temporary, segment.path)
         disk.fsync_dir(path)
-        table = EntryTable(first, state.snapshot_term, state.snapshot_index)
-        scan = Scan([segment], table, state, end, encoder.crc, end, end, 3, end, None, 1, end)
+        table = EntryTable(segment.first, state.snapshot_term, state.snapshot_index)
+        scan = Scan([segment], table, state, end=end, crc=encoder.crc, head_end=end)
         return cls(disk, path, scan, segment_bytes, spares)
 
     @classmethod
@@ -142,9 +123,9 @@ class Log(LogEnd):
         segment_bytes: int = SEGMENT_BYTES_DEFAULT,
         spares: int = 1,
     ) -> Log:
-        """Reads the log back, cuts a torn tail; all that it holds is durable on return.
+        """Recover the log and remove a torn tail. All of its records are durable on return.
 
-        Errors: CorruptionError (see recover.py), ConfigError for another member's log.
+        Raises CorruptionError (see recover.py), or ConfigError for another member's log.
         """
         _check_size(segment_bytes)
         scan = scan_log(disk, path, known_durable_index, write=True)
@@ -155,7 +136,7 @@ class Log(LogEnd):
             ):
                 if want is not None and have != want:
                     raise ConfigError(
-                        f"{path} is the log of {what} {have:x}, this node is {what} {want:x}: "
+                        f"{path} is the log of {what} {have:x}, but this node is {what} {want:x}: "
                         "give it its own data directory"
                     )
             repair(disk, path, scan)
@@ -164,22 +145,22 @@ class Log(LogEnd):
             raise
         return cls(disk, path, scan, segment_bytes, spares)
 
-    # What is in force
+    # Current state
 
     @property
     def state(self) -> LogState:
-        """All in force, as saved so far (not only what is durable)."""
+        """The state as saved so far, whether it is durable or not."""
         return self._state._replace(
             term=self.term_saved, vote=self.vote_saved, commit=self.commit_saved
         )
 
     @property
     def first_index(self) -> int:
-        """Index of the first entry that can be read; last_index + 1 when there is none."""
+        """The index of the first readable entry, or last_index + 1 if there is none."""
         return self.table.first
 
     def term(self, index: int) -> int | None:
-        """The term of an entry, of first_index - 1 and of the snapshot; None if not known."""
+        """Return the term of an entry, of first_index - 1 or of the snapshot; None if unknown."""
         if index == self._state.snapshot_index:
             return self._state.snapshot_term
         return self.table.term(index)
@@ -187,61 +168,54 @@ class Log(LogEnd):
     # Saving
 
     def save_configuration(self, configuration: bytes, index: int) -> None:
-        """Encodes the configuration that the entry at `index` made."""
-        self._record(CONFIGURATION, index, 0, configuration)
+        """Encode the configuration that results from the entry at `index`."""
+        self._record(logrec.CONFIGURATION, index, 0, configuration)
         self._state = self._state._replace(configuration=configuration, configuration_index=index)
 
     def save_snapshot(
         self, index: int, term: int, configuration: bytes, configuration_index: int, generation: str
     ) -> None:
-        """Encodes that the snapshot at `index` stands for all up to it.
+        """Encode that a snapshot replaces the entries up to `index`.
 
-        Entries above stay when the log holds `index` with this `term`; else the log is empty
-        behind the snapshot. Durability: its ticket; rename CURRENT only after that.
+        Later entries are kept only if the log has an entry with this `index` and `term`.
+        Durability: with the next ticket. Don't rename CURRENT before that.
         """
-        assert index > self._state.snapshot_index, "snapshots only go forward"
+        assert index > self._state.snapshot_index, "the snapshot index must increase"
         kept = self.term(index) == term
         last = max(index, self.table.last) if kept else index
         body = encode_snapshot(last, configuration, configuration_index, generation)
-        self._record(SNAPSHOT, index, term, body)
+        self._record(logrec.SNAPSHOT, index, term, body)
         self.table.restart(index, term, last)
         if not kept:
-            # Durable up to the snapshot only with this record's ticket.
+            # The snapshot's index becomes durable only with this record's ticket.
             self.lower_durable(index - 1)
-        self._state = with_snapshot(
-            self.state, index, term, configuration, configuration_index, generation
-        )
+        self._state, _ = decode_snapshot(body, index, term, self.state)   # as recovery would
         self.commit_saved = self._state.commit
 
     def fileno(self) -> int:
-        """Readable when completed() has news, also of a failure."""
+        """Return a descriptor that becomes readable when a write has finished or failed."""
         return self.writer.fileno()
 
     def fail(self) -> None:
-        """The writer has failed: so has the log, from now on."""
+        """Raise the writer's error as LogFailedError, now and in every later call."""
         assert self.writer.error is not None
         self.failed = LogFailedError(
             f"the log in {self._path} can't be written ({self.writer.error[1]}); nothing after "
-            f"index {self.durable_index} is durable. The node must stop: check the disk, start anew"
+            f"index {self.durable_index} is durable. The node must stop: check the disk and restart"
         )
         raise self.failed
-
-    def maintain(self) -> None:
-        """Something was done about spare segments."""
-        self._spares.maintain()
 
     # Reading and cutting
 
     def entries(self, lo: int, hi: int, bytes_max: int) -> list[tuple[int, int, int, bytes]]:
-        """Entries lo..hi-1, as many as fit in `bytes_max` of data, at least one.
+        """Return entries lo..hi-1, up to `bytes_max` of data but at least one.
 
-        Asking below first_index or above last_index is a programmer's error. Errors:
-        CorruptionError. Blocking: reads from the page cache, or the disk for old ones.
+        The range must be within the log. Raises CorruptionError.
+        Blocking: reads from the page cache, or from the disk for old entries.
         """
         self.check()
         assert self.table.first <= lo < hi <= self.table.last + 1, (lo, hi)
-        if self.encoder.pending_bytes:
-            self.submit()
+        self.submit()
         out: list[tuple[int, int, int, bytes]] = []
         while lo < hi:
             span = self.table.span(lo, hi, bytes_max)
@@ -261,90 +235,52 @@ class Log(LogEnd):
         return out
 
     def _read(self, segment: Segment, offset: int, size: int) -> Buffer:
-        """Bytes of a segment, those not yet written from the buffers in flight."""
+        """Read from a segment. Bytes that are not written yet come from the buffers in flight."""
         waiting = [f for f in self.in_flight if f.segment is segment]
         written = waiting[0].offset if waiting else offset + size
         parts: list[Buffer] = []
         if offset < written:
             parts.append(self._disk.read(segment.handle, offset, min(size, written - offset)))
         for f in waiting:
-            lo, hi = (
-                max(offset, f.offset),
-                min(offset + size, f.offset + len(f.chunk) - HEADER_BYTES),
-            )
+            lo = max(offset, f.offset)
+            hi = min(offset + size, f.offset + len(f.chunk) - HEADER_BYTES)
             if lo < hi:
                 parts.append(memoryview(f.chunk)[lo - f.offset : hi - f.offset])
         return parts[0] if len(parts) == 1 else b"".join(parts)
 
     def cut(self, index: int) -> int:
-        """Lets go of segments that hold only entries below `index`; returns how many.
+        """Remove the segments that hold only entries below `index`, and return their number.
 
-        The entry at `index` itself stays, so that its term is known after a restart. Callers
-        pass at most the last checkpoint's index. Blocking: never, files go in the background.
+        The entry at `index` stays, so that its term is known after a restart. `index` must not be
+        above the last checkpoint. Blocking: never, because files are removed in the background.
         """
         self.check()
-        assert index <= self.durable_index, "only what is durable may be cut"
-        keep_from = max(index, self.table.first)
-        located = self.table.locate(keep_from)
+        assert index <= self.durable_index, "only durable entries may be cut"
+        located = self.table.locate(max(index, self.table.first))
         keep = located[0] if located else self.segments[-1].number
         gone: list[Segment] = []
         while self.segments[0].number < keep and self._head_durable(self.segments[1]):
             gone.append(self.segments.pop(0))
         if gone:
             self.table.cut_below(self.table.first_in(self.segments[0].number))
-            self._spares.retire(gone)
+            self.spares.retire(gone)
         return len(gone)
 
     def _head_durable(self, segment: Segment) -> bool:
         return segment.head_ticket is not None and segment.head_ticket <= self.done
 
-    # Watching and ending
-
-    @property
-    def room_bytes(self) -> int:
-        """Bytes that can be saved without another block of the disk."""
-        rest = max(0, self.segment_bytes - self.encoder.offset)
-        return rest + len(self._spares) * self.segment_bytes
-
-    @property
-    def space_error(self) -> OSError | None:
-        """Why no spare segment could be made (a full disk); None when sound."""
-        return self._spares.error
-
-    def make_room(self, size: int) -> bool:
-        """Reserves the blocks that a record of `size` bytes, and a few of state, need."""
+    def try_reserve(self, size: int) -> bool:
+        """Reserve space for a record of `size` bytes and some state. Return whether it worked."""
         try:
             self.reserve([size, STATE_BYTES])
         except NoSpaceError:
             return False
         return True
 
-    def retry_space(self) -> None:
-        """Tries again to prepare a spare, at the caller's pace (about once a second)."""
-        self._spares.retry()
-
-    def in_flight_age_us(self) -> int:
-        """Age of the oldest unfinished write, 0 when idle: too old stops the heartbeats."""
-        return self.writer.in_flight_age_us()
-
-    def last_progress_us(self) -> int:
-        """Monotonic microseconds of the writer's last sign of life."""
-        return self.writer.last_progress_us()
-
-    def stats(self) -> dict[str, Any]:
-        """The writer's counters and the log's extent."""
-        return {
-            **self.writer.stats(),
-            "segments": len(self.segments),
-            "spares": len(self._spares),
-            "in_flight_bytes": self.writer.in_flight_bytes,
-            "active_bytes": self.encoder.offset,
-        }
-
     def close(self) -> None:
-        """Submits what is left, waits for it, and makes the closing mark durable.
+        """Write the remaining records, sync the closing mark, and close all files.
 
-        Blocking: for the writer and the background. After a failure only lets go.
+        After a failure it only closes the files. Blocking: waits for the writer and all jobs.
         """
         if self.closed:
             return
@@ -357,12 +293,12 @@ class Log(LogEnd):
         finally:
             self.closed = True
             self.writer.close()
-            self._spares.close()
+            self.spares.close()
             self._disk.shutdown()
             close_segments(self._disk, self.segments)
             self._disk.close(self._folder)
 
-    # Inside
+    # Segments
 
     def _record(self, kind: int, index: int, term: int, body: bytes) -> None:
         self.check()
@@ -371,7 +307,7 @@ class Log(LogEnd):
         self.encoder.record(kind, index, term, body)
 
     def reserve(self, lengths: list[int]) -> bool:
-        """Reserves the segments that records of these lengths will open (invariant 7)."""
+        """Reserve the new segments that these records need (invariant 7). Return False if none."""
         offset, fresh = self.encoder.offset, self.encoder.offset == self.head_end
         total = sum(lengths) + len(lengths) * (HEADER_BYTES + 7)
         if offset + total + HEADER_BYTES <= self.segment_bytes:
@@ -379,7 +315,7 @@ class Log(LogEnd):
         head = record_bytes(len(encode_head(self.segments[-1], self.state, 0, 0)))
         sizes: list[int] = []
         if fresh and offset + record_bytes(lengths[0]) + HEADER_BYTES > self.segment_bytes:
-            self._spares.extend(self.segments[-1].handle, offset + record_bytes(lengths[0]))
+            self.spares.extend(self.segments[-1].handle, offset + record_bytes(lengths[0]))
         for n in lengths:
             if not fresh and offset + record_bytes(n) + HEADER_BYTES > self.segment_bytes:
                 sizes.append(head)
@@ -389,30 +325,27 @@ class Log(LogEnd):
             if sizes:
                 sizes[-1] = offset + HEADER_BYTES
         if sizes:
-            self._spares.reserve(sizes)
+            self.spares.reserve(sizes)
         return bool(sizes)
 
     def rotate(self) -> None:
-        """Ends the active segment and begins the next one with all in force."""
+        """Finish the open segment, and start the next one with a head record."""
         self.submit()
-        encoder, before = self.encoder, self.segments[-1]
-        spare, handle = self._spares.take()
-        number, salt = before.number + 1, self._disk.random_u32()
-        first = self.table.last + 1
-        path = f"{self._path}/{segment_name(number, first, salt)}"
-        self.ticket = self.writer.rename(spare, path, self._folder)
-        segment = Segment(number, first, salt, path, handle, segment_seed(number, salt), None)
-        end = encoder.offset
+        encoder = self.encoder
+        number, first = self.segments[-1].number + 1, self.table.last + 1
+        segment = Segment.in_folder(self._path, number, first, self._disk.random_u32())
+        spare, segment.handle = self.spares.ready.popleft()
+        segment.head_ticket = None
+        self.ticket = self.writer.rename(spare, segment.path, self._folder)
+        head = encode_head(segment, self.state, encoder.offset, self.segment_bytes)
         encoder.begin(segment.seed, encoder.crc, 0, 0)
-        body = encode_head(segment, self.state, end, self.segment_bytes)
-        encoder.record(SEGMENT_HEAD, first, self.table.term(first - 1) or 0, body)
+        encoder.record(logrec.SEGMENT_HEAD, first, self.table.term(first - 1) or 0, head)
         self.head_end = encoder.offset
         self.segments.append(segment)
-        self._spares.maintain()
+        self.spares.maintain()
 
 
 def _check_size(segment_bytes: int) -> None:
     if segment_bytes < SEGMENT_BYTES_MIN or segment_bytes % 8:
-        raise ConfigError(
-            f"a log segment of {segment_bytes} bytes: at least {SEGMENT_BYTES_MIN}, a multiple of 8"
-        )
+        rule = f"at least {SEGMENT_BYTES_MIN} and a multiple of 8"
+        raise ConfigError(f"a log segment can't have {segment_bytes} bytes: it must be {rule}")

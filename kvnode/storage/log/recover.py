@@ -1,50 +1,34 @@
-"""Reading a log back: replay, and the verdict on damage.
+"""Log recovery: replays the segments, and distinguishes a torn tail from corruption.
 
-Callers: storage/log/log.py at open (`scan_log`, then `repair`), storage/log/tools.py (`scan_log`
-only).
-Input: the folder, and `known_durable_index`, the highest index that is known from elsewhere to
-have been durable here (the applied index, the checkpoint's index). `scan_log` writes nothing.
+`scan_log` only reads, and `repair` then prepares the log for writing. `known_durable_index` is the
+highest index that is known to have been durable here, such as the applied or checkpoint index.
 
-Verdict. Let X be the end of the last good record of the last segment.
+Let X be the end of the last good record of the last segment.
 
- 1. Damage in any segment but the last is corruption: a segment is synced whole before the next
+ 1. Damage in any earlier segment is corruption, because a segment is fully synced before the next
     one gets its name.
- 2. If anywhere behind X a whole header of this segment says that more than X was durable when
-    it was written, the bytes at X were synced once: corruption.
- 3. If the log then ends below `known_durable_index`, or begins above what the store holds, an
-    acknowledged part is missing: corruption.
- 4. Otherwise what stands at X was never known synced: a torn tail. It is cut, that is, every
-    whole header behind X is zeroed and synced before anything is appended.
+ 2. If an intact header after X records a durable offset above X, the bytes at X were once synced.
+    That is corruption.
+ 3. If the log ends below `known_durable_index`, or starts after the data in the map, acknowledged
+    entries are missing. That is corruption.
+ 4. Otherwise nothing shows that the bytes at X were synced, so they are a torn tail. Every intact
+    header after X is zeroed and synced before anything is appended.
 
-What is promised. Every acknowledged record is proven by one of: a later record that was encoded
-after its sync was seen; the mark behind it, which is written before the acknowledgement when
-nothing newer waits (so: after any death of the process, and after a clean stop also on the
-platter); `known_durable_index`. Not provable: bytes of the last one or two groups that are lost
-*after* their sync, together with a power cut or a death in the middle of the next group's write
-(which overwrites the mark), before a checkpoint passed them. That takes a disk that loses what
-it synced; such a loss is taken for a torn tail.
+One of three things proves that an acknowledged record was synced: a later record that was encoded
+after the sync, the mark after it, or `known_durable_index`. The mark is written before the
+acknowledgement unless newer writes are queued. It survives a crash of the process, and a clean stop
+also syncs it.
+
+One kind of loss is mistaken for a torn tail. It needs a disk that loses the last one or two groups
+*after* syncing them, before a checkpoint covers them. The mark must be lost too, through a power
+cut or a crash while the next group overwrites it.
 """
-
-from __future__ import annotations
 
 import itertools
 from dataclasses import dataclass
 
-from kvnode._core.log.logrec import (
-    ADVICE,
-    CLOSED,
-    CONFIGURATION,
-    HEADER_BYTES,
-    REASONS,
-    SEGMENT_HEAD,
-    SNAPSHOT,
-    TORN_REASONS,
-    Encoder,
-    EntryTable,
-    Scanner,
-    decode_header,
-    find_proof,
-)
+from kvnode._core.log import logrec
+from kvnode._core.log.logrec import CLOSED, HEADER_BYTES, EntryTable, Scanner
 from kvnode.base.errors import CorruptionError, DecodeError
 from kvnode.storage.log.disk import Disk
 from kvnode.storage.log.state import (
@@ -57,62 +41,60 @@ from kvnode.storage.log.state import (
     parse_name,
 )
 
+BAD_HEAD = "the segment's head is damaged"
+
 
 @dataclass(slots=True)
 class Scan:
-    """A log as it was read. `end` and `crc` are the end of the last segment's good records."""
+    """The result of reading a log. All offsets are in the last segment."""
 
     segments: list[Segment]
     table: EntryTable
     state: LogState
-    end: int
-    crc: int
-    head_end: int
-    durable_offset: int
-    reason: int
-    zero_end: int
-    headless: Segment | None
-    records: int
-    bytes: int
+    end: int = 0                      # the end of the last good record
+    crc: int = 0                      # that record's header CRC
+    head_end: int = 0
+    durable_offset: int = 0           # the bytes below it are proven to be synced
+    reason: int = CLOSED              # why the scan ended
+    zero_end: int = 0                 # the end of the last intact header after `end`
+    headless: Segment | None = None   # a final segment whose head was never synced
+    records: int = 0
+    bytes: int = 0
 
     @property
     def torn(self) -> bool:
-        """Whether whole headers or a headless segment behind the end will be cut."""
+        """Whether `repair` will remove intact headers or a headless segment."""
         return self.headless is not None or (self.reason != CLOSED and self.zero_end > self.end)
 
     def close(self, disk: Disk) -> None:
-        """Closes all that is open, a last segment without a head, too."""
+        """Close all segments, including a headless one."""
         close_segments(disk, self.segments)
         if self.headless is not None:
             close_segments(disk, [self.headless])
 
 
+def _corrupt(problem: str, path: str, offset: int = 0) -> CorruptionError:
+    return CorruptionError(f"{problem}; {logrec.ADVICE}", path, offset)
+
+
 def list_segments(disk: Disk, folder: str) -> list[Segment]:
-    """The log's files in order, not opened; CorruptionError when one is missing in the middle."""
+    """Return the segments in order without opening them. Raises CorruptionError for a gap."""
     found = []
     for name in disk.listdir(folder):
-        segment = parse_name(folder, name)
-        if segment is not None:
+        if segment := parse_name(folder, name):
             found.append(segment)
         elif name.endswith(SUFFIX):
-            raise CorruptionError(
-                "not the name of a log segment; move the file away if it is yours, or restore "
-                "the name it had",
-                f"{folder}/{name}",
-            )
+            advice = "move the file away if it is yours, or restore its original name"
+            raise CorruptionError(f"not the name of a log segment; {advice}", f"{folder}/{name}")
     found.sort(key=lambda s: s.number)
     for a, b in itertools.pairwise(found):
         if b.number != a.number + 1:
-            raise CorruptionError(
-                f"segment {a.number} is followed by {b.number}: those between are missing; "
-                f"{ADVICE}",
-                b.path,
-            )
+            raise _corrupt(f"the segments between {a.number} and {b.number} are missing", b.path)
     return found
 
 
 def log_owner(disk: Disk, folder: str) -> tuple[int, int]:
-    """(cluster, member) whose log it is, as its first segment says. Errors: as scan_log's."""
+    """Return the (cluster id, member id) in the first segment's head. Raises CorruptionError."""
     first = list_segments(disk, folder)[0]
     first.handle = disk.open(first.path, write=False)
     try:
@@ -120,18 +102,18 @@ def log_owner(disk: Disk, folder: str) -> tuple[int, int]:
     finally:
         close_segments(disk, [first])
     if head is None:
-        raise CorruptionError(f"the segment's head is damaged; {ADVICE}", first.path)
+        raise _corrupt(BAD_HEAD, first.path)
     return head.state.cluster_id, head.state.member_id
 
 
 def scan_log(disk: Disk, folder: str, known_durable_index: int = 0, write: bool = False) -> Scan:
-    """Reads the whole log and judges it; the segments stay open, the caller closes them.
+    """Read and check the whole log. The caller must close the returned segments.
 
-    Errors: CorruptionError with file and offset. With `write` the files are opened for writing.
+    With `write`, they are opened for writing. Raises CorruptionError with the file and offset.
     """
     segments = list_segments(disk, folder)
     if not segments:
-        raise CorruptionError(f"no log segment here; {ADVICE}", folder)
+        raise _corrupt("no log segment was found", folder)
     try:
         for s in segments:
             s.handle = disk.open(s.path, write=write)
@@ -148,21 +130,26 @@ def close_segments(disk: Disk, segments: list[Segment]) -> None:
             s.handle = -1
 
 
+def read_segment(disk: Disk, segment: Segment) -> memoryview:
+    """Return the whole content of an open segment."""
+    return memoryview(disk.read(segment.handle, 0, disk.size(segment.handle)))
+
+
 def _scan_open(disk: Disk, segments: list[Segment], known: int) -> Scan:
     heads = [_read_head(disk, s) for s in segments]
     headless = None
-    if heads[-1] is None:
+    if heads[-1] is None:   # harmless after a crash between its rename and its first sync
         headless = segments[-1]
-        _assert_never_synced(disk, headless)
+        _check_never_synced(headless, read_segment(disk, headless), 0, BAD_HEAD)
         if len(segments) == 1:
-            raise CorruptionError(f"the only segment has no readable head; {ADVICE}", headless.path)
+            raise _corrupt("the only segment has no readable head", headless.path)
         segments, heads = segments[:-1], heads[:-1]
         known = max(known, headless.first - 1)
     for s, h in zip(segments, heads, strict=True):
         if h is None:
-            raise CorruptionError(f"the segment's head is damaged; {ADVICE}", s.path)
+            raise _corrupt(BAD_HEAD, s.path)
         if (h.number, h.salt, h.next_index) != (s.number, s.salt, s.first):
-            raise CorruptionError(f"the file's name does not fit its head; {ADVICE}", s.path)
+            raise _corrupt("the file's name does not match its head", s.path)
     scan = _replay(disk, segments, [h for h in heads if h is not None])
     scan.headless = headless
     _check_known(scan, known)
@@ -170,15 +157,12 @@ def _scan_open(disk: Disk, segments: list[Segment], known: int) -> Scan:
 
 
 def _read_head(disk: Disk, segment: Segment) -> Head | None:
-    raw = bytes(memoryview(disk.read(segment.handle, 0, HEADER_BYTES)))
-    header = decode_header(raw, 0, segment.seed)
-    if header is None or header[4] != SEGMENT_HEAD or header[3] > disk.size(segment.handle):
+    header = logrec.decode_header(disk.read(segment.handle, 0, HEADER_BYTES), 0, segment.seed)
+    if header is None or header[4] != logrec.SEGMENT_HEAD or header[3] > disk.size(segment.handle):
         return None
-    size = HEADER_BYTES + (header[3] + 7 & ~7)
-    scanner = Scanner(
-        disk.read(segment.handle, 0, size), segment.seed, None, EntryTable(), segment.number
-    )
-    if scanner.next() != SEGMENT_HEAD:
+    data = disk.read(segment.handle, 0, logrec.record_bytes(header[3]))
+    scanner = Scanner(data, segment.seed, None, EntryTable(), segment.number)
+    if scanner.next() != logrec.SEGMENT_HEAD:
         return None
     try:
         return decode_head(
@@ -188,133 +172,91 @@ def _read_head(disk: Disk, segment: Segment) -> Head | None:
         raise CorruptionError(str(e), segment.path) from e
 
 
-def _assert_never_synced(disk: Disk, segment: Segment) -> None:
-    """The last segment has no head: fine if it only just got its name (its head was not synced)."""
-    data = disk.read(segment.handle, 0, disk.size(segment.handle))
-    proof, durable, _ = find_proof(data, 0, segment.seed)
+def _check_never_synced(segment: Segment, data: memoryview, offset: int, problem: str) -> int:
+    """Check rule 2 for the bytes at `offset`. Return the end of the last intact header."""
+    proof, durable, end = logrec.find_proof(data, offset, segment.seed)
     if proof >= 0:
-        raise CorruptionError(
-            f"the segment's head is damaged, though the record at {proof} says that {durable} "
-            f"bytes were synced; {ADVICE}",
-            segment.path,
-        )
+        problem += f", though the record at {proof} shows that {durable} bytes were synced"
+        raise _corrupt(problem, segment.path, offset)
+    return end
 
 
 def _replay(disk: Disk, segments: list[Segment], heads: list[Head]) -> Scan:
     first = heads[0]
     table = EntryTable(first.next_index, first.last_term, first.state.snapshot_index)
-    state = first.state
-    scan = Scan(segments, table, state, 0, 0, 0, 0, 0, 0, None, 0, 0)
-    for i, (segment, head) in enumerate(zip(segments, heads, strict=True)):
-        data = disk.read(segment.handle, 0, disk.size(segment.handle))
-        if i and (head.state != state or head.next_index != table.last + 1):
-            raise CorruptionError(
-                f"the segment's head differs from what the log before it says; {ADVICE}",
-                segment.path,
-            )
-        scanner = Scanner(data, segment.seed, scan.crc if i else None, table, segment.number)
-        state = _replay_segment(scanner, segment, head, state, table)
-        scan.records += scanner.records
-        scan.bytes += scanner.offset
-        scan.state, scan.end, scan.crc = state, scanner.offset, scanner.crc
-        scan.durable_offset, scan.reason = scanner.durable_offset, scanner.reason
-        scan.head_end = HEADER_BYTES + (_head_length(data, segment) + 7 & ~7)
-        why = REASONS[scanner.reason]
-        if i + 1 < len(segments):
-            after = heads[i + 1]
-            if (scanner.offset, scanner.crc) != (after.previous_end, after.previous_crc):
-                raise CorruptionError(
-                    f"{why}, where the next segment proves synced records; {ADVICE}",
-                    segment.path,
-                    scanner.offset,
-                )
-        else:
-            _judge_end(scan, segment, data, why)
+    scan = Scan(segments, table, first.state)
+    for segment, head, following in zip(segments, heads, [*heads[1:], None], strict=True):
+        data = read_segment(disk, segment)
+        if head.state != scan.state or head.next_index != table.last + 1:
+            raise _corrupt("the segment's head differs from the log before it", segment.path)
+        crc = None if head is first else scan.crc
+        _replay_segment(scan, segment, Scanner(data, segment.seed, crc, table, segment.number))
+        problem = logrec.REASONS[scan.reason]
+        if following is None:
+            if scan.reason != CLOSED and scan.reason not in logrec.TORN_REASONS:
+                raise _corrupt(problem, segment.path, scan.end)
+            scan.zero_end = _check_never_synced(segment, data, scan.end, problem)
+        elif (scan.end, scan.crc) != (following.previous_end, following.previous_crc):   # rule 1
+            problem += ", though the next segment proves that records were synced here"
+            raise _corrupt(problem, segment.path, scan.end)
     return scan
 
 
-def _head_length(data: object, segment: Segment) -> int:
-    header = decode_header(data, 0, segment.seed)  # type: ignore[arg-type]
-    assert header is not None, "the head was read before"
-    return header[3]
-
-
-def _replay_segment(
-    scanner: Scanner, segment: Segment, head: Head, state: LogState, table: EntryTable
-) -> LogState:
-    scanner.set_hard_state(head.state.term, head.state.vote, head.state.commit)
-    kind = scanner.next()
-    while kind:
-        state = state._replace(term=scanner.term, vote=scanner.vote, commit=scanner.commit)
+def _replay_segment(scan: Scan, segment: Segment, scanner: Scanner) -> None:
+    """Apply the records of one segment to `scan`."""
+    state = scan.state
+    scanner.term, scanner.vote, scanner.commit = state.term, state.vote, state.commit
+    while kind := scanner.next():
+        data, index, term = scanner.record_data(), scanner.record_index, scanner.record_term
         try:
-            if kind == CONFIGURATION:
-                state = state._replace(configuration=scanner.record_data(),
-                    configuration_index=scanner.record_index,
-                )
-            elif kind == SNAPSHOT:
-                state, last = decode_snapshot(
-                    scanner.record_data(), scanner.record_index, scanner.record_term, state
-                )
-                table.restart(scanner.record_index, scanner.record_term, last)
-                scanner.set_hard_state(state.term, state.vote, state.commit)
-            elif scanner.record_offset:
+            if kind == logrec.CONFIGURATION:
+                state = state._replace(configuration=data, configuration_index=index)
+            elif kind == logrec.SNAPSHOT:
+                state, last = decode_snapshot(data, index, term, state)
+                scan.table.restart(index, term, last)
+                scanner.commit = max(scanner.commit, index)
+            elif scanner.record_offset == 0:
+                scan.head_end = scanner.offset
+            else:
                 raise DecodeError("a second segment head")
         except DecodeError as e:
             raise CorruptionError(str(e), segment.path, scanner.record_offset) from e
-        kind = scanner.next()
-    return state._replace(term=scanner.term, vote=scanner.vote, commit=scanner.commit)
-
-
-def _judge_end(scan: Scan, segment: Segment, data: object, why: str) -> None:
-    """Rules 2 and 4: torn tail or corruption at the end of the last segment."""
-    if scan.reason != CLOSED and scan.reason not in TORN_REASONS:
-        raise CorruptionError(f"{why}; {ADVICE}", segment.path, scan.end)
-    proof, durable, scan.zero_end = find_proof(data, scan.end, segment.seed)  # type: ignore[arg-type]
-    if proof >= 0:
-        raise CorruptionError(
-            f"{why}, though the record at {proof} says that {durable} bytes were synced; {ADVICE}",
-            segment.path,
-            scan.end,
-        )
+    scan.state = state._replace(term=scanner.term, vote=scanner.vote, commit=scanner.commit)
+    scan.records += scanner.records
+    scan.bytes += scanner.offset
+    scan.end, scan.crc = scanner.offset, scanner.crc
+    scan.durable_offset, scan.reason = scanner.durable_offset, scanner.reason
 
 
 def _check_known(scan: Scan, known: int) -> None:
-    """Rule 3: the log must join on to what is known to have been durable."""
-    path = scan.segments[-1].path
+    """Check rule 3: the log must connect to the index that is known to have been durable."""
     if scan.table.last < known:
-        raise CorruptionError(
-            f"the log ends at index {scan.table.last}, but {known} was known durable: its tail is "
-            f"missing or damaged; {ADVICE}",
-            path,
-            scan.end,
-        )
-    if scan.table.first > max(known, scan.state.snapshot_index) + 1:
-        raise CorruptionError(
-            f"the log begins at index {scan.table.first}, but the store holds only up to "
-            f"{max(known, scan.state.snapshot_index)}; {ADVICE}",
-            scan.segments[0].path,
-        )
+        problem = f"the log ends at index {scan.table.last}, but {known} was known durable"
+        problem += ": its tail is missing or damaged"
+        raise _corrupt(problem, scan.segments[-1].path, scan.end)
+    stored = max(known, scan.state.snapshot_index)
+    if scan.table.first > stored + 1:
+        problem = f"the log begins at index {scan.table.first}, but the store ends at {stored}"
+        raise _corrupt(problem, scan.segments[0].path)
 
 
 def repair(disk: Disk, folder: str, scan: Scan) -> None:
-    """Cuts the torn tail and makes all that was read durable, before anything is appended.
+    """Remove a torn tail and make all scanned records durable. Call it before appending.
 
-    What no mark proves is written again, not only synced: after a failed sync in a former life
-    the kernel may hold pages that are clean in memory and never reached the disk.
+    Records that are not proven durable are rewritten, not just synced. After a failed sync in an
+    earlier process, the kernel may hold pages that look clean but never reached the disk.
     """
     if scan.headless is not None:
         close_segments(disk, [scan.headless])
         disk.unlink(scan.headless.path)
-    # Also for a former life that died between a rename and the folder's sync.
+    # The previous process may also have crashed between a rename and the folder's sync.
     disk.fsync_dir(folder)
     active = scan.segments[-1]
     if scan.reason == CLOSED and scan.zero_end <= scan.end + HEADER_BYTES:
         return
-    size = scan.end - scan.durable_offset
-    if size:
-        disk.pwrite(
-            active.handle, scan.durable_offset, disk.read(active.handle, scan.durable_offset, size)
-        )
+    if size := scan.end - scan.durable_offset:
+        unproven = disk.read(active.handle, scan.durable_offset, size)
+        disk.pwrite(active.handle, scan.durable_offset, unproven)
     if scan.zero_end > scan.end:
         disk.pwrite(active.handle, scan.end, bytes(scan.zero_end - scan.end))
     disk.fdatasync(active.handle)
@@ -322,7 +264,7 @@ def repair(disk: Disk, folder: str, scan: Scan) -> None:
 
 
 def write_mark(disk: Disk, segment: Segment, crc: int, end: int) -> None:
-    """Leaves the mark that attests `end`; the caller has synced up to there."""
-    encoder = Encoder()
+    """Write the durable mark at `end`. The caller must have synced the segment up to there."""
+    encoder = logrec.Encoder()
     encoder.begin(segment.seed, crc, end, end)
     disk.pwrite(segment.handle, end, encoder.take())

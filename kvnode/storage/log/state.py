@@ -1,18 +1,18 @@
-"""What is in force in the log besides entries, and the bodies of the records that carry it.
+"""The state that the log stores besides entries, and the format of the records that hold it.
 
-Segment head (record kind 1; header: index = next entry's index, term = term of the one before):
+Segment head (record kind 1; in the header, index = the next entry's, term = the previous entry's):
 
      0 u64 number             the segment's number, from 1
      8 u64 cluster_id
     16 u64 member_id
-    24 u64 term               hard state in force
+    24 u64 term               the current hard state
     32 u64 vote
     40 u64 commit
     48 u64 snapshot_index     0: none
     56 u64 snapshot_term
     64 u64 configuration_index
-    72 u64 previous_end       where the records of the segment before end (0: there was none)
-    80 u64 segment_bytes      size the segment was made with
+    72 u64 previous_end       the end of the previous segment's records (0: none)
+    80 u64 segment_bytes      the segment's initial size
     88 u32 salt               as in the file's name
     92 u32 version = 1
     96 u32 configuration_bytes
@@ -27,7 +27,7 @@ Snapshot (kind 5; header: index = S, term = S's term):
     20 u32 generation_bytes
     24 configuration, generation
 
-Configuration (kind 4; header: index = the entry that made it): the bytes as given.
+Configuration (kind 4; header: index = the entry that created it): the caller's bytes, unchanged.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ SUFFIX = ".wal"
 
 
 class LogState(NamedTuple):
-    """Term, vote, commit, configuration and snapshot in force, and whose log it is."""
+    """The log's owner, and its current hard state, configuration and snapshot."""
 
     cluster_id: int
     member_id: int
@@ -64,7 +64,7 @@ class LogState(NamedTuple):
 
 @dataclass(slots=True)
 class Segment:
-    """One file of the log. `head_ticket` is the writer's ticket that made its head durable."""
+    """One file of the log. Its head is durable once the writer has finished `head_ticket`."""
 
     number: int
     first: int
@@ -74,14 +74,18 @@ class Segment:
     seed: int
     head_ticket: int | None = 0
 
+    @classmethod
+    def in_folder(cls, folder: str, number: int, first: int, salt: int) -> Segment:
+        """Return a segment that is not open yet, with its path and seed."""
+        path = f"{folder}/{number:016x}-{first:016x}-{salt:08x}{SUFFIX}"
+        return cls(number, first, salt, path, -1, segment_seed(number, salt))
 
-@dataclass(frozen=True, slots=True)
-class Head:
+
+class Head(NamedTuple):
     """A decoded segment head; `next_index` and `last_term` come from the record's header."""
 
     number: int
     salt: int
-    segment_bytes: int
     previous_end: int
     previous_crc: int
     next_index: int
@@ -89,17 +93,10 @@ class Head:
     state: LogState
 
 
-def segment_name(number: int, first: int, salt: int) -> str:
-    return f"{number:016x}-{first:016x}-{salt:08x}{SUFFIX}"
-
-
 def parse_name(folder: str, name: str) -> Segment | None:
-    """The segment that a file name speaks of (not opened), or None for any other file."""
-    m = NAME.fullmatch(name)
-    if m is None:
-        return None
-    number, first, salt = (int(g, 16) for g in m.groups())
-    return Segment(number, first, salt, f"{folder}/{name}", -1, segment_seed(number, salt))
+    """Return the segment with this file name without opening it, or None for any other file."""
+    match = NAME.fullmatch(name)
+    return Segment.in_folder(folder, *(int(part, 16) for part in match.groups())) if match else None
 
 
 def encode_head(segment: Segment, state: LogState, previous_end: int, segment_bytes: int) -> bytes:
@@ -127,17 +124,17 @@ def encode_head(segment: Segment, state: LogState, previous_end: int, segment_by
 def decode_head(data: bytes, next_index: int, last_term: int, previous_crc: int) -> Head:
     if len(data) < HEAD.size:
         raise DecodeError("segment head is too short")
-    (number, cluster, member, term, vote, commit, s_index, s_term, c_index, end, size, salt,
+    (number, cluster, member, term, vote, commit, s_index, s_term, c_index, end, _, salt,
      version, c_len, g_len) = HEAD.unpack_from(data)  # fmt: skip
     if version != VERSION:
         raise DecodeError(
-            f"segment head of version {version}, this kvnode reads {VERSION}: use the newer kvnode"
+            f"segment head has version {version}, but this kvnode reads {VERSION}: use a newer one"
         )
-    configuration, generation = _two(data[HEAD.size :], c_len, g_len)
+    configuration, generation = _split_fields(data[HEAD.size :], c_len, g_len)
     state = LogState(
         cluster, member, term, vote, commit, configuration, c_index, s_index, s_term, generation
     )
-    return Head(number, salt, size, end, previous_crc, next_index, last_term, state)
+    return Head(number, salt, end, previous_crc, next_index, last_term, state)
 
 
 def encode_snapshot(
@@ -149,30 +146,25 @@ def encode_snapshot(
 
 
 def decode_snapshot(data: bytes, index: int, term: int, state: LogState) -> tuple[LogState, int]:
-    """(the state after the record, the log's last index after it)."""
+    """Return the state and the log's last index after this snapshot record."""
     if len(data) < SNAPSHOT.size:
         raise DecodeError("snapshot record is too short")
     last, c_index, c_len, g_len = SNAPSHOT.unpack_from(data)
-    configuration, generation = _two(data[SNAPSHOT.size :], c_len, g_len)
-    return with_snapshot(state, index, term, configuration, c_index, generation), last
-
-
-def with_snapshot(
-    state: LogState, index: int, term: int, configuration: bytes, c_index: int, generation: str
-) -> LogState:
-    """The state once a snapshot stands for all up to `index`: it is committed."""
-    return state._replace(commit=max(state.commit, index),
+    configuration, generation = _split_fields(data[SNAPSHOT.size :], c_len, g_len)
+    state = state._replace(
+        commit=max(state.commit, index),
         configuration=configuration,
         configuration_index=c_index,
         snapshot_index=index,
         snapshot_term=term,
         generation=generation,
     )
+    return state, last
 
 
-def _two(data: bytes, first_bytes: int, second_bytes: int) -> tuple[bytes, str]:
+def _split_fields(data: bytes, first_bytes: int, second_bytes: int) -> tuple[bytes, str]:
     if len(data) != first_bytes + second_bytes:
-        raise DecodeError("record's parts do not fill it")
+        raise DecodeError("the record's length does not match its fields")
     try:
         return data[:first_bytes], data[first_bytes:].decode()
     except UnicodeDecodeError as e:

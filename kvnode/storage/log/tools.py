@@ -1,32 +1,19 @@
-"""`kvnode wal dump` and `kvnode wal verify` as plain functions.
+"""The implementation of `kvnode wal dump` and `kvnode wal verify`.
 
-Caller: cli. They only read, and may run on a copy or on the folder of a stopped node.
+Both only read. Run them on a copy, or on the folder of a stopped node.
 """
-
-from __future__ import annotations
 
 import json
 from collections.abc import Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Any, TextIO
 
 from kvnode._core.bytes.crc32c import crc32c
-from kvnode._core.log.logrec import (
-    CLOSED,
-    CONFIGURATION,
-    ENTRY,
-    HARD_STATE,
-    HEADER_BYTES,
-    KIND_NAMES,
-    MARK,
-    REASONS,
-    SEGMENT_HEAD,
-    SNAPSHOT,
-    decode_header,
-)
+from kvnode._core.log import logrec
+from kvnode._core.log.logrec import CLOSED, HEADER_BYTES, KIND_NAMES, REASONS, decode_header
 from kvnode.base.errors import CorruptionError, DecodeError
 from kvnode.storage.log.disk import Disk
-from kvnode.storage.log.recover import close_segments, list_segments, scan_log
+from kvnode.storage.log.recover import Scan, close_segments, list_segments, read_segment, scan_log
 from kvnode.storage.log.state import LogState, Segment, decode_head, decode_snapshot
 
 PREVIEW_BYTES = 16
@@ -34,59 +21,41 @@ PREVIEW_BYTES = 16
 
 @dataclass(slots=True)
 class Report:
-    """What `verify` found. `ok` is False exactly when `error` says why."""
+    """The result of `verify`: the closed scan of an intact log, or the error."""
 
-    ok: bool
-    error: str = ""
-    path: str = ""
-    offset: int = 0
-    segments: int = 0
-    records: int = 0
-    bytes: int = 0
-    first_index: int = 0
-    last_index: int = 0
-    torn: bool = False
-    closed: bool = False
-    state: dict[str, Any] = field(default_factory=dict)
+    result: Scan | CorruptionError
+
+    @property
+    def ok(self) -> bool:
+        return isinstance(self.result, Scan)
 
     def text(self) -> str:
-        """One paragraph for a person."""
-        if not self.ok:
-            return f"damaged: {self.error}"
-        tail = "torn, the next start cuts it" if self.torn else "sound"
+        """Return a summary for the user."""
+        if isinstance(self.result, CorruptionError):
+            return f"damaged: {self.result}"
+        scan = self.result
+        tail = "torn (the next start removes it)" if scan.torn else "intact"
         return (
-            f"sound: {self.segments} segments, {self.records} records, {self.bytes} bytes, "
-            f"entries {self.first_index} to {self.last_index}, tail {tail}, "
-            f"{'all synced' if self.closed else 'not closed by a mark'}"
+            f"intact: {len(scan.segments)} segments, {scan.records} records, {scan.bytes} bytes, "
+            f"entries {scan.table.first} to {scan.table.last}, tail {tail}, "
+            f"{'all synced' if scan.reason == CLOSED else 'not closed by a mark'}"
         )
 
 
 def verify(disk: Disk, path: str, known_durable_index: int = 0) -> Report:
-    """Checks every record and every rule of recover.py; never raises for damage."""
+    """Check every record and every rule of recover.py. Damage is reported, not raised."""
     try:
         scan = scan_log(disk, path, known_durable_index)
     except CorruptionError as e:
-        return Report(False, str(e), e.path, e.offset)
+        return Report(e)
     scan.close(disk)
-    state = scan.state._asdict()
-    state["configuration"] = scan.state.configuration.hex()
-    return Report(
-        True,
-        segments=len(scan.segments),
-        records=scan.records,
-        bytes=scan.bytes,
-        first_index=scan.table.first,
-        last_index=scan.table.last,
-        torn=scan.torn,
-        closed=scan.reason == CLOSED,
-        state=state,
-    )
+    return Report(scan)
 
 
 def dump(disk: Disk, path: str, out: TextIO, as_json: bool = False) -> int:
-    """Writes one line a record, damaged ones included; returns how many places were damaged.
+    """Write one line per record, including damaged ones. Return the number of damaged places.
 
-    A segment's lines end where its records do: at a mark, at zeros, or at damage.
+    The output for a segment ends at a mark, at zeros, or at a damaged header.
     """
     damaged = 0
     segments = list_segments(disk, path)
@@ -103,16 +72,15 @@ def dump(disk: Disk, path: str, out: TextIO, as_json: bool = False) -> int:
 
 
 def records(disk: Disk, segment: Segment) -> Iterator[dict[str, Any]]:
-    """The records of an open segment in order, then one of kind "end" that says why it ended."""
-    data = memoryview(disk.read(segment.handle, 0, disk.size(segment.handle)))
+    """Yield the records of an open segment. The last is a mark, or an "end" with the reason."""
+    data = read_segment(disk, segment)
     offset, before = 0, None
     while True:
         header = decode_header(data, offset, segment.seed)
         where = {"segment": segment.number, "offset": offset}
         if header is None:
             zero = not any(data[offset : offset + HEADER_BYTES])
-            end = "no more records" if zero else REASONS[0]
-            yield {**where, "kind": "end", **({} if zero else {"damage": end})}
+            yield {**where, "kind": "end", **({} if zero else {"damage": REASONS[0]})}
             return
         crc, previous, data_crc, length, kind, entry_type, index, term, durable = header
         record: dict[str, Any] = {
@@ -124,33 +92,33 @@ def records(disk: Disk, segment: Segment) -> Iterator[dict[str, Any]]:
             "durable_offset": durable,
         }
         if before is not None and previous != before:
-            yield {**record, "kind": "end", "damage": "does not follow the record before"}
+            yield {**record, "kind": "end", "damage": "does not follow the previous record"}
             return
-        size = HEADER_BYTES + (length + 7 & ~7)
+        size = logrec.record_bytes(length)
         body = data[offset + HEADER_BYTES : offset + size]
         if len(body) != size - HEADER_BYTES or crc32c(body) != data_crc:
             record["damage"] = "data damaged or incomplete"
         else:
             record.update(_detail(kind, entry_type, header, bytes(body[:length])))
         yield record
-        if kind == MARK:
+        if kind == logrec.MARK:
             return
         offset, before = offset + size, crc
 
 
 def _detail(kind: int, entry_type: int, header: tuple[int, ...], body: bytes) -> dict[str, Any]:
-    """What a record says beyond its header."""
+    """Decode a record's data for display."""
     try:
-        if kind == ENTRY:
+        if kind == logrec.ENTRY:
             return {"type": entry_type, "data": body[:PREVIEW_BYTES].hex()}
-        if kind == HARD_STATE:
+        if kind == logrec.HARD_STATE:
             return {"vote": int.from_bytes(body, "little"), "commit": header[6]}
-        if kind == CONFIGURATION:
+        if kind == logrec.CONFIGURATION:
             return {"configuration": body.hex()}
-        if kind == SEGMENT_HEAD:
+        if kind == logrec.SEGMENT_HEAD:
             state = decode_head(body, header[6], header[7], header[1]).state
             return {"state": {**state._asdict(), "configuration": state.configuration.hex()}}
-        if kind == SNAPSHOT:
+        if kind == logrec.SNAPSHOT:
             state, last = decode_snapshot(body, header[6], header[7], LogState(0, 0))
             return {"last": last, "generation": state.generation}
     except DecodeError as e:
