@@ -34,9 +34,9 @@ SETTLE_SECONDS = 5.0
 LOOK_SECONDS = 0.02
 WAIT_SECONDS_MAX = 600.0
 STAGES = (
-    ("a member is sent a snapshot", "asked for"),
+    ("sending a snapshot to a member", "asked for"),
     ("a snapshot for members that are behind is copied", "copied"),
-    ("a snapshot is here, checked and durable", "sent and checked"),
+    ("a snapshot was received, verified and synced", "sent and checked"),
     ("a snapshot is in use", "installed"),
 )
 

@@ -17,7 +17,9 @@ from random import Random
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from kvnode.base.ids import MemberID
-from kvnode.raft import Configuration, Node, NodeConfig
+from kvnode.raft.config import NodeConfig
+from kvnode.raft.configuration import Configuration
+from kvnode.raft.node import Node
 from tests.raft.cluster import Cluster
 from tests.raft.memory import MemoryStorage
 

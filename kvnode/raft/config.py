@@ -1,10 +1,7 @@
-"""What a `Node` is built from: bounds, options, and what the log said at the last stop.
+"""The inputs of a `Node`: limits, options, and the state recovered from the log.
 
-Caller: `server/consensus/consensus` and the simulator. Numbers of ticks, never seconds: the
-caller's clock decides how long a tick is.
+Times are in ticks. The caller decides how long a tick is.
 """
-
-from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -16,46 +13,34 @@ from kvnode.base.limits import KIB, MIB
 from kvnode.raft.configuration import EMPTY, Configuration, check
 from kvnode.raft.types import NO_MEMBER, Entry, HardState
 
-MESSAGE_BYTES_MAX: Final = 1 * MIB         # entries of one APPEND; a larger entry goes alone
-WINDOW_MESSAGES_MAX: Final = 256           # APPENDs out to one follower
-WINDOW_BYTES_MAX: Final = 16 * MIB
-UNCOMMITTED_BYTES_MAX: Final = 256 * MIB   # a leader's entries appended and not committed
-TAIL_BYTES_MAX: Final = 64 * MIB           # durable entries kept in memory for followers
-LEARNER_LAG_MAX: Final = 1000              # entries that a learner may lack when promoted
-READS_WAITING_MAX: Final = 64 * KIB        # reads of this member without an answer
-
 _NO_INDEX: Final = Index(0)
 _NO_TERM: Final = Term(0)
 _NO_HARD_STATE: Final = HardState(_NO_TERM, NO_MEMBER, _NO_INDEX)
 
 
 class LogStorage(Protocol):
-    """The durable log, read only. Blocking: may read the disk for entries no longer in memory."""
+    """Read access to the durable log. Blocking: may read from the disk."""
 
     @property
     def first_index(self) -> Index:
-        """Index of the oldest entry that is still there; last_index + 1 if there is none."""
-        ...
+        """The index of the oldest entry, or last_index + 1 if the log is empty."""
 
     @property
     def last_index(self) -> Index:
-        """Index of the newest durable entry; the snapshot's index if no entry follows it."""
-        ...
+        """The index of the newest durable entry, or of the snapshot if no entry follows it."""
 
     def term(self, index: Index) -> Term:
-        """Term for first_index - 1 .. last_index; CompactedError below."""
-        ...
+        """Return the term at `index`. Raises CompactedError below first_index - 1."""
 
     def entries(self, lo: Index, hi: Index, max_bytes: int) -> Sequence[Entry]:
-        """Entries lo .. hi - 1, as many as fit `max_bytes` of data but at least one.
+        """Return entries lo .. hi - 1, up to `max_bytes` of data but at least one.
 
-        CompactedError if `lo` is below first_index. Entries stay valid for ever (bytes).
+        The entries own their data. Raises CompactedError if `lo` is below first_index.
         """
-        ...
 
 
 class Randomness(Protocol):
-    """The part of `random.Random` that consensus uses; the generator is handed in."""
+    """The part of `random.Random` that Raft uses for election timeouts and read batch numbers."""
 
     def randrange(self, stop: int, /) -> int: ...
 
@@ -64,17 +49,16 @@ class Randomness(Protocol):
 
 @dataclass(slots=True)
 class NodeConfig:
-    """Bounds in bytes, messages and ticks; `random` draws election timeouts and read numbers.
+    """The settings and initial state of a node.
 
-    `hard_state`, `configuration` (with the index of the entry that made it), `snapshot_index` and
-    `snapshot_term` are what the log held; `applied` is what the state machine has applied. On a
-    first start the storage is empty: a member that founds the cluster gives the configuration that
-    all founders give, and `bootstrap_context` (their names and URLs, the same bytes everywhere),
-    which become entry 1 of term 1; a member that joins gives the empty configuration and waits.
+    The hard state, configuration and snapshot fields come from the log, and `applied` comes from
+    the state machine. On the first start the storage is empty. All founders then pass the same
+    `configuration` and `bootstrap_context` (their names and URLs), which become entry 1 of term 1.
+    A joining member passes the empty configuration and waits for the leader.
 
-    `read_lease` lets a leader answer reads without a round while a quorum has answered within the
-    last election timeout. Its clock assumption: while one member counts `election_ticks` ticks any
-    other counts at most `lease_drift_ticks` fewer or more; the caller's ticks go by `pace`.
+    With `read_lease`, a leader serves reads without a heartbeat round if a quorum has responded
+    within the last election timeout. This assumes that the members' clocks drift apart by at most
+    `lease_drift_ticks` in `election_ticks`, and that the caller ticks through `pace`.
     """
 
     id: MemberID
@@ -93,25 +77,24 @@ class NodeConfig:
     check_quorum: bool = True
     read_lease: bool = False
     lease_drift_ticks: int = 2
-    forward_proposals: bool = True
-    message_bytes_max: int = MESSAGE_BYTES_MAX
-    window_messages_max: int = WINDOW_MESSAGES_MAX
-    window_bytes_max: int = WINDOW_BYTES_MAX
-    uncommitted_bytes_max: int = UNCOMMITTED_BYTES_MAX
-    tail_bytes_max: int = TAIL_BYTES_MAX
-    learner_lag_max: int = LEARNER_LAG_MAX
-    reads_waiting_max: int = READS_WAITING_MAX
+    message_bytes_max: int = MIB            # entries in one APPEND; a larger entry is sent alone
+    window_messages_max: int = 256          # unacknowledged APPENDs per follower
+    window_bytes_max: int = 16 * MIB
+    uncommitted_bytes_max: int = 256 * MIB
+    tail_bytes_max: int = 64 * MIB          # durable entries kept in memory for followers
+    learner_lag_max: int = 1000             # entries that a learner may lack when it is promoted
+    reads_waiting_max: int = 64 * KIB
 
     def validate(self) -> None:
         """Raise ConfigError for values that can't work."""
         check(self.configuration)
         if self.id == NO_MEMBER:
-            raise ConfigError("member id 0 means nobody")
+            raise ConfigError("the member id must not be 0")
         if not 0 < self.heartbeat_ticks < self.election_ticks:
             raise ConfigError("heartbeat_ticks must be above 0 and below election_ticks")
         if self.read_lease and not self.check_quorum:
-            raise ConfigError("lease reads need check_quorum: votes wait for the lease's end")
+            raise ConfigError("lease reads need check_quorum, which delays votes during a lease")
         if self.read_lease and self.lease_drift_ticks >= self.election_ticks:
-            raise ConfigError("lease_drift_ticks leaves nothing of the lease")
+            raise ConfigError("lease_drift_ticks must be below election_ticks")
         if self.window_messages_max < 1 or self.window_bytes_max < self.message_bytes_max:
             raise ConfigError("a window must hold at least one whole message")

@@ -1,15 +1,14 @@
-"""Who votes, who learns, and how that changes, one member at a time or jointly.
+"""The set of voters and learners, and changes to it, either single or joint.
 
-Caller: `membership`, and whoever stores configurations (log, snapshots) as bytes. A configuration
-is a value; a change makes a new one or is refused with a reason.
+A configuration is immutable. A change returns a new one or is refused with a reason.
 
 Invariants, checked by `check`:
- C1 there is a voter, but in the empty configuration of a member that knows nothing yet.
- C2 a member stands in one place: voters, learners or learners_next; a voter of the outgoing half
-    may stand in any of them but learners.
- C3 learners_next (voters that become learners at the end of the joint phase) are voters of the
-    outgoing half; without an outgoing half learners_next is empty and auto_leave false.
- C4 ids are sorted, distinct and not 0, so equal configurations have equal bytes.
+ C1 There is a voter, except in the empty configuration of a member that is still joining.
+ C2 A member is in at most one of voters, learners and learners_next. An outgoing voter is never
+    in learners.
+ C3 learners_next (voters that become learners after the joint phase) is a subset of the outgoing
+    voters. auto_leave is set only in a joint phase.
+ C4 Ids are sorted, distinct and not 0, so equal configurations have equal encodings.
 
 Bytes of a configuration (little-endian), version 1:
 ```
@@ -24,7 +23,7 @@ Voter 1 and learner 2: 01 00 0100 0000 0100 0000 0000 0100000000000000 020000000
 Bytes of a change, version 1:
 ```
  0 u8  version = 1
- 1 u8  transition  0 auto, 1 joint and left by itself, 2 joint until told, 3 replace
+ 1 u8  transition  0 auto, 1 joint with automatic leave, 2 joint with explicit leave, 3 replace
  2 u16 count       0 with transition 0: leave the joint phase
  4 u32 context     length of the context in bytes
  8 count x { u8 type, 7 zero, u64 member }
@@ -46,25 +45,24 @@ from kvnode.raft.errors import ConfigurationRefusedError
 _VERSION: Final = 1
 _HEAD: Final = struct.Struct("<BBHHHHH")
 _CHANGE_HEAD: Final = struct.Struct("<BBHI")
-_CHANGE: Final = struct.Struct("<QQ")   # the type's zeros are read with it, so they are checked
+_CHANGE: Final = struct.Struct("<QQ")   # reading the type as u64 also checks its padding
 
 
 class ChangeType(IntEnum):
-    """What happens to one member; the numbers stand in the log."""
+    """The kinds of change to one member. The numbers are stored in the log."""
 
     ADD_VOTER = 1
-    ADD_LEARNER = 2      # of a voter: make it a learner
+    ADD_LEARNER = 2      # also demotes a voter
     REMOVE = 3
     UPDATE = 4           # only the context changes
     PROMOTE = 5          # learner to voter
 
 
 class Transition(IntEnum):
-    """How a change takes force; AUTO goes through a joint phase when it needs to.
+    """How a change takes effect. AUTO uses a joint phase if it changes several members.
 
-    REPLACE makes the configuration anew of the change's members, whatever it was: nobody agreed to
-    that. It is written into the log of a stopped member that lost its quorum for good, and never
-    proposed.
+    REPLACE discards the old configuration without the agreement of its members. It can't be
+    proposed. Recovery writes it into the log of a stopped member that has lost its quorum for good.
     """
 
     AUTO = 0
@@ -74,30 +72,22 @@ class Transition(IntEnum):
 
 
 class Change(NamedTuple):
-    """One member's change."""
+    """A change to one member."""
 
     type: ChangeType
     member: MemberID
 
 
 class ConfigurationChange(NamedTuple):
-    """What an ENTRY_CONFIGURATION holds; no changes at all means: leave the joint phase."""
+    """The content of an ENTRY_CONFIGURATION. Empty `changes` leave the joint phase."""
 
     changes: tuple[Change, ...] = ()
     transition: Transition = Transition.AUTO
     context: bytes = b""
 
-    @property
-    def leaves_joint(self) -> bool:
-        return not self.changes
-
-    @property
-    def enters_joint(self) -> bool:
-        return len(self.changes) > 1 or self.transition != Transition.AUTO
-
 
 class Configuration(NamedTuple):
-    """Members by role; `outgoing` is the old half while a change is joint."""
+    """Members by role. `outgoing` holds the old voters during a joint phase."""
 
     voters: tuple[MemberID, ...]
     outgoing: tuple[MemberID, ...] = ()
@@ -110,11 +100,11 @@ class Configuration(NamedTuple):
         return bool(self.outgoing)
 
     def members(self) -> tuple[MemberID, ...]:
-        """All ids, sorted, each once."""
+        """Return the sorted ids of all members."""
         return _sorted({*self.voters, *self.outgoing, *self.learners})
 
     def all_voters(self) -> tuple[MemberID, ...]:
-        """Voters of either half, sorted, each once."""
+        """Return the sorted ids of the voters of both halves."""
         return _sorted({*self.voters, *self.outgoing}) if self.outgoing else self.voters
 
 
@@ -126,7 +116,7 @@ EMPTY: Final = Configuration(())
 
 
 def check(configuration: Configuration) -> Configuration:
-    """Return it if C1 to C4 hold, else raise ConfigurationRefusedError."""
+    """Return `configuration` if C1 to C4 hold, else raise ConfigurationRefusedError."""
     if configuration == EMPTY:
         return configuration
     voters, outgoing, learners, learners_next, auto_leave = configuration
@@ -143,93 +133,67 @@ def check(configuration: Configuration) -> Configuration:
 
 
 def apply_change(configuration: Configuration, change: ConfigurationChange) -> Configuration:
-    """The configuration after `change`; raises ConfigurationRefusedError if it makes no sense."""
+    """Return the configuration after `change`, or raise ConfigurationRefusedError."""
     if change.transition == Transition.REPLACE:
         return _apply_each(EMPTY, change.changes)
-    if change.leaves_joint:
-        return _leave_joint(configuration)
+    if not change.changes:
+        if not configuration.joint:
+            raise ConfigurationRefusedError("there is no joint phase to leave")
+        learners = _sorted({*configuration.learners, *configuration.learners_next})
+        return check(Configuration(configuration.voters, (), learners))
     if configuration.joint:
         raise ConfigurationRefusedError("the joint phase of an earlier change is not over")
-    # The first change of all makes the cluster; there is no old half that could agree.
-    if not change.enters_joint or configuration == EMPTY:
-        return _apply_each(configuration, change.changes)
-    joint = configuration._replace(
-        outgoing=configuration.voters,
-        auto_leave=change.transition != Transition.JOINT_EXPLICIT,
-    )
-    return _apply_each(joint, change.changes)
+    # The very first change creates the cluster, so there are no old voters who could agree.
+    if configuration != EMPTY and (len(change.changes) > 1 or change.transition != Transition.AUTO):
+        auto_leave = change.transition != Transition.JOINT_EXPLICIT
+        configuration = configuration._replace(outgoing=configuration.voters, auto_leave=auto_leave)
+    return _apply_each(configuration, change.changes)
 
 
-def _leave_joint(configuration: Configuration) -> Configuration:
-    if not configuration.joint:
-        raise ConfigurationRefusedError("there is no joint phase to leave")
-    learners = _sorted({*configuration.learners, *configuration.learners_next})
-    return check(Configuration(configuration.voters, (), learners))
-
-
-def _apply_each(configuration: Configuration, changes: tuple[Change, ...]) -> Configuration:
-    voters = set(configuration.voters)
-    learners = set(configuration.learners)
-    learners_next = set(configuration.learners_next)
+def _apply_each(old: Configuration, changes: tuple[Change, ...]) -> Configuration:
+    voters, learners = set(old.voters), set(old.learners)
     for kind, member in changes:
-        _refuse_nonsense(kind, member, voters, learners, learners_next)
-        if kind == ChangeType.UPDATE:
-            continue
-        voters.discard(member)
-        learners.discard(member)
-        learners_next.discard(member)
+        _check_change(kind, member, member in voters, member in learners)
+        if kind != ChangeType.UPDATE:
+            voters.discard(member)
+            learners.discard(member)
         if kind in (ChangeType.ADD_VOTER, ChangeType.PROMOTE):
             voters.add(member)
         elif kind == ChangeType.ADD_LEARNER:
-            # An outgoing voter keeps voting in the old half until the joint phase ends.
-            (learners_next if member in configuration.outgoing else learners).add(member)
+            learners.add(member)
     if not voters:
         raise ConfigurationRefusedError("C1: no voter would be left")
-    return check(
-        Configuration(
-            _sorted(voters),
-            configuration.outgoing,
-            _sorted(learners),
-            _sorted(learners_next),
-            configuration.auto_leave,
-        )
-    )
+    # A demoted voter keeps voting in the outgoing half until the joint phase ends.
+    demoted = learners.intersection(old.outgoing)
+    return check(old._replace(
+        voters=_sorted(voters), learners=_sorted(learners - demoted), learners_next=_sorted(demoted)
+    ))
 
 
 def first_change(configuration: Configuration, context: bytes) -> ConfigurationChange:
-    """The change that makes `configuration` (without a joint phase) out of the empty one."""
+    """Return the change that turns the empty configuration into this one, which is not joint."""
     changes = [Change(ChangeType.ADD_VOTER, member) for member in configuration.voters]
     changes += [Change(ChangeType.ADD_LEARNER, member) for member in configuration.learners]
     return ConfigurationChange(tuple(changes), Transition.AUTO, context)
 
 
-def _refuse_nonsense(
-    kind: ChangeType,
-    member: MemberID,
-    voters: set[MemberID],
-    learners: set[MemberID],
-    learners_next: set[MemberID],
-) -> None:
-    text = ""
-    learns = member in learners or member in learners_next
+def _check_change(kind: ChangeType, member: MemberID, is_voter: bool, is_learner: bool) -> None:
     if member == 0:
-        text = "0 is no member id"
-    elif kind == ChangeType.ADD_VOTER and member in voters:
-        text = f"member {member} is a voter already"
-    elif kind == ChangeType.ADD_VOTER and learns:
-        text = f"member {member} is a learner: promote it"
-    elif kind == ChangeType.ADD_LEARNER and learns:
-        text = f"member {member} is a learner already"
-    elif kind == ChangeType.PROMOTE and not learns:
-        text = f"member {member} is not a learner"
-    elif kind in (ChangeType.REMOVE, ChangeType.UPDATE) and not learns and member not in voters:
-        text = f"there is no member {member}"
-    if text:
-        raise ConfigurationRefusedError(text)
+        raise ConfigurationRefusedError("0 is not a valid member id")
+    if kind == ChangeType.ADD_VOTER and is_voter:
+        raise ConfigurationRefusedError(f"member {member} is a voter already")
+    if kind == ChangeType.ADD_VOTER and is_learner:
+        raise ConfigurationRefusedError(f"member {member} is a learner: promote it")
+    if kind == ChangeType.ADD_LEARNER and is_learner:
+        raise ConfigurationRefusedError(f"member {member} is a learner already")
+    if kind == ChangeType.PROMOTE and not is_learner:
+        raise ConfigurationRefusedError(f"member {member} is not a learner")
+    if kind in (ChangeType.REMOVE, ChangeType.UPDATE) and not (is_voter or is_learner):
+        raise ConfigurationRefusedError(f"there is no member {member}")
 
 
 def encode_configuration(configuration: Configuration) -> bytes:
-    """Bytes for the log and for snapshots; see the module's table."""
+    """Encode a configuration for the log or a snapshot."""
     parts = configuration[:4]
     head = _HEAD.pack(_VERSION, configuration.auto_leave, *map(len, parts), 0)
     ids = [member for part in parts for member in part]
@@ -244,12 +208,9 @@ def decode_configuration(data: bytes) -> Configuration:
     if version != _VERSION or flags > 1 or zero:
         raise DecodeError(f"configuration: unknown version {version} or flags {flags}")
     if len(data) != _HEAD.size + 8 * sum(counts):
-        raise DecodeError("configuration: length is not what its counts say")
-    ids = struct.unpack_from(f"<{sum(counts)}Q", data, _HEAD.size)
-    parts = []
-    for count in counts:
-        parts.append(tuple(map(MemberID, ids[:count])))
-        ids = ids[count:]
+        raise DecodeError("configuration: the length does not match the counts")
+    ids = iter(struct.unpack_from(f"<{sum(counts)}Q", data, _HEAD.size))
+    parts = [tuple(next(ids) for _ in range(count)) for count in counts]
     try:
         return check(Configuration(parts[0], parts[1], parts[2], parts[3], bool(flags)))
     except ConfigurationRefusedError as error:
@@ -257,10 +218,8 @@ def decode_configuration(data: bytes) -> Configuration:
 
 
 def encode_change(change: ConfigurationChange) -> bytes:
-    """Bytes of an ENTRY_CONFIGURATION; see the module's table."""
-    head = _CHANGE_HEAD.pack(
-        _VERSION, change.transition, len(change.changes), len(change.context)
-    )
+    """Encode the data of an ENTRY_CONFIGURATION."""
+    head = _CHANGE_HEAD.pack(_VERSION, change.transition, len(change.changes), len(change.context))
     return head + b"".join(_CHANGE.pack(*item) for item in change.changes) + change.context
 
 
@@ -273,7 +232,7 @@ def decode_change(data: bytes) -> ConfigurationChange:
         raise DecodeError(f"configuration change: unknown version {version}")
     context_at = _CHANGE_HEAD.size + _CHANGE.size * count
     if len(data) != context_at + context_bytes:
-        raise DecodeError("configuration change: length is not what its counts say")
+        raise DecodeError("configuration change: the length does not match the counts")
     try:
         changes = tuple(
             Change(ChangeType(kind), MemberID(member))

@@ -1,7 +1,7 @@
-"""Errors of the consensus room, in the three families of `kvnode.base.errors`.
+"""Raft's errors, in the three families of `kvnode.base.errors`.
 
-A refused proposal was not appended: proposing the same bytes again is safe. What a programmer did
-wrong is an assertion with the number of the invariant.
+A refused proposal was not appended, so it is safe to propose it again. Programming errors are
+assertions that name the broken invariant.
 """
 
 from __future__ import annotations
@@ -15,23 +15,22 @@ class ProposalRefusedError(CallerError):
 
 
 class NotLeaderError(ProposalRefusedError):
-    """Only the leader takes this; `leader` is 0 while none is known."""
+    """Only the leader accepts this request. `leader` is 0 if no leader is known."""
 
     def __init__(self, leader: MemberID) -> None:
-        self.leader = leader
         super().__init__(f"not the leader; the leader is {leader}" if leader else "no leader")
 
 
 class OverloadedError(ProposalRefusedError):
-    """The bytes appended and not yet committed are at their limit; wait for a commit."""
+    """Too many proposals or reads are pending. Try again when some have finished."""
 
 
 class TransferringError(ProposalRefusedError):
-    """Leadership is being handed to another member; propose to that one in a moment."""
+    """Leadership is being transferred. Propose to the new leader in a moment."""
 
 
 class ConfigurationRefusedError(ProposalRefusedError):
-    """The change of configuration is not possible now; the text says why."""
+    """The configuration change is not possible now. The message gives the reason."""
 
 
 class LearnerNotReadyError(ConfigurationRefusedError):
@@ -39,12 +38,12 @@ class LearnerNotReadyError(ConfigurationRefusedError):
 
 
 class MessageError(PeerError):
-    """A peer's message contradicts the protocol; it was ignored as a whole."""
+    """A peer's message violates the protocol and was ignored."""
 
 
 class LogLostError(DiskError):
-    """This member's log lacks entries that it has acknowledged: an old or damaged directory."""
+    """The log lacks entries that this member acknowledged. Its directory is old or damaged."""
 
 
 class CompactedError(CallerError):
-    """The log no longer has entries that old; only a snapshot does."""
+    """The requested entries have been removed from the log."""

@@ -1,57 +1,43 @@
-"""Heartbeats and snapshots: what a follower answers to them, and what the leader makes of it.
+"""Heartbeat and snapshot messages. Entries are replicated in _core/raft/replication.
 
-Caller: `node`. Entries and their acknowledgements are in _core/raft/replication.
-
-A heartbeat names an entry that its leader knows the member to have, durably and equal. A member
-that has not got it comes back with an older disk: it ends at once (P4).
+A heartbeat names an entry that the follower has acknowledged as durable. A follower without this
+entry was restarted from an older disk, and exits at once (P4).
 
 Invariants, asserted:
- P3 nobody acknowledges beyond what was sent: match <= last.
- P4 what a member has acknowledged to the leader of a term stays in its log.
+ P3 No member acknowledges more than was sent: match <= last.
+ P4 Entries that a member has acknowledged to the leader of a term stay in its log.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 from kvnode._core.raft.progress import PROBE, REPLICATE, SNAPSHOT, Progress
-from kvnode.base.ids import Index, Term
+from kvnode.base.ids import Index
 from kvnode.raft.errors import LogLostError, MessageError
-from kvnode.raft.types import (
-    APPEND_RESPONSE,
-    HEARTBEAT_RESPONSE,
-    Message,
-)
-
-if TYPE_CHECKING:
-    from kvnode.raft.state import Raft
-
+from kvnode.raft.state import Raft
+from kvnode.raft.types import APPEND_RESPONSE, HEARTBEAT_RESPONSE, Message
 
 # The leader's side.
 
 
 def on_heartbeat_response(r: Raft, message: Message) -> None:
-    """A member lives: try again what may have been lost on the way to it."""
+    """Mark the follower as active, and resend entries that may have been lost."""
     progress = r.progress[message.sender]
     progress.recent_active = True
     progress.known_commit = max(progress.known_commit, message.commit)
     if message.index > progress.match:
-        _on_holds(r, message, progress)
+        _raise_match(r, message, progress)
     if progress.state == SNAPSHOT:
         return
     progress.paused = False
-    if progress.state == PROBE or (
-        progress.match < r.log.last_index and progress.next > progress.match + 1
-    ):
-        # With a full window this is an empty APPEND: its refusal tells what was lost.
+    unacknowledged = progress.match < r.log.last_index and progress.next > progress.match + 1
+    if progress.state == PROBE or unacknowledged:
+        # If the window is full, this APPEND is empty. Its rejection reveals the lost entries.
         r.send_append(message.sender, progress)
 
 
-def _on_holds(r: Raft, message: Message, progress: Progress) -> None:
-    """A member has more than it is known to have: its answers were lost, or are on their way.
+def _raise_match(r: Raft, message: Message, progress: Progress) -> None:
+    """Record entries that a follower has, but whose acknowledgements were lost or are delayed.
 
-    What they were for may be compacted, and it takes no snapshot of what it has. Nothing commits
-    by this: it is committed already.
+    The leader may have compacted these entries, and the follower would refuse a snapshot of them.
+    They are already committed, so the commit index does not move.
     """
     if message.index > r.log.last_index:
         raise MessageError(f"P3: {message.sender} has {message.index}, never sent")
@@ -67,48 +53,33 @@ def _on_holds(r: Raft, message: Message, progress: Progress) -> None:
 
 
 def on_heartbeat(r: Raft, message: Message) -> None:
-    """Answer at once, whatever the disk does."""
+    """Respond at once, without waiting for the disk."""
     if message.commit > r.log.committed:
         if not r.log.matches(message.commit, message.commit_term):
             raise LogLostError(
-                f"the leader knows this member to have entry {message.commit} of term"
-                f" {message.commit_term}, but its log, which ends at {r.log.last_index}, has not:"
-                " the directory is old; remove the member and add it anew"
+                f"this member acknowledged entry {message.commit} of term {message.commit_term},"
+                f" but its log ends at {r.log.last_index} and does not contain that entry:"
+                " the data directory is old; remove the member and add it again"
             )
         r.commit_to(message.commit)
-    r.send(
-        Message(
-            HEARTBEAT_RESPONSE, message.sender, r.id, r.term,
-            index=Index(0) if r.withheld else min(r.log.committed, r.log.persisted),
-            commit=r.durable_commit, context=message.context,
-        )
-    )
+    index = Index(0) if r.withheld else min(r.log.committed, r.log.persisted)
+    r.send(Message(
+        HEARTBEAT_RESPONSE, message.sender, r.id, r.term, index,
+        commit=r.durable_commit, context=message.context,
+    ))
 
 
 def on_snapshot(r: Raft, message: Message) -> None:
-    """Install a snapshot unless the log is as far already."""
+    """Install a snapshot, unless the log already covers it."""
     snapshot = message.snapshot
     if snapshot is None or snapshot.term > message.term:
-        raise MessageError(f"SNAPSHOT from {message.sender} without a sensible snapshot")
-    log = r.log
-    if snapshot.index <= log.committed or r.id not in snapshot.configuration.members():
-        r.acknowledge(message.sender, log.committed)
-        return
-    if log.matches(snapshot.index, snapshot.term):
+        raise MessageError(f"SNAPSHOT from {message.sender} without a valid snapshot")
+    if snapshot.index <= r.log.committed or r.id not in snapshot.configuration.members():
+        r.acknowledge(message.sender, r.log.committed)
+    elif r.log.matches(snapshot.index, snapshot.term):
         r.commit_to(snapshot.index)
         r.acknowledge(message.sender, snapshot.index)
-        return
-    log.restore(snapshot)
-    r.set_configuration(snapshot.configuration, snapshot.configuration_index)
-    r.send_after_persist(
-        Message(APPEND_RESPONSE, message.sender, r.id, r.term, snapshot.index)
-    )
-
-
-def stale_term_answer(r: Raft, message: Message) -> None:
-    """Tell the leader of an older term that its time is over.
-
-    With pre-vote and check-quorum no vote would reach it, and this member's term would keep it
-    from ever following.
-    """
-    r.send(Message(APPEND_RESPONSE, message.sender, r.id, r.term, Index(0), Term(0)))
+    else:
+        r.log.restore(snapshot)
+        r.set_configuration(snapshot.configuration, snapshot.configuration_index)
+        r.send_after_persist(Message(APPEND_RESPONSE, message.sender, r.id, r.term, snapshot.index))

@@ -1,48 +1,35 @@
-"""Linearizable reads without log entries: rounds of heartbeats, forwarding, leases.
+"""Linearizable reads without log entries: heartbeat rounds, forwarding and leases.
 
-Caller: `node`. A read waits until the next Ready; then all that wait share one round. A round is
-a number that every heartbeat carries: a member that answers number n knew no newer leader after
-round n began, so a quorum of answers >= n proves that nothing newer than the commit index at its
-beginning was acknowledged to anybody before. A follower sends the number of its bundle of reads to
-the leader, and again to the next one, until an index comes back.
+All reads that arrive before the next Ready share one round. Every heartbeat carries the number of
+its round. A response to round n shows that the member knew no newer leader when that round started.
+A quorum of such responses proves that no write above the round's commit index had been acknowledged
+by then. A follower sends the leader one number for a whole batch of reads, and resends it until an
+index comes back.
 
-With `read_lease` a leader answers without a round while a quorum has answered one that began less
-than an election timeout, minus `lease_drift_ticks`, ago: until the timeout is over nobody who
-answered votes for another. That leans on clocks, see `pace`.
+With `read_lease`, the leader skips the round if a quorum has responded to one that started less
+than `election_ticks` - `lease_drift_ticks` ago. Those members don't vote for anyone else until the
+election timeout has passed. This relies on clocks; see `pace`.
 
 Invariants:
- D1 a round takes only reads that arrived before it began (they are taken at its beginning).
- D2 a bundle's number is never used again, also not after a restart (it starts at random), so a late
-    answer can't meet another bundle.
- R7 (see `state`) is asserted where a round begins.
+ D1 A round covers only reads that arrived before it started.
+ D2 Batch numbers are never reused, so a late response can't match the wrong batch. After a restart
+    they continue from a random value.
+ R7 (see `state`) is asserted when a round starts.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 from kvnode.base.ids import Index, MemberID, Term
+from kvnode.raft import types
 from kvnode.raft.errors import CompactedError, MessageError
 from kvnode.raft.openreads import Round
 from kvnode.raft.quorum import joint_value
-from kvnode.raft.types import (
-    HEARTBEAT,
-    NO_MEMBER,
-    READ_INDEX,
-    READ_INDEX_RESPONSE,
-    Message,
-    ReadState,
-    Role,
-)
-
-if TYPE_CHECKING:
-    from kvnode.raft.state import Raft
+from kvnode.raft.state import Raft
+from kvnode.raft.types import NO_MEMBER, Message, ReadState, Role
 
 _LEASE_ROUNDS_MAX = 64
 
 
 def advance(r: Raft) -> None:
-    """At each Ready: take the reads that wait as far as possible."""
+    """Answer the waiting reads, start a round for them, or forward them. Runs for each Ready."""
     reads = r.reads
     if r.role == Role.LEADER:
         if (reads.waiting or reads.remote) and r.term_committed() and not r.quiet:
@@ -60,54 +47,41 @@ def begin_round(r: Raft) -> None:
     """Send heartbeats with a new number and bind the waiting reads to it."""
     reads = r.reads
     reads.number += 1
-    takes_reads = r.term_committed() and bool(reads.waiting or reads.remote)
-    if takes_reads:
-        assert r.log.term(r.log.committed) == r.term, "R7: no entry of the own term committed"
-        reads.rounds.append(
-            Round(reads.number, r.log.committed, r.now, reads.waiting, reads.remote)
-        )
+    if r.term_committed() and (reads.waiting or reads.remote):
+        commit = r.log.committed
+        assert r.log.term(commit) == r.term, "R7: no entry of this term is committed"
+        reads.rounds.append(Round(reads.number, commit, r.now, reads.waiting, reads.remote))
         reads.waiting = []
         reads.remote = []
     elif r.config.read_lease and len(reads.rounds) < _LEASE_ROUNDS_MAX:
         reads.rounds.append(Round(reads.number, Index(0), r.now, [], []))
     for member, progress in r.progress.items():
         commit = Index(min(progress.match, r.log.committed))
-        commit_term = Term(0)
         try:
             commit_term = r.log.term(commit)
         except CompactedError:
-            commit = Index(0)   # it gets a snapshot
-        r.send(
-            Message(
-                HEARTBEAT, member, r.id, r.term,
-                commit=commit, context=reads.number, commit_term=commit_term,
-            )
-        )
+            commit, commit_term = Index(0), Term(0)   # this member will get a snapshot
+        r.send(Message(
+            types.HEARTBEAT, member, r.id, r.term,
+            commit=commit, context=reads.number, commit_term=commit_term,
+        ))
         progress.sent_commit = max(progress.sent_commit, commit)
 
 
-def on_round_answer(r: Raft, message: Message) -> None:
-    """A member answered a heartbeat."""
-    progress = r.progress[message.sender]
+def on_round_response(r: Raft, message: Message) -> None:
+    """Count a heartbeat response, and answer the reads of every round that now has a quorum."""
+    reads, progress = r.reads, r.progress[message.sender]
     if message.context <= progress.acked_round:
         return
-    if message.context > r.reads.number:
-        raise MessageError(f"D1: {message.sender} answers round {message.context}, not begun yet")
+    if message.context > reads.number:
+        raise MessageError(f"D1: {message.sender} responded to future round {message.context}")
     progress.acked_round = message.context
-    if r.reads.rounds:
-        finish_rounds(r)
-
-
-def finish_rounds(r: Raft) -> None:
-    """Answer the reads of all rounds that a quorum has answered."""
-    reads = r.reads
-    configuration = r.configuration
-    progress = r.progress
-    own, number = r.id, reads.number
+    if not reads.rounds:
+        return
     reached = joint_value(
-        configuration.voters,
-        configuration.outgoing,
-        lambda member: number if member == own else progress[member].acked_round,
+        r.configuration.voters,
+        r.configuration.outgoing,
+        lambda member: reads.number if member == r.id else r.progress[member].acked_round,
     )
     while reads.rounds and reads.rounds[0].number <= reached:
         round_ = reads.rounds.popleft()
@@ -117,44 +91,39 @@ def finish_rounds(r: Raft) -> None:
 
 
 def lease_holds(r: Raft) -> bool:
-    """Whether a leader may answer reads without a round."""
-    # A TIMEOUT_NOW out there may make a follower campaign without regard to leases at any time.
+    """Return whether the leader may answer reads without a round."""
+    # A delayed TIMEOUT_NOW can make a follower campaign at any time, regardless of the lease.
     return r.config.read_lease and not r.timeout_now_sent and r.now < r.reads.lease_until
 
 
 def _answer(
     r: Raft, index: Index, contexts: list[object], remote: list[tuple[MemberID, int]]
 ) -> None:
-    if contexts:
-        r.reads.answered.extend([ReadState(context, index) for context in contexts])
+    r.reads.answered += [ReadState(context, index) for context in contexts]
     for member, number in remote:
-        r.send(
-            Message(READ_INDEX_RESPONSE, member, r.id, r.term, index=index, context=number)
-        )
+        r.send(Message(types.READ_INDEX_RESPONSE, member, r.id, r.term, index, context=number))
 
 
 def _forward(r: Raft) -> None:
     reads = r.reads
     if reads.waiting:
-        reads.forwarded[reads.next_bundle] = (-1, reads.waiting)
-        reads.next_bundle += 1
+        reads.forwarded[reads.next_batch] = (-1, reads.waiting)
+        reads.next_batch += 1
         reads.waiting = []
     for number, (sent, contexts) in reads.forwarded.items():
         if sent < 0 or r.now - sent >= r.config.election_ticks:
             reads.forwarded[number] = (r.now, contexts)
-            r.messages.append(Message(READ_INDEX, r.leader, r.id, Term(0), context=number))
+            r.send_to_leader(types.READ_INDEX, context=number)
 
 
 def on_read_index(r: Raft, message: Message) -> None:
-    """A follower's bundle; a member that does not lead leaves it to the asker to ask again."""
-    if r.role == Role.LEADER:
-        entry = (message.sender, message.context)
-        if entry not in r.reads.remote and len(r.reads.remote) < r.config.reads_waiting_max:
-            r.reads.remote.append(entry)
+    """Queue a follower's batch of reads on the leader."""
+    batch = (message.sender, message.context)
+    if batch not in r.reads.remote and len(r.reads.remote) < r.config.reads_waiting_max:
+        r.reads.remote.append(batch)
 
 
 def on_read_index_response(r: Raft, message: Message) -> None:
-    """The leader's answer; unknown numbers are answered already."""
-    found = r.reads.forwarded.pop(message.context, None)
-    if found is not None:
-        r.reads.answered.extend([ReadState(context, message.index) for context in found[1]])
+    """Answer a forwarded batch. An unknown batch has already been answered or requeued."""
+    if batch := r.reads.forwarded.pop(message.context, None):
+        _answer(r, message.index, batch[1], [])

@@ -1,21 +1,21 @@
-"""A member's consensus state, and the four roles it can take.
+"""A member's Raft state and its four roles.
 
-Caller: the other modules of this room; they are functions over a `Raft`, and `Node` is the class
-the outside uses. Roles change only in the `become_*` methods here.
+The other modules of this package are functions over a `Raft`. Callers use its subclass `Node`.
+Roles change only in the `become_*` methods.
 
-Invariants, asserted here and in the modules named:
- R1  the term never goes back; within a term the vote goes from nobody to one member only.
- R2  a term has one leader (`node`: a leader that hears another one of its term).
- R3  a member leads only when its own vote in that term is durable.
- R4  a leader counts only entries of its own term (_core/raft/replication).
- R5  what was promised to survive is durable before the promise leaves: a message waits for the
-     term it carries, a VOTE or its answer for the vote, an APPEND_RESPONSE for the entries.
- R6  a leader's log has at most one change of configuration above the commit index (`membership`).
- R7  a read is answered only after an entry of the leader's own term is committed, with an index
-     committed when its round began (`reads`).
+Invariants, asserted here or in the module named:
+ R1 The term never decreases, and a member votes at most once per term.
+ R2 A term has at most one leader (`node`).
+ R3 A member becomes leader only after its vote for itself is durable.
+ R4 A leader counts replicas only for entries of its own term (_core/raft/replication).
+ R5 A message is sent only after the state it reports is durable. Every message waits for its term,
+    a VOTE or its response waits for the vote, and an APPEND_RESPONSE waits for the entries.
+ R6 A leader's log has at most one uncommitted configuration change (`membership`).
+ R7 A leader answers reads only after it has committed an entry of its own term. The read index is
+    the commit index at the start of the round (`reads`).
 """
 
-from __future__ import annotations
+from typing import Any
 
 from kvnode._core.raft.log import RaftLog
 from kvnode._core.raft.progress import Progress
@@ -24,16 +24,11 @@ from kvnode.base.ids import Index, MemberID, Term
 from kvnode.raft.config import NodeConfig
 from kvnode.raft.configuration import Configuration
 from kvnode.raft.openreads import Reads
-from kvnode.raft.types import (
-    ENTRY_NORMAL,
-    NO_MEMBER,
-    Message,
-    Role,
-)
+from kvnode.raft.types import ENTRY_NORMAL, NO_MEMBER, Message, Role
 
 
 class Raft(Replication):
-    """Everything a member knows; see the module for what always holds."""
+    """Adds roles and election state to the compiled replication state."""
 
     __slots__ = (
         "config",
@@ -43,7 +38,6 @@ class Raft(Replication):
         "ignored_pre_vote",
         "leader_exited",
         "muted",
-        "proposals_dropped",
         "random_election_ticks",
         "removed",
         "timeout_now_sent",
@@ -56,25 +50,32 @@ class Raft(Replication):
             config.storage,
             config.snapshot_index,
             config.snapshot_term,
-            # What is compacted was committed, though the last hard state may not say so yet.
+            # Compacted entries are committed, even if the last hard state is older.
             max(config.hard_state.commit, config.snapshot_index, config.storage.first_index - 1),
             max(config.applied, config.snapshot_index),
         )
         super().__init__(config, log, Reads(config.random.getrandbits(62)))
         self.config = config
-        self.sole = self._is_sole()
-        self.removed = False                          # seen to lose its place
+        self.removed = False                          # a configuration change removed this member
+        self.set_configuration(config.configuration, config.configuration_index)
         self.heartbeat_elapsed = 0
         self.random_election_ticks = 0
-        # After a restart nobody knows whom this member has promised its lease.
+        # A leader may still hold a lease that this member granted before it restarted.
         self.guard_until = config.election_ticks if config.read_lease else 0
         self.votes: dict[MemberID, bool] = {}
-        self.timeout_now_sent = False                 # in this term; voids the lease for good
+        self.timeout_now_sent = False                 # voids the lease for the rest of the term
         self.leader_exited = False                    # the process of this term's leader is gone
         self.ignored_pre_vote: Message | None = None  # the last one that arrived during the lease
         self.forwarding_bytes = 0
-        self.proposals_dropped = 0
-        self.muted = False                            # the outside asked for silence
+        self.muted = False                            # see `Node.mute`
+
+    def send_to(self, member: MemberID, kind: int, **fields: Any) -> None:
+        """Queue a message of the current term."""
+        self.send(Message(kind, member, self.id, self.term, **fields))
+
+    def send_to_leader(self, kind: int, **fields: Any) -> None:
+        """Queue a request for the leader. It carries no term, so it never waits for the disk."""
+        self.messages.append(Message(kind, self.leader, self.id, Term(0), **fields))
 
     # Roles.
 
@@ -99,7 +100,7 @@ class Raft(Replication):
         self.reads.role_changed()
 
     def draw_election_ticks(self) -> None:
-        """For how long the next leader may be silent."""
+        """Choose a new random election timeout."""
         ticks = self.config.election_ticks
         self.random_election_ticks = ticks + self.config.random.randrange(ticks)
 
@@ -109,7 +110,7 @@ class Raft(Replication):
         self.leader = leader
 
     def become_pre_candidate(self) -> None:
-        """Ask whether an election could be won; neither term nor vote change."""
+        """Start a pre-vote, which changes neither the term nor the vote."""
         assert self.role != Role.LEADER, "R2: a leader does not campaign"
         self.role = Role.PRE_CANDIDATE
         self.leader = NO_MEMBER
@@ -127,48 +128,40 @@ class Raft(Replication):
         self._reset(self.term)
         self.role = Role.LEADER
         self.leader = self.id
-        for member in self.configuration.members():
-            if member != self.id:
-                self.progress[member] = self.new_progress()
-        # The tail may hold a change of configuration; to look is dearer than to wait.
+        self.track_members()
+        # The uncommitted entries may include a configuration change, so wait for all of them.
         self.pending_configuration_index = self.log.last_index
         self.term_first_index = self.log.append_own(self.term, ENTRY_NORMAL, b"")
 
-    def new_progress(self) -> Progress:
-        config = self.config
-        progress = Progress(
-            self.log.last_index + 1, config.window_messages_max, config.window_bytes_max
-        )
-        # Nobody is called dead before there was time for an answer.
-        progress.recent_active = True
-        return progress
-
-    # Facts.
-
-    def _is_sole(self) -> bool:
-        return self.configuration.voters == (self.id,) and not self.configuration.outgoing
+    def track_members(self) -> None:
+        """Give the leader exactly one `Progress` for each other member of the configuration."""
+        members = self.configuration.members()
+        for member in self.progress.keys() - members:
+            del self.progress[member]
+        window = self.config.window_messages_max, self.config.window_bytes_max
+        for member in members:
+            if member != self.id and member not in self.progress:
+                self.progress[member] = Progress(self.log.last_index + 1, *window)
 
     def set_configuration(self, configuration: Configuration, index: Index) -> None:
         if self.id in self.configuration.members():
             self.removed = self.id not in configuration.members()
         self.configuration = configuration
         self.configuration_index = index
-        self.sole = self._is_sole()
+        self.sole = configuration.voters == (self.id,) and not configuration.outgoing
 
     def promotable(self) -> bool:
-        """Whether this member may campaign."""
+        """Return whether this member may campaign."""
         return self.is_voter() and self.log.snapshot is None and not self.withheld
 
     def in_lease(self) -> bool:
-        """Whether a vote would break the promise to the leader heard from last."""
-        if self.now < self.guard_until:
-            return True
-        return (
+        """Return whether a leader may still rely on this member not to vote."""
+        return self.now < self.guard_until or (
             self.config.check_quorum
             and self.leader != NO_MEMBER
             and self.election_elapsed < self.config.election_ticks
         )
 
     def term_committed(self) -> bool:
-        """Whether a leader has committed an entry of its own term."""
+        """Return whether this leader has committed an entry of its own term."""
         return self.log.committed >= self.term_first_index

@@ -1,26 +1,21 @@
-"""Values that go into and come out of the consensus room.
+"""The immutable values that go into and come out of a `Node`.
 
-Caller: everybody who feeds a `Node`. Everything here is immutable. Messages and entry types are
-plain numbers because they stand in the log and on the wire: they never change, new ones are added
-at the end.
+The numbers of message and entry types appear in the log and on the wire. Never change them, and
+add new ones at the end.
 """
-
-from __future__ import annotations
 
 from collections.abc import Sequence
 from enum import IntEnum
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from kvnode.base.ids import Index, MemberID, Term
-
-if TYPE_CHECKING:
-    from kvnode.raft.configuration import Configuration
+from kvnode.raft.configuration import Configuration
 
 NO_MEMBER: Final = MemberID(0)
 
 # Types of log entries.
-ENTRY_NORMAL: Final = 0          # data belong to the state machine; empty: a new leader's first
-ENTRY_CONFIGURATION: Final = 1   # data are an encoded ConfigurationChange
+ENTRY_NORMAL: Final = 0          # for the state machine; a new leader's first entry is empty
+ENTRY_CONFIGURATION: Final = 1   # an encoded ConfigurationChange
 
 # Types of messages.
 APPEND: Final = 1
@@ -37,32 +32,16 @@ PROPOSE: Final = 11
 READ_INDEX: Final = 12
 READ_INDEX_RESPONSE: Final = 13
 TRANSFER_LEADER: Final = 14
+MESSAGE_TYPES: Final = frozenset(range(APPEND, TRANSFER_LEADER + 1))
 
-MESSAGE_NAMES: Final = {
-    APPEND: "append",
-    APPEND_RESPONSE: "append-response",
-    HEARTBEAT: "heartbeat",
-    HEARTBEAT_RESPONSE: "heartbeat-response",
-    VOTE: "vote",
-    VOTE_RESPONSE: "vote-response",
-    PRE_VOTE: "pre-vote",
-    PRE_VOTE_RESPONSE: "pre-vote-response",
-    SNAPSHOT: "snapshot",
-    TIMEOUT_NOW: "timeout-now",
-    PROPOSE: "propose",
-    READ_INDEX: "read-index",
-    READ_INDEX_RESPONSE: "read-index-response",
-    TRANSFER_LEADER: "transfer-leader",
-}
-
-# `Message.context` of a VOTE: the leader asked for this election, leases don't count.
+# `Message.context` of a VOTE when the leader requested the election. Voters ignore its lease.
 CONTEXT_TRANSFER: Final = 1
-# Of an APPEND: it only tells the commit index, and nobody waits to hear that it was taken.
+# `Message.context` of an APPEND that only carries the commit index and needs no acknowledgement.
 CONTEXT_COMMIT: Final = 2
 
 
 class Role(IntEnum):
-    """What a member is at the moment; a learner is a follower that never campaigns."""
+    """A member's current role. A learner is a follower that never campaigns."""
 
     FOLLOWER = 0
     PRE_CANDIDATE = 1
@@ -71,7 +50,7 @@ class Role(IntEnum):
 
 
 class Entry(NamedTuple):
-    """One log entry. `data` are opaque bytes unless `type` is ENTRY_CONFIGURATION."""
+    """One log entry. `data` is opaque unless `type` is ENTRY_CONFIGURATION."""
 
     index: Index  # type: ignore[assignment]
     term: Term
@@ -80,7 +59,7 @@ class Entry(NamedTuple):
 
 
 class HardState(NamedTuple):
-    """What must survive a crash beside the entries; `vote` 0 is none."""
+    """The state that must survive a crash, besides the entries. `vote` is 0 before voting."""
 
     term: Term
     vote: MemberID
@@ -88,17 +67,17 @@ class HardState(NamedTuple):
 
 
 class SoftState(NamedTuple):
-    """What may be forgotten; `leader` 0 is unknown."""
+    """The state that is not persisted. `leader` is 0 if no leader is known."""
 
     leader: MemberID
     role: Role
 
 
 class Snapshot(NamedTuple):
-    """A snapshot's place in the log; its bytes travel and rest outside of this room.
+    """A snapshot's metadata. The caller stores and transfers its bytes.
 
-    The configuration is a committed one that is not older than `index`; it may be newer, and
-    `configuration_index` says from where on changes in the log are news.
+    The configuration is committed, and may be newer than `index`. It includes all changes up to
+    `configuration_index`.
     """
 
     index: Index  # type: ignore[assignment]
@@ -108,7 +87,7 @@ class Snapshot(NamedTuple):
 
 
 class Span(NamedTuple):
-    """Entries `first..last` may be applied; `term` is the last one's, for the border's check."""
+    """Entries `first..last` may be applied. `term` is the term of the last one."""
 
     first: Index
     last: Index
@@ -123,21 +102,24 @@ class ReadState(NamedTuple):
 
 
 class Message(NamedTuple):
-    """What members say to each other; a field not named for a type is 0 or empty.
+    """A message between members. Fields that are not listed for a type are 0 or empty.
 
-    APPEND            index, log_term: the entry before `entries`; commit
-    APPEND_RESPONSE   index: durable and equal up to there; commit: known durably; reject:
-                      index of the APPEND refused, hint, log_term: where to look next
-    HEARTBEAT         commit, commit_term: an entry known to be committed, and to be in the member's
-                      log; context: read round
-    HEARTBEAT_RESPONSE  index: committed and durable; commit: known durably; context: the round
-    VOTE, PRE_VOTE    index, log_term: the candidate's last entry; term: the term campaigned for;
-                      commit, commit_term: an entry known to be committed
-    *VOTE_RESPONSE    reject: commit, commit_term, as above
-    SNAPSHOT          snapshot: install it; delivered only when its bytes are there and checked
-    PROPOSE           entries (without index and term); term 0
-    READ_INDEX        context: the asker's number; term 0
-    TRANSFER_LEADER   context: the member that shall lead; term 0
+    APPEND               index, log_term: the entry before `entries`; commit
+    APPEND_RESPONSE      index: the log is durable and matches up to here; commit: the durable
+                         commit index. With reject, index: that of the rejected APPEND;
+                         hint, log_term: where to probe next
+    HEARTBEAT            commit, commit_term: a committed entry that the follower has acknowledged;
+                         context: the read round
+    HEARTBEAT_RESPONSE   index: the last entry that is committed and durable; commit: the durable
+                         commit index; context: the read round
+    VOTE, PRE_VOTE       index, log_term: the candidate's last entry; term: the election's term;
+                         commit, commit_term: a committed entry
+    *VOTE_RESPONSE       with reject, commit and commit_term as above
+    SNAPSHOT             snapshot; delivered only after its bytes have been received and verified
+    PROPOSE              entries, without index and term; term is 0
+    READ_INDEX           context: the sender's batch number; term is 0
+    READ_INDEX_RESPONSE  index: the read index; context: the batch number
+    TRANSFER_LEADER      context: the member that should lead; term is 0
     """
 
     type: int

@@ -21,10 +21,19 @@ from contextlib import closing
 from pathlib import Path
 from typing import NamedTuple
 
-from kvnode import raft
 from kvnode.base.errors import CallerError
 from kvnode.base.ids import MemberID
-from kvnode.raft.configuration import encode_change
+from kvnode.raft.configuration import (
+    Change,
+    ChangeType,
+    Configuration,
+    ConfigurationChange,
+    Transition,
+    decode_configuration,
+    encode_change,
+    encode_configuration,
+)
+from kvnode.raft.types import ENTRY_CONFIGURATION
 from kvnode.server.datadir import lock, log_folder, refuse_etcd_dir
 from kvnode.server.identity import replace_json
 from kvnode.server.process import Layout
@@ -35,8 +44,8 @@ from kvnode.storage.store import checkpointed_index
 
 def is_alone(wal: Log, member: int) -> bool:
     """Returns whether the member is already the only one."""
-    stored, alone = wal.state.configuration, raft.Configuration((MemberID(member),))
-    return bool(stored) and raft.decode_configuration(stored) == alone
+    stored, alone = wal.state.configuration, Configuration((MemberID(member),))
+    return bool(stored) and decode_configuration(stored) == alone
 
 
 def make_alone(wal: Log, member: int) -> int:
@@ -44,12 +53,12 @@ def make_alone(wal: Log, member: int) -> int:
 
     Durability: synced on return. Errors: those of the log.
     """
-    alone = raft.Configuration((MemberID(member),))
+    alone = Configuration((MemberID(member),))
     index, term = wal.last_index + 1, wal.state.term + 1
-    add = raft.Change(raft.ChangeType.ADD_VOTER, MemberID(member))
-    change = raft.ConfigurationChange((add,), raft.Transition.REPLACE)
-    wal.append([(index, term, raft.ENTRY_CONFIGURATION, encode_change(change))])
-    wal.save_configuration(raft.encode_configuration(alone), index)
+    add = Change(ChangeType.ADD_VOTER, MemberID(member))
+    change = ConfigurationChange((add,), Transition.REPLACE)
+    wal.append([(index, term, ENTRY_CONFIGURATION, encode_change(change))])
+    wal.save_configuration(encode_configuration(alone), index)
     wal.save_hard_state(term, 0, index)
     wal.submit(here=True)
     wal.completed()
@@ -85,7 +94,7 @@ def read_survivor(path: str) -> Survivor:
         raise CallerError(f"it is not a member's data directory ({error})") from None
     with closing(wal):
         last_term = wal.term(wal.last_index) or wal.state.snapshot_term
-        voters = raft.decode_configuration(wal.state.configuration).all_voters()
+        voters = decode_configuration(wal.state.configuration).all_voters()
         return Survivor(path, *identity, last_term, wal.last_index, wal.state.commit, voters)
 
 

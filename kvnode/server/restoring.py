@@ -35,7 +35,7 @@ from kvnode.etcdfile.replay import replay
 from kvnode.etcdfile.source import Source
 from kvnode.etcdfile.wal import Entry
 from kvnode.net.members import Member
-from kvnode.raft import Configuration, encode_configuration
+from kvnode.raft.configuration import Configuration, encode_configuration
 from kvnode.server.identity import Identity, found_cluster, write_identity
 from kvnode.server.process import Founder, Layout
 from kvnode.state.members import MemberTable

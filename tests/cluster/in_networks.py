@@ -21,7 +21,7 @@ from kvnode.base.errors import KvnodeError
 from kvnode.client.client import Client
 from kvnode.client.messages import put_request
 from kvnode.proto import rpc_pb2 as rpcpb
-from kvnode.server.consensus.transfer import DEAF_SECONDS
+from kvnode.server.consensus.transfer import SILENCE_SECONDS
 from tests.cluster.nemesis import LONG_SECONDS, Trial, trial
 from tests.cluster.test_joining import STEP, joining, learner, more, slowly
 from tests.cluster.test_read_leases import Asker
@@ -181,7 +181,7 @@ def test_a_learner_is_cut_off_while_it_is_fed(net: Net, tmp_path: Path) -> None:
         wait_until("a piece", more(late))
         net.part([3], [0, 1, 2])
         before = received(late)
-        made_up = time.monotonic() + DEAF_SECONDS + 2
+        made_up = time.monotonic() + SILENCE_SECONDS + 2
         wait_until("the end of patience", lambda: time.monotonic() > made_up)
         assert received(late) - before < STEP and learner(made.leader(), ident)
         net.heal()

@@ -131,7 +131,7 @@ def test_a_wiped_member_is_fed_a_snapshot(cluster: Cluster) -> None:
 POINTS = (
     "applier:snapshot-copy", "applier:snapshot-copied", "consensus:snapshot-chunk",
     "consensus:snapshot-received", "consensus:snapshot-checked", "consensus:snapshot-sealed",
-    "consensus:snapshot-told", "consensus:snapshot-saved", "consensus:snapshot-durable",
+    "consensus:snapshot-sent", "consensus:snapshot-saved", "consensus:snapshot-durable",
     "consensus:snapshot-install", "applier:install", "applier:install-renamed",
     "applier:installed",
 )

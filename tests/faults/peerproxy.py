@@ -31,8 +31,8 @@ from collections.abc import Iterator, Sequence
 from kvnode._core.raft.codec import decode_message
 from kvnode.base.errors import DecodeError
 from kvnode.net.peers import HEADER_BYTES, PeerFrame, decode_header
-from kvnode.raft.types import MESSAGE_NAMES
 from tests.faults.zmtp import COMMAND, GREETING, LONG, MORE
+from tests.raft.names import MESSAGE_NAMES
 from tests.support.cluster import Cluster
 from tests.support.process import free_ports
 

@@ -19,21 +19,13 @@ from __future__ import annotations
 from collections import deque
 from random import Random
 
+from kvnode._core.raft.ready import Ready
 from kvnode.base.ids import Index, MemberID, Term
-from kvnode.raft import (
-    CompactedError,
-    Configuration,
-    Entry,
-    Message,
-    Node,
-    NodeConfig,
-    ProposalRefusedError,
-    Ready,
-    Role,
-    Snapshot,
-    Span,
-)
-from kvnode.raft.types import APPEND_RESPONSE, SNAPSHOT
+from kvnode.raft.config import NodeConfig
+from kvnode.raft.configuration import Configuration
+from kvnode.raft.errors import CompactedError, ProposalRefusedError
+from kvnode.raft.node import Node
+from kvnode.raft.types import APPEND_RESPONSE, SNAPSHOT, Entry, Message, Role, Snapshot, Span
 from tests.raft.memory import MemoryStorage
 
 
@@ -201,7 +193,8 @@ class Cluster:
 
     def crash(self, member: Member, durable: int) -> None:
         self.crashes += 1
-        for context in member.node.drop_reads():
+        member.node.reads.role_changed()   # moves all unanswered reads to `waiting`
+        for context in member.node.reads.waiting:
             self.reads.pop(context, None)
         for state in member.node.reads.answered:
             self.reads.pop(state.context, None)

@@ -2,15 +2,11 @@
 
 from __future__ import annotations
 
+from kvnode._core.raft.ready import Ready
 from kvnode.base.ids import Index, MemberID, Term
-from kvnode.raft import (
-    CompactedError,
-    Configuration,
-    Entry,
-    HardState,
-    Ready,
-    Snapshot,
-)
+from kvnode.raft.configuration import Configuration
+from kvnode.raft.errors import CompactedError
+from kvnode.raft.types import Entry, HardState, Snapshot
 
 
 class MemoryStorage:

@@ -30,34 +30,32 @@ status [1]    log 1            trace                   settle, and print all tha
 
 from __future__ import annotations
 
+from kvnode._core.raft.ready import Ready
 from kvnode.base.ids import Index, MemberID
-from kvnode.raft import (
-    ENTRY_CONFIGURATION,
+from kvnode.raft.configuration import (
+    EMPTY,
     Change,
     ChangeType,
     Configuration,
     ConfigurationChange,
-    Entry,
-    LogLostError,
-    Message,
-    MessageError,
-    ProposalRefusedError,
-    Ready,
-    Snapshot,
     Transition,
     decode_change,
 )
-from kvnode.raft.configuration import EMPTY
+from kvnode.raft.errors import LogLostError, MessageError, ProposalRefusedError
 from kvnode.raft.types import (
     APPEND,
+    ENTRY_CONFIGURATION,
     HEARTBEAT,
     HEARTBEAT_RESPONSE,
-    MESSAGE_NAMES,
     PRE_VOTE_RESPONSE,
     VOTE_RESPONSE,
+    Entry,
+    Message,
+    Snapshot,
 )
 from tests.raft.cluster import Cluster, Member
 from tests.raft.memory import MemoryStorage
+from tests.raft.names import MESSAGE_NAMES
 
 SIGNS = {
     "+": ChangeType.ADD_VOTER,
@@ -386,10 +384,11 @@ class Script(Cluster):
         if not member.up:
             self.lines.append(f"{member.id}: down")
             return
-        s = member.node.status()
-        role = "learner" if s.learner else s.role.name.lower().replace("_", "-")
-        text = f"{s.id}: {role} term {s.term} leader {s.leader} commit {s.commit}"
-        text += f" durable {s.persisted} last {s.last_index}/{s.last_term}"
+        s = member.node
+        learner = s.id in s.configuration.learners
+        role = "learner" if learner else s.role.name.lower().replace("_", "-")
+        text = f"{s.id}: {role} term {s.term} leader {s.leader} commit {s.log.committed}"
+        text += f" durable {s.log.persisted} last {s.log.last_index}/{s.log.last_term}"
         text += f" {format_configuration(s.configuration)} @{s.configuration_index}"
         text += " removed" if s.removed else ""
         text += " sole" if member.node.sole_voter else ""

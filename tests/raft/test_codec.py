@@ -10,8 +10,8 @@ from hypothesis import strategies as st
 
 from kvnode._core.raft.codec import decode_message, encode_message
 from kvnode.base.ids import Index, MemberID, Term
-from kvnode.raft import Configuration, Entry, Message, Snapshot
-from kvnode.raft.types import APPEND, HEARTBEAT, MESSAGE_NAMES, SNAPSHOT
+from kvnode.raft.configuration import Configuration
+from kvnode.raft.types import APPEND, HEARTBEAT, MESSAGE_TYPES, SNAPSHOT, Entry, Message, Snapshot
 from tests.fuzz import fuzz_raft_message
 
 ONE, TWO = MemberID(1), MemberID(2)
@@ -19,7 +19,7 @@ number = st.integers(0, (1 << 64) - 1)
 entry = st.builds(Entry, number, number, st.integers(0, 1), st.binary(max_size=40))
 message = st.builds(
     Message,
-    type=st.sampled_from(sorted(MESSAGE_NAMES)),
+    type=st.sampled_from(sorted(MESSAGE_TYPES)),
     to=st.integers(1, 9),
     sender=st.integers(1, 9),
     term=number,

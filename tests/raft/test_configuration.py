@@ -11,19 +11,22 @@ from hypothesis import strategies as st
 
 from kvnode.base.errors import DecodeError
 from kvnode.base.ids import MemberID
-from kvnode.raft import (
+from kvnode.raft.configuration import (
+    EMPTY,
     Change,
     ChangeType,
     Configuration,
     ConfigurationChange,
-    ConfigurationRefusedError,
     Transition,
+    apply_change,
+    check,
     decode_change,
     decode_configuration,
     encode_change,
     encode_configuration,
+    first_change,
 )
-from kvnode.raft.configuration import EMPTY, apply_change, check, first_change
+from kvnode.raft.errors import ConfigurationRefusedError
 from kvnode.raft.quorum import VoteResult, joint_value, joint_votes, majority_value
 from tests.fuzz import fuzz_configuration
 
@@ -58,7 +61,7 @@ def test_any_changes_lead_from_one_valid_configuration_to_another(
         if after.joint and not configuration.joint:
             assert after.outgoing == configuration.voters
         if configuration.joint:
-            assert change.leaves_joint and not after.joint and after.voters == configuration.voters
+            assert not change.changes and not after.joint and after.voters == configuration.voters
         assert decode_configuration(encode_configuration(after)) == after
         assert decode_change(encode_change(change)) == change
         configuration = after

@@ -12,13 +12,20 @@ from collections import Counter
 import pytest
 
 from kvnode.base.ids import MemberID
-from kvnode.raft import Change, ChangeType, ProposalRefusedError, Transition
-from kvnode.raft.configuration import EMPTY
+from kvnode.raft.configuration import EMPTY, Change, ChangeType, Transition
+from kvnode.raft.errors import ProposalRefusedError
+from kvnode.raft.node import Node
 from tests.raft.cluster import Cluster, Member
 
 SEEDS = int(os.environ.get("KVNODE_RAFT_SEEDS", "200"))
 STEPS = 700
 coverage: Counter[str] = Counter()
+
+
+def describe(node: Node) -> str:
+    followers = {member: str(progress) for member, progress in node.progress.items()}
+    return (f"{node.id}: {node.role.name} term {node.term} commit {node.log.committed} "
+            f"last {node.log.last_index} {node.configuration} {followers}")
 
 
 class Life:
@@ -231,7 +238,7 @@ class Life:
             if leader is not None and self.at_rest():
                 return leader
         raise AssertionError(
-            f"no rest: {[member.node.status() for member in self.cluster.members.values()]}"
+            f"no rest: {[describe(member.node) for member in self.cluster.members.values()]}"
         )
 
     def at_rest(self) -> bool:

@@ -15,11 +15,12 @@ import pytest
 
 from kvnode._core.raft.log import RaftLog
 from kvnode._core.raft.progress import Progress
+from kvnode._core.raft.ready import Ready
 from kvnode.base.errors import KvnodeError
 from kvnode.base.ids import Index, MemberID, Term
-from kvnode.raft import HardState, Message, Ready, election, heartbeats, membership, reads, state
+from kvnode.raft import election, heartbeats, membership, reads, state
 from kvnode.raft.state import Raft
-from kvnode.raft.types import Role
+from kvnode.raft.types import HardState, Message, Role
 from tests.raft.memory import MemoryStorage
 from tests.raft.test_faults import STEPS, Life
 from tests.raft.test_scenarios import SCENARIOS, play

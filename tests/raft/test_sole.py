@@ -6,22 +6,18 @@ from random import Random
 
 import pytest
 
+from kvnode._core.raft.ready import Ready
 from kvnode.base.ids import Index, MemberID, Term
-from kvnode.raft import (
+from kvnode.raft.config import NodeConfig
+from kvnode.raft.configuration import Change, ChangeType, Configuration
+from kvnode.raft.errors import LogLostError, NotLeaderError, OverloadedError
+from kvnode.raft.node import Node
+from kvnode.raft.types import (
     ENTRY_CONFIGURATION,
     NO_MEMBER,
-    Change,
-    ChangeType,
-    Configuration,
     Entry,
     HardState,
-    LogLostError,
-    Node,
-    NodeConfig,
-    NotLeaderError,
-    OverloadedError,
     ReadState,
-    Ready,
     Role,
     Span,
 )
@@ -127,7 +123,7 @@ def test_restart_goes_on_with_a_new_term() -> None:
     node.propose(b"a")
     drive(node, storage)
     node = start(storage, applied=1)
-    assert node.status().commit == 2 and node.status().term == 2
+    assert node.log.committed == 2 and node.term == 2
     assert node.role == Role.FOLLOWER and not node.sole_voter
     node.campaign()
     readies = drive(node, storage)
@@ -142,7 +138,7 @@ def test_a_start_commits_at_least_what_is_applied() -> None:
     node.propose(b"b")
     drive(node, storage)
     assert storage.hard_state.commit == 2
-    assert start(storage, applied=4).status().commit == 4
+    assert start(storage, applied=4).log.committed == 4
 
 
 def test_a_start_finds_configurations_committed_after_the_last_hard_state() -> None:

@@ -29,7 +29,7 @@ from kvnode.net.frames import (
     Role,
     encode_marks,
 )
-from kvnode.raft import Entry
+from kvnode.raft.types import Entry
 from kvnode.server.applier.membertable import members_behind
 from kvnode.server.applier.pending import Pending
 from kvnode.storage.snapfile import FileName

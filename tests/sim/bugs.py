@@ -18,6 +18,7 @@ from kvnode._core.auth import users as auth
 from kvnode._core.consensus.applyfeed import ApplierLink, ApplyFeed
 from kvnode._core.consensus.entrypath import EntryPath
 from kvnode._core.raft.log import RaftLog
+from kvnode._core.raft.ready import Ready
 from kvnode._core.shared.counters import COMMIT, SOLE
 from kvnode._core.state import machine
 from kvnode._core.storage.storetxn import TREE_AUTH, TREE_SESSIONS
@@ -29,25 +30,17 @@ from kvnode.net.link import Message as LinkMessage
 from kvnode.net.peers import Chunk, starts_of
 from kvnode.net.senders import Senders
 from kvnode.proto.rpc_pb2 import WatchResponse
-from kvnode.raft import (
-    Entry,
-    Message,
-    Node,
-    NodeConfig,
-    Ready,
-    Role,
-    Snapshot,
-    election,
-    reads,
-    state,
-)
+from kvnode.raft import election, reads, state
+from kvnode.raft.config import NodeConfig
 from kvnode.raft.configuration import ConfigurationChange
+from kvnode.raft.node import Node
 from kvnode.raft.pace import Pace
 from kvnode.raft.state import Raft
+from kvnode.raft.types import Entry, Message, Role, Snapshot
 from kvnode.server.consensus import consensus
 from kvnode.server.consensus.consensus import Consensus
 from kvnode.server.consensus.snapshots import SnapshotTransfers
-from kvnode.server.consensus.transfer import Answer, Outcome, Receiver, Sender
+from kvnode.server.consensus.transfer import Outcome, Receiver, Response, Sender
 from kvnode.state.members import MemberTable
 from kvnode.storage.log.log import Log
 from tests.ext.memstore import MemStore
@@ -298,7 +291,7 @@ def piece_written_where_it_came(patch: Patch) -> None:
     """A receiver takes pieces in any order."""
     keep = Receiver.on_chunk
 
-    def on_chunk(receiver: Receiver, sender: int, chunk: Chunk, now: float) -> list[Answer]:
+    def on_chunk(receiver: Receiver, sender: int, chunk: Chunk, now: float) -> list[Response]:
         return keep(receiver, sender, chunk._replace(offset=receiver._queued), now)
 
     patch.setattr(Receiver, "on_chunk", on_chunk)

@@ -18,21 +18,26 @@ from typing import TYPE_CHECKING, Any
 
 from kvnode._core.codec.envelope import parse_batch
 from kvnode._core.raft.codec import encode_message
+from kvnode._core.raft.ready import Ready
 from kvnode.base.codes import Code, Kind
 from kvnode.base.ids import MemberID
 from kvnode.net.members import decode_members
 from kvnode.net.peers import starts_of
 from kvnode.proto import rpc_pb2 as pb
-from kvnode.raft import ENTRY_CONFIGURATION, ENTRY_NORMAL, Entry, Message, Ready, Role
 from kvnode.raft.configuration import decode_change
 from kvnode.raft.quorum import VoteResult, joint_votes
 from kvnode.raft.types import (
     APPEND_RESPONSE,
     CONTEXT_TRANSFER,
+    ENTRY_CONFIGURATION,
+    ENTRY_NORMAL,
     PRE_VOTE,
     PRE_VOTE_RESPONSE,
     VOTE,
     VOTE_RESPONSE,
+    Entry,
+    Message,
+    Role,
 )
 from tests.oracle.mvcc import Refused
 from tests.oracle.requests import Alarm, Group, GroupResult, Range, Txn, header

@@ -9,7 +9,8 @@ from random import Random
 from typing import TYPE_CHECKING
 
 from kvnode.base.ids import MemberID
-from kvnode.raft import Change, ChangeType, Configuration, ProposalRefusedError, Transition
+from kvnode.raft.configuration import Change, ChangeType, Configuration, Transition
+from kvnode.raft.errors import ProposalRefusedError
 from tests.sim.traps import Traps
 from tests.sim.world import MS, SECOND
 
@@ -19,7 +20,7 @@ if TYPE_CHECKING:
 
 POINTS = ["send", "proposed", "submitted", "synced", "persisted", "border", "bordered", "fed",
           "applied", "checkpoint"]
-SNAPSHOT_POINTS = ["snapshot-chunk", "snapshot-told", "snapshot-saved", "snapshot-durable",
+SNAPSHOT_POINTS = ["snapshot-chunk", "snapshot-sent", "snapshot-saved", "snapshot-durable",
                    "snapshot-install", "install", "installed"]
 OLD_DISK_US = 6 * SECOND
 

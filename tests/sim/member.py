@@ -16,6 +16,7 @@ from collections.abc import Callable
 from random import Random
 from typing import TYPE_CHECKING
 
+from kvnode._core.raft.ready import Ready
 from kvnode._core.shared.counters import SharedCounters
 from kvnode._core.state.machine import Machine
 from kvnode.base import failpoint
@@ -24,8 +25,10 @@ from kvnode.base.errors import CallerError, DiskError
 from kvnode.base.ids import MemberID
 from kvnode.net.frames import Frame
 from kvnode.net.peers import incarnation_of, starts_of
-from kvnode.raft import LogLostError, Node, Ready, Role
+from kvnode.raft.errors import LogLostError
+from kvnode.raft.node import Node
 from kvnode.raft.reads import lease_holds
+from kvnode.raft.types import Role
 from kvnode.server.consensus.consensus import Consensus, begin_with
 from kvnode.server.process import EXIT_REMOVED, Founder, Layout, Start
 from kvnode.storage.log.log import Log

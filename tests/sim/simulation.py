@@ -12,8 +12,9 @@ from collections import Counter
 from dataclasses import dataclass
 
 from kvnode.base.ids import MemberID
-from kvnode.raft import Configuration, Role
+from kvnode.raft.configuration import Configuration
 from kvnode.raft.quorum import VoteResult, joint_votes
+from kvnode.raft.types import Role
 from tests.oracle.requests import UserChange
 from tests.sim.checks import Checks
 from tests.sim.clients import Client, Operation

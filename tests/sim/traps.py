@@ -12,7 +12,9 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from kvnode.base.ids import MemberID
-from kvnode.raft import Change, ChangeType, ProposalRefusedError, Role, Transition
+from kvnode.raft.configuration import Change, ChangeType, Transition
+from kvnode.raft.errors import ProposalRefusedError
+from kvnode.raft.types import Role
 from tests.sim.world import MS, SECOND
 
 if TYPE_CHECKING:

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import random
 
-from kvnode.server.consensus.agreement import Wrong, compare
+from kvnode.net.peers import Verdict
+from kvnode.server.consensus.agreement import compare
 
 VOTERS = (1, 2, 3)
 
@@ -16,10 +17,10 @@ def test_equal_members_agree_and_one_alone_says_nothing() -> None:
 
 def test_the_minority_is_wrong_at_the_newest_common_index() -> None:
     found = compare({1: {5: 50, 8: 80}, 2: {5: 50, 8: 80}, 3: {5: 51, 8: 81}}, VOTERS)
-    assert found.wrong == {3: Wrong(8, 80, 81)} and not found.split
+    assert found.wrong == {3: Verdict(8, 80, 81)} and not found.split
     # The third lags: it has only older indexes in common.
     found = compare({1: {4: 40, 9: 90}, 2: {4: 40, 9: 90}, 3: {4: 41}}, VOTERS)
-    assert found.wrong == {3: Wrong(4, 40, 41)}
+    assert found.wrong == {3: Verdict(4, 40, 41)}
 
 
 def test_the_leader_can_be_the_one() -> None:

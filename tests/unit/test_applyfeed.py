@@ -10,7 +10,7 @@ import pytest
 
 from kvnode._core.consensus.applyfeed import BACKLOG_BYTES, ApplierLink, ApplyFeed
 from kvnode.net.frames import PAIR, Frame, split_entries
-from kvnode.raft import Entry
+from kvnode.raft.types import Entry
 from kvnode.server.applier.pending import Pending
 
 

@@ -25,7 +25,7 @@ from kvnode.base.codes import Kind
 from kvnode.base.config import Config
 from kvnode.net.frames import FIVE, Frame, Hello, Role
 from kvnode.net.peers import incarnation_of
-from kvnode.raft import Role as RaftRole
+from kvnode.raft.types import Role as RaftRole
 from kvnode.server.applier.pending import Pending
 from kvnode.server.consensus import consensus
 from kvnode.server.consensus.consensus import begin_with

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from kvnode.base.ids import MemberID
-from kvnode.raft import Configuration
+from kvnode.raft.configuration import Configuration
 from kvnode.server.consensus import keptlog
 from kvnode.server.consensus.keptlog import KeptLog
 from kvnode.server.consensus.memberlinks import MemberLinks
@@ -23,13 +23,10 @@ class Keeping:
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(keptlog, "TAIL_BYTES", KEPT)
         monkeypatch.setattr(keptlog, "BEHIND_BYTES", KEPT)
-        self.needed: list[int] = []
         self.sent_from: int | None = None
         self.node: Any = SimpleNamespace(
             id=MemberID(1), configuration=Configuration((MemberID(1), MemberID(2))),
-            status=lambda: SimpleNamespace(
-                members=[SimpleNamespace(member=2, needs_from=index) for index in self.needed]
-            ),
+            progress={},
         )
         self.now = 100.0
         wal: Any = SimpleNamespace(first_index=1)
@@ -38,7 +35,7 @@ class Keeping:
         members = MemberLinks(loop, lambda: None, lambda _: None)   # type: ignore[arg-type,return-value]
         self.clock_us = lambda: int(self.now * 1e6)
         members.net = object()   # type: ignore[assignment]
-        members.heard[2] = self.now
+        members.last_seen[2] = self.now
         nobody: Any = None
         self.snapshots = SnapshotTransfers(
             start, loop, self.node, wal, members, nobody, nobody, nobody)
@@ -52,6 +49,10 @@ class Keeping:
         """One Ready's entries."""
         self.log.on_appended(self.last + 1, sum(sizes))
         self.last += len(sizes)
+
+    def need(self, index: int) -> None:
+        """Make member 2 need the log from `index` on."""
+        self.node.progress[2] = SimpleNamespace(keep_from=lambda: index)
 
     def kept(self) -> int:
         """Entries kept below the last one when the checkpoint is at the end."""
@@ -77,10 +78,11 @@ def test_the_log_is_kept_for_who_is_behind_within_its_bound(
     for _ in range(100):
         keeping.append(1000)
     assert keeping.kept() < 100
-    keeping.needed, keeping.sent_from = ([10], None) if behind == "a member" else ([], 10)
     if behind == "a snapshot":
+        keeping.sent_from = 10
         assert keeping.kept() == 90
     else:
+        keeping.need(10)
         assert keeping.log.keep_from(100) == 10
     for _ in range(3000):
         keeping.append(1000)
@@ -95,7 +97,7 @@ def test_the_log_is_kept_for_as_much_as_a_large_snapshot_takes(
     """With less a member would be sent one large file after another, and never catch up."""
     keeping = Keeping(monkeypatch)
     keeping.append(1000)
-    keeping.needed = [1]
+    keeping.need(1)
     keeping.snapshots.fed[2] = 10 * KEPT
     keeping.snapshots.transfers[2] = None   # type: ignore[assignment]
     for _ in range(15_000):

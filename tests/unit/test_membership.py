@@ -9,7 +9,7 @@ from kvnode.base.config import Config
 from kvnode.base.ids import MemberID
 from kvnode.net.frames import ONE
 from kvnode.net.members import Member
-from kvnode.raft import Configuration
+from kvnode.raft.configuration import Configuration
 from kvnode.server.consensus.membership import Membership
 from kvnode.state.members import MemberTable
 

@@ -10,7 +10,7 @@ from kvnode._core.bytes.crc32c import crc32c
 from kvnode.base.errors import DecodeError
 from kvnode.net.peers import Chunk, ChunkAck, ChunkState, decode_ack, decode_chunk
 from kvnode.server.consensus import transfer
-from kvnode.server.consensus.transfer import Answer, Outcome, Receiver, Sender
+from kvnode.server.consensus.transfer import Outcome, Receiver, Response, Sender
 from kvnode.storage.snapfile import FileName, Tail, decode_tail
 
 CHUNK = 100
@@ -37,7 +37,7 @@ class Disk:
     def finish(self) -> None:
         self.jobs.append(("finish", None))
 
-    def step(self, receiver: Receiver) -> list[Answer]:
+    def step(self, receiver: Receiver) -> list[Response]:
         """Does one job."""
         if not self.jobs:
             return []
@@ -101,7 +101,7 @@ class Net:
         if roll < self.loss * 1.5:
             self.flying.append((kind, raw))
 
-    def answer(self, answers: list[Answer]) -> None:
+    def answer(self, answers: list[Response]) -> None:
         for _, ack in answers:
             self.put("ack", ack.encode())
 
@@ -228,7 +228,7 @@ def chunk_of(name: FileName, data: bytes = b"", offset: int = 0) -> Chunk:
     return Chunk(*name, offset, crc32c(data), data)
 
 
-def state_of(answers: list[Answer]) -> ChunkState:
+def state_of(answers: list[Response]) -> ChunkState:
     ((_, ack),) = answers
     return ack.state
 

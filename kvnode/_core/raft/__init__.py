@@ -1,1 +1,1 @@
-"""Raft's half that every entry passes: the log's positions, what followers have, what commits."""
+"""The compiled part of Raft, which every entry passes through: log, replication and commit."""

@@ -1,8 +1,8 @@
-"""Bytes of a message between members, version 1.
+"""The wire format of Raft messages, version 1.
 
-Caller: the peers' transport, which adds what it checks itself (cluster, sender's identity) and
-carries a snapshot's bytes on another path. Decoding raises DecodeError only and copies each entry's
-data once; unknown versions, flags and types are refused.
+The peer transport adds and checks the cluster and sender ids, and carries snapshot bytes
+separately. Decoding copies each entry's data once. It rejects unknown versions, flags and types,
+and raises only DecodeError.
 
 ```
  0 u8  version = 1        1 u8  type (`types`)      2 u8  flags: bit0 reject, bit1 snapshot
@@ -26,7 +26,7 @@ from kvnode._core.bytes.buf cimport kv_load_u32, kv_load_u64, kv_store_u32, kv_s
 
 from kvnode.base.errors import DecodeError
 from kvnode.raft.configuration import decode_configuration, encode_configuration
-from kvnode.raft.types import ENTRY_CONFIGURATION, MESSAGE_NAMES, Entry, Message, Snapshot
+from kvnode.raft.types import ENTRY_CONFIGURATION, MESSAGE_TYPES, Entry, Message, Snapshot
 
 cdef enum:
     VERSION = 1
@@ -36,7 +36,7 @@ cdef enum:
     ENTRY = 24
     SNAPSHOT_HEAD = 32
 
-# A named tuple's own constructor is interpreted.
+# Bypasses the constructor of a named tuple, which is slow Python code.
 cdef object new_tuple = tuple.__new__
 cdef uint32_t ENTRY_TYPE_MAX = ENTRY_CONFIGURATION
 
@@ -49,7 +49,7 @@ cdef size_t entries_size(entries) except? 0:
 
 
 cdef uint8_t *put_entries(uint8_t *p, entries) except NULL:
-    """Entries with their heads, as messages and FEED have them; where they end."""
+    """Write entries in the format of messages and FEED frames. Return the end of the output."""
     cdef bytes data
     for entry in entries:
         data = (<tuple> entry)[3]
@@ -65,19 +65,19 @@ cdef uint8_t *put_entries(uint8_t *p, entries) except NULL:
 
 
 def encode_entries(entries):
-    """(index, term, type, data) of each entry, one after another."""
+    """Encode a sequence of (index, term, type, data)."""
     cdef bytes out = PyBytes_FromStringAndSize(NULL, <Py_ssize_t> entries_size(entries))
     put_entries(<uint8_t *> PyBytes_AS_STRING(out), entries)
     return out
 
 
 def encode_message(message):
-    """Bytes of one message; see the module's table."""
-    cdef size_t size = HEAD
+    """Encode a `Message`."""
     cdef bytes configuration = b"", out
     cdef uint8_t *p
+    cdef int i
     entries, snapshot = message[7], message[12]
-    size += entries_size(entries)
+    cdef size_t size = HEAD + entries_size(entries)
     if snapshot is not None:
         configuration = encode_configuration(snapshot.configuration)
         size += SNAPSHOT_HEAD + <size_t> len(configuration)
@@ -86,15 +86,10 @@ def encode_message(message):
     p[0], p[1], p[3] = VERSION, <uint8_t> message[0], 0
     p[2] = (REJECT if message[8] else 0) | (SNAPSHOT if snapshot is not None else 0)
     kv_store_u32(p + 4, <uint32_t> len(entries))
-    kv_store_u64(p + 8, message[1])
-    kv_store_u64(p + 16, message[2])
-    kv_store_u64(p + 24, message[3])
-    kv_store_u64(p + 32, message[4])
-    kv_store_u64(p + 40, message[5])
-    kv_store_u64(p + 48, message[6])
-    kv_store_u64(p + 56, message[9])
-    kv_store_u64(p + 64, message[10])
-    kv_store_u64(p + 72, message[11])
+    for i in range(6):      # to, sender, term, index, log_term, commit
+        kv_store_u64(p + 8 + 8 * i, message[1 + i])
+    for i in range(3):      # hint, context, commit_term
+        kv_store_u64(p + 56 + 8 * i, message[9 + i])
     p = put_entries(p + HEAD, entries)
     if snapshot is not None:
         kv_store_u64(p, snapshot.index)
@@ -118,24 +113,23 @@ def decode_message(data):
 cdef object decode(const uint8_t *p, size_t n):
     cdef const uint8_t *end = p + n
     cdef const uint8_t *head = p
-    cdef uint32_t count, _, length, kind
+    cdef uint32_t _, length, kind
     cdef list entries = []
     if n < HEAD:
-        raise DecodeError("message: shorter than its head")
+        raise DecodeError("message: shorter than its header")
     if p[0] != VERSION or p[3] or p[2] & ~(REJECT | SNAPSHOT):
         raise DecodeError(f"message: unknown version {p[0]} or flags {p[2]}")
-    if p[1] not in MESSAGE_NAMES:
+    if p[1] not in MESSAGE_TYPES:
         raise DecodeError(f"message: unknown type {p[1]}")
     if kv_load_u64(p + 8) == 0 or kv_load_u64(p + 16) == 0:
-        raise DecodeError("message: from or to nobody")
-    count = kv_load_u32(p + 4)
+        raise DecodeError("message: the sender or recipient is 0")
     p += HEAD
-    for _ in range(count):
+    for _ in range(kv_load_u32(head + 4)):
         if end - p < ENTRY:
-            raise DecodeError("message: an entry is cut off")
+            raise DecodeError("message: an entry is truncated")
         kind, length = kv_load_u32(p + 16), kv_load_u32(p + 20)
         if length > <size_t> (end - p) - ENTRY or kind > ENTRY_TYPE_MAX:
-            raise DecodeError("message: an entry is cut off or of an unknown type")
+            raise DecodeError("message: an entry is truncated or of an unknown type")
         entries.append(new_tuple(Entry, (
             kv_load_u64(p), kv_load_u64(p + 8), kind, (<const char *> p)[ENTRY:ENTRY + length],
         )))
@@ -143,7 +137,7 @@ cdef object decode(const uint8_t *p, size_t n):
     snapshot = None
     if head[2] & SNAPSHOT:
         if end - p < SNAPSHOT_HEAD or kv_load_u64(p + 24) > <size_t> (end - p) - SNAPSHOT_HEAD:
-            raise DecodeError("message: the snapshot is cut off")
+            raise DecodeError("message: the snapshot is truncated")
         length = <uint32_t> kv_load_u64(p + 24)
         snapshot = Snapshot(
             kv_load_u64(p), kv_load_u64(p + 8),

@@ -1,9 +1,9 @@
-"""The log as consensus sees it. See log.pyx."""
+"""Raft's view of the log. See log.pyx."""
 
 from libc.stdint cimport uint64_t
 
 cdef class Mark:
-    """A Ready that is being written, and what is durable when it is."""
+    """A Ready that is being written, with the state that it will make durable."""
     cdef readonly uint64_t number
     cdef readonly uint64_t last, term, vote, commit
     cdef readonly uint64_t tick         # when it was handed out
@@ -17,13 +17,13 @@ cdef class RaftLog:
     cdef readonly size_t tail_bytes
     cdef list run_starts, run_terms
     cdef readonly list in_flight        # Marks
-    cdef readonly object snapshot       # to install, not durable yet
-    cdef readonly object changes        # (index, change of configuration) above `committed`
+    cdef readonly object snapshot       # accepted, but its record is not durable yet
+    cdef readonly object changes        # (index, configuration change) above `committed`
     cpdef uint64_t term(self, uint64_t index) except? 0
     cpdef bint matches(self, uint64_t index, uint64_t term) except -1
     cpdef entries(self, uint64_t lo, size_t max_bytes)
     cpdef uint64_t append_own(self, uint64_t term, int kind, bytes data) except 0
-    cdef int begin_run(self, uint64_t index, uint64_t term) except -1
+    cdef int push(self, entry) except -1
     cpdef append_from(self, entries)
     cpdef lower_marks(self, uint64_t last)
     cpdef commit_to(self, uint64_t index)

@@ -1,17 +1,11 @@
 from collections import deque
-from collections.abc import Sequence
 
 from kvnode.base.ids import Index, Term
 from kvnode.raft.config import LogStorage
 from kvnode.raft.configuration import ConfigurationChange
-from kvnode.raft.types import Entry, Snapshot, Span
+from kvnode.raft.types import Snapshot
 
 class Mark:
-    number: int
-    last: int
-    term: int
-    vote: int
-    commit: int
     tick: int
 
 class RaftLog:
@@ -19,13 +13,7 @@ class RaftLog:
     last_index: Index
     last_term: Term
     persisted: Index
-    handed: Index
     committed: Index
-    handed_applying: Index
-    applied: Index
-    tail: list[Entry]
-    tail_first: int
-    tail_bytes: int
     in_flight: list[Mark]
     snapshot: Snapshot | None
     changes: deque[tuple[Index, ConfigurationChange]]
@@ -36,11 +24,6 @@ class RaftLog:
     def term(self, index: int) -> Term: ...
     def matches(self, index: int, term: int) -> bool: ...
     def is_up_to_date(self, index: int, term: int) -> bool: ...
-    def entries(self, lo: int, max_bytes: int) -> Sequence[Entry]: ...
-    def last_not_above(self, index: int, term: int) -> tuple[Index, Term]: ...
     def append_own(self, term: int, kind: int, data: bytes) -> Index: ...
-    def append_from(self, entries: Sequence[Entry]) -> None: ...
-    def lower_marks(self, last: int) -> None: ...
     def restore(self, snapshot: Snapshot) -> None: ...
     def commit_to(self, index: int) -> None: ...
-    def take_appliable(self) -> Span | None: ...

@@ -1,9 +1,8 @@
-"""The log as consensus sees it: what storage holds, and the tail that storage may not hold yet.
+"""Raft's view of the log: the entries in storage, plus an in-memory tail.
 
-Caller: `replication` and the modules of kvnode/raft. The storage is handed in (`LogStorage` in
-kvnode/raft/config) and only read; entries reach it through `Ready`. The tail keeps entries with
-their data while they are not durable, and on a leader as long as followers need them and
-`tail_bytes_max` allows; terms are kept as runs, so the hot path never asks the storage.
+The storage (`LogStorage` in kvnode/raft/config) is only read here. New entries reach it through
+`Ready`. The tail holds entries until they are durable. A leader keeps them longer for its
+followers, up to `tail_bytes_max`. Terms are stored as runs, so the hot path needs no storage.
 
 ```
       storage                    │ tail                               │
@@ -12,20 +11,17 @@ their data while they are not durable, and on a leader as long as followers need
 ```
 
 Invariants, asserted where they could break:
- L1 indexes have no gap and terms don't go back along the log.
- L2 what is committed is never truncated or replaced.
- L3 persisted <= handed <= last and tail_first <= persisted + 1: all that is not durable is here
-    (while a snapshot is being installed: all that is after it).
- L4 committed never goes back and never passes last.
- L5 what was handed out for applying <= min(committed, persisted), and never goes back.
- L6 an acknowledged Ready vouches only for entries that were not replaced since it was handed out
-    (the A-B-A race of overlapping writes): truncation lowers the marks still in flight.
+ L1 Indexes have no gaps, and terms never decrease along the log.
+ L2 Committed entries are never truncated or replaced.
+ L3 persisted <= handed <= last, and tail_first <= persisted + 1: the tail holds every entry that is
+    not durable. While a snapshot is being installed, it holds every entry after the snapshot.
+ L4 `committed` never decreases and never exceeds last.
+ L5 The index released for applying never decreases, and is at most min(committed, persisted).
+ L6 A persisted Ready counts only for entries that were not replaced after it was handed out (the
+    ABA race of overlapping writes). Truncation therefore lowers the marks in flight.
 
-Absent on purpose: deciding when to compact. The storage moves its `first_index`; a reader that
-comes too late gets CompactedError.
+The storage decides when to compact. Reading below its `first_index` raises CompactedError.
 """
-
-from libc.stdint cimport uint64_t
 
 from bisect import bisect_right
 from collections import deque
@@ -35,7 +31,7 @@ from kvnode.raft.errors import CompactedError, LogLostError
 from kvnode.raft.types import ENTRY_CONFIGURATION, Entry, Span
 
 cdef int CONFIGURATION = ENTRY_CONFIGURATION
-# A named tuple's own constructor is interpreted.
+# Bypasses the constructor of a named tuple, which is slow Python code.
 cdef object new_tuple = tuple.__new__
 
 
@@ -44,7 +40,7 @@ cdef class Mark:
 
 
 cdef class RaftLog:
-    """Entries, terms and the marks persisted, committed and handed out for applying."""
+    """The entries and their terms, and how far they are persisted, committed and applied."""
 
     def __init__(self, storage, uint64_t snapshot_index, uint64_t snapshot_term,
                  uint64_t committed, uint64_t applied):
@@ -53,7 +49,7 @@ cdef class RaftLog:
         if max(committed, applied) > last:
             raise LogLostError(
                 f"the log ends at {last}, but {max(committed, applied)} was committed: the"
-                " directory is old or damaged; remove the member and add it anew"
+                " data directory is old or damaged; remove the member and add it again"
             )
         self.last_index = self.persisted = self.handed = last
         self.last_term = snapshot_term if last == snapshot_index else storage.term(last)
@@ -65,10 +61,8 @@ cdef class RaftLog:
         self.handed_applying = self.applied = applied
         self.in_flight = []
         self.changes = deque()
-        self.find_changes(committed + 1)
-
-    def find_changes(self, uint64_t lo):
-        """Those in the storage from `lo` on (only at a start: unbounded)."""
+        # Find the uncommitted configuration changes.
+        lo = committed + 1
         while lo <= self.last_index:
             for index, _, kind, data in self.storage.entries(lo, self.last_index + 1, 1 << 20):
                 if kind == CONFIGURATION:
@@ -78,17 +72,16 @@ cdef class RaftLog:
     # Reading.
 
     cpdef uint64_t term(self, uint64_t index) except? 0:
-        """The term of the entry at `index` <= last; CompactedError if that's too long ago."""
+        """Return the term of the entry at `index` <= last, or raise CompactedError."""
         if index >= <uint64_t> self.run_starts[len(self.run_starts) - 1]:
-            if index > self.last_index:
-                raise AssertionError(f"L1: no entry {index} yet")
+            assert index <= self.last_index, f"L1: no entry {index} yet"
             return self.last_term
         if index >= <uint64_t> self.run_starts[0]:
             return self.run_terms[<Py_ssize_t> bisect_right(self.run_starts, index) - 1]
         return self.storage.term(index)
 
     cpdef bint matches(self, uint64_t index, uint64_t term) except -1:
-        """Whether the log has an entry `index` of that `term`."""
+        """Return whether the log has an entry with this index and term."""
         if index > self.last_index:
             return False
         try:
@@ -97,11 +90,11 @@ cdef class RaftLog:
             return False
 
     def is_up_to_date(self, uint64_t index, uint64_t term):
-        """Whether a log that ends so is at least as new as this one (the vote's condition)."""
+        """Return whether a candidate with this last entry is at least as up to date as this log."""
         return term > self.last_term or (term == self.last_term and index >= self.last_index)
 
     cpdef entries(self, uint64_t lo, size_t max_bytes):
-        """Entries from `lo` on up to `max_bytes`, at least one if there is one."""
+        """Return the entries from `lo` on, up to `max_bytes`, but at least one if there is any."""
         cdef Py_ssize_t begin, end
         cdef size_t size = 0
         if lo < self.tail_first:
@@ -117,10 +110,10 @@ cdef class RaftLog:
         return self.tail[begin:end]
 
     def last_not_above(self, uint64_t index, uint64_t term):
-        """The greatest entry <= `index` with a term <= `term`: where two logs may agree.
+        """Return (index, term) of the last entry that exceeds neither `index` nor `term`.
 
-        Terms don't go back, so an entry of a greater term can't be in the other log. Ends at what
-        is compacted, with term 0 for "not known".
+        This is the last position at which the two logs can match. If the search reaches compacted
+        entries, it stops there and returns term 0.
         """
         cdef uint64_t found
         index = min(index, self.last_index)
@@ -139,59 +132,47 @@ cdef class RaftLog:
     # Writing.
 
     cpdef uint64_t append_own(self, uint64_t term, int kind, bytes data) except 0:
-        """A leader's new entry."""
-        cdef uint64_t index = self.last_index + 1
-        self.tail.append(new_tuple(Entry, (index, term, kind, data)))
-        self.tail_bytes += <size_t> len(data)
-        self.last_index = index
-        if term != self.last_term:
-            self.begin_run(index, term)
-        return index
+        """Append a new entry on the leader and return its index."""
+        self.push(new_tuple(Entry, (self.last_index + 1, term, kind, data)))
+        return self.last_index
 
-    cdef int begin_run(self, uint64_t index, uint64_t term) except -1:
-        if term <= self.last_term:
-            raise AssertionError("L1: terms don't go back")
-        self.run_starts.append(index)
-        self.run_terms.append(term)
-        self.last_term = term
+    cdef int push(self, entry) except -1:
+        cdef uint64_t index = (<tuple> entry)[0], term = (<tuple> entry)[1]
+        assert index == self.last_index + 1, "L1: gap"
+        if term != self.last_term:
+            assert term > self.last_term, "L1: terms never decrease"
+            self.run_starts.append(index)
+            self.run_terms.append(term)
+            self.last_term = term
+        self.tail.append(entry)
+        self.tail_bytes += <size_t> len((<tuple> entry)[3])
+        self.last_index = index
         return 0
 
     cpdef append_from(self, entries):
-        """A follower takes what a leader sent; the entry before them matches already.
+        """Append the leader's entries on a follower. The preceding entry must already match.
 
-        Entries that are here are skipped; the first that differs replaces all from there on.
-        DecodeError: a change of configuration is not readable, nothing was taken.
+        Existing entries are skipped, and the first conflict truncates the log. An unreadable
+        configuration change raises DecodeError and leaves the log unchanged.
         """
-        cdef size_t new = 0, i, count = <size_t> len(entries)
-        cdef uint64_t index = entries[0][0], term
-        cdef list changes = []
-        while new < count and index + new <= self.last_index \
-                and self.matches(index + new, entries[new][1]):
-            new += 1
-        if new == count:
+        cdef size_t known = 0, count = <size_t> len(entries)
+        cdef uint64_t index = entries[0][0]
+        while known < count and self.matches(index + known, entries[known][1]):
+            known += 1
+        if known == count:
             return
-        for i in range(new, count):
-            if entries[i][2] == CONFIGURATION:
-                changes.append((entries[i][0], decode_change(entries[i][3])))
-        if index + new <= self.last_index:
-            self.truncate(index + new)
-        if index + new != self.last_index + 1:
-            raise AssertionError("L1: gap")
-        for i in range(new, count):
-            entry = entries[i]
-            self.tail.append(entry)
-            self.tail_bytes += <size_t> len(entry[3])
-            term = entry[1]
-            if term != self.last_term:
-                self.begin_run(entry[0], term)
-        self.last_index = index + count - 1
+        entries = entries[known:]
+        changes = [(e[0], decode_change(e[3])) for e in entries if e[2] == CONFIGURATION]
+        if index + known <= self.last_index:
+            self.truncate(index + known)
+        for entry in entries:
+            self.push(entry)
         self.changes.extend(changes)
 
     def truncate(self, uint64_t index):
-        """Forget the entries from `index` on."""
+        """Remove the entries from `index` on."""
         cdef uint64_t last = index - 1
-        if index <= self.committed:
-            raise AssertionError(f"L2: entry {index} is committed ({self.committed})")
+        assert index > self.committed, f"L2: entry {index} is committed ({self.committed})"
         while self.run_starts and <uint64_t> self.run_starts[len(self.run_starts) - 1] > last:
             self.run_starts.pop()
             self.run_terms.pop()
@@ -210,13 +191,13 @@ cdef class RaftLog:
             self.changes.pop()
 
     def clear_tail(self, uint64_t first):
-        """Nothing is in memory; what comes next is entry `first`."""
+        """Empty the tail. Its next entry will have index `first`."""
         self.tail.clear()
         self.tail_bytes = 0
         self.tail_first = first
 
     cpdef lower_marks(self, uint64_t last):
-        """Nothing above `last` is what was handed out."""
+        """Stop counting earlier writes for the entries above `last`, which are replaced (L6)."""
         cdef Mark mark
         self.handed = min(self.handed, last)
         self.persisted = min(self.persisted, last)
@@ -224,10 +205,9 @@ cdef class RaftLog:
             mark.last = min(mark.last, last)
 
     def restore(self, snapshot):
-        """Begin anew after a snapshot; it counts as durable when its record is."""
+        """Restart the log after a snapshot. It counts as persisted once its record is durable."""
         cdef uint64_t index = snapshot.index
-        if index <= self.committed:
-            raise AssertionError("L4: a snapshot of the past")
+        assert index > self.committed, "L4: snapshot at or below the commit index"
         self.lower_marks(self.committed)
         self.snapshot = snapshot
         self.clear_tail(index + 1)
@@ -241,19 +221,17 @@ cdef class RaftLog:
 
     cpdef commit_to(self, uint64_t index):
         """Raise the commit index."""
-        if index > self.last_index:
-            raise AssertionError(f"L4: commit {index} above last {self.last_index}")
-        if index > self.committed:
-            self.committed = index
+        assert index <= self.last_index, f"L4: commit {index} above last {self.last_index}"
+        self.committed = max(self.committed, index)
 
     cdef list take_unhanded(self):
-        """Entries for the next Ready."""
+        """Hand out the entries for the next Ready."""
         cdef list entries = self.tail[self.handed + 1 - self.tail_first :]
         self.handed = self.last_index
         return entries
 
     cpdef take_appliable(self):
-        """What may be applied and was not handed out for it: a Span, or None."""
+        """Hand out the Span of entries that have become ready to apply, or return None."""
         cdef uint64_t last = min(self.committed, self.persisted)
         if last <= self.handed_applying:
             return None
@@ -262,22 +240,19 @@ cdef class RaftLog:
         return span
 
     cdef Mark persisted_to(self, uint64_t number):
-        """All Readies up to `number` are durable; returns the last one's mark, or None."""
+        """Record that all Readies up to `number` are durable. Return the last mark, or None."""
         cdef Mark mark = None
         while self.in_flight and (<Mark> self.in_flight[0]).number <= number:
             mark = self.in_flight.pop(0)
-        if mark is None:
-            return None
-        if mark.last > self.persisted:
-            if mark.last > self.handed:
-                raise AssertionError("L3: more durable than was handed out")
+        if mark is not None and mark.last > self.persisted:
+            assert mark.last <= self.handed, "L3: more durable than was handed out"
             self.persisted = mark.last
             if self.snapshot is not None and mark.last >= <uint64_t> self.snapshot.index:
                 self.snapshot = None
         return mark
 
     cdef int trim(self, uint64_t keep_after, size_t tail_bytes_max) except -1:
-        """Drop data of durable entries <= `keep_after`, and further ones above the byte bound."""
+        """Drop durable entries from the tail up to `keep_after`, and further if it is too large."""
         cdef Py_ssize_t count, n = 0
         cdef Py_ssize_t durable = <Py_ssize_t> (self.persisted + 1) - <Py_ssize_t> self.tail_first
         count = min(durable, <Py_ssize_t> (keep_after + 1) - <Py_ssize_t> self.tail_first)
@@ -287,6 +262,6 @@ cdef class RaftLog:
         if n:
             del self.tail[:n]
             self.tail_first += n
-        if self.tail_first > self.persisted + 1 and self.snapshot is None:
-            raise AssertionError("L3: not durable and not here")
+        if self.snapshot is None:
+            assert self.tail_first <= self.persisted + 1, "L3: dropped an entry that is not durable"
         return 0

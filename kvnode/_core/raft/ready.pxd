@@ -1,11 +1,11 @@
-"""What consensus wants done next. See ready.pyx."""
+"""The work that Raft hands to its caller. See ready.pyx."""
 
 cdef class Ready:
-    cdef public unsigned long long number       # counts Readies with needs_persist; 0 without
+    cdef public unsigned long long number       # counts the Readies with needs_persist; else 0
     cdef public bint needs_persist
     cdef public object hard_state               # HardState, or None
     cdef public object configuration            # (index, Configuration), or None
-    cdef public object snapshot                 # to install; before `entries`
+    cdef public object snapshot                 # to install before `entries`, or None
     cdef public list entries
     cdef public list messages
     cdef public list messages_after_persist

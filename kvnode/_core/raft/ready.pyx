@@ -1,9 +1,9 @@
-"""What consensus wants done next."""
+"""The work that Raft hands to its caller."""
 
 
 cdef class Ready:
-    """Everything the outside has to do now, in the order given in `kvnode.raft`.
+    """Everything that the caller must do now, in the order given in `kvnode.raft`.
 
-    `needs_persist` says that the value goes through the log's queue; when it and all before it are
-    durable the caller sends `messages_after_persist` and calls `on_persisted(number)`.
+    With `needs_persist`, the Ready goes through the log's queue. Once it and all earlier ones are
+    durable, the caller sends `messages_after_persist` and calls `on_persisted(number)`.
     """

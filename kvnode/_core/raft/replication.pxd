@@ -1,4 +1,4 @@
-"""Raft's half that every entry passes. See replication.pyx."""
+"""Log replication. See replication.pyx."""
 
 from libc.stdint cimport uint64_t
 
@@ -14,8 +14,8 @@ cdef class Replication:
     cdef readonly uint64_t id
     cdef public uint64_t term, vote
     cdef readonly uint64_t durable_term, durable_vote, durable_commit
-    cdef int part                       # the number of its role
-    cdef public uint64_t leader         # 0: not known
+    cdef int part                       # `role` as a number
+    cdef public uint64_t leader         # 0 if unknown
     cdef public uint64_t now            # ticks since the start
     cdef public uint64_t election_elapsed
     cdef readonly RaftLog log
@@ -24,20 +24,20 @@ cdef class Replication:
     cdef public uint64_t configuration_index
     cdef public bint sole               # no other member votes
     cdef public uint64_t pending_configuration_index
-    cdef public uint64_t term_first_index   # the empty entry of the term led
+    cdef public uint64_t term_first_index   # the empty entry that this leader appended first
     cdef public uint64_t transferee
-    cdef public bint quiet              # nothing leaves to followers
-    cdef public bint withheld           # the state is not to be trusted
-    cdef public bint commits_held       # what tells only the commit index waits for entries
+    cdef public bint quiet              # send no heartbeats or new entries
+    cdef public bint withheld           # this member is in quarantine
+    cdef public bint commits_held       # send a new commit index only together with entries
     cdef public bint entries_held       # with commits_held: spare followers get no entries either
-    cdef readonly bint commits_untold   # a follower waits for that
+    cdef readonly bint commits_untold   # a commit index or entries are being held back
     cdef list uncommitted               # (index, bytes)
     cdef readonly size_t uncommitted_bytes
     cdef readonly object reads
-    cdef public list forwarding         # proposals on their way to the leader
+    cdef public list forwarding         # proposals queued for the leader
     cdef public list messages, messages_after_persist, snapshot_requests
     cdef size_t message_bytes_max, uncommitted_bytes_max, tail_bytes_max
-    # What the last Ready said.
+    # The state as of the last Ready.
     cdef uint64_t ready_number, term_handed, vote_handed, commit_handed, configuration_handed
     cdef uint64_t leader_handed
     cdef int part_handed
@@ -54,7 +54,6 @@ cdef class Replication:
     cpdef on_append(self, message)
     cpdef acknowledge(self, leader, uint64_t index)
     cpdef on_append_response(self, message)
-    cpdef hear_leader(self, uint64_t leader)
+    cpdef on_leader_contact(self, uint64_t leader)
     cdef int trim(self) except -1
-    cdef bint has_news(self)
-    cdef int take_messages(self, Ready ready) except -1
+    cdef bint has_work(self)

@@ -1,24 +1,21 @@
-"""Raft's half that every entry passes: from a proposal to the commit, on leaders and on followers.
+"""Log replication: the path of every entry from proposal to commit, on leaders and followers.
 
-Caller: `kvnode.raft.state.Raft` is built on it and adds what decides: elections, members, reads,
-snapshots (the methods called here that are not defined here). There is no other way for an entry.
+The subclasses in kvnode/raft add elections, membership, reads and snapshots. They define the
+methods that this file calls but does not define.
 
-Proposals only append; APPENDs are made when a Ready is taken, so all that one turn of the caller's
-loop proposed travels in one message a follower, and goes out beside the leader's own write. How far
-a follower is behind is found with one round trip a term in doubt, not one an entry: a refusal
-carries the follower's newest entry that can be in the leader's log at all, and the leader answers
-with its own newest that can be in the follower's (`RaftLog.last_not_above`).
+A proposal only appends to the log. APPENDs are built in `ready`, so all proposals of one turn share
+one message per follower, which is sent in parallel with the leader's own write. Finding where two
+logs diverge takes one round trip per term, not per entry. A rejection names the follower's last
+entry that could be in the leader's log, and the leader continues from its own last entry that could
+be in the follower's (`RaftLog.last_not_above`).
 
 Invariants, asserted:
- P3 nobody acknowledges beyond what was sent: match <= last.
- R4 a leader commits by counting only where the entry at the quorum's index is of its own term.
+ P3 No member acknowledges more than was sent: match <= last.
+ R4 A leader commits by counting replicas only if the entry at the quorum's index is of its term.
 """
 
-from libc.stdint cimport uint64_t
-
-from kvnode._core.raft.log cimport Mark, RaftLog
-from kvnode._core.raft.progress cimport PROBE, REPLICATE, SNAPSHOT, Progress
-from kvnode._core.raft.ready cimport Ready
+from kvnode._core.raft.log cimport Mark
+from kvnode._core.raft.progress cimport PROBE, REPLICATE, SNAPSHOT, release_up_to
 
 from kvnode.raft import types
 from kvnode.raft.errors import CompactedError, MessageError, OverloadedError, TransferringError
@@ -50,12 +47,12 @@ assert Message._fields[:11] == (
 )
 
 cdef tuple ROLES = tuple(Role)
-# A named tuple's own constructor is interpreted.
+# Bypasses the constructor of a named tuple, which is slow Python code.
 cdef object new_tuple = tuple.__new__
 
 
 cdef class Replication:
-    """Everything of a member that entries need."""
+    """The state and methods of a node that are needed for every entry."""
 
     def __init__(self, config, RaftLog log not None, reads):
         hard_state = config.hard_state
@@ -79,7 +76,6 @@ cdef class Replication:
 
     @property
     def role(self):
-        """What this member is at the moment."""
         return ROLES[self.part]
 
     @role.setter
@@ -92,23 +88,21 @@ cdef class Replication:
     # Sending.
 
     cpdef send(self, message):
-        """Queue what depends on nothing but the term."""
+        """Queue a message to be sent as soon as the current term is durable."""
         if self.durable_term == self.term:
             self.messages.append(message)
         else:
             self.messages_after_persist.append(message)
 
     cpdef send_after_persist(self, message):
-        """Queue what depends on all that is known now."""
+        """Queue a message to be sent once all of the current state is durable."""
         self.messages_after_persist.append(message)
 
     cdef int replicate(self) except -1:
-        """At each Ready: send every follower what it lacks and its window allows."""
+        """Send every follower the entries it lacks, as far as its window allows."""
         cdef Progress progress
         cdef uint64_t last = self.log.last_index, committed = self.log.committed
-        self.commits_untold = False
-        for member, one in self.progress.items():
-            progress = <Progress> one
+        for member, progress in self.progress.items():
             if progress.state == SNAPSHOT:
                 continue
             if self.commits_held and self.entries_held and progress.spare \
@@ -127,8 +121,10 @@ cdef class Replication:
         return 0
 
     cpdef bint send_append(self, member, Progress progress, int context=0) except -1:
-        """Send one APPEND, empty if the window is full or nothing is new; ask for a snapshot if
-        what the member needs is gone. False: nothing left that would bring the member further now.
+        """Send one APPEND, and return whether it carried entries.
+
+        It is empty if the window is full or there are no new entries. If the entries have been
+        compacted, a snapshot is requested instead.
         """
         cdef RaftLog log = self.log
         cdef uint64_t previous = progress.next - 1, log_term
@@ -140,7 +136,7 @@ cdef class Replication:
                     and not (progress.state == REPLICATE and progress.window_full()):
                 entries = log.entries(progress.next, self.message_bytes_max)
         except CompactedError:
-            # A member that does not answer would not take the snapshot either.
+            # An unresponsive member would not receive the snapshot either.
             if progress.recent_active:
                 progress.become_snapshot()
                 self.snapshot_requests.append(member)
@@ -155,25 +151,24 @@ cdef class Replication:
         progress.sent_commit = max(progress.sent_commit, log.committed)
         return len(entries) > 0
 
-    # What a leader makes of its followers' answers.
+    # Responses on the leader.
 
     cpdef on_append_response(self, message):
-        """A follower has taken, or refused, an APPEND or a snapshot."""
+        """Handle a follower's acknowledgement or rejection of an APPEND or a snapshot."""
         cdef tuple m = <tuple> message
         cdef RaftLog log = self.log
         cdef uint64_t index = m[INDEX]
-        cdef bint news
         member = m[SENDER]
         cdef Progress progress = self.progress[member]
         progress.recent_active = True
         progress.known_commit = max(progress.known_commit, <uint64_t> m[COMMIT])
         if m[REJECT]:
-            self.on_refusal(message, progress)
+            self.on_rejection(message, progress)
             return
         if index > log.last_index:
             raise MessageError(f"P3: {member} acknowledged {index}, never sent")
-        news = progress.maybe_update(index)
-        if not news and not (progress.state == PROBE and progress.match == index):
+        cdef bint advanced = progress.maybe_update(index)
+        if not advanced and not (progress.state == PROBE and progress.match == index):
             return
         if progress.state == PROBE:
             progress.become_replicate()
@@ -182,26 +177,24 @@ cdef class Replication:
         elif progress.match + 1 >= <uint64_t> log.storage.first_index:
             progress.become_probe()
             progress.become_replicate()
-        if news:
+        if advanced:
             progress.spare = index <= log.committed
             self.maybe_commit()
         if self.transferee == <uint64_t> member and progress.match == log.last_index:
-            self.hand_over(member)
+            self.send_timeout_now(member)
 
-    def on_refusal(self, message, Progress progress):
-        """An APPEND did not fit: goes back to where the logs may agree."""
+    def on_rejection(self, message, Progress progress):
+        """Probe again at the last position where the two logs can match."""
         probe_at = message.hint
         if message.log_term:
             probe_at, _ = self.log.last_not_above(message.hint, message.log_term)
         if progress.maybe_decrease(message.index, probe_at):
-            if progress.state == REPLICATE:
-                progress.become_probe()
             self.send_append(message.sender, progress)
 
     # Committing.
 
     cpdef uint64_t reached(self, tuple voters) except? 0:
-        """What a majority of `voters` has durably; the greatest number without voters."""
+        """Return the highest index that is durable on a majority. No voters means no limit."""
         cdef list values = []
         if not voters:
             return <uint64_t> -1
@@ -214,7 +207,7 @@ cdef class Replication:
         return values[(len(values) - 1) // 2]
 
     cpdef maybe_commit(self):
-        """Commit what a quorum has made durable, again for each configuration that this enacts."""
+        """Commit the entries that are durable on a quorum. Repeat if that changes the quorum."""
         cdef RaftLog log = self.log
         cdef uint64_t index
         while self.part == LEADER:
@@ -224,48 +217,39 @@ cdef class Replication:
                             self.reached(self.configuration.outgoing))
             if index <= log.committed or log.term(index) != self.term:
                 return
-            if index < self.term_first_index:
-                raise AssertionError("R4: counted an older term's entry")
+            assert index >= self.term_first_index, "R4: counted an older term's entry"
             self.commit_to(index)
 
     cpdef commit_to(self, uint64_t index):
-        """Raise the commit index and do what depends on it."""
+        """Raise the commit index, and enact the configuration changes that it covers."""
         cdef RaftLog log = self.log
-        cdef size_t done = 0
         log.commit_to(index)
         if log.changes and <uint64_t> log.changes[0][0] <= log.committed:
             self.enact_committed()
-        for last, size in self.uncommitted:
-            if <uint64_t> last > index:
-                break
-            self.uncommitted_bytes -= <size_t> size
-            done += 1
-        if done:
-            del self.uncommitted[:done]
+        self.uncommitted_bytes -= release_up_to(self.uncommitted, index)
         if self.part == LEADER and self.configuration.auto_leave:
             self.maybe_leave_joint()
 
     def forget_uncommitted(self):
-        """Another leader, or none: nobody counts them here."""
+        """Reset the count of uncommitted bytes after a change of role."""
         self.uncommitted.clear()
         self.uncommitted_bytes = 0
 
     # The follower's side.
 
-    cpdef hear_leader(self, uint64_t leader):
-        """Something of the term's leader has come."""
+    cpdef on_leader_contact(self, uint64_t leader):
+        """Record a message from the leader of this term, and reset the election timer."""
         if self.leader != leader:
-            if self.leader:
-                raise AssertionError(f"R2: {self.leader} leads this term")
+            assert not self.leader, f"R2: {self.leader} leads this term"
             self.leader = leader
-            self.draw_election_ticks()   # they may be those of a leader that was gone
+            self.draw_election_ticks()   # an early campaign may have shortened the timeout
         self.election_elapsed = 0
 
     cpdef on_append(self, message):
-        """Take the entries, answer when they are durable (R5).
+        """Append the entries, and acknowledge them once they are durable (R5).
 
-        A message that only tells the commit index (CONTEXT_COMMIT) is answered only if it does not
-        fit. There is one for each single entry, and an answer would double the leader's work.
+        A CONTEXT_COMMIT message gets a response only if it does not match the log. With single
+        writes there is one such message per entry, so responses would double the leader's work.
         """
         cdef tuple m = <tuple> message
         cdef RaftLog log = self.log
@@ -274,8 +258,7 @@ cdef class Replication:
             return
         if index < log.committed:
             self.acknowledge(m[SENDER], log.committed)
-            return
-        if log.matches(index, m[LOG_TERM]):
+        elif log.matches(index, m[LOG_TERM]):
             last = index + <size_t> len(m[ENTRIES])
             if last != index:
                 log.append_from(m[ENTRIES])
@@ -284,57 +267,54 @@ cdef class Replication:
                 self.commit_to(last_committed)
             if m[CONTEXT] != CONTEXT_COMMIT:
                 self.acknowledge(m[SENDER], last)
-            return
-        hint, hint_term = log.last_not_above(index, m[LOG_TERM])
-        self.send(Message(
-            APPEND_RESPONSE, m[SENDER], self.id, self.term, index, hint_term, reject=True,
-            hint=hint,
-        ))
+        else:
+            hint, term = log.last_not_above(index, m[LOG_TERM])
+            self.send_to(
+                m[SENDER], APPEND_RESPONSE, index=index, log_term=term, reject=True, hint=hint)
 
     cpdef acknowledge(self, leader, uint64_t index):
-        """This member has all up to `index`, or will when it is durable."""
-        answer = new_tuple(Message, (
+        """Acknowledge the entries up to `index` as soon as they are durable."""
+        response = new_tuple(Message, (
             APPEND_RESPONSE, leader, self.id, self.term, index, 0, self.durable_commit, (), False,
             0, 0, 0, None,
         ))
         if index <= self.log.persisted:
-            self.send(answer)
+            self.send(response)
         else:
-            self.send_after_persist(answer)
+            self.send_after_persist(response)
 
-    # Ways in.
+    # Input.
 
     def propose(self, bytes data not None):
-        """Append `data` as one entry; where it will stand if its term's leader commits it.
+        """Append `data` as one entry, and return its (index, term).
 
-        On a follower the bytes go to the leader and the answer is (0, 0): what becomes of them is
-        seen in the log. ProposalRefusedError: not appended, not sent.
+        A follower forwards the data and returns (0, 0), so the outcome shows only in the log.
+        ProposalRefusedError means that the data was neither appended nor sent.
         """
         cdef size_t size = <size_t> len(data)
-        cdef uint64_t index
         if self.part != LEADER:
             return self.forward(data)
         if self.transferee or not (self.sole or self.is_voter()):
             raise TransferringError(f"leadership is going to member {self.transferee}")
         if self.uncommitted_bytes and self.uncommitted_bytes + size > self.uncommitted_bytes_max:
             raise OverloadedError(f"{self.uncommitted_bytes} bytes are appended and not committed")
-        index = self.log.append_own(self.term, ENTRY_NORMAL, data)
+        cdef uint64_t index = self.log.append_own(self.term, ENTRY_NORMAL, data)
         self.uncommitted.append((index, size))
         self.uncommitted_bytes += size
         return index, self.term
 
     def step(self, message):
-        """Take a peer's message. MessageError: it was nonsense and ignored; LogLostError: fatal."""
+        """Handle a peer's message. After MessageError it was ignored. LogLostError is fatal."""
         cdef tuple m = <tuple> message
         cdef int kind = m[TYPE]
-        if m[TO] != self.id or kind not in types.MESSAGE_NAMES:
+        if m[TO] != self.id or kind not in types.MESSAGE_TYPES:
             raise MessageError(f"message of type {kind} for {m[TO]}, not {self.id}")
         if kind == APPEND:
             check_append(m)
         if <uint64_t> m[TERM] != self.term and not self.step_term(message):
             return
         if kind == APPEND and self.part == FOLLOWER:
-            self.hear_leader(m[SENDER])
+            self.on_leader_contact(m[SENDER])
             self.on_append(message)
         elif kind == APPEND_RESPONSE and self.part == LEADER:
             if m[SENDER] in self.progress:
@@ -345,11 +325,9 @@ cdef class Replication:
             self.step_other(message)
 
     def on_persisted(self, uint64_t number):
-        """All of Ready `number` and before is durable. Durability: after the fsync, not earlier."""
-        cdef Mark mark
-        if number > self.ready_number:
-            raise AssertionError("L6: acknowledged what was not handed out")
-        mark = self.log.persisted_to(number)
+        """Report that all Readies up to `number` are durable. Call it only after the fsync."""
+        assert number <= self.ready_number, "L6: persisted a Ready that was not handed out"
+        cdef Mark mark = self.log.persisted_to(number)
         if mark is None:
             return
         self.durable_commit = mark.commit
@@ -362,32 +340,30 @@ cdef class Replication:
         self.trim()
 
     def on_applied(self, uint64_t index):
-        """The state machine has applied all up to `index`."""
-        if index > self.log.handed_applying:
-            raise AssertionError("L5: applied what was not handed out")
+        """Report that the state machine has applied all entries up to `index`."""
+        assert index <= self.log.handed_applying, "L5: applied an entry that was not handed out"
         self.log.applied = max(self.log.applied, index)
 
     cdef int trim(self) except -1:
         cdef uint64_t keep_after = self.log.persisted
         cdef Progress progress
-        for one in self.progress.values():
-            progress = <Progress> one
+        for progress in self.progress.values():
             if progress.match < keep_after and progress.state == REPLICATE:
                 keep_after = progress.match
         return self.log.trim(keep_after, self.tail_bytes_max)
 
-    # The way out.
+    # Output.
 
     @property
     def released(self):
-        """The state machine may apply up to here, as the last Ready said."""
+        """The index up to which the state machine may apply, as of the last Ready."""
         return self.log.handed_applying
 
     @property
     def sole_voter(self):
-        """Whether this leader's commit index alone answers reads: no other member can commit.
+        """Whether no other member can commit, so that reads need only this leader's commit index.
 
-        False as soon as a change of configuration is appended, before it leaves with a Ready.
+        It turns False as soon as a configuration change is appended, before the change is sent.
         """
         cdef uint64_t committed = self.log.committed
         return (
@@ -396,47 +372,47 @@ cdef class Replication:
         )
 
     def ready(self):
-        """What there is to persist, send and apply; None if nothing."""
+        """Return the next Ready, or None if there is nothing to persist, send or apply."""
         cdef RaftLog log = self.log
         cdef Mark mark
-        cdef Ready ready
-        cdef list entries = []
-        cdef bint persists
         reads = self.reads
         if self.forwarding:
             self.send_forwarded()
         if reads.waiting or reads.remote or reads.forwarded:
             self.advance_reads()
+        self.commits_untold = False
         if self.progress and not self.quiet:
             self.replicate()
             if log.tail:
                 self.trim()
-        else:
-            self.commits_untold = False
-        if not self.has_news():
+        if not self.has_work():
             return None
-        ready = Ready()
-        if log.handed != log.last_index:
-            entries = log.take_unhanded()
-        ready.entries = entries
-        committed = log.take_appliable()
-        ready.committed = committed
+        cdef Ready ready = Ready()
+        ready.entries = log.take_unhanded() if log.handed != log.last_index else []
+        ready.committed = log.take_appliable()
         if log.snapshot is not self.snapshot_handed:
-            self.snapshot_handed = ready.snapshot = log.snapshot   # or None: it is installed
+            self.snapshot_handed = ready.snapshot = log.snapshot   # None once it is durable
         if self.configuration_index != self.configuration_handed or ready.snapshot is not None:
             self.configuration_handed = self.configuration_index
             ready.configuration = (self.configuration_index, self.configuration)
         if self.term != self.term_handed or self.vote != self.vote_handed \
                 or ready.configuration is not None \
-                or (entries and log.committed != self.commit_handed):
+                or (ready.entries and log.committed != self.commit_handed):
             ready.hard_state = new_tuple(HardState, (self.term, self.vote, log.committed))
             self.term_handed = self.term
             self.vote_handed = self.vote
             self.commit_handed = log.committed
-        self.take_messages(ready)
-        persists = bool(entries or ready.hard_state is not None or ready.messages_after_persist)
-        ready.needs_persist = persists
-        if persists:
+        # The Ready takes over even the empty lists, so that it never changes afterwards.
+        ready.messages, self.messages = self.messages, []
+        ready.messages_after_persist, self.messages_after_persist = self.messages_after_persist, []
+        ready.read_states, reads.answered = reads.answered, []
+        ready.snapshot_requests, self.snapshot_requests = self.snapshot_requests, []
+        cdef bint writes = bool(ready.entries) or ready.hard_state is not None
+        if ready.messages_after_persist and not writes and not log.in_flight:
+            ready.messages.extend(ready.messages_after_persist)   # everything is already durable
+            ready.messages_after_persist = []
+        ready.needs_persist = writes or bool(ready.messages_after_persist)
+        if ready.needs_persist:
             self.ready_number += 1
             ready.number = self.ready_number
             mark = Mark()
@@ -446,16 +422,13 @@ cdef class Replication:
         if self.leader != self.leader_handed or self.part != self.part_handed:
             self.leader_handed, self.part_handed = self.leader, self.part
             ready.soft_state = SoftState(self.leader, self.role)
-        # The lists are given away, also the empty ones: they would be filled later.
-        ready.read_states, reads.answered = reads.answered, []
-        ready.snapshot_requests, self.snapshot_requests = self.snapshot_requests, []
-        if persists or committed is not None or ready.messages or ready.soft_state is not None \
-                or ready.read_states or ready.snapshot_requests:
+        if ready.needs_persist or ready.committed is not None or ready.messages \
+                or ready.soft_state is not None or ready.read_states or ready.snapshot_requests:
             return ready
         return None
 
-    cdef bint has_news(self):
-        """Whether a Ready could say anything. Every turn ends with one that could not."""
+    cdef bint has_work(self):
+        """Check cheaply whether a Ready may have content. The last one of each turn has none."""
         cdef RaftLog log = self.log
         return (
             len(self.messages) > 0 or len(self.messages_after_persist) > 0
@@ -467,23 +440,9 @@ cdef class Replication:
             or bool(self.reads.answered)
         )
 
-    cdef int take_messages(self, Ready ready) except -1:
-        cdef list now = self.messages, later = self.messages_after_persist
-        self.messages = []
-        if later:
-            self.messages_after_persist = []
-            if not ready.entries and ready.hard_state is None and not self.log.in_flight:
-                now.extend(later)   # all is durable already
-                later = []
-        else:
-            later = []
-        ready.messages = now
-        ready.messages_after_persist = later
-        return 0
-
 
 cdef int check_append(tuple m) except -1:
-    """Raise MessageError unless the entries continue (index, log_term) and end at the term."""
+    """Raise MessageError unless the entries follow (index, log_term) and have valid terms."""
     cdef uint64_t index = m[INDEX], term = m[LOG_TERM], entry_term
     for entry in m[ENTRIES]:
         index += 1

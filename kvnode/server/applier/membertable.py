@@ -11,8 +11,8 @@ from collections.abc import Iterable
 from kvnode._core.storage.lmdbstore import LmdbStore
 from kvnode._core.storage.storetxn import TREE_META
 from kvnode.net.frames import ENTRY, ONE, Frame
-from kvnode.raft import ENTRY_CONFIGURATION
 from kvnode.raft.configuration import decode_change
+from kvnode.raft.types import ENTRY_CONFIGURATION
 from kvnode.server.applier.loglink import LogLink
 from kvnode.server.applier.statemap import StateMap
 from kvnode.state.members import MemberTable

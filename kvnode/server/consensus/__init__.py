@@ -1,1 +1,1 @@
-"""The process that keeps the log and agrees on it with the other members."""
+"""The consensus process, which owns the log and replicates it between the members."""

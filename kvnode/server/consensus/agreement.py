@@ -1,75 +1,47 @@
-"""Which members have another state than the majority, from the hashes that they tell.
+"""Compares the members' state hashes to find those that differ from the majority.
 
-Role: the decision behind CORRUPT and quarantine. The state hash is rolling: it holds everything
-applied since the beginning, so two members that differ at an index differ at each later one. Pure;
-the caller gathers the marks (index -> state hash) and knows who votes.
-Caller: server/consensus/integrity on the leader.
+The state hash is rolling, so two members that differ at one index differ at all later ones. Each
+member reports *marks*, which map indexes to state hashes. `integrity` collects them on the leader.
 
 Rules:
-  1. A hash is right at an index where a majority of the voters has it.
-  2. Who has another one there is wrong, a learner too.
-  3. Where voters differ and no hash has a majority, nobody can say who is right: `split`. It may
-     be settled by a voter that has not told yet, so the caller waits before it acts on it.
-  4. Nothing follows from an index that only one member tells.
+  1. A hash is right if a majority of the voters has it at that index.
+  2. Any member with another hash at that index is wrong, even a learner.
+  3. If members differ and no hash has a majority, the result is a `split`. A voter that has not
+     reported yet may settle it, so the caller waits before it acts.
+  4. An index that only one member reports is ignored.
 """
 
-from __future__ import annotations
-
+from collections import Counter
 from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
-Marks = Mapping[int, int]
-
-
-class Wrong(NamedTuple):
-    """A member's hash against the majority's, at an index."""
-
-    at: int
-    right: int
-    told: int
+from kvnode.net.peers import Verdict
 
 
 class Agreement(NamedTuple):
-    """What follows from the marks; `compared`: indexes that several members told."""
-
-    wrong: dict[int, Wrong]
-    split: tuple[int, ...]
-    """Members that differ at an index where nobody has a majority."""
-    compared: int
+    wrong: dict[int, Verdict]
+    split: tuple[int, ...]    # members that differ at an index where no hash has a majority
+    compared: int             # the number of indexes that several members reported
 
 
-def compare(marks: Mapping[int, Marks], voters: Collection[int]) -> Agreement:
-    """Compares all members at all indexes that several of them told."""
-    told: dict[int, list[int]] = {}
+def compare(marks: Mapping[int, Mapping[int, int]], voters: Collection[int]) -> Agreement:
+    """Compare the marks of all members, newest index first."""
+    by_index: dict[int, dict[int, int]] = {}
     for member, rows in marks.items():
-        for index in rows:
-            told.setdefault(index, []).append(member)
-    quorum = len(voters) // 2 + 1
-    wrong: dict[int, Wrong] = {}
-    undecided: list[dict[int, list[int]]] = []
-    compared = 0
-    for index in sorted(told, reverse=True):
-        members = told[index]
-        if len(members) < 2:
-            continue
-        compared += 1
-        groups: dict[int, list[int]] = {}
-        for member in members:
-            groups.setdefault(marks[member][index], []).append(member)
-        if len(groups) == 1:
-            continue
-        counts = {h: sum(m in voters for m in group) for h, group in groups.items()}
-        right = max(counts, key=lambda h: counts[h])
-        if counts[right] < quorum:
-            undecided.append(groups)
-            continue
-        for digest, group in groups.items():
-            for member in group if digest != right else ():
-                wrong.setdefault(member, Wrong(index, right, digest))
-    for groups in undecided:
-        # Another index may have settled it: without those who are wrong the rest may agree.
-        left = [[m for m in group if m not in wrong] for group in groups.values()]
-        left = [group for group in left if group]
-        if len(left) > 1:
-            return Agreement(wrong, tuple(sorted(m for group in left for m in group)), compared)
-    return Agreement(wrong, (), compared)
+        for index, digest in rows.items():
+            by_index.setdefault(index, {})[member] = digest
+    shared = sorted((index for index in by_index if len(by_index[index]) > 1), reverse=True)
+    disputed = {i: by_index[i] for i in shared if len(set(by_index[i].values())) > 1}
+    wrong: dict[int, Verdict] = {}
+    for index, hashes in disputed.items():
+        votes = Counter(digest for member, digest in hashes.items() if member in voters)
+        right = next((digest for digest in votes if votes[digest] > len(voters) // 2), None)
+        for member, digest in hashes.items():
+            if right is not None and digest != right:
+                wrong.setdefault(member, Verdict(index, right, digest))
+    for hashes in disputed.values():
+        # A verdict at another index may have settled this one too.
+        rest = hashes.keys() - wrong.keys()
+        if len({hashes[member] for member in rest}) > 1:
+            return Agreement(wrong, tuple(sorted(rest)), len(shared))
+    return Agreement(wrong, (), len(shared))

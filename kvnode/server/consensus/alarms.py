@@ -1,59 +1,39 @@
-"""When the node asks, through the log, for the NOSPACE alarm and for its end.
+"""Proposes raising and clearing alarms, so that all members apply them at the same index.
 
-Role: consensus hears from the applier how many bytes of the map are live and whether the alarm
-stands, and proposes its change; every member then applies it at the same place in the log. The
-decision itself is `state/quota`'s.
-Caller: server/consensus/consensus on the leader.
+For NOSPACE, the applier reports the live bytes of the map, and `state/quota` decides.
 """
 
-from __future__ import annotations
+from dataclasses import dataclass
 
 from kvnode._core.codec.envelope import build_batch
-from kvnode.base.codes import REQUESTS, Kind
+from kvnode.base.codes import Kind
 from kvnode.state.quota import wanted_alarm
 
-LITTLE_BYTES = 512
-LITTLE_KINDS = frozenset(kind for kind, row in REQUESTS.items() if row.makes_room)
-_FIRST_KIND_AT = 88  # behind the heads of the batch and of its first group
+
+def alarm_batch(kind: Kind, alarm: str, member: int, on: bool) -> bytes:
+    """Build the proposal that raises or clears a member's "NOSPACE" or "CORRUPT" alarm."""
+    from kvnode.proto.rpc_pb2 import AlarmRequest  # rarely needed, and would add 11 ms to startup
+
+    body = AlarmRequest(action="ACTIVATE" if on else "DEACTIVATE", memberID=member, alarm=alarm)
+    return build_batch([{"requests": [(int(kind), body.SerializeToString())]}])
 
 
-def needs_little(batch: bytes) -> bool:
-    """A proposal of one request that makes room or opens a session: taken on a nearly full disk."""
-    return len(batch) <= LITTLE_BYTES and batch[_FIRST_KIND_AT] in LITTLE_KINDS
-
-
+@dataclass
 class SpaceWatch:
-    """Remembers what it asked for, so that one crossing is one proposal a term.
+    """Proposes each change of NOSPACE once per term, because a new leader may have lost it."""
 
-    Nothing that was in the state before counts as asked for, so a start proposes only a change.
-    """
-
-    def __init__(self, quota_bytes: int, member: int) -> None:
-        self.quota_bytes = quota_bytes
-        self.member = member
-        self.asked: tuple[bool, int] | None = None
+    quota_bytes: int
+    member: int
+    proposed: tuple[bool | None, int] | None = None   # (wanted state, term)
 
     def on_used(self, used_bytes: int, raised: bool, term: int) -> bytes | None:
-        """A batch to propose when the alarm is to change, else None.
-
-        raised: whether this member's alarm stands. In another term what was asked for may be
-        lost, so it is asked for again.
-        """
+        """Return a batch to propose if this member's alarm should change from `raised`."""
         want = wanted_alarm(used_bytes, self.quota_bytes, raised)
-        if want is None:
-            self.asked = None
+        previous, self.proposed = self.proposed, (want, term)
+        if want is None or previous == self.proposed:
             return None
-        if self.asked == (want, term):
-            return None
-        self.asked = (want, term)
-        from kvnode.proto import rpc_pb2 as rpcpb  # 11 ms of a start, for what hardly ever happens
-
-        action = rpcpb.AlarmRequest.ACTIVATE if want else rpcpb.AlarmRequest.DEACTIVATE
-        body = rpcpb.AlarmRequest(
-            action=action, memberID=self.member, alarm=rpcpb.NOSPACE
-        ).SerializeToString()
-        return build_batch([{"requests": [(int(Kind.ALARM), body)]}])
+        return alarm_batch(Kind.ALARM, "NOSPACE", self.member, want)
 
     def forget(self) -> None:
-        """What was asked for was not taken: the next report asks again."""
-        self.asked = None
+        """Forget a refused proposal, so that the next report repeats it."""
+        self.proposed = None

@@ -1,14 +1,14 @@
-"""Consensus: Raft over the log, as one process.
+"""The consensus process, which runs Raft and owns the log (`member/wal`).
 
-Role: puts the helpers of this folder together, and hands each frame to the one that it is for. What
-each entry passes is in _core/consensus/entrypath. One voter is a configuration like any other here.
-Started by: the supervisor. Owns: `member/wal`.
+This module connects the helpers of this folder and dispatches frames to them. The path of each
+entry is in _core/consensus/entrypath. A single voter runs the same code as a cluster.
 
 Invariants:
-  1. The log is opened after the applier said how far it is: what is applied was durable (opening).
-  2. The applier gets entries in order without a gap, and never applies what is not committed
+  1. The log is opened after the applier has reported its applied index, because recovery checks
+     that all applied entries are still there (`opening`).
+  2. The applier receives entries in order and without gaps, and applies only committed ones
      (_core/consensus/applyfeed).
-  3. A failed log ends the process; nothing is acknowledged after it.
+  3. If the log fails, the process exits and acknowledges nothing more.
 """
 
 from __future__ import annotations
@@ -26,27 +26,19 @@ from kvnode._core.raft.codec import encode_entries
 from kvnode._core.shared import meters
 from kvnode._core.shared.counters import COMMIT, PULSE, TERM, SharedCounters
 from kvnode.base.codes import Code
-from kvnode.base.errors import CallerError, CorruptionError, DiskError
-from kvnode.base.ids import Index, MemberID
+from kvnode.base.errors import CallerError, DiskError
+from kvnode.base.ids import Index
 from kvnode.base.limits import MIB
-from kvnode.net.frames import (
-    FIVE,
-    NOSPACE_STANDS,
-    ONE,
-    PAIR,
-    Frame,
-    Hello,
-    Role,
-    decode_hello,
-)
+from kvnode.net.frames import FIVE, NOSPACE_STANDS, ONE, PAIR, Frame, Hello, Role, decode_hello
 from kvnode.net.link import GONE, KINDS, Endpoint, Message, Peer
 from kvnode.net.peers import PeerFrame
-from kvnode.raft import Node, ReadState, SoftState
+from kvnode.raft.node import Node
 from kvnode.raft.pace import Pace
+from kvnode.raft.types import ReadState, SoftState
 from kvnode.server.consensus.alarms import SpaceWatch
 from kvnode.server.consensus.diskwatch import DiskWatch
 from kvnode.server.consensus.handover import Handover
-from kvnode.server.consensus.integrity import INTEGRITY_FRAMES, Integrity
+from kvnode.server.consensus.integrity import Integrity
 from kvnode.server.consensus.keptlog import KeptLog
 from kvnode.server.consensus.leasing import LEASE_FRAMES, LeaseKeeper
 from kvnode.server.consensus.lifewatch import LifeWatch
@@ -56,7 +48,6 @@ from kvnode.server.consensus.opening import Outside, make_node, open_log, wait_f
 from kvnode.server.consensus.snapshots import SnapshotTransfers
 from kvnode.server.loop import Loop
 from kvnode.server.process import EXIT_FATAL, Start, begin
-from kvnode.storage.log.disk import LogFailedError, NoSpaceError
 from kvnode.storage.log.log import Log
 
 log = logging.getLogger("consensus")
@@ -66,12 +57,12 @@ SPARES_SECONDS = 1.0
 
 
 class Consensus:
-    """One member's consensus, from its applier's first word on."""
+    """One member's consensus process, created once its applier has connected."""
 
     def __init__(
         self, start: Start, loop: Loop, server: Endpoint, wal: Log, node: Node, outside: Outside
     ) -> None:
-        """server: where gateways and the applier are connected."""
+        """`server` is the endpoint that the gateways and the applier connect to."""
         config = start.config
         self.member = start.member
         self.loop = loop
@@ -81,16 +72,12 @@ class Consensus:
         self.words = words = SharedCounters(start.layout.words)
         self.gateways: list[Peer] = []
         self.proposals = Proposals()
-        self.barriers: dict[int, tuple[Peer, int]] = {}
-        self.barrier_count = 0
         self.leader = 0
-        self.led = False
+        self.had_leader = False
         self.pace = Pace(config.heartbeat_interval * 1000, loop.clock_us())
         self.space = SpaceWatch(config.quota_backend_bytes, start.member)
         self.applier = applier = ApplierLink(server, loop, ApplyFeed())
-        self.members = members = MemberLinks(
-            loop, outside.peers, lambda member: node.report_gone(MemberID(member))
-        )
+        self.members = members = MemberLinks(loop, outside.peers, node.report_gone)
         self.handover = Handover(node, members, loop)
         self.disk = DiskWatch(wal, outside.space(), self.handover.on_full_disk)
         self.snapshots = SnapshotTransfers(
@@ -99,9 +86,7 @@ class Consensus:
         self.life = LifeWatch(config, loop, node, members)
         self.kept = KeptLog(node, wal, members, self.snapshots, self.disk)
         self.leases = LeaseKeeper(start, loop, node, words, server, members, self.proposals)
-        self.membership = Membership(
-            start, loop, node, server, self.gateways, members, self.end_for_good
-        )
+        self.membership = Membership(start, loop, node, server, self.gateways, members, self.exit)
         self.entries = EntryPath(
             node, wal, words, loop, self.proposals, members, applier, self.snapshots, self.kept,
             self.disk, self.leases, self.membership, self.before_entries, self.on_role,
@@ -112,7 +97,7 @@ class Consensus:
             start.member, loop, node, members, applier, self.proposals, self.handover,
             self.snapshots, words,
         )
-        loop.add_source(server, self.on_server)
+        loop.add_source(server, lambda: self.entries.on_server(server, self.on_message))
         loop.add(wal.fileno(), self.entries.on_log)
         loop.every(config.heartbeat_interval / 1000, self.on_tick)
         loop.every(SPARES_SECONDS, self.disk.retry_spares)
@@ -120,12 +105,8 @@ class Consensus:
 
     # --- this node's other processes ------------------------------------------------------------
 
-    def on_server(self) -> None:
-        """Frames of gateways and of the applier."""
-        self.entries.on_server(self.server, self.on_message)
-
     def on_message(self, message: Message) -> None:
-        """One of them."""
+        """Dispatch a frame from a gateway or the applier."""
         kind, peer = message.kind, message.peer
         if kind == Frame.PROPOSE:
             self.proposals.add(peer, message.payload)
@@ -135,9 +116,7 @@ class Consensus:
             self.on_fetch(peer, *PAIR.unpack(message.payload))
         elif kind == Frame.READ_BARRIER:
             (number,) = ONE.unpack(message.payload)
-            self.barrier_count += 1
-            self.barriers[self.barrier_count] = (peer, number)
-            self.node.read_index(self.barrier_count)
+            self.node.read_index((peer, number))
         elif kind == Frame.MEMBERS:
             self.membership.on_table(message.payload)
         elif kind == Frame.CHANGE_MEMBER:
@@ -146,9 +125,11 @@ class Consensus:
             self.snapshots.on_made(message.payload)
         elif kind == Frame.INSTALLED:
             self.snapshots.on_installed(message.payload)
-            self.leases.on_link()     # what it says of leases begins anew with another map
-        elif kind in INTEGRITY_FRAMES:
-            self.integrity.on_frame(kind, message.payload)
+            self.leases.on_link()     # lease reports restart with the new map
+        elif kind == Frame.MARKS:
+            self.integrity.on_marks(message.payload)
+        elif kind == Frame.DAMAGED:
+            self.integrity.damaged(message.payload.decode(errors="replace"))
         elif kind in LEASE_FRAMES:
             self.leases.on_frame(peer, kind, message.payload)
         elif kind == Frame.HELLO:
@@ -157,20 +138,20 @@ class Consensus:
             self.on_gone(peer)
 
     def on_hello(self, peer: Peer, hello: Hello) -> None:
-        """A gateway or the applier, which is sent everything after what it applied."""
+        """Register a gateway, or an applier, which is sent all entries after its applied index."""
         self.server.send(peer, Frame.HELLO, Hello(Role.CONSENSUS, os.getpid(), 1).encode())
         if hello.role != Role.APPLIER:
             self.gateways.append(peer)
-            self.tell_leader(peer)
-            self.membership.tell(peer)
+            self.send_leader(peer)
+            self.membership.send_table(peer)
             return
         self.applier.peer = peer
         self.leases.on_link()
         self.integrity.on_applier(hello)
-        self.applier.ahead.begin(self.snapshots.greet(hello.applied_index))
+        self.applier.ahead.begin(self.snapshots.resume_applier(hello.applied_index))
 
     def on_gone(self, peer: Peer) -> None:
-        """A process has ended; the supervisor starts another."""
+        """Clean up after a process that has exited. The supervisor restarts it."""
         if peer is self.applier.peer:
             self.applier.peer = None
             self.leases.on_link()
@@ -183,44 +164,40 @@ class Consensus:
     def on_applied(
         self, applied: int, used: int, checkpoint: int, state_hash: int, flags: int
     ) -> None:
-        """The applier's progress: the log below its checkpoint is no longer needed."""
+        """Record the applier's progress, cut the log below its checkpoint, and check the quota."""
         self.node.on_applied(Index(applied))
         self.kept.cut(checkpoint)
-        made = self.space.on_used(used, bool(flags & NOSPACE_STANDS), self.node.term)
-        if made is not None:
-            self.proposals.add(None, made)
+        if alarm := self.space.on_used(used, bool(flags & NOSPACE_STANDS), self.node.term):
+            self.proposals.add(None, alarm)
 
     def on_fetch(self, peer: Peer, first: int, last: int) -> None:
-        """Entries for a generation that catches up."""
-        wal = self.wal
-        entries: list[tuple[int, int, int, bytes]] = []
-        if wal.first_index <= first <= last <= wal.last_index:
-            entries = wal.entries(first, last + 1, FETCH_BYTES)
+        """Send the entries that a new generation of the map needs to catch up."""
+        in_log = self.wal.first_index <= first <= last <= self.wal.last_index
+        entries = self.wal.entries(first, last + 1, FETCH_BYTES) if in_log else []
         self.server.send(peer, Frame.FETCHED, encode_entries(entries))
 
     def on_leader(self, leader: int) -> None:
-        """Another leader, or none: gateways propose again what is open, after this word."""
+        """Notify the gateways of a new leader, or of none. They resend their open proposals."""
         self.leader = leader
         meters.tell_leader(leader, self.member)
         if leader:
-            if self.led:
+            if self.had_leader:
                 self.proposals.keep(lambda peer, _: peer is None)
-            self.led = True
+            self.had_leader = True
         for peer in self.gateways:
-            self.tell_leader(peer)
+            self.send_leader(peer)
 
-    def tell_leader(self, peer: Peer) -> None:
-        """LEADER to a gateway."""
+    def send_leader(self, peer: Peer) -> None:
         self.server.send(peer, Frame.LEADER, PAIR.pack(self.leader, self.node.term))
 
     # --- time -----------------------------------------------------------------------------------
 
     def on_tick(self) -> None:
-        """One heartbeat's time has passed."""
+        """Run the periodic work. Called once per heartbeat interval."""
         now = self.loop.clock_us()
         self.pace.on_timer(self.node, now)
         self.life.on_tick(self.words, self.applier)
-        if not self.life.muted:
+        if not self.node.muted:
             self.words.set(PULSE, now)
         self.snapshots.on_tick()
         self.membership.on_tick()
@@ -229,28 +206,26 @@ class Consensus:
         self.disk.on_tick()
 
     def before_entries(self) -> None:
-        """The end of a turn, with reads, or questions about leases or members."""
+        """Handle pending reads, lease requests and member requests at the end of a turn."""
         if self.leases.asks.open:
             self.leases.turn()
-        if self.membership.asks:
-            self.membership.turn()
+        self.membership.turn()
         if self.node.reads.waiting or self.node.reads.remote:
             self.pace.before_reads(self.node, self.loop.clock_us())
 
-    # --- what entries lead to -------------------------------------------------------------------
+    # --- callbacks of the entry path ------------------------------------------------------------
 
     def refuse(self, proposals: list[Proposal]) -> None:
-        """The disk has no room for these; they were executed nowhere."""
+        """Refuse proposals for lack of disk space. No member has executed them."""
         for peer, batch in proposals:
             if peer is None:
                 self.space.forget()
                 self.leases.refused(batch)
-            elif peer is not REMOTE:     # another member's gateway asks again
-                code = int(Code.NO_SPACE).to_bytes(8, "little")
-                self.server.send(peer, Frame.REFUSED, code, batch)
+            elif peer is not REMOTE:     # the gateway of another member retries by itself
+                self.server.send(peer, Frame.REFUSED, ONE.pack(Code.NO_SPACE), batch)
 
     def on_role(self, state: SoftState) -> None:
-        """This member's role, or the leader, has changed."""
+        """Handle a change of this member's role or of the leader."""
         self.words.set(TERM, self.node.term)
         self.leases.on_role()
         self.membership.on_role()
@@ -258,32 +233,30 @@ class Consensus:
             self.on_leader(state.leader)
 
     def answer_reads(self, states: list[ReadState]) -> None:
-        """Quorum rounds are over: those who asked may read at these indexes."""
-        for state in states:
-            context = cast(int, state.context)
-            if context < 0:
-                self.leases.on_round(context, state.index)
-            waiting = self.barriers.pop(context, None)
-            if waiting is not None:
-                peer, number = waiting
-                self.server.send(peer, Frame.BARRIER_OK, PAIR.pack(number, state.index))
+        """Deliver read indexes. A context is a lease round's number, or (gateway, barrier)."""
+        for context, index in states:
+            if isinstance(context, int):
+                self.leases.on_round(context, index)
+            else:
+                peer, number = cast("tuple[Peer, int]", context)
+                self.server.send(peer, Frame.BARRIER_OK, PAIR.pack(number, index))
 
-    # --- the end --------------------------------------------------------------------------------
+    # --- shutdown -------------------------------------------------------------------------------
 
     def stop(self) -> None:
-        """Gives leadership away, then closes the log with its closing mark."""
+        """Checkpoint the leases, transfer leadership, and then close."""
         for _ in range(self.leases.stop()):
             self.entries.propose()
             self.entries.take_readies()
         self.handover.before_stop(self.close)
 
-    def end_for_good(self, status: int) -> None:
-        """Ends the node, too: a restart would not help."""
+    def exit(self, status: int) -> None:
+        """Exit with a status that stops the whole node, because a restart would not help."""
         self.close()
         sys.exit(status)
 
     def close(self) -> None:
-        """Nobody needs this process any more."""
+        """Close the log and all sockets, and stop the loop."""
         self.snapshots.close()
         self.words.set(COMMIT, 0)
         self.wal.close()
@@ -295,7 +268,7 @@ class Consensus:
 def begin_with(
     start: Start, loop: Loop, server: Endpoint, hello: Hello, outside: Outside
 ) -> Consensus:
-    """The log is opened; a sole voter leads at once. `hello`: the applier's."""
+    """Open the log and start Raft, given the applier's `hello`. A sole voter campaigns at once."""
     wal = open_log(start, hello.applied_index, outside.disk)
     node = make_node(start, wal, hello, outside.random)
     consensus = Consensus(start, loop, server, wal, node, outside)
@@ -312,7 +285,7 @@ def begin_with(
 
 
 def main(start: Start) -> None:
-    """The process's life."""
+    """Run the consensus process."""
     begin("consensus", start)
     loop = Loop()
     server: Endpoint = KINDS[start.config.link].listen(start.layout.consensus_socket)
@@ -321,7 +294,7 @@ def main(start: Start) -> None:
         server.close()
         loop.stop()
 
-    def go_on(hello: Hello, messages: list[Message]) -> None:
+    def on_connected(hello: Hello, messages: list[Message]) -> None:
         nonlocal stop
         consensus = begin_with(start, loop, server, hello, Outside(start))
         stop = consensus.stop   # type: ignore[assignment]
@@ -329,13 +302,10 @@ def main(start: Start) -> None:
         for message in messages:
             consensus.on_message(message)
 
-    wait_for_applier(loop, server, go_on)
+    wait_for_applier(loop, server, on_connected)
     loop.on_signal(lambda: stop(), signal.SIGTERM)
     try:
         loop.run()
-    except LogFailedError as error:
-        log.error(str(error))
-        sys.exit(EXIT_FATAL)
-    except (CallerError, CorruptionError, NoSpaceError, DiskError) as error:
+    except (CallerError, DiskError) as error:
         log.error(str(error))
         sys.exit(EXIT_FATAL)

@@ -1,7 +1,4 @@
-"""The disk under the log: whether it has room for what is proposed, and whether it answers.
-
-Callers: server/consensus/consensus, and _core/consensus/entrypath for each entry.
-"""
+"""Monitors the log's disk for lack of space and for stalled writes."""
 
 from __future__ import annotations
 
@@ -9,38 +6,39 @@ import logging
 from collections.abc import Callable
 
 from kvnode._core.consensus.proposals import Proposal, Proposals
-from kvnode.server.consensus.alarms import needs_little
+from kvnode.base.codes import REQUESTS
 from kvnode.storage.diskspace import DiskSpace
 from kvnode.storage.log.log import Log
 
 log = logging.getLogger("consensus")
 
 SLOW_US = 1_000_000
+ESSENTIAL_BYTES = 512
+ESSENTIAL_KINDS = frozenset(kind for kind, row in REQUESTS.items() if row.makes_room)
+_FIRST_KIND_AT = 88  # after the headers of the batch and of its first group
+
+
+def is_essential(batch: bytes) -> bool:
+    """Return whether a proposal is a small request that frees space or opens a session."""
+    return len(batch) <= ESSENTIAL_BYTES and batch[_FIRST_KIND_AT] in ESSENTIAL_KINDS
 
 
 class DiskWatch:
-    """`roomy`: there is so much room that small proposals need no question."""
+    """`roomy` means that there is enough free space to accept small proposals without a check."""
 
-    def __init__(self, wal: Log, space: DiskSpace, give_away: Callable[[], bool]) -> None:
+    def __init__(self, wal: Log, space: DiskSpace, hand_over: Callable[[], bool]) -> None:
         self.wal = wal
-        self.give_away = give_away
+        self.hand_over = hand_over
         self.space = space
         self.full = self.slow = self.roomy = False
 
-    def look(self) -> None:
-        """How much room there is."""
-        self.roomy = self.space.free() >= 2 * self.space.reserve
-        if self.roomy:
-            self.has_room()
-
-    def has_room(self) -> None:
-        """There is room, maybe again."""
+    def clear_full(self) -> None:
         if self.full:
             self.full = False
-            log.info("the disk has room again, writes are taken")
+            log.info("the disk has free space again: writes are accepted")
 
     def on_tick(self) -> None:
-        """Says when the disk does not answer, and when it does again."""
+        """Log when writes stall or resume, and update `roomy`."""
         slow = self.wal.writer.in_flight_age_us() > SLOW_US
         if slow and not self.slow:
             log.error(
@@ -48,27 +46,32 @@ class DiskWatch:
                 f"{SLOW_US // 1_000_000} s: nothing is acknowledged until it does"
             )
         elif self.slow and not slow:
-            log.info("the disk answers again")
+            log.info("the disk is responding again")
         self.slow = slow
-        self.look()
+        self.roomy = self.space.free() >= 2 * self.space.reserve
+        if self.roomy:
+            self.clear_full()
 
     def retry_spares(self) -> None:
-        """The log prepares segments ahead again after a full disk."""
+        """Resume preparing spare segments once a full disk has space again."""
         if self.wal.spares.error is not None and not self.space.low():
             self.wal.spares.retry()
 
     def too_much(self, proposals: Proposals) -> list[Proposal]:
-        """Takes out what can't be written now: below the disk's reserve all that needs more than a
-        little, below half of it everything."""
+        """Remove and return the proposals that must be refused for lack of space.
+
+        Below the disk's reserve, only essential proposals are accepted. Below half of it, only
+        this process's own proposals are.
+        """
         free, reserve = self.space.free(), self.space.reserve
         if free >= reserve:
-            self.has_room()
+            self.clear_full()
             return []
         if not self.full:
             self.full = True
             log.error(self.space.text())
-        if self.give_away():
-            return []   # they wait for a leader who has room
+        if self.hand_over():
+            return []   # the proposals wait for a leader that has space
         return proposals.keep(
-            lambda peer, batch: peer is None or (free >= reserve // 2 and needs_little(batch))
+            lambda peer, batch: peer is None or (free >= reserve // 2 and is_essential(batch))
         )

@@ -1,104 +1,104 @@
-"""Questions about leases on their way to the leader's keeper, and answers on their way back.
+"""Pending lease requests (keep-alive, time to live, list) and their route to the leader.
 
-Role: only the leader knows how long leases live. A member that follows passes its gateways'
-keep-alives and questions on (`forward`), the leader answers them as its own (`on_ask`); a quorum
-round begun after they came stands behind each answer. The answer names an index, and the gateway
-waits until its own map holds it.
-Caller: server/consensus/leasing.
+Only the leader knows when leases expire. A follower forwards its gateways' requests, and the leader
+answers them like its own (see `leasing`). Each response names an index, and the gateway waits until
+its own map has applied it.
 
 Invariants:
-  1. A question stays with its own member until it is answered; it is sent again to another leader,
-     and after RETRY_SECONDS. A keep-alive that comes twice is harmless.
-  2. A question of another member dies with this member's leadership.
+  1. A member keeps a request until it is answered. It resends the request when the leader changes,
+     and after RETRY_SECONDS. A repeated keep-alive is harmless.
+  2. A member that loses leadership drops the requests of other members.
 """
 
-from __future__ import annotations
-
 import struct
-from typing import TYPE_CHECKING
+from collections.abc import Callable
+from dataclasses import dataclass
 
+from kvnode.base.limits import LEASE_ASKS_BYTES_MAX
+from kvnode.net.frames import Frame
 from kvnode.net.link import Endpoint, Peer
-from kvnode.net.peers import PeerFrame
-from kvnode.raft import Node, Role
-from kvnode.server.consensus.leaseasks import Asks
+from kvnode.net.peers import Incoming, PeerFrame
+from kvnode.raft.node import Node
+from kvnode.raft.types import Role
 from kvnode.server.consensus.memberlinks import MemberLinks
-from kvnode.server.loop import Loop
 
-if TYPE_CHECKING:
-    from kvnode.net.peers import Incoming
-
+REQUEST_FRAMES = frozenset({Frame.KEEP_ALIVE, Frame.LEASE_TIMES, Frame.LEASE_IDS})
 RETRY_SECONDS = 1.0
-HEAD = struct.Struct("<QQ")   # the asker's number of the question, the kind of frame
+HEAD = struct.Struct("<QQ")   # the request's number, the kind of frame
 
 
-class Asker(Peer):
-    """Another member's question, as the keeper sees it."""
+@dataclass(slots=True, eq=False)
+class LeaseRequest:
+    origin: Peer | int          # a gateway, or the id of the member that forwarded it
+    kind: int
+    payload: bytes
+    number: int = 0             # assigned by the member that forwards it
+    round: int | None = None    # its quorum round: None before it starts, 0 when it is done
+    need: int = 0               # the round's read index, which the lease table must reach
+    renewed: bool = False       # its leases have been renewed since it arrived
+    waits: bool = False         # it is waiting for a lease checkpoint
+    sent_to: int = 0
+    sent_at: float = 0.0
 
-    __slots__ = ("member", "number")
 
-    def __init__(self, member: int, number: int) -> None:
-        super().__init__((member, number))
-        self.member = member
-        self.number = number
+class LeaseRequests:
+    """A bounded queue in order of arrival. Read `open` freely, but change it through methods."""
 
-
-class LeaseRoute:
-    """Both ends of the way."""
-
-    def __init__(
-        self, asks: Asks, loop: Loop, node: Node, server: Endpoint, members: MemberLinks
-    ) -> None:
-        self.asks = asks
-        self.loop = loop
+    def __init__(self, node: Node, server: Endpoint, members: MemberLinks) -> None:
         self.node = node
         self.server = server
         self.members = members
-        self.numbers = 0
-        members.handlers[PeerFrame.LEASE_ASK] = self.on_ask
-        members.handlers[PeerFrame.LEASE_ANSWER] = self.on_answer
+        self.open: list[LeaseRequest] = []
+        self.bytes = 0
+        self.last_number = 0
+        members.handlers[PeerFrame.LEASE_ASK] = self.on_forwarded
+        members.handlers[PeerFrame.LEASE_ANSWER] = self.on_response
 
-    def forward(self) -> None:
-        """This member follows: what was not sent to this leader, or long ago, is sent."""
-        node, asks = self.node, self.asks
-        if self.members.net is None or node.role == Role.LEADER:
-            return
-        if any(isinstance(ask.peer, Asker) for ask in asks.open):
-            asks.keep(lambda ask: not isinstance(ask.peer, Asker))
-        if not node.leader:
-            return
-        now = self.loop.now
-        for ask in asks.open:
-            to, number, when = ask.sent
-            if to == node.leader and now - when < RETRY_SECONDS:
-                continue
-            if not number:
-                number = self.numbers = self.numbers + 1
-            ask.sent = (node.leader, number, now)
-            self.members.send(
-                node.leader, PeerFrame.LEASE_ASK, HEAD.pack(number, ask.kind) + ask.payload
-            )
+    def add(self, origin: Peer | int, kind: int, payload: bytes, number: int = 0) -> None:
+        """Queue a request. If the queue is full, it is dropped and its sender retries."""
+        if kind in REQUEST_FRAMES and self.bytes + len(payload) <= LEASE_ASKS_BYTES_MAX:
+            self.open.append(LeaseRequest(origin, kind, payload, number))
+            self.bytes += len(payload)
 
-    def on_ask(self, frame: Incoming) -> None:
-        """Another member's question; answered while this one leads."""
-        if len(frame.payload) < HEAD.size or self.node.role != Role.LEADER:
-            return
-        number, kind = HEAD.unpack_from(frame.payload)
-        self.asks.add(Asker(frame.sender, number), kind, frame.payload[HEAD.size :])
+    def keep(self, wanted: Callable[[LeaseRequest], bool]) -> None:
+        """Drop the requests that are not `wanted`."""
+        self.open = [request for request in self.open if wanted(request)]
+        self.bytes = sum([len(request.payload) for request in self.open])
 
-    def answer(self, peer: Peer, kind: int, *parts: bytes) -> None:
-        """The keeper's answer goes to who asked."""
-        if isinstance(peer, Asker):
-            head = HEAD.pack(peer.number, kind)
-            self.members.send(peer.member, PeerFrame.LEASE_ANSWER, b"".join((head, *parts)))
+    def forward(self, now: float) -> None:
+        """On a follower, send the requests that this leader has not been sent recently."""
+        leader = self.node.leader
+        if self.members.net is None or self.node.role == Role.LEADER:
+            return
+        if any(isinstance(request.origin, int) for request in self.open):
+            self.keep(lambda request: not isinstance(request.origin, int))
+        for request in self.open:
+            if leader and (request.sent_to != leader or now - request.sent_at >= RETRY_SECONDS):
+                if not request.number:
+                    request.number = self.last_number = self.last_number + 1
+                request.sent_to, request.sent_at = leader, now
+                head = HEAD.pack(request.number, request.kind)
+                self.members.send(leader, PeerFrame.LEASE_ASK, head + request.payload)
+
+    def on_forwarded(self, frame: Incoming) -> None:
+        """Queue another member's request if this member is the leader."""
+        if len(frame.payload) >= HEAD.size and self.node.role == Role.LEADER:
+            number, kind = HEAD.unpack_from(frame.payload)
+            self.add(frame.sender, kind, frame.payload[HEAD.size :], number)
+
+    def respond(self, request: LeaseRequest, kind: int, *parts: bytes) -> None:
+        """Send a response to the gateway or member that the request came from."""
+        if isinstance(request.origin, int):
+            head = HEAD.pack(request.number, kind)
+            self.members.send(request.origin, PeerFrame.LEASE_ANSWER, b"".join((head, *parts)))
         else:
-            self.server.send(peer, kind, *parts)
+            self.server.send(request.origin, kind, *parts)
 
-    def on_answer(self, frame: Incoming) -> None:
-        """The leader's answer, for the gateway that asked."""
+    def on_response(self, frame: Incoming) -> None:
+        """Pass the leader's response on to the gateway."""
         if len(frame.payload) < HEAD.size:
             return
         number, kind = HEAD.unpack_from(frame.payload)
-        answered = next((ask for ask in self.asks.open if ask.sent[1] == number), None)
-        if answered is not None:
-            self.server.send(answered.peer, kind, frame.payload[HEAD.size :])
-            self.asks.keep(lambda ask: ask is not answered)
+        if answered := next((r for r in self.open if r.sent_to and r.number == number), None):
+            self.respond(answered, kind, frame.payload[HEAD.size :])
+            self.keep(lambda request: request is not answered)

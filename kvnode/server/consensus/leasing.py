@@ -1,24 +1,22 @@
-"""Leases at the leader: how long each one lives.
+"""Tracks lease expiry on the leader.
 
-Role: holds the lessor's table while this member leads, answers keep-alives and questions, and
-proposes what is due. What each batch did to leases the applier tells (server/applier/leasereports).
-Caller: server/consensus/consensus.
+The leader holds the lessor's table, answers lease requests, and proposes revocations and lease
+checkpoints. The applier reports how each batch changed the leases (server/applier/leasereports).
+Other members forward their requests (`leaseroute`).
 
-The keeper's life in a term: when this member leads, the applier has told where it stands and has
-applied the term's first entry, the table is read from a read-only map, a slice a turn; the map is
-closed again at once, so no generation is held. A store without leases needs no map.
+A new leader loads the table once its applier has sent its first report and has applied the term's
+first entry. It reads one slice per turn from a read-only map, then closes the map so that it pins
+no generation. If there are no leases, it does not open the map.
 
 Invariants:
-  1. A question is answered from a table that holds everything which was acknowledged to anybody
-     before the question's quorum round began. With one voter the round is the leader's knowledge
-     that nobody else can commit; the table is complete when as many LEASES frames were received as
-     the applier's word says, because that word is stored before the results leave.
-  2. Keep-alives that arrived count before anything expires: `on_tick` renews them first, even
-     those whose round is still under way.
-  3. The rows of events are in apply order without a gap from the table's index on: they come on
-     one link, whose first frame stands at or below the index that is read.
-
-A member that doesn't lead passes its questions on (server/consensus/leaseroute).
+  1. A request is answered from a table that contains every change acknowledged before the request's
+     quorum round started. A sole voter needs no round. The table is complete when the number of
+     LEASES frames received reaches the applier's shared counter, because the applier stores that
+     counter before it sends results.
+  2. Keep-alives that have arrived count before any lease expires. `on_tick` renews them first, even
+     if their round is still in progress.
+  3. Lease events arrive in apply order and without gaps from the table's index on. They use one
+     link, whose first frame is at or below the index at which the table is read.
 """
 
 from __future__ import annotations
@@ -27,22 +25,13 @@ import logging
 from typing import TYPE_CHECKING
 
 from kvnode._core.consensus.proposals import Proposals
-from kvnode._core.shared.counters import (
-    APPLIED,
-    BEAT,
-    LEASE_COUNT,
-    LEASES,
-    LEASES_EXPIRED,
-    LEASES_GRANTED,
-    LEASES_RENEWED,
-    LEASES_REVOKED,
-    SharedCounters,
-)
+from kvnode._core.shared import counters as slots
+from kvnode._core.shared.counters import APPLIED, BEAT, LEASES, SharedCounters
 from kvnode.net.frames import ONE, PAIR, Frame
 from kvnode.net.link import Endpoint, Peer
-from kvnode.raft import Node, Role
-from kvnode.server.consensus.leaseasks import QUESTIONS, Ask, Asks
-from kvnode.server.consensus.leaseroute import LeaseRoute
+from kvnode.raft.node import Node
+from kvnode.raft.types import Role
+from kvnode.server.consensus.leaseroute import REQUEST_FRAMES, LeaseRequest, LeaseRequests
 from kvnode.server.consensus.memberlinks import MemberLinks
 from kvnode.server.loop import Loop
 from kvnode.server.process import Start
@@ -54,14 +43,13 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("consensus")
 
-LEASE_FRAMES = QUESTIONS | {Frame.LEASES}
-LOAD_COUNT = 20_000        # leases of one slice: about 5 ms
-NOT_YET_SECONDS = 0.003
-ROUND_FIRST = -1           # contexts of Raft's read rounds count down from here
+LEASE_FRAMES = REQUEST_FRAMES | {Frame.LEASES}
+LOAD_COUNT = 20_000        # leases per slice, which takes about 5 ms
+POLL_SECONDS = 0.003       # while waiting for the applier
 
 
 class LeaseKeeper:
-    """One member's; only a leader's has a table."""
+    """Handles a member's lease requests. Only the leader has a lease table."""
 
     def __init__(
         self, start: Start, loop: Loop, node: Node, words: SharedCounters, server: Endpoint,
@@ -74,102 +62,97 @@ class LeaseKeeper:
         self.words = words
         self.proposals = proposals
         self.lessor = Lessor(CHECKPOINT_SECONDS)
-        self.asks = Asks()
-        self.term = 0                      # that the table is for; 0: none
-        self.received = 0
-        self.linked = False
-        self.empty = False                 # the applier's first word: no leases
-        self.told_index = 0
-        self.next_round = ROUND_FIRST
+        self.asks = LeaseRequests(node, server, members)
+        self.term = 0                      # the term of the table; 0 without a table
+        self.received = 0                  # LEASES frames from the current applier
+        self.empty = False                 # the applier has reported that there are no leases
+        self.table_index = 0
+        self.next_round = 1
         self.store: LmdbStore | None = None
         self.snapshot: ReadTxn | None = None
         self.load_at = b""
         self.proposed: dict[int, Work] = {}      # by id of the batch, until it is in the log
-        self.route = LeaseRoute(self.asks, loop, node, server, members)
         self.beats = range(BEAT, BEAT + start.config.gateways)
 
     # --- frames ---------------------------------------------------------------------------------
 
     def on_frame(self, peer: Peer, kind: int, payload: bytes) -> None:
-        """LEASES of the applier, or a gateway's question."""
+        """Handle the applier's LEASES frame, or queue a gateway's request."""
         if kind != Frame.LEASES:
             self.asks.add(peer, kind, payload)
             return
         index, count = PAIR.unpack_from(payload)
         self.received += 1
         if self.received == 1:
-            self.linked = True
             self.empty = count == 0
-            self.told_index = index
+            self.table_index = index
         elif self.lessor.loaded:
             self.lessor.told(payload, PAIR.size, self.loop.clock_us())
-            self._count()
+            self._publish_counts()
         elif self.term:
             self.lessor.loading(payload, PAIR.size)
         else:
             self.empty = False
 
     def on_link(self) -> None:
-        """The applier came or went: what it says next begins anew."""
-        self.linked = False
+        """Drop the table, because the applier or its map has changed and reports start over."""
         self.received = 0
         self._drop()
 
     def on_gone(self, peer: Peer) -> None:
-        """A gateway is gone, and its questions with it."""
-        self.asks.keep(lambda ask: ask.peer is not peer)
+        """Drop the requests of a gateway that has exited."""
+        self.asks.keep(lambda request: request.origin is not peer)
 
     def on_round(self, context: int, index: int) -> None:
-        """A quorum round is over: questions that it carried may be answered once the applier has
-        told of everything up to `index`, which another member may have acknowledged."""
-        for ask in self.asks.open:
-            if ask.round == context:
-                ask.round = 0
-                ask.need = index
+        """Finish a quorum round. Its requests then wait until the table has reached `index`."""
+        for request in self.asks.open:
+            if request.round == context:
+                request.round = 0
+                request.need = index
         self.loop.turn_within(0)
 
     def on_role(self) -> None:
-        """Raft's role has changed: a table of a term that is over goes, and what it proposed."""
+        """Drop the table and its pending proposals if this member has lost leadership."""
         if self.term:
-            self._leads()
+            self._table_ready()
 
     # --- the table ------------------------------------------------------------------------------
 
-    def _leads(self) -> bool:
-        """Whether the table is that of this term; begins or drops it as the role says."""
+    def _table_ready(self) -> bool:
+        """Load or drop the table to match the role. Return whether it is ready for this term."""
         node = self.node
         leads = node.role == Role.LEADER and node.term_committed()
         if self.term and (not leads or node.term != self.term):
             self._drop()
-        if not leads or not self.linked:
+        if not leads or not self.received:
             return False
         if not self.term:
             if self.words.get(APPLIED) < node.term_first_index:
-                self.loop.turn_within(NOT_YET_SECONDS)
+                self.loop.turn_within(POLL_SECONDS)
                 return False
-            self._begin(node.term)
+            self._start_loading(node.term)
         if not self.lessor.loaded:
             self._load()
         return self.lessor.loaded
 
-    def _begin(self, term: int) -> None:
+    def _start_loading(self, term: int) -> None:
         self.term = term
         self.lessor.tick(self.loop.clock_us())
         if self.empty:
-            # Nothing there when the link began, and no row came since.
-            self.lessor.load_done(self.told_index, self.loop.clock_us())
+            # There were no leases when the applier connected, and it has reported none since.
+            self.lessor.load_done(self.table_index, self.loop.clock_us())
             return
-        from kvnode._core.storage.storetxn import TREE_META  # only with leases: LMDB is loaded here
+        from kvnode._core.storage.storetxn import TREE_META  # load LMDB only if there are leases
         from kvnode.storage.store import open_for_read
 
         self.store, _ = open_for_read(self.layout.state, self.quota_bytes, self.layout.run)
         self.snapshot = self.store.begin_read()
         head = self.snapshot.get(TREE_META, b"applied")
-        self.told_index = PAIR.unpack(head)[0] if head else 0
+        self.table_index = PAIR.unpack(head)[0] if head else 0
         self.load_at = bytes(8)
 
     def _load(self) -> None:
-        """One slice of the stored leases."""
+        """Load one slice of the stored leases."""
         assert self.snapshot is not None
         now = self.loop.clock_us()
         after = self.lessor.load(self.snapshot, self.load_at, LOAD_COUNT, now)
@@ -178,10 +161,10 @@ class LeaseKeeper:
             self.loop.turn_within(0)
             return
         self._close_map()
-        self.lessor.load_done(self.told_index, now)
-        self._count()
+        self.lessor.load_done(self.table_index, now)
+        self._publish_counts()
         log.info("leases loaded", extra={"fields": {"leases": self.lessor.clock.count,
-                 "applied": self.told_index, "term": self.term}})
+                 "applied": self.table_index, "term": self.term}})
 
     def _close_map(self) -> None:
         if self.snapshot is not None:
@@ -197,75 +180,74 @@ class LeaseKeeper:
         self.term = 0
         self.empty = False
         if self.proposed:
-            # A revoke for another leader's time to propose: this lease may live on there.
+            # Don't forward revocations to the next leader, which may keep these leases alive.
             self.proposals.keep(lambda _, batch: id(batch) not in self.proposed)
             self.proposed.clear()
-        for ask in self.asks.open:
-            ask.round = None
+        for request in self.asks.open:
+            request.round = None
 
     # --- turns ----------------------------------------------------------------------------------
 
     def on_tick(self) -> None:
-        """Time passes: what has ended, and what is to be written down, is proposed."""
+        """Propose the revocations and lease checkpoints that are due."""
         now = self.loop.clock_us()
         lessor = self.lessor
-        words = self.words
-        lessor.tick(now, [beat for slot in self.beats if (beat := words.get(slot))])
-        if not self._leads():
+        lessor.tick(now, [beat for slot in self.beats if (beat := self.words.get(slot))])
+        if not self._table_ready():
             return
-        for ask in self.asks.open:
-            if ask.kind == Frame.KEEP_ALIVE and not ask.renewed:
-                lessor.renew(ask.payload, ONE.size, now, count=False)
-                ask.renewed = True
+        for request in self.asks.open:
+            if request.kind == Frame.KEEP_ALIVE and not request.renewed:
+                lessor.renew(request.payload, ONE.size, now, count=False)
+                request.renewed = True
         if lessor.clock.count:
             for work in lessor.work(now):
                 self._propose(work)
-        self._count()
+        self._publish_counts()
 
     def turn(self) -> None:
-        """The end of a turn with questions: begins rounds, answers those whose round is over."""
-        if not self._leads():
-            self.route.forward()
+        """Start a quorum round for new requests, and answer those whose round is done."""
+        if not self._table_ready():
+            self.asks.forward(self.loop.now)
             return
-        applied = self.words.get(APPLIED)   # stored after the word that is read next
+        applied = self.words.get(APPLIED)   # read first, because it is stored after LEASES
         complete = self.received >= self.words.get(LEASES)
         sole = self.node.sole_voter
-        begun = False
-        answered: set[Ask] = set()
-        for ask in self.asks.open:
-            if ask.round is None and not sole:
-                ask.round = self.next_round
-                begun = True
-            late = not sole and (ask.round or ask.need > applied)
-            if not late and complete and self._answer(ask):
-                answered.add(ask)
-            elif late and not ask.round:
-                self.loop.turn_within(NOT_YET_SECONDS)
-        if begun:
+        new_round = False
+        answered: set[LeaseRequest] = set()
+        for request in self.asks.open:
+            if request.round is None and not sole:
+                request.round = self.next_round
+                new_round = True
+            late = not sole and (request.round or request.need > applied)
+            if not late and complete and self._answer(request):
+                answered.add(request)
+            elif late and not request.round:
+                self.loop.turn_within(POLL_SECONDS)
+        if new_round:
             self.node.read_index(self.next_round)
-            self.next_round -= 1
+            self.next_round += 1
         if answered:
-            self.asks.keep(lambda ask: ask not in answered)
+            self.asks.keep(lambda request: request not in answered)
 
-    def _answer(self, ask: Ask) -> bool:
-        """False: not yet."""
+    def _answer(self, request: LeaseRequest) -> bool:
+        """Answer a request. Return False if it must wait for a lease checkpoint."""
         now = self.loop.clock_us()
-        lessor, payload = self.lessor, ask.payload
+        lessor, payload = self.lessor, request.payload
         head = payload[: ONE.size] + ONE.pack(self.node.released)
-        if ask.kind == Frame.KEEP_ALIVE:
-            kept, clear = lessor.renew(payload, ONE.size, now, count=not ask.waits)
+        if request.kind == Frame.KEEP_ALIVE:
+            kept, clear = lessor.renew(payload, ONE.size, now, count=not request.waits)
             if clear:
-                ask.renewed = ask.waits = True
+                request.renewed = request.waits = True
                 work = lessor.clearing(payload, ONE.size)
                 if work is not None:
                     self._propose(work)
                 return False
-            answer, body = Frame.KEPT, kept
-        elif ask.kind == Frame.LEASE_TIMES:
-            answer, body = Frame.LEASE_TIMES_OK, lessor.times(payload, ONE.size, now)
+            kind, body = Frame.KEPT, kept
+        elif request.kind == Frame.LEASE_TIMES:
+            kind, body = Frame.LEASE_TIMES_OK, lessor.times(payload, ONE.size, now)
         else:
-            answer, body = Frame.LEASE_IDS_OK, lessor.clock.ids()
-        self.route.answer(ask.peer, answer, head, body)
+            kind, body = Frame.LEASE_IDS_OK, lessor.clock.ids()
+        self.asks.respond(request, kind, head, body)
         return True
 
     def _propose(self, work: Work) -> None:
@@ -273,26 +255,26 @@ class LeaseKeeper:
         self.proposed[id(work.batch)] = work
 
     def proposed_to_log(self, batches: list[bytes]) -> None:
-        """These are in the log: what they were for is under way."""
+        """Stop tracking batches that have been appended to the log."""
         for batch in batches:
             self.proposed.pop(id(batch), None)
 
     def refused(self, batch: bytes) -> None:
-        """The log did not take it: what it was for is due again."""
+        """Make the work of a refused batch due again."""
         work = self.proposed.pop(id(batch), None)
         if work is not None:
             self.lessor.not_proposed(work)
 
-    def _count(self) -> None:
+    def _publish_counts(self) -> None:
         words, lessor = self.words, self.lessor
-        words.set(LEASE_COUNT, lessor.clock.count)
-        words.set(LEASES_GRANTED, lessor.granted)
-        words.set(LEASES_REVOKED, lessor.revoked)
-        words.set(LEASES_RENEWED, lessor.clock.renewed)
-        words.set(LEASES_EXPIRED, lessor.expired)
+        words.set(slots.LEASE_COUNT, lessor.clock.count)
+        words.set(slots.LEASES_GRANTED, lessor.granted)
+        words.set(slots.LEASES_REVOKED, lessor.revoked)
+        words.set(slots.LEASES_RENEWED, lessor.clock.renewed)
+        words.set(slots.LEASES_EXPIRED, lessor.expired)
 
     def stop(self) -> int:
-        """An orderly end: what time each lease has left is proposed. How many batches that is."""
+        """Propose each lease's remaining time before shutdown. Return the number of batches."""
         if self.term and self.lessor.loaded:
             for work in self.lessor.last_words(self.loop.clock_us()):
                 self._propose(work)

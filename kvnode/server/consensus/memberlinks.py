@@ -1,42 +1,56 @@
-"""The other members as consensus sees them: their sockets, who was heard from, who is ill.
+"""Connections to the other members, and the dispatch of their frames to registered handlers.
 
-Role: owns the peer sockets (net/peernet), which exist once the cluster has more than one member,
-and hands each frame to the helper that registered for its kind.
-Callers: server/consensus/consensus and its helpers.
+The peer sockets (net/peernet) are created only when the cluster gets a second member.
 """
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeVar
 
 from kvnode._core.net.peerlinks import deliver
-from kvnode.net.peers import PeerFrame
+from kvnode.base.errors import DecodeError
+from kvnode.base.ids import MemberID
+from kvnode.net.peers import Incoming, PeerFrame
 from kvnode.server.loop import Loop
 
 if TYPE_CHECKING:
     from kvnode.net.peernet import PeerNet
-    from kvnode.net.peers import Incoming
 
 PING_SECONDS = 1.0
+Handler = Callable[[Incoming], None]
+T = TypeVar("T")
+
+
+def decoding(decode: Callable[[bytes], T], handle: Callable[[int, T], None]) -> Handler:
+    """Return a handler that calls `handle(sender, decoded payload)` and logs malformed frames."""
+
+    def handler(frame: Incoming) -> None:
+        try:
+            decoded = decode(frame.payload)
+        except DecodeError as error:
+            logging.getLogger("consensus").warning(str(error))
+        else:
+            handle(frame.sender, decoded)
+
+    return handler
 
 
 class MemberLinks:
-    """At rest with one member."""
-
     def __init__(
-        self, loop: Loop, make_net: Callable[[], PeerNet], on_gone: Callable[[int], None]
+        self, loop: Loop, make_net: Callable[[], PeerNet], on_gone: Callable[[MemberID], None]
     ) -> None:
         self.loop = loop
         self.make_net = make_net
         self.on_gone = on_gone
         self.net: PeerNet | None = None
-        self.handlers: dict[int, Callable[[Incoming], None]] = {}    # by PeerFrame
-        self.heard: dict[int, float] = {}       # when, on the loop's clock
-        self.ill: set[int] = set()              # who told lately that it is in quarantine
+        self.handlers: dict[int, Handler] = {}  # by PeerFrame
+        self.last_seen: dict[int, float] = {}   # the loop's time of each member's latest frame
+        self.quarantined: set[int] = set()      # according to their recent reports
 
     def set_members(self, urls: Mapping[int, Sequence[str]]) -> None:
-        """Peer URLs of all members by id; the port is bound with the second one."""
+        """Set the peer URLs of all members. The peer port is bound once there are two."""
         if self.net is None:
             if len(urls) < 2:
                 return
@@ -48,27 +62,27 @@ class MemberLinks:
         self.net.set_members(urls)
 
     def ping(self) -> None:
-        """Measures the way to each member."""
+        """Measure the round-trip time to each member."""
         if self.net is not None:
             self.net.ping()
 
     def send(self, member: int, kind: int, payload: bytes, urgent: bool = False) -> bool:
-        """One frame; False: it is lost. `urgent`: small, and must not wait for entries."""
+        """Send a frame; return False if it is dropped. Small `urgent` frames overtake entries."""
         return self.net is not None and self.net.send(member, kind, payload, urgent=urgent)
 
     def receive(self) -> None:
-        """Frames that have come, and members whose process has ended."""
+        """Dispatch the received frames, and report the members that have exited."""
         assert self.net is not None
-        deliver(self.net.receive(), self.heard, self.loop.now, self.handlers)
+        deliver(self.net.receive(), self.last_seen, self.loop.now, self.handlers)
         while self.net.gone:
-            self.on_gone(self.net.gone.pop())
+            self.on_gone(MemberID(self.net.gone.pop()))
 
-    def heard_within(self, member: int, seconds: float) -> bool:
-        """Whether a member was heard from so lately."""
-        return self.loop.now - self.heard.get(member, 0.0) < seconds
+    def seen_within(self, member: int, seconds: float) -> bool:
+        """Return whether a frame from `member` has arrived in the last `seconds`."""
+        return self.loop.now - self.last_seen.get(member, 0.0) < seconds
 
     def close(self) -> None:
-        """Lets go of the peer port."""
+        """Release the peer port."""
         if self.net is not None:
             self.loop.remove(self.net.fileno())
             self.net.close()

@@ -1,24 +1,22 @@
-"""Changes of members, at the leader and on their way to it.
+"""Membership changes: forwards requests to the leader, which checks and proposes them in turn.
 
-Role: keeps the members' table as the applier tells it, and with it the peer sockets; takes
-requests for changes (CHANGE_MEMBER) from gateways, passes them on to the leader, and there checks
-and proposes them one after another; makes voters of learners that have caught up; publishes what
-this member says of itself; ends this process when the member was removed.
-Caller: server/consensus/consensus, in its one thread.
+This module also keeps the peer sockets in line with the member table, promotes learners that have
+caught up, publishes this member's attributes, and stops the process if this member is removed.
 
-A request's way: gateway -> its consensus -> (MEMBER_ASK) the leader's consensus -> a change of
-configuration in the log -> committed, applied by the leader -> the answer, with the index that the
-gateway's own member must have applied before it says so. Nothing is asked twice: when the leader
-changes in between, the answer is LEADER_CHANGED, and whether the change was made is seen in the
-table.
+    gateway: CHANGE_MEMBER -> its consensus: MEMBER_ASK -> the leader's consensus -> a configuration
+    change in the log -> committed, and applied on the leader -> the response
+
+The response names the index that the gateway's member must apply before it replies to the client.
+A request is never resent. If the leader changes meanwhile, the response is LEADER_CHANGED, and the
+member table shows whether the change was made.
 
 Invariants:
-  1. A request is judged by a table that holds every change before it: while one is not applied
-     here, the next waits.
-  2. A member that is added is a learner first and costs no quorum, unless --auto-promote is off.
-     A learner that was asked for stays one until it is promoted by request.
-  3. Each question of a gateway is answered at most once; a gateway gives up by itself.
-  4. A change that could lose the quorum is refused (--strict-reconfig-check), with etcd's words.
+  1. A request is checked against a table that contains all earlier changes. It waits until they
+     have been applied here.
+  2. A new member starts as a learner and so can't endanger the quorum, unless --auto-promote is
+     off. A member that was explicitly added as a learner is promoted only on request.
+  3. Each request gets at most one response. The gateway has its own timeout.
+  4. A change that could lose the quorum is refused with etcd's error (--strict-reconfig-check).
 """
 
 from __future__ import annotations
@@ -26,8 +24,8 @@ from __future__ import annotations
 import logging
 from collections import deque
 from collections.abc import Callable
+from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING
 
 from kvnode._core.shared import meters
 from kvnode.base import versions
@@ -39,65 +37,54 @@ from kvnode.base.ports import reachable_zmq_urls
 from kvnode.net.frames import ONE, QUAD, THREE, Frame
 from kvnode.net.link import Endpoint, Peer
 from kvnode.net.members import Member, MemberOp, decode_members, encode_members
-from kvnode.net.peers import PeerFrame, later_start
+from kvnode.net.peers import Incoming, PeerFrame, later_start
 from kvnode.net.senders import WAS_REMOVED
-from kvnode.raft import (
-    Change,
-    ChangeType,
-    ConfigurationChange,
-    ConfigurationRefusedError,
-    LearnerNotReadyError,
-    Node,
-    ProposalRefusedError,
-    Role,
-)
-from kvnode.raft.configuration import apply_change
+from kvnode.raft.configuration import Change, ChangeType, ConfigurationChange, apply_change
+from kvnode.raft.errors import ConfigurationRefusedError, LearnerNotReadyError, ProposalRefusedError
+from kvnode.raft.node import Node
+from kvnode.raft.types import Role
 from kvnode.server.consensus.memberlinks import MemberLinks
+from kvnode.server.loop import Loop
 from kvnode.server.process import EXIT_FATAL, EXIT_REMOVED, Start
 from kvnode.state.members import MemberTable
 
-if TYPE_CHECKING:
-    from kvnode.net.peers import Incoming
-    from kvnode.server.loop import Loop
-
 log = logging.getLogger("consensus")
 
-ASK_SECONDS = 10.0          # a question older than this is forgotten: its gateway has given up
-AGAIN_SECONDS = 2.0         # what this member says of itself is said again
+REQUEST_SECONDS = 10.0      # older requests are dropped, because their gateway has timed out
+PUBLISH_SECONDS = 2.0       # between attempts to publish this member's attributes
 PROMOTE_SECONDS = 0.2
 FIRST = 1                   # index of the founders' first entry
-JOINING_LAG_MAX = 64        # entries that a learner may lack when it becomes a voter by itself
-GOODBYE_SECONDS = 1.0       # a removed member's last messages leave
-LATE_SECONDS = 1.0          # a leader that is no more may still answer what it committed
-
-Reply = Callable[[int, int, int], None]
-"""reply(code, index, member id)"""
+JOINING_LAG_MAX = 64        # entries that a learner may lack when it is promoted automatically
+GOODBYE_SECONDS = 1.0       # time for a removed member to send its last messages
+LATE_SECONDS = 1.0          # time for a former leader to respond to changes that it committed
 
 
-class Ask:
-    """One question."""
+@dataclass(slots=True)
+class MemberRequest:
+    op: int
+    member: int
+    since: float
+    row: Member | None = None
+    send: Callable[[bytes], object] | None = None   # None for this member's own requests
+    token: int = 0          # identifies the request to its sender
+    sent_to: int = 0
+    lost: float = 0.0       # when `sent_to` stopped being the leader
 
-    __slots__ = ("lost", "member", "op", "reply", "row", "sent_to", "since")
-
-    def __init__(
-        self, op: int, member: int, row: Member | None, reply: Reply, since: float
-    ) -> None:
-        self.op = op
-        self.member = member
-        self.row = row
-        self.reply = reply
-        self.since = since
-        self.sent_to = 0
-        self.lost = 0.0         # when another led than it was sent to
+    def reply(self, code: int, index: int = 0, member: int = 0) -> None:
+        if self.send is not None:
+            self.send(QUAD.pack(self.token, code, index, member))
 
 
 def founders(start: Start) -> MemberTable:
-    """Who the cluster began with, or whom this member found when it joined."""
+    """Return the cluster's initial members, or the members that this one found when it joined."""
     return MemberTable.of(Member(*founder) for founder in start.founders)
 
 
 def first_table(start: Start) -> bytes:
-    """What the founders' first entry says of them: the same on all. One alone says it all."""
+    """Encode the members for entry 1, which must be identical on all founders.
+
+    Only a single founder can therefore include its own attributes.
+    """
     members = list(founders(start).members.values())
     if len(members) == 1:
         members = [members[0]._replace(
@@ -108,19 +95,16 @@ def first_table(start: Start) -> bytes:
 
 
 def zmq_urls(start: Start, own: Member) -> tuple[str, ...]:
-    """Where this member's native listeners are reached from the others' machines."""
+    """Return the URLs at which other machines reach this member's native listeners."""
     return reachable_zmq_urls(start.listeners, own.peer_urls, start.config.advertise_client_urls)
 
 
 class Membership:
-    """Consensus' side."""
-
     def __init__(
         self, start: Start, loop: Loop, node: Node, server: Endpoint, gateways: list[Peer],
         members: MemberLinks, end: Callable[[int], None],
     ) -> None:
-        """gateways: those that are there, as consensus keeps them. end: ends this process for good
-        with an exit status."""
+        """`gateways` is kept up to date by the caller. `end(status)` exits the process."""
         self.start = start
         self.loop = loop
         self.node = node
@@ -130,322 +114,294 @@ class Membership:
         self.end_process = end
         self.table = founders(start)
         self.table_index = 0
-        self.checked_index = 0      # of the table that says of this member what it should
-        self.starts: dict[int, int] = {}            # as `Senders.starts`
-        self.asks: deque[Ask] = deque()
-        self.in_log: dict[int, Ask] = {}            # by index, of this term
+        self.checked_index = 0      # the last table_index with this member's current attributes
+        self.starts: dict[int, int] = {}            # see `Senders.starts`
+        self.asks: deque[MemberRequest] = deque()
+        self.in_log: dict[int, MemberRequest] = {}  # proposed in this term, by index
         self.term = 0
-        self.sent: dict[int, Ask] = {}              # by number, at the leader
+        self.sent: dict[int, MemberRequest] = {}    # forwarded to the leader, by number
         self.numbers = 0
-        self.moving: tuple[int, float, Reply] | None = None
-        self.patience = 2 * start.config.election_timeout / 1000
+        self.moving: MemberRequest | None = None    # the leadership transfer in progress
+        self.timeout = 2 * start.config.election_timeout / 1000
         self.promote_at = self.publish_at = 0.0
         self.ending = ""
         handlers = members.handlers
-        handlers[PeerFrame.MEMBER_ASK] = self.on_member_ask
-        handlers[PeerFrame.MEMBER_ANSWER] = self.on_member_answer
-        handlers[PeerFrame.ASK_CLUSTER] = self.on_ask_cluster
-        handlers[PeerFrame.REMOVED] = partial(self.on_banished, EXIT_REMOVED)
-        handlers[PeerFrame.OLD_COPY] = partial(self.on_banished, EXIT_FATAL)
+        handlers[PeerFrame.MEMBER_ASK] = self.on_forwarded
+        handlers[PeerFrame.MEMBER_ANSWER] = self.on_response
+        handlers[PeerFrame.ASK_CLUSTER] = self.on_cluster_request
+        handlers[PeerFrame.REMOVED] = partial(self.on_rejected, EXIT_REMOVED)
+        handlers[PeerFrame.OLD_COPY] = partial(self.on_rejected, EXIT_FATAL)
 
     # --- the table ------------------------------------------------------------------------------
 
     def on_table(self, payload: bytes) -> None:
-        """MEMBERS of the applier."""
+        """Handle the applier's MEMBERS frame, and answer the requests that it has applied."""
         (index,) = ONE.unpack_from(payload)
-        data = payload[ONE.size :]
-        if data:
+        if data := payload[ONE.size :]:
             known, self.table = self.table.format, MemberTable.decode(data)
             if self.table.format > versions.FORMAT:
-                raise NewerFormatError("what this cluster's members write", self.table.format,
-                                       versions.FORMAT)
+                raise NewerFormatError("this cluster's data", self.table.format, versions.FORMAT)
             if self.table.format > known:
                 log.info(f"all members read format {self.table.format}: it is written from now on")
         self.table_index = index
         self.connect()
         for peer in self.gateways:
-            self.tell(peer)
+            self.send_table(peer)
         for at in [at for at in self.in_log if at <= index]:
-            ask = self.in_log.pop(at)
-            if ask.op == MemberOp.PROMOTE:
+            request = self.in_log.pop(at)
+            if request.op == MemberOp.PROMOTE:
                 meters.add(meters.SLOT["promoted"])
-            ask.reply(Code.OK, at, ask.member)
+            request.reply(Code.OK, at, request.member)
         if self.start.member in self.table.removed:
             self.end(WAS_REMOVED)
 
     def connect(self) -> None:
-        """The peer sockets, as the table says."""
+        """Update the peer sockets to match the table."""
         table = self.table.members
-        # Who leaves by a joint change votes until its end, though the table has it no more.
+        # A member that a joint change removes from the table votes until the joint phase ends.
         voting = {*self.node.configuration.members()}
         self.starts = {member: starts for member, starts in self.starts.items() if member in voting}
         self.starts |= {m.id: m.starts for m in table.values()}
         self.members.set_members({m.id: m.peer_urls for m in table.values()})
         if self.members.net is not None:
-            self.members.net.set_known(
-                self.table.removed - voting, self.starts, self.table.format)
+            self.members.net.set_known(self.table.removed - voting, self.starts, self.table.format)
 
-    def tell(self, peer: Peer) -> None:
-        """MEMBERS to a gateway."""
+    def send_table(self, peer: Peer) -> None:
         self.server.send(peer, Frame.MEMBERS, ONE.pack(self.table_index) + self.table.encode())
 
-    def on_ask_cluster(self, frame: Incoming) -> None:
-        """Somebody who wants to join, or whose directory is empty, asks who is here.
+    def on_cluster_request(self, frame: Incoming) -> None:
+        """Send the table to a node that wants to join or has an empty data directory.
 
-        Not answered before this member knows more than its flags say, unless its log is new, too.
+        A table that comes only from the flags may be outdated, so it is sent only by a new cluster.
         """
         net = self.members.net
         if net is not None and (self.table_index or self.node.log.last_index <= FIRST):
             net.answer(frame, PeerFrame.CLUSTER, self.table.encode())
 
-    def on_banished(self, status: int, frame: Incoming) -> None:
-        """Another member says that this one is no part of the cluster."""
+    def on_rejected(self, status: int, frame: Incoming) -> None:
+        """Stop, because another member reports that this one no longer belongs to the cluster."""
         self.end(frame.payload[:300].decode(errors="replace"), status)
 
     def end(self, why: str, status: int = EXIT_REMOVED) -> None:
-        """Ends the process for good, after what it has still to say."""
+        """Exit for good, after a delay in which the last messages are sent."""
         if self.ending:
             return
         self.ending = why
-        log.error(f"{why}: it stops. Its data directory is of no more use here: remove it, and "
-                  "add the member anew (`kvnode member add`) if it shall come back")
+        log.error(f"{why}: it stops. Its data directory can't be used any more. To rejoin, remove "
+                  "the directory and add the member again (`kvnode member add`)")
         self.loop.after(GOODBYE_SECONDS, partial(self.end_process, status))
 
-    # --- questions ------------------------------------------------------------------------------
+    # --- requests -------------------------------------------------------------------------------
 
     def on_change(self, peer: Peer, payload: bytes) -> None:
-        """CHANGE_MEMBER of a gateway."""
-        token, op, member = THREE.unpack_from(payload)
+        """Handle a gateway's CHANGE_MEMBER frame."""
+        self.enqueue(payload, partial(self.server.send, peer, Frame.MEMBER_CHANGED))
 
-        def reply(code: int, index: int, member: int) -> None:
-            self.server.send(peer, Frame.MEMBER_CHANGED, QUAD.pack(token, code, index, member))
+    def on_forwarded(self, frame: Incoming) -> None:
+        """Handle another member's request. Only the leader accepts it."""
+        send = partial(self.members.send, frame.sender, PeerFrame.MEMBER_ANSWER, urgent=True)
+        if self.leads():
+            self.enqueue(frame.payload, send)
+        else:
+            send(QUAD.pack(*ONE.unpack_from(frame.payload), Code.LEADER_CHANGED, 0, 0))
 
-        self.ask(op, member, payload[THREE.size :], reply)
-
-    def on_member_ask(self, frame: Incoming) -> None:
-        """Another member's question; answered while this one leads."""
-        number, op, member = THREE.unpack_from(frame.payload)
-
-        def reply(code: int, index: int, member: int) -> None:
-            self.members.send(
-                frame.sender, PeerFrame.MEMBER_ANSWER, QUAD.pack(number, code, index, member),
-                urgent=True,
-            )
-
-        if not self.leads():
-            reply(Code.LEADER_CHANGED, 0, 0)
-            return
-        self.ask(op, member, frame.payload[THREE.size :], reply)
-
-    def on_member_answer(self, frame: Incoming) -> None:
-        """The leader's answer to a question that was passed on."""
+    def on_response(self, frame: Incoming) -> None:
+        """Pass on the leader's response to a forwarded request."""
         number, code, index, member = QUAD.unpack(frame.payload)
-        ask = self.sent.pop(number, None)
-        if ask is not None:
-            ask.reply(code, index, member)
+        if request := self.sent.pop(number, None):
+            request.reply(code, index, member)
 
-    def ask(self, op: int, member: int, data: bytes, reply: Reply) -> None:
-        """Queues a question."""
+    def enqueue(self, payload: bytes, send: Callable[[bytes], object]) -> None:
+        token, op, member = THREE.unpack_from(payload)
+        request = MemberRequest(op, member, self.loop.now, send=send, token=token)
         try:
-            rows = decode_members(data)
+            request.row = next(iter(decode_members(payload[THREE.size :])), None)
+            self.asks.append(request)
         except DecodeError:
-            reply(Code.MALFORMED, 0, 0)
-            return
-        self.asks.append(Ask(op, member, rows[0] if rows else None, reply, self.loop.now))
+            request.reply(Code.MALFORMED)
 
     def leads(self) -> bool:
         return self.node.role == Role.LEADER
 
     def on_role(self) -> None:
-        """Leader or term have changed: what was under way is not known here any more."""
+        """Resolve the requests that a change of leader or term has completed or put in doubt."""
         node = self.node
-        if self.moving is not None and node.leader == self.moving[0]:
-            self.moving[2](Code.OK, 0, node.leader)
+        if self.moving is not None and node.leader == self.moving.member:
+            self.moving.reply(Code.OK, 0, node.leader)
             self.moving = None
         if not self.leads() or node.term != self.term:
             self.term = node.term if self.leads() else 0
-            # What this leader committed is answered when it is applied: its own removal, too.
+            # Committed changes, even this leader's own removal, are answered once they are applied.
             for at in [at for at in self.in_log if at > node.log.committed]:
-                self.in_log.pop(at).reply(Code.LEADER_CHANGED, 0, 0)
-        for ask in self.sent.values():
-            if ask.sent_to != node.leader:
-                ask.lost = ask.lost or self.loop.now
+                self.in_log.pop(at).reply(Code.LEADER_CHANGED)
+        for request in self.sent.values():
+            if request.sent_to != node.leader:
+                request.lost = request.lost or self.loop.now
 
     def turn(self) -> None:
-        """The end of a turn with questions."""
-        node = self.node
-        while self.asks:
-            ask = self.asks[0]
-            if self.loop.now - ask.since > ASK_SECONDS:
-                self.asks.popleft()
-                continue
-            if ask.op == MemberOp.MOVE_LEADER:
-                self.asks.popleft()
-                self.move_leader(ask)
-                continue
-            if not self.leads():
-                if not node.leader or not self.pass_on(ask, node.leader):
-                    return
-                self.asks.popleft()
-                continue
-            if (
-                node.pending_configuration_index > node.log.committed
-                or node.configuration_index > self.table_index
-                or self.in_log
-            ):
-                return   # invariant 1
-            code = self.judge(ask)
-            if code is None:
-                return
+        """Process the queued requests in order, until one has to wait."""
+        while self.asks and self.process(self.asks[0]):
             self.asks.popleft()
-            if code != Code.OK:
-                if ask.op == MemberOp.PROMOTE and code in meters.PROMOTE_REFUSALS:
-                    why = meters.PROMOTE_REFUSALS.index(code)
-                    meters.add(meters.SLOT["not_promoted"] + why)
-                ask.reply(code, 0, 0)
 
-    def pass_on(self, ask: Ask, leader: int) -> bool:
-        """Sends a question to the leader."""
+    def process(self, request: MemberRequest) -> bool:
+        """Drop, forward, propose or refuse a request. Return False if it has to wait."""
+        node = self.node
+        if self.loop.now - request.since > REQUEST_SECONDS:
+            return True
+        if request.op == MemberOp.MOVE_LEADER:
+            self.move_leader(request)
+            return True
+        if not self.leads():
+            return bool(node.leader) and self.forward(request, node.leader)
+        uncommitted = node.pending_configuration_index > node.log.committed
+        if uncommitted or node.configuration_index > self.table_index or self.in_log:
+            return False   # invariant 1
+        code = self.try_change(request)
+        if code is not None and code != Code.OK:
+            if request.op == MemberOp.PROMOTE and code in meters.PROMOTE_REFUSALS:
+                meters.add(meters.SLOT["not_promoted"] + meters.PROMOTE_REFUSALS.index(code))
+            request.reply(code)
+        return code is not None
+
+    def forward(self, request: MemberRequest, leader: int) -> bool:
+        """Send a request to the leader, and return whether it was sent."""
         self.numbers += 1
-        rows = encode_members([ask.row]) if ask.row is not None else b""
-        if not self.members.send(
-            leader, PeerFrame.MEMBER_ASK, THREE.pack(self.numbers, ask.op, ask.member) + rows,
-            urgent=True,
-        ):
+        head = THREE.pack(self.numbers, request.op, request.member)
+        rows = encode_members([request.row]) if request.row is not None else b""
+        if not self.members.send(leader, PeerFrame.MEMBER_ASK, head + rows, urgent=True):
             return False
-        ask.sent_to = leader
-        self.sent[self.numbers] = ask
+        request.sent_to = leader
+        self.sent[self.numbers] = request
         return True
 
-    def move_leader(self, ask: Ask) -> None:
-        """Only the leader itself is asked, as etcd's."""
+    def move_leader(self, request: MemberRequest) -> None:
+        """Start a leadership transfer. As in etcd, only the leader itself accepts this request."""
         node = self.node
         if not self.leads():
-            ask.reply(Code.NOT_LEADER, 0, 0)
-        elif ask.member not in node.configuration.voters:
-            ask.reply(Code.BAD_TRANSFEREE, 0, 0)
-        elif ask.member == node.id:
-            ask.reply(Code.OK, 0, node.id)
+            request.reply(Code.NOT_LEADER)
+        elif request.member not in node.configuration.voters:
+            request.reply(Code.BAD_TRANSFEREE)
+        elif request.member == node.id:
+            request.reply(Code.OK, 0, node.id)
         elif self.moving is not None:
-            ask.reply(Code.TRANSFER_TIMEOUT, 0, 0)
+            request.reply(Code.TRANSFER_TIMEOUT)
         else:
-            self.moving = (ask.member, self.loop.now + self.patience, ask.reply)
-            node.transfer_leadership(MemberID(ask.member))
+            self.moving, request.since = request, self.loop.now
+            node.transfer_leadership(MemberID(request.member))
 
-    # --- at the leader --------------------------------------------------------------------------
+    # --- on the leader --------------------------------------------------------------------------
 
-    def judge(self, ask: Ask) -> Code | None:
-        """Proposes what is asked for; OK: it is in the log, None: not now, else why not."""
-        op, number, row = ask.op, ask.member, ask.row
+    def try_change(self, request: MemberRequest) -> Code | None:
+        """Check and propose a change. Return OK once appended, None to retry, or an error code."""
+        op, number, row = request.op, request.member, request.row
         known = self.table.members.get(number)
         if op == MemberOp.ADD:
             assert row is not None
-            return self.judge_add(ask, row)
+            return self.try_add(request, row)
         if known is None:
             return Code.MEMBER_NOT_FOUND
         if op == MemberOp.REMOVE:
-            code = self.may_remove(known, ask.since)
-            return self.propose(ask, ChangeType.REMOVE, None) if code == Code.OK else code
+            code = self.may_remove(known, request.since)
+            return self.propose(request, ChangeType.REMOVE, None) if code == Code.OK else code
         if op == MemberOp.PROMOTE:
             if not known.learner:
                 return Code.MEMBER_NOT_LEARNER
-            return self.propose(ask, ChangeType.PROMOTE, None)
+            return self.propose(request, ChangeType.PROMOTE, None)
         assert row is not None
         if op == MemberOp.DOWNGRADE:
-            return self.propose(ask, ChangeType.UPDATE, None, row.name)
+            return self.propose(request, ChangeType.UPDATE, None, row.name)
         if op == MemberOp.UPDATE:
             if self.table.holder_of(row.peer_urls, but=number) is not None:
                 return Code.PEER_URL_EXIST
-            return self.propose(ask, ChangeType.UPDATE, known._replace(peer_urls=row.peer_urls))
+            return self.propose(request, ChangeType.UPDATE, known._replace(peer_urls=row.peer_urls))
         return self.propose(
-            ask, ChangeType.UPDATE,
+            request, ChangeType.UPDATE,
             known._replace(name=row.name, client_urls=row.client_urls, zmq_urls=row.zmq_urls,
                            starts=later_start(row.starts, known.starts), format=row.format,
                            backup=row.backup),
         )
 
-    def judge_add(self, ask: Ask, row: Member) -> Code | None:
-        """A new member."""
+    def try_add(self, request: MemberRequest, row: Member) -> Code | None:
+        """Check and propose the addition of a member. The result is as for `try_change`."""
         config, table = self.start.config, self.table
-        if ask.member in table.members or ask.member in table.removed:
+        if request.member in table.members or request.member in table.removed:
             return Code.MEMBER_EXIST
         if table.holder_of(row.peer_urls) is not None:
             return Code.PEER_URL_EXIST
-        by_itself = not row.learner and config.auto_promote
-        learners = [m for m in table.members.values() if m.learner and m.promote == by_itself]
-        if row.learner and len(learners) >= config.max_learners:
+        auto_promote = not row.learner and config.auto_promote
+        learners = [m for m in table.members.values() if m.learner and m.promote == auto_promote]
+        limit = LEARNERS_JOINING_MAX if auto_promote else config.max_learners
+        if (row.learner or auto_promote) and len(learners) >= limit:
             return Code.TOO_MANY_LEARNERS
-        if by_itself and len(learners) >= LEARNERS_JOINING_MAX:
-            return Code.TOO_MANY_LEARNERS
-        if not row.learner and not by_itself and config.strict_reconfig_check:
+        if not row.learner and not auto_promote and config.strict_reconfig_check:
             started = len([m for m in table.voters() if m.name])
-            # As etcd: a cluster of one started member may always grow.
+            # As in etcd, a cluster with one started member may always grow.
             if started != 1 and started < (len(table.voters()) + 1) // 2 + 1:
                 return Code.NOT_ENOUGH_STARTED
         if self.members.net is None:
             own = {m.id: m.peer_urls for m in table.members.values()}
             try:
-                self.members.set_members({**own, ask.member: row.peer_urls})
+                self.members.set_members({**own, request.member: row.peer_urls})
             except ConfigError as error:
                 log.error(f"no member can be added: {error}")
                 return Code.UNHEALTHY
-        kind = ChangeType.ADD_LEARNER if row.learner or by_itself else ChangeType.ADD_VOTER
-        return self.propose(ask, kind, row._replace(id=ask.member, promote=by_itself))
+        kind = ChangeType.ADD_LEARNER if row.learner or auto_promote else ChangeType.ADD_VOTER
+        return self.propose(request, kind, row._replace(id=request.member, promote=auto_promote))
 
     def may_remove(self, member: Member, since: float) -> Code | None:
-        """Whether the others can do without it: enough of them were heard from after `since`.
-        None: that is not known yet."""
-        voters = self.table.voters()
+        """Check that a quorum of the remaining voters has responded after `since`.
+
+        Return None if it is too early to tell.
+        """
         if member.learner or not self.start.config.strict_reconfig_check:
             return Code.OK
-        started = len([m for m in voters if m.name and m is not member])
-        if started < (len(voters) - 1) // 2 + 1:
+        rest = [m for m in self.table.voters() if m is not member]
+        quorum = len(rest) // 2 + 1
+        if len([m for m in rest if m.name]) < quorum:
             return Code.NOT_ENOUGH_STARTED
-        heard = [
-            m for m in voters
-            if m is not member
-            and (m.id == self.start.member or self.members.heard.get(m.id, 0.0) > since)
-        ]
-        if len(heard) > (len(voters) - 1) // 2 or not self.active(member.id):
+        seen = self.members.last_seen
+        alive = [m for m in rest if m.id == self.start.member or seen.get(m.id, 0.0) > since]
+        if len(alive) >= quorum or not self.active(member.id):
             return Code.OK
-        return Code.UNHEALTHY if self.loop.now - since > self.patience else None
+        return Code.UNHEALTHY if self.loop.now - since > self.timeout else None
 
     def active(self, member: int) -> bool:
-        """Whether the leader heard of a member within two election timeouts."""
-        return member == self.start.member or self.members.heard_within(member, self.patience)
+        """Return whether a member has responded within two election timeouts."""
+        return member == self.start.member or self.members.seen_within(member, self.timeout)
 
     def propose(
-        self, ask: Ask, kind: ChangeType, row: Member | None, downgrade: str | None = None
+        self, request: MemberRequest, kind: ChangeType, row: Member | None,
+        downgrade: str | None = None,
     ) -> Code | None:
-        """One change; None: Raft does not take it now."""
+        """Propose one change. Return None if Raft can't accept it yet."""
         node = self.node
         context = encode_members([] if row is None else [row], downgrade=downgrade)
-        change = Change(kind, MemberID(ask.member))
+        change = Change(kind, MemberID(request.member))
         try:
             apply_change(node.configuration, ConfigurationChange((change,)))
         except ConfigurationRefusedError as error:
-            log.warning(f"a change of members is refused: {error}")
+            log.warning(f"a membership change was refused: {error}")
             return Code.NOT_ENOUGH_STARTED
         try:
             index, _ = node.propose_configuration((change,), context)
         except LearnerNotReadyError:
-            # Raft forgets at each election timeout whom it heard from, and hears again soon.
+            # Raft clears `recent_active` at every election timeout, so the refusal may be brief.
             lag = node.log.last_index - node.progress[change.member].match
             known = node.progress[change.member].match and lag <= node.config.learner_lag_max
-            return None if known and self.active(ask.member) else Code.LEARNER_NOT_READY
+            return None if known and self.active(request.member) else Code.LEARNER_NOT_READY
         except ProposalRefusedError as error:
-            log.debug(f"a change of members waits: {error}")
+            log.debug(f"a membership change has to wait: {error}")
             return None
-        self.in_log[index] = ask
+        self.in_log[index] = request
         return Code.OK
 
     # --- time -----------------------------------------------------------------------------------
 
     def on_tick(self) -> None:
-        """What this member does by itself."""
+        """Check timeouts, promote learners, and publish this member's attributes."""
         node, now = self.node, self.loop.now
-        if self.moving is not None and now > self.moving[1]:
-            self.moving[2](Code.TRANSFER_TIMEOUT, 0, 0)
+        if self.moving is not None and now > self.moving.since + self.timeout:
+            self.moving.reply(Code.TRANSFER_TIMEOUT)
             self.moving = None
         if node.removed and node.role != Role.LEADER:
             self.end(WAS_REMOVED)
@@ -453,13 +409,13 @@ class Membership:
             self.promote_at = now + PROMOTE_SECONDS
             self.promote_caught_up()
         for number in [n for n, a in self.sent.items() if a.lost and now - a.lost > LATE_SECONDS]:
-            self.sent.pop(number).reply(Code.LEADER_CHANGED, 0, 0)
+            self.sent.pop(number).reply(Code.LEADER_CHANGED)
         self.publish(now)
         if self.asks:
             self.loop.turn_within(0)
 
     def promote_caught_up(self) -> None:
-        """A learner that becomes a voter by itself, and has what the leader has committed."""
+        """Request the automatic promotion of one learner that has caught up."""
         node = self.node
         for row in self.table.members.values():
             progress = node.progress.get(MemberID(row.id))
@@ -471,11 +427,11 @@ class Membership:
             ):
                 log.info("a learner has caught up and becomes a voter",
                          extra={"fields": {"member": f"{row.id:x}", "name": row.name}})
-                self.ask(MemberOp.PROMOTE, row.id, b"", lambda *_: None)
+                self.asks.append(MemberRequest(MemberOp.PROMOTE, row.id, self.loop.now))
                 return
 
     def publish(self, now: float) -> None:
-        """Tells the cluster this member's name and URLs when the table has others."""
+        """Publish this member's name, URLs, start count and format if the table's are outdated."""
         start = self.start
         row = self.table.members.get(start.member)
         if row is None or now < self.publish_at or self.table_index == self.checked_index:
@@ -490,5 +446,5 @@ class Membership:
         if own == row:
             self.checked_index = self.table_index
             return
-        self.publish_at = now + AGAIN_SECONDS
-        self.ask(MemberOp.PUBLISH, row.id, encode_members([own]), lambda *_: None)
+        self.publish_at = now + PUBLISH_SECONDS
+        self.asks.append(MemberRequest(MemberOp.PUBLISH, row.id, now, own))

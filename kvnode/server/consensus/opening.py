@@ -1,8 +1,7 @@
-"""The beginning of a consensus process: it waits for its applier, then opens the log.
+"""Startup of the consensus process: wait for the applier, then open the log.
 
-Role: what is applied was durable, so the log is opened with the applier's word of how far it is.
-Until then frames wait; `Consensus` gets them in their order.
-Caller: server/consensus/consensus.
+Recovery needs the applied index, because the log must contain every applied entry. Frames that
+arrive earlier are queued and passed to `Consensus` in order.
 """
 
 from __future__ import annotations
@@ -18,16 +17,12 @@ from kvnode.base.errors import CorruptionError
 from kvnode.base.ids import Index, MemberID, Term
 from kvnode.net.frames import QUARANTINED, Frame, Hello, Role, decode_hello
 from kvnode.net.link import Endpoint, Message
-from kvnode.raft import (
-    Configuration,
-    HardState,
-    Node,
-    NodeConfig,
-    decode_configuration,
-    encode_configuration,
-)
+from kvnode.raft.config import NodeConfig
+from kvnode.raft.configuration import Configuration, decode_configuration, encode_configuration
+from kvnode.raft.errors import CompactedError
+from kvnode.raft.node import Node
 from kvnode.raft.pace import lease_drift_ticks
-from kvnode.server.consensus.logreader import LogReader
+from kvnode.raft.types import Entry, HardState
 from kvnode.server.consensus.membership import first_table
 from kvnode.server.loop import Loop
 from kvnode.server.process import Start
@@ -45,9 +40,34 @@ if TYPE_CHECKING:
 log = logging.getLogger("consensus")
 
 
+class LogReader:
+    """Adapts `Log` to Raft's `LogStorage`."""
+
+    def __init__(self, wal: Log) -> None:
+        self._wal = wal
+
+    @property
+    def first_index(self) -> Index:
+        return Index(self._wal.first_index)
+
+    @property
+    def last_index(self) -> Index:
+        return Index(self._wal.last_index)
+
+    def term(self, index: Index) -> Term:
+        term = self._wal.term(index)
+        if term is None:
+            raise CompactedError(f"entry {index} is no longer in the log")
+        return Term(term)
+
+    def entries(self, lo: Index, hi: Index, max_bytes: int) -> list[Entry]:
+        if lo < self._wal.first_index:
+            raise CompactedError(f"entry {lo} is no longer in the log")
+        return [Entry._make(entry) for entry in self._wal.entries(lo, hi, max_bytes)]
+
+
 class Outside:
-    """What consensus reaches outside of its process, beside its links and its clock. The simulator
-    has another one."""
+    """The disks, peer sockets and randomness that consensus uses. The simulator replaces them."""
 
     def __init__(self, start: Start) -> None:
         self.start = start
@@ -55,16 +75,16 @@ class Outside:
         self.random = random.Random(random_u64())
 
     def space(self) -> DiskSpace:
-        """Of the log's disk."""
+        """Return the monitor of free space on the log's disk."""
         return DiskSpace(self.start.layout.wal)
 
     def snapshots(self) -> SnapshotFolder:
-        """Those that travel between members."""
+        """Return the folder for snapshots that are sent or received."""
         return SnapshotFolder(Path(self.start.layout.state), self.start.cluster)
 
     def peers(self) -> PeerNet:
-        """The sockets to other members; binds the peer port."""
-        from kvnode.net.peernet import PeerNet  # libzmq: only where there are peers
+        """Create the sockets to other members, and bind the peer port."""
+        from kvnode.net.peernet import PeerNet  # load libzmq only if there are peers
         from kvnode.net.ways import Ways
 
         start = self.start
@@ -75,9 +95,9 @@ class Outside:
 
 
 def wait_for_applier(
-    loop: Loop, server: Endpoint, go_on: Callable[[Hello, list[Message]], None]
+    loop: Loop, server: Endpoint, on_connected: Callable[[Hello, list[Message]], None]
 ) -> None:
-    """Calls `go_on(the applier's HELLO, all frames that have come)` once, in the loop."""
+    """Call `on_connected(the applier's HELLO, all frames received so far)` once, from the loop."""
     waiting: list[Message] = []
 
     def receive() -> None:
@@ -87,14 +107,14 @@ def wait_for_applier(
                 hello = decode_hello(message.payload)
                 if hello.role == Role.APPLIER:
                     loop.remove(server.fileno())
-                    go_on(hello, waiting)
+                    on_connected(hello, waiting)
                     return
 
     loop.add_source(server, receive)
 
 
 def open_log(start: Start, applied: int, disk: Disk) -> Log:
-    """Opens or makes the log. `applied`: index that the map holds. CorruptionError: it can't be."""
+    """Open or create the log. Raises CorruptionError if it does not reach the `applied` index."""
     path = start.layout.wal
     segment_bytes = start.config.wal_segment_bytes
     if Log.exists(disk, path):
@@ -102,33 +122,27 @@ def open_log(start: Start, applied: int, disk: Disk) -> Log:
             disk, path, known_durable_index=applied, cluster_id=start.cluster,
             member_id=start.member, segment_bytes=segment_bytes,
         )
-    else:
-        if applied:
-            raise CorruptionError(
-                f"the map has applied {applied} entries but there is no log: mount its disk, "
-                "or restore it, or start with an empty --data-dir", path,
-            )
-        # A member that joins knows nothing until the leader tells it.
-        founders = () if start.joined else start.founders
-        configuration = Configuration(tuple(MemberID(f.id) for f in founders))
-        wal = Log.create(
-            disk, path,
-            LogState(
-                cluster_id=start.cluster, member_id=start.member,
-                configuration=encode_configuration(configuration),
-            ),
-            segment_bytes=segment_bytes,
+    elif applied:
+        raise CorruptionError(
+            f"the map has applied {applied} entries but there is no log: mount its disk, "
+            "or restore it, or start with an empty --data-dir", path,
         )
+    else:
+        # A joining member gets its first configuration from the leader.
+        voters = () if start.joined else tuple(MemberID(f.id) for f in start.founders)
+        configuration = encode_configuration(Configuration(voters))
+        state = LogState(start.cluster, start.member, configuration=configuration)
+        wal = Log.create(disk, path, state, segment_bytes=segment_bytes)
     if start.config.force_new_cluster and not is_alone(wal, start.member):
-        log.warning("--force-new-cluster: this member is the only one from here on",
+        log.warning("--force-new-cluster: this member is now the only one",
                     extra={"fields": {"index": make_alone(wal, start.member)}})
     return wal
 
 
 def make_node(start: Start, wal: Log, hello: Hello, rng: random.Random) -> Node:
-    """Raft's node over the log, for an applier that greeted so."""
+    """Create the Raft node from the log and the applier's `hello`."""
     config, state = start.config, wal.state
-    # The record of a snapshot may be durable though the applier has not switched to it.
+    # A snapshot's record may be durable although the applier has not installed it yet.
     applied = max(hello.applied_index, state.snapshot_index)
     if hello.flags & QUARANTINED:
         applied = max(applied, wal.first_index - 1)

@@ -1,29 +1,27 @@
-"""The transfer of a snapshot's file between two members, without network, disk or clock.
+"""The protocol for transferring a snapshot file, without network, disk or clock.
 
-Role: `Sender` decides which piece goes next, `Receiver` what to do with one that came. Caller:
-server/consensus/snapshots; tests drive both through a lossy network.
+The sender starts with a probe (a CHUNK without data), and the response reports how many bytes the
+receiver already has. The same probe resumes a transfer after a loss or a restart.
 
-The sender asks first (a CHUNK without bytes); the answer says how much is there. So a receiver
-that was restarted goes on where its disk stands, and a broken transfer is one that is asked anew.
-
-Sender: asks -> sends, at most `chunks_max` pieces ahead of the last answer -> COMPLETE, or FAILED
-when nothing is heard, nothing moves, or the receiver wants it no more. The file may still grow
-while it is sent. Receiver: nothing ->
-opening (what is on the disk?) -> receiving -> checking -> complete.
+Sender:   probes -> sends, with at most `chunks_max` chunks unacknowledged -> COMPLETE. The outcome
+          is FAILED if the receiver is silent, makes no progress, or declines the file. The file may
+          still be growing while it is sent.
+Receiver: idle -> opening (finds out what is on disk) -> receiving -> checking -> complete.
 
 Invariants
- 1. A piece is written only if it continues what is there and its CRC is right.
- 2. COMPLETE is said only of a file that the disk said was whole, checked and durable.
- 3. One file at a time is received. A newer one takes its place; another one at the same place or
-    an older one only when nothing came of the present one for STALE_SECONDS.
- 4. A claimed file (Raft was told of it) has its place until `release`.
+ 1. A chunk is written only if it continues the file and its CRC is right.
+ 2. COMPLETE is sent only after the file is complete, verified and durable.
+ 3. One file is received at a time. A newer file replaces it at once. Any other file replaces it
+    only after STALE_SECONDS without a chunk.
+ 4. A claimed file, which Raft knows about, is not replaced until `release` or `unclaim`.
 
-Messages may be lost, repeated or reordered. `now` is monotonic seconds.
+Messages may be lost, repeated or reordered. `now` is monotonic time in seconds.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import dataclass
 from enum import Enum
 from typing import Protocol
 
@@ -32,107 +30,97 @@ from kvnode.base.limits import SNAPSHOT_CHUNK_BYTES, SNAPSHOT_CHUNKS_MAX
 from kvnode.net.peers import Chunk, ChunkAck, ChunkState
 from kvnode.storage.snapfile import FileName
 
-RETRY_SECONDS = 1.0      # without news, what was sent counts as lost
-DEAF_SECONDS = 20.0      # without an answer
-STUCK_SECONDS = 120.0    # with answers that say nothing new
+RETRY_SECONDS = 1.0      # unacknowledged chunks count as lost after this time
+SILENCE_SECONDS = 20.0   # the timeout without any response
+STUCK_SECONDS = 120.0    # the timeout with responses but no progress
 STALE_SECONDS = 10.0
-GROWTH_SECONDS = 0.01    # until the file is looked at again
-SETBACKS_MAX = 5         # the receiver has less than it had: it was restarted, or the file is bad
+GROWTH_SECONDS = 0.01    # between checks of a growing file
+SETBACKS_MAX = 5         # how often the receiver may lose data, by a restart or a damaged file
 
 
 class Outcome(Enum):
-    """How a transfer stands."""
-
     RUNNING = 0
     COMPLETE = 1
     FAILED = 2
 
 
+@dataclass
 class Sender:
-    """One file to one member. `read(offset, size)` gives its bytes, `available()` says how many
-    are there by now (None: all); `rate` bytes a second (0: no bound). Ask `take` for pieces until
-    it gives None, after each ack and when `due_in` says."""
+    """Sends one file to one member. Call `take` after each ack and after `due_in` seconds."""
 
-    def __init__(
-        self,
-        name: FileName,
-        read: Callable[[int, int], bytes],
-        now: float,
-        rate: int = 0,
-        chunk_bytes: int = SNAPSHOT_CHUNK_BYTES,
-        chunks_max: int = SNAPSHOT_CHUNKS_MAX,
-        available: Callable[[], int] | None = None,
-    ) -> None:
-        self.name = name
+    name: FileName
+    read: Callable[[int, int], bytes]              # (offset, size)
+    started: float
+    rate: int = 0                                  # bytes per second; 0 is unlimited
+    chunk_bytes: int = SNAPSHOT_CHUNK_BYTES
+    chunks_max: int = SNAPSHOT_CHUNKS_MAX
+    available: Callable[[], int] | None = None     # the current size, if the file is still growing
+
+    def __post_init__(self) -> None:
         self.outcome = Outcome.RUNNING
-        self.have = 0                # what the receiver said last
-        self.sent_bytes = 0          # all pieces, repeated ones too
+        self.have = 0                # the bytes that the receiver has acknowledged
+        self.sent_bytes = 0          # including repeated chunks
         self.setbacks = 0
-        self._read = read
-        self._rate = rate
-        self._chunk_bytes = chunk_bytes
-        self._window = chunk_bytes * chunks_max
-        self._available = available
-        self._there = name.size if available is None else 0
-        self._grows = False          # the next piece is not there yet
-        self._asking = True
+        self._window = self.chunk_bytes * self.chunks_max
+        self._file_size = 0              # the last result of `available`
+        self._grows = False          # the next chunk has not been written yet
+        self._probing = True
         self._at = 0
-        self._begun = self._heard = self._moved = now
-        self._sent_at = now - RETRY_SECONDS
+        self._contact_at = self._progress_at = self.started
+        self._sent_at = self.started - RETRY_SECONDS
 
     def on_ack(self, ack: ChunkAck, now: float) -> None:
-        """What the receiver says."""
         if (ack.index, ack.term, ack.file) != self.name[:3] or self.outcome != Outcome.RUNNING:
             return
-        self._heard = now
+        self._contact_at = now
         if ack.state == ChunkState.COMPLETE:
             self.outcome = Outcome.COMPLETE
         elif ack.state == ChunkState.UNWANTED:
             self.outcome = Outcome.FAILED
-        elif self._asking:
+        elif self._probing:
             if ack.have != self.have:
-                self._moved = now
+                self._progress_at = now
             self.setbacks += ack.have < self.have
             if self.setbacks > SETBACKS_MAX:
                 self.outcome = Outcome.FAILED
-            self._asking = False
+            self._probing = False
             self.have = self._at = min(ack.have, self.name.size)
         elif ack.have > self.have:
             self.have = min(ack.have, self.name.size)
             self._at = max(self._at, self.have)
-            self._moved = self._sent_at = now
+            self._progress_at = self._sent_at = now
 
     def tick(self, now: float) -> None:
-        """Time passes: gives up, or asks anew."""
+        """Check the timeouts, and either fail or probe again."""
         if self.outcome != Outcome.RUNNING:
             return
-        if now - self._heard > DEAF_SECONDS or now - self._moved > STUCK_SECONDS:
+        if now - self._contact_at > SILENCE_SECONDS or now - self._progress_at > STUCK_SECONDS:
             self.outcome = Outcome.FAILED
         elif (self._at > self.have or self.have == self.name.size or self._grows) and (
             now - self._sent_at > RETRY_SECONDS
         ):
-            self._asking = True
+            self._probing = True
 
     def take(self, now: float) -> Chunk | None:
-        """The next piece to send, or None: nothing for now."""
+        """Return the next chunk or probe to send, or None if there is none now."""
         if self.outcome != Outcome.RUNNING:
             return None
         index, term, file, size = self.name
         self._grows = False
-        if self._asking:
+        if self._probing:
             if now - self._sent_at < RETRY_SECONDS:
                 return None
             self._sent_at = now
             return Chunk(index, term, file, size, 0, 0, b"")
         if self._at >= size or self._at - self.have >= self._window or self.due_in(now) > 0:
             return None
-        wanted = min(self._chunk_bytes, size - self._at)
-        if self._at + wanted > self._there and self._available is not None:
-            self._there = self._available()
-            if self._at + wanted > self._there:
+        wanted = min(self.chunk_bytes, size - self._at)
+        if self._at + wanted > self._file_size and self.available is not None:
+            self._file_size = self.available()
+            if self._at + wanted > self._file_size:
                 self._grows = True
                 return None
-        data = self._read(self._at, wanted)
+        data = self.read(self._at, wanted)
         chunk = Chunk(index, term, file, size, self._at, crc32c(data), data)
         self._at += len(data)
         self.sent_bytes += len(data)
@@ -140,31 +128,30 @@ class Sender:
         return chunk
 
     def not_sent(self, chunk: Chunk) -> None:
-        """The network did not take it."""
+        """Take back a chunk that the network did not accept."""
         if chunk.data:
             self.sent_bytes -= len(chunk.data)
             self._at = chunk.offset
 
     def due_in(self, now: float) -> float:
-        """Seconds until the rate allows a further piece, or more of the file may be there."""
+        """Return the seconds until the rate limit or a growing file may allow the next chunk."""
         due = GROWTH_SECONDS if self._grows else 0.0
-        if self._rate:
-            due = max(due, self._begun + self.sent_bytes / self._rate - now)
+        if self.rate:
+            due = max(due, self.started + self.sent_bytes / self.rate - now)
         return due
 
 
 class IncomingFiles(Protocol):
-    """The receiver's disk (storage/incoming): does one thing after another, elsewhere, and
-    tells."""
+    """The receiver's disk (storage/incoming). It works in order, in the background."""
 
     def begin(self, name: FileName) -> None:
-        """Then `on_opened`. A folder of another file is removed."""
+        """Open the file and remove any other. The result goes to `on_opened`."""
 
     def write(self, offset: int, data: bytes | memoryview) -> None:
-        """Then `on_written`."""
+        """Write a chunk. The result goes to `on_written`."""
 
     def finish(self) -> None:
-        """Then `on_finished`."""
+        """Verify and sync the file. The result goes to `on_finished`."""
 
 
 class _Phase(Enum):
@@ -174,61 +161,56 @@ class _Phase(Enum):
     COMPLETE = 3
 
 
-Answer = tuple[int, ChunkAck]
+Response = tuple[int, ChunkAck]
 
 
 class Receiver:
-    """The files that others send here, one at a time. Answers are (member, CHUNK_ACK).
+    """Receives one file at a time. Its handlers return the (member, CHUNK_ACK) pairs to send.
 
-    `wanted(index)`: whether a snapshot there would be of use.
+    `wanted(index)` returns whether a snapshot at that index would be useful.
     """
 
     def __init__(self, disk: IncomingFiles, wanted: Callable[[int], bool]) -> None:
         self.name: FileName | None = None
-        self.damaged = 0             # pieces whose CRC was wrong
-        self.sender = 0              # of the last piece
+        self.damaged = 0             # the number of chunks with a wrong CRC
+        self.sender = 0              # the member that sent the last chunk
         self._disk = disk
         self._wanted = wanted
         self._phase = _Phase.OPENING
         self._queued = 0
         self._written = 0
-        self._heard = 0.0
+        self._contact_at = 0.0
         self._claimed = False
 
     def holds(self, index: int, term: int) -> bool:
-        """Whether the snapshot is here, checked and durable."""
-        return (
-            self.name is not None
-            and self._phase == _Phase.COMPLETE
-            and self.name[:2] == (index, term)
-        )
+        """Return whether this snapshot is complete, verified and durable."""
+        complete = self._phase == _Phase.COMPLETE
+        return complete and self.name is not None and self.name[:2] == (index, term)
 
     def claim(self) -> None:
-        """Raft is told of the complete file: nothing takes its place."""
+        """Protect the complete file from being replaced while Raft handles it."""
         assert self._phase == _Phase.COMPLETE
         self._claimed = True
 
     def unclaim(self) -> None:
-        """Raft did not want it, at least not now."""
+        """Keep the file, but allow another one to replace it."""
         self._claimed = False
 
     def release(self) -> None:
-        """The claimed file was installed, or is of no use."""
+        """Forget the file, because it was installed or is useless."""
         self._claimed = False
         self.name = None
 
-    def on_chunk(self, sender: int, chunk: Chunk, now: float) -> list[Answer]:
-        """A piece, or a question."""
+    def on_chunk(self, sender: int, chunk: Chunk, now: float) -> list[Response]:
+        """Handle a chunk or a probe."""
         name = FileName(chunk.index, chunk.term, chunk.file, chunk.size)
         if name != self.name:
             if not self._may_replace(name, now):
-                return [(sender, self._say(name, 0, ChunkState.UNWANTED))]
+                return [(sender, ChunkAck(*name[:3], 0, ChunkState.UNWANTED))]
             self.name, self._phase = name, _Phase.OPENING
-            self.sender, self._heard = sender, now
             self._queued = self._written = 0
             self._disk.begin(name)
-            return []
-        self.sender, self._heard = sender, now
+        self.sender, self._contact_at = sender, now
         if self._phase == _Phase.OPENING:
             return []
         if self._phase == _Phase.RECEIVING and chunk.data and chunk.offset == self._queued:
@@ -238,12 +220,12 @@ class Receiver:
                 self._finish_if_whole()
                 return []
             self.damaged += 1
-        return self._answer()
+        return self._ack()
 
     def _may_replace(self, name: FileName, now: float) -> bool:
         if self._claimed or not self._wanted(name.index):
             return False
-        if self.name is None or now - self._heard > STALE_SECONDS:
+        if self.name is None or now - self._contact_at > STALE_SECONDS:
             return True
         return name[:2] > self.name[:2] and self._phase != _Phase.CHECKING
 
@@ -252,44 +234,39 @@ class Receiver:
             self._phase = _Phase.CHECKING
             self._disk.finish()
 
-    def _answer(self) -> list[Answer]:
+    def _ack(self) -> list[Response]:
         assert self.name is not None
-        complete = self._phase == _Phase.COMPLETE
-        state = ChunkState.COMPLETE if complete else ChunkState.WANTED
-        return [(self.sender, self._say(self.name, self._written, state))]
+        state = ChunkState.COMPLETE if self._phase == _Phase.COMPLETE else ChunkState.WANTED
+        return [(self.sender, ChunkAck(*self.name[:3], self._written, state))]
 
-    def _say(self, name: FileName, have: int, state: ChunkState) -> ChunkAck:
-        return ChunkAck(name.index, name.term, name.file, have, state)
+    # --- results from the disk; those for a file that has been replaced are ignored --------------
 
-    # --- the disk's news; those of a file that was replaced meanwhile count for nothing ----------
-
-    def on_opened(self, name: FileName, have: int, complete: bool) -> list[Answer]:
-        """How much of the file was here already."""
+    def on_opened(self, name: FileName, have: int, complete: bool) -> list[Response]:
+        """Resume after the `have` bytes that were already on disk."""
         if name != self.name or self._phase != _Phase.OPENING:
             return []
         self._queued = self._written = have
         self._phase = _Phase.COMPLETE if complete else _Phase.RECEIVING
         if not complete:
             self._finish_if_whole()
-        return self._answer()
+        return self._ack()
 
-    def on_written(self, name: FileName, have: int) -> list[Answer]:
-        """A piece is written."""
+    def on_written(self, name: FileName, have: int) -> list[Response]:
+        """Acknowledge that the first `have` bytes are written."""
         if name != self.name:
             return []
         self._written = have
-        return self._answer()
+        return self._ack()
 
-    def on_finished(self, name: FileName) -> list[Answer]:
-        """The file is whole, checked and durable."""
+    def on_finished(self, name: FileName) -> list[Response]:
+        """Acknowledge that the file is complete, verified and durable."""
         if name != self.name:
             return []
         self._phase = _Phase.COMPLETE
-        return self._answer()
+        return self._ack()
 
-    def on_broken(self, name: FileName) -> list[Answer]:
-        """The file was damaged or could not be written, and is gone. The sender asks again."""
+    def on_broken(self, name: FileName) -> list[Response]:
+        """Forget a file that was damaged or could not be written. The sender will probe again."""
         if name == self.name:
-            self.name = None
-            self._claimed = False
+            self.release()
         return []
