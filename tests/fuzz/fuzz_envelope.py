@@ -12,6 +12,7 @@ from typing import Any
 
 from kvnode._core.codec import envelope
 from kvnode.base.errors import DecodeError
+from tests.ext import codecprobe
 from tests.oracle import envelope as oracle
 
 
@@ -27,16 +28,17 @@ def fuzz(data: bytes) -> None:
         return
     body = data[1:]
     if data[0] & 1:
-        results = outcome(envelope.parse_results, body)
+        results = outcome(codecprobe.parse_results, body)
         assert results == outcome(oracle.parse_results, body)
         if results is not None:
-            assert envelope.build_results(results) == body
+            assert codecprobe.build_results(results) == body
         return
-    groups = outcome(envelope.parse_batch, body)
+    groups = outcome(codecprobe.parse_batch, body)
     assert groups == outcome(oracle.parse_batch, body)
     if groups is not None:
         assert envelope.build_batch(groups)[1:] == body[1:]     # one is of the first format
-        assert envelope.check_batch(body) == (len(groups), sum(len(g["requests"]) for g in groups))
+        requests = sum(len(g["requests"]) for g in groups)
+        assert codecprobe.check_batch(body) == (len(groups), requests)
     outcome(lambda part: envelope.merge([part, part]), body)
 
 

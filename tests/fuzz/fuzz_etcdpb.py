@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import sys
 
-from kvnode._core.codec import messages
 from kvnode.base.codes import Code, Kind
+from tests.ext import codecprobe
 from tests.oracle import etcdpb as oracle
 
 KINDS = list(Kind)
@@ -19,8 +19,8 @@ def fuzz(data: bytes) -> None:
     if not data:
         return
     kind, body = KINDS[data[0] % len(KINDS)], data[1:]
-    code, fields = messages.decode(kind, body)
-    checked = messages.check(kind, body)
+    code, fields = codecprobe.decode(kind, body)
+    checked = codecprobe.check(kind, body)
     assert code in (Code.OK, checked), (kind, body, code, checked)
     expected, expected_fields = oracle.decode(kind, body)
     # Which of two faults of one body is met first is not part of the contract.
@@ -29,8 +29,8 @@ def fuzz(data: bytes) -> None:
     else:
         assert (code, fields) == (expected, expected_fields)
         assert checked == oracle.check(kind, body)
-    messages.decode_keyvalue(body)
-    messages.keys_only(body)
+    codecprobe.decode_keyvalue(body)
+    codecprobe.keys_only(body)
 
 
 if __name__ == "__main__":

@@ -11,9 +11,9 @@ import sys
 
 from google.protobuf.message import DecodeError
 
-from kvnode._core.codec import leasepb
 from kvnode.base.codes import Kind
 from kvnode.proto import rpc_pb2 as pb
+from tests.ext import codecprobe
 
 MESSAGES = {
     Kind.LEASE_GRANT: pb.LeaseGrantRequest,
@@ -31,7 +31,7 @@ def fuzz(data: bytes) -> None:
         return
     kind, body = KINDS[data[0] % len(KINDS)], data[1:]
     try:
-        found = leasepb.parse(kind, body)
+        found = codecprobe.parse_lease(kind, body)
     except ValueError:
         found = None
     try:
@@ -46,7 +46,7 @@ def fuzz(data: bytes) -> None:
         assert found == [(point.ID, point.remaining_TTL) for point in message.checkpoints]
     elif kind == Kind.LEASE_GRANT:
         assert found == (message.ID, message.TTL, False)
-        whole = pb.LeaseGrantRequest.FromString(leasepb.complete_grant(body, 300, 2))
+        whole = pb.LeaseGrantRequest.FromString(codecprobe.complete_grant(body, 300, 2))
         assert (whole.ID or 300, max(message.TTL, 2)) == (message.ID or whole.ID, whole.TTL)
     else:
         assert found[0] == message.ID

@@ -12,10 +12,10 @@ from typing import Any
 
 from google.protobuf.message import DecodeError, Message
 
-from kvnode._core.codec import messages
 from kvnode.base.codes import Code, Kind
 from kvnode.proto import kv_pb2, kvnodepb_pb2
 from kvnode.proto import rpc_pb2 as pb
+from tests.ext import codecprobe
 
 MESSAGES: dict[Kind, type[Message]] = {
     Kind.PUT: pb.PutRequest,
@@ -35,7 +35,7 @@ KINDS = list(MESSAGES)
 
 
 def fields_of(message: Message) -> dict[str, Any]:
-    """A message as messages.decode gives it."""
+    """A message as codecprobe.decode gives it."""
     out: dict[str, Any] = {}
     for field in message.DESCRIPTOR.fields:
         value = getattr(message, field.name)
@@ -61,7 +61,7 @@ def known(kind: Kind, message: Message, fields: Any) -> tuple[Any, Any]:
 
 def compare(kind: Kind, body: bytes) -> Code:
     """Reads `body` both ways; the code of ours."""
-    code, fields = messages.decode(kind, body)
+    code, fields = codecprobe.decode(kind, body)
     try:
         message = MESSAGES[kind].FromString(body)
     except DecodeError:
@@ -75,7 +75,7 @@ def compare(kind: Kind, body: bytes) -> Code:
 
 def compare_keyvalue(raw: bytes) -> Code:
     """The same for what is stored."""
-    code, fields = messages.decode_keyvalue(raw)
+    code, fields = codecprobe.decode_keyvalue(raw)
     try:
         message = kv_pb2.KeyValue.FromString(raw)
     except DecodeError:

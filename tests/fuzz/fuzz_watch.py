@@ -9,9 +9,9 @@ import sys
 
 from google.protobuf.message import DecodeError
 
-from kvnode._core.codec import watchpb
 from kvnode.base.codes import Code
 from kvnode.proto import rpc_pb2
+from tests.ext import codecprobe
 from tests.support.watching import Site
 
 KINDS = {None: 0, "create_request": 1, "cancel_request": 2, "progress_request": 3}
@@ -36,7 +36,7 @@ def expected(data: bytes) -> tuple[int, dict[str, bytes | int | bool]] | None:
 
 
 def fuzz(data: bytes) -> None:
-    code, kind, fields = watchpb.decode(data)
+    code, kind, fields = codecprobe.decode_watch(data)
     want = expected(data)
     assert code in (Code.OK, Code.MALFORMED)
     if code == Code.OK:

@@ -16,7 +16,6 @@ from collections import defaultdict
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
-from kvnode._core.codec.envelope import parse_batch
 from kvnode._core.raft.codec import encode_message
 from kvnode._core.raft.ready import Ready
 from kvnode.base.codes import Code, Kind
@@ -39,6 +38,7 @@ from kvnode.raft.types import (
     Message,
     Role,
 )
+from tests.ext.codecprobe import parse_batch
 from tests.oracle.mvcc import Refused
 from tests.oracle.requests import Alarm, Group, GroupResult, Range, Txn, header
 from tests.oracle.statemachine import StateMachine

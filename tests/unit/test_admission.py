@@ -6,7 +6,6 @@ from collections.abc import Callable, Iterable, Iterator
 
 import pytest
 
-from kvnode._core.codec.envelope import parse_batch
 from kvnode._core.gateway.admission import Login
 from kvnode.api.service import RPCS
 from kvnode.base.codes import NEEDS, REQUESTS, STATUS, USER_STRANGERS, Code, Kind, Need
@@ -14,6 +13,7 @@ from kvnode.proto import auth_pb2 as authpb
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.proto import rpc_pb2 as pb
 from kvnode.server.gateway.gateway import Gateway
+from tests.ext.codecprobe import parse_batch
 from tests.ext.memstore import MemStore
 from tests.support.binding import HELLO, HELLO_OK, Binding
 from tests.unit.test_gateway import Applier, Call, applier, gateway, quarantine, store

@@ -14,6 +14,7 @@ from kvnode._core.codec import messages
 from kvnode.base.codes import Code, Kind
 from kvnode.base.limits import KEY_BYTES_MAX, TXN_DEPTH_MAX
 from kvnode.proto import kv_pb2, kvnodepb_pb2, rpc_pb2
+from tests.ext import codecprobe
 from tests.fuzz import fuzz_etcdpb
 from tests.oracle import etcdpb as oracle
 
@@ -77,7 +78,7 @@ VARINTS = [
 
 
 def fields_of(message: Message) -> dict[str, Any]:
-    """A protobuf message in the shape of messages.decode."""
+    """A protobuf message in the shape of codecprobe.decode."""
     out: dict[str, Any] = {}
     for field in message.DESCRIPTOR.fields:
         value = getattr(message, field.name)
@@ -140,9 +141,9 @@ def wire_bytes(rng: random.Random, depth: int = 4) -> bytes:
 def compare_decoders(kind: Kind, data: bytes) -> Code:
     """Twin and extension agree on everything; protobuf on what the extension accepts, and it
     rejects nothing that the extension accepts."""
-    code, fields = messages.decode(kind, data)
+    code, fields = codecprobe.decode(kind, data)
     assert (code, fields) == oracle.decode(kind, data)
-    assert messages.check(kind, data) == oracle.check(kind, data)
+    assert codecprobe.check(kind, data) == oracle.check(kind, data)
     try:
         parsed = MESSAGE[kind].FromString(data)
     except DecodeError:
@@ -211,7 +212,7 @@ def test_edges_of_the_wire_format(text: str, code: Code):
 
 def test_wide_varint_is_refused_as_by_go():
     wide = bytes.fromhex("18 ffffffffffffffffff02")
-    assert messages.decode(Kind.PUT, wide) == (Code.MALFORMED, None)
+    assert codecprobe.decode(Kind.PUT, wide) == (Code.MALFORMED, None)
     assert oracle.decode(Kind.PUT, wide) == (Code.MALFORMED, None)
 
 
@@ -249,8 +250,8 @@ def nested(depth: int) -> bytes:
 def test_depth_limit():
     for depth in (TXN_DEPTH_MAX, TXN_DEPTH_MAX + 1, 5000):
         code = Code.OK if depth <= TXN_DEPTH_MAX else Code.NESTED_TOO_DEEP
-        assert messages.decode(Kind.TXN, nested(depth))[0] == code
-        assert messages.check(Kind.TXN_BATCH, messages.encode_batch([nested(depth)])) == code
+        assert codecprobe.decode(Kind.TXN, nested(depth))[0] == code
+        assert codecprobe.check(Kind.TXN_BATCH, messages.encode_batch([nested(depth)])) == code
 
 
 def test_repeated_member_costs_linear_time():
@@ -258,10 +259,10 @@ def test_repeated_member_costs_linear_time():
     part = bytes.fromhex("2207 1205 1203 0a0161")
     op = part * 100_000
     data = messages.encode_txn(success=[op])
-    code, fields = messages.decode(Kind.TXN, data)
+    code, fields = codecprobe.decode(Kind.TXN, data)
     assert code == Code.OK
     assert len(fields["success"][0]["request_txn"]["success"]) == 100_000
-    assert messages.check(Kind.TXN, data, 1_000_000) == Code.DUPLICATE_KEY
+    assert codecprobe.check(Kind.TXN, data, 1_000_000) == Code.DUPLICATE_KEY
 
 
 @pytest.mark.parametrize(("value", "text"), VARINTS)
@@ -269,8 +270,8 @@ def test_varints(value: int, text: str):
     encoded = bytes.fromhex(text)
     assert oracle.write_varint(value) == encoded
     assert messages.encode_compact(value) == (b"\x08" + encoded if value else b"")
-    assert messages.decode(Kind.COMPACT, b"\x08" + encoded)[1]["revision"] == value
-    raw = messages.encode_keyvalue(b"k", lease=value)
+    assert codecprobe.decode(Kind.COMPACT, b"\x08" + encoded)[1]["revision"] == value
+    raw = codecprobe.encode_keyvalue(b"k", lease=value)
     assert len(raw) == 3 + (1 + len(encoded) if value else 0)
     assert compare_decoders(Kind.COMPACT, b"\x08" + encoded) == Code.OK
 
@@ -307,7 +308,7 @@ def test_requests_equal_protobuf(name: str, choose: st.DataObject):
     fields = arguments(choose.draw, message)
     encoded = getattr(messages, name)(**fields)
     assert encoded == deterministic(message(**fields))
-    assert messages.decode(kind, encoded) == (Code.OK, fields)
+    assert codecprobe.decode(kind, encoded) == (Code.OK, fields)
     assert oracle.encode_message(oracle.MESSAGE_OF_KIND[kind], fields) == encoded
 
 
@@ -336,7 +337,7 @@ def test_put_batch_equals_protobuf():
             batch.puts.add(key=key, value=value, lease=lease)
         encoded = messages.encode_put_batch(keys, values, lease)
         assert encoded == deterministic(batch)
-        assert messages.decode(Kind.PUT_BATCH, encoded) == (Code.OK, request_fields(batch))
+        assert codecprobe.decode(Kind.PUT_BATCH, encoded) == (Code.OK, request_fields(batch))
     puts = [messages.encode_put(k, v) for k, v in zip(keys, values, strict=True)]
     assert messages.encode_batch(puts) == messages.encode_put_batch(keys, values)
 
@@ -413,7 +414,7 @@ def answers(draw: st.DrawFn, depth: int = 3) -> tuple[int, dict[str, Any], Messa
 @given(answers(), FLAGS)
 def test_answers_equal_protobuf(answer: tuple[int, dict[str, Any], Message], late: bool):
     kind, fields, message = answer
-    assert messages.encode_answer(kind, fields, late) == deterministic(message)
+    assert codecprobe.encode_answer(kind, fields, late) == deterministic(message)
 
 
 @pytest.mark.parametrize("size", [0, 100, 119, 120, 121, 125, 126, 127, 128, 16_382, 16_400, 2**21])
@@ -426,22 +427,22 @@ def test_lengths_around_a_longer_prefix(size: int):
         message = rpc_pb2.TxnResponse(responses=[rpc_pb2.ResponseOp(**{OP_NAMES[kind]: message})])
         fields = {"responses": [(kind, fields)]}
         kind = 4
-        assert messages.encode_answer(kind, fields) == deterministic(message)
+        assert codecprobe.encode_answer(kind, fields) == deterministic(message)
 
 
 @settings(max_examples=100, deadline=None, derandomize=True)
 @given(KVS)
 def test_keyvalue_equals_protobuf(kv: kv_pb2.KeyValue):
     raw = deterministic(kv)
-    assert messages.encode_keyvalue(**fields_of(kv)) == raw
-    assert messages.decode_keyvalue(raw) == (Code.OK, fields_of(kv))
+    assert codecprobe.encode_keyvalue(**fields_of(kv)) == raw
+    assert codecprobe.decode_keyvalue(raw) == (Code.OK, fields_of(kv))
     assert oracle.encode_message("KeyValue", fields_of(kv)) == raw
     kv.ClearField("value")
-    assert messages.keys_only(raw) == deterministic(kv)
+    assert codecprobe.keys_only(raw) == deterministic(kv)
 
 
 def test_keys_only_of_damage_is_none():
-    assert messages.keys_only(b"\x0a\x05k") is None
+    assert codecprobe.keys_only(b"\x0a\x05k") is None
 
 
 @settings(max_examples=100, deadline=None, derandomize=True)
@@ -460,17 +461,17 @@ def test_batch_answers_equal_protobuf(header, refused, first, last, applied):
         last_revision=last,
         applied=applied,
     )
-    encoded = messages.encode_batch_answer(header, refused, first, last, applied)
+    encoded = codecprobe.encode_batch_answer(header, refused, first, last, applied)
     assert encoded == deterministic(message)
 
 
 def test_small_answers_equal_protobuf():
     header = (1, 2, 3, 4)
     expected = rpc_pb2.CompactionResponse(header=header_of(header))
-    assert messages.encode_compact_answer(header) == deterministic(expected)
+    assert codecprobe.encode_compact_answer(header) == deterministic(expected)
     alarms = [rpc_pb2.AlarmMember(memberID=2**64 - 1, alarm=1), rpc_pb2.AlarmMember()]
     answer = rpc_pb2.AlarmResponse(header=header_of(header), alarms=alarms)
-    got = messages.encode_alarm_answer(header, [(2**64 - 1, 1), (0, 0)])
+    got = codecprobe.encode_alarm_answer(header, [(2**64 - 1, 1), (0, 0)])
     assert got == deterministic(answer)
 
 
@@ -556,7 +557,7 @@ CHECKS = [
 
 @pytest.mark.parametrize(("kind", "body", "code"), CHECKS)
 def test_checks(kind: int, body: bytes, code: Code):
-    assert messages.check(kind, body) == code
+    assert codecprobe.check(kind, body) == code
     assert oracle.check(kind, body) == code
 
 
@@ -585,7 +586,7 @@ def write_ops(draw: st.DrawFn, depth: int) -> list[bytes]:
 def test_duplicate_keys_as_the_twin(success: list[bytes], failure: list[bytes], ops_max: int):
     body = txn(success, failure)
     for limit in (ops_max, 128):
-        assert messages.check(Kind.TXN, body, limit) == oracle.check(Kind.TXN, body, limit)
+        assert codecprobe.check(Kind.TXN, body, limit) == oracle.check(Kind.TXN, body, limit)
 
 
 def test_overlapping_deletes_as_the_twin():
@@ -599,7 +600,7 @@ def test_overlapping_deletes_as_the_twin():
             ops.append(delete(b"p%03d" % begin, b"p%03d" % (begin + width) if width else b""))
         rng.shuffle(ops)
         body = txn(ops)
-        code = Code(messages.check(Kind.TXN, body))
+        code = Code(codecprobe.check(Kind.TXN, body))
         assert code == oracle.check(Kind.TXN, body)
         seen[code] += 1
     assert min(seen.values()) > 50, seen
@@ -609,9 +610,9 @@ def test_huge_transactions_cost_no_quadratic_time():
     """Each of these took minutes with pairwise comparison; the limit is pytest's timeout."""
     n = 100_000
     flat = [put(b"%d" % i) for i in range(n)] + [delete(b"x%d" % i, b"y") for i in range(n)]
-    assert messages.check(Kind.TXN, txn(flat), n * 2) == Code.OK
+    assert codecprobe.check(Kind.TXN, txn(flat), n * 2) == Code.OK
     siblings = [inner([put(b"%d" % i), delete(b"x%d" % i, b"y")]) for i in range(n)]
-    assert messages.check(Kind.TXN, txn(siblings), n * 2) == Code.OK
+    assert codecprobe.check(Kind.TXN, txn(siblings), n * 2) == Code.OK
 
 
 def test_fuzz():

@@ -14,7 +14,6 @@ from typing import Any
 import msgspec
 import pytest
 
-from kvnode._core.codec.messages import decode as decode_request
 from kvnode.base.codes import Kind
 from kvnode.client.loop import BlockingLoop, Future
 from kvnode.client.results import RangeResult, TxnResult
@@ -22,6 +21,7 @@ from kvnode.ingest.job import Base, Job, Lane, State, merge
 from kvnode.ingest.records import Chunk, IngestError
 from kvnode.ingest.run import Importer
 from kvnode.proto import kvnodepb_pb2, rpc_pb2
+from tests.ext.codecprobe import decode as decode_request
 
 IMMORTAL = 1 << 30
 LOOP = BlockingLoop()

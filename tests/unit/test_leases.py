@@ -7,12 +7,12 @@ import struct
 
 import pytest
 
-from kvnode._core.codec import leasepb
 from kvnode._core.state.fsck import Checker
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.storetxn import TREE_LEASE_KEYS, TREE_LEASES
 from kvnode.base.codes import Code, Kind
 from kvnode.proto import rpc_pb2 as pb
+from tests.ext import codecprobe
 from tests.ext.memstore import MemStore
 from tests.fuzz import fuzz_leases
 from tests.oracle.requests import (
@@ -176,11 +176,11 @@ def test_damage_is_found(how: str) -> None:
 )
 def test_a_grant_is_completed(ttl: int, lease: int, wanted: tuple[int, int]) -> None:
     body = pb.LeaseGrantRequest(TTL=ttl, ID=lease).SerializeToString()
-    whole = leasepb.complete_grant(body, 300, 2)
+    whole = codecprobe.complete_grant(body, 300, 2)
     assert whole.startswith(body)
     read = pb.LeaseGrantRequest.FromString(whole)
     assert wanted == (read.TTL, read.ID)
-    assert leasepb.parse(Kind.LEASE_GRANT, whole)[:2] == (wanted[1], wanted[0])
+    assert codecprobe.parse_lease(Kind.LEASE_GRANT, whole)[:2] == (wanted[1], wanted[0])
 
 
 def test_fuzz() -> None:

@@ -7,12 +7,11 @@ import struct
 
 import pytest
 
-from kvnode._core.codec.envelope import parse_batch
-from kvnode._core.codec.leasepb import parse
 from kvnode._core.lease.leaseclock import LeaseClock
 from kvnode._core.state.machine import Machine
 from kvnode.base.codes import Kind
 from kvnode.state.lessor import GRACE_US, SILENT_US, SILENT_US_MAX, STALL_US, Lessor
+from tests.ext.codecprobe import parse_batch, parse_lease
 from tests.ext.memstore import MemStore
 from tests.oracle.requests import Group, LeaseCheckpoint, LeaseGrant
 from tests.support.statemachine import encode_entry
@@ -69,14 +68,14 @@ class World:
             for kind, body in requests(work.batch):
                 self.index += 1
                 if kind == Kind.LEASE_REVOKE:
-                    lease = parse(kind, body)[0]
+                    lease = parse_lease(kind, body)[0]
                     gone.append(lease)
                     assert self.promised[lease] <= self.now, "expired early"
                     event = (self.index, lease, self.ttls[lease], 0, REVOKED)
                     self.ended[lease] = self.now
                     self.lessor.told(rows(event), 0, self.now)
                 else:
-                    for lease, left in parse(kind, body):
+                    for lease, left in parse_lease(kind, body):
                         event = (self.index, lease, self.ttls[lease], left, CHECKPOINTED)
                         self.lessor.told(rows(event), 0, self.now)
         self.lessor.clock.check()
@@ -223,7 +222,7 @@ def test_long_leases_are_written_down_and_keep_alives_lift_it() -> None:
     assert clear, "a persisted time must go before the answer"
     work = world.lessor.clearing(ids(7), 0)
     assert work is not None
-    assert parse(Kind.LEASE_CHECKPOINT, requests(work.batch)[0][1]) == [(7, 0)]
+    assert parse_lease(Kind.LEASE_CHECKPOINT, requests(work.batch)[0][1]) == [(7, 0)]
     assert world.lessor.clearing(ids(7), 0) is None, "it is on its way"
     world.index += 1
     world.lessor.told(rows((world.index, 7, 3600, 0, CHECKPOINTED)), 0, world.now)
@@ -248,7 +247,7 @@ def test_last_words_hold_what_every_lease_lost() -> None:
         world.tick()
     world.keep(8)
     (work,) = world.lessor.last_words(world.now)
-    assert parse(Kind.LEASE_CHECKPOINT, requests(work.batch)[0][1]) == [(7, 55)]
+    assert parse_lease(Kind.LEASE_CHECKPOINT, requests(work.batch)[0][1]) == [(7, 55)]
 
 
 def test_loading_gives_each_lease_its_persisted_time_from_now() -> None:

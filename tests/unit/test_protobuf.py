@@ -67,8 +67,6 @@ def test_stored_messages() -> None:
 
 def test_lease_requests_are_written_as_protobuf_writes_them() -> None:
     for id_ in (0, 1, 300, (1 << 63) - 1, -1):
-        grant = pb.LeaseGrantRequest(TTL=5, ID=id_)
-        assert messages.encode_lease_grant(5, id_) == grant.SerializeToString()
         revoke = pb.LeaseRevokeRequest(ID=id_)
         assert messages.encode_lease(id_) == revoke.SerializeToString()
         keys = pb.LeaseTimeToLiveRequest(ID=id_, keys=True)

@@ -118,7 +118,7 @@ DAMAGE: dict[bytes, tuple[bytes, str]] = {
     b"t" + NAMES[0]: (b"", "a user's token that is not there"),
     b"next": (bytes(4), "not given yet"),
     b"x": (b"1", "no record of a user"),
-    b"ual": (b"\2\0\0\0\x0a\xff", "breaks off"),
+    b"ual": (b"\2\0\0\0\x0a\xff", "truncated"),
 }
 
 

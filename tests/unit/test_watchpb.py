@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from kvnode._core.codec import watchpb
 from kvnode._core.watch.watchindex import Interests
 from kvnode.base.codes import Code
 from kvnode.proto import kv_pb2, rpc_pb2
+from tests.ext import codecprobe
 from tests.fuzz import fuzz_watch
 
 FILTERS: list[Any] = [0, 1, 2]
@@ -38,7 +38,7 @@ def test_requests_are_read_as_protobuf_reads_them() -> None:
     for _ in range(500):
         # Two messages end to end are their merger.
         body = b"".join(random_request(rng).SerializeToString() for _ in range(rng.randint(1, 2)))
-        code, kind, fields = watchpb.decode(body)
+        code, kind, fields = codecprobe.decode_watch(body)
         assert (code, kind, fields) == (Code.OK, *(fuzz_watch.expected(body) or ()))
 
 
@@ -47,13 +47,13 @@ def test_requests_are_read_as_protobuf_reads_them() -> None:
     b"\x0a\x03\x2a\x01\x80", b"\x12\x01\x08",
 ])
 def test_malformed(body: bytes) -> None:
-    assert watchpb.decode(body)[0] == Code.MALFORMED
+    assert codecprobe.decode_watch(body)[0] == Code.MALFORMED
     assert fuzz_watch.expected(body) is None
 
 
 def test_a_golden_request() -> None:
     body = bytes.fromhex("0a05" "0a0161" "1802")
-    code, kind, fields = watchpb.decode(body)
+    code, kind, fields = codecprobe.decode_watch(body)
     assert (code, kind, fields["key"], fields["start_revision"]) == (Code.OK, 1, b"a", 2)
 
 
@@ -78,7 +78,7 @@ def test_responses_are_what_protobuf_writes() -> None:
             events.append((deleted, kv.SerializeToString(),
                            None if prev is None else prev.SerializeToString()))
             message.events.add(type=1 if deleted else 0, kv=kv, prev_kv=prev)
-        assert message.SerializeToString() == watchpb.encode(
+        assert message.SerializeToString() == codecprobe.encode_watch(
             header, watch_id, created=created, canceled=canceled, compact_revision=compact,
             reason=reason, fragment=fragment, events=events,
         )

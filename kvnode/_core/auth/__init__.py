@@ -1,1 +1,1 @@
-"""Users: who they are, what they may do."""
+"""Users, roles, tokens and permission checks."""

@@ -8,9 +8,9 @@ cdef class AuthTree:
     cpdef bytes get(self, bytes key)
     cpdef put(self, bytes key, bytes value)
     cpdef delete(self, bytes key)
-    cpdef list scan(self, bytes prefix, int most=*)
+    cpdef list scan(self, bytes prefix, int limit=*)
 
 cdef AuthTree auth_tree(const kv_store *ops, void *txn)
 
 cpdef list fields(bytes message)
-cpdef bytes joined(list found)
+cpdef bytes encode_fields(list items)

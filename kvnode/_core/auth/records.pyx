@@ -1,32 +1,32 @@
 # cython: boundscheck=True, wraparound=True
-"""Users, roles and tokens as they stand in TREE_AUTH, and the protobuf that they are made of.
+"""Stores users, roles and tokens in TREE_AUTH, and reads and writes their protobuf fields.
 
-Callers: `users` changes them, `grants` reads what a user may do, the gateway's handlers list them.
+Callers: `users` changes the records, `grants` reads permissions, and the gateway lists them.
 
-TREE_AUTH, numbers little-endian unless said:
+The layout of TREE_AUTH. Integers are little-endian unless marked BE:
 
     "u" name            u32 number, authpb.User
     "r" name            authpb.Role
     "n" u32 number BE   u32 tokens, name of the user who has it
     "t" SHA-256         u32 number, u64 stamp, u32 idle
-                        a token, of which only its SHA-256 is known
-    "o" u32 number BE, u64 stamp BE, SHA-256        that user's tokens, the longest unused first
+                        a token; only its SHA-256 is stored
+    "o" u32 number BE, u64 stamp BE, SHA-256        a user's tokens, least recently used first
     "next"              u32 the next user's number
 
-A number is given once. A user gets another one with each new password: so whoever logged in before
-is nobody from then on, on every member. `stamp` is the log index of the entry that last said that
-the token was in use, `idle` for how many milliseconds it had not been by then.
+A user number is never reused. A password change assigns a new number, which invalidates earlier
+logins on every member. `stamp` is the index of the last entry that reported the token as in use,
+and `idle` is how many milliseconds it had been unused at that point.
 
 Example: the user `al` without password and roles, number 1:
 
     75 61 6c  ->  01000000 0a 02 61 6c 22 02 08 01
 
-Absent on purpose: rules. All of this is rare, or kept by its callers, and so Python objects.
+This module uses Python objects, because its operations are rare or cached by the caller.
 """
 
-from libc.string cimport memcmp
-
-from kvnode._core.bytes.buf cimport kv_slice
+from kvnode._core.bytes.buf cimport (
+    kv_get_bytes, kv_get_varint, kv_rd, kv_rd_init, kv_rd_left, kv_slice,
+)
 from kvnode._core.bytes.slices cimport bytes_of, slice_of
 from kvnode._core.storage.store cimport ST_NOTFOUND, ST_OK, TREE_AUTH
 
@@ -36,97 +36,77 @@ from kvnode.base.varint import encode_varint
 USER, ROLE, NUMBER, TOKEN, OLDEST, NEXT = b"u", b"r", b"n", b"t", b"o", b"next"
 
 
+cdef bint found(int status, str verb) except -1:
+    """Returns whether a store operation found its key. Raises DiskError if it failed."""
+    if status != ST_OK and status != ST_NOTFOUND:
+        raise DiskError(f"cannot {verb} the stored users")
+    return status == ST_OK
+
+
 cdef class AuthTree:
-    """TREE_AUTH in an open transaction, which its owner ends. Errors: DiskError."""
+    """A view of TREE_AUTH in a transaction that the caller owns. Errors: DiskError."""
 
     cpdef bytes get(self, bytes key):
         cdef kv_slice value
-        cdef int st = self.ops.get(self.txn, TREE_AUTH, slice_of(key), &value)
-        if st == ST_NOTFOUND:
-            return None
-        if st != ST_OK:
-            raise DiskError("users can't be read")
-        return bytes_of(value)
+        cdef int status = self.ops.get(self.txn, TREE_AUTH, slice_of(key), &value)
+        return bytes_of(value) if found(status, "read") else None
 
     cpdef put(self, bytes key, bytes value):
         if self.ops.put(self.txn, TREE_AUTH, slice_of(key), slice_of(value)) != ST_OK:
-            raise DiskError("users can't be written")
+            raise DiskError("cannot write the stored users")
 
     cpdef delete(self, bytes key):
-        if self.ops.delete(self.txn, TREE_AUTH, slice_of(key)) not in (ST_OK, ST_NOTFOUND):
-            raise DiskError("users can't be written")
+        found(self.ops.delete(self.txn, TREE_AUTH, slice_of(key)), "write")
 
-    cpdef list scan(self, bytes prefix, int most=0):
-        """[(the key after `prefix`, value)] in byte order; 0: all."""
-        cdef size_t n = len(prefix)
-        cdef const unsigned char *start = prefix
+    cpdef list scan(self, bytes prefix, int limit=0):
+        """Returns [(key without `prefix`, value)] in key order. A limit of 0 means all."""
         cdef kv_slice key, value
-        cdef void *cur
-        cdef int st
+        cdef void *cursor
         out = []
-        if self.ops.cursor_open(self.txn, TREE_AUTH, &cur) != ST_OK:
-            raise DiskError("users can't be read")
+        if self.ops.cursor_open(self.txn, TREE_AUTH, &cursor) != ST_OK:
+            raise DiskError("cannot read the stored users")
         try:
-            st = self.ops.cursor_seek(cur, slice_of(prefix), &key, &value)
-            while st == ST_OK and key.n >= n and memcmp(key.p, start, n) == 0:
-                out.append((bytes_of(key)[n:], bytes_of(value)))
-                if most and len(out) == most:
+            status = self.ops.cursor_seek(cursor, slice_of(prefix), &key, &value)
+            while found(status, "read") and bytes_of(key).startswith(prefix):
+                out.append((bytes_of(key)[len(prefix):], bytes_of(value)))
+                if len(out) == limit:
                     break
-                st = self.ops.cursor_next(cur, &key, &value)
+                status = self.ops.cursor_next(cursor, &key, &value)
         finally:
-            self.ops.cursor_close(cur)
-        if st != ST_OK and st != ST_NOTFOUND:
-            raise DiskError("users can't be read")
+            self.ops.cursor_close(cursor)
         return out
 
 
 cdef AuthTree auth_tree(const kv_store *ops, void *txn):
-    cdef AuthTree made = AuthTree.__new__(AuthTree)
-    made.ops = ops
-    made.txn = txn
-    return made
+    cdef AuthTree tree = AuthTree.__new__(AuthTree)
+    tree.ops = ops
+    tree.txn = txn
+    return tree
 
 
 # --- protobuf -------------------------------------------------------------------------------------
 
-cdef object varint(bytes data, Py_ssize_t *at):
-    cdef int shift = 0
-    value = 0
-    while True:
-        if at[0] >= len(data) or shift > 63:
-            raise CorruptionError("a message about users breaks off")
-        byte = data[at[0]]
-        at[0] += 1
-        value |= (byte & 0x7F) << shift
-        if byte < 0x80:
-            return value
-        shift += 7
-
-
 cpdef list fields(bytes message):
-    """[(field number, int or bytes)] of a message. Errors: CorruptionError."""
-    cdef Py_ssize_t at = 0, n
+    """Decodes a message into [(field number, int or bytes)]. Errors: CorruptionError."""
+    cdef kv_rd r
     out = []
-    while at < len(message):
-        tag = varint(message, &at)
-        if tag & 7 == 0:
-            out.append((tag >> 3, varint(message, &at)))
-        elif tag & 7 == 2:
-            size = varint(message, &at)
-            if size > len(message) - at:
-                raise CorruptionError("a message about users breaks off")
-            n = size
-            out.append((tag >> 3, message[at:at + n]))
-            at += n
-        else:
-            raise CorruptionError("a message about users has a field of another type")
+    kv_rd_init(&r, <const char *> message, len(message))
+    while kv_rd_left(&r):
+        tag = kv_get_varint(&r)
+        if tag & 7 not in (0, 2):
+            raise CorruptionError("a protobuf message has a field of an unexpected wire type")
+        value = kv_get_varint(&r)      # or the length of a bytes field
+        data = kv_get_bytes(&r, value if tag & 7 else 0)
+        if r.bad:
+            raise CorruptionError("a protobuf message is truncated")
+        out.append((tag >> 3, data[:value] if tag & 7 else <object> value))
     return out
 
 
-cpdef bytes joined(list found):
-    """The message of such fields, in their order. Empty ones stand in it, too."""
+cpdef bytes encode_fields(list items):
+    """The inverse of `fields`. Empty and zero fields are written too."""
     out = bytearray()
-    for field, value in found:
+    for field, value in items:
         if isinstance(value, bytes):
             out += encode_varint(field << 3 | 2) + encode_varint(len(value)) + value
         else:

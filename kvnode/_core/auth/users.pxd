@@ -1,4 +1,4 @@
-"""Changes of users, roles and tokens. See users.pyx."""
+"""Applies changes to users, roles and tokens. See users.pyx."""
 
 from libc.stdint cimport uint64_t
 
@@ -6,9 +6,9 @@ from kvnode._core.bytes.buf cimport kv_slice
 from kvnode._core.storage.store cimport kv_store
 
 cdef enum:
-    EPOCH_FIRST = 2      # auth revision 1, authentication off: of a store without users
+    EPOCH_FIRST = 2      # the epoch of a new store: auth revision 1, authentication off
 
 # Executes one request of the log. *epoch: auth revision << 1 | whether authentication is on.
-# REC_* of records.pxd; *code: why it was refused, with nothing written.
+# Returns a REC_* from mvcc/records.pxd. A refused request sets *code and writes nothing.
 cdef int auth_execute(const kv_store *ops, void *txn, int kind, kv_slice body, uint64_t index,
                       uint64_t *epoch, int *code) noexcept nogil

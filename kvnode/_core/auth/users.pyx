@@ -1,25 +1,23 @@
 # cython: boundscheck=True, wraparound=True
-"""Changes of users, roles and tokens: what the log's requests of etcd's Auth service do.
+"""Applies logged requests of etcd's Auth service to users, roles and tokens.
 
-Role: the rules, their order and their refusals are etcd's, so that both have the same users, roles
-and auth revision after the same requests. Caller: `_core/state/requests`, in its transaction.
-In: a request's body; passwords stand in it as bcrypt's hashes. Records: records.pyx.
+The checks, their order and their error codes are etcd's, so the same requests lead to the same
+users, roles and auth revision. `_core/state/requests` calls this inside its transaction. Passwords
+arrive as bcrypt hashes. See records.pyx for the stored layout.
 
 Invariants:
-1. A refused request writes nothing; `RULES` look before they write.
-2. Each change raises the auth revision by one, but for switching authentication on and tokens.
-3. What happens follows from the log alone.
+1. A refused request writes nothing: each of the `RULES` checks before it writes.
+2. Each change increments the auth revision, except enabling authentication and token changes.
+3. The outcome depends only on the log.
 
-Requests are rare and cost at least a bcrypt or an administrator's second: so this is Python.
+This is plain Python, because the requests are rare and many already cost a bcrypt hash.
 """
-
-from libc.stdint cimport uint64_t
 
 import base64
 import binascii
 import logging
 
-from kvnode._core.auth.records cimport AuthTree, auth_tree, fields, joined
+from kvnode._core.auth.records cimport AuthTree, auth_tree, fields, encode_fields
 from kvnode._core.mvcc.records cimport REC_CORRUPT, REC_FAILED, REC_OK
 from kvnode._core.shared.codes cimport *
 
@@ -34,7 +32,7 @@ log = logging.getLogger("auth")
 
 
 class Refusal(Exception):
-    """args: a code of base/codes."""
+    """Refuses the request. The argument is a code from base/codes."""
 
 
 def little(value, size: int = 4) -> bytes:
@@ -45,44 +43,48 @@ def big(value, size: int = 4) -> bytes:
     return int(value).to_bytes(size, "big")
 
 
-def first(found: list, field: int, default=b""):
-    """The last value of a field, as protobuf reads one that is not repeated."""
-    for name, value in found:
+def value_of(message: list, field: int, default=b""):
+    """Returns a field's value. As in protobuf, the last one of the right type wins."""
+    for name, value in message:
         if name == field and isinstance(value, type(default)):
             default = value
     return default
 
 
-def asked(message: bytes) -> list:
-    """The fields of what a client sent."""
+def parse(message: bytes) -> list:
+    """Decodes a client's message, and refuses it if it is malformed."""
     try:
         return fields(message)
     except CorruptionError:
         raise Refusal(CODE_MALFORMED) from None
 
 
+def key_range(permission: bytes) -> tuple:
+    """Returns (key, range_end) of a stored authpb.Permission."""
+    return value_of(fields(permission), 2), value_of(fields(permission), 3)
+
+
 class User:
     """A user's record."""
 
     def __init__(self, name: bytes, record: bytes = b"") -> None:
-        found = fields(record[4:])
+        message = fields(record[4:])
         self.name = name
         self.number = int.from_bytes(record[:4], "little")
-        self.password = first(found, 2)
-        self.roles = [value for field, value in found if field == 3]
-        self.options = first(found, 4)
+        self.password = value_of(message, 2)
+        self.roles = [value for field, value in message if field == 3]
+        self.options = value_of(message, 4)
 
     def encode(self) -> bytes:
-        """As it is stored."""
-        out = [(1, self.name)]
-        if self.password:
-            out.append((2, self.password))
-        out += [(3, role) for role in self.roles]
-        return little(self.number) + joined([*out, (4, self.options)])
+        """Returns the record as it is stored."""
+        password = [(2, self.password)] if self.password else []
+        roles = [(3, role) for role in self.roles]
+        items = [(1, self.name), *password, *roles, (4, self.options)]
+        return little(self.number) + encode_fields(items)
 
 
 class Change:
-    """One request against the stored users."""
+    """Applies one request to the stored users."""
 
     def __init__(self, tree: AuthTree, epoch: int, index: int) -> None:
         self.tree = tree
@@ -91,34 +93,46 @@ class Change:
 
     # --- records
 
-    def user(self, name: bytes) -> User:
-        record = self.tree.get(USER + name) if len(name) <= NAME_BYTES_MAX else None
+    def load(self, prefix: bytes, name: bytes, if_missing) -> bytes:
+        """Returns the record of a user or role, or refuses with the code `if_missing`."""
+        record = self.tree.get(prefix + name) if len(name) <= NAME_BYTES_MAX else None
         if record is None:
-            raise Refusal(CODE_USER_NOT_FOUND)
-        return User(name, record)
+            raise Refusal(if_missing)
+        return record
+
+    def check_new_name(self, prefix: bytes, name: bytes, if_empty, if_taken) -> None:
+        if not name:
+            raise Refusal(if_empty)
+        if len(name) > NAME_BYTES_MAX:
+            raise Refusal(CODE_NAME_TOO_LONG)
+        if self.tree.get(prefix + name) is not None:
+            raise Refusal(if_taken)
+
+    def user(self, name: bytes, if_missing=CODE_USER_NOT_FOUND) -> User:
+        return User(name, self.load(USER, name, if_missing))
 
     def store(self, account: User) -> None:
         self.tree.put(USER + account.name, account.encode())
 
     def role(self, name: bytes) -> list:
-        """Its permissions, each a message."""
-        record = self.tree.get(ROLE + name) if len(name) <= NAME_BYTES_MAX else None
-        if record is None:
-            raise Refusal(CODE_ROLE_NOT_FOUND)
+        """Returns the role's permissions, each an encoded message."""
+        record = self.load(ROLE, name, CODE_ROLE_NOT_FOUND)
         return [value for field, value in fields(record) if field == 2]
 
     def store_role(self, name: bytes, permissions: list) -> None:
-        self.tree.put(ROLE + name, joined([(1, name), *((2, one) for one in permissions)]))
+        items = [(1, name), *((2, permission) for permission in permissions)]
+        self.tree.put(ROLE + name, encode_fields(items))
 
-    def number(self, account: User) -> None:
-        """Another number: who was logged in as this user is so no more."""
-        self.forget(account)
+    def store_renumbered(self, account: User) -> None:
+        """Stores a user under a new number, which invalidates all its logins."""
+        self.log_out(account)
         account.number = int.from_bytes(self.tree.get(NEXT) or little(1), "little")
         self.tree.put(NEXT, little(account.number + 1))
         self.tree.put(NUMBER + big(account.number), little(0) + account.name)
+        self.store(account)
 
-    def forget(self, account: User) -> None:
-        """Its number and its tokens."""
+    def log_out(self, account: User) -> None:
+        """Deletes a user's number and tokens."""
         if account.number:
             own = OLDEST + big(account.number)
             for rest, _ in self.tree.scan(own):
@@ -126,86 +140,69 @@ class Change:
                 self.tree.delete(TOKEN + rest[8:])
             self.tree.delete(NUMBER + big(account.number))
 
-    def commit(self) -> None:
+    def bump_revision(self) -> None:
         self.revision += 1
 
     # --- authentication on and off
 
-    def enable(self, found: list) -> None:
-        if self.enabled:
-            return
-        try:
-            root = self.user(ROOT)
-        except Refusal:
-            raise Refusal(CODE_ROOT_USER_NOT_EXIST) from None
-        if ROOT not in root.roles:
+    def enable(self, message: list) -> None:
+        if not self.enabled and ROOT not in self.user(ROOT, CODE_ROOT_USER_NOT_EXIST).roles:
             raise Refusal(CODE_ROOT_ROLE_NOT_EXIST)
         self.enabled = True
 
-    def disable(self, found: list) -> None:
+    def disable(self, message: list) -> None:
         if not self.enabled:
             return
         self.enabled = False
-        self.commit()
+        self.bump_revision()
         for name, record in self.tree.scan(USER):
-            account = User(name, record)
-            self.number(account)
-            self.store(account)
+            self.store_renumbered(User(name, record))
 
     # --- users
 
     def hashed(self, text: bytes, options: bytes) -> bytes:
-        """A password as it is stored."""
-        if first(asked(options), 1, 0):
+        """Decodes a base64 password hash. Returns b"" if the options have no_password set."""
+        if value_of(parse(options), 1, 0):
             return b""
         try:
             return base64.b64decode(text, validate=True)
         except binascii.Error:
             raise Refusal(CODE_NO_PASSWORD_USER) from None
 
-    def user_add(self, found: list) -> None:
-        name = first(found, 1)
-        if not name:
-            raise Refusal(CODE_USER_EMPTY)
-        if len(name) > NAME_BYTES_MAX:
-            raise Refusal(CODE_NAME_TOO_LONG)
-        if self.tree.get(USER + name) is not None:
-            raise Refusal(CODE_USER_ALREADY_EXIST)
-        account = User(name)
-        account.options = first(found, 3)
-        account.password = self.hashed(first(found, 4), account.options)
-        self.number(account)
-        self.store(account)
-        self.commit()
+    def user_add(self, message: list) -> None:
+        account = User(value_of(message, 1))
+        self.check_new_name(USER, account.name, CODE_USER_EMPTY, CODE_USER_ALREADY_EXIST)
+        account.options = value_of(message, 3)
+        account.password = self.hashed(value_of(message, 4), account.options)
+        self.store_renumbered(account)
+        self.bump_revision()
 
-    def user_delete(self, found: list) -> None:
-        name = first(found, 1)
+    def user_delete(self, message: list) -> None:
+        name = value_of(message, 1)
         if self.enabled and name == ROOT:
             raise Refusal(CODE_INVALID_AUTH_MGMT)
-        account = self.user(name)
-        self.forget(account)
+        self.log_out(self.user(name))
         self.tree.delete(USER + name)
-        self.commit()
+        self.bump_revision()
 
-    def user_change_password(self, found: list) -> None:
-        account = self.user(first(found, 1))
-        account.password = self.hashed(first(found, 3), account.options)
-        self.number(account)
-        self.store(account)
-        self.commit()
+    def user_change_password(self, message: list) -> None:
+        account = self.user(value_of(message, 1))
+        account.password = self.hashed(value_of(message, 3), account.options)
+        self.store_renumbered(account)
+        self.bump_revision()
 
-    def user_grant_role(self, found: list) -> None:
-        account, role = self.user(first(found, 1)), first(found, 2)
+    def user_grant_role(self, message: list) -> None:
+        account, role = self.user(value_of(message, 1)), value_of(message, 2)
         if role != ROOT:
             self.role(role)
         if role in account.roles:
             return
         account.roles = sorted([*account.roles, role])
         self.store(account)
-        self.commit()
+        self.bump_revision()
 
-    def user_revoke_role(self, found: list) -> None:
-        name, role = first(found, 1), first(found, 2)
+    def user_revoke_role(self, message: list) -> None:
+        name, role = value_of(message, 1), value_of(message, 2)
         if self.enabled and name == role == ROOT:
             raise Refusal(CODE_INVALID_AUTH_MGMT)
         account = self.user(name)
@@ -213,23 +210,18 @@ class Change:
             raise Refusal(CODE_ROLE_NOT_GRANTED)
         account.roles.remove(role)
         self.store(account)
-        self.commit()
+        self.bump_revision()
 
     # --- roles
 
-    def role_add(self, found: list) -> None:
-        name = first(found, 1)
-        if not name:
-            raise Refusal(CODE_ROLE_EMPTY)
-        if len(name) > NAME_BYTES_MAX:
-            raise Refusal(CODE_NAME_TOO_LONG)
-        if self.tree.get(ROLE + name) is not None:
-            raise Refusal(CODE_ROLE_ALREADY_EXIST)
+    def role_add(self, message: list) -> None:
+        name = value_of(message, 1)
+        self.check_new_name(ROLE, name, CODE_ROLE_EMPTY, CODE_ROLE_ALREADY_EXIST)
         self.store_role(name, [])
-        self.commit()
+        self.bump_revision()
 
-    def role_delete(self, found: list) -> None:
-        role = first(found, 1)
+    def role_delete(self, message: list) -> None:
+        role = value_of(message, 1)
         if self.enabled and role == ROOT:
             raise Refusal(CODE_INVALID_AUTH_MGMT)
         self.role(role)
@@ -239,88 +231,89 @@ class Change:
             if role in account.roles:
                 account.roles.remove(role)
                 self.store(account)
-        self.commit()
+        self.bump_revision()
 
-    def role_grant_permission(self, found: list) -> None:
-        """One of the same key and end gets the new type. As in etcd only the first one of the key
-        is looked at: of another end, it stays and the new one stands beside it."""
-        given = [value for field, value in found if field == 2 and isinstance(value, bytes)]
+    def role_grant_permission(self, message: list) -> None:
+        """Adds a permission, or changes the type of an existing one with the same range.
+
+        As in etcd, only the first permission with the same key is compared.
+        """
+        given = [value for field, value in message if field == 2 and isinstance(value, bytes)]
         if not given:
             raise Refusal(CODE_PERMISSION_NOT_GIVEN)
-        parts = asked(given[-1])
-        key, end = first(parts, 2), first(parts, 3)
+        parts = parse(given[-1])
+        key, end = value_of(parts, 2), value_of(parts, 3)
         if not key or (end and end != b"\0" and key >= end):
             raise Refusal(CODE_INVALID_AUTH_MGMT)
-        name = first(found, 1)
+        name = value_of(message, 1)
         permissions = self.role(name)
-        new = [(field, value) for field, value in ((1, first(parts, 1, 0)), (2, key), (3, end))
+        new = [(field, value) for field, value in ((1, value_of(parts, 1, 0)), (2, key), (3, end))
                if value]
-        keys = [first(fields(one), 2) for one in permissions]
-        at = next((at for at, one in enumerate(keys) if one >= key), len(keys))
-        if at < len(keys) and keys[at] == key and first(fields(permissions[at]), 3) == end:
-            permissions[at] = joined(new)
+        ranges = [key_range(permission) for permission in permissions]
+        at = next((at for at, (start, _) in enumerate(ranges) if start >= key), None)
+        if at is not None and ranges[at] == (key, end):
+            permissions[at] = encode_fields(new)
         else:
-            permissions.append(joined(new))
-            permissions.sort(key=lambda one: first(fields(one), 2))
+            permissions.append(encode_fields(new))
+            permissions.sort(key=lambda permission: key_range(permission)[0])
         self.store_role(name, permissions)
-        self.commit()
+        self.bump_revision()
 
-    def role_revoke_permission(self, found: list) -> None:
-        name, wanted = first(found, 1), (first(found, 2), first(found, 3))
+    def role_revoke_permission(self, message: list) -> None:
+        name, wanted = value_of(message, 1), (value_of(message, 2), value_of(message, 3))
         permissions = self.role(name)
-        left = [one for one in permissions
-                if (first(fields(one), 2), first(fields(one), 3)) != wanted]
+        left = [permission for permission in permissions if key_range(permission) != wanted]
         if len(left) == len(permissions):
             raise Refusal(CODE_PERMISSION_NOT_GRANTED)
         self.store_role(name, left)
-        self.commit()
+        self.bump_revision()
 
     # --- tokens
 
-    def tokens(self, found: list) -> None:
-        """kvnodepb.TokenChanges: tokens that are given, were used, or are over."""
-        for field, message in found:
-            parts = asked(message) if isinstance(message, bytes) else []
-            token, number = first(parts, 1), first(parts, 2, 0)
-            stamp, idle = first(parts, 3, 0), first(parts, 4, 0)
+    def tokens(self, message: list) -> None:
+        """Applies kvnodepb.TokenChanges, which lists issued, used and expired tokens."""
+        for field, change in message:
+            parts = parse(change) if isinstance(change, bytes) else []
+            token, number = value_of(parts, 1), value_of(parts, 2, 0)
+            stamp, idle = value_of(parts, 3, 0), value_of(parts, 4, 0)
             if len(token) != TOKEN_BYTES or number >> 32 or idle >> 32:
                 raise Refusal(CODE_MALFORMED)
             record = self.tree.get(TOKEN + token)
             if field == 1:
-                self.give(token, number)
+                self.issue_token(token, number)
             elif record is not None and field == 2:
-                self.place(token, self.unplace(token, record), idle)
+                self.put_token(token, self.pop_token(token, record), idle)
             elif record is not None and int.from_bytes(record[4:12], "little") == stamp:
-                self.end(token, record)
+                self.revoke_token(token, record)
 
-    def give(self, token: bytes, number: int) -> None:
-        """Refused when the user is gone, or has another password by now."""
+    def issue_token(self, token: bytes, number: int) -> None:
+        """Stores a new token, unless the user has since been deleted or changed its password."""
         record = self.tree.get(NUMBER + big(number))
         if record is None or not self.enabled:
             raise Refusal(CODE_AUTH_FAILED if self.enabled else CODE_AUTH_NOT_ENABLED)
         if int.from_bytes(record[:4], "little") >= TOKENS_PER_USER_MAX:
             ((rest, _),) = self.tree.scan(OLDEST + big(number), 1)
-            self.end(rest[8:], self.tree.get(TOKEN + rest[8:]))
-        self.count(number, 1)
-        self.place(token, number, 0)
+            self.revoke_token(rest[8:], self.tree.get(TOKEN + rest[8:]))
+        self.count_tokens(number, 1)
+        self.put_token(token, number, 0)
 
-    def place(self, token: bytes, number: int, idle: int) -> None:
+    def put_token(self, token: bytes, number: int, idle: int) -> None:
         self.tree.put(TOKEN + token, little(number) + little(self.index, 8) + little(idle))
         self.tree.put(OLDEST + big(number) + big(self.index, 8) + token, b"\0")
 
-    def count(self, number: int, more: int) -> None:
+    def count_tokens(self, number: int, more: int) -> None:
         key = NUMBER + big(number)
         record = self.tree.get(key)
         self.tree.put(key, little(int.from_bytes(record[:4], "little") + more) + record[4:])
 
-    def unplace(self, token: bytes, record: bytes) -> int:
+    def pop_token(self, token: bytes, record: bytes) -> int:
         number = int.from_bytes(record[:4], "little")
         self.tree.delete(OLDEST + big(number) + record[11:3:-1] + token)
         self.tree.delete(TOKEN + token)
         return number
 
-    def end(self, token: bytes, record: bytes) -> None:
-        self.count(self.unplace(token, record), -1)
+    def revoke_token(self, token: bytes, record: bytes) -> None:
+        self.count_tokens(self.pop_token(token, record), -1)
 
 
 RULES = {
@@ -344,13 +337,13 @@ cdef int auth_execute(const kv_store *ops, void *txn, int kind, kv_slice body, u
     with gil:
         try:
             change = Change(auth_tree(ops, txn), epoch[0], index)
-            RULES[kind](change, asked(body.p[:body.n] if body.n else b""))
+            RULES[kind](change, parse(body.p[:body.n] if body.n else b""))
             epoch[0] = change.revision << 1 | change.enabled
         except Refusal as refusal:
             code[0] = refusal.args[0]
         except CorruptionError:
             return REC_CORRUPT
         except Exception:
-            log.exception("a change of users failed")
+            log.exception("cannot apply a change to users or roles")
             return REC_FAILED
     return REC_OK

@@ -1,8 +1,8 @@
 /* Bounded readers and growable writers over bytes; every read checks its bound first.
  *
- * kv_buf   growable output buffer; a failed allocation latches `err`, later writes do nothing,
- *          and the owner checks `err` once at the end.
- * kv_rd    pointer-and-end reader; a read past the end latches `bad` and yields zero.
+ * kv_buf   growable output buffer. A failed allocation sets `err`, which stays set, so the owner
+ *          only needs to check it once at the end.
+ * kv_rd    reader. A read past the end returns zero and sets `bad`, which stays set.
  * kv_arena bump allocator for decoded structures; freed or reset as a whole.
  */
 #ifndef KV_BUF_H
@@ -21,7 +21,7 @@ typedef struct { uint8_t *p; size_t n; size_t cap; int err; } kv_buf;
 static inline void kv_buf_init(kv_buf *b) { b->p = NULL; b->n = 0; b->cap = 0; b->err = 0; }
 static inline void kv_buf_free(kv_buf *b) { free(b->p); kv_buf_init(b); }
 static inline void kv_buf_clear(kv_buf *b) { b->n = 0; b->err = 0; }
-/* Gives memory back when one large message left the buffer oversized. */
+/* Clears the buffer, and frees its memory if the capacity exceeds `keep`. */
 static inline void kv_buf_trim(kv_buf *b, size_t keep) {
   b->n = 0; b->err = 0;
   if (b->cap > keep) { free(b->p); b->p = NULL; b->cap = 0; }
@@ -36,7 +36,7 @@ static inline int kv_buf_need(kv_buf *b, size_t more) {
   b->p = p; b->cap = cap;
   return 1;
 }
-/* Reserves n bytes at the end and returns where they are (NULL: out of memory). */
+/* Appends n uninitialized bytes and returns their address, or NULL if out of memory. */
 static inline uint8_t *kv_buf_grow(kv_buf *b, size_t n) {
   if (!kv_buf_need(b, n)) return NULL;
   uint8_t *p = b->p + b->n; b->n += n; return p;
@@ -45,8 +45,8 @@ static inline void kv_put_bytes(kv_buf *b, const void *p, size_t n) {
   uint8_t *d = kv_buf_grow(b, n); if (d && n) memcpy(d, p, n);
 }
 static inline void kv_put_u8(kv_buf *b, uint8_t v) { uint8_t *d = kv_buf_grow(b, 1); if (d) *d = v; }
-/* Fixed-width integers are little-endian on every disk and wire of kvnode; both supported
- * machines (x86-64, arm64) are, so a memcpy is the conversion. */
+/* kvnode's disk and wire formats are little-endian. So are both supported architectures (x86-64
+ * and arm64), so no conversion is needed. */
 static inline void kv_put_u16(kv_buf *b, uint16_t v) { kv_put_bytes(b, &v, 2); }
 static inline void kv_put_u32(kv_buf *b, uint32_t v) { kv_put_bytes(b, &v, 4); }
 static inline void kv_put_u64(kv_buf *b, uint64_t v) { kv_put_bytes(b, &v, 8); }
@@ -102,7 +102,7 @@ static inline void kv_store_be64(uint8_t *p, uint64_t v) { v = __builtin_bswap64
 static inline uint32_t kv_load_be32(const uint8_t *p) { uint32_t v; memcpy(&v, p, 4); return __builtin_bswap32(v); }
 static inline uint64_t kv_load_be64(const uint8_t *p) { uint64_t v; memcpy(&v, p, 8); return __builtin_bswap64(v); }
 
-/* Byte order of whole keys, as memcmp then length. */
+/* Compares two slices in lexicographic order. */
 static inline int kv_slice_cmp(kv_slice a, kv_slice b) {
   size_t n = a.n < b.n ? a.n : b.n;
   int c = n ? memcmp(a.p, b.p, n) : 0;

@@ -1,9 +1,9 @@
 /* CRC32C (Castagnoli), reflected polynomial 0x82f63b78, initial and final xor 0xffffffff.
  *
  * kv_crc32c(crc, p, n) continues a finished CRC: kv_crc32c(kv_crc32c(0, a), b) equals the CRC of
- * a followed by b, which is what the log's chain uses. SSE4.2 or ARMv8 CRC instructions where the
- * machine has them (three lanes above 3 KiB would gain on long buffers; records are short), a
- * byte table otherwise.
+ * a followed by b. The log chains its records this way. SSE4.2 or ARMv8 instructions are used if
+ * available, otherwise a lookup table. Interleaving three streams would only pay off above 3 KiB,
+ * and most records are shorter.
  */
 #ifndef KV_CRC32C_H
 #define KV_CRC32C_H

@@ -1,77 +1,72 @@
-"""Fields of protobuf messages: the inline readers and writers that the codecs are made of.
+"""Inline readers and writers of protobuf fields, shared by all codecs.
 
-Readers work on a kv_rd and latch `bad`; what is malformed stands in etcdpb.pyx (4). Writers either
-fill memory reserved by size (`write_*`, returning the end) or append to a kv_buf (`put_*`). Tags
-are written as bytes, so these writers are for field numbers up to 15.
+A decoder lists the fields that it knows by number. All other fields are skipped:
+
+    cdef Fields f = fields_of(p, n)
+    while next_field(&f):
+        read_bytes(&f, 1, &out.key)
+        read_int(&f, 3, &out.lease)
+    return decode_status(&f)
+
+Rule 4 in etcdpb.pyx defines malformed input. The `write_*` functions fill reserved memory and
+return the end, and the `put_*` functions append to a kv_buf. Both write one-byte tags, so they
+only support field numbers up to 15.
 """
 
-from libc.stdint cimport uint8_t, uint32_t, uint64_t
+from libc.stdint cimport int32_t, int64_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memcpy
 
 from kvnode._core.bytes.buf cimport (
     kv_buf, kv_buf_need, kv_get_bytes, kv_get_varint, kv_put_u8, kv_put_varint, kv_rd, kv_slice,
     kv_varint_size, kv_varint_write,
 )
+from kvnode._core.shared.codes cimport CODE_MALFORMED, CODE_OK
 
 cdef enum:
     PB_GROUP_DEPTH_MAX = 100
 
+# An iterator over the fields of a message.
+cdef struct Fields "kv_fields":
+    kv_rd r
+    uint32_t tag               # of the current field
+    uint64_t value             # its value, if it is a varint
+    kv_slice data              # its content, if it is length-delimited
+
 
 # --- readers -------------------------------------------------------------------------------------
 
-cdef inline uint32_t short_varint(kv_rd *r) noexcept nogil:
-    """A tag or length: at most 5 bytes and 32 bits."""
-    cdef uint64_t v = 0
-    cdef int i
-    cdef uint8_t c
-    for i in range(5):
-        if r.p >= r.end:
-            break
-        c = r.p[0]
-        r.p += 1
-        v |= <uint64_t>(c & 0x7F) << (7 * i)
-        if c < 0x80:
-            if v >> 32:
-                break
-            return <uint32_t>v
+cdef inline uint32_t mark_malformed(kv_rd *r) noexcept nogil:
+    """Stops the reader and returns 0."""
     r.bad = 1
     r.p = r.end
     return 0
 
 
+cdef inline uint32_t short_varint(kv_rd *r) noexcept nogil:
+    """Reads a tag or a length, which has at most 5 bytes and 32 bits."""
+    cdef const uint8_t *p = r.p
+    if p < r.end and p[0] < 0x80:
+        r.p = p + 1
+        return p[0]
+    if r.end - p >= 2 and p[1] < 0x80:
+        r.p = p + 2
+        return p[0] & 0x7F | p[1] << 7
+    cdef uint64_t v = kv_get_varint(r)
+    return mark_malformed(r) if v >> 32 or r.p - p > 5 else <uint32_t>v
+
+
 cdef inline uint32_t next_tag(kv_rd *r) noexcept nogil:
-    """The next field's tag; a tag of field 0 is malformed, so 0 stands for malformed."""
-    cdef uint32_t tag
-    if r.p < r.end and r.p[0] < 0x80:
-        tag = r.p[0]
-        r.p += 1
-    else:
-        tag = short_varint(r)
-    if tag < 8:
-        r.bad = 1
-        r.p = r.end
-        return 0
-    return tag
+    """Returns the next tag, or 0 if it is malformed. Field number 0 is malformed."""
+    cdef uint32_t tag = short_varint(r)
+    return tag if tag >= 8 else mark_malformed(r)
 
 
 cdef inline void next_slice(kv_rd *r, kv_slice *out) noexcept nogil:
-    cdef uint32_t n
-    if r.p < r.end and r.p[0] < 0x80:
-        n = r.p[0]
-        r.p += 1
-    else:
-        n = short_varint(r)
+    cdef uint32_t n = short_varint(r)
     if n > <size_t>(r.end - r.p) or n > 0x7FFFFFFF:
-        r.bad = 1
-        r.p = r.end
-        n = 0
-    out.p = r.p
-    out.n = n
+        n = mark_malformed(r)
+    out[0] = kv_slice(r.p, n)
     r.p += n
-
-
-cdef inline bint next_bool(kv_rd *r) noexcept nogil:
-    return kv_get_varint(r) != 0
 
 
 cdef inline void skip_group(kv_rd *r, uint32_t number) noexcept nogil:
@@ -94,12 +89,11 @@ cdef inline void skip_group(kv_rd *r, uint32_t number) noexcept nogil:
                 return
         else:
             skip_field(r, tag)
-    r.bad = 1
-    r.p = r.end
+    mark_malformed(r)
 
 
 cdef inline void skip_field(kv_rd *r, uint32_t tag) noexcept nogil:
-    """Passes over the field behind its tag; latches r.bad when it is malformed."""
+    """Skips the value that follows `tag`. Sets r.bad if it is malformed."""
     cdef kv_slice s
     cdef uint32_t wire = tag & 7
     if wire == 0:
@@ -113,14 +107,78 @@ cdef inline void skip_field(kv_rd *r, uint32_t tag) noexcept nogil:
     elif wire == 3:
         skip_group(r, tag >> 3)
     else:
-        r.bad = 1
-        r.p = r.end
+        mark_malformed(r)
+
+
+cdef inline Fields fields_of(const uint8_t *p, size_t n) noexcept nogil:
+    return Fields(kv_rd(p, p + n, 0), 0, 0, kv_slice(NULL, 0))
+
+
+# The compiler would not inline next_field by itself, which costs 10 ns per transaction operation.
+cdef extern from *:
+    """
+    struct kv_fields;
+    static inline __attribute__((always_inline)) int kv_next_field(struct kv_fields *);
+    """
+
+
+cdef inline bint next_field "kv_next_field"(Fields *f) noexcept nogil:
+    """Advances to the next field. Returns False at the end or at a malformed field."""
+    if f.r.p >= f.r.end:
+        return False
+    f.tag = next_tag(&f.r)
+    if f.tag & 7 == 0:
+        f.value = kv_get_varint(&f.r)
+    elif f.tag & 7 == 2:
+        next_slice(&f.r, &f.data)
+    else:
+        skip_field(&f.r, f.tag)
+    return not f.r.bad
+
+
+cdef inline int decode_status(const Fields *f) noexcept nogil:
+    return CODE_MALFORMED if f.r.bad else CODE_OK
+
+
+cdef inline uint32_t delimited_number(const Fields *f) noexcept nogil:
+    """Returns the current field's number if it holds bytes or a message, otherwise 0."""
+    return f.tag >> 3 if f.tag & 7 == 2 else 0
+
+
+cdef inline bint next_repeated(Fields *f, uint32_t number) noexcept nogil:
+    """Advances to the next item of a repeated message field. Returns False like next_field."""
+    while next_field(f):
+        if delimited_number(f) == number:
+            return True
+    return False
+
+
+# Each read_* stores the current field in *out if its number and wire type match.
+
+cdef inline void read_bytes(const Fields *f, uint32_t number, kv_slice *out) noexcept nogil:
+    if f.tag == number << 3 | 2:
+        out[0] = f.data
+
+
+cdef inline void read_int(const Fields *f, uint32_t number, int64_t *out) noexcept nogil:
+    if f.tag == number << 3:
+        out[0] = <int64_t>f.value
+
+
+cdef inline void read_enum(const Fields *f, uint32_t number, int32_t *out) noexcept nogil:
+    if f.tag == number << 3:
+        out[0] = <int32_t>f.value
+
+
+cdef inline void read_bool(const Fields *f, uint32_t number, bint *out) noexcept nogil:
+    if f.tag == number << 3:
+        out[0] = f.value != 0
 
 
 # --- writers ----------------------------------------------------------------------------------
 
 cdef inline size_t bytes_field_size(size_t n) noexcept nogil:
-    """Of a bytes field with a one-byte tag, omitted when empty."""
+    """Returns the encoded size of a bytes field. An empty field is omitted."""
     return 1 + kv_varint_size(n) + n if n else 0
 
 
@@ -150,9 +208,17 @@ cdef inline void put_int_field(kv_buf *b, uint8_t tag, uint64_t v) noexcept nogi
         kv_put_varint(b, v)
 
 
+cdef inline void put_int_pair(kv_buf *b, uint8_t tag, uint64_t x, uint64_t y) noexcept nogil:
+    """Appends a nested message whose fields 1 and 2 are the integers x and y."""
+    kv_put_u8(b, tag)
+    kv_put_u8(b, <uint8_t>(int_field_size(x) + int_field_size(y)))
+    put_int_field(b, 0x08, x)
+    put_int_field(b, 0x10, y)
+
+
 cdef inline void put_message_field(kv_buf *b, uint8_t tag, const uint8_t *p,
                                    size_t n) noexcept nogil:
-    """A message field that is present even when empty."""
+    """Appends a nested message, even if it is empty."""
     cdef uint8_t *d
     if not kv_buf_need(b, n + 11):
         return

@@ -1,18 +1,37 @@
-"""A slice of a bytes object, and back. Apart from buf.pxd, which needs nothing of Python."""
+"""Conversions to and from bytes objects. They are not in buf.pxd, which is free of Python."""
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.stdint cimport uint8_t
 
-from kvnode._core.bytes.buf cimport kv_slice
+from kvnode._core.bytes.buf cimport kv_buf, kv_buf_free, kv_put_bytes, kv_slice
 
 
 cdef inline kv_slice slice_of(bytes data) noexcept:
-    """Good as long as the object lives, which is not None."""
-    cdef kv_slice out
-    out.p = <const uint8_t *>PyBytes_AS_STRING(data)
-    out.n = <size_t>PyBytes_GET_SIZE(data)
-    return out
+    """Returns a slice that is valid while `data` is alive. `data` must not be None."""
+    return kv_slice(<const uint8_t *>PyBytes_AS_STRING(data), <size_t>PyBytes_GET_SIZE(data))
 
 
 cdef inline bytes bytes_of(kv_slice s):
     return PyBytes_FromStringAndSize(<const char *>s.p, <Py_ssize_t>s.n)
+
+
+cdef inline kv_buf empty_buf() noexcept nogil:
+    return kv_buf(NULL, 0, 0, 0)
+
+
+cdef inline bytes take_bytes(kv_buf *b):
+    """Returns the buffer's content and frees it. Raises MemoryError if a write had failed."""
+    try:
+        if b.err:
+            raise MemoryError
+        return bytes_of(kv_slice(b.p, b.n))
+    finally:
+        kv_buf_free(b)
+
+
+cdef inline int append_bytes(kv_buf *b, const void *p, size_t n) except -1 nogil:
+    """Like kv_put_bytes, but raises MemoryError if the buffer cannot grow."""
+    kv_put_bytes(b, p, n)
+    if b.err:
+        with gil:
+            raise MemoryError

@@ -1,8 +1,8 @@
 /* pthread.h and signal.h, for an extension that runs on older systems than the one that built it.
  *
- * glibc 2.34 moved the threads into libc and gave three of their functions a new version, though
- * nothing in them changed. With the first version, which every glibc has, what is
- * built on a new system runs on an old one, too. */
+ * glibc 2.34 moved pthreads into libc and gave three functions a new symbol version without
+ * changing them. Linking against the first version, which every glibc has, keeps wheels
+ * portable. */
 #ifndef KV_THREADS_H
 #define KV_THREADS_H
 

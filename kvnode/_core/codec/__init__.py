@@ -1,1 +1,1 @@
-"""Messages over bytes: etcd's, and the envelope in which they travel."""
+"""Encoders and decoders for etcd's messages and for the envelope that carries them."""

@@ -1,1 +1,1 @@
-# C functions only (checks.pxd); kvnode._core.codec.messages is the Python side.
+# This module only has C functions. See checks.pxd.

@@ -1,9 +1,9 @@
-"""etcd's KV messages over bytes: structs, decoders, encoders. Table of contents of etcdpb.pyx.
+"""Structs, decoders and encoders for etcd's KV messages. See etcdpb.pyx.
 
-Lifetimes: every kv_slice of a decoded struct points into the body it was decoded from; arrays and
+Lifetimes: every kv_slice of a decoded struct points into the body it was decoded from. Arrays and
 nested structs live in the kv_arena (kv_arena_init once, kv_arena_reset per request or batch).
-Nothing here raises or touches Python objects; functions return CODE_* of codes.pxd unless said.
-Out of memory latches `err` of the arena, and the verdict then means nothing.
+Nothing here raises or touches Python objects. Decoders return a CODE_* from codes.pxd.
+If memory runs out, the arena's `err` is set and the code says nothing about the request.
 Encoders append to a kv_buf, whose owner checks `err` once at the end.
 """
 
@@ -83,7 +83,7 @@ cdef struct CompactReq:
     bint physical
 
 cdef struct Compare:
-    int32_t result        # COMPARE_*; other numbers are kept (etcd's meaning: the state machine's)
+    int32_t result        # COMPARE_*; unknown values are left to the state machine
     int32_t target        # TARGET_*
     int32_t union_case    # UNION_*: which value the client set, independent of target
     int64_t number        # when union_case is one of the int64 members
@@ -137,7 +137,7 @@ cdef struct BatchIter:
     const uint8_t *end
 
 cdef void batch_iter(BatchIter *it, const uint8_t *p, size_t n) noexcept nogil
-# 1: *item is the next message's bytes; 0: end; -1: malformed. Other fields are skipped.
+# Returns 1 and sets *item, 0 at the end, or -1 if malformed. Other fields are skipped.
 cdef int next_in_batch(BatchIter *it, kv_slice *item) noexcept nogil
 
 # --- encoders -----------------------------------------------------------------------------------
@@ -146,21 +146,20 @@ cdef int next_in_batch(BatchIter *it, kv_slice *item) noexcept nogil
 cdef size_t kv_size(const KeyValue *kv) noexcept nogil
 # Fills kv_size bytes and returns their end.
 cdef uint8_t *kv_write(uint8_t *dst, const KeyValue *kv) noexcept nogil
-cdef void put_kv(kv_buf *b, const KeyValue *kv) noexcept nogil
 
-# Of the message, without tag and length.
+# Returns the header's size without its tag and length.
 cdef size_t header_size(const RespHeader *h) noexcept nogil
-# Every `h` below may be NULL: no header field. A header of zeros is written as an empty message.
+# Every `h` below may be NULL to omit the header. A header of zeros is written as an empty message.
 cdef void put_header(kv_buf *b, const RespHeader *h) noexcept nogil
-# Puts the header field in front of what was encoded from `at` on: for answers whose revision is
-# known only when they are complete (begin them with h = NULL).
+# Inserts the header at offset `at`. Use it if the revision is only known once the response is
+# complete, and start that response with h = NULL.
 cdef void insert_header(kv_buf *b, size_t at, const RespHeader *h) noexcept nogil
 
 # prev_kv: raw KeyValue message, p = NULL for none
 cdef void put_put_response(kv_buf *b, const RespHeader *h, kv_slice prev_kv) noexcept nogil
 cdef void put_compact_response(kv_buf *b, const RespHeader *h) noexcept nogil
 
-# DeleteRangeResponse: gather prev_kvs as fields in a buffer of their own, then write the whole.
+# DeleteRangeResponse: collect prev_kvs in a separate buffer, then write the response.
 cdef void add_prev_kv(kv_buf *fields, kv_slice raw_kv) noexcept nogil
 cdef void put_delete_response(kv_buf *b, const RespHeader *h, int64_t deleted,
                               const uint8_t *prev_fields, size_t prev_n) noexcept nogil
@@ -168,15 +167,9 @@ cdef void put_delete_response(kv_buf *b, const RespHeader *h, int64_t deleted,
 # RangeResponse: begin, add..., finish.
 cdef void range_begin(kv_buf *b, const RespHeader *h) noexcept nogil
 cdef void range_add(kv_buf *b, kv_slice raw_kv) noexcept nogil
-# The same without the value; 0, or -1 when raw_kv is not a KeyValue (nothing is written).
+# Like range_add, without the value. Returns 0, or -1 without writing if raw_kv is malformed.
 cdef int range_add_keys_only(kv_buf *b, kv_slice raw_kv) noexcept nogil
 cdef void range_finish(kv_buf *b, bint more, int64_t count) noexcept nogil
-# A raw KeyValue in the canonical form without its value; 0 or -1 as above.
-cdef int put_kv_keys_only(kv_buf *b, kv_slice raw_kv) noexcept nogil
-
-# A length-prefixed field whose length is known at its end: open, write, close (innermost first).
-cdef size_t field_open(kv_buf *b, uint32_t field) noexcept nogil
-cdef void field_close(kv_buf *b, size_t mark) noexcept nogil
 
 # TxnResponse: txn_begin; per executed op: m = op_open(kind), the response of that kind
 # (OP_TXN: txn_begin again), op_close(m). An op of OP_NONE is opened and closed with nothing inside.

@@ -1,1 +1,1 @@
-# C functions only (etcdpb.pxd); kvnode._core.codec.messages is the Python side.
+# This module only has C functions. See etcdpb.pxd.

@@ -1,11 +1,9 @@
-"""etcd's KV messages over bytes: decode and encode, without a Python object per operation.
+"""Decodes and encodes etcd's KV messages without creating Python objects.
 
-Callers: checks.pyx, the applier (decodes requests from the log, encodes answers), reads and the
-watch hub (encode); messages.pyx is its Python side.
-Inputs are bodies as a client sent them; outputs are equal to the last byte to what Go's
-marshaller and protobuf's deterministic serializer write.
+Callers: checks.pyx, the applier, reads and the watch hub. The input is a request body as the client
+sent it. The output is byte for byte what Go and protobuf's deterministic serializer write.
 
-Wire format, a message is a sequence of fields: varint tag = number << 3 | wire type, then
+A message is a sequence of fields. Each starts with a varint tag, number << 3 | wire type:
 
     type 0  varint, at most 10 bytes          type 2  varint length, that many bytes
     type 1  8 bytes                           type 5  4 bytes
@@ -15,439 +13,255 @@ Wire format, a message is a sequence of fields: varint tag = number << 3 | wire 
 
 Decoding follows protobuf where clients could tell the difference:
 
-1. Unknown fields are skipped, a known number with another wire type counts as unknown.
-2. Of a repeated singular scalar the last one holds; an enum is the low 32 bits, a bool is != 0.
-3. Occurrences of one member of a oneof merge (a nested transaction's lists append); setting
-   another member discards the first, which must have been well formed all the same.
+1. Unknown fields are skipped. A known number with the wrong wire type counts as unknown.
+2. If a scalar occurs twice, the last value wins. An enum is the low 32 bits, a bool is != 0.
+3. Occurrences of the same oneof member are merged, so a nested transaction's lists are appended.
+   Setting another member discards the first, which must still be well formed.
 4. Malformed: truncated fields, wire types 6 and 7, field number 0, tags over 32 bits, tags and
    lengths over 5 bytes, lengths over 2 GiB, varints over 64 bits, stray or unclosed groups, or
-   groups nested over 100 deep. One place is stricter than protobuf's C decoder, and the same as
-   Go's, etcd's own: the tenth byte of a varint must not be over 1.
+   groups nested over 100 deep. The tenth byte of a varint must not exceed 1. This matches etcd's
+   Go decoder and is stricter than protobuf's C decoder.
 5. Transactions nest at most TXN_DEPTH_MAX levels (CODE_NESTED_TOO_DEEP).
+6. If memory runs out, the arena's `err` is set and the result is CODE_UNAVAILABLE. A caller that
+   would make the result part of the replicated state must check `err` and stop.
 
-6. Out of memory latches `err` of the arena and the verdict then is CODE_UNAVAILABLE: callers
-   for whom a verdict is part of the replicated state look at `err` and stop.
-
-Deliberately absent: UTF-8 checks (these messages hold bytes fields only).
+There are no UTF-8 checks, because keys and values are bytes.
 """
 
 from libc.string cimport memcpy, memmove, memset
 
 from kvnode._core.bytes.buf cimport (
-    kv_arena_alloc, kv_buf_grow, kv_get_varint, kv_put_bytes, kv_put_u8, kv_put_varint, kv_rd,
-    kv_rd_init, kv_varint_size, kv_varint_write,
+    kv_arena_alloc, kv_buf_grow, kv_put_bytes, kv_put_u8, kv_put_varint, kv_varint_size,
+    kv_varint_write,
 )
 from kvnode._core.bytes.pbfield cimport (
-    bytes_field_size, int_field_size, next_bool, next_slice, next_tag, put_int_field,
-    put_message_field, skip_field, write_bytes_field, write_int_field,
+    Fields, bytes_field_size, decode_status, delimited_number, fields_of, int_field_size,
+    next_field, next_repeated, put_int_field, put_int_pair, put_message_field, read_bool,
+    read_bytes, read_enum, read_int, write_bytes_field, write_int_field,
 )
 from kvnode._core.shared.codes cimport (
     CODE_MALFORMED, CODE_NESTED_TOO_DEEP, CODE_OK, CODE_UNAVAILABLE,
 )
 
-from kvnode.base.limits import TXN_DEPTH_MAX as _TXN_DEPTH_MAX
+from kvnode.base.limits import TXN_DEPTH_MAX
 
-cdef int txn_depth_max = _TXN_DEPTH_MAX
+cdef int txn_depth_max = TXN_DEPTH_MAX
+# The size of an operation's struct, indexed by OP_*.
+cdef size_t[5] op_bytes = [0, sizeof(RangeReq), sizeof(PutReq), sizeof(DeleteReq), sizeof(TxnReq)]
+
 
 # --- requests without repeated fields -----------------------------------------------------------
-# merge_x reads fields over what *out holds; decode_x starts from zeros.
-
-cdef inline int verdict(const kv_rd *r) noexcept nogil:
-    return CODE_MALFORMED if r.bad else CODE_OK
-
-
-cdef int merge_put(const uint8_t *p, size_t n, PutReq *out) noexcept nogil:
-    cdef kv_rd r
-    cdef uint32_t tag
-    kv_rd_init(&r, p, n)
-    while r.p < r.end:
-        tag = next_tag(&r)
-        if tag == 0x0A:
-            next_slice(&r, &out.key)
-        elif tag == 0x12:
-            next_slice(&r, &out.value)
-        elif tag == 0x18:
-            out.lease = <int64_t>kv_get_varint(&r)
-        elif tag == 0x20:
-            out.prev_kv = next_bool(&r)
-        elif tag == 0x28:
-            out.ignore_value = next_bool(&r)
-        elif tag == 0x30:
-            out.ignore_lease = next_bool(&r)
-        else:
-            skip_field(&r, tag)
-    return verdict(&r)
-
-
-cdef int merge_range(const uint8_t *p, size_t n, RangeReq *out) noexcept nogil:
-    cdef kv_rd r
-    cdef uint32_t tag
-    kv_rd_init(&r, p, n)
-    while r.p < r.end:
-        tag = next_tag(&r)
-        if tag == 0x0A:
-            next_slice(&r, &out.key)
-        elif tag == 0x12:
-            next_slice(&r, &out.range_end)
-        elif tag == 0x18:
-            out.limit = <int64_t>kv_get_varint(&r)
-        elif tag == 0x20:
-            out.revision = <int64_t>kv_get_varint(&r)
-        elif tag == 0x28:
-            out.sort_order = <int32_t>kv_get_varint(&r)
-        elif tag == 0x30:
-            out.sort_target = <int32_t>kv_get_varint(&r)
-        elif tag == 0x38:
-            out.serializable = next_bool(&r)
-        elif tag == 0x40:
-            out.keys_only = next_bool(&r)
-        elif tag == 0x48:
-            out.count_only = next_bool(&r)
-        elif tag == 0x50:
-            out.min_mod_revision = <int64_t>kv_get_varint(&r)
-        elif tag == 0x58:
-            out.max_mod_revision = <int64_t>kv_get_varint(&r)
-        elif tag == 0x60:
-            out.min_create_revision = <int64_t>kv_get_varint(&r)
-        elif tag == 0x68:
-            out.max_create_revision = <int64_t>kv_get_varint(&r)
-        else:
-            skip_field(&r, tag)
-    return verdict(&r)
-
-
-cdef int merge_delete(const uint8_t *p, size_t n, DeleteReq *out) noexcept nogil:
-    cdef kv_rd r
-    cdef uint32_t tag
-    kv_rd_init(&r, p, n)
-    while r.p < r.end:
-        tag = next_tag(&r)
-        if tag == 0x0A:
-            next_slice(&r, &out.key)
-        elif tag == 0x12:
-            next_slice(&r, &out.range_end)
-        elif tag == 0x18:
-            out.prev_kv = next_bool(&r)
-        else:
-            skip_field(&r, tag)
-    return verdict(&r)
-
 
 cdef int decode_put(const uint8_t *p, size_t n, PutReq *out) noexcept nogil:
+    cdef Fields f = fields_of(p, n)
     memset(out, 0, sizeof(PutReq))
-    return merge_put(p, n, out)
+    while next_field(&f):
+        read_bytes(&f, 1, &out.key)
+        read_bytes(&f, 2, &out.value)
+        read_int(&f, 3, &out.lease)
+        read_bool(&f, 4, &out.prev_kv)
+        read_bool(&f, 5, &out.ignore_value)
+        read_bool(&f, 6, &out.ignore_lease)
+    return decode_status(&f)
 
 
 cdef int decode_range(const uint8_t *p, size_t n, RangeReq *out) noexcept nogil:
+    cdef Fields f = fields_of(p, n)
     memset(out, 0, sizeof(RangeReq))
-    return merge_range(p, n, out)
+    while next_field(&f):
+        read_bytes(&f, 1, &out.key)
+        read_bytes(&f, 2, &out.range_end)
+        read_int(&f, 3, &out.limit)
+        read_int(&f, 4, &out.revision)
+        read_enum(&f, 5, &out.sort_order)
+        read_enum(&f, 6, &out.sort_target)
+        read_bool(&f, 7, &out.serializable)
+        read_bool(&f, 8, &out.keys_only)
+        read_bool(&f, 9, &out.count_only)
+        read_int(&f, 10, &out.min_mod_revision)
+        read_int(&f, 11, &out.max_mod_revision)
+        read_int(&f, 12, &out.min_create_revision)
+        read_int(&f, 13, &out.max_create_revision)
+    return decode_status(&f)
 
 
 cdef int decode_delete_range(const uint8_t *p, size_t n, DeleteReq *out) noexcept nogil:
+    cdef Fields f = fields_of(p, n)
     memset(out, 0, sizeof(DeleteReq))
-    return merge_delete(p, n, out)
+    while next_field(&f):
+        read_bytes(&f, 1, &out.key)
+        read_bytes(&f, 2, &out.range_end)
+        read_bool(&f, 3, &out.prev_kv)
+    return decode_status(&f)
 
 
 cdef int decode_compact(const uint8_t *p, size_t n, CompactReq *out) noexcept nogil:
-    cdef kv_rd r
-    cdef uint32_t tag
+    cdef Fields f = fields_of(p, n)
     memset(out, 0, sizeof(CompactReq))
-    kv_rd_init(&r, p, n)
-    while r.p < r.end:
-        tag = next_tag(&r)
-        if tag == 0x08:
-            out.revision = <int64_t>kv_get_varint(&r)
-        elif tag == 0x10:
-            out.physical = next_bool(&r)
-        else:
-            skip_field(&r, tag)
-    return verdict(&r)
+    while next_field(&f):
+        read_int(&f, 1, &out.revision)
+        read_bool(&f, 2, &out.physical)
+    return decode_status(&f)
 
 
 cdef int decode_kv(const uint8_t *p, size_t n, KeyValue *out) noexcept nogil:
-    cdef kv_rd r
-    cdef uint32_t tag
+    cdef Fields f = fields_of(p, n)
     memset(out, 0, sizeof(KeyValue))
-    kv_rd_init(&r, p, n)
-    while r.p < r.end:
-        tag = next_tag(&r)
-        if tag == 0x0A:
-            next_slice(&r, &out.key)
-        elif tag == 0x10:
-            out.create_revision = <int64_t>kv_get_varint(&r)
-        elif tag == 0x18:
-            out.mod_revision = <int64_t>kv_get_varint(&r)
-        elif tag == 0x20:
-            out.version = <int64_t>kv_get_varint(&r)
-        elif tag == 0x2A:
-            next_slice(&r, &out.value)
-        elif tag == 0x30:
-            out.lease = <int64_t>kv_get_varint(&r)
-        else:
-            skip_field(&r, tag)
-    return verdict(&r)
+    while next_field(&f):
+        read_bytes(&f, 1, &out.key)
+        read_int(&f, 2, &out.create_revision)
+        read_int(&f, 3, &out.mod_revision)
+        read_int(&f, 4, &out.version)
+        read_bytes(&f, 5, &out.value)
+        read_int(&f, 6, &out.lease)
+    return decode_status(&f)
 
 
 cdef int decode_session(const uint8_t *p, size_t n, SessionReq *out) noexcept nogil:
-    cdef kv_rd r
-    cdef uint32_t tag
+    cdef Fields f = fields_of(p, n)
     memset(out, 0, sizeof(SessionReq))
-    kv_rd_init(&r, p, n)
-    while r.p < r.end:
-        tag = next_tag(&r)
-        if tag == 0x08:
-            out.session = kv_get_varint(&r)
-        elif tag == 0x10:
-            out.gateway = next_bool(&r)
-        elif tag == 0x1A:
-            next_slice(&r, &out.client_name)
-        else:
-            skip_field(&r, tag)
-    return verdict(&r)
+    while next_field(&f):
+        read_int(&f, 1, <int64_t *>&out.session)
+        read_bool(&f, 2, &out.gateway)
+        read_bytes(&f, 3, &out.client_name)
+    return decode_status(&f)
 
 
 cdef int decode_alarm(const uint8_t *p, size_t n, AlarmReq *out) noexcept nogil:
-    cdef kv_rd r
-    cdef uint32_t tag
+    cdef Fields f = fields_of(p, n)
     memset(out, 0, sizeof(AlarmReq))
-    kv_rd_init(&r, p, n)
-    while r.p < r.end:
-        tag = next_tag(&r)
-        if tag == 0x08:
-            out.action = <int32_t>kv_get_varint(&r)
-        elif tag == 0x10:
-            out.member_id = kv_get_varint(&r)
-        elif tag == 0x18:
-            out.alarm = <int32_t>kv_get_varint(&r)
-        else:
-            skip_field(&r, tag)
-    return verdict(&r)
+    while next_field(&f):
+        read_enum(&f, 1, &out.action)
+        read_int(&f, 2, <int64_t *>&out.member_id)
+        read_enum(&f, 3, &out.alarm)
+    return decode_status(&f)
 
 
 # --- transactions -------------------------------------------------------------------------------
 
 cdef int decode_compare(kv_slice body, Compare *out) noexcept nogil:
-    cdef kv_rd r
-    cdef uint32_t tag
+    cdef Fields f = fields_of(body.p, body.n)
     memset(out, 0, sizeof(Compare))
-    kv_rd_init(&r, body.p, body.n)
-    while r.p < r.end:
-        tag = next_tag(&r)
-        if tag == 0x08:
-            out.result = <int32_t>kv_get_varint(&r)
-        elif tag == 0x10:
-            out.target = <int32_t>kv_get_varint(&r)
-        elif tag == 0x1A:
-            next_slice(&r, &out.key)
-        elif tag == 0x20 or tag == 0x28 or tag == 0x30 or tag == 0x40:
-            out.number = <int64_t>kv_get_varint(&r)
-            out.union_case = <int>(tag >> 3)
-        elif tag == 0x3A:
-            next_slice(&r, &out.value)
+    while next_field(&f):
+        read_enum(&f, 1, &out.result)
+        read_enum(&f, 2, &out.target)
+        read_bytes(&f, 3, &out.key)
+        read_bytes(&f, 64, &out.range_end)
+        if delimited_number(&f) == UNION_VALUE:
+            out.value = f.data
             out.union_case = UNION_VALUE
-        elif tag == 0x202:
-            next_slice(&r, &out.range_end)
-        else:
-            skip_field(&r, tag)
-    return verdict(&r)
+        elif f.tag & 7 == 0 and f.tag >> 3 in (UNION_VERSION, UNION_CREATE, UNION_MOD, UNION_LEASE):
+            out.number = <int64_t>f.value
+            out.union_case = f.tag >> 3
+    return decode_status(&f)
 
 
-cdef int framing(kv_slice body) noexcept nogil:
-    cdef kv_rd r
-    kv_rd_init(&r, body.p, body.n)
-    while r.p < r.end:
-        skip_field(&r, next_tag(&r))
-    return verdict(&r)
+cdef int copy_message(uint8_t *dst, kv_slice body) noexcept nogil:
+    """Copies a message and checks that it consists of complete fields."""
+    cdef Fields f = fields_of(body.p, body.n)
+    memcpy(dst, body.p, body.n)
+    while next_field(&f):
+        pass
+    return decode_status(&f)
 
 
-cdef int join_txn(const uint8_t *p, const uint8_t *end, size_t total, kv_slice *out,
-                  kv_arena *arena) noexcept nogil:
-    """Joins the request_txn fields between p and end: merging messages is parsing their
-    concatenation, provided that each one is framed well by itself. Joining before decoding keeps
-    the work linear; decoding each and merging lists would be quadratic, and doing both would
-    double the work a level."""
-    cdef kv_rd r
-    cdef kv_slice part
-    cdef uint32_t tag
-    cdef uint8_t *dst = <uint8_t *>kv_arena_alloc(arena, total)
-    if dst == NULL:
+cdef inline int decode_member(kv_slice body, Op *op, int depth, kv_arena *arena) noexcept nogil:
+    """Decodes the member of a RequestOp that op.kind selects."""
+    if op.kind == OP_NONE:
+        return CODE_OK
+    op.body.txn_req = <TxnReq *>kv_arena_alloc(arena, op_bytes[op.kind])    # sets the whole union
+    if arena.err:
         return CODE_UNAVAILABLE
-    out.p = dst
-    out.n = total
-    kv_rd_init(&r, p, <size_t>(end - p))
-    while r.p < r.end:
-        tag = next_tag(&r)
-        if tag != 0x22:
-            skip_field(&r, tag)
-            continue
-        next_slice(&r, &part)
-        if framing(part) != CODE_OK:
-            return CODE_MALFORMED
-        memcpy(dst, part.p, part.n)
-        dst += part.n
-    return CODE_OK
-
-
-cdef int finish_txn(Op *op, const uint8_t *first, const uint8_t *end, kv_slice body, size_t total,
-                    int depth, kv_arena *arena) noexcept nogil:
-    """Decodes a oneof's nested transaction, when all of its occurrences were seen."""
-    cdef int code
-    if total != body.n:
-        code = join_txn(first, end, total, &body, arena)
-        if code != CODE_OK:
-            return code
-    op.body.txn_req = <TxnReq *>kv_arena_alloc(arena, sizeof(TxnReq))
-    if op.body.txn_req == NULL:
-        return CODE_UNAVAILABLE
+    if op.kind == OP_PUT:
+        return decode_put(body.p, body.n, op.body.put_req)
+    if op.kind == OP_RANGE:
+        return decode_range(body.p, body.n, op.body.range_req)
+    if op.kind == OP_DELETE_RANGE:
+        return decode_delete_range(body.p, body.n, op.body.delete_req)
     return decode_txn_level(body, op.body.txn_req, depth + 1, arena)
 
 
-cdef inline void *fresh(kv_arena *arena, size_t n) noexcept nogil:
-    cdef void *p = kv_arena_alloc(arena, n)
-    if p != NULL:
-        memset(p, 0, n)
-    return p
-
-
 cdef int decode_op(kv_slice body, Op *out, int depth, kv_arena *arena) noexcept nogil:
-    cdef kv_rd r
-    cdef kv_slice part
-    cdef kv_slice txn_part
-    cdef const uint8_t *txn_first = NULL
-    cdef const uint8_t *at
-    cdef size_t txn_total = 0
-    cdef uint32_t tag
-    cdef int code
-    cdef int kind
-    out.kind = OP_NONE
-    out.body.put_req = NULL
-    txn_part.p = NULL
-    txn_part.n = 0
-    kv_rd_init(&r, body.p, body.n)
-    while r.p < r.end:
-        at = r.p
-        tag = next_tag(&r)
-        if tag != 0x0A and tag != 0x12 and tag != 0x1A and tag != 0x22:
-            skip_field(&r, tag)
+    """Decodes a RequestOp.
+
+    Occurrences of the same member (rule 3) are concatenated and then decoded once. Decoding each
+    of them and merging their lists would take quadratic time.
+    """
+    cdef Fields f = fields_of(body.p, body.n)
+    cdef kv_slice member = kv_slice(NULL, 0)
+    cdef uint8_t *joined = NULL
+    cdef int kind, code = CODE_OK
+    memset(out, 0, sizeof(Op))
+    while code == CODE_OK and next_field(&f):
+        kind = delimited_number(&f)
+        if not OP_RANGE <= kind <= OP_TXN:
             continue
-        next_slice(&r, &part)
-        if r.bad:
-            break
-        kind = <int>(tag >> 3)
-        if out.kind != kind:
-            if out.kind == OP_TXN:
-                code = finish_txn(out, txn_first, at, txn_part, txn_total, depth, arena)
-                if code != CODE_OK:
-                    return code
+        if kind != out.kind:
+            code = decode_member(member, out, depth, arena)    # only to check the discarded member
             out.kind = kind
-            if kind == OP_PUT:
-                out.body.put_req = <PutReq *>fresh(arena, sizeof(PutReq))
-            elif kind == OP_RANGE:
-                out.body.range_req = <RangeReq *>fresh(arena, sizeof(RangeReq))
-            elif kind == OP_DELETE_RANGE:
-                out.body.delete_req = <DeleteReq *>fresh(arena, sizeof(DeleteReq))
-            else:
-                txn_first = at
-                txn_total = 0
-            if arena.err:
+            member.n = 0
+        if member.n == 0:
+            member = f.data
+        elif f.data.n:
+            joined = joined or <uint8_t *>kv_arena_alloc(arena, body.n)
+            if joined == NULL:
                 return CODE_UNAVAILABLE
-        code = CODE_OK
-        if kind == OP_PUT:
-            code = merge_put(part.p, part.n, out.body.put_req)
-        elif kind == OP_RANGE:
-            code = merge_range(part.p, part.n, out.body.range_req)
-        elif kind == OP_DELETE_RANGE:
-            code = merge_delete(part.p, part.n, out.body.delete_req)
-        else:
-            # An empty last occurrence must not look like the only one: keep the longest.
-            if txn_total == 0 or part.n > txn_part.n:
-                txn_part = part
-            txn_total += part.n
-        if code != CODE_OK:
-            return code
-    if r.bad:
-        return CODE_MALFORMED
-    if out.kind == OP_TXN:
-        return finish_txn(out, txn_first, r.end, txn_part, txn_total, depth, arena)
-    return CODE_OK
+            if member.p != joined:
+                code = copy_message(joined, member)
+            code = code or copy_message(joined + member.n, f.data)
+            member = kv_slice(joined, member.n + f.data.n)
+    return code or decode_status(&f) or decode_member(member, out, depth, arena)
 
 
 cdef int decode_txn_level(kv_slice body, TxnReq *out, int depth, kv_arena *arena) noexcept nogil:
-    """Two passes: the first counts (and checks the framing), the second fills exact arrays."""
-    cdef kv_rd r
-    cdef kv_slice part
-    cdef uint32_t tag
+    """Counts the items and checks their framing, then fills arrays of exactly that size."""
+    cdef Fields f = fields_of(body.p, body.n)
+    cdef size_t compares = 0, successes = 0, failures = 0
     cdef int code = CODE_OK
     memset(out, 0, sizeof(TxnReq))
     if depth > txn_depth_max:
         return CODE_NESTED_TOO_DEEP
-    kv_rd_init(&r, body.p, body.n)
-    while r.p < r.end:
-        tag = next_tag(&r)
-        if tag == 0x0A:
-            out.compare_n += 1
-        elif tag == 0x12:
-            out.success_n += 1
-        elif tag == 0x1A:
-            out.failure_n += 1
-        skip_field(&r, tag)
-    if r.bad:
+    while next_field(&f):
+        compares += delimited_number(&f) == 1
+        successes += delimited_number(&f) == 2
+        failures += delimited_number(&f) == 3
+    if f.r.bad:
         return CODE_MALFORMED
-    out.compare = <Compare *>kv_arena_alloc(arena, out.compare_n * sizeof(Compare))
-    out.success = <Op *>kv_arena_alloc(arena, out.success_n * sizeof(Op))
-    out.failure = <Op *>kv_arena_alloc(arena, out.failure_n * sizeof(Op))
+    out.compare = <Compare *>kv_arena_alloc(arena, compares * sizeof(Compare))
+    out.success = <Op *>kv_arena_alloc(arena, successes * sizeof(Op))
+    out.failure = <Op *>kv_arena_alloc(arena, failures * sizeof(Op))
     if arena.err:
         return CODE_UNAVAILABLE
-    out.compare_n = 0
-    out.success_n = 0
-    out.failure_n = 0
-    kv_rd_init(&r, body.p, body.n)
-    while r.p < r.end and code == CODE_OK:
-        tag = next_tag(&r)
-        if tag == 0x0A:
-            next_slice(&r, &part)
-            code = decode_compare(part, out.compare + out.compare_n)
+    f = fields_of(body.p, body.n)
+    while code == CODE_OK and next_field(&f):
+        if delimited_number(&f) == 1:
+            code = decode_compare(f.data, out.compare + out.compare_n)
             out.compare_n += 1
-        elif tag == 0x12:
-            next_slice(&r, &part)
-            code = decode_op(part, out.success + out.success_n, depth, arena)
+        elif delimited_number(&f) == 2:
+            code = decode_op(f.data, out.success + out.success_n, depth, arena)
             out.success_n += 1
-        elif tag == 0x1A:
-            next_slice(&r, &part)
-            code = decode_op(part, out.failure + out.failure_n, depth, arena)
+        elif delimited_number(&f) == 3:
+            code = decode_op(f.data, out.failure + out.failure_n, depth, arena)
             out.failure_n += 1
-        else:
-            skip_field(&r, tag)
     return code
 
 
 cdef int decode_txn(const uint8_t *p, size_t n, TxnReq *out, kv_arena *arena) noexcept nogil:
-    cdef kv_slice body
-    body.p = p
-    body.n = n
-    return decode_txn_level(body, out, 1, arena)
+    return decode_txn_level(kv_slice(p, n), out, 1, arena)
 
 
 # --- batches ------------------------------------------------------------------------------------
 
 cdef void batch_iter(BatchIter *it, const uint8_t *p, size_t n) noexcept nogil:
-    it.p = p
-    it.end = p + n
+    it[0] = BatchIter(p, p + n)
 
 
 cdef int next_in_batch(BatchIter *it, kv_slice *item) noexcept nogil:
-    cdef kv_rd r
-    cdef uint32_t tag
-    kv_rd_init(&r, it.p, <size_t>(it.end - it.p))
-    while r.p < r.end:
-        tag = next_tag(&r)
-        if tag == 0x0A:
-            next_slice(&r, item)
-            it.p = r.p
-            return -1 if r.bad else 1
-        skip_field(&r, tag)
-    it.p = it.end
-    return -1 if r.bad else 0
+    cdef Fields f = fields_of(it.p, it.end - it.p)
+    cdef int found = next_repeated(&f, 1)
+    it.p = f.r.p
+    item[0] = f.data
+    return -1 if f.r.bad else found
 
 
 # --- encoders -----------------------------------------------------------------------------------
@@ -467,18 +281,28 @@ cdef uint8_t *kv_write(uint8_t *dst, const KeyValue *kv) noexcept nogil:
     return write_int_field(dst, 0x30, <uint64_t>kv.lease)
 
 
-cdef void put_kv(kv_buf *b, const KeyValue *kv) noexcept nogil:
-    cdef uint8_t *d = kv_buf_grow(b, kv_size(kv))
-    if d != NULL:
-        kv_write(d, kv)
-
-
 cdef size_t header_size(const RespHeader *h) noexcept nogil:
     return (int_field_size(h.cluster_id) + int_field_size(h.member_id)
             + int_field_size(<uint64_t>h.revision) + int_field_size(h.raft_term))
 
 
-cdef inline void write_header(uint8_t *d, const RespHeader *h, size_t n) noexcept nogil:
+cdef inline uint8_t *insert_gap(kv_buf *b, size_t at, size_t n) noexcept nogil:
+    """Inserts n bytes at offset `at` and returns their address, or NULL if out of memory."""
+    cdef size_t tail = b.n - at
+    if b.err or kv_buf_grow(b, n) == NULL:
+        return NULL
+    if n and tail:
+        memmove(b.p + at + n, b.p + at, tail)
+    return b.p + at
+
+
+cdef void insert_header(kv_buf *b, size_t at, const RespHeader *h) noexcept nogil:
+    if h == NULL:
+        return
+    cdef size_t n = header_size(h)
+    cdef uint8_t *d = insert_gap(b, at, n + 2)
+    if d == NULL:
+        return
     d[0] = 0x0A
     d[1] = <uint8_t>n          # at most 44: one byte
     d = write_int_field(d + 2, 0x08, h.cluster_id)
@@ -488,26 +312,7 @@ cdef inline void write_header(uint8_t *d, const RespHeader *h, size_t n) noexcep
 
 
 cdef void put_header(kv_buf *b, const RespHeader *h) noexcept nogil:
-    cdef size_t n
-    cdef uint8_t *d
-    if h == NULL:
-        return
-    n = header_size(h)
-    d = kv_buf_grow(b, n + 2)
-    if d != NULL:
-        write_header(d, h, n)
-
-
-cdef void insert_header(kv_buf *b, size_t at, const RespHeader *h) noexcept nogil:
-    cdef size_t n
-    cdef size_t behind = b.n - at
-    if h == NULL or b.err:
-        return
-    n = header_size(h)
-    if kv_buf_grow(b, n + 2) == NULL:
-        return
-    memmove(b.p + at + n + 2, b.p + at, behind)
-    write_header(b.p + at, h, n)
+    insert_header(b, b.n, h)
 
 
 cdef void put_put_response(kv_buf *b, const RespHeader *h, kv_slice prev_kv) noexcept nogil:
@@ -539,15 +344,6 @@ cdef void range_add(kv_buf *b, kv_slice raw_kv) noexcept nogil:
     put_message_field(b, 0x12, raw_kv.p, raw_kv.n)
 
 
-cdef int put_kv_keys_only(kv_buf *b, kv_slice raw_kv) noexcept nogil:
-    cdef KeyValue kv
-    if decode_kv(raw_kv.p, raw_kv.n, &kv) != CODE_OK:
-        return -1
-    kv.value.n = 0
-    put_kv(b, &kv)
-    return 0
-
-
 cdef int range_add_keys_only(kv_buf *b, kv_slice raw_kv) noexcept nogil:
     cdef KeyValue kv
     if decode_kv(raw_kv.p, raw_kv.n, &kv) != CODE_OK:
@@ -555,7 +351,9 @@ cdef int range_add_keys_only(kv_buf *b, kv_slice raw_kv) noexcept nogil:
     kv.value.n = 0
     kv_put_u8(b, 0x12)
     kv_put_varint(b, kv_size(&kv))
-    put_kv(b, &kv)
+    cdef uint8_t *d = kv_buf_grow(b, kv_size(&kv))
+    if d != NULL:
+        kv_write(d, &kv)
     return 0
 
 
@@ -564,62 +362,32 @@ cdef void range_finish(kv_buf *b, bint more, int64_t count) noexcept nogil:
     put_int_field(b, 0x20, <uint64_t>count)
 
 
-cdef size_t field_open(kv_buf *b, uint32_t field) noexcept nogil:
-    """Leaves one byte for the length, enough for what is usual; field_close moves the content
-    when it grew beyond 127 bytes (one memmove a level, 0.05 ms for 1 MiB)."""
-    kv_put_varint(b, <uint64_t>field << 3 | 2)
-    kv_put_u8(b, 0)
-    return b.n
-
-
-cdef void field_close(kv_buf *b, size_t mark) noexcept nogil:
-    cdef size_t n
-    cdef size_t k
-    if b.err:
-        return
-    n = b.n - mark
-    k = kv_varint_size(n)
-    if k > 1:
-        if kv_buf_grow(b, k - 1) == NULL:
-            return
-        memmove(b.p + mark + k - 1, b.p + mark, n)
-    kv_varint_write(b.p + mark - 1, n)
-
-
 cdef void txn_begin(kv_buf *b, const RespHeader *h, bint succeeded) noexcept nogil:
     put_header(b, h)
     put_int_field(b, 0x10, 1 if succeeded else 0)
 
 
 cdef size_t op_open(kv_buf *b, int kind) noexcept nogil:
-    cdef size_t mark = field_open(b, 3)
-    if kind != OP_NONE:
-        field_open(b, <uint32_t>kind)
+    """Reserves two tags and two one-byte lengths, for the ResponseOp and for its member.
+
+    For OP_NONE, the first two bytes are already a complete, empty ResponseOp.
+    """
+    cdef size_t mark = b.n + 2
+    kv_put_bytes(b, b"\x1a\0\0\0", 2 if kind == OP_NONE else 4)
     return mark
 
 
 cdef void op_close(kv_buf *b, int kind, size_t mark) noexcept nogil:
-    """Both lengths at once, so that a long response is moved once: behind `mark` stand the
-    member's tag, its length byte, and the response."""
-    cdef size_t n
-    cdef size_t inner
-    cdef size_t outer
-    cdef uint8_t *d
+    """Fills in both lengths. If they need more space, the response moves once (0.05 ms per MiB)."""
     if kind == OP_NONE:
-        field_close(b, mark)
         return
-    if b.err:
-        return
-    n = b.n - mark - 2
-    inner = kv_varint_size(n)
-    outer = kv_varint_size(1 + inner + n)
-    if inner + outer > 2:
-        if kv_buf_grow(b, inner + outer - 2) == NULL:
-            return
-        memmove(b.p + mark + inner + outer, b.p + mark + 2, n)
-    d = kv_varint_write(b.p + mark - 1, 1 + inner + n)
-    d[0] = <uint8_t>(kind << 3 | 2)
-    kv_varint_write(d + 1, n)
+    cdef size_t inner = b.n - mark - 2
+    cdef size_t outer = 1 + kv_varint_size(inner) + inner
+    cdef uint8_t *d = insert_gap(b, mark, kv_varint_size(inner) + kv_varint_size(outer) - 2)
+    if d != NULL:
+        d = kv_varint_write(d - 1, outer)
+        d[0] = <uint8_t>(kind << 3 | 2)
+        kv_varint_write(d + 1, inner)
 
 
 cdef void batch_begin(kv_buf *b, const RespHeader *h) noexcept nogil:
@@ -627,10 +395,7 @@ cdef void batch_begin(kv_buf *b, const RespHeader *h) noexcept nogil:
 
 
 cdef void batch_refuse(kv_buf *b, uint32_t index, uint32_t code) noexcept nogil:
-    kv_put_u8(b, 0x12)
-    kv_put_u8(b, <uint8_t>(int_field_size(index) + int_field_size(code)))
-    put_int_field(b, 0x08, index)
-    put_int_field(b, 0x10, code)
+    put_int_pair(b, 0x12, index, code)
 
 
 cdef void batch_finish(kv_buf *b, int64_t first_revision, int64_t last_revision,
@@ -641,8 +406,4 @@ cdef void batch_finish(kv_buf *b, int64_t first_revision, int64_t last_revision,
 
 
 cdef void alarm_add(kv_buf *b, uint64_t member_id, int32_t alarm) noexcept nogil:
-    cdef size_t n = int_field_size(member_id) + int_field_size(<uint64_t><int64_t>alarm)
-    kv_put_u8(b, 0x12)
-    kv_put_u8(b, <uint8_t>n)
-    put_int_field(b, 0x08, member_id)
-    put_int_field(b, 0x10, <uint64_t><int64_t>alarm)
+    put_int_pair(b, 0x12, member_id, <uint64_t><int64_t>alarm)

@@ -1,10 +1,9 @@
-"""etcd's lease messages over bytes. Table of contents of leasepb.pyx.
+"""Decoders and encoders for etcd's lease messages. See leasepb.pyx.
 
-Lifetimes and errors as in etcdpb.pxd: slices point into the decoded body, functions return CODE_*
-unless said, encoders append to a kv_buf whose owner checks `err`.
+Lifetimes and errors are the same as in etcdpb.pxd.
 """
 
-from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
+from libc.stdint cimport int64_t, uint8_t
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_rd, kv_slice
 
@@ -21,24 +20,21 @@ cdef struct LeaseCheckpoint:
 cdef int decode_lease_grant(const uint8_t *p, size_t n, LeaseReq *out) noexcept nogil
 # LeaseRevokeRequest, LeaseKeepAliveRequest, LeaseTimeToLiveRequest
 cdef int decode_lease(const uint8_t *p, size_t n, LeaseReq *out) noexcept nogil
-# LeaseCheckpointRequest: kv_rd_init over the body, then 1: *out is the next; 0: end; -1: malformed
+# Reads a LeaseCheckpointRequest. Returns 1 and sets *out, 0 at the end, or -1 if malformed.
 cdef int next_checkpoint(kv_rd *r, LeaseCheckpoint *out) noexcept nogil
-# Decodes a body of one of the KIND_LEASE_* of the log, whole; other kinds: CODE_UNKNOWN_KIND.
+# Checks that a lease request of the log decodes. Other kinds yield CODE_UNKNOWN_KIND.
 cdef int check_lease_request(int kind, const uint8_t *p, size_t n) noexcept nogil
 
-# What a gateway adds behind a client's LeaseGrantRequest before it is proposed: the id where the
-# client gave none, the least TTL where it asked for less (in protobuf the last field counts).
-# CODE_OK or CODE_MALFORMED; the bytes of the client stay as they are.
+# Writes the fields that a gateway appends to a LeaseGrantRequest before proposing it: an id if the
+# client gave none, and the minimum TTL if it requested less. In protobuf the last value wins.
+# Returns CODE_OK or CODE_MALFORMED.
 cdef int lease_grant_complete(const uint8_t *p, size_t n, int64_t new_id, int64_t ttl_min,
                               kv_buf *added) noexcept nogil
 
-cdef void put_lease_grant(kv_buf *b, int64_t id, int64_t ttl) noexcept nogil
-cdef void put_lease_revoke(kv_buf *b, int64_t id) noexcept nogil
-cdef void put_checkpoint(kv_buf *b, int64_t id, int64_t remaining) noexcept nogil
-# LeaseGrantResponse and LeaseKeepAliveResponse alike behind their header: {ID=2, TTL=3}
+# The fields after the header of a LeaseGrantResponse or LeaseKeepAliveResponse.
 cdef void put_lease_response(kv_buf *b, int64_t id, int64_t ttl) noexcept nogil
-# LeaseTimeToLiveResponse likewise; its keys follow as put_lease_key
+# The same for a LeaseTimeToLiveResponse. Add its keys with put_lease_key.
 cdef void put_time_to_live(kv_buf *b, int64_t id, int64_t ttl, int64_t granted) noexcept nogil
 cdef void put_lease_key(kv_buf *b, kv_slice key) noexcept nogil
-# One LeaseStatus of a LeaseLeasesResponse, behind its header
+# Appends one LeaseStatus to a LeaseLeasesResponse.
 cdef void put_lease_status(kv_buf *b, int64_t id) noexcept nogil

@@ -1,8 +1,7 @@
-"""Messages of the native protocol (2382), as Cython reads and writes them in place.
+"""Reads and writes messages of the native protocol (port 2382) in place.
 
-`net/native.py` has the same for Python. What stands between the marks is made from the table in
-base/protocol.py (`make data-rewrite`). Callers: the gateway's connections and requests, the load
-generator.
+`net/native.py` is the Python equivalent. `make data-rewrite` generates the marked section from
+base/protocol.py. Callers: the gateway and the load generator.
 """
 
 from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
@@ -73,13 +72,13 @@ cdef packed struct AnswerHead:
 
 
 cdef inline const Header *read_header(const uint8_t *p, size_t n) noexcept nogil:
-    """NULL: this is not a message of the protocol."""
+    """Returns the header, or NULL if this is not a native message."""
     cdef const Header *h = <const Header *>p
     return h if n >= HEADER_BYTES and h.magic == MAGIC else NULL
 
 
 cdef inline uint8_t *write_header(uint8_t *d, int opcode, uint32_t count) noexcept nogil:
-    """Where its items or body begin."""
+    """Writes a message header and returns its end."""
     cdef Header *h = <Header *>d
     memset(d, 0, HEADER_BYTES)
     h.magic = MAGIC
@@ -89,7 +88,7 @@ cdef inline uint8_t *write_header(uint8_t *d, int opcode, uint32_t count) noexce
 
 
 cdef inline uint8_t *write_item(uint8_t *d, uint32_t id, int kind, uint32_t size) noexcept nogil:
-    """Of a request without a session; where its body begins."""
+    """Writes the header of a request without a session and returns its end."""
     cdef Item *item = <Item *>d
     memset(d, 0, ITEM_BYTES)
     item.id = id
@@ -100,7 +99,7 @@ cdef inline uint8_t *write_item(uint8_t *d, uint32_t id, int kind, uint32_t size
 
 cdef inline void write_answer(uint8_t *d, uint32_t id, int code, int state,
                               size_t size) noexcept nogil:
-    """The head of an answer of `size` bytes."""
+    """Writes the header of a response whose body has `size` bytes."""
     cdef AnswerHead *answer = <AnswerHead *>d
     memset(d, 0, ANSWER_BYTES)
     answer.id = id

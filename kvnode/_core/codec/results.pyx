@@ -1,43 +1,35 @@
-"""Answers of a node as Python objects, from protobuf's wire format, without the package protobuf.
+"""Decodes responses into Python objects without the protobuf package.
 
-Role: a `Shape` is made once for each class of `client/results.py`, from its fields' types, and
-then makes objects of that class from bytes. Caller: client/results.
+Caller: client/results.py, which creates one `Shape` per result class from its field types.
 
-Rules, as protobuf has them: fields may come in any order, the last one of a number counts, unknown
-ones and those of another wire type are skipped, missing ones have their type's zero. A missing
-message is None where its type allows it, else one with nothing in it. Packed numbers are not read:
-no answer has any.
+As in protobuf, fields may arrive in any order and the last value wins. Unknown fields and fields
+of the wrong wire type are skipped. A missing field gets its type's zero value. A missing message
+becomes None if its type is optional, and an empty message otherwise. Packed fields are not
+supported, because no response has any.
 """
 
-from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
-from cpython.object cimport PyObject
+from cpython.object cimport PyObject, PyTypeObject
 from cpython.ref cimport Py_INCREF, Py_XDECREF
 from cpython.unicode cimport PyUnicode_DecodeUTF8
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 
-from kvnode._core.bytes.buf cimport kv_get_varint, kv_rd, kv_rd_init, kv_slice
-from kvnode._core.bytes.pbfield cimport next_slice, next_tag, skip_field
+from kvnode._core.bytes.buf cimport kv_slice
+from kvnode._core.bytes.pbfield cimport Fields, delimited_number, fields_of, next_field
+from kvnode._core.bytes.slices cimport bytes_of, slice_of
 
 from kvnode.base.errors import DecodeError
 
 cdef extern from *:
     """
     #include <structmember.h>
-    /* Where a slot of an object is, from its class's descriptor; -1: not a slot. */
+    /* Returns the offset of a slot within its object, or -1 if the descriptor is not a slot. */
     static inline Py_ssize_t slot_offset(PyObject *descriptor) {
       if (!Py_IS_TYPE(descriptor, &PyMemberDescr_Type)) return -1;
       return ((PyMemberDescrObject *) descriptor)->d_member->offset;
     }
-    static inline PyObject **slot_at(PyObject *made, Py_ssize_t offset) {
-      return (PyObject **) ((char *) made + offset);
-    }
-    static inline PyObject *new_object(PyObject *type) {
-      return ((PyTypeObject *) type)->tp_alloc((PyTypeObject *) type, 0);
-    }
     """
     Py_ssize_t slot_offset(object descriptor)
-    PyObject **slot_at(object made, Py_ssize_t offset)
-    object new_object(object type)
+    object PyType_GenericAlloc(PyTypeObject *cls, Py_ssize_t items)
 
 cdef enum:
     FIELDS_MAX = 16
@@ -48,9 +40,9 @@ cdef enum:
     BOOL = 2
     BYTES = 3
     TEXT = 4
-    CHOICE = 5        # an enum, as one of some words
+    CHOICE = 5        # an enum, decoded as its name
     MESSAGE = 6
-    ONE_OF = 7        # a message with one field: its number says of which shape its content is
+    ONE_OF = 7        # a message with one field, whose number selects the shape of its content
 
 KINDS = {"int": INT, "Unsigned": UNSIGNED, "bool": BOOL, "bytes": BYTES, "str": TEXT,
          "choice": CHOICE, "message": MESSAGE, "one of": ONE_OF}
@@ -58,12 +50,15 @@ KINDS = {"int": INT, "Unsigned": UNSIGNED, "bool": BOOL, "bytes": BYTES, "str": 
 cdef tuple ZEROS = (0, 0, False, b"", "")
 
 cdef struct Field:
-    uint32_t number
-    uint32_t wire
+    uint32_t tag
     int kind
     bint many
     bint optional
     Py_ssize_t offset
+
+
+cdef inline PyObject **slot_at(object result, Py_ssize_t offset) noexcept:
+    return <PyObject **> (<char *> <PyObject *> result + offset)
 
 
 cdef inline void put(PyObject **slot, object value) noexcept:
@@ -74,82 +69,65 @@ cdef inline void put(PyObject **slot, object value) noexcept:
 
 
 cdef class Shape:
-    """How one class's objects are read. `add` its fields in the order of their numbers."""
+    """The decoder for one class. `add` its fields in the order of their numbers."""
 
-    cdef object made
+    cdef object cls
     cdef Field[FIELDS_MAX] fields
     cdef int count
     cdef list names
-    cdef list details           # CHOICE: tuple of words; MESSAGE: Shape; ONE_OF: tuple of Shapes
+    cdef list details           # CHOICE: tuple of names; MESSAGE: Shape; ONE_OF: tuple of Shapes
 
-    def __init__(self, made not None):
-        self.made = made
+    def __init__(self, cls not None):
+        self.cls = cls
         self.names = []
         self.details = []
 
     def add(self, str name not None, uint32_t number, int kind, detail=None, bint many=False,
             bint optional=False) -> None:
-        """A field; `detail` for the last three kinds."""
+        """Adds a field. CHOICE, MESSAGE and ONE_OF need a `detail`."""
         assert self.count < FIELDS_MAX
         self.fields[self.count] = Field(
-            number, 0 if kind <= BOOL or kind == CHOICE else 2, kind, many, optional,
-            slot_offset(getattr(self.made, name)))
+            number << 3 | (0 if kind <= BOOL or kind == CHOICE else 2), kind, many, optional,
+            slot_offset(getattr(self.cls, name)))
         assert self.fields[self.count].offset > 0
         self.names.append(name)
         self.details.append(detail)
         self.count += 1
 
     def decode(self, bytes data not None):
-        """An object of the class. Errors: DecodeError."""
-        cdef kv_slice s
-        s.p = <const unsigned char *> PyBytes_AS_STRING(data)
-        s.n = <size_t> PyBytes_GET_SIZE(data)
-        return self.read(s, 0)
+        """Returns an instance of the class. Errors: DecodeError."""
+        return self.read(slice_of(data), 0)
 
     cdef object read(self, kv_slice s, int depth):
+        cdef Fields f = fields_of(s.p, s.n)
         cdef PyObject **slot
-        cdef kv_rd r
-        cdef kv_slice part
-        cdef uint32_t tag
-        cdef int i
-        cdef int at = 0
-        cdef Field *field
+        cdef int i, at = 0
         if depth > DEPTH_MAX:
-            raise DecodeError("an answer is nested too deep")
-        made = new_object(self.made)
-        kv_rd_init(&r, s.p, s.n)
-        while r.p < r.end:
-            tag = next_tag(&r)
-            # Mostly the field comes that is next in the table.
+            raise DecodeError("the response is nested too deeply")
+        result = PyType_GenericAlloc(<PyTypeObject *> self.cls, 0)
+        while next_field(&f):
+            # Fields usually arrive in order, so the search starts at the previous match.
             for _ in range(self.count):
-                if self.fields[at].number == tag >> 3 and self.fields[at].wire == tag & 7:
+                if self.fields[at].tag == f.tag:
                     break
                 at = at + 1 if at + 1 < self.count else 0
             else:
-                skip_field(&r, tag)
                 continue
-            field = &self.fields[at]
-            if field.wire == 0:
-                value = self.number(at, kv_get_varint(&r))
-            else:
-                next_slice(&r, &part)
-                if r.bad:
-                    break
-                value = self.content(at, part, depth)
-            slot = slot_at(made, field.offset)
-            if not field.many:
+            value = self.content(at, f.data, depth) if f.tag & 7 else self.number(at, f.value)
+            slot = slot_at(result, self.fields[at].offset)
+            if not self.fields[at].many:
                 put(slot, value)
             elif slot[0] == NULL:
                 put(slot, [value])
             else:
                 (<list> slot[0]).append(value)
-        if r.bad:
-            raise DecodeError(f"not a {self.made.__name__}")
+        if f.r.bad:
+            raise DecodeError(f"not a {self.cls.__name__}")
         for i in range(self.count):
-            slot = slot_at(made, self.fields[i].offset)
+            slot = slot_at(result, self.fields[i].offset)
             if slot[0] == NULL:
                 put(slot, self.zero(i, depth))
-        return made
+        return result
 
     cdef object number(self, int at, uint64_t value):
         cdef int kind = self.fields[at].kind
@@ -158,32 +136,26 @@ cdef class Shape:
         if kind == BOOL:
             return value != 0
         if kind == CHOICE:
-            words = <tuple> self.details[at]
-            return words[value] if value < <uint64_t> len(words) else str(value)
+            names = <tuple> self.details[at]
+            return names[value] if value < <uint64_t> len(names) else str(value)
         return value
 
     cdef object content(self, int at, kv_slice s, int depth):
         cdef int kind = self.fields[at].kind
-        cdef kv_rd r
-        cdef kv_slice part
-        cdef uint32_t tag
         if kind == BYTES:
-            return PyBytes_FromStringAndSize(<const char *> s.p, s.n)
+            return bytes_of(s)
         if kind == TEXT:
             return PyUnicode_DecodeUTF8(<const char *> s.p, s.n, "replace")
         if kind == MESSAGE:
             return (<Shape> self.details[at]).read(s, depth + 1)
         shapes = <tuple> self.details[at]
-        kv_rd_init(&r, s.p, s.n)
-        tag = next_tag(&r)
-        next_slice(&r, &part)
-        if r.bad or tag & 7 != 2 or tag >> 3 > <uint32_t> len(shapes):
+        cdef Fields f = fields_of(s.p, s.n)
+        if not next_field(&f) or not 1 <= delimited_number(&f) <= <uint32_t> len(shapes):
             raise DecodeError(f"{self.names[at]}: unknown content")
-        return (<Shape> shapes[(tag >> 3) - 1]).read(part, depth + 1)
+        return (<Shape> shapes[delimited_number(&f) - 1]).read(f.data, depth + 1)
 
     cdef object zero(self, int at, int depth):
         cdef Field *field = &self.fields[at]
-        cdef kv_slice nothing
         if field.many:
             return []
         if field.optional:
@@ -191,7 +163,5 @@ cdef class Shape:
         if field.kind == CHOICE:
             return self.details[at][0]
         if field.kind == MESSAGE:
-            nothing.p = NULL
-            nothing.n = 0
-            return (<Shape> self.details[at]).read(nothing, depth + 1)
+            return (<Shape> self.details[at]).read(kv_slice(NULL, 0), depth + 1)
         return ZEROS[field.kind]

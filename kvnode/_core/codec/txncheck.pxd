@@ -1,6 +1,7 @@
-"""etcd's rule against writing a key twice in one transaction. Table of contents of txncheck.pyx.
+"""etcd's rule against writing a key twice in one transaction. See txncheck.pyx.
 
-All memory is the arena's.
+All memory is allocated from the arena. Both checks return CODE_OK, CODE_DUPLICATE_KEY, or
+CODE_UNAVAILABLE if memory runs out.
 """
 
 from libc.stdint cimport uint32_t, uint64_t
@@ -12,13 +13,11 @@ cdef struct KeySet:
     kv_slice *keys            # in order of addition
     size_t count
     uint64_t *table           # 0 = empty; hash's high half << 32 | index + 1
-    size_t mask               # slots - 1, a power of two less one
+    size_t slots              # size of the table, a power of two; at most half are used
     kv_arena *arena
 
-cdef void keyset_init(KeySet *s, kv_arena *arena, size_t expected) noexcept nogil
-# CODE_OK: added; CODE_DUPLICATE_KEY: was there; CODE_UNAVAILABLE: out of memory (arena.err)
+cdef KeySet new_keyset(kv_arena *arena, size_t expected) noexcept nogil
 cdef int keyset_add(KeySet *s, kv_slice key) noexcept nogil
-cdef bint keyset_has(const KeySet *s, kv_slice key) noexcept nogil
 
-# One branch of a transaction: CODE_OK, CODE_DUPLICATE_KEY or CODE_UNAVAILABLE.
+# Checks one branch of a transaction.
 cdef int check_intervals(const Op *ops, size_t n, kv_arena *arena) noexcept nogil

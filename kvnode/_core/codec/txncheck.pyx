@@ -1,31 +1,30 @@
-"""etcd's rule against writing a key twice in one transaction, for one branch of it.
+"""Checks one branch of a transaction against etcd's rule on writing a key twice.
 
-Caller: checks.check_txn (both branches of the outermost transaction) and the unique-key check of
-a put batch. Input: decoded operations, every key non-empty. Output: a code; nothing is kept.
+Caller: checks.pyx, which has already refused empty keys.
 
-The rule (etcd's api/v3rpc/key.go), which is not "no key twice", but for a list of operations:
+The rule (etcd's api/v3rpc/key.go) checks a list of operations in three steps:
 
-1. The list's own delete ranges count before anything else. A range [key, range_end) holds a key
-   k when key <= k < range_end; range_end "\\0" ("from key on") thus holds none, as in etcd.
-2. Then its nested transactions in order: both branches by this rule, separately. A key put by
-   the `success` branch must not be put by an earlier sibling, nor deleted by the list or by an
-   earlier sibling's delete. The same for `failure`, which may repeat keys of its own `success`.
-   Then both branches' deletes join the list's.
-3. Then the list's own puts: none twice, none put by a nested one, none in a delete.
+1. The list's own deletes are collected. A range contains k if key <= k < range_end. As in etcd, a
+   range_end of "\\0" (all following keys) therefore contains no key.
+2. Nested transactions are checked in order, each branch separately by this same rule. A key that
+   `success` puts must not be put by an earlier sibling, or deleted by the list or by an earlier
+   sibling. The same applies to `failure`, which may repeat the keys of its own `success`. Then the
+   deletes of both branches are added to the list's.
+3. The list's own puts must be unique, and must not be put by a nested transaction or be deleted.
 
-So a delete of a later sibling after an earlier sibling's put is allowed, and deletes may overlap.
+So a sibling may delete a key that an earlier sibling put, and deletes may overlap.
 
-Sizes are a client's to choose (64 MiB of operations with raised limits), so everything is
-O(n log n): puts and single-key deletes are hash sets, ranges a treap by their begin where each
-node knows the largest end below it. The hash is seeded by Python's per-process hash secret; the
-verdict does not depend on it.
+With raised limits a client can send 64 MiB of operations, so everything is O(n log n). Puts and
+single-key deletes are hash sets. Ranges are a treap ordered by their first key, in which each node
+stores the largest end of its subtree. The hash is seeded by Python's per-process secret, and the
+result does not depend on it.
 """
 
 from libc.stdint cimport uint8_t
-from libc.string cimport memcpy, memset
+from libc.string cimport memset
 
 from kvnode._core.bytes.buf cimport kv_arena_alloc, kv_slice_cmp
-from kvnode._core.codec.etcdpb cimport OP_DELETE_RANGE, OP_PUT, OP_TXN, DeleteReq, TxnReq
+from kvnode._core.codec.etcdpb cimport OP_DELETE_RANGE, OP_PUT, OP_TXN, TxnReq
 from kvnode._core.shared.codes cimport CODE_DUPLICATE_KEY, CODE_OK, CODE_UNAVAILABLE
 
 cdef extern from *:
@@ -34,8 +33,8 @@ cdef extern from *:
       __uint128_t m = (__uint128_t)a * b;
       return (uint64_t)m ^ (uint64_t)(m >> 64);
     }
-    /* 16 bytes a multiplication; a tail shorter than that is padded with zeros, and the length
-     * in the seed keeps paddings apart. */
+    /* One multiplication per 16 bytes. A shorter tail is padded with zeros, and the length is
+     * mixed into the seed so that padded keys differ. */
     static inline uint64_t kv_key_hash(const uint8_t *p, size_t n, uint64_t seed) {
       uint64_t h = seed ^ (n * 0x9E3779B97F4A7C15ull), a, b;
       while (n >= 16) {
@@ -58,274 +57,189 @@ cdef uint64_t priority_mix = <uint64_t>0xA0761D6478BD642F
 
 # --- a set of keys ------------------------------------------------------------------------------
 
-cdef void keyset_init(KeySet *s, kv_arena *arena, size_t expected) noexcept nogil:
-    """An arena without memory shows at the first addition."""
+cdef KeySet new_keyset(kv_arena *arena, size_t expected) noexcept nogil:
+    """Returns an empty set. Its table is allocated when the first key is added."""
     cdef size_t slots = 16
     while slots < 2 * expected:
         slots *= 2
-    s.arena = arena
-    s.count = 0
-    s.mask = slots - 1
-    s.table = NULL
-    s.keys = NULL
-    if expected:
-        keyset_alloc(s, slots)
+    return KeySet(keys=NULL, count=0, table=NULL, slots=slots, arena=arena)
 
 
-cdef bint keyset_alloc(KeySet *s, size_t slots) noexcept nogil:
-    """Fresh table for `slots`, keys kept; slots / 2 keys fit."""
-    cdef uint64_t *table = <uint64_t *>kv_arena_alloc(s.arena, slots * sizeof(uint64_t))
-    cdef kv_slice *keys = <kv_slice *>kv_arena_alloc(s.arena, (slots // 2) * sizeof(kv_slice))
+cdef bint keyset_grow(KeySet *s) noexcept nogil:
+    """Allocates the first table, or doubles a full one. Returns False if out of memory."""
+    cdef KeySet grown = new_keyset(s.arena, s.slots if s.count else s.slots // 2)
     cdef size_t i
-    if table == NULL or keys == NULL:
+    grown.table = <uint64_t *>kv_arena_alloc(s.arena, grown.slots * sizeof(uint64_t))
+    grown.keys = <kv_slice *>kv_arena_alloc(s.arena, grown.slots // 2 * sizeof(kv_slice))
+    if grown.table == NULL or grown.keys == NULL:
         return False
-    memset(table, 0, slots * sizeof(uint64_t))
-    if s.count:
-        memcpy(keys, s.keys, s.count * sizeof(kv_slice))
-    s.table = table
-    s.keys = keys
-    s.mask = slots - 1
+    memset(grown.table, 0, grown.slots * sizeof(uint64_t))
     for i in range(s.count):
-        keyset_place(s, i)
+        keyset_add(&grown, s.keys[i])
+    s[0] = grown
     return True
 
 
-cdef inline uint64_t slot_of(const KeySet *s, uint64_t h) noexcept nogil:
-    return h & s.mask
-
-
-cdef void keyset_place(KeySet *s, size_t index) noexcept nogil:
-    cdef uint64_t h = kv_key_hash(s.keys[index].p, s.keys[index].n, hash_seed)
-    cdef size_t at = slot_of(s, h)
-    while s.table[at]:
-        at = (at + 1) & s.mask
-    s.table[at] = (h >> 32) << 32 | <uint32_t>(index + 1)
-
-
-cdef inline bint same(kv_slice a, kv_slice b) noexcept nogil:
-    return a.n == b.n and kv_slice_cmp(a, b) == 0
-
-
-cdef bint keyset_find(const KeySet *s, kv_slice key, uint64_t h, size_t *at) noexcept nogil:
-    cdef size_t i = slot_of(s, h)
-    cdef uint64_t entry
-    while True:
-        entry = s.table[i]
-        if entry == 0:
-            at[0] = i
-            return False
-        if entry >> 32 == h >> 32 and same(s.keys[<uint32_t>entry - 1], key):
-            at[0] = i
-            return True
-        i = (i + 1) & s.mask
+cdef inline uint64_t *keyset_slot(const KeySet *s, kv_slice key, uint64_t h) noexcept nogil:
+    """Returns the key's slot, or the empty slot where it belongs."""
+    cdef size_t i = h & (s.slots - 1)
+    while s.table[i]:
+        if s.table[i] >> 32 == h >> 32 and kv_slice_cmp(s.keys[<uint32_t>s.table[i] - 1], key) == 0:
+            break
+        i = (i + 1) & (s.slots - 1)
+    return s.table + i
 
 
 cdef int keyset_add(KeySet *s, kv_slice key) noexcept nogil:
+    if (s.table == NULL or 2 * s.count == s.slots) and not keyset_grow(s):
+        return CODE_UNAVAILABLE
     cdef uint64_t h = kv_key_hash(key.p, key.n, hash_seed)
-    cdef size_t at = 0
-    if s.table == NULL:
-        if not keyset_alloc(s, s.mask + 1):
-            return CODE_UNAVAILABLE
-    elif 2 * (s.count + 1) > s.mask + 1:
-        if not keyset_alloc(s, 2 * (s.mask + 1)):
-            return CODE_UNAVAILABLE
-    if keyset_find(s, key, h, &at):
+    cdef uint64_t *slot = keyset_slot(s, key, h)
+    if slot[0]:
         return CODE_DUPLICATE_KEY
     s.keys[s.count] = key
     s.count += 1
-    s.table[at] = (h >> 32) << 32 | <uint32_t>s.count
+    slot[0] = (h >> 32) << 32 | <uint32_t>s.count
     return CODE_OK
 
 
 cdef bint keyset_has(const KeySet *s, kv_slice key) noexcept nogil:
-    cdef size_t at = 0
-    if s.count == 0:
-        return False
-    return keyset_find(s, key, kv_key_hash(key.p, key.n, hash_seed), &at)
+    return s.count != 0 and keyset_slot(s, key, kv_key_hash(key.p, key.n, hash_seed))[0] != 0
 
 
-# --- deleted keys: single ones and ranges --------------------------------------------------------
+# --- the keys that a branch writes --------------------------------------------------------------
+# A failed allocation drops the item and sets arena.err, which check_intervals checks at the end.
 
 cdef struct Span:
     kv_slice begin
     kv_slice end
     kv_slice max_end          # largest end in the subtree
-    Span *left
-    Span *right
-    Span *older               # list of all spans of the set
+    Span *child[2]            # left, right
     uint64_t priority
 
-cdef struct Deletes:
-    KeySet points
-    Span *root
-    Span *newest
-    uint64_t spans
+cdef struct Writes:
+    KeySet puts
+    KeySet deletes            # single keys
+    Span *ranges              # root of the deleted ranges
+    uint64_t range_count
 
 
 cdef inline void span_update(Span *x) noexcept nogil:
-    x.max_end = x.end
-    if x.left != NULL and kv_slice_cmp(x.left.max_end, x.max_end) > 0:
-        x.max_end = x.left.max_end
-    if x.right != NULL and kv_slice_cmp(x.right.max_end, x.max_end) > 0:
-        x.max_end = x.right.max_end
-
-
-cdef Span *span_insert(Span *x, Span *z) noexcept nogil:
-    """Treap insertion; random priorities keep the depth, and so this recursion, logarithmic."""
     cdef Span *child
-    if x == NULL:
-        return z
-    if kv_slice_cmp(z.begin, x.begin) < 0:
-        child = span_insert(x.left, z)
-        x.left = child
-        if child.priority > x.priority:
-            x.left = child.right
-            child.right = x
-            span_update(x)
-            x = child
-    else:
-        child = span_insert(x.right, z)
-        x.right = child
-        if child.priority > x.priority:
-            x.right = child.left
-            child.left = x
-            span_update(x)
-            x = child
-    span_update(x)
-    return x
+    x.max_end = x.end
+    for child in x.child:
+        if child != NULL and kv_slice_cmp(child.max_end, x.max_end) > 0:
+            x.max_end = child.max_end
 
 
-cdef int deletes_add_span(Deletes *d, kv_slice begin, kv_slice end, kv_arena *arena) noexcept nogil:
-    cdef Span *z
-    if kv_slice_cmp(begin, end) >= 0:
-        return CODE_OK          # holds no key
-    z = <Span *>kv_arena_alloc(arena, sizeof(Span))
-    if z == NULL:
-        return CODE_UNAVAILABLE
-    z.begin = begin
-    z.end = end
-    z.max_end = end
-    z.left = NULL
-    z.right = NULL
-    z.older = d.newest
-    d.newest = z
-    d.spans += 1
-    z.priority = kv_mix(d.spans ^ priority_mix, hash_seed)
-    d.root = span_insert(d.root, z)
-    return CODE_OK
+cdef Span *span_insert(Span *root, Span *span) noexcept nogil:
+    """Returns the treap's new root. Random priorities keep the recursion depth logarithmic."""
+    if root == NULL:
+        return span
+    cdef int side = kv_slice_cmp(span.begin, root.begin) >= 0
+    cdef Span *child = span_insert(root.child[side], span)
+    root.child[side] = child
+    if child.priority > root.priority:
+        root.child[side] = child.child[1 - side]
+        child.child[1 - side] = root
+        span_update(root)
+        root = child
+    span_update(root)
+    return root
 
 
-cdef int deletes_add(Deletes *d, const DeleteReq *r, kv_arena *arena) noexcept nogil:
-    if r.range_end.n:
-        return deletes_add_span(d, r.key, r.range_end, arena)
-    if keyset_add(&d.points, r.key) == CODE_UNAVAILABLE:
-        return CODE_UNAVAILABLE
-    return CODE_OK
+cdef void add_delete(Writes *w, kv_slice key, kv_slice end) noexcept nogil:
+    if end.n == 0:
+        keyset_add(&w.deletes, key)
+    if kv_slice_cmp(key, end) >= 0:
+        return                # a single key, or an empty range
+    cdef Span *span = <Span *>kv_arena_alloc(w.deletes.arena, sizeof(Span))
+    if span != NULL:
+        w.range_count += 1
+        span.begin = key
+        span.end = span.max_end = end
+        span.child[0] = span.child[1] = NULL
+        span.priority = kv_mix(w.range_count ^ priority_mix, hash_seed)
+        w.ranges = span_insert(w.ranges, span)
 
 
-cdef bint deletes_hold(const Deletes *d, kv_slice key) noexcept nogil:
-    """Spans that begin at or before key are the left side of its search path: one of them holds
-    key when the largest of their ends is over it."""
-    cdef const Span *x = d.root
-    if keyset_has(&d.points, key):
-        return True
+cdef void copy_ranges(Writes *w, const Span *x) noexcept nogil:
+    if x != NULL:
+        copy_ranges(w, x.child[0])
+        add_delete(w, x.begin, x.end)
+        copy_ranges(w, x.child[1])
+
+
+cdef void copy_deletes(Writes *w, const Writes *source) noexcept nogil:
+    cdef size_t i
+    for i in range(source.deletes.count):
+        keyset_add(&w.deletes, source.deletes.keys[i])
+    copy_ranges(w, source.ranges)
+
+
+cdef bint is_deleted(const Writes *w, kv_slice key) noexcept nogil:
+    """The ranges that start at or before `key` lie on or left of its search path. One of them
+    contains the key if the largest of their ends is greater than it."""
+    cdef const Span *x = w.ranges
     while x != NULL:
         if kv_slice_cmp(x.begin, key) > 0:
-            x = x.left
+            x = x.child[0]
             continue
         if kv_slice_cmp(x.end, key) > 0:
             return True
-        if x.left != NULL and kv_slice_cmp(x.left.max_end, key) > 0:
+        if x.child[0] != NULL and kv_slice_cmp(x.child[0].max_end, key) > 0:
             return True
-        x = x.right
-    return False
+        x = x.child[1]
+    return keyset_has(&w.deletes, key)
 
 
-cdef int deletes_join(Deletes *into, const Deletes *other, kv_arena *arena) noexcept nogil:
-    cdef size_t i
-    cdef const Span *x = other.newest
-    for i in range(other.points.count):
-        if keyset_add(&into.points, other.points.keys[i]) == CODE_UNAVAILABLE:
-            return CODE_UNAVAILABLE
-    while x != NULL:
-        if deletes_add_span(into, x.begin, x.end, arena) != CODE_OK:
-            return CODE_UNAVAILABLE
-        x = x.older
-    return CODE_OK
+# --- the rule: each function returns False if it finds a conflict --------------------------------
+
+cdef bint add_put(Writes *w, kv_slice key) noexcept nogil:
+    return not is_deleted(w, key) and keyset_add(&w.puts, key) == CODE_OK
 
 
-# --- the rule -----------------------------------------------------------------------------------
-
-cdef int add_put(KeySet *puts, const Deletes *deletes, kv_slice key) noexcept nogil:
-    if deletes_hold(deletes, key):
-        return CODE_DUPLICATE_KEY
-    return keyset_add(puts, key)
-
-
-cdef int check_nested(const TxnReq *txn, KeySet *puts, Deletes *deletes,
-                      kv_arena *arena) noexcept nogil:
-    cdef KeySet then_puts
-    cdef KeySet else_puts
-    cdef Deletes then_deletes
-    cdef Deletes else_deletes
-    cdef size_t i
-    cdef int code
-    code = check_list(txn.success, txn.success_n, &then_puts, &then_deletes, arena)
-    if code == CODE_OK:
-        code = check_list(txn.failure, txn.failure_n, &else_puts, &else_deletes, arena)
-    if code != CODE_OK:
-        return code
-    for i in range(then_puts.count):
-        code = add_put(puts, deletes, then_puts.keys[i])
-        if code != CODE_OK:
-            return code
-    for i in range(else_puts.count):
-        code = add_put(puts, deletes, else_puts.keys[i])
-        # The branches exclude each other; what success put has passed the deletes already.
-        if code == CODE_DUPLICATE_KEY and keyset_has(&then_puts, else_puts.keys[i]):
-            code = CODE_OK
-        if code != CODE_OK:
-            return code
-    code = deletes_join(deletes, &then_deletes, arena)
-    if code != CODE_OK:
-        return code
-    return deletes_join(deletes, &else_deletes, arena)
+cdef bint add_nested(Writes *w, const TxnReq *txn, kv_arena *arena) noexcept nogil:
+    cdef Writes success, failure
+    cdef kv_slice key
+    if not (collect_writes(&success, txn.success, txn.success_n, arena)
+            and collect_writes(&failure, txn.failure, txn.failure_n, arena)):
+        return False
+    for key in success.puts.keys[:success.puts.count]:
+        if not add_put(w, key):
+            return False
+    for key in failure.puts.keys[:failure.puts.count]:
+        # Only one of the branches runs, so both may put the same key.
+        if not add_put(w, key) and not keyset_has(&success.puts, key):
+            return False
+    copy_deletes(w, &success)
+    copy_deletes(w, &failure)
+    return True
 
 
-cdef int check_list(const Op *ops, size_t n, KeySet *puts, Deletes *deletes,
-                    kv_arena *arena) noexcept nogil:
-    cdef size_t i
-    cdef size_t put_count = 0
-    cdef int code
-    keyset_init(&deletes.points, arena, 0)
-    deletes.root = NULL
-    deletes.newest = NULL
-    deletes.spans = 0
+cdef bint collect_writes(Writes *w, const Op *ops, size_t n, kv_arena *arena) noexcept nogil:
+    cdef size_t i, put_count = 0
+    memset(w, 0, sizeof(Writes))
+    w.deletes = new_keyset(arena, 0)
     for i in range(n):
         if ops[i].kind == OP_PUT:
             put_count += 1
         elif ops[i].kind == OP_DELETE_RANGE:
-            code = deletes_add(deletes, ops[i].body.delete_req, arena)
-            if code != CODE_OK:
-                return code
-    keyset_init(puts, arena, put_count)
+            add_delete(w, ops[i].body.delete_req.key, ops[i].body.delete_req.range_end)
+    w.puts = new_keyset(arena, put_count)
     for i in range(n):
-        if ops[i].kind == OP_TXN:
-            code = check_nested(ops[i].body.txn_req, puts, deletes, arena)
-            if code != CODE_OK:
-                return code
+        if ops[i].kind == OP_TXN and not add_nested(w, ops[i].body.txn_req, arena):
+            return False
     for i in range(n):
-        if ops[i].kind == OP_PUT:
-            code = add_put(puts, deletes, ops[i].body.put_req.key)
-            if code != CODE_OK:
-                return code
-    return CODE_OK
+        if ops[i].kind == OP_PUT and not add_put(w, ops[i].body.put_req.key):
+            return False
+    return True
 
 
 cdef int check_intervals(const Op *ops, size_t n, kv_arena *arena) noexcept nogil:
-    cdef KeySet puts
-    cdef Deletes deletes
-    # One put or delete cannot clash with itself: the common transaction needs no sets.
+    cdef Writes writes
+    # A single put or delete cannot conflict, so the most common transaction needs no sets.
     if n == 0 or (n == 1 and ops[0].kind != OP_TXN):
         return CODE_OK
-    return check_list(ops, n, &puts, &deletes, arena)
+    cdef int code = CODE_OK if collect_writes(&writes, ops, n, arena) else CODE_DUPLICATE_KEY
+    return CODE_UNAVAILABLE if arena.err else code

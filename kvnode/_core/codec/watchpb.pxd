@@ -1,4 +1,4 @@
-"""WatchRequest and WatchResponse over bytes. Table of contents of watchpb.pyx."""
+"""The decoder for WatchRequest and the encoders for WatchResponse. See watchpb.pyx."""
 
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 
@@ -12,25 +12,25 @@ cdef enum:
     WATCH_CANCEL = 2
     WATCH_PROGRESS = 3
 
-    FILTER_NOPUT = 1         # bits of WatchReq.filters; other numbers of the enum mean nothing
+    FILTER_NOPUT = 1         # bits of WatchReq.filters; unknown filters are ignored
     FILTER_NODELETE = 2
 
 # Slices point into the body that was decoded.
 cdef struct WatchReq:
     int kind                 # WATCH_*
-    kv_slice key             # CREATE from here on
+    kv_slice key             # this and the following fields are for WATCH_CREATE
     kv_slice range_end
     int64_t start_revision
-    int64_t watch_id         # CANCEL's too
+    int64_t watch_id         # also for WATCH_CANCEL
     uint32_t filters
     bint progress_notify
     bint prev_kv
     bint fragment
 
-# CODE_OK or CODE_MALFORMED.
+# Returns CODE_OK or CODE_MALFORMED.
 cdef int decode_watch(const uint8_t *p, size_t n, WatchReq *out) noexcept nogil
 
-# What stands before the events of a WatchResponse. reason: p = NULL for none.
+# The fields of a WatchResponse that precede its events. reason.p is NULL if there is no reason.
 cdef struct WatchHead:
     int64_t watch_id
     bint created
@@ -41,5 +41,5 @@ cdef struct WatchHead:
 
 cdef void put_watch_head(kv_buf *b, const RespHeader *h, const WatchHead *w) noexcept nogil
 
-# One event as a field of WatchResponse. prev: p = NULL for none.
+# Appends an event to a WatchResponse. prev.p is NULL if there is no previous value.
 cdef void put_watch_event(kv_buf *b, bint deleted, kv_slice kv, kv_slice prev) noexcept nogil
