@@ -1,20 +1,19 @@
-"""The backups at one place: how they are written, checked, read and removed.
+"""Writes, verifies, reads and removes the backups in one Storage.
 
-Role: an `Archive` over a Storage. Callers: backup/job, cli/backup.
+Callers: backup/job, cli/backup.
 
-    2026-12-21T020000Z-9f3a/00000-<SHA-256>.zst    a part: PART_BYTES of the snapshot, compressed,
-                            00001-<SHA-256>.zst    with the checksum of what was compressed
-    2026-12-21T020000Z-9f3a.json                   what the backup holds, and its parts in order
+    2026-12-21T020000Z-9f3a/00000-<SHA-256>.zst    a part: PART_BYTES of the snapshot, compressed
+                            00001-<SHA-256>.zst    and named by the checksum of its plain bytes
+    2026-12-21T020000Z-9f3a.json                   the manifest, which lists the parts in order
 
 `cat 2026-12-21T020000Z-9f3a/* | zstd -d` gives the snapshot, in etcd's format.
 
 Invariants:
-  1. A backup has its .json only after all its parts were read back and found right, and loses it
-     before them. A folder without one was interrupted, or is being written.
-  2. What another run has written is copied, never taken or removed, until it is a day old. So runs
-     at the same time don't disturb each other, and an interrupted one is not sent again as far as
-     the data are still the same.
-  3. Memory: a part, and what it is compressed to.
+  1. The manifest is written after all parts have been read back and verified, and is removed before
+     them. A folder without a manifest is an interrupted or running backup.
+  2. The parts of an unfinished backup may be copied, but are not removed until they are a day old.
+     So concurrent runs don't interfere, and a retry does not upload unchanged parts again.
+  3. Only one part and its compressed form are in memory at a time.
 """
 
 from __future__ import annotations
@@ -39,58 +38,59 @@ else:
 
 PART_BYTES = 8 * MIB
 ABANDONED_SECONDS = 86_400.0
-_INFO = ".json"
+_MANIFEST = ".json"
 
 
 @dataclass(frozen=True)
 class Backup:
-    """One backup, and what it holds."""
+    """The manifest of a backup."""
 
     taken: int
-    """When its data were read, in seconds since 1970."""
+    """When the snapshot was taken, in Unix time."""
     cluster: str
     """The cluster's id in hexadecimal digits."""
     revision: int
     compacted: int
     """The oldest revision that `restore` can go back to."""
     keys: int
-    """Revisions of keys: etcd's total."""
+    """The number of live keys, which etcdutl calls totalKey."""
     bytes: int
-    """Of the snapshot, before it was compressed."""
+    """The uncompressed size of the snapshot."""
     version: str
-    """Of the database's format."""
+    """The version of the database format."""
     name: str = ""
     parts: tuple[str, ...] = ()
 
 
 class Archive:
-    """All backups of a storage."""
+    """The backups in one storage. Every method may raise the storage's errors."""
 
     def __init__(self, storage: Storage) -> None:
         self.storage = storage
 
     def backups(self) -> list[Backup]:
-        """Those that are complete, the oldest first. One whose description is damaged has no
-        cluster, and `verify` refuses it."""
+        """Returns the complete backups, oldest first.
+
+        A backup with a damaged manifest has an empty cluster id and fails `verify`.
+        """
         found = []
-        for file in sorted(self.storage.look().files):
-            if file.endswith(_INFO):
+        for file in sorted(self.storage.listing().files):
+            if file.endswith(_MANIFEST):
                 try:
                     row = json.loads(self.storage.read(file))
                     found.append(Backup(**{**row, "parts": tuple(row["parts"])}))
                 except FileNotFoundError:
                     continue         # removed meanwhile
                 except (ValueError, TypeError, KeyError):
-                    name = file.removesuffix(_INFO)
+                    name = file.removesuffix(_MANIFEST)
                     found.append(Backup(0, "", 0, 0, 0, bytes=-1, version="", name=name))
         return found
 
-    def add(self, file: BinaryIO, facts: Backup) -> Backup:
-        """Stores a snapshot from its first byte on, and reads it back. Errors: those of a storage,
-        CorruptionError."""
+    def add(self, file: BinaryIO, manifest: Backup) -> Backup:
+        """Stores the snapshot that `file` yields and verifies the copy. Errors: CorruptionError."""
         known = {part: folder for folder in self._unfinished()
-                 for part in self.storage.look(folder).files}
-        moment = time.strftime("%Y-%m-%dT%H%M%SZ", time.gmtime(facts.taken))
+                 for part in self.storage.listing(folder).files}
+        moment = time.strftime("%Y-%m-%dT%H%M%SZ", time.gmtime(manifest.taken))
         name = f"{moment}-{secrets.token_hex(2)}"
         parts: list[str] = []
         while data := file.read(PART_BYTES):
@@ -100,48 +100,51 @@ class Archive:
             except (KeyError, FileNotFoundError):
                 self.storage.write(f"{name}/{part}", zstd.compress(data))
             parts.append(part)
-        backup = replace(facts, name=name, parts=tuple(parts))
+        backup = replace(manifest, name=name, parts=tuple(parts))
         self.verify(backup)
-        self.storage.write(name + _INFO, json.dumps(asdict(backup)).encode())
+        self.storage.write(name + _MANIFEST, json.dumps(asdict(backup)).encode())
         return backup
 
     def read(self, backup: Backup) -> Iterator[bytes]:
-        """The snapshot in parts, each one checked. Errors: CorruptionError, those of a storage."""
+        """Yields the snapshot in verified parts. Errors: CorruptionError."""
         for part in backup.parts:
             path = f"{backup.name}/{part}"
             try:
                 data = zstd.ZstdDecompressor().decompress(self.storage.read(path), PART_BYTES)
             except FileNotFoundError:
-                raise CorruptionError("it is missing", path) from None
+                raise CorruptionError("this part is missing", path) from None
             except zstd.ZstdError as error:
-                raise CorruptionError(f"it can't be decompressed ({error})", path) from None
+                raise CorruptionError(f"this part cannot be decompressed ({error})", path) from None
             if f"-{hashlib.sha256(data).hexdigest()}." not in part:
-                raise CorruptionError("it does not have its checksum", path)
+                raise CorruptionError("this part does not match its checksum", path)
             yield data
 
     def verify(self, backup: Backup) -> None:
-        """Reads all of it. Errors: as `read`."""
+        """Reads and checks a whole backup. Errors: CorruptionError."""
         if sum(map(len, self.read(backup))) != backup.bytes:
-            raise CorruptionError("its parts are not all of it", backup.name)
+            raise CorruptionError("the backup's size does not match its manifest", backup.name)
 
     def keep(self, count: int, newest: Backup) -> list[Backup]:
-        """Removes all but the last `count` backups of a cluster, and what interrupted ones left.
-        `newest`, which has just been made, stays in any case. Returns what was removed."""
-        own = [one for one in self.backups()
-               if one.cluster == newest.cluster and one.name != newest.name]
+        """Removes all but the last `count` backups of a cluster, and returns the removed ones.
+
+        `newest` was just taken and is always kept. Abandoned unfinished backups are removed too.
+        """
+        own = [backup for backup in self.backups()
+               if backup.cluster == newest.cluster and backup.name != newest.name]
         removed = own[: max(0, len(own) + 1 - count)]
         for backup in removed:
-            self.storage.remove([backup.name + _INFO])
+            self.storage.remove([backup.name + _MANIFEST])
             self._remove_parts(backup.name)
-        now = self.storage.look().files[newest.name + _INFO]
+        now = self.storage.listing().files[newest.name + _MANIFEST]
         for folder in self._unfinished():
-            if now - max(self.storage.look(folder).files.values(), default=now) > ABANDONED_SECONDS:
+            written = max(self.storage.listing(folder).files.values(), default=now)
+            if now - written > ABANDONED_SECONDS:
                 self._remove_parts(folder)
         return removed
 
     def _unfinished(self) -> list[str]:
-        found = self.storage.look()
-        return [name for name in found.folders if name + _INFO not in found.files]
+        found = self.storage.listing()
+        return [name for name in found.folders if name + _MANIFEST not in found.files]
 
     def _remove_parts(self, name: str) -> None:
-        self.storage.remove([f"{name}/{part}" for part in self.storage.look(name).files])
+        self.storage.remove([f"{name}/{part}" for part in self.storage.listing(name).files])

@@ -1,9 +1,7 @@
-"""Taking a backup, and taking one again and again.
+"""Takes a backup of a cluster and schedules the next one. Caller: cli/backup.
 
-Role: from a client of a cluster to an Archive. Caller: cli/backup.
-
-The snapshot is first written to a file of this machine (`scratch`): a slow object store then holds
-back no pages of the cluster's storage, and what is stored has been checked by then.
+The snapshot is first downloaded into a local file (`scratch`). This way a slow object store does
+not pin pages of the member's map, and the snapshot is verified before it is stored.
 """
 
 from __future__ import annotations
@@ -11,6 +9,7 @@ from __future__ import annotations
 import os
 import tempfile
 import time
+from contextlib import closing
 from typing import BinaryIO, cast
 
 from kvnode.backup.archive import Archive, Backup
@@ -22,19 +21,19 @@ from kvnode.etcdfile.buckets import read_heads
 from kvnode.etcdfile.saving import receive
 from kvnode.etcdfile.source import Source
 
-NO_KEY = b"\0"          # its answer has a header, and hardly ever more
+NO_KEY = b"\0"          # an unlikely key, read only for the response header
 PAUSE_SECONDS = 60.0
 PAUSE_SECONDS_MAX = 3600.0
 
 
 def scratch() -> BinaryIO:
-    """A file without a name, which is gone with this process; in TMPDIR, or /var/tmp."""
+    """Returns an anonymous temporary file in TMPDIR or /var/tmp."""
     folder = os.environ.get("TMPDIR") or "/var/tmp"
     return cast(BinaryIO, tempfile.TemporaryFile(dir=folder))
 
 
 def source_of(file: BinaryIO) -> Source:
-    """The snapshot that is in such a file."""
+    """Opens the snapshot in a scratch file."""
     file.flush()
     return Source(f"/proc/self/fd/{file.fileno()}")
 
@@ -42,48 +41,47 @@ def source_of(file: BinaryIO) -> Source:
 def take(client: Client, archive: Archive) -> Backup:
     """Stores a verified backup. Errors: those of the client and the archive, CorruptionError."""
     taken = int(time.time())
-    # A read that a majority confirms: a member that was cut off may have an old state.
+    # A partitioned member may be stale, so get the current revision with a linearizable read.
     now = client.range(NO_KEY).header
     with scratch() as file:
         receive(client.snapshot(), file)
-        source = source_of(file)
-        try:
+        with closing(source_of(file)) as source:
             found = source.summary()
             heads = read_heads(source.file)
-        finally:
-            source.close()
-        revision = max(int(found["revision"]), heads.revision_least)
+        revision = max(int(found["revision"]), heads.revision_min)
         if revision < now.revision:
-            raise UnavailableError(f"the member that was asked is behind: it has revision "
-                                   f"{revision}, the cluster {now.revision}")
+            raise UnavailableError(f"the member that sent the snapshot is at revision {revision}, "
+                                   f"but the cluster is at {now.revision}; try again")
         size = file.tell()
         file.seek(0)
         return archive.add(file, Backup(
-            taken, f"{now.cluster_id:x}", revision, heads.revision_least, int(found["totalKey"]),
+            taken, f"{now.cluster_id:x}", revision, heads.revision_min, int(found["totalKey"]),
             size, heads.version))
 
 
 def tell(client: Client, backup: Backup) -> None:
-    """Tells a cluster of its backup: /metrics of each member has the age from then on. Errors:
-    those of the client."""
+    """Reports a backup to the cluster, whose /metrics then show its age. Errors: the client's."""
     age = max(0, int(time.time()) - backup.taken)
     try:
         client.call(Kind.RECORD_BACKUP, message(age), repeats=True)
     except RequestError as error:
-        if error.code != Code.UNKNOWN_KIND:      # etcd has no place for it
+        if error.code != Code.UNKNOWN_KIND:      # etcd does not have this request
             raise
 
 
 def due_in(client: Client, archive: Archive, every: float) -> float:
-    """Seconds until the cluster's next backup is due; 0: it is. The archive says when the last one
-    was taken: so a service that is started again and again does not replace the old backups."""
+    """Returns the seconds until the next backup is due, or 0 if it is due now.
+
+    The time of the last backup is read from the archive, so that a service in a restart loop does
+    not displace the older backups.
+    """
     now, cluster = time.time(), f"{client.range(NO_KEY).header.cluster_id:x}"
-    # A clock that was set back does not make it wait for the time that it had.
-    last = max((one.taken for one in archive.backups()
-                if one.cluster == cluster and one.taken <= now), default=0)
+    # Ignore backups from the future, in case the clock was set back.
+    last = max((backup.taken for backup in archive.backups()
+                if backup.cluster == cluster and backup.taken <= now), default=0)
     return max(0.0, last + every - now)
 
 
 def retry_in(failures: int, every: float) -> float:
-    """Seconds until the next try after so many failures in a row."""
+    """Returns the seconds to wait after this many consecutive failures."""
     return min(PAUSE_SECONDS * 2.0 ** min(failures - 1, 10), PAUSE_SECONDS_MAX, every)

@@ -1,9 +1,10 @@
-"""Where backups are kept: a folder of this machine, or a bucket of an object store.
+"""Stores backup files in a local folder or in an object store.
 
-Role: `open_storage` makes of what the user names a Storage, which knows whole files by names with
-slashes in them, as object stores do. Callers: backup/archive, cli/backup.
+Both kinds of Storage have the same methods. Like an object store, they read and write whole files
+whose names may contain slashes. They raise DiskError or OSError, and `read` and `copy` raise
+FileNotFoundError for a missing file. Callers: backup/archive, cli/backup.
 
-Invariant: a file has its name only when it is whole, and durable.
+Invariant: a file only appears under its name once it is complete and durable.
 """
 
 from __future__ import annotations
@@ -12,56 +13,31 @@ import os
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import NamedTuple, Protocol
+from typing import NamedTuple
 
 from kvnode.base.errors import CallerError, DiskError
 from kvnode.storage.wholefile import whole_file
 
 
 class Listing(NamedTuple):
-    """What is in a folder."""
+    """The contents of a folder."""
 
     files: dict[str, float]
-    """Seconds since 1970 at which each was written, by the storage's clock; by name in the folder.
-    """
+    """Each file's name and modification time, in Unix time by the storage's clock."""
     folders: list[str]
 
 
-class Storage(Protocol):
-    """Errors: DiskError, OSError; FileNotFoundError of `read` and `copy`."""
-
-    def write(self, name: str, data: bytes) -> None:
-        """Makes a file."""
-        ...
-
-    def read(self, name: str) -> bytes:
-        """All of a file."""
-        ...
-
-    def copy(self, name: str, new: str) -> None:
-        """Makes a file of another one."""
-        ...
-
-    def remove(self, names: Iterable[str]) -> None:
-        """Removes files; one that is gone does no harm."""
-        ...
-
-    def look(self, folder: str = "") -> Listing:
-        """What is in a folder; nothing, if it is not there."""
-        ...
-
-
 def open_storage(place: str) -> Storage:
-    """A path, or a URL such as s3://bucket/folder. Errors: CallerError."""
+    """Opens a path, or a URL such as s3://bucket/folder. Errors: CallerError."""
     if "://" in place:
         return Bucket(place)
     if not place:
-        raise CallerError("a folder or a URL such as s3://bucket/folder is needed")
+        raise CallerError("specify a folder or a URL such as s3://bucket/folder")
     return Folder(place)
 
 
 class Folder:
-    """Of this machine."""
+    """A local folder."""
 
     def __init__(self, path: str) -> None:
         self.root = Path(path)
@@ -79,14 +55,16 @@ class Folder:
         self.write(new, self.read(name))
 
     def remove(self, names: Iterable[str]) -> None:
+        """Removes files, ignoring missing ones."""
         for name in names:
             path = self.root / name
             path.unlink(missing_ok=True)
             if path.parent != self.root:
-                with suppress(OSError):      # there is more in it
+                with suppress(OSError):      # the folder is not empty yet
                     path.parent.rmdir()
 
-    def look(self, folder: str = "") -> Listing:
+    def listing(self, folder: str = "") -> Listing:
+        """Lists a folder. A missing folder is empty."""
         found = Listing({}, [])
         with suppress(FileNotFoundError), os.scandir(self.root / folder) as entries:
             for entry in entries:
@@ -98,18 +76,16 @@ class Folder:
 
 
 class Bucket:
-    """Of an object store. Credentials are those of the environment, such as AWS_ACCESS_KEY_ID."""
+    """An object store bucket. Credentials come from the environment, e.g. AWS_ACCESS_KEY_ID."""
 
     def __init__(self, url: str) -> None:
-        import obstore
         from obstore.exceptions import BaseError
         from obstore.store import from_url
 
         self.url = url
-        self.api = obstore
         self.error = BaseError
         try:
-            # http:// counts only where the environment names such an endpoint.
+            # Plain HTTP is only used if the environment sets such an endpoint.
             self.store = from_url(url, client_options={"allow_http": True})
         except (BaseError, ValueError) as error:
             raise CallerError(f"{url}: {_first_line(error)}") from None
@@ -125,30 +101,33 @@ class Bucket:
 
     def write(self, name: str, data: bytes) -> None:
         with self._errors():
-            self.api.put(self.store, name, data, use_multipart=False)
+            self.store.put(name, data, use_multipart=False)
 
     def read(self, name: str) -> bytes:
         with self._errors():
-            return bytes(self.api.get(self.store, name).bytes())
+            return bytes(self.store.get(name).bytes())
 
     def copy(self, name: str, new: str) -> None:
         with self._errors():
-            self.api.copy(self.store, name, new)
+            self.store.copy(name, new)
 
     def remove(self, names: Iterable[str]) -> None:
         with self._errors(), suppress(FileNotFoundError):
-            self.api.delete(self.store, [*names])
+            self.store.delete([*names])
 
-    def look(self, folder: str = "") -> Listing:
+    def listing(self, folder: str = "") -> Listing:
         with self._errors():
-            found = self.api.list_with_delimiter(self.store, folder or None)
+            found = self.store.list_with_delimiter(folder or None)
         return Listing(
-            {one["path"].rpartition("/")[2]: one["last_modified"].timestamp()
-             for one in found["objects"]},
+            {item["path"].rpartition("/")[2]: item["last_modified"].timestamp()
+             for item in found["objects"]},
             [path.rpartition("/")[2] for path in found["common_prefixes"]],
         )
 
 
+Storage = Folder | Bucket
+
+
 def _first_line(error: Exception) -> str:
-    """obstore's errors go on with what its developers want to know."""
+    """Drops the debugging details that follow the first line of obstore's errors."""
     return str(error).partition("\n")[0]

@@ -1,1 +1,1 @@
-"""etcd's files: the database with its buckets, snapshots of it, and the log."""
+"""Reads and writes etcd's files: its database, snapshots and log."""

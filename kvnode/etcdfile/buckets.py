@@ -1,23 +1,22 @@
-"""etcd's small buckets and the store's small trees, each made from the other.
+"""Converts between etcd's small buckets and the store's small trees.
 
-Role: all of the state but keys, leases and sessions, which are `_core/etcdfile`'s. `small_buckets`
-reads a store, `fill_store` makes one from a file.
+This covers all state except keys, leases and sessions, which `_core/etcdfile` converts.
+`small_buckets` exports from a store, and `fill_store` imports from a file.
 Callers: server/gateway/exports; server/restoring.
 
     meta             consistent_index, term  u64 BE: how far the log was applied
                      finishedCompactRev, scheduledCompactRev  the compaction, as a record's key
-                     confState  JSON: who votes     storageVersion  3.7.0
+                     confState  JSON: the voters    storageVersion  3.7.0
     cluster          clusterVersion
     members          id in hexadecimal digits -> JSON     members_removed  the same id -> "removed"
     alarm            AlarmMember -> nothing
     auth             authEnabled  one byte      authRevision  u64 BE
     authUsers, authRoles   name -> authpb.User, authpb.Role
-    kvnode_users     "u" name -> u32 LE the user's number in kvnode; "next" -> the next one's. etcd
-                     doesn't look into it
+    kvnode_users     "u" name -> u32 LE user number; "next" -> the next free number. etcd ignores it
 
 Invariants:
   1. The same file gives every member that restores it the same state.
-  2. What a newer etcd wrote, or one whose format isn't known, is refused before anything is filled.
+  2. A file in a newer or unknown format is refused before anything is written.
 """
 
 from __future__ import annotations
@@ -57,12 +56,11 @@ def _revision(main: int) -> bytes:
 
 
 def _meta(txn: ReadTxn, name: bytes, form: struct.Struct) -> tuple[int, ...]:
-    data = txn.get(TREE_META, name)
-    return form.unpack_from(data.ljust(form.size, b"\0")) if data else (0,) * (form.size // 8)
+    return form.unpack_from((txn.get(TREE_META, name) or b"").ljust(form.size, b"\0"))
 
 
 def small_buckets(txn: ReadTxn, founders: Iterable[Member]) -> dict[bytes, dict[bytes, bytes]]:
-    """What the exporter needs besides the trees. founders: the members, while none are stored."""
+    """Returns the small buckets for an Exporter. `founders` are used if no members are stored."""
     table = txn.get(TREE_META, b"members") or b""
     members = decode_members(table) or list(founders)
     voters = [member.id for member in members if not member.learner]
@@ -77,7 +75,7 @@ def small_buckets(txn: ReadTxn, founders: Iterable[Member]) -> dict[bytes, dict[
         b"storageVersion": ETCD_STORAGE_VERSION.encode(),
     }
     if compacted:
-        # Where freeing has not come so far, etcd compacts again when it starts.
+        # Without finishedCompactRev, etcd repeats the compaction when it starts.
         meta[b"scheduledCompactRev"] = _revision(compacted)
         if freed >= compacted:
             meta[b"finishedCompactRev"] = _revision(compacted)
@@ -87,7 +85,7 @@ def small_buckets(txn: ReadTxn, founders: Iterable[Member]) -> dict[bytes, dict[
         b"cluster": {b"clusterVersion": ETCD_CLUSTER_VERSION.encode()},
         b"members": {f"{member.id:x}".encode(): _member(member) for member in members},
         b"members_removed": {f"{m:x}".encode(): b"removed" for m in decode_removed(table)},
-        # An alarm with flags is of one member's map, which the others don't share.
+        # An alarm with flags only concerns one member's map, so it is not exported.
         b"alarm": {
             rpcpb.AlarmMember(memberID=member, alarm=alarm).SerializeToString(): b""  # type: ignore[arg-type]
             for member, alarm, flags in alarms if not flags
@@ -101,14 +99,10 @@ def _json(value: object) -> bytes:
 
 
 def _member(member: Member) -> bytes:
-    row: dict[str, object] = {"id": member.id, "peerURLs": member.peer_urls}
-    if member.learner:
-        row["isLearner"] = True
-    if member.name:
-        row["name"] = member.name
-    if member.client_urls:
-        row["clientURLs"] = member.client_urls
-    return _json(row)
+    optional = {"isLearner": bool(member.learner), "name": member.name,
+                "clientURLs": member.client_urls}
+    present = {name: value for name, value in optional.items() if value}
+    return _json({"id": member.id, "peerURLs": member.peer_urls, **present})
 
 
 def _users(txn: ReadTxn) -> dict[bytes, dict[bytes, bytes]]:
@@ -133,31 +127,31 @@ def _users(txn: ReadTxn) -> dict[bytes, dict[bytes, bytes]]:
 
 @dataclass(frozen=True)
 class Heads:
-    """What a database says of itself."""
+    """The contents of a database's meta bucket."""
 
     index: int
     term: int
-    revision_least: int
+    revision_min: int
     compacted: int
     compaction_done: bool
     version: str
-    """Of its format; of etcd 3.5, which stores none: empty."""
+    """The storage version. It is empty for etcd 3.5, which stores none."""
 
 
 def read_heads(file: BoltFile) -> Heads:
-    """Errors: CallerError, a newer etcd wrote it, or it is no database of etcd's version 3."""
+    """Reads the meta bucket. Errors: CorruptionError, or CallerError if a newer etcd wrote it."""
     meta = file.entries(b"meta")
     if b"key" not in file.buckets or not meta:
-        raise CorruptionError("the database has none of etcd's buckets", file.path)
+        raise CorruptionError("the database lacks etcd's key or meta bucket", file.path)
     version = meta.get(b"storageVersion", b"").decode(errors="replace")
     try:
         newer = bool(version) and tuple(map(int, version.split(".")[:2])) > _NEWEST
     except ValueError:
-        raise CorruptionError(f"the database has the version {version!r}", file.path) from None
+        raise CorruptionError(f"invalid database version {version!r}", file.path) from None
     if newer:
         raise CallerError(
-            f"{file.path}: etcd {version} wrote it, this kvnode reads databases up to "
-            f"{ETCD_STORAGE_VERSION}: use a newer kvnode"
+            f"{file.path}: etcd {version} wrote it, but this kvnode only reads databases up to "
+            f"version {ETCD_STORAGE_VERSION}; use a newer kvnode"
         )
     scheduled = int.from_bytes(meta.get(b"scheduledCompactRev", b"")[:8], "big")
     finished = int.from_bytes(meta.get(b"finishedCompactRev", b"")[:8], "big")
@@ -170,7 +164,7 @@ def read_heads(file: BoltFile) -> Heads:
 
 
 def decode_member(data: bytes) -> Member:
-    """A member as etcd stores it, as JSON. Errors: CorruptionError."""
+    """Decodes a member from etcd's JSON. Errors: CorruptionError."""
     try:
         row = json.loads(data)
         return Member(
@@ -178,35 +172,32 @@ def decode_member(data: bytes) -> Member:
             tuple(row.get("clientURLs") or ()), bool(row.get("isLearner")),
         )
     except (ValueError, KeyError, TypeError, AttributeError) as error:
-        raise CorruptionError(f"a member can't be read ({error})") from None
+        raise CorruptionError(f"a member record is malformed ({error})") from None
 
 
 def read_members(file: BoltFile) -> MemberTable:
-    """The members as etcd had them. Errors: CorruptionError."""
+    """Reads the current and the removed members. Errors: CorruptionError."""
     members = [decode_member(value) for value in file.entries(b"members").values()]
     removed = frozenset(int(key, 16) for key in file.entries(b"members_removed"))
     return MemberTable.of(members)._replace(removed=removed)
 
 
 def fill_store(store: LmdbStore, file: BoltFile, bump: int = 0, upto: int = 0) -> None:
-    """The file's state into an empty store, but for the cluster and its members.
+    """Imports a file's state into an empty store, except for the cluster id and the members.
 
-    bump: so many revisions are added, and all up to there are compacted; 0: neither. upto: the
-    revision to go back to; 0: the newest. Leases, users and alarms are the file's in any case.
+    A nonzero `bump` raises the revision by that much and compacts up to it. A nonzero `upto` rolls
+    the keys back to that revision. Leases, users and alarms are never rolled back.
     Blocking. Errors: CorruptionError, DiskError, CallerError.
     """
     heads = read_heads(file)
-    importer = Importer(store, store.release)
-    importer.add_leases(file.walk(b"lease"))
-    importer.add_records(file.walk(b"key"), upto)
-    importer.add_sessions(file.walk(b"kvnode"))
-    newest = max(importer.revision, heads.revision_least)
-    if upto and not heads.revision_least <= upto <= newest:
-        raise CallerError(f"revision {upto} is not in {file.path}: it holds {heads.revision_least} "
+    newest, state_hash = Importer(store, store.release).run(file, upto)
+    newest = max(newest, heads.revision_min)
+    if upto and not heads.revision_min <= upto <= newest:
+        raise CallerError(f"revision {upto} is not in {file.path}: it holds {heads.revision_min} "
                           f"to {newest}")
     revision = (upto or newest) + bump
     compacted = revision if bump else heads.compacted
-    # Freeing goes through everything once more unless etcd's compaction was done.
+    # Unless etcd had finished its compaction, kvnode scans all records again to free them.
     done = heads.compaction_done and not bump
     rows = (compacted, compacted, _AT_LIMIT, compacted) if done else (compacted, 0, 0, 0)
     index, term = max(heads.index, 1), max(heads.term, 1)
@@ -214,7 +205,7 @@ def fill_store(store: LmdbStore, file: BoltFile, bump: int = 0, upto: int = 0) -
     epoch = _fill_users(txn, file)
     txn.put(TREE_META, b"applied", _TWO.pack(index, term))
     txn.put(TREE_META, b"rev", _TWO.pack(revision, epoch)[: 8 if epoch == 2 else 16])
-    txn.put(TREE_META, b"hash", importer.state_hash.to_bytes(8, "little"))
+    txn.put(TREE_META, b"hash", state_hash.to_bytes(8, "little"))
     if compacted:
         txn.put(TREE_META, b"compact", _FOUR.pack(*rows))
     txn.put(TREE_META, b"alarms", _alarms(file))
@@ -225,19 +216,19 @@ def _alarms(file: BoltFile) -> bytes:
     try:
         found = [rpcpb.AlarmMember.FromString(key) for key in file.entries(b"alarm")]
     except DecodeError:
-        raise CorruptionError("an alarm can't be read", file.path) from None
+        raise CorruptionError("an alarm record is malformed", file.path) from None
     rows = sorted((row.alarm, row.memberID) for row in found)
     return b"".join(_ALARM.pack(member, alarm, 0) for alarm, member in rows)
 
 
 def _fill_users(txn: WriteTxn, file: BoltFile) -> int:
-    """Users and roles; auth revision and whether authentication is on, as the store has them."""
+    """Imports users and roles. Returns the epoch: auth revision << 1 | authentication enabled."""
     auth, users = file.entries(b"auth"), file.entries(b"authUsers")
     numbers = file.entries(b"kvnode_users")
     following = int.from_bytes(numbers.get(b"next", b"\1"), "little")
     for name, record in users.items():
         if len(name) > NAME_BYTES_MAX:
-            raise CallerError(f"a user's name has {len(name)} bytes, {NAME_BYTES_MAX} are the most")
+            raise CallerError(f"a user name has {len(name)} bytes; the limit is {NAME_BYTES_MAX}")
         number = numbers.get(b"u" + name)
         if number is None:
             number, following = following.to_bytes(4, "little"), following + 1
@@ -245,7 +236,7 @@ def _fill_users(txn: WriteTxn, file: BoltFile) -> int:
         txn.put(TREE_AUTH, b"n" + number[::-1], bytes(4) + name)
     for name, record in file.entries(b"authRoles").items():
         if len(name) > NAME_BYTES_MAX:
-            raise CallerError(f"a role's name has {len(name)} bytes, {NAME_BYTES_MAX} are the most")
+            raise CallerError(f"a role name has {len(name)} bytes; the limit is {NAME_BYTES_MAX}")
         txn.put(TREE_AUTH, b"r" + name, record)
     if users:
         txn.put(TREE_AUTH, b"next", following.to_bytes(4, "little"))

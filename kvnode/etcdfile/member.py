@@ -1,22 +1,21 @@
-"""The data directory of a stopped member of etcd.
+"""Reads the data directory of a stopped etcd member, without modifying it.
 
-Callers: server/restoring, cli/migrate. Nothing is written into it: files are opened for reading.
+Callers: server/restoring, cli/migrate.
 
     member/snap/db                  the database
-    member/snap/<index>.snap.db     one that came from the leader and was not in use yet
-    member/wal                      the log, which may go further than the database
+    member/snap/<index>.snap.db     a database received from the leader but not yet installed
+    member/wal                      the log, which may be ahead of the database
 
-etcd writes the database every 100 ms, and a commit index that moved alone is not synced. So what
-was acknowledged may stand in the log only, without a word that it was committed. But each such
-entry is in the logs of a majority: of the members of any majority, the one whose log ends highest
-has all of them, as in an election. It may have a few more, which nobody was told of.
+etcd writes its database every 100 ms, and does not sync when only the commit index changes. An
+acknowledged entry may therefore be only in the log, with no sign that it was committed. But it is
+in the logs of a majority. So, as in an election, the most up-to-date log of any majority has all
+acknowledged entries. It may also have a few that were never acknowledged.
 """
 
 from __future__ import annotations
 
 import contextlib
 import fcntl
-import os
 import re
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -33,7 +32,7 @@ _REMOVE, _UPDATE, _ADD_LEARNER = 1, 2, 3
 
 
 class EtcdMember:
-    """One directory, opened. Errors: CallerError, CorruptionError."""
+    """An open data directory. Errors: CallerError, CorruptionError."""
 
     def __init__(self, path: str, wal_dir: str = "") -> None:
         self.path = path
@@ -41,8 +40,8 @@ class EtcdMember:
         wal = Path(wal_dir) if wal_dir else snap.with_name("wal")
         if not (snap / "db").exists() or not wal.is_dir():
             raise CallerError(
-                f"{path} is no data directory of etcd: it has no member/snap/db, or no member/wal "
-                "(if that is elsewhere: --from-wal-dir)"
+                f"{path} is not an etcd data directory: member/snap/db or member/wal is missing "
+                "(if the log is elsewhere, use --from-wal-dir)"
             )
         self.source = Source(snap / "db")
         try:
@@ -57,21 +56,19 @@ class EtcdMember:
 
     @property
     def rank(self) -> tuple[int, int]:
-        """Raft's order of who has the more complete log."""
+        """The last (term, index), by which Raft decides whose log is more up to date."""
         return max(self.log.rank, (self.heads.term, self.heads.index))
 
     def _refuse_running(self) -> None:
-        # etcd holds this lock while it runs. It ends with the descriptor.
-        fd = os.open(self.source.path, os.O_RDONLY | os.O_CLOEXEC)
+        # A running etcd holds this lock. Closing the file releases ours.
         try:
-            fcntl.flock(fd, fcntl.LOCK_SH | fcntl.LOCK_NB)
+            with self.source.path.open("rb") as file:
+                fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
         except BlockingIOError:
             raise CallerError(f"{self.path} is in use by a running etcd: stop it first") from None
-        finally:
-            os.close(fd)
 
     def _prefer_received(self, snap: Path) -> None:
-        """A database of the leader's that is newer than the member's own takes its place."""
+        """Switches to a database received from the leader, if it is newer than the member's own."""
         names = [match for path in snap.iterdir() if (match := _RECEIVED.fullmatch(path.name))]
         newest = max(names, key=lambda match: match[1], default=None)
         if newest is not None and int(newest[1], 16) > self.heads.index:
@@ -88,8 +85,8 @@ class EtcdMember:
                 _change(members, removed, entry)
             elif entry.type:
                 raise CallerError(
-                    f"{self.path}: entry {entry.position} of the log changes the members in a way "
-                    "that kvnode doesn't know: start etcd once more, stop it, and try again"
+                    f"{self.path}: log entry {entry.position} is a membership change that kvnode "
+                    "does not support; start etcd once more, stop it, and try again"
                 )
         return MemberTable.of(members.values())._replace(removed=frozenset(removed))
 
@@ -107,7 +104,7 @@ def _change(members: dict[int, Member], removed: set[int], entry: Entry) -> None
         return
     known = members.get(number)
     if not context:
-        raise CorruptionError(f"entry {entry.position} of the log names no member")
+        raise CorruptionError(f"log entry {entry.position} is a membership change without a member")
     row = decode_member(context)
     if known is not None and kind == _UPDATE:
         row = known._replace(peer_urls=row.peer_urls)
@@ -118,22 +115,21 @@ def _change(members: dict[int, Member], removed: set[int], entry: Entry) -> None
 
 @contextlib.contextmanager
 def best_of(paths: Sequence[str], wal_dir: str = "") -> Iterator[EtcdMember]:
-    """The member whose log has all that was acknowledged. CallerError: these are no majority of one
-    cluster's members."""
-    found = [EtcdMember(path, wal_dir) for path in paths]
-    try:
+    """Opens the member whose log has every acknowledged entry.
+
+    Raises CallerError unless `paths` are a majority of one cluster's voters.
+    """
+    with contextlib.ExitStack() as stack:
+        found = [stack.enter_context(contextlib.closing(EtcdMember(p, wal_dir))) for p in paths]
         best = max(found, key=lambda member: (member.rank, member.log.member))
         voters = {member.id for member in best.members.voters()}
         here = {member.log.member for member in found}
         if len({member.log.cluster for member in found}) > 1 or len(here) < len(found):
-            raise CallerError("these are not the directories of different members of one cluster")
+            raise CallerError("the directories must belong to different members of one cluster")
         if len(here & voters) <= len(voters) // 2:
             raise CallerError(
-                f"{len(here & voters)} of {len(voters)} voting members are here: what was "
-                f"acknowledged may be on the others. Give {len(voters) // 2 + 1} directories, each "
-                "with --from (of other machines: copies)"
+                f"only {len(here & voters)} of {len(voters)} voting members were given, so "
+                f"acknowledged writes may be missing. Give {len(voters) // 2 + 1} directories, "
+                "each with --from (copy them from the other machines)"
             )
         yield best
-    finally:
-        for member in found:
-            member.close()

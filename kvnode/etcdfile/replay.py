@@ -1,10 +1,9 @@
-"""Entries of etcd's log, executed by kvnode's state machine.
+"""Replays entries of etcd's log on kvnode's state machine.
 
-Caller: server/restoring. An entry of etcd's is one request with the name of the user who made it;
-here it becomes a group of that user's, at the same index. So rights, refusals and revisions come
-out as they did, or would have, in etcd.
+Caller: server/restoring. An etcd entry holds one request and the name of its user. It becomes a
+group of the same user at the same index, so permissions, refusals and revisions match etcd's.
 
-Invariant: the same entries over the same store lead to the same state, wherever that is done.
+Invariant: the same entries applied to the same store always yield the same state.
 """
 
 from __future__ import annotations
@@ -27,9 +26,9 @@ _HEADER = 100
 _SESSION = 1
 
 _UNCHECKED = {Kind.COMPACT, Kind.LEASE_GRANT, Kind.ALARM, Kind.LEASE_CHECKPOINT}
-"""etcd asks for no rights when it executes them; some are the server's own."""
+"""etcd applies these without checking permissions. Some are issued by the server itself."""
 _ADMIN = 1000
-"""From this field on, a user's rights are looked up as they are when the request is executed."""
+"""Requests with this field number or higher are accepted even with an old auth revision."""
 
 KINDS: Mapping[int, Kind] = {
     4: Kind.PUT, 5: Kind.DELETE_RANGE, 6: Kind.TXN, 7: Kind.COMPACT, 8: Kind.LEASE_GRANT,
@@ -39,14 +38,13 @@ KINDS: Mapping[int, Kind] = {
     1200: Kind.ROLE_ADD, 1201: Kind.ROLE_DELETE, 1203: Kind.ROLE_GRANT_PERMISSION,
     1204: Kind.ROLE_REVOKE_PERMISSION,
 }
-"""Fields of etcdserverpb.InternalRaftRequest that change what is stored. The others read, or are
-about the versions of members."""
+"""The fields of etcdserverpb.InternalRaftRequest that change the state. The other fields are reads
+or concern member versions."""
 
 
 def replay(machine: Machine, store: Store, entries: Iterable[Entry]) -> None:
-    """Executes entries that follow what the machine has applied. Blocking. Errors: CorruptionError,
-    DiskError."""
-    # A session of a gateway's: its groups are checked as their users' own.
+    """Applies the entries after the applied index. Blocking. Errors: CorruptionError, DiskError."""
+    # In a gateway session, each group is checked against its own user's permissions.
     opening = kvnodepb.SessionOpen(session=_SESSION, gateway=True).SerializeToString()
     groups: list[dict[str, Any]] = [{"requests": [(Kind.SESSION_OPEN, opening)]}]
     for entry in entries:
@@ -59,7 +57,7 @@ def replay(machine: Machine, store: Store, entries: Iterable[Entry]) -> None:
 
 
 def _groups(store: Store, entry: Entry) -> list[dict[str, Any]]:
-    """The entry's request as a group; none: it changes nothing."""
+    """Returns the entry's request as a single group, or no group if it changes nothing."""
     _, found = split(entry.data)
     number = next((number for number in found if number in KINDS), 0)
     if not number:
@@ -74,7 +72,7 @@ def _groups(store: Store, entry: Entry) -> list[dict[str, Any]]:
             epoch = int.from_bytes((txn.get(TREE_META, b"rev") or b"")[8:16], "little")
             user = int.from_bytes((txn.get(TREE_AUTH, b"u" + name) or b"")[:4], "little")
         if epoch & 1 and (not user or (number < _ADMIN and revision[3] < epoch >> 1)):
-            return []       # refused: the user is gone, or was judged by older rights
+            return []       # etcd refuses a deleted user or an old auth revision
     return [{
         "session": _SESSION, "sequence": entry.position, "lowest": entry.position, "user": user,
         "requests": wanted,

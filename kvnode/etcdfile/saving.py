@@ -1,8 +1,8 @@
-"""A snapshot that comes over the network into a file.
+"""Downloads a snapshot into a file.
 
 Callers: cli/snapshot, backup.
 
-Invariant: the file has its name only when it is whole, durable, and fits its checksum.
+Invariant: the file only appears under its name once it is complete, durable and verified.
 """
 
 from __future__ import annotations
@@ -20,23 +20,22 @@ _DIGEST_BYTES = 32
 
 
 def save(parts: Iterable[SnapshotPart], path: Path) -> str:
-    """Writes a snapshot; the version of etcd that the server tells, if any.
+    """Saves a snapshot and returns the etcd version that the server reported, if any.
 
-    Errors: CorruptionError, OSError, and those of `parts`; no file is left then.
+    Errors: CorruptionError, OSError, and whatever `parts` raises. A failure leaves no file.
     """
     with whole_file(path) as file:
         return receive(parts, file)
 
 
 def receive(parts: Iterable[SnapshotPart], file: BinaryIO) -> str:
-    """Writes a snapshot into an open file, and checks it; the server's version as `save`. Errors:
-    CorruptionError, OSError, and those of `parts`."""
+    """Like `save`, but writes to an open file."""
     version, digest, tail = "", hashlib.sha256(), b""
-    for one in parts:
-        version = one.version or version
-        blob = one.blob
+    for part in parts:
+        version = part.version or version
+        blob = part.blob
         file.write(blob)
-        # The last bytes of all are the checksum, in a message of their own or not.
+        # The stream ends with the checksum, which may or may not be a message of its own.
         if len(blob) < _DIGEST_BYTES:
             blob = tail + blob
         else:
@@ -44,8 +43,5 @@ def receive(parts: Iterable[SnapshotPart], file: BinaryIO) -> str:
         digest.update(memoryview(blob)[:-_DIGEST_BYTES])
         tail = blob[-_DIGEST_BYTES:]
     if digest.digest() != tail:
-        raise CorruptionError(
-            "the snapshot did not come whole: it does not fit the checksum at its end; take it "
-            "again"
-        )
+        raise CorruptionError("the downloaded snapshot does not match its checksum; take it again")
     return version

@@ -1,9 +1,8 @@
-"""A database file of etcd that is to be read: a snapshot with its checksum, or one from a data
-directory.
+"""Opens an etcd database file: a snapshot with its checksum, or the file in a data directory.
 
 Callers: server/restoring, cli/snapshot.
 
-Invariant: `check` tells a file that was cut off or changed anywhere from a whole one.
+Invariant: `check` detects truncation and any changed byte.
 """
 
 from __future__ import annotations
@@ -19,12 +18,11 @@ from kvnode.base.limits import MIB
 from kvnode.etcdfile.buckets import read_heads
 
 _DIGEST_BYTES = 32
-_SECTOR_BYTES = 512      # databases end at a multiple: a rest of 32 bytes is the checksum
-_READ_BYTES = MIB
+_SECTOR_BYTES = 512      # a database's size is a multiple, so a remainder of 32 is the checksum
 
 
 class Source:
-    """An open file. Errors of opening: CallerError, CorruptionError."""
+    """An open database file. Opening raises CallerError or CorruptionError."""
 
     def __init__(self, path: str | os.PathLike[str]) -> None:
         self.path = Path(path)
@@ -44,30 +42,25 @@ class Source:
             raise
 
     def check(self) -> None:
-        """Reads it all and compares its checksum. Blocking: without the GIL. Errors:
-        CorruptionError."""
+        """Verifies the file's checksum. Blocking, without the GIL. Errors: CorruptionError."""
         if not self.has_checksum:
             raise CorruptionError(
-                "the snapshot has no checksum at its end: it is cut off, or a copy of a database "
-                "in use. For such a copy: --skip-hash-check", str(self.path), self.bytes,
+                "the snapshot has no checksum: it is truncated or was copied from a data "
+                "directory. To restore a copy, use --skip-hash-check", str(self.path), self.bytes,
             )
         digest = hashlib.sha256()
-        buffer = bytearray(_READ_BYTES)
-        view, at = memoryview(buffer), 0
-        while at < self.bytes:
-            done = os.preadv(self._fd, [view[: min(_READ_BYTES, self.bytes - at)]], at)
-            if not done:
-                break
-            digest.update(view[:done])
-            at += done
+        at = 0
+        while chunk := os.pread(self._fd, min(MIB, self.bytes - at), at):
+            digest.update(chunk)
+            at += len(chunk)
         if digest.digest() != os.pread(self._fd, _DIGEST_BYTES, self.bytes):
             raise CorruptionError(
-                "the snapshot is damaged: it does not have the checksum at its end; take another "
-                "one", str(self.path),
+                "the snapshot is damaged: it does not match its checksum; use another snapshot",
+                str(self.path),
             )
 
     def summary(self) -> dict[str, int | str]:
-        """What etcdutl tells of it, under its names. Blocking. Errors: CorruptionError."""
+        """Returns the fields of `etcdutl snapshot status`. Blocking. Errors: CorruptionError."""
         crc, revision, keys = summarize(self.file)
         return {
             "hash": crc, "revision": revision, "totalKey": keys,
@@ -76,7 +69,7 @@ class Source:
         }
 
     def close(self) -> None:
-        """A second call does nothing."""
+        """Closes the file if it is still open."""
         if self._fd >= 0:
             os.close(self._fd)
             self._fd = -1

@@ -1,4 +1,4 @@
-"""The log of a stopped etcd, read back; nothing is written.
+"""Reads the log of a stopped etcd member, without modifying it.
 
 Caller: kvnode/etcdfile/member. The folder has segments `<number>-<first index>.wal`, both in 16
 hexadecimal digits. A segment is a sequence of records, numbers little-endian:
@@ -12,9 +12,9 @@ hexadecimal digits. A segment is a sequence of records, numbers little-endian:
            4 the CRC at a segment's start; 3 and 5 are not needed here
 
 Invariants:
-  1. An entry whose index was there before replaces it and all after it.
-  2. A record that breaks off at the very end was never acknowledged: the log ends before it. What
-     is wrong anywhere else is CorruptionError.
+  1. An entry with a repeated index replaces the earlier entry and all entries after it.
+  2. A torn record at the very end was never acknowledged, so the log ends before it. Any other
+     damage raises CorruptionError.
 """
 
 from __future__ import annotations
@@ -36,8 +36,10 @@ _METADATA, _ENTRY, _CRC = 1, 2, 4
 
 
 def split(message: bytes) -> tuple[dict[int, int], dict[int, bytes]]:
-    """A message's numbers and its byte strings, by field; 0 and b"" where there is none. Of a
-    repeated field the last one. Errors: CorruptionError."""
+    """Returns a message's integer fields and its bytes fields, each by field number.
+
+    Missing fields read as 0 or b"", and the last occurrence wins. Errors: CorruptionError.
+    """
     numbers: dict[int, int] = defaultdict(int)
     strings: dict[int, bytes] = defaultdict(bytes)
     for number, value in fields(message):
@@ -49,7 +51,7 @@ def split(message: bytes) -> tuple[dict[int, int], dict[int, bytes]]:
 
 
 class Entry(NamedTuple):
-    """One entry. type 0: a request, or empty; 1: a change of members."""
+    """A log entry. Type 0 is a request or empty, and type 1 is a membership change."""
 
     position: int
     """Its index in the log."""
@@ -60,7 +62,7 @@ class Entry(NamedTuple):
 
 @dataclass
 class EtcdLog:
-    """What a log holds from some index on."""
+    """The ids in a log's metadata, and its entries after some index."""
 
     member: int = 0
     cluster: int = 0
@@ -68,19 +70,19 @@ class EtcdLog:
 
     @property
     def rank(self) -> tuple[int, int]:
-        """Term and index of the last entry: Raft's order of who has the more complete log."""
+        """The last (term, index), by which Raft decides whose log is more up to date."""
         return (self.entries[-1].term, self.entries[-1].position) if self.entries else (0, 0)
 
 
 def read_log(folder: Path, after: int) -> EtcdLog:
-    """The entries with a higher index than `after`. Errors: CorruptionError, OSError."""
+    """Reads the entries whose index is greater than `after`. Errors: CorruptionError, OSError."""
     found = sorted(
         (int(match[1], 16), int(match[2], 16), path)
         for path in folder.iterdir() if (match := _NAME.fullmatch(path.name))
     )
     if not found:
-        raise CorruptionError("there is no log of etcd", str(folder))
-    # The last segment that begins at or before the first entry that is wanted.
+        raise CorruptionError("the folder contains no etcd log", str(folder))
+    # Find the last segment that starts at or before the first wanted entry.
     start = max((i for i, row in enumerate(found) if row[1] <= after + 1), default=0)
     segments = found[start:]
     if [row[0] for row in segments] != list(range(segments[0][0], segments[0][0] + len(segments))):
@@ -92,7 +94,7 @@ def read_log(folder: Path, after: int) -> EtcdLog:
 
 
 def _read_segment(log: EtcdLog, path: Path, crc: int, after: int, last: bool) -> int:
-    """Adds what a segment holds; the CRC after it."""
+    """Adds a segment's records to `log` and returns the running CRC."""
     for kind, data, sum_ in _records(path, crc, last):
         crc = sum_
         if kind not in (_METADATA, _ENTRY):
@@ -110,7 +112,7 @@ def _read_segment(log: EtcdLog, path: Path, crc: int, after: int, last: bool) ->
 
 
 def _records(path: Path, crc: int, last: bool) -> Iterator[tuple[int, bytes, int]]:
-    """(type, data, CRC after it) of each record."""
+    """Yields (type, data, running CRC) for each record."""
     content = path.read_bytes()
     at = 0
     while at + 8 <= len(content):
@@ -123,12 +125,12 @@ def _records(path: Path, crc: int, last: bool) -> Iterator[tuple[int, bytes, int
         record = content[at + 8 : end]
         try:
             if end + padding > len(content):
-                raise CorruptionError("the record breaks off", str(path), at)
+                raise CorruptionError("the record is truncated", str(path), at)
             numbers, strings = split(record)
             kind, sum_, data = numbers[1], numbers[2], strings[3]
             if kind == _CRC:
                 if crc and sum_ != crc:
-                    raise CorruptionError("the segment does not follow the one before", str(path))
+                    raise CorruptionError("the segment does not follow the previous one", str(path))
                 crc = sum_
             else:
                 crc = crc32c(data, crc)
@@ -143,12 +145,7 @@ def _records(path: Path, crc: int, last: bool) -> Iterator[tuple[int, bytes, int
 
 
 def _is_torn(content: bytes, start: int, end: int) -> bool:
-    """Whether the disk never got some sector of a record."""
-    if end > len(content):
-        return True
-    while start < end:
-        border = min(end, start // _SECTOR_BYTES * _SECTOR_BYTES + _SECTOR_BYTES)
-        if not any(content[start:border]):
-            return True
-        start = border
-    return False
+    """Returns whether a sector of the record never reached the disk."""
+    sectors = range(start - start % _SECTOR_BYTES, end, _SECTOR_BYTES)
+    chunks = (content[max(at, start) : min(at + _SECTOR_BYTES, end)] for at in sectors)
+    return end > len(content) or any(chunk and not any(chunk) for chunk in chunks)

@@ -1,18 +1,16 @@
 """The protobuf schema of kvnode, and its messages as Python classes.
 
-Callers: the API room (services that are not on the fast path), clients, tests. Requests on the
-fast path never become these objects: `_core/codec/etcdpb` works on their bytes.
+Callers: api/, clients and tests. Frequent requests never become these objects, because
+`_core/codec/etcdpb` works directly on their bytes.
 
-`tools/gen_proto.py` (run by `make setup`) compiles the .proto files beside this one into modules
-`rpc_pb2`, `kv_pb2`, ...; they are not committed. Two properties are on purpose:
+`tools/gen_proto.py` (run by `make setup`) compiles the .proto files in this folder into `rpc_pb2`,
+`kv_pb2` and so on, which are not committed. They differ from protoc's output in two ways:
 
-1. **A pool of our own.** The names are etcd's (`etcdserverpb.PutRequest`), and protobuf's default
-   pool refuses a second file that defines them. Ours never enter it, so that kvnode and another
-   package's etcd stubs live in one process. The price: a message of one pool is not an instance
-   of the other's class; pass bytes between them.
-2. **No generated Python.** A module holds only its serialized descriptor, and `load` builds the
-   classes at import. protoc's own output checks at import that it is not newer than the
-   installed protobuf; this does not depend on either version.
+1. **They use a private descriptor pool.** The names are etcd's (`etcdserverpb.PutRequest`), and
+   the default pool refuses to define a name twice. A private pool lets kvnode share a process with
+   another package's etcd stubs. Their classes are unrelated, so pass bytes between them.
+2. **They contain only a serialized descriptor**, from which `load` builds the classes. protoc's
+   output refuses to load with an older protobuf package, whereas this works with any version.
 """
 
 from __future__ import annotations
@@ -26,9 +24,9 @@ POOL = descriptor_pool.DescriptorPool()
 
 
 def load(namespace: dict[str, Any], serialized: bytes) -> None:
-    """Adds a file to the pool and its messages, enums and services to a module's names.
+    """Adds a file to the pool, and its messages and enums to a module's namespace.
 
-    Files it imports must be in the pool already: generated modules import theirs first.
+    The files that it imports must already be in the pool. Generated modules ensure that.
     """
     file = POOL.AddSerializedFile(serialized)
     namespace["DESCRIPTOR"] = file
@@ -37,5 +35,3 @@ def load(namespace: dict[str, Any], serialized: bytes) -> None:
     for name, enum in file.enum_types_by_name.items():
         namespace[name] = enum_type_wrapper.EnumTypeWrapper(enum)
         namespace.update((value.name, value.number) for value in enum.values)
-    for name, service in file.services_by_name.items():
-        namespace[f"_{name.upper()}"] = service

@@ -63,7 +63,7 @@ def test_the_page_is_true(
             said[" ".join(words[1:3])] = capfd.readouterr().out
     # Without its description a backup counts as interrupted: the next one copies what is there.
     storage = open_storage("s3://backups/kvnode")
-    storage.remove(storage.look().files)
+    storage.remove(storage.listing().files)
     assert run(["backup", "--to", "s3://backups/kvnode"]) == 0
     assert run(["backup", "verify", "--from", "s3://backups/kvnode"]) == 0
     assert "revisions 1 to 4, " in said["backup list"] and ": intact\n" in said["backup verify"]

@@ -1,1 +1,1 @@
-"""etcd's database file: bbolt's pages, and the store's trees in etcd's buckets."""
+"""Reads and writes etcd's bbolt files, and converts between their buckets and the map."""

@@ -1,4 +1,4 @@
-"""Reading a bbolt file, page by page. Table of contents of boltfile.pyx."""
+"""Reads a bbolt file page by page. See boltfile.pyx."""
 
 from libc.stdint cimport uint32_t, uint64_t
 
@@ -7,18 +7,10 @@ from kvnode._core.bytes.buf cimport kv_buf, kv_slice
 cdef enum:
     DEPTH_MAX = 32
 
-    WALK_ITEM = 1
-    WALK_END = 0
-    WALK_DAMAGED = -1          # or unreadable
-    WALK_NOMEM = -2
-
-# A page on the way from the root to the current leaf.
+# A page on the path from the root to the current leaf.
 ctypedef struct Step:
     kv_buf page
-    uint64_t number
-    uint32_t count
-    uint32_t at                # the entry to look at next
-    bint leaf
+    uint32_t at                # the next entry to visit
 
 
 cdef class BoltFile:
@@ -26,25 +18,21 @@ cdef class BoltFile:
     cdef int fd
     cdef readonly uint64_t page_bytes
     cdef readonly uint64_t pages
-    cdef uint64_t root
-    cdef dict roots
+    cdef readonly dict buckets     # name -> bucket header, in order
 
 
 cdef class Walk:
     cdef BoltFile file
-    cdef int fd
-    cdef uint64_t page_bytes
-    cdef uint64_t pages
-    cdef uint64_t seen         # pages read: a damaged file can't make it endless
+    cdef uint64_t pages_read   # bounds the walk through a damaged file
+    cdef uint64_t page_number  # the page read last, for error messages
     cdef int depth
     cdef Step steps[DEPTH_MAX]
-    cdef kv_buf last           # the key before
-    cdef uint32_t flags        # of the entry
-    cdef readonly uint64_t damaged_page
+    cdef kv_buf previous_key
+    cdef uint32_t flags        # of the current entry
 
-    cdef int open_page(self, uint64_t number) noexcept nogil
-    cdef int open_inline(self, const unsigned char *p, size_t n) noexcept nogil
-    cdef int check_page(self, Step *s) noexcept nogil
-    # WALK_*; the slices hold until the next call.
-    cdef int next(self, kv_slice *key, kv_slice *value) noexcept nogil
-    cdef object fail(self, int rc)
+    cdef int damaged(self) except -1 with gil
+    cdef int read_pages(self, kv_buf *b, uint64_t first, uint64_t count) except -1 nogil
+    cdef int open_page(self, uint64_t number) except -1 nogil
+    cdef int enter(self, Step *s) except -1 nogil
+    # Returns False at the end. The slices are valid until the next call.
+    cdef bint next(self, kv_slice *key, kv_slice *value) except -1 nogil

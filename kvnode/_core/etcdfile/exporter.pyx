@@ -1,38 +1,33 @@
-"""A store's state as etcd's database file, made piece by piece from one snapshot.
+"""Streams one snapshot of the map as an etcd database file.
 
-Caller: server/gateway/exports, in a thread of its own. In: a read transaction, and the buckets that
-are small (kvnode/etcdfile/buckets makes them). Out: the file from its first byte to its last.
+Caller: server/gateway/exports, in a separate thread. The input is a read transaction and the small
+buckets, which kvnode/etcdfile/buckets builds.
 
 Three buckets come from the store's trees:
 
-    key      u64 BE main, '_', u64 BE sub, 't' if it is a tombstone -> the KeyValue message; of a
-             tombstone its key alone
+    key      u64 BE main, '_', u64 BE sub, 't' if it is a tombstone -> the KeyValue message, which
+             for a tombstone only has the key
     lease    u64 BE lease -> leasepb.Lease: id, granted seconds, remaining seconds
-    kvnode   "s", u64 BE session -> the session as it is stored; etcd doesn't look into this bucket
+    kvnode   "s", u64 BE session -> the stored session. etcd ignores this bucket
 
-The file's head names its last page. So `plan` runs through all entries first and only counts; it
-reads of a record no more than its head.
+The start of the file refers to its last page, so `plan` first visits all entries to count pages.
+It only reads the header of each record.
 
 Invariants:
-1. Nothing is written whose checksum was not right: damage ends the file before its end.
-2. Memory: a piece, one value, and a page for each level of a tree.
+1. No record with a bad checksum is written. Damage aborts the export before the file is complete.
+2. Memory is bounded by one chunk, one value, and one page per level of a tree.
 3. Only the store's function table is used.
 """
 
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
+from libc.string cimport memcpy
 
 from kvnode._core.bytes.buf cimport (
-    kv_buf, kv_buf_clear, kv_buf_free, kv_buf_init, kv_load_u32, kv_put_bytes, kv_put_u32, kv_rd,
-    kv_rd_init, kv_rd_left, kv_get_bytes, kv_get_u32, kv_slice, kv_store_be64, kv_store_u64,
-    kv_varint_size,
+    kv_buf, kv_buf_free, kv_load_u32, kv_slice, kv_store_be64, kv_varint_size,
 )
-from kvnode._core.bytes.pbfield cimport put_int_field
+from kvnode._core.bytes.pbfield cimport write_int_field
 from kvnode._core.bytes.slices cimport slice_of
-from kvnode._core.etcdfile.boltformat cimport BOLT_BUCKET, BOLT_BUCKET_BYTES
-from kvnode._core.etcdfile.boltpages cimport (
-    PAGE_BYTES, PageWriter, pages_add, pages_begin, pages_count, pages_end_tree, pages_free,
-    pages_head, pages_init,
-)
+from kvnode._core.etcdfile.boltpages cimport PAGE_BYTES, PageWriter
 from kvnode._core.lease.leases cimport Lease, decode_lease_record
 from kvnode._core.mvcc.records cimport (
     REC_CORRUPT, REC_FAILED, REC_HEAD_BYTES, REC_NOMEM, REC_NONE, REC_OK, REC_TOMBSTONE, Record,
@@ -47,74 +42,39 @@ from kvnode.base.errors import CorruptionError, DiskError
 
 cdef enum:
     REVISION_BYTES = 17
-    LISTED = -1                # a bucket whose entries were given
-    TREES_MAX = 16
-    RELEASE_BYTES = 2 << 20    # read between two releases; each page read may map 16
+    RELEASE_BYTES = 2 << 20    # bytes read between releases; reading one page may map 16
 
-
-ctypedef struct Bucket:
-    int tree                   # of the store, or LISTED
-    kv_slice name
-    kv_slice entries           # each u32 key's length, u32 value's length, both
-    uint64_t root
+TREES = {b"key": TREE_REVS, b"lease": TREE_LEASES, b"kvnode": TREE_SESSIONS}
 
 
 cdef class Exporter:
-    """The file. `plan` once, then `read` until it gives nothing. Blocking: without the GIL.
+    """Call `plan` once, then `read` until it returns b"". Both block, mostly without the GIL.
 
-    `release` lets go of the memory that reading the store has mapped.
-
-    Errors: CorruptionError, a record is damaged; DiskError, the store can't be read.
+    `release` is called regularly to release the memory that reading has mapped.
+    Errors: CorruptionError if a record is damaged, DiskError if the store cannot be read.
     """
 
     cdef ReadTxn txn
+    cdef dict small
     cdef object release
-    cdef size_t unreleased     # bytes read since its last call
-    cdef object held           # keeps what the slices point to
-    cdef Bucket buckets[TREES_MAX]
-    cdef int count
-    cdef int at                # the bucket under way; count: the tree of buckets; then the end
+    cdef size_t unreleased     # bytes read since the last release
+    cdef list pending          # unfinished buckets: (name, iterator over a small bucket's entries)
     cdef void *cursor
-    cdef kv_rd listed
     cdef PageWriter pages
-    cdef kv_buf scratch        # a long record
-    cdef kv_buf message        # a lease
-    cdef uint8_t name[32]
-    cdef uint64_t damaged      # main revision of the record
+    cdef kv_buf scratch        # holds a record that is stored in several chunks
+    cdef uint64_t revision     # of the current record
     cdef bint stopped
 
     def __cinit__(self, ReadTxn txn not None, dict small not None, release):
-        cdef kv_buf entries
         txn.need()
         self.txn = txn
+        self.small = small
         self.release = release
-        self.held = []
-        pages_init(&self.pages)
-        trees = {b"key": TREE_REVS, b"lease": TREE_LEASES, b"kvnode": TREE_SESSIONS}
-        for name in sorted([*trees, *small]):
-            self.buckets[self.count].tree = trees.get(name, LISTED)
-            self.buckets[self.count].name = self.keep(name)
-            if name in small:
-                kv_buf_init(&entries)
-                for key, value in sorted(small[name].items()):
-                    kv_put_u32(&entries, <uint32_t>len(key))
-                    kv_put_u32(&entries, <uint32_t>len(value))
-                    kv_put_bytes(&entries, <const uint8_t *>key, len(key))
-                    kv_put_bytes(&entries, <const uint8_t *>value, len(value))
-                data = entries.p[:entries.n] if entries.n else b""
-                kv_buf_free(&entries)
-                self.buckets[self.count].entries = self.keep(data)
-            self.count += 1
-
-    cdef kv_slice keep(self, bytes data):
-        self.held.append(data)
-        return slice_of(data)
+        self.start(PageWriter())
 
     def __dealloc__(self):
         self.close_cursor()
-        pages_free(&self.pages)
         kv_buf_free(&self.scratch)
-        kv_buf_free(&self.message)
 
     cdef void close_cursor(self) noexcept nogil:
         if self.cursor != NULL and self.txn.txn != NULL:
@@ -122,179 +82,125 @@ cdef class Exporter:
         self.cursor = NULL
 
     def stop(self):
-        """From any thread: `plan` and `read` return soon, and nothing comes any more."""
+        """Makes `plan` and `read` return early, without further data. Any thread may call it."""
         self.stopped = True
 
     def plan(self):
-        """The file's length in bytes; from here on it can be read."""
-        cdef uint64_t root = 0
-        pages_begin(&self.pages, 1)
-        self.run(1, &root)
-        self.at = 0
-        pages_head(&self.pages, root, self.pages.next)
+        """Returns the length of the file in bytes."""
+        self.read(1)           # a counting writer has no output, so this runs to the end
         total = self.pages.next * PAGE_BYTES
-        pages_begin(&self.pages, 0)
+        self.start(PageWriter(plan=self.pages))
         return total
 
     def read(self, size_t enough):
-        """The next bytes: at least `enough` and a page, or all that is left. b"": the end."""
-        cdef uint64_t root
-        self.run(enough, &root)
-        if self.stopped:
-            return b""
-        piece = self.pages.out.p[:self.pages.out.n] if self.pages.out.n else b""
-        kv_buf_clear(&self.pages.out)
-        return piece
+        """Returns the next chunk. Only the last chunk is shorter than `enough`."""
+        while self.pending and self.needs_more(enough):
+            name, entries = self.pending[0]
+            if entry := next(entries, None):
+                self.pages.add(slice_of(entry[0]), slice_of(entry[1]))
+            elif name not in TREES or not self.copy_some(TREES[name], enough):
+                self.pages.end_bucket(name)
+                del self.pending[0]
+                if not self.pending:
+                    self.pages.finish()
+        return b"" if self.stopped else self.pages.take()
 
-    cdef object run(self, size_t enough, uint64_t *root):
-        """Steps until so many bytes are there, or to the end."""
-        cdef int rc = REC_OK
-        while rc == REC_OK and self.lacks(enough):
-            if self.unreleased >= RELEASE_BYTES:
-                self.unreleased = 0
-                self.release()
-            with nogil:
-                while rc == REC_OK and self.lacks(enough) and self.unreleased < RELEASE_BYTES:
-                    rc = self.step(root)
-        self.fail(rc)
+    cdef start(self, PageWriter pages):
+        """Starts a pass over all buckets."""
+        self.pages = pages
+        self.pending = [(name, iter(sorted(self.small.get(name, {}).items())))
+                        for name in sorted([*TREES, *self.small])]
 
-    cdef bint lacks(self, size_t enough) noexcept nogil:
-        return self.at <= self.count and self.pages.out.n < enough and not self.stopped
+    cdef bint needs_more(self, size_t enough) noexcept nogil:
+        return self.pages.out.n < enough and not self.stopped
 
-    cdef object fail(self, int rc):
-        if rc == REC_NOMEM or self.pages.failed or self.pages.out.err:
+    cdef int check(self, int rc) except -1 nogil:
+        return 0 if rc == REC_OK else self.fail(rc)
+
+    cdef int fail(self, int rc) except -1 with gil:
+        if rc == REC_NOMEM:
             raise MemoryError
-        if rc == REC_CORRUPT:
-            raise CorruptionError(f"the record at revision {self.damaged} is damaged")
-        if rc != REC_OK:
-            raise DiskError("the stored state can't be read")
+        if rc == REC_CORRUPT or rc == REC_NONE:
+            raise CorruptionError(f"the record at revision {self.revision} is damaged")
+        raise DiskError("cannot read the stored state")
 
-    # --- entries ----------------------------------------------------------------------------------
+    # --- the store's trees ------------------------------------------------------------------------
 
-    cdef int step(self, uint64_t *root) noexcept nogil:
-        """One entry, or the end of a tree. *root: of the tree of buckets, once it is done."""
-        cdef Bucket *bucket = &self.buckets[self.at]
+    cdef bint copy_some(self, int tree, size_t enough) except -1:
+        """Copies the next entries of a tree. Returns False once the tree is finished."""
         cdef kv_slice key, value
+        if self.unreleased >= RELEASE_BYTES:
+            self.unreleased = 0
+            self.release()
+        with nogil:
+            while self.needs_more(enough) and self.unreleased < RELEASE_BYTES:
+                if not self.advance(tree, &key, &value):
+                    self.close_cursor()
+                    return False
+                self.unreleased += key.n + value.n
+                if tree == TREE_REVS:
+                    self.add_record(key, value)
+                elif tree == TREE_LEASES:
+                    self.add_lease(key, value)
+                else:
+                    self.add_session(key, value)
+        return True
+
+    cdef bint advance(self, int tree, kv_slice *key, kv_slice *value) except -1 nogil:
+        """Moves to the tree's next entry. Returns False at the end."""
         cdef int st
-        if self.at == self.count:
-            root[0] = self.add_buckets()
-            self.at += 1
-            return REC_OK
-        if bucket.tree == LISTED:
-            return self.step_listed(bucket)
         if self.cursor == NULL:
-            if self.txn.ops.cursor_open(self.txn.txn, bucket.tree, &self.cursor) != ST_OK:
-                return REC_FAILED
-            st = self.txn.ops.cursor_first(self.cursor, &key, &value)
+            if self.txn.ops.cursor_open(self.txn.txn, tree, &self.cursor) != ST_OK:
+                self.fail(REC_FAILED)
+            st = self.txn.ops.cursor_first(self.cursor, key, value)
         else:
-            st = self.txn.ops.cursor_next(self.cursor, &key, &value)
-        if st == ST_NOTFOUND:
-            self.close_cursor()
-            self.end_bucket(bucket)
-            return REC_OK
-        if st != ST_OK:
-            return REC_FAILED
-        self.unreleased += key.n + value.n
-        if bucket.tree == TREE_REVS:
-            return self.add_record(key, value)
-        if bucket.tree == TREE_LEASES:
-            return self.add_lease(key, value)
-        return self.add_session(key, value)
+            st = self.txn.ops.cursor_next(self.cursor, key, value)
+        if st != ST_OK and st != ST_NOTFOUND:
+            self.fail(REC_FAILED)
+        return st == ST_OK
 
-    cdef int step_listed(self, Bucket *bucket) noexcept nogil:
-        cdef kv_slice key, value
-        if self.listed.p == NULL:
-            kv_rd_init(&self.listed, bucket.entries.p, bucket.entries.n)
-        if kv_rd_left(&self.listed) == 0:
-            self.listed.p = NULL
-            self.end_bucket(bucket)
-            return REC_OK
-        key.n = kv_get_u32(&self.listed)
-        value.n = kv_get_u32(&self.listed)
-        key.p = kv_get_bytes(&self.listed, key.n)
-        value.p = kv_get_bytes(&self.listed, value.n)
-        pages_add(&self.pages, key, value, 0)
-        return REC_OK
-
-    cdef void end_bucket(self, Bucket *bucket) noexcept nogil:
-        bucket.root = pages_end_tree(&self.pages)
-        self.at += 1
-
-    cdef uint64_t add_buckets(self) noexcept nogil:
-        """The tree of buckets; its root."""
-        cdef uint8_t room[BOLT_BUCKET_BYTES]
-        cdef kv_slice value
-        cdef int i
-        value.p = room
-        value.n = BOLT_BUCKET_BYTES
-        for i in range(self.count):
-            kv_store_u64(room, self.buckets[i].root)
-            kv_store_u64(room + 8, 0)
-            pages_add(&self.pages, self.buckets[i].name, value, BOLT_BUCKET)
-        return pages_end_tree(&self.pages)
-
-    cdef int add_record(self, kv_slice key, kv_slice value) noexcept nogil:
-        cdef bint tombstone
+    cdef int add_record(self, kv_slice key, kv_slice value) except -1 nogil:
+        cdef uint8_t name[REVISION_BYTES + 1]
         cdef uint32_t sub, chunk
-        cdef uint64_t main
-        cdef kv_slice name, message
+        cdef kv_slice user_key, message
         cdef Record rec
-        cdef int rc = decode_record_key(key, &main, &sub, &chunk)
-        self.damaged = main
-        if rc != REC_OK or chunk:
-            return rc
+        self.check(decode_record_key(key, &self.revision, &sub, &chunk))
+        if chunk:
+            return 0
         if value.n < REC_HEAD_BYTES:
-            return REC_CORRUPT
-        tombstone = (value.p[5] & REC_TOMBSTONE) != 0
+            self.fail(REC_CORRUPT)
+        cdef bint tombstone = (value.p[5] & REC_TOMBSTONE) != 0
         if self.pages.counting:
-            message.n = kv_load_u32(value.p + 20)
-            if tombstone:              # all but its revision's field
-                message.n -= 1 + kv_varint_size(main)
-            pages_count(&self.pages, REVISION_BYTES + tombstone, message.n)
-            return REC_OK
-        rc = decode_record(value, main, sub, &rec)
-        if rc == REC_OK:
-            rc = finish_record(self.txn.ops, self.txn.txn, &rec, &self.scratch)
-        if rc != REC_OK:
-            return REC_CORRUPT if rc == REC_NONE else rc
-        message = rec.kv
-        if tombstone:
-            if key_of_kv(rec.kv, &name) != REC_OK:
-                return REC_CORRUPT
-            message.n = <size_t>(name.p + name.n - message.p)
-        kv_store_be64(self.name, main)
-        self.name[8] = 0x5F            # '_'
-        kv_store_be64(self.name + 9, sub)
-        self.name[17] = 0x74           # 't'
-        name.p = self.name
-        name.n = REVISION_BYTES + tombstone
-        pages_add(&self.pages, name, message, 0)
-        return REC_OK
+            message = kv_slice(NULL, kv_load_u32(value.p + 20))
+            if tombstone:              # etcd's tombstones have no mod_revision field
+                message.n -= 1 + kv_varint_size(self.revision)
+        else:
+            self.check(decode_record(value, self.revision, sub, &rec))
+            self.check(finish_record(self.txn.ops, self.txn.txn, &rec, &self.scratch))
+            message = rec.kv
+            if tombstone:
+                self.check(key_of_kv(rec.kv, &user_key))
+                message.n = user_key.p + user_key.n - message.p
+        kv_store_be64(name, self.revision)
+        name[8] = c"_"
+        kv_store_be64(name + 9, sub)
+        name[17] = c"t"
+        self.pages.add(kv_slice(&name[0], REVISION_BYTES + tombstone), message)
 
-    cdef int add_lease(self, kv_slice key, kv_slice value) noexcept nogil:
-        cdef kv_slice message
+    cdef int add_lease(self, kv_slice key, kv_slice value) except -1 nogil:
+        cdef uint8_t message[3 * 11]   # three tags and varints
         cdef int64_t id
         cdef Lease lease
-        if decode_lease_record(key, value, &id, &lease) != REC_OK:
-            return REC_CORRUPT
-        kv_buf_clear(&self.message)
-        put_int_field(&self.message, 0x08, <uint64_t>id)
-        put_int_field(&self.message, 0x10, <uint64_t>lease.ttl)
-        put_int_field(&self.message, 0x18, <uint64_t>lease.remaining)
-        message.p = self.message.p
-        message.n = self.message.n
-        pages_add(&self.pages, key, message, 0)
-        return REC_NOMEM if self.message.err else REC_OK
+        self.check(decode_lease_record(key, value, &id, &lease))
+        cdef uint8_t *end = write_int_field(message, 0x08, id)
+        end = write_int_field(end, 0x10, lease.ttl)
+        end = write_int_field(end, 0x18, lease.remaining)
+        self.pages.add(key, kv_slice(&message[0], end - message))
 
-    cdef int add_session(self, kv_slice key, kv_slice value) noexcept nogil:
-        cdef kv_slice name
-        cdef size_t i
+    cdef int add_session(self, kv_slice key, kv_slice value) except -1 nogil:
+        cdef uint8_t name[9]
         if key.n != 8:
-            return REC_CORRUPT
-        self.name[0] = 0x73            # 's'
-        for i in range(8):
-            self.name[1 + i] = key.p[i]
-        name.p = self.name
-        name.n = 9
-        pages_add(&self.pages, name, value, 0)
-        return REC_OK
+            self.fail(REC_CORRUPT)
+        name[0] = c"s"
+        memcpy(name + 1, key.p, 8)
+        self.pages.add(kv_slice(&name[0], 9), value)

@@ -1,30 +1,28 @@
-"""Buckets of etcd's database file into an empty store: records, leases, sessions.
+"""Imports the records, leases and sessions of an etcd database file into an empty store.
 
-Caller: kvnode/etcdfile/buckets, for restores and for a data directory that is taken over. The other
-buckets are small, and Python's business. The file's format stands in boltformat.pxd and
-exporter.pyx.
+Caller: kvnode/etcdfile/buckets, which handles the small buckets, for restores and migrations. See
+boltformat.pxd and exporter.pyx for the file's format.
 
-Records keep their revisions, versions and leases. What the store wants besides (the entry of each
-key, the record before) follows from their order.
+Records keep their revisions, versions and leases. Each key's index entry and each record's
+predecessor are derived from the order of the records.
 
 Invariants:
-1. The same file gives the same store and the same state hash, on every member that restores it.
-2. Memory: one transaction, of about SLICE_BYTES, and the entries of keys up to KEYS_BYTES
-   (keytable.pyx). What is committed is no state yet: whoever fills a store names it only when all
-   is there.
+1. The same file yields the same store and the same state hash on every member.
+2. Memory is bounded by one transaction of about SLICE_BYTES and one KeyTable. The import takes many
+   transactions, so the caller must only publish the store once it is complete.
 """
 
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
-from libc.string cimport memset
+from libc.stdlib cimport calloc, free, qsort
+from libc.string cimport memcpy, memset
 
-from kvnode._core.bytes.buf cimport kv_get_varint, kv_load_be64, kv_rd, kv_rd_init, kv_slice
-from kvnode._core.bytes.pbfield cimport next_tag, skip_field
-from kvnode._core.codec.etcdpb cimport KeyValue, decode_kv
-from kvnode._core.etcdfile.boltfile cimport WALK_END, WALK_ITEM, Walk
-from kvnode._core.etcdfile.keytable cimport (
-    KeyTable, keytable_add, keytable_find, keytable_free, keytable_full, keytable_init,
-    keytable_write,
+from kvnode._core.bytes.buf cimport (
+    kv_arena, kv_arena_alloc, kv_arena_free, kv_load_be64, kv_slice, kv_slice_cmp,
 )
+from kvnode._core.bytes.pbfield cimport Fields, fields_of, next_field, read_int
+from kvnode._core.codec.etcdpb cimport KeyValue, decode_kv
+from kvnode._core.etcdfile.boltfile cimport BoltFile, Walk
+from kvnode._core.etcdfile.boltformat cimport fnv1a
 from kvnode._core.lease.leasekeys cimport (
     LEASE_KEY_BYTES, lease_attach, lease_detach, lease_entry,
 )
@@ -39,137 +37,193 @@ from kvnode._core.mvcc.writer cimport Writer, find_lease, fold, writer_free, wri
 from kvnode._core.storage.store cimport (
     ST_NOTFOUND, ST_OK, TREE_LEASE_KEYS, TREE_SESSIONS, Store,
 )
+from kvnode._core.storage.storetxn cimport WriteTxn
 
 from kvnode.base.errors import CorruptionError, DiskError
 
 cdef enum:
     SLICE_BYTES = 8 << 20
     REVISION_BYTES = 17
+    TABLE_BYTES = 96 << 20
+    TABLE_SLOTS = 1 << 21      # a row takes at least 64 bytes, so at most 3/4 of them are used
+    WRITE_ROWS = 50000         # rows per transaction: a few megabytes of pages
+
+ctypedef struct KeyRow:
+    Meta meta
+    size_t key_bytes           # the key follows the row
+
+# Imports one entry of a bucket and returns a REC_*.
+ctypedef int (*AddEntry)(Importer, kv_slice, kv_slice) noexcept nogil
+
+
+cdef inline kv_slice key_of(const KeyRow *row) noexcept nogil:
+    return kv_slice(<const uint8_t *>(row + 1), row.key_bytes)
+
+
+cdef int compare_rows(const void *a, const void *b) noexcept nogil:
+    return kv_slice_cmp(key_of((<KeyRow **>a)[0]), key_of((<KeyRow **>b)[0]))
+
+
+cdef class KeyTable:
+    """A hash table that collects index entries, so that they can be written in key order.
+
+    Records arrive in revision order. Writing each index entry at once would dirty nearly every
+    page of the index in every transaction. For a million keys, that took twice as long as the rest
+    of the import and wrote several gigabytes.
+    """
+
+    cdef KeyRow **slots
+    cdef kv_arena rows
+    cdef size_t used           # bytes of rows; the caller stops adding at TABLE_BYTES
+
+    def __cinit__(self):
+        self.slots = <KeyRow **>calloc(TABLE_SLOTS, sizeof(KeyRow *))
+        if self.slots == NULL:
+            raise MemoryError
+
+    def __dealloc__(self):
+        free(self.slots)
+        kv_arena_free(&self.rows)
+
+    cdef KeyRow *row(self, kv_slice key) noexcept nogil:
+        """Returns the key's row, which is zeroed if it is new. Returns NULL if out of memory."""
+        cdef uint64_t h = fnv1a(key.p, key.n)
+        cdef size_t at = (h ^ h >> 32) % TABLE_SLOTS
+        cdef size_t size = (sizeof(KeyRow) + key.n + 15) // 16 * 16
+        while self.slots[at] != NULL:
+            if kv_slice_cmp(key_of(self.slots[at]), key) == 0:
+                return self.slots[at]
+            at = (at + 1) % TABLE_SLOTS
+        cdef KeyRow *row = <KeyRow *>kv_arena_alloc(&self.rows, size)
+        if row != NULL:
+            memset(row, 0, sizeof(KeyRow))
+            row.key_bytes = key.n
+            memcpy(row + 1, key.p, key.n)
+            self.slots[at] = row
+            self.used += size
+        return row
+
+    cdef size_t sort(self) noexcept nogil:
+        """Turns `slots` into a list in key order and returns its length. This ends all lookups."""
+        cdef size_t at, count = 0
+        for at in range(<size_t>TABLE_SLOTS):
+            if self.slots[at] != NULL:
+                self.slots[count] = self.slots[at]
+                count += 1
+        qsort(self.slots, count, sizeof(KeyRow *), compare_rows)
+        return count
 
 
 cdef class Importer:
-    """Fills a store. `release` lets go of the memory that a slice has mapped.
-
-    Blocking: without the GIL. Errors: CorruptionError, DiskError.
-    """
+    """Fills a store. `release` is called after each slice to release the memory that it mapped."""
 
     cdef Store store
     cdef Writer w
-    cdef KeyTable keys         # entries that are not in the store yet
+    cdef KeyTable keys         # index entries that are not in the store yet
+    cdef bint flushed          # an earlier KeyTable has been written to the store
+    cdef Walk walk
     cdef object release
-    cdef readonly unsigned long long revision
-    """The newest that was read."""
-    cdef uint64_t upto         # records of later revisions are left out
+    cdef uint64_t revision     # the newest revision read
+    cdef uint64_t upto
 
     def __cinit__(self, Store store not None, release):
         self.store = store
         self.release = release
         writer_init(&self.w, &store.ops)
-        keytable_init(&self.keys)
+        self.keys = KeyTable()
 
     def __dealloc__(self):
         writer_free(&self.w)
-        keytable_free(&self.keys)
 
-    @property
-    def state_hash(self):
-        return self.w.hash
+    def run(self, BoltFile file not None, uint64_t upto):
+        """Imports the file and returns (its newest revision, the state hash).
 
-    def add_leases(self, Walk walk not None):
-        """Bucket `lease`; before the records, which name them."""
-        self.fill(walk, 0)
-
-    def add_records(self, Walk walk not None, uint64_t upto=0):
-        """Bucket `key`, as far as revision `upto`; 0: all of it."""
-        cdef int rc
+        Records after revision `upto` are skipped, unless it is 0. Blocking, mostly without the GIL.
+        Errors: CorruptionError, DiskError.
+        """
         self.upto = upto or ~<uint64_t>0
-        self.fill(walk, 1)
-        with nogil:
-            rc = self.add_missing_leases()
-        if rc != REC_OK:
-            raise DiskError("leases can't be stored")
+        self.add_bucket(file.walk(b"lease"), Importer.add_lease)
+        self.add_bucket(file.walk(b"key"), Importer.add_record)
+        self.flush_keys()
+        with self.begin() as txn:
+            if not self.add_missing_leases():
+                raise DiskError("cannot store the leases")
+            txn.commit()
+        self.add_bucket(file.walk(b"kvnode"), Importer.add_session)
+        return self.revision, self.w.hash
 
-    def add_sessions(self, Walk walk not None):
-        """Those of bucket `kvnode`."""
-        self.fill(walk, 2)
+    cdef WriteTxn begin(self):
+        cdef WriteTxn txn = WriteTxn(self.store)
+        self.w.txn = txn.txn
+        return txn
 
-    cdef object fill(self, Walk walk, int what):
-        cdef int rc = WALK_ITEM
-        cdef int added = REC_OK
-        while rc == WALK_ITEM and added == REC_OK:
-            with nogil:
-                rc = self.slice(walk, what, &added)
-                while added == REC_OK and (keytable_full(&self.keys) or rc == WALK_END):
-                    added = self.write_keys()
-                    if self.keys.sorted == NULL:
-                        break
-            self.release()
-        walk.fail(rc)
-        if added == REC_NOMEM:
+    cdef int check(self, int rc) except -1 nogil:
+        return 0 if rc == REC_OK else self.fail(rc)
+
+    cdef int fail(self, int rc) except -1 with gil:
+        if rc == REC_NOMEM:
             raise MemoryError
-        if added == REC_FAILED:
+        if rc == REC_FAILED:
             text = self.store.ops.last_error(self.store.ops.env)
-            raise DiskError(f"filling the store: {text.decode('utf-8', 'replace')}")
-        if added != REC_OK:
-            raise CorruptionError("the database has an entry that is none of etcd's",
-                                  walk.file.path, walk.damaged_page * walk.page_bytes)
+            raise DiskError(f"cannot write to the store: {text.decode('utf-8', 'replace')}")
+        raise CorruptionError("the database has a malformed entry", self.walk.file.path,
+                              self.walk.page_number * self.walk.file.page_bytes)
 
-    cdef int slice(self, Walk walk, int what, int *added) noexcept nogil:
-        """One transaction. WALK_ITEM: there may be more."""
+    cdef add_bucket(self, Walk walk, AddEntry add):
+        cdef bint more = True
+        self.walk = walk
+        while more:
+            with self.begin() as txn:
+                with nogil:
+                    more = self.add_slice(add)
+                txn.commit()
+            if self.keys.used >= TABLE_BYTES:
+                self.flush_keys()
+            self.release()
+
+    cdef bint add_slice(self, AddEntry add) except -1 nogil:
+        """Imports the entries of one transaction. Returns False at the end of the bucket."""
         cdef size_t spent = 0
         cdef kv_slice key, value
-        cdef int rc = WALK_ITEM
-        if self.w.ops.begin_write(self.w.ops.env, &self.w.txn) != ST_OK:
-            added[0] = REC_FAILED
-            return WALK_END
-        while spent < SLICE_BYTES:
-            rc = walk.next(&key, &value)
-            if rc != WALK_ITEM:
-                break
-            if what == 0:
-                added[0] = self.add_lease(key, value)
-            elif what == 1:
-                added[0] = self.add_record(key, value)
-            else:
-                added[0] = self.add_session(key, value)
-            if added[0] != REC_OK:
-                break
+        while spent < SLICE_BYTES and self.keys.used < TABLE_BYTES:
+            if not self.walk.next(&key, &value):
+                return False
+            self.check(add(self, key, value))
             spent += key.n + value.n
-        if rc < 0 or added[0] != REC_OK:
-            self.w.ops.abort(self.w.txn)
-        elif self.w.ops.commit(self.w.txn) != ST_OK:
-            added[0] = REC_FAILED
-        return rc
+        return True
 
-    cdef int write_keys(self) noexcept nogil:
-        """The next entries of the table, in one transaction."""
+    cdef flush_keys(self):
+        """Writes the collected index entries and starts a new table."""
+        cdef size_t first, count = self.keys.sort()
+        cdef KeyRow *row
+        for first in range(0, count, WRITE_ROWS):
+            with self.begin() as txn:
+                for row in self.keys.slots[first:min(first + WRITE_ROWS, count)]:
+                    self.check(index_write(self.w.ops, self.w.txn, key_of(row), &row.meta))
+                txn.commit()
+        self.keys = KeyTable()
+        self.flushed = True
+
+    cdef int replace_entry(self, kv_slice key, Meta *new, Meta *old) noexcept nogil:
+        """Makes *new the key's index entry, and stores the previous entry in *old."""
+        cdef size_t used = self.keys.used
+        cdef KeyRow *row = NULL
         cdef int rc
-        if self.w.ops.begin_write(self.w.ops.env, &self.w.txn) != ST_OK:
-            return REC_FAILED
-        rc = keytable_write(&self.keys, self.w.ops, self.w.txn)
-        if rc != REC_OK:
-            self.w.ops.abort(self.w.txn)
-            return rc
-        return REC_OK if self.w.ops.commit(self.w.txn) == ST_OK else REC_FAILED
-
-    cdef int place(self, kv_slice key, Meta *new, Meta *old) noexcept nogil:
-        """*new becomes the key's entry; *old is the one before."""
-        cdef Meta *held = keytable_find(&self.keys, key)
-        cdef int rc = REC_OK
         memset(old, 0, sizeof(Meta))
-        if held != NULL:
-            old[0] = held[0]
-        elif self.keys.written or key.n > SHORT_KEY_MAX:
+        if key.n <= SHORT_KEY_MAX:     # long keys bypass the table: they are found by their records
+            row = self.keys.row(key)
+            if row == NULL:
+                return REC_NOMEM
+            old[0] = row.meta
+        if row == NULL or (self.flushed and self.keys.used != used):      # not seen in this table
             rc = index_get(self.w.ops, self.w.txn, key, old)
             if rc != REC_OK and rc != REC_NONE:
                 return rc
         new.depth = (old.depth + 1) % HIST_STRIDE
-        if held != NULL:
-            held[0] = new[0]
-            return REC_OK
-        if key.n > SHORT_KEY_MAX:      # these stand in buckets, and are found by their records
+        if row == NULL:
             return index_write(self.w.ops, self.w.txn, key, new)
-        return keytable_add(&self.keys, key, new)
+        row.meta = new[0]
+        return REC_OK
 
     cdef int add_record(self, kv_slice name, kv_slice value) noexcept nogil:
         cdef uint64_t main, sub
@@ -178,11 +232,11 @@ cdef class Importer:
         cdef Meta new, old
         cdef uint32_t crc
         cdef int rc
-        if name.n < REVISION_BYTES or name.n > REVISION_BYTES + 1 or name.p[8] != 0x5F:
+        if name.n < REVISION_BYTES or name.n > REVISION_BYTES + 1 or name.p[8] != c"_":
             return REC_CORRUPT
         main = kv_load_be64(name.p)
         sub = kv_load_be64(name.p + 9)
-        if (tombstone and name.p[17] != 0x74) or main >> 63 or sub >> 32:
+        if (tombstone and name.p[17] != c"t") or main >> 63 or sub >> 32:
             return REC_CORRUPT
         self.revision = main
         if main > self.upto:
@@ -204,7 +258,7 @@ cdef class Importer:
             new.version = <uint64_t>kv.version
             new.lease = <uint64_t>kv.lease
             new.value_mark = value_mark(kv.value.n)
-        rc = self.place(kv.key, &new, &old)
+        rc = self.replace_entry(kv.key, &new, &old)
         if rc == REC_OK:
             rc = append_record(self.w.ops, self.w.txn, main, <uint32_t>sub,
                                REC_TOMBSTONE if tombstone else 0, new.depth, old.mod_main,
@@ -219,9 +273,12 @@ cdef class Importer:
             fold(&self.w.hash, crc)
         return rc
 
-    cdef int add_missing_leases(self) noexcept nogil:
-        """etcd keeps keys of a lease that is gone for good: here the lease is there, and lasts."""
-        cdef uint8_t room[LEASE_KEY_BYTES]
+    cdef bint add_missing_leases(self) noexcept nogil:
+        """Creates the leases that keys refer to but the file lacks. Returns False on failure.
+
+        etcd keeps such keys forever, so these leases get the maximum TTL.
+        """
+        cdef uint8_t entry[LEASE_KEY_BYTES]
         cdef kv_slice key, value
         cdef uint64_t id = 0
         cdef Lease lease
@@ -229,8 +286,6 @@ cdef class Importer:
         cdef int rc = REC_OK, st
         lease.ttl = lease_ttl_max()
         lease.remaining = 0
-        if self.w.ops.begin_write(self.w.ops.env, &self.w.txn) != ST_OK:
-            return REC_FAILED
         st = self.w.ops.cursor_open(self.w.txn, TREE_LEASE_KEYS, &cur)
         if st == ST_OK:
             st = self.w.ops.cursor_first(cur, &key, &value)
@@ -242,38 +297,24 @@ cdef class Importer:
                 if id == ~<uint64_t>0:
                     st = ST_NOTFOUND
                 else:
-                    st = self.w.ops.cursor_seek(cur, lease_entry(room, id + 1, 0, 0), &key, &value)
+                    st = self.w.ops.cursor_seek(cur, lease_entry(entry, id + 1, 0, 0), &key, &value)
             self.w.ops.cursor_close(cur)
-        if rc != REC_OK or st != ST_NOTFOUND:
-            self.w.ops.abort(self.w.txn)
-            return REC_FAILED
-        return REC_OK if self.w.ops.commit(self.w.txn) == ST_OK else REC_FAILED
+        return rc == REC_OK and st == ST_NOTFOUND
 
     cdef int add_lease(self, kv_slice name, kv_slice value) noexcept nogil:
-        cdef uint32_t tag
+        cdef Fields f = fields_of(value.p, value.n)
         cdef Lease lease
-        cdef kv_rd r
-        if name.n != 8:
-            return REC_CORRUPT
         lease.ttl = lease.remaining = 0
-        kv_rd_init(&r, value.p, value.n)
-        while r.p < r.end:
-            tag = next_tag(&r)
-            if tag == 0x10:
-                lease.ttl = <int64_t>kv_get_varint(&r)
-            elif tag == 0x18:
-                lease.remaining = <int64_t>kv_get_varint(&r)
-            else:
-                skip_field(&r, tag)
-        if r.bad:
+        while next_field(&f):
+            read_int(&f, 2, &lease.ttl)
+            read_int(&f, 3, &lease.remaining)
+        if name.n != 8 or f.r.bad:
             return REC_CORRUPT
         return lease_put(&self.w, <int64_t>kv_load_be64(name.p), &lease)
 
     cdef int add_session(self, kv_slice name, kv_slice value) noexcept nogil:
-        if name.n != 9 or name.p[0] != 0x73:
-            return REC_OK              # another entry of that bucket
-        name.p += 1
-        name.n = 8
-        if self.w.ops.put(self.w.txn, TREE_SESSIONS, name, value) != ST_OK:
+        if name.n != 9 or name.p[0] != c"s":
+            return REC_OK              # not a session
+        if self.w.ops.put(self.w.txn, TREE_SESSIONS, kv_slice(name.p + 1, 8), value) != ST_OK:
             return REC_FAILED
         return REC_OK

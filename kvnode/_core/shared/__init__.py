@@ -1,1 +1,1 @@
-"""What the processes of a node share in memory, and the codes that all rooms know."""
+"""Memory that the processes of a node share, and the codes that all modules use."""

@@ -1,6 +1,6 @@
-"""Numbers shared by every room: request kinds, refusal codes, flags.
+"""Request kinds, error codes and other constants that all compiled modules use.
 
-What stands between the marks is made from base/codes.py (`make data-rewrite`).
+`make data-rewrite` generates the marked section from base/codes.py.
 """
 
 # constants: begin
@@ -128,14 +128,14 @@ cdef enum:
 # constants: end
 
 cdef enum:
-    # users that are none (base/codes)
+    # reserved user numbers (see base/codes)
     USER_NOBODY = 0
     USER_STRANGERS = 0xF0000000
     USER_UNKNOWN = 0xFFFFFFFD
     USER_INVALID = 0xFFFFFFFE
     USER_NODE = 0xFFFFFFFF
 
-    # what a request asks of its user (base/codes Need)
+    # what a request requires of its user (Need in base/codes)
     NEED_NOTHING = 0
     NEED_USER = 1
     NEED_ROOT = 2

@@ -1,4 +1,4 @@
-"""Words of 64 bits shared by the processes of one node."""
+"""The 64-bit counters that the processes of a node share. See counters.pyx."""
 
 from libc.stdint cimport uint64_t
 
@@ -8,23 +8,23 @@ cdef enum:
     WORD_LIFE = 2        # monotonic microseconds of the applier's last turn
     WORD_TERM = 3
     WORD_GENERATION = 4
-    WORD_ANSWERED = 6    # index whose results have left, maybe before its commit
+    WORD_ANSWERED = 6    # last index whose results were sent, possibly before the map's commit
     WORD_WAITING = 7     # processes that wait for WORD_APPLIED
     WORD_DAMAGE = 5      # findings of the scrubber since the applier's start
     WORD_READING = 8     # + gateway number: lowest revision it is reading, 0 = none
-    # + gateway number: monotonic microseconds of the last sign of life of a gateway that carries
-    # keep-alives, 0 = it carries none
+    # + gateway number: monotonic microseconds of the gateway's last heartbeat, or 0 if it is not
+    # forwarding keep-alives
     WORD_BEAT = 80
     WORD_LEASES = 160    # LEASES frames that this applier has sent on its link to consensus
-    WORD_LEASE_COUNT = 161       # as consensus counts, since its start: leases there,
-    WORD_LEASES_GRANTED = 162    # granted,
-    WORD_LEASES_REVOKED = 163    # revoked,
-    WORD_LEASES_RENEWED = 164    # keep-alives that renewed one,
-    WORD_LEASES_EXPIRED = 165    # and revokes proposed because a lease ended
-    WORD_QUARANTINE = 176        # 1: this member's state is to be replaced, nothing is served
-    WORD_OTHERS = 177            # members of the cluster besides this one, as consensus knows
-    # monotonic microseconds until which the gateway wants every commit at once; its greatest
-    # value: always
+    WORD_LEASE_COUNT = 161       # live leases; consensus counts the next four since its start
+    WORD_LEASES_GRANTED = 162
+    WORD_LEASES_REVOKED = 163
+    WORD_LEASES_RENEWED = 164    # keep-alives that renewed a lease
+    WORD_LEASES_EXPIRED = 165    # revokes proposed because a lease expired
+    WORD_QUARANTINE = 176        # 1 while this member's map awaits replacement; nothing is served
+    WORD_OTHERS = 177            # number of other members, according to consensus
+    # monotonic microseconds until which the gateway needs every commit without delay; the maximum
+    # value means always
     WORD_WANTED = 178
     WORD_PULSE = 179             # monotonic microseconds of consensus' last tick
     WORD_COUNT = 256

@@ -1,11 +1,11 @@
-"""Words of 64 bits that the processes of one node share through a file in memory.
+"""The 64-bit counters that the processes of a node share through an in-memory file.
 
-Role: what must be known without asking. Consensus stores the commit index with the sole-voter
-flag before the index leaves for anyone, the applier its applied index, each gateway the lowest
-revision it is reading. Loads and stores are atomic and ordered (acquire, release).
-Callers: server/. The supervisor makes the file anew at each start of the node.
+They let one process read another's progress without a message. Consensus stores the commit index
+and the sole-voter flag before it sends that index anywhere. The applier stores its applied index,
+and each gateway the lowest revision that it is reading. Loads and stores are atomic and
+sequentially consistent.
 
-Slots are in counters.pxd.
+The supervisor recreates the file whenever the node starts. The slots are listed in counters.pxd.
 """
 
 from libc.stdint cimport int64_t, uint64_t
@@ -20,29 +20,23 @@ cdef extern from *:
     #include <sys/syscall.h>
     #include <time.h>
     #include <unistd.h>
-    static inline uint64_t kv_word_load(uint64_t *p) {
-      return __atomic_load_n(p, __ATOMIC_SEQ_CST);
-    }
-    static inline void kv_word_store(uint64_t *p, uint64_t v) {
-      __atomic_store_n(p, v, __ATOMIC_SEQ_CST);
-    }
-    static inline void kv_word_add(uint64_t *p, int64_t n) {
-      __atomic_add_fetch(p, n, __ATOMIC_SEQ_CST);
-    }
-    // The low half of a word, as the futex calls see it.
-    static inline void kv_word_wait(uint64_t *p, uint64_t seen, long us) {
+    #define kv_counter_load(p) __atomic_load_n(p, __ATOMIC_SEQ_CST)
+    #define kv_counter_store(p, v) __atomic_store_n(p, v, __ATOMIC_SEQ_CST)
+    #define kv_counter_add(p, n) __atomic_add_fetch(p, n, __ATOMIC_SEQ_CST)
+    // A futex has 32 bits, so these two use the low half of the counter.
+    static inline void kv_counter_wait(uint64_t *p, uint64_t seen, long us) {
       struct timespec t = {us / 1000000, us % 1000000 * 1000};
       syscall(SYS_futex, (uint32_t *)p, FUTEX_WAIT, (uint32_t)seen, &t, NULL, 0);
     }
-    static inline void kv_word_wake(uint64_t *p) {
+    static inline void kv_counter_wake(uint64_t *p) {
       syscall(SYS_futex, (uint32_t *)p, FUTEX_WAKE, 0x7fffffff, NULL, NULL, 0);
     }
     """
-    uint64_t kv_word_load(uint64_t *p) noexcept nogil
-    void kv_word_add(uint64_t *p, int64_t n) noexcept nogil
-    void kv_word_wait(uint64_t *p, uint64_t seen, long us) noexcept nogil
-    void kv_word_wake(uint64_t *p) noexcept nogil
-    void kv_word_store(uint64_t *p, uint64_t v) noexcept nogil
+    uint64_t kv_counter_load(uint64_t *p) noexcept nogil
+    void kv_counter_add(uint64_t *p, int64_t n) noexcept nogil
+    void kv_counter_wait(uint64_t *p, uint64_t seen, long us) noexcept nogil
+    void kv_counter_wake(uint64_t *p) noexcept nogil
+    void kv_counter_store(uint64_t *p, uint64_t v) noexcept nogil
 
 SOLE = 1 << 63
 COMMIT, APPLIED, LIFE, TERM, GENERATION, DAMAGE, READING = (
@@ -58,22 +52,18 @@ LEASE_COUNT, LEASES_GRANTED, LEASES_REVOKED, LEASES_RENEWED, LEASES_EXPIRED = (
 
 
 cdef class SharedCounters:
-    """The words in the file at `path`; `create` makes it anew, all zero, mode 0600.
+    """Maps the counters in the file at `path`. `create` makes a zeroed file with mode 0600.
 
-    `fd:N` is descriptor N, a memfd: a store into a file's page may wait for its disk.
+    The path `fd:N` selects descriptor N, a memfd. A store into a regular file's page could block
+    on its disk.
     """
 
     def __init__(self, str path, bint create=False):
-        if path.startswith("fd:"):
-            fd = os.dup(int(path[3:]))
+        flags = os.O_RDWR | os.O_NOFOLLOW | (os.O_CREAT | os.O_TRUNC if create else 0)
+        fd = os.dup(int(path[3:])) if path.startswith("fd:") else os.open(path, flags, 0o600)
+        try:
             if create:
                 os.ftruncate(fd, WORD_COUNT * 8)
-        elif create:
-            fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW, 0o600)
-            os.ftruncate(fd, WORD_COUNT * 8)
-        else:
-            fd = os.open(path, os.O_RDWR | os.O_NOFOLLOW)
-        try:
             self._map = mmap.mmap(fd, WORD_COUNT * 8)
         finally:
             os.close(fd)
@@ -82,38 +72,38 @@ cdef class SharedCounters:
         self.words = <uint64_t *> &view[0]
 
     cdef uint64_t load(self, int slot) noexcept nogil:
-        return kv_word_load(self.words + slot)
+        return kv_counter_load(self.words + slot)
 
     cdef void store(self, int slot, uint64_t value) noexcept nogil:
-        kv_word_store(self.words + slot, value)
+        kv_counter_store(self.words + slot, value)
 
     cdef void store_applied(self, uint64_t index) noexcept nogil:
-        """WORD_APPLIED, and who waits for it is woken."""
-        kv_word_store(self.words + WORD_APPLIED, index)
-        if kv_word_load(self.words + WORD_WAITING):
-            kv_word_wake(self.words + WORD_APPLIED)
+        """Stores the applied index and wakes the processes that wait for it."""
+        kv_counter_store(self.words + WORD_APPLIED, index)
+        if kv_counter_load(self.words + WORD_WAITING):
+            kv_counter_wake(self.words + WORD_APPLIED)
 
-    def wait_applied(self, uint64_t index, long most_us) -> bool:
-        """Blocking: until the applied index is at least `index`, about `most_us` at most."""
-        cdef uint64_t *word = self.words + WORD_APPLIED
+    def wait_applied(self, uint64_t index, long timeout_us) -> bool:
+        """Blocks for up to about `timeout_us`, and returns whether `index` has been applied."""
+        cdef uint64_t *applied = self.words + WORD_APPLIED
         cdef uint64_t seen
-        cdef int turns = 0
+        cdef int tries = 0
         with nogil:
-            kv_word_add(self.words + WORD_WAITING, 1)
-            seen = kv_word_load(word)
-            while seen < index and turns < 4:
-                kv_word_wait(word, seen, most_us // 4)
-                seen = kv_word_load(word)
-                turns += 1
-            kv_word_add(self.words + WORD_WAITING, -1)
+            kv_counter_add(self.words + WORD_WAITING, 1)
+            seen = kv_counter_load(applied)
+            while seen < index and tries < 4:
+                kv_counter_wait(applied, seen, timeout_us // 4)
+                seen = kv_counter_load(applied)
+                tries += 1
+            kv_counter_add(self.words + WORD_WAITING, -1)
         return seen >= index
 
     def get(self, int slot) -> int:
-        """The word in `slot`."""
+        """Returns the value in `slot`."""
         assert 0 <= slot < WORD_COUNT
-        return kv_word_load(self.words + slot)
+        return kv_counter_load(self.words + slot)
 
     def set(self, int slot, value) -> None:
         """Stores `value` (0 to 2**64 - 1) in `slot`."""
         assert 0 <= slot < WORD_COUNT
-        kv_word_store(self.words + slot, <uint64_t> value)
+        kv_counter_store(self.words + slot, <uint64_t> value)

@@ -3,16 +3,16 @@
 from libc.stdint cimport uint64_t
 
 cdef enum:
-    METER_WORDS = 4096            # u64 a region
-    METER_HEAD = 16               # words of the region's head
+    METER_CELLS = 4096            # u64 cells per region
+    METER_HEAD = 16               # cells in a region's header
 
-    # counters and gauges, from word METER_HEAD on; who writes it
+    # counters and gauges, starting at cell METER_HEAD, grouped by the process that writes them
     M_WAL_BYTES = 0               # consensus
     M_LEADER_CHANGES = 1
     M_HAS_LEADER = 2              # gauge
     M_IS_LEADER = 3               # gauge
     M_PROMOTED = 4
-    M_NOT_PROMOTED = 5            # + number of why, of PROMOTE_REFUSALS
+    M_NOT_PROMOTED = 5            # + the reason's index in PROMOTE_REFUSALS
     M_HEARTBEAT_FAILURES = 8
     M_SLOW_READ_INDEXES = 9
     M_READ_INDEXES_FAILED = 10
@@ -50,13 +50,13 @@ cdef enum:
     M_SCRAPES = 60
 
     M_RESTARTS = 64               # supervisor
-    M_DEAD_CPU_US = 65            # of children that ended
+    M_DEAD_CPU_US = 65            # CPU time of children that have exited
 
-    # of other members, PEER_SLOTS each, by consensus; the last row is for those without one
+    # Consensus writes one row of PEER_SLOTS per peer. Peers without a row share the last one.
     M_PEERS = 112
     PEER_ROWS = 16
     PEER_SLOTS = 16
-    P_MEMBER = 0                  # id; 0: nobody's row
+    P_MEMBER = 0                  # member id, or 0 if the row is free
     P_SENT = 1                    # bytes
     P_RECEIVED = 2
     P_SEND_FAILURES = 3
@@ -85,10 +85,10 @@ cdef enum:
     H_LEASE_TTL = 44              # seconds, not nanoseconds
     H_FREEING = 45
     H_FREEING_SLICE = 46
-    H_COPY = 47                   # of the map, for another member
+    H_COPY = 47                   # copying the map for another member
     H_CHECKPOINT = 48
     H_CHECKPOINT_SYNC = 49
-    H_RECEIVED = 50               # a snapshot of another member, until it is durable
+    H_RECEIVED = 50               # receiving a snapshot, until it is durable
     H_RECEIVED_SYNC = 51
     H_PEERS = 52                  # + PEER_TIMES x row
     PEER_TIMES = 3
@@ -100,20 +100,20 @@ cdef enum:
 cdef void meter_add(int slot, uint64_t n) noexcept nogil
 cdef void meter_set(int slot, uint64_t value) noexcept nogil
 cdef void meter_observe(int histogram, uint64_t ns, uint64_t times) noexcept nogil
-# One request of the log was executed; told in all by meter_applied.
+# Counts an executed request. meter_applied publishes the count.
 cdef void meter_request(int kind, int code) noexcept nogil
-# The requests since the last meter_applied are executed again: their transaction was given up.
+# Discards the unpublished requests, because their transaction was aborted and will be retried.
 cdef void meter_forget() noexcept nogil
-# The requests since the last call took ns together.
+# Publishes the requests counted since the last call, which took ns in total.
 cdef void meter_applied(uint64_t ns) noexcept nogil
-# One range was answered; timed in all by meter_ranges: those since the last call took ns together,
-# and waited_ns each from their arrival on.
+# meter_range counts a range. meter_ranges publishes the ranges counted since its last call, which
+# took ns in total to execute and waited_ns each from their arrival.
 cdef void meter_range(int code) noexcept nogil
 cdef void meter_ranges(uint64_t ns, uint64_t waited_ns) noexcept nogil
-# One that took several turns, by itself.
+# Records a single range that took several turns.
 cdef void meter_long_range(int code, uint64_t ns) noexcept nogil
-# `times` requests of a kind were answered after ns each; failed: without an outcome.
+# Records `times` responses that took ns each. `failed` means that they had no outcome.
 cdef void meter_answered(int kind, bint failed, uint64_t ns, uint64_t times) noexcept nogil
-# A slice of freeing that began then took so many records away; `more`: its pass goes on.
+# Records one slice of freeing compacted records. `more` means that the pass is not finished.
 cdef void meter_freed(uint64_t began_ns, uint64_t records, bint more) noexcept nogil
 cdef uint64_t meter_now_ns() noexcept nogil

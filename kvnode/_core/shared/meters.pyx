@@ -1,27 +1,26 @@
 """Counters, gauges and histograms that the processes of a node share, for /metrics.
 
-Role: each process writes its own region, whoever serves /metrics reads all. They lie behind the
-shared words in the same memory (`counters.pyx`), because a store into a file's page may wait
-for its disk. A process that is started again goes on counting where the last one of its role
-stopped: counters survive restarts of a process, and start at zero with the node.
-Callers: `_core` modules by the C functions, server/ by the Python ones, api/metrics reads.
+Each process writes its own region, and the process that serves /metrics reads all of them. The
+regions follow the shared counters in the same in-memory file (counters.pyx). A restarted process
+continues where its predecessor stopped, so counters only reset when the whole node restarts.
+Callers: `_core` uses the C functions, server/ uses the Python functions, and api/metrics reads.
 
-Memory: 4096 bytes of words, then regions of METER_WORDS u64 each: 0 the supervisor, 1 the
-applier, 2 consensus, 3.. the gateways.
+Layout: 4096 bytes of shared counters, then regions of METER_CELLS u64 each. Region 0 belongs to
+the supervisor, 1 to the applier, 2 to consensus, and the rest to the gateways.
 
-    word
+    cell
       0  magic, 0x313053524554454D ("METERS01" read little-endian)
       1  process id of the writer
       2  Unix time of its start, microseconds
      16  counters and gauges, M_* of meters.pxd
-    512  histograms, H_* of meters.pxd one after the other, each: a count for each bound of BOUNDS,
-         a count of what is above the last, the sum in nanoseconds
+    512  histograms in the order of H_* in meters.pxd. Each has one count per bound in BOUNDS,
+         one count for larger values, and the sum in nanoseconds
 
-Example, a region of a process 1234 that did nothing: 4d 45 54 45 52 53 30 31 d2 04 00 ...
+For example, the region of process 1234 starts with: 4d 45 54 45 52 53 30 31 d2 04 00 ...
 
 Invariants:
   1. One process writes a region; its threads add atomically.
-  2. Before `attach` everything goes into memory of the process's own, so that any code may count.
+  2. Until `attach`, values go into private memory, so any code may count at any time.
   3. Counting allocates nothing and takes no lock.
 """
 
@@ -31,6 +30,7 @@ import os
 from libc.stdint cimport uint64_t
 from libc.string cimport memset
 from libc.time cimport time
+from posix.time cimport CLOCK_MONOTONIC, clock_gettime, timespec
 
 from kvnode._core.shared.codes cimport (
     CODE_LEARNER_NOT_READY, CODE_MEMBER_NOT_FOUND, CODE_MEMBER_NOT_LEARNER, CODE_OK,
@@ -39,25 +39,11 @@ from kvnode._core.shared.codes cimport (
 
 from kvnode.base.codes import REQUESTS
 
-cdef extern from "<time.h>" nogil:
-    struct timespec:
-        long tv_sec
-        long tv_nsec
-    int CLOCK_MONOTONIC
-    int clock_gettime(int clock, timespec *t)
-
 cdef extern from *:
     """
-    #include <stdint.h>
-    static inline void kv_meter_add(uint64_t *p, uint64_t n) {
-      __atomic_fetch_add(p, n, __ATOMIC_RELAXED);
-    }
-    static inline void kv_meter_store(uint64_t *p, uint64_t v) {
-      __atomic_store_n(p, v, __ATOMIC_RELAXED);
-    }
-    static inline uint64_t kv_meter_load(const uint64_t *p) {
-      return __atomic_load_n(p, __ATOMIC_RELAXED);
-    }
+    #define kv_meter_add(p, n) __atomic_fetch_add(p, n, __ATOMIC_RELAXED)
+    #define kv_meter_store(p, v) __atomic_store_n(p, v, __ATOMIC_RELAXED)
+    #define kv_meter_load(p) __atomic_load_n(p, __ATOMIC_RELAXED)
     """
     void kv_meter_add(uint64_t *p, uint64_t n) noexcept nogil
     void kv_meter_store(uint64_t *p, uint64_t v) noexcept nogil
@@ -72,14 +58,13 @@ cdef enum:
 
 cdef uint64_t MAGIC = 0x313053524554454D
 
-# Of each histogram: bounds, the first one in nanoseconds (each is twice the last), first word.
+# Per histogram: the number of bounds, the first bound (each next one doubles), and the first cell.
 cdef int bounds[H_COUNT]
 cdef uint64_t first_ns[H_COUNT]
 cdef int starts[H_COUNT]
-cdef uint64_t ranges_good
-cdef uint64_t ranges_bad
+cdef uint64_t ranges[2]        # not yet published: succeeded, failed
 cdef uint64_t freeing_since
-cdef uint64_t own[METER_WORDS]
+cdef uint64_t own[METER_CELLS]
 cdef uint64_t *region = own
 cdef uint64_t done[KINDS]
 cdef uint64_t refused[KINDS]
@@ -89,10 +74,10 @@ OPERATIONS = (
     "Put", "DeleteRange", "Txn", "Compaction", "LeaseGrant", "LeaseRevoke", "Alarm", "Range",
     "unknown",
 )
-"""Label `op` by its number in H_APPLY."""
+"""The values of the `op` label, in the order of the H_APPLY histograms."""
 
 PROMOTE_REFUSALS = (CODE_LEARNER_NOT_READY, CODE_MEMBER_NOT_LEARNER, CODE_MEMBER_NOT_FOUND)
-"""Why a learner is not promoted, by its number behind the slot `not_promoted`."""
+"""The reasons for refusing to promote a learner, in the order of the `not_promoted` slots."""
 
 
 cdef void lay_out() noexcept:
@@ -121,7 +106,7 @@ cdef void lay_out() noexcept:
         at += bounds[h] + 2
     for h in range(KINDS):
         op_of[h] = OPERATIONS.index(REQUESTS[h].operation if h in REQUESTS else "unknown")
-    assert at <= METER_WORDS
+    assert at <= METER_CELLS
 
 
 lay_out()
@@ -142,7 +127,7 @@ cdef void meter_set(int slot, uint64_t value) noexcept nogil:
 
 
 cdef void meter_observe(int histogram, uint64_t ns, uint64_t times) noexcept nogil:
-    """`times` observations of ns each."""
+    """Records `times` observations of ns each."""
     cdef uint64_t *h = region + starts[histogram]
     cdef uint64_t bound = first_ns[histogram]
     cdef int i = 0, n = bounds[histogram]
@@ -166,7 +151,7 @@ cdef void meter_forget() noexcept nogil:
 
 
 cdef void meter_applied(uint64_t ns) noexcept nogil:
-    """A batch is one transaction of the store: each of its requests took the mean."""
+    """The requests share one transaction, so each is recorded with the mean duration."""
     cdef uint64_t total = 0
     cdef int kind, at
     for kind in range(KINDS):
@@ -189,36 +174,29 @@ cdef void meter_applied(uint64_t ns) noexcept nogil:
 
 
 cdef void meter_range(int code) noexcept nogil:
-    global ranges_good, ranges_bad
-    if code == CODE_OK:
-        ranges_good += 1
-    else:
-        ranges_bad += 1
+    ranges[code != CODE_OK] += 1
 
 
 cdef void meter_answered(int kind, bint failed, uint64_t ns, uint64_t times) noexcept nogil:
     meter_observe(H_REQUEST + 2 * op_of[kind & (KINDS - 1)] + failed, ns, times)
 
 
+cdef void observe_ranges(bint failed, uint64_t ns, uint64_t waited_ns, uint64_t n) noexcept nogil:
+    meter_add(M_RANGES, n)
+    meter_observe(H_RANGE_FAILED if failed else H_RANGE, ns, n)
+    meter_answered(KIND_RANGE, failed, waited_ns, n)
+
+
 cdef void meter_ranges(uint64_t ns, uint64_t waited_ns) noexcept nogil:
-    global ranges_good, ranges_bad
-    cdef uint64_t total = ranges_good + ranges_bad
-    if total == 0:
-        return
-    meter_add(M_RANGES, total)
-    if ranges_good:
-        meter_observe(H_RANGE, ns // total, ranges_good)
-        meter_answered(KIND_RANGE, False, waited_ns, ranges_good)
-    if ranges_bad:
-        meter_observe(H_RANGE_FAILED, ns // total, ranges_bad)
-        meter_answered(KIND_RANGE, True, waited_ns, ranges_bad)
-    ranges_good = ranges_bad = 0
+    cdef int failed
+    for failed in range(2):
+        if ranges[failed]:
+            observe_ranges(failed, ns // (ranges[0] + ranges[1]), waited_ns, ranges[failed])
+    ranges[0] = ranges[1] = 0
 
 
 cdef void meter_long_range(int code, uint64_t ns) noexcept nogil:
-    meter_add(M_RANGES, 1)
-    meter_observe(H_RANGE if code == CODE_OK else H_RANGE_FAILED, ns, 1)
-    meter_answered(KIND_RANGE, code != CODE_OK, ns, 1)
+    observe_ranges(code != CODE_OK, ns, ns, 1)
 
 
 cdef void meter_freed(uint64_t began_ns, uint64_t records, bint more) noexcept nogil:
@@ -269,7 +247,7 @@ GAUGES = frozenset((
     *[M_PEERS + row * PEER_SLOTS + slot for row in range(PEER_ROWS)
       for slot in (P_ACTIVE, P_SNAPSHOT_SENDING, P_SNAPSHOT_RECEIVING)],
 ))
-"""Slots that go down as well: a process that is started again begins them at zero."""
+"""The slots that can also decrease. They reset when their process restarts."""
 
 HISTOGRAM = {
     "wal_fsync": H_WAL_FSYNC, "wal_write": H_WAL_WRITE, "commit": H_COMMIT, "defrag": H_DEFRAG,
@@ -280,8 +258,7 @@ HISTOGRAM = {
     "received_sync": H_RECEIVED_SYNC, "round_trip": H_PEERS + T_ROUND_TRIP,
     "snapshot_sent": H_PEERS + T_SNAPSHOT_SENT, "snapshot_received": H_PEERS + T_SNAPSHOT_RECEIVED,
 }
-"""Histograms by name. Those of apply and request are their first operation's, those of other
-members the first one's."""
+"""Histograms by name. A per-operation or per-peer name maps to the first of its histograms."""
 
 PEER = {
     "sent": P_SENT, "received": P_RECEIVED, "send_failures": P_SEND_FAILURES,
@@ -290,36 +267,31 @@ PEER = {
     "snapshot_sending": P_SNAPSHOT_SENDING, "snapshots_received": P_SNAPSHOTS_RECEIVED,
     "snapshots_broken": P_SNAPSHOTS_BROKEN, "snapshot_receiving": P_SNAPSHOT_RECEIVING,
 }
-"""Counters and gauges of another member."""
+"""The offsets of counters and gauges within a peer's row, by name."""
 
 
 def _map(str path, int number, bint create):
     fd = os.dup(int(path[3:])) if path.startswith("fd:") else os.open(path, os.O_RDWR)
     try:
-        size = BASE + (number + 1) * METER_WORDS * 8
+        size = BASE + (number + 1) * METER_CELLS * 8
         if create and os.fstat(fd).st_size < size:
             os.ftruncate(fd, size)
-        return mmap.mmap(fd, METER_WORDS * 8, offset=BASE + number * METER_WORDS * 8)
+        return mmap.mmap(fd, METER_CELLS * 8, offset=BASE + number * METER_CELLS * 8)
     finally:
         os.close(fd)
 
 
-cdef class _Attached:
-    """Keeps the mapping alive, and the region the process's own when it is gone."""
-    cdef object map
-    cdef object view
-
-_attached = None
+_attached = None       # keeps this process's Region mapped
 _leader = 0
 
 
 def create(str path, int gateways):
-    """Makes room behind the shared words at `path`. Called by the supervisor, once."""
+    """Extends the file at `path` to hold all regions. The supervisor calls this once."""
     _map(path, GATEWAY + gateways - 1, True).close()
 
 
 def forked():
-    """In a new process: it counts from zero, and not for the one that it came from."""
+    """Detaches a forked child from its parent's region and resets its counts."""
     global region, _attached, _leader
     region = own
     _attached = None
@@ -328,31 +300,25 @@ def forked():
 
 
 def attach(str path, int number, unsigned long long now_us):
-    """From here on this process writes region `number`; `now_us` is Unix time.
+    """Makes this process write to region `number`. `now_us` is Unix time.
 
-    What was counted before goes along.
+    Anything counted so far is carried over.
     """
     global region, _attached
-    cdef unsigned char[::1] view
-    cdef uint64_t *mapped
     cdef int i
     assert _attached is None, "a process writes one region"
-    kept = _Attached()
-    kept.map = _map(path, number, False)
-    view = kept.map
-    kept.view = view
-    mapped = <uint64_t *>&view[0]
-    for i in range(METER_HEAD, METER_WORDS):
+    _attached = Region(path, number)
+    cdef uint64_t *mapped = (<Region> _attached).cells
+    for i in range(METER_HEAD, METER_CELLS):
         if own[i]:
             kv_meter_add(mapped + i, own[i])
-    # What the last process of this role had open is gone with it.
+    # The previous process's gauges no longer apply.
     for slot in GAUGES:
         kv_meter_store(mapped + SLOTS + <int>slot, own[SLOTS + <int>slot])
     mapped[0] = MAGIC
     mapped[1] = os.getpid()
     mapped[2] = now_us
     region = mapped
-    _attached = kept
 
 
 def add(int slot, unsigned long long n=1):
@@ -368,13 +334,13 @@ def put(int slot, unsigned long long value):
 
 
 def observe(int histogram, unsigned long long ns, unsigned long long times=1):
-    """`times` observations of `ns`."""
+    """Records `times` observations of `ns` each."""
     assert 0 <= histogram < H_COUNT
     meter_observe(histogram, ns, times)
 
 
 def tell_leader(unsigned long long leader, unsigned long long member):
-    """Who leads now (0: nobody), seen by `member`."""
+    """Records the current leader (0 if none). `member` is this member's id."""
     global _leader
     meter_set(M_HAS_LEADER, leader != 0)
     meter_set(M_IS_LEADER, leader == member)
@@ -384,97 +350,89 @@ def tell_leader(unsigned long long leader, unsigned long long member):
 
 
 def count_request(int kind, int code):
-    """meter_request, for tests."""
+    """Calls meter_request. For tests."""
     meter_request(kind, code)
 
 
 def count_applied(unsigned long long ns):
-    """meter_applied, for tests."""
+    """Calls meter_applied."""
     meter_applied(ns)
 
 
 # --- other members --------------------------------------------------------------------------------
 
-cdef int row_of(const uint64_t *words, uint64_t member) noexcept:
-    """The row of a member in a region; the last one if it has none."""
-    cdef int row = 0
-    while row < PEER_ROWS - 1:
-        if kv_meter_load(words + SLOTS + M_PEERS + row * PEER_SLOTS + P_MEMBER) == member:
-            break
-        row += 1
-    return row
+cdef int row_of(const uint64_t *cells, uint64_t member) noexcept:
+    """Returns a member's row in a region, or the last row if it has none."""
+    cdef int row
+    for row in range(PEER_ROWS - 1):
+        if kv_meter_load(cells + SLOTS + M_PEERS + row * PEER_SLOTS + P_MEMBER) == member:
+            return row
+    return PEER_ROWS - 1
 
 
 def set_peers(members) -> None:
-    """These are the other members: each has a row from here on, those that left have none."""
-    cdef int row, first, last
+    """Assigns a row to each of these peers, and clears the rows of members that have left."""
+    cdef int row, h
     cdef uint64_t *slots
     for row in range(PEER_ROWS - 1):
         slots = region + SLOTS + M_PEERS + row * PEER_SLOTS
         if slots[P_MEMBER] and slots[P_MEMBER] not in members:
-            first = H_PEERS + row * PEER_TIMES
-            last = first + PEER_TIMES - 1
             memset(slots, 0, PEER_SLOTS * 8)
-            memset(region + starts[first], 0,
-                   (starts[last] + bounds[last] + 2 - starts[first]) * 8)
+            for h in range(H_PEERS + row * PEER_TIMES, H_PEERS + (row + 1) * PEER_TIMES):
+                memset(region + starts[h], 0, (bounds[h] + 2) * 8)
     for member in members:
-        if row_of(region, member) == PEER_ROWS - 1:
-            row = row_of(region, 0)
-            if row < PEER_ROWS - 1:
-                meter_set(M_PEERS + row * PEER_SLOTS + P_MEMBER, member)
+        row = row_of(region, 0)
+        if row < PEER_ROWS - 1 and row_of(region, member) == PEER_ROWS - 1:
+            meter_set(M_PEERS + row * PEER_SLOTS + P_MEMBER, member)
 
 
 def peer_slots(unsigned long long member) -> int:
-    """The first slot of a member's row, for `PEER` behind it."""
+    """Returns the first slot of a peer's row. Add an offset from `PEER` to it."""
     return M_PEERS + row_of(region, member) * PEER_SLOTS
 
 
 def observe_peer(unsigned long long member, str name, unsigned long long ns) -> None:
-    """One observation in a histogram of a member's."""
+    """Records one observation in a peer's histogram."""
     meter_observe(<int> HISTOGRAM[name] + row_of(region, member) * PEER_TIMES, ns, 1)
 
 
 cdef class Region:
-    """A region as somebody else's reader sees it."""
-    cdef object map
-    cdef object view
-    cdef const uint64_t *words
+    """Maps one process's region and reads its values."""
+    cdef unsigned char[::1] view
+    cdef uint64_t *cells
 
     def __init__(self, str path, int number):
-        cdef unsigned char[::1] view
-        self.map = _map(path, number, False)
-        view = self.map
-        self.view = view
-        self.words = <const uint64_t *>&view[0]
+        self.view = _map(path, number, False)
+        self.cells = <uint64_t *>&self.view[0]
 
     @property
     def process_id(self) -> int:
-        """Of the writer; 0 if none has been there."""
-        return kv_meter_load(self.words + 1) if kv_meter_load(self.words) == MAGIC else 0
+        """The writer's process id, or 0 if no process has attached yet."""
+        return kv_meter_load(self.cells + 1) if kv_meter_load(self.cells) == MAGIC else 0
 
     def peers(self) -> list:
-        """The other members that have a row."""
+        """Returns the ids of the peers that have a row."""
         cdef int row
         slots = [M_PEERS + row * PEER_SLOTS + P_MEMBER for row in range(PEER_ROWS - 1)]
         return [member for slot in slots if (member := self.get(slot))]
 
     def peer(self, unsigned long long member, str name) -> int:
-        """A counter or gauge of another member."""
-        return self.get(M_PEERS + row_of(self.words, member) * PEER_SLOTS + <int> PEER[name])
+        """Returns a peer's counter or gauge."""
+        return self.get(M_PEERS + row_of(self.cells, member) * PEER_SLOTS + <int> PEER[name])
 
     def peer_histogram(self, unsigned long long member, str name) -> tuple:
-        """`histogram` of another member."""
-        return self.histogram(<int> HISTOGRAM[name] + row_of(self.words, member) * PEER_TIMES)
+        """Returns a peer's histogram, in the same form as `histogram`."""
+        return self.histogram(<int> HISTOGRAM[name] + row_of(self.cells, member) * PEER_TIMES)
 
     def get(self, int slot) -> int:
-        """A counter or gauge."""
+        """Returns a counter or gauge."""
         assert 0 <= slot < HISTOGRAMS - SLOTS
-        return kv_meter_load(self.words + SLOTS + slot)
+        return kv_meter_load(self.cells + SLOTS + slot)
 
     def histogram(self, int number) -> tuple:
-        """(counts of each bucket, the one above the last bound included; sum in nanoseconds)."""
+        """Returns (the count of each bucket including the overflow bucket, sum in nanoseconds)."""
         assert 0 <= number < H_COUNT
-        cdef const uint64_t *h = self.words + starts[number]
+        cdef const uint64_t *h = self.cells + starts[number]
         cdef int i, n = bounds[number]
         counts = [kv_meter_load(h + i) for i in range(n + 1)]
         return counts, kv_meter_load(h + n + 1)
