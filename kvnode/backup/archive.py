@@ -20,6 +20,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+import re
 import secrets
 import sys
 import time
@@ -39,6 +40,7 @@ else:
 PART_BYTES = 8 * MIB
 ABANDONED_SECONDS = 86_400.0
 _MANIFEST = ".json"
+_NAME = re.compile(r"\d{4}-\d\d-\d\dT\d{6}Z-[0-9a-f]{4}")
 
 
 @dataclass(frozen=True)
@@ -143,8 +145,10 @@ class Archive:
         return removed
 
     def _unfinished(self) -> list[str]:
+        """Returns the backup folders that have no manifest. Other folders are not ours."""
         found = self.storage.listing()
-        return [name for name in found.folders if name + _MANIFEST not in found.files]
+        return [name for name in found.folders
+                if _NAME.fullmatch(name) and name + _MANIFEST not in found.files]
 
     def _remove_parts(self, name: str) -> None:
         self.storage.remove([f"{name}/{part}" for part in self.storage.listing(name).files])

@@ -119,3 +119,13 @@ def test_the_last_ones_of_each_cluster_are_kept(tmp_path: Path) -> None:
 def test_tries_come_less_and_less_often() -> None:
     assert [retry_in(count, 6 * 3600) for count in (1, 2, 3)] == [60, 120, 240]
     assert retry_in(5000, 6 * 3600) == PAUSE_SECONDS_MAX and retry_in(9, 5) == 5
+
+
+def test_unrelated_folders_are_left_alone(tmp_path: Path) -> None:
+    other = tmp_path / "postgres" / "dump.sql"
+    other.parent.mkdir()
+    other.write_text("precious")
+    os.utime(other, (0, 0))
+    archive = Archive(Folder(str(tmp_path)))
+    archive.keep(1, add(archive))
+    assert other.exists()
