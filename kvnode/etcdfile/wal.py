@@ -108,6 +108,8 @@ def _read_segment(log: EtcdLog, path: Path, crc: int, after: int, last: bool) ->
                 raise CorruptionError(f"entries before {index} are missing", str(path))
             del log.entries[place:]
             log.entries.append(Entry(index, numbers[2], numbers[1], strings[4]))
+        else:
+            log.entries.clear()      # invariant 1 also holds for an entry that is already applied
     return crc
 
 

@@ -216,3 +216,9 @@ def test_the_log_ends_before_a_torn_record_and_is_refused_when_damaged(tmp_path:
     path.write_bytes(whole[:at] + b"L" + whole[at + 1 :] + bytes(4096))
     with pytest.raises(CorruptionError):
         read_log(tmp_path, 1)
+
+
+def test_an_applied_entry_still_replaces_the_entries_after_it(tmp_path: Path) -> None:
+    path = tmp_path / f"{0:016x}-{0:016x}.wal"
+    path.write_bytes(log_of(entry(1, 1, b"lost"), entry(2, 1, b"lost"), entry(1, 2, b"")))
+    assert read_log(tmp_path, 1).entries == []
