@@ -26,11 +26,13 @@ import struct
 from collections.abc import Iterable
 from dataclasses import dataclass
 
+from google.protobuf.message import DecodeError
+
 from kvnode._core.etcdfile.boltfile import BoltFile
 from kvnode._core.etcdfile.importer import Importer
 from kvnode._core.storage.lmdbstore import LmdbStore
 from kvnode._core.storage.storetxn import TREE_AUTH, TREE_META, ReadTxn, WriteTxn
-from kvnode.base.errors import CallerError, CorruptionError, DecodeError
+from kvnode.base.errors import CallerError, CorruptionError
 from kvnode.base.limits import NAME_BYTES_MAX
 from kvnode.base.versions import ETCD_CLUSTER_VERSION, ETCD_STORAGE_VERSION
 from kvnode.net.members import Member, decode_members, decode_removed
@@ -201,15 +203,15 @@ def fill_store(store: LmdbStore, file: BoltFile, bump: int = 0, upto: int = 0) -
     done = heads.compaction_done and not bump
     rows = (compacted, compacted, _AT_LIMIT, compacted) if done else (compacted, 0, 0, 0)
     index, term = max(heads.index, 1), max(heads.term, 1)
-    txn = WriteTxn(store)
-    epoch = _fill_users(txn, file)
-    txn.put(TREE_META, b"applied", _TWO.pack(index, term))
-    txn.put(TREE_META, b"rev", _TWO.pack(revision, epoch)[: 8 if epoch == 2 else 16])
-    txn.put(TREE_META, b"hash", state_hash.to_bytes(8, "little"))
-    if compacted:
-        txn.put(TREE_META, b"compact", _FOUR.pack(*rows))
-    txn.put(TREE_META, b"alarms", _alarms(file))
-    txn.commit()
+    with WriteTxn(store) as txn:
+        epoch = _fill_users(txn, file)
+        txn.put(TREE_META, b"applied", _TWO.pack(index, term))
+        txn.put(TREE_META, b"rev", _TWO.pack(revision, epoch)[: 8 if epoch == 2 else 16])
+        txn.put(TREE_META, b"hash", state_hash.to_bytes(8, "little"))
+        if compacted:
+            txn.put(TREE_META, b"compact", _FOUR.pack(*rows))
+        txn.put(TREE_META, b"alarms", _alarms(file))
+        txn.commit()
 
 
 def _alarms(file: BoltFile) -> bytes:

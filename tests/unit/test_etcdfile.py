@@ -148,6 +148,14 @@ def test_a_damaged_snapshot_is_refused_and_leaves_nothing(tmp_path: Path) -> Non
     assert [entry.name for entry in tmp_path.iterdir()] == ["s.db"]
 
 
+def test_a_malformed_alarm_is_reported_as_corruption(tmp_path: Path) -> None:
+    store = LmdbStore(tmp_path, 1 << 28)
+    data = build({b"alarm": [(b"\x08", b"")], b"key": [], b"meta": sorted(META.items())})
+    with opened(data) as file, pytest.raises(CorruptionError, match="alarm"):
+        fill_store(store, file)
+    store.close()
+
+
 def test_fuzz_databases() -> None:
     rng, whole = random.Random(11), database()
     for _ in range(400):
