@@ -16,7 +16,7 @@ Invariants
 
 Not here: threads (no locks, one thread at a time), durability, a size limit. Out of memory ends
 the process. A cursor that met the end (ST_NOTFOUND) stays there until it is positioned again; a
-fresh one starts with cursor_next at the first entry, with cursor_prev at the last.
+fresh one starts with cursor_next at the first entry.
 """
 
 from libc.stdint cimport uint8_t, uint64_t
@@ -501,11 +501,6 @@ cdef int mem_cursor_first(void *cur, kv_slice *k, kv_slice *v) noexcept nogil:
     return settle(c, edge(c.txn.roots[c.tree], False), k, v)
 
 
-cdef int mem_cursor_last(void *cur, kv_slice *k, kv_slice *v) noexcept nogil:
-    cdef mem_cur *c = <mem_cur *>cur
-    return settle(c, edge(c.txn.roots[c.tree], True), k, v)
-
-
 cdef int mem_cursor_next(void *cur, kv_slice *k, kv_slice *v) noexcept nogil:
     cdef mem_cur *c = <mem_cur *>cur
     if c.state == CUR_FRESH:
@@ -513,15 +508,6 @@ cdef int mem_cursor_next(void *cur, kv_slice *k, kv_slice *v) noexcept nogil:
     if c.state == CUR_END:
         return ST_NOTFOUND
     return settle(c, bound(c.txn.roots[c.tree], key_of(c.at), True, False), k, v)
-
-
-cdef int mem_cursor_prev(void *cur, kv_slice *k, kv_slice *v) noexcept nogil:
-    cdef mem_cur *c = <mem_cur *>cur
-    if c.state == CUR_FRESH:
-        return mem_cursor_last(cur, k, v)
-    if c.state == CUR_END:
-        return ST_NOTFOUND
-    return settle(c, bound(c.txn.roots[c.tree], key_of(c.at), False, False), k, v)
 
 
 cdef uint64_t mem_used_bytes(void *txn) noexcept nogil:
@@ -558,9 +544,7 @@ cdef class MemStore(Store):
         self.ops.cursor_close = mem_cursor_close
         self.ops.cursor_seek = mem_cursor_seek
         self.ops.cursor_first = mem_cursor_first
-        self.ops.cursor_last = mem_cursor_last
         self.ops.cursor_next = mem_cursor_next
-        self.ops.cursor_prev = mem_cursor_prev
         self.ops.used_bytes = mem_used_bytes
         self.ops.entries = mem_entries
         self.ops.last_error = mem_last_error

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from bisect import bisect_left, bisect_right
-
 
 class OracleTxn:
     """A transaction over copies of the trees; commit() hands them back."""
@@ -38,20 +36,6 @@ class OracleTxn:
 
     def delete(self, tree: int, key: bytes) -> bool:
         return self.trees[tree].pop(key, None) is not None
-
-    def seek(self, tree: int, key: bytes) -> tuple[bytes, bytes] | None:
-        return self._at(tree, bisect_left(sorted(self.trees[tree]), key))
-
-    def after(self, tree: int, key: bytes) -> tuple[bytes, bytes] | None:
-        return self._at(tree, bisect_right(sorted(self.trees[tree]), key))
-
-    def before(self, tree: int, key: bytes) -> tuple[bytes, bytes] | None:
-        place = bisect_left(sorted(self.trees[tree]), key) - 1
-        return None if place < 0 else self._at(tree, place)
-
-    def _at(self, tree: int, place: int) -> tuple[bytes, bytes] | None:
-        keys = sorted(self.trees[tree])
-        return (keys[place], self.trees[tree][keys[place]]) if place < len(keys) else None
 
     def items(self, tree: int) -> list[tuple[bytes, bytes]]:
         return sorted(self.trees[tree].items())

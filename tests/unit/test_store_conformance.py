@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import tempfile
 from collections.abc import Iterator
+from itertools import islice
 
 import pytest
 from hypothesis import given, settings
@@ -46,33 +47,9 @@ operation = st.one_of(
     st.tuples(st.just("append"), st.just(TREE_REVS), st.integers(1, 300), values),
     st.tuples(st.just("delete"), trees, keys),
     st.tuples(st.just("get"), trees, keys),
-    st.tuples(st.just("walk"), trees, keys, st.lists(st.booleans(), max_size=6)),
+    st.tuples(st.just("walk"), trees, keys, st.integers(1, 7)),
 )
 transaction = st.tuples(st.lists(operation, max_size=30), st.sampled_from("ccccad"))
-
-
-def walk(txn, tree: int, key: bytes, steps: list[bool]) -> list[tuple[bytes, bytes] | None]:
-    """Seeks and then steps forward (True) or back, until an end is met."""
-    cursor = txn.cursor(tree)
-    seen = [cursor.seek(key)]
-    for forward in steps:
-        if seen[-1] is None:
-            break
-        seen.append(cursor.next() if forward else cursor.prev())
-    if seen[-1] is None:
-        assert cursor.next() is None and cursor.prev() is None
-    cursor.close()
-    return seen
-
-
-def oracle_walk(txn: OracleTxn, tree: int, key: bytes, steps: list[bool]):
-    seen = [txn.seek(tree, key)]
-    for forward in steps:
-        if seen[-1] is None:
-            break
-        at = seen[-1][0]
-        seen.append(txn.after(tree, at) if forward else txn.before(tree, at))
-    return seen
 
 
 def perform(op: tuple, txn, oracle: OracleTxn) -> None:
@@ -96,8 +73,9 @@ def perform(op: tuple, txn, oracle: OracleTxn) -> None:
             assert txn.delete(tree, key) == oracle.delete(tree, key)
         case "get", tree, key:
             assert txn.get(tree, key) == oracle.get(tree, key)
-        case "walk", tree, key, steps:
-            assert walk(txn, tree, key, steps) == oracle_walk(oracle, tree, key, steps)
+        case "walk", tree, key, count:
+            wanted = [item for item in oracle.items(tree) if item[0] >= key]
+            assert list(islice(txn.items(tree, key), count)) == wanted[:count]
         case _:
             raise AssertionError(op)
 
@@ -106,9 +84,6 @@ def assert_equal(txn, oracle: OracleTxn) -> None:
     for tree in range(TREE_COUNT):
         assert list(txn.items(tree)) == oracle.items(tree)
         assert txn.entries(tree) == oracle.entries(tree)
-        last = txn.cursor(tree)
-        assert last.prev() == (oracle.items(tree) or [None])[-1]
-        last.close()
 
 
 def run(store, script: list[tuple[list[tuple], str]]) -> None:
@@ -169,17 +144,15 @@ def test_key_lengths(store, key: bytes) -> None:
         assert txn.get(TREE_KEYS, key) is None
 
 
-def test_fresh_cursor_starts_at_the_ends(store) -> None:
+def test_items_start_at_the_first_key_not_below_start(store) -> None:
     with store.begin_write() as txn:
         for key in (b"a", b"b", b"c"):
             txn.put(TREE_KEYS, key, b"v")
         txn.commit()
     with store.begin_read() as txn:
-        assert txn.cursor(TREE_KEYS).next() == (b"a", b"v")
-        assert txn.cursor(TREE_KEYS).prev() == (b"c", b"v")
-        assert txn.cursor(TREE_KEYS).last() == (b"c", b"v")
-        assert txn.cursor(TREE_KEYS).seek(b"bb") == (b"c", b"v")
-        assert txn.cursor(TREE_KEYS).seek(b"d") is None
+        assert next(txn.items(TREE_KEYS)) == (b"a", b"v")
+        assert list(txn.items(TREE_KEYS, b"bb")) == [(b"c", b"v")]
+        assert list(txn.items(TREE_KEYS, b"d")) == []
 
 
 def test_used_bytes_grow_and_shrink(store) -> None:
@@ -201,13 +174,16 @@ def test_used_bytes_grow_and_shrink(store) -> None:
     assert used() < full / 4
 
 
-def test_ended_transactions_and_closed_cursors_raise(store) -> None:
+def test_ended_transactions_and_their_iterators_raise(store) -> None:
+    with store.begin_write() as txn:
+        txn.put(TREE_KEYS, b"k", b"v")
+        txn.commit()
     txn = store.begin_read()
-    cursor = txn.cursor(TREE_KEYS)
+    items = txn.items(TREE_KEYS)
+    next(items)
     txn.end()
     txn.end()
     with pytest.raises(storetxn.StoreError, match="ended"):
         txn.get(TREE_KEYS, b"k")
     with pytest.raises(storetxn.StoreError, match="ended"):
-        cursor.next()
-    cursor.close()
+        next(items)

@@ -1,1 +1,1 @@
-"""The store's table of functions, and LMDB behind it."""
+"""The store interface and its implementation over LMDB."""

@@ -23,17 +23,13 @@ cdef extern from "lmdb.h" nogil:
         size_t ms_overflow_pages
         size_t ms_entries
     ctypedef struct MDB_envinfo:
-        void *me_mapaddr
         size_t me_mapsize
         size_t me_last_pgno
         size_t me_last_txnid
-        unsigned int me_maxreaders
         unsigned int me_numreaders
     ctypedef enum MDB_cursor_op:
         MDB_FIRST
-        MDB_LAST
         MDB_NEXT
-        MDB_PREV
         MDB_SET
         MDB_SET_RANGE
 
@@ -43,7 +39,6 @@ cdef extern from "lmdb.h" nogil:
         MDB_WRITEMAP
         MDB_NOSUBDIR
         MDB_NOTLS
-        MDB_NORDAHEAD
         MDB_NOMEMINIT
         MDB_CREATE
         MDB_NOOVERWRITE
@@ -54,6 +49,11 @@ cdef extern from "lmdb.h" nogil:
         MDB_NOTFOUND
         MDB_MAP_FULL
         MDB_MAP_RESIZED
+        MDB_PAGE_NOTFOUND
+        MDB_CORRUPTED
+        MDB_PANIC
+        MDB_VERSION_MISMATCH
+        MDB_INVALID
 
     const char *mdb_strerror(int err) noexcept
     const char *mdb_version(int *major, int *minor, int *patch) noexcept
@@ -95,11 +95,11 @@ cdef extern from "<pthread.h>" nogil:
     int pthread_mutex_destroy(pthread_mutex_t *m) noexcept
 
 ctypedef struct lm_cur:
-    lm_txn *txn             # its transaction, and its place in that one's list of open cursors
-    lm_cur *next
+    lm_txn *txn
+    lm_cur *next            # in the transaction's list of open cursors
     lm_cur *prev
     MDB_cursor *cursor
-    int state
+    bint ended
 
 ctypedef struct lm_txn:
     lm_env *env
@@ -111,10 +111,10 @@ ctypedef struct lm_txn:
     MDB_cursor *write_cursor[TREE_COUNT]
     bint found[TREE_COUNT]  # put_new found a value, put_over may follow
     uint64_t touched[TREE_COUNT]    # writes, each of which dirties at most one leaf
-    uint64_t again[TREE_COUNT]      # those of them whose leaf was dirty already
-    uint64_t reserved       # bytes appended, and of values in pages of their own
-    uint64_t base           # file bytes in use when it began
-    unsigned int ticks      # writes since the room was last looked at
+    uint64_t again[TREE_COUNT]      # writes to a leaf that was already dirty
+    uint64_t reserved       # bytes appended or written to overflow pages
+    uint64_t base           # file bytes in use when the transaction started
+    unsigned int ticks      # writes since the last check_space
 
 ctypedef struct lm_env:
     MDB_env *env
@@ -127,24 +127,21 @@ ctypedef struct lm_env:
     bint writing
     bint latched
     bint map_full
-    bint disk_full
     int fd
     uint64_t allocated      # WRITEMAP: bytes of the file that have blocks; 0: not managed
     uint64_t dirtied
-    char *address           # of the map, NULL: not known
+    char *address           # of the mapping; NULL if unknown
     size_t address_bytes
     char error[240]
 
 
 cdef class LmdbStore(Store):
-    cdef lm_env *lm
+    cdef lm_env lm
     cdef readonly object path
     cdef readonly bint readonly
-    cdef readonly bint writemap
     cdef str real_path
     cdef int need(self) except -1
     cdef int check(self, int rc, str what) except -1
-    cdef int fill_table(self) except -1
     cdef int dispose(self) except -1
 
 

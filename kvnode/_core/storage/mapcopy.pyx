@@ -1,50 +1,49 @@
-"""A compacting copy of a map into a file, at a bounded rate, beside the loop that goes on writing.
+"""Writes a compacted copy of a map to a file, at a limited rate, while the applier keeps writing.
 
-Callers: storage/generation and storage/outgoing, in threads of their own. A native thread walks the
-trees of one snapshot in the map and writes their pages, numbered anew without gaps. It never needs
-the GIL and runs at a low priority: the loop's thread is scheduled before it.
+storage/generation and storage/outgoing call it from background threads. A native thread walks the
+trees of one snapshot and writes their pages, renumbered without gaps. It never needs the GIL, and
+its low priority lets the event loop run first.
 
-mdb_env_copyfd2 does the same with a second thread, which it wakes for each value that has pages of
-its own: 110,000 switches a second at values of 4 KiB, and two and a half times the CPU.
+mdb_env_copyfd2 does the same, but wakes a second thread for each value in overflow pages. With
+4 KiB values that costs 110,000 context switches per second and 2.5 times the CPU.
 
-Layout of a map (LMDB 0.9, little-endian; only what is read here), page numbers are u64:
+The parts of LMDB 0.9's layout that are read here (little-endian; page numbers are u64):
 
     page    0 number  10 u16 flags (1 branch, 2 leaf, 4 overflow, 8 meta)
-            12 u16 lower, 14 u16 upper: the free space; overflow: u32 pages of the value
+            12 u16 lower, 14 u16 upper: bounds of the free space; overflow: u32 number of pages
             16 u16 offset of each node
-    node    0 u32 size of the data  4 u16 flags (1 value in pages of its own, 2 a tree)  6 u16 size
-            of the key  8 key, then data. Branch: the first 6 bytes are the child's number
-    tree    8, 16, 24 pages: branch, leaf, overflow  40 root; all ones: it is empty
+    node    0 u32 data size  4 u16 flags (1 value in overflow pages, 2 a tree)  6 u16 key size
+            8 key, then data. In a branch, the first 6 bytes are the child's page number
+    tree    8, 16, 24 number of branch, leaf, overflow pages  40 root; all ones if empty
     meta    16 u32 magic, u32 version  40 tree of free pages  88 tree of trees  136 last page
-            144 transaction; page 0 is the even ones', page 1 the odd ones'
+            144 transaction id; even transactions use page 0, odd ones page 1
 
 Invariants
- 1. What is written and not yet on the disk stays below WINDOW_BYTES, unless the copy is not to be
-    written back: a later sync is short, and a journal commit that has to wait for the file's data
-    waits for little.
- 2. No faster than the rate, measured from the beginning; pauses come in slices, so that stop()
-    is heard within STOP_NS.
+ 1. With `writes_back`, at most WINDOW_BYTES are written but not yet on disk. This keeps the final
+    sync short, and any journal commit that has to wait for the file's data.
+ 2. The average rate since the start never exceeds the limit. stop() ends a pause within STOP_NS.
  3. The copy reads one snapshot and pins it until run() returns.
- 4. Its length stands in its meta pages, which come first. Bytes that belong to nothing are zero.
+ 4. The meta pages come first and give the length of the copy. Unused bytes are zero.
 
-Not durable on return: the caller syncs the file.
+Durability: none. The caller syncs the file.
 """
 
 import os
 
 from libc.errno cimport EINTR, ENOMEM, errno
 from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
-from libc.stdlib cimport free, malloc
 from libc.string cimport memcpy, memset
-from posix.unistd cimport write
+from posix.resource cimport PRIO_PROCESS, setpriority
+from posix.signal cimport SIG_SETMASK, sigfillset, sigset_t
+from posix.unistd cimport usleep, write
 
 from kvnode._core.bytes.buf cimport kv_load_u16, kv_load_u32, kv_load_u64
 from kvnode._core.bytes.crc cimport kv_crc32c, kv_crc_init
-from kvnode._core.storage.lmdbstore cimport (
-    MDB_RDONLY, MDB_txn, LmdbStore, lm_env, mdb_txn_abort, mdb_txn_begin, mdb_txn_id,
-    pthread_mutex_lock, pthread_mutex_unlock,
-)
 from kvnode._core.shared.meters cimport meter_now_ns
+from kvnode._core.storage.lmdbstore cimport (
+    MDB_CORRUPTED, MDB_RDONLY, MDB_VERSION_MISMATCH, LmdbStore, MDB_txn, lm_env, mdb_txn_abort,
+    mdb_txn_begin, mdb_txn_id, pthread_mutex_lock, pthread_mutex_unlock,
+)
 
 from kvnode._core.storage.storetxn import StoreError
 from kvnode.base.errors import DiskError
@@ -63,21 +62,7 @@ cdef extern from *:
     """
     void full_barrier() noexcept nogil
 
-cdef extern from "<time.h>" nogil:
-    struct timespec:
-        long tv_sec
-        long tv_nsec
-    int nanosleep(const timespec *t, timespec *left) noexcept
-
-cdef extern from "<sys/resource.h>" nogil:
-    int PRIO_PROCESS
-    int setpriority(int which, unsigned int who, int value) noexcept
-
 cdef extern from "threads.h" nogil:
-    ctypedef struct sigset_t:
-        pass
-    int SIG_SETMASK
-    int sigfillset(sigset_t *s) noexcept
     int pthread_sigmask(int how, const sigset_t *s, sigset_t *old) noexcept
     ctypedef struct pthread_t:
         pass
@@ -87,10 +72,10 @@ cdef extern from "threads.h" nogil:
     int pthread_join(pthread_t t, void **result) noexcept
 
 cdef enum:
-    PIECE_BYTES = 256 << 10
+    CHUNK_BYTES = 256 << 10
     WINDOW_BYTES = 2 << 20
     STOP_NS = 20000000
-    LOOK_NS = 200000
+    POLL_US = 200
 
     # LMDB's layout
     PAGE_HEAD_BYTES = 16
@@ -111,8 +96,6 @@ cdef enum:
     LAST_PAGE_AT = 136
     TXN_AT = 144
     DEPTH_MAX = 64
-    CORRUPTED = -30796
-    VERSION_MISMATCH = -30794
 
 cdef uint64_t NO_PAGE = ~<uint64_t>0
 
@@ -123,34 +106,36 @@ ctypedef struct Job:
     uint64_t rate
     int writes_back
     int nice
-    int64_t begun
+    int64_t started
     uint64_t copied
-    uint32_t crc        # of what was copied
+    uint32_t crc        # of the copied bytes
     int stopped
     int ended
-    int map_error       # LMDB's or errno's
+    int map_error       # an LMDB code or an errno
     int file_error
     const uint8_t *map
     uint64_t map_pages
     size_t page_bytes
-    uint64_t pages      # written or about to be: the next one's number
-    uint64_t pages_end  # how many it will be
-    uint8_t *piece
+    uint64_t pages      # number of the next page of the copy
+    uint64_t pages_end  # total pages of the copy
+    uint8_t *chunk      # output buffer
     size_t filled
     uint8_t *levels     # a page for each level of the trees
 
 
+cdef uint64_t corrupt(Job *job) noexcept nogil:
+    job.map_error = MDB_CORRUPTED
+    return NO_PAGE
+
+
 cdef void pause(Job *job, int64_t until) noexcept nogil:
     cdef int64_t left = until - <int64_t> meter_now_ns()
-    cdef timespec t
-    t.tv_sec = 0
     while left > 0 and not job.stopped:
-        t.tv_nsec = left if left < STOP_NS else STOP_NS
-        nanosleep(&t, NULL)
+        usleep(min(left, <int64_t>STOP_NS) // 1000)
         left = until - <int64_t> meter_now_ns()
 
 
-cdef int put_piece(Job *job, const uint8_t *p, size_t n) noexcept nogil:
+cdef int write_all(Job *job, const uint8_t *p, size_t n) noexcept nogil:
     cdef ssize_t done
     while n:
         done = write(job.out, p, n)
@@ -164,7 +149,10 @@ cdef int put_piece(Job *job, const uint8_t *p, size_t n) noexcept nogil:
 
 
 cdef void write_back(Job *job, int64_t n) noexcept nogil:
-    """Starts the writing of the last piece, waits for the one a window behind it. Hints only."""
+    """Starts writeback of the last chunk and waits for the chunk one window earlier.
+
+    These are only hints, so errors are ignored.
+    """
     cdef int64_t at = <int64_t>job.copied - n
     sync_file_range(job.out, at, n, SYNC_FILE_RANGE_WRITE)
     at -= WINDOW_BYTES
@@ -176,67 +164,53 @@ cdef void write_back(Job *job, int64_t n) noexcept nogil:
 
 
 cdef int flush(Job *job) noexcept nogil:
-    """0: the piece is written; -1: the copy ends."""
+    """Writes the buffered chunk. Returns -1 if the copy was stopped or has failed."""
     cdef size_t n = job.filled
     job.filled = 0
     if job.stopped:
         return -1
-    job.file_error = put_piece(job, job.piece, n)
+    job.file_error = write_all(job, job.chunk, n)
     if job.file_error:
         return -1
-    job.crc = kv_crc32c(job.crc, job.piece, n)
+    job.crc = kv_crc32c(job.crc, job.chunk, n)
     job.copied += n
     if job.writes_back:
         write_back(job, <int64_t>n)
     if job.rate:
-        pause(job, job.begun + <int64_t>(job.copied * 1e9 / job.rate))
+        pause(job, job.started + <int64_t>(job.copied * 1e9 / job.rate))
     return 0
 
 
 cdef uint64_t put_run(Job *job, const uint8_t *first, size_t used, uint64_t pages) noexcept nogil:
-    """Pages that lie behind one another, of which `used` bytes mean something; the first one's new
-    number, or NO_PAGE."""
+    """Copies consecutive pages, zeroed after `used` bytes. Returns their new number, or NO_PAGE."""
     cdef uint64_t number = job.pages
-    cdef size_t room = <size_t>pages * job.page_bytes
-    cdef size_t n
+    cdef size_t size = pages * job.page_bytes, done = 0, n, data
     cdef uint8_t *at
     job.pages += pages
     if job.pages > job.pages_end:
-        job.map_error = CORRUPTED       # some are named twice
-        return NO_PAGE
-    while room:
-        if job.filled == PIECE_BYTES and flush(job) < 0:
+        return corrupt(job)             # some pages are referenced twice
+    while done < size:
+        if job.filled == CHUNK_BYTES and flush(job) < 0:
             return NO_PAGE
-        n = PIECE_BYTES - job.filled
-        if n > room:
-            n = room
-        at = job.piece + job.filled
-        if used >= n:
-            memcpy(at, first, n)
-            used -= n
-        else:
-            memcpy(at, first, used)
-            memset(at + used, 0, n - used)
-            used = 0
-        if room == <size_t>pages * job.page_bytes:
+        n = min(CHUNK_BYTES - job.filled, size - done)
+        data = min(n, used)
+        at = job.chunk + job.filled
+        memcpy(at, first + done, data)
+        memset(at + data, 0, n - data)
+        if done == 0:
             memcpy(at, &number, 8)
-        first += n
-        room -= n
+        used -= data
+        done += n
         job.filled += n
     return number
 
 
 cdef const uint8_t *page_at(Job *job, uint64_t number, uint16_t kinds) noexcept nogil:
-    """A page of the map, if it is there and of one of the kinds."""
-    cdef const uint8_t *page
+    """Returns a page of the map, or NULL if it does not exist or is of another kind."""
     if number < 2 or number >= job.map_pages:
-        job.map_error = CORRUPTED
         return NULL
-    page = job.map + number * job.page_bytes
-    if not kv_load_u16(page + FLAGS_AT) & kinds:
-        job.map_error = CORRUPTED
-        return NULL
-    return page
+    cdef const uint8_t *page = job.map + number * job.page_bytes
+    return page if kv_load_u16(page + FLAGS_AT) & kinds else NULL
 
 
 cdef inline uint64_t child_of(const uint8_t *node) noexcept nogil:
@@ -244,21 +218,19 @@ cdef inline uint64_t child_of(const uint8_t *node) noexcept nogil:
 
 
 cdef uint64_t put_value(Job *job, uint64_t number, size_t size) noexcept nogil:
-    """A value in pages of its own, which may be more than it needs: it may have been longer."""
+    """Copies a value's overflow pages. It may have spare pages if it was longer before."""
     cdef const uint8_t *page = page_at(job, number, P_OVERFLOW)
-    cdef uint64_t pages
     if page == NULL:
-        return NO_PAGE
-    pages = kv_load_u32(page + LOWER_AT)
+        return corrupt(job)
+    cdef uint64_t pages = kv_load_u32(page + LOWER_AT)
     size += PAGE_HEAD_BYTES
     if size > pages * job.page_bytes or pages > job.map_pages - number:
-        job.map_error = CORRUPTED
-        return NO_PAGE
+        return corrupt(job)
     return put_run(job, page, size, pages)
 
 
 cdef uint64_t put_tree(Job *job, uint64_t root, int level) noexcept nogil:
-    """A tree's pages, each behind those that it names; the root's new number, or NO_PAGE."""
+    """Copies a tree, children before their parent. Returns the root's new number, or NO_PAGE."""
     cdef uint8_t *page = job.levels + <size_t>level * job.page_bytes
     cdef const uint8_t *stored = page_at(job, root, P_BRANCH | P_LEAF)
     cdef size_t lower, upper, i, at, data, size
@@ -266,19 +238,17 @@ cdef uint64_t put_tree(Job *job, uint64_t root, int level) noexcept nogil:
     cdef uint16_t flags
     cdef uint64_t child
     if stored == NULL:
-        return NO_PAGE
+        return corrupt(job)
     memcpy(page, stored, job.page_bytes)
     lower = kv_load_u16(page + LOWER_AT)
     upper = kv_load_u16(page + UPPER_AT)
     if level + 1 == DEPTH_MAX or lower < PAGE_HEAD_BYTES or lower > upper or upper > job.page_bytes:
-        job.map_error = CORRUPTED
-        return NO_PAGE
+        return corrupt(job)
     memset(page + lower, 0, upper - lower)
     for i in range(PAGE_HEAD_BYTES, lower, 2):
         at = kv_load_u16(page + i)
         if at < upper or at + NODE_HEAD_BYTES > job.page_bytes:
-            job.map_error = CORRUPTED
-            return NO_PAGE
+            return corrupt(job)
         node = page + at
         if kv_load_u16(page + FLAGS_AT) & P_BRANCH:
             child = put_tree(job, child_of(node), level + 1)
@@ -292,29 +262,28 @@ cdef uint64_t put_tree(Job *job, uint64_t root, int level) noexcept nogil:
         size = kv_load_u32(node)
         data = at + NODE_HEAD_BYTES + kv_load_u16(node + 6)
         if data + (8 if flags == F_BIG else TREE_BYTES) > job.page_bytes:
-            job.map_error = CORRUPTED
-            return NO_PAGE
+            return corrupt(job)
         if flags == F_BIG:
             child = put_value(job, kv_load_u64(page + data), size)
         elif flags == F_TREE:
             data += ROOT_AT
             child = kv_load_u64(page + data)
             if child == NO_PAGE:
-                continue        # it is empty
+                continue        # an empty tree
             child = put_tree(job, child, level + 1)
         else:
-            job.map_error = CORRUPTED
-            return NO_PAGE
+            return corrupt(job)
         if child == NO_PAGE:
             return NO_PAGE
         memcpy(page + data, &child, 8)
     return put_run(job, page, job.page_bytes, 1)
 
 
-cdef MDB_txn *begin(Job *job, uint8_t *meta) noexcept nogil:
-    """A snapshot and its meta page; NULL: `map_error`.
+cdef MDB_txn *open_snapshot(Job *job, uint8_t *meta) noexcept nogil:
+    """Starts a read transaction and copies its meta page. Returns NULL on failure or stop().
 
-    The page is that snapshot's while no commit after the next one has begun; the other page tells.
+    The second commit after the snapshot overwrites its meta page. So the copy is only trusted if
+    the other meta page shows no newer commit.
     """
     cdef MDB_txn *txn
     cdef const uint8_t *own
@@ -333,7 +302,7 @@ cdef MDB_txn *begin(Job *job, uint8_t *meta) noexcept nogil:
             if kv_load_u32(meta + VERSION_AT) == 1:
                 return txn
             mdb_txn_abort(txn)
-            job.map_error = VERSION_MISMATCH
+            job.map_error = MDB_VERSION_MISMATCH
             return NULL
         mdb_txn_abort(txn)
     return NULL
@@ -344,16 +313,16 @@ cdef uint64_t pages_of(const uint8_t *tree) noexcept nogil:
 
 
 cdef int count_trees(Job *job, uint64_t root, int level) noexcept nogil:
-    """Adds the pages of the trees that are named in the tree of trees; -1: it is damaged."""
+    """Adds the sizes of all named trees to job.pages_end. Returns -1 if the map is corrupt."""
     cdef const uint8_t *page = page_at(job, root, P_BRANCH | P_LEAF)
     cdef const uint8_t *node
     cdef size_t i
     if page == NULL or level == DEPTH_MAX:
-        job.map_error = CORRUPTED
+        corrupt(job)
         return -1
     for i in range(PAGE_HEAD_BYTES, kv_load_u16(page + LOWER_AT), 2):
         if i + 2 > job.page_bytes:
-            break       # put_tree says so
+            break       # put_tree reports the damage
         node = page + kv_load_u16(page + i)
         if node + NODE_HEAD_BYTES > page + job.page_bytes:
             break
@@ -369,10 +338,10 @@ cdef int count_trees(Job *job, uint64_t root, int level) noexcept nogil:
 
 
 cdef void put_metas(Job *job, uint8_t *meta) noexcept nogil:
-    """Both meta pages: no free pages, the tree of trees ends at the last page."""
+    """Writes both meta pages. The copy has no free pages, and its root is its last page."""
     cdef uint64_t last = job.pages_end - 1
     cdef uint64_t txn
-    memset(meta + FREE_TREE_AT + 6, 0, ROOT_AT - 6)     # its first 6 bytes are the map's own
+    memset(meta + FREE_TREE_AT + 6, 0, ROOT_AT - 6)     # keeps the map's page size and flags
     memcpy(meta + FREE_TREE_AT + ROOT_AT, &NO_PAGE, 8)
     if kv_load_u64(meta + MAIN_TREE_AT + ROOT_AT) != NO_PAGE:
         memcpy(meta + MAIN_TREE_AT + ROOT_AT, &last, 8)
@@ -382,49 +351,29 @@ cdef void put_metas(Job *job, uint8_t *meta) noexcept nogil:
         put_run(job, meta, TXN_AT + 8, 1)
 
 
-cdef void copy_snapshot(Job *job) noexcept nogil:
+cdef void *copy_map(void *arg) noexcept nogil:
+    cdef Job *job = <Job *>arg
+    setpriority(PRIO_PROCESS, 0, job.nice)      # on Linux this affects only the calling thread
+    job.started = <int64_t> meter_now_ns()
     cdef uint8_t *meta = job.levels
-    cdef MDB_txn *txn = begin(job, meta)
-    cdef uint64_t root
+    cdef MDB_txn *txn = open_snapshot(job, meta)
     if txn == NULL:
-        return
+        return NULL
     job.map_pages = kv_load_u64(meta + LAST_PAGE_AT) + 1
-    root = kv_load_u64(meta + MAIN_TREE_AT + ROOT_AT)
+    cdef uint64_t root = kv_load_u64(meta + MAIN_TREE_AT + ROOT_AT)
     job.pages_end = 2 + pages_of(meta + MAIN_TREE_AT)
     if root == NO_PAGE or count_trees(job, root, 0) == 0:
         put_metas(job, meta)
         if (root == NO_PAGE or put_tree(job, root, 0) != NO_PAGE) and job.pages != job.pages_end:
-            job.map_error = CORRUPTED
+            corrupt(job)
         if not job.map_error and not job.file_error:
             flush(job)
     mdb_txn_abort(txn)
-
-
-cdef void *copy_map(void *arg) noexcept nogil:
-    cdef Job *job = <Job *>arg
-    setpriority(PRIO_PROCESS, 0, job.nice)  # of this thread: Linux counts it a thread
-    job.begun = <int64_t> meter_now_ns()
-    job.piece = <uint8_t *>malloc(PIECE_BYTES)
-    job.levels = <uint8_t *>malloc(DEPTH_MAX * job.page_bytes)
-    if job.piece == NULL or job.levels == NULL:
-        job.map_error = ENOMEM
-    else:
-        copy_snapshot(job)
-    free(job.piece)
-    free(job.levels)
     return NULL
 
 
-cdef void wait_begun(Job *job, int64_t until) noexcept nogil:
-    cdef timespec t
-    t.tv_sec = 0
-    t.tv_nsec = LOOK_NS
-    while not job.copied and not job.ended and <int64_t> meter_now_ns() < until:
-        nanosleep(&t, NULL)
-
-
 cdef int run_thread(Job *job) noexcept nogil:
-    """0, or the error of a thread that could not be started."""
+    """Runs the copy in a thread with all signals blocked. Returns the result of pthread_create."""
     cdef pthread_t thread
     cdef sigset_t all_signals
     cdef sigset_t before
@@ -439,9 +388,11 @@ cdef int run_thread(Job *job) noexcept nogil:
 
 
 cdef class MapCopy:
-    """One copy of `store` into the open file `out`; at most `bytes_per_second` (0: unbounded).
-    Without `writes_back` the system writes when it likes: for what is soon deleted. At the default
-    `nice` a machine without an idle core stretches a copy by twenty and more."""
+    """One copy of `store` into the open file `out`, limited to `bytes_per_second` (0: no limit).
+
+    Turn `writes_back` off for a file that will soon be deleted; the kernel then writes it when it
+    chooses. At the default `nice`, a copy takes 20 times as long or more if no core is idle.
+    """
 
     cdef Job job
     cdef LmdbStore store
@@ -451,21 +402,24 @@ cdef class MapCopy:
         bint writes_back=True, int nice=10
     ):
         self.store = store
-        self.job.env = store.lm
+        self.job.env = &store.lm
         self.job.out = out
         self.job.rate = bytes_per_second
         self.job.writes_back = writes_back
         self.job.nice = nice
 
     def run(self):
-        """Copies; returns whether it came to the end (False: stopped). Blocking: without the GIL.
+        """Copies the map. Returns False if it was stopped. Blocking, without the GIL.
 
         Errors: StoreError, DiskError.
         """
         cdef int rc
         self.store.need()
+        cdef bytearray buffers = bytearray(CHUNK_BYTES + DEPTH_MAX * self.store.lm.page_bytes)
+        self.job.chunk = buffers
+        self.job.levels = self.job.chunk + CHUNK_BYTES
         pthread_mutex_lock(&self.store.lm.lock)
-        self.store.lm.copies += 1           # from here on the map is not moved
+        self.store.lm.copies += 1           # keeps the mapping from moving
         self.job.map = <const uint8_t *>self.store.lm.address
         pthread_mutex_unlock(&self.store.lm.lock)
         self.job.page_bytes = self.store.lm.page_bytes
@@ -478,27 +432,30 @@ cdef class MapCopy:
         if self.job.stopped:
             return False
         if rc:
-            raise StoreError(f"{self.store.path}: no thread for the copy: {os.strerror(rc)}")
+            raise StoreError(f"{self.store.path}: cannot start the copy thread: {os.strerror(rc)}")
         if self.job.file_error:
             raise DiskError(f"copy of {self.store.path}: {os.strerror(self.job.file_error)}")
         self.store.check(self.job.map_error, "copy")
         return True
 
     def wait_begun(self, double seconds):
-        """Whether the first pages are in the file: what is copied is settled then. Blocking, in
-        another thread than run()'s, without the GIL."""
+        """Waits until the first pages are written, which means that the snapshot is chosen.
+
+        Returns False on a timeout or if the copy ended before that. Blocking, without the GIL.
+        """
         cdef int64_t until = <int64_t> meter_now_ns() + <int64_t>(seconds * 1e9)
         with nogil:
-            wait_begun(&self.job, until)
+            while not self.job.copied and not self.job.ended and <int64_t> meter_now_ns() < until:
+                usleep(POLL_US)
         return self.job.copied > 0
 
     def stop(self):
-        """From any thread: run() returns soon."""
+        """Makes run() return soon. Any thread may call it."""
         self.job.stopped = 1
 
     @property
     def crc(self):
-        """CRC32C of what was copied."""
+        """CRC32C of the bytes written so far."""
         return self.job.crc
 
     @property

@@ -1,16 +1,14 @@
-"""The store that the state machine runs over, as a table of C functions.
+"""The interface between the state machine and its store: a table of C functions.
 
-`_core/storage/lmdbstore` fills the table from LMDB, `tests/ext/memstore` from an ordered map in
-memory; one apply loop runs over both. A tree is named by its number. Keys are at most ST_KEY_MAX
-bytes.
+lmdbstore.pyx implements it over LMDB, and tests/ext/memstore.pyx in memory. A store holds
+TREE_COUNT ordered trees. Keys are at most ST_KEY_MAX bytes long.
 
-Every function returns ST_OK, ST_NOTFOUND (no such key, end of the tree), ST_EXISTS (put_new) or
-ST_FAILED (the store cannot go on: full map, I/O error; the text is in last_error). After
-ST_FAILED the transaction is only good for abort.
+Functions return ST_OK, ST_NOTFOUND (no such key, or the end of the tree), ST_EXISTS (put_new) or
+ST_FAILED (a full map or an I/O error; last_error has the message). After ST_FAILED the
+transaction must be aborted.
 
-Slices returned by get and by cursors point into the store: they are valid until the next write
-of the same transaction, or its end. Cursors stay usable across writes of their transaction, but
-their slices do not: seek again.
+Returned slices point into the store. They are valid until the transaction writes or ends. A cursor
+remains usable after a write, but must seek again. Ending a transaction closes its open cursors.
 """
 
 from libc.stdint cimport uint8_t, uint64_t
@@ -27,11 +25,11 @@ cdef enum:
 
     TREE_META = 0        # small named values: applied index, revisions, configuration
     TREE_REVS = 1        # revision -> record, append-only
-    TREE_KEYS = 2        # key -> key meta
+    TREE_KEYS = 2        # key -> index entry
     TREE_HIST = 3        # (key hash, revision) of every 64th version, for reads at old revisions
     TREE_SESSIONS = 4    # session -> window of outcomes
     TREE_LEASES = 5      # lease -> lease record
-    TREE_LEASE_KEYS = 6  # (lease, key hash, ...) -> attached key
+    TREE_LEASE_KEYS = 6  # (lease, revision) of each attached key
     TREE_AUTH = 7
     TREE_COUNT = 8
 
@@ -46,30 +44,61 @@ ctypedef struct kv_store:
     # single operations
     int (*get)(void *txn, int tree, kv_slice key, kv_slice *val) noexcept nogil
     int (*put)(void *txn, int tree, kv_slice key, kv_slice val) noexcept nogil
-    # inserts, or ST_EXISTS with *existing the value that is there (nothing written)
+    # Inserts a new key. If the key exists, returns ST_EXISTS and its value, and writes nothing.
     int (*put_new)(
         void *txn, int tree, kv_slice key, kv_slice val, kv_slice *existing
     ) noexcept nogil
-    # overwrites the value that the last put_new of this txn and tree found, same size: saves one
-    # descent
+    # Overwrites the value that the last put_new in this tree found with one of the same size.
+    # This saves a second descent.
     int (*put_over)(void *txn, int tree, kv_slice key, kv_slice val) noexcept nogil
-    # key must sort after every key of the tree; *dst receives n writable bytes to be filled at once
+    # The key must sort last in the tree. The caller fills the n bytes at *dst immediately.
     int (*append)(void *txn, int tree, kv_slice key, size_t n, uint8_t **dst) noexcept nogil
     int (*delete)(void *txn, int tree, kv_slice key) noexcept nogil
     # cursors
     int (*cursor_open)(void *txn, int tree, void **cur) noexcept nogil
     void (*cursor_close)(void *cur) noexcept nogil
-    # first >= key
+    # Moves to the first key >= `key`.
     int (*cursor_seek)(void *cur, kv_slice key, kv_slice *k, kv_slice *v) noexcept nogil
     int (*cursor_first)(void *cur, kv_slice *k, kv_slice *v) noexcept nogil
-    int (*cursor_last)(void *cur, kv_slice *k, kv_slice *v) noexcept nogil
     int (*cursor_next)(void *cur, kv_slice *k, kv_slice *v) noexcept nogil
-    int (*cursor_prev)(void *cur, kv_slice *k, kv_slice *v) noexcept nogil
     # bytes of live pages (all trees), and the number of entries of a tree
     uint64_t (*used_bytes)(void *txn) noexcept nogil
     uint64_t (*entries)(void *txn, int tree) noexcept nogil
     const char *(*last_error)(void *env) noexcept nogil
 
-# A Python object that owns a kv_store: passed between extensions as this base class.
+# The base class of Python objects that own a kv_store.
 cdef class Store:
     cdef kv_store ops
+
+# A pass over one tree in key order:
+#
+#     scan = scan_open(ops, txn, tree, start)
+#     while scan_next(&scan):
+#         use scan.key and scan.value
+#     status = scan_close(&scan)
+ctypedef struct Scan:
+    const kv_store *ops
+    void *cursor
+    kv_slice key
+    kv_slice value
+    int status
+    bint started
+
+cdef inline Scan scan_open(const kv_store *ops, void *txn, int tree, kv_slice start) noexcept nogil:
+    """Starts at the first key >= `start`. A failure is reported by scan_close."""
+    cdef Scan scan = Scan(ops, NULL, start, start, ST_FAILED, False)
+    if ops.cursor_open(txn, tree, &scan.cursor) == ST_OK:
+        scan.status = ops.cursor_seek(scan.cursor, start, &scan.key, &scan.value)
+    return scan
+
+cdef inline bint scan_next(Scan *scan) noexcept nogil:
+    if scan.started and scan.status == ST_OK:
+        scan.status = scan.ops.cursor_next(scan.cursor, &scan.key, &scan.value)
+    scan.started = True
+    return scan.status == ST_OK
+
+cdef inline int scan_close(Scan *scan) noexcept nogil:
+    """Returns ST_FAILED if any step failed, otherwise ST_OK."""
+    if scan.cursor != NULL:
+        scan.ops.cursor_close(scan.cursor)
+    return ST_FAILED if scan.status == ST_FAILED else ST_OK

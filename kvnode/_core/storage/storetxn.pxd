@@ -1,6 +1,5 @@
 """Declarations of storetxn.pyx: a store's transactions as Python objects."""
 
-from kvnode._core.bytes.buf cimport kv_slice
 from kvnode._core.storage.store cimport Store, kv_store
 
 
@@ -15,10 +14,3 @@ cdef class ReadTxn:
 
 cdef class WriteTxn(ReadTxn):
     pass
-
-
-cdef class Cursor:
-    cdef ReadTxn owner
-    cdef void *cur
-    cdef int need_open(self) except -1
-    cdef object item(self, int rc, kv_slice k, kv_slice v)

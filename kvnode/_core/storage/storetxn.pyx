@@ -1,22 +1,23 @@
-"""A store's transactions as Python objects: one call an operation, values copied out.
+"""A store's transactions as Python objects.
 
-Used where Python touches single records: tests, tools, TREE_META at start. The apply loop and the
-read path use the function table (store.pxd) directly and never come through here.
+Python code uses them for single records: TREE_META at start-up, tools and tests. The apply loop and
+the read path call the function table (store.pxd) directly.
 
 Invariants
- 1. Everything returned is a copy; nothing of the store's memory outlives the call.
- 2. A transaction that is dropped without commit is aborted, a read transaction is ended.
- 3. ST_FAILED becomes StoreError with the store's last_error text.
+ 1. Every returned value is a copy.
+ 2. Dropping a write transaction aborts it. Dropping a read transaction ends it.
+ 3. ST_FAILED raises StoreError with the store's last_error.
 """
 
-from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from libc.stdint cimport uint8_t
 from libc.string cimport memcpy
 
 from kvnode._core.bytes.buf cimport kv_slice
 from kvnode._core.bytes.slices cimport bytes_of, slice_of
 from kvnode._core.storage cimport store as st
-from kvnode._core.storage.store cimport ST_EXISTS, ST_FAILED, ST_NOTFOUND, Store
+from kvnode._core.storage.store cimport (
+    ST_EXISTS, ST_FAILED, ST_NOTFOUND, Scan, scan_close, scan_next, scan_open,
+)
 
 from kvnode.base.errors import DiskError
 
@@ -32,7 +33,7 @@ TREE_COUNT = st.TREE_COUNT
 
 
 class StoreError(DiskError):
-    """The store cannot go on with this transaction (full map, I/O error); abort it."""
+    """The transaction failed (a full map or an I/O error) and must be aborted."""
 
 
 cdef class ReadTxn:
@@ -41,7 +42,6 @@ cdef class ReadTxn:
     def __cinit__(self, Store store not None, *args):
         self.store = store
         self.ops = &store.ops
-        self.txn = NULL
 
     def __init__(self, Store store not None):
         self.check(self.ops.begin_read(self.ops.env, &self.txn))
@@ -49,55 +49,45 @@ cdef class ReadTxn:
     cdef int need(self) except -1:
         if self.txn == NULL:
             raise StoreError("transaction has ended")
-        return 0
 
     cdef int check(self, int rc) except -1:
         if rc == ST_FAILED:
             text = self.ops.last_error(self.ops.env)
             raise StoreError(text.decode("utf-8", "replace"))
-        return 0
+        return rc
 
     def get(self, int tree, bytes key not None):
-        """The value, or None."""
+        """Returns the value, or None."""
         cdef kv_slice val
         self.need()
-        cdef int rc = self.ops.get(self.txn, tree, slice_of(key), &val)
-        self.check(rc)
+        rc = self.check(self.ops.get(self.txn, tree, slice_of(key), &val))
         return None if rc == ST_NOTFOUND else bytes_of(val)
 
     def entries(self, int tree):
-        """Number of entries of a tree."""
+        """Returns the number of entries in a tree."""
         self.need()
         return self.ops.entries(self.txn, tree)
 
     def used_bytes(self):
-        """Bytes of live pages over all trees."""
+        """Returns the size of the live pages of all trees."""
         self.need()
         return self.ops.used_bytes(self.txn)
 
-    def cursor(self, int tree):
-        """A cursor; close it before the transaction ends."""
-        return Cursor(self, tree)
-
     def items(self, int tree, bytes start not None=b""):
-        """(key, value) pairs from the first key >= start."""
-        cdef Cursor c = Cursor(self, tree)
+        """Yields (key, value) pairs, from the first key >= `start`."""
+        self.need()
+        cdef Scan scan = scan_open(self.ops, self.txn, tree, slice_of(start))
         try:
-            item = c.seek(start) if start else c.first()
-            while item is not None:
-                yield item
-                item = c.next()
+            while scan_next(&scan):
+                yield bytes_of(scan.key), bytes_of(scan.value)
+                self.need()
         finally:
-            c.close()
+            if self.txn != NULL:        # otherwise the store has closed the cursor
+                self.check(scan_close(&scan))
 
     def end(self):
         """Ends the snapshot; a second call does nothing."""
-        if self.txn != NULL:
-            if self.writes:
-                self.ops.abort(self.txn)
-            else:
-                self.ops.end_read(self.txn)
-            self.txn = NULL
+        end_txn(self)
 
     def __enter__(self):
         return self
@@ -106,15 +96,20 @@ cdef class ReadTxn:
         self.end()
 
     def __dealloc__(self):
-        if self.txn != NULL:
-            if self.writes:
-                self.ops.abort(self.txn)
-            else:
-                self.ops.end_read(self.txn)
+        end_txn(self)
+
+
+cdef void end_txn(ReadTxn t) noexcept:
+    if t.txn != NULL:
+        if t.writes:
+            t.ops.abort(t.txn)
+        else:
+            t.ops.end_read(t.txn)
+        t.txn = NULL
 
 
 cdef class WriteTxn(ReadTxn):
-    """The one write transaction; leaving the context without commit() aborts."""
+    """The store's only write transaction. Leaving the context without commit() aborts it."""
 
     def __init__(self, Store store not None):
         self.writes = True
@@ -125,15 +120,14 @@ cdef class WriteTxn(ReadTxn):
         self.check(self.ops.put(self.txn, tree, slice_of(key), slice_of(val)))
 
     def put_new(self, int tree, bytes key not None, bytes val not None):
-        """None when inserted, the value that is there otherwise."""
+        """Inserts a new key and returns None, or returns the existing value."""
         cdef kv_slice existing
         self.need()
-        cdef int rc = self.ops.put_new(self.txn, tree, slice_of(key), slice_of(val), &existing)
-        self.check(rc)
+        rc = self.check(self.ops.put_new(self.txn, tree, slice_of(key), slice_of(val), &existing))
         return bytes_of(existing) if rc == ST_EXISTS else None
 
     def put_over(self, int tree, bytes key not None, bytes val not None):
-        """Overwrites what the last put_new of this tree found, same size."""
+        """Overwrites the value that the last put_new found with one of the same size."""
         self.need()
         self.check(self.ops.put_over(self.txn, tree, slice_of(key), slice_of(val)))
 
@@ -141,19 +135,16 @@ cdef class WriteTxn(ReadTxn):
         """Adds an entry whose key sorts after every other."""
         cdef uint8_t *dst
         self.need()
-        cdef size_t n = <size_t>PyBytes_GET_SIZE(val)
-        self.check(self.ops.append(self.txn, tree, slice_of(key), n, &dst))
-        memcpy(dst, PyBytes_AS_STRING(val), n)
+        self.check(self.ops.append(self.txn, tree, slice_of(key), len(val), &dst))
+        memcpy(dst, <const char *>val, len(val))
 
     def delete(self, int tree, bytes key not None):
-        """Whether the key was there."""
+        """Deletes the key and returns whether it existed."""
         self.need()
-        cdef int rc = self.ops.delete(self.txn, tree, slice_of(key))
-        self.check(rc)
-        return rc != ST_NOTFOUND
+        return self.check(self.ops.delete(self.txn, tree, slice_of(key))) != ST_NOTFOUND
 
     def commit(self):
-        """Publishes all or nothing; the transaction is over either way."""
+        """Commits atomically. The transaction ends even if this fails."""
         cdef void *txn = self.txn
         self.need()
         self.txn = NULL
@@ -165,64 +156,3 @@ cdef class WriteTxn(ReadTxn):
     def abort(self):
         """Drops everything written."""
         self.end()
-
-
-cdef class Cursor:
-    """Walks one tree in key order; every step returns (key, value) copies or None at the end."""
-
-    def __cinit__(self, ReadTxn owner not None, int tree):
-        owner.need()
-        self.owner = owner
-        self.cur = NULL
-        owner.check(owner.ops.cursor_open(owner.txn, tree, &self.cur))
-
-    def seek(self, bytes key not None):
-        """The first entry >= key."""
-        cdef kv_slice k
-        cdef kv_slice v
-        self.need_open()
-        return self.item(self.owner.ops.cursor_seek(self.cur, slice_of(key), &k, &v), k, v)
-
-    def first(self):
-        cdef kv_slice k
-        cdef kv_slice v
-        self.need_open()
-        return self.item(self.owner.ops.cursor_first(self.cur, &k, &v), k, v)
-
-    def last(self):
-        cdef kv_slice k
-        cdef kv_slice v
-        self.need_open()
-        return self.item(self.owner.ops.cursor_last(self.cur, &k, &v), k, v)
-
-    def next(self):
-        cdef kv_slice k
-        cdef kv_slice v
-        self.need_open()
-        return self.item(self.owner.ops.cursor_next(self.cur, &k, &v), k, v)
-
-    def prev(self):
-        cdef kv_slice k
-        cdef kv_slice v
-        self.need_open()
-        return self.item(self.owner.ops.cursor_prev(self.cur, &k, &v), k, v)
-
-    cdef int need_open(self) except -1:
-        if self.cur == NULL:
-            raise StoreError("cursor is closed")
-        return self.owner.need()
-
-    cdef object item(self, int rc, kv_slice k, kv_slice v):
-        self.owner.check(rc)
-        return None if rc == ST_NOTFOUND else (bytes_of(k), bytes_of(v))
-
-    def close(self):
-        """Must come before the end of the transaction."""
-        if self.cur != NULL and self.owner.txn != NULL:
-            self.owner.ops.cursor_close(self.cur)
-        self.cur = NULL
-
-    def __dealloc__(self):
-        # After the transaction's end the handle is the store's to free: it closed it then.
-        if self.cur != NULL and self.owner is not None and self.owner.txn != NULL:
-            self.owner.ops.cursor_close(self.cur)
