@@ -1,87 +1,68 @@
-"""When history is compacted by itself, and up to which revision: etcd's two modes.
+"""Automatic compaction: decides when to compact and up to which revision, in etcd's two modes.
 
-Role: sans-IO; the caller hands in the time and the current revision, and proposes what comes back.
-Caller: server/gateway/compaction. Times are seconds of any steady clock.
+This module does no I/O. server/gateway/compaction passes in the time (seconds of a monotonic clock)
+and the current revision, and proposes the compaction.
 
-periodic, P kept: the revision is noted every min(P, 1 h) / 10; compacted is the oldest note, of P
-to P and a tenth ago, for the first time after P, then every min(P, 1 h). So 10 min kept means every
-10 min, 24 h kept means every hour, each time at a revision of 24 h before.
+Periodic mode keeps a period P. It samples the revision every min(P, 1 h) / 10 and compacts to the
+oldest sample, which is between P and 1.1 P old. The first compaction is after P, and later ones
+follow every min(P, 1 h). For example, with 24 h it compacts hourly to the revision of 24 h earlier.
 
-revision, N kept: every 5 min at the current revision - N.
+Revision mode keeps N revisions. Every 5 min it compacts to the current revision minus N.
 
-A member that does not lead goes on noting revisions and compacts nothing. A compaction that was
-refused is asked for again at the next note (periodic) or 5 min later (revision).
+A member that is not the leader keeps sampling but never compacts. A refused compaction is retried
+at the next sample (periodic mode) or after 5 min (revision mode).
 
 Invariants:
-  1. Nothing younger than what is to be kept is ever asked for.
-  2. The same revision is asked for once, unless it was refused.
-  3. Between `wake` returning a revision and `done`, `due` is never.
+  1. History within the retention is never compacted.
+  2. Each revision is requested once, unless the request was refused.
+  3. After `wake` returns a revision, `due` is NEVER until `done` is called.
 """
 
 from __future__ import annotations
 
-from typing import Protocol
+from collections import deque
 
 HOUR = 3600.0
-NOTES = 10
+SAMPLES = 10
 REVISION_SECONDS = 300.0
 NEVER = float("inf")
 
 
-class Compactor(Protocol):
-    """One mode."""
-
-    due: float
-    """When to call `wake` next."""
-
-    def wake(self, now: float, revision: int, leading: bool) -> int | None:
-        """At `due`: a revision to compact, or None."""
-        ...
-
-    def done(self, now: float, revision: int, good: bool) -> None:
-        """What was asked for is compacted (or was before), or was refused; `revision`: current."""
-        ...
-
-
 class Periodic:
-    """Keeps the history of a period."""
+    """Keeps the history of a period. Call `wake` at the time `due`."""
 
     def __init__(self, period: float, now: float, revision: int) -> None:
         assert period > 0
-        self.period = period
         self.every = min(period, HOUR)
-        self.pause = self.every / NOTES
-        # Rounded: 0.3 / 0.03 is less than 10.
-        self.notes_max = int(round(period / self.pause, 6)) + 1
-        self.notes = [revision]
+        self.pause = self.every / SAMPLES
+        # Rounded, because 0.3 / 0.03 is less than 10 in floating point.
+        self.samples = deque([revision], maxlen=int(round(period / self.pause, 6)) + 1)
         self.wait = period
         self.last_good = now
         self.last_revision = 0
         self.due = now + self.pause
 
     def wake(self, now: float, revision: int, leading: bool) -> int | None:
-        """See Compactor."""
-        oldest = self.notes[0]
-        # A timer's clock may be a little early: what is due within a hundredth of a pause is due.
+        """Returns a revision to compact to, or None."""
+        oldest = self.samples[0]
+        # Timers may fire a little early, so allow 1% of a pause.
         early = now - self.last_good < self.wait - self.pause / 100
         if not leading or early or oldest == self.last_revision:
-            self._note(now, revision)
+            self._sample(now, revision)
             return None
         self.wait = self.every
         self.due = NEVER
         return oldest
 
     def done(self, now: float, revision: int, good: bool) -> None:
-        """See Compactor."""
+        """Reports whether the compaction succeeded (or had already happened) or was refused."""
         if good:
             self.last_good = now
-            self.last_revision = self.notes[0]
-        self._note(now, revision)
+            self.last_revision = self.samples[0]
+        self._sample(now, revision)
 
-    def _note(self, now: float, revision: int) -> None:
-        self.notes.append(revision)
-        if len(self.notes) > self.notes_max:
-            del self.notes[0]
+    def _sample(self, now: float, revision: int) -> None:
+        self.samples.append(revision)
         self.due = now + self.pause
 
 
@@ -92,28 +73,31 @@ class ByRevision:
         assert kept > 0
         self.kept = kept
         self.last_revision = 0
-        self.asked = 0
+        self.requested = 0
         self.due = now + REVISION_SECONDS
 
     def wake(self, now: float, revision: int, leading: bool) -> int | None:
-        """See Compactor."""
+        """See Periodic.wake."""
         wanted = revision - self.kept
         if not leading or wanted <= 0 or wanted == self.last_revision:
             self.due = now + REVISION_SECONDS
             return None
-        self.asked = wanted
+        self.requested = wanted
         self.due = NEVER
         return wanted
 
     def done(self, now: float, revision: int, good: bool) -> None:
-        """See Compactor."""
+        """See Periodic.done."""
         if good:
-            self.last_revision = self.asked
+            self.last_revision = self.requested
         self.due = now + REVISION_SECONDS
 
 
+Compactor = Periodic | ByRevision
+
+
 def compactor(mode: str, kept: float, now: float, revision: int) -> Compactor | None:
-    """The Compactor of Config.compaction(); None: nothing is compacted by itself."""
+    """Returns the compactor for Config.compaction(), or None if automatic compaction is off."""
     if not kept:
         return None
     return Periodic(kept, now, revision) if mode == "periodic" else ByRevision(int(kept), now)

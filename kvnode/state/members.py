@@ -1,16 +1,15 @@
-"""The members of a cluster, as the log makes them: a table that each change of configuration moves.
+"""The table of a cluster's members, which each committed configuration change updates.
 
-Role: what the configuration of `raft/` does not know: names, URLs, who becomes a voter by itself,
-who was removed for good. The applier keeps the encoded table in the map and applies each committed
-change to it; consensus and gateways read it.
-Callers: server/applier/applier, server/consensus/membership, server/gateway/member.
+It holds what Raft's configuration does not: names, URLs, which learners are promoted automatically,
+and the ids of removed members. The applier stores the table in the map and applies each change.
+Consensus and the gateways read it.
 
 Invariants:
   1. The same changes in the same order give the same bytes (net/members).
-  2. An id that was removed never comes back.
-  3. A change that this table can't follow (it names a member that is not here) leaves it as it is:
-     `raft/` refused it, too.
-  4. `format` never sinks, and rises once every member has said that it reads a newer one.
+  2. A removed id is never used again.
+  3. Promoting or updating an unknown member changes nothing. Raft refuses such a change too.
+  4. `format` never decreases. It increases once every member has reported that it reads a newer
+     format.
 """
 
 from __future__ import annotations
@@ -31,8 +30,8 @@ from kvnode.raft.configuration import ChangeType, ConfigurationChange, Transitio
 
 
 class MemberTable(NamedTuple):
-    """All members by id, the ids that were members once, the format that members write, the
-    version of a downgrade, and when the last backup was taken, in seconds since 1970."""
+    """The members by id, the removed ids, the format that members write, the target version of a
+    downgrade, and the time of the last backup in seconds since 1970."""
 
     members: Mapping[int, Member] = {}
     removed: frozenset[int] = frozenset()
@@ -42,7 +41,7 @@ class MemberTable(NamedTuple):
 
     @classmethod
     def of(cls, members: Iterable[Member]) -> MemberTable:
-        """A table without a history."""
+        """Returns a new table with these members."""
         return cls({member.id: member for member in sorted(members)})
 
     @classmethod
@@ -54,12 +53,12 @@ class MemberTable(NamedTuple):
         )
 
     def encode(self) -> bytes:
-        """The table as it is stored."""
+        """Returns the table in its stored form."""
         return encode_members(
             self.members.values(), self.removed, self.format, self.downgrade or None, self.backup)
 
     def apply(self, change: ConfigurationChange) -> MemberTable:
-        """The table behind a committed change; its context holds the members that it names."""
+        """Returns the table after a committed change, whose context describes its members."""
         rows = decode_members(change.context)
         given = {row.id: row._replace(backup=0) for row in rows}
         members, removed = dict(self.members), set(self.removed)
@@ -91,7 +90,7 @@ class MemberTable(NamedTuple):
         )
 
     def holder_of(self, peer_urls: Iterable[str], but: int = 0) -> Member | None:
-        """A member that has one of these peer URLs."""
+        """Returns a member other than `but` that has one of these peer URLs."""
         wanted = set(peer_urls)
         for member in self.members.values():
             if member.id != but and wanted & set(member.peer_urls):
@@ -99,5 +98,5 @@ class MemberTable(NamedTuple):
         return None
 
     def voters(self) -> list[Member]:
-        """Members that vote."""
+        """Returns the members that are not learners."""
         return [member for member in self.members.values() if not member.learner]

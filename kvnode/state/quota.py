@@ -1,11 +1,10 @@
-"""When the state machine's store is full, and when there is room again.
+"""Decides when to raise and when to clear the NOSPACE alarm.
 
-Role: the decision behind the NOSPACE alarm, which enters the state through the log. Pure: the
-process that watches the live bytes asks, and proposes what comes back.
-Caller: server/consensus/alarms.
+server/consensus/alarms watches the store's live bytes, calls this pure function, and proposes the
+change, so that the alarm enters the state through the log.
 
-The gap between raising and clearing keeps a store at its limit from flapping: it is cleared only
-when deletes and compaction brought the live bytes below QUOTA_CLEAR_PART of the quota.
+The alarm is cleared only once deletes and compaction have brought the live bytes below
+QUOTA_CLEAR_PART of the quota. This keeps it from flapping when the store is near its limit.
 """
 
 from __future__ import annotations
@@ -17,9 +16,9 @@ ALARM_CORRUPT = 2
 
 
 def wanted_alarm(used_bytes: int, quota_bytes: int, raised: bool) -> bool | None:
-    """Whether NOSPACE is to be raised (True) or cleared (False); None: leave it as it is.
+    """Returns True to raise NOSPACE, False to clear it, or None to leave it unchanged.
 
-    `raised`: whether this member's alarm is in the state. A quota of 0 means none.
+    `raised` is whether this member's alarm is active. A quota of 0 means no limit.
     """
     if quota_bytes <= 0:
         return False if raised else None

@@ -44,15 +44,15 @@ def test_an_hour():
 
 def test_above_an_hour_every_hour():
     made = periodic(24 * HOUR)
-    assert (made.pause, made.notes_max) == (360, 241)
+    assert (made.pause, made.samples.maxlen) == (360, 241)
     assert run(made, 26 * HOUR + 1) == [
         (24 * 60, 1), (25 * 60, 54 * 60 + 1), (26 * 60, 114 * 60 + 1),
     ]  # fmt: skip
 
 
-def test_ten_notes_a_period():
-    assert (periodic(5).pause, periodic(5).notes_max) == (0.5, 11)
-    assert periodic(0.3).notes_max == 11
+def test_ten_samples_a_period():
+    assert (periodic(5).pause, periodic(5).samples.maxlen) == (0.5, 11)
+    assert periodic(0.3).samples.maxlen == 11
 
 
 def test_a_store_at_rest_is_compacted_once():
@@ -64,7 +64,7 @@ def test_a_refusal_is_tried_again_a_tenth_later():
     assert asked == [(10, 1), (11, 1), (12, 61), (13, 121)]
 
 
-def test_who_does_not_lead_notes_and_does_not_compact():
+def test_a_follower_samples_and_does_not_compact():
     asked = run(
         periodic(10 * MINUTE), 45 * MINUTE, leads=lambda now: not 5 * MINUTE < now < 33 * MINUTE
     )
