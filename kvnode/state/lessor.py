@@ -1,29 +1,27 @@
-"""The clock side of leases: when they end, what is written down of the time they have left.
+"""The lessor decides when leases expire and when their remaining time is checkpointed.
 
-Role: kept by the leader's consensus process beside Raft. No clock of its own: every call brings
-the monotonic time in microseconds. What ends a lease is a revoke in the log; this only says when
-one is to be proposed. The table itself is `_core/lease/leaseclock`.
-Caller: server/consensus/leasing. Inputs: stored leases and rows of events in apply order
-(`_core/lease/leases`), keep-alives, signs of life. Outputs: answers as arrays, batches to propose.
+It runs in the leader's consensus process, called by server/consensus/leasing. Only a revoke in the
+log ends a lease, so the lessor just returns batches to propose. Its inputs are stored leases, lease
+events in apply order (`_core/lease/leases`), keep-alives and gateway heartbeats. Callers pass in
+the monotonic time in microseconds. The table of leases is `_core/lease/leaseclock`.
 
-Lease time is monotonic time less the pauses. A pause is time in which keep-alives could not have
-been heard: this process stood still (SIGSTOP, a frozen machine), or a gateway that carries
-keep-alives gave no sign of life. After a pause the clock stands still for as long again, at most
-GRACE_US, so that what waited in sockets is heard before anything ends. A gateway that is silent for
-SILENT_US_MAX counts no more: its clients are elsewhere, or gone.
+Lease time is monotonic time minus pauses. A pause is a period in which keep-alives could not have
+arrived: this process was stalled (SIGSTOP, a frozen machine), or a gateway that carries keep-alives
+sent no heartbeat. A grace period of the same length follows, at most GRACE_US, so that keep-alives
+waiting in sockets are read before anything expires. A gateway that is silent for SILENT_US_MAX is
+ignored, because its clients have moved or gone.
 
 Invariants:
-  1. A lease's revoke is proposed only when its TTL of lease time has passed since its grant was
-     applied, its last keep-alive was heard, or it was loaded; so never early by monotonic time.
-  2. Nothing is answered and nothing expires before the table is whole (`loaded`), and not in
-     another term than the one it was loaded for.
-  3. At most `revokes_per_second` revokes are proposed, in batches; none twice in a term unless the
-     first was not taken.
-  4. A remaining time in the log is never less than what a later answer promised: keep-alives of
-     a lease with one are answered after a checkpoint of 0 was applied.
+  1. A revoke is proposed only when the lease's TTL has passed in lease time since its grant, its
+     last keep-alive, or its loading. So it is never early in monotonic time.
+  2. Requests are answered and leases expire only after the table is `loaded`, and only in the term
+     for which it was loaded.
+  3. At most `revokes_per_second` revokes are proposed, in batches. A revoke is repeated within a
+     term only if its proposal was refused.
+  4. The log never holds a shorter remaining time than a later response promised. If a lease has
+     one, its keep-alives are answered only after a checkpoint of 0 was applied.
 
-Absent on purpose: quorum rounds and links (server/consensus/leasing), the minimum TTL (the
-gateway's).
+The caller confirms leadership and sends the responses. The gateway enforces the minimum TTL.
 """
 
 from __future__ import annotations
@@ -37,17 +35,17 @@ from kvnode._core.lease.leaseclock import LeaseClock
 from kvnode._core.storage.storetxn import ReadTxn
 from kvnode.base.codes import Kind
 
-CHECKPOINT_SECONDS = 300       # etcd's interval: longer leases are written down that often
+CHECKPOINT_SECONDS = 300       # etcd's interval: longer leases are checkpointed this often
 REVOKES_PER_SECOND = 1000      # etcd's rate
 CHECKPOINTS_MAX = 1000         # in one proposal, as etcd
-STALL_US = 500_000             # a tick that comes so late, or a gateway so silent, is a pause
-SILENT_US = 1_000_000
+STALL_US = 500_000             # a longer gap between ticks is a pause
+SILENT_US = 1_000_000          # so is a longer gap between a gateway's heartbeats
 SILENT_US_MAX = 60_000_000
 GRACE_US = 1_000_000
 
 
 class Work(NamedTuple):
-    """A batch to propose; `ids` are told to `not_proposed` if it is not taken."""
+    """A batch to propose. Pass it to `not_proposed` if the proposal is refused."""
 
     batch: bytes
     ids: list[int]
@@ -55,7 +53,7 @@ class Work(NamedTuple):
 
 
 class Lessor:
-    """Leases of one term of leadership."""
+    """Tracks the leases during one term of leadership."""
 
     def __init__(
         self,
@@ -64,80 +62,81 @@ class Lessor:
     ) -> None:
         self.clock = LeaseClock(checkpoint_seconds)
         self.rate = revokes_per_second
-        self.index = 0                # rows of events up to here are in the table
+        self.index = 0                # the table includes the events up to this log index
         self.loaded = False
         self.granted = self.revoked = self.expired = 0
         self._paused = 0              # microseconds
         self._ticked: int | None = None
-        self._stands_until = 0
-        self._stall_began: int | None = None
+        self._grace_until = 0
+        self._stalled_since: int | None = None
         self._budget = 0.0
         self._rows: list[bytes] = []
 
     # --- time
 
     def time(self, now: int) -> int:
-        """Lease time."""
+        """Converts monotonic time to lease time."""
         return now - self._paused
 
-    def tick(self, now: int, signs_of_life: Iterable[int] = ()) -> None:
-        """Once a tick, before anything expires; signs_of_life: each carrying gateway's last one."""
+    def tick(self, now: int, heartbeats: Iterable[int] = ()) -> None:
+        """Detects pauses. Call it before `work`, with the last heartbeat of each gateway that
+        carries keep-alives."""
         before = now if self._ticked is None else self._ticked
         self._ticked = now
         passed = now - before
         if passed > STALL_US:
             self._pause(now, passed, passed)
             return
-        silent = max((now - at for at in signs_of_life if now - at < SILENT_US_MAX), default=0)
+        silent = max((now - at for at in heartbeats if now - at < SILENT_US_MAX), default=0)
         if silent > SILENT_US:
-            if self._stall_began is None:
-                # The silence counts from its beginning: no keep-alive was heard since then.
-                self._stall_began = now - silent
+            if self._stalled_since is None:
+                # The pause started with the silence, because no keep-alive has arrived since.
+                self._stalled_since = now - silent
                 passed = silent
-            self._pause(now, passed, now - self._stall_began)
+            self._pause(now, passed, now - self._stalled_since)
             return
-        self._stall_began = None
-        if before < self._stands_until:
-            self._paused += min(now, self._stands_until) - before
+        self._stalled_since = None
+        if before < self._grace_until:
+            self._paused += min(now, self._grace_until) - before
             return
         self._budget = min(self._budget + passed * self.rate / 1e6, self.rate / 2)
 
     def _pause(self, now: int, passed: int, length: int) -> None:
         self._paused += passed
-        self._stands_until = max(self._stands_until, now + min(length, GRACE_US))
+        self._grace_until = max(self._grace_until, now + min(length, GRACE_US))
 
     # --- the table
 
     def reset(self) -> None:
-        """Not the leader, or not yet: forgets everything."""
+        """Forgets all leases when leadership changes."""
         self.clock.clear()
         self.loaded = False
         self.index = 0
         self._rows.clear()
 
     def load(self, txn: ReadTxn, start: bytes, count_max: int, now: int) -> bytes | None:
-        """A slice of the stored leases; where to go on, or None: all are there."""
+        """Loads a slice of the stored leases. Returns the key to continue at, or None if done."""
         return self.clock.load(txn, start, count_max, self.time(now))
 
     def load_done(self, index: int, now: int) -> None:
-        """The table is that of applied index `index`; rows that came meanwhile are added."""
+        """Marks the table as loaded at applied index `index`, and applies the queued events."""
         self.index = index
         self.loaded = True
         rows, self._rows = self._rows, []
         for part in rows:
-            self.told(part, 0, now)
+            self.on_events(part, 0, now)
 
     def loading(self, rows: bytes, at: int) -> None:
-        """Rows that came while the table is being read."""
+        """Queues events that arrive while the table is being loaded."""
         self._rows.append(rows[at:])
 
-    def told(self, rows: bytes, at: int, now: int) -> None:
-        """Rows of events from offset `at`, in apply order."""
-        granted, revoked = self.clock.told(rows, at, self.index, self.time(now))
+    def on_events(self, rows: bytes, at: int, now: int) -> None:
+        """Applies the lease events in rows[at:]."""
+        granted, revoked = self.clock.on_events(rows, at, self.index, self.time(now))
         self.granted += granted
         self.revoked += revoked
 
-    # --- answers
+    # --- requests
 
     def renew(self, ids: bytes, at: int, now: int, count: bool = True) -> tuple[bytes, bool]:
         """See LeaseClock.renew."""
@@ -148,16 +147,16 @@ class Lessor:
         return self.clock.times(ids, at, self.time(now))
 
     def clearing(self, ids: bytes, at: int) -> Work | None:
-        """A checkpoint that lifts persisted times before keep-alives are answered."""
+        """Returns the checkpoint to propose before these keep-alives are answered, if any."""
         found = self.clock.clears(ids, at)
         return self._points([(lease, 0) for lease in found]) if found else None
 
-    # --- what is due
+    # --- proposals
 
     def work(self, now: int) -> list[Work]:
-        """Batches to propose now."""
+        """Returns the revokes and checkpoints that are due."""
         out: list[Work] = []
-        if not self.loaded or now < self._stands_until or self._stall_began is not None:
+        if not self.loaded or now < self._grace_until or self._stalled_since is not None:
             return out
         time = self.time(now)
         ended = self.clock.due(time, int(self._budget))
@@ -171,8 +170,8 @@ class Lessor:
             out.append(self._points(points))
         return out
 
-    def last_words(self, now: int) -> list[Work]:
-        """Checkpoints of all leases that lost time, for an orderly end."""
+    def final_checkpoints(self, now: int) -> list[Work]:
+        """Returns checkpoints for all leases that have used some time. Called at shutdown."""
         points = self.clock.all_checkpoints(self.time(now)) if self.loaded else []
         step = 100 * CHECKPOINTS_MAX
         return [self._points(points[i : i + step]) for i in range(0, len(points), step)]
@@ -183,7 +182,7 @@ class Lessor:
         return Work(batch, [lease for lease, _ in points], False)
 
     def not_proposed(self, work: Work) -> None:
-        """It was not taken: what it was for is due again."""
+        """Makes the work due again after its proposal was refused."""
         self.clock.not_proposed(work.ids)
         if work.expires:
             self.expired -= len(work.ids)

@@ -94,7 +94,10 @@ class History:
 def meta(v: Version) -> bytes:
     """The 40 bytes in TREE_KEYS."""
     flags = 1 if v.value is None else 0
-    return struct.pack("<QQQQIBBH", v.main, v.create, v.version, v.lease, v.sub, flags, v.depth, 0)
+    mark = 0 if v.value is None or len(v.value) >= 65535 else len(v.value) + 1
+    return struct.pack(
+        "<QQQQIBBH", v.main, v.create, v.version, v.lease, v.sub, flags, v.depth, mark
+    )
 
 
 def tree_keys(history: History) -> dict[bytes, bytes]:

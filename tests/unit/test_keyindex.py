@@ -172,16 +172,6 @@ def test_chain_goes_on_across_a_tombstone_until_it_is_freed() -> None:
         w.close()
 
 
-def test_floor_makes_a_compacted_tombstone_no_entry() -> None:
-    w = Writer(MemStore())
-    w.write((b"k", b"1"))
-    w.write((b"k", None))
-    w.write((b"x", b"1"))
-    keyindex.write(w.txn, 5, 0, b"k", b"2", floor=4)
-    assert keyindex.read(w.txn, 5)[1:3] == (1, 0)
-    w.close()
-
-
 def test_tombstone_exactly_at_the_compact_revision_stays() -> None:
     w = Writer(MemStore())
     w.write((b"k", b"1"))

@@ -164,7 +164,7 @@ def test_damage_is_found(how: str) -> None:
     ]
     assert len(found) == 1
     wanted = {
-        "crc": "damaged", "lease gone": "not there", "entry gone": "missing among",
+        "crc": "damaged", "lease gone": "does not exist", "entry gone": "missing among",
         "stray entry": "not its key's latest", "key": "not (lease, revision)",
     }
     assert wanted[how] in found[0]

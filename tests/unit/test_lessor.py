@@ -46,7 +46,7 @@ class World:
 
     def grant(self, lease: int, ttl: int) -> None:
         self.index += 1
-        self.lessor.told(rows((self.index, lease, ttl, 0, GRANTED)), 0, self.now)
+        self.lessor.on_events(rows((self.index, lease, ttl, 0, GRANTED)), 0, self.now)
         self.ttls[lease] = ttl
         self.promised[lease] = self.now + ttl * SECOND
         self.ended.pop(lease, None)
@@ -73,11 +73,11 @@ class World:
                     assert self.promised[lease] <= self.now, "expired early"
                     event = (self.index, lease, self.ttls[lease], 0, REVOKED)
                     self.ended[lease] = self.now
-                    self.lessor.told(rows(event), 0, self.now)
+                    self.lessor.on_events(rows(event), 0, self.now)
                 else:
                     for lease, left in parse_lease(kind, body):
                         event = (self.index, lease, self.ttls[lease], left, CHECKPOINTED)
-                        self.lessor.told(rows(event), 0, self.now)
+                        self.lessor.on_events(rows(event), 0, self.now)
         self.lessor.clock.check()
         return gone
 
@@ -225,7 +225,7 @@ def test_long_leases_are_written_down_and_keep_alives_lift_it() -> None:
     assert parse_lease(Kind.LEASE_CHECKPOINT, requests(work.batch)[0][1]) == [(7, 0)]
     assert world.lessor.clearing(ids(7), 0) is None, "it is on its way"
     world.index += 1
-    world.lessor.told(rows((world.index, 7, 3600, 0, CHECKPOINTED)), 0, world.now)
+    world.lessor.on_events(rows((world.index, 7, 3600, 0, CHECKPOINTED)), 0, world.now)
     assert world.lessor.renew(ids(7), 0, world.now)[1] is False
 
 
@@ -239,14 +239,14 @@ def test_a_checkpoint_on_its_way_is_lifted_too() -> None:
     assert world.lessor.renew(ids(7), 0, world.now)[1] is True
 
 
-def test_last_words_hold_what_every_lease_lost() -> None:
+def test_final_checkpoints_hold_what_every_lease_lost() -> None:
     world = World()
     world.grant(7, 60)
     world.grant(8, 60)
     for _ in range(55):
         world.tick()
     world.keep(8)
-    (work,) = world.lessor.last_words(world.now)
+    (work,) = world.lessor.final_checkpoints(world.now)
     assert parse_lease(Kind.LEASE_CHECKPOINT, requests(work.batch)[0][1]) == [(7, 55)]
 
 
@@ -293,11 +293,11 @@ def test_many_ids_with_equal_low_bits_come_and_go() -> None:
         if lease == 0:
             continue
         if rng.random() < 0.6:
-            clock.told(rows((i + 1, lease, 50, 0, GRANTED)), 0, 0, i)
+            clock.on_events(rows((i + 1, lease, 50, 0, GRANTED)), 0, 0, i)
             live[lease] = 50
         elif live:
             gone = rng.choice(list(live))
-            clock.told(rows((i + 1, gone, 50, 0, REVOKED)), 0, 0, i)
+            clock.on_events(rows((i + 1, gone, 50, 0, REVOKED)), 0, 0, i)
             del live[gone]
     assert clock.count == len(live)
     assert sorted(struct.unpack(f"<{len(live)}q", clock.ids())) == sorted(live)

@@ -216,7 +216,7 @@ def test_windows_survive_restarts() -> None:
     rng.shuffle(sent)
     client.pair.apply([[client.group([Put(b"k")], sequence)] for sequence in sent])
     assert client.pair.machine.revision == revision
-    assert client.pair.machine.counters["repeated"] == len(sent)
+    assert client.pair.machine.repeated_groups == len(sent)
 
 
 def retries(window: bool, seed: int) -> tuple[Pair, dict[bytes, int]]:

@@ -221,32 +221,26 @@ def test_header_and_heads() -> None:
     w.close()
 
 
-def test_serve_hands_on_what_is_longer_than_a_slice() -> None:
+def test_a_long_range_takes_several_slices() -> None:
     store = MemStore()
     w = Writer(store)
     for i in range(500):
         w.write((b"k%03d" % i, b"v"))
     w.commit()
-    reader = ranges.RangeReader(store, slice_work=200, slice_bytes=1 << 18)
+    reader = ranges.RangeReader(store)
     reader.refresh()
-    for r, code in (
-        (Request(b"k000", b"k010"), Code.OK),
-        (Request(b"k000", b"k010", sort_target=oracle.VERSION), Code.OK),
-        (Request(b"k", b"l"), reader.LONG),
-        (Request(b"k", b"l", count_only=True), reader.LONG),
+    for r, is_long in (
+        (Request(b"k000", b"k010"), False),
+        (Request(b"k000", b"k010", sort_target=oracle.VERSION), False),
+        (Request(b"k", b"l"), True),
+        (Request(b"k", b"l", count_only=True), True),
     ):
-        got = reader.serve(Kind.RANGE, body_of(r))
-        assert got[0] == code
-        if code == reader.LONG:
-            assert got[1] == b""
-            long = ranges.LongRange(reader, body_of(r))
-            turns = 1
-            while not long.step(200, 1 << 18):
-                turns += 1
-            assert turns > 2
-            assert answer_of(0, long.take()) == oracle.execute(w.history, r)
-        else:
-            assert answer_of(*got) == oracle.execute(w.history, r)
+        long = ranges.LongRange(reader, body_of(r))
+        turns = 1
+        while not long.step(200, 1 << 18):
+            turns += 1
+        assert (turns > 2) == is_long
+        assert answer_of(0, long.take()) == oracle.execute(w.history, r)
     reader.close()
     w.close()
 

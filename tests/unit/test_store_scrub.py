@@ -129,8 +129,8 @@ DAMAGE = {
     "no record": "missing", "no key": "not in the key tree", "old key": "newer than",
     "version": "disagree in create", "lease": "disagree in create", "depth": "disagree in depth",
     "deleted": "whether the key is deleted", "moved": "another revision",
-    "history": "missing in the history", "stray history": "names a record", "odd key": "revision",
-    "bucket": "damaged",
+    "history": "missing in the history", "stray history": "points to a record",
+    "odd key": "revision", "bucket": "damaged",
 }
 
 

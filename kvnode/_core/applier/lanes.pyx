@@ -279,11 +279,11 @@ cdef class ApplyLane:
         compacted = machine.loop.x.w.compacted
         entry = self.kept.p + before
         with nogil:
-            rc = machine.lone_open(entry, rest, self.joined > 0)
+            rc = machine.fast_apply(entry, rest, self.joined > 0)
         if ahead and rc == REC_OK:
             if not self.bordered(index, term, size):
                 with nogil:
-                    machine.lone_abort()
+                    machine.fast_abort()
                 self.kept.n = before
                 self.undo("its border is late or lost")
                 return 0
@@ -316,7 +316,7 @@ cdef class ApplyLane:
             if not self.close():
                 return 0
         else:
-            machine.lone_rest()
+            machine.fast_pause()
         if compacted != machine.loop.x.w.compacted or len(self.gateways) != 1:
             self.enough = True
         self.passes += 1
@@ -340,7 +340,7 @@ cdef class ApplyLane:
         if not self.joined:
             return True
         with nogil:
-            rc = machine.lone_close()
+            rc = machine.fast_commit()
         if rc != REC_OK:
             self.refused()
             return False
@@ -400,7 +400,7 @@ cdef class ApplyLane:
             self.endpoint.give_back(self.source, size + HEAD_BYTES + PAIR_BYTES)
             return False
         # What it waited for the disk is not time of applying.
-        self.machine.began += meter_now_ns() - opened
+        self.machine.loop.started_ns += meter_now_ns() - opened
         return True
 
     cdef int answer(self) except -1:

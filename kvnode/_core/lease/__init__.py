@@ -1,1 +1,1 @@
-"""Leases: what is stored of them, and when they end."""
+"""Leases: their stored state and their expiry."""

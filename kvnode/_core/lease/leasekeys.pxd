@@ -1,8 +1,8 @@
-"""Which keys are attached to which lease. Inline functions only.
+"""Records which keys are attached to which lease. Inline functions only.
 
-TREE_LEASE_KEYS: key lease id u64 BE, main u64 BE, sub u32 BE; no value. The revision is that of
-the attached key's latest record, which holds the key: so keys of any length fit, and a listing
-reads one record a key. Every put of an attached key moves its entry, every delete removes it.
+TREE_LEASE_KEYS has the key lease id u64 BE, main u64 BE, sub u32 BE, and no value. The revision
+points to the attached key's latest record. So keys of any length fit, and listing them reads one
+record per key. A put of an attached key moves its entry, and a delete removes it.
 Example: lease 7, revision (5, 0): `0000000000000007 0000000000000005 00000000`.
 """
 
@@ -16,34 +16,27 @@ cdef enum:
     LEASE_KEY_BYTES = 20
 
 
-cdef inline kv_slice lease_entry(uint8_t *room, uint64_t lease, uint64_t main,
+cdef inline kv_slice lease_entry(uint8_t *space, uint64_t lease, uint64_t main,
                                  uint32_t sub) noexcept nogil:
-    """The TREE_LEASE_KEYS key of a record, written into room (LEASE_KEY_BYTES)."""
-    cdef kv_slice s
-    kv_store_be64(room, lease)
-    kv_store_be64(room + 8, main)
-    kv_store_be32(room + 16, sub)
-    s.p = room
-    s.n = LEASE_KEY_BYTES
-    return s
+    """Builds a record's TREE_LEASE_KEYS key in `space` (LEASE_KEY_BYTES)."""
+    kv_store_be64(space, lease)
+    kv_store_be64(space + 8, main)
+    kv_store_be32(space + 16, sub)
+    return kv_slice(space, LEASE_KEY_BYTES)
 
 
 cdef inline int lease_attach(const kv_store *ops, void *txn, uint64_t lease, uint64_t main,
                              uint32_t sub) noexcept nogil:
-    """The key whose latest record is (main, sub) is attached to the lease."""
-    cdef uint8_t room[LEASE_KEY_BYTES]
-    cdef kv_slice none
-    none.p = room
-    none.n = 0
-    if ops.put(txn, TREE_LEASE_KEYS, lease_entry(room, lease, main, sub), none) == ST_FAILED:
-        return REC_FAILED
-    return REC_OK
+    """Attaches the key whose latest record is (main, sub) to the lease."""
+    cdef uint8_t space[LEASE_KEY_BYTES]
+    cdef kv_slice entry = lease_entry(space, lease, main, sub)
+    return ops.put(txn, TREE_LEASE_KEYS, entry, kv_slice(entry.p, 0))
 
 
 cdef inline int lease_detach(const kv_store *ops, void *txn, uint64_t lease, uint64_t main,
                              uint32_t sub) noexcept nogil:
-    """The same entry goes: the key has a newer record, or is deleted."""
-    cdef uint8_t room[LEASE_KEY_BYTES]
-    if ops.delete(txn, TREE_LEASE_KEYS, lease_entry(room, lease, main, sub)) == ST_FAILED:
+    """Removes the entry, if it exists, when the key gets a newer record."""
+    cdef uint8_t space[LEASE_KEY_BYTES]
+    if ops.delete(txn, TREE_LEASE_KEYS, lease_entry(space, lease, main, sub)) == ST_FAILED:
         return REC_FAILED
     return REC_OK

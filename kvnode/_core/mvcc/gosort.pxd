@@ -1,6 +1,6 @@
-"""The order that Go's sort.Sort leaves equal elements in. Contents of gosort.pyx."""
+"""Declarations of gosort.pyx."""
 
-# Both see positions of the array under sort, and `ctx` as given.
+# Both receive the caller's `ctx` and two positions in the array being sorted.
 ctypedef bint (*less_fn)(void *ctx, size_t i, size_t j) noexcept nogil
 ctypedef void (*swap_fn)(void *ctx, size_t i, size_t j) noexcept nogil
 

@@ -1,22 +1,22 @@
-"""Sorting with exactly the result of Go's sort.Sort, equal elements included.
+"""Sorts exactly like Go's sort.Sort, including the order of equal elements.
 
-Called by ranges.pyx. etcd sorts a Range's keys with Go's sort.Sort, which is not stable but is
-deterministic: it is pattern-defeating quicksort (Peters, arXiv 2106.05123) whose every choice
-depends on n and on comparisons alone. Answers equal to etcd's, ties included, need the same
-choices. Go has kept them since 1.19; tests/data/gosort.json holds what Go 1.26 answers.
+ranges.pyx uses it because etcd sorts a Range with sort.Sort. That is pattern-defeating quicksort
+(Peters, arXiv 2106.05123). It is unstable but deterministic: every choice depends only on n and on
+comparisons. To order ties as etcd does, this module makes the same choices. They have not changed
+since Go 1.19; tests/data/gosort.json holds the results of Go 1.26.
 
-The choices, in order, for a span of n elements:
-- n <= 12: insertion sort, which is stable.
-- more than bit_length(n of the whole array) unbalanced splits: heap sort.
-- after an unbalanced split, three elements around the middle are swapped with ones drawn from
-  xorshift64 seeded with n.
-- pivot: n < 50 median of the three quartiles; else median of the medians of three neighbours at
-  each quartile. No exchange while finding it: the span looks ascending; all 12: descending, and
-  is reversed.
-- looks ascending after a balanced split that moved nothing: repair at most five adjacent pairs
-  and be done, if that sufficed.
-- pivot not greater than the element left of the span: the elements equal to it are split off.
-- else split, recurse into the smaller part, go on with the larger.
+For a span of n elements, in this order:
+- If n <= 12, use insertion sort, which is stable.
+- After bit_length(size of the whole array) unbalanced splits, use heap sort.
+- After an unbalanced split, swap three elements around the middle with ones drawn by xorshift64,
+  seeded with n.
+- The pivot is the median of the three quartiles. From n = 50, each quartile is first replaced by
+  the median of itself and its neighbours. If this takes no exchange, the span looks ascending. If
+  it takes all 12, the span looks descending and is reversed.
+- If the span looks ascending after a balanced split that moved nothing, repair up to five adjacent
+  pairs, and stop if that sorted it.
+- If the pivot is not greater than the element left of the span, split off its equals.
+- Otherwise split, recurse into the smaller part, and continue with the larger.
 """
 
 from libc.stdint cimport uint64_t
@@ -79,13 +79,9 @@ cdef void sift_down(Sorter *s, size_t base, size_t root, size_t n) noexcept nogi
 
 cdef void heap_sort(Sorter *s, size_t a, size_t b) noexcept nogil:
     cdef size_t n = b - a, i
-    i = (n - 1) // 2 + 1
-    while i > 0:
-        i -= 1
+    for i in reversed(range((n + 1) // 2)):
         sift_down(s, a, i, n)
-    i = n
-    while i > 0:
-        i -= 1
+    for i in reversed(range(n)):
         swp(s, a, a + i)
         sift_down(s, a, 0, i)
 
@@ -94,8 +90,6 @@ cdef void scatter(Sorter *s, size_t a, size_t n) noexcept nogil:
     cdef uint64_t x = n
     cdef size_t mask = (<size_t>1 << bit_length(n)) - 1
     cdef size_t middle = a + (n // 4) * 2, k, other
-    if n < 8:
-        return
     for k in range(3):
         x ^= x << 13
         x ^= x >> 7
@@ -107,15 +101,12 @@ cdef void scatter(Sorter *s, size_t a, size_t n) noexcept nogil:
 
 
 cdef size_t median(Sorter *s, size_t i, size_t j, size_t k) noexcept nogil:
-    cdef size_t t
     if lt(s, j, i):
         s.exchanges += 1
-        t = i
-        i = j
-        j = t
+        i, j = j, i
     if lt(s, k, j):
         s.exchanges += 1
-        j = k                 # the greatest is of no more interest
+        j = k                 # the greatest is no longer needed
     if lt(s, j, i):
         s.exchanges += 1
         j = i
@@ -130,13 +121,11 @@ cdef size_t choose_pivot(Sorter *s, size_t a, size_t n) noexcept nogil:
         i = median(s, i - 1, i, i + 1)
         j = median(s, j - 1, j, j + 1)
         k = median(s, k - 1, k, k + 1)
-    if n >= 8:
-        j = median(s, i, j, k)
-    return j
+    return median(s, i, j, k)
 
 
 cdef bint repair(Sorter *s, size_t a, size_t b) noexcept nogil:
-    """True when the span is sorted after at most REPAIRS_MAX adjacent pairs were put right."""
+    """Fixes up to REPAIRS_MAX adjacent pairs. Returns whether the span is then sorted."""
     cdef size_t i = a + 1, j
     cdef int _
     for _ in range(REPAIRS_MAX):
@@ -147,20 +136,18 @@ cdef bint repair(Sorter *s, size_t a, size_t b) noexcept nogil:
         if b - a < REPAIR_MIN:
             return False
         swp(s, i, i - 1)
-        if i - a >= 2:
-            # Left of the span nothing is greater than anything in it, so `a` bounds the walk.
-            sink_left(s, a, i - 1)
-        if b - i >= 2:
-            j = i + 1
-            while j < b and lt(s, j, j - 1):
-                swp(s, j, j - 1)
-                j += 1
+        # Nothing left of the span is greater than anything in it, so stopping at `a` is safe.
+        sink_left(s, a, i - 1)
+        j = i + 1
+        while j < b and lt(s, j, j - 1):
+            swp(s, j, j - 1)
+            j += 1
     return False
 
 
 cdef size_t split_equal(Sorter *s, size_t a, size_t b, size_t pivot) noexcept nogil:
-    """Elements equal to the pivot first; returns where the greater ones begin."""
-    cdef size_t i = a + 1, j = b        # j: one behind the last undecided
+    """Moves the pivot's equals to the front. Returns where the greater elements start."""
+    cdef size_t i = a + 1, j = b        # [i, j) is undecided
     swp(s, a, pivot)
     while True:
         while i < j and not lt(s, a, i):
@@ -175,7 +162,7 @@ cdef size_t split_equal(Sorter *s, size_t a, size_t b, size_t pivot) noexcept no
 
 
 cdef size_t split(Sorter *s, size_t a, size_t b, size_t pivot, bint *moved) noexcept nogil:
-    """Elements less than the pivot, the pivot (its place is returned), the others."""
+    """Moves smaller elements before the pivot. Returns the pivot's new position."""
     cdef size_t i = a + 1, j = b
     swp(s, a, pivot)
     moved[0] = False
@@ -232,49 +219,23 @@ cdef void sort_span(Sorter *s, size_t a, size_t b, size_t bad_left) noexcept nog
 
 
 cdef void go_sort(void *ctx, size_t n, less_fn less, swap_fn swap) noexcept nogil:
-    cdef Sorter s
-    if n <= 1:
-        return
-    s.ctx = ctx
-    s.less = less
-    s.swap = swap
-    s.exchanges = 0
+    cdef Sorter s = Sorter(ctx, less, swap, 0)
     sort_span(&s, 0, n, bit_length(n))
 
 
 # --- for the tests ------------------------------------------------------------------------------
 
-ctypedef struct Numbered:
-    long long *values
-    size_t *order
-    bint descending
+cdef bint pair_less(void *ctx, size_t i, size_t j) noexcept with gil:
+    return (<list>ctx)[i][0] < (<list>ctx)[j][0]
 
 
-cdef bint numbered_less(void *ctx, size_t i, size_t j) noexcept nogil:
-    cdef Numbered *a = <Numbered *>ctx
-    if a.descending:
-        return a.values[a.order[j]] < a.values[a.order[i]]
-    return a.values[a.order[i]] < a.values[a.order[j]]
-
-
-cdef void numbered_swap(void *ctx, size_t i, size_t j) noexcept nogil:
-    cdef Numbered *a = <Numbered *>ctx
-    cdef size_t t = a.order[i]
-    a.order[i] = a.order[j]
-    a.order[j] = t
+cdef void pair_swap(void *ctx, size_t i, size_t j) noexcept with gil:
+    pairs = <list>ctx
+    pairs[i], pairs[j] = pairs[j], pairs[i]
 
 
 def order(list values not None, bint descending=False):
-    """The positions of `values` (int64) in the order that sort.Sort would leave them in."""
-    import array
-    cdef Py_ssize_t n = len(values)
-    cdef long long[::1] v = array.array("q", values)
-    cdef unsigned long long[::1] o = array.array("Q", range(n))
-    cdef Numbered a
-    if n == 0:
-        return []
-    a.values = &v[0]
-    a.order = <size_t *>&o[0]
-    a.descending = descending
-    go_sort(&a, n, numbered_less, numbered_swap)
-    return list(o)
+    """Returns the positions of `values` in the order that sort.Sort would leave them in."""
+    pairs = [(-value if descending else value, i) for i, value in enumerate(values)]
+    go_sort(<void *>pairs, len(pairs), pair_less, pair_swap)
+    return [i for _, i in pairs]

@@ -1,93 +1,90 @@
-"""HashKV: etcd's CRC over the visible history, a slice at a time.
+"""HashKV: etcd's CRC of the visible history, computed one slice at a time.
 
-Called by the gateway for Maintenance.HashKV and Hash, on snapshots of its reader. For the same
-history the CRC equals etcd 3.7's, so that members, versions and a restored backup can be compared.
+The gateway calls it for Maintenance.HashKV and Hash. The same history gives the same CRC as in
+etcd 3.7, so members, versions and restored backups can be compared.
 
-The CRC-32C runs over "key", then over each record that counts, in the order of revisions:
+The CRC-32C covers the string "key", then each included record in revision order:
 
     u64 BE main, '_', u64 BE sub, and 't' if it is a tombstone
-    the KeyValue message; of a tombstone its field `key` alone
+    the KeyValue message; for a tombstone only its field `key`
 
-For HashKV at R with compact revision C (-1: never compacted) a record at (main, sub) counts if
+At revision R with compact revision C (-1 if never compacted), a record is included as follows:
 
     main > R                no
     C < main <= R           yes
     main <= C, tombstone    no
-    main <= C, put          if it is what its key has at R; but when no key lives at R at all,
-                            if it is what its key has at C (etcd: an empty set keeps everything
-                            that its compaction left)
+    main <= C, put          if it is its key's version at R. If no key at all is live at R: if it
+                            is its key's version at C (etcd then hashes all that compaction kept)
 
-Whether any key lives at R is known only when a living one was found, so until then both sums run.
+Both variants are computed until a key is found that is live at R.
 
-Worked example: a store with "a" = "1" at revision 2, R = 2, C = -1: the CRC-32C of
+Example: for a store with "a" = "1" at revision 2, R = 2 and C = -1, the CRC covers
 
     6b6579 0000000000000002 5f 0000000000000000 0a0161 1002 1802 2001 2a0131
 
-With `whole` the other trees that follow from the log come after it (Hash): name of the tree as
-one byte, then each key and value. What only this member has (applied index, how far freeing got)
-and the indexes over the records stay out.
+Hash (`whole`) continues over the other replicated trees: the tree's number as one byte, then each
+key and value. It leaves out the indexes and local state (applied index, progress of freeing).
 
 Invariants:
-1. A record is summed once or not at all, whatever compaction and freeing do between slices: what
-   counts is decided by R and C as they were at the start.
-2. When freeing has passed C before the last slice, the result is CODE_COMPACTED, never a sum.
+1. R and C are fixed at the start, so compaction and freeing between slices do not change the CRC.
+2. If freeing passes C before the last slice, the result is CODE_COMPACTED.
 3. A slice ends after about work_max units of 100 ns.
-4. `lowest` is the lowest revision that freeing must not pass while this runs.
+4. The caller keeps freeing from passing `lowest` while the hash is computed.
 
-Absent on purpose: the sums that etcd keeps in memory of each compaction; after a restart etcd
-answers as this does.
+etcd also caches the hash of each compaction in memory. This module responds like a restarted etcd.
 """
 
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
+from libc.string cimport memcmp
 
 from kvnode._core.bytes.buf cimport (
-    kv_buf, kv_buf_free, kv_buf_init, kv_load_u64, kv_slice, kv_store_be64, kv_varint_write,
+    kv_buf, kv_buf_clear, kv_buf_free, kv_put_bytes, kv_slice, kv_slice_cmp, kv_store_be64,
 )
 from kvnode._core.bytes.crc cimport kv_crc32c, kv_crc_init
+from kvnode._core.bytes.pbfield cimport write_int_field
 from kvnode._core.mvcc.keyindex cimport Meta, index_at, index_get
-from kvnode._core.mvcc.ranges cimport RangeReader
+from kvnode._core.mvcc.ranges cimport RangeReader, read_numbers
 from kvnode._core.mvcc.records cimport (
-    REC_CORRUPT, REC_FAILED, REC_KEY_BYTES, REC_NONE, REC_OK, REC_TOMBSTONE, Record, decode_record,
-    decode_record_key, finish_record, key_of_kv, record_key,
+    REC_CORRUPT, REC_NOMEM, REC_NONE, REC_OK, REC_TOMBSTONE, Record, decode_record,
+    decode_record_key, finish_record, key_of_kv,
 )
 from kvnode._core.shared.codes cimport (
     CODE_COMPACTED, CODE_CORRUPT, CODE_FUTURE_REV, CODE_UNAVAILABLE,
 )
 from kvnode._core.storage.store cimport (
-    ST_KEY_MAX, ST_NOTFOUND, ST_OK, TREE_AUTH, TREE_LEASES, TREE_META, TREE_REVS, TREE_SESSIONS,
-    kv_store,
+    TREE_AUTH, TREE_LEASES, TREE_META, TREE_REVS, TREE_SESSIONS, Scan, kv_store, scan_close,
+    scan_next, scan_open,
 )
 
 kv_crc_init()
 
 cdef enum:
     WORK_RECORD = 2
-    WORK_LOOK = 15             # an index entry of some key, and a record or two
-    WORK_BYTES = 512           # bytes a unit: a CRC twice, and a copy of what is chunked
+    WORK_LOOKUP = 15           # a random index entry, and a record or two
+    WORK_BYTES = 512           # bytes per unit: two CRCs, and a copy if the record is chunked
     REV_BYTES = 18
 
-# The trees behind the history in Hash, in this order.
-cdef int OTHERS[4]
-OTHERS[:] = [TREE_META, TREE_LEASES, TREE_SESSIONS, TREE_AUTH]
+# The trees that Hash covers, in order. HashKV covers only the first.
+cdef int TREES[5]
+TREES[:] = [TREE_REVS, TREE_META, TREE_LEASES, TREE_SESSIONS, TREE_AUTH]
 
 
 cdef class HashKeys:
-    """One HashKV (or with `whole` one Hash) under way.
+    """One HashKV in progress, or one Hash if `whole` is set.
 
-    revision: 0 for now, negative ones sum nothing, as etcd does. `step` after each refresh of the
-    reader; when `done`, `code` is CODE_OK and `crc` holds, or it says why not.
+    Revision 0 means the current one. A negative revision covers no records, as in etcd. Call `step`
+    after each refresh of the reader until `done`. `crc` is then valid if `code` is CODE_OK.
     """
 
     cdef:
         RangeReader reader
-        bint whole, found, split
-        uint32_t alive         # counts what lives at R; the result once `found`
-        uint32_t left          # counts what lives at C; the result if nothing lives at R
-        uint64_t main
-        uint32_t sub
-        int tree               # place in OTHERS; -1: in the history
-        uint8_t name[ST_KEY_MAX]
-        size_t name_n          # last key summed in that tree
+        bint whole
+        bint found             # a key is live at R
+        bint split             # `crc` and `fallback` cover different records
+        readonly uint32_t crc  # with the versions at R
+        uint32_t fallback      # with the versions at C; the result if no key is live at R
+        int stage              # position in TREES
+        kv_buf last            # the last key processed in that tree
         kv_buf scratch
         readonly int code
         readonly bint done
@@ -96,30 +93,24 @@ cdef class HashKeys:
         readonly long long current_revision
 
     def __cinit__(self, RangeReader reader not None, long long revision=0, bint whole=False):
-        cdef kv_slice name, value
-        cdef int st
-        self.reader = reader
-        kv_buf_init(&self.scratch)
+        cdef uint64_t row[4]
         assert reader.txn != NULL, "refresh the reader first"
+        self.reader = reader
         self.whole = whole
-        self.tree = -1
-        self.alive = self.left = kv_crc32c(0, b"key", 3)
+        self.crc = self.fallback = kv_crc32c(0, b"key", 3)
         self.current_revision = <int64_t>reader.heads.revision
         self.revision = revision or self.current_revision
-        self.compact_revision = -1
-        name.p = <const uint8_t *>b"compact"
-        name.n = 7
-        st = reader.store.ops.get(reader.txn, TREE_META, name, &value)
-        if st == ST_OK:
-            self.compact_revision = <int64_t>kv_load_u64(value.p)
-        elif st != ST_NOTFOUND:
+        row[0] = <uint64_t>-1
+        if read_numbers(&reader.store.ops, reader.txn, "compact", row, 4, 4) != REC_OK:
             self.refuse(CODE_UNAVAILABLE)
+        self.compact_revision = <int64_t>row[0]
         if 0 < self.revision < self.compact_revision:
             self.refuse(CODE_COMPACTED)
         elif self.revision > self.current_revision:
             self.refuse(CODE_FUTURE_REV)
 
     def __dealloc__(self):
+        kv_buf_free(&self.last)
         kv_buf_free(&self.scratch)
 
     cdef void refuse(self, int code) noexcept nogil:
@@ -127,204 +118,123 @@ cdef class HashKeys:
         self.done = True
 
     @property
-    def crc(self):
-        return self.alive if self.found or not self.split else self.left
-
-    @property
     def lowest(self):
-        """What long reads publish: freeing above it would take what this counts."""
+        """The revision that freeing must not pass. The gateway publishes it as for a long read."""
         return max(self.compact_revision, 1)
 
     def step(self, unsigned long long work_max):
-        """One slice on the reader's present snapshot; True when done. Blocking: work_max."""
+        """Runs one slice on the reader's current snapshot. Returns True when done."""
         cdef int rc
         if self.done:
             return True
         assert self.reader.txn != NULL, "refresh the reader first"
+        if self.reader.heads.freed > self.lowest:
+            self.refuse(CODE_COMPACTED)
+            return True
         with nogil:
-            if self.reader.heads.freed > <uint64_t>max(self.compact_revision, 1):
-                self.refuse(CODE_COMPACTED)
-            else:
-                rc = self.history(work_max) if self.tree < 0 else self.others(work_max)
-                if rc == REC_CORRUPT:
-                    self.refuse(CODE_CORRUPT)
-                elif rc != REC_OK:
-                    self.refuse(CODE_UNAVAILABLE)
+            rc = self.add_slice(work_max)
+        if rc == REC_NONE:
+            self.next_tree()
+        elif rc != REC_OK:
+            self.refuse(CODE_CORRUPT if rc == REC_CORRUPT else CODE_UNAVAILABLE)
         return self.done
 
-    # --- the history ----------------------------------------------------------------------------
+    cdef void next_tree(self) noexcept:
+        cdef uint8_t label
+        if self.stage == 0 and self.split and not self.found:
+            self.crc = self.fallback
+        self.stage += 1
+        self.done = self.stage == 5 or not self.whole
+        if not self.done:
+            label = TREES[self.stage]
+            self.crc = kv_crc32c(self.crc, &label, 1)
+            kv_buf_clear(&self.last)
 
-    cdef int history(self, uint64_t work_max) noexcept nogil:
-        cdef const kv_store *ops = &self.reader.store.ops
-        cdef void *txn = self.reader.txn
-        cdef uint8_t room[REC_KEY_BYTES]
-        cdef kv_slice key, val
-        cdef uint64_t main, spent = 0
+    cdef int add_slice(self, uint64_t work_max) noexcept nogil:
+        """Continues after `last` in the current tree. Returns REC_NONE when the tree is done."""
+        cdef int tree = TREES[self.stage], rc = REC_OK
+        cdef kv_slice last = kv_slice(self.last.p, self.last.n)
+        cdef Scan scan = scan_open(&self.reader.store.ops, self.reader.txn, tree, last)
+        cdef uint64_t spent = 0
+        while rc == REC_OK and scan_next(&scan):
+            if spent == 0 and kv_slice_cmp(scan.key, last) == 0:
+                continue
+            spent += WORK_RECORD + scan.value.n // WORK_BYTES
+            if tree == TREE_REVS:
+                rc = self.add_chunk(scan.key, scan.value, &spent)
+            elif tree != TREE_META or not is_local(scan.key):
+                self.crc = kv_crc32c(self.crc, scan.key.p, scan.key.n)
+                self.crc = kv_crc32c(self.crc, scan.value.p, scan.value.n)
+            if spent >= work_max:
+                kv_buf_clear(&self.last)
+                kv_put_bytes(&self.last, scan.key.p, scan.key.n)
+                break
+        return scan_close(&scan) or (REC_NOMEM if self.last.err else rc) or scan.status
+
+    cdef int add_chunk(self, kv_slice key, kv_slice value, uint64_t *spent) noexcept nogil:
+        """Adds the record that starts with this chunk, if any. Returns REC_NONE after R."""
+        cdef uint64_t main
         cdef uint32_t sub, chunk
-        cdef void *cur
-        cdef int st, rc = REC_OK
-        if self.revision < 0:
-            self.end_history()
-            return REC_OK
-        if ops.cursor_open(txn, TREE_REVS, &cur) != ST_OK:
-            return REC_FAILED
-        st = ops.cursor_seek(cur, record_key(room, self.main, self.sub, 0), &key, &val)
-        while st == ST_OK:
-            rc = decode_record_key(key, &main, &sub, &chunk)
-            if rc != REC_OK:
-                break
-            if main > <uint64_t>self.revision:
-                st = ST_NOTFOUND
-                break
-            if chunk == 0:
-                self.main = main
-                self.sub = sub
-                if spent >= work_max:
-                    break
-                rc = self.record(ops, txn, main, sub, val, &spent)
-                if rc != REC_OK:
-                    break
-            st = ops.cursor_next(cur, &key, &val)
-        ops.cursor_close(cur)
-        if rc != REC_OK:
-            return rc
-        if st == ST_NOTFOUND:
-            self.end_history()
-        return REC_OK if st == ST_OK or st == ST_NOTFOUND else REC_FAILED
-
-    cdef void end_history(self) noexcept nogil:
-        if not self.found and self.split:
-            self.alive = self.left
-        self.found = True
-        if self.whole:
-            self.tree = 0
-            self.name_n = 0
-        else:
-            self.done = True
-
-    cdef int record(self, const kv_store *ops, void *txn, uint64_t main, uint32_t sub,
-                    kv_slice val, uint64_t *spent) noexcept nogil:
-        """Sums one record, or passes it."""
         cdef Record rec
-        cdef bint now = True, then = True
-        cdef int rc = decode_record(val, main, sub, &rec)
-        spent[0] += WORK_RECORD + val.n // WORK_BYTES
-        if rc != REC_OK:
+        cdef int rc = decode_record_key(key, &main, &sub, &chunk)
+        if rc != REC_OK or chunk:
             return rc
-        if <int64_t>main <= self.compact_revision:
+        if self.revision < 0 or main > <uint64_t>self.revision:
+            return REC_NONE
+        return decode_record(value, main, sub, &rec) or self.add_record(&rec, spent)
+
+    cdef int add_record(self, Record *rec, uint64_t *spent) noexcept nogil:
+        """Adds a record to the CRCs that include it."""
+        cdef bint now = True, then = True
+        cdef int rc = REC_OK
+        if <int64_t>rec.main <= self.compact_revision:
             if rec.flags & REC_TOMBSTONE:
                 return REC_OK
-            spent[0] += WORK_LOOK
-            rc = self.lives(ops, txn, &rec, self.revision, &now)
-            if rc == REC_OK and not now and not self.found:
-                spent[0] += WORK_LOOK
-                rc = self.lives(ops, txn, &rec, self.compact_revision, &then)
-            else:
-                then = now
+            rc = self.visible(rec, self.revision, &now, spent)
+            self.found |= now
+            then = False
+            if rc == REC_OK and not self.found:
+                rc = self.visible(rec, self.compact_revision, &then, spent)
+                self.split |= then
         elif self.split and not self.found and not rec.flags & REC_TOMBSTONE:
-            # Both sums take it; whether a key lives at R decides which of them stands.
-            spent[0] += WORK_LOOK
-            rc = self.lives(ops, txn, &rec, self.revision, &self.found)
+            # Both CRCs include this record, but it may show that a key is live at R.
+            rc = self.visible(rec, self.revision, &self.found, spent)
         if rc != REC_OK or not (now or then):
             return rc
-        rc = finish_record(ops, txn, &rec, &self.scratch)
+        rc = finish_record(&self.reader.store.ops, self.reader.txn, rec, &self.scratch)
         if rc != REC_OK:
             return rc
         spent[0] += rec.kv_bytes // WORK_BYTES
-        if <int64_t>main <= self.compact_revision:
-            if now:
-                self.found = True
-            else:
-                self.split = True
         if now:
-            self.alive = sum_record(self.alive, &rec)
+            self.crc = sum_record(self.crc, rec)
         if then and not self.found:
-            self.left = sum_record(self.left, &rec)
+            self.fallback = sum_record(self.fallback, rec)
         return REC_OK
 
-    cdef int lives(self, const kv_store *ops, void *txn, const Record *rec, int64_t at,
-                   bint *yes) noexcept nogil:
-        """Whether the record is what its key has at revision `at`."""
+    cdef int visible(self, const Record *rec, int64_t at, bint *yes,
+                     uint64_t *spent) noexcept nogil:
+        """Sets *yes to whether the record is its key's version at revision `at`."""
+        cdef const kv_store *ops = &self.reader.store.ops
+        cdef void *txn = self.reader.txn
         cdef kv_slice key
         cdef Meta meta
-        cdef uint64_t main = 0
-        cdef uint32_t sub = 0
-        cdef int rc = key_of_kv(rec.kv, &key)
-        yes[0] = False
-        if rc != REC_OK:
-            return rc
-        rc = index_get(ops, txn, key, &meta)
-        if rc == REC_OK:
-            rc = index_at(ops, txn, key, &meta, <uint64_t>at, self.reader.heads.freed, &main, &sub,
-                          NULL)
-        if rc == REC_NONE:
-            return REC_OK
+        cdef uint64_t main, floor = self.reader.heads.freed
+        cdef uint32_t sub, steps = 0
+        cdef int rc = (key_of_kv(rec.kv, &key) or index_get(ops, txn, key, &meta)
+                       or index_at(ops, txn, key, &meta, at, floor, &main, &sub, &steps))
+        spent[0] += WORK_LOOKUP
         yes[0] = rc == REC_OK and main == rec.main and sub == rec.sub
-        return rc
-
-    # --- the other trees ------------------------------------------------------------------------
-
-    cdef int others(self, uint64_t work_max) noexcept nogil:
-        cdef const kv_store *ops = &self.reader.store.ops
-        cdef uint64_t spent = 0
-        cdef kv_slice key, val, name
-        cdef uint8_t label
-        cdef void *cur
-        cdef int st
-        if self.tree == 4:
-            self.done = True
-            return REC_OK
-        if ops.cursor_open(self.reader.txn, OTHERS[self.tree], &cur) != ST_OK:
-            return REC_FAILED
-        name.p = self.name
-        name.n = self.name_n
-        if name.n:
-            st = ops.cursor_seek(cur, name, &key, &val)
-            if st == ST_OK and key.n == name.n and same(key.p, name.p, name.n):
-                st = ops.cursor_next(cur, &key, &val)
-        else:
-            label = <uint8_t>OTHERS[self.tree]
-            self.alive = kv_crc32c(self.alive, &label, 1)
-            st = ops.cursor_first(cur, &key, &val)
-        while st == ST_OK and spent < work_max and key.n <= ST_KEY_MAX:
-            spent += WORK_RECORD + val.n // WORK_BYTES
-            copy(self.name, key.p, key.n)
-            self.name_n = key.n
-            if OTHERS[self.tree] != TREE_META or not local_name(key):
-                self.alive = kv_crc32c(self.alive, key.p, key.n)
-                self.alive = kv_crc32c(self.alive, val.p, val.n)
-            st = ops.cursor_next(cur, &key, &val)
-        ops.cursor_close(cur)
-        if st == ST_NOTFOUND:
-            self.tree += 1
-            self.name_n = 0
-            return REC_OK
-        return REC_OK if st == ST_OK else REC_FAILED
+        return REC_OK if rc == REC_NONE else rc
 
 
-cdef bint same(const uint8_t *a, const uint8_t *b, size_t n) noexcept nogil:
-    cdef size_t i
-    for i in range(n):
-        if a[i] != b[i]:
-            return False
-    return True
-
-
-cdef void copy(uint8_t *to, const uint8_t *p, size_t n) noexcept nogil:
-    cdef size_t i
-    for i in range(n):
-        to[i] = p[i]
-
-
-cdef bint local_name(kv_slice key) noexcept nogil:
-    """Of TREE_META: what differs between members of equal state."""
-    return key.n == 7 and (same(key.p, b"applied", 7) or same(key.p, b"compact", 7))
+cdef bint is_local(kv_slice key) noexcept nogil:
+    """Returns whether this key of TREE_META may differ between members with the same state."""
+    return key.n == 7 and (memcmp(key.p, b"applied", 7) == 0 or memcmp(key.p, b"compact", 7) == 0)
 
 
 cdef uint32_t sum_record(uint32_t crc, const Record *rec) noexcept nogil:
     cdef uint8_t head[REV_BYTES]
     cdef uint8_t field[11]
-    cdef uint8_t *end
     cdef kv_slice key
     kv_store_be64(head, rec.main)
     head[8] = 95               # _
@@ -333,8 +243,7 @@ cdef uint32_t sum_record(uint32_t crc, const Record *rec) noexcept nogil:
     if not rec.flags & REC_TOMBSTONE:
         return kv_crc32c(kv_crc32c(crc, head, REV_BYTES - 1), rec.kv.p, rec.kv.n)
     if key_of_kv(rec.kv, &key) != REC_OK:
-        return crc             # decode_record has checked it
-    field[0] = 0x0A
-    end = kv_varint_write(field + 1, key.n)
+        return crc             # cannot happen in a record that append_record wrote
+    cdef uint8_t *end = write_int_field(field, 0x0A, key.n)
     crc = kv_crc32c(kv_crc32c(crc, head, REV_BYTES), field, <size_t>(end - field))
     return kv_crc32c(crc, key.p, key.n)

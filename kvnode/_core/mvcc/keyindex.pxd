@@ -1,11 +1,12 @@
-"""The revision index: TREE_KEYS (key -> latest revision) and TREE_HIST. Contents of keyindex.pyx.
+"""Declarations of keyindex.pyx: the index from keys to revisions.
 
-Returns REC_* of records.pxd. `key` may be of any length; an empty one is never stored.
+Functions return REC_* (records.pxd) unless they raise. Keys may have any length except 0.
 """
 
-from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
+from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
 
-from kvnode._core.bytes.buf cimport kv_buf, kv_slice
+from kvnode._core.bytes.buf cimport kv_slice
+from kvnode._core.codec.etcdpb cimport KeyValue
 from kvnode._core.mvcc.records cimport Record
 from kvnode._core.storage.store cimport kv_store
 
@@ -16,7 +17,7 @@ cdef enum:
     BUCKET_KEY_BYTES = 511
     HIST_STRIDE = 64
 
-# The stored 40 bytes. mod_main = 0 stands for "no entry".
+# An index entry, exactly as stored. mod_main = 0 means that there is no entry.
 ctypedef struct Meta:
     uint64_t mod_main
     uint64_t create
@@ -25,63 +26,52 @@ ctypedef struct Meta:
     uint32_t mod_sub
     uint8_t flags
     uint8_t depth
-    uint16_t value_mark       # length of the value + 1; 0: look into the record
+    uint16_t value_mark       # length of the value + 1, or 0 if only the record has it
 
-# What index_upsert is to be given for a value of n bytes.
 cdef inline uint16_t value_mark(size_t n) noexcept nogil:
     return <uint16_t> (n + 1) if n < 65535 else 0
 
-# Bytes of the record's KeyValue message; 0: the entry does not tell.
+# Returns the size of the record's KeyValue message, or 0 if the entry has no value_mark.
 cdef size_t meta_kv_bytes(size_t key_n, const Meta *m) noexcept nogil
 
 cdef inline bint meta_live(const Meta *m) noexcept nogil:
     return m.mod_main != 0 and (m.flags & META_TOMBSTONE) == 0
 
-# The key's entry, tombstones included.
+# Reads the key's entry, which may be a tombstone.
 cdef int index_get(const kv_store *ops, void *txn, kv_slice key, Meta *meta) noexcept nogil
 
-# Put (tombstone = 0) or delete (1) of `key` at revision (main, sub), in one descent.
-# *old: the entry before, also of a tombstone; mod_main = 0 when there was none. *new: the entry
-# now, with `mark` (see value_mark); the record to append has depth new.depth and prev
-# (old.mod_main, old.mod_sub). Delete:
-# REC_NONE, nothing written, when no live key was there. The caller appends the record before its
-# next call on a long key, since buckets read whole keys from records; and calls hist_put when
-# new.depth is 0. floor: tombstones below it count as no entry. The state machine passes 0: with
-# the compact revision a read that began before the compaction would lose its way back.
-cdef int index_upsert(const kv_store *ops, void *txn, kv_slice key, uint64_t main, uint32_t sub,
-                      int tombstone, uint64_t lease, uint16_t mark, uint64_t floor,
-                      Meta *old, Meta *new) noexcept nogil
-
-# Writes the key's entry as it is given, for records that were made elsewhere.
+# Writes the key's entry as given, for imported records.
 cdef int index_write(const kv_store *ops, void *txn, kv_slice key, const Meta *m) noexcept nogil
 
-# Removes the key's entry, before its latest record is deleted. REC_NONE: there was none.
-cdef int index_remove(const kv_store *ops, void *txn, kv_slice key) noexcept nogil
-# The same, only if (main, sub) is still the key's latest (freeing of a tombstone); else REC_NONE.
-cdef int index_remove_if(const kv_store *ops, void *txn, kv_slice key, uint64_t main,
-                         uint32_t sub) noexcept nogil
+# --- versions of a key -------------------------------------------------------------------------
 
-# --- history of a key --------------------------------------------------------------------------
+# Adds a version of kv.key at (kv.mod_revision, sub) to the index, the records and the history, and
+# fills in kv.create_revision and kv.version. *old is the previous entry. *crc covers the record.
+# Returns False, and changes nothing, for a tombstone of a key that is not live.
+cdef bint write_version(const kv_store *ops, void *txn, KeyValue *kv, uint32_t sub, bint tombstone,
+                        Meta *old, uint32_t *crc) except -1 nogil
 
-# For records with depth 0 (every HIST_STRIDE-th version of a key), written and deleted with them.
+# Deletes the predecessor of `rec`. If `rec` is a tombstone below `limit`, deletes it too, and the
+# key's entry unless the key has a newer version. Returns how many records were due for deletion.
+# `key` must not point into the store.
+cdef int free_version(const kv_store *ops, void *txn, kv_slice key, const Record *rec,
+                      uint64_t limit) except -1 nogil
+
+# Adds a record of depth 0 to TREE_HIST.
 cdef int hist_put(const kv_store *ops, void *txn, kv_slice key, uint64_t main,
                   uint32_t sub) noexcept nogil
-cdef int hist_delete(const kv_store *ops, void *txn, kv_slice key, uint64_t main,
-                     uint32_t sub) noexcept nogil
 
-# The key's record visible at revision `at` (>= floor), given its entry: REC_OK and *main, *sub,
-# or REC_NONE: it did not exist then. floor: how far freeing may have got (the compact revision,
-# or "freed" of the snapshot); a missing record is none at or below it, damage above. *steps (may
-# be NULL) counts records and history entries read.
+# Finds the record (*main, *sub) that is visible at revision `at`, starting from the key's entry.
+# Returns REC_NONE if the key did not exist then. Records up to `floor` (<= at) may have been freed;
+# a missing record above it is corruption. Adds the number of records read to *steps.
 cdef int index_at(const kv_store *ops, void *txn, kv_slice key, const Meta *meta, uint64_t at,
                   uint64_t floor, uint64_t *main, uint32_t *sub, uint32_t *steps) noexcept nogil
 
 # --- ordered iteration -------------------------------------------------------------------------
 
-# Keys of [start, end) in byte order, tombstones included. end: empty = only the key `start`,
-# "\0" = all keys from `start` on. The slices given to iter_init must live as long as the
-# iterator; `key` and `meta` hold until the next iter_next. No writes between iter_init and
-# iter_close: gather keys first.
+# Yields the keys of [start, end) in byte order, including tombstones. An empty `end` selects only
+# `start`, and "\0" all keys from `start`. Both slices must outlive the iterator. `key` and `meta`
+# are valid until the next iter_next. Do not write to the store before iter_close.
 ctypedef struct IndexIter:
     kv_slice key              # current
     Meta meta
@@ -91,10 +81,10 @@ ctypedef struct IndexIter:
     kv_slice start
     kv_slice end
     int mode
-    kv_slice bucket           # not yet yielded part of a bucket
-    uint8_t seek[512]
+    kv_slice bucket           # the rest of the current bucket
 
-cdef int iter_init(IndexIter *it, const kv_store *ops, void *txn, kv_slice start,
-                   kv_slice end) noexcept nogil
-cdef int iter_next(IndexIter *it) noexcept nogil     # REC_NONE: the end
-cdef void iter_close(IndexIter *it) noexcept nogil   # also after a failed iter_init
+cdef void iter_init(IndexIter *it, const kv_store *ops, void *txn, kv_slice start,
+                    kv_slice end) noexcept nogil
+# Returns REC_NONE at the end. Call it again only after REC_OK.
+cdef int iter_next(IndexIter *it) noexcept nogil
+cdef void iter_close(IndexIter *it) noexcept nogil

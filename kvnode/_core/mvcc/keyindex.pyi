@@ -9,13 +9,7 @@ def at(
 def scan(txn: ReadTxn, start: bytes, end: bytes) -> list[tuple[bytes, Entry]]: ...
 def read(txn: ReadTxn, main: int, sub: int = 0) -> tuple[int, int, int, int, bytes] | None: ...
 def write(
-    txn: WriteTxn,
-    main: int,
-    sub: int,
-    key: bytes,
-    value: bytes | None,
-    lease: int = 0,
-    floor: int = 0,
+    txn: WriteTxn, main: int, sub: int, key: bytes, value: bytes | None, lease: int = 0
 ) -> int | None: ...
 def write_all(
     txn: WriteTxn, main: int, keys: list[bytes], value: bytes, index_only: bool = False

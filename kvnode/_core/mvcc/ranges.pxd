@@ -1,17 +1,16 @@
-"""Range execution with etcd 3.7's semantics, whole or in slices. Table of contents of ranges.pyx.
+"""Declarations of ranges.pyx.
 
-Returns REC_* of records.pxd where it touches the store, CODE_* of codes.pxd where it says so.
+Functions return REC_* (records.pxd) unless their comment says CODE_* (codes.pxd).
 """
 
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 
-from kvnode._core.bytes.buf cimport kv_buf, kv_slice
+from kvnode._core.bytes.buf cimport kv_buf
 from kvnode._core.codec.etcdpb cimport RangeReq, RespHeader
 from kvnode._core.storage.store cimport Store, kv_store
 
 cdef enum:
     RANGE_MORE = 16           # range_step: the budget is spent, call again
-    READ_LONG = 255           # reader_serve: more than a slice; nothing was appended
 
 # One collected key of a sorted Range.
 ctypedef struct RangeItem:
@@ -22,19 +21,19 @@ ctypedef struct RangeItem:
     # first 16 bytes of the value, big-endian, zero-padded; other targets: [0] is Seen's kv_bytes
     uint64_t lead[2]
 
-# A Range under way. The request's slices must live until range_free.
+# A Range in progress. The request's slices must remain valid until range_free.
 ctypedef struct RangeState:
     const RangeReq *req
-    int64_t revision          # read at
-    int64_t head_revision     # of the response header: current when it began
+    int64_t revision          # the revision being read
+    int64_t head_revision     # for the response header: the current revision at the start
     int phase
     int keys_mode
-    int64_t limit             # kvs to answer at most, 0 = all
-    int64_t take              # collect at most, 0 = all
+    int64_t limit             # the most keys to return; 0: all
+    int64_t take              # the most keys to collect for sorting; 0: all
     int64_t count
     int64_t emitted
     bint more
-    kv_buf at                 # the key that the next slice begins with
+    kv_buf at                 # the key at which the next slice starts
     kv_buf scratch            # chunked values
     kv_buf scratch2
     RangeItem *items
@@ -42,14 +41,13 @@ ctypedef struct RangeState:
     size_t items_cap
     size_t items_at
     size_t items_bytes_max    # 0 = unbounded; beyond it range_step returns REC_NOMEM
-    uint64_t steps            # index entries and records read so far
-    bint sizing               # count the bytes of what would be appended in `size` instead
+    bint sizing               # add the size of the output to `size` instead of appending it
     uint64_t size
-    int64_t stop_at           # pause when so many were emitted, 0: never; then `stopped` is set
-    bint stop_hard            # at once; otherwise only when there is another to emit
+    int64_t stop_at           # pause and set `stopped` after this many keys; 0: never
+    bint stop_hard            # pause even if there is no further key to emit
     bint stopped
 
-# A place in a Range, to come back to: the same part is sized first and emitted then.
+# A saved position in a Range, so that the same part can first be measured and then emitted.
 ctypedef struct RangeMark:
     kv_buf at
     size_t items_at
@@ -57,34 +55,33 @@ ctypedef struct RangeMark:
     int64_t count
     int64_t emitted
 
-# Checks the revision and returns CODE_OK, or CODE_FUTURE_REV, CODE_COMPACTED (then don't step).
-# `h` (NULL: no header) is written into `out` at once, with revision = current.
+# Returns CODE_OK, or CODE_FUTURE_REV or CODE_COMPACTED, after which range_step must not be called.
+# On success, appends the header `h` (unless NULL) with revision = current to `out`.
 cdef int range_init(RangeState *st, const RangeReq *req, int64_t current, int64_t compacted,
                     const RespHeader *h, kv_buf *out) noexcept nogil
 
 # Appends to `out` until about work_max units (100 ns each) or bytes_max are spent; 0 = unbounded.
-# REC_OK: the response is complete. RANGE_MORE: go on, in this or a newer snapshot. `floor`: how
-# far freeing got in *this* snapshot; REC_NONE when it passed the revision (answer CODE_COMPACTED).
+# Returns REC_OK when the response is complete, or RANGE_MORE; the next call may use a newer
+# snapshot. `floor` is the freed revision of this snapshot. If it is above the Range's revision, the
+# result is REC_NONE, and the caller responds with CODE_COMPACTED.
 cdef int range_step(RangeState *st, const kv_store *ops, void *txn, int64_t floor,
                     uint64_t work_max, size_t bytes_max, kv_buf *out) noexcept nogil
 cdef void range_free(RangeState *st) noexcept nogil
-# Remembers the place (the caller frees mark.at); goes back to it. The sorted items stay, so a mark
-# taken before they were sorted leads to the first of them. 0 or REC_NOMEM.
+# Save and restore the position. The caller frees mark.at. Sorted items are kept, so a mark from
+# before the sort leads to the first item.
 cdef int range_mark(const RangeState *st, RangeMark *mark) noexcept nogil
 cdef int range_back(RangeState *st, const RangeMark *mark) noexcept nogil
-# Whether nothing was emitted yet: the slice ended while keys were counted or gathered.
+# Returns whether the slice ended while counting, collecting or sorting, before any key was emitted.
 cdef bint range_counts(const RangeState *st) noexcept nogil
 
-# The whole Range at once, appended to `out` as a RangeResponse (RangeStream never). Returns REC_*;
-# *code as range_init's; with a code nothing is appended, after REC_CORRUPT, REC_FAILED, REC_NOMEM
-# the caller cuts `out` back. In a write transaction `current` is the
-# revision that the transaction's own writes have (etcd's beginRev + 1 once it changed something).
-# `buf` is scratch for chunked values, kept by the caller between calls.
+# Executes a whole Range and appends the RangeResponse to `out`. *code is as for range_init; a
+# refused request appends nothing. After a failure the caller truncates `out`. In a Txn that has
+# written, `current` is the revision of those writes. `buf` is scratch space for chunked values.
 cdef int range_execute(const kv_store *ops, void *txn, const RangeReq *req, int64_t current,
                        int64_t compacted, int64_t floor, const RespHeader *h, kv_buf *buf,
                        kv_buf *out, int *code) noexcept nogil
 
-# TREE_META "rev", "compact", "applied" of one snapshot.
+# A snapshot's "rev", "compact" and "applied" values from TREE_META.
 ctypedef struct Heads:
     uint64_t revision
     uint64_t compacted
@@ -93,23 +90,22 @@ ctypedef struct Heads:
     uint64_t applied_term
     uint64_t auth_epoch      # auth revision << 1 | whether authentication is on
 
+# Reads a value of n_min to n_max numbers from TREE_META. Numbers that are not stored keep their
+# previous value, so a missing key is no error.
+cdef int read_numbers(const kv_store *ops, void *txn, const char *name, uint64_t *numbers,
+                      size_t n_min, size_t n_max) noexcept nogil
 cdef int read_heads(const kv_store *ops, void *txn, Heads *heads) noexcept nogil
 
-# Reads for a gateway: holds one snapshot, renewed by refresh.
 cdef class RangeReader:
     cdef Store store
     cdef void *txn
     cdef Heads heads
-    cdef unsigned long long slice_work     # budget of one reader_serve, 0 = unbounded
-    cdef unsigned long long slice_bytes
     cdef kv_buf scratch
     cdef kv_buf out
     cdef int refresh_c(self) noexcept nogil
     cdef void close_c(self) noexcept nogil
 
-# One request's body on the reader's snapshot: appends the response to `out`, returns CODE_*
-# (CODE_MALFORMED, CODE_CORRUPT among them; then nothing is appended). h.revision is set here.
-# With reader.slice_work set, READ_LONG for a Range that takes more than one slice: make a
-# LongRange of it. Read-only transactions don't come this way: KIND_RANGE only.
+# Executes a request of KIND_RANGE on the reader's snapshot, sets h.revision, and returns CODE_*.
+# The response is appended to `out` only for CODE_OK.
 cdef int reader_serve(RangeReader reader, int kind, const uint8_t *body, size_t n,
                       RespHeader *h, kv_buf *out) noexcept nogil

@@ -1,8 +1,16 @@
-"""Storage records of TREE_REVS: append, read, delete. Table of contents of records.pyx.
+"""Declarations of records.pyx, and the result codes of all code that reads the trees.
 
-Every function here and in keyindex.pxd and ranges.pxd returns REC_*: REC_OK, REC_NONE (there is
-no such thing), REC_CORRUPT (stored bytes are wrong: the caller stops or alarms, it never answers),
-REC_FAILED (the store can't go on; its last_error has the text), REC_NOMEM.
+    REC_OK        success
+    REC_NONE      not found
+    REC_CORRUPT   stored bytes are wrong: the caller must stop or raise an alarm, never use them
+    REC_NOMEM     out of memory
+    REC_FAILED    the store failed; its last_error has the message
+
+REC_OK, REC_NONE and REC_FAILED equal ST_OK, ST_NOTFOUND and ST_FAILED, so a store's status can be
+returned as it is. REC_OK is 0, so `first() or second()` stops at the first failure.
+
+Gateways turn these codes into error responses. The state machine cannot continue after a failure,
+so it raises instead, through `must` and `exists`. They take the GIL only to raise.
 """
 
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
@@ -16,7 +24,6 @@ cdef enum:
     REC_NONE = 1
     REC_CORRUPT = 2
     REC_NOMEM = 3
-    REC_NEWER = 4
     REC_FAILED = -1
 
     REC_VERSION = 1
@@ -26,9 +33,30 @@ cdef enum:
     REC_TOMBSTONE = 1        # flags
     REC_CHUNKED = 2
 
-# One record as read. kv is the whole KeyValue message, or after read_head and decode_record of a
-# chunked record its first chunk, with the whole key. It points into the store (valid until the next
-# write of the transaction or its end), or into the kv_buf that read_record was given (chunked).
+    SCRATCH_KEEP = 1 << 20   # larger scratch buffers are released after use
+
+# Raises MemoryError, DiskError for REC_FAILED, or else CorruptionError.
+cdef int raise_for(int rc) except -1 nogil
+
+cdef inline int must(int rc) except -1 nogil:
+    """Raises unless rc is REC_OK."""
+    return raise_for(rc) if rc != REC_OK else 0
+
+cdef inline bint exists(int rc) except -1 nogil:
+    """Returns True for REC_OK and False for REC_NONE. Raises otherwise."""
+    return rc != REC_NONE and must(rc) == REC_OK
+
+cdef inline int check_memory(bint failed) except -1 nogil:
+    """Raises MemoryError if the `err` of a buffer or arena is set."""
+    return raise_for(REC_NOMEM) if failed else 0
+
+cdef inline int required(int rc) noexcept nogil:
+    """Turns REC_NONE into REC_CORRUPT, for data that has to exist."""
+    return REC_CORRUPT if rc == REC_NONE else rc
+
+# A decoded record. `kv` is its KeyValue message and points into the store. For a chunked record,
+# read_head and decode_record yield only the first chunk, which includes the whole key; read_record
+# and finish_record assemble the message in the caller's buffer.
 ctypedef struct Record:
     uint64_t main
     uint32_t sub
@@ -40,45 +68,41 @@ ctypedef struct Record:
     uint32_t crc             # of chunk 0
     kv_slice kv
 
-cdef inline kv_slice record_key(uint8_t *room, uint64_t main, uint32_t sub,
+cdef inline kv_slice record_key(uint8_t *space, uint64_t main, uint32_t sub,
                                 uint32_t chunk) noexcept nogil:
-    """The TREE_REVS key of a chunk, written into room (REC_KEY_BYTES)."""
-    cdef kv_slice s
-    kv_store_be64(room, main)
-    kv_store_be32(room + 8, sub)
-    kv_store_be32(room + 12, chunk)
-    s.p = room
-    s.n = REC_KEY_BYTES
-    return s
+    """Builds a chunk's TREE_REVS key in `space` (REC_KEY_BYTES)."""
+    kv_store_be64(space, main)
+    kv_store_be32(space + 8, sub)
+    kv_store_be32(space + 12, chunk)
+    return kv_slice(space, REC_KEY_BYTES)
+
+cdef inline kv_slice id_key(uint8_t *space, uint64_t id) noexcept nogil:
+    """Builds the key of a lease or a session in `space` (8 bytes)."""
+    kv_store_be64(space, id)
+    return kv_slice(space, 8)
 
 cdef inline uint32_t record_chunks(const Record *rec) noexcept nogil:
-    """How many entries of TREE_REVS it has, after read_head or decode_record."""
+    """Returns the number of chunks of a record from read_head or decode_record."""
     return 1 + <uint32_t>((rec.kv_bytes - rec.kv.n + REC_CHUNK_BYTES - 1) // REC_CHUNK_BYTES)
 
-# Appends the record of `kv` at (main, sub), filling the store's own page. flags: REC_TOMBSTONE or
-# 0; *crc is what the state hash folds in: it covers every byte of the record, all chunks.
+# Appends the record of `kv` at (main, sub). `flags` is REC_TOMBSTONE or 0. *crc covers all chunks.
 cdef int append_record(const kv_store *ops, void *txn, uint64_t main, uint32_t sub, uint8_t flags,
                        uint8_t depth, uint64_t prev_main, uint32_t prev_sub,
                        const KeyValue *kv, uint32_t *crc) noexcept nogil
 
-# The whole record; `buf` is overwritten with the message of a chunked one, else untouched.
+# Reads a whole record. `buf` is used only if the record is chunked.
 cdef int read_record(const kv_store *ops, void *txn, uint64_t main, uint32_t sub, Record *rec,
                      kv_buf *buf) noexcept nogil
-# Chunk 0 alone: enough for the key, the revisions and prev, which stand before the value.
+# Reads only chunk 0, which holds everything that precedes the value.
 cdef int read_head(const kv_store *ops, void *txn, uint64_t main, uint32_t sub,
                    Record *rec) noexcept nogil
 
-# For walks with a cursor over TREE_REVS (hub, freeing, scrubber). A key's parts: REC_OK, or
-# REC_CORRUPT when it isn't 16 bytes. A walk skips keys whose chunk is not 0.
+# For scans of TREE_REVS, which skip keys whose chunk is not 0.
 cdef int decode_record_key(kv_slice key, uint64_t *main, uint32_t *sub,
                            uint32_t *chunk) noexcept nogil
 cdef int decode_record(kv_slice value, uint64_t main, uint32_t sub, Record *rec) noexcept nogil
-# Completes a chunked record from decode_record or read_head: rec.kv becomes the whole, in `buf`.
+# Reads the remaining chunks, if any, after decode_record or read_head.
 cdef int finish_record(const kv_store *ops, void *txn, Record *rec, kv_buf *buf) noexcept nogil
 
-# Deletes all chunks. *gone (may be NULL) gets the record's head; its kv is no longer valid.
-cdef int delete_record(const kv_store *ops, void *txn, uint64_t main, uint32_t sub,
-                       Record *gone) noexcept nogil
-
-# The key of a KeyValue message, without decoding the rest. REC_OK or REC_CORRUPT.
+# Finds the key of a KeyValue message without decoding the rest.
 cdef int key_of_kv(kv_slice kv, kv_slice *key) noexcept nogil

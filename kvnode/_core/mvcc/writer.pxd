@@ -1,17 +1,14 @@
-"""Writes of one main revision, and the rolling state hash. Table of contents of writer.pyx.
-
-Functions return REC_* of records.pxd; refusals are the business of the callers, who check first.
-"""
+"""Declarations of writer.pyx. Failures raise (see records.pxd)."""
 
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 
-from kvnode._core.bytes.buf cimport kv_buf, kv_slice
-from kvnode._core.codec.etcdpb cimport DeleteReq, PutReq
+from kvnode._core.bytes.buf cimport kv_buf, kv_load_u32, kv_put_bytes, kv_put_u32, kv_slice
+from kvnode._core.codec.etcdpb cimport DeleteReq, PutReq, RangeReq, RespHeader
 from kvnode._core.mvcc.keyindex cimport Meta
 from kvnode._core.storage.store cimport kv_store
 
 cdef enum:
-    # tags of what the state hash folds in besides records
+    # Tags of the events that the state hash covers besides records.
     EVENT_COMPACT = 1
     EVENT_OPEN = 2
     EVENT_CLOSE = 3
@@ -29,44 +26,56 @@ cdef enum:
 ctypedef struct Writer:
     const kv_store *ops
     void *txn
-    int64_t revision          # current: of the last request that wrote
-    uint32_t sub              # sub-revisions that the request under way has written
+    int64_t revision          # of the last completed request that wrote
+    uint32_t sub              # records written by the current request
     uint64_t hash             # state hash
     int64_t compacted         # compact revision, -1: never compacted
-    uint64_t puts             # records written since the machine was opened
-    uint64_t put_bytes        # keys and values of those
+    uint64_t puts             # for metrics, counted per transaction of the store
+    uint64_t put_bytes        # keys and values of those puts
     uint64_t deletes
     kv_buf keys               # scratch: keys to delete
-    kv_buf value              # scratch: value kept by ignore_value, chunked records
+    kv_buf value              # scratch: the value kept by ignore_value, chunked records
+    kv_buf prevs              # scratch: the prev_kv fields of a delete
 
 cdef void writer_init(Writer *w, const kv_store *ops) noexcept nogil
 cdef void writer_free(Writer *w) noexcept nogil
 
-# The revision that reads of the request under way see, and that its answers show.
+# Returns the revision that the current request reads at and reports.
 cdef inline int64_t writer_seen(const Writer *w) noexcept nogil:
     return w.revision + (1 if w.sub else 0)
 
-# Ends the request under way: its revision is taken if it wrote.
+# Ends the current request. It uses up a revision only if it wrote.
 cdef inline void writer_end(Writer *w) noexcept nogil:
     if w.sub:
         w.revision += 1
         w.sub = 0
 
-# A put that was checked; *old is the entry before (mod_main = 0: the key was never there).
-cdef int write_put(Writer *w, const PutReq *r, Meta *old) noexcept nogil
+# A list of keys in a buffer: each is a u32 length followed by the bytes.
+cdef inline void push_key(kv_buf *keys, kv_slice key) noexcept nogil:
+    kv_put_u32(keys, <uint32_t>key.n)
+    kv_put_bytes(keys, key.p, key.n)
 
-# Deletes every live key of the range. prevs: NULL, or gets the response's prev_kv fields.
-cdef int write_delete(Writer *w, const DeleteReq *r, int64_t *deleted, kv_buf *prevs) noexcept nogil
+cdef inline kv_slice next_key(const kv_buf *keys, size_t *at) noexcept nogil:
+    cdef kv_slice key = kv_slice(keys.p + at[0] + 4, kv_load_u32(keys.p + at[0]))
+    at[0] += 4 + key.n
+    return key
 
-# One tombstone; REC_NONE when no live key was there. *old: the entry before.
-cdef int delete_key(Writer *w, kv_slice key, Meta *old) noexcept nogil
+# Checks a put's lease, ignore_value and ignore_lease against the state. Returns CODE_*.
+cdef int put_prepare(Writer *w, const PutReq *r) except -1 nogil
 
-# The KeyValue at an entry of the index: REC_NONE for a tombstone or no entry. Valid until the
-# next write; `buf` backs chunked records.
-cdef int read_entry(const kv_store *ops, void *txn, const Meta *meta, kv_slice *kv,
-                    kv_buf *buf) noexcept nogil
+# These execute a checked operation. Unless `out` is NULL, they set h.revision and append the
+# response. write_delete returns the number of keys deleted.
+cdef int write_put(Writer *w, const PutReq *r, RespHeader *h, kv_buf *out) except -1 nogil
+cdef int64_t write_delete(Writer *w, const DeleteReq *r, RespHeader *h, kv_buf *out) except -1 nogil
+cdef int read_range(Writer *w, const RangeReq *r, RespHeader *h, kv_buf *out) except -1 nogil
 
-# Whether `lease` exists: REC_OK or REC_NONE.
+# Deletes the keys listed in w.keys, which must be live. Returns their number.
+cdef int64_t delete_keys(Writer *w) except -1 nogil
+
+# Reads the value of a live key. It is valid until the writer is used again.
+cdef int read_value(Writer *w, const Meta *meta, kv_slice *value) except -1 nogil
+
+# Returns REC_OK if the lease exists, REC_NONE if not, or REC_FAILED.
 cdef int find_lease(const kv_store *ops, void *txn, int64_t lease) noexcept nogil
 
 cdef void fold(uint64_t *state_hash, uint32_t crc) noexcept nogil

@@ -1,1 +1,1 @@
-"""The state machine: committed entries in, results and a changed store out."""
+"""The state machine, which applies committed entries to the store and produces their results."""

@@ -1,91 +1,81 @@
-"""Re-reads what a store holds and says what does not fit: the scrubber's and `verify`'s loops.
+"""Checks the consistency of a store's trees, for the scrubber and `kvnode verify`.
 
-Caller: env.scrub. Inputs: any Store. Outputs: findings (tree, key, text), counts, and the place to
-go on from. Every call reads one snapshot and stops at its bounds, so that a pass over everything
-is made of short read transactions, and writers go on between them.
+storage/scrub calls it. Each call checks a limited slice of one tree in its own snapshot, and
+returns findings, counts and the key to continue at. A full pass therefore consists of short read
+transactions and does not hold up the writer.
 
-What is checked, in the snapshot of the call
- 1. Every record of TREE_REVS: key length, CRC of all chunks, no chunk missing or left over, the
-    message decodes, its mod_revision is the record's, a tombstone holds no more than its key.
- 2. Its key is in TREE_KEYS, at this record or a later one; at this one all fields agree.
- 3. Its predecessor, when newer than the compact revision, is there, is of the same key, and is
-    one version (depth) earlier.
- 4. A record of depth 0 is in TREE_HIST; every entry of TREE_HIST names such a record of its key.
- 5. Every entry of TREE_KEYS, those in buckets too: its record is there, is of that key, and agrees;
-    a live key with a lease stands among that lease's keys.
- 6. Every lease's record (CRC); every entry of TREE_LEASE_KEYS: its lease is there, and its record
-    is the latest of a live key and names that lease.
+The checks:
+ 1. Every record in TREE_REVS has a well-formed key, correct CRCs and exactly the right chunks. Its
+    message decodes and has the record's revision. A tombstone holds nothing but its key.
+ 2. The key's entry in TREE_KEYS points to a later record, or to this one with matching fields.
+ 3. A predecessor above the compact revision exists, has the same key, and is one version earlier.
+ 4. Every record of depth 0 is in TREE_HIST, and every entry there points to such a record.
+ 5. Every entry in TREE_KEYS, also in buckets, points to a matching record of its key. A live key
+    with a lease is listed in TREE_LEASE_KEYS.
+ 6. Every lease has a correct CRC. Every entry in TREE_LEASE_KEYS belongs to an existing lease, and
+    points to the latest record of a live key with that lease.
 
-Absent on purpose: repair, rates, and LMDB's own pages. A damaged page that no longer parses is
-LMDB's error (a finding of the whole tree) or kills the process; its supervisor counts that.
+This module repairs nothing and does not check LMDB's own pages. A page that LMDB cannot parse
+either causes a finding for the whole tree, or crashes the process, which the supervisor counts.
 """
 
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
-from libc.string cimport memcpy
 
 from kvnode._core.bytes.buf cimport (
-    kv_buf, kv_buf_clear, kv_buf_free, kv_buf_init, kv_load_be32, kv_load_be64, kv_load_u64,
-    kv_put_bytes, kv_slice, kv_slice_cmp, kv_store_be64, kv_store_be32,
+    kv_buf, kv_buf_free, kv_load_be32, kv_load_be64, kv_load_u64, kv_slice, kv_slice_cmp,
+    kv_store_be32, kv_store_be64,
 )
-from kvnode._core.bytes.crc cimport kv_crc_init
+from kvnode._core.bytes.slices cimport bytes_of, slice_of
 from kvnode._core.codec.etcdpb cimport KeyValue, decode_kv
 from kvnode._core.lease.leasekeys cimport LEASE_KEY_BYTES, lease_entry
 from kvnode._core.lease.leases cimport Lease, decode_lease_record, lease_get
 from kvnode._core.mvcc.keyindex cimport (
-    META_TOMBSTONE, IndexIter, Meta, meta_kv_bytes, index_get, iter_close, iter_init, iter_next,
+    META_TOMBSTONE, IndexIter, Meta, index_get, iter_close, iter_init, iter_next, meta_kv_bytes,
 )
 from kvnode._core.mvcc.records cimport (
-    REC_CORRUPT, REC_FAILED, REC_KEY_BYTES, REC_NONE, REC_OK, REC_TOMBSTONE, record_chunks,
-    Record, decode_record, decode_record_key, finish_record, key_of_kv, read_head,
+    REC_CORRUPT, REC_FAILED, REC_NONE, REC_OK, REC_TOMBSTONE, Record, decode_record,
+    decode_record_key, finish_record, key_of_kv, read_head, record_chunks,
 )
 from kvnode._core.storage.store cimport (
-    ST_KEY_MAX, ST_NOTFOUND, ST_OK, TREE_HIST, TREE_KEYS, TREE_LEASE_KEYS, TREE_LEASES, TREE_META,
-    TREE_REVS, Store, kv_store,
+    ST_OK, TREE_HIST, TREE_KEYS, TREE_LEASES, TREE_LEASE_KEYS, TREE_META, TREE_REVS, Scan, Store,
+    kv_store, scan_close, scan_next, scan_open,
 )
-
-from kvnode._core.storage.storetxn import StoreError
-
-kv_crc_init()
+from kvnode._core.storage.storetxn cimport ReadTxn
 
 cdef enum:
-    FINDINGS_MAX = 64         # a call stops there; a store that bad needs no longer list
+    FINDINGS_MAX = 64         # per slice; a longer list would not help anyone
+    KEY_SHOWN_BYTES = 600
     HIST_KEY_BYTES = 20
 
-ctypedef struct finding:
-    int tree
-    uint32_t key_n
-    uint8_t key[600]
-    const char *text
 
-ctypedef struct check:
-    const kv_store *ops
-    void *txn
-    uint64_t compact
-    uint64_t records
-    uint64_t heads
-    uint64_t tombstones
-    uint64_t sparse
-    uint64_t leased
-    uint64_t bytes
-    int found
-    finding findings[FINDINGS_MAX]
+cdef class Slice:
+    """The result of one call: counts, `findings` as (tree, key, text), and the key to continue at
+    in `after`, which is None at the end of the tree."""
+
+    cdef readonly uint64_t records, heads, tombstones, sparse, leased, size
+    cdef readonly list findings
+    cdef readonly bytes after
+
+    # Valid only during the call.
+    cdef const kv_store *ops
+    cdef void *txn
+    cdef uint64_t compact
+    cdef int tree
+    cdef bint full            # FINDINGS_MAX is reached
+    cdef kv_buf buf
 
 
-cdef void note(check *c, int tree, kv_slice key, const char *text) noexcept nogil:
-    cdef finding *f
-    if c.found == FINDINGS_MAX:
-        return
-    f = &c.findings[c.found]
-    c.found += 1
-    f.tree = tree
-    f.key_n = <uint32_t>(key.n if key.n < sizeof(f.key) else sizeof(f.key))
-    if f.key_n:
-        memcpy(f.key, key.p, f.key_n)
-    f.text = text
+cdef int note(Slice c, kv_slice key, const char *text) except -1 with gil:
+    if not c.full:
+        c.findings.append((c.tree, bytes_of(key)[:KEY_SHOWN_BYTES], text.decode()))
+    c.full = len(c.findings) == FINDINGS_MAX
 
 
-# The hash of TREE_HIST's keys, written down here a second time: a checker that shared the
-# writer's function would not see it change.
+cdef int pause_at(Slice c, kv_slice key) except -1 with gil:
+    c.after = bytes_of(key)
+
+
+# A deliberate copy of keyindex.pyx's hash64. A shared function could change without being noticed.
 cdef uint64_t hist_hash(kv_slice key) noexcept nogil:
     cdef uint64_t h = 0xCBF29CE484222325u
     cdef size_t i
@@ -97,7 +87,7 @@ cdef uint64_t hist_hash(kv_slice key) noexcept nogil:
 
 
 cdef const char *compare_head(const Record *rec, const KeyValue *kv, const Meta *m) noexcept nogil:
-    """The key tree's entry against the record that it names; NULL: they agree."""
+    """Returns how an index entry differs from its record, or NULL if they agree."""
     cdef bint dead = (rec.flags & REC_TOMBSTONE) != 0
     if dead != ((m.flags & META_TOMBSTONE) != 0):
         return b"key tree and record disagree whether the key is deleted"
@@ -113,392 +103,241 @@ cdef const char *compare_head(const Record *rec, const KeyValue *kv, const Meta 
 
 # ---- records -----------------------------------------------------------------------------------
 
-cdef void check_prev(check *c, kv_slice at, const Record *rec, kv_slice key) noexcept nogil:
+cdef int check_prev(Slice c, kv_slice at, const Record *rec, kv_slice key) except -1 nogil:
     cdef Record prev
     cdef kv_slice other
-    cdef int rc
-    if rec.prev_main == 0 or rec.prev_main <= c.compact:
-        return
-    rc = read_head(c.ops, c.txn, rec.prev_main, rec.prev_sub, &prev)
+    cdef int rc = read_head(c.ops, c.txn, rec.prev_main, rec.prev_sub, &prev)
     if rc == REC_NONE:
-        note(c, TREE_REVS, at, b"previous record of the key is missing")
+        note(c, at, b"previous record of the key is missing")
     elif rc == REC_OK:
         if key_of_kv(prev.kv, &other) != REC_OK or kv_slice_cmp(other, key) != 0:
-            note(c, TREE_REVS, at, b"previous record is of another key")
+            note(c, at, b"previous record belongs to another key")
         elif (prev.depth + 1) % 64 != rec.depth:
-            note(c, TREE_REVS, at, b"depth does not follow the previous record's")
+            note(c, at, b"depth does not follow the previous record's")
 
 
-cdef void check_hist(check *c, kv_slice at, const Record *rec, kv_slice key) noexcept nogil:
-    cdef uint8_t room[HIST_KEY_BYTES]
-    cdef kv_slice k
+cdef int check_in_hist(Slice c, kv_slice at, const Record *rec, kv_slice key) except -1 nogil:
+    cdef uint8_t space[HIST_KEY_BYTES]
     cdef kv_slice v
-    kv_store_be64(room, hist_hash(key))
-    kv_store_be64(room + 8, rec.main)
-    kv_store_be32(room + 16, rec.sub)
-    k.p = room
-    k.n = HIST_KEY_BYTES
+    kv_store_be64(space, hist_hash(key))
+    kv_store_be64(space + 8, rec.main)
+    kv_store_be32(space + 16, rec.sub)
     c.sparse += 1
-    if c.ops.get(c.txn, TREE_HIST, k, &v) != ST_OK:
-        note(c, TREE_REVS, at, b"version is missing in the history tree")
+    if c.ops.get(c.txn, TREE_HIST, kv_slice(&space[0], HIST_KEY_BYTES), &v) != ST_OK:
+        note(c, at, b"version is missing in the history tree")
 
 
-cdef void check_record(check *c, kv_slice at, Record *rec, kv_buf *buf) noexcept nogil:
+cdef int check_record(Slice c, kv_slice at, Record *rec) except -1 nogil:
     cdef KeyValue kv
     cdef Meta meta
-    cdef const char *text
-    cdef int rc = finish_record(c.ops, c.txn, rec, buf)
-    if rc != REC_OK:
-        note(c, TREE_REVS, at, b"a chunk of the record is missing or damaged (CRC)")
-        return
+    if finish_record(c.ops, c.txn, rec, &c.buf) != REC_OK:
+        return note(c, at, b"a chunk of the record is missing or damaged (CRC)")
     if decode_kv(rec.kv.p, rec.kv.n, &kv) != 0 or kv.key.n == 0:
-        note(c, TREE_REVS, at, b"record holds no KeyValue message")
-        return
+        return note(c, at, b"record holds no KeyValue message")
     if <uint64_t>kv.mod_revision != rec.main:
-        note(c, TREE_REVS, at, b"record's message is of another revision")
-        return
+        return note(c, at, b"record's message has another revision")
     if rec.flags & REC_TOMBSTONE:
         c.tombstones += 1
         if kv.value.n or kv.create_revision or kv.version or kv.lease:
-            note(c, TREE_REVS, at, b"tombstone holds more than its key")
-    rc = index_get(c.ops, c.txn, kv.key, &meta)
-    if rc != REC_OK:
-        note(c, TREE_REVS, at, b"record's key is not in the key tree")
+            note(c, at, b"tombstone holds more than its key")
+    if index_get(c.ops, c.txn, kv.key, &meta) != REC_OK:
+        note(c, at, b"record's key is not in the key tree")
     elif meta.mod_main < rec.main or (meta.mod_main == rec.main and meta.mod_sub < rec.sub):
-        note(c, TREE_REVS, at, b"record is newer than its key's entry in the key tree")
+        note(c, at, b"record is newer than its key's entry in the key tree")
     elif meta.mod_main == rec.main and meta.mod_sub == rec.sub:
         c.heads += 1
-        text = compare_head(rec, &kv, &meta)
-        if text != NULL:
-            note(c, TREE_REVS, at, text)
-    check_prev(c, at, rec, kv.key)
+        if compare_head(rec, &kv, &meta) != NULL:
+            note(c, at, compare_head(rec, &kv, &meta))
+    if rec.prev_main > c.compact:
+        check_prev(c, at, rec, kv.key)
     if rec.depth == 0:
-        check_hist(c, at, rec, kv.key)
+        check_in_hist(c, at, rec, kv.key)
 
 
-cdef int run_records(check *c, kv_slice start, uint64_t bytes_max, kv_buf *buf, uint8_t *after,
-                     int *more) noexcept nogil:
-    """From the first key >= start; *more: 1 when `after` (16 bytes) is where to go on."""
-    cdef void *cur
-    cdef kv_slice k
-    cdef kv_slice v
+# Each scan_* function returns False if the store could not be read.
+cdef bint scan_records(Slice c, kv_slice start, uint64_t bytes_max) except -1 nogil:
+    cdef Scan scan = scan_open(c.ops, c.txn, TREE_REVS, start)
     cdef Record rec
-    cdef uint64_t main = 0
-    cdef uint64_t bytes_end = c.bytes + bytes_max
-    cdef uint32_t sub = 0
-    cdef uint32_t chunk = 0
-    cdef uint32_t chunks = 1
+    cdef uint64_t main
+    cdef uint32_t sub, chunk, chunks = 1
     cdef bint known = False
-    cdef int rc
-    more[0] = 0
-    if c.ops.cursor_open(c.txn, TREE_REVS, &cur) != ST_OK:
-        return REC_FAILED
-    rc = c.ops.cursor_seek(cur, start, &k, &v)
-    while rc == ST_OK:
-        if decode_record_key(k, &main, &sub, &chunk) != REC_OK:
-            note(c, TREE_REVS, k, b"key is not a revision")
-            rc = c.ops.cursor_next(cur, &k, &v)
+    while scan_next(&scan):
+        if decode_record_key(scan.key, &main, &sub, &chunk) != REC_OK:
+            note(c, scan.key, b"key is not a revision")
             continue
-        if chunk == 0 and (c.bytes >= bytes_end or c.found == FINDINGS_MAX):
-            more[0] = 1
-            memcpy(after, k.p, REC_KEY_BYTES)
+        if chunk == 0 and (c.size >= bytes_max or c.full):
+            pause_at(c, scan.key)
             break
-        c.bytes += k.n + v.n
+        c.size += scan.key.n + scan.value.n
         if chunk == 0:
             c.records += 1
-            known = decode_record(v, main, sub, &rec) == REC_OK
+            known = decode_record(scan.value, main, sub, &rec) == REC_OK
             if known:
                 chunks = record_chunks(&rec)
-                check_record(c, k, &rec, buf)
+                check_record(c, scan.key, &rec)
             else:
-                note(c, TREE_REVS, k, b"record is damaged (CRC or head)")
+                note(c, scan.key, b"record is damaged (CRC or header)")
         elif known and (main != rec.main or sub != rec.sub or chunk >= chunks):
-            note(c, TREE_REVS, k, b"chunk belongs to no record")
-        rc = c.ops.cursor_next(cur, &k, &v)
-    c.ops.cursor_close(cur)
-    return REC_OK if rc == ST_OK or rc == ST_NOTFOUND else REC_FAILED
+            note(c, scan.key, b"chunk belongs to no record")
+    return scan_close(&scan) == ST_OK
 
 
 # ---- keys --------------------------------------------------------------------------------------
 
-cdef void check_leased(check *c, kv_slice key, const Meta *m) noexcept nogil:
-    cdef uint8_t room[LEASE_KEY_BYTES]
-    cdef kv_slice v
+cdef int check_leased(Slice c, kv_slice key, const Meta *m) except -1 nogil:
+    cdef uint8_t space[LEASE_KEY_BYTES]
+    cdef kv_slice v, entry = lease_entry(space, m.lease, m.mod_main, m.mod_sub)
     c.leased += 1
-    if c.ops.get(c.txn, TREE_LEASE_KEYS, lease_entry(room, m.lease, m.mod_main, m.mod_sub),
-                 &v) != ST_OK:
-        note(c, TREE_KEYS, key, b"the key is missing among its lease's keys")
+    if c.ops.get(c.txn, TREE_LEASE_KEYS, entry, &v) != ST_OK:
+        note(c, key, b"the key is missing among its lease's keys")
 
 
-cdef void check_entry(check *c, kv_slice key, const Meta *m) noexcept nogil:
+cdef int check_entry(Slice c, kv_slice key, const Meta *m) except -1 nogil:
     cdef Record rec
     cdef KeyValue kv
     cdef kv_slice other
     cdef int rc = read_head(c.ops, c.txn, m.mod_main, m.mod_sub, &rec)
     c.records += 1
-    c.bytes += key.n + 40
+    c.size += key.n + sizeof(Meta)
     if m.flags & META_TOMBSTONE:
         c.tombstones += 1
     elif m.lease:
         check_leased(c, key, m)
     if rc == REC_NONE:
-        note(c, TREE_KEYS, key, b"the record that the key's entry names is missing")
+        note(c, key, b"the key's latest record is missing")
     elif rc != REC_OK:
-        note(c, TREE_KEYS, key, b"the record that the key's entry names is damaged (CRC or head)")
+        note(c, key, b"the key's latest record is damaged (CRC or header)")
     elif key_of_kv(rec.kv, &other) != REC_OK or kv_slice_cmp(other, key) != 0:
-        note(c, TREE_KEYS, key, b"the record that the key's entry names is of another key")
+        note(c, key, b"the key's entry points to a record of another key")
     elif rec.kv_bytes == rec.kv.n:
         if decode_kv(rec.kv.p, rec.kv.n, &kv) != 0:
-            note(c, TREE_KEYS, key, b"the record that the key's entry names is no KeyValue message")
+            note(c, key, b"the key's latest record holds no KeyValue message")
         elif compare_head(&rec, &kv, m) != NULL:
-            note(c, TREE_KEYS, key, compare_head(&rec, &kv, m))
+            note(c, key, compare_head(&rec, &kv, m))
 
 
-cdef int run_keys(check *c, kv_slice start, uint64_t count_max, kv_buf *after,
-                  int *more) noexcept nogil:
+cdef bint scan_keys(Slice c, kv_slice start, uint64_t count_max) except -1 nogil:
     cdef IndexIter it
-    cdef kv_slice all_keys
-    cdef uint64_t n = 0
-    cdef int rc
-    more[0] = 0
-    all_keys.p = <const uint8_t *>b"\0"
-    all_keys.n = 1
-    rc = iter_init(&it, c.ops, c.txn, start, all_keys)
-    it.key.n = 0
-    while rc == REC_OK:
-        rc = iter_next(&it)
-        if rc != REC_OK:
-            break
-        if n >= count_max or c.found == FINDINGS_MAX:
-            more[0] = 1
-            kv_put_bytes(after, it.key.p, it.key.n)
-            break
-        n += 1
+    iter_init(&it, c.ops, c.txn, start, kv_slice(<const uint8_t *>b"\0", 1))
+    cdef int rc = iter_next(&it)
+    while rc == REC_OK and c.records < count_max and not c.full:
         check_entry(c, it.key, &it.meta)
-    if rc == REC_CORRUPT:
-        # A bucket reads its keys from their records, so the walk can't pass a damaged one.
-        note(c, TREE_KEYS, it.key, b"an entry is damaged, the walk of the key tree ends here")
-        rc = REC_NONE
+        rc = iter_next(&it)
+    if rc == REC_OK:
+        pause_at(c, it.key)
+    elif rc == REC_CORRUPT:
+        # A bucket's keys are read from their records, so the scan cannot pass a damaged one.
+        note(c, it.key, b"an entry is damaged, so the rest of the key tree was not checked")
     iter_close(&it)
-    return REC_OK if rc == REC_OK or rc == REC_NONE else REC_FAILED
+    return rc != REC_FAILED
 
 
-# ---- history -----------------------------------------------------------------------------------
+# ---- history and leases ------------------------------------------------------------------------
 
-cdef int run_hist(check *c, kv_slice start, uint64_t count_max, uint8_t *after,
-                  int *more) noexcept nogil:
-    cdef void *cur
-    cdef kv_slice k
-    cdef kv_slice v
+cdef int check_hist(Slice c, kv_slice k) except -1 nogil:
     cdef kv_slice key
     cdef Record rec
-    cdef uint64_t n = 0
-    cdef int rc
-    more[0] = 0
-    if c.ops.cursor_open(c.txn, TREE_HIST, &cur) != ST_OK:
-        return REC_FAILED
-    rc = c.ops.cursor_seek(cur, start, &k, &v)
-    while rc == ST_OK:
-        if k.n != HIST_KEY_BYTES:
-            note(c, TREE_HIST, k, b"key is not (hash, revision)")
-        elif n >= count_max or c.found == FINDINGS_MAX:
-            more[0] = 1
-            memcpy(after, k.p, HIST_KEY_BYTES)
-            break
-        elif read_head(c.ops, c.txn, kv_load_be64(k.p + 8), kv_load_be32(k.p + 16),
-                       &rec) != REC_OK:
-            note(c, TREE_HIST, k, b"names a record that is missing or damaged")
-        elif key_of_kv(rec.kv, &key) != REC_OK or hist_hash(key) != kv_load_be64(k.p):
-            note(c, TREE_HIST, k, b"names a record of another key")
-        elif rec.depth != 0:
-            note(c, TREE_HIST, k, b"names a record that is no 64th version")
-        c.records += 1
-        n += 1
-        rc = c.ops.cursor_next(cur, &k, &v)
-    c.ops.cursor_close(cur)
-    return REC_OK if rc == ST_OK or rc == ST_NOTFOUND else REC_FAILED
+    if k.n != HIST_KEY_BYTES:
+        note(c, k, b"key is not (hash, revision)")
+    elif read_head(c.ops, c.txn, kv_load_be64(k.p + 8), kv_load_be32(k.p + 16), &rec) != REC_OK:
+        note(c, k, b"points to a record that is missing or damaged")
+    elif key_of_kv(rec.kv, &key) != REC_OK or hist_hash(key) != kv_load_be64(k.p):
+        note(c, k, b"points to a record of another key")
+    elif rec.depth != 0:
+        note(c, k, b"points to a record that is not a 64th version")
 
 
-# ---- leases ------------------------------------------------------------------------------------
-
-cdef void check_lease(check *c, kv_slice k, kv_slice v) noexcept nogil:
+cdef int check_lease(Slice c, kv_slice k, kv_slice v) except -1 nogil:
     cdef int64_t id
     cdef Lease lease
     if decode_lease_record(k, v, &id, &lease) != REC_OK:
-        note(c, TREE_LEASES, k, b"lease is damaged (CRC or head)")
+        note(c, k, b"lease is damaged (CRC or header)")
     elif id == 0 or lease.ttl < 1 or lease.remaining < 0 or lease.remaining > lease.ttl:
-        note(c, TREE_LEASES, k, b"lease has an id or a time that none can have")
+        note(c, k, b"lease has an invalid id, TTL or remaining time")
 
 
-cdef void check_attached(check *c, kv_slice k) noexcept nogil:
+cdef int check_attached(Slice c, kv_slice k) except -1 nogil:
     cdef Record rec
     cdef Lease lease
     cdef Meta meta
     cdef kv_slice key
-    cdef uint64_t id, main
-    cdef uint32_t sub
     if k.n != LEASE_KEY_BYTES:
-        note(c, TREE_LEASE_KEYS, k, b"key is not (lease, revision)")
-        return
-    id = kv_load_be64(k.p)
-    main = kv_load_be64(k.p + 8)
-    sub = kv_load_be32(k.p + 16)
+        return note(c, k, b"key is not (lease, revision)")
+    cdef uint64_t id = kv_load_be64(k.p), main = kv_load_be64(k.p + 8)
+    cdef uint32_t sub = kv_load_be32(k.p + 16)
     if lease_get(c.ops, c.txn, <int64_t>id, &lease) == REC_NONE:
-        note(c, TREE_LEASE_KEYS, k, b"names a lease that is not there")
+        note(c, k, b"points to a lease that does not exist")
     if read_head(c.ops, c.txn, main, sub, &rec) != REC_OK or key_of_kv(rec.kv, &key) != REC_OK:
-        note(c, TREE_LEASE_KEYS, k, b"names a record that is missing or damaged")
+        note(c, k, b"points to a record that is missing or damaged")
     elif (index_get(c.ops, c.txn, key, &meta) != REC_OK or meta.mod_main != main
             or meta.mod_sub != sub or meta.flags & META_TOMBSTONE):
-        note(c, TREE_LEASE_KEYS, k, b"names a record that is not its key's latest")
+        note(c, k, b"points to a record that is not its key's latest")
     elif meta.lease != id:
-        note(c, TREE_LEASE_KEYS, k, b"names a record of another lease")
+        note(c, k, b"points to a record with another lease")
 
 
-cdef int run_small(check *c, int tree, kv_slice start, uint64_t count_max, uint8_t *after,
-                   size_t *after_n, int *more) noexcept nogil:
-    """Either of the lease trees."""
-    cdef void *cur
-    cdef kv_slice k
-    cdef kv_slice v
-    cdef int rc
-    more[0] = 0
-    if c.ops.cursor_open(c.txn, tree, &cur) != ST_OK:
-        return REC_FAILED
-    rc = c.ops.cursor_seek(cur, start, &k, &v)
-    while rc == ST_OK:
-        if c.records >= count_max or c.found == FINDINGS_MAX:
-            more[0] = 1
-            after_n[0] = k.n
-            memcpy(after, k.p, k.n)
+cdef bint scan_entries(Slice c, kv_slice start, uint64_t count_max) except -1 nogil:
+    cdef Scan scan = scan_open(c.ops, c.txn, c.tree, start)
+    while scan_next(&scan):
+        if c.records >= count_max or c.full:
+            pause_at(c, scan.key)
             break
-        if tree == TREE_LEASES:
-            check_lease(c, k, v)
+        if c.tree == TREE_HIST:
+            check_hist(c, scan.key)
+        elif c.tree == TREE_LEASES:
+            check_lease(c, scan.key, scan.value)
         else:
-            check_attached(c, k)
+            check_attached(c, scan.key)
         c.records += 1
-        rc = c.ops.cursor_next(cur, &k, &v)
-    c.ops.cursor_close(cur)
-    return REC_OK if rc == ST_OK or rc == ST_NOTFOUND else REC_FAILED
+    return scan_close(&scan) == ST_OK
 
 
 # ---- for Python --------------------------------------------------------------------------------
 
-cdef class Slice:
-    """What one call read: counts, findings [(tree, key, text)], `after` (None: the tree's end)."""
-
-    cdef readonly object records, heads, tombstones, sparse, leased, size, findings, after
-
-    def __init__(self, counts, findings, after):
-        (self.records, self.heads, self.tombstones, self.sparse, self.leased,
-         self.size) = counts
-        self.findings = findings
-        self.after = after
+ctypedef bint (*scan_fn)(Slice c, kv_slice start, uint64_t limit) except -1 nogil
 
 
 cdef class Checker:
-    """Checks one store, a slice a call. Not for two threads at once."""
+    """Checks one store, one slice per call. Each call starts at the first key >= `start`."""
 
     cdef Store store
-    cdef check c
-    cdef kv_buf buf
 
     def __cinit__(self, Store store not None):
         self.store = store
-        kv_buf_init(&self.buf)
 
-    def __dealloc__(self):
-        kv_buf_free(&self.buf)
+    cdef Slice run(self, scan_fn scan, int tree, kv_slice start, uint64_t limit):
+        cdef ReadTxn txn = ReadTxn(self.store)
+        cdef Slice c = Slice()
+        cdef kv_slice value
+        cdef bint readable
+        c.findings = []
+        c.ops = txn.ops
+        c.txn = txn.txn
+        c.tree = tree
+        if c.ops.get(c.txn, TREE_META, slice_of(b"compact"), &value) == ST_OK and value.n >= 8:
+            c.compact = kv_load_u64(value.p)
+        try:
+            with nogil:
+                readable = scan(c, start, limit)
+        finally:
+            txn.end()
+            kv_buf_free(&c.buf)
+        if not readable:
+            text = c.ops.last_error(c.ops.env).decode("utf-8", "replace")
+            c.findings.append((-1, b"", f"the store could not be read: {text}"))
+        return c
 
-    cdef int begin(self) except -1:
-        cdef kv_slice name
-        cdef kv_slice val
-        cdef kv_store *ops = &self.store.ops
-        self.c.ops = ops
-        self.c.records = self.c.heads = self.c.tombstones = self.c.sparse = self.c.bytes = 0
-        self.c.leased = 0
-        self.c.found = 0
-        self.c.compact = 0
-        if ops.begin_read(ops.env, &self.c.txn) != ST_OK:
-            raise StoreError(ops.last_error(ops.env).decode("utf-8", "replace"))
-        name.p = <const uint8_t *>b"compact"
-        name.n = 7
-        if ops.get(self.c.txn, TREE_META, name, &val) == ST_OK and val.n >= 8:
-            self.c.compact = kv_load_u64(val.p)
-        return 0
+    def records(self, bytes start not None, uint64_t bytes_max):
+        return self.run(scan_records, TREE_REVS, slice_of(start), bytes_max)
 
-    cdef Slice end(self, int rc, object after):
-        cdef kv_store *ops = &self.store.ops
-        cdef finding *f
-        cdef int i
-        ops.end_read(self.c.txn)
-        found = []
-        for i in range(self.c.found):
-            f = &self.c.findings[i]
-            found.append((f.tree, (<char *>f.key)[:f.key_n], f.text.decode()))
-        if rc != REC_OK:
-            text = ops.last_error(ops.env).decode("utf-8", "replace")
-            found.append((-1, b"", f"the store could not be read: {text}"))
-            after = None
-        counts = (self.c.records, self.c.heads, self.c.tombstones, self.c.sparse, self.c.leased,
-                  self.c.bytes)
-        return Slice(counts, found, after)
+    def keys(self, bytes start not None, uint64_t count_max):
+        return self.run(scan_keys, TREE_KEYS, slice_of(start), count_max)
 
-    def records(self, bytes start not None, unsigned long long bytes_max):
-        """Records from TREE_REVS key `start` (b"" is the first) until bytes_max were read."""
-        cdef uint8_t after[REC_KEY_BYTES]
-        cdef kv_slice at
-        cdef int more = 0
-        cdef int rc
-        at.p = start
-        at.n = len(start)
-        self.begin()
-        with nogil:
-            rc = run_records(&self.c, at, bytes_max, &self.buf, after, &more)
-        return self.end(rc, (<char *>after)[:REC_KEY_BYTES] if more else None)
+    def history(self, bytes start not None, uint64_t count_max):
+        return self.run(scan_entries, TREE_HIST, slice_of(start), count_max)
 
-    def keys(self, bytes start not None, unsigned long long count_max):
-        """Entries of TREE_KEYS from user key `start` (b"\\0" is the first)."""
-        cdef kv_slice at
-        cdef int more = 0
-        cdef int rc
-        at.p = start
-        at.n = len(start)
-        self.begin()
-        kv_buf_clear(&self.buf)
-        with nogil:
-            rc = run_keys(&self.c, at, count_max, &self.buf, &more)
-        return self.end(rc, (<char *>self.buf.p)[:self.buf.n] if more else None)
+    def leases(self, bytes start not None, uint64_t count_max):
+        return self.run(scan_entries, TREE_LEASES, slice_of(start), count_max)
 
-    def history(self, bytes start not None, unsigned long long count_max):
-        """Entries of TREE_HIST from key `start`."""
-        cdef uint8_t after[HIST_KEY_BYTES]
-        cdef kv_slice at
-        cdef int more = 0
-        cdef int rc
-        at.p = start
-        at.n = len(start)
-        self.begin()
-        with nogil:
-            rc = run_hist(&self.c, at, count_max, after, &more)
-        return self.end(rc, (<char *>after)[:HIST_KEY_BYTES] if more else None)
-
-    cdef Slice small(self, int tree, bytes start, unsigned long long count_max):
-        cdef uint8_t after[ST_KEY_MAX]
-        cdef size_t after_n = 0
-        cdef kv_slice at
-        cdef int more = 0
-        cdef int rc
-        at.p = start
-        at.n = len(start)
-        self.begin()
-        with nogil:
-            rc = run_small(&self.c, tree, at, count_max, after, &after_n, &more)
-        return self.end(rc, (<char *>after)[:after_n] if more else None)
-
-    def leases(self, bytes start not None, unsigned long long count_max):
-        """Entries of TREE_LEASES from key `start`."""
-        return self.small(TREE_LEASES, start, count_max)
-
-    def attached(self, bytes start not None, unsigned long long count_max):
-        """Entries of TREE_LEASE_KEYS from key `start`."""
-        return self.small(TREE_LEASE_KEYS, start, count_max)
+    def attached(self, bytes start not None, uint64_t count_max):
+        return self.run(scan_entries, TREE_LEASE_KEYS, slice_of(start), count_max)

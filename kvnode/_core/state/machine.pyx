@@ -1,87 +1,93 @@
-"""The apply loop: committed log entries in, results and a changed store out.
+"""The apply loop: applies committed log entries to the store and produces their results.
 
-Called by state/machine.py, which the applier process drives. One call of apply takes several
-committed entries and applies them in one write transaction of the store, together with the
-applied index and term, the revision, the state hash, and every session it touched. Requests are
-executed by requests.pyx and what lies below it, all of it without the GIL and without a Python
-object per request.
+The applier calls `apply` with one or more entries. They are applied in one write transaction,
+which also stores the applied index and term, the revision, the state hash and the sessions that
+were used. requests.pyx executes the requests, without the GIL and without Python objects.
 
-Input: entries one after another, each u64 index, u64 term, u32 type, u32 length, data. An entry
-of type 0 with data is a batch (layout in envelope.pyx); any other only moves the applied index.
+The input is a sequence of entries, each u64 index, u64 term, u32 type, u32 length, data. An entry
+of type 0 with data is a batch (see envelope.pyx). Any other entry only advances the applied index.
 
-TREE_META of the state machine, all u64 little-endian:
+The state machine keeps these values in TREE_META. Numbers are little-endian u64:
 
     "applied"  index, term
-    "rev"      current revision; no key: 1. Then, once there were users: auth revision << 1 |
-               whether authentication is on
+    "rev"      current revision (1 if the key is missing). After the first auth change also:
+               auth revision << 1 | whether authentication is on
     "hash"     state hash
-    "compact"  compact revision, cursor main, cursor sub (bit 63: AT_LIMIT), freed; no key: never
-               compacted. `freed`: reads below it may miss records. Cursor and freed are local
-    "alarms"   16 bytes each: u64 member, i32 alarm, u32 flags (bit 0: of that member
-               alone); sorted by alarm, member
-    "members"  the members' table as the caller gives it with an entry (net/members)
+    "compact"  compact revision, cursor main, cursor sub (bit 63: AT_LIMIT), freed. Missing before
+               the first compaction. The last three are this member's progress of freeing
+    "alarms"   16 bytes each: u64 member, i32 alarm, u32 flags (bit 0: only that member);
+               sorted by alarm, member
+    "members"  the member table that the caller passes with an entry (net/members)
     "cluster"  cluster id
 
-A group goes: window of its session (executed before: answered from the outcome), then its requests
-in order, then its outcome is kept. Whole-group refusals change
-nothing. A batch with a malformed part is refused whole.
+Each group is first looked up in its session's window. If it was executed before, the stored outcome
+answers it. Otherwise its requests run in order and the outcome is stored. A refused group changes
+nothing. If any part of a batch is malformed, the whole batch is refused.
 
 Invariants:
-1. Entries come without gap: index = applied + 1, terms never fall. Anything else asserts.
-2. All or nothing: after an error the transaction is aborted and the machine is dead; the process
-   stops and opens anew. Memory is never ahead of the store across an error.
-3. The state hash and everything that follows from the log are the same whatever the grouping of
-   entries into calls, the freeing, and which member answers.
-4. Results leave only for groups whose origin is this member.
-5. A client's group stands in a session. One without is the node's own, as are those that say so:
-   nobody asks whether they may.
+1. Entries arrive without gaps, and terms never decrease. This is asserted.
+2. After an error the transaction is aborted and the machine is dead, because its memory may be
+   ahead of the store. The caller has to create a new one.
+3. The state and its hash do not depend on how entries are split into calls, on freeing, or on
+   which member responds.
+4. Results are produced only for groups that this member proposed.
+5. A client's group always has a session. Groups without one, or of USER_NODE, are internal and
+   need no permission.
 
-Members batch differently and are never at the same index at once, so the hash of many indexes is
-kept in memory (`marks`): of the last 32, and of the last 32 multiples of 32, 1,024 and 32,768. Two
-members that are less than a million entries apart have an index in common.
+Members batch entries differently and are rarely at the same index. To compare them, `marks` keeps
+the hash at the last 32 indexes, and at the last 32 multiples of 32, 1,024 and 32,768. Two members
+that are less than a million entries apart have an index in common.
 
-Absent on purpose: clocks, randomness, disk, and decisions about when to free or to alarm.
+The state depends on no clock and no randomness. The caller decides when to free or raise an alarm.
 """
 
+from cpython.exc cimport PyErr_Clear
 from libc.stdint cimport int64_t, uint32_t
-from libc.stdlib cimport calloc, free, realloc
+from libc.stdlib cimport free, realloc
 from libc.string cimport memset, strlen
 
 from kvnode._core.auth.grants cimport grants_turn
 from kvnode._core.auth.users cimport EPOCH_FIRST
 from kvnode._core.bytes.buf cimport (
-    kv_buf_clear, kv_buf_free, kv_buf_init, kv_buf_trim, kv_get_bytes, kv_load_u32, kv_load_u64,
-    kv_put_bytes, kv_rd, kv_rd_init, kv_slice,
+    kv_buf_clear, kv_buf_free, kv_buf_trim, kv_get_bytes, kv_load_u32, kv_load_u64, kv_put_bytes,
+    kv_rd, kv_rd_init,
 )
+from kvnode._core.bytes.slices cimport slice_of
 from kvnode._core.codec.checks cimport keys_of_format
 from kvnode._core.codec.envelope cimport (
     ENV_GROUP_BYTES, ENV_ITEM, FLAG_CLIENT_SESSION, RES_REQUEST_BYTES, STATE_EXECUTED,
-    STATE_REPEATED, Request, env_check_batch, env_code, env_next_group, env_next_request,
+    STATE_REPEATED, Group, Request, env_check_batch, env_code, env_next_group, env_next_request,
     env_read_head, env_requests, res_close, res_open, res_open_group, res_refuse_group,
 )
 from kvnode._core.codec.etcdpb cimport RespHeader
 from kvnode._core.lease.leases cimport LeaseEvent
 from kvnode._core.mvcc.freeing cimport free_slice, freeing_pending
-from kvnode._core.mvcc.records cimport REC_CORRUPT, REC_FAILED, REC_NEWER, REC_NOMEM, REC_OK
-from kvnode._core.mvcc.txnexec cimport too_much
-from kvnode._core.mvcc.writer cimport EVENT_MALFORMED, EVENT_OUTCOME, EVENT_REPEATED, fold_event
+from kvnode._core.mvcc.ranges cimport Heads, read_heads, read_numbers
+from kvnode._core.mvcc.records cimport (
+    REC_CORRUPT, REC_FAILED, REC_OK, check_memory, exists, must, raise_for,
+)
+from kvnode._core.mvcc.txnexec cimport too_large
+from kvnode._core.mvcc.writer cimport (
+    EVENT_MALFORMED, EVENT_OUTCOME, EVENT_REPEATED, Writer, fold_event,
+)
 from kvnode._core.shared.codes cimport (
     CODE_APPLIED, CODE_MALFORMED, CODE_OK, CODE_OUTCOME_UNKNOWN, CODE_PERMISSION_DENIED,
     KIND_LEASE_GRANT, USER_NODE,
 )
 from kvnode._core.shared.meters cimport (
-    H_LEASE_TTL, M_COMPACT_REVISION, M_DELETES, M_PUT_BYTES, M_PUTS, M_REVISION, meter_add,
+    H_LEASE_TTL, M_COMPACT_REVISION, M_DELETES, M_PUTS, M_PUT_BYTES, M_REVISION, meter_add,
     meter_applied, meter_forget, meter_freed, meter_now_ns, meter_observe, meter_request, meter_set,
 )
-from kvnode._core.state.outcomes cimport answer_outcome, outcome_requests
+from kvnode._core.state.outcomes cimport outcome_requests, put_results
 from kvnode._core.state.requests cimport (
     ALARM_CORRUPT, ALARM_ONE_MEMBER, Alarm, alarms_changed, exec_free, exec_init, exec_request,
 )
 from kvnode._core.state.sessions cimport (
     SESSION_CLIENT, SESSION_WINDOW, Session, session_admits, session_find, session_keep,
-    session_outcome, session_touch, sessions_flush, sessions_load,
+    session_outcome, session_touch, sessions_count, sessions_flush, sessions_load,
 )
-from kvnode._core.storage.store cimport ST_NOTFOUND, ST_OK, TREE_LEASES, TREE_META
+from kvnode._core.storage.store cimport TREE_LEASES, TREE_META
+from kvnode._core.storage.storetxn cimport ReadTxn
 
 from kvnode.base.errors import ConfigError, CorruptionError, DiskError, NewerFormatError
 from kvnode.base.limits import SESSIONS_PER_USER_MAX
@@ -93,19 +99,19 @@ assert WINDOW_OF_LIMITS == SESSION_WINDOW
 cdef enum:
     ENTRY_HEAD_BYTES = 24
     ENTRY_NORMAL = 0
-    OUT_KEEP = 4 << 20         # result buffers above this are given back after use
+    OUT_KEEP = 4 << 20         # larger result buffers are released after use
     OUTS_KEEP = 64
 
 
-# In the stored cursor sub: the cursor stands in the revision that its pass goes up to, so that
-# tombstones there were looked at and kept.
+# A flag in the stored cursor sub. The cursor is in the last revision of its pass, whose tombstones
+# are examined but kept.
 cdef uint64_t AT_LIMIT = <uint64_t>1 << 63
 
 
 # --- results --------------------------------------------------------------------------------------
 
-cdef kv_buf *out_for(Loop *m, uint64_t incarnation) noexcept nogil:
-    """The buffer of a gateway incarnation's results in this call; NULL: out of memory."""
+cdef kv_buf *out_for(Loop *m, uint64_t incarnation) except NULL nogil:
+    """Returns the buffer for the results of a gateway incarnation."""
     cdef Outbox *outs
     cdef size_t i, cap
     for i in range(m.outs_n):
@@ -114,8 +120,7 @@ cdef kv_buf *out_for(Loop *m, uint64_t incarnation) noexcept nogil:
     if m.outs_n == m.outs_cap:
         cap = m.outs_cap * 2 if m.outs_cap else 8
         outs = <Outbox *>realloc(m.outs, cap * sizeof(Outbox))
-        if outs == NULL:
-            return NULL
+        check_memory(outs == NULL)
         memset(&outs[m.outs_cap], 0, (cap - m.outs_cap) * sizeof(Outbox))
         m.outs = outs
         m.outs_cap = cap
@@ -133,50 +138,36 @@ cdef void reset_outs(Loop *m) noexcept nogil:
 
 # --- one group ------------------------------------------------------------------------------------
 
-cdef inline void refuse(const Group *g, int code, kv_buf *out) noexcept nogil:
-    if out != NULL:
-        res_refuse_group(out, g.slot, g.incarnation, g.count, <uint8_t>code)
-
-
-cdef int repeat(Loop *m, const Group *g, Session *s, kv_slice outcome, kv_buf *out) noexcept nogil:
-    """Answers a group that was executed before, from its outcome."""
+cdef int repeat(Loop *m, const Group *g, Session *s, kv_slice outcome, kv_buf *out) except -1 nogil:
+    """Answers a group that was executed before from its outcome. Returns CODE_*."""
     cdef int64_t n = outcome_requests(outcome)
-    cdef RespHeader h
     cdef size_t at
-    cdef int rc
     if n < 0:
-        return REC_CORRUPT
-    if n != g.count:                    # the sequence was used again for something else
-        refuse(g, CODE_MALFORMED, out)
-        return REC_OK
-    rc = session_touch(&m.x.sessions, s, g.lowest, m.x.index)
-    if rc != REC_OK:
-        return rc
+        raise_for(REC_CORRUPT)
+    if n != g.count:                    # the sequence was reused for different requests
+        return CODE_MALFORMED
+    session_touch(&m.x.sessions, s, g.lowest, m.x.index)
     m.repeated += 1
     fold_event(&m.x.w.hash, EVENT_REPEATED, g.session, g.sequence, s.lowest, NULL, 0)
     if out != NULL:
-        h.cluster_id = m.x.cluster
-        h.member_id = m.x.member
-        h.revision = 0
-        h.raft_term = m.x.term
         at = res_open_group(out, g.slot, g.incarnation, STATE_REPEATED, 0)
-        answer_outcome(&h, outcome, out, at)
-    return REC_OK
+        put_results(m.x.head, outcome, out, at)
+    return CODE_OK
 
 
 cdef inline uint64_t granted_ttl(const kv_buf *leases) noexcept nogil:
-    """Seconds of the lease that the last event granted."""
+    """Returns the TTL of the last lease event, in seconds."""
     return <uint64_t>(<const LeaseEvent *>(leases.p + leases.n) - 1).ttl
 
 
-cdef int execute(Loop *m, const Group *g, kv_buf *out) noexcept nogil:
-    """The group's requests in order; its outcome is left in m.outcome."""
-    cdef bint own = g.session == 0 or g.user == USER_NODE
+cdef int execute(Loop *m, const Group *g, kv_buf *out) except -1 nogil:
+    """Executes the group's requests in order and leaves its outcome in m.outcome."""
+    cdef bint internal = g.session == 0 or g.user == USER_NODE
     cdef size_t at = 0, mark = 0
-    cdef uint32_t left
+    cdef uint32_t left, user = 0 if g.user == USER_NODE else g.user
     cdef Request q
     cdef kv_rd r
-    cdef int code, rc
+    cdef int code
     kv_buf_clear(&m.outcome)
     if out != NULL:
         at = res_open_group(out, g.slot, g.incarnation, STATE_EXECUTED, 0)
@@ -184,115 +175,94 @@ cdef int execute(Loop *m, const Group *g, kv_buf *out) noexcept nogil:
     while env_next_request(&r, &left, &q) == ENV_ITEM:
         if out != NULL:
             mark = res_open(out, at, q.kind)
-        rc = exec_request(&m.x, &q, 0 if g.user == USER_NODE else g.user, own, out, &m.outcome,
-                          &code)
-        if rc != REC_OK:
-            return rc
+        code = exec_request(&m.x, &q, user, internal, out, &m.outcome)
         if m.answering:
             meter_request(q.kind, code)
             if q.kind == KIND_LEASE_GRANT and code == CODE_OK:
                 meter_observe(H_LEASE_TTL, granted_ttl(&m.x.leases), 1)
         if out != NULL:
-            if too_much(out, mark):
+            if too_large(out, mark):
                 out.n = mark + RES_REQUEST_BYTES
                 code = CODE_APPLIED
             res_close(out, at, mark, <uint8_t>code)
-    return REC_OK
 
 
-cdef int keep(Loop *m, const Group *g, Session *s) noexcept nogil:
+cdef int execute_once(Loop *m, const Group *g, kv_buf *out) except -1 nogil:
+    """Executes a group unless its session has done so before. Returns CODE_* for the group."""
+    cdef Session *s = session_find(&m.x.sessions, g.session)
     cdef kv_slice outcome
-    cdef int rc
-    outcome.p = m.outcome.p
-    outcome.n = m.outcome.n
-    rc = session_keep(&m.x.sessions, s, g.sequence, g.lowest, m.x.index, outcome)
-    fold_event(&m.x.w.hash, EVENT_OUTCOME, g.session, g.sequence, s.lowest, outcome.p, outcome.n)
-    return rc
+    if s == NULL:
+        return CODE_OUTCOME_UNKNOWN
+    # A gateway's session carries the requests of many users.
+    if (s.flags & SESSION_CLIENT) != (g.flags & FLAG_CLIENT_SESSION) \
+            or (s.flags & SESSION_CLIENT and s.user != g.user):
+        return CODE_PERMISSION_DENIED
+    cdef int code = session_admits(s, g.sequence, g.lowest)
+    if code != CODE_OK:
+        return code
+    if m.window and session_outcome(s, g.sequence, &outcome):
+        return repeat(m, g, s, outcome, out)
+    execute(m, g, out)
+    s = session_find(&m.x.sessions, g.session)      # a request may have closed or moved it
+    if s != NULL:
+        session_touch(&m.x.sessions, s, g.lowest, m.x.index)
+        session_keep(s, g.sequence, kv_slice(m.outcome.p, m.outcome.n))
+        fold_event(&m.x.w.hash, EVENT_OUTCOME, s.id, g.sequence, s.lowest, m.outcome.p, m.outcome.n)
+    return CODE_OK
 
 
-cdef int apply_group(Loop *m, const Group *g) noexcept nogil:
+cdef int apply_group(Loop *m, const Group *g) except -1 nogil:
     cdef kv_buf *out = NULL
-    cdef Session *s
-    cdef kv_slice outcome
-    cdef int code, rc
-    m.groups += 1
-    if m.answering and g.member == m.x.member:
+    cdef int code = CODE_OK
+    if m.answering and g.member == m.x.head.member_id:
         out = out_for(m, g.incarnation)
-        if out == NULL:
-            return REC_NOMEM
     if g.session:
-        s = session_find(&m.x.sessions, g.session)
-        if s == NULL:
-            refuse(g, CODE_OUTCOME_UNKNOWN, out)
-            return REC_OK
-        # A gateway's session carries the requests of many users.
-        if (s.flags & SESSION_CLIENT) != (g.flags & FLAG_CLIENT_SESSION) \
-                or (s.flags & SESSION_CLIENT and s.user != g.user):
-            refuse(g, CODE_PERMISSION_DENIED, out)
-            return REC_OK
-        code = session_admits(s, g.sequence, g.lowest)
+        code = execute_once(m, g, out)
+    else:
+        execute(m, g, out)
+    if out != NULL:
         if code != CODE_OK:
-            refuse(g, code, out)
-            return REC_OK
-        if m.window and session_outcome(s, g.sequence, &outcome):
-            return repeat(m, g, s, outcome, out)
-    rc = execute(m, g, out)
-    if rc == REC_OK and g.session:
-        s = session_find(&m.x.sessions, g.session)      # a request may have closed it
-        if s != NULL:
-            rc = keep(m, g, s)
-    if rc == REC_OK and out != NULL and out.err:
-        return REC_NOMEM
-    return rc
+            res_refuse_group(out, g.slot, g.incarnation, g.count, <uint8_t>code)
+        check_memory(out.err)
 
 
 # --- one entry ------------------------------------------------------------------------------------
 
-cdef int refuse_entry(Loop *m, const uint8_t *p, size_t n, int code) noexcept nogil:
-    """A batch with a malformed part: nothing is executed; origins that can be read hear so."""
-    cdef uint64_t size
+cdef int refuse_entry(Loop *m, const uint8_t *p, size_t n, int code) except -1 nogil:
+    """Refuses a malformed batch, and notifies each sender whose group header is readable."""
+    cdef uint64_t incarnation
     cdef size_t at = 8
-    cdef kv_buf *out
-    m.malformed += 1
     fold_event(&m.x.w.hash, EVENT_MALFORMED, m.x.index, 0, 0, NULL, 0)
     while m.answering and n >= at and n - at >= ENV_GROUP_BYTES:
-        size = ENV_GROUP_BYTES + <uint64_t>kv_load_u32(p + at + 8)
-        if kv_load_u64(p + at + 40) == m.x.member:
-            out = out_for(m, kv_load_u64(p + at + 48))
-            if out == NULL:
-                return REC_NOMEM
-            res_refuse_group(out, kv_load_u32(p + at + 56), kv_load_u64(p + at + 48),
+        if kv_load_u64(p + at + 40) == m.x.head.member_id:
+            incarnation = kv_load_u64(p + at + 48)
+            res_refuse_group(out_for(m, incarnation), kv_load_u32(p + at + 56), incarnation,
                              kv_load_u32(p + at + 4), <uint8_t>code)
-        at += size
-    return REC_OK
+        at += ENV_GROUP_BYTES + <uint64_t>kv_load_u32(p + at + 8)
 
 
-cdef int apply_batch(Loop *m, const uint8_t *p, size_t n) noexcept nogil:
+cdef int raise_newer(const Loop *m, uint8_t format) except -1 with gil:
+    raise NewerFormatError(f"entry {m.x.index} of the log", format, m.format)
+
+
+cdef int apply_batch(Loop *m, const uint8_t *p, size_t n) except -1 nogil:
     cdef uint64_t requests
-    cdef uint32_t left
+    cdef uint32_t left, groups
     cdef Group g
     cdef kv_rd r
-    cdef int rc
     kv_rd_init(&r, p, n)
     if env_read_head(&r, &left) == ENV_ITEM and p[0] > m.format:
-        m.newer = p[0]
-        return REC_NEWER
-    if n:
-        keys_of_format(p[0])
-    rc = env_check_batch(p, n, &left, &requests)
+        raise_newer(m, p[0])
+    keys_of_format(p[0])
+    cdef int rc = env_check_batch(p, n, &groups, &requests)
     if rc != ENV_ITEM:
         return refuse_entry(m, p, n, env_code(rc))
-    kv_rd_init(&r, p, n)
-    env_read_head(&r, &left)
     while env_next_group(&r, &left, &g) == ENV_ITEM:
-        rc = apply_group(m, &g)
-        if rc != REC_OK:
-            return rc
-    return REC_OK
+        apply_group(m, &g)
 
 
 cdef bint entries_fit(const Loop *m, const uint8_t *p, size_t n) noexcept nogil:
-    """Invariant 1, before anything is touched."""
+    """Checks invariant 1 before anything is changed."""
     cdef uint64_t index = m.applied_index, term = m.applied_term
     cdef const uint8_t *head
     cdef kv_rd r
@@ -309,7 +279,7 @@ cdef bint entries_fit(const Loop *m, const uint8_t *p, size_t n) noexcept nogil:
 
 
 cdef inline void mark_hash(Loop *m) noexcept nogil:
-    """Keeps the state hash behind the applied index."""
+    """Remembers the state hash at the applied index."""
     cdef uint64_t index = m.applied_index, n = index
     cdef Mark *mark
     cdef int level
@@ -322,395 +292,297 @@ cdef inline void mark_hash(Loop *m) noexcept nogil:
         n >>= MARK_SHIFT
 
 
-cdef int apply_entries(Loop *m, const uint8_t *p, size_t n) noexcept nogil:
-    """In an open transaction; entries_fit holds."""
-    cdef const uint8_t *end = p + n
-    cdef uint32_t size
-    cdef int rc
-    while p < end:
-        size = kv_load_u32(p + 20)
-        m.x.index = kv_load_u64(p)
-        m.x.term = kv_load_u64(p + 8)
-        if kv_load_u32(p + 16) == ENTRY_NORMAL and size:
-            rc = apply_batch(m, p + ENTRY_HEAD_BYTES, size)
-            if rc != REC_OK:
-                return rc
-        m.applied_index = m.x.index
-        m.applied_term = m.x.term
-        mark_hash(m)
-        m.entries += 1
-        p += ENTRY_HEAD_BYTES + size
-    return REC_OK
-
-
 # --- TREE_META ------------------------------------------------------------------------------------
 
-cdef int put_meta(Loop *m, const char *name, const void *p, size_t n) noexcept nogil:
-    cdef kv_slice key, val
-    key.p = <const uint8_t *>name
-    key.n = strlen(name)
-    val.p = <const uint8_t *>p
-    val.n = n
-    return REC_OK if m.x.w.ops.put(m.x.w.txn, TREE_META, key, val) == ST_OK else REC_FAILED
+cdef int put_meta(Loop *m, const char *name, const void *p, size_t n) except -1 nogil:
+    cdef kv_slice key = kv_slice(<const uint8_t *>name, strlen(name))
+    must(m.x.w.ops.put(m.x.w.txn, TREE_META, key, kv_slice(<const uint8_t *>p, n)))
 
 
-cdef int get_meta(Loop *m, const char *name, kv_slice *val) noexcept nogil:
-    """An absent key is an empty value."""
-    cdef kv_slice key
-    cdef int st
-    key.p = <const uint8_t *>name
-    key.n = strlen(name)
-    st = m.x.w.ops.get(m.x.w.txn, TREE_META, key, val)
-    if st == ST_NOTFOUND:
-        val.n = 0
-        return REC_OK
-    return REC_OK if st == ST_OK else REC_FAILED
-
-
-cdef int get_numbers(Loop *m, const char *name, uint64_t *numbers, size_t n,
-                     bint *found) noexcept nogil:
-    cdef kv_slice val
-    cdef size_t i
-    cdef int rc = get_meta(m, name, &val)
-    found[0] = 0
-    if rc != REC_OK or val.n == 0:
-        return rc
-    if val.n != n * 8:
-        return REC_CORRUPT
-    for i in range(n):
-        numbers[i] = kv_load_u64(val.p + i * 8)
-    found[0] = 1
-    return REC_OK
-
-
-cdef int store_compact(Loop *m) noexcept nogil:
-    cdef uint64_t row[4]
-    row[0] = <uint64_t>m.x.w.compacted
-    row[1] = m.x.cursor_main
-    row[2] = m.x.cursor_sub
+cdef int store_compact(Loop *m) except -1 nogil:
+    cdef uint64_t[4] row = [m.x.w.compacted, m.x.cursor_main, m.x.cursor_sub, m.x.freed]
     if m.x.cursor_main == m.x.pass_limit:
         row[2] |= AT_LIMIT
-    row[3] = m.x.freed
-    m.x.compact_dirty = 0
-    return put_meta(m, "compact", row, sizeof(row))
+    m.x.compact_dirty = False
+    put_meta(m, "compact", row, sizeof(row))
 
 
-cdef int store_heads(Loop *m) noexcept nogil:
-    """What every transaction of apply ends with."""
-    cdef uint64_t row[2]
-    cdef int rc
-    row[0] = m.applied_index
-    row[1] = m.applied_term
-    rc = put_meta(m, "applied", row, 16)
-    if rc == REC_OK:
-        row[0] = <uint64_t>m.x.w.revision
-        row[1] = m.x.grants.epoch
-        rc = put_meta(m, "rev", row, 8 if row[1] == EPOCH_FIRST else 16)
-    if rc == REC_OK:
-        rc = put_meta(m, "hash", &m.x.w.hash, 8)
-    if rc == REC_OK and m.x.compact_dirty:
-        rc = store_compact(m)
-    if rc == REC_OK and m.members_n:
-        rc = put_meta(m, "members", m.members, m.members_n)
-    if rc == REC_OK and m.x.alarms_dirty:
-        m.x.alarms_dirty = 0
-        rc = put_meta(m, "alarms", m.x.alarms.p, m.x.alarms.n)
-    if rc == REC_OK:
-        rc = sessions_flush(&m.x.sessions, m.x.w.ops, m.x.w.txn)
-    return rc
+cdef int store_state(Loop *m) except -1 nogil:
+    """Writes the state that is held in memory. Every transaction of `apply` ends with this."""
+    cdef uint64_t[2] applied = [m.applied_index, m.applied_term]
+    cdef uint64_t[2] rev = [m.x.w.revision, m.x.grants.epoch]
+    put_meta(m, "applied", applied, 16)
+    put_meta(m, "rev", rev, 8 if m.x.grants.epoch == EPOCH_FIRST else 16)
+    put_meta(m, "hash", &m.x.w.hash, 8)
+    if m.x.compact_dirty:
+        store_compact(m)
+    if m.members.n:
+        put_meta(m, "members", m.members.p, m.members.n)
+        m.members.n = 0
+    if m.x.alarms_dirty:
+        m.x.alarms_dirty = False
+        put_meta(m, "alarms", m.x.alarms.p, m.x.alarms.n)
+    sessions_flush(&m.x.sessions, m.x.w.ops, m.x.w.txn)
 
 
-cdef int load_heads(Loop *m) noexcept nogil:
-    cdef uint64_t row[4]
-    cdef kv_slice val
-    cdef bint found
-    cdef int rc = get_numbers(m, "applied", row, 2, &found)
-    if rc == REC_OK and found:
-        m.applied_index = row[0]
-        m.applied_term = row[1]
-    if rc == REC_OK:
-        rc = get_meta(m, "rev", &val)
-        if rc == REC_OK and val.n:
-            if val.n != 8 and val.n != 16:
-                return REC_CORRUPT
-            m.x.w.revision = <int64_t>kv_load_u64(val.p)
-            if val.n == 16:
-                grants_turn(&m.x.grants, kv_load_u64(val.p + 8))
-    if rc == REC_OK:
-        rc = get_numbers(m, "hash", row, 1, &found)
-        if rc == REC_OK and found:
-            m.x.w.hash = row[0]
-    if rc == REC_OK:
-        rc = get_numbers(m, "compact", row, 4, &found)
-        if rc == REC_OK and found:
-            m.x.w.compacted = <int64_t>row[0]
-            m.x.cursor_main = row[1]
-            m.x.cursor_sub = <uint32_t>row[2]
-            m.x.pass_limit = row[1] if row[2] & AT_LIMIT else 0
-            m.x.freed = row[3]
-    if rc == REC_OK:
-        rc = get_meta(m, "alarms", &val)
-        if rc == REC_OK and val.n % sizeof(Alarm):
-            rc = REC_CORRUPT
-    if rc == REC_OK:
-        kv_put_bytes(&m.x.alarms, val.p, val.n)
+cdef int load_state(Loop *m) except -1:
+    cdef Writer *w = &m.x.w
+    cdef uint64_t[4] compact = [w.compacted, 0, 0, 0]
+    cdef kv_slice alarms
+    cdef Heads heads
+    must(read_heads(w.ops, w.txn, &heads))
+    m.applied_index = heads.applied_index
+    m.applied_term = heads.applied_term
+    w.revision = heads.revision
+    grants_turn(&m.x.grants, heads.auth_epoch)
+    must(read_numbers(w.ops, w.txn, "hash", &w.hash, 1, 1))
+    must(read_numbers(w.ops, w.txn, "compact", compact, 4, 4))
+    w.compacted = <int64_t>compact[0]
+    m.x.cursor_main = compact[1]
+    m.x.cursor_sub = <uint32_t>compact[2]
+    m.x.pass_limit = compact[1] if compact[2] & AT_LIMIT else 0
+    m.x.freed = compact[3]
+    if exists(w.ops.get(w.txn, TREE_META, slice_of(b"alarms"), &alarms)):
+        if alarms.n % sizeof(Alarm):
+            raise_for(REC_CORRUPT)
+        kv_put_bytes(&m.x.alarms, alarms.p, alarms.n)
+        check_memory(m.x.alarms.err)
         alarms_changed(&m.x)
-        rc = REC_NOMEM if m.x.alarms.err else sessions_load(&m.x.sessions, m.x.w.ops, m.x.w.txn)
-    return rc
+    sessions_load(&m.x.sessions, w.ops, w.txn)
+
+
+cdef int check_cluster(Loop *m, uint64_t cluster_id) except -1:
+    """Checks the stored cluster id, or commits it if the store is new."""
+    cdef kv_slice value
+    if not exists(m.x.w.ops.get(m.x.w.txn, TREE_META, slice_of(b"cluster"), &value)):
+        put_meta(m, "cluster", &cluster_id, 8)
+        return must(commit(m))
+    if value.n != 8:
+        raise_for(REC_CORRUPT)
+    cdef uint64_t stored = kv_load_u64(value.p)
+    if stored != cluster_id:
+        raise ConfigError(f"this state belongs to cluster {stored:x}, not to {cluster_id:x}")
 
 
 # --- transactions of the store --------------------------------------------------------------------
 
-cdef int apply_open(Loop *m, const uint8_t *p, size_t n, bint joins) noexcept nogil:
-    """Leaves the transaction open, ready for its commit; not after an error. `joins`: it is open
-    already."""
-    cdef int rc
-    if not joins and m.x.w.ops.begin_write(m.x.w.ops.env, &m.x.w.txn) != ST_OK:
-        return REC_FAILED
-    rc = apply_entries(m, p, n)
-    if rc == REC_OK:
-        rc = store_heads(m)
-    if rc != REC_OK:
-        m.x.w.ops.abort(m.x.w.txn)
+cdef int start(Loop *m) except -1 nogil:
+    m.started_ns = meter_now_ns()
+    m.x.w.puts = m.x.w.put_bytes = m.x.w.deletes = 0
+    must(m.x.w.ops.begin_write(m.x.w.ops.env, &m.x.w.txn))
+
+
+cdef int commit(Loop *m) noexcept nogil:
+    cdef int rc = m.x.w.ops.commit(m.x.w.txn)
+    m.x.w.txn = NULL
     return rc
 
 
-cdef int apply_close(Loop *m) noexcept nogil:
-    return REC_OK if m.x.w.ops.commit(m.x.w.txn) == ST_OK else REC_FAILED
-
-
-cdef int free_all(Loop *m, uint64_t limit, uint64_t budget) noexcept nogil:
-    cdef int rc
-    if m.x.w.ops.begin_write(m.x.w.ops.env, &m.x.w.txn) != ST_OK:
-        return REC_FAILED
-    rc = free_slice(&m.x, limit, budget)
-    if rc == REC_OK:
-        rc = store_compact(m)
-    if rc != REC_OK:
+cdef void abort(Loop *m) noexcept nogil:
+    """Aborts the transaction if it is still open. This also closes its cursors."""
+    if m.x.w.txn != NULL:
         m.x.w.ops.abort(m.x.w.txn)
-        return rc
-    return REC_OK if m.x.w.ops.commit(m.x.w.txn) == ST_OK else REC_FAILED
+        m.x.w.txn = NULL
+
+
+cdef int apply_entries(Loop *m, const uint8_t *p, size_t n, bint joins) except -1 nogil:
+    """Applies entries without committing. With `joins`, continues the open transaction."""
+    cdef const uint8_t *end = p + n
+    cdef uint32_t size
+    reset_outs(m)
+    kv_buf_trim(&m.x.leases, OUT_KEEP)
+    if not joins:
+        start(m)
+    while p < end:
+        size = kv_load_u32(p + 20)
+        m.x.index = kv_load_u64(p)
+        m.x.head.raft_term = kv_load_u64(p + 8)
+        if kv_load_u32(p + 16) == ENTRY_NORMAL and size:
+            apply_batch(m, p + ENTRY_HEAD_BYTES, size)
+        m.applied_index = m.x.index
+        m.applied_term = m.x.head.raft_term
+        mark_hash(m)
+        p += ENTRY_HEAD_BYTES + size
+    store_state(m)
+
+
+# apply_entries without Cython's check for an exception. The fast path tests for -1 itself, because
+# try/except would take the GIL on every call.
+ctypedef int (*UncheckedApply)(Loop *m, const uint8_t *p, size_t n, bint joins) noexcept nogil
+
+
+cdef void discard_exception() noexcept with gil:
+    PyErr_Clear()
+
+
+cdef int commit_entries(Loop *m) noexcept nogil:
+    """Commits after apply_entries and updates the metrics. Returns REC_*."""
+    cdef int rc = commit(m)
+    if rc == REC_OK and m.answering:
+        meter_add(M_PUTS, m.x.w.puts)
+        meter_add(M_PUT_BYTES, m.x.w.put_bytes)
+        meter_add(M_DELETES, m.x.w.deletes)
+        meter_set(M_REVISION, m.x.w.revision)
+        meter_set(M_COMPACT_REVISION, max(m.x.w.compacted, 0))
+        meter_applied(meter_now_ns() - m.started_ns)
+    return rc
 
 
 cdef class Machine:
-    """The state machine over a store. Not thread-safe; Blocking: as the store's transactions."""
+    """The state machine over a store. Not thread-safe. It blocks when the store does."""
 
     def __cinit__(self, Store store not None, unsigned long long member_id,
                   unsigned long long cluster_id, *, bint window=True,
                   unsigned int sessions_per_user=SESSIONS_PER_USER_MAX,
                   unsigned char format=FORMAT):
+        cdef Loop *m = &self.loop
         self.store = store
-        self.loop = <Loop *>calloc(1, sizeof(Loop))
-        if self.loop == NULL:
-            raise MemoryError
-        if exec_init(&self.loop.x, &store.ops, sessions_per_user) != REC_OK:
-            raise MemoryError
-        self.loop.x.member = member_id
-        self.loop.x.cluster = cluster_id
-        self.loop.window = window
-        self.loop.format = format
-        kv_buf_init(&self.loop.outcome)
-        self.load(cluster_id)
+        exec_init(&m.x, &store.ops, sessions_per_user)
+        m.x.head = RespHeader(cluster_id, member_id, 0, 0)
+        m.window = window
+        m.format = format
+        try:
+            start(m)
+            load_state(m)
+            check_cluster(m, cluster_id)
+        except DiskError as error:
+            self.fail(error, "opening the state")
+        finally:
+            abort(m)
 
     def __dealloc__(self):
         cdef size_t i
-        if self.loop == NULL:
-            return
         for i in range(self.loop.outs_cap):
             kv_buf_free(&self.loop.outs[i].buf)
         free(self.loop.outs)
         kv_buf_free(&self.loop.outcome)
         exec_free(&self.loop.x)
-        free(self.loop)
-
-    def load(self, unsigned long long cluster_id):
-        """Reads the state; on an empty store writes the cluster id."""
-        cdef Loop *m = self.loop
-        cdef uint64_t stored
-        cdef bint found
-        cdef int rc
-        if m.x.w.ops.begin_write(m.x.w.ops.env, &m.x.w.txn) != ST_OK:
-            self.fail(REC_FAILED, "opening the state")
-        rc = load_heads(m)
-        if rc == REC_OK:
-            rc = get_numbers(m, "cluster", &stored, 1, &found)
-        if rc == REC_OK and found:
-            m.x.w.ops.abort(m.x.w.txn)
-            if stored != cluster_id:
-                raise ConfigError(
-                    f"this state belongs to cluster {stored:x}, not to {cluster_id:x}"
-                )
-            return
-        if rc == REC_OK:
-            stored = cluster_id
-            rc = put_meta(m, "cluster", &stored, 8)
-        if rc != REC_OK:
-            m.x.w.ops.abort(m.x.w.txn)
-            self.fail(rc, "opening the state")
-        if m.x.w.ops.commit(m.x.w.txn) != ST_OK:
-            self.fail(REC_FAILED, "opening the state")
 
     cdef int check(self) except -1:
         if self.dead:
-            raise DiskError("the state machine stopped after an error; open the store anew")
-        return 0
+            raise DiskError("the state machine stopped after an error; open the store again")
 
-    cdef int fail(self, int rc, str doing) except -1:
-        cdef const char *text
+    cdef int fail(self, error, str doing) except -1:
+        """Marks the machine as dead and raises `error`, adding what it was doing."""
         self.dead = True
-        if rc == REC_CORRUPT:
-            raise CorruptionError(f"stored state is damaged, found while {doing}")
-        if rc == REC_NOMEM:
-            raise MemoryError
-        if rc == REC_NEWER:
-            raise NewerFormatError(f"entry {self.loop.x.index} of the log", self.loop.newer,
-                                   self.loop.format)
-        text = self.store.ops.last_error(self.store.ops.env)
-        raise DiskError(f"{doing}: {text.decode('utf-8', 'replace') if text else 'store failed'}")
+        if isinstance(error, CorruptionError):
+            raise CorruptionError(f"stored state is damaged, found while {doing}") from error
+        if not isinstance(error, DiskError):
+            raise error
+        cdef const char *text = self.store.ops.last_error(self.store.ops.env)
+        reason = text.decode("utf-8", "replace") if text else "store failed"
+        raise DiskError(f"{doing}: {reason}") from error
 
     def apply(self, const unsigned char[::1] entries not None, bint answer=True,
               bytes members=None):
-        """Applies committed entries in one transaction; returns [(incarnation, results)].
+        """Applies committed entries in one transaction and returns [(incarnation, results)].
 
-        `entries` as in the module's preamble, at least one. With `answer` false nothing is
-        encoded (a start that applies again what was answered before it). `members` is stored with
-        them: the table of members that they lead to.
-        Errors: AssertionError (gap, nothing applied), CorruptionError, DiskError, MemoryError,
-        NewerFormatError; after all but the first the machine is dead.
+        Without `answer` no results are encoded, which suits replaying the log at start-up.
+        `members` is the member table after these entries, and is stored with them.
+        Errors: AssertionError for a gap, with nothing applied. After CorruptionError, DiskError,
+        MemoryError or NewerFormatError the machine is dead.
         """
-        cdef Loop *m = self.loop
-        cdef const unsigned char *p
+        cdef Loop *m = &self.loop
         cdef size_t i, n = entries.shape[0]
-        cdef int rc
         self.check()
         if n == 0:
             return []
-        p = &entries[0]
-        if not entries_fit(m, p, n):
+        if not entries_fit(m, &entries[0], n):
             raise AssertionError(f"entries don't continue applied index {m.applied_index}")
         m.answering = answer
-        m.members_n = 0
         if members is not None:
-            m.members_n = len(members)
-            m.members = members
-        with nogil:
-            rc = self.run(p, n)
-        m.members_n = 0
-        if rc != REC_OK:
-            self.fail(rc, f"applying entry {m.x.index}")
+            m.members = slice_of(members)
+        try:
+            with nogil:
+                apply_entries(m, &entries[0], n, False)
+                must(commit_entries(m))
+        except BaseException as error:
+            abort(m)
+            meter_forget()
+            self.fail(error, f"applying entry {m.x.index}")
         return [
             (m.outs[i].incarnation, (<char *>m.outs[i].buf.p)[:m.outs[i].buf.n])
             for i in range(m.outs_n) if m.outs[i].buf.n
         ]
 
-    cdef int run(self, const uint8_t *p, size_t n) noexcept nogil:
-        """One transaction of entries that fit, with its counters; REC_OK or why not."""
-        cdef int rc = self.run_open(p, n, False)
-        return self.run_close() if rc == REC_OK else rc
+    # --- the applier's fast path: `apply` in two steps, which return REC_OK or REC_FAILED. After a
+    # failure the caller gives the same entries to a new machine, whose `apply` reports the cause.
 
-    cdef int run_open(self, const uint8_t *p, size_t n, bint joins) noexcept nogil:
-        cdef Loop *m = self.loop
-        cdef int rc
+    cdef int fast_apply(self, const uint8_t *p, size_t n, bint joins) noexcept nogil:
+        """Calls apply_entries. The results are in `loop.outs`."""
         if not joins:
-            self.began = meter_now_ns()
-            self.puts = m.x.w.puts
-            self.put_bytes = m.x.w.put_bytes
-            self.deletes = m.x.w.deletes
-            self.index = m.applied_index
-            self.term = m.applied_term
-        reset_outs(m)
-        kv_buf_trim(&m.x.leases, OUT_KEEP)
-        rc = apply_open(m, p, n, joins)
+            self.index = self.loop.applied_index
+            self.term = self.loop.applied_term
+        self.loop.answering = True
+        self.fast_resume()
+        if (<UncheckedApply><void *>apply_entries)(&self.loop, p, n, joins) != -1:
+            return REC_OK
+        discard_exception()
+        self.fast_abort()
+        return REC_FAILED
+
+    cdef void fast_pause(self) noexcept nogil:
+        """Stops measuring apply time while the open transaction waits for another entry."""
+        self.paused_ns = meter_now_ns()
+
+    cdef void fast_resume(self) noexcept nogil:
+        if self.paused_ns:
+            self.loop.started_ns += meter_now_ns() - self.paused_ns
+            self.paused_ns = 0
+
+    cdef int fast_commit(self) noexcept nogil:
+        self.fast_resume()
+        cdef int rc = commit_entries(&self.loop)
         if rc != REC_OK:
-            meter_forget()
+            self.fast_abort()
         return rc
 
-    cdef int run_close(self) noexcept nogil:
-        cdef Loop *m = self.loop
-        cdef int rc = apply_close(m)
-        if rc != REC_OK:
-            meter_forget()
-        elif m.answering:
-            meter_add(M_PUTS, m.x.w.puts - self.puts)
-            meter_add(M_PUT_BYTES, m.x.w.put_bytes - self.put_bytes)
-            meter_add(M_DELETES, m.x.w.deletes - self.deletes)
-            meter_set(M_REVISION, <uint64_t>m.x.w.revision)
-            meter_set(M_COMPACT_REVISION,
-                      <uint64_t>m.x.w.compacted if m.x.w.compacted > 0 else 0)
-            meter_applied(meter_now_ns() - self.began)
-        return rc
-
-    cdef int lone_open(self, const uint8_t *p, size_t n, bint joins) noexcept nogil:
-        """`apply` for a fast lane, but for its commit: REC_OK, the results are in `loop.outs`.
-        `joins`: in the transaction that the last one left open."""
-        self.loop.answering = 1
-        self.lone_wake()
-        return self.lone_verdict(self.run_open(p, n, joins))
-
-    cdef void lone_rest(self) noexcept nogil:
-        """The transaction stays open for another entry: time of waiting is not time of applying."""
-        self.rested = meter_now_ns()
-
-    cdef void lone_wake(self) noexcept nogil:
-        if self.rested:
-            self.began += meter_now_ns() - self.rested
-            self.rested = 0
-
-    cdef int lone_close(self) noexcept nogil:
-        """The commit of what `lone_open` did."""
-        self.lone_wake()
-        return self.lone_verdict(self.run_close())
-
-    cdef void lone_abort(self) noexcept nogil:
-        """Undoes what `lone_open` did to the store. Memory can't be undone: the machine is dead,
-        and one that is loaded anew takes its place."""
-        self.loop.x.w.ops.abort(self.loop.x.w.txn)
+    cdef void fast_abort(self) noexcept nogil:
+        """Aborts the transaction. Memory cannot be rolled back, so the machine is dead."""
+        abort(&self.loop)
         meter_forget()
-        self.lone_verdict(REC_FAILED)
+        self.loop.applied_index = self.index
+        self.loop.applied_term = self.term
+        self.dead = True
 
-    cdef int lone_verdict(self, int rc) noexcept nogil:
-        """After an error nothing is changed but that the machine is dead: another one over the
-        store meets the same entry, and finds what stands in its way."""
-        if rc != REC_OK:
-            self.loop.applied_index = self.index
-            self.loop.applied_term = self.term
-            self.dead = True
-        return rc
+    # --- freeing and status
 
     def free_some(self, unsigned long long budget, lowest_reading=None):
-        """One slice of freeing, about `budget` records; True: there is more to do.
+        """Runs one slice of freeing, about `budget` records. Returns whether more is left.
 
-        `lowest_reading`: the lowest revision that is still being read on this node, or None.
+        `lowest_reading` is the lowest revision that is still being read on this node, or None.
         """
-        cdef Loop *m = self.loop
-        cdef uint64_t limit = 0, gone = m.x.gone, began = meter_now_ns()
-        cdef int rc
-        cdef bint more
+        cdef Loop *m = &self.loop
+        cdef int64_t deleted = 0
         self.check()
         if m.x.w.compacted <= 0:
             return False
-        limit = <uint64_t>m.x.w.compacted
+        cdef uint64_t limit = m.x.w.compacted
         if lowest_reading is not None and lowest_reading < limit:
             limit = lowest_reading
         if not freeing_pending(&m.x, limit):
             return False
-        with nogil:
-            rc = free_all(m, limit, budget if budget else 1)
-        if rc != REC_OK:
-            self.fail(rc, f"freeing at revision {m.x.cursor_main}")
-        more = freeing_pending(&m.x, limit)
-        meter_freed(began, m.x.gone - gone, more)
-        return bool(more)
+        try:
+            with nogil:
+                start(m)
+                deleted = free_slice(&m.x, limit, budget if budget else 1)
+                store_compact(m)
+                must(commit(m))
+        except BaseException as error:
+            abort(m)
+            self.fail(error, f"freeing at revision {m.x.cursor_main}")
+        cdef bint more = freeing_pending(&m.x, limit)
+        meter_freed(m.started_ns, deleted, more)
+        return more
 
     @property
     def lease_events(self):
-        """LeaseEvent rows (leases.pxd) of what the last call of apply did to leases."""
-        cdef Loop *m = self.loop
-        return (<char *>m.x.leases.p)[:m.x.leases.n] if m.x.leases.n else b""
+        """The LeaseEvents (leases.pxd) of the last call of `apply`."""
+        return self.loop.x.leases.p[:self.loop.x.leases.n]
 
     def hash_marks(self):
-        """{index: state hash behind it} of the indexes that are remembered."""
-        cdef const Loop *m = self.loop
+        """Returns {index: state hash after that entry} for the remembered indexes."""
+        cdef const Loop *m = &self.loop
         cdef int level, row
         out = {m.applied_index: m.x.w.hash} if m.applied_index else {}
         for level in range(MARK_LEVELS):
@@ -719,17 +591,22 @@ cdef class Machine:
                     out[m.marks[level][row].index] = m.marks[level][row].hash
         return out
 
-    def lease_count(self):
-        """Leases that are there. Blocking: a read transaction."""
-        cdef const Loop *m = self.loop
-        cdef uint64_t n
-        cdef void *txn
+    cdef snapshot(self, str doing):
         self.check()
-        if m.x.w.ops.begin_read(m.x.w.ops.env, &txn) != ST_OK:
-            self.fail(REC_FAILED, "counting leases")
-        n = m.x.w.ops.entries(txn, TREE_LEASES)
-        m.x.w.ops.end_read(txn)
-        return n
+        try:
+            return ReadTxn(self.store)
+        except DiskError as error:
+            self.fail(error, doing)
+
+    def lease_count(self):
+        """Returns the number of leases. Uses a read transaction."""
+        with self.snapshot("counting leases") as txn:
+            return txn.entries(TREE_LEASES)
+
+    def used_bytes(self):
+        """Returns the size of the live pages, which the quota limits. Uses a read transaction."""
+        with self.snapshot("reading the store's size") as txn:
+            return txn.used_bytes()
 
     @property
     def applied_index(self):
@@ -745,12 +622,12 @@ cdef class Machine:
 
     @property
     def compact_revision(self):
-        """-1: never compacted."""
+        """-1 before the first compaction."""
         return self.loop.x.w.compacted
 
     @property
     def freed_revision(self):
-        """Reads below it may miss records."""
+        """Reads below this revision may miss records."""
         return self.loop.x.freed
 
     @property
@@ -759,7 +636,7 @@ cdef class Machine:
 
     @property
     def session_count(self):
-        return self.loop.x.sessions.count
+        return sessions_count(&self.loop.x.sessions)
 
     @property
     def alarms(self):
@@ -770,28 +647,12 @@ cdef class Machine:
 
     @property
     def quarantined(self):
-        """Members whose alarm CORRUPT is theirs alone."""
+        """The members with a CORRUPT alarm that affects only them."""
         cdef const Alarm *list = <const Alarm *>self.loop.x.alarms.p
         return [list[i].member for i in range(self.loop.x.alarms.n // sizeof(Alarm))
                 if list[i].alarm == ALARM_CORRUPT and list[i].flags & ALARM_ONE_MEMBER]
 
     @property
-    def counters(self):
-        """Since the machine was opened."""
-        cdef Loop *m = self.loop
-        return {
-            "entries": m.entries, "groups": m.groups, "repeated": m.repeated,
-            "malformed": m.malformed, "puts": m.x.w.puts, "deletes": m.x.w.deletes,
-        }
-
-    def used_bytes(self):
-        """Bytes of the store's live pages, what the quota counts. Blocking: a read transaction."""
-        cdef const Loop *m = self.loop
-        cdef uint64_t used
-        cdef void *txn
-        self.check()
-        if m.x.w.ops.begin_read(m.x.w.ops.env, &txn) != ST_OK:
-            self.fail(REC_FAILED, "reading the store's size")
-        used = m.x.w.ops.used_bytes(txn)
-        m.x.w.ops.end_read(txn)
-        return used
+    def repeated_groups(self):
+        """The number of groups that this machine answered from their stored outcome."""
+        return self.loop.repeated

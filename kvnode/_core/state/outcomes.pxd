@@ -1,14 +1,16 @@
-"""Answers from stored outcomes. Table of contents of outcomes.pyx."""
+"""Declarations of outcomes.pyx."""
 
-from libc.stdint cimport int64_t
+from libc.stdint cimport int64_t, uint64_t
 
-from kvnode._core.bytes.buf cimport kv_buf, kv_slice
+from kvnode._core.bytes.buf cimport kv_buf, kv_rd, kv_slice
 from kvnode._core.codec.etcdpb cimport RespHeader
 
-# How many requests the outcome covers, or -1: these bytes are no outcome.
+# Returns the number of requests in a group's outcome, or -1 if it is malformed.
 cdef int64_t outcome_requests(kv_slice outcome) noexcept nogil
 
-# Appends one result for each request to the result group at `group_at`. The header's revision is
-# each outcome's own. Call outcome_requests first: the bytes are trusted here.
-cdef void answer_outcome(const RespHeader *head, kv_slice outcome, kv_buf *out,
-                         size_t group_at) noexcept nogil
+# Appends one result per request to the result group at `group_at`, each with its stored revision.
+# The outcome must have passed outcome_requests.
+cdef void put_results(RespHeader h, kv_slice outcome, kv_buf *out, size_t group_at) noexcept nogil
+
+# Appends the response to one request, given the part of its outcome that follows the revision.
+cdef void put_response(kv_rd *r, uint64_t kind, const RespHeader *h, kv_buf *out) noexcept nogil

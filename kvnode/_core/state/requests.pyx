@@ -1,12 +1,12 @@
-"""Execution of one request of the log: checks in etcd's order, writes, answer, outcome.
+"""Executes one request from the log: checks it, applies it, and encodes its response and outcome.
 
-Called by machine.pyx for each request of a group; txnexec and writer do the work below. In: the
-client's own bytes. Out: the etcd response with its header, appended to the result buffer if this
-member answers the origin, and the outcome, which every member keeps alike.
+machine.pyx calls it with the client's original bytes for each request of a group. Only the member
+that received the request encodes the response. Every member stores the same outcome.
 
-Order of checks: what needs no state (etcdpb), then CORRUPT, then NOSPACE (puts and transactions
-with puts, grants of leases), then leases and previous keys, then, for compactions, the revision. A
-request that is refused has written nothing and takes no revision.
+Checks run in etcd's order: permissions (_core/auth/grants), the message itself, the CORRUPT alarm,
+the NOSPACE alarm (for puts, transactions with puts, and lease grants), then leases, previous keys
+and revisions. A refused request writes nothing and uses no revision. Each step returns CODE_*, and
+CODE_OK is 0, so `first() or second()` stops at the first refusal.
 
 Outcome of one request, all varints:
 
@@ -15,107 +15,95 @@ Outcome of one request, all varints:
     LEASE_GRANT     id, TTL
     TXN             succeeded, n, then n times the kind of the operation followed by
                     DELETE_RANGE: deleted; TXN: succeeded, n, ... again
-    the batches     first revision (0: none taken), applied, n, then n times index, code
+    the batches     first revision (0 if nothing changed), applied, n, then n times index, code
 
-`partial`: the outcome isn't the whole answer (ranges, prev_kv, lists of alarms, or what would
-take more than OUTCOME_BYTES_MAX).
+`partial` means that the response cannot be rebuilt from the outcome. This applies to ranges,
+prev_kv, lists of alarms, and anything above OUTCOME_BYTES_MAX.
 Example: a put at revision 5 without prev_kv: 00 02 05.
 
 Invariants:
 1. Outcomes and the state hash don't depend on whether `out` is NULL.
-2. A returned REC_* other than REC_OK means that the transaction must be aborted.
+2. After an exception the store's transaction must be aborted.
 
-QUARANTINE is consensus' own: an alarm of one member. It stops nothing here, because that member
-applies nothing while it stands and the others are sound; set by a client, it is the cluster's.
-
-While authentication is on, a client's request first has to be one that its user may make
-(_core/auth/grants); the node's own are not looked at.
-
-Absent on purpose: sessions' windows (machine.pyx looks before it calls).
+Consensus uses QUARANTINE to raise an alarm for a single member. That alarm blocks nothing here,
+because the member applies nothing while it is quarantined and the others are intact. If a client
+raises the same alarm, it applies to the whole cluster.
 """
 
-from libc.stdint cimport int64_t, uint32_t, uint64_t
-from libc.string cimport memmove, memset
+from libc.stdint cimport int64_t
+from libc.string cimport memcpy, memset
 
 from kvnode._core.auth.grants cimport (
     grants_free, grants_init, grants_on, grants_request, grants_turn,
 )
 from kvnode._core.auth.users cimport EPOCH_FIRST, auth_execute
 from kvnode._core.bytes.buf cimport (
-    kv_arena_free, kv_arena_init, kv_arena_reset, kv_buf_clear, kv_buf_free, kv_buf_grow,
-    kv_buf_trim, kv_load_u32, kv_put_bytes, kv_put_u32, kv_put_varint, kv_rd, kv_rd_init, kv_slice,
+    kv_arena_free, kv_arena_reset, kv_buf_free, kv_buf_trim, kv_put_bytes, kv_put_varint, kv_rd,
+    kv_rd_init, kv_slice,
 )
 from kvnode._core.codec.checks cimport (
     check_delete_range, check_put, check_range, check_request, check_txn,
 )
 from kvnode._core.codec.etcdpb cimport (
-    AlarmReq, BatchIter, CompactReq, DeleteReq, PutReq, RangeReq, RespHeader, SessionReq, TxnReq,
-    alarm_add, batch_begin, batch_finish, batch_iter, batch_refuse, decode_alarm, decode_compact,
-    decode_delete_range, decode_put, decode_range, decode_session, decode_txn, insert_header,
-    next_in_batch, put_compact_response, put_delete_response, put_put_response,
+    AlarmReq, BatchIter, CompactReq, DeleteReq, PutReq, RangeReq, SessionReq, TxnReq, alarm_add,
+    batch_iter, decode_alarm, decode_compact, decode_delete_range, decode_put, decode_range,
+    decode_session, decode_txn, insert_header, next_in_batch, put_header,
 )
 from kvnode._core.codec.leasepb cimport (
-    LeaseReq, check_lease_request, decode_lease, decode_lease_grant, put_lease_response,
+    LeaseReq, check_lease_request, decode_lease, decode_lease_grant,
 )
 from kvnode._core.lease.leases cimport lease_checkpoint, lease_grant, lease_revoke
-from kvnode._core.mvcc.keyindex cimport Meta
-from kvnode._core.mvcc.ranges cimport range_execute
-from kvnode._core.mvcc.records cimport REC_CORRUPT, REC_NOMEM, REC_NONE, REC_OK
-from kvnode._core.mvcc.txnexec cimport (
-    put_prepare, txn_free, txn_has_put, txn_init, txn_prepare, txn_run,
-)
+from kvnode._core.mvcc.records cimport SCRATCH_KEEP, check_memory, must
+from kvnode._core.mvcc.txnexec cimport txn_has_put, txn_run
 from kvnode._core.mvcc.writer cimport (
-    EVENT_ALARM_CLEAR, EVENT_ALARM_SET, EVENT_AUTH, EVENT_COMPACT, fold_event, read_entry,
-    write_delete, write_put, writer_end, writer_free, writer_init,
+    EVENT_ALARM_CLEAR, EVENT_ALARM_SET, EVENT_AUTH, EVENT_COMPACT, fold_event, put_prepare,
+    read_range, write_delete, write_put, writer_end, writer_free, writer_init, writer_seen,
 )
 from kvnode._core.shared.codes cimport (
     CODE_COMPACTED, CODE_CORRUPT, CODE_FUTURE_REV, CODE_MALFORMED, CODE_NO_SPACE, CODE_OK,
     CODE_TOO_MANY_REQUESTS, CODE_UNKNOWN_KIND, KIND_ALARM, KIND_AUTH_ENABLE, KIND_COMPACT,
     KIND_DELETE_RANGE, KIND_LEASE_CHECKPOINT, KIND_LEASE_GRANT, KIND_LEASE_REVOKE, KIND_PUT,
-    KIND_PUT_BATCH, KIND_PUT_BATCH_ONE, KIND_QUARANTINE, KIND_RANGE,
-    KIND_ROLE_REVOKE_PERMISSION, KIND_SESSION_CLOSE, KIND_SESSION_OPEN, KIND_TOKENS, KIND_TXN,
-    KIND_TXN_BATCH,
+    KIND_PUT_BATCH, KIND_PUT_BATCH_ONE, KIND_QUARANTINE, KIND_RANGE, KIND_ROLE_REVOKE_PERMISSION,
+    KIND_SESSION_CLOSE, KIND_SESSION_OPEN, KIND_TOKENS, KIND_TXN, KIND_TXN_BATCH,
 )
-from kvnode._core.state.sessions cimport session_close, session_open, sessions_free, sessions_init
+from kvnode._core.state.outcomes cimport put_response
+from kvnode._core.state.sessions cimport session_close, session_open, sessions_free, splice
 
 cdef enum:
-    SCRATCH_KEEP = 1 << 20
+    # AlarmRequest.action
+    ACTION_GET = 0
+    ACTION_ACTIVATE = 1
+    ACTION_DEACTIVATE = 2
 
-# --max-txn-ops is each gateway's own setting; what stands in the log is executed.
+# Each gateway enforces its own --max-txn-ops. A transaction that is in the log is always executed.
 cdef int64_t TXN_OPS_UNBOUNDED = <int64_t>1 << 40
 
 
-cdef int exec_init(Exec *x, const kv_store *ops, uint32_t sessions_per_user) noexcept nogil:
+cdef void exec_init(Exec *x, const kv_store *ops, uint32_t sessions_per_user) noexcept nogil:
     memset(x, 0, sizeof(Exec))
     writer_init(&x.w, ops)
     grants_init(&x.grants)
     grants_turn(&x.grants, EPOCH_FIRST)
-    txn_init(&x.txn, &x.w)
-    kv_arena_init(&x.arena)
-    return sessions_init(&x.sessions, sessions_per_user)
+    x.txn.w = &x.w
+    x.sessions.per_user_max = sessions_per_user
 
 
 cdef void exec_free(Exec *x) noexcept nogil:
     writer_free(&x.w)
     grants_free(&x.grants)
-    txn_free(&x.txn)
     sessions_free(&x.sessions)
     kv_arena_free(&x.arena)
     kv_buf_free(&x.tail)
-    kv_buf_free(&x.prevs)
+    kv_buf_free(&x.txn.path)
+    kv_buf_free(&x.txn.deletes)
     kv_buf_free(&x.refused)
-    kv_buf_free(&x.scratch)
     kv_buf_free(&x.leases)
     kv_buf_free(&x.alarms)
 
 
-cdef inline RespHeader head(const Exec *x, int64_t revision) noexcept nogil:
-    cdef RespHeader h
-    h.cluster_id = x.cluster
-    h.member_id = x.member
-    h.revision = revision
-    h.raft_term = x.term
-    return h
+cdef inline const RespHeader *header(Exec *x) noexcept nogil:
+    x.head.revision = writer_seen(&x.w)
+    return &x.head
 
 
 cdef inline int alarm_code(const Exec *x, bint writes) noexcept nogil:
@@ -124,295 +112,131 @@ cdef inline int alarm_code(const Exec *x, bint writes) noexcept nogil:
     return CODE_NO_SPACE if writes and x.no_space else CODE_OK
 
 
-# --- single requests: *partial and x.tail are the outcome's ---------------------------------------
+# --- keys -----------------------------------------------------------------------------------------
 
-cdef int put_decoded(Exec *x, const PutReq *r, kv_buf *out, int *code) noexcept nogil:
-    """Checks against the state, writes, answers; alarms and check_put were the caller's."""
-    cdef RespHeader h
-    cdef kv_slice prev
-    cdef Meta old
-    cdef int rc
-    if r.lease != 0 or r.ignore_value or r.ignore_lease:
-        rc = put_prepare(&x.w, r, code)
-        if rc != REC_OK or code[0] != CODE_OK:
-            return rc
-    rc = write_put(&x.w, r, &old)
-    if rc != REC_OK:
-        return rc
-    writer_end(&x.w)
-    if out == NULL:
-        return REC_OK
-    prev.p = NULL
-    prev.n = 0
-    if r.prev_kv:
-        rc = read_entry(x.w.ops, x.w.txn, &old, &prev, &x.scratch)
-        if rc != REC_OK and rc != REC_NONE:
-            return rc
-    h = head(x, x.w.revision)
-    put_put_response(out, &h, prev)
-    kv_buf_trim(&x.scratch, SCRATCH_KEEP)
-    return REC_OK
-
-
-cdef int do_put(Exec *x, kv_slice body, kv_buf *out, bint *partial, int *code) noexcept nogil:
+cdef int do_put(Exec *x, kv_slice body, kv_buf *out) except -1 nogil:
     cdef PutReq r
-    code[0] = decode_put(body.p, body.n, &r)
-    if code[0] == CODE_OK:
-        code[0] = check_put(&r)
-    if code[0] == CODE_OK:
-        code[0] = alarm_code(x, 1)
-    if code[0] != CODE_OK:
-        return REC_OK
-    partial[0] = r.prev_kv
-    return put_decoded(x, &r, out, code)
+    cdef int code = (decode_put(body.p, body.n, &r) or check_put(&r) or alarm_code(x, True)
+                     or put_prepare(&x.w, &r))
+    if code == CODE_OK:
+        write_put(&x.w, &r, &x.head, out)
+        x.partial = r.prev_kv
+    return code
 
 
-cdef int do_delete(Exec *x, kv_slice body, kv_buf *out, bint *partial, int *code) noexcept nogil:
-    cdef int64_t deleted = 0
-    cdef RespHeader h
+cdef int do_delete(Exec *x, kv_slice body, kv_buf *out) except -1 nogil:
+    cdef int64_t deleted
     cdef DeleteReq r
-    cdef bint wanted
-    cdef int rc
-    code[0] = decode_delete_range(body.p, body.n, &r)
-    if code[0] == CODE_OK:
-        code[0] = check_delete_range(&r)
-    if code[0] == CODE_OK:
-        code[0] = alarm_code(x, 0)
-    if code[0] != CODE_OK:
-        return REC_OK
-    kv_buf_clear(&x.prevs)
-    wanted = r.prev_kv and out != NULL
-    rc = write_delete(&x.w, &r, &deleted, &x.prevs if wanted else NULL)
-    if rc != REC_OK:
-        return rc
-    writer_end(&x.w)
-    kv_put_varint(&x.tail, <uint64_t>deleted)
-    partial[0] = r.prev_kv and deleted > 0
-    if out != NULL:
-        h = head(x, x.w.revision)
-        put_delete_response(out, &h, deleted, x.prevs.p, x.prevs.n)
-    kv_buf_trim(&x.prevs, SCRATCH_KEEP)
-    return REC_OK
+    cdef int code = (decode_delete_range(body.p, body.n, &r) or check_delete_range(&r)
+                     or alarm_code(x, False))
+    if code == CODE_OK:
+        deleted = write_delete(&x.w, &r, &x.head, out)
+        kv_put_varint(&x.tail, deleted)
+        x.partial = r.prev_kv and deleted > 0
+    return code
 
 
-cdef int do_range(Exec *x, kv_slice body, kv_buf *out, bint *partial, int *code) noexcept nogil:
-    """A Range that someone put into the log: answered at the entry's own place in it."""
-    cdef int64_t floor = x.w.compacted if x.w.compacted > 0 else 0
-    cdef RespHeader h
+cdef int do_range(Exec *x, kv_slice body, kv_buf *out) except -1 nogil:
+    """A Range in the log reads the state at its own position in the log."""
     cdef RangeReq r
-    cdef int rc
-    code[0] = decode_range(body.p, body.n, &r)
-    if code[0] == CODE_OK:
-        code[0] = check_range(&r)
-    if code[0] == CODE_OK:
-        code[0] = alarm_code(x, 0)
-    if code[0] == CODE_OK and r.revision > x.w.revision:
-        code[0] = CODE_FUTURE_REV
-    if code[0] == CODE_OK and r.revision > 0 and r.revision < x.w.compacted:
-        code[0] = CODE_COMPACTED
-    partial[0] = 1
-    if code[0] != CODE_OK or out == NULL:
-        return REC_OK
-    h = head(x, x.w.revision)
-    rc = range_execute(x.w.ops, x.w.txn, &r, x.w.revision, x.w.compacted, floor, &h, &x.scratch,
-                       out, code)
-    kv_buf_trim(&x.scratch, SCRATCH_KEEP)
-    return REC_CORRUPT if rc == REC_NONE or code[0] != CODE_OK else rc
+    cdef int code = decode_range(body.p, body.n, &r) or check_range(&r) or alarm_code(x, False)
+    if code != CODE_OK:
+        return code
+    if r.revision > x.w.revision:
+        return CODE_FUTURE_REV
+    if 0 < r.revision < x.w.compacted:
+        return CODE_COMPACTED
+    read_range(&x.w, &r, &x.head, out)
+    x.partial = True
+    return CODE_OK
 
 
-cdef int txn_decoded(Exec *x, const TxnReq *r, kv_buf *out, kv_buf *tail, bint *partial,
-                     int *code) noexcept nogil:
-    """A transaction that passed check_txn."""
-    cdef size_t at = 0
-    cdef RespHeader h
-    cdef int rc
-    code[0] = alarm_code(x, x.no_space and txn_has_put(r))
-    if code[0] != CODE_OK:
-        return REC_OK
-    rc = txn_prepare(&x.txn, r, code)
-    if rc != REC_OK or code[0] != CODE_OK:
-        return rc
-    if out != NULL:
-        at = out.n
-    rc = txn_run(&x.txn, r, out, tail)
-    if rc != REC_OK:
-        return rc
-    writer_end(&x.w)
-    partial[0] = x.txn.partial
-    if out != NULL:
-        h = head(x, x.w.revision)
-        insert_header(out, at, &h)
-    return REC_OK
-
-
-cdef int do_txn(Exec *x, kv_slice body, kv_buf *out, bint *partial, int *code) noexcept nogil:
+cdef int do_txn(Exec *x, kv_slice body, kv_buf *out) except -1 nogil:
     cdef TxnReq r
-    code[0] = decode_txn(body.p, body.n, &r, &x.arena)
-    if code[0] == CODE_OK:
-        code[0] = check_txn(&r, TXN_OPS_UNBOUNDED, &x.arena)
-    if x.arena.err:
-        return REC_NOMEM
-    if code[0] != CODE_OK:
-        return REC_OK
-    return txn_decoded(x, &r, out, &x.tail, partial, code)
+    cdef int code = (decode_txn(body.p, body.n, &r, &x.arena)
+                     or check_txn(&r, TXN_OPS_UNBOUNDED, &x.arena))
+    check_memory(x.arena.err)
+    code = code or alarm_code(x, x.no_space and txn_has_put(&r))
+    code = code or txn_run(&x.txn, &r, out, &x.tail)
+    if code == CODE_OK and out != NULL:
+        insert_header(out, x.txn.out_at, header(x))
+    x.partial = x.txn.partial
+    return code
 
 
-cdef int do_compact(Exec *x, kv_slice body, kv_buf *out, int *code) noexcept nogil:
-    cdef RespHeader h
+cdef int do_compact(Exec *x, kv_slice body) except -1 nogil:
     cdef CompactReq r
-    code[0] = decode_compact(body.p, body.n, &r)
-    if code[0] != CODE_OK:
-        return REC_OK
-    code[0] = alarm_code(x, 0)
-    if code[0] != CODE_OK:
-        return REC_OK
+    cdef int code = decode_compact(body.p, body.n, &r) or alarm_code(x, False)
+    if code != CODE_OK:
+        return code
     if r.revision <= x.w.compacted:
-        code[0] = CODE_COMPACTED
-    elif r.revision > x.w.revision:
-        code[0] = CODE_FUTURE_REV
-    if code[0] != CODE_OK:
-        return REC_OK
+        return CODE_COMPACTED
+    if r.revision > x.w.revision:
+        return CODE_FUTURE_REV
     x.w.compacted = r.revision
-    x.compact_dirty = 1
-    fold_event(&x.w.hash, EVENT_COMPACT, <uint64_t>r.revision, 0, 0, NULL, 0)
-    if out != NULL:
-        h = head(x, x.w.revision)
-        put_compact_response(out, &h)
-    return REC_OK
+    x.compact_dirty = True
+    fold_event(&x.w.hash, EVENT_COMPACT, r.revision, 0, 0, NULL, 0)
+    return CODE_OK
 
 
 # --- batches --------------------------------------------------------------------------------------
 
-cdef inline void refuse_item(Exec *x, uint32_t index, int code) noexcept nogil:
-    kv_put_u32(&x.refused, index)
-    kv_put_u32(&x.refused, <uint32_t>code)
-
-
-cdef int put_items(Exec *x, kv_slice body, uint64_t *applied) noexcept nogil:
-    """PUT_BATCH: each put by itself."""
-    cdef uint32_t index = 0
+cdef int prepare_puts(Exec *x, kv_slice body) except -1 nogil:
+    """Checks all puts of a PUT_BATCH_ONE in advance, which works because their keys differ."""
+    cdef int code = CODE_OK
     cdef kv_slice item
     cdef BatchIter it
     cdef PutReq r
-    cdef int code, rc
     batch_iter(&it, body.p, body.n)
-    while next_in_batch(&it, &item) == 1:
-        code = decode_put(item.p, item.n, &r)
-        if code == CODE_OK:
-            code = check_put(&r)
-        if code == CODE_OK:
-            rc = put_decoded(x, &r, NULL, &code)
-            if rc != REC_OK:
-                return rc
-        if code == CODE_OK:
-            applied[0] += 1
-        else:
-            refuse_item(x, index, code)
-        index += 1
-    return REC_OK
+    while code == CODE_OK and next_in_batch(&it, &item) == 1:
+        code = decode_put(item.p, item.n, &r) or put_prepare(&x.w, &r)
+    return code
 
 
-cdef int put_items_as_one(Exec *x, kv_slice body, uint64_t *applied, int *code) noexcept nogil:
-    """PUT_BATCH_ONE: all or none, in one revision. Keys are distinct: all can be checked first."""
-    cdef kv_slice item
-    cdef BatchIter it
+cdef int do_item(Exec *x, int kind, kv_slice item) except -1 nogil:
+    """Executes one item of a batch. Only its code is reported."""
     cdef PutReq r
-    cdef Meta old
-    cdef int rc
-    batch_iter(&it, body.p, body.n)
-    while next_in_batch(&it, &item) == 1:
+    if kind == KIND_PUT_BATCH_ONE:
         decode_put(item.p, item.n, &r)
-        if r.lease != 0 or r.ignore_value or r.ignore_lease:
-            rc = put_prepare(&x.w, &r, code)
-            if rc != REC_OK or code[0] != CODE_OK:
-                return rc
-    batch_iter(&it, body.p, body.n)
-    while next_in_batch(&it, &item) == 1:
-        decode_put(item.p, item.n, &r)
-        rc = write_put(&x.w, &r, &old)
-        if rc != REC_OK:
-            return rc
-        applied[0] += 1
+        write_put(&x.w, &r, NULL, NULL)
+        return CODE_OK
+    cdef int code = do_put(x, item, NULL) if kind == KIND_PUT_BATCH else do_txn(x, item, NULL)
     writer_end(&x.w)
-    return REC_OK
+    reset_request(x)
+    return code
 
 
-cdef int txn_items(Exec *x, kv_slice body, uint64_t *applied) noexcept nogil:
-    """TXN_BATCH: each transaction by itself; its answer is whether it was applied."""
-    cdef uint32_t index = 0
-    cdef bint partial
+cdef int do_batch(Exec *x, int kind, kv_slice body) except -1 nogil:
+    """PUT_BATCH_ONE is atomic and uses one revision. The items of other batches are independent."""
+    cdef int64_t before = x.w.revision
+    cdef uint64_t count = 0, refused = 0
     cdef kv_slice item
     cdef BatchIter it
-    cdef TxnReq r
-    cdef int code, rc
+    cdef int code = check_request(kind, body.p, body.n, TXN_OPS_UNBOUNDED, &x.arena)
+    check_memory(x.arena.err)
+    code = code or alarm_code(x, kind != KIND_TXN_BATCH)
+    if code == CODE_OK and kind == KIND_PUT_BATCH_ONE:
+        code = prepare_puts(x, body)
+    if code != CODE_OK:
+        return code
     batch_iter(&it, body.p, body.n)
     while next_in_batch(&it, &item) == 1:
-        kv_arena_reset(&x.arena)
-        code = decode_txn(item.p, item.n, &r, &x.arena)
-        if code == CODE_OK:
-            code = check_txn(&r, TXN_OPS_UNBOUNDED, &x.arena)
-        if x.arena.err:
-            return REC_NOMEM
-        if code == CODE_OK:
-            kv_buf_clear(&x.tail)
-            rc = txn_decoded(x, &r, NULL, &x.tail, &partial, &code)
-            if rc != REC_OK:
-                return rc
-        if code == CODE_OK:
-            applied[0] += 1
-        else:
-            refuse_item(x, index, code)
-        index += 1
-    kv_buf_clear(&x.tail)
-    return REC_OK
-
-
-cdef int answer_batch(Exec *x, int64_t before, uint64_t applied, kv_buf *out) noexcept nogil:
-    cdef bint changed = x.w.revision > before
-    cdef int64_t first = before + 1 if changed else 0
-    cdef RespHeader h
-    cdef size_t at
-    if x.refused.err:
-        return REC_NOMEM
-    kv_put_varint(&x.tail, <uint64_t>first)
-    kv_put_varint(&x.tail, applied)
-    kv_put_varint(&x.tail, x.refused.n // 8)
-    for at in range(0, x.refused.n, 4):
-        kv_put_varint(&x.tail, kv_load_u32(x.refused.p + at))
-    if out != NULL:
-        h = head(x, x.w.revision)
-        batch_begin(out, &h)
-        for at in range(0, x.refused.n, 8):
-            batch_refuse(out, kv_load_u32(x.refused.p + at), kv_load_u32(x.refused.p + at + 4))
-        batch_finish(out, first, x.w.revision if changed else 0, applied)
+        code = do_item(x, kind, item)
+        if code != CODE_OK:
+            kv_put_varint(&x.refused, count)
+            kv_put_varint(&x.refused, code)
+            refused += 1
+        count += 1
+    check_memory(x.refused.err)
+    kv_put_varint(&x.tail, before + 1 if writer_seen(&x.w) > before else 0)
+    kv_put_varint(&x.tail, count - refused)
+    kv_put_varint(&x.tail, refused)
+    kv_put_bytes(&x.tail, x.refused.p, x.refused.n)
     kv_buf_trim(&x.refused, SCRATCH_KEEP)
-    return REC_OK
+    return CODE_OK
 
 
-cdef int do_batch(Exec *x, int kind, kv_slice body, kv_buf *out, int *code) noexcept nogil:
-    cdef int64_t before = x.w.revision
-    cdef uint64_t applied = 0
-    cdef int rc
-    code[0] = check_request(kind, body.p, body.n, TXN_OPS_UNBOUNDED, &x.arena)
-    if x.arena.err:
-        return REC_NOMEM
-    if code[0] == CODE_OK:
-        code[0] = alarm_code(x, kind != KIND_TXN_BATCH)
-    if code[0] != CODE_OK:
-        return REC_OK
-    kv_buf_clear(&x.refused)
-    if kind == KIND_PUT_BATCH:
-        rc = put_items(x, body, &applied)
-    elif kind == KIND_PUT_BATCH_ONE:
-        rc = put_items_as_one(x, body, &applied, code)
-    else:
-        rc = txn_items(x, body, &applied)
-    if rc != REC_OK or code[0] != CODE_OK:
-        return rc
-    return answer_batch(x, before, applied, out)
-
-
-# --- alarms and sessions --------------------------------------------------------------------------
+# --- alarms ---------------------------------------------------------------------------------------
 
 cdef void alarms_changed(Exec *x) noexcept nogil:
     cdef const Alarm *list = <const Alarm *>x.alarms.p
@@ -426,254 +250,166 @@ cdef void alarms_changed(Exec *x) noexcept nogil:
             x.corrupt = 1
 
 
-cdef size_t alarm_place(const Exec *x, const AlarmReq *r, bint *found) noexcept nogil:
-    """Where the alarm stands in the sorted list, or belongs."""
-    cdef const Alarm *list = <const Alarm *>x.alarms.p
-    cdef size_t i, n = x.alarms.n // sizeof(Alarm)
-    found[0] = 0
-    for i in range(n):
-        if list[i].alarm == r.alarm and list[i].member == r.member_id:
-            found[0] = 1
-            return i
-        if list[i].alarm > r.alarm or (list[i].alarm == r.alarm and list[i].member > r.member_id):
-            return i
-    return n
-
-
-cdef int set_alarm(Exec *x, const AlarmReq *r, size_t place, uint32_t flags,
-                   int *code) noexcept nogil:
-    cdef size_t n = x.alarms.n // sizeof(Alarm)
-    cdef Alarm *list
-    if n >= ALARMS_MAX:
-        code[0] = CODE_TOO_MANY_REQUESTS
-        return REC_OK
-    if kv_buf_grow(&x.alarms, sizeof(Alarm)) == NULL:
-        return REC_NOMEM
-    list = <Alarm *>x.alarms.p
-    memmove(&list[place + 1], &list[place], (n - place) * sizeof(Alarm))
-    list[place].member = r.member_id
-    list[place].alarm = r.alarm
-    list[place].flags = flags
-    fold_event(&x.w.hash, EVENT_ALARM_SET, r.member_id, <uint64_t><int64_t>r.alarm, flags, NULL, 0)
-    return REC_OK
-
-
-cdef void widen_alarm(Exec *x, const AlarmReq *r, size_t place) noexcept nogil:
-    """What was of one member is set for the whole cluster."""
-    cdef Alarm *list = <Alarm *>x.alarms.p
-    list[place].flags = 0
-    fold_event(&x.w.hash, EVENT_ALARM_SET, r.member_id, <uint64_t><int64_t>r.alarm, 0, NULL, 0)
-
-
-cdef void clear_alarm(Exec *x, const AlarmReq *r, size_t place) noexcept nogil:
-    cdef Alarm *list = <Alarm *>x.alarms.p
-    cdef size_t n = x.alarms.n // sizeof(Alarm)
-    memmove(&list[place], &list[place + 1], (n - place - 1) * sizeof(Alarm))
-    x.alarms.n -= sizeof(Alarm)
-    fold_event(&x.w.hash, EVENT_ALARM_CLEAR, r.member_id, <uint64_t><int64_t>r.alarm, 0, NULL, 0)
-
-
-cdef int do_alarm(Exec *x, kv_slice body, uint32_t flags, kv_buf *out, bint *partial,
-                  int *code) noexcept nogil:
-    """`flags` of an alarm that is set."""
-    cdef const Alarm *list
-    cdef RespHeader h
-    cdef bint found
-    cdef size_t place, i
-    cdef AlarmReq r
-    cdef int rc = REC_OK
-    code[0] = decode_alarm(body.p, body.n, &r)
-    if code[0] != CODE_OK:
-        return REC_OK
-    if r.action < 0 or r.action > 2:
-        code[0] = CODE_MALFORMED
-        return REC_OK
-    h = head(x, x.w.revision)
+cdef void report_alarm(Exec *x, uint64_t member, int32_t alarm, kv_buf *out) noexcept nogil:
+    x.partial = True
     if out != NULL:
-        put_compact_response(out, &h)       # a message of the header alone
-    place = alarm_place(x, &r, &found)
-    if r.action == 0:
-        list = <const Alarm *>x.alarms.p
-        for i in range(x.alarms.n // sizeof(Alarm)):
-            if r.alarm == 0 or r.alarm == list[i].alarm:
-                partial[0] = 1
-                if out != NULL:
-                    alarm_add(out, list[i].member, list[i].alarm)
-        return REC_OK
-    if r.action == 1 and r.alarm == 0 or r.action == 2 and not found:
-        return REC_OK
-    if r.action == 1 and not found:
-        rc = set_alarm(x, &r, place, flags, code)
-    elif r.action == 2:
-        clear_alarm(x, &r, place)
-    elif not flags and (<const Alarm *>x.alarms.p)[place].flags:
-        widen_alarm(x, &r, place)
-    if rc != REC_OK or code[0] != CODE_OK:
-        return rc
-    x.alarms_dirty = 1
+        alarm_add(out, member, alarm)
+
+
+cdef int change_alarm(Exec *x, const AlarmReq *r, uint32_t flags, kv_buf *out) except -1 nogil:
+    cdef Alarm *list = <Alarm *>x.alarms.p
+    cdef Alarm new = Alarm(r.member_id, r.alarm, flags)
+    cdef size_t i = 0, n = x.alarms.n // sizeof(Alarm)
+    while i < n and (list[i].alarm < r.alarm
+                     or (list[i].alarm == r.alarm and list[i].member < r.member_id)):
+        i += 1
+    cdef bint active = i < n and list[i].alarm == r.alarm and list[i].member == r.member_id
+    if r.action == ACTION_DEACTIVATE:
+        if not active:
+            return CODE_OK
+        splice(&x.alarms, i * sizeof(Alarm), sizeof(Alarm), 0)
+        fold_event(&x.w.hash, EVENT_ALARM_CLEAR, r.member_id, r.alarm, 0, NULL, 0)
+    elif r.alarm == 0:
+        return CODE_OK
+    elif not active:
+        if n >= ALARMS_MAX:
+            return CODE_TOO_MANY_REQUESTS
+        memcpy(splice(&x.alarms, i * sizeof(Alarm), 0, sizeof(Alarm)), &new, sizeof(Alarm))
+        fold_event(&x.w.hash, EVENT_ALARM_SET, r.member_id, r.alarm, flags, NULL, 0)
+    elif list[i].flags and not flags:       # a member's alarm is extended to the whole cluster
+        list[i].flags = 0
+        fold_event(&x.w.hash, EVENT_ALARM_SET, r.member_id, r.alarm, 0, NULL, 0)
+    x.alarms_dirty = True
     alarms_changed(x)
-    partial[0] = 1
+    report_alarm(x, r.member_id, r.alarm, out)
+    return CODE_OK
+
+
+cdef int do_alarm(Exec *x, kv_slice body, uint32_t flags, kv_buf *out) except -1 nogil:
+    """Lists, raises or clears alarms. A raised alarm gets `flags`."""
+    cdef const Alarm *list = <const Alarm *>x.alarms.p
+    cdef size_t i
+    cdef AlarmReq r
+    cdef int code = decode_alarm(body.p, body.n, &r)
+    if code != CODE_OK:
+        return code
+    if r.action not in (ACTION_GET, ACTION_ACTIVATE, ACTION_DEACTIVATE):
+        return CODE_MALFORMED
     if out != NULL:
-        alarm_add(out, r.member_id, r.alarm)
-    return REC_OK
+        put_header(out, header(x))
+    if r.action != ACTION_GET:
+        return change_alarm(x, &r, flags, out)
+    for i in range(x.alarms.n // sizeof(Alarm)):
+        if r.alarm == 0 or r.alarm == list[i].alarm:
+            report_alarm(x, list[i].member, list[i].alarm, out)
+    return CODE_OK
 
 
-cdef int do_session(Exec *x, int kind, uint32_t user, kv_slice body, kv_buf *out,
-                    int *code) noexcept nogil:
-    cdef RespHeader h
+# --- sessions, leases, users ----------------------------------------------------------------------
+
+cdef int do_session(Exec *x, int kind, uint32_t user, kv_slice body) except -1 nogil:
     cdef SessionReq r
-    cdef int rc
-    code[0] = decode_session(body.p, body.n, &r)
-    if code[0] != CODE_OK:
-        return REC_OK
+    cdef int code = decode_session(body.p, body.n, &r)
     if kind == KIND_SESSION_OPEN:
-        rc = session_open(&x.sessions, r.session, user, r.gateway, x.index, &x.w.hash, code)
-    else:
-        rc = session_close(&x.sessions, r.session, user, &x.w.hash, code)
-    if rc == REC_OK and code[0] == CODE_OK and out != NULL:
-        h = head(x, x.w.revision)
-        put_compact_response(out, &h)
-    return rc
+        return code or session_open(&x.sessions, r.session, user, r.gateway, x.index, &x.w.hash)
+    return code or session_close(&x.sessions, r.session, user, &x.w.hash)
 
 
-# --- leases ---------------------------------------------------------------------------------------
-
-cdef int do_lease_grant(Exec *x, kv_slice body, kv_buf *out, int *code) noexcept nogil:
-    cdef RespHeader h
+cdef int do_lease_grant(Exec *x, kv_slice body) except -1 nogil:
     cdef LeaseReq r
-    cdef int rc
-    code[0] = decode_lease_grant(body.p, body.n, &r)
-    if code[0] == CODE_OK:
-        code[0] = alarm_code(x, 1)
-    if code[0] != CODE_OK:
-        return REC_OK
-    rc = lease_grant(&x.w, x.index, r.id, &r.ttl, &x.leases, code)
-    if rc != REC_OK or code[0] != CODE_OK:
-        return rc
-    kv_put_varint(&x.tail, <uint64_t>r.id)
-    kv_put_varint(&x.tail, <uint64_t>r.ttl)
-    if out != NULL:
-        h = head(x, x.w.revision)
-        put_compact_response(out, &h)
-        put_lease_response(out, r.id, r.ttl)
-    return REC_OK
+    cdef int code = decode_lease_grant(body.p, body.n, &r) or alarm_code(x, True)
+    if code != CODE_OK:
+        return code
+    r.ttl = max(r.ttl, 1)
+    kv_put_varint(&x.tail, r.id)
+    kv_put_varint(&x.tail, r.ttl)
+    return lease_grant(&x.w, x.index, r.id, r.ttl, &x.leases)
 
 
-cdef int do_lease_revoke(Exec *x, kv_slice body, kv_buf *out, int *code) noexcept nogil:
-    cdef RespHeader h
+cdef int do_lease_revoke(Exec *x, kv_slice body) except -1 nogil:
     cdef LeaseReq r
-    cdef int rc
-    code[0] = decode_lease(body.p, body.n, &r)
-    if code[0] == CODE_OK:
-        code[0] = alarm_code(x, 0)
-    if code[0] != CODE_OK:
-        return REC_OK
-    rc = lease_revoke(&x.w, x.index, r.id, &x.scratch, &x.leases, code)
-    if rc != REC_OK or code[0] != CODE_OK:
-        return rc
-    writer_end(&x.w)
-    if out != NULL:
-        h = head(x, x.w.revision)
-        put_compact_response(out, &h)
-    return REC_OK
+    cdef int code = decode_lease(body.p, body.n, &r) or alarm_code(x, False)
+    return code or lease_revoke(&x.w, x.index, r.id, &x.leases)
 
 
-cdef int do_lease_checkpoint(Exec *x, kv_slice body, kv_buf *out, int *code) noexcept nogil:
-    """Also under alarms: it writes over what is there."""
-    cdef RespHeader h
-    cdef kv_rd r
-    cdef int rc
-    code[0] = check_lease_request(KIND_LEASE_CHECKPOINT, body.p, body.n)
-    if code[0] != CODE_OK:
-        return REC_OK
-    kv_rd_init(&r, body.p, body.n)
-    rc = lease_checkpoint(&x.w, x.index, &r, &x.leases)
-    if rc == REC_OK and out != NULL:
-        h = head(x, x.w.revision)
-        put_compact_response(out, &h)
-    return rc
+cdef int do_lease_checkpoint(Exec *x, kv_slice body) except -1 nogil:
+    """Alarms do not block a checkpoint, because it only overwrites existing records."""
+    cdef int code = check_lease_request(KIND_LEASE_CHECKPOINT, body.p, body.n)
+    return code or lease_checkpoint(&x.w, x.index, body, &x.leases)
 
 
-# --- users ----------------------------------------------------------------------------------------
-
-cdef int do_auth(Exec *x, int kind, kv_slice body, kv_buf *out, int *code) noexcept nogil:
-    """Also under alarms: an administrator needs it then."""
+cdef int do_auth(Exec *x, int kind, kv_slice body) except -1 nogil:
+    """Alarms do not block these requests, because an administrator may need them then."""
     cdef uint64_t epoch = x.grants.epoch
-    cdef RespHeader h
-    cdef int rc = auth_execute(x.w.ops, x.w.txn, kind, body, x.index, &epoch, code)
-    if rc != REC_OK or code[0] != CODE_OK:
-        return rc
-    grants_turn(&x.grants, epoch)
-    fold_event(&x.w.hash, EVENT_AUTH, <uint64_t>kind, epoch, 0, body.p, body.n)
-    if out != NULL:
-        h = head(x, x.w.revision)
-        put_compact_response(out, &h)
-    return REC_OK
+    cdef int code = CODE_OK
+    must(auth_execute(x.w.ops, x.w.txn, kind, body, x.index, &epoch, &code))
+    if code == CODE_OK:
+        grants_turn(&x.grants, epoch)
+        fold_event(&x.w.hash, EVENT_AUTH, kind, epoch, 0, body.p, body.n)
+    return code
 
 
 # --- one request ----------------------------------------------------------------------------------
 
-cdef int dispatch(Exec *x, const Request *q, uint32_t user, kv_buf *out, bint *partial,
-                  int *code) noexcept nogil:
-    cdef int kind = q.kind
+cdef int dispatch(Exec *x, int kind, kv_slice body, uint32_t user, kv_buf *out) except -1 nogil:
+    cdef int code = CODE_UNKNOWN_KIND
+    cdef kv_rd tail
     if kind == KIND_PUT:
-        return do_put(x, q.body, out, partial, code)
+        return do_put(x, body, out)
     if kind == KIND_TXN:
-        return do_txn(x, q.body, out, partial, code)
-    if kind == KIND_PUT_BATCH or kind == KIND_PUT_BATCH_ONE or kind == KIND_TXN_BATCH:
-        return do_batch(x, kind, q.body, out, code)
+        return do_txn(x, body, out)
     if kind == KIND_DELETE_RANGE:
-        return do_delete(x, q.body, out, partial, code)
+        return do_delete(x, body, out)
     if kind == KIND_RANGE:
-        return do_range(x, q.body, out, partial, code)
-    if kind == KIND_COMPACT:
-        return do_compact(x, q.body, out, code)
-    if kind == KIND_ALARM:
-        return do_alarm(x, q.body, 0, out, partial, code)
-    if kind == KIND_QUARANTINE:
-        return do_alarm(x, q.body, ALARM_ONE_MEMBER, out, partial, code)
-    if kind == KIND_SESSION_OPEN or kind == KIND_SESSION_CLOSE:
-        return do_session(x, kind, user, q.body, out, code)
-    if kind == KIND_LEASE_GRANT:
-        return do_lease_grant(x, q.body, out, code)
-    if kind == KIND_LEASE_REVOKE:
-        return do_lease_revoke(x, q.body, out, code)
-    if kind == KIND_LEASE_CHECKPOINT:
-        return do_lease_checkpoint(x, q.body, out, code)
-    if KIND_AUTH_ENABLE <= kind <= KIND_ROLE_REVOKE_PERMISSION or kind == KIND_TOKENS:
-        return do_auth(x, kind, q.body, out, code)
-    code[0] = CODE_UNKNOWN_KIND
-    return REC_OK
+        return do_range(x, body, out)
+    if kind in (KIND_ALARM, KIND_QUARANTINE):
+        return do_alarm(x, body, ALARM_ONE_MEMBER if kind == KIND_QUARANTINE else 0, out)
+
+    # For the other kinds, the response is built from the outcome.
+    if kind in (KIND_PUT_BATCH, KIND_PUT_BATCH_ONE, KIND_TXN_BATCH):
+        code = do_batch(x, kind, body)
+    elif kind == KIND_COMPACT:
+        code = do_compact(x, body)
+    elif kind in (KIND_SESSION_OPEN, KIND_SESSION_CLOSE):
+        code = do_session(x, kind, user, body)
+    elif kind == KIND_LEASE_GRANT:
+        code = do_lease_grant(x, body)
+    elif kind == KIND_LEASE_REVOKE:
+        code = do_lease_revoke(x, body)
+    elif kind == KIND_LEASE_CHECKPOINT:
+        code = do_lease_checkpoint(x, body)
+    elif KIND_AUTH_ENABLE <= kind <= KIND_ROLE_REVOKE_PERMISSION or kind == KIND_TOKENS:
+        code = do_auth(x, kind, body)
+    if code == CODE_OK and out != NULL and not x.tail.err:
+        kv_rd_init(&tail, x.tail.p, x.tail.n)
+        put_response(&tail, kind, header(x), out)
+    return code
 
 
-cdef int exec_request(Exec *x, const Request *q, uint32_t user, bint own, kv_buf *out,
-                      kv_buf *outcome, int *code) noexcept nogil:
-    cdef size_t at = out.n if out != NULL else 0
-    cdef bint partial = 0
-    cdef int rc
-    code[0] = CODE_OK
+cdef inline void reset_request(Exec *x) noexcept nogil:
+    """Clears the scratch state for the next request."""
+    x.partial = False
     kv_arena_reset(&x.arena)
-    kv_buf_clear(&x.tail)
-    if grants_on(&x.grants) and not own:
-        code[0] = grants_request(&x.grants, x.w.ops, x.w.txn, user, q.kind, q.body)
-    if code[0] == CODE_OK:
-        rc = dispatch(x, q, user, out, &partial, code)
-        if rc != REC_OK:
-            return rc
-    if code[0] != CODE_OK:
-        partial = 0
-        if not x.tail.err:
-            kv_buf_clear(&x.tail)
-        if out != NULL:
-            out.n = at
-    elif x.tail.n > OUTCOME_BYTES_MAX:
-        partial = 1
-    kv_put_varint(outcome, <uint64_t>code[0])
-    kv_put_varint(outcome, (<uint64_t>q.kind << 1) | partial)
-    kv_put_varint(outcome, <uint64_t>x.w.revision)
-    if not partial:
-        kv_put_bytes(outcome, x.tail.p, x.tail.n)
-    if x.tail.err or outcome.err or (out != NULL and out.err):
-        return REC_NOMEM
     kv_buf_trim(&x.tail, SCRATCH_KEEP)
-    return REC_OK
+    kv_buf_trim(&x.w.value, SCRATCH_KEEP)
+
+
+cdef int exec_request(Exec *x, const Request *q, uint32_t user, bint internal, kv_buf *out,
+                      kv_buf *outcome) except -1 nogil:
+    cdef size_t at = out.n if out != NULL else 0
+    cdef int code = CODE_OK
+    if grants_on(&x.grants) and not internal:
+        code = grants_request(&x.grants, x.w.ops, x.w.txn, user, q.kind, q.body)
+    code = code or dispatch(x, q.kind, q.body, user, out)
+    writer_end(&x.w)
+    cdef bint partial = code == CODE_OK and (x.partial or x.tail.n > OUTCOME_BYTES_MAX)
+    kv_put_varint(outcome, code)
+    kv_put_varint(outcome, (<uint64_t>q.kind << 1) | partial)
+    kv_put_varint(outcome, x.w.revision)
+    if code == CODE_OK and not partial:
+        kv_put_bytes(outcome, x.tail.p, x.tail.n)
+    if code != CODE_OK and out != NULL:
+        out.n = at
+    check_memory(x.tail.err or outcome.err or (out != NULL and out.err != 0))
+    reset_request(x)
+    return code

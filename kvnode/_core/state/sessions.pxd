@@ -1,7 +1,4 @@
-"""Sessions and their windows of outcomes. Table of contents of sessions.pyx.
-
-Functions that touch the store or memory return REC_* of records.pxd.
-"""
+"""Declarations of sessions.pyx. Failures raise (see records.pxd)."""
 
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 
@@ -9,13 +6,8 @@ from kvnode._core.bytes.buf cimport kv_buf, kv_slice
 from kvnode._core.storage.store cimport kv_store
 
 cdef enum:
-    SESSION_WINDOW = 4096         # W of limits.py
-    SESSION_CLIENT = 1            # record flags: a client's; else a gateway incarnation's
-
-ctypedef struct Slot:
-    uint64_t sequence
-    uint8_t *p                    # outcome; NULL: none
-    uint32_t n
+    SESSION_WINDOW = 4096         # as in limits.py
+    SESSION_CLIENT = 1            # flag: the session belongs to a client, not to a gateway
 
 ctypedef struct Session:
     uint64_t id
@@ -25,38 +17,41 @@ ctypedef struct Session:
     uint64_t lowest
     uint64_t highest
     uint64_t last_index           # log index of the last use
-    Slot *slots                   # ring, indexed by sequence & (cap - 1)
-    uint32_t cap                  # a power of two, at most SESSION_WINDOW
-    uint32_t used
+    kv_buf outcomes               # encoded as in the stored record
+    size_t start                  # outcomes before this offset have been dropped
+    uint32_t count                # outcomes from `start` on
 
+# All zeros except per_user_max is a valid empty table.
 ctypedef struct Sessions:
-    Session **table               # open addressing by hashed id
-    size_t mask
-    size_t count
-    kv_buf dirty                  # u64 ids touched since the last flush
-    kv_buf removed                # u64 ids whose record is to be deleted
-    kv_buf record                 # scratch of flush
+    kv_buf table                  # Sessions, sorted by id
+    kv_buf dirty                  # u64 ids of the sessions changed or removed since the last flush
+    kv_buf record                 # scratch space for sessions_flush
     uint32_t per_user_max
 
-cdef int sessions_init(Sessions *s, uint32_t per_user_max) noexcept nogil
-cdef void sessions_free(Sessions *s) noexcept nogil
-cdef int sessions_load(Sessions *s, const kv_store *ops, void *txn) noexcept nogil
-# Writes every touched session's record, and takes the removed ones away.
-cdef int sessions_flush(Sessions *s, const kv_store *ops, void *txn) noexcept nogil
+cdef inline size_t sessions_count(const Sessions *all) noexcept nogil:
+    return all.table.n // sizeof(Session)
 
-cdef Session *session_find(const Sessions *s, uint64_t id) noexcept nogil
-# KIND_SESSION_OPEN and KIND_SESSION_CLOSE: *code as the answer's.
-cdef int session_open(Sessions *s, uint64_t id, uint32_t user, bint gateway, uint64_t index,
-                      uint64_t *state_hash, int *code) noexcept nogil
-cdef int session_close(Sessions *s, uint64_t id, uint32_t user, uint64_t *state_hash,
-                       int *code) noexcept nogil
+# Replaces `old` bytes at offset `at` by `new` bytes, and returns where the caller must write them.
+cdef uint8_t *splice(kv_buf *b, size_t at, size_t old, size_t new) except NULL nogil
 
-# CODE_OK: the sequence lies in the window. CODE_OUTCOME_UNKNOWN: below; CODE_WINDOW_EXCEEDED.
+cdef void sessions_free(Sessions *all) noexcept nogil
+cdef int sessions_load(Sessions *all, const kv_store *ops, void *txn) except -1 nogil
+# Writes the changed sessions to the store and deletes the removed ones.
+cdef int sessions_flush(Sessions *all, const kv_store *ops, void *txn) except -1 nogil
+
+# Returns NULL for an unknown id. The pointer is valid until any session is opened or closed.
+cdef Session *session_find(const Sessions *all, uint64_t id) noexcept nogil
+# These execute KIND_SESSION_OPEN and KIND_SESSION_CLOSE, and return CODE_*.
+cdef int session_open(Sessions *all, uint64_t id, uint32_t user, bint gateway, uint64_t index,
+                      uint64_t *state_hash) except -1 nogil
+cdef int session_close(Sessions *all, uint64_t id, uint32_t user,
+                       uint64_t *state_hash) except -1 nogil
+
+# Returns CODE_OK inside the window, CODE_OUTCOME_UNKNOWN below it, CODE_WINDOW_EXCEEDED above it.
 cdef int session_admits(const Session *s, uint64_t sequence, uint64_t lowest) noexcept nogil
-# The outcome stored for `sequence`; 0: none.
+# Looks up the outcome of `sequence`. It is valid until the next session_keep or flush.
 cdef bint session_outcome(const Session *s, uint64_t sequence, kv_slice *outcome) noexcept nogil
-# Marks a use: drops outcomes below the lowest open sequence.
-cdef int session_touch(Sessions *all, Session *s, uint64_t lowest, uint64_t index) noexcept nogil
-# session_touch, and keeps a copy of the outcome.
-cdef int session_keep(Sessions *all, Session *s, uint64_t sequence, uint64_t lowest,
-                      uint64_t index, kv_slice outcome) noexcept nogil
+# Records a use of the session and drops the outcomes below `lowest`.
+cdef void session_touch(Sessions *all, Session *s, uint64_t lowest, uint64_t index) noexcept nogil
+# Stores a copy of the outcome. Call session_touch first.
+cdef int session_keep(Session *s, uint64_t sequence, kv_slice outcome) except -1 nogil

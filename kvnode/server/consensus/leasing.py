@@ -87,7 +87,7 @@ class LeaseKeeper:
             self.empty = count == 0
             self.table_index = index
         elif self.lessor.loaded:
-            self.lessor.told(payload, PAIR.size, self.loop.clock_us())
+            self.lessor.on_events(payload, PAIR.size, self.loop.clock_us())
             self._publish_counts()
         elif self.term:
             self.lessor.loading(payload, PAIR.size)
@@ -276,7 +276,7 @@ class LeaseKeeper:
     def stop(self) -> int:
         """Propose each lease's remaining time before shutdown. Return the number of batches."""
         if self.term and self.lessor.loaded:
-            for work in self.lessor.last_words(self.loop.clock_us()):
+            for work in self.lessor.final_checkpoints(self.loop.clock_us()):
                 self._propose(work)
         self._close_map()
         return len(self.proposed)
