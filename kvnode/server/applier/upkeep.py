@@ -112,16 +112,13 @@ class Defragmenter:
         """The copy is durable: it catches up with the log."""
         builder = self.builder
         assert builder is not None
-        descriptor = builder.fileno()
+        self.loop.remove(builder.fileno())    # first, because a failed build closes it
         try:
-            if not builder.poll():
-                return
+            builder.wait()
         except DiskError as error:
-            self.loop.remove(descriptor)
             self.builder = None
             self._end(Code.UNAVAILABLE, str(error).encode())
             return
-        self.loop.remove(descriptor)
         assert builder.store is not None
         hit("defrag-copied")
         self.machine = self.state.machine_over(builder.store)
