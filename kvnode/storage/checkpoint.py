@@ -39,7 +39,6 @@ Example, first 48 bytes, P = 4096, T = 7, applied 300 in term 2:
 
 from __future__ import annotations
 
-import contextlib
 import errno
 import os
 import struct
@@ -229,7 +228,7 @@ class Checkpointer:
         self._dirty = False
         self._kicked = self._large = False
         self._done = threading.Event()
-        self._event = os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK)
+        self._event = os.eventfd(0, os.EFD_CLOEXEC)
         self._jobs: SimpleQueue[Checkpoint | bool | None] = SimpleQueue()
         self._thread = threading.Thread(target=self._work, name="checkpoint", daemon=True)
         self._thread.start()
@@ -305,8 +304,7 @@ class Checkpointer:
             return False
         if not self._done.is_set():
             return False
-        with contextlib.suppress(BlockingIOError):
-            os.eventfd_read(self._event)
+        os.eventfd_read(self._event)    # waits if the thread has not written it yet
         if isinstance(self._outcome, NoRoomError):
             self._give_up()
             return False

@@ -11,6 +11,7 @@ import struct
 import subprocess
 import sys
 from pathlib import Path
+from threading import Event
 
 import pytest
 
@@ -300,6 +301,29 @@ def test_checkpoints_follow_time_and_dirt(tmp_path: Path) -> None:
     assert select.select([pointer.fileno()], [], [], 30)[0]
     assert pointer.poll() and pointer.index == 1 and pointer.taken == 1
     assert not pointer.poll() and not pointer.running, "nothing was written since"
+    opened.close()
+
+
+def test_a_collected_checkpoint_does_not_wake_the_loop(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A descriptor that stayed readable would keep an idle applier spinning."""
+    write, collected, written = os.eventfd_write, Event(), Event()
+
+    def late_write(fd: int, value: int) -> None:
+        collected.wait(0.1)
+        write(fd, value)
+        written.set()
+
+    monkeypatch.setattr(os, "eventfd_write", late_write)
+    opened = open_for_write(tmp_path, checkpoint_seconds=0.0)
+    apply(opened, 1)
+    while opened.checkpointer.running:
+        opened.checkpointer.poll()
+    collected.set()
+    assert written.wait(30)
+    opened.checkpointer.poll()
+    assert not select.select([opened.checkpointer.fileno()], [], [], 0)[0]
     opened.close()
 
 
