@@ -22,7 +22,7 @@ import time
 from pathlib import Path
 from types import ModuleType
 
-from kvnode.base.limits import CHECKPOINT_DIRTY_BYTES
+from kvnode.storage.checkpoint import Policy
 from kvnode.storage.store import open_for_write
 
 SEED = 1
@@ -62,14 +62,13 @@ def measure(loop: ModuleType, folder: str, keys: bytes, batch: int, mode: str) -
     opened = open_for_write(
         folder,
         writemap=mode.startswith("writemap"),
-        checkpoint_seconds=1.0 if checkpoints else 1e9,
-        dirty_bytes=CHECKPOINT_DIRTY_BYTES if checkpoints else 1 << 60,
-        hold=checkpoints,
+        policy=Policy() if checkpoints else Policy(1e9, 1 << 60, hold=False),
     )
     store, pointer = opened.store, opened.checkpointer
     spent = array.array("L", [0, 0, 0])
     count = len(keys) // KEY_BYTES
     view = memoryview(keys)
+    taken = 0
     waited = longest = 0.0
     began, cpu = time.monotonic(), time.process_time()
     for at in range(0, count, batch):
@@ -79,10 +78,10 @@ def measure(loop: ModuleType, folder: str, keys: bytes, batch: int, mode: str) -
         loop.run(store, piece, n, at + 1, RECORD_BYTES, "sorted" in mode, spent)
         pointer.committed()
         longest = max(longest, time.monotonic() - start)
-        pointer.poll()
+        taken += pointer.poll()
         if pointer.must_wait():
             start = time.monotonic()
-            pointer.wait()
+            taken += pointer.wait()
             waited += time.monotonic() - start
     wall, cpu = time.monotonic() - began, time.process_time() - cpu
     append, put, commit = (ns / 1000 / count for ns in spent)
@@ -94,10 +93,7 @@ def measure(loop: ModuleType, folder: str, keys: bytes, batch: int, mode: str) -
         f"longest {longest * 1000:.0f} ms"
     )
     if checkpoints:
-        line += (
-            f"  {pointer.taken} checkpoints, last {pointer.last_seconds * 1000:.0f} ms, "
-            f"waited {waited / wall * 100:.0f}%"
-        )
+        line += f"  {taken} checkpoints, waited {waited / wall * 100:.0f}%"
     pointer.wait()
     opened.close()
     return line

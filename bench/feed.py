@@ -35,9 +35,9 @@ LOOK_SECONDS = 0.02
 WAIT_SECONDS_MAX = 600.0
 STAGES = (
     ("sending a snapshot to a member", "asked for"),
-    ("a snapshot for members that are behind is copied", "copied"),
+    ("created a snapshot for lagging members", "copied"),
     ("a snapshot was received, verified and synced", "sent and checked"),
-    ("a snapshot is in use", "installed"),
+    ("installed a snapshot", "installed"),
 )
 
 

@@ -39,12 +39,13 @@ from kvnode.raft.configuration import Configuration, encode_configuration
 from kvnode.server.identity import Identity, found_cluster, write_identity
 from kvnode.server.process import Founder, Layout
 from kvnode.state.members import MemberTable
-from kvnode.storage.checkpoint import fsync_dir
 from kvnode.storage.disk import RealDisk
 from kvnode.storage.diskspace import DiskSpace
+from kvnode.storage.files import fsync_dir
+from kvnode.storage.layout import set_current
 from kvnode.storage.log.log import Log
 from kvnode.storage.log.state import LogState
-from kvnode.storage.store import create_generation, set_current
+from kvnode.storage.store import create_generation
 
 UNFINISHED = ".half"
 

@@ -1,1 +1,1 @@
-"""What a node keeps on its disk: the log, the map, its checkpoints and generations, snapshots."""
+"""A node's files: the log, the map with its checkpoints and generations, and snapshots."""

@@ -1,7 +1,7 @@
-"""The real disk under the log: files, syncs, the writer thread, one thread for slow chores.
+"""The log's real disk: files, syncs, the writer thread and a thread for background work.
 
-Caller: server (hands it to storage/log/log) and the tools. The simulator has its own of this shape
-(kvnode/storage/log/disk.py says what is promised).
+Callers: the server and the tools, which pass it to the log. storage/log/disk defines the interface;
+the simulator has another implementation.
 """
 
 from __future__ import annotations
@@ -16,10 +16,12 @@ from typing import TYPE_CHECKING, Any
 
 from kvnode._core.log.logwriter import LogWriter
 from kvnode.base.limits import KIB, MIB
+from kvnode.storage.files import fsync_dir, private, write_at
 
 FILL_SYNC_BYTES = 4 * MIB
-FILL_BYTES = 64 * KIB   # at once: what was written together is one folio of the page cache, and a
-                        # sync of 400 bytes takes 165 us in one of 1 MiB, 153 in one of these
+# One write becomes one folio of the page cache. Syncing 400 bytes takes 165 us in a folio of 1 MiB
+# and 153 us in one of this size.
+FILL_BYTES = 64 * KIB
 
 if TYPE_CHECKING:
     from typing_extensions import Buffer
@@ -37,12 +39,12 @@ class RealDisk:
     def mkdir(self, path: str) -> None:
         with contextlib.suppress(FileExistsError):
             os.mkdir(path, 0o700)
-        # Also when it was there: a former life may have died between the two.
+        # Sync even if it existed: an earlier process may have died before its sync.
         self.fsync_dir(os.path.dirname(os.path.abspath(path)))
 
     def open(self, path: str, create: bool = False, write: bool = True) -> int:
-        flags = (os.O_RDWR if write else os.O_RDONLY) | os.O_NOFOLLOW | os.O_CLOEXEC
-        return os.open(path, flags | (os.O_CREAT | os.O_EXCL if create else 0), 0o600)
+        flags = os.O_RDWR if write else os.O_RDONLY
+        return private(path, flags | (os.O_CREAT | os.O_EXCL if create else 0))
 
     def open_dir(self, path: str) -> int:
         return os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
@@ -54,23 +56,13 @@ class RealDisk:
         return os.fstat(handle).st_size
 
     def read(self, handle: int, offset: int, size: int) -> Buffer:
-        first = os.pread(handle, size, offset)
-        if len(first) == size:
-            return first
-        out = bytearray(first)
-        while len(out) < size:
-            part = os.pread(handle, size - len(out), offset + len(out))
-            if not part:
-                break
-            out += part
-        return out
+        data = os.pread(handle, size, offset)
+        while len(data) < size and (more := os.pread(handle, size - len(data), offset + len(data))):
+            data += more
+        return data
 
     def pwrite(self, handle: int, offset: int, data: Buffer) -> None:
-        view = memoryview(data)
-        while len(view):
-            done = os.pwrite(handle, view, offset)
-            offset += done
-            view = view[done:]
+        write_at(handle, offset, memoryview(data))
 
     def fdatasync(self, handle: int) -> None:
         os.fdatasync(handle)
@@ -84,13 +76,10 @@ class RealDisk:
 
     def fill_zeros(self, handle: int, size: int) -> None:
         zeros = memoryview(bytes(FILL_BYTES))
-        offset = 0
-        while offset < size:
-            part = zeros[: min(FILL_BYTES, size - offset)]
-            self.pwrite(handle, offset, part)
-            offset += len(part)
-            if offset % FILL_SYNC_BYTES == 0:
-                # A sync of it all at the end would hold up the log's for as long as 64 MiB take.
+        for offset in range(0, size, FILL_BYTES):
+            self.pwrite(handle, offset, zeros[: size - offset])
+            if (offset + FILL_BYTES) % FILL_SYNC_BYTES == 0:
+                # A single sync at the end would stall the log's fsync while 64 MiB are written.
                 os.fdatasync(handle)
         os.fsync(handle)
 
@@ -102,18 +91,14 @@ class RealDisk:
             os.unlink(path)
 
     def fsync_dir(self, path: str) -> None:
-        handle = self.open_dir(path)
-        try:
-            os.fsync(handle)
-        finally:
-            os.close(handle)
+        fsync_dir(path)
 
     def writer(self) -> LogWriter:
         return LogWriter()
 
     def background(self, call: Callable[..., Any], *args: Any) -> Future[Any]:
         if self._pool is None:
-            self._pool = ThreadPoolExecutor(max_workers=1, thread_name_prefix="wal-chores")
+            self._pool = ThreadPoolExecutor(max_workers=1, thread_name_prefix="wal-background")
         return self._pool.submit(call, *args)
 
     def random_u32(self) -> int:

@@ -1,41 +1,52 @@
-"""Free space of the disk under a node, and what is kept of it.
+"""Free disk space, and the reserve that a node keeps.
 
-Role: a full disk must refuse writes at a place of our choosing, before the map or the log meet it
-in the middle of a commit. Callers: server/consensus/consensus (refuses proposals below the
-reserve), server/applier/applier (waits with opening the map), server/gateway/zmqadmin (status).
+Role: a node refuses writes before the disk is full, so that neither the map nor the log runs out of
+space in the middle of a commit.
+Callers: consensus (refuses proposals), the applier (waits before opening the map), gateways
+(status), and everything that copies a map.
 """
 
 from __future__ import annotations
 
 import os
+from pathlib import Path
 
 from kvnode.base.limits import MIB
+from kvnode.storage.files import DiskFullError
 
 RESERVE_BYTES = 64 * MIB
 _RESERVE_PART = 8
 
 
 class DiskSpace:
-    """The file system that holds `path`. One statvfs a question, about 2 us."""
+    """The file system that holds `path`. Each query is one statvfs, about 2 us."""
 
     def __init__(self, path: str) -> None:
         self.path = path
         info = os.statvfs(path)
         self.reserve = min(RESERVE_BYTES, info.f_blocks * info.f_frsize // _RESERVE_PART)
-        """Bytes that stay free for what is already in the log, deletes and compaction."""
+        """Bytes kept free for entries already in the log, deletes and compaction."""
 
     def free(self) -> int:
-        """Bytes that this user can still write."""
+        """Returns the bytes that this user can still write."""
         info = os.statvfs(self.path)
         return info.f_bavail * info.f_frsize
 
     def low(self) -> bool:
-        """Whether writes are to be refused."""
+        """Returns whether writes must be refused."""
         return self.free() < self.reserve
 
     def text(self) -> str:
-        """For people: what is the matter and what to do."""
+        """Returns the message for a disk that is almost full."""
         return (
             f"the disk under {self.path} is almost full ({self.free() >> 20} MiB free, "
-            f"{self.reserve >> 20} MiB are kept): writes are refused until there is room"
+            f"{self.reserve >> 20} MiB reserved): writes are refused until you free up space"
         )
+
+
+def require_space(root: Path, size: int, purpose: str) -> None:
+    """Raises DiskFullError unless `size` bytes fit on the disk in addition to the reserve."""
+    free = DiskSpace(str(root)).free()
+    if free < size + RESERVE_BYTES:
+        text = f"{purpose} needs {size} bytes plus a reserve, and {free} are free"
+        raise DiskFullError(f"{root}: {text}: free up space, or compact first")

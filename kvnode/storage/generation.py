@@ -1,338 +1,197 @@
-"""Generations: a new map built beside the one in use, then switched to.
+"""Generations: a new map is prepared next to the current one and then replaces it.
 
-Role: defragmentation, an installed snapshot and a restore are one operation: build, make durable
-with a checkpoint of its own, let the log catch up, rename CURRENT, delete the old folder.
-Caller: the applier's loop, in the thread that writes. Inputs: the Opened in use. Outputs: the same
-Opened, moved to the new generation.
+Role: defragmentation copies the current map, and `install` adopts a snapshot received from another
+member (storage/incoming). Both then replace CURRENT and delete the old folder.
+Caller: the applier, in the thread that writes the map. Defragmentation works like this:
 
-    builder = GenerationBuilder(opened)         # next free number; nothing is written yet
-    builder.copy()                              # or builder.create() and fill builder.store
-    ... until builder.poll(): go on writing to opened.store
-    apply the log from builder.index + 1 to builder.store (builder.checkpointer.committed() after
-    each commit), until it is where opened.store is
-    retired = builder.switch()                  # opened.store is the new map now; tell gateways
-    ... until retired.poll(): the old map's last reader has closed
+    builder = GenerationBuilder(opened)     # starts the copy; writes to `opened` continue
+    new = builder.open()                    # once builder.fileno() is readable
+    ...                                     # apply the log to `new` until it has caught up
+    retired = builder.switch()              # `opened` now refers to the new map
+    retired.poll()                          # repeat until the old folder is deleted
 
-`install` makes a received snapshot (storage/incoming) a generation and switches to it at once.
+While a builder exists, the log must be kept from `builder.keep_from`, because after a crash the
+new map opens at its checkpoint. Call `abandon` before closing `opened`.
 
-Keep the log from min(opened.checkpointer.index, builder.keep_from) while a builder lives (after a
-crash behind the switch the new map opens at its checkpoint, not where it was applied to); abandon()
-it before the writer stops.
+Invariants:
+  1. No start uses the new folder before the switch. The next start removes an interrupted build.
+  2. CURRENT is replaced only when the new folder has a durable checkpoint and the new map has
+     applied at least as much as the old one.
+  3. The copy reads a single snapshot of the map, which includes its applied index.
+  4. The old folder is deleted only when no process holds its use.lock.
 
-Invariants
- 1. Until switch() no start uses the new folder; an interrupted build is removed by the next start.
- 2. CURRENT is renamed only when the new folder has a durable checkpoint, and the new map has
-    been applied at least as far as the old one.
- 3. The copy reads one snapshot that is opened when the copy starts; its applied index is in it.
- 4. The old folder is deleted only when nobody holds its use.lock.
-
-The copy is written by threads that need no GIL, at a bounded rate, and written back in pieces
-(_core/storage/mapcopy): a sync of a whole new map at once would stall the log's fsync behind it.
+The copy runs without the GIL, at a limited rate, and is written back in chunks
+(_core/storage/mapcopy). Syncing a whole new map at once would stall the log's fsync.
 """
 
 from __future__ import annotations
 
-import contextlib
 import os
-import threading
 import time
-from collections.abc import Callable
+from contextlib import closing, suppress
+from dataclasses import replace
+from io import FileIO
 from pathlib import Path
+from threading import Thread
 
 from kvnode._core.storage.lmdbstore import LmdbStore
 from kvnode._core.storage.mapcopy import MapCopy
 from kvnode.base.errors import CorruptionError, DiskError
 from kvnode.base.failpoint import hit
 from kvnode.base.limits import MIB
-from kvnode.storage.checkpoint import Checkpointer, fsync_dir, read_checkpoint, take
-from kvnode.storage.store import (
-    CHECKPOINT_FILE,
-    DATA,
-    INCOMING,
-    RECEIVED,
-    USE_LOCK,
-    FileLock,
-    InUseError,
-    Opened,
-    create_generation,
-    folder_of,
-    generations,
-    open_map,
-    remove_durably,
-    remove_generation,
-    seal,
-    set_current,
-)
+from kvnode.storage import layout
+from kvnode.storage.checkpoint import CHECKPOINT, Checkpointer, read_checkpoint, seal
+from kvnode.storage.diskspace import require_space
+from kvnode.storage.files import InUseError, fsync_dir, lock_file, private, remove_durably
+from kvnode.storage.store import Opened, open_map
+from kvnode.storage.worker import Worker
 
 FREE_BYTES = 16 * MIB
 FREE_PAUSE_SECONDS = 0.01
-SPACE_RESERVE_BYTES = 64 * MIB
 
 
-class BuildError(DiskError):
-    """A generation could not be built; the one in use is untouched."""
+class GenerationBuilder(Worker[bool]):
+    """Starts a compacting copy of the current map, at most `bytes_per_second` (0: unlimited).
 
-
-class GenerationBuilder:
-    """One build. `bytes_per_second` bounds the copy's rate (0: unbounded)."""
+    Errors: DiskFullError, OSError.
+    """
 
     def __init__(self, opened: Opened, bytes_per_second: int = 0) -> None:
+        with opened.store.begin_read() as txn:
+            require_space(opened.root, txn.used_bytes(), "a defragmented copy of the map")
         self.opened = opened
-        self.number = max([opened.generation, *generations(opened.root)]) + 1
-        self.folder = folder_of(opened.root, self.number)
-        self.store: LmdbStore | None = None
-        self.checkpointer: Checkpointer | None = None
-        self.index = 0
-        self.term = 0
-        self._rate = bytes_per_second
-        self._event = os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK)
-        self._thread: threading.Thread | None = None
-        self._done = threading.Event()
-        self._stop = threading.Event()
-        self._copying: MapCopy | None = None
-        self._error: Exception | None = None
-
-    def fileno(self) -> int:
-        """Becomes readable when the copy ended: call poll()."""
-        return self._event
+        self.new: Opened | None = None
+        self.number = layout.next_generation(opened.root)
+        self.folder = layout.folder_of(opened.root, self.number)
+        self.folder.mkdir(mode=0o700)
+        self._start_index = opened.checkpointer.index
+        self._file = FileIO(self.folder / layout.DATA, "x", opener=private)
+        self._copy = MapCopy(opened.store, self._file.fileno(), bytes_per_second)
+        super().__init__("generation")
+        self.submit(self._build)
 
     @property
     def keep_from(self) -> int:
-        """Applied index of the new map's durable checkpoint: the log is not cut above it."""
-        return self.index if self.checkpointer is None else self.checkpointer.index
+        """The index after which the new map may still need the log."""
+        return self.new.checkpointer.index if self.new else self._start_index
 
-    def create(self) -> LmdbStore:
-        """An empty generation, open, to be filled (installed snapshot, restore). Blocking."""
-        create_generation(self.opened.root, self.number, self.opened.quota_bytes)
-        self._open()
-        assert self.store is not None
-        return self.store
+    def open(self) -> Opened:
+        """Opens the new map. Blocking: until the copy is durable. Errors: DiskError."""
+        self.wait_outcome()
+        if isinstance(error := self.collect(), Exception):
+            raise DiskError(f"could not build generation {self.number}: {error}")
+        self.close()
+        self.new = _open(self.opened, self.number)
+        return self.new
 
-    def adopt(self, incoming: Path, index: int, term: int) -> None:
-        """A folder that is whole and has its checkpoint becomes the new generation. Blocking."""
-        saved = read_checkpoint(incoming)
-        if saved is None or (saved.index, saved.term) != (index, term):
-            raise CorruptionError(
-                f"the log begins behind a snapshot at index {index}, term {term}, which is not "
-                "here: remove the data directory of this member and let it rejoin", str(incoming),
-            )
-        hit("install")
-        os.rename(incoming, self.folder)
-        fsync_dir(self.opened.root)
-        hit("install-renamed")
-        self._open()
-
-    def copy(self) -> None:
-        """Starts a compacting copy of the store in use, in a thread."""
-        with self.opened.store.begin_read() as txn:
-            needed = txn.used_bytes()
-        room = os.statvfs(self.opened.root)
-        free = room.f_bavail * room.f_frsize
-        if free < needed + SPACE_RESERVE_BYTES:
-            self._close_event()
-            raise BuildError(
-                f"{self.opened.root}: a new generation needs {needed} bytes, {free} are free: "
-                "make room, or compact first"
-            )
-        self.index = self.opened.checkpointer.index
-        self.folder.mkdir(mode=0o700)
-        self._thread = threading.Thread(target=self._copy, name="generation", daemon=True)
-        self._thread.start()
-
-    def poll(self) -> bool:
-        """True once the copy is durable and open for the log. Raises BuildError."""
-        if self.store is not None:
-            return True
-        if self._thread is None or not self._done.is_set():
-            return False
-        self._thread.join()
-        with contextlib.suppress(BlockingIOError):
-            os.eventfd_read(self._event)
-        if self._error is not None:
-            error = self._error
-            self.abandon()
-            raise BuildError(f"generation {self.number} was not built: {error}")
-        self._open()
-        return True
-
-    def wait(self) -> None:
-        """Blocking: until the copy ended."""
-        self._done.wait()
-        self.poll()
-
-    def switch(self, seal_now: bool = False) -> Retired:
-        """Moves `opened` to the new generation, at a batch border. Durability: on return.
-
-        `seal_now` takes a checkpoint of the new map first (installed snapshots and restores,
-        whose log does not reach back to the map's first one). Blocking: a short sync.
-        """
-        store, checkpointer, opened = self.store, self.checkpointer, self.opened
-        assert store is not None and checkpointer is not None, "poll() was not True yet"
-        if seal_now:
-            checkpointer.checkpoint_now()
-        set_current(opened.root, self.number)
-        retired = Retired(opened, opened.generation, opened.store, opened.checkpointer)
-        opened.generation, opened.store = self.number, store
-        opened.checkpointer = checkpointer
-        self.store = self.checkpointer = None
-        self._close_event()
-        return retired
+    def switch(self) -> Retired:
+        """Makes the new map the current one. Call it between batches. Durability: on return."""
+        assert self.new is not None, "the new map is not open yet"
+        return _switch(self.opened, self.new)
 
     def abandon(self) -> None:
         """Stops the build and removes its folder."""
-        self._stop.set()
-        if self._copying is not None:
-            self._copying.stop()
-        if self._thread is not None:
-            self._thread.join()
-        if self.checkpointer is not None:
-            self.checkpointer.close()
-        if self.store is not None:
-            self.store.close()
-        self.store = self.checkpointer = None
-        remove_generation(self.opened.root, self.number)
-        self.opened.forget(self.folder)
-        self._close_event()
+        self._copy.stop()
+        self.close()
+        if self.new is not None:
+            self.new.close_map()
+        self.opened.remove(self.folder)
 
-    def _close_event(self) -> None:
-        if self._event >= 0:
-            os.close(self._event)
-            self._event = -1
-
-    def _open(self) -> None:
-        """Opens the finished folder with a pin at its checkpoint."""
-        use = FileLock(self.folder / USE_LOCK, exclusive=False)
-        store = open_map(
-            self.folder, use, self.opened.quota_bytes, readonly=False,
-            via=self.opened.way(self.folder),
-        )
-        pin = store.pin()
-        saved = read_checkpoint(self.folder)
-        if saved is None or take(store, pin) != saved:
-            pin.close()
-            store.close()
-            raise BuildError(f"generation {self.number} is not at its checkpoint")
-        mine = self.opened.checkpointer
-        self.store = store
-        self.checkpointer = Checkpointer(
-            store, self.folder, pin, saved, mine.seconds, mine.dirty_bytes
-        )
-        self.index, self.term = saved.index, saved.term
-
-    # --- the thread -----------------------------------------------------------------------------
-
-    def _copy(self) -> None:
-        try:
-            self._pump()
-            # Also makes the meta page of the other slot: a copy has one that counts.
-            store = LmdbStore(self.folder, 1, create=False)
+    def _build(self) -> bool:
+        with self._file:
+            if not self._copy.run():
+                raise DiskError("the copy was stopped")
+            os.fsync(self._file)
+        with closing(LmdbStore(self.folder, 1, create=False)) as store:
             seal(store, self.folder)
-            store.close()
-            fsync_dir(self.folder)
-            fsync_dir(self.opened.root)
-        except Exception as error:
-            self._error = error
-        self._done.set()
-        os.eventfd_write(self._event, 1)
-
-    def _pump(self) -> None:
-        """The map in use -> a compact file, durable at the end."""
-        flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC | os.O_NOFOLLOW
-        out = os.open(self.folder / DATA, flags, 0o600)
-        try:
-            self._copying = MapCopy(self.opened.store, out, self._rate)
-            if self._stop.is_set() or not self._copying.run():
-                raise BuildError("stopped")
-            os.fsync(out)
-        finally:
-            os.close(out)
+        fsync_dir(self.opened.root)
+        return True
 
 
-def install(opened: Opened, name: str, index: int, term: int) -> Retired:
-    """Switches to a received snapshot, which the log's durable snapshot record names.
+def _open(opened: Opened, number: int) -> Opened:
+    """Opens a finished generation with the same settings as the current one."""
+    folder = layout.folder_of(opened.root, number)
+    saved = read_checkpoint(folder)
+    use = lock_file(folder / layout.USE_LOCK, exclusive=False)
+    via = opened.tables.link(folder, fresh=True) if opened.tables else None
+    store = open_map(folder, use, opened.quota_bytes, via)
+    checkpointer = Checkpointer(store, folder, opened.checkpointer.policy)
+    new = replace(opened, generation=number, store=store, checkpointer=checkpointer)
+    if checkpointer.saved != saved:
+        new.close_map()
+        raise DiskError(f"generation {number} does not match its checkpoint")
+    return new
 
-    A crash before CURRENT is renamed leaves the folder to be installed by the next start.
-    Blocking: a few short syncs. Errors: CorruptionError when it is not here.
+
+def _switch(opened: Opened, new: Opened) -> Retired:
+    layout.set_current(opened.root, new.generation)
+    retired = Retired(replace(opened))
+    opened.generation = new.generation
+    opened.store = new.store
+    opened.checkpointer = new.checkpointer
+    return retired
+
+
+def adopt(root: Path, index: int, term: int, advice: str) -> int:
+    """Renames a received snapshot to the next generation and returns that number.
+
+    Errors: CorruptionError, ending in `advice`, if the snapshot is missing or incomplete.
     """
-    builder = GenerationBuilder(opened)
-    builder.adopt(opened.root / (name + INCOMING), index, term)
-    retired = builder.switch()
+    incoming = layout.incoming_folder(root, index, term)
+    if not layout.has_snapshot(root, index, term):
+        text = f"the snapshot at index {index}, term {term} is missing: {advice}"
+        raise CorruptionError(text, str(incoming))
+    number = layout.next_generation(root)
+    os.rename(incoming, layout.folder_of(root, number))
+    fsync_dir(root)
+    return number
+
+
+def install(opened: Opened, index: int, term: int) -> Retired:
+    """Switches to the received snapshot that the log's durable snapshot record names.
+
+    After a crash before CURRENT is replaced, the next start installs the snapshot again.
+    Blocking: a few short syncs. Errors: CorruptionError if the snapshot is missing.
+    """
+    hit("install")
+    number = adopt(opened.root, index, term, f"the log starts after it, so {layout.REJOIN}")
+    hit("install-renamed")
+    retired = _switch(opened, _open(opened, number))
     hit("installed")
-    # Only now: until CURRENT named it, the mark kept it from being taken for a leftover.
-    with contextlib.suppress(FileNotFoundError):
-        (opened.folder / RECEIVED).unlink()
+    # Until CURRENT named the folder, this file kept a start from deleting it as a leftover.
+    (opened.folder / layout.RECEIVED).unlink(missing_ok=True)
     return retired
 
 
 class Retired:
-    """The generation that was in use: its map stays readable until its readers moved on.
+    """A former generation. Its map stays readable until the last reader has closed it.
 
-    Closing a large map unmaps it, deleting it frees its blocks: both take tens of milliseconds, so
-    a thread does them, the deleting in slices.
+    Unmapping and deleting a large map each take tens of milliseconds, so a thread does both.
     """
 
-    def __init__(
-        self, opened: Opened, number: int, store: LmdbStore, checkpointer: Checkpointer
-    ) -> None:
-        self.opened = opened
-        self.root = opened.root
-        self.number = number
-        self.store = store
-        self._checkpointer: Checkpointer | None = checkpointer
-        self._lock: FileLock | None = None
-        self._thread: threading.Thread | None = None
+    def __init__(self, old: Opened) -> None:
+        self.old = old
+        self.thread: Thread | None = None
 
     def poll(self) -> bool:
-        """True once the folder is deleted. Never blocks: call it now and then from the loop."""
-        if self._thread is not None:
-            if self._thread.is_alive():
-                return False
-            self._thread = None
-        if self._checkpointer is not None:
-            if not self._checkpointer.running or self._checkpointer.poll():
-                self._start(self._close)
+        """Returns True once the folder is deleted. Call it periodically; it never blocks."""
+        if self.thread is not None and self.thread.is_alive():
             return False
-        folder = folder_of(self.root, self.number)
-        if not folder.exists():
-            if self._lock is not None:
-                self._lock.close()
+        if not self.old.folder.exists():
             return True
-        try:
-            self._lock = FileLock(folder / USE_LOCK, exclusive=True)
-        except InUseError:
-            return False
-        self._start(self._delete)
+        if not self.old.checkpointer.running or self.old.checkpointer.poll():
+            self.thread = Thread(target=self._try_delete, name="retired", daemon=True)
+            self.thread.start()
         return False
 
-    def wait(self) -> bool:
-        """Blocking: poll() until it is deleted (True), or someone still reads it (False)."""
-        while not self.poll():
-            if self._thread is not None:
-                self._thread.join()
-            elif self._checkpointer is not None:
-                self._checkpointer.wait()
-            else:
-                return False
-        return True
-
-    def _start(self, work: Callable[[], None]) -> None:
-        self._thread = threading.Thread(target=work, name="retired", daemon=True)
-        self._thread.start()
-
-    def _close(self) -> None:
-        assert self._checkpointer is not None
-        self._checkpointer.close()
-        self.store.close()
-        self._checkpointer = None
-
-    def _delete(self) -> None:
-        """Nobody has the map open any more, and the lock keeps it so."""
-        data = folder_of(self.root, self.number) / DATA
-        # First of all: a folder without a checkpoint can't be taken for a usable generation.
-        remove_durably(data.parent / CHECKPOINT_FILE)
-        with contextlib.suppress(OSError):
-            for size in range(data.stat().st_size, 0, -FREE_BYTES):
-                os.truncate(data, max(0, size - FREE_BYTES))
-                time.sleep(FREE_PAUSE_SECONDS)
-        remove_generation(self.root, self.number)
-        self.opened.forget(data.parent)
+    def _try_delete(self) -> None:
+        self.old.close_map()
+        folder = self.old.folder
+        with suppress(InUseError), lock_file(folder / layout.USE_LOCK, exclusive=True):
+            # Without its checkpoint the folder can't be mistaken for a usable generation.
+            remove_durably(folder / CHECKPOINT)
+            with suppress(OSError):
+                for size in range((folder / layout.DATA).stat().st_size, 0, -FREE_BYTES):
+                    os.truncate(folder / layout.DATA, max(0, size - FREE_BYTES))
+                    time.sleep(FREE_PAUSE_SECONDS)
+            self.old.remove(folder)

@@ -1,35 +1,32 @@
-"""Snapshots on their way in: files that another member sends, until they are a generation.
+"""Receives a snapshot file from another member.
 
-Role: writes the pieces, says how much is durable after a restart, checks the whole, and makes it a
-map with a checkpoint. Caller: server/consensus/snapshots; everything on the disk happens in one
-thread, so that heartbeats never wait for it, and syncs in a second one, so that pieces don't wait
-for them.
+Role: writes the chunks, records how much is durable so that a transfer can resume after a restart,
+verifies the complete file, and turns it into a map with a checkpoint.
+Caller: server/consensus/snapshots. One thread does the disk work, so heartbeats never wait for it.
+A second thread syncs, so chunks don't wait for syncs.
 
     state/<index>-<term>.incoming/
-      snapshot       "file size have": which file it is, how much of it is durable (replaced whole)
-      data.mdb       the bytes so far
-      checkpoint     storage/checkpoint: only when the file was whole, checked and durable
+      snapshot       "file size have": the file's id and size, and the bytes that are durable
+      data.mdb       the bytes received so far
+      checkpoint     exists once the file is complete, verified and durable (storage/checkpoint)
 
-The applier makes the folder a generation (storage/generation, `install`) when the log's snapshot
-record is durable, and not before.
+The applier installs the folder (storage/generation) only after the log's snapshot record is
+durable.
 
-Invariants
- 1. `have` in the file `snapshot` is never more than what is durable.
- 2. A folder with a checkpoint holds the whole map that its sender's CRC speaks of.
- 3. There is one folder: the start of another file removes what was there.
+Invariants:
+  1. `have` in the file `snapshot` never exceeds what is durable.
+  2. A folder with a checkpoint holds a complete map that matches the sender's CRC.
+  3. There is at most one folder. Starting another file removes the previous one.
 """
 
 from __future__ import annotations
 
-import contextlib
 import os
-import shutil
-import threading
 import time
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import closing, suppress
 from pathlib import Path
-from queue import SimpleQueue
 
 from kvnode._core.bytes.crc32c import crc32c
 from kvnode._core.shared import meters
@@ -37,149 +34,112 @@ from kvnode._core.storage.lmdbstore import LmdbStore
 from kvnode.base.errors import CorruptionError, DecodeError, DiskError
 from kvnode.base.failpoint import hit
 from kvnode.base.limits import MIB
-from kvnode.storage.checkpoint import FILE as CHECKPOINT_FILE
-from kvnode.storage.checkpoint import fsync_dir, read_checkpoint, write_durably
+from kvnode.storage import files
+from kvnode.storage.checkpoint import CHECKPOINT, seal
+from kvnode.storage.diskspace import require_space
+from kvnode.storage.layout import DATA, INCOMING, RECEIVED, incoming_folder, remove_folder
 from kvnode.storage.snapfile import TAIL_BYTES, FileName, Tail, decode_tail
-from kvnode.storage.store import DATA, INCOMING, RECEIVED, map_bytes, remove_durably, seal
+from kvnode.storage.store import map_bytes
+from kvnode.storage.worker import Worker
 
 SYNC_BYTES = 16 * MIB
-UNSYNCED_BYTES_MAX = 128 * MIB   # of a disk that is slower than the network
-SYNC_SECONDS = 1.0         # on a slow link: what a restart loses
+UNSYNCED_BYTES_MAX = 128 * MIB   # reached when the disk is slower than the network
+SYNC_SECONDS = 1.0               # bounds what a restart loses on a slow link
 READ_BYTES = MIB // 2
-SPACE_RESERVE_BYTES = 64 * MIB
+
+Event = tuple[object, ...]
 
 
 class IncomingFolder:
-    """The folder of one file. Blocking; for one thread. Errors: DiskError, OSError."""
+    """Stores one file. Use it in one thread. Blocking. Errors: DiskError, OSError."""
 
     def __init__(self, root: Path, cluster: int, name: FileName) -> None:
         self.root = root
         self.cluster = cluster
         self.name = name
-        self.path = root / (name.generation + INCOMING)
+        self.path = incoming_folder(root, name.index, name.term)
         self.have = 0
         self.complete = False
         self._durable = 0
-        self._began = time.monotonic_ns()
+        self._started = time.monotonic_ns()
         self._synced_at = time.monotonic()
         self._fd = -1
-        self._syncer: ThreadPoolExecutor | None = None
+        self._syncer = ThreadPoolExecutor(1, "incoming-sync")
         self._syncing: Future[None] | None = None
 
     def open(self) -> None:
-        """Takes up what is there of this file, or begins anew; other files' folders go."""
-        for other in folders(self.root):
-            if other != self.path:
-                remove_folder(other)
-        have = self._mark()
-        if have is None:
-            remove_folder(self.path)
-            self._need_room()
+        """Resumes this file or starts it from the beginning. Removes the folders of other files."""
+        progress = files.read_numbers(self.path / RECEIVED)
+        resume = progress[:-1] == [self.name.file, self.name.size]
+        for folder in folders(self.root):
+            if folder != self.path or not resume:
+                remove_folder(folder)
+        if not resume:
+            require_space(self.root, self.name.size, "the snapshot being sent to this member")
             self.path.mkdir(mode=0o700)
-            self._write_mark(0)
-            fsync_dir(self.root)
-            have = 0
-        elif (self.path / CHECKPOINT_FILE).exists():
+            self._save_progress(0)
+            files.fsync_dir(self.root)
+        elif (self.path / CHECKPOINT).exists():
             self.have, self.complete = self.name.size, True
             return
-        flags = os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW
-        self._fd = os.open(self.path / DATA, flags, 0o600)
-        self.have = self._durable = min(have, os.fstat(self._fd).st_size)
+        self._fd = files.private(self.path / DATA, os.O_RDWR | os.O_CREAT)
+        self.have = self._durable = min(progress[-1] if resume else 0, os.fstat(self._fd).st_size)
         os.ftruncate(self._fd, self.have)
 
-    def _need_room(self) -> None:
-        room = os.statvfs(self.root)
-        free = room.f_bavail * room.f_frsize
-        if free < self.name.size + SPACE_RESERVE_BYTES:
-            raise DiskError(
-                f"{self.root}: a snapshot of {self.name.size} bytes is being sent to this member, "
-                f"{free} are free: make room"
-            )
-
-    def _mark(self) -> int | None:
-        """How much of this file is durable here; None: nothing, or of another file."""
-        try:
-            words = (self.path / RECEIVED).read_text().split()
-        except FileNotFoundError:
-            return None
-        if len(words) != 3 or not all(word.isdigit() for word in words):
-            return None
-        file, size, have = map(int, words)
-        return have if (file, size) == (self.name.file, self.name.size) else None
-
-    def _write_mark(self, have: int) -> None:
-        write_durably(
-            self.path / RECEIVED, f"{self.name.file} {self.name.size} {have}\n".encode()
-        )
-
-    def write(self, offset: int, data: bytes | memoryview) -> None:
-        """The next piece."""
-        assert offset == self.have and self._fd >= 0
-        view = memoryview(data)
-        while view:
-            done = os.pwrite(self._fd, view, self.have)
-            self.have += done
-            view = view[done:]
-        waited = time.monotonic() - self._synced_at
-        if self.have - self._durable >= SYNC_BYTES or waited >= SYNC_SECONDS:
-            self._sync_beside()
-
-    def _sync_beside(self) -> None:
-        """A sync of what is here, while more comes; one at a time. What failed is raised."""
-        if self._syncing is not None:
-            full = self.have - self._durable >= UNSYNCED_BYTES_MAX
-            if not (full or self._syncing.done()):
-                return
-            self._syncing.result()
-        if self._syncer is None:
-            self._syncer = ThreadPoolExecutor(1, "incoming-sync")
-        self._synced_at = time.monotonic()
-        self._syncing = self._syncer.submit(self._sync, self.have)
-
-    def _sync(self, have: int) -> None:
-        began = time.monotonic_ns()
-        os.fdatasync(self._fd)
-        meters.observe(meters.HISTOGRAM["received_sync"], time.monotonic_ns() - began)
-        hit("snapshot-synced")
-        self._write_mark(have)
+    def _save_progress(self, have: int) -> None:
+        text = f"{self.name.file} {self.name.size} {have}\n"
+        files.write_durably(self.path / RECEIVED, text.encode())
         self._durable = have
 
-    def sync(self) -> None:
-        """What came so far is durable, and said to be. Blocking."""
+    def write(self, offset: int, data: bytes | memoryview) -> None:
+        """Appends the next chunk, and starts a background sync if one is due."""
+        assert offset == self.have and self._fd >= 0
+        files.write_at(self._fd, offset, memoryview(data))
+        self.have += len(data)
+        unsynced = self.have - self._durable
+        due = unsynced >= SYNC_BYTES or time.monotonic() - self._synced_at >= SYNC_SECONDS
+        idle = self._syncing is None or self._syncing.done()
+        if (due and idle) or unsynced >= UNSYNCED_BYTES_MAX:
+            self.start_sync()
+
+    def start_sync(self) -> Future[None]:
+        """Waits for the previous sync and raises its error, if any. Then starts the next one."""
         if self._syncing is not None:
             self._syncing.result()
-            self._syncing = None
-        self._sync(self.have)
         self._synced_at = time.monotonic()
+        self._syncing = self._syncer.submit(self._sync, self.have)
+        return self._syncing
+
+    def _sync(self, have: int) -> None:
+        started = time.monotonic_ns()
+        os.fdatasync(self._fd)
+        meters.observe(meters.HISTOGRAM["received_sync"], time.monotonic_ns() - started)
+        hit("snapshot-synced")
+        self._save_progress(have)
 
     def finish(self) -> None:
-        """Checks the whole file and gives it a checkpoint. Durability: on return."""
+        """Verifies the complete file, takes its checkpoint and closes it. Durability: on return."""
         assert self.have == self.name.size
-        self.sync()
+        self.start_sync().result()
         hit("snapshot-received")
         tail = self._check()
         os.ftruncate(self._fd, tail.map_bytes)
         os.fsync(self._fd)
         hit("snapshot-checked")
-        store = LmdbStore(self.path, map_bytes(0), create=False)
-        try:
+        with closing(LmdbStore(self.path, map_bytes(0), create=False)) as store:
             saved = seal(store, self.path)
-        finally:
-            store.close()
         if (saved.index, saved.term) != self.name[:2]:
-            remove_durably(self.path / CHECKPOINT_FILE)
-            raise CorruptionError(
-                f"the snapshot {self.name.generation} holds the state at {saved.index}, term "
-                f"{saved.term}", str(self.path),
-            )
-        fsync_dir(self.path)
-        fsync_dir(self.root)
+            files.remove_durably(self.path / CHECKPOINT)
+            text = f"the snapshot holds index {saved.index}, term {saved.term}, unlike its name"
+            raise CorruptionError(text, str(self.path))
+        files.fsync_dir(self.root)
+        self.close()
         self.complete = True
-        meters.observe(meters.HISTOGRAM["received"], time.monotonic_ns() - self._began)
+        meters.observe(meters.HISTOGRAM["received"], time.monotonic_ns() - self._started)
         hit("snapshot-sealed")
 
     def _check(self) -> Tail:
-        """The CRC of what is in the file, not of what was to be written."""
+        """Reads the file back and compares it with its tail."""
         tail = decode_tail(os.pread(self._fd, TAIL_BYTES, self.have - TAIL_BYTES))
         expected = (*self.name[:2], self.cluster, self.name.file, self.have - TAIL_BYTES)
         if tail[1:] != expected:
@@ -188,7 +148,7 @@ class IncomingFolder:
         while at < tail.map_bytes:
             data = os.pread(self._fd, min(READ_BYTES, tail.map_bytes - at), at)
             if not data:
-                raise CorruptionError("the snapshot's file is cut short", str(self.path), at)
+                raise CorruptionError("the snapshot file is truncated", str(self.path), at)
             crc = crc32c(data, crc)
             at += len(data)
         if crc != tail.map_crc:
@@ -196,34 +156,20 @@ class IncomingFolder:
         return tail
 
     def close(self) -> None:
-        """Lets go of the file, after a sync under way."""
-        if self._syncer is not None:
-            self._syncer.shutdown()
-            self._syncer = self._syncing = None
+        """Waits for a running sync and closes the file."""
+        self._syncer.shutdown()
         if self._fd >= 0:
             os.close(self._fd)
             self._fd = -1
 
-    def remove(self) -> None:
-        """Gone for good."""
-        self.close()
-        remove_folder(self.path)
-
 
 def folders(root: Path) -> list[Path]:
-    """What is on its way in."""
+    """Returns the folders of incoming snapshots."""
     return [p for p in root.iterdir() if p.name.endswith(INCOMING) and p.is_dir()]
 
 
-def remove_folder(folder: Path) -> None:
-    """Its checkpoint goes first: a folder without one is never installed."""
-    if folder.exists():
-        remove_durably(folder / CHECKPOINT_FILE)
-        shutil.rmtree(folder, ignore_errors=True)
-
-
 def remove_obsolete(root: Path, applied: int) -> int:
-    """What the state has passed, and what is of no known form; the highest index that is left."""
+    """Removes snapshots up to `applied` and misnamed ones. Returns the highest remaining index."""
     left = 0
     for folder in folders(root):
         index = folder.name.split("-")[0]
@@ -234,115 +180,90 @@ def remove_obsolete(root: Path, applied: int) -> int:
     return left
 
 
-def is_ready(root: Path, name: str, index: int, term: int) -> bool:
-    """Whether the folder of that name can be installed."""
-    with contextlib.suppress(FileNotFoundError, CorruptionError):
-        saved = read_checkpoint(root / (name + INCOMING))
-        return saved is not None and (saved.index, saved.term) == (index, term)
-    return False
+class IncomingThread(Worker[Event]):
+    """Runs an IncomingFolder in a thread, for the receiver in server/consensus/transfer.
 
-
-class IncomingThread:
-    """`state.transfer.IncomingFiles` over a folder: one job after another in a thread.
-
-    `fileno` becomes readable when `poll` has news: ("opened", name, have, complete),
-    ("written", name, have), ("finished", name), ("broken", name, text).
+    `fileno` is readable when `poll` has events: ("opened", name, have, complete),
+    ("written", name, have), ("finished", name) or ("broken", name, text).
     """
 
     def __init__(self, root: Path, cluster: int) -> None:
+        super().__init__("incoming")
         self.root = root
         self.cluster = cluster
-        self._event = os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK)
-        self._jobs: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
-        self._news: SimpleQueue[tuple[object, ...]] = SimpleQueue()
-        self._folder: IncomingFolder | None = None
-        self._thread: threading.Thread | None = None
+        self._folder: IncomingFolder | None = None    # only the thread uses it
 
-    def fileno(self) -> int:
-        return self._event
-
-    def poll(self) -> list[tuple[object, ...]]:
-        """What has happened since the last call."""
-        with contextlib.suppress(BlockingIOError):
-            os.eventfd_read(self._event)
-        out = []
-        while not self._news.empty():
-            out.append(self._news.get())
-        return out
+    def poll(self) -> list[Event]:
+        """Returns the events since the last call."""
+        events = []
+        while event := self.collect():
+            if isinstance(event, Exception):
+                raise event    # a bug: disk errors arrive as "broken"
+            events.append(event)
+        return events
 
     def begin(self, name: FileName) -> None:
-        self._put(lambda: self._begin(name))
+        """Starts or resumes a file."""
+
+        def job(folder: IncomingFolder) -> Event:
+            folder.open()
+            return "opened", name, folder.have, folder.complete
+
+        self.submit(lambda: self._use(IncomingFolder(self.root, self.cluster, name)))
+        self.submit(lambda: self._on_folder(job))
 
     def write(self, offset: int, data: bytes | memoryview) -> None:
-        self._put(lambda: self._write(offset, data))
+        """Appends the next chunk."""
+
+        def job(folder: IncomingFolder) -> Event:
+            folder.write(offset, data)
+            return "written", folder.name, folder.have
+
+        self.submit(lambda: self._on_folder(job))
 
     def finish(self) -> None:
-        self._put(self._finish)
+        """Verifies the complete file and makes it ready to install."""
+
+        def job(folder: IncomingFolder) -> Event:
+            folder.finish()
+            return "finished", folder.name
+
+        self.submit(lambda: self._on_folder(job))
 
     def forget(self) -> None:
-        """The folder was installed: it is nobody's any more."""
-        self._put(self._close)
+        """Closes the folder and leaves it on disk."""
+        self.submit(lambda: self._use(None))
 
     def discard(self, applied: int) -> None:
-        """Nobody wants what has come: the state is at `applied`."""
-        self._put(lambda: self._remove(applied))
+        """Removes a snapshot that is obsolete because the map has reached `applied`."""
+
+        def job() -> None:
+            self._use(None)
+            with suppress(OSError):
+                remove_obsolete(self.root, applied)
+
+        self.submit(job)
 
     def close(self) -> None:
-        """Ends the thread; what has come stays for the next start."""
-        if self._thread is not None:
-            self._jobs.put(None)
-            self._thread.join()
+        """Stops the thread. The received data stays for the next start."""
+        self.forget()
+        super().close()
+
+    def _use(self, folder: IncomingFolder | None) -> None:
         if self._folder is not None:
-            self._folder.close()
-        if self._event >= 0:
-            os.close(self._event)
-            self._event = -1
+            with suppress(OSError):
+                self._folder.close()
+        self._folder = folder
 
-    # --- the thread -----------------------------------------------------------------------------
-
-    def _put(self, job: Callable[[], None]) -> None:
-        if self._thread is None:
-            self._thread = threading.Thread(target=self._work, name="incoming", daemon=True)
-            self._thread.start()
-        self._jobs.put(job)
-
-    def _work(self) -> None:
-        while (job := self._jobs.get()) is not None:
-            try:
-                job()
-            except (OSError, DiskError, CorruptionError, DecodeError) as error:
-                folder, self._folder = self._folder, None
-                if folder is not None:
-                    with contextlib.suppress(OSError):
-                        folder.remove()
-                    self._tell("broken", folder.name, str(error))
-
-    def _tell(self, *news: object) -> None:
-        self._news.put(news)
-        os.eventfd_write(self._event, 1)
-
-    def _begin(self, name: FileName) -> None:
-        self._close()
-        self._folder = folder = IncomingFolder(self.root, self.cluster, name)
-        folder.open()
-        self._tell("opened", name, folder.have, folder.complete)
-
-    def _write(self, offset: int, data: bytes | memoryview) -> None:
-        if self._folder is not None:
-            self._folder.write(offset, data)
-            self._tell("written", self._folder.name, self._folder.have)
-
-    def _finish(self) -> None:
-        if self._folder is not None:
-            self._folder.finish()
-            self._folder.close()
-            self._tell("finished", self._folder.name)
-
-    def _close(self) -> None:
-        if self._folder is not None:
-            self._folder.close()
-            self._folder = None
-
-    def _remove(self, applied: int) -> None:
-        self._close()
-        remove_obsolete(self.root, applied)
+    def _on_folder(self, job: Callable[[IncomingFolder], Event]) -> Event | None:
+        """Runs a job on the current folder, if there is one. Removes the folder after an error."""
+        folder = self._folder
+        if folder is None:
+            return None
+        try:
+            return job(folder)
+        except (OSError, DiskError, DecodeError) as error:
+            self._use(None)
+            with suppress(OSError):
+                remove_folder(folder.path)
+            return "broken", folder.name, str(error)

@@ -1,50 +1,41 @@
-"""The mark that a member's map is not to be trusted, and the way out of it.
+"""The quarantine mark, which records that a member's map is corrupt.
 
-Role: `QUARANTINE` beside CURRENT says that the generation it names must not be applied to nor
-read, and how far it had come. It is there from the moment that damage is known until another
-member's snapshot has taken the map's place, over restarts. Callers: server/applier/applier,
-server/applier/quarantine, server/supervisor.
+Role: the file `QUARANTINE` next to CURRENT names a generation that must not be read or written. It
+exists, across restarts, from the moment corruption is found until another member's snapshot has
+replaced the map. Callers: the applier, the supervisor, gateways. It has three lines:
 
-    generation, applied index
-    why, one line of text
-    the members' table in hexadecimal digits; empty: not known
+    the generation and its applied index
+    the reason
+    the member table in hexadecimal, or nothing if it is unknown
 
 Invariants:
-  1. The mark is durable before anybody hears that this member is in quarantine.
-  2. A mark for another generation than the one in use is obsolete: the switch was durable before
-     the mark could be removed.
-  3. The damaged generation stays until the new one is in use: it may be the best there is.
+  1. The mark is durable before the applier reports to consensus that it is in quarantine.
+  2. A mark for a generation that is not current is obsolete: the process crashed after the switch
+     and before it removed the mark.
+  3. The corrupt generation stays until the new one is current, because it may be the best copy.
 
-To end a quarantine by hand (no healthy member is left): stop the node, remove the file.
+To end a quarantine by hand when no healthy member is left, stop the node and remove the file.
 """
 
 from __future__ import annotations
 
-import contextlib
-import os
+from contextlib import suppress
+from io import FileIO
 from pathlib import Path
 from typing import NamedTuple
 
 from kvnode.base.errors import CorruptionError, DiskError
 from kvnode.base.failpoint import hit
-from kvnode.storage.checkpoint import fsync_dir, read_checkpoint, write_durably
-from kvnode.storage.store import (
-    INCOMING,
-    RECEIVED,
-    current_generation,
-    folder_of,
-    generations,
-    put_back,
-    remove_durably,
-    remove_generation,
-    set_current,
-)
+from kvnode.storage import layout
+from kvnode.storage.files import remove_durably, write_durably
+from kvnode.storage.generation import adopt
+from kvnode.storage.store import checkpointed_index, lock_writer
 
 MARK = "QUARANTINE"
 
 
 class Mark(NamedTuple):
-    """The generation that is not to be used, how far it had applied, and why."""
+    """The content of the file."""
 
     generation: int
     applied: int
@@ -52,73 +43,59 @@ class Mark(NamedTuple):
     members: bytes = b""
 
 
-def write_mark(
-    root: str | os.PathLike[str], index: int, why: str, members: bytes = b""
-) -> None:
-    """Durability: on return every start of this member begins in quarantine. `members`: their
-    table, which can't be read from the map meanwhile."""
-    root = Path(root)
-    with contextlib.suppress(CorruptionError, OSError, DiskError):
-        saved = read_checkpoint(folder_of(root, current_generation(root) or 0))
-        index = max(index, saved.index if saved is not None else 0)
-    text = f"{current_generation(root) or 0} {index}\n{' '.join(why.split())}\n{members.hex()}\n"
-    write_durably(root / MARK, text.encode())
+def write_mark(root: str | Path, index: int, why: str, members: bytes = b"") -> None:
+    """Makes every later start of this member begin in quarantine. Durability: on return.
+
+    `members` is the member table, which can't be read from the map during the quarantine.
+    """
+    with suppress(OSError, DiskError):
+        index = max(index, checkpointed_index(root))
+    generation = layout.current_generation(root) or 0
+    text = f"{generation} {index}\n{' '.join(why.split())}\n{members.hex()}\n"
+    write_durably(Path(root, MARK), text.encode())
     hit("quarantine-marked")
 
 
-def read_mark(root: str | os.PathLike[str]) -> Mark | None:
-    """The mark that stands; an obsolete one is removed. One that can't be read counts."""
-    root = Path(root)
+def read_mark(root: str | Path) -> Mark | None:
+    """Returns the active mark and removes an obsolete one. A damaged mark counts as active."""
     try:
-        lines = (root / MARK).read_text(errors="replace").split("\n")
+        lines = Path(root, MARK).read_text(errors="replace").split("\n")
     except FileNotFoundError:
         return None
-    current = current_generation(root) or 0
-    words = lines[0].split()
-    if len(lines) < 3 or len(words) != 2 or not all(word.isdigit() for word in words):
-        return Mark(current, 0, "the mark itself is damaged")
-    if int(words[0]) != current:
-        remove_durably(root / MARK)
+    current = layout.current_generation(root) or 0
+    numbers = lines[0].split()
+    if len(lines) < 3 or len(numbers) != 2 or not all(map(str.isdigit, numbers)):
+        return Mark(current, 0, "the quarantine mark itself is damaged")
+    if int(numbers[0]) != current:
+        remove_durably(Path(root, MARK))
         return None
     members = b""
-    with contextlib.suppress(ValueError):
+    with suppress(ValueError):
         members = bytes.fromhex(lines[2])
-    return Mark(current, int(words[1]), lines[1].strip(), members)
+    return Mark(current, int(numbers[1]), lines[1].strip(), members)
 
 
-def tidy(root: Path, mark: Mark) -> None:
-    """What a crash left of an installation is put back, unfinished generations go."""
-    for number in generations(root):
-        if number == mark.generation:
-            continue
-        kept = False
-        with contextlib.suppress(CorruptionError, OSError):
-            kept = put_back(root, number, mark.generation)
-        if not kept:
-            remove_generation(root, number)
+def prepare_repair(root: Path, mark: Mark) -> FileIO:
+    """Cleans up interrupted builds and installations. Returns the writer's lock."""
+    lock = lock_writer(root)
+    for number in layout.generations(root):
+        if number != mark.generation:
+            with suppress(CorruptionError, OSError):
+                layout.undo_install(layout.folder_of(root, number), mark.generation)
+            layout.remove_folder(layout.folder_of(root, number))
+    return lock
 
 
-def replace(root: Path, mark: Mark, name: str, index: int, term: int) -> int:
-    """Makes a received snapshot the generation in use and ends the quarantine; its number.
+def repair(root: Path, index: int, term: int) -> int:
+    """Makes a received snapshot current and ends the quarantine. Returns the new generation.
 
-    Nothing may have the new map open. Durability: on return. Errors: CorruptionError when it is
-    not here, OSError.
+    No process may have the new map open. Durability: on return.
+    Errors: CorruptionError if the snapshot is missing, OSError.
     """
-    incoming = root / (name + INCOMING)
-    saved = read_checkpoint(incoming)
-    if saved is None or (saved.index, saved.term) != (index, term):
-        raise CorruptionError(
-            f"a snapshot at index {index}, term {term} was to replace the damaged map, and is not "
-            "here", str(incoming),
-        )
-    number = max([mark.generation, *generations(root)]) + 1
-    folder = folder_of(root, number)
-    os.rename(incoming, folder)
-    fsync_dir(root)
-    hit("heal-renamed")
-    set_current(root, number)
-    hit("heal-switched")
-    with contextlib.suppress(FileNotFoundError):
-        (folder / RECEIVED).unlink()
+    number = adopt(root, index, term, "the damaged map stays until the leader sends another")
+    hit("repair-renamed")
+    layout.set_current(root, number)
+    hit("repair-switched")
+    (layout.folder_of(root, number) / layout.RECEIVED).unlink(missing_ok=True)
     remove_durably(root / MARK)
     return number

@@ -1,26 +1,22 @@
-"""The scrubber: reads everything again, at a bounded rate; and `verify`, the same at once, offline.
+"""Finds corrupt data: `Scrubber` continuously in a running node, and `verify` in a stopped one.
 
-LMDB returns flipped bits without an error, so records have a CRC, and something has to look at
-those that nobody reads. What is checked is written in _core/state/fsck.pyx. Records of users have
-no CRC: only `verify` looks whether they fit together (userrecords).
+LMDB does not detect flipped bits, so records have a CRC, and records that no client reads must be
+checked too. _core/state/fsck lists the checks. User records have no CRC; only `verify` checks their
+consistency (storage/userrecords).
+Callers: the applier between batches, `kvnode verify`.
 
-Callers: the applier between batches (Scrubber.slice), `kvnode verify` (verify). Outputs: findings,
-counts, how long a pass takes.
-
-Invariants
- 1. A slice reads at most SLICE_RANGE_BYTES of records (or SLICE_KEYS entries) in one snapshot and
-    ends it: the scrubber never pins pages between slices.
- 2. Over any longer time it reads at most `bytes_per_second`; a pass over B bytes is therefore
-    over in about B / bytes_per_second, the period in which any damaged record is found.
- 3. verify() leaves the data directory as the next start would find it: it rolls an unclean map
-    back, as each start does, and writes nothing else.
+Invariants:
+  1. A slice reads at most SLICE_RANGE_BYTES of records, or SLICE_KEYS entries, in one snapshot. The
+     scrubber pins no pages between slices.
+  2. On average the scrubber reads at most `bytes_per_second`. In a map of B bytes it finds any
+     corrupt record within about B / bytes_per_second seconds.
+  3. verify() rolls an unclean map back, as the next start would, and writes nothing else.
 """
 
 from __future__ import annotations
 
-import os
-import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import closing
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import NamedTuple
@@ -28,37 +24,22 @@ from typing import NamedTuple
 from kvnode._core.state.fsck import Checker, Slice
 from kvnode._core.storage.lmdbstore import TREE_NAMES, LmdbStore
 from kvnode._core.storage.store import Store
-from kvnode._core.storage.storetxn import (
-    TREE_AUTH,
-    TREE_HIST,
-    TREE_META,
-    TREE_REVS,
-    StoreError,
-)
+from kvnode._core.storage.storetxn import TREE_AUTH, TREE_HIST, TREE_META, TREE_REVS, StoreError
 from kvnode.base.errors import CorruptionError, DiskError
-from kvnode.base.limits import MIB, QUOTA_BYTES_DEFAULT, SLICE_RANGE_BYTES
-from kvnode.storage.checkpoint import APPLIED, read_checkpoint
-from kvnode.storage.store import (
-    DATA,
-    USE_LOCK,
-    WRITER_LOCK,
-    FileLock,
-    current_generation,
-    folder_of,
-    is_clean,
-    map_bytes,
-    roll_back,
-)
+from kvnode.base.limits import QUOTA_BYTES_DEFAULT, SLICE_RANGE_BYTES
+from kvnode.storage import layout
+from kvnode.storage.checkpoint import APPLIED
+from kvnode.storage.files import lock_file
+from kvnode.storage.store import map_bytes, roll_back_if_unclean
 from kvnode.storage.userrecords import UserRecords
 
-SCRUB_BYTES_PER_SECOND = 8 * MIB
 SLICE_KEYS = 250
-ENTRY_BYTES = 100           # what an entry of the small trees is counted as, with its page
+ENTRY_BYTES = 100           # the assumed cost of an entry in the small trees, with page overhead
 BURST_SECONDS = 1.0
 
 
 class Finding(NamedTuple):
-    """Something that does not fit. `key` is the tree's own key (a user's key in `keys`)."""
+    """An inconsistency. `key` is the key within the tree; in the tree `keys`, a client's key."""
 
     tree: str
     key: bytes
@@ -73,18 +54,12 @@ class Finding(NamedTuple):
         return f"tree {self.tree}, key {shown!r}: {self.text}"
 
 
-def named(found: list[tuple[int, bytes, str]]) -> list[Finding]:
-    names = [name.decode() for name in TREE_NAMES]
-    return [Finding(names[tree] if tree >= 0 else "?", key, text) for tree, key, text in found]
-
-
 @dataclass
 class Totals:
-    """Counts of one pass."""
+    """The counts of one pass."""
 
     records: int = 0
     heads: int = 0
-    tombstones: int = 0
     sparse: int = 0
     record_bytes: int = 0
     keys: int = 0
@@ -95,113 +70,73 @@ class Totals:
     leased_keys: int = 0
 
 
-STAGES = ("records", "keys", "history", "leases", "attached")
-FIRST = {"records": b"", "keys": b"\x00", "history": b"", "leases": b"", "attached": b""}
+def _slices(check: Callable[[bytes, int], Slice], at: bytes | None, limit: int) -> Iterator[Slice]:
+    while at is not None:
+        part = check(at, limit)
+        yield part
+        at = part.after
 
 
-class Pass:
-    """One walk over everything, a slice at a time."""
+def _findings(part: Slice) -> list[Finding]:
+    return [Finding(TREE_NAMES[tree].decode() if tree >= 0 else "?", key, text)
+            for tree, key, text in part.findings]
 
-    def __init__(self, store: Store) -> None:
-        self.checker = Checker(store)
-        self.totals = Totals()
-        self.stage = 0
-        self.at = FIRST[STAGES[0]]
 
-    @property
-    def over(self) -> bool:
-        return self.stage == len(STAGES)
-
-    def slice(self) -> tuple[list[Finding], int]:
-        """Findings of the next slice, and the bytes it read."""
-        name = STAGES[self.stage]
-        if name == "records":
-            piece = self.checker.records(self.at, SLICE_RANGE_BYTES)
-        else:
-            piece = getattr(self.checker, name)(self.at, SLICE_KEYS)
-        self._count(name, piece)
-        if piece.after is None:
-            self.stage += 1
-            self.at = b"" if self.over else FIRST[STAGES[self.stage]]
-        else:
-            self.at = piece.after
-        size = piece.size if name == "records" else piece.records * ENTRY_BYTES
-        return named(piece.findings), size
-
-    def _count(self, name: str, piece: Slice) -> None:
-        totals = self.totals
-        if name == "records":
-            totals.records += piece.records
-            totals.heads += piece.heads
-            totals.tombstones += piece.tombstones
-            totals.sparse += piece.sparse
-            totals.record_bytes += piece.size
-        elif name == "keys":
-            totals.keys += piece.records
-            totals.deleted_keys += piece.tombstones
-            totals.leased_keys += piece.leased
-        else:
-            setattr(totals, name, getattr(totals, name) + piece.records)
+def scan(store: Store, totals: Totals) -> Iterator[tuple[list[Finding], int]]:
+    """Checks the whole store and adds to `totals`. Yields (findings, bytes read) per slice."""
+    checker = Checker(store)
+    for part in _slices(checker.records, b"", SLICE_RANGE_BYTES):
+        totals.records += part.records
+        totals.heads += part.heads
+        totals.sparse += part.sparse
+        totals.record_bytes += part.size
+        yield _findings(part), part.size
+    for part in _slices(checker.keys, b"\x00", SLICE_KEYS):
+        totals.keys += part.records
+        totals.deleted_keys += part.tombstones
+        totals.leased_keys += part.leased
+        yield _findings(part), part.records * ENTRY_BYTES
+    for name in ("history", "leases", "attached"):
+        for part in _slices(getattr(checker, name), b"", SLICE_KEYS):
+            setattr(totals, name, getattr(totals, name) + part.records)
+            yield _findings(part), part.records * ENTRY_BYTES
 
 
 class Scrubber:
-    """Passes without end over one store, at `bytes_per_second`. Belongs to one thread."""
+    """Scans one store over and over at `bytes_per_second`. Times are monotonic seconds."""
 
-    def __init__(
-        self,
-        store: Store,
-        bytes_per_second: int = SCRUB_BYTES_PER_SECOND,
-        clock: Callable[[], float] = time.monotonic,
-    ) -> None:
+    def __init__(self, store: Store, bytes_per_second: int, now: float) -> None:
         self.store = store
         self.rate = bytes_per_second
         self.passes = 0
-        self.last_pass_seconds = 0.0
-        self.last_totals = Totals()
-        self._clock = clock
-        self._pass = Pass(store)
-        self._began = self._next = clock()
+        self.due_at = now
+        self._scan = scan(store, Totals())
 
-    def due_in(self) -> float:
-        """Seconds until the next slice may run; 0: now."""
-        return max(0.0, self._next - self._clock())
-
-    def slice(self) -> list[Finding]:
-        """One slice if it is due, else nothing. Any finding: this member's data is corrupt.
+    def slice(self, now: float) -> list[Finding]:
+        """Checks one slice if it is due. Any finding means that this member's data is corrupt.
 
         Blocking: about a millisecond, plus page faults.
         """
-        now = self._clock()
-        if now < self._next:
+        if now < self.due_at:
             return []
-        found, size = self._pass.slice()
-        # A scrubber that waited for a busy writer may catch up, but not with a long burst.
-        self._next = max(self._next, now - BURST_SECONDS) + size / self.rate
-        if self._pass.over:
-            self.passes += 1
-            self.last_totals = self._pass.totals
-            self.last_pass_seconds = now - self._began
-            self.restart()
-        return found
-
-    def restart(self, store: Store | None = None) -> None:
-        """Begins a new pass, over another store after a switch of generations."""
-        if store is not None:
-            self.store = store
-        self._pass = Pass(self.store)
-        self._began = self._clock()
-        # An empty store's pass costs nothing: don't run it in a circle.
-        self._next = max(self._next, self._began + 0.1)
+        if step := next(self._scan, None):
+            findings, size = step
+            # After waiting for a busy writer the scrubber may catch up, but only briefly.
+            self.due_at = max(self.due_at, now - BURST_SECONDS) + size / self.rate
+            return findings
+        self.passes += 1
+        self._scan = scan(self.store, Totals())
+        self.due_at = now + 0.1    # without a pause, an empty store would be scanned nonstop
+        return []
 
 
 @dataclass
 class Report:
-    """What verify() saw."""
+    """The result of verify()."""
 
     generation: int
-    index: int = 0
-    term: int = 0
-    rolled_back: bool = False
+    index: int
+    rolled_back: bool
     used_bytes: int = 0
     totals: Totals = field(default_factory=Totals)
     findings: list[Finding] = field(default_factory=list)
@@ -212,7 +147,7 @@ class Report:
 
 
 def check_counts(store: LmdbStore, totals: Totals) -> list[Finding]:
-    """Sums that must agree when nobody writes."""
+    """Compares the counts that must agree if nothing was written during the pass."""
     found = []
     if totals.heads != totals.keys:
         text = f"{totals.keys} keys, but {totals.heads} records are the latest of a key"
@@ -232,72 +167,40 @@ def check_counts(store: LmdbStore, totals: Totals) -> list[Finding]:
     return found
 
 
-def verify(
-    root: str | os.PathLike[str],
-    quota_bytes: int = QUOTA_BYTES_DEFAULT,
-    progress: Callable[[Totals], None] | None = None,
-) -> Report:
-    """Checks a stopped node's state whole.
+def verify(root: Path) -> Report:
+    """Checks the whole state of a stopped node.
 
-    Raises InUseError while the node runs, DiskError when there is no state, CorruptionError when
-    the map or its checkpoint can't even be opened. An unclean map is rolled back to its
-    checkpoint first (the log holds the rest), because what lies above was never synced.
+    An unclean map is first rolled back to its checkpoint, because later commits were never synced.
+    The log still holds them.
+    Errors: InUseError if the node is running, DiskError if there is no state, CorruptionError if
+    the map or its checkpoint can't be opened.
     """
-    root = Path(root)
-    generation = current_generation(root)
+    generation = layout.current_generation(root)
     if generation is None:
-        raise DiskError(f"{root}: no generation here: not a node's state, or it never started")
-    folder = folder_of(root, generation)
-    writer = FileLock(root / WRITER_LOCK, exclusive=True)
-    try:
-        use = FileLock(folder / USE_LOCK, exclusive=True)
-        try:
-            return verify_folder(root, folder, generation, quota_bytes, progress)
-        finally:
-            use.close()
-    finally:
-        writer.close()
-
-
-def verify_folder(
-    root: Path,
-    folder: Path,
-    generation: int,
-    quota_bytes: int,
-    progress: Callable[[Totals], None] | None,
-) -> Report:
-    saved = read_checkpoint(folder)
-    if saved is None:
-        raise CorruptionError("the generation in use has no checkpoint", str(folder))
-    report = Report(generation, saved.index, saved.term)
-    if not is_clean(root, generation, saved):
-        roll_back(folder, saved)
-        report.rolled_back = True
-    store = LmdbStore(folder, map_bytes(quota_bytes), readonly=True)
-    try:
-        if store.info()["last_txn"] != saved.txn:
-            text = f"map is at transaction {store.info()['last_txn']}, checkpoint at {saved.txn}"
-            raise CorruptionError(text, str(folder / DATA))
-        run = Pass(store)
-        while not run.over:
-            report.findings += run.slice()[0]
-            if progress is not None:
-                progress(run.totals)
-        report.totals = run.totals
-        if not report.findings:
-            report.findings += check_counts(store, run.totals)
-        with store.begin_read() as txn:
-            report.used_bytes = txn.used_bytes()
-            report.findings += [Finding("auth", key, text) for key, text in
-                                UserRecords(txn.items(TREE_AUTH)).findings()]
-            if (txn.get(TREE_META, b"applied") or bytes(16)) != APPLIED.pack(
-                saved.index, saved.term
-            ):
-                report.findings.append(
-                    Finding("meta", b"applied", "is not the checkpoint's applied index")
-                )
-    except StoreError as error:
-        report.findings.append(Finding("?", b"", str(error)))
-    finally:
-        store.close()
+        raise DiskError(f"{root}: no generation here: wrong folder, or the node never started")
+    folder = layout.folder_of(root, generation)
+    with lock_file(root / layout.WRITER_LOCK, True), lock_file(folder / layout.USE_LOCK, True):
+        saved = layout.require_checkpoint(folder)
+        report = Report(generation, saved.index, roll_back_if_unclean(root, generation, saved))
+        with closing(LmdbStore(folder, map_bytes(QUOTA_BYTES_DEFAULT), readonly=True)) as store:
+            try:
+                if (txn := store.info()["last_txn"]) != saved.txn:
+                    text = f"the map is at transaction {txn}, its checkpoint at {saved.txn}"
+                    raise CorruptionError(text, str(folder / layout.DATA))
+                _check_store(store, APPLIED.pack(saved.index, saved.term), report)
+            except StoreError as error:
+                report.findings.append(Finding("?", b"", str(error)))
     return report
+
+
+def _check_store(store: LmdbStore, applied: bytes, report: Report) -> None:
+    for findings, _ in scan(store, report.totals):
+        report.findings += findings
+    if not report.findings:
+        report.findings += check_counts(store, report.totals)
+    with store.begin_read() as txn:
+        report.used_bytes = txn.used_bytes()
+        for key, text in UserRecords(txn.items(TREE_AUTH)).findings():
+            report.findings.append(Finding("auth", key, text))
+        if (txn.get(TREE_META, b"applied") or bytes(APPLIED.size)) != applied:
+            report.findings.append(Finding("meta", b"applied", "differs from the checkpoint's"))

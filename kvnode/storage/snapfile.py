@@ -1,8 +1,8 @@
-"""The file of a snapshot: a map as LMDB wrote it, then this tail that says what it is.
+"""The format of a snapshot file: an LMDB map followed by a tail that identifies it.
 
 Role: layout only. Callers: storage/outgoing writes it, storage/incoming checks it.
 
-The map stands first, so that a received file is a map as it is, once the tail is cut off.
+The map comes first, so removing the tail turns a received file into a usable map.
 
      0  char[8] "KVNSNAP1"
      8  u32  version = 1
@@ -13,7 +13,7 @@ The map stands first, so that a received file is a map as it is, once the tail i
     40  u64  id of the file, random: two copies at one index have different bytes
     48  u64  bytes of the map
     56  u32  zero
-    60  u32  crc32c of the 60 bytes before
+    60  u32  crc32c of the preceding 60 bytes
 
 Worked example, a map of 4096 zero bytes, index 5, term 2, cluster 1, file 3:
 `4b564e534e415031 01000000 8941f998`, the five numbers, `00000000 1de0d549`.
@@ -34,21 +34,16 @@ TAIL_BYTES = _TAIL.size + 4
 
 
 class FileName(NamedTuple):
-    """Which snapshot file: `file` tells copies at one index apart; `size` is with its tail."""
+    """Identifies a file. `file` distinguishes copies at one index; `size` includes the tail."""
 
     index: int  # type: ignore[assignment]
     term: int
     file: int
     size: int
 
-    @property
-    def generation(self) -> str:
-        """The name that the log's snapshot record and the receiver's folder have."""
-        return generation_name(self.index, self.term)
-
 
 class Tail(NamedTuple):
-    """What the tail says."""
+    """The fields of the tail."""
 
     map_crc: int
     index: int  # type: ignore[assignment]
@@ -58,23 +53,23 @@ class Tail(NamedTuple):
     map_bytes: int
 
     def encode(self) -> bytes:
-        """The tail's bytes."""
+        """Returns the tail's bytes."""
         body = _TAIL.pack(MAGIC, VERSION, *self, 0)
         return body + crc32c(body).to_bytes(4, "little")
 
 
 def generation_name(index: int, term: int) -> str:
-    """What the state at `index` is called, on every member the same."""
+    """Returns the name used in the log's snapshot record and for the receiver's folder."""
     return f"{index}-{term}"
 
 
 def decode_tail(data: bytes) -> Tail:
-    """Reads a tail; DecodeError if it is damaged or none."""
+    """Decodes a tail. Errors: DecodeError if it is damaged or not a tail."""
     if len(data) != TAIL_BYTES or data[:8] != MAGIC:
         raise DecodeError("not the tail of a snapshot file")
     if crc32c(data[:-4]) != int.from_bytes(data[-4:], "little"):
         raise DecodeError("the tail of a snapshot file is damaged (CRC)")
     _, version, *fields, zero = _TAIL.unpack_from(data)
     if version != VERSION or zero:
-        raise DecodeError(f"snapshot file version {version}, this program knows {VERSION}")
+        raise DecodeError(f"snapshot file version {version}, this kvnode supports {VERSION}")
     return Tail(*fields)

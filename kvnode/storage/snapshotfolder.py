@@ -1,40 +1,47 @@
-"""Snapshots between members as files in a member's state folder: those it sends, the one it gets.
+"""The snapshot files that a member sends and receives.
 
-Role: what server/consensus/snapshots uses of the disk. Caller: it. The simulator has a folder in
-memory instead.
+Role: all disk access of server/consensus/snapshots. The simulator has an in-memory replacement.
 """
 
 from __future__ import annotations
 
+import shutil
+from dataclasses import dataclass
 from pathlib import Path
 
-from kvnode.storage.incoming import IncomingThread, is_ready, remove_obsolete
-from kvnode.storage.outgoing import OutgoingFile, clear
-from kvnode.storage.snapfile import FileName, generation_name
+from kvnode.base.errors import CorruptionError
+from kvnode.storage.incoming import IncomingThread, remove_obsolete
+from kvnode.storage.layout import has_snapshot
+from kvnode.storage.outgoing import FOLDER, OutgoingFile
+from kvnode.storage.snapfile import FileName
 
 
+@dataclass
 class SnapshotFolder:
-    """`root`: the state's folder."""
+    """The snapshots in the state folder `root`."""
 
-    def __init__(self, root: Path, cluster: int) -> None:
-        self.root = root
-        self.cluster = cluster
+    root: Path
+    cluster: int
 
     def tidy(self, applied: int) -> int:
-        """At a start, over a map that is at `applied`: removes what is of no use any more.
+        """Removes obsolete snapshots at startup. `applied` is the map's applied index.
 
-        Gives the index of a snapshot that is on its way in; 0: there is none."""
-        clear(self.root)
+        Returns the index of a snapshot that is still being received, or 0.
+        """
+        shutil.rmtree(self.root / FOLDER, ignore_errors=True)
         return remove_obsolete(self.root, applied) if self.root.exists() else 0
 
     def outgoing(self, name: FileName) -> OutgoingFile:
-        """A file that the applier makes. OSError."""
+        """Opens a file that the applier is writing or has written. Errors: OSError."""
         return OutgoingFile(self.root, name)
 
     def incoming(self) -> IncomingThread:
-        """Takes what another member sends."""
+        """Starts the thread that stores received chunks."""
         return IncomingThread(self.root, self.cluster)
 
     def is_ready(self, index: int, term: int) -> bool:
-        """Whether the snapshot of that place is here and can be installed."""
-        return is_ready(self.root, generation_name(index, term), index, term)
+        """Returns whether this snapshot was received and can be installed."""
+        try:
+            return has_snapshot(self.root, index, term)
+        except CorruptionError:
+            return False

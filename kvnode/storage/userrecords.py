@@ -1,7 +1,7 @@
-"""Whether the records of users, roles and tokens fit together.
+"""Checks that the records of users, roles and tokens are consistent, for `kvnode verify`.
 
-Role: names what does not, for `kvnode verify`. Layouts: `_core/auth/records`. They have no
-checksum: a flipped byte within a name or a permission is found only where another record names it.
+_core/auth/records defines their layouts. They have no checksum, so a flipped byte in a name or a
+permission is found only if another record refers to it.
 Caller: storage/scrub.
 """
 
@@ -14,29 +14,29 @@ from kvnode._core.auth.records import NEXT, NUMBER, OLDEST, ROLE, TOKEN, USER, f
 from kvnode.base.errors import CorruptionError
 
 ROOT = b"root"
-TOKEN_BYTES = 16        # of a token's record
+TOKEN_BYTES = 16        # the size of a token's record
 
 
 class UserRecords:
-    """All records of TREE_AUTH, sorted by kind."""
+    """All records of TREE_AUTH, grouped by kind."""
 
     def __init__(self, records: Iterable[tuple[bytes, bytes]]) -> None:
         self.of: dict[bytes, dict[bytes, bytes]] = {
             kind: {} for kind in (USER, ROLE, NUMBER, TOKEN, OLDEST)}
         self.next = 1
-        self.strange: list[bytes] = []
+        self.unknown: list[bytes] = []
         for key, value in records:
             if key == NEXT:
                 self.next = int.from_bytes(value, "little")
             elif key[:1] in self.of:
                 self.of[key[:1]][key[1:]] = value
             else:
-                self.strange.append(key)
+                self.unknown.append(key)
 
     def findings(self) -> Iterator[tuple[bytes, str]]:
-        """(key, what does not fit)"""
-        for key in self.strange:
-            yield key, "is no record of a user, role or token"
+        """Yields (key, description) for each inconsistency."""
+        for key in self.unknown:
+            yield key, "not a record of a user, role or token"
         for kind, check in ((USER, self._user), (ROLE, self._role)):
             for name, value in self.of[kind].items():
                 try:
@@ -49,17 +49,17 @@ class UserRecords:
     def _user(self, name: bytes, value: bytes) -> Iterator[str]:
         found = fields(value[4:])
         if (1, name) not in found:
-            yield "the record is another user's"
+            yield "the record belongs to another user"
         if self.of[NUMBER].get(value[3::-1], b"")[4:] != name:
-            yield "the user's number is not this user's"
+            yield "the user's number does not refer back to this user"
         for field, role in found:
             if field == 3 and role != ROOT and role not in self.of[ROLE]:
-                yield f"the user has the role {role!r}, which is not there"
+                yield f"the user has the role {role!r}, which is missing"
 
     def _role(self, name: bytes, value: bytes) -> Iterator[str]:
         found = fields(value)
         if (1, name) not in found:
-            yield "the record is another role's"
+            yield "the record belongs to another role"
         for field, permission in found:
             if field == 2 and isinstance(permission, bytes) and not dict(fields(permission)).get(2):
                 yield "a permission has no key"
@@ -70,9 +70,9 @@ class UserRecords:
             if self.of[USER].get(value[4:], b"")[3::-1] != number:
                 yield NUMBER + number, "a number without its user"
             if int.from_bytes(value[:4], "little") != tokens[number]:
-                yield NUMBER + number, f"{tokens[number]} tokens are there, not as many as counted"
+                yield NUMBER + number, f"the token count is wrong: {tokens[number]} tokens exist"
             if int.from_bytes(number, "big") >= self.next:
-                yield NUMBER + number, "a number that was not given yet"
+                yield NUMBER + number, "a number that was not assigned yet"
 
     def _tokens(self) -> Iterator[tuple[bytes, str]]:
         placed = set()
@@ -80,8 +80,8 @@ class UserRecords:
             place = value[3::-1] + value[11:3:-1] + token
             placed.add(place)
             if len(value) != TOKEN_BYTES or place not in self.of[OLDEST]:
-                yield TOKEN + token, "the token is not among its user's"
+                yield TOKEN + token, "the token is not in its user's token list"
             if value[3::-1] not in self.of[NUMBER]:
-                yield TOKEN + token, "the token is nobody's"
+                yield TOKEN + token, "the token belongs to no user"
         for place in self.of[OLDEST].keys() - placed:
-            yield OLDEST + place, "a user's token that is not there"
+            yield OLDEST + place, "a token in a user's list is missing"

@@ -1,4 +1,4 @@
-"""A file that has its name only when it is whole and durable.
+"""Writes a file that gets its final name only once it is complete and durable.
 
 Callers: etcdfile/saving, backup/storage.
 """
@@ -11,15 +11,15 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import BinaryIO
 
-from kvnode.storage.checkpoint import fsync_dir
+from kvnode.storage.files import fsync_dir
 
 PART = ".part"
 
 
 @contextmanager
 def whole_file(path: Path) -> Iterator[BinaryIO]:
-    """Open for writing, for its owner alone, as `path` with .part after it. It gets its name at the
-    end of the block; after an error it is removed. Errors: OSError."""
+    """Opens `path` + ".part" for writing, with mode 0600. Renames it to `path` at the end of the
+    block, or removes it after an error. Errors: OSError."""
     part = path.with_name(path.name + PART)
     try:
         with open(part, "wb", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:

@@ -108,7 +108,7 @@ def test_a_member_that_applies_something_else(cluster: Cluster) -> None:
 
 
 POINTS = (
-    "applier:quarantine-marked:1", "applier:heal-renamed:1", "applier:heal-switched:1",
+    "applier:quarantine-marked:1", "applier:repair-renamed:1", "applier:repair-switched:1",
     "consensus:snapshot-durable:1", "consensus:snapshot-install:1",
 )  # fmt: skip
 

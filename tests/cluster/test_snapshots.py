@@ -17,8 +17,8 @@ import pytest
 from kvnode.base.codes import Kind
 from kvnode.client.client import Client
 from kvnode.client.messages import put_batch
+from kvnode.storage.layout import RECEIVED
 from kvnode.storage.log.state import parse_name
-from kvnode.storage.store import RECEIVED
 from tests.faults.history import Writers
 from tests.support.cluster import Cluster, applied, serving
 from tests.support.node import Node

@@ -22,7 +22,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from kvnode._core.storage.storetxn import TREE_KEYS, TREE_META, TREE_REVS, ReadTxn, WriteTxn
-from kvnode.storage.checkpoint import Checkpointer
+from kvnode.storage.checkpoint import Checkpointer, Policy
 from kvnode.storage.store import open_for_write
 
 KEYS = 3000
@@ -121,15 +121,14 @@ def main() -> None:
     root, seed, mode = Path(sys.argv[1]), int(sys.argv[2]), sys.argv[3]
     sync, hold, writemap, stop = (int(word) for word in sys.argv[4:8])
     opened = open_for_write(
-        root, mode, checkpoint_seconds=0.03, dirty_bytes=8 << 20,
-        sync=bool(sync), hold=bool(hold), writemap=bool(writemap),
+        root, mode, policy=Policy(0.03, 8 << 20, bool(sync), bool(hold)), writemap=bool(writemap),
     )
+    index, done = opened.checkpointer.index, 0
     with opened.store.begin_read() as txn:
-        say("open", opened.index, store_digest(txn))
+        say("open", index, store_digest(txn))
     threading.Thread(
-        target=provoke, args=(opened.folder / "data.mdb", opened.index), daemon=True
+        target=provoke, args=(opened.folder / "data.mdb", index), daemon=True
     ).start()
-    index, done = opened.index, 0
     while True:
         index += 1
         done += 1
@@ -137,7 +136,7 @@ def main() -> None:
             for op in operations(seed, index):
                 perform(txn, op)
             txn.commit()
-        opened.checkpointer.committed(index, 0)
+        opened.checkpointer.committed()
         reap(opened.checkpointer)
         if index % 5 == 0:
             say("at", index)

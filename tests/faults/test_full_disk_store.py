@@ -20,6 +20,7 @@ WRITER = """
 import os, sys
 from pathlib import Path
 from kvnode.base.errors import DiskError
+from kvnode.storage.checkpoint import Policy
 from kvnode.storage.store import open_for_write
 from tests.support.store_reader import Reader
 
@@ -27,7 +28,7 @@ root, writemap = Path(sys.argv[1]), sys.argv[2] == "1"
 filler = root.parent / "filler"
 if not filler.exists():     # a disk may need a while to have the room of a deleted file again
     filler.write_bytes(bytes(16 << 20))
-opened = open_for_write(root, writemap=writemap, checkpoint_seconds=0.05)
+opened = open_for_write(root, writemap=writemap, policy=Policy(0.05))
 reader = Reader(root)
 
 def write(index):
@@ -36,7 +37,7 @@ def write(index):
             txn.put(2, b"%d-%d" % (index, i), os.urandom(700))
         txn.put(2, b"big%d" % index, os.urandom(60_000))
         txn.commit()
-    opened.checkpointer.committed(index)
+    opened.checkpointer.committed()
     opened.checkpointer.poll()
 
 index = reader.entries(2) // 51

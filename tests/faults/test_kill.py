@@ -32,9 +32,9 @@ POINTS = (
     "consensus:bordered", "applier:fed", "applier:apply", "applier:committed",
     "applier:results", "applier:checkpoint", "applier:checkpointed",
 )  # fmt: skip
-LANE_POINTS = (
+FAST_PATH_POINTS = (
     ("consensus:submitted", 40), ("consensus:persisted", 41), ("consensus:bordered", 43),
-    ("applier:lane", 3), ("applier:lane-answered", 50), ("applier:lane-open", 42),
+    ("applier:fastpath", 3), ("applier:fastpath-responded", 50), ("applier:fastpath-open", 42),
 )
 NODE_POINTS = ("supervisor:started", "supervisor:death", "supervisor:restarted")
 DEFRAG_POINTS = ("applier:defrag-copy", "applier:defrag-switch", "applier:defrag-switched")
@@ -198,8 +198,8 @@ def test_some_named_points(tmp_path: Path) -> None:
     )
 
 
-@pytest.mark.parametrize(("point", "nth"), LANE_POINTS)
-def test_points_of_the_lanes(tmp_path: Path, point: str, nth: int) -> None:
+@pytest.mark.parametrize(("point", "nth"), FAST_PATH_POINTS)
+def test_points_of_the_fast_path(tmp_path: Path, point: str, nth: int) -> None:
     """One client, one request at a time: between what has left and what is behind it. A read
     after each write sees it, and a write is executed once."""
     name = f"{point}:{nth}"

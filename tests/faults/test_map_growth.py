@@ -13,7 +13,7 @@ from tests.support.node import Node
 
 KEYS = 6_000
 MIB = 1 << 20
-GROWN = "the map grows"
+GROWN = "enlarged the map"
 
 
 def wait_acknowledged(node: Node, writers: list[Writer], more: int) -> None:

@@ -31,7 +31,8 @@ from kvnode.base.codes import Kind
 from kvnode.base.failpoint import FOLDER_VARIABLE, VARIABLE
 from kvnode.client.client import Client
 from kvnode.server.process import run_folder
-from kvnode.storage.store import current_generation, folder_of, open_for_read, open_for_write
+from kvnode.storage.layout import current_generation, folder_of
+from kvnode.storage.store import open_for_read, open_for_write
 from tests.faults.cut_load import Checker, Reader, Writer, Wrong, preload
 from tests.faults.cutdisk import CutDisk, available
 from tests.support.node import Node

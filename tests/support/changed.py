@@ -47,10 +47,10 @@ def apply_bug(text: str) -> None:
 
 def format(text: str) -> None:
     from kvnode.base import versions
-    from kvnode.server.applier import statemap
+    from kvnode.server.applier import outside
 
     versions.FORMAT = int(text)
-    statemap.Machine = partial(statemap.Machine, format=int(text))  # type: ignore[misc,assignment]
+    outside.Machine = partial(outside.Machine, format=int(text))  # type: ignore[misc,assignment]
 
 
 def lease_checkpoint_seconds(text: str) -> None:
@@ -72,15 +72,15 @@ def map_bytes(text: str) -> None:
 
 
 def no_checkpoint_sync(_: str) -> None:
-    from kvnode.server.applier import applier
+    from kvnode.server.applier import outside
 
-    applier.open_for_write = partial(applier.open_for_write, sync=False)
+    outside.Policy = partial(outside.Policy, sync=False)  # type: ignore[misc,assignment]
 
 
 def no_window(_: str) -> None:
-    from kvnode.server.applier import statemap
+    from kvnode.server.applier import outside
 
-    statemap.Machine = partial(statemap.Machine, window=False)  # type: ignore[misc,assignment]
+    outside.Machine = partial(outside.Machine, window=False)  # type: ignore[misc,assignment]
 
 
 CHANGES: dict[str, Callable[[str], None]] = {

@@ -225,7 +225,8 @@ def test_status_and_defrag(kv: Run, node: FakeNode) -> None:
 
 
 def test_verify_of_a_new_state_and_of_damage(bare: Run, tmp_path: Path) -> None:
-    from kvnode.storage.store import create_generation, set_current
+    from kvnode.storage.layout import set_current
+    from kvnode.storage.store import create_generation
 
     state, wal = tmp_path / "member" / "state", tmp_path / "member" / "wal"
     state.mkdir(parents=True)

@@ -9,11 +9,12 @@ from unittest.mock import Mock
 import pytest
 
 from kvnode.base.codes import Code
+from kvnode.server.applier.defrag import Defragmenter
 from kvnode.server.applier.statemap import StateMap
-from kvnode.server.applier.upkeep import Defragmenter
 from kvnode.server.loop import Loop
 from kvnode.storage import generation
-from kvnode.storage.store import generations, open_for_write
+from kvnode.storage.layout import generations
+from kvnode.storage.store import open_for_write
 
 
 def test_a_failed_copy_is_reported_and_the_applier_continues(
@@ -22,7 +23,8 @@ def test_a_failed_copy_is_reported_and_the_applier_continues(
     monkeypatch.setattr(generation, "seal", Mock(side_effect=OSError(errno.EIO, "I/O error")))
     opened, loop = open_for_write(tmp_path), Loop()
     done = Mock(side_effect=lambda *_: loop.stop())
-    Defragmenter(StateMap(opened, 1, 1), loop, Mock(), Mock()).begin(done)
+    state = StateMap(opened, Mock())
+    Defragmenter(state, loop, Mock(), generation.GenerationBuilder, Mock()).request(done)
     loop.after(30, loop.stop)
     loop.run()
     code, text = done.call_args.args

@@ -122,7 +122,7 @@ class Member:
         self.gateway.receive()
         if self.pending.due:
             # What is told to be committed is in the shared word by then.
-            assert self.words.get(COMMIT) & ~SOLE >= self.pending.border
+            assert self.words.get(COMMIT) & ~SOLE >= self.pending.commit_index
             entries, _ = self.pending.take(1 << 30)
             self.applied = entries[-1][0]
             self.tags += [int(tag) for _, _, data in entries for tag in TAG.findall(bytes(data))]

@@ -19,22 +19,16 @@ from kvnode._core.storage.storetxn import TREE_META
 from kvnode.base.config import Config
 from kvnode.base.errors import CorruptionError, DecodeError
 from kvnode.net import frames, peers
-from kvnode.server.applier.quarantine import leave
+from kvnode.server.applier.outside import Outside
+from kvnode.server.applier.quarantine import check
 from kvnode.server.process import EXIT_AGAIN, Layout, Start
 from kvnode.server.supervisor import Child, Supervisor
-from kvnode.storage.checkpoint import APPLIED, NoRoomError, read_checkpoint
-from kvnode.storage.quarantine import MARK, read_mark, replace, tidy, write_mark
+from kvnode.storage.checkpoint import APPLIED, read_checkpoint, seal
+from kvnode.storage.files import DiskFullError
+from kvnode.storage.layout import INCOMING, RECEIVED, current_generation, folder_of, generations
+from kvnode.storage.quarantine import MARK, prepare_repair, read_mark, repair, write_mark
 from kvnode.storage.snapfile import generation_name
-from kvnode.storage.store import (
-    INCOMING,
-    RECEIVED,
-    current_generation,
-    folder_of,
-    generations,
-    map_bytes,
-    open_for_write,
-    seal,
-)
+from kvnode.storage.store import map_bytes, open_for_write
 
 QUOTA = 1 << 20
 
@@ -69,10 +63,11 @@ def test_a_mark_stands_over_restarts_until_another_map_is_in_use(root: Path) -> 
     receive(root, 9, 2)
     mark = read_mark(root)
     assert mark is not None
-    assert replace(root, mark, generation_name(9, 2), 9, 2) == 2
+    assert repair(root, 9, 2) == 2
     assert read_mark(root) is None and not (root / MARK).exists()
     opened = open_for_write(root, quota_bytes=QUOTA)
-    assert (opened.generation, opened.index, opened.term) == (2, 9, 2)
+    saved = opened.checkpointer.saved
+    assert (opened.generation, saved.index, saved.term) == (2, 9, 2)
     opened.close()
     assert generations(root) == [2], "the damaged one goes once the other is in use"
 
@@ -83,7 +78,7 @@ def test_a_mark_that_the_switch_outran_is_obsolete(root: Path) -> None:
     receive(root, 9, 2)
     mark = read_mark(root)
     assert mark is not None
-    replace(root, mark, generation_name(9, 2), 9, 2)
+    repair(root, 9, 2)
     (root / MARK).write_bytes(kept)     # as a crash before its removal leaves it
     assert read_mark(root) is None and not (root / MARK).exists()
 
@@ -101,9 +96,9 @@ def test_a_crash_between_the_renames_puts_the_snapshot_back(root: Path) -> None:
     folder = receive(root, 9, 2)
     os.rename(folder, folder_of(root, 2))
     folder_of(root, 3).mkdir()          # an unfinished build
-    tidy(root, mark)
+    prepare_repair(root, mark).close()
     assert folder.exists() and generations(root) == [1] and current_generation(root) == 1
-    assert replace(root, mark, generation_name(9, 2), 9, 2) == 2
+    assert repair(root, 9, 2) == 2
 
 
 def test_what_is_not_here_replaces_nothing(root: Path) -> None:
@@ -111,11 +106,11 @@ def test_what_is_not_here_replaces_nothing(root: Path) -> None:
     mark = read_mark(root)
     assert mark is not None
     with pytest.raises(CorruptionError):
-        replace(root, mark, generation_name(9, 2), 9, 2)
+        repair(root, 9, 2)
     folder = receive(root, 9, 2)
     (folder / "checkpoint").unlink()
     with pytest.raises(CorruptionError):
-        replace(root, mark, generation_name(9, 2), 9, 2)
+        repair(root, 9, 2)
     assert read_mark(root) == mark and read_checkpoint(folder_of(root, 1)) is not None
 
 
@@ -135,10 +130,12 @@ import signal, sys
 from kvnode.base.config import Config
 from kvnode.server.loop import Loop
 from kvnode.server.process import Layout, Start
+from kvnode.server.applier.outside import Outside
 from kvnode.server.applier.quarantine import enter
 Loop().on_signal(lambda: None, signal.SIGTERM)
 layout = Layout(sys.argv[1], sys.argv[1], int(sys.argv[2]))
-enter(Start(Config(), layout, 1, 9, (), False, 1, True, 0, -1, {}, {}, {}, {}, []), "why", b"table")
+start = Start(Config(), layout, 1, 9, (), False, 1, True, 0, -1, {}, {}, {}, {}, [])
+enter(Outside(start), "why", b"table")
 """
 
 
@@ -171,15 +168,15 @@ def test_an_applier_stays_until_its_mark_is_durable(tmp_path: Path, room: bool) 
 def test_a_quarantine_without_a_mark_goes_on(root: Path, start: Start) -> None:
     """The process that was to write it died before: the damaged map is still in use."""
     words = SharedCounters(start.layout.words)
-    leave(start)
+    check(Outside(start))
     words.set(QUARANTINE, 1)
     with pytest.raises(SystemExit):
-        leave(start)
+        check(Outside(start))
     mark = read_mark(root)
     assert mark is not None and words.get(QUARANTINE)
     receive(root, 9, 2)
-    replace(root, mark, generation_name(9, 2), 9, 2)
-    leave(start)
+    repair(root, 9, 2)
+    check(Outside(start))
     assert not words.get(QUARANTINE)
 
 
@@ -187,7 +184,7 @@ def test_the_supervisor_leaves_a_mark_without_room_to_the_applier(
     start: Start, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def full(*_: object) -> None:
-        raise NoRoomError("no room")
+        raise DiskFullError("no room")
 
     monkeypatch.setattr("kvnode.server.supervisor.write_mark", full)
     node = object.__new__(Supervisor)

@@ -16,8 +16,10 @@ from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import DiskError
 from kvnode.proto import rpc_pb2 as rpcpb
 from kvnode.storage.generation import GenerationBuilder
+from kvnode.storage.layout import LOCK
 from kvnode.storage.readertables import COUNT, ReaderTables, make_files, names_of
-from kvnode.storage.store import LOCK, open_for_read, open_for_write
+from kvnode.storage.store import open_for_read, open_for_write
+from tests.support.generations import delete
 from tests.support.store_reader import Reader
 from tests.unit.test_store_open import QUIET, apply
 
@@ -77,21 +79,20 @@ def test_each_generation_has_its_own_table_until_its_readers_left(
     reader = Reader(root, run)
     for number in range(2, COUNT + 4):
         builder = GenerationBuilder(opened)
-        builder.copy()
-        builder.wait()
+        builder.open()
         retired = builder.switch()
         made = links(run)
         assert len(set(made.values())) == len(made) == 4
         assert made[f"map-{number:08d}-lock"] in files, "what was left is used again"
         assert reader.entries(TREE_REVS) == 1
         reader.close()
-        assert retired.wait()
+        assert delete(retired)
         assert sorted(links(run)) == [f"map-{number:08d}", f"map-{number:08d}-lock"]
         reader = Reader(root, run)
         assert reader.generation == number
     reader.close()
     abandoned = GenerationBuilder(opened)
-    abandoned.create()
+    abandoned.open()
     assert len(links(run)) == 4
     abandoned.abandon()
     assert len(links(run)) == 2
@@ -107,7 +108,7 @@ def test_tables_of_generations_that_nobody_gave_back(
         data = tmp_path / f"{number:08d}" / "data.mdb"
         data.parent.mkdir()
         data.touch()
-        way = tables.place(data, tmp_path / LOCK, fresh=True)
+        way = tables.link(data.parent, fresh=True)
         assert os.readlink(way.with_name(way.name + "-lock")) in files
         shutil.rmtree(data.parent)
     assert len(links(run)) == 4, "the last removed one may still be read"

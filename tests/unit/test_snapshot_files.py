@@ -12,18 +12,27 @@ from pathlib import Path
 import pytest
 
 from kvnode.base.errors import CorruptionError, DecodeError, DiskError
+from kvnode.storage import diskspace
 from kvnode.storage import incoming as env_incoming
 from kvnode.storage.generation import GenerationBuilder, install
 from kvnode.storage.incoming import (
     IncomingFolder,
     IncomingThread,
     folders,
-    is_ready,
     remove_obsolete,
 )
-from kvnode.storage.outgoing import FOLDER, CopyError, OutgoingFile, SnapshotCopy, clear, path_of
+from kvnode.storage.layout import (
+    RECEIVED,
+    current_generation,
+    generations,
+    has_snapshot,
+    remove_folder,
+)
+from kvnode.storage.outgoing import FOLDER, OutgoingFile, SnapshotCopy, path_of
 from kvnode.storage.snapfile import TAIL_BYTES, FileName, decode_tail
-from kvnode.storage.store import RECEIVED, current_generation, generations, open_for_write
+from kvnode.storage.snapshotfolder import SnapshotFolder
+from kvnode.storage.store import open_for_write
+from tests.support.generations import delete
 from tests.support.store_reader import Reader
 from tests.unit.test_store_open import QUIET, apply, content
 
@@ -43,10 +52,10 @@ def make(root: Path) -> tuple[OutgoingFile, Content]:
     opened = open_for_write(root, **QUIET)
     for index in range(1, 61):
         apply(opened, index, 200)
-    copy = SnapshotCopy(opened.store, root, CLUSTER, 5, 0)
-    begun = copy.start()
+    copy = SnapshotCopy(root, CLUSTER, 0)
+    begun = copy.start(opened.store, 5)
     assert select.select([copy.fileno()], [], [], 30)[0]
-    name = copy.poll()
+    name = copy.collect()
     assert name == begun and name[:3] == (60, 1, 5)
     copy.close()
     expected = content(opened.store)
@@ -76,7 +85,7 @@ def test_a_copy_has_a_tail_and_does_not_pin(made: tuple[OutgoingFile, Content]) 
     tail = decode_tail(raw[-TAIL_BYTES:])
     assert tail[1:] == (60, 1, CLUSTER, 5, len(raw) - TAIL_BYTES)
     assert file.read(0, 100) == raw[:100]
-    with pytest.raises(DiskError, match="cut short"):
+    with pytest.raises(DiskError, match="truncated"):
         file.read(len(raw) - 10, 20)
     file.remove()
     assert not file.path.exists()
@@ -93,26 +102,26 @@ def test_a_received_file_becomes_the_generation_in_use(
     folder = IncomingFolder(root, CLUSTER, file.name)
     folder.open()
     receive(folder, file)
-    assert not is_ready(root, "60-1", 60, 1)
+    assert not has_snapshot(root, 60, 1)
     folder.finish()
     folder.close()
-    assert is_ready(root, "60-1", 60, 1) and current_generation(root) == 1
-    retired = install(opened, "60-1", 60, 1)
+    assert has_snapshot(root, 60, 1) and current_generation(root) == 1
+    retired = install(opened, 60, 1)
     assert content(opened.store) == expected
     assert opened.generation == current_generation(root) == 2
     assert not folders(root) and not (opened.folder / RECEIVED).exists()
-    assert not retired.wait() and old.exists(), "a reader still has it"
+    assert not delete(retired) and old.exists(), "a reader still has it"
     reader.close()
-    assert retired.wait() and not old.exists()
+    assert delete(retired) and not old.exists()
     for index in range(61, 65):
         apply(opened, index)
     after = content(opened.store)
     opened.checkpointer.checkpoint_now()
     opened.close()
     again = open_for_write(root, **QUIET)
-    assert (again.generation, again.index) == (2, 64) and content(again.store) == after
-    with pytest.raises(CorruptionError, match="is not here"):
-        install(again, "90-1", 90, 1)
+    assert (again.generation, again.checkpointer.index) == (2, 64) and content(again.store) == after
+    with pytest.raises(CorruptionError, match="is missing"):
+        install(again, 90, 1)
     again.close()
 
 
@@ -129,18 +138,18 @@ from kvnode.storage.incoming import IncomingFolder
 from kvnode.storage.outgoing import OutgoingFile
 from kvnode.storage.store import open_for_write
 from kvnode.storage.snapfile import FileName
-from tests.unit.test_snapshot_files import CLUSTER, receive
+from tests.unit.test_snapshot_files import CLUSTER, QUIET, receive
 failpoint.arm("applier")
 leader, root, mode, size = sys.argv[1:]
 name = FileName(60, 1, 5, int(size))
-opened = open_for_write(root, mode, checkpoint_seconds=3600.0)
+opened = open_for_write(root, mode, **QUIET)
 folder = IncomingFolder(Path(root), CLUSTER, name)
 folder.open()
 print(folder.have, flush=True)
 if not folder.complete:
     receive(folder, OutgoingFile(Path(leader), name))
     folder.finish()
-install(opened, "60-1", 60, 1)
+install(opened, 60, 1)
 """
 
 
@@ -165,13 +174,13 @@ def test_killed_at(
     assert first.returncode == -signal.SIGKILL, first
     installed = point == "installed"
     assert current_generation(root) == (2 if installed else 1)
-    opened = open_for_write(root, mode, checkpoint_seconds=3600.0)  # type: ignore[arg-type]
+    opened = open_for_write(root, mode, **QUIET)  # type: ignore[arg-type]
     if installed:
-        assert opened.index == 60
+        assert opened.checkpointer.index == 60
     else:
-        assert opened.index == 10 and generations(root) == [1]
+        assert opened.checkpointer.index == 10 and generations(root) == [1]
         whole = point in ("snapshot-sealed", "install", "install-renamed")
-        assert is_ready(root, "60-1", 60, 1) == whole
+        assert has_snapshot(root, 60, 1) == whole
         folder = IncomingFolder(root, CLUSTER, file.name)
         folder.open()
         if point == "snapshot-checked":
@@ -180,7 +189,7 @@ def test_killed_at(
             receive(folder, file)
             folder.finish()
         assert folder.complete
-        assert install(opened, "60-1", 60, 1).wait()
+        assert delete(install(opened, 60, 1))
     assert content(opened.store) == expected and not folders(root)
     opened.close()
 
@@ -214,7 +223,7 @@ def test_another_file_at_the_same_place_begins_anew(
         folder.open()
         assert folder.have == 0 and folders(tmp_path) == [folder.path]
         folder.write(0, bytes(100))
-        folder.sync()
+        folder.start_sync().result()
         folder.close()
     assert remove_obsolete(tmp_path, 60) == 61 and folders(tmp_path)
     assert remove_obsolete(tmp_path, 61) == 0 and not folders(tmp_path)
@@ -233,7 +242,7 @@ def test_a_flipped_bit_anywhere_is_found(
     with pytest.raises((CorruptionError, DecodeError), match="damaged"):
         folder.finish()
     folder.close()
-    assert not is_ready(tmp_path, "60-1", 60, 1)
+    assert not has_snapshot(tmp_path, 60, 1)
 
 
 def test_another_clusters_file_and_a_false_name_are_refused(
@@ -246,7 +255,8 @@ def test_another_clusters_file_and_a_false_name_are_refused(
         folder.write(0, file.path.read_bytes())
         with pytest.raises(CorruptionError, match="not"):
             folder.finish()
-        folder.remove()
+        folder.close()
+        remove_folder(folder.path)
 
 
 def news(thread: IncomingThread, count: int) -> list[tuple[object, ...]]:
@@ -288,8 +298,8 @@ def test_no_room_is_an_error_before_anything_is_written(
     tmp_path: Path, made: tuple[OutgoingFile, Content], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     file, _ = made
-    monkeypatch.setattr(env_incoming, "SPACE_RESERVE_BYTES", 1 << 60)
-    with pytest.raises(DiskError, match="make room"):
+    monkeypatch.setattr(diskspace, "RESERVE_BYTES", 1 << 60)
+    with pytest.raises(DiskError, match="free up space"):
         IncomingFolder(tmp_path, CLUSTER, file.name).open()
     assert not folders(tmp_path)
 
@@ -298,14 +308,13 @@ def test_a_copy_that_is_stopped_or_fails_leaves_nothing(tmp_path: Path) -> None:
     opened = open_for_write(tmp_path, **QUIET)
     for index in range(1, 101):
         apply(opened, index, 300)
-    copy = SnapshotCopy(opened.store, tmp_path, CLUSTER, 1, 1)
-    copy.start()
+    copy = SnapshotCopy(tmp_path, CLUSTER, 1)
+    copy.start(opened.store, 1)
     copy.close()
     assert list((tmp_path / FOLDER).iterdir()) == []
-    with pytest.raises(CopyError, match="stopped"):
-        copy.poll()
+    assert copy.collect() is None, "a stopped copy is not reported as complete"
     (tmp_path / FOLDER / "1-1-0000000000000001.snap").write_bytes(b"old")
-    clear(tmp_path)
+    SnapshotFolder(tmp_path, CLUSTER).tidy(0)
     assert not (tmp_path / FOLDER).exists()
     assert path_of(tmp_path, FileName(1, 1, 1, 5)).parent == tmp_path / FOLDER
     opened.close_clean(100)
@@ -323,11 +332,10 @@ def test_a_defragmentation_and_a_snapshot_side_by_side(
     folder.open()
     receive(folder, file)
     builder = GenerationBuilder(opened)
-    builder.copy()
-    builder.wait()
-    builder.switch().wait()
+    builder.open()
+    delete(builder.switch())
     folder.finish()
     folder.close()
-    install(opened, "60-1", 60, 1).wait()
+    delete(install(opened, 60, 1))
     assert opened.generation == 3 and content(opened.store) == expected
     opened.close()

@@ -9,27 +9,21 @@ from pathlib import Path
 import pytest
 
 from kvnode._core.storage.storetxn import TREE_KEYS
-from kvnode.storage import generation as env_generation
-from kvnode.storage.generation import BuildError, GenerationBuilder
-from kvnode.storage.store import (
-    current_generation,
-    generations,
-    open_for_write,
-    set_current,
-)
+from kvnode.storage import diskspace
+from kvnode.storage.files import DiskFullError
+from kvnode.storage.generation import GenerationBuilder
+from kvnode.storage.layout import current_generation, generations, set_current
+from kvnode.storage.store import open_for_write
+from tests.support.generations import delete
 from tests.support.store_reader import Reader
 from tests.unit.test_store_open import QUIET, applied, apply, content
 
 
 def catch_up(builder: GenerationBuilder, to: int) -> None:
     """Replays the "log": apply() is a function of the index."""
-
-    class New:
-        store = builder.store
-        checkpointer = builder.checkpointer
-
-    for index in range(builder.index + 1, to + 1):
-        apply(New, index)  # type: ignore[arg-type]
+    assert builder.new is not None
+    for index in range(builder.keep_from + 1, to + 1):
+        apply(builder.new, index)
 
 
 def test_defrag_while_writing(tmp_path: Path) -> None:
@@ -42,11 +36,10 @@ def test_defrag_while_writing(tmp_path: Path) -> None:
                 txn.delete(TREE_KEYS, key)
         txn.commit()
     builder = GenerationBuilder(opened)
-    builder.copy()
     for index in range(101, 131):
         apply(opened, index)
-    assert select.select([builder.fileno()], [], [], 60)[0] and builder.poll()
-    assert 100 <= builder.index <= 130
+    assert select.select([builder.fileno()], [], [], 60)[0] and builder.open()
+    assert 100 <= builder.keep_from <= 130
     catch_up(builder, 130)
     expected = content(opened.store)
     old = opened.folder
@@ -56,16 +49,16 @@ def test_defrag_while_writing(tmp_path: Path) -> None:
     assert opened.generation == 2 == current_generation(tmp_path)
     assert content(opened.store) == expected
     assert (opened.folder / "data.mdb").stat().st_size * 2 < (old / "data.mdb").stat().st_size
-    assert not retired.wait() and old.exists(), "a reader still has it open"
+    assert not delete(retired) and old.exists(), "a reader still has it open"
     assert reader.entries(TREE_KEYS) == len(expected[2])
     reader.close()
-    assert retired.wait() and not old.exists()
+    assert delete(retired) and not old.exists()
     for index in range(131, 141):
         apply(opened, index)
     opened.checkpointer.checkpoint_now()
     opened.close()
     again = open_for_write(tmp_path, **QUIET)
-    assert (again.generation, again.index, applied(again)) == (2, 140, 140)
+    assert (again.generation, again.checkpointer.index, applied(again)) == (2, 140, 140)
     again.close()
 
 
@@ -74,17 +67,15 @@ def test_crash_after_the_switch_opens_the_copy_and_replays(tmp_path: Path) -> No
     for index in range(1, 51):
         apply(opened, index)
     builder = GenerationBuilder(opened)
-    builder.copy()
-    builder.wait()
+    builder.open()
     catch_up(builder, 50)
     retired = builder.switch()
     apply(opened, 51)
     opened.close()
-    retired.store.close = lambda: None  # type: ignore[method-assign]
-    retired._checkpointer.close()
-    type(retired.store).close(retired.store)
+    retired.old.close_map()
     again = open_for_write(tmp_path, **QUIET)
-    assert (again.generation, again.rolled_back, again.index) == (2, True, builder.index)
+    assert (again.generation, again.rolled_back) == (2, True)
+    assert again.checkpointer.index == builder.keep_from
     assert generations(tmp_path) == [2], "the old one is removed by the start"
     again.close()
 
@@ -93,52 +84,13 @@ def test_an_interrupted_build_does_no_harm(tmp_path: Path) -> None:
     opened = open_for_write(tmp_path, **QUIET)
     apply(opened, 1)
     builder = GenerationBuilder(opened)
-    builder.copy()
-    builder.wait()
-    builder.checkpointer.close()
-    builder.store.close()
+    builder.open().close_map()
     opened.close_clean(1)
     (tmp_path / "00000009").mkdir()
     (tmp_path / "00000009" / "data.mdb").write_bytes(b"half")
     assert generations(tmp_path) == [1, 2, 9]
     again = open_for_write(tmp_path, **QUIET)
-    assert generations(tmp_path) == [1] and (again.generation, again.index) == (1, 1)
-    again.close()
-
-
-def test_a_snapshot_record_without_its_rename_is_switched_to(tmp_path: Path) -> None:
-    opened = open_for_write(tmp_path, **QUIET)
-    apply(opened, 1)
-    builder = GenerationBuilder(opened)
-    store = builder.create()
-    assert builder.poll() and builder.index == 0
-    with store.begin_write() as txn:
-        txn.put(TREE_KEYS, b"from", b"snapshot")
-        txn.commit()
-    builder.checkpointer.checkpoint_now()
-    builder.checkpointer.close()
-    store.close()
-    opened.close()
-    again = open_for_write(tmp_path, wanted_generation=builder.number, **QUIET)
-    assert again.generation == 2
-    with again.store.begin_read() as txn:
-        assert txn.get(TREE_KEYS, b"from") == b"snapshot"
-    again.close()
-
-
-def test_an_empty_generation_is_filled_and_sealed(tmp_path: Path) -> None:
-    opened = open_for_write(tmp_path, **QUIET)
-    for index in range(1, 10):
-        apply(opened, index)
-    builder = GenerationBuilder(opened)
-    builder.create()
-    catch_up(builder, 9)
-    expected = content(opened.store)
-    retired = builder.switch(seal_now=True)
-    assert retired.wait()
-    opened.close()
-    again = open_for_write(tmp_path, **QUIET)
-    assert again.index == 9 and content(again.store) == expected
+    assert generations(tmp_path) == [1] and (again.generation, again.checkpointer.index) == (1, 1)
     again.close()
 
 
@@ -155,7 +107,6 @@ def test_abandon_and_rate(tmp_path: Path) -> None:
     for index in range(1, 101):
         apply(opened, index, 300)
     builder = GenerationBuilder(opened, bytes_per_second=1)
-    builder.copy()
     builder.abandon()
     assert generations(tmp_path) == [1]
     opened.close_clean(100)
@@ -165,9 +116,9 @@ def test_no_room_is_an_error_before_anything_is_written(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     opened = open_for_write(tmp_path, **QUIET)
-    monkeypatch.setattr(env_generation, "SPACE_RESERVE_BYTES", 1 << 60)
-    with pytest.raises(BuildError, match="are free"):
-        GenerationBuilder(opened).copy()
+    monkeypatch.setattr(diskspace, "RESERVE_BYTES", 1 << 60)
+    with pytest.raises(DiskFullError, match="are free"):
+        GenerationBuilder(opened)
     assert generations(tmp_path) == [1]
     opened.close()
 
@@ -177,10 +128,9 @@ def test_a_failed_copy_leaves_the_old_one(tmp_path: Path) -> None:
     apply(opened, 1)
     builder = GenerationBuilder(opened)
     folder = builder.folder
-    builder.copy()
-    builder._done.wait()
+    builder.wait_outcome()
     shutil.rmtree(folder)
     with pytest.raises(Exception, match="00000002"):
-        builder.poll()
+        builder.open()
     apply(opened, 2)
     opened.close_clean(2)

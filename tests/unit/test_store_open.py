@@ -20,19 +20,15 @@ from kvnode._core.storage.lmdbstore import LmdbStore
 from kvnode._core.storage.storetxn import TREE_KEYS, TREE_META, TREE_REVS, StoreError
 from kvnode.base.errors import CorruptionError, DiskError
 from kvnode.storage import store as env_store
-from kvnode.storage.checkpoint import Checkpoint, read_checkpoint
-from kvnode.storage.store import (
-    InUseError,
-    Opened,
-    current_generation,
-    open_for_read,
-    open_for_write,
-)
+from kvnode.storage.checkpoint import Checkpoint, Policy, read_checkpoint
+from kvnode.storage.files import InUseError
+from kvnode.storage.layout import current_generation
+from kvnode.storage.store import Opened, open_for_read, open_for_write
 from tests.fuzz import fuzz_checkpoint
 from tests.support.store_reader import Reader
 
 REPOSITORY = Path(__file__).resolve().parents[2]
-QUIET = {"checkpoint_seconds": 3600.0}
+QUIET = {"policy": Policy(3600.0)}
 
 
 def apply(opened: Opened, index: int, count: int = 10) -> None:
@@ -43,7 +39,7 @@ def apply(opened: Opened, index: int, count: int = 10) -> None:
         txn.append(TREE_REVS, struct.pack(">Q", index), b"r" * 200)
         txn.put(TREE_META, b"applied", struct.pack("<QQ", index, 1))
         txn.commit()
-    opened.checkpointer.committed(index, 0)
+    opened.checkpointer.committed()
 
 
 def applied(opened: Opened) -> int:
@@ -59,7 +55,7 @@ def content(store: LmdbStore) -> list[list[tuple[bytes, bytes]]]:
 def test_first_start_makes_a_generation_with_a_checkpoint(tmp_path: Path) -> None:
     root = tmp_path / "state"
     opened = open_for_write(root)
-    assert (opened.generation, opened.index) == (1, 0)
+    assert (opened.generation, opened.checkpointer.index) == (1, 0)
     assert read_checkpoint(opened.folder) == opened.checkpointer.saved
     modes = {
         path.name: stat.S_IMODE(path.stat().st_mode)
@@ -80,7 +76,7 @@ def test_a_crash_rolls_back_to_the_checkpoint_and_replays(tmp_path: Path) -> Non
     after = content(opened.store)
     opened.close()
     again = open_for_write(tmp_path, **QUIET)
-    assert again.rolled_back and again.index == 20 == applied(again)
+    assert again.rolled_back and again.checkpointer.index == 20 == applied(again)
     assert content(again.store) == expected
     for index in range(21, 41):
         apply(again, index)
@@ -96,7 +92,7 @@ def test_a_clean_stop_keeps_everything(tmp_path: Path) -> None:
     opened.close_clean(5)
     assert (tmp_path / env_store.CLEAN).exists()
     again = open_for_write(tmp_path, **QUIET)
-    assert not again.rolled_back and again.index == 5
+    assert not again.rolled_back and again.checkpointer.index == 5
     assert content(again.store) == expected
     assert not (tmp_path / env_store.CLEAN).exists(), "the mark goes before the first write"
     again.close()
@@ -109,7 +105,7 @@ def test_a_mark_that_does_not_fit_counts_as_none(tmp_path: Path) -> None:
     opened.close_clean(1)
     (tmp_path / env_store.CLEAN).write_text("1 1 0\n")
     again = open_for_write(tmp_path, **QUIET)
-    assert again.rolled_back and again.index == 1
+    assert again.rolled_back and again.checkpointer.index == 1
     again.close()
 
 
@@ -137,7 +133,7 @@ def test_without_the_pin_the_roll_back_is_seen_to_fail(tmp_path: Path) -> None:
     expected = content(opened.store)
     opened.close_clean(30)
     assert content_elsewhere(tmp_path) == digest(expected)
-    opened = open_for_write(tmp_path, hold=False, **QUIET)
+    opened = open_for_write(tmp_path, policy=Policy(3600.0, hold=False))
     for index in range(31, 131):
         apply(opened, index, 200)
     opened.close()
@@ -177,14 +173,14 @@ def test_process_restart_keeps_commits_and_takes_a_checkpoint(tmp_path: Path) ->
     reader = Reader(tmp_path)
     assert reader.generation == 1
     opened = open_for_write(tmp_path, mode="process_restart", **QUIET)
-    assert not opened.rolled_back and opened.index == 50 == applied(opened)
+    assert not opened.rolled_back and opened.checkpointer.index == 50 == applied(opened)
     assert read_checkpoint(opened.folder) == opened.checkpointer.saved
     apply(opened, 51)
     assert reader.entries(TREE_REVS) == 51
     reader.close()
     opened.close()
     again = open_for_write(tmp_path, **QUIET)
-    assert again.rolled_back and again.index == 50
+    assert again.rolled_back and again.checkpointer.index == 50
     again.close()
 
 
@@ -194,7 +190,7 @@ def test_restart_of_a_writer_that_died_while_opening_is_a_node_start(tmp_path: P
     opened.close()
     (tmp_path / env_store.RUNNING).unlink()
     again = open_for_write(tmp_path, mode="process_restart", **QUIET)
-    assert again.rolled_back and again.index == 0
+    assert again.rolled_back and again.checkpointer.index == 0
     again.close()
 
 
@@ -219,7 +215,7 @@ def test_interrupted_first_start_begins_again(tmp_path: Path) -> None:
     (tmp_path / "00000001").mkdir()
     (tmp_path / "00000001" / "data.mdb").write_bytes(b"half")
     opened = open_for_write(tmp_path)
-    assert current_generation(tmp_path) == 1 and opened.index == 0
+    assert current_generation(tmp_path) == 1 and opened.checkpointer.index == 0
     opened.close()
 
 
@@ -294,12 +290,12 @@ def test_mutated_checkpoint_files() -> None:
 
 
 def test_checkpoints_follow_time_and_dirt(tmp_path: Path) -> None:
-    opened = open_for_write(tmp_path, checkpoint_seconds=0.0)
+    opened = open_for_write(tmp_path, policy=Policy(0.0))
     apply(opened, 1)
     pointer = opened.checkpointer
     assert pointer.running
     assert select.select([pointer.fileno()], [], [], 30)[0]
-    assert pointer.poll() and pointer.index == 1 and pointer.taken == 1
+    assert pointer.poll() and pointer.index == 1
     assert not pointer.poll() and not pointer.running, "nothing was written since"
     opened.close()
 
@@ -316,7 +312,7 @@ def test_a_collected_checkpoint_does_not_wake_the_loop(
         written.set()
 
     monkeypatch.setattr(os, "eventfd_write", late_write)
-    opened = open_for_write(tmp_path, checkpoint_seconds=0.0)
+    opened = open_for_write(tmp_path, policy=Policy(0.0))
     apply(opened, 1)
     while opened.checkpointer.running:
         opened.checkpointer.poll()
@@ -328,7 +324,7 @@ def test_a_collected_checkpoint_does_not_wake_the_loop(
 
 
 def test_write_budget_begins_checkpoints_and_slows_down(tmp_path: Path) -> None:
-    opened = open_for_write(tmp_path, checkpoint_seconds=3600.0, dirty_bytes=1 << 20)
+    opened = open_for_write(tmp_path, policy=Policy(3600.0, 1 << 20))
     pointer = opened.checkpointer
     index = 0
     while not pointer.running:
@@ -353,8 +349,10 @@ def test_a_failed_sync_is_fatal(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
         raise OSError(5, "Input/output error")
 
     monkeypatch.setattr("kvnode.storage.checkpoint.write_durably", broken)
-    with pytest.raises(DiskError, match="Input/output"):
-        opened.checkpointer.checkpoint_now()
+    for _ in range(2):
+        with pytest.raises(DiskError, match="Input/output"):
+            opened.checkpointer.checkpoint_now()
+        monkeypatch.undo()
     with pytest.raises(StoreError, match="checkpoint failed"):
         opened.store.begin_write()
     assert read_checkpoint(opened.folder).index == 0

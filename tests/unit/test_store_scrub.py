@@ -16,8 +16,10 @@ from kvnode._core.storage.lmdbstore import LmdbStore
 from kvnode._core.storage.storetxn import TREE_HIST, TREE_KEYS, TREE_REVS
 from kvnode.base.errors import CorruptionError, DiskError
 from kvnode.storage import scrub
-from kvnode.storage.scrub import Finding, Pass, Scrubber, check_counts, verify
-from kvnode.storage.store import InUseError, open_for_write
+from kvnode.storage.checkpoint import Policy
+from kvnode.storage.files import InUseError
+from kvnode.storage.scrub import Finding, Scrubber, Totals, check_counts, verify
+from kvnode.storage.store import open_for_write
 from tests.ext.memstore import MemStore
 from tests.support.mvcc_writer import Writer
 
@@ -53,23 +55,20 @@ def store(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[MemStore |
     opened.close()
 
 
-def scan(store) -> tuple[Pass, list[Finding]]:
-    run, found = Pass(store), []
-    while not run.over:
-        found += run.slice()[0]
-    return run, found
+def scan(store) -> tuple[Totals, list[Finding]]:
+    totals = Totals()
+    return totals, [finding for found, _ in scrub.scan(store, totals) for finding in found]
 
 
 def test_a_good_store_has_no_findings(store, monkeypatch: pytest.MonkeyPatch) -> None:
     history(store).close()
-    whole, found = scan(store)
-    assert found == [] and check_counts(store, whole.totals) == []
-    totals = whole.totals
+    totals, found = scan(store)
+    assert found == [] and check_counts(store, totals) == []
     assert totals.records > 500 and totals.sparse >= 3 and totals.deleted_keys > 0
     monkeypatch.setattr(scrub, "SLICE_RANGE_BYTES", 1)
     monkeypatch.setattr(scrub, "SLICE_KEYS", 1)
     pieces, found = scan(store)
-    assert found == [] and pieces.totals == totals
+    assert found == [] and pieces == totals
 
 
 def spoil(writer: Writer, how: str) -> None:
@@ -147,31 +146,31 @@ def test_damage_is_found(store, how: str) -> None:
 def test_scrubber_keeps_its_rate_and_passes_again() -> None:
     store = MemStore()
     history(store).close()
-    now = [0.0]
-    scrubber = Scrubber(store, bytes_per_second=200_000, clock=lambda: now[0])
+    now = 0.0
+    scrubber = Scrubber(store, bytes_per_second=200_000, now=0.0)
     while scrubber.passes < 2:
-        assert scrubber.slice() == []
-        now[0] += 0.05
-    size = scrubber.last_totals.record_bytes
-    assert size / 200_000 * 0.7 < scrubber.last_pass_seconds < size / 200_000 * 1.3 + 2
+        assert scrubber.slice(now) == []
+        now += 0.05
+    size = scan(store)[0].record_bytes
+    assert size / 200_000 * 0.7 < now / 2 < size / 200_000 * 1.3 + 2
 
 
 def test_scrubber_finds_within_a_pass_while_writers_go_on(tmp_path: Path) -> None:
     store = LmdbStore(tmp_path, 1 << 30)
     writer = history(store)
-    now = [0.0]
-    scrubber = Scrubber(store, clock=lambda: now[0])
+    now = 0.0
+    scrubber = Scrubber(store, 8 << 20, 0.0)
     for step in range(50):
-        assert scrubber.slice() == []
+        assert scrubber.slice(now) == []
         writer.write((b"k1", b"%d" % step))
         writer.commit()
-        now[0] += 1.0
+        now += 1.0
     spoil(writer, "flip")
     writer.close()
     passes, found = scrubber.passes, []
     while scrubber.passes < passes + 2:
-        found += scrubber.slice()
-        now[0] += 1.0
+        found += scrubber.slice(now)
+        now += 1.0
     assert found
     store.close()
 
@@ -180,7 +179,7 @@ def test_scrubber_finds_within_a_pass_while_writers_go_on(tmp_path: Path) -> Non
 
 
 def make_state(root: Path, clean: bool = True) -> None:
-    opened = open_for_write(root, checkpoint_seconds=3600.0)
+    opened = open_for_write(root, policy=Policy(3600.0))
     writer = history(opened.store)
     writer.close()
     opened.checkpointer.committed()
@@ -226,10 +225,11 @@ def test_verify_refuses_a_damaged_checkpoint(tmp_path: Path) -> None:
 
 VERIFY = """
 import sys
+from pathlib import Path
 from kvnode.base.errors import DiskError
 from kvnode.storage.scrub import verify
 try:
-    report = verify(sys.argv[1])
+    report = verify(Path(sys.argv[1]))
 except DiskError as error:
     print(error)
     sys.exit(3)

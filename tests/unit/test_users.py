@@ -113,11 +113,11 @@ def one(number: int) -> bytes:
 
 DAMAGE: dict[bytes, tuple[bytes, str]] = {
     b"uroot": (b"", "a number without its user"),
-    b"rr": (b"", "has the role b'r', which is not there"),
-    b"n" + one(1): (b"", "number is not this user's"),
-    b"t" + NAMES[0]: (b"", "a user's token that is not there"),
-    b"next": (bytes(4), "not given yet"),
-    b"x": (b"1", "no record of a user"),
+    b"rr": (b"", "has the role b'r', which is missing"),
+    b"n" + one(1): (b"", "number does not refer back"),
+    b"t" + NAMES[0]: (b"", "a token in a user's list is missing"),
+    b"next": (bytes(4), "not assigned yet"),
+    b"x": (b"1", "not a record of a user"),
     b"ual": (b"\2\0\0\0\x0a\xff", "truncated"),
 }
 

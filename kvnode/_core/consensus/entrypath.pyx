@@ -22,7 +22,7 @@ Invariants:
 from libc.math cimport INFINITY
 from libc.stdint cimport uint64_t
 
-from kvnode._core.applier.lanes cimport is_lone
+from kvnode._core.applier.fastpath cimport is_lone
 from kvnode._core.consensus.applyfeed cimport ApplierLink
 from kvnode._core.consensus.batching cimport Batching
 from kvnode._core.consensus.proposals cimport Proposals

@@ -1,1 +1,1 @@
-"""The process of the state machine, the only one that writes the map."""
+"""The process that runs the state machine and is the only writer of the map."""

@@ -1,9 +1,12 @@
-"""Records that a compaction left are freed between batches, a slice a turn.
+"""Frees compacted records between batches, one slice per turn.
 
-Caller: server/applier/applier, when nothing else is to be done.
+Caller: server/applier/applier, when it is idle.
 """
 
 from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
 
 from kvnode._core.shared.counters import READING, SharedCounters
 from kvnode.base.limits import MIB, READING_SECONDS_MAX
@@ -11,59 +14,65 @@ from kvnode.server.applier.statemap import StateMap
 from kvnode.server.loop import Loop
 
 RECORDS = 500
-GENTLE_RECORDS = 200       # a slice beside small writes, which wait for it and what it writes
-GENTLE_SECONDS = 0.004     # between such slices, and longer after one that dirtied much:
-GENTLE_BYTES = 128 * MIB   # a second, so that the log's fsync finds the disk free
-BUSY_SECONDS = 0.05        # after a small write, slices are gentle
+# Small writes wait for a slice and for its disk writes, so freeing is throttled for BUSY_SECONDS
+# after each one. The byte rate leaves the disk free for the log's fsync.
+BUSY_SECONDS = 0.05
+THROTTLED_RECORDS = 200
+THROTTLED_PAUSE_SECONDS = 0.004
+THROTTLED_BYTES_PER_SECOND = 128 * MIB
 
 
+@dataclass
 class LongReads:
-    """Freeing waits for long reads on this node, but not for ever."""
+    """Tracks the long reads on this node that freeing has to wait for."""
 
-    def __init__(self, words: SharedCounters, loop: Loop, gateways: int) -> None:
-        self.words = words
-        self.loop = loop
-        self.slots = range(READING, READING + gateways)
-        self.at = 0
-        self.since = 0.0
+    counters: SharedCounters
+    loop: Loop
+    gateways: int
+    revision: int = 0
+    since: float = 0.0
 
     def lowest(self) -> int:
-        """The lowest revision that one reads at; 0: none that freeing waits for. One that holds
-        freeing up for READING_SECONDS_MAX is passed, and ends as compacted."""
-        lowest = min(filter(None, map(self.words.get, self.slots)), default=0)
-        if lowest != self.at:
-            self.at = lowest
+        """Returns the lowest revision being read, or 0 if freeing need not wait.
+
+        A read that has blocked freeing for READING_SECONDS_MAX is ignored and fails as compacted.
+        """
+        revisions = map(self.counters.get, range(READING, READING + self.gateways))
+        lowest = min(filter(None, revisions), default=0)
+        if lowest != self.revision:
+            self.revision = lowest
             self.since = self.loop.now
-        elif self.loop.now - self.since > READING_SECONDS_MAX:
-            return 0
-        return lowest
+        return 0 if self.loop.now - self.since > READING_SECONDS_MAX else lowest
 
 
+@dataclass
 class Freeing:
-    """`busy_at`: when a small write was applied last."""
+    """Calls `on_done` after the last slice, so that a physical compaction gets its response."""
 
-    def __init__(self, state: StateMap, loop: Loop, reads: LongReads, records_max: int) -> None:
-        self.state = state
-        self.loop = loop
-        self.reads = reads
-        self.records = min(RECORDS, records_max)
-        self.busy_at = -BUSY_SECONDS
+    state: StateMap
+    loop: Loop
+    reads: LongReads
+    records_max: int
+    on_done: Callable[[], None]
+    small_write_at: float = -BUSY_SECONDS
 
-    def slice(self) -> tuple[bool, bool]:
-        """Frees some: whether more is left to do at once, and whether all is free now."""
+    def slice(self) -> bool:
+        """Frees some records. Returns whether the next slice should follow immediately."""
         lowest = self.reads.lowest()
         opened = self.state.opened
         if opened.checkpointer.must_wait():
             self.loop.after(0.002, self.loop.want_idle)
-            return False, False
+            return False
         before = opened.store.dirtied_bytes
-        gentle = self.loop.now < self.busy_at + BUSY_SECONDS
-        budget = min(self.records, GENTLE_RECORDS) if gentle else self.records
+        throttled = self.loop.now < self.small_write_at + BUSY_SECONDS
+        budget = min(self.records_max, THROTTLED_RECORDS if throttled else RECORDS)
         more = self.state.write(lambda machine: machine.free_some(budget, lowest or None))
         dirtied = opened.store.dirtied_bytes - before
         if dirtied:
             opened.checkpointer.committed()
-        if more and gentle:
-            self.loop.after(max(GENTLE_SECONDS, dirtied / GENTLE_BYTES), self.loop.want_idle)
-            return False, False
-        return more, bool(dirtied) and not more
+            if not more:
+                self.on_done()
+        if more and throttled:
+            pause = max(THROTTLED_PAUSE_SECONDS, dirtied / THROTTLED_BYTES_PER_SECOND)
+            self.loop.after(pause, self.loop.want_idle)
+        return more and not throttled

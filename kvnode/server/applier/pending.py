@@ -1,17 +1,16 @@
-"""Entries that came ahead of their commit, and what the border lets through.
+"""Entries that the applier has received but not yet applied.
 
-Role: what an applier keeps between a FEED's entries and the border that passes them. Callers:
-server/applier/applier, and the appliers of tests. An entry is (index, term, its bytes).
+Role: entries may arrive before they are committed. They wait here until a FEED frame carries a
+commit index that covers them. An entry is (index, term, bytes).
+Caller: server/applier/applier.
 
-Invariants, asserted:
- H1 held entries have no gap; one with an index already held replaces it and all behind it.
- H2 what was applied is never replaced.
- H3 nothing above the border goes out, and the border's entry has the border's term.
+Invariants, all asserted:
+  H1. Pending entries have no gap. An entry with a pending index replaces that one and all after it.
+  H2. An applied entry is never replaced.
+  H3. No entry above the commit index is returned, and the entry at that index has the given term.
 """
 
 from __future__ import annotations
-
-from collections.abc import Sequence
 
 from kvnode.net.frames import PAIR, split_entries
 
@@ -19,54 +18,43 @@ Entry = tuple[int, int, memoryview]
 
 
 class Pending:
-    """One applier's."""
-
-    __slots__ = ("border", "entries", "term")
+    """The queue of one applier."""
 
     def __init__(self) -> None:
         self.clear()
 
     def clear(self) -> None:
-        """Nothing counts that came before."""
+        """Forgets all entries and the commit index."""
         self.entries: list[Entry] = []
-        self.border = self.term = 0
+        self.commit_index = self.commit_term = 0
 
     def feed(self, payload: bytes, applied: int) -> None:
-        """A FEED, at an applier that has applied what is up to `applied`."""
-        border, term = PAIR.unpack_from(payload)
+        """Accepts a FEED frame. `applied` is the map's applied index."""
+        index, term = PAIR.unpack_from(payload)
         if len(payload) > PAIR.size:
-            self.hold(split_entries(payload, PAIR.size), applied)
-        if border:
-            self.border, self.term = border, term
-
-    def hold(self, entries: Sequence[Entry], applied: int) -> None:
-        """Takes in `entries`, which continue or replace what is held behind `applied`."""
-        held, first = self.entries, entries[0][0]
-        expected = held[-1][0] + 1 if held else applied + 1
-        if first < expected:
+            entries = split_entries(payload, PAIR.size)
+            first = entries[0][0]
+            last = self.entries[-1][0] if self.entries else applied
             assert first > applied, f"H2: entry {first} replaces applied {applied}"
-            del held[first - applied - 1 :]
-        else:
-            assert first == expected, f"H1: entry {first} leaves a gap behind {expected - 1}"
-        held.extend(entries)
+            assert first <= last + 1, f"H1: entry {first} leaves a gap after {last}"
+            self.entries[first - applied - 1 :] = entries
+        if index:
+            self.commit_index, self.commit_term = index, term
 
     @property
     def due(self) -> bool:
-        """Whether `take` has something."""
-        return bool(self.entries) and self.entries[0][0] <= self.border
+        """Whether a committed entry is waiting."""
+        return bool(self.entries) and self.entries[0][0] <= self.commit_index
 
     def take(self, bytes_max: int) -> tuple[list[Entry], int]:
-        """Entries up to the border, at least one if there is one, and their bytes."""
-        held, border = self.entries, self.border
+        """Removes and returns committed entries and their size. The first may exceed the limit."""
         count = size = 0
-        for index, _, data in held:
-            if index > border or (count and size + len(data) > bytes_max):
+        for index, term, data in self.entries:
+            if index > self.commit_index or (count and size + len(data) > bytes_max):
                 break
+            assert index < self.commit_index or term == self.commit_term, "H3: wrong commit term"
             count += 1
             size += len(data)
-        batch = held[:count]
-        del held[:count]
-        if batch:
-            index, term, _ = batch[-1]
-            assert index < border or term == self.term, "H3: the border has another term"
+        batch = self.entries[:count]
+        del self.entries[:count]
         return batch, size

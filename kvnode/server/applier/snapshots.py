@@ -1,91 +1,72 @@
-"""Copies of the map for members that are behind.
+"""Copies the map for members that need a snapshot.
 
-Role: SNAPSHOT_MAKE starts a compact copy in threads, SNAPSHOT_MADE says where it grows, and once
-more if nothing comes of it. Caller: server/applier/applier, in its one thread.
+Role: SNAPSHOT_MAKE starts a compacting copy in the background. SNAPSHOT_MADE reports the name of
+the growing file, and is sent again with index 0 if the copy fails.
+Caller: server/applier/applier.
 """
 
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
 
 from kvnode._core.shared import meters
-from kvnode.base.clock import monotonic_us
 from kvnode.base.errors import DiskError
 from kvnode.base.failpoint import hit
 from kvnode.net.frames import QUAD, Frame
-from kvnode.server.applier.loglink import LogLink
-from kvnode.server.applier.statemap import StateMap
+from kvnode.server.applier.consensuslink import ConsensusLink
 from kvnode.server.loop import Loop
 from kvnode.storage.outgoing import SnapshotCopy
+from kvnode.storage.store import Opened
 
 log = logging.getLogger("applier")
 
 
-class SnapshotMaker:
-    """At most one copy at a time."""
+@dataclass
+class SnapshotCopier:
+    """Runs at most one copy at a time."""
 
-    def __init__(
-        self, state: StateMap, loop: Loop, consensus: LogLink, copy_rate: int
-    ) -> None:
-        """copy_rate: bytes a second, 0: unbounded."""
-        self.state = state
-        self.loop = loop
-        self.consensus = consensus
-        self.copy_rate = copy_rate
-        self.copy: SnapshotCopy | None = None
-        self.began_us = 0
+    opened: Opened
+    loop: Loop
+    consensus: ConsensusLink
+    new_copy: Callable[[], SnapshotCopy]
+    copy: SnapshotCopy | None = None
+    file: int = 0
 
-    def make(self, file: int, feed_rate: int) -> None:
-        """Starts a copy of the map as it is now, to be sent at `feed_rate` bytes a second
-        (0: unbounded)."""
+    def start(self, file: int, send_rate: int) -> None:
+        """Starts a copy that will be sent at `send_rate` bytes per second (0: unlimited)."""
         self.stop()
-        opened = self.state.opened
-        copy = SnapshotCopy(
-            opened.store, opened.root, self.state.cluster, file, self.copy_rate, feed_rate
-        )
-        self.began_us = monotonic_us()
+        self.file = file
+        self.copy = copy = self.new_copy()
+        self.loop.add(copy.fileno(), partial(self._on_copied, copy, self.loop.clock_us()))
         try:
-            name = copy.start()
+            name = copy.start(self.opened.store, file, send_rate)
         except (OSError, DiskError) as error:
-            copy.close()
-            self.tell(file, (0, 0, 0), str(error))
-            return
-        self.copy = copy
-        self.loop.add(copy.fileno(), self.on_copied)
-        hit("snapshot-copy")
-        self.tell(file, (name.index, name.term, name.size), "")
-
-    def on_copied(self) -> None:
-        """The copy ended, well or not."""
-        copy = self.copy
-        assert copy is not None
-        try:
-            made = copy.poll()
-        except DiskError as error:
             self.stop(str(error))
             return
-        if made is not None:
-            self.end()
-            took = (monotonic_us() - self.began_us) * 1000
-            meters.observe(meters.HISTOGRAM["copy"], took)
+        hit("snapshot-copy")
+        self.consensus.send(Frame.SNAPSHOT_MADE, QUAD.pack(file, name.index, name.term, name.size))
+
+    def stop(self, why: str = "the map is being resized, replaced or closed") -> None:
+        """Cancels a running copy and reports that to consensus."""
+        if self.copy is not None:
+            self._close(self.copy)
+            self.consensus.send(Frame.SNAPSHOT_MADE, QUAD.pack(self.file, 0, 0, 0), why.encode())
+
+    def _on_copied(self, copy: SnapshotCopy, started_us: int) -> None:
+        outcome = copy.collect()
+        if isinstance(outcome, Exception):
+            self.stop(f"could not copy the map: {outcome}")
+        elif outcome is not None:
+            self._close(copy)
+            meters.observe(meters.HISTOGRAM["copy"], (self.loop.clock_us() - started_us) * 1000)
             hit("snapshot-copied")
-            log.info("a snapshot for members that are behind is copied",
-                     extra={"fields": {"index": made.index, "bytes": made.size}})
+            fields = {"index": outcome.index, "bytes": outcome.size}
+            log.info("created a snapshot for lagging members", extra={"fields": fields})
 
-    def stop(self, why: str = "the map is being moved, or the node stops") -> None:
-        """Gives up a copy under way: it reads the map that is in use now."""
-        if self.copy is not None:
-            file = self.copy.file
-            self.end()
-            self.tell(file, (0, 0, 0), why)
-
-    def end(self) -> None:
-        """Nothing is being copied."""
-        if self.copy is not None:
-            self.loop.remove(self.copy.fileno())
-            self.copy.close()
-            self.copy = None
-
-    def tell(self, file: int, made: tuple[int, int, int], why: str) -> None:
-        """SNAPSHOT_MADE; index 0: there is none, and why."""
-        self.consensus.send(Frame.SNAPSHOT_MADE, QUAD.pack(file, *made) + why.encode())
+    def _close(self, copy: SnapshotCopy) -> None:
+        self.loop.remove(copy.fileno())
+        copy.close()
+        self.copy = None

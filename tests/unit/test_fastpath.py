@@ -1,4 +1,4 @@
-"""The applier's fast lane: what goes through it is what the general path does, to the byte."""
+"""The applier's fast path: what goes through it is what the general path does, to the byte."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from threading import Thread
 
 import pytest
 
-from kvnode._core.applier.lanes import ApplyLane
+from kvnode._core.applier.fastpath import FastPath
 from kvnode._core.codec.envelope import build_batch
 from kvnode._core.net.unixlink import UnixEndpoint
 from kvnode._core.raft.codec import encode_entries
@@ -82,12 +82,12 @@ def never(*_: object) -> None:
 
 
 def lone_then(
-    links: Links, lane: ApplyLane, frame: bytes, then: Callable[[], None]
+    links: Links, fast: FastPath, frame: bytes, then: Callable[[], None]
 ) -> list[tuple[int, int]]:
-    """A committed frame's entry ahead, then, when the lane is at it, what else comes."""
+    """A committed frame's entry ahead, then, when the fast path is at it, what else comes."""
     done: list[list[tuple[int, int]]] = []
     links.gateway.send(links.to_server, Frame.FEED, early(frame))
-    waiter = Thread(target=lambda: done.append(lane.wait(0.0)))
+    waiter = Thread(target=lambda: done.append(fast.wait(0.0)))
     waiter.start()
     poll = select.poll()
     poll.register(links.server.fileno(), select.POLLIN)
@@ -100,19 +100,19 @@ def lone_then(
     return found
 
 
-def test_apply_lane_answers_as_the_machine_does(tmp_path: Path) -> None:
-    """The same entries through the lane and through `Machine.apply`: results, state, words."""
+def test_the_fast_path_answers_as_the_machine_does(tmp_path: Path) -> None:
+    """The same entries through the fast path and through `Machine.apply`: results, state, words."""
     links = Links(tmp_path)
     words = SharedCounters(str(tmp_path / "words"), create=True)
     stores = []
-    for name in ("lane", "long"):
+    for name in ("fast", "long"):
         (tmp_path / name).mkdir()
         stores.append(LmdbStore(tmp_path / name, 1 << 28))
     machine, long = (Machine(store, MEMBER, 1) for store in stores)
     settled: list[int] = []
-    lane = ApplyLane(
-        links.loop.fileno(), settled.append, 4, links.server, words, lambda: None, never,
-        never,
+    fast = FastPath(
+        links.loop.fileno(), lambda *_: settled.append(fast.entries), 4, links.server, words,
+        lambda: None, never, never,
     )
     gateways = {5: links.applier_peer}
     for index in range(1, 30):
@@ -120,27 +120,27 @@ def test_apply_lane_answers_as_the_machine_does(tmp_path: Path) -> None:
         body = b"\x08\x05" if kind == Kind.COMPACT else b"\x0a\x02k%d\x12\x01v" % (index % 10)
         batch = batch_of(kind, body, index)
         # A frame of another kind, or of an entry that is not the next, is left.
-        lane.arm(links.server, links.gateway_peer, machine, gateways)
+        fast.arm(links.server, links.gateway_peer, machine, gateways)
         links.gateway.send(links.to_server, Frame.FEED, committed(index + 1, batch))
-        assert lane.wait(SECONDS) and not settled
+        assert fast.wait(SECONDS) and not settled
         assert [m.payload for m in links.server.receive()] == [committed(index + 1, batch)]
-        lane.arm(links.server, links.gateway_peer, machine, gateways)
+        fast.arm(links.server, links.gateway_peer, machine, gateways)
         tell = partial(links.gateway.send, links.to_server, Frame.FEED, border(index))
         if index % 3 == 0:
             links.gateway.send(links.to_server, Frame.FEED, committed(index, batch))
-            assert lane.wait(0.0)
+            assert fast.wait(0.0)
         elif index % 3 == 1:
-            lone_then(links, lane, committed(index, batch), tell)
+            lone_then(links, fast, committed(index, batch), tell)
         else:
             # The applier was late: both are there.
             links.gateway.send(links.to_server, Frame.FEED, early(committed(index + 1, batch)))
             tell()
-            assert lane.wait(0.0) and not settled
+            assert fast.wait(0.0) and not settled
             assert [m.kind for m in links.server.receive()] == [Frame.FEED, Frame.FEED]
-            lane.arm(links.server, links.gateway_peer, machine, gateways)
+            fast.arm(links.server, links.gateway_peer, machine, gateways)
             links.gateway.send(links.to_server, Frame.FEED, early(committed(index, batch)))
             tell()
-            assert lane.wait(0.0)
+            assert fast.wait(0.0)
         assert settled == [1]
         settled.clear()
         ((_, results),) = long.apply(committed(index, batch)[16:])
@@ -158,13 +158,13 @@ def test_an_entry_without_its_border_leaves_nothing(tmp_path: Path, case: str) -
     found by `receive`, so the entry is applied once when its border does come."""
     links = Links(tmp_path)
     words = SharedCounters(str(tmp_path / "words"), create=True)
-    for name in ("lane", "long"):
+    for name in ("fast", "long"):
         (tmp_path / name).mkdir()
-    store = LmdbStore(tmp_path / "lane", 1 << 28)
+    store = LmdbStore(tmp_path / "fast", 1 << 28)
     machine, long = Machine(store, MEMBER, 1), Machine(LmdbStore(tmp_path / "long", 1 << 28),
                                                        MEMBER, 1)
     anew: list[Machine] = []
-    lane = ApplyLane(
+    fast = FastPath(
         links.loop.fileno(), never, 4, links.server, words, never, never,
         lambda why, entries: anew.append(Machine(store, MEMBER, 1)),
     )
@@ -183,8 +183,8 @@ def test_an_entry_without_its_border_leaves_nothing(tmp_path: Path, case: str) -
         elif case == "gone":
             links.gateway.close()
 
-    lane.arm(links.server, links.gateway_peer, machine, {5: links.applier_peer})
-    assert lone_then(links, lane, second, then)
+    fast.arm(links.server, links.gateway_peer, machine, {5: links.applier_peer})
+    assert lone_then(links, fast, second, then)
     assert (words.get(ANSWERED), words.get(APPLIED)) == (0, 0)
     assert links.applier.receive() == []
     left = [(m.kind, m.payload) for m in links.server.receive()]
@@ -207,15 +207,15 @@ def test_a_full_map_leaves_a_machine_that_is_whole(tmp_path: Path) -> None:
     store = LmdbStore(tmp_path / "map", 1 << 18)
     machine = Machine(store, MEMBER, 1)
     said: list[tuple[str, bytes]] = []
-    lane = ApplyLane(
-        links.loop.fileno(), lambda passes: None, 4, links.server, words, never, never,
+    fast = FastPath(
+        links.loop.fileno(), lambda *_: None, 4, links.server, words, never, never,
         lambda why, entries: said.append((why, entries)),
     )
     for index in range(1, 1000):
         batch = batch_of(Kind.PUT, b"\x0a\x04%04d\x12\xa0\x1f" % index + b"v" * 4000, index)
         links.gateway.send(links.to_server, Frame.FEED, committed(index, batch))
-        lane.arm(links.server, links.gateway_peer, machine, {5: links.applier_peer})
-        assert lane.wait(0.0)
+        fast.arm(links.server, links.gateway_peer, machine, {5: links.applier_peer})
+        assert fast.wait(0.0)
         if said:
             break
         assert links.applier.receive()
@@ -231,33 +231,34 @@ def test_a_full_map_leaves_a_machine_that_is_whole(tmp_path: Path) -> None:
 
 
 class Held:
-    """A lane whose transaction stays open, and another machine that went the long way."""
+    """A fast path whose transaction stays open, and another machine that went the long way."""
 
     def __init__(self, folder: Path, map_bytes: int = 1 << 28) -> None:
         self.links = Links(folder)
         self.words = SharedCounters(str(folder / "words"), create=True)
-        for name in ("lane", "long"):
+        for name in ("fast", "long"):
             (folder / name).mkdir()
-        self.store = LmdbStore(folder / "lane", map_bytes)
+        self.store = LmdbStore(folder / "fast", map_bytes)
         self.machine = Machine(self.store, MEMBER, 1)
         self.long = Machine(LmdbStore(folder / "long", 1 << 28), MEMBER, 1)
         self.undone: list[bytes] = []
         self.settled: list[int] = []
         self.heads = 0
         self.gateways = {5: self.links.applier_peer}
-        self.lane = ApplyLane(
-            self.links.loop.fileno(), self.settled.append, 16, self.links.server, self.words,
+        self.fast = FastPath(
+            self.links.loop.fileno(), lambda *_: self.settled.append(self.fast.entries), 16,
+            self.links.server, self.words,
             never, self.on_unheard, lambda why, entries: self.undone.append(entries),
         )
-        self.lane.hold_ms = 1000 * int(SECONDS)
-        self.waiter = Thread(target=lambda: self.lane.wait(SECONDS))
+        self.fast.hold_ms = 1000 * int(SECONDS)
+        self.waiter = Thread(target=lambda: self.fast.wait(SECONDS))
 
     def on_unheard(self) -> None:
         self.heads += 1
 
     def start(self) -> None:
         links = self.links
-        self.lane.arm(links.server, links.gateway_peer, self.machine, self.gateways)
+        self.fast.arm(links.server, links.gateway_peer, self.machine, self.gateways)
         self.waiter.start()
 
     def put(self, index: int, value: bytes = b"v", ahead: bool = True) -> bytes:
@@ -294,7 +295,7 @@ def test_entries_join_an_open_transaction(tmp_path: Path, end: str, ahead: bool)
     held = Held(tmp_path)
     links, count = held.links, 16 if end == "passes" else 5
     if end == "time":
-        held.lane.hold_ms = 1
+        held.fast.hold_ms = 1
     held.start()
     for index in range(1, count + 1):
         entry = held.put(index, ahead=ahead)
@@ -375,7 +376,7 @@ def test_what_was_answered_and_finds_no_room_goes_the_long_way(tmp_path: Path) -
     while not held.undone:
         turns += 1
         assert turns < 1000
-        held.waiter = Thread(target=lambda: held.lane.wait(SECONDS))
+        held.waiter = Thread(target=lambda: held.fast.wait(SECONDS))
         held.start()
         for index in range(held.machine.applied_index + 1, held.machine.applied_index + 4):
             sent.append(held.put(index, b"v" * 120, ahead=False))

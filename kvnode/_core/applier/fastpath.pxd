@@ -1,4 +1,4 @@
-"""What others need of the applier's fast lane. See lanes.pyx."""
+"""The part of the applier's fast path that consensus uses. See fastpath.pyx."""
 
 from libc.stdint cimport uint8_t
 

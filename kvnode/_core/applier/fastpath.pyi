@@ -3,25 +3,24 @@ from collections.abc import Callable
 from kvnode._core.net.unixlink import UnixEndpoint
 from kvnode._core.shared.counters import SharedCounters
 from kvnode._core.state.machine import Machine
-from kvnode.net.peer import Peer
+from kvnode.net.link import Endpoint, Peer
 
-class ApplyLane:
-    answered: list[int]
-    applied_bytes: int
+class FastPath:
+    entries: int
     hold_ms: int
     def __init__(
         self,
         poll_fd: int,
-        settle: Callable[[int], object],
-        passes_max: int,
+        after_commit: Callable[[int, list[int]], object],
+        entries_max: int,
         server: UnixEndpoint,
-        words: SharedCounters,
+        counters: SharedCounters,
         on_leases: Callable[[], object],
-        on_unheard: Callable[[], object],
+        send_head: Callable[[], object],
         reload: Callable[[str, bytes], object],
     ) -> None: ...
     def disarm(self) -> None: ...
     def wait(self, timeout: float) -> list[tuple[int, int]]: ...
     def arm(
-        self, endpoint: UnixEndpoint, consensus: Peer, machine: Machine, gateways: dict[int, Peer]
+        self, endpoint: Endpoint, consensus: Peer, machine: Machine, gateways: dict[int, Peer]
     ) -> None: ...

@@ -1,0 +1,418 @@
+"""The applier's fast path: applies a single small entry without running Python.
+
+Role: a single put spends more time on cold caches than on work, because each process has been
+sleeping. While the applier has nothing else to do, its event loop (server/loop) therefore waits
+here, and the one expected frame is handled in a few hundred instructions. Any other frame is left
+on the connection for the general path.
+Caller: server/applier/applier. It arms the fast path at the end of a turn if no entry is pending.
+
+There are two cases:
+    FEED with an entry -> execute; FEED with its commit index -> RESULTS -> map commit -> APPLIED
+    FEED with both an entry and its commit index -> the same steps without the wait
+
+In the first case, a sole voter executes the entry while the log is syncing, in a transaction that
+no reader sees. Consensus sends only a single put, delete or Txn ahead like this. If anything other
+than its commit index arrives, or nothing for COMMIT_TIMEOUT_MS, the transaction is aborted. The
+machine's memory is then ahead of the map, so `reload` replaces it and the general path takes over.
+
+The results of a single put, delete or Txn are sent before the map commits, which takes longer than
+everything else because it copies the changed pages to the file. By then the entry is durable and
+committed, so its outcome is certain. The shared counter ANSWERED makes every later read on this
+node wait until the map has the entry (server/gateway/mapview). If the map's commit fails, the
+general path applies the entry, and gateways ignore the second response.
+
+If no reader is waiting, the transaction stays open for HOLD_MS and later entries join it. Every
+transaction changes about 13 pages, and the log's fsyncs wait for their write-back. With 5 entries
+per transaction, 1,000 puts/s write 24 MB/s instead of 55. A reader sends the frame WANTED to commit
+the open transaction, and sets the shared counter WANTED to keep later ones from being held.
+
+Invariants:
+  1. The fast path writes exactly the bytes that the general path would (a test compares them).
+  2. No response is sent before its entry is durable. COMMIT, and ANSWERED for early results, are
+     stored before the frame is sent. APPLIED is stored after the map's commit.
+  3. No other code in the process runs between arming and the fast path's work, or between an entry
+     and its commit index, except threads that don't use the machine.
+  4. After a failure the general path gets the frame, hits the same failure and reports it.
+  5. The fast path returns to the loop on any other event, on signals, at its timeout, and after
+     `entries_max` entries. Timers and checkpoints are delayed by at most COMMIT_TIMEOUT_MS.
+  6. An uncommitted entry leaves no trace in counters, frames or the map. Only committed entries
+     join an open transaction, so a held transaction can always be committed.
+  7. A transaction is held open only inside `wait`. `kept` contains its entries.
+"""
+
+from cpython.exc cimport PyErr_CheckSignals
+from libc.errno cimport EINTR, errno
+from libc.math cimport ceil
+from libc.stdint cimport int64_t, uint8_t, uint64_t
+from libc.string cimport memcpy
+
+from kvnode._core.bytes.buf cimport (
+    kv_buf, kv_buf_clear, kv_buf_free, kv_buf_grow, kv_buf_init, kv_buf_trim, kv_load_u32,
+    kv_load_u64, kv_put_bytes,
+)
+from kvnode._core.mvcc.records cimport REC_OK
+from kvnode._core.net.unixlink cimport HEAD_BYTES, Stream, UnixEndpoint, c_epoll_wait, epoll_event
+from kvnode._core.shared.codes cimport KIND_DELETE_RANGE, KIND_PUT, KIND_TXN
+from kvnode._core.shared.counters cimport WORD_ANSWERED, WORD_APPLIED, WORD_WANTED, SharedCounters
+from kvnode._core.shared.meters cimport meter_now_ns
+from kvnode._core.state.machine cimport Machine, Outbox
+
+from kvnode.base.failpoint import hit, points
+from kvnode.net.frames import Frame
+
+cdef extern from "<poll.h>" nogil:
+    cdef struct pollfd:
+        int fd
+        short events
+    int POLLIN
+    int c_poll "poll"(pollfd *fds, unsigned long n, int timeout)
+
+cdef enum:
+    BATCH_BYTES_MAX = 16384   # a larger batch takes the general path
+    PAIR_BYTES = 16
+    ENTRY_BYTES = 24          # an entry's header in FEED
+    F_FEED = 5
+    F_RESULTS = 7
+    EVENTS = 64
+    ENTRY_NORMAL = 0
+    KIND_AT = 8 + 80          # the first request's kind, after the batch and group headers
+    FRAME_KEEP = 1 << 20
+    COMMIT_TIMEOUT_MS = 1000
+    HOLD_MS = 10
+
+assert (Frame.FEED, Frame.RESULTS) == (F_FEED, F_RESULTS)
+
+cdef int64_t now_ms() noexcept nogil:
+    return <int64_t> (meter_now_ns() // 1000000)
+
+
+cdef bint is_lone(const uint8_t *batch, size_t n) noexcept:
+    """Returns whether the batch is one request that changes only keys and their lease links."""
+    cdef uint8_t kind = batch[KIND_AT] if n > KIND_AT else 0
+    return (
+        (kind == KIND_PUT or kind == KIND_DELETE_RANGE or kind == KIND_TXN)
+        and kv_load_u32(batch + 4) == 1 and kv_load_u32(batch + 12) == 1
+    )
+
+
+cdef class FastPath:
+    """Replaces the event loop's wait. It calls back into the applier:
+
+    `after_commit(size, notified)`: before `wait` returns, if entries were applied.
+    `on_leases()`: before the results of an entry that changed leases.
+    `send_head()`: after committing entries that had no result for the only gateway.
+    `reload(why, entries)`: after an abort. It must replace the machine and queue `entries`, which
+    are committed in the log but were rolled back in the map.
+    """
+
+    cdef int poll_fd
+    cdef UnixEndpoint endpoint
+    cdef Stream source               # the connection to consensus
+    cdef object after_commit
+    cdef bint armed
+    cdef readonly int entries        # applied during this wait
+    cdef int entries_max
+    cdef bint must_return            # the loop has follow-up work that can't wait
+    cdef bint has_failpoints
+    cdef kv_buf frame
+    cdef UnixEndpoint server
+    cdef SharedCounters counters
+    cdef Machine machine
+    cdef dict gateways
+    cdef object on_leases
+    cdef object send_head
+    cdef object reload
+    cdef public int hold_ms          # how long a transaction stays open for more entries
+    cdef int joined                  # entries in the open transaction
+    cdef int64_t joined_until
+    cdef bint head_due               # one of those entries had no result for the gateway
+    cdef kv_buf kept
+    cdef list notified               # incarnations of the gateways that know of the last entry
+    cdef uint64_t applied_bytes
+
+    def __init__(self, int poll_fd, after_commit, int entries_max, UnixEndpoint server not None,
+                 SharedCounters counters not None, on_leases, send_head, reload):
+        self.poll_fd = poll_fd
+        self.after_commit = after_commit
+        self.entries_max = entries_max
+        self.has_failpoints = bool(points())
+        self.server = server
+        self.counters = counters
+        self.on_leases = on_leases
+        self.send_head = send_head
+        self.reload = reload
+        self.hold_ms = HOLD_MS
+        kv_buf_init(&self.frame)
+        kv_buf_init(&self.kept)
+
+    def __dealloc__(self):
+        kv_buf_free(&self.frame)
+        kv_buf_free(&self.kept)
+
+    def arm(self, UnixEndpoint endpoint not None, consensus, Machine machine not None,
+            dict gateways) -> None:
+        """Enables the fast path. With several `gateways` it returns after each entry."""
+        self.endpoint = endpoint
+        self.source = consensus.key
+        self.machine = machine
+        self.gateways = gateways
+        self.applied_bytes = 0
+        self.armed = True
+
+    def disarm(self) -> None:
+        """Disables the fast path until the next `arm`."""
+        self.armed = False
+
+    def wait(self, double timeout) -> list:
+        """Waits like `select.epoll.poll` and returns the ready (descriptor, events) pairs.
+
+        If entries were applied, the list includes (-1, 0), so the turn does not count as idle.
+        """
+        cdef epoll_event events[EVENTS]
+        cdef int64_t ms = <int64_t>ceil(timeout * 1000.0) if timeout >= 0 else -1
+        cdef int64_t until = now_ms() + ms if self.armed and ms > 0 else 0
+        cdef int64_t held
+        cdef int i, n
+        while True:
+            held = self.held_ms()
+            if held < 0 or 0 <= ms < held:
+                held = ms
+            with nogil:
+                n = c_epoll_wait(self.poll_fd, events, EVENTS, <int>held)
+            if n < 0:
+                if errno != EINTR:
+                    raise OSError(errno, "epoll_wait")
+                PyErr_CheckSignals()
+                n = 0
+            elif n == 0 and held != ms and self.commit():
+                if until:
+                    ms = max(0, until - now_ms())
+                continue
+            if not (self.armed and self.only_consensus(events, n) and self.apply_frame()):
+                break
+            n = 0
+            if self.must_return or self.entries >= self.entries_max:
+                break
+            if until:
+                ms = until - now_ms()
+                if ms <= 0:
+                    break
+        self.commit()
+        found = [(events[i].data.fd, events[i].events) for i in range(n)]
+        if self.entries:
+            self.armed = self.must_return = False
+            hit("fastpath")
+            self.after_commit(self.applied_bytes, self.notified)
+            self.entries = 0
+            found.append((-1, 0))
+        return found
+
+    cdef bint only_consensus(self, epoll_event *events, int n) noexcept:
+        return n == 1 and events[0].data.fd == self.endpoint.poll_fd
+
+    cdef int64_t held_ms(self) noexcept:
+        """Returns how much longer the transaction may stay open, or -1 if none is open."""
+        return max(0, self.joined_until - now_ms()) if self.joined else -1
+
+    cdef bint apply_frame(self) except -1:
+        """Applies the frame that has arrived. Returns False if the general path must take over."""
+        cdef Machine machine = self.machine
+        cdef size_t size, rest, before = self.kept.n
+        cdef uint64_t index, term, commit_index
+        cdef int64_t compacted
+        cdef const uint8_t *entry
+        cdef bint early, ahead
+        cdef int rc
+        cdef const uint8_t *p = self.endpoint.peek(
+            self.source, F_FEED, PAIR_BYTES + ENTRY_BYTES + BATCH_BYTES_MAX, &size
+        )
+        if p == NULL:
+            return 0
+        entry = p + PAIR_BYTES
+        rest = size - PAIR_BYTES
+        if size < PAIR_BYTES + ENTRY_BYTES or kv_load_u32(entry + 20) != rest - ENTRY_BYTES:
+            self.endpoint.give_back(self.source, size)
+            return 0
+        commit_index = kv_load_u64(p)
+        ahead = commit_index == 0
+        index = kv_load_u64(entry)
+        term = kv_load_u64(entry + 8)
+        # Only the general path updates the member table after a configuration change.
+        if (kv_load_u32(entry + 16) != ENTRY_NORMAL
+                or index != machine.loop.applied_index + 1 or term < machine.loop.applied_term
+                or kv_load_u64(p + 8) != term
+                or (not ahead and (commit_index != index or self.source.behind))
+                or machine.dead):
+            self.endpoint.give_back(self.source, size)
+            return 0
+        kv_put_bytes(&self.kept, entry, rest)
+        if self.kept.err:
+            raise MemoryError
+        if ahead and self.joined:
+            if not self.more_arrives():
+                self.kept.n = before
+                if not self.commit():
+                    self.endpoint.give_back(self.source, size)
+                    return 0
+                before = 0
+                kv_put_bytes(&self.kept, entry, rest)
+            elif self.wait_committed(index, term, size):
+                ahead = False
+                size += HEAD_BYTES + PAIR_BYTES
+            else:
+                self.kept.n = before
+                return 0
+        compacted = machine.loop.x.w.compacted
+        entry = self.kept.p + before
+        with nogil:
+            rc = machine.fast_apply(entry, rest, self.joined > 0)
+        if ahead and rc == REC_OK:
+            if not self.wait_committed(index, term, size):
+                with nogil:
+                    machine.fast_abort()
+                self.kept.n = before
+                self.undo("its commit index is late or lost")
+                return 0
+            size += HEAD_BYTES + PAIR_BYTES
+        if rc != REC_OK:
+            self.kept.n = before
+            self.endpoint.give_back(self.source, size)
+            self.refused()
+            return 0
+        early = (
+            machine.loop.x.leases.n == 0 and len(self.gateways) == 1
+            and is_lone(entry + ENTRY_BYTES, rest - ENTRY_BYTES)
+        )
+        if early:
+            self.counters.store(WORD_ANSWERED, index)
+            self.respond()
+            hit("fastpath-responded")
+        if self.joined == 0:
+            self.joined_until = now_ms() + self.hold_ms
+        self.joined += 1
+        self.applied_bytes += size
+        if not early:
+            if not self.commit():
+                return 0
+            if machine.loop.x.leases.n:
+                self.on_leases()
+            self.respond()
+            self.flush_head()
+        elif self.hold_ms == 0 or meter_now_ns() // 1000 < self.counters.load(WORD_WANTED):
+            if not self.commit():
+                return 0
+        else:
+            machine.fast_pause()
+        if compacted != machine.loop.x.w.compacted or len(self.gateways) != 1:
+            self.must_return = True
+        self.entries += 1
+        return 1
+
+    cdef bint more_arrives(self) except -1:
+        """Returns whether consensus, and nobody else, sends more before the hold time ends."""
+        cdef epoll_event events[2]
+        cdef int ms = <int>self.held_ms()
+        cdef int n
+        if self.source.behind:
+            return True
+        with nogil:
+            n = c_epoll_wait(self.poll_fd, events, 2, ms)
+        return self.only_consensus(events, n)
+
+    cdef bint commit(self) except -1:
+        """Commits the open transaction, if there is one. Returns False if that failed."""
+        cdef Machine machine = self.machine
+        cdef int rc
+        if not self.joined:
+            return True
+        with nogil:
+            rc = machine.fast_commit()
+        if rc != REC_OK:
+            self.refused()
+            return False
+        self.counters.store_applied(machine.loop.applied_index)
+        self.joined = 0
+        kv_buf_clear(&self.kept)
+        self.flush_head()
+        return True
+
+    cdef int flush_head(self) except -1:
+        """Notifies the gateway of committed entries for which it received no results."""
+        if self.head_due and not self.joined:
+            self.head_due = False
+            self.send_head()
+            self.notified = list(self.gateways)
+        return 0
+
+    cdef int refused(self) except -1:
+        """Handles a store failure, such as a full disk. Resets ANSWERED so that serializable reads
+        don't wait for disk space. Linearizable reads still wait for COMMIT."""
+        self.counters.store(WORD_ANSWERED, self.counters.load(WORD_APPLIED))
+        return self.undo("the store refused it")
+
+    cdef int undo(self, str why) except -1:
+        """Hands the committed entries of an aborted transaction to the general path."""
+        cdef bytes entries = (<const char *>self.kept.p)[:self.kept.n] if self.kept.n else b""
+        kv_buf_clear(&self.kept)
+        self.joined = 0
+        self.head_due = self.armed = False
+        self.reload(why, entries)
+        return 0
+
+    cdef bint wait_committed(self, uint64_t index, uint64_t term, size_t size) except -1:
+        """Waits for the commit index of the entry whose frame had `size` bytes. If something else
+        or nothing arrives, returns False and leaves all frames to the general path."""
+        cdef uint64_t opened = meter_now_ns()
+        cdef int64_t until = now_ms() + COMMIT_TIMEOUT_MS
+        cdef int64_t ms = COMMIT_TIMEOUT_MS
+        cdef const uint8_t *p
+        cdef pollfd fd
+        cdef int n
+        if self.has_failpoints:
+            hit("fastpath-open")
+        fd.fd = self.source.fd
+        fd.events = POLLIN
+        while self.source.behind == 0:
+            # The loop handles a signal after this entry.
+            with nogil:
+                n = c_poll(&fd, 1, <int>ms)
+            if n >= 0 or errno != EINTR:
+                break
+            ms = max(0, until - now_ms())
+        p = self.endpoint.peek_behind(self.source, size, F_FEED, PAIR_BYTES)
+        if p == NULL:
+            return False
+        if kv_load_u64(p) != index or kv_load_u64(p + 8) != term:
+            self.endpoint.give_back(self.source, size + HEAD_BYTES + PAIR_BYTES)
+            return False
+        # Waiting for the log's sync does not count as apply time.
+        self.machine.loop.started_ns += meter_now_ns() - opened
+        return True
+
+    cdef int respond(self) except -1:
+        """Sends RESULTS to the gateways that proposed the entry."""
+        cdef Machine machine = self.machine
+        cdef Outbox *out
+        cdef size_t i
+        self.notified = []
+        for i in range(machine.loop.outs_n):
+            out = &machine.loop.outs[i]
+            if out.buf.n:
+                peer = self.gateways.get(out.incarnation)
+                if peer is not None:
+                    self.send_results(<Stream?>peer.key, out)
+                    self.notified.append(out.incarnation)
+        if not self.notified and len(self.gateways) == 1:
+            self.head_due = True
+        return 0
+
+    cdef int send_results(self, Stream gateway, Outbox *out) except -1:
+        cdef uint8_t *f
+        if gateway.fd < 0:
+            return 0
+        kv_buf_trim(&self.frame, FRAME_KEEP)
+        f = kv_buf_grow(&self.frame, HEAD_BYTES + out.buf.n)
+        if f == NULL:
+            raise MemoryError
+        memcpy(f + HEAD_BYTES, out.buf.p, out.buf.n)
+        return self.server.send_frame(gateway, f, F_RESULTS, out.buf.n)

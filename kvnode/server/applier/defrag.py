@@ -1,0 +1,168 @@
+"""Defragmentation: copies the map, catches the copy up from the log, and switches to it.
+
+Caller: server/applier/applier. storage/generation does the disk work.
+
+Invariants:
+  1. Writes wait for one FETCHED chunk at a time. Once catching up has taken THROTTLE_AFTER_SECONDS,
+     they wait for THROTTLE_CHUNKS at a time.
+  2. During a build, the log is kept from the new generation's checkpoint.
+  3. An abandoned or interrupted build leaves the current generation unchanged.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from dataclasses import dataclass, field
+
+from kvnode._core.shared import meters
+from kvnode.base.codes import Code
+from kvnode.base.errors import DiskError
+from kvnode.base.failpoint import hit
+from kvnode.base.limits import MIB
+from kvnode.net.frames import PAIR, Frame, split_entries
+from kvnode.server.applier.consensuslink import ConsensusLink
+from kvnode.server.applier.statemap import StateMap
+from kvnode.server.loop import Loop
+from kvnode.storage.generation import GenerationBuilder, Retired
+
+log = logging.getLogger("applier")
+
+COPY_BYTES_PER_SECOND = 100 * MIB
+THROTTLE_AFTER_SECONDS = 3.0
+THROTTLE_CHUNKS = 6
+FETCH_TIMEOUT_SECONDS = 2.0     # writes stop waiting if consensus sends no chunk for this long
+POLL_SECONDS = 0.05
+
+
+def retire(loop: Loop, retired: Retired, then: Callable[[], None] = lambda: None) -> None:
+    """Deletes a former generation once its last reader has closed it, and calls `then`."""
+    loop.after(POLL_SECONDS, lambda: then() if retired.poll() else retire(loop, retired, then))
+
+
+@dataclass
+class Defragmenter:
+    """Runs one defragmentation at a time. Requests that arrive during it share its result."""
+
+    state: StateMap
+    loop: Loop
+    consensus: ConsensusLink
+    new_builder: type[GenerationBuilder]
+    on_switched: Callable[[], None]
+    waiting: list[Callable[[Code, bytes], None]] = field(default_factory=list)
+    builder: GenerationBuilder | None = None
+    new: StateMap | None = None     # the copy, while it is catching up
+    retiring: bool = False          # the previous generation is not deleted yet
+    started_us: int = 0
+    throttle_from: float = 0.0
+    throttle_until: float = 0.0
+    chunks: int = 0                 # fetched since writes were last allowed
+
+    def throttles(self) -> bool:
+        """Returns whether writes must wait. Under full load the copy would never catch up."""
+        overdue = self.new is not None and self.throttle_from <= self.loop.now
+        if overdue and self.loop.now <= self.throttle_until and self.chunks < THROTTLE_CHUNKS:
+            return True
+        self.chunks = 0
+        return False
+
+    def request(self, done: Callable[[Code, bytes], None]) -> None:
+        """Calls `done(code, text)` when a compact copy is in use or the attempt has failed."""
+        self.waiting.append(done)
+        if self.builder is None and not self.retiring:
+            self._start_next()
+
+    def _start_next(self) -> None:
+        self.retiring = False
+        if not self.waiting:
+            return
+        try:
+            self.builder = self.new_builder(self.state.opened, COPY_BYTES_PER_SECOND)
+        except (DiskError, OSError) as error:
+            code = Code.NO_SPACE if isinstance(error, DiskError) else Code.UNAVAILABLE
+            self._finish(code, str(error))
+            return
+        self.started_us = self.loop.clock_us()
+        meters.put(meters.SLOT["defrag_running"], 1)
+        self.loop.add(self.builder.fileno(), self._on_copied)
+        hit("defrag-copy")
+
+    def _on_copied(self) -> None:
+        assert self.builder is not None
+        if not self.builder.has_outcome():
+            return    # a stale event of a descriptor whose number was reused in this turn
+        self.loop.remove(self.builder.fileno())
+        try:
+            opened = self.builder.open()
+        except DiskError as error:
+            self.builder.abandon()
+            self._finish(Code.UNAVAILABLE, str(error))
+            return
+        hit("defrag-copied")
+        self.new = StateMap(opened, self.state.load_machine)
+        self.throttle_from = self.loop.now + THROTTLE_AFTER_SECONDS
+        self.catch_up()
+
+    def catch_up(self) -> None:
+        """Requests the entries that the copy lacks, or switches to it if it has them all."""
+        if self.new is None:
+            return
+        applied, target = self.new.machine.applied_index, self.state.machine.applied_index
+        if applied == target:
+            self._switch(self.new)
+        else:
+            self.consensus.send(Frame.FETCH, PAIR.pack(applied + 1, target))
+
+    def on_fetched(self, payload: bytes) -> None:
+        """Applies a chunk of log entries to the copy."""
+        if self.new is None:
+            return
+        if not payload:
+            self.abandon("the log no longer has the entries that the copy needs: try again")
+            return
+        entries = split_entries(payload)
+        if entries[0][0] != self.new.machine.applied_index + 1:
+            return
+        self.chunks += 1
+        self.throttle_until = self.loop.now + FETCH_TIMEOUT_SECONDS
+        target = self.state.machine.applied_index
+        if batch := [entry for entry in entries if entry[0] <= target]:
+            self.new.apply(batch, respond=False)
+            self.new.opened.checkpointer.poll()
+            self.new.opened.checkpointer.committed()
+            hit("defrag-caught")
+        self.catch_up()
+
+    def _switch(self, new: StateMap) -> None:
+        assert self.builder is not None
+        assert new.machine.state_hash == self.state.machine.state_hash, "the copy has diverged"
+        fields = {"generation": self.builder.number, "live-bytes": self.state.machine.used_bytes()}
+        hit("defrag-switch")
+        retire(self.loop, self.builder.switch(), self._start_next)
+        hit("defrag-switched")
+        self.retiring = True
+        self.state.machine = new.machine
+        self.on_switched()
+        log.info("defragmented", extra={"fields": fields})
+        meters.observe(meters.HISTOGRAM["defrag"], (self.loop.clock_us() - self.started_us) * 1000)
+        self._finish(Code.OK, "")
+
+    def stop_copy(self) -> None:
+        """Cancels a build that is still reading the current map, which is about to grow."""
+        if self.new is None:
+            self.abandon("the map had to grow during the copy: try again")
+
+    def abandon(self, why: str) -> None:
+        """Cancels a running build."""
+        if self.builder is not None:
+            if self.new is None:
+                self.loop.remove(self.builder.fileno())
+            self.new = None
+            self.builder.abandon()
+            self._finish(Code.UNAVAILABLE, why)
+
+    def _finish(self, code: Code, text: str) -> None:
+        self.builder = self.new = None
+        meters.put(meters.SLOT["defrag_running"], 0)
+        while self.waiting:
+            self.waiting.pop(0)(code, text.encode())

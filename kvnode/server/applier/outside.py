@@ -1,0 +1,50 @@
+"""Everything that the applier uses outside its process, except for the event loop and its clock.
+
+The simulator replaces this class and runs the rest of the folder unchanged (tests/sim/applier).
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from pathlib import Path
+
+from kvnode._core.shared.counters import SharedCounters
+from kvnode._core.state.machine import Machine
+from kvnode.net.link import KINDS
+from kvnode.server.process import Start
+from kvnode.storage import generation, quarantine
+from kvnode.storage.checkpoint import Policy
+from kvnode.storage.layout import current_generation
+from kvnode.storage.outgoing import SnapshotCopy
+from kvnode.storage.readertables import ReaderTables
+from kvnode.storage.scrub import Scrubber
+from kvnode.storage.store import open_for_write
+
+
+class Outside:
+    """The link and storage functions, bound to this node's paths and settings."""
+
+    def __init__(self, start: Start) -> None:
+        config, layout, root = start.config, start.layout, Path(start.layout.state)
+        self.counters = SharedCounters(layout.words)
+        self.listen = lambda: KINDS[config.link].listen(layout.applier_socket)
+        self.connect = lambda: KINDS[config.link].connect(layout.consensus_socket)
+
+        self.open_map = lambda: open_for_write(
+            root,
+            "process_restart" if start.restart else "node_start",
+            config.quota_backend_bytes,
+            Policy(config.checkpoint_interval, config.checkpoint_dirty_bytes),
+            ReaderTables(layout.run, layout.tables),
+        )
+        self.machine = lambda store: Machine(store, start.member, start.cluster)
+        self.scrubber = Scrubber
+        self.builder = generation.GenerationBuilder
+        self.install = generation.install
+        self.copier = partial(SnapshotCopy, root, start.cluster, config.snapshot_copy_rate_bytes)
+
+        self.current_generation = partial(current_generation, root)
+        self.read_mark = partial(quarantine.read_mark, root)
+        self.write_mark = partial(quarantine.write_mark, root)
+        self.prepare_repair = partial(quarantine.prepare_repair, root)
+        self.repair = partial(quarantine.repair, root)

@@ -1,0 +1,63 @@
+"""Runs the scrubber (storage/scrub) between batches and reports corrupt data to consensus.
+
+Caller: server/applier/applier.
+"""
+
+from __future__ import annotations
+
+import logging
+from dataclasses import dataclass
+
+from kvnode._core.shared.counters import DAMAGE
+from kvnode.base.limits import MIB
+from kvnode.net.frames import Frame
+from kvnode.server.applier.consensuslink import ConsensusLink
+from kvnode.server.applier.outside import Outside
+from kvnode.server.applier.statemap import StateMap
+from kvnode.server.loop import Loop
+from kvnode.storage.scrub import Scrubber
+
+log = logging.getLogger("applier")
+
+BYTES_PER_SECOND_MIN = MIB // 4
+RELEASE_SECONDS = 2.0
+REPORT_SECONDS = 0.5
+
+
+@dataclass
+class Scrubbing:
+    """Checks all stored data about once every `period` seconds."""
+
+    state: StateMap
+    loop: Loop
+    consensus: ConsensusLink
+    outside: Outside
+    period: float
+    scrubber: Scrubber | None = None
+    findings: int = 0
+    last_finding: str = ""
+    report_at: float = 0.0
+    release_at: float = 0.0
+
+    def slice(self) -> None:
+        """Checks one slice and schedules the next. Starts over when the generation has changed."""
+        opened, now = self.state.opened, self.loop.now
+        if self.scrubber is None or self.scrubber.store is not opened.store:
+            rate = max(BYTES_PER_SECOND_MIN, int(self.state.machine.used_bytes() / self.period) + 1)
+            self.scrubber = self.outside.scrubber(opened.store, rate, now)
+        for finding in self.scrubber.slice(now):
+            self.findings += 1
+            self.last_finding = str(finding)
+            log.error(
+                "stored data is damaged: a cluster member repairs itself; restore a single node",
+                extra={"fields": {"finding": str(finding), "path": str(opened.folder)}},
+            )
+        # Reading a record maps 16 pages around it, so the whole map would be resident in a minute.
+        if now >= self.release_at:
+            self.release_at = now + RELEASE_SECONDS
+            opened.checkpointer.release_pages()
+        if self.findings and now >= self.report_at:
+            self.report_at = now + REPORT_SECONDS
+            self.outside.counters.set(DAMAGE, self.findings)
+            self.consensus.send(Frame.DAMAGED, self.last_finding.encode(errors="replace"))
+        self.loop.after(max(0.005, self.scrubber.due_at - now), self.slice)

@@ -1,0 +1,97 @@
+"""Durable file operations and file locks for the state folder."""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import fcntl
+import os
+import time
+from io import FileIO
+from pathlib import Path
+
+from kvnode.base.errors import CallerError, DiskError
+
+
+class DiskFullError(DiskError):
+    """The disk is too full for an operation. Nothing was changed."""
+
+
+class InUseError(CallerError):
+    """Another process is using the folder. The message names the lock that it holds."""
+
+
+def private(path: str | Path, flags: int) -> int:
+    """An opener for `open`: follows no symbolic link and creates files with mode 0600."""
+    return os.open(path, flags | os.O_NOFOLLOW, 0o600)
+
+
+def fsync_dir(path: str | Path) -> None:
+    """Makes the names in a folder durable."""
+    fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        os.fsync(fd)
+    finally:
+        os.close(fd)
+
+
+def write_at(fd: int, offset: int, data: memoryview) -> None:
+    """Writes all of `data`, continuing after short writes."""
+    written = 0
+    while written < len(data):
+        written += os.pwrite(fd, data[written:], offset + written)
+
+
+def write_durably(path: Path, data: bytes) -> None:
+    """Replaces a file atomically: after a crash it has either the old or the new content.
+
+    Errors: DiskFullError, which may be retried; OSError, which must not be.
+    """
+    tmp = path.with_name(path.name + ".tmp")
+    try:
+        with FileIO(tmp, "w", opener=private) as file:
+            write_at(file.fileno(), 0, memoryview(data))
+            os.fsync(file)
+        os.rename(tmp, path)
+    except OSError as error:
+        if error.errno in (errno.ENOSPC, errno.EDQUOT):
+            raise DiskFullError(f"{tmp}: {error.strerror}: free up space on this disk") from None
+        raise
+    fsync_dir(path.parent)
+
+
+def remove_durably(path: Path) -> None:
+    """Removes a file if it exists. Durability: on return."""
+    with contextlib.suppress(FileNotFoundError):
+        path.unlink()
+        fsync_dir(path.parent)
+
+
+def read_numbers(path: Path) -> list[int]:
+    """Returns the numbers in a text file, or [] if it is missing or contains anything else."""
+    try:
+        fields = path.read_text().split()
+    except FileNotFoundError:
+        return []
+    return list(map(int, fields)) if all(map(str.isdigit, fields)) else []
+
+
+def lock_file(path: Path, exclusive: bool, wait_seconds: float = 0.0) -> FileIO:
+    """Locks a file with flock. The lock lasts until the returned file is closed or dropped.
+
+    Errors: InUseError after `wait_seconds`.
+    """
+    file = FileIO(path, "a+", opener=private)
+    deadline = time.monotonic() + wait_seconds
+    while True:
+        try:
+            fcntl.flock(file, (fcntl.LOCK_EX if exclusive else fcntl.LOCK_SH) | fcntl.LOCK_NB)
+            return file
+        except OSError as error:
+            if error.errno != errno.EWOULDBLOCK or time.monotonic() >= deadline:
+                file.close()
+                raise InUseError(
+                    f"{path} is locked by another process: a node is running on this data "
+                    "directory; stop it first"
+                ) from None
+        time.sleep(0.01)

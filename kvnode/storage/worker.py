@@ -1,0 +1,70 @@
+"""A thread that does blocking disk work for an event loop."""
+
+from __future__ import annotations
+
+import os
+import select
+import threading
+from collections import deque
+from collections.abc import Callable
+from queue import SimpleQueue
+from typing import Generic, TypeVar
+
+Result = TypeVar("Result")
+
+
+class Worker(Generic[Result]):
+    """Runs jobs in order. A job has an outcome if it raises or returns something other than None.
+
+    The descriptor is readable exactly as long as an outcome is waiting to be collected.
+    """
+
+    def __init__(self, name: str) -> None:
+        self._event = os.eventfd(0, os.EFD_CLOEXEC | os.EFD_SEMAPHORE)
+        self._jobs: SimpleQueue[Callable[[], Result | None] | None] = SimpleQueue()
+        self._outcomes: deque[Result | Exception] = deque()
+        self._thread = threading.Thread(target=self._run, name=name, daemon=True)
+        self._thread.start()
+
+    def fileno(self) -> int:
+        """Returns the descriptor for the event loop to watch."""
+        return self._event
+
+    def submit(self, job: Callable[[], Result | None]) -> None:
+        """Queues a job."""
+        self._jobs.put(job)
+
+    def has_outcome(self) -> bool:
+        """Returns whether there is an outcome to collect."""
+        return bool(self._outcomes)
+
+    def collect(self) -> Result | Exception | None:
+        """Returns the oldest outcome, or None if there is none yet."""
+        if not self._outcomes:
+            return None
+        os.eventfd_read(self._event)    # waits if the thread has not written it yet
+        return self._outcomes.popleft()
+
+    def wait_outcome(self) -> None:
+        """Blocks until there is an outcome to collect."""
+        poll = select.poll()
+        poll.register(self._event, select.POLLIN)
+        poll.poll()
+
+    def close(self) -> None:
+        """Waits for the queued jobs, then stops the thread and discards uncollected outcomes."""
+        if self._thread.is_alive():
+            self._jobs.put(None)
+            self._thread.join()
+            self._outcomes.clear()
+            os.close(self._event)
+
+    def _run(self) -> None:
+        while job := self._jobs.get():
+            try:
+                outcome: Result | Exception | None = job()
+            except Exception as error:
+                outcome = error
+            if outcome is not None:
+                self._outcomes.append(outcome)
+                os.eventfd_write(self._event, 1)

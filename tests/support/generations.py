@@ -1,0 +1,14 @@
+"""Helpers for tests of the map's generations."""
+
+from __future__ import annotations
+
+from kvnode.storage.generation import Retired
+
+
+def delete(retired: Retired) -> bool:
+    """Waits for one attempt to delete a former generation. Returns whether it is gone."""
+    retired.old.checkpointer.wait()
+    retired.poll()
+    assert retired.thread is not None
+    retired.thread.join()
+    return not retired.old.folder.exists() and retired.poll()
