@@ -54,6 +54,7 @@ ctypedef struct mem_env:
     node *roots[TREE_COUNT]
     uint64_t entries[TREE_COUNT]
     uint64_t bytes
+    uint64_t commits
     bint writing
     size_t readers
     const char *error
@@ -334,6 +335,7 @@ cdef int mem_commit(void *txn) noexcept nogil:
         t.roots[i] = old
         e.entries[i] = t.entries[i]
     e.bytes = t.bytes
+    e.commits += 1
     e.writing = False
     txn_free(t)
     return ST_OK
@@ -556,6 +558,11 @@ cdef class MemStore(Store):
     def begin_read(self):
         """A ReadTxn on the last committed state."""
         return ReadTxn(self)
+
+    @property
+    def dirtied_bytes(self):
+        """Like LmdbStore's, counting one page per commit."""
+        return (<mem_env *>self.ops.env).commits * 4096
 
     def clone(self):
         """A second store with the same committed content, sharing its nodes."""

@@ -20,7 +20,6 @@ from kvnode._core.consensus.entrypath import EntryPath
 from kvnode._core.raft.log import RaftLog
 from kvnode._core.raft.ready import Ready
 from kvnode._core.shared.counters import COMMIT, SOLE
-from kvnode._core.state import machine
 from kvnode._core.storage.storetxn import TREE_AUTH, TREE_SESSIONS
 from kvnode.base.codes import USER_NODE, Code, Kind
 from kvnode.base.ids import Index
@@ -47,7 +46,7 @@ from tests.ext.memstore import MemStore
 from tests.raft import test_seeded_bugs as raft_bugs
 from tests.raft.test_seeded_bugs import override, put_in
 from tests.sim import applier as appliers
-from tests.sim import faults, folder, watchers
+from tests.sim import faults, folder, maps, watchers
 from tests.sim.gateway import Gateway, Reply
 from tests.sim.simulation import Simulation
 from tests.sim.users import Users
@@ -106,8 +105,8 @@ def sessions_forgotten_in_a_snapshot(patch: Patch) -> None:
 
 
 def window_switched_off(patch: Patch) -> None:
-    keep = machine.Machine
-    patch.setattr(appliers, "Machine", lambda *args: keep(*args, window=False))
+    keep = appliers.CheckedMachine
+    patch.setattr(appliers, "CheckedMachine", lambda *args: keep(*args, window=False))
 
 
 def replaced_entry_applied(patch: Patch) -> None:
@@ -320,15 +319,13 @@ def watch_resumed_one_late(patch: Patch) -> None:
 
 
 def log_cut_before_the_checkpoint_is_saved(patch: Patch) -> None:
-    keep = appliers.Applier.checkpoint
+    keep = maps.Checkpointer.save
 
-    def checkpoint(applier: appliers.Applier) -> None:
-        saved = applier.member.saved
-        keep(applier)
-        if applier.world.chance(0.5):
-            applier.member.saved = saved
+    def save(checkpointer: maps.Checkpointer, state: MemStore) -> None:
+        if checkpointer.process.sim.world.chance(0.5):
+            keep(checkpointer, state)
 
-    patch.setattr(appliers.Applier, "checkpoint", checkpoint)
+    patch.setattr(maps.Checkpointer, "save", save)
 
 
 def commit_index_ahead_of_the_log(patch: Patch) -> None:

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any
 
 from kvnode._core.raft.codec import encode_message
 from kvnode._core.raft.ready import Ready
+from kvnode._core.state.machine import Machine
 from kvnode.base.codes import Code, Kind
 from kvnode.base.ids import MemberID
 from kvnode.net.members import decode_members
@@ -228,8 +229,7 @@ class Checks:
         if self.applied_in.get(term, 0) < entry.index:
             self.applied_in[term] = entry.index
 
-    def on_state(self, member: Member) -> None:
-        machine = member.machine
+    def on_state(self, member: Member, machine: Machine) -> None:
         self.sim.revision = max(self.sim.revision, machine.revision)
         known = self.hashes.setdefault(machine.applied_index, machine.state_hash)
         if known != machine.state_hash:

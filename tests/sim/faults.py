@@ -9,6 +9,7 @@ from random import Random
 from typing import TYPE_CHECKING
 
 from kvnode.base.ids import MemberID
+from kvnode.net.frames import ONE, Frame
 from kvnode.raft.configuration import Change, ChangeType, Configuration, Transition
 from kvnode.raft.errors import ProposalRefusedError
 from tests.sim.traps import Traps
@@ -19,7 +20,9 @@ if TYPE_CHECKING:
     from tests.sim.simulation import Simulation
 
 POINTS = ["send", "proposed", "submitted", "synced", "persisted", "border", "bordered", "fed",
-          "applied", "checkpoint"]
+          "committed", "results", "checkpointed"]
+DEFRAG_POINTS = ["defrag-copy", "defrag-copied", "defrag-caught", "defrag-switch",
+                 "defrag-switched"]
 SNAPSHOT_POINTS = ["snapshot-chunk", "snapshot-sent", "snapshot-saved", "snapshot-durable",
                    "snapshot-install", "install", "installed"]
 OLD_DISK_US = 6 * SECOND
@@ -48,7 +51,7 @@ class Faults:
             (self.change_members, 7), (self.transfer, 20),
             (self.kill_applier, 10), (self.freeze_applier, 14), (self.damage, 25),
             (traps.lonely_leader, 25), (traps.late_leader, 25), (traps.sleepy_leader, 35),
-            (traps.split_joint, 30),
+            (traps.split_joint, 30), (self.defragment, 14),
         ]
         if self.sim.lease:
             kinds.append((traps.deaf_follower, 6))
@@ -344,6 +347,16 @@ class Faults:
             self.heal_later(lambda: member.set_rate(self.sim.draw_rate()))
 
     # --- the operator ---------------------------------------------------------------------------
+
+    def defragment(self) -> None:
+        """Requests a defragmentation, and sometimes crashes the member during it."""
+        member = self.victim()
+        if member is not None and member.link is not None:
+            self.count("defragmentation")
+            member.link.server.arrive(member.gateway, Frame.DEFRAG, ONE.pack(1))
+            if member.crash_at is None and self.world.chance(0.3):
+                point = self.world.random.choice(DEFRAG_POINTS)
+                member.crash_at = point, self.world.chance(0.5), self.world.chance(0.3)
 
     def transfer(self) -> None:
         leader = self.sim.leader()

@@ -55,23 +55,39 @@ class Gateway(Party):
         self.reader = RangeReader(self.member.store)
 
     def begin(self) -> None:
-        """Greets its consensus."""
+        """Connects to consensus and to the applier."""
         self.send(Frame.HELLO, Hello(Role.GATEWAY, 1, self.incarnation).encode())
+        self.connect_to_applier()
+
+    def connect_to_applier(self) -> None:
+        """Sends HELLO to a new applier."""
+        assert self.member.applier is not None
+        hello = Hello(Role.GATEWAY, 1, self.incarnation)
+        self.member.applier.server.arrive(self, Frame.HELLO, hello.encode())
 
     def send(self, kind: Frame, payload: bytes) -> None:
         self.member.server.arrive(self, kind, payload)
 
     def take(self, kind: int, payload: bytes) -> None:
-        """A frame of consensus."""
-        self.member.later(self.world.between(10, 100), lambda: self.on_frame(kind, payload))
+        """Accepts a frame from consensus or from the applier."""
+        if not self.member.up or self.member.gateway is not self:
+            return
+        if kind == Frame.RESULTS:
+            self.on_results(payload)
+        if kind in (Frame.RESULTS, Frame.HEAD):
+            self.look()
+        else:
+            self.member.later(self.world.between(10, 100), lambda: self.on_frame(kind, payload))
 
     def on_frame(self, kind: int, payload: bytes) -> None:
         if kind == Frame.BARRIER_OK:
             number, index = PAIR.unpack(payload)
             if number in self.reads:
                 self.wait(index, *self.reads.pop(number))
-        elif kind == Frame.LEADER and PAIR.unpack(payload)[0]:
+        elif kind == Frame.INSTALLED or (kind == Frame.LEADER and PAIR.unpack(payload)[0]):
             self.propose_again()
+        elif kind == Frame.DEFRAGGED and payload[ONE.size :] == bytes(4):
+            self.world.faults["defragmentation completed"] += 1
 
     # --- clients --------------------------------------------------------------------------------
 
@@ -116,6 +132,7 @@ class Gateway(Party):
             if now - since > REPEAT_US:
                 self.send(Frame.PROPOSE, batch)
         self.open = {s: o for s, o in self.open.items() if now - o[2] < FORGET_US}
+        self.look()     # for progress notifications and slow watchers
 
     def on_results(self, results: bytes) -> None:
         """RESULTS of the applier."""
@@ -154,7 +171,7 @@ class Gateway(Party):
 
     def look(self) -> None:
         """The map may be further than before."""
-        if not self.looking:
+        if not self.looking and (self.waiting or self.hub.streams):
             self.looking = True
             self.member.later(self.world.between(20, 300), self.on_head)
 

@@ -1,7 +1,7 @@
 """The links of a simulated member: those between its processes, and those to other members.
 
-`Server` is consensus' end of the links to its gateway and its applier: whoever is there is a `Peer`
-that takes frames. `Net` is what `net/peernet` is to a node, over the simulated network.
+`Server` is the listening end of consensus or of the applier, and a `Party` is a process connected
+to it. `Net` replaces `net/peernet` on the simulated network.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from kvnode.net.peers import Header, Incoming, PeerFrame, decode_header
 from kvnode.net.senders import Refusal, Senders
 
 if TYPE_CHECKING:
+    from tests.sim.loop import Loop
     from tests.sim.member import Member
 
 CLUSTER_ID = 77
@@ -23,18 +24,18 @@ SERVER, NET, INCOMING = 1, 2, 3    # descriptors; the log's is -1
 
 
 class Party(Peer):
-    """A process of this member, as consensus sees it."""
+    """A connected process, as a server sees it."""
 
     def take(self, kind: int, payload: bytes) -> None:
-        """A frame of consensus has left for it."""
+        """Accepts a frame that the server has sent."""
         raise NotImplementedError
 
 
 class Server:
-    """`net/link.Endpoint` of one life of consensus."""
+    """A listening `net/link.Endpoint`."""
 
-    def __init__(self, member: Member) -> None:
-        self.loop = member.loop
+    def __init__(self, loop: Loop) -> None:
+        self.loop = loop
         self.inbox: list[Message] = []
 
     def fileno(self) -> int:

@@ -1,7 +1,8 @@
-"""`server/loop.Loop` in virtual time: turns of one process's life, and the clock it reads.
+"""`server/loop.Loop` in virtual time.
 
-What is ready when a turn begins is worked off in it, then everybody's end of the turn. A process
-that is stopped finds what came meanwhile, before any timer.
+A turn handles the ready descriptors, then the due timers, then the `at_end` callbacks. If no
+descriptor was ready, idle work follows. A process that was stopped therefore sees its input before
+any timer.
 """
 
 from __future__ import annotations
@@ -12,28 +13,31 @@ from typing import TYPE_CHECKING, Any
 from tests.sim.world import SECOND
 
 if TYPE_CHECKING:
+    from tests.sim.applier import ApplierProcess
     from tests.sim.member import Member
 
 Callback = Callable[[], None]
 
 
 class Loop:
-    """One life of a member's consensus."""
+    """The loop of one run of a member's applier or, by default, of its consensus."""
 
-    def __init__(self, member: Member) -> None:
+    def __init__(self, member: Member, applier: ApplierProcess | None = None) -> None:
         self.member = member
+        self.world = member.sim.world
+        self.process = applier or member
+        self.clock_us = member.own_clock
         self.now = self.clock_us() / SECOND
         self._callbacks: dict[int, Callback] = {}
         self._ready: list[int] = []
         self._due: list[Callback] = []
         self._at_end: list[Callback] = []
-        self._coming = self._stopped = False
-        self._turn_by = -1      # the time of a turn that was asked for
-
-    def clock_us(self) -> int:
-        return self.member.own_clock()
+        self._idle: Callable[[], bool] = lambda: False
+        self._scheduled = self._stopped = self._idle_wanted = False
+        self._turn_by = -1      # the time that `turn_within` has requested
 
     def add(self, fd: int, callback: Callback) -> None:
+        assert fd not in self._callbacks
         self._callbacks[fd] = callback
 
     def add_source(self, source: Any, callback: Callback) -> None:
@@ -45,32 +49,39 @@ class Loop:
     def at_end(self, callback: Callback) -> None:
         self._at_end.append(callback)
 
+    def on_idle(self, work: Callable[[], bool]) -> None:
+        self._idle = work
+        self.want_idle()
+
+    def want_idle(self) -> None:
+        self._idle_wanted = True
+
     def after(self, seconds: float, callback: Callback) -> None:
         def due() -> None:
             self._due.append(callback)
-            self._come(0)
+            self._on_timer()
 
-        self.member.later(int(seconds * SECOND / self.member.rate), due)
+        self.world.after(int(seconds * SECOND / self.member.rate), due)
 
     def turn_within(self, seconds: float) -> None:
-        # A turn takes its time, too: without it this one would never see a later clock.
-        by = self.member.sim.world.now + 20 + max(0, int(seconds * SECOND / self.member.rate))
+        # A turn takes time too. Otherwise a process that polls would never see the clock advance.
+        by = self.world.now + 20 + max(0, int(seconds * SECOND / self.member.rate))
         if 0 <= self._turn_by <= by:
             return
         self._turn_by = by
 
         def due() -> None:
             if self._turn_by == by:
-                self._come(0)
+                self._on_timer()
 
-        self.member.later(by - self.member.sim.world.now, due)
+        self.world.after(by - self.world.now, due)
 
     def every(self, seconds: float, callback: Callback) -> None:
         def again() -> None:
             self.after(seconds, again)
             callback()
 
-        self.after(seconds * self.member.sim.world.random.random(), again)
+        self.after(seconds * self.world.random.random(), again)
 
     def stop(self) -> None:
         self._stopped = True
@@ -78,28 +89,47 @@ class Loop:
     # --- the simulator's side -------------------------------------------------------------------
 
     def ready(self, fd: int) -> None:
-        """Something has come for a descriptor."""
+        """Makes a descriptor readable."""
         if fd not in self._ready:
             self._ready.append(fd)
-            self._come(self.member.sim.world.between(0, 60))
+            self._schedule()
 
-    def _come(self, delay: int) -> None:
-        """A turn begins soon."""
-        if not self._coming and not self._stopped:
-            self._coming = True
-            self.member.later(delay, self.turn)
+    def _schedule(self) -> None:
+        if not self._scheduled and not self._stopped:
+            self._scheduled = True
+            self.world.after(self.process.wake_delay(), self._wake)
+
+    def _wake(self) -> None:
+        if not self._stopped:
+            self.process.deliver(self.turn)
+
+    def _on_timer(self) -> None:
+        if self._scheduled or self._stopped:
+            return
+        if self.process.on_time():
+            self.process.guard(self.turn)
+        else:
+            self.process.deliver(self._schedule)
 
     def turn(self) -> None:
-        """One turn."""
+        """Runs one turn."""
         if self._stopped:
             return
-        self._coming = False
+        self._scheduled = False
         self._turn_by = -1
         self.now = self.clock_us() / SECOND
         ready, self._ready = self._ready, []
         due, self._due = self._due, []
-        for callback in [*(self._callbacks[fd] for fd in ready if fd in self._callbacks), *due,
-                         *self._at_end]:
+        for fd in ready:
+            if fd in self._callbacks:
+                self._callbacks[fd]()
+                if self._stopped:
+                    return
+        for callback in due + self._at_end:
             callback()
             if self._stopped:
                 return
+        if self._idle_wanted:
+            self._idle_wanted = bool(ready) or self._idle()
+            if self._idle_wanted:
+                self._schedule()

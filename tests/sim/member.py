@@ -1,11 +1,8 @@
-"""One simulated member: production's consensus over a disk, a network and a clock in memory.
+"""One simulated member: the real consensus and applier on a simulated disk, network and clock.
 
-`server/consensus/consensus` runs as it does in a node, with all its helpers; its loop (`loop`), its
-links (`links`) and the folder of snapshots (`folder`) are the simulator's, and so are the gateway
-for clients (`gateway`) and the applier (`applier`), which drive the production state machine and
-watch hub. A kill loses what was in memory; a power cut also what the disk was not told to sync;
-`point` lets either happen between any two steps, also at production's own failpoints. Consensus and
-gateway live and end together here, the applier also alone.
+docs/design/simulator.md lists what is real and what is simulated. A kill loses everything in
+memory, and a power cut also loses unsynced writes. Either can happen at the product's failpoints.
+Consensus and the gateway start and exit together; the applier can also do so on its own.
 """
 
 from __future__ import annotations
@@ -14,6 +11,7 @@ import dataclasses
 import os
 from collections.abc import Callable
 from random import Random
+from types import SimpleNamespace
 from typing import TYPE_CHECKING
 
 from kvnode._core.raft.ready import Ready
@@ -23,7 +21,7 @@ from kvnode.base import failpoint
 from kvnode.base.config import Config
 from kvnode.base.errors import CallerError, DiskError
 from kvnode.base.ids import MemberID
-from kvnode.net.frames import Frame
+from kvnode.net.frames import decode_hello
 from kvnode.net.peers import incarnation_of, starts_of
 from kvnode.raft.errors import LogLostError
 from kvnode.raft.node import Node
@@ -32,8 +30,9 @@ from kvnode.raft.types import Role
 from kvnode.server.consensus.consensus import Consensus, begin_with
 from kvnode.server.process import EXIT_REMOVED, Founder, Layout, Start
 from kvnode.storage.log.log import Log
+from kvnode.storage.quarantine import Mark
 from tests.ext.memstore import MemStore
-from tests.sim.applier import Applier
+from tests.sim.applier import ApplierProcess
 from tests.sim.folder import Folder
 from tests.sim.gateway import Gateway
 from tests.sim.links import CLUSTER_ID, Net, Server
@@ -115,6 +114,9 @@ class Outside:
     def snapshots(self) -> Folder:
         return self.member.folder
 
+    def read_map(self) -> SimpleNamespace:
+        return SimpleNamespace(begin_read=self.member.store.begin_read, close=lambda: None)
+
     def peers(self) -> Net:
         return Net(self.member)
 
@@ -137,13 +139,14 @@ class Member:
         self.saved = MemStore()
         self.folder = Folder(self)
         self.store = self.saved.clone()
-        self.saved_index = 0
+        self.generation = 1
+        self.words_fd = -1
+        self.waiting = False    # consensus has started and waits for the applier's HELLO
         self.up = self.gone = self.stale = self.older = False
         self.starts = self.counted = 0
-        self.damaged = self.marked = False
-        self.marked_at = 0
-        self.marked_members = b""      # the table, of which a stand-in's map says nothing
-        self.applier: Applier | None = None   # also without a consensus
+        self.damaged = False
+        self.mark: Mark | None = None
+        self.applier: ApplierProcess | None = None   # also without a consensus
         self.net: Net | None = None
         self.slow_disk = self.slow_applier = self.frozen = self.writing = False
         self.frozen_inbox: list[Callable[[], None]] = []
@@ -167,10 +170,15 @@ class Member:
         return self.applier.machine
 
     @property
-    def link(self) -> Applier | None:
+    def link(self) -> ApplierProcess | None:
         """The applier, if consensus knows it."""
-        known = self.up and self.consensus.applier.peer is self.applier
-        return self.applier if known else None
+        applier = self.applier
+        known = self.up and applier and self.consensus.applier.peer is applier.connection
+        return applier if known else None
+
+    @property
+    def marked(self) -> bool:
+        return self.mark is not None
 
     @property
     def ill(self) -> bool:
@@ -184,25 +192,31 @@ class Member:
         if power_lost:
             self.lose(self.applier)
             self.store = self.saved.clone()
-        applier = self.applier
-        if applier is None or applier.dead:
+        self.waiting = True
+        self.loop = Loop(self)
+        self.server = Server(self.loop)
+        if self.applier is None or self.applier.dead:
             # No two starts have the same number, of whatever copy of the disk.
             self.counted = incarnation_of(starts_of(self.counted) + 1, self.starts)
-            self.saved_index = 0
             self.words = self.make_words()
-            self.applier = applier = Applier(self)
+            self.start_applier()
+
+    def start_applier(self) -> None:
+        self.applier = ApplierProcess(self)
+        self.applier.guard(self.applier.start)
+
+    def on_first_hello(self) -> None:
+        """The applier has connected, so consensus can open its log."""
+        self.waiting = False
         self.up = True
         self.disk.lazy = True
         self.writing = False
         self.net = None
         self.frozen_inbox.clear()
-        self.loop = Loop(self)
-        self.server = Server(self)
-        hello = applier.hello()
+        hello = decode_hello(self.server.inbox[0].payload)
         self.guard(lambda: self.begin(hello))
         if self.up:
             self.gateway.begin()
-            self.server.arrive(applier, Frame.HELLO, hello.encode())
 
     def begin(self, hello: object) -> None:
         """Consensus over what is on the disk."""
@@ -224,8 +238,14 @@ class Member:
         self.sim.checks.on_start(self)
 
     def make_words(self) -> SharedCounters:
+        self.close()
         self.words_fd = os.memfd_create("words")
         return SharedCounters(f"fd:{self.words_fd}", create=True)
+
+    def close(self) -> None:
+        """Closes the descriptor of the shared counters."""
+        if self.words_fd >= 0:
+            os.close(self.words_fd)
 
     def how(self) -> Start:
         """What the supervisor would say."""
@@ -235,6 +255,7 @@ class Member:
             name=f"m{self.id}", heartbeat_interval=TICK_MS,
             election_timeout=TICK_MS * ELECTION_TICKS, pre_vote=self.sim.pre_vote,
             read_lease=self.sim.lease, wal_segment_bytes=SEGMENT_BYTES,
+            compaction_batch_limit=5,
             initial_election_tick_advance=self.sim.world.chance(0.5),
         )
         return Start(
@@ -253,6 +274,14 @@ class Member:
     def set_rate(self, rate: float) -> None:
         self.own_clock()
         self.rate = rate
+
+    def on_time(self) -> bool:
+        """Returns whether consensus runs and its timers fire without delay."""
+        return self.up and not self.frozen
+
+    def wake_delay(self) -> int:
+        """Returns the microseconds that consensus takes to react to a descriptor."""
+        return self.sim.world.between(0, 60)
 
     def every(self, period: int, call: Callable[[], None]) -> None:
         """Calls back again and again in this life, but not while the process is stopped."""
@@ -292,6 +321,8 @@ class Member:
         inbox, self.frozen_inbox = self.frozen_inbox, []
         for call in inbox:
             self.deliver(call)
+        if self.applier is not None:
+            self.applier.resume()
 
     def turn(self) -> None:
         """Somebody has spoken to the node."""
@@ -339,7 +370,7 @@ class Member:
         if not alone:
             self.lose(self.applier)
         elif self.applier is not None:
-            self.applier.on_link()
+            self.applier.on_consensus_exit()
         random = self.sim.world.random
         if self.disk.writers:
             writer = self.disk.writers[-1]
@@ -357,7 +388,7 @@ class Member:
         self.sim.world.say(f"member {self.id} {'loses power' if power else 'is killed'}")
 
     @staticmethod
-    def lose(applier: Applier | None) -> None:
+    def lose(applier: ApplierProcess | None) -> None:
         if applier is not None:
             applier.dead = True
 
@@ -367,17 +398,21 @@ class Member:
         self.lose(applier)
         self.sim.appliers_lost += 1
         if self.up and applier is not None:
-            self.server.gone(applier)
+            self.server.gone(applier.connection)
+        elif self.waiting:
+            self.sim.restart_later(self, power_lost=False)
 
         def back() -> None:
-            if self.applier is applier:
-                self.applier = another = Applier(self)
-                self.server.arrive(another, Frame.HELLO, another.hello().encode())
+            if self.applier is applier and applier is not None and applier.dead:
+                self.start_applier()
+                self.gateway.connect_to_applier()
 
         self.later(self.sim.world.between(10 * MS, 2 * SECOND), back)
 
     def fatal(self, error: Exception) -> None:
-        """An error that ends the process; somebody starts it again."""
+        """Restarts consensus after an injected disk error. Any other error is a bug."""
+        if "[Errno 5]" not in str(error):
+            raise self.sim.violated(f"{self.id} exits without a disk fault: {error}") from error
         self.sim.world.say(f"member {self.id} ends: {type(error).__name__} {error}")
         self.crash(power=False, alone=True)
         self.sim.restart_later(self, power_lost=False)
@@ -420,27 +455,9 @@ class Member:
 
     # --- the map --------------------------------------------------------------------------------
 
-    def switch(self, generation: MemStore) -> None:
-        """Another map is in use, durably."""
-        self.store = generation.clone()
-        self.saved = generation.clone()
-        self.saved_index = 0
+    def switch(self, store: MemStore, saved: MemStore) -> None:
+        """Durably makes `store` the current map, with the checkpoint `saved`."""
+        self.generation += 1
+        self.store, self.saved = store, saved
         if self.up:
             self.gateway.open_map()
-
-    def quarantine(self, applier: Applier) -> None:
-        """QUARANTINE at the applier: the mark is durable, the applier ends."""
-        if not self.damaged:
-            raise self.sim.violated(f"{self.id} is put into quarantine and is sound")
-        self.marked_at = applier.machine.applied_index
-        self.marked_members = applier.members
-        self.marked = True
-        self.sim.world.say(f"member {self.id} is in quarantine, at {self.marked_at}")
-        self.switch(MemStore())
-        self.lose_applier()
-
-    def healed(self) -> None:
-        """Another member's map is in use."""
-        self.marked = self.damaged = False
-        self.sim.healed += 1
-        self.sim.world.say(f"member {self.id} is healed")

@@ -135,12 +135,13 @@ class Simulation:
 
     def run(self) -> Report:
         """Faults for `faulty_us`, peace until all members are equal, then the history."""
-        log = logging.getLogger("consensus")
-        silent, log.disabled = log.disabled, True    # it would tell of every fault
+        logging.disable()    # the members would log every fault
         try:
             return self._run()
         finally:
-            log.disabled = silent
+            logging.disable(logging.NOTSET)
+            for member in self.members.values():
+                member.close()
 
     def _run(self) -> Report:
         world = self.world

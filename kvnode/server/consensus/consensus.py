@@ -85,7 +85,9 @@ class Consensus:
         )
         self.life = LifeWatch(config, loop, node, members)
         self.kept = KeptLog(node, wal, members, self.snapshots, self.disk)
-        self.leases = LeaseKeeper(start, loop, node, words, server, members, self.proposals)
+        self.leases = LeaseKeeper(
+            start, loop, node, words, server, members, self.proposals, outside.read_map
+        )
         self.membership = Membership(start, loop, node, server, self.gateways, members, self.exit)
         self.entries = EntryPath(
             node, wal, words, loop, self.proposals, members, applier, self.snapshots, self.kept,

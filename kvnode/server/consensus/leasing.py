@@ -1,7 +1,7 @@
 """Tracks lease expiry on the leader.
 
 The leader holds the lessor's table, answers lease requests, and proposes revocations and lease
-checkpoints. The applier reports how each batch changed the leases (server/applier/leasereports).
+checkpoints. The applier reports how each batch changed the leases (server/applier/applier).
 Other members forward their requests (`leaseroute`).
 
 A new leader loads the table once its applier has sent its first report and has applied the term's
@@ -22,6 +22,7 @@ Invariants:
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from kvnode._core.consensus.proposals import Proposals
@@ -53,10 +54,9 @@ class LeaseKeeper:
 
     def __init__(
         self, start: Start, loop: Loop, node: Node, words: SharedCounters, server: Endpoint,
-        members: MemberLinks, proposals: Proposals,
+        members: MemberLinks, proposals: Proposals, read_map: Callable[[], LmdbStore],
     ) -> None:
-        self.layout = start.layout
-        self.quota_bytes = start.config.quota_backend_bytes
+        self.read_map = read_map
         self.loop = loop
         self.node = node
         self.words = words
@@ -143,9 +143,8 @@ class LeaseKeeper:
             self.lessor.load_done(self.table_index, self.loop.clock_us())
             return
         from kvnode._core.storage.storetxn import TREE_META  # load LMDB only if there are leases
-        from kvnode.storage.store import open_for_read
 
-        self.store, _ = open_for_read(self.layout.state, self.quota_bytes, self.layout.run)
+        self.store = self.read_map()
         self.snapshot = self.store.begin_read()
         head = self.snapshot.get(TREE_META, b"applied")
         self.table_index = PAIR.unpack(head)[0] if head else 0

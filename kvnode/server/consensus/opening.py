@@ -12,6 +12,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from kvnode._core.storage.lmdbstore import LmdbStore
 from kvnode.base.clock import random_u64
 from kvnode.base.errors import CorruptionError
 from kvnode.base.ids import Index, MemberID, Term
@@ -33,6 +34,7 @@ from kvnode.storage.log.disk import Disk
 from kvnode.storage.log.log import Log
 from kvnode.storage.log.state import LogState
 from kvnode.storage.snapshotfolder import SnapshotFolder
+from kvnode.storage.store import open_for_read
 
 if TYPE_CHECKING:
     from kvnode.net.peernet import PeerNet
@@ -81,6 +83,11 @@ class Outside:
     def snapshots(self) -> SnapshotFolder:
         """Return the folder for snapshots that are sent or received."""
         return SnapshotFolder(Path(self.start.layout.state), self.start.cluster)
+
+    def read_map(self) -> LmdbStore:
+        """Opens the current map read-only."""
+        layout = self.start.layout
+        return open_for_read(layout.state, self.start.config.quota_backend_bytes, layout.run)[0]
 
     def peers(self) -> PeerNet:
         """Create the sockets to other members, and bind the peer port."""
