@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from kvnode.base.codes import Kind
-from kvnode.base.errors import RequestError, UnavailableError
+from kvnode.base.errors import UnavailableError, UncertainError
 from kvnode.base.failpoint import FOLDER_VARIABLE, VARIABLE
 from kvnode.client.client import Client
 from kvnode.client.messages import put_request
@@ -149,7 +149,7 @@ def kill_at_point(folder: Path, point: str, nth: int, seed: int) -> tuple[Verdic
         writers.start()
         if point in DEFRAG_POINTS:
             writers.wait_answered(20)
-            with Client(node.endpoint, timeout=10) as client, pytest.raises(RequestError):
+            with Client(node.endpoint, timeout=10) as client, pytest.raises(UncertainError):
                 client.defragment()
         wait_for(name, marks / name)
         killed = time.monotonic() - (time.time() - (marks / name).stat().st_mtime)
