@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING
 from google.protobuf.message import Message
 
 from kvnode._core.gateway.admission import Admission, Login
+from kvnode._core.storage.storetxn import ReadTxn
 from kvnode.base.codes import USER_NODE, USER_STRANGERS, Code, Kind, Need
 from kvnode.proto import auth_pb2 as authpb
 from kvnode.proto import rpc_pb2 as pb
@@ -60,6 +61,9 @@ class Users:
     def store(self) -> MemStore:
         """The map in use."""
         return self.host.store
+
+    def begin_read(self) -> ReadTxn:
+        return self.store.begin_read()
 
     def leader(self) -> int:
         return int(self.host.node.leader)

@@ -21,7 +21,6 @@ from collections.abc import Callable, Iterable
 from queue import Empty, Queue
 
 from kvnode._core.etcdfile.exporter import Exporter
-from kvnode._core.storage.lmdbstore import LmdbStore
 from kvnode.api.node import Piece
 from kvnode.base.codes import Code
 from kvnode.base.errors import CorruptionError, KvnodeError
@@ -43,13 +42,14 @@ class Export:
     """One snapshot on its way. `news`: called on the loop when `take` may have something."""
 
     def __init__(
-        self, store: LmdbStore, founders: Iterable[Member], turns: Turns, news: Callable[[], None]
+        self, view: MapView, founders: Iterable[Member], turns: Turns, news: Callable[[], None]
     ) -> None:
         self.turns = turns
         self.news = news
         self.pieces: Queue[Piece] = Queue(PIECES_MAX)
-        self.txn = store.begin_read()
-        self.exporter = Exporter(self.txn, small_buckets(self.txn, founders), store.release)
+        assert view.store is not None
+        self.txn = view.begin_read()
+        self.exporter = Exporter(self.txn, small_buckets(self.txn, founders), view.store.release)
         self.ended = False
         self.taken_at = turns.loop.time()
         self.thread = threading.Thread(target=self._run, name="export", daemon=True)
@@ -131,7 +131,7 @@ class Exports:
         self.running = [export for export in self.running if export.thread.is_alive()]
         if len(self.running) >= EXPORTS_MAX or self.view.store is None:
             return None
-        export = Export(self.view.store, founders, self.turns, news)
+        export = Export(self.view, founders, self.turns, news)
         self.running.append(export)
         self.turns.loop.call_later(HTTP_STALL_SECONDS, self.watch, export)
         return export

@@ -116,7 +116,7 @@ class HttpSite:
         facts = self.facts()
         keys = 0
         if self.view.store is not None and not facts.quarantine:
-            with self.view.store.begin_read() as txn:
+            with self.view.begin_read() as txn:
                 keys = txn.entries(TREE_KEYS)
         supervisor, applier, consensus, *gateways = self._regions()
         pids = [os.getppid(), *(region.process_id for region in self._regions()[1:])]

@@ -14,7 +14,9 @@ from collections.abc import Callable
 from kvnode._core.mvcc.ranges import RangeReader
 from kvnode._core.shared.counters import ALWAYS, ANSWERED, READING, WANTED, SharedCounters
 from kvnode._core.storage.lmdbstore import LmdbStore
+from kvnode._core.storage.storetxn import ReadTxn, StoreError
 from kvnode.base.clock import monotonic_us
+from kvnode.base.errors import DiskError
 from kvnode.server.process import Layout
 from kvnode.storage.store import open_for_read
 
@@ -79,17 +81,38 @@ class MapView:
         """
         assert self.reader is not None
         if newest or self.behind or not self.is_open:
-            self.reader.refresh()
+            self._refresh(self.reader)
             self.is_open = True
             answered = self.words.get(ANSWERED)
             self.behind = self.reader.applied_index < answered
             if wait and self.behind:
                 committed = self.wait_commit(answered, NOT_YET_US)
-                self.reader.refresh()
+                self._refresh(self.reader)
                 if not committed or self.reader.applied_index < answered:
                     raise NotYetError
                 self.behind = False
         return self.reader
+
+    def begin_read(self) -> ReadTxn:
+        """Start a read transaction that is independent of the turn's snapshot."""
+        assert self.store is not None and self.reader is not None
+        try:
+            return self.store.begin_read()
+        except StoreError:
+            self._refresh(self.reader)      # the map may have grown
+            if not self.is_open:
+                self.reader.close()
+            return self.store.begin_read()
+
+    def _refresh(self, reader: RangeReader) -> None:
+        try:
+            reader.refresh()
+        except DiskError:
+            # The applier may have grown the map. LMDB adopts the new size only while this process
+            # has no other transaction open. Any other error is raised by the second attempt.
+            for end in self.before_close:
+                end()
+            reader.refresh()
 
     def end_snapshot(self) -> None:
         """Lets go of this turn's snapshot, so that its pages can be used again."""

@@ -84,7 +84,7 @@ class Member:
         """All members, as this member's map has them."""
         stored = b""
         if self.view.store is not None:
-            with self.view.store.begin_read() as txn:
+            with self.view.begin_read() as txn:
                 stored = bytes(txn.get(TREE_META, b"members") or b"")
         if not stored:
             return [MemberRow(*founder) for founder in self.founders]
@@ -96,7 +96,7 @@ class Member:
         store = self.view.store
         if store is None:
             return False
-        with store.begin_read() as txn:
+        with self.view.begin_read() as txn:
             found = txn.get(TREE_SESSIONS, session.to_bytes(8, "big"))
         return found is not None and int.from_bytes(found[4:8], "little") == user
 
@@ -138,7 +138,7 @@ class Member:
             view.end_snapshot()
             info = view.store.info()
             size = (info["last_page"] + 1) * view.store.page_bytes
-            with view.store.begin_read() as txn:
+            with view.begin_read() as txn:
                 used = txn.used_bytes()
                 stored = txn.get(TREE_META, b"alarms") or b""
                 table = bytes(txn.get(TREE_META, b"members") or b"")

@@ -19,14 +19,14 @@ class StoredUsers:
         """One record."""
         if self.view.store is None:
             return None
-        with self.view.store.begin_read() as txn:
+        with self.view.begin_read() as txn:
             return txn.get(TREE_AUTH, key)
 
     def scan(self, prefix: bytes) -> list[tuple[bytes, bytes]]:
         """(key, value) of all records that begin so."""
         out = []
         if self.view.store is not None:
-            with self.view.store.begin_read() as txn:
+            with self.view.begin_read() as txn:
                 for key, value in txn.items(TREE_AUTH, prefix):
                     if not key.startswith(prefix):
                         break
