@@ -20,7 +20,7 @@ from pathlib import Path
 import uvloop
 
 from kvnode._core.http2.h2 import Http2
-from kvnode.server.gateway.listener import PREFACE, Door
+from kvnode.server.gateway.listener import PREFACE, ClientListener
 from tests.ext.echocalls import ECHO, EchoMethods
 
 SHAPES = ((10, 100), (100, 1), (1, 1))
@@ -39,7 +39,7 @@ def serve() -> tuple[Http2, int]:
     http2 = Http2()
     http2.on_work = lambda: loop.call_soon(http2.flush)
     http2.route(b"/bench.Echo/Echo", EchoMethods(http2), ECHO)
-    door = Door(loop, http2)
+    door = ClientListener(loop, http2)
     sock = socket.create_server(("127.0.0.1", 0), backlog=1024)
     port: int = sock.getsockname()[1]
     loop.run_until_complete(door.listen(sock))

@@ -1,5 +1,5 @@
-"""etcd's v3 services, as far as they are not per request: tables, rare handlers, HTTP, JSON.
+"""The parts of etcd's v3 API that are written in Python: infrequent RPCs, HTTP pages and JSON.
 
-What is called often (KV, Watch, Lease) is answered in `_core`; here stand the table of all RPCs
-(`service`), what a handler may ask of its gateway (`node`), and the handlers of the rest.
+The frequent services (KV, Watch, Lease) are in `_core`. Start with `service`, the table of all
+RPCs, and `routes`, which maps them to handlers. `node` is the handlers' interface to the gateway.
 """

@@ -1,115 +1,75 @@
-"""The little that every HTTP endpoint shares: answers in Go's words, bodies under a cap.
-
-Callers: api/http, jsongateway, probes. Types are ASGI's.
-"""
+"""ASGI types, and the request and response helpers that all HTTP endpoints share."""
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Awaitable, Callable, MutableMapping
+from collections.abc import AsyncIterator, Awaitable, Callable, MutableMapping, Sequence
+from dataclasses import dataclass
 from typing import Any
-
-from kvnode.base.limits import HTTP_BODIES_BYTES_MAX, HTTP_BODY_SECONDS
+from urllib.parse import unquote
 
 Scope = MutableMapping[str, Any]
 Message = MutableMapping[str, Any]
 Receive = Callable[[], Awaitable[Message]]
 Send = Callable[[Message], Awaitable[None]]
 App = Callable[[Scope, Receive, Send], Awaitable[None]]
-Headers = list[tuple[bytes, bytes]]
+Headers = Sequence[tuple[bytes, bytes]]
 
-TEXT = b"text/plain; charset=utf-8"
-JSON = b"application/json"
-
-
-class GoneError(Exception):
-    """The client went away: there is nobody to answer."""
+TEXT = (b"content-type", b"text/plain; charset=utf-8")
+JSON = (b"content-type", b"application/json")
 
 
-class BodyError(Exception):
-    """The body is refused; `status` and `text` are the answer."""
-
-    def __init__(self, status: int, text: str) -> None:
-        self.status = status
-        self.text = text
-        super().__init__(text)
+class DisconnectedError(Exception):
+    """The client has disconnected, so there is nobody to respond to."""
 
 
-async def answer(
-    send: Send, status: int, body: bytes, kind: bytes = TEXT, more: Headers | None = None
-) -> None:
-    """A whole answer."""
-    headers = [(b"content-type", kind)] if kind else []
-    headers += [(b"content-length", b"%d" % len(body)), *(more or [])]
-    await send({"type": "http.response.start", "status": status, "headers": headers})
-    await send({"type": "http.response.body", "body": body})
+@dataclass
+class Response:
+    """A complete response. It is also an ASGI application that sends itself."""
+
+    status: int
+    body: bytes = b""
+    headers: Headers = ()
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        kind = "websocket.http" if scope["type"] == "websocket" else "http"
+        headers = [*self.headers, (b"content-length", b"%d" % len(self.body))]
+        await send({"type": f"{kind}.response.start", "status": self.status, "headers": headers})
+        await send({"type": f"{kind}.response.body", "body": self.body})
 
 
-async def refuse(send: Send, status: int, text: str, more: Headers | None = None) -> None:
-    """An error as Go's net/http words it: plain text with a line's end."""
-    nosniff: Headers = [(b"x-content-type-options", b"nosniff")]
-    await answer(send, status, f"{text}\n".encode(), TEXT, nosniff + (more or []))
+Page = Callable[[Scope], Awaitable[Response]]
 
 
-async def not_found(scope: Scope, receive: Receive, send: Send) -> None:
-    """For a path that nobody serves."""
-    await refuse(send, 404, "404 page not found")
+def text_response(status: int, text: str, *headers: tuple[bytes, bytes]) -> Response:
+    """Return plain text with a final newline, the way Go's net/http formats errors."""
+    nosniff = (b"x-content-type-options", b"nosniff")
+    return Response(status, f"{text}\n".encode(), [TEXT, nosniff, *headers])
 
 
-async def only_get(scope: Scope, send: Send) -> bool:
-    """True for a GET; anything else is answered with 405, HEAD too, as etcd does."""
-    if scope["method"] == "GET":
-        return True
-    await refuse(send, 405, "Method Not Allowed", [(b"allow", b"GET")])
-    return False
+def http_scope(scheme: str, method: str, target: bytes, headers: Headers, user: str) -> Scope:
+    """Return the parts of an ASGI scope that kvnode uses. `user` is from the client certificate."""
+    path, _, query = target.partition(b"?")
+    return {
+        "type": "http", "scheme": scheme, "method": method, "headers": headers, "common_name": user,
+        "path": unquote(path.decode("latin-1")) or "/", "query_string": query,
+    }
 
 
-def header(scope: Scope, name: bytes) -> str | None:
-    """The first header of this (lower-case) name."""
-    for key, value in scope["headers"]:
-        if key == name:
-            return str(value.decode("latin-1"))
-    return None
+def header(scope: Scope, name: bytes) -> str:
+    """Return the first header with this lower-case name, or an empty string."""
+    return next((value.decode("latin-1") for key, value in scope["headers"] if key == name), "")
 
 
-class Bodies:
-    """Reads whole bodies, each under a cap and in a time, all together under a budget that they
-    count in until their call has ended (`release`)."""
-
-    def __init__(self, bytes_max: int) -> None:
-        self.bytes_max = bytes_max
-        self.held = 0
-
-    async def read(self, receive: Receive) -> bytes:
-        """The body of a request, to be released. Errors: BodyError, GoneError."""
-        parts: list[bytes] = []
-        size = 0
-        whole = False
-        try:
-            async with asyncio.timeout(HTTP_BODY_SECONDS):
-                while True:
-                    message = await receive()
-                    if message["type"] != "http.request":
-                        raise GoneError
-                    part = message.get("body", b"")
-                    size += len(part)
-                    self.held += len(part)
-                    if size > self.bytes_max:
-                        raise BodyError(
-                            413, f"the body is larger than this server takes ({self.bytes_max})"
-                        )
-                    if self.held > HTTP_BODIES_BYTES_MAX:
-                        raise BodyError(503, "too many bodies are being received")
-                    parts.append(part)
-                    if not message.get("more_body", False):
-                        whole = True
-                        return b"".join(parts)
-        except TimeoutError:
-            raise BodyError(408, "the body did not come in time") from None
-        finally:
-            if not whole:
-                self.held -= size
-
-    def release(self, body: bytes) -> None:
-        """The call that this body was for has ended."""
-        self.held -= len(body)
+async def body_chunks(receive: Receive) -> AsyncIterator[bytes]:
+    """Yield a request's body, or a WebSocket's messages as lines. Raises DisconnectedError."""
+    while True:
+        message = await receive()
+        if message["type"] == "http.request":
+            yield message["body"]
+            if not message["more_body"]:
+                return
+        elif message["type"] == "websocket.receive":
+            text = message.get("text")
+            yield (message["bytes"] if text is None else text.encode()) + b"\n"
+        else:
+            raise DisconnectedError

@@ -1,173 +1,124 @@
-"""etcdserverpb.Auth: users, roles, and whether authentication is on.
+"""Handlers of etcdserverpb.Auth: users, roles, and whether authentication is enabled.
 
-Changes go through the log, where `_core/auth/users` has their rules; a password is hashed before.
-What only asks is answered from this member's map after a read barrier. Whether a user may call at
-all was decided by the gate (`_core/gateway/admission`); here stands who may ask about whom.
+Changes go through the log, with passwords already hashed, and `_core/auth/users` applies them.
+Queries read this member's map after a read barrier. The gate (`_core/gateway/admission`) has
+decided whether the caller may use the RPC at all. The handlers decide whose records the caller may
+see.
 """
 
 from __future__ import annotations
 
 import base64
-from collections.abc import Callable
 from typing import Any
 
 from google.protobuf.message import Message
 
-from kvnode.api.calls import Answer, Router, after_barrier, guard, serve
+from kvnode.api.calls import Reply, linearizable
 from kvnode.api.errors import Refused, refusal
-from kvnode.api.node import Node
-from kvnode.base.codes import REQUESTS, USER_NODE, USER_OLD, Code, Grpc, Kind
+from kvnode.api.node import Node, Users
+from kvnode.base.codes import USER_NODE, USER_OLD, Code, Grpc, Kind
 from kvnode.proto import auth_pb2 as authpb
 from kvnode.proto import rpc_pb2 as rpcpb
 
 ROOT = "root"
-ROOT_RIGHT = authpb.Permission(permType=authpb.Permission.READWRITE, range_end=b"\0")
-
-CHANGES = tuple(
-    Kind(kind) for kind in range(Kind.AUTH_ENABLE, Kind.ROLE_REVOKE_PERMISSION + 1)
-)
-"""What goes through the log."""
-
-QUESTIONS = tuple(Kind(kind) for kind in range(Kind.AUTH_STATUS, Kind.ROLE_LIST + 1))
+ROOT_PERMISSION = authpb.Permission(permType=authpb.Permission.READWRITE, range_end=b"\0")
+CHANGES = range(Kind.AUTH_ENABLE, Kind.ROLE_REVOKE_PERMISSION + 1)
+"""The kinds of requests that go through the log."""
 
 
-class Auth:
-    """The handlers, over one node."""
+def propose(kind: int, node: Node, request: Message, reply: Reply) -> None:
+    node.propose(kind, request.SerializeToString(), reply.settle, reply.user)
 
-    def __init__(self, node: Node) -> None:
-        self.node = node
-        self.users = node.users
-        self.handlers: dict[int, Callable[[Any, Answer], None]] = {
-            Kind.AUTH_STATUS: self.status,
-            Kind.AUTHENTICATE: self.authenticate,
-            Kind.USER_GET: self.user_get,
-            Kind.USER_LIST: self.user_list,
-            Kind.ROLE_GET: self.role_get,
-            Kind.ROLE_LIST: self.role_list,
-            **{kind: self.changer(kind) for kind in CHANGES},
-            Kind.USER_ADD: self.user_add,
-            Kind.USER_CHANGE_PASSWORD: self.user_change_password,
-        }
 
-    def attach(self, router: Router) -> None:
-        """Registers them."""
-        for kind, handler in self.handlers.items():
-            serve(router, REQUESTS[kind].rpc, handler)
+def propose_hashed(kind: int, node: Node, request: Any, reply: Reply) -> None:
+    """Replace the request's password with its hash, then propose the request."""
 
-    # --- changes --------------------------------------------------------------------------------
+    def on_hash(hashed: bytes) -> None:
+        request.password = ""
+        request.hashedPassword = base64.b64encode(hashed).decode()
+        reply.run(propose, kind, node, request, reply)
 
-    def changer(self, kind: Kind) -> Callable[[Message, Answer], None]:
-        """The handler of a change that goes into the log as it came."""
+    try:
+        accepted = node.users.hash_password(request.password, on_hash)
+    except ValueError as error:
+        raise Refused(Grpc.UNKNOWN, str(error), Code.AUTH_FAILED) from None
+    if not accepted:
+        raise refusal(Code.TOO_MANY_REQUESTS)
 
-        def change(request: Message, answer: Answer) -> None:
-            self.node.propose(kind, request.SerializeToString(), answer.settle, answer.user)
 
-        return change
+def user_add(node: Node, request: rpcpb.AuthUserAddRequest, reply: Reply) -> None:
+    """Add a user. A user without a password can authenticate only with a certificate."""
+    if request.options.no_password:
+        request.password = ""
+        propose(Kind.USER_ADD, node, request, reply)
+    else:
+        propose_hashed(Kind.USER_ADD, node, request, reply)
 
-    def user_add(self, request: rpcpb.AuthUserAddRequest, answer: Answer) -> None:
-        """A user; one without a password can only come with a certificate."""
-        if request.options.no_password:
-            request.password = ""
-            self.changer(Kind.USER_ADD)(request, answer)
-        else:
-            self.hashed(Kind.USER_ADD, request, answer)
 
-    def user_change_password(
-        self, request: rpcpb.AuthUserChangePasswordRequest, answer: Answer
-    ) -> None:
-        """Whoever was logged in as this user is so no more."""
-        if request.password:
-            self.hashed(Kind.USER_CHANGE_PASSWORD, request, answer)
-        else:
-            self.changer(Kind.USER_CHANGE_PASSWORD)(request, answer)
+def user_change_password(
+    node: Node, request: rpcpb.AuthUserChangePasswordRequest, reply: Reply
+) -> None:
+    """Change a password, which logs out all clients of that user."""
+    submit = propose_hashed if request.password else propose
+    submit(Kind.USER_CHANGE_PASSWORD, node, request, reply)
 
-    def hashed(self, kind: Kind, request: Any, answer: Answer) -> None:
-        """The same with the password's hash in its place."""
 
-        def go_on(made: bytes) -> None:
-            request.password = ""
-            request.hashedPassword = base64.b64encode(made).decode()
-            guard(answer, lambda: self.changer(kind)(request, answer))
+@linearizable
+def status(node: Node, request: rpcpb.AuthStatusRequest, reply: Reply) -> Message:
+    enabled, revision = node.users.state()
+    return rpcpb.AuthStatusResponse(header=node.header(), enabled=enabled, authRevision=revision)
 
-        try:
-            taken = self.users.hash_password(request.password, go_on)
-        except ValueError as error:
-            raise Refused(Grpc.UNKNOWN, str(error), Code.AUTH_FAILED) from None
-        if not taken:
-            raise refusal(Code.TOO_MANY_REQUESTS)
 
-    # --- questions ------------------------------------------------------------------------------
+@linearizable
+def authenticate(node: Node, request: rpcpb.AuthenticateRequest, reply: Reply) -> None:
+    """Exchange a name and a password for a token."""
+    node.users.log_in(request.name, request.password, reply.then(
+        lambda token, _: rpcpb.AuthenticateResponse(header=node.header(), token=token)))
 
-    def status(self, request: rpcpb.AuthStatusRequest, answer: Answer) -> None:
-        """Whether authentication is on."""
 
-        def end() -> None:
-            enabled, revision = self.users.state()
-            answer.end(rpcpb.AuthStatusResponse(
-                header=self.node.header(), enabled=enabled, authRevision=revision))
+def identify(users: Users, number: int) -> tuple[str, list[str]]:
+    """Return a caller's name and roles. The node itself counts as root, and so does everyone while
+    authentication is disabled."""
+    enabled, _ = users.state()
+    if not enabled or number == USER_NODE:
+        return "", [ROOT]
+    name = users.name_of(number & ~USER_OLD)
+    user = users.user(name) if name else None
+    if user is None:
+        raise refusal(Code.INVALID_AUTH_TOKEN)
+    return name, list(user.record.roles)
 
-        after_barrier(self.node, answer, end)
 
-    def authenticate(self, request: rpcpb.AuthenticateRequest, answer: Answer) -> None:
-        """A token for a name and a password."""
+@linearizable
+def user_get(node: Node, request: rpcpb.AuthUserGetRequest, reply: Reply) -> Message:
+    """Return a user's roles. Only root may look up other users."""
+    name, roles = identify(node.users, reply.user)
+    if ROOT not in roles and name != request.name:
+        raise refusal(Code.PERMISSION_DENIED)
+    user = node.users.user(request.name)
+    if user is None:
+        raise refusal(Code.USER_NOT_FOUND)
+    return rpcpb.AuthUserGetResponse(header=node.header(), roles=user.record.roles)
 
-        def done(code: int, token: str, _: int) -> None:
-            if code:
-                answer.refuse(refusal(code))
-            else:
-                answer.end(rpcpb.AuthenticateResponse(header=self.node.header(), token=token))
 
-        after_barrier(
-            self.node, answer, lambda: self.users.log_in(request.name, request.password, done))
+@linearizable
+def role_get(node: Node, request: rpcpb.AuthRoleGetRequest, reply: Reply) -> Message:
+    """Return a role's permissions. Users other than root may look up only their own roles."""
+    _, roles = identify(node.users, reply.user)
+    if ROOT not in roles and request.role not in roles:
+        raise refusal(Code.PERMISSION_DENIED)
+    role = node.users.role(request.role)
+    if role is None:
+        raise refusal(Code.ROLE_NOT_FOUND)
+    permissions = [ROOT_PERMISSION] if request.role == ROOT else role.keyPermission
+    return rpcpb.AuthRoleGetResponse(header=node.header(), perm=permissions)
 
-    def roles_of(self, number: int) -> tuple[str, list[str]]:
-        """Name and roles of who asks. The node itself, and everybody while authentication is off,
-        may ask as root."""
-        enabled, _ = self.users.state()
-        if not enabled or number == USER_NODE:
-            return "", [ROOT]
-        name = self.users.name_of(number & ~USER_OLD)
-        found = self.users.user(name) if name else None
-        if found is None:
-            raise refusal(Code.INVALID_AUTH_TOKEN)
-        return name, list(found.record.roles)
 
-    def user_get(self, request: rpcpb.AuthUserGetRequest, answer: Answer) -> None:
-        """The roles of a user: of oneself, or as root."""
+@linearizable
+def user_list(node: Node, request: rpcpb.AuthUserListRequest, reply: Reply) -> Message:
+    return rpcpb.AuthUserListResponse(header=node.header(), users=node.users.names(roles=False))
 
-        def end() -> None:
-            name, roles = self.roles_of(answer.user)
-            if ROOT not in roles and name != request.name:
-                raise refusal(Code.PERMISSION_DENIED)
-            found = self.users.user(request.name)
-            if found is None:
-                raise refusal(Code.USER_NOT_FOUND)
-            answer.end(rpcpb.AuthUserGetResponse(
-                header=self.node.header(), roles=found.record.roles))
 
-        after_barrier(self.node, answer, end)
-
-    def role_get(self, request: rpcpb.AuthRoleGetRequest, answer: Answer) -> None:
-        """The permissions of a role: of one's own, or as root."""
-
-        def end() -> None:
-            _, roles = self.roles_of(answer.user)
-            if ROOT not in roles and request.role not in roles:
-                raise refusal(Code.PERMISSION_DENIED)
-            found = self.users.role(request.role)
-            if found is None:
-                raise refusal(Code.ROLE_NOT_FOUND)
-            rights = [ROOT_RIGHT] if request.role == ROOT else found.keyPermission
-            answer.end(rpcpb.AuthRoleGetResponse(header=self.node.header(), perm=rights))
-
-        after_barrier(self.node, answer, end)
-
-    def user_list(self, request: rpcpb.AuthUserListRequest, answer: Answer) -> None:
-        """All users."""
-        after_barrier(self.node, answer, lambda: answer.end(rpcpb.AuthUserListResponse(
-            header=self.node.header(), users=self.users.names(roles=False))))
-
-    def role_list(self, request: rpcpb.AuthRoleListRequest, answer: Answer) -> None:
-        """All roles."""
-        after_barrier(self.node, answer, lambda: answer.end(rpcpb.AuthRoleListResponse(
-            header=self.node.header(), roles=self.users.names(roles=True))))
+@linearizable
+def role_list(node: Node, request: rpcpb.AuthRoleListRequest, reply: Reply) -> Message:
+    return rpcpb.AuthRoleListResponse(header=node.header(), roles=node.users.names(roles=True))

@@ -1,12 +1,11 @@
-"""From a call's bytes to a handler's messages and back.
+"""Runs Python handlers for gRPC calls.
 
-Role: `serve` registers a handler of one method with the HTTP/2 floor. A handler sees a decoded
-request and an `Answer`; it may answer now or later, once, and raise `Refused` before.
-Callers: the modules of this room with handlers, and `attach`.
+A handler receives a decoded request and a `Reply`. It returns the response, or raises `Refused`, or
+returns None and completes the reply later.
 
 Invariants:
-  1. Nothing is sent on a call that is gone, and a call is finished once.
-  2. A message that does not decode ends its call; a handler never sees it.
+  1. A call is finished once, and nothing is sent after its client has disconnected.
+  2. A message that can't be decoded ends its call and never reaches the handler.
 """
 
 from __future__ import annotations
@@ -14,193 +13,137 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Coroutine
-from typing import Any, Protocol
+from typing import Any
 
 from google.protobuf.message import DecodeError, Message
 
+from kvnode._core.http2.pycalls import PyCall, PyStreams
 from kvnode.api.errors import Refused, refusal
 from kvnode.api.node import Node
-from kvnode.api.service import RPCS, Rpc
+from kvnode.api.service import RPCS
 from kvnode.base.codes import Code, Grpc
 
 log = logging.getLogger("api")
 
+Handler = Callable[..., Message | None]
 
-class Call(Protocol):
-    """A call as the HTTP/2 floor hands it over (`h2.PyCall`)."""
-
-    on_message: Callable[[bytes], None]
-    on_half_close: Callable[[], None]
-    on_gone: Callable[[], None]
-    on_room: Callable[[], None]
-
-    @property
-    def user(self) -> int: ...
-    def room(self) -> int: ...
-    def send(self, message: bytes) -> None: ...
-    def finish(self, status: int = 0, text: str = "") -> None: ...
+_tasks: set[asyncio.Task[Any]] = set()
 
 
-class Router(Protocol):
-    """Where handlers are registered (`h2.Http2`)."""
-
-    def route_python(
-        self,
-        path: str,
-        handler: Callable[[Any], None],
-        client_streams: bool = False,
-        server_streams: bool = False,
-    ) -> None: ...
+def spawn(work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
+    """Start a task and keep it alive until it is done. The loop holds only a weak reference."""
+    task = asyncio.create_task(work)
+    _tasks.add(task)
+    task.add_done_callback(_tasks.discard)
+    return task
 
 
-class Answer:
-    """The way back of one call."""
+class Reply:
+    """The response side of one call."""
 
-    def __init__(self, call: Call) -> None:
-        self._call = call
-        self.user = 0
-        """Who made the call, from its first message on; 0: nobody in particular."""
-        self.open = True
-        """False once the call is finished or gone."""
-        self.on_gone: Callable[[], object] = lambda: None
-        call.on_gone = self._gone
+    user = 0
+    """The caller, known from the first message on. 0 means anonymous."""
+    open = True
+    """False once the call has finished or its client has disconnected."""
 
-    def _gone(self) -> None:
+    def __init__(self, call: PyCall) -> None:
+        self.call = call
+        self.on_disconnect: Callable[[], object] = lambda: None
+        call.on_gone = self._disconnected
+
+    def _disconnected(self) -> None:
         self.open = False
-        self.on_gone()
+        self.on_disconnect()
 
-    def take(self, work: Callable[[], None]) -> None:
-        """A message has passed the gate, which knows by now who sent it."""
-        self.user = self._call.user
-        guard(self, work)
+    def handle(self, path: str, handler: Handler, data: bytes) -> None:
+        """Decode a request of the RPC at `path` and run its handler."""
+        try:
+            request = RPCS[path].request.FromString(data)
+        except DecodeError:
+            self.refuse(refusal(Code.MALFORMED))
+        else:
+            self.run(handler, request, self)
 
-    def stream(self, more: Callable[[], None]) -> None:
-        """`more` is called whenever the client has read enough to get more."""
-        self._call.on_room = more
+    def run(self, step: Handler, *arguments: Any) -> None:
+        """Run a handler or its continuation. A returned response or an exception ends the call."""
+        try:
+            if (response := step(*arguments)) is not None:
+                self.end(response.SerializeToString())
+        except Refused as refused:
+            self.refuse(refused)
+        except Exception:
+            log.exception("a handler failed")
+            self.refuse(Refused(Grpc.INTERNAL, "kvnode: the handler failed, see the node's log"))
 
-    @property
-    def has_room(self) -> bool:
-        """Whether a stream may send now; else its `more` is called later."""
-        return self.open and self._call.room() > 0
+    def then(self, step: Handler) -> Callable[..., None]:
+        """Return a `done(code, *results)` callback that runs `step(*results)` if the code is OK
+        and refuses the call otherwise."""
 
-    def send(self, response: Message) -> None:
-        """One message of a stream."""
-        if self.open:
-            self._call.send(response.SerializeToString())
+        def done(code: int, *results: Any) -> None:
+            if code == Code.OK:
+                self.run(step, *results)
+            else:
+                self.refuse(refusal(code))
 
-    async def give(self, response: Message) -> None:
-        """One message of a stream; waits while the client takes none."""
-        self.send(response)
-        roomy = asyncio.Event()
-        self._call.on_room = roomy.set
-        while self.open and self._call.room() <= 0:
-            roomy.clear()
-            await roomy.wait()
-
-    def send_raw(self, response: bytes) -> None:
-        """One message that is encoded already."""
-        if self.open:
-            self._call.send(response)
-
-    def finish(self) -> None:
-        """The end of a stream, without an error."""
-        if self.open:
-            self.open = False
-            self._call.finish(0, "")
-
-    def end(self, response: Message | bytes) -> None:
-        """The response of a unary call."""
-        self.send_raw(response) if isinstance(response, bytes) else self.send(response)
-        self.finish()
-
-    def refuse(self, refused: Refused) -> None:
-        """Ends the call with a refusal."""
-        if self.open:
-            self.open = False
-            self._call.finish(int(refused.status), refused.text)
+        return done
 
     def settle(self, code: int, body: bytes) -> None:
-        """Ends a unary call with what a proposal came to."""
-        self.refuse(refusal(code, body)) if code != Code.OK else self.end(body)
+        """End a unary call with an encoded response, or with an error code and its detail."""
+        if code == Code.OK:
+            self.end(body)
+        else:
+            self.refuse(refusal(code, body.decode(errors="replace")))
+
+    def end(self, response: bytes) -> None:
+        """End a unary call with its encoded response."""
+        if self.open:
+            self.call.send(response)
+            self.finish()
+
+    def refuse(self, refused: Refused) -> None:
+        self.finish(refused.status, refused.text)
+
+    def send(self, response: Message) -> None:
+        """Send one message of a stream."""
+        if self.open:
+            self.call.send(response.SerializeToString())
+
+    async def wait_writable(self) -> None:
+        """Wait until the client has read enough for the stream to send again."""
+        writable = asyncio.Event()
+        self.call.on_room = writable.set
+        while self.open and self.call.room() <= 0:
+            writable.clear()
+            await writable.wait()
+
+    def finish(self, status: int = Grpc.OK, text: str = "") -> None:
+        if self.open:
+            self.open = False
+            self.call.finish(status, text)
 
 
-Handler = Callable[[Any, Answer], None]
-"""handler(request, answer)"""
+def linearizable(handler: Handler) -> Handler:
+    """Delay a handler until this member has applied every write acknowledged before the call."""
+
+    def after_barrier(node: Node, request: Message, reply: Reply) -> None:
+        node.barrier(reply.then(lambda: handler(node, request, reply)))
+
+    return after_barrier
 
 
-def guard(answer: Answer, work: Callable[[], None]) -> None:
-    """Runs a handler's code: `Refused` ends the call, a mistake of ours ends it as INTERNAL."""
-    try:
-        work()
-    except Refused as refused:
-        answer.refuse(refused)
-    except Exception:
-        log.exception("a handler failed")
-        answer.refuse(Refused(Grpc.INTERNAL, "kvnode: the handler failed, see the node's log"))
-
-
-def after_barrier(node: Node, answer: Answer, then: Callable[[], None]) -> None:
-    """Makes a call linearizable: `then`, which ends it, runs once this member has applied all that
-    was acknowledged to anybody before the call."""
-
-    def done(code: int) -> None:
-        if code != Code.OK:
-            raise refusal(code)
-        then()
-
-    node.barrier(lambda code: guard(answer, lambda: done(code)))
-
-
-def decode(rpc: Rpc, data: bytes) -> Message:
-    """The request, or Refused."""
-    try:
-        return rpc.request.FromString(data)
-    except DecodeError:
-        raise refusal(Code.MALFORMED) from None
-
-
-def serve(router: Router, path: str, handler: Handler) -> None:
-    """Registers the handler of a method whose client sends one message."""
+def serve(router: PyStreams, path: str, handler: Handler) -> None:
+    """Register `handler(request, reply)`, which is called for each message of a client."""
     rpc = RPCS[path]
-    assert not rpc.client_streams
 
-    def begin(call: Call) -> None:
-        answer = Answer(call)
-        call.on_message = lambda data: answer.take(lambda: handler(decode(rpc, data), answer))
+    def on_call(call: PyCall) -> None:
+        reply = Reply(call)
 
-    router.route_python(path, begin, False, rpc.server_streams)
+        def on_message(data: bytes) -> None:
+            reply.user = call.user      # the gate has identified the caller by now
+            reply.handle(path, handler, data)
 
+        call.on_message = on_message
+        if rpc.client_streams:
+            call.on_half_close = reply.finish
 
-def serve_task(
-    router: Router, path: str, handler: Callable[[Any, Answer], Coroutine[Any, Any, None]]
-) -> None:
-    """The same for a handler that waits for other calls. It is cancelled when its client goes."""
-
-    def begin(request: Message, answer: Answer) -> None:
-        def done(task: asyncio.Task[None]) -> None:
-            if not task.cancelled():
-                guard(answer, task.result)
-
-        task = asyncio.get_running_loop().create_task(handler(request, answer))
-        answer.on_gone = task.cancel
-        task.add_done_callback(done)
-
-    serve(router, path, begin)
-
-
-def serve_stream(
-    router: Router, path: str, handler: Handler, ended: Callable[[Answer], None] = Answer.finish
-) -> None:
-    """Registers the handler of a method whose client streams; it is called once a message.
-
-    `ended`: what to do when the client sends no more.
-    """
-    rpc = RPCS[path]
-    assert rpc.client_streams
-
-    def begin(call: Call) -> None:
-        answer = Answer(call)
-        call.on_message = lambda data: answer.take(lambda: handler(decode(rpc, data), answer))
-        call.on_half_close = lambda: ended(answer)
-
-    router.route_python(path, begin, True, rpc.server_streams)
+    router.route_python(path, on_call, rpc.client_streams, rpc.server_streams)

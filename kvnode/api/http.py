@@ -1,62 +1,47 @@
-"""What the client port serves beside gRPC, as an ASGI application.
+"""The ASGI application for everything on the client port that is not gRPC. Caller: api/httpwire.
 
-Role: `client_app` is what the client port serves, `metrics_app` what --listen-metrics-urls do.
-Callers: api/httpwire, over HTTP/1.1 and over HTTP/2.
-
-| path | answer |
+| path | response |
 |---|---|
-| `POST /v3/...` | the JSON gateway (jsongateway); `/v3beta/...` is the same; off with --enable-grpc-gateway=false |
-| `GET /health`, `/livez`, `/readyz` | probes |
+| `POST /v3/...`, `/v3beta/...` | the JSON gateway, unless --enable-grpc-gateway=false |
+| `GET /health`, `/livez`, `/readyz` | see `probes` |
 | `GET /version` | `{"etcdserver":"3.7.1","etcdcluster":"3.7.0","storage":"3.7.0"}` |
-| `/metrics` | Prometheus text (metrics) |
-| `GET /members` | the members, as etcd's peer port tells them |
-| `GET /debug/vars` | command line, descriptor limit, memory and Raft's state as JSON |
-| else | 404 in Go's words |
+| `/metrics`, with any method | see `metrics` |
+| `GET /members` | the members, in the format of etcd's peer port |
+| `GET /debug/vars` | the command line, descriptor limit, memory and Raft state |
 
-The metrics listeners serve `/metrics`, the probes, `/members` and `/version`.
+--listen-metrics-urls serve the same, except for the JSON gateway and /debug/vars.
 
-What comes before a path is looked at, as in etcd: `/v3beta/` becomes `/v3/`; without TLS a Host
-that is not in --host-whitelist is refused with 421 (DNS rebinding); a JSON request whose certificate
-names a user gets 400 while authentication is on, because that user would not count; --cors headers are added and
-OPTIONS is answered; a path with `//` or `..` is redirected to its clean form.
+As in etcd, these rules apply before routing:
+  - Without TLS, a Host that is not in --host-whitelist gets 421, to prevent DNS rebinding.
+  - While authentication is enabled, a JSON request whose certificate names a user gets 400, because
+    JSON clients authenticate only by token.
+  - The --cors headers are added, and OPTIONS gets an empty response.
+  - A path with `//` or `..` is redirected to its clean form.
 """
 
 # ruff: noqa: E501
 
 from __future__ import annotations
 
-import asyncio
 import functools
 import json
-import os
 import posixpath
 import resource
 import time
 from email.utils import formatdate
+from pathlib import Path
 from urllib.parse import quote
 
-from kvnode.api.asgi import (
-    JSON,
-    App,
-    Headers,
-    Message,
-    Receive,
-    Scope,
-    Send,
-    answer,
-    header,
-    not_found,
-    only_get,
-    refuse,
-)
+from kvnode.api import asgi
+from kvnode.api.asgi import JSON, Headers, Response, Scope, header, text_response
 from kvnode.api.errors import Refused
-from kvnode.api.jsongateway import Gateway
-from kvnode.api.probes import Probes
+from kvnode.api.jsongateway import JsonGateway
+from kvnode.api.probes import probe_pages
 from kvnode.api.site import Site, invoke
 from kvnode.base.versions import ETCD_CLUSTER_VERSION, ETCD_STORAGE_VERSION, ETCD_VERSION
 from kvnode.proto import rpc_pb2 as rpcpb
 
-METRICS_KIND = b"text/plain; version=0.0.4; charset=utf-8; escaping=underscores"
+_METRICS = (b"content-type", b"text/plain; version=0.0.4; charset=utf-8; escaping=underscores")
 _CORS: Headers = [
     (b"access-control-allow-headers", b"accept, content-type, authorization"),
     (b"access-control-allow-methods", b"POST, GET, OPTIONS, PUT, DELETE"),
@@ -71,171 +56,129 @@ To fix this, choose one of the following options:
 
 This requirement has been added to help prevent "DNS Rebinding" attacks (CVE-2018-5702).
 """
+_COMMON_NAME = "CommonName of client sending a request against gateway will be ignored and not used as expected"
+_json = json.JSONEncoder(separators=(",", ":")).encode
 
 
-_NAMED = "CommonName of client sending a request against gateway will be ignored and not used as expected"
-"""A JSON client logs in by a token alone."""
-
-
-class Pages:
-    """What is told about the member beside its health."""
-
-    def __init__(self, site: Site) -> None:
+class Application:
+    def __init__(self, site: Site, metrics_only: bool = False) -> None:
         self.site = site
+        self.config = site.config
+        self.pages = probe_pages(site)
+        self.pages |= {"/metrics": self.metrics, "/version": self.version, "/members": self.members}
+        if not metrics_only:
+            self.pages["/debug/vars"] = self.variables
+        has_json = self.config.enable_grpc_gateway and not metrics_only
+        self.json_gateway = JsonGateway(site) if has_json else None
 
-    async def version(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """/version."""
-        if await only_get(scope, send):
-            downgrade = self.site.facts().downgrade
-            text = (
-                f'{{"etcdserver":"{ETCD_VERSION}",'
-                f'"etcdcluster":"{downgrade or ETCD_CLUSTER_VERSION}",'
-                f'"storage":"{downgrade or ETCD_STORAGE_VERSION}"}}'
-            )
-            await answer(send, 200, text.encode(), JSON)
+    async def __call__(self, scope: Scope, receive: asgi.Receive, send: asgi.Send) -> None:
+        async def send_with_headers(message: asgi.Message) -> None:
+            if message["type"] == "http.response.start":
+                date = _date(int(time.time()))
+                message["headers"] = [*self._cors(scope), *message["headers"], (b"date", date)]
+            await send(message)
 
-    async def metrics(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """/metrics, whatever the method, as etcd's handler."""
-        # A thousand lines take some milliseconds, and everybody else's requests go on.
-        text = await asyncio.to_thread(self.site.exposition())
-        await answer(send, 200, text, METRICS_KIND)
+        if scope["path"].startswith("/v3beta/"):
+            scope["path"] = scope["path"].replace("/v3beta/", "/v3/", 1)
+        app = await self.route(scope)
+        await app(scope, receive, send_with_headers)
 
-    async def members(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """/members."""
-        if not await only_get(scope, send):
-            return
-        cluster: Headers = [(b"x-etcd-cluster-id", b"%x" % self.site.cluster_id)]
+    async def route(self, scope: Scope) -> asgi.App:
+        """Return the response to a request, or the JSON gateway if that is to respond."""
+        path = scope["path"]
+        json_gateway = self.json_gateway if path.startswith("/v3/") else None
+        names_user = json_gateway and scope["common_name"] and self.site.auth_enabled()
+        if scope["type"] == "websocket":
+            if names_user:
+                return Response(400, _COMMON_NAME.encode())
+            return json_gateway if json_gateway and self._host_allowed(scope) else Response(403)
+        if not self._host_allowed(scope):
+            return text_response(421, _REBINDING % json.dumps(_host(scope)))
+        if names_user:
+            return text_response(400, _COMMON_NAME)
+        if scope["method"] == "OPTIONS":
+            return Response(200)
+        if (clean := _clean(path)) != path:
+            return _redirect(scope, clean)
+        if path not in self.pages:
+            return json_gateway or text_response(404, "404 page not found")
+        if scope["method"] != "GET" and path != "/metrics":     # etcd refuses HEAD, too
+            return text_response(405, "Method Not Allowed", (b"allow", b"GET"))
+        return await self.pages[path](scope)
+
+    def _host_allowed(self, scope: Scope) -> bool:
+        hosts = self.config.host_whitelist or ("*",)
+        return scope["scheme"] in ("https", "wss") or "*" in hosts or _host(scope) in hosts
+
+    def _cors(self, scope: Scope) -> Headers:
+        allowed = self.config.cors or ("*",)
+        origin = "*" if "*" in allowed else header(scope, b"origin")
+        if origin not in allowed:
+            return []
+        return [*_CORS, (b"access-control-allow-origin", origin.encode("latin-1"))]
+
+    async def version(self, scope: Scope) -> Response:
+        downgrade = self.site.facts().downgrade
+        versions = {
+            "etcdserver": ETCD_VERSION,
+            "etcdcluster": downgrade or ETCD_CLUSTER_VERSION,
+            "storage": downgrade or ETCD_STORAGE_VERSION,
+        }
+        return Response(200, _json(versions).encode(), [JSON])
+
+    async def metrics(self, scope: Scope) -> Response:
+        return Response(200, await self.site.metrics(), [_METRICS])
+
+    async def members(self, scope: Scope) -> Response:
+        cluster = (b"x-etcd-cluster-id", b"%x" % self.site.cluster_id)
         try:
             raw = await invoke(self.site, "/etcdserverpb.Cluster/MemberList", b"", timeout=5.0)
         except Refused as refused:
-            await refuse(send, 503, refused.text, cluster)
-            return
+            return text_response(503, refused.text, cluster)
         members = []
         for member in rpcpb.MemberListResponse.FromString(raw).members:
-            one: dict[str, object] = {"id": member.ID, "peerURLs": list(member.peerURLs)}
-            if member.isLearner:
-                one["isLearner"] = True
-            if member.name:
-                one["name"] = member.name
-            if member.clientURLs:
-                one["clientURLs"] = list(member.clientURLs)
-            members.append(one)
-        text = json.dumps(members, separators=(",", ":"), ensure_ascii=False) + "\n"
-        await answer(send, 200, text.encode(), JSON, cluster)
+            optional = {key: getattr(member, key) for key in ("isLearner", "name", "clientURLs")}
+            present = {key: value for key, value in optional.items() if value}
+            members.append({"id": member.ID, "peerURLs": member.peerURLs, **present})
+        text = json.dumps(members, separators=(",", ":"), ensure_ascii=False, default=list) + "\n"
+        return Response(200, text.encode(), [JSON, cluster])
 
-    async def variables(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """/debug/vars, in the form of Go's expvar."""
-        if not await only_get(scope, send):
-            return
-        facts = self.site.facts()
-        member = f"{self.site.member_id:x}"
-        usage = resource.getrusage(resource.RUSAGE_SELF)
+    async def variables(self, scope: Scope) -> Response:
+        """Serve /debug/vars in the format of Go's expvar."""
+        facts, member = self.site.facts(), self.site.member_id
+        peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss << 10
+        resident = int(Path("/proc/self/statm").read_text().split()[1]) * resource.getpagesize()
         values = {
             "cmdline": self.site.command,
             "file_descriptor_limit": resource.getrlimit(resource.RLIMIT_NOFILE)[0],
-            "memstats": {"Sys": usage.ru_maxrss << 10, "Alloc": _resident_bytes()},
+            "memstats": {"Sys": peak, "Alloc": resident},
             "raft.status": {
-                "id": member,
+                "id": f"{member:x}",
                 "term": facts.term,
                 "vote": f"{facts.leader:x}",
                 "commit": facts.committed_index,
                 "lead": f"{facts.leader:x}",
-                "raftState": "StateLeader" if facts.leader == self.site.member_id
-                else "StateFollower",
+                "raftState": "StateLeader" if facts.leader == member else "StateFollower",
                 "applied": facts.applied_index,
                 "progress": {},
                 "leadtransferee": "0",
             },
         }
-        lines = [
-            f'"{name}": {json.dumps(value, separators=(",", ":"))}'
-            for name, value in values.items()
-        ]
-        text = "{\n" + ",\n".join(lines) + "\n}\n"
-        await answer(send, 200, text.encode(), b"application/json; charset=utf-8")
+        lines = ",\n".join(f'"{name}": {_json(value)}' for name, value in values.items())
+        content_type = (b"content-type", b"application/json; charset=utf-8")
+        return Response(200, f"{{\n{lines}\n}}\n".encode(), [content_type])
 
 
-def _resident_bytes() -> int:
-    with open("/proc/self/statm") as file:
-        return int(file.read().split()[1]) * os.sysconf("SC_PAGE_SIZE")
-
-
-class Entrance:
-    """What is done to every request before its path decides."""
-
-    def __init__(self, site: Site, inner: App) -> None:
-        self.site = site
-        self.inner = inner
-        self.cors = set(site.config.cors)
-        self.hosts = set(site.config.host_whitelist)
-
-    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        if scope["type"] == "lifespan":
-            return
-        path = scope["path"]
-        if path.startswith("/v3beta/"):
-            scope["path"] = path = "/v3/" + path[len("/v3beta/"):]
-            scope["raw_path"] = path.encode()
-        if scope["type"] == "websocket":
-            if self._names_user(scope):
-                await send({"type": "websocket.http.response.start", "status": 400, "headers": []})
-                await send({"type": "websocket.http.response.body", "body": _NAMED.encode()})
-            elif self._known(scope):
-                await self.inner(scope, receive, send)
-            else:
-                await send({"type": "websocket.close"})
-            return
-        more = self._cors(scope)
-
-        async def dated(message: Message) -> None:
-            if message["type"] == "http.response.start":
-                date = _date(int(time.time()))
-                message["headers"] = [*more, *message["headers"], (b"date", date)]
-            await send(message)
-
-        if not self._known(scope):
-            host = json.dumps(_host(scope))
-            await refuse(dated, 421, _REBINDING % host)
-        elif self._names_user(scope):
-            await refuse(dated, 400, _NAMED)
-        elif scope["method"] == "OPTIONS":
-            await answer(dated, 200, b"", b"")
-        elif (clean := _clean(path)) != path:
-            await self._redirect(scope, clean, dated)
-        else:
-            await self.inner(scope, receive, dated)
-
-    def _known(self, scope: Scope) -> bool:
-        """Whether the Host may be one: any under TLS, else what --host-whitelist says."""
-        if scope["scheme"] in ("https", "wss") or not self.hosts or "*" in self.hosts:
-            return True
-        return _host(scope) in self.hosts
-
-    def _names_user(self, scope: Scope) -> bool:
-        """Whether the client may think that it is the user of its certificate."""
-        return (
-            scope["common_name"] != "" and scope["path"].startswith("/v3/")
-            and self.site.config.enable_grpc_gateway and self.site.auth_enabled()
-        )
-
-    def _cors(self, scope: Scope) -> Headers:
-        if not self.cors or "*" in self.cors:
-            allowed = "*"
-        elif (allowed := header(scope, b"origin") or "") not in self.cors:
-            return []
-        return [*_CORS, (b"access-control-allow-origin", allowed.encode("latin-1"))]
-
-    async def _redirect(self, scope: Scope, clean: str, send: Send) -> None:
-        target = quote(clean, safe="/~!$&'()*+,;=:@")
-        if scope["query_string"]:
-            target += "?" + scope["query_string"].decode("latin-1")
-        location: Headers = [(b"location", target.encode("latin-1"))]
-        if scope["method"] in ("GET", "HEAD"):
-            shown = target.replace("&", "&amp;").replace("<", "&lt;").replace('"', "&#34;")
-            text = f'<a href="{shown}">Temporary Redirect</a>.\n\n'
-            await answer(send, 307, text.encode(), b"text/html; charset=utf-8", location)
-        else:
-            await answer(send, 307, b"", b"", location)
+def _redirect(scope: Scope, path: str) -> Response:
+    target = quote(path, safe="/~!$&'()*+,;=:@")
+    if scope["query_string"]:
+        target += "?" + scope["query_string"].decode("latin-1")
+    location = (b"location", target.encode("latin-1"))
+    if scope["method"] not in ("GET", "HEAD"):
+        return Response(307, b"", [location])
+    escaped = target.replace("&", "&amp;").replace("<", "&lt;").replace('"', "&#34;")
+    text = f'<a href="{escaped}">Temporary Redirect</a>.\n\n'
+    return Response(307, text.encode(), [(b"content-type", b"text/html; charset=utf-8"), location])
 
 
 @functools.lru_cache(1)
@@ -244,57 +187,15 @@ def _date(second: int) -> bytes:
 
 
 def _host(scope: Scope) -> str:
-    host = header(scope, b"host") or ""
+    host = header(scope, b"host")
     if host.startswith("["):
         return host[1:].partition("]")[0]
     return host.rpartition(":")[0] if ":" in host else host
 
 
 def _clean(path: str) -> str:
-    """As Go's mux cleans a path: `//`, `.` and `..` go, a slash at the end stays."""
+    """Remove `//`, `.` and `..` but keep a trailing slash, as Go's ServeMux does."""
     if path == "/v3":
         return "/v3/"
-    if not path.startswith("/"):
-        path = "/" + path
-    clean = posixpath.normpath(path).replace("//", "/", 1)
-    if path.endswith("/") and clean != "/":
-        clean += "/"
-    return clean
-
-
-class Router:
-    """Finds what serves a path: a page, or the JSON gateway for everything below /v3/."""
-
-    def __init__(self, pages: dict[str, App], gateway: App | None = None) -> None:
-        self.pages = pages
-        self.gateway = gateway
-
-    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        path = scope["path"]
-        if self.gateway is not None and path.startswith("/v3/"):
-            await self.gateway(scope, receive, send)
-        elif scope["type"] == "websocket":
-            await send({"type": "websocket.close"})
-        else:
-            await self.pages.get(path, not_found)(scope, receive, send)
-
-
-def client_app(site: Site) -> App:
-    """What the client port serves beside gRPC."""
-    pages = Pages(site)
-    gateway = Gateway(site) if site.config.enable_grpc_gateway else None
-    return Entrance(site, Router(_told(site, pages) | {"/debug/vars": pages.variables}, gateway))
-
-
-def metrics_app(site: Site) -> App:
-    """What --listen-metrics-urls serve."""
-    return Entrance(site, Router(_told(site, Pages(site))))
-
-
-def _told(site: Site, pages: Pages) -> dict[str, App]:
-    return {
-        **Probes(site).paths(),
-        "/metrics": pages.metrics,
-        "/version": pages.version,
-        "/members": pages.members,
-    }
+    clean = posixpath.normpath("/" + path.lstrip("/"))
+    return clean + "/" if path.endswith("/") and clean != "/" else clean

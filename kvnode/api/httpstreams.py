@@ -1,109 +1,87 @@
-"""Requests over HTTP/2 that are no gRPC calls: the same ASGI application as over HTTP/1.1.
-
-Role: `answer` runs the application for one `WebCall` (`_core/http2/webcalls`).
-Caller: api/httpwire.
+"""Runs the ASGI application for an HTTP/2 request that is not a gRPC call. Caller: api/httpwire.
 
 Invariants:
-  1. The head of an answer leaves with the first piece of its body. HEAD gets no body.
-  2. The application waits while the client takes nothing of its answer, HTTP_STALL_SECONDS at most;
-     then the stream is reset.
-  3. An application that fails is answered for with 500; an answer that breaks off is reset.
+  1. Response headers are sent with the first chunk of the body. HEAD gets no body.
+  2. The application waits while the client is not reading. After HTTP_STALL_SECONDS the stream is
+     reset.
+  3. If the application fails, the client gets 500, or a reset if the response has already started.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from urllib.parse import unquote
 
 from kvnode._core.http2.webcalls import WebCall
 from kvnode._core.shared import meters
-from kvnode.api.asgi import App, Message, Scope, refuse
+from kvnode.api.asgi import App, Message, http_scope, text_response
 from kvnode.base.limits import HTTP_STALL_SECONDS
 
 log = logging.getLogger("gateway")
 
 
-def scope_of(call: WebCall) -> Scope:
-    """The request as ASGI describes it. HTTP/2 without TLS has gRPC only."""
-    path, _, query = call.target.partition(b"?")
-    return {
-        "type": "http",
-        "asgi": {"version": "3.0", "spec_version": "2.3"},
-        "http_version": "2",
-        "scheme": "https",
-        "method": call.method,
-        "path": unquote(path.decode("latin-1")),
-        "raw_path": path,
-        "query_string": query,
-        "root_path": "",
-        "headers": call.headers,
-        "common_name": call.name.decode(),
-    }
-
-
 class Exchange:
-    """A request and its answer, as the application sees them."""
+    """The ASGI `receive` and `send` of one request."""
 
     def __init__(self, call: WebCall) -> None:
         self.call = call
-        self.news = asyncio.Event()
-        call.on_change = self.news.set
-        self.read = False
-        """The application was given all of the body."""
+        self.changed = asyncio.Event()
+        call.on_change = self.changed.set
+        self.body_delivered = False
         self.head: Message | None = None
         self.started = False
-        self.answered = False
+        self.responded = False
 
     async def receive(self) -> Message:
-        """ASGI's: more of the body; after it, that the client has gone or has its answer."""
+        """Return the next chunk of the body. After the last, wait until the exchange is over."""
         call = self.call
-        while not (call.gone or self.answered):
-            if not self.read:
+        while not (call.gone or self.responded):
+            if not self.body_delivered:
                 body = call.take()
                 if body or call.whole:
-                    self.read = call.whole
+                    self.body_delivered = call.whole
                     return {"type": "http.request", "body": body, "more_body": not call.whole}
-            self.news.clear()
-            await self.news.wait()
+            self.changed.clear()
+            await self.changed.wait()
         return {"type": "http.disconnect"}
 
     async def send(self, message: Message) -> None:
-        """ASGI's: the head of the answer, or more of its body."""
         if message["type"] == "http.response.start":
             self.head = message
             return
         call = self.call
         if call.gone:
             return
-        assert self.head is not None and not self.answered
+        assert self.head is not None and not self.responded
         if not self.started:
             self.started = True
             call.start(self.head["status"], self.head["headers"])
         if call.method != "HEAD":
             call.write(message["body"])
         if not message.get("more_body", False):
-            self.answered = True
+            self.responded = True
             call.end()
-            self.news.set()
+            self.changed.set()
             return
         while call.room() <= 0 and not call.gone:
-            self.news.clear()
+            self.changed.clear()
             try:
-                await asyncio.wait_for(self.news.wait(), HTTP_STALL_SECONDS)
+                await asyncio.wait_for(self.changed.wait(), HTTP_STALL_SECONDS)
             except TimeoutError:
                 call.abort()
 
 
-async def answer(call: WebCall, app: App) -> None:
-    """Answers one request."""
+async def serve(call: WebCall, app: App) -> None:
+    """Respond to one request. It arrived over TLS, because plain HTTP/2 serves only gRPC."""
     meters.add(meters.SLOT["http_requests"])
     exchange = Exchange(call)
+    scope = http_scope("https", call.method, call.target, call.headers, call.name.decode())
     try:
-        await app(scope_of(call), exchange.receive, exchange.send)
+        await app(scope, exchange.receive, exchange.send)
     except Exception:
         log.exception("a request over HTTP/2 failed")
         if not exchange.started:
-            await refuse(exchange.send, 500, "Internal Server Error")
+            response = text_response(500, "Internal Server Error")
+            await response(scope, exchange.receive, exchange.send)
     finally:
         call.abort()

@@ -1,107 +1,90 @@
-"""HTTP/1.1 connections on a transport that is there.
+"""The HTTP server of a gateway. It serves HTTP/1.1, and HTTP/2 requests that are not gRPC calls.
 
-Role: `HttpDoor` is called with a connection whose first bytes were not HTTP/2's, and gives it to
-`httpstack`. Requests over HTTP/2 that are no gRPC calls come to `HttpDoor.answer`: one application
-answers both.
-Callers: server/gateway/listener and the metrics listeners.
+`server/gateway/listener` accepts the connections. This module passes them to `httpstack` and
+`httpstreams`, which run the same application.
 
-The stack is imported by the first connection, in a thread: a gateway that nobody speaks HTTP/1.1
-to starts and lives without it, and gRPC's clients do not wait while it loads (0.2 s). With
---listen-metrics-urls it is imported once the gateway serves, for probes that wait a second only.
+The application and h11 are imported in a thread, so that neither start-up nor clients wait for
+them.
 
 Invariants:
-  1. Request line and headers: HTTP_HEADER_BYTES_MAX, HTTP_HEADER_SECONDS; above, 431 or 408.
-  2. A body whose Content-Length is above the cap is answered with 413 before a byte of it is
-     read. HTTP_AHEAD_BYTES_MAX of a body are buffered, then the socket waits.
-  3. A client that reads nothing of its answer for HTTP_STALL_SECONDS is cut off; until then the
-     transport holds its high-water mark (64 KiB) and the application waits.
-  4. A connection that closes with the request half read goes on discarding for
-     HTTP_LINGER_SECONDS, so that the client sees the answer instead of a reset.
+  1. The request line and headers are limited by HTTP_HEADER_BYTES_MAX (431) and
+     HTTP_HEADER_SECONDS (408).
+  2. A Content-Length above the limit gets 413 before any of the body is read. Reading pauses once
+     HTTP_AHEAD_BYTES_MAX of a body are buffered.
+  3. A client that reads nothing for HTTP_STALL_SECONDS is disconnected. Until then the transport
+     buffers up to its high-water mark (64 KiB) and the application waits.
+  4. A connection that closes with a request half read discards input for HTTP_LINGER_SECONDS, so
+     that the client sees the response instead of a reset.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from typing import TYPE_CHECKING, Any
+from functools import cached_property
+from typing import Any
 
 from kvnode._core.http2.webcalls import WebCall
-from kvnode.api.httpstreams import answer
+from kvnode.api import httpstreams
+from kvnode.api.asgi import App
+from kvnode.api.calls import spawn
 from kvnode.api.site import Site
-
-if TYPE_CHECKING:
-    from kvnode.api.httpstack import Stack
 
 log = logging.getLogger("gateway")
 
 
-class HttpDoor:
-    """Takes over HTTP/1.1 connections, and requests over HTTP/2."""
+class HttpServer:
+    """Serves one application: that of the client port, or that of --listen-metrics-urls."""
 
-    def __init__(
-        self, loop: asyncio.AbstractEventLoop, site: Site, metrics_only: bool = False
-    ) -> None:
-        self.loop = loop
+    def __init__(self, site: Site, metrics_only: bool = False) -> None:
         self.site = site
         self.metrics_only = metrics_only
         self.connections: set[Any] = set()
-        self.answers: set[asyncio.Task[None]] = set()
-        """Requests over HTTP/2 that are being answered."""
-        self.loading: asyncio.Future[Stack] | None = None
         self.closing = False
 
-    def __call__(self, transport: asyncio.Transport, first: bytes) -> None:
-        """Serves the connection; `first` is what was read of it."""
-        transport.pause_reading()
-        self.load().add_done_callback(lambda loading: self._adopt(loading, transport, first))
+    @cached_property
+    def app(self) -> asyncio.Task[App | None]:
+        """The application, or None if it can't be loaded. The first access starts loading it."""
+        return spawn(asyncio.to_thread(self._load))
 
-    def _adopt(
-        self, loading: asyncio.Future[Stack], transport: asyncio.Transport, first: bytes
-    ) -> None:
-        if self.closing or loading.exception():
-            transport.abort()
-        elif not transport.is_closing():
-            transport.resume_reading()
-            loading.result().adopt(transport, first)
-
-    def answer(self, call: WebCall) -> None:
-        """Answers a request that came over HTTP/2."""
-        task = self.loop.create_task(self._answer(call))
-        self.answers.add(task)
-        task.add_done_callback(self.answers.discard)
-
-    async def _answer(self, call: WebCall) -> None:
-        try:
-            stack = await asyncio.shield(self.load())
-        except Exception:
-            call.abort()
-        else:
-            await answer(call, stack.app)
-
-    def load(self) -> asyncio.Future[Stack]:
-        """The stack. It is loaded in a thread by the first call: before the first connection where
-        one is sure to come."""
-        if self.loading is None:
-            self.loading = self.loop.run_in_executor(None, self._load)
-        return self.loading
-
-    def _load(self) -> Stack:
+    def _load(self) -> App | None:
         try:
             from kvnode.api import http, httpstack
 
-            make = http.metrics_app if self.metrics_only else http.client_app
-            return httpstack.Stack(self.loop, make(self.site), self.site.config, self.connections)
+            self.protocol = httpstack.Connection
+            return http.Application(self.site, self.metrics_only)
         except Exception:
-            log.exception("HTTP/1.1 and JSON can't be served")
-            raise
+            log.exception("HTTP and JSON are unavailable because their modules failed to load")
+            return None
 
-    @property
+    def on_connection(self, transport: asyncio.Transport, first: bytes) -> None:
+        """Take over an HTTP/1.1 connection from which `first` has already been read."""
+
+        def on_loaded(loaded: asyncio.Task[App | None]) -> None:
+            if self.closing or (app := loaded.result()) is None:
+                transport.abort()
+            elif not transport.is_closing():
+                connection = self.protocol(transport, app, self.site.config, self.connections)
+                transport.resume_reading()
+                transport.set_protocol(connection)
+                connection.data_received(first)
+
+        transport.pause_reading()
+        self.app.add_done_callback(on_loaded)
+
+    async def serve_http2(self, call: WebCall) -> None:
+        """Respond to a request that arrived over HTTP/2."""
+        if app := await self.app:
+            await httpstreams.serve(call, app)
+        else:
+            call.abort()
+
     def busy(self) -> bool:
-        """Whether a request is being answered."""
-        return any(connection.answering for connection in self.connections)
+        """Return whether an HTTP/1.1 request is in progress."""
+        return any(connection.responding for connection in self.connections)
 
     def drain(self) -> None:
-        """No further requests: idle connections close now, the others after their answer."""
+        """Close idle connections now, and the others after their current response."""
         self.closing = True
         for connection in list(self.connections):
             connection.shutdown()

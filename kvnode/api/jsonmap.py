@@ -1,31 +1,26 @@
-"""JSON <-> messages: the proto3 JSON mapping as etcd's gateway speaks it.
+"""Converts between JSON and messages, using the proto3 mapping of etcd's JSON gateway.
 
-Role: what the JSON gateway reads from a body and writes into an answer.
-Callers: api/http.
+Output uses the schema's field names (`create_revision`), strings for 64-bit numbers, standard
+base64 for bytes, and names for known enum values. Fields with their default value are omitted.
 
-Out: names as the schema writes them (`create_revision`), 64-bit numbers as strings, bytes as
-standard base64, enums by name (by number when the schema has none), fields with their default
-left out. In: names as the schema writes them or in lowerCamelCase, 64-bit numbers as strings or
-numbers, bytes as standard or URL-safe base64 with or without padding, enums by name or number;
-`null` stands for a field that is not given.
+Input may also use lowerCamelCase names, plain numbers, URL-safe or unpadded base64, and numbers for
+enum values. `null` means that a field is absent.
 
 Invariants:
-  1. An answer parsed by `google.protobuf.json_format` is the message it was made of.
-  2. Nothing of a value is dropped silently: base64 with a foreign character, a number out of
-     range or with a fraction, a field given twice, two members of one choice are refused, all with
-     `JsonError` and its text as etcd has it (without the position in the body). Python's own
-     json_format takes `Zm9v!` for `foo`, so reading is done here.
-  3. As etcd's: unknown fields and unknown names of enums are passed over, and what follows the
-     first JSON value of a single call's body is not looked at.
-  4. `encode_pieces` gives pieces of about PIECE_CHARS however large the message is, so that who
-     writes an answer of a million keys can let others run in between.
+  1. Parsing the output with `google.protobuf.json_format` yields the original message.
+  2. No part of a value is dropped silently. Invalid base64, a number that is out of range or has a
+     fraction, a duplicate field, and two members of a oneof all raise `JsonError` with etcd's text
+     (without the position). json_format can't be used because it reads `Zm9v!` as `foo`.
+  3. As in etcd, unknown fields and enum names are ignored, as is anything after the first value in
+     the body of a unary call.
+  4. `encode_chunks` yields about CHUNK_CHARS at a time, so that other requests can run while a
+     response with a million keys is written.
 """
 
 from __future__ import annotations
 
 import json
 import re
-from binascii import Error as Base64Error
 from binascii import a2b_base64, b2a_base64
 from collections.abc import Callable, Iterable, Iterator
 from functools import cache
@@ -34,69 +29,50 @@ from typing import Any
 from google.protobuf.descriptor import Descriptor, FieldDescriptor
 from google.protobuf.message import Message
 
-from kvnode.base.errors import CallerError
+from kvnode.api.errors import Refused
+from kvnode.base.codes import Grpc
 
-PIECE_CHARS = 128 << 10
+CHUNK_CHARS = 128 << 10
 DEPTH_MAX = 100
-"""Messages within messages; protobuf's own readers take no more."""
+"""The nesting limit for messages, which is also that of protobuf's parsers."""
 
 
-UNFINISHED = "unexpected EOF"
-"""JsonError's text when more text could complete the value."""
-
-
-class JsonError(CallerError):
-    """The body is not JSON, or not JSON of this message."""
+class JsonError(Refused):
+    """The body is not valid JSON, or does not match the message type."""
 
     def __init__(self, text: str) -> None:
-        # A body's bytes that are no UTF-8 stand in it as lone surrogates.
-        super().__init__(text.encode(errors="replace").decode())
+        # Bytes of the body that are not UTF-8 appear in the text as unpaired surrogates.
+        super().__init__(Grpc.INVALID_ARGUMENT, text.encode(errors="replace").decode())
+
+
+class IncompleteError(JsonError):
+    """More text could complete the value."""
 
 
 # --- writing --------------------------------------------------------------------------------------
 
 Writer = Callable[[Any], str]
-_LONG = frozenset({FieldDescriptor.CPPTYPE_INT64, FieldDescriptor.CPPTYPE_UINT64})
 quote = json.JSONEncoder(ensure_ascii=False).encode
-"""A string as JSON."""
-
-
-def _long(value: int) -> str:
-    return f'"{value}"'
-
-
-def _base64(value: bytes) -> str:
-    return f'"{b2a_base64(value, newline=False).decode()}"'
-
-
-def _flag(value: bool) -> str:
-    return "true" if value else "false"
-
-
-def _name(field: FieldDescriptor) -> Writer:
-    assert field.enum_type is not None
-    names = {v.number: f'"{v.name}"' for v in reversed(field.enum_type.values)}
-    return lambda number: names.get(number) or str(number)
 
 
 def _writer(field: FieldDescriptor) -> Writer:
-    kind = field.cpp_type
-    if kind == FieldDescriptor.CPPTYPE_MESSAGE:
-        return encode
-    if kind in _LONG:
-        return _long
-    if kind == FieldDescriptor.CPPTYPE_BOOL:
-        return _flag
-    if kind == FieldDescriptor.CPPTYPE_ENUM:
-        return _name(field)
-    if kind == FieldDescriptor.CPPTYPE_STRING:
-        return _base64 if field.type == FieldDescriptor.TYPE_BYTES else quote
-    return str
+    if field.enum_type is not None:
+        names = {value.number: f'"{value.name}"' for value in reversed(field.enum_type.values)}
+        return lambda number: names.get(number) or str(number)
+    if field.cpp_type in (field.CPPTYPE_INT64, field.CPPTYPE_UINT64):
+        return lambda number: f'"{number}"'
+    writers: dict[int, Writer] = {
+        field.TYPE_MESSAGE: encode,
+        field.TYPE_STRING: quote,
+        field.TYPE_BYTES: lambda value: f'"{b2a_base64(value, newline=False).decode()}"',
+        field.TYPE_BOOL: lambda value: "true" if value else "false",
+    }
+    return writers.get(field.type, str)
 
 
 @cache
 def _writers(kind: Descriptor) -> dict[int, tuple[str, bool, Writer]]:
-    """By field number: the quoted name with its colon, whether it repeats, how a value is put."""
+    """Map each field number to (quoted name and colon, whether it is repeated, its writer)."""
     return {
         field.number: (f'"{field.name}":', field.is_repeated, _writer(field))
         for field in kind.fields
@@ -104,56 +80,45 @@ def _writers(kind: Descriptor) -> dict[int, tuple[str, bool, Writer]]:
 
 
 def encode(message: Message) -> str:
-    """The message as JSON without a space."""
+    """Return the message as JSON without whitespace."""
     table = _writers(message.DESCRIPTOR)
     parts = []
     for field, value in message.ListFields():
-        name, repeated, put = table[field.number]
+        name, repeated, write = table[field.number]
         if repeated:
-            parts.append(f"{name}[{','.join([put(item) for item in value])}]")
+            parts.append(f"{name}[{','.join([write(item) for item in value])}]")
         else:
-            parts.append(name + put(value))
+            parts.append(name + write(value))
     return f"{{{','.join(parts)}}}"
 
 
-def encode_pieces(message: Message) -> Iterator[str]:
-    """The same text as `encode`, in pieces of about PIECE_CHARS."""
+def encode_chunks(message: Message) -> Iterator[str]:
+    """Yield the text of `encode` in chunks of about CHUNK_CHARS."""
     table = _writers(message.DESCRIPTOR)
-    parts = ["{"]
-    size = 0
-    comma = ""
-    for field, value in message.ListFields():
-        name, repeated, put = table[field.number]
-        parts.append(comma + name)
-        comma = ","
+    text = "{"
+    for index, (field, value) in enumerate(message.ListFields()):
+        name, repeated, write = table[field.number]
+        text += "," + name if index else name
         if not repeated:
-            parts.append(put(value))
+            text += write(value)
             continue
-        between = "["
-        for item in value:
-            text = put(item)
-            parts.append(between)
-            parts.append(text)
-            between = ","
-            size += len(text)
-            if size > PIECE_CHARS:
-                yield "".join(parts)
-                parts.clear()
-                size = 0
-        parts.append("]")
-    parts.append("}")
-    yield "".join(parts)
+        chunks = encode_items(value, write)
+        text += "[" + next(chunks)
+        for chunk in chunks:
+            yield text
+            text = "," + chunk
+        text += "]"
+    yield text + "}"
 
 
-def encode_items(messages: Iterable[Message]) -> Iterator[str]:
-    """The messages as a list's text without its brackets, in pieces of about PIECE_CHARS."""
+def encode_items(items: Iterable[Any], write: Writer = encode) -> Iterator[str]:
+    """Yield comma-separated runs of the items, each about CHUNK_CHARS long."""
     parts: list[str] = []
     size = 0
-    for message in messages:
-        text = encode(message)
+    for text in map(write, items):
         parts.append(text)
         size += len(text)
-        if size > PIECE_CHARS:
+        if size > CHUNK_CHARS:
             yield ",".join(parts)
             parts.clear()
             size = 0
@@ -165,13 +130,13 @@ def encode_items(messages: Iterable[Message]) -> Iterator[str]:
 
 
 class _Number(str):
-    """A JSON number as it was written."""
+    """The source text of a JSON number."""
 
     __slots__ = ()
 
 
 class _Object(list[tuple[str, Any]]):
-    """A JSON object's pairs in their order, doubles included."""
+    """The pairs of a JSON object in order, including duplicates."""
 
     __slots__ = ()
 
@@ -184,268 +149,166 @@ _json = json.JSONDecoder(
     object_pairs_hook=_Object, parse_int=_Number, parse_float=_Number, parse_constant=_no_constant
 )
 _STRING = re.compile(r'"(?:[^"\\]|\\.)*"')
-_BLANK = re.compile(r"[ \t\r\n]*")
-_INTEGER = re.compile(r"(-?)(0|[1-9]\d*)(?:\.(\d+))?(?:[eE]([+-]?\d+))?")
-_RANGES = {
-    FieldDescriptor.CPPTYPE_INT32: (-(1 << 31), (1 << 31) - 1, "int32"),
-    FieldDescriptor.CPPTYPE_INT64: (-(1 << 63), (1 << 63) - 1, "int64"),
-    FieldDescriptor.CPPTYPE_UINT32: (0, (1 << 32) - 1, "uint32"),
-    FieldDescriptor.CPPTYPE_UINT64: (0, (1 << 64) - 1, "uint64"),
-}
+_NOT_BLANK = re.compile(r"[^ \t\r\n]")
+_NUMBER = re.compile(r"(-?)(0|[1-9]\d*)(?:\.(\d+))?(?:[eE]([+-]?\d+))?")
 _URL_SAFE = str.maketrans("-_", "+/")
-_MISSING = object()
-Reader = Callable[[Any], Any]
+_GO_CONTEXTS = {
+    "Expecting property name enclosed in double quotes":
+        "looking for beginning of object key string",
+    "Illegal trailing comma before end of object": "looking for beginning of object key string",
+    "Illegal trailing comma before end of array": "looking for beginning of value",
+    "Expecting value": "looking for beginning of value",
+    "Expecting ',' delimiter": "after object key:value pair",
+    "Expecting ':' delimiter": "after object key",
+}
+"""Go's wording for each of Python's syntax errors."""
 
 
 def _text(value: Any) -> str:
-    """A JSON value again, for an error's text."""
-    if isinstance(value, _Number):
-        return str(value)
-    if isinstance(value, _Object):
-        return "{"
+    """Return the first token of a parsed value, for an error message."""
     if isinstance(value, list):
-        return "["
-    return json.dumps(value, ensure_ascii=False)
-
-def _token(text: str, at: int) -> str:
-    """What Go's decoder says of the text at `at`."""
-    if at >= len(text):
-        return UNFINISHED
-    return f"invalid character {_quoted(text[at])} looking for beginning of value"
-
-
-def _quoted(character: str) -> str:
-    return {"'": r"'\''", '"': "'\"'"}.get(character, f"'{character}'")
+        return "{" if isinstance(value, _Object) else "["
+    return value if isinstance(value, _Number) else quote(value)
 
 
 def _in_array(text: str) -> bool:
-    """Whether what `text` leaves open is an array."""
-    open_ = ""
+    """Return whether the innermost unclosed bracket of `text` starts an array."""
+    unclosed = ""
     for bracket in re.findall(r"[][{}]", _STRING.sub("", text)):
-        open_ = open_ + bracket if bracket in "[{" else open_[:-1]
-    return open_.endswith("[")
+        unclosed = unclosed + bracket if bracket in "[{" else unclosed[:-1]
+    return unclosed.endswith("[")
 
 
-def _syntax(text: str, error: json.JSONDecodeError) -> str:
-    """Go's words for Python's error, where they have the same."""
+def _syntax_error(text: str, error: json.JSONDecodeError) -> JsonError:
+    """Translate Python's error into the one that Go's decoder reports."""
     at = error.pos
-    unfinished = text[at:].startswith(("t", "f", "n", "-")) and len(text) - at < 5
-    if at >= len(text) or error.msg.startswith("Unterminated") or unfinished:
-        return UNFINISHED
-    found = _quoted(text[at])
-    if error.msg.startswith("Expecting property name"):
-        return f"invalid character {found} looking for beginning of object key string"
+    partial_literal = text.startswith(("t", "f", "n", "-"), at) and len(text) - at < 5
+    if at >= len(text) or error.msg.startswith("Unterminated") or partial_literal:
+        return IncompleteError("unexpected EOF")
+    context = _GO_CONTEXTS.get(error.msg, "in string literal")
     if error.msg.startswith("Illegal trailing comma"):
-        at = _end(text, at + 1)
-        wanted = "object key string" if text[at : at + 1] == "}" else "value"
-        return f"invalid character {_quoted(text[at : at + 1])} looking for beginning of {wanted}"
-    if error.msg.startswith("Expecting ',' delimiter"):
-        where = "array element" if _in_array(text[:at]) else "object key:value pair"
-        return f"invalid character {found} after {where}"
-    if error.msg.startswith("Expecting ':' delimiter"):
-        return f"invalid character {found} after object key"
-    if error.msg.startswith("Expecting value"):
-        return _token(text, at)
-    return f"invalid character {found} in string literal"
+        at = skip_blanks(text, at + 1)
+    elif error.msg == "Expecting ',' delimiter" and _in_array(text[:at]):
+        context = "after array element"
+    character = text[at].replace("'", r"\'")
+    return JsonError(f"invalid character '{character}' {context}")
 
 
-def parse_value(text: str, start: int = 0) -> tuple[Any, int]:
-    """The first JSON value from `start` on and where it ends; (None, -1) if only blanks are left.
-
-    Errors: JsonError.
-    """
-    start = _end(text, start)
-    if start >= len(text):
-        return None, -1
-    try:
-        return _json.raw_decode(text, start)
-    except json.JSONDecodeError as error:
-        raise JsonError(_syntax(text, error)) from None
-    except RecursionError:
-        raise JsonError("exceeded max depth") from None
+def skip_blanks(text: str, start: int) -> int:
+    """Return the first position from `start` on that is not whitespace."""
+    found = _NOT_BLANK.search(text, start)
+    return found.start() if found else len(text)
 
 
-def _end(text: str, start: int) -> int:
-    found = _BLANK.match(text, start)
-    assert found is not None
-    return found.end()
-
-
-def _integer(field: FieldDescriptor) -> Reader:
-    low, high, kind = _RANGES[field.cpp_type]
-
-    def read(value: Any) -> int:
-        found = _INTEGER.fullmatch(value) if isinstance(value, str) else None
-        number = None if found is None else _whole(found)
-        if number is None or not low <= number <= high:
-            raise JsonError(
-                f"proto: invalid value for {kind} field {field.json_name}: {_text(value)}"
-            )
-        return number
-
-    return read
-
-
-def _whole(found: re.Match[str]) -> int | None:
-    """The integer that a JSON number is; None with a fraction, or beyond 20 digits."""
-    sign, digits, fraction, exponent = found.groups()
-    fraction = (fraction or "").rstrip("0")
-    power = int(exponent[:6]) if exponent else 0
-    if len(digits) > 64 or len(fraction) > 64 or abs(power) > 64:
-        return 0 if not (digits + fraction).strip("0") else None
-    scale = power - len(fraction)
-    number = int(digits + fraction)
-    if scale < 0:
-        number, rest = divmod(number, 10**-scale)
-        if rest:
-            return None
-    else:
-        number *= 10**scale
-    return -number if sign else number
-
-
-def _octets(field: FieldDescriptor) -> Reader:
-    def read(value: Any) -> bytes:
-        if isinstance(value, str) and not isinstance(value, _Number):
-            text = value.replace("\r", "").replace("\n", "")
-            url_safe = "-" in text or "_" in text
-            if not (url_safe and ("+" in text or "/" in text)):
-                text = text.translate(_URL_SAFE) if url_safe else text
-                if len(text) % 4 and "=" not in text:
-                    text += "=" * (-len(text) % 4)
-                try:
-                    return a2b_base64(text, strict_mode=True)
-                except (Base64Error, ValueError):
-                    pass
-        raise JsonError(f"proto: invalid value for bytes field {field.json_name}: {_text(value)}")
-
-    return read
-
-
-def _words(field: FieldDescriptor) -> Reader:
-    def read(value: Any) -> str:
-        if not isinstance(value, str) or isinstance(value, _Number):
-            raise JsonError(
-                f"proto: invalid value for string field {field.json_name}: {_text(value)}"
-            )
-        try:
-            value.encode()
-        except UnicodeEncodeError:
-            raise JsonError("proto: invalid UTF-8 in a string") from None
-        return value
-
-    return read
-
-
-def _truth(field: FieldDescriptor) -> Reader:
-    def read(value: Any) -> bool:
-        if value is not True and value is not False:
-            raise JsonError(
-                f"proto: invalid value for bool field {field.json_name}: {_text(value)}"
-            )
-        return bool(value)
-
-    return read
-
-
-def _choice(field: FieldDescriptor) -> Reader:
-    assert field.enum_type is not None
-    names = {name: v.number for name, v in field.enum_type.values_by_name.items()}
-
-    def read(value: Any) -> Any:
-        if isinstance(value, _Number):
-            found = _INTEGER.fullmatch(value)
-            number = None if found is None else _whole(found)
-            if number is not None and -(1 << 31) <= number < 1 << 31:
-                return number
-        elif isinstance(value, str):
-            return names.get(value, _MISSING)
-        raise JsonError(f"proto: invalid value for enum field {field.json_name}: {_text(value)}")
-
-    return read
-
-
-def _reader(field: FieldDescriptor) -> Reader | None:
-    kind = field.cpp_type
-    if kind == FieldDescriptor.CPPTYPE_MESSAGE:
+def _integer(value: Any, low: int, high: int) -> int | None:
+    found = _NUMBER.fullmatch(value) if isinstance(value, str) else None
+    if found is None:
         return None
-    if kind in _RANGES:
-        return _integer(field)
-    if kind == FieldDescriptor.CPPTYPE_BOOL:
-        return _truth(field)
-    if kind == FieldDescriptor.CPPTYPE_ENUM:
-        return _choice(field)
-    assert kind == FieldDescriptor.CPPTYPE_STRING, "no RPC of the schema has floating point"
-    return _octets(field) if field.type == FieldDescriptor.TYPE_BYTES else _words(field)
+    sign, digits, fraction, exponent = found.groups("0")
+    fraction, power = fraction.rstrip("0"), int(exponent[:6])
+    if len(digits) > 64 or len(fraction) > 64 or abs(power) > 64:
+        return None if (digits + fraction).strip("0") else 0
+    number, scale = int(sign + digits + fraction), power - len(fraction)
+    number, rest = divmod(number, 10**-scale) if scale < 0 else (number * 10**scale, 0)
+    return number if not rest and low <= number < high else None
+
+
+def _bytes(value: Any) -> bytes | None:
+    if type(value) is not str:
+        return None
+    text = value.replace("\r", "").replace("\n", "")
+    # A mix of both alphabets is left as it is, and fails below.
+    if ("-" in text or "_" in text) and "+" not in text and "/" not in text:
+        text = text.translate(_URL_SAFE)
+    if "=" not in text:
+        text += "=" * (-len(text) % 4)
+    try:
+        return a2b_base64(text, strict_mode=True)
+    except ValueError:
+        return None
+
+
+def _string(value: Any) -> str | None:
+    if type(value) is not str:
+        return None
+    if re.search(r"[\ud800-\udfff]", value):
+        raise JsonError("proto: invalid UTF-8 in a string")
+    return value
+
+
+_READERS: dict[int, tuple[str, Callable[[Any], Any]]] = {
+    FieldDescriptor.TYPE_INT32: ("int32", lambda value: _integer(value, -(2**31), 2**31)),
+    FieldDescriptor.TYPE_INT64: ("int64", lambda value: _integer(value, -(2**63), 2**63)),
+    FieldDescriptor.TYPE_UINT32: ("uint32", lambda value: _integer(value, 0, 2**32)),
+    FieldDescriptor.TYPE_UINT64: ("uint64", lambda value: _integer(value, 0, 2**64)),
+    FieldDescriptor.TYPE_ENUM: ("enum", lambda value: _integer(value, -(2**31), 2**31)),
+    FieldDescriptor.TYPE_BOOL: ("bool", lambda value: value if type(value) is bool else None),
+    FieldDescriptor.TYPE_BYTES: ("bytes", _bytes),
+    FieldDescriptor.TYPE_STRING: ("string", _string),
+}
+"""The name and reader of each scalar type in the schema. Readers return None for invalid values."""
 
 
 @cache
-def _readers(kind: Descriptor) -> dict[str, tuple[FieldDescriptor, bool, Reader | None]]:
-    """By name, as the schema has it and in lowerCamelCase."""
-    table = {}
-    for field in kind.fields:
-        entry = (field, field.is_repeated, _reader(field))
-        table[field.name] = table[field.json_name] = entry
-    return table
+def _fields(kind: Descriptor) -> dict[str, FieldDescriptor]:
+    return {name: field for field in kind.fields for name in (field.name, field.json_name)}
 
 
-def fill(message: Message, value: Any, depth: int = 0) -> None:
-    """Sets in `message` what a parsed JSON value (`parse_value`) says. Errors: JsonError."""
-    if not isinstance(value, _Object):
-        raise JsonError(f"proto: syntax error: unexpected token {_text(value)}")
+def _read_value(field: FieldDescriptor, value: Any, depth: int) -> Any:
+    """Convert one JSON value of a field. Return None for an unknown enum name."""
+    if field.message_type is not None:
+        return _read_object(field.message_type, value, depth + 1)
+    if field.enum_type is not None and type(value) is str:
+        return next((one.number for one in field.enum_type.values if one.name == value), None)
+    name, read = _READERS[field.type]
+    if (result := read(value)) is None:
+        raise JsonError(f"proto: invalid value for {name} field {field.json_name}: {_text(value)}")
+    return result
+
+
+def _read_object(kind: Any, pairs: Any, depth: int) -> dict[str, Any]:
+    """Convert a JSON object to the constructor arguments of the message with descriptor `kind`."""
+    if not isinstance(pairs, _Object):
+        raise JsonError(f"proto: syntax error: unexpected token {_text(pairs)}")
     if depth > DEPTH_MAX:
         raise JsonError("exceeded max recursion depth")
-    table = _readers(message.DESCRIPTOR)
-    seen: set[int] = set()
-    chosen: set[str] = set()
-    for name, given in value:
-        known = table.get(name)
-        if known is None:
+    fields = _fields(kind)
+    values: dict[str, Any] = {}
+    oneofs: set[str] = set()
+    for name, value in pairs:
+        field = fields.get(name)
+        if field is None:
             continue
-        field, repeated, read = known
-        if field.number in seen:
+        if field.name in values:
             raise JsonError(f'proto: duplicate field "{name}"')
-        seen.add(field.number)
-        if given is None:
-            continue
-        group = field.containing_oneof
-        if group is not None:
-            if group.full_name in chosen:
-                raise JsonError(
-                    f'proto: error parsing "{name}", oneof {group.full_name} is already set'
-                )
-            chosen.add(group.full_name)
-        if repeated:
-            _fill_list(getattr(message, field.name), given, read, depth)
-        elif read is None:
-            below = getattr(message, field.name)
-            below.SetInParent()
-            fill(below, given, depth + 1)
+        if value is not None and field.containing_oneof is not None:
+            oneof = field.containing_oneof.full_name
+            if oneof in oneofs:
+                raise JsonError(f'proto: error parsing "{name}", oneof {oneof} is already set')
+            oneofs.add(oneof)
+        if value is None or not field.is_repeated:
+            values[field.name] = None if value is None else _read_value(field, value, depth)
+        elif type(value) is list:
+            items = [_read_value(field, item, depth) for item in value]
+            values[field.name] = [item for item in items if item is not None]
         else:
-            item = read(given)
-            if item is not _MISSING:
-                setattr(message, field.name, item)
+            raise JsonError(f"proto: syntax error: unexpected token {_text(value)}")
+    return values
 
 
-def _fill_list(target: Any, given: Any, read: Reader | None, depth: int) -> None:
-    if not isinstance(given, list) or isinstance(given, _Object):
-        raise JsonError(f"proto: syntax error: unexpected token {_text(given)}")
-    for one in given:
-        if read is None:
-            fill(target.add(), one, depth + 1)
-        else:
-            item = read(one)
-            if item is not _MISSING:
-                target.append(item)
+def decode_at(kind: type[Message], text: str, start: int) -> tuple[Message, int]:
+    """Decode the value at `start`. Return the message and the end position. Raises JsonError."""
+    try:
+        value, end = _json.raw_decode(text, start)
+    except json.JSONDecodeError as error:
+        raise _syntax_error(text, error) from None
+    except RecursionError:
+        raise JsonError("exceeded max depth") from None
+    return kind(**_read_object(kind.DESCRIPTOR, value, 0)), end
 
 
 def decode(kind: type[Message], body: bytes) -> Message:
-    """The message that the first JSON value of `body` says; an empty body is an empty message.
-
-    Errors: JsonError.
-    """
-    message = kind()
-    value, end = parse_value(body.decode("utf-8", "surrogateescape"))
-    if end >= 0:
-        fill(message, value)
-    return message
+    """Decode the first value of a body. An empty body is an empty message. Raises JsonError."""
+    text = body.decode("utf-8", "surrogateescape")
+    start = skip_blanks(text, 0)
+    return decode_at(kind, text, start)[0] if start < len(text) else kind()

@@ -1,27 +1,25 @@
-"""etcd's Lock and Election services: the oldest key below a name holds it.
+"""etcd's Lock and Election services. The oldest key under a name holds the lock or leads.
 
-Role: a contender puts the key NAME/LEASE (its lease in hex) and waits until all older keys below
-NAME/ are deleted. Go's clientv3 and `etcdctl lock` write the same keys and compete with it.
-Every step is a call of this node's own services for the user who asked, as in etcd.
-Caller: api/routes.
+A contender puts the key NAME/LEASE (the lease id in hex) and waits until all older keys under NAME/
+are deleted. Go's clientv3 and `etcdctl lock` write the same keys, so they compete for the same
+locks. As in etcd, each step is a call to this node's own services on behalf of the caller.
 
 Invariants:
-  1. A contender whose call ends before it holds the name leaves no key.
-  2. The create revision of a holder's key is higher than that of every holder before: what the
-     holder writes to may refuse lower ones (a fencing token).
+  1. If a call ends before its contender holds the name, the contender's key is deleted.
+  2. Each holder's key has a higher create revision than that of any earlier holder, so the
+     revision can serve as a fencing token.
 """
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import AsyncGenerator, Callable, Coroutine
-from contextlib import aclosing, suppress
+from collections.abc import AsyncGenerator, Sequence
+from contextlib import aclosing, closing, suppress
 from typing import Any
 
-from kvnode.api.calls import Answer, Router, serve_task
+from kvnode.api.calls import Reply, spawn
 from kvnode.api.errors import Refused
 from kvnode.api.service import RPCS
-from kvnode.api.site import Caller, invoke
+from kvnode.api.site import AsyncCall, Caller, invoke
 from kvnode.base.codes import Grpc
 from kvnode.proto import kv_pb2 as kvpb
 from kvnode.proto import rpc_pb2 as rpcpb
@@ -29,279 +27,170 @@ from kvnode.proto import v3election_pb2 as electionpb
 from kvnode.proto import v3lock_pb2 as lockpb
 
 LEASE_SECONDS = 60
-"""Of the lease that a contender without one gets."""
-_KV = "/etcdserverpb.KV/"
+"""The TTL of the lease that is granted to a contender without one."""
 _NOT_LEADER = "election: not leader"
+_WATCH = "/etcdserverpb.Watch/Watch"
 
 
-def _failure(text: str) -> Refused:
-    """etcd gives errors of these services no status of their own."""
-    return Refused(Grpc.UNKNOWN, text)
+def handle(caller: Caller, method: str, request: Any, reply: Reply) -> None:
+    """Run a method of `Contender` as a task, which is cancelled if the client disconnects."""
 
-
-def _range(prefix: bytes, newest: bool = False, below: int = 0) -> rpcpb.RangeRequest:
-    """The oldest key below a name, or the newest one that was created before revision `below`."""
-    order = rpcpb.RangeRequest.DESCEND if newest else rpcpb.RangeRequest.ASCEND
-    return rpcpb.RangeRequest(
-        key=prefix, range_end=_end(prefix), limit=1, sort_order=order,
-        sort_target=rpcpb.RangeRequest.CREATE, max_create_revision=below - 1 if below else 0,
-    )
-
-
-def _end(prefix: bytes) -> bytes:
-    return prefix[:-1] + b"0"      # a prefix ends with "/", the character before "0"
-
-
-def _created(key: bytes, revision: int) -> rpcpb.Compare:
-    """That a key was created at a revision; 0: that it is not there."""
-    return rpcpb.Compare(key=key, target=rpcpb.Compare.CREATE, create_revision=revision)
-
-
-class Contest:
-    """Calls for one user, and what both services do with them."""
-
-    def __init__(self, caller: Caller, user: int) -> None:
-        self.caller = caller
-        self.user = user
-
-    async def ask(self, path: str, request: Any) -> Any:
-        """One call. Errors: Refused."""
+    async def run() -> Any:
         try:
-            raw = await invoke(self.caller, path, request.SerializeToString(), user=self.user)
+            return await getattr(Contender(caller, reply), method)(request)
         except Refused as refused:
-            raise _failure(refused.text) from None
-        return RPCS[path].response.FromString(raw)
+            # etcd reports every error of these services as UNKNOWN.
+            raise Refused(Grpc.UNKNOWN, refused.text) from None
 
-    async def txn(
-        self, compare: rpcpb.Compare, then: list[Any], otherwise: list[Any] | None = None
+    task = spawn(run())
+    reply.on_disconnect = task.cancel
+    task.add_done_callback(lambda _: None if task.cancelled() else reply.run(task.result))
+
+
+def _first(name: bytes, order: str = "ASCEND") -> dict[str, Any]:
+    """Return the RangeRequest fields for the oldest key under a name (DESCEND: the newest)."""
+    keys = {"key": name + b"/", "range_end": name + b"0"}       # "0" is the character after "/"
+    return keys | {"limit": 1, "sort_order": order, "sort_target": "CREATE"}
+
+
+def _leader_of(request: Any) -> electionpb.LeaderKey:
+    if not request.HasField("leader"):
+        raise Refused(Grpc.UNKNOWN, '"leader" field must be provided')
+    return request.leader
+
+
+class Contender:
+    """One call of either service. Public methods are named after their RPCs and raise Refused."""
+
+    def __init__(self, caller: Caller, reply: Reply) -> None:
+        self.caller = caller
+        self.reply = reply
+
+    async def lock(self, request: lockpb.LockRequest) -> lockpb.LockResponse:
+        """Return once the lock is held."""
+        own, txn = await self._enter(request, b"", {"request_range": _first(request.name)})
+        header = txn.header
+        if txn.responses[1].response_range.kvs[0].create_revision != own.rev:
+            header = await self._wait_oldest(own, "mutex: session is expired")
+        return lockpb.LockResponse(header=header, key=own.key)
+
+    async def unlock(self, request: lockpb.UnlockRequest) -> lockpb.UnlockResponse:
+        deleted = await self._call("KV/DeleteRange", key=request.key)
+        return lockpb.UnlockResponse(header=deleted.header)
+
+    async def campaign(self, request: electionpb.CampaignRequest) -> electionpb.CampaignResponse:
+        """Return once the candidate leads. Campaigning again with a lease updates its value."""
+        own, txn = await self._enter(request, request.value)
+        if not txn.succeeded and txn.responses[0].response_range.kvs[0].value != request.value:
+            await self.proclaim(electionpb.ProclaimRequest(leader=own, value=request.value))
+        await self._wait_oldest(own, _NOT_LEADER)
+        return electionpb.CampaignResponse(header=txn.header, leader=own)
+
+    async def proclaim(self, request: electionpb.ProclaimRequest) -> electionpb.ProclaimResponse:
+        """Change the value of a candidate whose key still exists."""
+        own = _leader_of(request)
+        put = {"key": own.key, "value": request.value, "lease": await self._lease(own.lease)}
+        txn = await self._if_created(own, [{"request_put": put}])
+        if not txn.succeeded:
+            raise Refused(Grpc.UNKNOWN, _NOT_LEADER)
+        return electionpb.ProclaimResponse(header=txn.header)
+
+    async def resign(self, request: electionpb.ResignRequest) -> electionpb.ResignResponse:
+        """Let the next candidate lead. This also succeeds for a former leader."""
+        own = _leader_of(request)
+        txn = await self._if_created(own, [{"request_delete_range": {"key": own.key}}])
+        return electionpb.ResignResponse(header=txn.header)
+
+    async def leader(self, request: electionpb.LeaderRequest) -> electionpb.LeaderResponse:
+        found = await self._call("KV/Range", **_first(request.name))
+        if not found.kvs:
+            raise Refused(Grpc.UNKNOWN, "election: no leader")
+        return electionpb.LeaderResponse(header=found.header, kv=found.kvs[0])
+
+    async def observe(self, request: electionpb.LeaderRequest) -> None:
+        """Stream the leader's key whenever the leader or its value changes."""
+        oldest = _first(request.name)
+        while True:
+            found = await self._call("KV/Range", **oldest)
+            header = found.header
+            key, end = oldest["key"], oldest["range_end"]
+            if found.kvs:
+                key, end = found.kvs[0].key, b""
+                self.reply.send(electionpb.LeaderResponse(header=header, kv=found.kvs[0]))
+                await self.reply.wait_writable()
+            async with aclosing(self._puts(key, end, header.revision)) as puts:
+                async for kv in puts:
+                    if not found.kvs:
+                        break       # the first candidate has arrived
+                    header.revision = kv.mod_revision
+                    self.reply.send(electionpb.LeaderResponse(header=header, kv=kv))
+                    await self.reply.wait_writable()
+
+    async def _call(self, method: str, **fields: Any) -> Any:
+        rpc = RPCS[f"/etcdserverpb.{method}"]
+        request = rpc.request(**fields).SerializeToString()
+        response = await invoke(self.caller, rpc.path, request, user=self.reply.user)
+        return rpc.response.FromString(response)
+
+    async def _if_created(
+        self, own: electionpb.LeaderKey, success: Sequence[Any], failure: Sequence[Any] = ()
     ) -> rpcpb.TxnResponse:
-        """A transaction of RangeRequests, PutRequests and DeleteRangeRequests."""
-        names = {rpcpb.RangeRequest: "request_range", rpcpb.PutRequest: "request_put",
-                 rpcpb.DeleteRangeRequest: "request_delete_range"}
-        lists = [[rpcpb.RequestOp(**{names[type(one)]: one}) for one in requests]
-                 for requests in (then, otherwise or [])]
-        return await self.ask(_KV + "Txn", rpcpb.TxnRequest(
-            compare=[compare], success=lists[0], failure=lists[1]))
+        """Run a transaction that tests whether the key was created at `own.rev` (0: is absent)."""
+        created = rpcpb.Compare(key=own.key, target="CREATE", create_revision=own.rev)
+        return await self._call("KV/Txn", compare=[created], success=success, failure=failure)
 
-    async def lease(self, lease: int) -> int:
-        """The lease itself, or a new one for 0."""
-        if lease:
-            return lease
-        granted = await self.ask("/etcdserverpb.Lease/LeaseGrant",
-                                 rpcpb.LeaseGrantRequest(TTL=LEASE_SECONDS))
-        return int(granted.ID)
+    async def _lease(self, lease: int) -> int:
+        """Return `lease`, or grant a new one if it is 0."""
+        return lease or (await self._call("Lease/LeaseGrant", TTL=LEASE_SECONDS)).ID
 
-    async def events(self, key: bytes, end: bytes, after: int) -> AsyncGenerator[kvpb.Event]:
-        """What happens to keys after a revision, one event at a time: those that nobody took wait
-        in the watch. It ends if the revision was compacted. Errors: Refused."""
-        loop = asyncio.get_running_loop()
-        answer: asyncio.Future[bytes] = loop.create_future()
+    async def _enter(
+        self, request: Any, value: bytes, *also: Any
+    ) -> tuple[electionpb.LeaderKey, rpcpb.TxnResponse]:
+        """Put the contender's key, or read it if it exists. `also` runs in the same transaction."""
+        lease = await self._lease(request.lease)
+        key = b"%s/%x" % (request.name, lease)
+        own = electionpb.LeaderKey(name=request.name, key=key, lease=lease)
+        put = {"request_put": {"key": key, "value": value, "lease": lease}}
+        txn = await self._if_created(own, [put, *also], [{"request_range": {"key": key}}, *also])
+        existing = txn.responses[0].response_range.kvs
+        own.rev = txn.header.revision if txn.succeeded else existing[0].create_revision
+        return own, txn
 
-        def on_message(message: bytes) -> None:
-            call.pause()
-            if not answer.done():
-                answer.set_result(message)
-
-        def on_end(status: int, text: str) -> None:
-            if not answer.done():
-                answer.set_exception(_failure(text))
-
-        call = self.caller.open_local(
-            "/etcdserverpb.Watch/Watch", on_message, on_end, user=self.user)
-        try:
-            call.send(rpcpb.WatchRequest(create_request=rpcpb.WatchCreateRequest(
-                key=key, range_end=end, start_revision=after + 1)).SerializeToString())
-            while True:
-                response = rpcpb.WatchResponse.FromString(await answer)
+    async def _puts(self, key: bytes, end: bytes, after: int) -> AsyncGenerator[kvpb.KeyValue]:
+        """Yield the puts after a revision, until a key is deleted or the revision is compacted."""
+        create = rpcpb.WatchCreateRequest(key=key, range_end=end, start_revision=after + 1)
+        with closing(AsyncCall(self.caller, _WATCH, user=self.reply.user, queue_bytes=0)) as call:
+            call.send(rpcpb.WatchRequest(create_request=create).SerializeToString())
+            while (message := await call.receive()) is not None:
+                response = rpcpb.WatchResponse.FromString(message)
                 if response.compact_revision:
                     return
                 if response.canceled:
-                    raise _failure(response.cancel_reason)
+                    raise Refused(Grpc.UNKNOWN, response.cancel_reason)
                 for event in response.events:
-                    yield event
-                answer = loop.create_future()
-                call.resume()
-        finally:
-            call.cancel()
-
-    async def wait_deleted(self, prefix: bytes, revision: int) -> None:
-        """Until no key below the name is older than `revision`. Only the newest of them is watched:
-        of many contenders, one wakes up."""
-        while True:
-            found = await self.ask(_KV + "Range", _range(prefix, newest=True, below=revision))
-            if not found.kvs:
-                return
-            async with aclosing(
-                self.events(found.kvs[0].key, b"", found.header.revision)
-            ) as events:
-                async for event in events:
                     if event.type == kvpb.Event.DELETE:
-                        break
+                        return
+                    yield event.kv
 
-    async def delete(self, key: bytes, revision: int) -> rpcpb.TxnResponse:
-        """Deletes a contender's key if it is still the one that it put."""
-        return await self.txn(_created(key, revision), [rpcpb.DeleteRangeRequest(key=key)])
+    async def _wait_oldest(self, own: electionpb.LeaderKey, expired: str) -> rpcpb.ResponseHeader:
+        """Wait until the key is the oldest. `expired` is the error text if its lease expires.
 
-    async def wait_turn(
-        self, prefix: bytes, key: bytes, revision: int, lost: str
-    ) -> rpcpb.ResponseHeader:
-        """Until the key is the oldest. Errors: Refused, with the text `lost` if the key's lease has
-        ended meanwhile. After any error, and when the client goes, the key is deleted."""
+        Each contender watches only its predecessor, so a release wakes just one of them.
+        """
+        predecessor = _first(own.name, "DESCEND") | {"max_create_revision": own.rev - 1}
         try:
-            await self.wait_deleted(prefix, revision)
-            found = await self.ask(_KV + "Range", rpcpb.RangeRequest(key=key))
-            if not found.kvs or found.kvs[0].create_revision != revision:
-                raise _failure(lost)
+            while (found := await self._call("KV/Range", **predecessor)).kvs:
+                async for _ in self._puts(found.kvs[0].key, b"", found.header.revision):
+                    pass
+            found = await self._call("KV/Range", key=own.key)
+            if not found.kvs or found.kvs[0].create_revision != own.rev:
+                raise Refused(Grpc.UNKNOWN, expired)
             return found.header
         except BaseException:
-            task = asyncio.get_running_loop().create_task(self.withdraw(key, revision))
-            _withdrawals.add(task)
-            task.add_done_callback(_withdrawals.discard)
+            spawn(self._withdraw(own))      # invariant 1
             raise
 
-    async def withdraw(self, key: bytes, revision: int) -> None:
-        """Runs on after its call has ended. If it fails, the key ends with its lease."""
+    async def _withdraw(self, own: electionpb.LeaderKey) -> None:
+        """Delete the key after the call has ended. On failure the key expires with its lease."""
         with suppress(Refused):
-            await self.delete(key, revision)
-
-
-_withdrawals: set[asyncio.Task[None]] = set()
-
-
-# --- locks --------------------------------------------------------------------------------------
-
-
-async def lock(contest: Contest, request: lockpb.LockRequest, answer: Answer) -> None:
-    """Answers when the lock is held."""
-    lease = await contest.lease(request.lease)
-    prefix = request.name + b"/"
-    key = prefix + b"%x" % lease
-    got = await contest.txn(
-        _created(key, 0),
-        [rpcpb.PutRequest(key=key, lease=lease), _range(prefix)],
-        [rpcpb.RangeRequest(key=key), _range(prefix)],
-    )
-    header, revision = got.header, got.header.revision
-    if not got.succeeded:
-        revision = got.responses[0].response_range.kvs[0].create_revision
-    if got.responses[1].response_range.kvs[0].create_revision != revision:
-        header = await contest.wait_turn(prefix, key, revision, "mutex: session is expired")
-    answer.end(lockpb.LockResponse(header=header, key=key))
-
-
-async def unlock(contest: Contest, request: lockpb.UnlockRequest, answer: Answer) -> None:
-    """Deletes the holder's key."""
-    deleted = await contest.ask(_KV + "DeleteRange", rpcpb.DeleteRangeRequest(key=request.key))
-    answer.end(lockpb.UnlockResponse(header=deleted.header))
-
-
-# --- elections ----------------------------------------------------------------------------------
-
-
-async def campaign(
-    contest: Contest, request: electionpb.CampaignRequest, answer: Answer
-) -> None:
-    """Answers when the candidate leads. A lease that is a candidate already changes its value."""
-    lease = await contest.lease(request.lease)
-    prefix = request.name + b"/"
-    key = prefix + b"%x" % lease
-    got = await contest.txn(
-        _created(key, 0), [rpcpb.PutRequest(key=key, value=request.value, lease=lease)],
-        [rpcpb.RangeRequest(key=key)],
-    )
-    leader = electionpb.LeaderKey(
-        name=request.name, key=key, rev=got.header.revision, lease=lease)
-    if not got.succeeded:
-        known = got.responses[0].response_range.kvs[0]
-        leader.rev = known.create_revision
-        if known.value != request.value:
-            await announce(contest, leader, request.value)
-    await contest.wait_turn(prefix, key, leader.rev, _NOT_LEADER)
-    answer.end(electionpb.CampaignResponse(header=got.header, leader=leader))
-
-
-async def announce(
-    contest: Contest, leader: electionpb.LeaderKey, value: bytes
-) -> rpcpb.ResponseHeader:
-    """Another value of a candidate that is still one."""
-    lease = await contest.lease(leader.lease)
-    got = await contest.txn(
-        _created(leader.key, leader.rev),
-        [rpcpb.PutRequest(key=leader.key, value=value, lease=lease)],
-    )
-    if not got.succeeded:
-        raise _failure(_NOT_LEADER)
-    return got.header
-
-
-def _check_leader(request: Any) -> None:
-    if not request.HasField("leader"):
-        raise _failure('"leader" field must be provided')
-
-
-async def proclaim(
-    contest: Contest, request: electionpb.ProclaimRequest, answer: Answer
-) -> None:
-    """The leader changes its value."""
-    _check_leader(request)
-    header = await announce(contest, request.leader, request.value)
-    answer.end(electionpb.ProclaimResponse(header=header))
-
-
-async def resign(contest: Contest, request: electionpb.ResignRequest, answer: Answer) -> None:
-    """The leader lets the next candidate lead. Who leads no more is answered alike."""
-    _check_leader(request)
-    got = await contest.delete(request.leader.key, request.leader.rev)
-    answer.end(electionpb.ResignResponse(header=got.header))
-
-
-async def leader(contest: Contest, request: electionpb.LeaderRequest, answer: Answer) -> None:
-    """Who leads."""
-    found = await contest.ask(_KV + "Range", _range(request.name + b"/"))
-    if not found.kvs:
-        raise _failure("election: no leader")
-    answer.end(electionpb.LeaderResponse(header=found.header, kv=found.kvs[0]))
-
-
-async def observe(contest: Contest, request: electionpb.LeaderRequest, answer: Answer) -> None:
-    """Who leads, each time that somebody else does or the leader's value changes."""
-    prefix = request.name + b"/"
-    while True:
-        found = await contest.ask(_KV + "Range", _range(prefix))
-        header = found.header
-        if found.kvs:
-            key, end = found.kvs[0].key, b""
-            await answer.give(electionpb.LeaderResponse(header=header, kv=found.kvs[0]))
-        else:
-            key, end = prefix, _end(prefix)
-        async with aclosing(contest.events(key, end, header.revision)) as events:
-            async for event in events:
-                if end or event.type == kvpb.Event.DELETE:
-                    break       # somebody else leads
-                header.revision = event.kv.mod_revision
-                await answer.give(electionpb.LeaderResponse(header=header, kv=event.kv))
-
-
-Handler = Callable[[Contest, Any, Answer], Coroutine[Any, Any, None]]
-_HANDLERS: dict[str, Handler] = {
-    "/v3lockpb.Lock/Lock": lock,
-    "/v3lockpb.Lock/Unlock": unlock,
-    "/v3electionpb.Election/Campaign": campaign,
-    "/v3electionpb.Election/Proclaim": proclaim,
-    "/v3electionpb.Election/Leader": leader,
-    "/v3electionpb.Election/Observe": observe,
-    "/v3electionpb.Election/Resign": resign,
-}
-
-
-def attach(router: Router, caller: Caller) -> None:
-    """Registers both services."""
-
-    def register(path: str, handler: Handler) -> None:
-        serve_task(
-            router, path,
-            lambda request, answer: handler(Contest(caller, answer.user), request, answer),
-        )
-
-    for path, handler in _HANDLERS.items():
-        register(path, handler)
+            await self.resign(electionpb.ResignRequest(leader=own))

@@ -1,7 +1,6 @@
-"""etcdserverpb.Maintenance: Status, Alarm, Defragment, Hash, HashKV, Snapshot, MoveLeader,
-Downgrade; and kvnodepb.Backups.
+"""Handlers of etcdserverpb.Maintenance and kvnodepb.Backups.
 
-Where etcd's answer has a header and where not, and which of its fields are filled, is etcd 3.7's.
+Responses have a header only where etcd 3.7 sends one, with the same fields filled in.
 """
 
 from __future__ import annotations
@@ -9,7 +8,10 @@ from __future__ import annotations
 import re
 import time
 
-from kvnode.api.calls import Answer, Router, after_barrier, serve
+from google.protobuf.message import Message
+
+from kvnode import __version__
+from kvnode.api.calls import Reply, linearizable
 from kvnode.api.errors import Refused, refusal
 from kvnode.api.node import HashOfKeys, Node
 from kvnode.base.codes import Code, Grpc, Kind
@@ -18,29 +20,28 @@ from kvnode.net.members import Member, MemberOp
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.proto import rpc_pb2 as rpcpb
 
-NO_LEADER = "etcdserver: no leader"
 _VERSION = re.compile(r"(\d+)\.(\d+)(\.\d+(-[\w.-]+)?(\+[\w.-]+)?)?", re.ASCII)
 
 
 def alarm_text(alarm: int, member: int) -> str:
-    """An alarm as etcd's Status names it (Go's text form of AlarmMember)."""
+    """Format an alarm as etcd's Status does, in Go's text form of AlarmMember."""
     known = rpcpb.AlarmType.DESCRIPTOR.values_by_number.get(alarm)
     return f"memberID:{member}  alarm:{known.name if known else alarm}"
 
 
-def status_of(node: Node, version: str = ETCD_VERSION) -> rpcpb.StatusResponse:
-    """Status of this member. `version`: what the door that asks calls this program."""
-    # The header first: it waits until what was answered before is in the map.
+def status(node: Node, request: Message, reply: Reply, native: bool = False) -> Message:
+    """Describe this member, without a read barrier. Native clients see kvnode's own version."""
+    # The header comes first because it waits until acknowledged writes are in the map.
     header = node.header()
     facts = node.facts()
-    errors = [] if facts.leader else [NO_LEADER]
+    errors = [] if facts.leader else ["etcdserver: no leader"]
     errors += [alarm_text(*alarm) for alarm in facts.alarms]
     if facts.quarantine:
         errors.append(f"in quarantine: {facts.quarantine}")
-    errors += facts.troubles
+    errors += facts.warnings
     return rpcpb.StatusResponse(
         header=header,
-        version=version,
+        version=__version__ if native else ETCD_VERSION,
         dbSize=facts.db_bytes,
         leader=facts.leader,
         raftIndex=facts.committed_index,
@@ -51,178 +52,121 @@ def status_of(node: Node, version: str = ETCD_VERSION) -> rpcpb.StatusResponse:
         isLearner=facts.learner,
         storageVersion=facts.downgrade or ETCD_STORAGE_VERSION,
         dbSizeQuota=facts.quota_bytes,
-        downgradeInfo=rpcpb.DowngradeInfo(
-            enabled=bool(facts.downgrade), targetVersion=facts.downgrade),
+        downgradeInfo={"enabled": bool(facts.downgrade), "targetVersion": facts.downgrade},
     )
 
 
-class Maintenance:
-    """The handlers, over one node."""
+def alarm(node: Node, request: rpcpb.AlarmRequest, reply: Reply) -> None:
+    """Raise or clear an alarm through the log, or list the active alarms."""
+    if request.action == request.GET:
+        list_alarms(node, request, reply)
+    elif request.action in request.AlarmAction.values():
+        node.propose(Kind.ALARM, request.SerializeToString(), reply.settle, reply.user)
+    else:
+        # etcd 3.7 exits here, but the mistake is the client's.
+        raise Refused(Grpc.INVALID_ARGUMENT, "kvnode: unknown alarm action")
 
-    def __init__(self, node: Node) -> None:
-        self.node = node
 
-    def attach(self, router: Router) -> None:
-        """Registers them."""
-        service = "/etcdserverpb.Maintenance/"
-        serve(router, service + "Status", self.status)
-        serve(router, service + "Alarm", self.alarm)
-        serve(router, service + "Defragment", self.defragment)
-        serve(router, service + "Hash", self.hash)
-        serve(router, service + "HashKV", self.hash_kv)
-        serve(router, service + "Snapshot", self.snapshot)
-        serve(router, service + "MoveLeader", self.move_leader)
-        serve(router, service + "Downgrade", self.downgrade)
-        serve(router, "/kvnodepb.Backups/Record", self.record_backup)
+@linearizable
+def list_alarms(node: Node, request: rpcpb.AlarmRequest, reply: Reply) -> Message:
+    response = rpcpb.AlarmResponse(header=node.header())
+    for alarm, member in node.facts().alarms:
+        if request.alarm in (0, alarm):
+            response.alarms.add(memberID=member, alarm=alarm)
+    return response
 
-    def status(self, request: rpcpb.StatusRequest, answer: Answer) -> None:
-        """What this member is and how far it is; not linearizable, as etcd's."""
-        answer.end(status_of(self.node))
 
-    def alarm(self, request: rpcpb.AlarmRequest, answer: Answer) -> None:
-        """Sets or clears an alarm through the log, or lists those that stand."""
-        if request.action == rpcpb.AlarmRequest.GET:
-            after_barrier(self.node, answer, lambda: answer.end(self.alarms(request.alarm)))
-            return
-        if request.action not in rpcpb.AlarmRequest.AlarmAction.values():
-            # etcd 3.7 ends its process here; a client's number is the client's fault.
-            raise Refused(Grpc.INVALID_ARGUMENT, "kvnode: unknown alarm action")
-        self.node.propose(Kind.ALARM, request.SerializeToString(), answer.settle, answer.user)
+def defragment(node: Node, request: Message, reply: Reply, native: bool = False) -> None:
+    """Respond once the new map is in use. Only native clients get a header."""
 
-    def alarms(self, wanted: int) -> rpcpb.AlarmResponse:
-        """The alarms of this kind (0: all) that stand."""
-        header = self.node.header()
-        found = [
-            rpcpb.AlarmMember(memberID=member, alarm=alarm)  # type: ignore[arg-type]
-            for alarm, member in self.node.facts().alarms
-            if wanted in (0, alarm)
-        ]
-        return rpcpb.AlarmResponse(header=header, alarms=found)
+    def done(code: int, detail: bytes) -> None:
+        response = rpcpb.DefragmentResponse(header=node.header() if native else None)
+        reply.settle(code, detail if code else response.SerializeToString())
 
-    def defragment(self, request: rpcpb.DefragmentRequest, answer: Answer) -> None:
-        """Answers when the compact map is in use. etcd's response has no header."""
+    node.defragment(done)
 
-        def done(code: int, detail: bytes) -> None:
-            if code != Code.OK:
-                answer.refuse(refusal(code, detail))
+
+def _header_of(node: Node, result: HashOfKeys) -> rpcpb.ResponseHeader:
+    header = node.header()
+    header.revision = result.current_revision
+    return header
+
+
+def hash_all(node: Node, request: Message, reply: Reply) -> None:
+    """Compute a CRC of all stored data. It is comparable between members, but not with etcd."""
+    node.hash_keys(0, True, reply.then(
+        lambda result: rpcpb.HashResponse(header=_header_of(node, result), hash=result.crc)))
+
+
+def hash_kv(node: Node, request: rpcpb.HashKVRequest, reply: Reply) -> None:
+    """Compute the CRC of the history up to a revision. It equals etcd's for the same history."""
+
+    def respond(result: HashOfKeys) -> Message:
+        return rpcpb.HashKVResponse(
+            header=_header_of(node, result), hash=result.crc,
+            compact_revision=result.compact_revision, hash_revision=result.revision)
+
+    node.hash_keys(request.revision, False, reply.then(respond))
+
+
+def snapshot(node: Node, request: Message, reply: Reply) -> None:
+    """Stream this member's state as an etcd database file, then the file's SHA-256. As in etcd,
+    there is no read barrier, so this works without a leader."""
+
+    def send_chunks() -> None:
+        assert export is not None
+        while reply.open and reply.call.room() > 0 and (chunk := export.take()) is not None:
+            if chunk.code != Code.OK:
+                reply.refuse(refusal(chunk.code, "the snapshot was interrupted: take it again"))
+            elif not chunk.data:
+                reply.finish()
             else:
-                answer.end(rpcpb.DefragmentResponse())
+                reply.send(rpcpb.SnapshotResponse(
+                    remaining_bytes=chunk.remaining, blob=chunk.data, version=ETCD_STORAGE_VERSION))
 
-        self.node.defragment(done)
+    export = node.export(send_chunks)
+    if export is None:
+        raise refusal(Code.UNAVAILABLE, "no snapshot can be taken now: try again later")
+    reply.call.on_room = send_chunks
+    reply.on_disconnect = export.cancel
 
-    def hash(self, request: rpcpb.HashRequest, answer: Answer) -> None:
-        """A CRC over everything stored: comparable between members, not with etcd's."""
 
-        def done(code: int, found: HashOfKeys | None) -> None:
-            if found is None:
-                answer.refuse(refusal(code))
-                return
-            header = self.node.header()
-            header.revision = found.current_revision
-            answer.end(rpcpb.HashResponse(header=header, hash=found.crc))
+def move_leader(node: Node, request: rpcpb.MoveLeaderRequest, reply: Reply) -> None:
+    """Transfer leadership and respond once the target leads. Only the leader accepts this."""
+    done = reply.then(lambda _: rpcpb.MoveLeaderResponse())
+    node.change_member(MemberOp.MOVE_LEADER, request.targetID, None, done)
 
-        self.node.hash_keys(0, True, done)
 
-    def hash_kv(self, request: rpcpb.HashKVRequest, answer: Answer) -> None:
-        """etcd's CRC over the history up to a revision: equal to etcd's for an equal history."""
+@linearizable
+def downgrade(node: Node, request: rpcpb.DowngradeRequest, reply: Reply) -> None:
+    """Validate or change the etcd version that the cluster reports. No storage format changes."""
+    current = node.facts().downgrade
+    major, minor, _ = map(int, (current or ETCD_CLUSTER_VERSION).split("."))
+    target = ""
+    if request.action in (request.VALIDATE, request.ENABLE):
+        wanted = _VERSION.fullmatch(request.version)
+        if wanted is None:
+            raise Refused(
+                Grpc.INVALID_ARGUMENT, "etcdserver: wrong downgrade target version format")
+        if (int(wanted[1]), int(wanted[2])) != (major, minor - 1):
+            raise Refused(Grpc.INVALID_ARGUMENT, "etcdserver: invalid downgrade target version")
+        if current:
+            raise Refused(
+                Grpc.FAILED_PRECONDITION, "etcdserver: cluster has a downgrade job in progress")
+        target = f"{major}.{minor - 1}.0"
+    elif request.action != request.CANCEL:
+        raise Refused(Grpc.UNKNOWN, "etcdserver: unknown method")
+    own, version = node.member_id, f"{major}.{minor}"
+    done = reply.then(lambda _: rpcpb.DowngradeResponse(header=node.header(), version=version))
+    if request.action == request.VALIDATE or target == current:
+        done(Code.OK, own)
+    else:
+        node.change_member(MemberOp.DOWNGRADE, own, Member(own, target, ()), done)
 
-        def done(code: int, found: HashOfKeys | None) -> None:
-            if found is None:
-                answer.refuse(refusal(code))
-                return
-            header = self.node.header()
-            header.revision = found.current_revision
-            answer.end(
-                rpcpb.HashKVResponse(
-                    header=header,
-                    hash=found.crc,
-                    compact_revision=found.compact_revision,
-                    hash_revision=found.revision,
-                )
-            )
 
-        self.node.hash_keys(request.revision, False, done)
-
-    def snapshot(self, request: rpcpb.SnapshotRequest, answer: Answer) -> None:
-        """This member's state as a file of etcd's, then the file's SHA-256. Not linearizable, as
-        etcd's: it works without a leader."""
-
-        def more() -> None:
-            assert export is not None
-            while answer.has_room and (piece := export.take()) is not None:
-                if piece.code != Code.OK:
-                    answer.refuse(refusal(piece.code, "the snapshot broke off: take it again"))
-                elif not piece.data:
-                    answer.finish()
-                else:
-                    answer.send(rpcpb.SnapshotResponse(
-                        remaining_bytes=piece.left, blob=piece.data, version=ETCD_STORAGE_VERSION
-                    ))
-
-        export = self.node.export(more)
-        if export is None:
-            raise refusal(Code.UNAVAILABLE, "no snapshot can be taken now")
-        answer.stream(more)
-        answer.on_gone = export.cancel
-
-    def move_leader(self, request: rpcpb.MoveLeaderRequest, answer: Answer) -> None:
-        """Asked of the leader: answers when the other leads. etcd's response has no header."""
-
-        def done(code: int, _: int) -> None:
-            if code != Code.OK:
-                answer.refuse(refusal(code))
-            else:
-                answer.end(rpcpb.MoveLeaderResponse())
-
-        self.node.move_leader(request.targetID, done)
-
-    def downgrade(self, request: rpcpb.DowngradeRequest, answer: Answer) -> None:
-        """Says or changes what version the cluster tells its clients. Nothing that kvnode stores
-        changes by it."""
-        after_barrier(self.node, answer, lambda: self.decide_downgrade(request, answer))
-
-    def decide_downgrade(self, request: rpcpb.DowngradeRequest, answer: Answer) -> None:
-        """The same in the present state."""
-        actions, facts = rpcpb.DowngradeRequest, self.node.facts()
-        major, minor, _ = (facts.downgrade or ETCD_CLUSTER_VERSION).split(".")
-        target = ""
-        if request.action in (actions.VALIDATE, actions.ENABLE):
-            asked = _VERSION.fullmatch(request.version)
-            if asked is None:
-                raise Refused(
-                    Grpc.INVALID_ARGUMENT, "etcdserver: wrong downgrade target version format")
-            if (int(asked[1]), int(asked[2])) != (int(major), int(minor) - 1):
-                raise Refused(Grpc.INVALID_ARGUMENT, "etcdserver: invalid downgrade target version")
-            if facts.downgrade:
-                raise Refused(
-                    Grpc.FAILED_PRECONDITION, "etcdserver: cluster has a downgrade job in progress")
-            target = f"{major}.{int(minor) - 1}.0"
-        elif request.action != actions.CANCEL:
-            raise Refused(Grpc.UNKNOWN, "etcdserver: unknown method")
-
-        def done(code: int, _: int) -> None:
-            if code != Code.OK:
-                answer.refuse(refusal(code))
-            else:
-                answer.end(rpcpb.DowngradeResponse(
-                    header=self.node.header(), version=f"{major}.{minor}"))
-
-        if request.action == actions.VALIDATE or target == facts.downgrade:
-            done(Code.OK, 0)
-        else:
-            own = self.node.member_id
-            self.node.change_member(MemberOp.DOWNGRADE, own, Member(own, target, ()), done)
-
-    def record_backup(self, request: kvnodepb.RecordBackupRequest, answer: Answer) -> None:
-        """Tells all members when the last backup was taken. It stands in the table of members: no
-        key and no revision changes."""
-        own = next(row for row in self.node.members() if row.id == self.node.member_id)
-
-        def done(code: int, _: int) -> None:
-            if code != Code.OK:
-                answer.refuse(refusal(code))
-            else:
-                answer.end(kvnodepb.RecordBackupResponse(header=self.node.header()))
-
-        taken = max(1, int(time.time()) - request.age_seconds)
-        self.node.change_member(MemberOp.PUBLISH, own.id, own._replace(backup=taken), done)
+def record_backup(node: Node, request: kvnodepb.RecordBackupRequest, reply: Reply) -> None:
+    """Store the time of the last backup in the member table. No key or revision changes."""
+    own = next(row for row in node.members() if row.id == node.member_id)
+    taken = max(1, int(time.time()) - request.age_seconds)
+    done = reply.then(lambda _: kvnodepb.RecordBackupResponse(header=node.header()))
+    node.change_member(MemberOp.PUBLISH, own.id, own._replace(backup=taken), done)

@@ -1,56 +1,49 @@
-"""/metrics: what the node's processes count, as Prometheus text with etcd's names.
+"""Renders /metrics in the Prometheus text format. Caller: server/gateway/httpsite.
 
-Role: `Exposition` is a custom collector of prometheus_client over `Readings`; `render` its text.
-Caller: server/gateway/httpsite.
+Names, types, labels and buckets are those of etcd 3.7.1 (`etcd_*`, `grpc_server_*`, `os_fd_*`,
+`process_*`). kvnode's additions are named `kvnode_*`. These metrics differ in meaning from etcd's:
 
-Names, types, labels and buckets are etcd 3.7.1's (`etcd_*`, `grpc_server_*`, `os_fd_*`,
-`process_*`), values are this node's own; kvnode's additions are `kvnode_*`. Where etcd's name has
-no exact counterpart here:
+  etcd_server_request_duration_seconds       starts with the proposal or read barrier, so requests
+                                             that share one have the same time; read-only
+                                             transactions are not a separate type
+  etcd_mvcc_txn_total                        includes transactions with a single operation
+  etcd_disk_backend_commit_duration_seconds  map commits, which don't sync (checkpoints do)
+  etcd_server_apply_duration_seconds         each request counts with the mean of its batch
+  etcd_server_client_requests_total          started calls, regardless of the client's version
+  grpc_server_*                              include JSON calls; a large Range is a RangeStream
+  etcd_mvcc_db_open_read_transactions        always 1, since a snapshot lasts only one turn
+  etcd_snap_*, etcd_debugging_snap_*         checkpoints of the map
+  etcd_snap_db_*                             snapshots received from other members
+  etcd_disk_backend_snapshot_*               copies of the map made for other members
+  etcd_debugging_mvcc_db_compaction_*        the freeing of compacted records
+  etcd_network_peer_*                        ZeroMQ messages, without ZeroMQ's own framing
+  os_fd_*, process_*                         cover all processes of the node (base/processes)
 
-  etcd_server_request_duration_seconds        from the proposal's or the read barrier's beginning
-                                              on: those that share it count alike. Transactions that
-                                              only read are no type of their own
+Metrics that this node can't measure are absent rather than zero; docs/etcd.md lists them. The RPC
+latency histograms don't need --metrics=extensive, because an alert in etcd's mixin uses them.
 
-  etcd_mvcc_txn_total                         transactions of one operation, too
-  etcd_disk_backend_commit_duration_seconds   commits of the map (without a sync, which is the
-                                              checkpoint's)
-  etcd_server_apply_duration_seconds          a batch is one transaction: each request in it counts
-                                              with the batch's mean
-  etcd_server_proposals_{committed,applied}_total   indexes of the log, as in etcd
-  etcd_server_client_requests_total           started calls; clients' versions are not told apart
-  grpc_server_*                               JSON calls count as the RPC they became, so a Range
-                                              over many keys as RangeStream (api/jsongateway)
-  etcd_mvcc_db_open_read_transactions         1: gateways hold a snapshot only within a turn
-  etcd_snap_*, etcd_debugging_snap_*          checkpoints of the map
-  etcd_snap_db_*                              snapshots of other members, as they come in
-  etcd_disk_backend_snapshot_*                copies of the map for other members
-  etcd_debugging_mvcc_db_compaction_*         freeing of what a compaction left
-  etcd_network_peer_*                         messages of ZeroMQ, without its own frames
-  os_fd_*, process_*                          of all processes of the node: base/processes
-
-A metric of etcd's that this node can't fill is absent, not zero: docs/etcd.md lists them.
-Histograms of the RPCs' handling times are always there, not only with --metrics=extensive: an alert
-of etcd's own mixin needs them.
+prometheus_client is not used: it renames counters that don't end in `_total`, and importing it
+takes 20 ms and 3 MiB.
 
 Invariants:
-  1. Counters never fall while the node runs, but when a gateway was started again (grpc_*).
-  2. Rendering reads; it changes nothing and asks no other process.
+  1. Counters never decrease while the node runs, except for grpc_* when a gateway restarts.
+  2. Rendering changes nothing and sends no request to another process.
 """
 
 from __future__ import annotations
 
+import json
+import math
 import time
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
-from typing import Any, Protocol
-
-from prometheus_client import generate_latest
-from prometheus_client.metrics_core import Metric
-from prometheus_client.registry import Collector
-from prometheus_client.utils import floatToGoString
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from functools import partialmethod
+from itertools import accumulate
+from typing import Any
 
 from kvnode._core.shared import meters
-from kvnode._core.shared.meters import BOUNDS, HISTOGRAM, OPERATIONS, PROMOTE_REFUSALS, SLOT
+from kvnode._core.shared.meters import BOUNDS, HISTOGRAM, OPERATIONS, PROMOTE_REFUSALS, SLOT, Region
 from kvnode.api.node import Facts
 from kvnode.base.codes import STATUS, Code
 from kvnode.base.processes import Use
@@ -58,6 +51,7 @@ from kvnode.base.versions import ETCD_CLUSTER_VERSION, ETCD_VERSION
 
 SECOND, MILLISECOND = 1e9, 1e6
 GRPC_BOUNDS = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
+ALARMS = {1: "NOSPACE", 2: "CORRUPT"}
 PROBES: tuple[tuple[str, str], ...] = (
     ("livez", "serializable_read"),
     ("readyz", "data_corruption"),
@@ -65,510 +59,354 @@ PROBES: tuple[tuple[str, str], ...] = (
     ("readyz", "linearizable_read"),
     ("readyz", "non_learner"),
 )
-"""Checks in the order of their slots, three words each: good, bad, last result."""
+"""The health checks in slot order. Each has three slots: successes, failures, and the last result
+(1: failed, 2: succeeded)."""
 
-OF_PEERS: tuple[tuple[str, str, str, str, str], ...] = (
-    ("etcd_network_peer_sent_bytes_total", "counter", "To", "sent", "Bytes sent to a member."),
-    ("etcd_network_peer_received_bytes_total", "counter", "From", "received",
-     "Bytes that came from a member."),
-    ("etcd_network_peer_sent_failures_total", "counter", "To", "send_failures",
-     "Messages to a member that were dropped."),
-    ("etcd_network_peer_received_failures_total", "counter", "From", "receive_failures",
-     "Messages of a member that were refused."),
-    ("etcd_network_snapshot_send_success", "counter", "To", "snapshots_sent",
-     "Snapshots that a member got."),
-    ("etcd_network_snapshot_send_failures", "counter", "To", "snapshots_unsent",
-     "Snapshots that a member did not get."),
-    ("etcd_network_snapshot_send_inflights_total", "gauge", "To", "snapshot_sending",
-     "1: a member is sent a snapshot."),
-    ("etcd_network_snapshot_receive_success", "counter", "From", "snapshots_received",
-     "Snapshots that came from a member."),
-    ("etcd_network_snapshot_receive_failures", "counter", "From", "snapshots_broken",
-     "Snapshots of a member that did not come whole."),
-    ("etcd_network_snapshot_receive_inflights_total", "gauge", "From", "snapshot_receiving",
-     "1: a member sends a snapshot."),
+TO_PEER = (
+    ("counter", "peer_sent_bytes_total", "sent", "Bytes sent to a member."),
+    ("counter", "peer_sent_failures_total", "send_failures", "Outgoing messages dropped."),
+    ("histogram", "peer_round_trip_time_seconds", "round_trip", "Round-trip time to a member."),
+    ("counter", "snapshot_send_success", "snapshots_sent", "Snapshots delivered to a member."),
+    ("counter", "snapshot_send_failures", "snapshots_unsent", "Snapshots not delivered."),
+    ("gauge", "snapshot_send_inflights_total", "snapshot_sending", "1 while sending a snapshot."),
+    ("histogram", "snapshot_send_total_duration_seconds", "snapshot_sent", "Snapshot send time."),
 )
-"""Name, type, the member's label, `meters.PEER`, text."""
-TIMES_OF_PEERS = (
-    ("etcd_network_peer_round_trip_time_seconds", "To", "round_trip",
-     "Time until a member's echo."),
-    ("etcd_network_snapshot_send_total_duration_seconds", "To", "snapshot_sent",
-     "Sending of snapshots."),
-    ("etcd_network_snapshot_receive_total_duration_seconds", "From", "snapshot_received",
-     "Receiving of snapshots, until they are durable."),
+"""The type, the name after `etcd_network_`, the name in `meters`, and the help text."""
+FROM_PEER = (
+    ("counter", "peer_received_bytes_total", "received", "Bytes received from a member."),
+    ("counter", "peer_received_failures_total", "receive_failures", "Incoming messages rejected."),
+    ("counter", "snapshot_receive_success", "snapshots_received", "Snapshots received."),
+    ("counter", "snapshot_receive_failures", "snapshots_broken", "Snapshots not fully received."),
+    ("gauge", "snapshot_receive_inflights_total", "snapshot_receiving",
+     "1 while receiving a snapshot."),
+    ("histogram", "snapshot_receive_total_duration_seconds", "snapshot_received",
+     "Time to receive a snapshot and make it durable."),
 )
-"""Name, the member's label, `meters.HISTOGRAM`, text."""
-ALARMS = {1: "NOSPACE", 2: "CORRUPT"}
 
-Labels = Mapping[str, str]
-
-
-class Counted(Protocol):
-    """A region of a process (`_core/shared/meters.Region`)."""
-
-    def get(self, slot: int) -> int: ...
-
-    def histogram(self, number: int) -> tuple[list[int], int]: ...
-
-    def peers(self) -> Sequence[int]: ...
-
-    def peer(self, member: int, name: str) -> int: ...
-
-    def peer_histogram(self, member: int, name: str) -> tuple[list[int], int]: ...
+Observed = tuple[Sequence[int], float]
+"""A histogram's count for each bucket, including +Inf, and the sum of its observations."""
 
 
 @dataclass
 class Readings:
-    """All that one scrape shows."""
+    """The input of one scrape."""
 
     member_id: int
     facts: Facts
-    supervisor: Counted
-    applier: Counted
-    consensus: Counted
-    gateways: Sequence[Counted]
+    supervisor: Region
+    applier: Region
+    consensus: Region
+    gateways: Sequence[Region]
     calls: Sequence[Mapping[str, Mapping[str, Any]]]
-    """Each gateway's counters of RPCs by path: `_core/http2/streams` counters."""
+    """Each gateway's RPC counters by path, from `Http2.counters`."""
     use: Use
     keys: int
     pending: int
-    """Proposals without an answer."""
-    members: Sequence[int] = ()
-    """Ids of all members, this one's included."""
+    """The number of proposals that have no result yet."""
+    members: Sequence[int]
+    """The ids of all members, including this one."""
+    certificates: Mapping[str, float]
+    """The Unix time at which each kind of certificate expires."""
     leases_renewed: int = 0
     leases_expired: int = 0
-    certificates: Mapping[str, float] = field(default_factory=dict)
-    """When those of the server, of members and of their authorities end, in seconds since 1970."""
 
 
-class _Counter(str):
-    """The type `counter` of a name that is not to get a `_total` of prometheus_client's."""
-
-    def __eq__(self, other: object) -> bool:
-        return False
-
-    __hash__ = str.__hash__
-
-
-def _metric(name: str, text: str, kind: str) -> Metric:
-    metric = Metric(name, text, kind)
-    # Metric cuts `_total` off a counter's name; generate_latest puts it on again.
-    metric.name = name
-    if kind == "counter":
-        metric.type = _Counter("counter")
-    return metric
+def _number(value: float) -> str:
+    """Format a number. As in Go, values from a million on have an exponent."""
+    text = repr(float(value))
+    if 1e6 <= value < 1e16:
+        digits = text.replace(".", "").rstrip("0")
+        return f"{value:.{len(digits) - 1}e}"
+    return text.replace("inf", "+Inf")
 
 
-def counter(name: str, text: str, value: float, labels: Labels | None = None) -> Metric:
-    """A counter of one sample."""
-    metric = _metric(name, text, "counter")
-    metric.add_sample(name, dict(labels or {}), value)
-    return metric
+class Metric:
+    """The lines of one metric family."""
+
+    def __init__(self, kind: str, name: str, text: str) -> None:
+        self.name = name
+        self.lines = [f"# HELP {name} {text}\n# TYPE {name} {kind}\n"]
+
+    def add(self, value: float, suffix: str = "", /, **labels: str) -> None:
+        pairs = ",".join(f"{key}={json.dumps(labels[key])}" for key in sorted(labels))
+        selector = f"{{{pairs}}}" if labels else ""
+        self.lines.append(f"{self.name}{suffix}{selector} {_number(value)}\n")
+
+    def add_histogram(
+        self, bounds: Sequence[float], parts: Sequence[Observed], unit: float, /, **labels: str
+    ) -> None:
+        """Add one series that is the sum of `parts`. Bounds and sums are divided by `unit`."""
+        counts = [sum(bucket) for bucket in zip(*(part[0] for part in parts), strict=True)]
+        for bound, count in zip([*bounds, math.inf], accumulate(counts), strict=True):
+            self.add(count, "_bucket", **labels, le=_number(bound / unit))
+        self.add(sum(part[1] for part in parts) / unit, "_sum", **labels)
+        self.add(sum(counts), "_count", **labels)
 
 
-def gauge(name: str, text: str, value: float, labels: Labels | None = None) -> Metric:
-    """A gauge of one sample."""
-    metric = _metric(name, text, "gauge")
-    metric.add_sample(name, dict(labels or {}), value)
-    return metric
+class Section:
+    """The metrics of one kind of process. Values are summed over the processes' regions."""
 
+    def __init__(self, *regions: Region) -> None:
+        self.regions = regions
+        self.metrics: list[Metric] = []
 
-def add_histogram(
-    metric: Metric, labels: Labels, bounds: Iterable[float], counts: Iterable[int], total: float
-) -> None:
-    """One series of a histogram; `counts` has one more than there are bounds."""
-    running = 0
-    for bound, count in zip([*bounds, float("inf")], counts, strict=True):
-        running += count
-        metric.add_sample(
-            f"{metric.name}_bucket", {**labels, "le": floatToGoString(bound)}, running
-        )
-    metric.add_sample(f"{metric.name}_sum", dict(labels), total)
-    metric.add_sample(f"{metric.name}_count", dict(labels), running)
-
-
-def _add_times(
-    metric: Metric, labels: Labels, number: int, seen: tuple[list[int], int], unit: float = SECOND
-) -> None:
-    """One series of what `Counted.histogram` gave."""
-    counts, total = seen
-    add_histogram(metric, labels, [b / unit for b in BOUNDS[number]], counts, total / unit)
-
-
-def _sum_histogram(regions: Sequence[Counted], number: int) -> tuple[list[int], int]:
-    read = [region.histogram(number) for region in regions]
-    return [sum(column) for column in zip(*(r[0] for r in read), strict=True)], sum(
-        r[1] for r in read
-    )
-
-
-class Exposition(Collector):
-    """The collector of one scrape."""
-
-    def __init__(self, readings: Readings) -> None:
-        self.r = readings
-
-    def collect(self) -> Iterator[Metric]:
-        yield from self.member()
-        yield from self.consensus()
-        yield from self.peers()
-        yield from self.applier()
-        yield from self.storage()
-        yield from self.gateway()
-        yield from self.health()
-        yield from self.leases()
-        yield from self.grpc()
-        yield from self.processes()
-
-    def _total(self, name: str) -> int:
-        return sum(region.get(SLOT[name]) for region in self.r.gateways)
-
-    def _histogram(
-        self, name: str, text: str, key: str, regions: Sequence[Counted], unit: float = SECOND
-    ) -> Metric:
-        """`unit`: nanoseconds in one of the metric's."""
-        number = HISTOGRAM[key]
-        metric = _metric(name, text, "histogram")
-        _add_times(metric, {}, number, _sum_histogram(regions, number), unit)
+    def metric(self, kind: str, name: str, text: str, value: float | str | None = None) -> Metric:
+        """Add a metric. `value` is a number, the name of a slot, or None to add samples later."""
+        metric = Metric(kind, name, text)
+        self.metrics.append(metric)
+        if value is not None:
+            metric.add(sum(self.read(value)) if isinstance(value, str) else value)
         return metric
 
-    def _by_operation(
-        self, name: str, text: str, key: str, regions: Sequence[Counted],
-        labels: Mapping[str, Labels],
-    ) -> Metric:
-        """One series for each operation and success that there was; `labels` by operation."""
-        metric = _metric(name, text, "histogram")
-        for operation, of_it in labels.items():
-            number = OPERATIONS.index(operation)
-            for bad, success in enumerate(("true", "false")):
-                at = HISTOGRAM[key] + 2 * number + bad
-                seen = _sum_histogram(regions, at)
-                if any(seen[0]):
-                    _add_times(metric, {**of_it, "success": success}, at, seen)
+    counter = partialmethod(metric, "counter")
+    gauge = partialmethod(metric, "gauge")
+
+    def read(self, slot: str, offset: int = 0) -> list[int]:
+        return [region.get(SLOT[slot] + offset) for region in self.regions]
+
+    def histogram(self, name: str, text: str, key: str = "", unit: float = SECOND) -> Metric:
+        """Add a histogram, with `meters.HISTOGRAM[key]` as its only series if `key` is given."""
+        metric = self.metric("histogram", name, text)
+        if key:
+            parts = [region.histogram(HISTOGRAM[key]) for region in self.regions]
+            metric.add_histogram(BOUNDS[HISTOGRAM[key]], parts, unit)
         return metric
 
-    def member(self) -> Iterator[Metric]:
-        """What this member is."""
-        version = self.r.facts.downgrade or ETCD_CLUSTER_VERSION
-        yield gauge("etcd_cluster_version", "Version of the cluster's API.", 1,
-                    {"cluster_version": version.rpartition(".")[0]})
-        yield gauge("etcd_server_version", "Version of etcd's API that is served.", 1,
-                    {"server_version": ETCD_VERSION})
-        yield gauge("etcd_server_id", "This member's id in hexadecimal.", 1,
-                    {"server_id": f"{self.r.member_id:x}"})
+    def add_outcomes(self, metric: Metric, succeeded: int, failed: int, **labels: str) -> None:
+        """Add the histograms with these two numbers as series, unless they are empty."""
+        for number, success in ((succeeded, "true"), (failed, "false")):
+            parts = [region.histogram(number) for region in self.regions]
+            if any(any(counts) for counts, _ in parts):
+                metric.add_histogram(BOUNDS[number], parts, SECOND, **labels, success=success)
 
-    def consensus(self) -> Iterator[Metric]:
-        """Raft and its log."""
-        get, slot, facts = self.r.consensus.get, SLOT, self.r.facts
-        yield gauge("etcd_server_has_leader", "1: a leader is known.",
-                    get(slot["has_leader"]))
-        yield gauge("etcd_server_is_leader", "1: this member leads.", get(slot["is_leader"]))
-        yield gauge("etcd_server_is_learner", "1: this member does not vote.",
-                    int(facts.learner))
-        yield counter("etcd_server_learner_promote_successes",
-                      "Learners that this member, leading, made voters.", get(slot["promoted"]))
-        refused = _metric("etcd_server_learner_promote_failures",
-                          "Learners that it did not.", "counter")
-        for number, code in enumerate(PROMOTE_REFUSALS):
-            if count := get(slot["not_promoted"] + number):
-                refused.add_sample(refused.name, {"Reason": STATUS[Code(code)][1]}, count)
-        yield refused
-        yield gauge("etcd_server_snapshot_apply_in_progress_total",
-                    "1: a snapshot of another member is being installed.",
-                    self.r.applier.get(slot["installing"]))
-        yield counter("etcd_server_leader_changes_seen_total", "Changes of leader seen.",
-                      get(slot["leader_changes"]))
-        yield gauge("etcd_server_proposals_committed_total", "Index committed up to.",
-                    facts.committed_index)
-        yield gauge("etcd_server_proposals_applied_total", "Index applied up to.",
-                    facts.applied_index)
-        yield gauge("etcd_server_proposals_pending", "Proposals without an answer.",
-                    self.r.pending)
-        yield counter("etcd_server_proposals_failed_total", "Proposals that were not taken.",
-                      self._total("proposals_failed"))
-        yield counter("etcd_server_heartbeat_send_failures_total",
-                      "Heartbeats that could not be sent in time.",
-                      get(slot["heartbeat_failures"]))
-        yield counter("etcd_server_slow_read_indexes_total", "Read barriers that took too long.",
-                      get(slot["slow_read_indexes"]))
-        yield counter("etcd_server_read_indexes_failed_total", "Read barriers that failed.",
-                      get(slot["read_indexes_failed"]))
-        regions = [self.r.consensus]
-        yield self._histogram("etcd_disk_wal_fsync_duration_seconds", "Syncs of the log.",
-                              "wal_fsync", regions)
-        yield self._histogram("etcd_disk_wal_write_duration_seconds", "Writes of the log.",
-                              "wal_write", regions)
-        yield gauge("etcd_disk_wal_write_bytes_total", "Bytes written to the log.",
-                    get(slot["wal_bytes"]))
 
-    def peers(self) -> Iterator[Metric]:
-        """The other members, and the way to them."""
-        region, local = self.r.consensus, f"{self.r.member_id:x}"
-        names = {member: f"{member:x}" for member in region.peers()}
-        known = _metric("etcd_network_known_peers", "1: a member of the cluster.", "gauge")
-        for member in self.r.members:
-            known.add_sample(known.name, {"Local": local, "Remote": f"{member:x}"}, 1)
-        active = _metric("etcd_network_active_peers", "1: the connection to it stands.", "gauge")
-        lost = _metric("etcd_network_disconnected_peers_total", "Connections that ended.",
-                       "counter")
-        for member, name in names.items():
-            labels = {"Local": local, "Remote": name}
-            active.add_sample(active.name, labels, region.peer(member, "active"))
-            lost.add_sample(lost.name, labels, region.peer(member, "disconnects"))
-        yield from (known, active, lost)
-        for title, kind, label, key, text in OF_PEERS:
-            metric = _metric(title, text, kind)
-            for member, name in names.items():
-                metric.add_sample(title, {label: name}, region.peer(member, key))
-            yield metric
-        for title, label, key, text in TIMES_OF_PEERS:
-            metric = _metric(title, text, "histogram")
-            for member, name in names.items():
-                _add_times(metric, {label: name}, HISTOGRAM[key],
-                           region.peer_histogram(member, key))
-            yield metric
+def _member(out: Section, readings: Readings) -> None:
+    facts, gauge = readings.facts, out.gauge
+    version = (facts.downgrade or ETCD_CLUSTER_VERSION).rpartition(".")[0]
+    gauge("etcd_cluster_version", "The cluster's API version.").add(1, cluster_version=version)
+    gauge("etcd_server_version", "The etcd API version served.").add(1, server_version=ETCD_VERSION)
+    gauge("etcd_server_id", "This member's id in hex.").add(1, server_id=f"{readings.member_id:x}")
+    gauge("etcd_server_is_learner", "1 if this member is a learner.", facts.learner)
+    gauge("etcd_server_proposals_committed_total", "The commit index.", facts.committed_index)
+    gauge("etcd_server_proposals_applied_total", "The applied index.", facts.applied_index)
+    gauge("etcd_server_proposals_pending", "Proposals waiting for a result.", readings.pending)
+    gauge("etcd_mvcc_db_total_size_in_bytes", "Allocated size of the map's file.", facts.db_bytes)
+    gauge("etcd_mvcc_db_total_size_in_use_in_bytes", "Size of live pages.", facts.db_used_bytes)
+    gauge("etcd_server_quota_backend_bytes", "The quota for live pages.", facts.quota_bytes)
+    gauge("etcd_mvcc_db_open_read_transactions", "Open read transactions.", 1)
+    gauge("etcd_debugging_mvcc_keys_total",
+          "Keys, including deleted keys that are not compacted yet.", readings.keys)
+    gauge("etcd_debugging_auth_revision", "The revision of users and roles.", facts.auth_revision)
+    alarms = gauge("etcd_debugging_server_alarms", "1 for each active alarm.")
+    for alarm, member in facts.alarms:
+        alarms.add(1, server_id=f"{member:x}", alarm_type=ALARMS.get(alarm, str(alarm)))
+    if facts.backup:
+        age = max(0, int(time.time()) - facts.backup)
+        gauge("kvnode_backup_age_seconds", "Age of the cluster's last verified backup.", age)
+    damage = sum("damage" in warning for warning in facts.warnings)
+    gauge("kvnode_damage_findings", "1 if the scrubber has found damaged data.", damage)
+    gauge("kvnode_quarantined", "1 while this member is in quarantine.", bool(facts.quarantine))
+    expiry = gauge("kvnode_certificate_end_seconds", "Unix time at which the first certificate in "
+                   "a file expires: --cert-file (server), --trusted-ca-file (ca), --peer-cert-file "
+                   "(peer-server) or --peer-trusted-ca-file (peer-ca).")
+    for kind, end in readings.certificates.items():
+        expiry.add(end, certificate=kind)
 
-    def applier(self) -> Iterator[Metric]:
-        """The state machine."""
-        get, slot, regions = self.r.applier.get, SLOT, [self.r.applier]
-        yield counter("etcd_mvcc_put_total", "Puts, those of transactions included.",
-                      get(slot["puts"]))
-        yield gauge("etcd_debugging_mvcc_total_put_size_in_bytes", "Keys and values of those.",
-                    get(slot["put_bytes"]))
-        yield counter("etcd_mvcc_delete_total", "Deleted keys.", get(slot["deletes"]))
-        yield counter("etcd_mvcc_txn_total", "Transactions.", get(slot["txns"]))
-        yield gauge("etcd_debugging_mvcc_current_revision", "Revision of the store.",
-                    get(slot["revision"]))
-        yield gauge("etcd_debugging_mvcc_compact_revision", "Revision of the last compaction.",
-                    get(slot["compact_revision"]))
-        yield gauge("etcd_debugging_mvcc_keys_total",
-                    "Keys, deleted ones included until their compaction.", self.r.keys)
-        yield counter("etcd_server_slow_apply_total", "Requests applied in more than 100 ms.",
-                      get(slot["slow_applies"]))
-        yield self._by_operation(
-            "etcd_server_apply_duration_seconds", "Execution of requests by the state machine.",
-            "apply", regions, {name: {"version": "v3", "op": name} for name in OPERATIONS})
-        yield counter("etcd_debugging_mvcc_db_compaction_keys_total", "Records that were freed.",
-                      get(slot["freed"]))
-        yield gauge("etcd_debugging_mvcc_db_compaction_last",
-                    "Unix time at which freeing ended last.", get(slot["freed_at"]))
-        yield self._histogram("etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds",
-                              "Slices of freeing, which writes wait for.", "freeing_slice",
-                              regions, MILLISECOND)
-        yield self._histogram("etcd_debugging_mvcc_db_compaction_total_duration_milliseconds",
-                              "Freeing of all that a compaction left.", "freeing", regions,
-                              MILLISECOND)
 
-    def storage(self) -> Iterator[Metric]:
-        """The map."""
-        facts, regions = self.r.facts, [self.r.applier]
-        yield gauge("etcd_mvcc_db_total_size_in_bytes", "Size of the map's file as far as used.",
-                    facts.db_bytes)
-        yield gauge("etcd_mvcc_db_total_size_in_use_in_bytes", "Bytes of the map's live pages.",
-                    facts.db_used_bytes)
-        yield gauge("etcd_server_quota_backend_bytes", "Live bytes above which writes end.",
-                    facts.quota_bytes)
-        yield gauge("etcd_mvcc_db_open_read_transactions", "Read transactions that are open.", 1)
-        yield self._histogram("etcd_disk_backend_commit_duration_seconds", "Commits of the map.",
-                              "commit", regions)
-        yield self._histogram("etcd_disk_backend_defrag_duration_seconds", "Defragmentations.",
-                              "defrag", regions)
-        yield self._histogram("etcd_disk_backend_snapshot_duration_seconds",
-                              "Copies of the map for other members.", "copy", regions)
-        yield self._histogram("etcd_snap_fsync_duration_seconds", "Syncs of the map.",
-                              "checkpoint_sync", regions)
-        yield self._histogram("etcd_debugging_snap_save_total_duration_seconds",
-                              "Checkpoints of the map, their syncs included.", "checkpoint",
-                              regions)
-        others = [self.r.consensus]
-        yield self._histogram("etcd_snap_db_fsync_duration_seconds",
-                              "Syncs of a snapshot that comes in.", "received_sync", others)
-        yield self._histogram("etcd_snap_db_save_total_duration_seconds",
-                              "Receiving of a snapshot, its check included.", "received", others)
-        yield gauge("etcd_disk_defrag_inflight", "1: a defragmentation is under way.",
-                    self.r.applier.get(SLOT["defrag_running"]))
-        gateways = self.r.gateways
-        yield self._histogram("etcd_mvcc_hash_duration_seconds", "Hash.", "hash", gateways)
-        yield self._histogram("etcd_mvcc_hash_rev_duration_seconds", "HashKV.", "hash_kv",
-                              gateways)
-        yield gauge("etcd_debugging_auth_revision", "Revision of users and roles.",
-                    facts.auth_revision)
-        alarms = _metric("etcd_debugging_server_alarms", "1: the alarm stands.", "gauge")
-        for alarm, member in facts.alarms:
-            labels = {"server_id": f"{member:x}", "alarm_type": ALARMS.get(alarm, str(alarm))}
-            alarms.add_sample(alarms.name, labels, 1)
-        yield alarms
-        if facts.backup:
-            yield gauge("kvnode_backup_age_seconds", "Time since the last verified backup of the "
-                        "cluster was taken.", max(0, int(time.time()) - facts.backup))
-        yield gauge("kvnode_damage_findings", "Findings of damaged data by the scrubber.",
-                    len([t for t in facts.troubles if "damage" in t]))
-        yield gauge("kvnode_quarantined", "1: this member's state is being replaced.",
-                    int(bool(facts.quarantine)))
-        get, slot = self.r.consensus.get, SLOT
-        yield counter("kvnode_quarantines_total", "Times that this member went into quarantine.",
-                      get(slot["quarantines"]))
-        yield counter("kvnode_state_hash_comparisons_total",
-                      "Indexes at which this member, leading, compared state hashes.",
-                      get(slot["hash_comparisons"]))
-        yield counter("kvnode_state_hash_mismatches_total",
-                      "Members that it found to differ from a majority.",
-                      get(slot["hash_mismatches"]))
+def _consensus(out: Section, readings: Readings) -> None:
+    counter, gauge, histogram = out.counter, out.gauge, out.histogram
+    gauge("etcd_server_has_leader", "1 if a leader is known.", "has_leader")
+    gauge("etcd_server_is_leader", "1 if this member is the leader.", "is_leader")
+    counter("etcd_server_leader_changes_seen_total", "Leader changes seen.", "leader_changes")
+    counter("etcd_server_learner_promote_successes", "Learners promoted as leader.", "promoted")
+    refused = counter("etcd_server_learner_promote_failures", "Promotions refused as leader.")
+    for number, code in enumerate(PROMOTE_REFUSALS):
+        if count := sum(out.read("not_promoted", number)):
+            refused.add(count, Reason=STATUS[Code(code)][1])
+    counter("etcd_server_heartbeat_send_failures_total", "Late heartbeats.", "heartbeat_failures")
+    counter("etcd_server_slow_read_indexes_total", "Slow read barriers.", "slow_read_indexes")
+    counter("etcd_server_read_indexes_failed_total", "Failed read barriers.", "read_indexes_failed")
+    histogram("etcd_disk_wal_fsync_duration_seconds", "Time to sync the log.", "wal_fsync")
+    histogram("etcd_disk_wal_write_duration_seconds", "Time to write to the log.", "wal_write")
+    gauge("etcd_disk_wal_write_bytes_total", "Bytes written to the log.", "wal_bytes")
+    histogram("etcd_snap_db_fsync_duration_seconds",
+              "Time to sync a received snapshot.", "received_sync")
+    histogram("etcd_snap_db_save_total_duration_seconds",
+              "Time to receive and verify a snapshot.", "received")
+    counter("etcd_debugging_lease_renewed_total", "Lease renewals.", readings.leases_renewed)
+    counter("etcd_debugging_server_lease_expired_total", "Expired leases.", readings.leases_expired)
+    counter("kvnode_quarantines_total", "Times this member entered quarantine.", "quarantines")
+    counter("kvnode_state_hash_comparisons_total",
+            "State hash comparisons made as leader.", "hash_comparisons")
+    counter("kvnode_state_hash_mismatches_total",
+            "Members whose state hash differed from the majority's.", "hash_mismatches")
 
-    def gateway(self) -> Iterator[Metric]:
-        """Reads and watches."""
-        gateways = self.r.gateways
-        yield counter("etcd_mvcc_range_total", "Ranges.", self._total("ranges"))
-        metric = _metric("etcd_server_range_duration_seconds", "Answering of ranges.",
-                         "histogram")
-        for key, success in (("range", "true"), ("range_failed", "false")):
-            seen = _sum_histogram(gateways, HISTOGRAM[key])
-            if any(seen[0]):
-                _add_times(metric, {"success": success}, HISTOGRAM[key], seen)
-        yield metric
-        yield self._by_operation(
-            "etcd_server_request_duration_seconds",
-            "Requests from their proposal or read barrier to the answer.", "request", gateways,
-            {name: {"type": name} for name in OPERATIONS if name != "unknown"})
-        yield gauge("etcd_debugging_mvcc_watcher_total", "Watchers.", self._total("watchers"))
-        yield gauge("etcd_debugging_mvcc_watch_stream_total", "Streams of watches.",
-                    self._total("watch_streams"))
-        yield gauge("etcd_debugging_mvcc_slow_watcher_total", "Watchers that lag behind.",
-                    self._total("slow_watchers"))
-        yield gauge("etcd_debugging_mvcc_pending_events_total", "Events that wait to be sent.",
-                    self._total("pending_events"))
-        yield counter("etcd_debugging_mvcc_events_total", "Events sent.", self._total("events"))
 
-    def health(self) -> Iterator[Metric]:
-        """The health pages."""
-        yield counter("etcd_server_health_success", "Health checks that succeeded.",
-                      self._total("health_good"))
-        yield counter("etcd_server_health_failures", "Health checks that failed.",
-                      self._total("health_bad"))
-        last = _metric("etcd_server_healthcheck", "Last result of each check.", "gauge")
-        counts = _metric("etcd_server_healthchecks_total", "Checks by result.", "counter")
-        for number, (kind, name) in enumerate(PROBES):
-            good, bad, state = (
-                [region.get(SLOT["probes"] + 3 * number + k) for region in self.r.gateways]
-                for k in range(3)
-            )
-            labels = {"type": kind, "name": name}
-            if not sum(good) + sum(bad):
-                continue
-            # One gateway's last check may be an old one: any that failed shows.
-            last.add_sample(last.name, labels, int(1 not in state))
-            for status, value in (("success", sum(good)), ("error", sum(bad))):
-                if value:
-                    counts.add_sample(counts.name, {**labels, "status": status}, value)
-        yield last
-        yield counts
+def _peers(out: Section, readings: Readings) -> None:
+    region, local = readings.consensus, f"{readings.member_id:x}"
+    peers = {member: f"{member:x}" for member in region.peers()}
+    known = out.gauge("etcd_network_known_peers", "1 for each member of the cluster.")
+    for member in readings.members:
+        known.add(1, Local=local, Remote=f"{member:x}")
+    active = out.gauge("etcd_network_active_peers", "1 if the member is connected.")
+    lost = out.counter("etcd_network_disconnected_peers_total", "Lost connections to a member.")
+    for member, remote in peers.items():
+        active.add(region.peer(member, "active"), Local=local, Remote=remote)
+        lost.add(region.peer(member, "disconnects"), Local=local, Remote=remote)
+    for label, table in (("To", TO_PEER), ("From", FROM_PEER)):
+        for kind, name, key, text in table:
+            metric = out.metric(kind, f"etcd_network_{name}", text)
+            for member, remote in peers.items():
+                if kind == "histogram":
+                    parts = [region.peer_histogram(member, key)]
+                    metric.add_histogram(BOUNDS[HISTOGRAM[key]], parts, SECOND, **{label: remote})
+                else:
+                    metric.add(region.peer(member, key), **{label: remote})
 
-    def leases(self) -> Iterator[Metric]:
-        """Leases."""
-        applier = self.r.applier.get
-        yield counter("etcd_debugging_lease_granted_total", "Leases granted.",
-                      applier(SLOT["leases_granted"]))
-        yield counter("etcd_debugging_lease_revoked_total", "Leases revoked, expired included.",
-                      applier(SLOT["leases_revoked"]))
-        yield counter("etcd_debugging_lease_renewed_total", "Leases kept alive.",
-                      self.r.leases_renewed)
-        yield counter("etcd_debugging_server_lease_expired_total", "Leases that expired.",
-                      self.r.leases_expired)
-        yield self._histogram("etcd_debugging_lease_ttl_total", "Seconds that leases were granted.",
-                              "lease_ttl", [self.r.applier], unit=1)
 
-    def grpc(self) -> Iterator[Metric]:
-        """RPCs by method, all gateways together."""
-        names = {
-            "started": ("grpc_server_started_total", "RPCs started."),
-            "received": ("grpc_server_msg_received_total", "Messages received."),
-            "sent": ("grpc_server_msg_sent_total", "Messages sent."),
-        }
-        metrics = {key: _metric(*name, "counter") for key, name in names.items()}
-        handled = _metric("grpc_server_handled_total", "RPCs ended, by code.", "counter")
-        seconds = _metric("grpc_server_handling_seconds", "Handling of RPCs.", "histogram")
-        requests = {"unary": 0, "stream": 0}
-        received = sent = 0
-        for path in sorted({path for calls in self.r.calls for path in calls}):
-            one = [calls[path] for calls in self.r.calls if path in calls]
-            service, _, method = path[1:].partition("/")
-            kind = one[0]["type"]
-            labels = {"grpc_type": kind, "grpc_service": service, "grpc_method": method}
-            for key, metric in metrics.items():
-                metric.add_sample(metric.name, labels, sum(c[key] for c in one))
-            for code in one[0]["handled"]:
-                handled.add_sample(handled.name, {**labels, "grpc_code": code},
-                                   sum(c["handled"][code] for c in one))
-            counts = [sum(column) for column in zip(*(c["seconds"] for c in one), strict=True)]
-            if any(counts):
-                total = sum(c["seconds_sum"] for c in one)
-                add_histogram(seconds, labels, GRPC_BOUNDS, counts, total)
-            if service.startswith(("etcdserverpb.", "v3")):
-                requests["unary" if kind == "unary" else "stream"] += sum(
-                    c["started"] for c in one
-                )
-            received += sum(c["received_bytes"] for c in one)
-            sent += sum(c["sent_bytes"] for c in one)
-        yield from (*metrics.values(), handled, seconds)
-        served = _metric("etcd_server_client_requests_total", "Calls started.", "counter")
-        for kind, value in requests.items():
-            if value:
-                labels = {"type": kind, "client_api_version": "unknown"}
-                served.add_sample(served.name, labels, value)
-        yield served
-        yield counter("etcd_network_client_grpc_received_bytes_total",
-                      "Bytes of messages from clients.", received)
-        yield counter("etcd_network_client_grpc_sent_bytes_total",
-                      "Bytes of messages to clients.", sent)
+def _applier(out: Section) -> None:
+    counter, gauge, histogram = out.counter, out.gauge, out.histogram
+    counter("etcd_mvcc_put_total", "Puts, including those in transactions.", "puts")
+    gauge("etcd_debugging_mvcc_total_put_size_in_bytes", "Key and value bytes put.", "put_bytes")
+    counter("etcd_mvcc_delete_total", "Deleted keys.", "deletes")
+    counter("etcd_mvcc_txn_total", "Transactions.", "txns")
+    gauge("etcd_debugging_mvcc_current_revision", "The current revision.", "revision")
+    gauge("etcd_debugging_mvcc_compact_revision", "Last compacted revision.", "compact_revision")
+    counter("etcd_server_slow_apply_total", "Requests applied in over 100 ms.", "slow_applies")
+    applies = histogram("etcd_server_apply_duration_seconds", "Time to apply a request.")
+    for number, operation in enumerate(OPERATIONS):
+        at = HISTOGRAM["apply"] + 2 * number
+        out.add_outcomes(applies, at, at + 1, version="v3", op=operation)
+    counter("etcd_debugging_mvcc_db_compaction_keys_total", "Compacted records freed.", "freed")
+    gauge("etcd_debugging_mvcc_db_compaction_last", "Unix time freeing last ended.", "freed_at")
+    histogram("etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds",
+              "Time that writes wait for one slice of freeing.", "freeing_slice", MILLISECOND)
+    histogram("etcd_debugging_mvcc_db_compaction_total_duration_milliseconds",
+              "Time to free all records of a compaction.", "freeing", MILLISECOND)
+    histogram("etcd_disk_backend_commit_duration_seconds", "Time to commit to the map.", "commit")
+    histogram("etcd_disk_backend_defrag_duration_seconds", "Time to defragment.", "defrag")
+    gauge("etcd_disk_defrag_inflight", "1 during a defragmentation.", "defrag_running")
+    histogram("etcd_disk_backend_snapshot_duration_seconds",
+              "Time to copy the map for another member.", "copy")
+    gauge("etcd_server_snapshot_apply_in_progress_total",
+          "1 while a snapshot from another member is being installed.", "installing")
+    histogram("etcd_snap_fsync_duration_seconds", "Time to sync the map.", "checkpoint_sync")
+    histogram("etcd_debugging_snap_save_total_duration_seconds",
+              "Time to checkpoint the map, including the sync.", "checkpoint")
+    counter("etcd_debugging_lease_granted_total", "Granted leases.", "leases_granted")
+    counter("etcd_debugging_lease_revoked_total", "Revoked or expired leases.", "leases_revoked")
+    histogram("etcd_debugging_lease_ttl_total", "Granted TTLs in seconds.", "lease_ttl", unit=1)
 
-    def processes(self) -> Iterator[Metric]:
-        """Of the node's processes together."""
-        use, supervisor = self.r.use, self.r.supervisor.get
-        dead = supervisor(SLOT["dead_cpu_us"]) / 1e6
-        yield gauge("os_fd_used", "Descriptors open in the process nearest to its limit.",
-                    use.descriptors)
-        yield gauge("os_fd_limit", "That process's limit.", use.descriptors_max)
-        yield counter("process_cpu_seconds_total", "CPU time, user and system.",
-                      round(use.cpu_seconds + dead, 2))
-        yield gauge("process_open_fds", "As os_fd_used.", use.descriptors)
-        yield gauge("process_max_fds", "As os_fd_limit.", use.descriptors_max)
-        yield gauge("process_resident_memory_bytes",
-                    "Resident memory, pages that are shared counted once.", use.resident_bytes)
-        yield gauge("process_virtual_memory_bytes", "Address space.", use.virtual_bytes)
-        yield gauge("process_start_time_seconds", "Unix time of the node's start.",
-                    use.start_seconds)
-        yield gauge("process_virtual_memory_max_bytes", "Most address space of one of them.",
-                    use.virtual_bytes_max)
-        yield counter("process_network_receive_bytes_total",
-                      "Bytes that came by IP, to all in this network namespace.",
-                      use.received_bytes)
-        yield counter("process_network_transmit_bytes_total", "Bytes that went.", use.sent_bytes)
-        yield counter("promhttp_metric_handler_requests_total", "Scrapes.",
-                      self._total("scrapes"), {"code": "200"})
-        yield gauge("promhttp_metric_handler_requests_in_flight", "This scrape.", 1)
-        yield counter("kvnode_process_restarts_total", "Processes of the node started again.",
-                      supervisor(SLOT["restarts"]))
-        yield gauge("kvnode_grpc_connections", "Connections that speak HTTP/2.",
-                    self._total("grpc_connections"))
-        yield counter("kvnode_http_requests_total", "HTTP requests that are no gRPC calls.",
-                      self._total("http_requests"))
-        yield counter("kvnode_clients_ended_total", "Connections ended because they went on "
-                      "sending without reading their answers.", self._total("clients_ended"))
-        ends = _metric("kvnode_certificate_end_seconds", "Unix time at which the first certificate "
-                       "of --cert-file (server) or --trusted-ca-file (ca) ends; peer-server and "
-                       "peer-ca: those of --peer-cert-file and --peer-trusted-ca-file.", "gauge")
-        for kind, end in self.r.certificates.items():
-            ends.add_sample(ends.name, {"certificate": kind}, end)
-        yield ends
+
+def _gateways(out: Section) -> None:
+    counter, gauge, histogram = out.counter, out.gauge, out.histogram
+    counter("etcd_server_proposals_failed_total", "Rejected proposals.", "proposals_failed")
+    counter("etcd_mvcc_range_total", "Range requests.", "ranges")
+    ranges = histogram("etcd_server_range_duration_seconds", "Time to execute a range request.")
+    out.add_outcomes(ranges, HISTOGRAM["range"], HISTOGRAM["range_failed"])
+    requests = histogram("etcd_server_request_duration_seconds",
+                         "Time from a request's proposal or read barrier to its response.")
+    for number, operation in enumerate(OPERATIONS):
+        if operation != "unknown":
+            at = HISTOGRAM["request"] + 2 * number
+            out.add_outcomes(requests, at, at + 1, type=operation)
+    histogram("etcd_mvcc_hash_duration_seconds", "Time to compute Hash.", "hash")
+    histogram("etcd_mvcc_hash_rev_duration_seconds", "Time to compute HashKV.", "hash_kv")
+    gauge("etcd_debugging_mvcc_watcher_total", "Watchers.", "watchers")
+    gauge("etcd_debugging_mvcc_watch_stream_total", "Watch streams.", "watch_streams")
+    gauge("etcd_debugging_mvcc_slow_watcher_total", "Watchers that are lagging.", "slow_watchers")
+    gauge("etcd_debugging_mvcc_pending_events_total", "Events not sent yet.", "pending_events")
+    counter("etcd_debugging_mvcc_events_total", "Events sent.", "events")
+    counter("etcd_server_health_success", "Successful /health checks.", "health_good")
+    counter("etcd_server_health_failures", "Failed /health checks.", "health_bad")
+    last = gauge("etcd_server_healthcheck", "1 if the check last succeeded.")
+    checks = counter("etcd_server_healthchecks_total", "Checks by result.")
+    for number, (kind, name) in enumerate(PROBES):
+        successes, failures, results = (out.read("probes", 3 * number + at) for at in range(3))
+        if any(successes + failures):
+            # It is unknown which gateway checked last, so a failure at any of them counts.
+            last.add(1 not in results, type=kind, name=name)
+        for status, count in (("success", sum(successes)), ("error", sum(failures))):
+            if count:
+                checks.add(count, type=kind, name=name, status=status)
+    scrapes = counter("promhttp_metric_handler_requests_total", "Scrapes.")
+    scrapes.add(sum(out.read("scrapes")), code="200")
+    gauge("promhttp_metric_handler_requests_in_flight", "Always 1, for this scrape.", 1)
+    gauge("kvnode_grpc_connections", "Open HTTP/2 connections.", "grpc_connections")
+    counter("kvnode_http_requests_total", "HTTP requests other than gRPC calls.", "http_requests")
+    counter("kvnode_clients_ended_total",
+            "Clients disconnected for sending without reading their responses.", "clients_ended")
+
+
+def _grpc(out: Section, readings: Readings) -> None:
+    counter = out.counter
+    totals = {
+        "started": counter("grpc_server_started_total", "RPCs started."),
+        "received": counter("grpc_server_msg_received_total", "Messages received."),
+        "sent": counter("grpc_server_msg_sent_total", "Messages sent."),
+    }
+    handled = counter("grpc_server_handled_total", "RPCs completed, by status code.")
+    seconds = out.histogram("grpc_server_handling_seconds", "Time to handle an RPC.")
+    started: Counter[str] = Counter()
+    for path in sorted({path for calls in readings.calls for path in calls}):
+        rows = [calls[path] for calls in readings.calls if path in calls]
+        service, _, method = path[1:].partition("/")
+        kind = rows[0]["type"]
+        labels = {"grpc_type": kind, "grpc_service": service, "grpc_method": method}
+        for key, metric in totals.items():
+            metric.add(sum(row[key] for row in rows), **labels)
+        for code in rows[0]["handled"]:
+            handled.add(sum(row["handled"][code] for row in rows), **labels, grpc_code=code)
+        if parts := [(row["seconds"], row["seconds_sum"]) for row in rows if any(row["seconds"])]:
+            seconds.add_histogram(GRPC_BOUNDS, parts, 1, **labels)
+        if service.startswith(("etcdserverpb.", "v3")):
+            started["unary" if kind == "unary" else "stream"] += sum(row["started"] for row in rows)
+    requests = counter("etcd_server_client_requests_total", "Calls started.")
+    for kind, count in started.items():
+        if count:
+            requests.add(count, type=kind, client_api_version="unknown")
+    for verb in ("received", "sent"):
+        size = sum(row[f"{verb}_bytes"] for calls in readings.calls for row in calls.values())
+        counter(f"etcd_network_client_grpc_{verb}_bytes_total", f"gRPC message bytes {verb}.", size)
+
+
+def _processes(out: Section, use: Use) -> None:
+    counter, gauge = out.counter, out.gauge
+    gauge("os_fd_used", "Open descriptors of the process closest to its limit.", use.descriptors)
+    gauge("os_fd_limit", "Descriptor limit of the process in os_fd_used.", use.descriptors_max)
+    cpu_seconds = use.cpu_seconds + sum(out.read("dead_cpu_us")) / 1e6
+    counter("process_cpu_seconds_total", "User and system CPU time.", round(cpu_seconds, 2))
+    gauge("process_open_fds", "The same as os_fd_used.", use.descriptors)
+    gauge("process_max_fds", "The same as os_fd_limit.", use.descriptors_max)
+    gauge("process_resident_memory_bytes",
+          "Resident memory, with shared pages counted once.", use.resident_bytes)
+    gauge("process_virtual_memory_bytes", "Address space in use.", use.virtual_bytes)
+    gauge("process_start_time_seconds", "Unix time at which the node started.", use.start_seconds)
+    gauge("process_virtual_memory_max_bytes", "Address space limit.", use.virtual_bytes_max)
+    counter("process_network_receive_bytes_total",
+            "IP bytes received in this network namespace.", use.received_bytes)
+    counter("process_network_transmit_bytes_total",
+            "IP bytes sent in this network namespace.", use.sent_bytes)
+    counter("kvnode_process_restarts_total", "Restarts of the node's processes.", "restarts")
 
 
 def render(readings: Readings) -> bytes:
-    """The text of /metrics."""
-    return generate_latest(Exposition(readings))  # type: ignore[arg-type]
+    """Return the body of /metrics."""
+    node, gateways = Section(readings.supervisor), Section(*readings.gateways)
+    consensus, applier = Section(readings.consensus), Section(readings.applier)
+    _member(node, readings)
+    _processes(node, readings.use)
+    _consensus(consensus, readings)
+    _peers(consensus, readings)
+    _applier(applier)
+    _gateways(gateways)
+    _grpc(gateways, readings)
+    metrics = node.metrics + consensus.metrics + applier.metrics + gateways.metrics
+    return "".join(line for metric in metrics for line in metric.lines).encode()
 
 
 def count_probe(kind: str, name: str, good: bool) -> None:
-    """Counts a health check in this process's region; `name` is empty for /health."""
+    """Count a health check in this process's region. `name` is empty for /health."""
     if not name:
         meters.add(SLOT["health_good" if good else "health_bad"])
         return

@@ -1,8 +1,7 @@
-"""What a handler may ask of the node that it runs in.
+"""The interface from the handlers to their gateway. `server/gateway/member` implements it.
 
-Role: the border between the handlers of this room and the gateway process, which implements it
-(server/). Tests implement it over values. Every function is called on the gateway's loop and
-returns at once; what takes time hands its result to `done`, once, on the same loop.
+Every method is called on the gateway's loop and returns immediately. A method that takes time calls
+its `done` callback later, once, on the same loop.
 """
 
 from __future__ import annotations
@@ -11,177 +10,140 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple, Protocol
 
-from kvnode.base.config import Config
 from kvnode.net.members import Member, MemberOp
 from kvnode.proto import auth_pb2 as authpb
 from kvnode.proto import rpc_pb2 as rpcpb
 
 Done = Callable[[int, bytes], None]
-"""done(code, body): a base.codes.Code; the response message, or a detail to the refusal."""
-
+"""done(code, body): a `Code`, and either the encoded response or the detail of the error."""
 
 Changed = Callable[[int, int], None]
-"""done(code, member id): what became of a change of members."""
+"""done(code, member id): the outcome of a membership change."""
 
 
-@dataclass(frozen=True)
-class HashOfKeys:
-    """What HashKV answers: a CRC-32C over the visible history, and what it was taken over."""
+class HashOfKeys(NamedTuple):
+    """A CRC-32C of the visible history, and the revisions that it covers."""
 
     crc: int
     revision: int
     compact_revision: int
-    """-1: never compacted."""
+    """-1 if the store was never compacted."""
     current_revision: int
 
 
-class Piece(NamedTuple):
-    """A part of a snapshot's file. Without bytes it is the end, as it should be if `code` is OK."""
+HashDone = Callable[[int, HashOfKeys | None], None]
+
+
+class Chunk(NamedTuple):
+    """A part of a snapshot file. An empty chunk ends the file, successfully if `code` is OK."""
 
     code: int
     data: bytes = b""
-    left: int = 0
-    """Bytes of the database that come after it."""
+    remaining: int = 0
+    """The number of database bytes after this chunk."""
 
 
 class Export(Protocol):
-    """A snapshot in etcd's format, on its way."""
+    """A snapshot in etcd's format that is being produced."""
 
-    def take(self) -> Piece | None:
-        """The next piece; None: there is none yet."""
-        ...
+    def take(self) -> Chunk | None:
+        """Return the next chunk, or None if it is not ready yet."""
 
-    def cancel(self) -> None:
-        """Nobody wants it any more."""
-        ...
+    def cancel(self) -> None: ...
 
 
 @dataclass(frozen=True)
 class Facts:
-    """This member as Status tells it."""
+    """The state of this member, for Status, the probes and the metrics."""
 
     db_bytes: int
-    """Size of the map's file as far as it was ever used."""
+    """The size of the map's file up to the last page that was ever used."""
     db_used_bytes: int
-    """Bytes of live pages."""
+    """The size of the live pages."""
     quota_bytes: int
     leader: int
-    """Member id of the leader, 0 when there is none."""
+    """The leader's member id, or 0 if there is no leader."""
     committed_index: int
     applied_index: int
     term: int
     alarms: tuple[tuple[int, int], ...] = ()
-    """(alarm, member id) of each that stands."""
-    troubles: tuple[str, ...] = ()
-    """What else an operator should know: damage that was found, a disk that runs full."""
+    """The active alarms, as (alarm, member id)."""
+    warnings: tuple[str, ...] = ()
+    """Other problems for the operator, such as damaged data or a nearly full disk."""
     learner: bool = False
     auth_revision: int = 1
     quarantine: str = ""
-    """Why this member's state is being replaced, empty: it is not, and this member serves."""
+    """Why this member's map is being replaced. Empty if the member is not in quarantine."""
     downgrade: str = ""
-    """The version that the cluster is downgraded to, empty: it is not."""
+    """The version that the cluster is downgraded to, if any."""
     backup: int = 0
-    """When the last backup of the cluster was taken, in seconds since 1970; 0: none is known."""
-    elsewhere: frozenset[int] = frozenset()
-    """Members whose CORRUPT is theirs alone: this one is well all the same."""
+    """The Unix time of the cluster's last backup, or 0 if none is known."""
+    quarantined_peers: frozenset[int] = frozenset()
+    """Other members whose CORRUPT alarm does not affect this member's health."""
 
 
 class User(NamedTuple):
-    """A user as this member's map has it."""
-
     number: int
-    """Another one after each new password."""
+    """A user gets a new number with each new password."""
     record: authpb.User
 
 
 class Users(Protocol):
-    """Users and roles, as this member's map has them."""
+    """The users and roles in this member's map."""
 
     def state(self) -> tuple[bool, int]:
-        """Whether authentication is on, and the auth revision."""
-        ...
+        """Return whether authentication is enabled, and the auth revision."""
 
-    def user(self, name: str) -> User | None:
-        """A user."""
-        ...
+    def user(self, name: str) -> User | None: ...
 
     def name_of(self, number: int) -> str:
-        """Whose number it is; empty: nobody's."""
-        ...
+        """Return the name of the user with this number, or an empty string."""
 
-    def role(self, name: str) -> authpb.Role | None:
-        """A role."""
-        ...
+    def role(self, name: str) -> authpb.Role | None: ...
 
     def names(self, roles: bool) -> list[str]:
-        """All roles, or all users."""
-        ...
+        """Return the names of all roles, or of all users."""
 
     def hash_password(self, password: str, done: Callable[[bytes], None]) -> bool:
-        """done(hash) later; False: too many wait. Errors: ValueError, the password is too long."""
-        ...
+        """Call done(hash) later, or return False if too many passwords are queued. Raises
+        ValueError if the password is too long."""
 
     def log_in(self, name: str, password: str, done: Callable[[int, str, int], None]) -> None:
-        """done(code, token, user's number); the caller has waited for a read barrier."""
-        ...
+        """Call done(code, token, user number). The caller must have waited for a read barrier."""
 
 
 class Node(Protocol):
-    """One member, seen from a handler."""
+    """A member, as the handlers see it."""
 
-    config: Config
+    member_id: int
 
     @property
     def users(self) -> Users: ...
 
-    @property
-    def member_id(self) -> int: ...
-
-    @property
-    def cluster_id(self) -> int: ...
-
     def members(self) -> Sequence[Member]:
-        """All members, as this member's map has them."""
-        ...
+        """Return all members, according to this member's map."""
 
-    def change_member(
-        self, op: MemberOp, member: int, row: Member | None, done: Changed
-    ) -> None:
-        """Asks the leader for a change; `done` when it is applied here. A new member gets its id
-        from the node."""
-        ...
-
-    def move_leader(self, member: int, done: Changed) -> None:
-        """Hands leadership to a voter; only the leader does it."""
-        ...
+    def change_member(self, op: MemberOp, member: int, row: Member | None, done: Changed) -> None:
+        """Send a change to the leader and call `done` once this member has applied it. The node
+        chooses the id of a new member."""
 
     def header(self) -> rpcpb.ResponseHeader:
-        """A response header as of now."""
-        ...
+        """Return a response header for the current state."""
 
-    def facts(self) -> Facts:
-        """What Status tells."""
-        ...
+    def facts(self) -> Facts: ...
 
     def propose(self, kind: int, body: bytes, done: Done, user: int) -> None:
-        """Executes a user's request through the log; `body` is its message."""
-        ...
+        """Execute a user's encoded request through the log."""
 
     def barrier(self, done: Callable[[int], None]) -> None:
-        """done(code) once everything acknowledged before this call is applied here."""
-        ...
+        """Call done(code) once this member has applied every write acknowledged so far."""
 
     def defragment(self, done: Done) -> None:
-        """Rebuilds the map compactly; done(code, detail) when the new one is in use."""
-        ...
+        """Rebuild the map and call done(code, detail) once the new map is in use."""
 
-    def export(self, news: Callable[[], None]) -> Export | None:
-        """This member's state as of now, as etcd's database file with its checksum. `news`: there
-        may be something to take. None: it can't be had now."""
-        ...
+    def export(self, on_chunk: Callable[[], None]) -> Export | None:
+        """Start exporting the current state as an etcd database file followed by its checksum.
+        `on_chunk` is called when a chunk may be ready. Return None if no export can start now."""
 
-    def hash_keys(
-        self, revision: int, whole: bool, done: Callable[[int, HashOfKeys | None], None]
-    ) -> None:
-        """HashKV at `revision` (0: now), or with `whole` over the other trees too (Hash)."""
-        ...
+    def hash_keys(self, revision: int, whole: bool, done: HashDone) -> None:
+        """Hash the keys at `revision` (0: the latest). `whole` includes the other trees."""

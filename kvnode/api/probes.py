@@ -1,168 +1,102 @@
-"""/health, /livez and /readyz: is this member well, in etcd's words.
+"""The health pages /health, /livez and /readyz, with etcd's texts. Caller: api/http.
 
-Role: ASGI applications by path (`paths`), each over a `Site`.
-Callers: api/http, for the client port and for --listen-metrics-urls.
+`/health` returns `{"health":"true","reason":""}`, or 503 with the reason `ALARM NOSPACE`,
+`ALARM CORRUPT`, `RAFT NO LEADER` or `RANGE ERROR:...`. `?exclude=NOSPACE` ignores an alarm, and
+`?serializable=true` checks only this member.
 
-`GET /health`: `{"health":"true","reason":""}`, or 503 with one of the reasons `ALARM NOSPACE`,
-`ALARM CORRUPT`, `RAFT NO LEADER`, `RANGE ERROR:...`. `?exclude=NOSPACE` passes over an alarm,
-`?serializable=true` asks this member alone.
-`GET /livez`: `ok`; checks serializable_read.
-`GET /readyz`: `ok`; checks data_corruption, serializable_read, linearizable_read, non_learner.
-`GET /livez/CHECK`, `GET /readyz/CHECK`: one check alone.
-
-`?verbose` lists the checks, `?exclude=CHECK` leaves one out; a failed check gives 503 and the list.
+`/livez` and `/readyz` run their checks (`metrics.PROBES`) and return `ok`, or 503 with the list of
+results. `?verbose` always lists the results, and `?exclude=CHECK` skips a check. `/livez/CHECK` and
+`/readyz/CHECK` run a single check.
 
 Invariants:
-  1. linearizable_read and /health without serializable read through the same barrier as a
-     client's Range: they fail when the member can't serve such a read. A learner does, for itself.
-  2. A check that takes longer than etcd's request timeout (5 s + two election timeouts) fails.
+  1. Linearizable checks use the same barrier as a client's Range, so they fail when the member
+     can't serve such a read. They work on a learner, too.
+  2. A check fails after etcd's request timeout, which is 5 s plus two election timeouts.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+import json
+from functools import partial
 from urllib.parse import parse_qs
 
-from kvnode.api.asgi import TEXT, App, Receive, Scope, Send, answer, only_get, refuse
+from kvnode.api.asgi import TEXT, Page, Response, Scope, text_response
+from kvnode.api.metrics import ALARMS, PROBES
+from kvnode.api.node import Facts
 from kvnode.api.site import Site
 from kvnode.base.codes import STATUS, Code
 from kvnode.proto import rpc_pb2 as rpcpb
 
 REQUEST_SECONDS = 5.0
-_ALARMS = {
-    rpcpb.NOSPACE: "ALARM NOSPACE",
-    rpcpb.CORRUPT: "ALARM CORRUPT",
-}
 
-Check = Callable[[], Awaitable[str]]
-"""What is wrong; empty: nothing."""
+
+def probe_pages(site: Site) -> dict[str, Page]:
+    pages: dict[str, Page] = {"/health": partial(health, site)}
+    for kind, name in PROBES:
+        pages[f"/{kind}"] = pages[f"/{kind}/{name}"] = partial(run_checks, site)
+    return pages
 
 
 def _query(scope: Scope) -> dict[str, list[str]]:
     return parse_qs(scope["query_string"].decode("latin-1"), keep_blank_values=True)
 
 
-class Probes:
-    """The checks of one member."""
+def own_alarms(facts: Facts) -> list[str]:
+    """Return the names of the active alarms, except those for another member's quarantine."""
+    return [
+        ALARMS.get(alarm, "UNKNOWN") for alarm, member in facts.alarms
+        if alarm != rpcpb.CORRUPT or member not in facts.quarantined_peers
+    ]
 
-    def __init__(self, site: Site) -> None:
-        self.site = site
-        self.timeout = REQUEST_SECONDS + 2 * site.config.election_timeout / 1000
-        self.checks: dict[str, dict[str, Check]] = {
-            "livez": {"serializable_read": self.serializable_read},
-            "readyz": {
-                "data_corruption": self.data_corruption,
-                "serializable_read": self.serializable_read,
-                "linearizable_read": self.linearizable_read,
-                "non_learner": self.non_learner,
-            },
-        }
 
-    def paths(self) -> dict[str, App]:
-        """Every path with its application."""
-        served: dict[str, App] = {"/health": self.health}
-        for kind, checks in self.checks.items():
-            served[f"/{kind}"] = self._page(kind, list(checks))
-            for name in checks:
-                served[f"/{kind}/{name}"] = self._page(kind, [name])
-        return served
+async def try_read(site: Site, serializable: bool) -> str:
+    """Read one key and return the error text, which is empty on success.
 
-    # --- checks ---------------------------------------------------------------------------------
+    etcd reads the first of all keys instead, but counting a large range is slow.
+    """
+    request = rpcpb.RangeRequest(key=b"\0", keys_only=True, serializable=serializable)
+    outcome: asyncio.Future[int] = asyncio.Future()
+    site.read(request.SerializeToString(), lambda code, _: outcome.set_result(code))
+    await asyncio.wait([outcome], timeout=REQUEST_SECONDS + 2 * site.config.election_timeout / 1000)
+    return STATUS[Code(outcome.result()) if outcome.done() else Code.TIMEOUT][1]
 
-    async def read(self, serializable: bool) -> str:
-        """Reads one key's name; the text of the refusal, if it is refused.
 
-        One key, not the first of all as etcd does: counting a large range takes its time.
-        """
-        request = rpcpb.RangeRequest(key=b"\0", keys_only=True, serializable=serializable)
-        code = asyncio.get_running_loop().create_future()
+async def check(site: Site, name: str) -> str:
+    """Run one check and return the error text, which is empty on success."""
+    if name == "data_corruption":
+        return "alarm activated: CORRUPT" if "CORRUPT" in own_alarms(site.facts()) else ""
+    if name == "non_learner":
+        return "not supported for learner" if site.facts().learner else ""
+    return await try_read(site, serializable=name == "serializable_read")
 
-        def done(refusal: int, body: bytes) -> None:
-            if not code.done():
-                code.set_result(refusal)
 
-        self.site.read(request.SerializeToString(), done)
-        try:
-            async with asyncio.timeout(self.timeout):
-                return STATUS[Code(await code)][1]
-        except TimeoutError:
-            return STATUS[Code.TIMEOUT][1]
+async def health(site: Site, scope: Scope) -> Response:
+    query, facts = _query(scope), site.facts()
+    serializable = query.get("serializable", [""])[0] == "true"
+    reason = ""
+    if alarms := [name for name in own_alarms(facts) if name not in query.get("exclude", [])]:
+        reason = f"ALARM {alarms[0]}"
+    elif not serializable and not facts.leader:
+        reason = "RAFT NO LEADER"
+    elif error := await try_read(site, serializable):
+        reason = f"RANGE ERROR:{error}"
+    site.count_probe("health", "", not reason)
+    if reason:
+        return text_response(503, f'{{"health":"false","reason":{json.dumps(reason)}}}')
+    return Response(200, b'{"health":"true","reason":""}', [TEXT])
 
-    async def serializable_read(self) -> str:
-        """Whether this member's own data can be read."""
-        return await self.read(True)
 
-    async def linearizable_read(self) -> str:
-        """Whether the cluster agrees."""
-        return await self.read(False)
-
-    async def data_corruption(self) -> str:
-        """Whether the alarm CORRUPT stands."""
-        alarms = [alarm for alarm, _ in self.own_alarms()]
-        return "alarm activated: CORRUPT" if rpcpb.CORRUPT in alarms else ""
-
-    def own_alarms(self) -> list[tuple[int, int]]:
-        """The alarms that make this member ill: not another's quarantine."""
-        facts = self.site.facts()
-        return [
-            (alarm, member) for alarm, member in facts.alarms
-            if alarm != rpcpb.CORRUPT or member not in facts.elsewhere
-        ]
-
-    async def non_learner(self) -> str:
-        """Whether this member votes."""
-        return "not supported for learner" if self.site.facts().learner else ""
-
-    # --- pages ----------------------------------------------------------------------------------
-
-    async def health(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """/health."""
-        if not await only_get(scope, send):
-            return
-        query = _query(scope)
-        reason = await self.ill(
-            set(query.get("exclude", [])), query.get("serializable", [""])[0] == "true"
-        )
-        self.site.count_probe("health", "", not reason)
-        quoted = reason.replace("\\", "\\\\").replace('"', '\\"')
-        if reason:
-            await refuse(send, 503, f'{{"health":"false","reason":"{quoted}"}}')
-        else:
-            await answer(send, 200, b'{"health":"true","reason":""}', TEXT)
-
-    async def ill(self, excluded: set[str], serializable: bool) -> str:
-        """Why the member is not well, in /health's words."""
-        facts = self.site.facts()
-        for alarm, _ in self.own_alarms():
-            if rpcpb.AlarmType.Name(alarm) not in excluded:  # type: ignore[arg-type]
-                return _ALARMS.get(alarm, "ALARM UNKNOWN")  # type: ignore[call-overload]
-        if not serializable and not facts.leader:
-            return "RAFT NO LEADER"
-        wrong = await self.read(serializable)
-        return f"RANGE ERROR:{wrong}" if wrong else ""
-
-    def _page(self, kind: str, names: list[str]) -> App:
-        async def page(scope: Scope, receive: Receive, send: Send) -> None:
-            if not await only_get(scope, send):
-                return
-            query = _query(scope)
-            # Only the page of all checks leaves some out.
-            excluded = set(query.get("exclude", [])) if len(scope["path"]) == len(kind) + 1 else ()
-            lines = []
-            good = True
-            for name in names:
-                if name in excluded:
-                    continue
-                wrong = await self.checks[kind][name]()
-                self.site.count_probe(kind, name, not wrong)
-                good = good and not wrong
-                lines.append(f"[-]{name} failed: {wrong}\n" if wrong else f"[+]{name} ok\n")
-            if not good:
-                await refuse(send, 503, "".join(lines))
-                return
-            text = "".join(lines) if "verbose" in query else ""
-            nosniff = [(b"x-content-type-options", b"nosniff")]
-            await answer(send, 200, f"{text}ok\n".encode(), TEXT, nosniff)
-
-        return page
+async def run_checks(site: Site, scope: Scope) -> Response:
+    """Serve /livez, /readyz, or the page of a single check, which ignores `?exclude`."""
+    query = _query(scope)
+    kind, *single = scope["path"][1:].split("/")
+    names = [name for page, name in PROBES if page == kind and name not in query.get("exclude", [])]
+    report = ""
+    for name in single or names:
+        error = await check(site, name)
+        site.count_probe(kind, name, not error)
+        report += f"[-]{name} failed: {error}\n" if error else f"[+]{name} ok\n"
+    if "[-]" in report:
+        return text_response(503, report)
+    return text_response(200, f"{report}ok" if "verbose" in query else "ok")

@@ -1,42 +1,96 @@
-"""Registers every handler of this room with the HTTP/2 floor.
+"""Maps RPCs to their Python handlers, for gRPC and for the native protocol.
 
-Called by the gateway once, before the first connection. The hot methods (KV, Watch, Lease) are
-`_core`'s and are not registered here; `PYTHON_PATHS` are the others.
+KV, Watch and Lease are compiled and are registered elsewhere. The body of a native request is the
+message of the matching RPC and goes to the same handler, so both protocols behave alike.
 """
 
 from __future__ import annotations
 
-from kvnode.api import locks, reflection
-from kvnode.api.auth import Auth
-from kvnode.api.calls import Router
-from kvnode.api.cluster import Cluster
+from functools import partial
+
+from kvnode._core.http2.pycalls import PyStreams
+from kvnode.api import auth, cluster, locks, maintenance, reflection
+from kvnode.api.calls import Handler, Reply, serve
+from kvnode.api.errors import Refused
 from kvnode.api.health import Health
-from kvnode.api.maintenance import Maintenance
-from kvnode.api.node import Node
+from kvnode.api.node import Done, Node
 from kvnode.api.service import RPCS
 from kvnode.api.site import Caller
+from kvnode.base.codes import REQUESTS, Code, Kind
 
-_HOT = ("/etcdserverpb.KV/", "/etcdserverpb.Watch/", "/etcdserverpb.Lease/")
+HANDLERS: dict[int, Handler] = {
+    Kind.STATUS: maintenance.status,
+    Kind.ALARM: maintenance.alarm,
+    Kind.DEFRAG: maintenance.defragment,
+    Kind.HASH: maintenance.hash_all,
+    Kind.HASH_KV: maintenance.hash_kv,
+    Kind.SNAPSHOT: maintenance.snapshot,
+    Kind.MOVE_LEADER: maintenance.move_leader,
+    Kind.DOWNGRADE: maintenance.downgrade,
+    Kind.RECORD_BACKUP: maintenance.record_backup,
+    Kind.MEMBER_LIST: cluster.member_list,
+    Kind.MEMBER_ADD: cluster.member_add,
+    Kind.MEMBER_REMOVE: cluster.member_remove,
+    Kind.MEMBER_UPDATE: cluster.member_update,
+    Kind.MEMBER_PROMOTE: cluster.member_promote,
+    **{kind: partial(auth.propose, kind) for kind in auth.CHANGES},
+    Kind.USER_ADD: auth.user_add,
+    Kind.USER_CHANGE_PASSWORD: auth.user_change_password,
+    Kind.AUTH_STATUS: auth.status,
+    Kind.AUTHENTICATE: auth.authenticate,
+    Kind.USER_GET: auth.user_get,
+    Kind.USER_LIST: auth.user_list,
+    Kind.ROLE_GET: auth.role_get,
+    Kind.ROLE_LIST: auth.role_list,
+}
+"""Each is called as handler(node, request, reply)."""
 
-PYTHON_PATHS: frozenset[str] = frozenset(path for path in RPCS if not path.startswith(_HOT))
-"""What `attach` registers."""
-
+NATIVE_HANDLERS: dict[int, Handler] = {
+    **{kind: handler for kind, handler in HANDLERS.items() if not REQUESTS[kind].streams},
+    Kind.STATUS: partial(maintenance.status, native=True),
+    Kind.DEFRAG: partial(maintenance.defragment, native=True),
+    Kind.MEMBER_LIST: partial(cluster.member_list, native=True),
+}
 
 ALWAYS_SERVED: tuple[str, ...] = (
     "/etcdserverpb.KV/Range",
     "/etcdserverpb.Maintenance/Status",
     *(path for path in RPCS if path.startswith(("/grpc.health", "/grpc.reflection"))),
 )
-"""What is served by a member that serves nothing else: a learner answers serializable ranges."""
+"""The RPCs that pass a closed gate. Range is one because a learner serves serializable reads."""
 
 
-def attach(router: Router, node: Node, caller: Caller) -> Health:
-    """Registers all handlers; the health service is given back, for a gateway that drains."""
-    Maintenance(node).attach(router)
-    Cluster(node).attach(router)
-    Auth(node).attach(router)
-    locks.attach(router, caller)
-    reflection.attach(router)
+def attach(router: PyStreams, node: Node, caller: Caller) -> Health:
+    """Register all gRPC handlers. Return the health service, which is drained at shutdown."""
+    for kind, handler in HANDLERS.items():
+        serve(router, REQUESTS[kind].rpc, partial(handler, node))
     health = Health()
-    health.attach(router)
+    for path, rpc in RPCS.items():
+        if rpc.service in ("v3lockpb.Lock", "v3electionpb.Election"):
+            serve(router, path, partial(locks.handle, caller, rpc.name.lower()))
+        elif rpc.service == "grpc.health.v1.Health":
+            serve(router, path, getattr(health, rpc.name.lower()))
+        elif rpc.name == "ServerReflectionInfo":
+            serve(router, path, partial(reflection.handle, rpc.response))
     return health
+
+
+class NativeReply(Reply):
+    """The response side of a native request, which is always unary."""
+
+    def __init__(self, done: Done, user: int) -> None:
+        self.done = done
+        self.user = user
+
+    def end(self, response: bytes, code: int = Code.OK) -> None:
+        if self.open:
+            self.open = False
+            self.done(code, response)
+
+    def refuse(self, refused: Refused) -> None:
+        self.end(refused.detail.encode(), refused.code)
+
+
+def serve_native(node: Node, kind: int, body: bytes, done: Done, user: int) -> None:
+    """Handle a request of a kind in NATIVE_HANDLERS. `done` is called once, whatever the body."""
+    NativeReply(done, user).handle(REQUESTS[kind].rpc, partial(NATIVE_HANDLERS[kind], node), body)

@@ -1,134 +1,147 @@
-"""What the HTTP/1.1 side asks of the process that it runs in, and calls over it.
+"""The interface from the HTTP pages to their gateway, and RPCs that a gateway calls on itself.
 
-Role: `Site` is the border; the gateway implements it, tests do over values. `invoke` is one call
-of an RPC with one answer, whoever serves it.
-Callers: api/http, jsongateway, probes, locks.
+`server/gateway/httpsite` implements `Site`. Callers: api/http, jsongateway, probes, locks.
 """
 
 from __future__ import annotations
 
 import asyncio
+import math
+from collections import deque
 from collections.abc import Callable
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, closing
 from typing import Protocol
 
+from kvnode._core.http2.pycalls import LocalCall
 from kvnode.api.errors import Refused
-from kvnode.api.node import Facts
+from kvnode.api.node import Done, Facts
 from kvnode.base.codes import Grpc
 from kvnode.base.config import Config
 
 DEADLINE = "context deadline exceeded"
-SHORTEST_SECONDS = 1e-6     # what is less is over at once, as over gRPC
-
-
-class LocalCall(Protocol):
-    """A call of this process to itself (`_core/http2/h2`)."""
-
-    def send(self, message: bytes) -> None: ...
-
-    def half_close(self) -> None: ...
-
-    def cancel(self) -> None: ...
-
-    def pause(self) -> None: ...
-
-    def resume(self) -> None: ...
+TIMEOUT_SECONDS_MIN = 1e-6      # a shorter timeout expires immediately, as it does over gRPC
 
 
 class Caller(Protocol):
-    """Who makes calls of this process's own services."""
+    """Access to the gateway's own gRPC services."""
 
-    def open_local(
-        self,
-        path: str,
-        on_message: Callable[[bytes], None],
-        on_end: Callable[[int, str], None],
-        metadata: dict[str, str] | None = None,
-        user: int = 0,
-    ) -> LocalCall:
-        """Begins a call of the RPC at `path`; `on_end(gRPC status, text)` comes once. It is made
-        for `user` unless a token in `metadata` says who calls."""
-        ...
+    open_local: Callable[..., LocalCall]
+    """`Http2.open_local`."""
+    request_turn: Callable[[], None]
+    """Schedules a turn. Local calls make progress only in turns."""
 
 
 class Site(Caller, Protocol):
-    """One gateway process, seen from HTTP/1.1."""
+    """A gateway process, as the HTTP pages see it."""
 
     config: Config
+    command: list[str]
+    """The node's command line."""
+    member_id: int
+    cluster_id: int
 
-    @property
-    def command(self) -> list[str]:
-        """How the node was started."""
-        ...
+    def auth_enabled(self) -> bool: ...
 
-    @property
-    def member_id(self) -> int: ...
+    def facts(self) -> Facts: ...
 
-    @property
-    def cluster_id(self) -> int: ...
-
-    def auth_enabled(self) -> bool:
-        """Whether requests are checked for who makes them."""
-        ...
-
-    def facts(self) -> Facts:
-        """What Status tells."""
-        ...
-
-    def read(self, body: bytes, done: Callable[[int, bytes], None]) -> None:
-        """A RangeRequest of the process's own, counted nowhere: done(code, response)."""
-        ...
+    def read(self, body: bytes, done: Done) -> None:
+        """Execute an internal RangeRequest, which no metric counts."""
 
     def holding(self, size: int) -> AbstractContextManager[None]:
-        """While it is open, an answer of so many bytes is counted among what clients hold."""
-        ...
+        """Count `size` bytes against the clients' memory limit while the context is open."""
 
-    def exposition(self) -> Callable[[], bytes]:
-        """What makes the body of /metrics, in any thread."""
-        ...
+    async def metrics(self) -> bytes:
+        """Return the body of /metrics."""
 
     def count_probe(self, kind: str, name: str, good: bool) -> None:
-        """Counts a health check; `name` is empty for /health itself."""
-        ...
+        """Count a health check. `name` is empty for /health."""
+
+
+class AsyncCall:
+    """A call to the gateway's own services, for use in a coroutine. It must be closed.
+
+    The call runs as `user` unless `metadata` has a token. It is paused while more than
+    `queue_bytes` of its responses are waiting to be received.
+    """
+
+    def __init__(
+        self, caller: Caller, path: str, metadata: dict[str, str] | None = None, user: int = 0,
+        queue_bytes: float = math.inf,
+    ) -> None:
+        self.request_turn = caller.request_turn
+        self.queue_bytes = queue_bytes
+        self.queue: deque[bytes] = deque()
+        self.queued = 0
+        self.paused = self.interrupted = False
+        self.status: tuple[Grpc, str] | None = None
+        self.changed = asyncio.Event()
+        self.call = caller.open_local(path, self._on_message, self._on_end, metadata, user)
+        self.request_turn()
+
+    def _on_message(self, message: bytes) -> None:
+        self.queue.append(message)
+        self.queued += len(message)
+        if self.queued > self.queue_bytes:
+            self.paused = True
+            self.call.pause()
+        self.changed.set()
+
+    def _on_end(self, status: int, text: str) -> None:
+        self.status = Grpc(status), text
+        self.changed.set()
+
+    def send(self, message: bytes) -> None:
+        self.call.send(message)
+        self.request_turn()
+
+    def half_close(self) -> None:
+        self.call.half_close()
+        self.request_turn()
+
+    async def receive(self) -> bytes | None:
+        """Return the next response, or None after the last. Raises Refused if the call failed."""
+        if self.paused and self.queued <= self.queue_bytes / 2:
+            self.paused = False
+            self.call.resume()
+            self.request_turn()
+        while not (self.queue or self.status or self.interrupted):
+            self.changed.clear()
+            await self.changed.wait()
+        if self.queue:
+            self.queued -= len(self.queue[0])
+            return self.queue.popleft()
+        if self.status and self.status[0] != Grpc.OK:
+            raise Refused(*self.status)
+        return None
+
+    def interrupt(self) -> None:
+        """Make `receive` return None where it would wait."""
+        self.interrupted = True
+        self.changed.set()
+
+    def close(self) -> None:
+        """Cancel the call unless it has ended."""
+        if self.status is None:
+            self.call.cancel()
+            self.request_turn()
+        del self.call       # it refers back to this object, and the cycle would delay freeing
 
 
 async def invoke(
-    caller: Caller,
-    path: str,
-    message: bytes,
-    metadata: dict[str, str] | None = None,
-    timeout: float | None = None,
-    user: int = 0,
+    caller: Caller, path: str, request: bytes, metadata: dict[str, str] | None = None,
+    timeout: float | None = None, user: int = 0,
 ) -> bytes:
-    """One request, one answer. Errors: Refused, also when `timeout` (seconds) is over."""
-    loop = asyncio.get_running_loop()
-    done: asyncio.Future[tuple[int, str]] = loop.create_future()
-    answers: list[bytes] = []
-
-    def on_end(status: int, text: str) -> None:
-        if not done.done():
-            done.set_result((status, text))
-
-    def on_deadline() -> None:
-        call.cancel()
-        on_end(Grpc.DEADLINE_EXCEEDED, DEADLINE)
-
-    if timeout is not None and timeout < SHORTEST_SECONDS:
+    """Call a unary RPC and return its response. Raises Refused, also after `timeout` seconds."""
+    if timeout is not None and timeout < TIMEOUT_SECONDS_MIN:
         raise Refused(Grpc.DEADLINE_EXCEEDED, DEADLINE)
-    timer = None if timeout is None else loop.call_later(timeout, on_deadline)
-    call = caller.open_local(path, answers.append, on_end, metadata, user)
-    try:
-        call.send(message)
+    with closing(AsyncCall(caller, path, metadata, user)) as call:
+        call.send(request)
         call.half_close()
-        status, text = await done
-    except asyncio.CancelledError:
-        call.cancel()
-        raise
-    finally:
-        if timer is not None:
-            timer.cancel()
-    if status != Grpc.OK:
-        raise Refused(Grpc(status), text)
-    if not answers:
-        raise Refused(Grpc.INTERNAL, "the call ended without an answer")
-    return answers[0]
+        try:
+            response = await asyncio.wait_for(call.receive(), timeout)
+        except TimeoutError:
+            raise Refused(Grpc.DEADLINE_EXCEEDED, DEADLINE) from None
+        await call.receive()    # the status, which follows the response immediately
+    if response is None:
+        raise Refused(Grpc.INTERNAL, "the call ended without a response")
+    return response

@@ -255,7 +255,7 @@ def test_frozen_disk(tmp_path: Path) -> None:
             f"first put after the thaw in {took * 1000:.0f} ms"
         )
         assert acknowledged == 0 and not writer.error
-        assert "nothing was acknowledged for 1 s" in said and "may not answer" in said, said
+        assert "nothing was acknowledged for 1 s" in said and "may be stalled" in said, said
         assert "acknowledged again" in "\n".join(node.tail)
         node.stop()
         node.fsck()

@@ -32,7 +32,7 @@ def fuzz(data: bytes) -> None:
     text = jsonmap.encode(message)
     assert jsonmap.decode(kind, text.encode()) == message, (body, text)
     assert json_format.Parse(text, kind()) == message, (body, text)
-    assert "".join(jsonmap.encode_pieces(message)) == text
+    assert "".join(jsonmap.encode_chunks(message)) == text
 
 
 if __name__ == "__main__":

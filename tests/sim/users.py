@@ -51,8 +51,8 @@ class Users:
         self.admission = Admission()
         self.stored = StoredUsers(self)                       # type: ignore[arg-type]
         self.tokens = SimpleTokens(
-            self.admission, self.stored, self, self, TOKEN_SECONDS, ends=True)   # type: ignore[arg-type]
-        self.tokens.make = lambda: f"{self.host.sim.world.random.getrandbits(64):x}"
+            self.admission, self.stored, self, self, TOKEN_SECONDS, expires=True)   # type: ignore[arg-type]
+        self.tokens.generate = lambda: f"{self.host.sim.world.random.getrandbits(64):x}"
         self.session = self.sequence = 0
         self.waiting: set[int] = set()
         self.host.every(int(self.tokens.tick_seconds * SECOND), self.tick)
@@ -144,7 +144,7 @@ class Users:
                 done(Code.AUTH_FAILED, "", 0)
                 return
             number = found.number
-            self.tokens.give(number, name, lambda code, token: done(code, token, number))
+            self.tokens.issue(number, name, lambda code, token: done(code, token, number))
 
         self.gateway.read(ANY_KEY, False, caught_up)
 

@@ -2,7 +2,7 @@
 
 `FakeSite` serves RPCs by path: a function of the request message that returns the answer, raises
 Refused, or for a stream is called with the `FakeCall`. `Wire` is a client's end of a real
-loopback connection to an HttpDoor on the running loop.
+loopback connection to an HttpServer on the running loop.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from collections.abc import Callable
 from typing import Any, ClassVar
 
 from kvnode.api.errors import Refused
-from kvnode.api.httpwire import HttpDoor
+from kvnode.api.httpwire import HttpServer
 from kvnode.api.node import Facts
 from kvnode.api.service import RPCS
 from kvnode.base.config import Config
@@ -108,8 +108,11 @@ class FakeSite:
         if self.read_code is not None:
             done(self.read_code, b"")
 
-    def exposition(self) -> Callable[[], bytes]:
-        return lambda: b"# HELP up x\n"
+    def request_turn(self) -> None:
+        """Calls are answered without one."""
+
+    async def metrics(self) -> bytes:
+        return b"# HELP up x\n"
 
     def count_probe(self, kind: str, name: str, good: bool) -> None:
         self.probes.append((kind, name, good))
@@ -118,18 +121,18 @@ class FakeSite:
 class _First(asyncio.Protocol):
     """What server/gateway/listener does of its own: the first bytes decide."""
 
-    def __init__(self, door: HttpDoor) -> None:
-        self.door = door
+    def __init__(self, http: HttpServer) -> None:
+        self.http = http
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = transport
 
     def data_received(self, data: bytes) -> None:
-        self.door(self.transport, data)  # type: ignore[arg-type]
+        self.http.on_connection(self.transport, data)  # type: ignore[arg-type]
 
 
 class Served:
-    """An HttpDoor on a free port; `async with`."""
+    """An HttpServer on a free port; `async with`."""
 
     def __init__(self, site: Any, metrics_only: bool = False) -> None:
         self.site = site
@@ -137,14 +140,14 @@ class Served:
 
     async def __aenter__(self) -> Served:
         loop = asyncio.get_running_loop()
-        self.door = HttpDoor(loop, self.site, self.metrics_only)
-        self.server = await loop.create_server(lambda: _First(self.door), "127.0.0.1", 0)
+        self.http = HttpServer(self.site, self.metrics_only)
+        self.server = await loop.create_server(lambda: _First(self.http), "127.0.0.1", 0)
         self.port = self.server.sockets[0].getsockname()[1]
         return self
 
     async def __aexit__(self, *_: Any) -> None:
         self.server.close()
-        self.door.drain()
+        self.http.drain()
 
     async def open(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
         return await asyncio.open_connection("127.0.0.1", self.port, limit=1 << 24)

@@ -71,7 +71,7 @@ def settled(applier: Applier, *calls: Call) -> list[tuple[int, str] | None]:
     """How they ended, once nothing moves any more."""
     for _ in range(4):
         applier.turn()
-        applier.gateway.on_news()
+        applier.gateway.on_map_changed()
     return [call.ended for call in calls]
 
 
@@ -167,7 +167,7 @@ def test_no_client_sends_what_is_the_nodes_own(
 ) -> None:
     """Sessions of gateways, checkpoints of leases, quarantine, tokens."""
     assert set(native.ask(set(Kind) - RPC_OF.keys(), applier).values()) == {Code.UNKNOWN_KIND}
-    gateway.proposals.send_gathered()
+    gateway.proposals.send_queued()
     assert not gateway.proposals.open
 
 
@@ -177,7 +177,7 @@ def test_the_log_says_who_asked(gateway: Gateway, applier: Applier) -> None:
     alarm = pb.AlarmRequest(action=pb.AlarmRequest.ACTIVATE, alarm=pb.NOSPACE).SerializeToString()
     calls = [Call(gateway, PUT, put, {"token": token}) for token in ("al", "al", "root", "al")]
     calls.append(Call(gateway, "/etcdserverpb.Maintenance/Alarm", alarm, {"token": "root"}))
-    gateway.proposals.send_gathered()
+    gateway.proposals.send_queued()
     groups = [group for open_one in gateway.proposals.open.values()
               for group in parse_batch(open_one.batch)]
     assert [(g["user"], [kind for kind, _ in g["requests"]]) for g in groups] == [

@@ -6,9 +6,8 @@ import random
 
 import pytest
 
-from kvnode.api import native
 from kvnode.api.node import Done, Facts, HashOfKeys
-from kvnode.api.routes import PYTHON_PATHS, attach
+from kvnode.api.routes import NATIVE_HANDLERS, attach, serve_native
 from kvnode.api.service import RPCS
 from kvnode.base.codes import Code, Grpc, Kind
 from kvnode.base.config import complete
@@ -18,6 +17,8 @@ from kvnode.proto import rpc_pb2 as rpcpb
 from tests.support.calls import Router
 from tests.support.randompb import damage, fill
 
+HOT = ("/etcdserverpb.KV/", "/etcdserverpb.Watch/", "/etcdserverpb.Lease/")
+PYTHON_PATHS = {path for path in RPCS if not path.startswith(HOT)}
 M = "/etcdserverpb.Maintenance/"
 HEADER = rpcpb.ResponseHeader(cluster_id=7, member_id=8, revision=9, raft_term=2)
 
@@ -74,10 +75,6 @@ class FakeNode:
 
     def change_member(self, op, member, row, done) -> None:
         self.changes.append((op, member, row))
-        done(*self.change_outcome)
-
-    def move_leader(self, member, done) -> None:
-        self.changes.append((MemberOp.MOVE_LEADER, member, None))
         done(*self.change_outcome)
 
     def header(self) -> rpcpb.ResponseHeader:
@@ -253,7 +250,7 @@ def test_urls_that_no_member_can_have_are_refused(node, router, urls):
 def native_call(node, kind, request):
     answers = []
     body = request if isinstance(request, bytes) else request.SerializeToString()
-    native.serve(node, kind, body, lambda code, body: answers.append((code, body)), 0)
+    serve_native(node, kind, body, lambda code, body: answers.append((code, body)), 0)
     assert len(answers) == 1
     return answers[0]
 
@@ -320,7 +317,7 @@ def test_a_native_handler_that_fails_is_answered(node, caplog):
     assert "ZeroDivisionError" in caplog.text
 
 
-@pytest.mark.parametrize("kind", native.SERVED)
+@pytest.mark.parametrize("kind", NATIVE_HANDLERS)
 def test_a_native_body_that_does_not_decode_is_refused(node, kind):
     assert native_call(node, kind, b"\xff\xff") == (Code.MALFORMED, b"")
 
@@ -382,18 +379,13 @@ def test_health_of_the_whole_and_of_others(router):
     assert {name: one.status for name, one in listed.statuses.items()} == {"": Health.SERVING}
 
 
-def test_health_watch_tells_changes_until_the_client_goes(router):
+def test_health_watch_sends_nothing_after_a_disconnect(router):
     call, other = router.open(H + "Watch"), router.open(H + "Watch")
     call.on_message(b"")
     other.on_message(health_pb2.HealthCheckRequest(service="x").SerializeToString())
-    router.health.set(False)
-    router.health.set(False)
-    router.health.set(True)
     call.on_gone()
-    router.health.set(False)
-    assert [Health.FromString(m).status for m in call.sent] == [
-        Health.SERVING, Health.NOT_SERVING, Health.SERVING,
-    ]  # fmt: skip
+    router.health.drain()
+    assert [Health.FromString(m).status for m in call.sent] == [Health.SERVING]
     assert [Health.FromString(m).status for m in other.sent] == [Health.SERVICE_UNKNOWN]
     assert router.call(H + "Check", b"").status == Health.NOT_SERVING
 

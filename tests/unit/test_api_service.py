@@ -36,9 +36,9 @@ def test_every_method_of_every_service_stands_once():
 
 
 def test_who_streams():
-    assert {path: rpc.grpc_type for path, rpc in RPCS.items() if rpc.grpc_type != "unary"} == (
-        STREAMS
-    )
+    names = {(False, False): None, (False, True): "server_stream", (True, True): "bidi_stream"}
+    kinds = {path: names[rpc.client_streams, rpc.server_streams] for path, rpc in RPCS.items()}
+    assert {path: kind for path, kind in kinds.items() if kind} == STREAMS
 
 
 def test_messages_are_the_schemas_own_classes():

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.api.http import client_app
+from kvnode.api.http import Application
 from kvnode.api.metrics import render
 from kvnode.api.service import SERVICES
 from kvnode.base.config import OPTIONS, Config, parse_list
@@ -106,7 +106,7 @@ def test_http_paths_are_named() -> None:
     class Site:
         config = Config(advertise_client_urls=parse_list("http://localhost:2379"))
 
-    router = client_app(Site()).inner  # type: ignore[arg-type, attr-defined]
+    router = Application(Site())  # type: ignore[arg-type, attr-defined]
     paths = {"/v3", *router.pages}
     text = ETCD_PAGE.read_text()
     missing = [p for p in sorted(paths) if p.count("/") == 1 and f"`{p}`" not in text

@@ -161,7 +161,7 @@ def test_what_had_begun_ends_with_the_quarantine(gateway: Gateway, applier: Appl
         Call(gateway, "/etcdserverpb.KV/Compact", physical),      # proposed, not executed
         Call(gateway, "/etcdserverpb.Lease/LeaseTimeToLive", b"\x08\x07"),
     ]
-    gateway.proposals.send_gathered()
+    gateway.proposals.send_queued()
     assert gateway.reading.queue.long_reads == 3 and gateway.words.get(READING)
     assert len(gateway.compactions) == 1 and not own
     assert not any(call.ended for call in calls)

@@ -11,7 +11,6 @@ from typing import Any
 import pytest
 import websockets
 
-from kvnode.api import httpstack
 from kvnode.api.errors import Refused
 from kvnode.api.jsongateway import PATHS, may_be_large
 from kvnode.api.service import RPCS
@@ -27,7 +26,7 @@ Case = Callable[[FakeSite, Served], Awaitable[None]]
 
 
 def serve(case: Case, site: FakeSite | None = None, metrics_only: bool = False) -> None:
-    """Runs a case against a door of its own."""
+    """Runs a case against a server of its own."""
 
     async def run() -> None:
         made = site or FakeSite()
@@ -232,7 +231,7 @@ def test_a_chunked_body_is_cut_at_the_cap() -> None:
 
 
 def test_bodies_have_a_budget_together(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("kvnode.api.asgi.HTTP_BODIES_BYTES_MAX", 100)
+    monkeypatch.setattr("kvnode.base.limits.HTTP_BODIES_BYTES_MAX", 100)
 
     async def case(site: FakeSite, served: Served) -> None:
         site.handlers[PUT] = lambda request: None
@@ -282,7 +281,7 @@ def test_an_offer_of_http2_does_not_end_the_request(apart: bool) -> None:
             b"POST /v3/kv/put HTTP/1.1\r\nHost: x\r\nConnection: Upgrade, HTTP2-Settings\r\n"
             b"Upgrade: h2c\r\nHTTP2-Settings: AAMAAABk\r\nContent-Length: 14\r\n\r\n"
         )
-        while apart and not served.door.busy:
+        while apart and not served.http.busy():
             await asyncio.sleep(0)
         writer.write(b'{"key":"Zm9v"}')
         writer.write(b"GET /nope HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
@@ -321,8 +320,8 @@ def test_what_is_no_request(raw: bytes, status: int) -> None:
 
 
 def test_slow_headers_and_bodies_end(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(httpstack, "HTTP_HEADER_SECONDS", 0.05)
-    monkeypatch.setattr("kvnode.api.asgi.HTTP_BODY_SECONDS", 0.05)
+    monkeypatch.setattr(limits, "HTTP_HEADER_SECONDS", 0.05)
+    monkeypatch.setattr("kvnode.base.limits.HTTP_BODY_SECONDS", 0.05)
 
     async def case(site: FakeSite, served: Served) -> None:
         assert b" 408 " in await served.raw(b"GET / HTTP/1.1\r\nHost:")
@@ -337,7 +336,7 @@ def test_slow_headers_and_bodies_end(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_idle_connections_end_and_pipelined_requests_keep_their_order(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(httpstack, "HTTP_IDLE_SECONDS", 0.05)
+    monkeypatch.setattr(limits, "HTTP_IDLE_SECONDS", 0.05)
 
     async def case(site: FakeSite, served: Served) -> None:
         one = b"GET /version HTTP/1.1\r\nHost: x\r\n\r\n"
@@ -351,7 +350,7 @@ def test_idle_connections_end_and_pipelined_requests_keep_their_order(
 
 
 def test_a_client_that_does_not_read_is_cut_off(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(httpstack, "HTTP_STALL_SECONDS", 0.2)
+    monkeypatch.setattr(limits, "HTTP_STALL_SECONDS", 0.2)
 
     async def case(site: FakeSite, served: Served) -> None:
         kvs = [kv_pb2.KeyValue(key=b"%06d" % n, value=b"x" * 8000) for n in range(3000)]
@@ -364,11 +363,11 @@ def test_a_client_that_does_not_read_is_cut_off(monkeypatch: pytest.MonkeyPatch)
             b"POST /v3/kv/range HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n" % len(body)
             + body
         )
-        while not served.door.connections:
+        while not served.http.connections:
             await asyncio.sleep(0.01)
-        (connection,) = served.door.connections
+        (connection,) = served.http.connections
         most = 0
-        while served.door.connections:
+        while served.http.connections:
             most = max(most, connection.transport.get_write_buffer_size())
             await asyncio.sleep(0.01)
         assert most < 2 << 20
@@ -591,13 +590,13 @@ def test_draining_ends_idle_connections_and_lets_answers_out() -> None:
         await idle.readline()
         while not site.calls:
             await asyncio.sleep(0.01)
-        assert served.door.busy
-        served.door.drain()
+        assert served.http.busy()
+        served.http.drain()
         await idle.read(-1)
         site.calls[0].reply(b"")
         site.calls[0].end(0, "")
         assert b" 200 " in await reader.read(-1)
-        assert not served.door.busy
+        assert not served.http.busy()
         for one in (writer, idle_writer):
             one.close()
 

@@ -94,7 +94,7 @@ def test_a_message_is_the_same_after_a_round_trip(kind: type[Message], data: Any
     text = jsonmap.encode(message)
     assert json_format.Parse(text, kind()) == message
     assert jsonmap.decode(kind, text.encode()) == message
-    assert "".join(jsonmap.encode_pieces(message)) == text
+    assert "".join(jsonmap.encode_chunks(message)) == text
     theirs = json_format.MessageToJson(message, preserving_proto_field_name=True)
     assert json.loads(text) == json.loads(theirs)
     assert jsonmap.decode(kind, json_format.MessageToJson(message).encode()) == message
@@ -273,7 +273,7 @@ def test_mutated_bodies() -> None:
 def test_a_large_answer_comes_in_pieces() -> None:
     kvs = [kv_pb2.KeyValue(key=b"%06d" % n, value=b"x" * 200) for n in range(5000)]
     message = rpc_pb2.RangeResponse(kvs=kvs, count=5000)
-    pieces = list(jsonmap.encode_pieces(message))
+    pieces = list(jsonmap.encode_chunks(message))
     assert len(pieces) > 5
-    assert max(map(len, pieces)) < jsonmap.PIECE_CHARS + 1000
+    assert max(map(len, pieces)) < jsonmap.CHUNK_CHARS + 1000
     assert json_format.Parse("".join(pieces), rpc_pb2.RangeResponse()) == message

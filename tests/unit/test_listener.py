@@ -20,7 +20,7 @@ from kvnode._core.http2.h2 import Http2
 from kvnode.base.errors import ConfigError
 from kvnode.net.certificates import Certificates
 from kvnode.server.gateway import listener as door_module
-from kvnode.server.gateway.listener import PREFACE, Door
+from kvnode.server.gateway.listener import PREFACE, ClientListener
 from tests.ext.echocalls import CHAT, ECHO, LONG, EchoMethods
 from tests.support.authority import Authority
 from tests.support.h2client import message
@@ -42,7 +42,7 @@ class Running:
         self.http2.route(b"/t.T/Chat", methods, CHAT, True, True)
         self.http2.route(b"/t.T/Long", methods, LONG, False, True)
         self.http1: list[bytes] = []
-        self.door = Door(self.loop, self.http2, self.on_http1, certificates)
+        self.door = ClientListener(self.loop, self.http2, self.on_http1, certificates)
         sock = socket.create_server(("127.0.0.1", 0))
         self.port = sock.getsockname()[1]
         self.loop.run_until_complete(self.door.listen(sock, certificates is not None))

@@ -18,13 +18,13 @@ def test_a_lost_proposal_goes_again_however_long_it_took() -> None:
     )
     consensus: Any = SimpleNamespace(send=lambda *_: sent.append(now[0]))
     cluster: Any = SimpleNamespace(
-        several=True, timeout=7.0, told_leader=2, leads_elsewhere=lambda: True
+        several=True, timeout=7.0, reported_leader=2, leads_elsewhere=lambda: True
     )
     loop = SimpleNamespace(time=lambda: now[0])
     turns: Any = SimpleNamespace(loop=loop, soon=lambda: None)
     nobody: Any = None
     proposals = OpenProposals(proposer, nobody, consensus, cluster, turns, "")
-    proposals.send_gathered()
+    proposals.send_queued()
     for second in range(1, HOUR):
         now[0] = float(second)
         proposals.tick(True)

@@ -64,7 +64,7 @@ def tokens(options: dict[str, str]) -> SignedTokens:
 
 def given(made: SignedTokens) -> tuple[int, bytes]:
     out: list[tuple[int, str]] = []
-    made.give(5, "al", lambda code, token: out.append((code, token)))
+    made.issue(5, "al", lambda code, token: out.append((code, token)))
     ((code, token),) = out
     return code, token.encode()
 
@@ -157,7 +157,7 @@ def test_use_is_said_once_in_half_a_time() -> None:
     for now in range(0, 300, 6):
         if b"busy" in logins:
             logins[b"busy"].used = True
-        made.say_used(now, logins)
+        made.report_used(now, logins)
     used = [[one.sha256 for one in change.used] for change in log.changes]
     assert used == [[digest(b"busy")]] * 5
     assert list(logins) == [b"busy"], "the other is looked up when it comes again"
@@ -175,14 +175,14 @@ def test_passwords() -> None:
             assert work(*given, done.set_result)
             return await done
 
-        stored = await ask(made.make_hash, "é" * 36)
+        stored = await ask(made.create_hash, "é" * 36)
         assert stored.startswith(b"$2a$04$")
         assert await ask(made.check, "é" * 36, stored)
         assert not await ask(made.check, "e", stored)
-        assert not await ask(made.check, "e", None) and made.nobody
+        assert not await ask(made.check, "e", None) and made.dummy_hash
         assert not await ask(made.check, "e", b"no hash")
         with pytest.raises(ValueError, match="72 bytes"):
-            made.make_hash("x" * 73, print)
+            made.create_hash("x" * 73, print)
 
     asyncio.run(run())
 

@@ -51,8 +51,7 @@ class Port:
         self.thread.join()
         self.keys.stop(self.loop)
         self.loop.close()
-        assert self.keys.questions is not None
-        self.keys.questions.close()
+        self.keys.zap.close()
         self.socket.close()
 
     def lets_in(self, *keys: str) -> bool:

@@ -1,92 +1,52 @@
-"""Automatic compaction: the clock and the log of `state.compactor`.
+"""Automatic compaction. `state/compactor` decides what is due, and this module proposes it.
 
-Role: the first gateway of a member asks for what is due, while its member leads; the request goes
-through the log as a client's would. A gateway that is started anew begins to note revisions anew.
-Caller: server/gateway/gateway.
+It runs in each member's first gateway and compacts only while the member leads. The request goes
+through the log like a client's. A restarted gateway starts recording revisions from scratch.
 """
 
 from __future__ import annotations
 
+import asyncio
 import logging
-from collections.abc import Callable
 
 from kvnode.base.codes import Code, Kind
 from kvnode.proto import rpc_pb2 as rpcpb
-from kvnode.server.gateway.cluster import Cluster
-from kvnode.server.gateway.mapview import MapView
-from kvnode.server.gateway.ownrequests import OwnRequests
-from kvnode.server.gateway.turns import Turns
-from kvnode.state.compactor import Compactor, compactor
+from kvnode.server.gateway.member import Member
+from kvnode.state.compactor import compactor
 
 log = logging.getLogger("gateway")
 
 
-class Compacting:
-    """What compacts by itself in a member's first gateway."""
+async def compact_periodically(mode: str, kept: float, member: Member) -> None:
+    """Run until cancelled. `mode` and `kept` come from the --auto-compaction flags."""
+    now = asyncio.get_running_loop().time
+    codes: asyncio.Queue[int] = asyncio.Queue()
 
-    def __init__(
-        self, mode: str, kept: float, turns: Turns, view: MapView, cluster: Cluster,
-        requests: OwnRequests, revision: Callable[[], int],
-    ) -> None:
-        """mode, kept: of the configuration. revision: the newest one that is known here."""
-        self.mode = mode
-        self.kept = kept
-        self.loop = turns.loop
-        self.view = view
-        self.cluster = cluster
-        self.requests = requests
-        self.revision = revision
-        self.compactor: Compactor | None = None
-        self.stopped = False
-        turns.on_serving.append(self.begin)
-        turns.on_drain.append(self.stop)
+    async def wait_revision() -> int:
+        while member.view.reader is None:       # there is no map during a quarantine
+            await asyncio.sleep(1.0)
+        return member.header().revision
 
-    def begin(self) -> None:
-        """The gateway serves: from here on the time counts, in quarantine from its end on."""
-        if self.view.reader is None:
-            self.loop.call_later(1.0, self.begin)
-            return
-        self.compactor = compactor(self.mode, self.kept, self.loop.time(), self.revision())
-        self._wait()
-
-    def stop(self) -> None:
-        """The process is going away."""
-        self.stopped = True
-
-    def _wait(self) -> None:
-        assert self.compactor is not None
-        self.loop.call_later(max(0.0, self.compactor.due - self.loop.time()), self.wake)
-
-    def wake(self) -> None:
-        """Something may be due."""
-        made = self.compactor
-        assert made is not None
-        if self.stopped:
-            return
-        if self.view.reader is None:
-            # The applier is being started anew: this note is made when it is back.
-            self.loop.call_later(1.0, self.wake)
-            return
-        leading = self.cluster.leader() == self.cluster.member
-        revision = made.wake(self.loop.time(), self.revision(), leading)
+    current = await wait_revision()
+    schedule = compactor(mode, kept, now(), current)
+    assert schedule is not None
+    while True:
+        await asyncio.sleep(schedule.due - now())
+        current = await wait_revision()
+        started = now()
+        revision = schedule.wake(started, current, member.cluster.leader() == member.member_id)
         if revision is None:
-            self._wait()
-            return
-        fields = {"revision": revision, "kept": self.kept}
-        log.info(f"starting auto {self.mode} compaction", extra={"fields": fields})
-        begun = self.loop.time()
-
-        def done(code: int, _: bytes) -> None:
-            good = code in (Code.OK, Code.COMPACTED)
-            now = self.loop.time()
-            made.done(now, self.revision(), good)
-            self._wait()
-            if good:
-                said = {**fields, "took": f"{now - begun:.6f}s"}
-                log.info(f"completed auto {self.mode} compaction", extra={"fields": said})
-            else:
-                said = {**fields, "error": Code(code).name}
-                log.warning(f"failed auto {self.mode} compaction", extra={"fields": said})
-
+            continue
+        fields = {"revision": revision, "kept": kept}
+        log.info(f"starting auto {mode} compaction", extra={"fields": fields})
         body = rpcpb.CompactionRequest(revision=revision).SerializeToString()
-        self.requests.propose(Kind.COMPACT, body, done)
+        member.requests.propose(Kind.COMPACT, body, lambda code, _: codes.put_nowait(code))
+        code = Code(await codes.get())
+        succeeded = code in (Code.OK, Code.COMPACTED)
+        schedule.done(now(), member.header().revision, succeeded)
+        if succeeded:
+            took = {"took": f"{now() - started:.6f}s"}
+            log.info(f"completed auto {mode} compaction", extra={"fields": fields | took})
+        else:
+            error = {"error": code.name}
+            log.warning(f"failed auto {mode} compaction", extra={"fields": fields | error})

@@ -1,19 +1,17 @@
-"""The gateway: clients in, proposals and reads out, answers back.
+"""The gateway process, which serves clients. The supervisor starts it. It only reads the map.
 
-Role: one process that serves clients. What is per request is Cython: the doors read clients
-(`listener` gRPC and HTTP, `zmqserver` ZeroMQ), `_core/gateway/proposer` packs writes and matches
-results, `_core/gateway/readqueue` answers reads, and each answer goes to the writer of its door.
-Here stands what is per turn of the loop. Started by: the supervisor. Owns: a read-only map.
+The work for each request is compiled. `listener` (gRPC and HTTP) and `zmqserver` (ZeroMQ) read the
+requests, `_core/gateway/proposer` batches writes and matches their results, and
+`_core/gateway/readqueue` serves reads. This module connects the parts and runs the turns.
 
-Life of a write: a door hands the request to the proposer, `pump` sends what has gathered to
-consensus as one proposal (openproposals); RESULTS from the applier are matched to it; the writers
-send the answers.
-Life of a read: `pump` begins a barrier, and answers when this member has applied its index
-(reading).
+`pump` sends a turn's writes to consensus as one proposal (`openproposals`), and the applier sends
+back the results. For reads, `pump` starts a barrier and serves them once this member has applied
+its index (`reading`).
 
 Invariants:
-  1. An incarnation's session is registered before the first client's write is taken.
-  2. Answers leave at the end of each turn, after the events of watches that they follow.
+  1. An incarnation's session is registered before the first write of a client is accepted.
+  2. Responses are sent at the end of each turn, after the watch events that precede them.
+  3. No client is read while open and queued proposals exceed OPEN_BYTES_MAX.
 """
 
 from __future__ import annotations
@@ -34,29 +32,27 @@ from kvnode._core.gateway.proposer import Proposer
 from kvnode._core.gateway.readqueue import ReadQueue
 from kvnode._core.gateway.responses import OwnResponses, ResponseWriters
 from kvnode._core.shared.counters import QUARANTINE, READING, SharedCounters
-from kvnode.api import native
 from kvnode.base.clock import random_u64
 from kvnode.base.codes import Code, Kind
-from kvnode.base.failpoint import hit
+from kvnode.base.failpoint import armed, hit
 from kvnode.base.limits import ENTRY_BYTES_MAX, MIB
 from kvnode.net.frames import PAIR, QUAD, Frame, Hello, Role
 from kvnode.net.link import Message
+from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.server.gateway.cluster import Cluster
-from kvnode.server.gateway.compaction import Compacting
-from kvnode.server.gateway.exports import Exports
+from kvnode.server.gateway.compaction import compact_periodically
 from kvnode.server.gateway.gate import Gate
 from kvnode.server.gateway.hashing import Hashes
 from kvnode.server.gateway.httpsite import HttpSite
-from kvnode.server.gateway.keepalives import LEASE_ANSWERS, KeepAlives
-from kvnode.server.gateway.links import Wire
+from kvnode.server.gateway.keepalives import LEASE_RESPONSES, KeepAlives
+from kvnode.server.gateway.links import ReconnectingLink
 from kvnode.server.gateway.listener import ClientListener
 from kvnode.server.gateway.mapview import MapView, NotYetError
 from kvnode.server.gateway.member import Member
-from kvnode.server.gateway.memberchanges import MemberChanges
-from kvnode.server.gateway.openproposals import FULL_SECONDS, OpenProposals
+from kvnode.server.gateway.openproposals import FULL_SECONDS, OPEN_BYTES_MAX, OpenProposals
 from kvnode.server.gateway.ownrequests import OwnRequests
 from kvnode.server.gateway.reading import Reading
-from kvnode.server.gateway.services import Services, make_http2
+from kvnode.server.gateway.services import Services, create_http2
 from kvnode.server.gateway.turns import Turns
 from kvnode.server.gateway.users import Users
 from kvnode.server.gateway.watches import Watching
@@ -82,24 +78,24 @@ class Gateway:
         self.loop = loop
         self.incarnation = random_u64()
         self.words = words = SharedCounters(start.layout.words)
-        self.session_asked = False
-        self.serving = False
+        self.session_requested = False
         self.quarantined = False
         self.is_ready = False
         self.stopping = False
         self.failed = False
-        self.greeted = False         # by the applier that is there
-        self.leader_known = False    # consensus has said who leads
-        self.head_moved = False
+        self.applier_ready = False   # the current applier has sent its first HEAD
+        self.leader_known = False    # the current consensus has sent its first LEADER
+        self.will_flush = False      # a turn is running and has not flushed HTTP/2 yet
+        self.overloaded = False
         self.turns = turns = Turns(loop, self.turn)
         self.cluster = cluster = Cluster(start, words)
 
         hello = Hello(Role.GATEWAY, os.getpid(), self.incarnation).encode()
-        self.consensus = consensus = Wire(
+        self.consensus = consensus = ReconnectingLink(
             loop, config.link, start.layout.consensus_socket, hello,
             self.on_consensus, self.on_consensus_up, self.on_consensus_down, turns.now,
         )
-        self.applier = applier = Wire(
+        self.applier = applier = ReconnectingLink(
             loop, config.link, start.layout.applier_socket, hello,
             self.on_applier, self.on_applier_up, self.on_applier_down, turns.now,
         )
@@ -128,7 +124,9 @@ class Gateway:
             max_request_bytes=config.max_request_bytes, max_batch_bytes=batch_max,
             max_txn_ops=config.max_txn_ops,
         )
-        self.http2 = http2 = make_http2(config, accounts, admission)
+        self.http2 = http2 = create_http2(config, accounts, admission)
+        http2.on_work = self.on_work
+        http2.on_given = turns.soon
         grpc = GrpcResponseWriter(http2)
         writers.add(grpc)
         self.gate = gate = Gate(words, cluster, proposer, http2)
@@ -139,71 +137,61 @@ class Gateway:
         self.reading = Reading(
             queue, view, words, consensus, cluster, turns, config.force_read_barrier
         )
+        view.reading.append(queue.lowest_reading)
         self.hashes = Hashes(view, turns)
-        self.changes = MemberChanges(consensus, cluster, words, turns)
         self.users = users = Users(
             admission, view, words, cluster, requests, turns, config, start.number
         )
         self.member = member = Member(
-            start, words, cluster, gate, view, turns, requests, applier, self.hashes,
-            Exports(view, turns), self.changes, users,
+            start, words, cluster, gate, view, turns, requests, consensus, applier, self.hashes,
+            users,
         )
         http2.on_parked = lambda number, generation: member.barrier(
             lambda code: http2.unpark(number, generation, code))
 
-        self.services = Services(config, http2, grpc, proposer, turns, member)
-        self.keep_alives = leases = KeepAlives(
-            http2, turns, view, words, consensus, cluster, start.cluster, admission
-        )
+        self.services = Services(config, http2, grpc, proposer, turns, cluster, member)
+        self.keep_alives = KeepAlives(http2, turns, view, words, consensus, cluster, admission)
         self.watching = Watching(
             config, http2, turns, view, words, start.cluster, start.member, admission
         )
         self.native = ZmqServer(
             start.listeners, turns, self.pump, writers, proposer, http2, config.max_request_bytes,
-            lambda conns: ZmqAdmin(
-                conns, member, requests, proposer, leases.calls, gate, cluster, admission, batch_max
-            ),
             ZmqKeys(config.zmq_key_file, config.zmq_allowed_keys_file)
             if config.zmq_key_file else None,
         )
+        self.admin = ZmqAdmin(
+            self.native.conns, member, proposer, self.keep_alives.calls, admission, batch_max
+        )
         certificates = None
         if config.client_tls.used:
-            from kvnode.net.certificates import Certificates, wait_for  # OpenSSL: where it is used
+            from kvnode.net.certificates import Certificates, wait_for  # this loads OpenSSL
 
             certificates = wait_for(Certificates, config.client_tls)
-        self.clients = ClientListener(
-            config, start.client_listeners, http2, turns, proposer, cluster,
-            certificates,
-        )
-        self.http = HttpSite(
-            start, http2, turns, member, requests, proposer, view, words, self.watching.hub,
-            self.clients, accounts, users, self.services,
-        )
+        listener = ClientListener(loop, http2, certificates=certificates)
+        turns.while_serving(lambda: listener.listen_all(start.client_listeners))
+        turns.on_serving += [listener.start, self.services.start]
+        turns.on_drain.append(listener.drain)
+        self.http = HttpSite(start, turns, member, proposer, self.watching.hub, listener, accounts)
         mode, kept = config.compaction()
         if kept and start.number == 0:
-            Compacting(
-                mode, kept, turns, view, cluster, requests, lambda: int(member.header().revision)
-            )
+            turns.while_serving(lambda: compact_periodically(mode, kept, member))
+
+    # --- start-up -------------------------------------------------------------------------------
 
     def run(self) -> None:
-        """Connects to the node's other processes; the session opens when consensus is there."""
+        """Connect to the node's other processes. The session is opened once consensus is up."""
         self.consensus.connect()
         self.applier.connect()
         self.native.run()
-        self.loop.call_later(TICK_SECONDS, self.tick)
-
-    # --- own session ----------------------------------------------------------------------------
+        self.turns.every(TICK_SECONDS, self.tick)
 
     def open_session(self) -> None:
-        """Registers this incarnation's session through the log."""
-        if self.session_asked:
-            return
-        self.session_asked = True
+        """Register this incarnation's session through the log."""
+        self.session_requested = True
         session = random_u64()
 
         def opened(code: int, body: bytes) -> None:
             if code == Code.NO_SPACE:
-                self.session_asked = False
                 self.loop.call_later(FULL_SECONDS, self.open_session)
                 return
             if code != Code.OK:
@@ -212,101 +200,113 @@ class Gateway:
             self.gate.session_ready = True
             self.gate.update()
             self.serve()
-            log.info(
-                "gateway serves",
-                extra={"fields": {"listen-zmq-urls": list(self.start.listeners)}},
-            )
+            fields = {"listen-zmq-urls": list(self.start.listeners)}
+            log.info("gateway serves", extra={"fields": fields})
             self.maybe_ready()
 
-        self.requests.propose(
-            Kind.SESSION_OPEN, native.session_open(session, gateway=True), opened
-        )
+        request = kvnodepb.SessionOpen(session=session, gateway=True)
+        self.requests.propose(Kind.SESSION_OPEN, request.SerializeToString(), opened)
 
     def serve(self) -> None:
-        """Clients are read from now on."""
-        if not self.serving:
-            self.serving = True
-            for hook in self.turns.on_serving:
-                hook()
+        """Start reading clients. Only the first call has an effect."""
+        hooks, self.turns.on_serving = self.turns.on_serving, []
+        for hook in hooks:
+            hook()
 
     def maybe_ready(self) -> None:
-        """Says that this gateway serves, as soon as it takes all that it is meant to."""
+        """Report readiness once the session is open and this member has its final role."""
         if self.gate.session_ready and not self.cluster.is_joining and not self.is_ready:
             self.is_ready = True
             self.start.ready(self.loop.call_later, users=self.users.state()[0])
 
     # --- turns ----------------------------------------------------------------------------------
 
-    def turn(self) -> None:
-        """After frames of the other processes: answers leave, then the native socket is asked.
+    def on_work(self) -> None:
+        """Make sure that HTTP/2's pending output is flushed."""
+        if not self.will_flush:
+            self.turns.soon()
 
-        Sending takes note of what arrived meanwhile, and its descriptor stays quiet about it.
-        """
+    def turn(self) -> None:
+        """Run `pump`, then read the native socket if a send may have consumed its edge."""
         self.pump()
-        self.native.after_turn()
+        if self.native.emptied != self.native.conns.sends:
+            self.native.on_socket(pumped=True)
 
     def pump(self) -> None:
-        """The end of a turn: events, the proposals, the reads, the answers."""
-        self.clients.begin_turn()
-        while self.native.take_events() or self.requests.take_answers():
+        """Do the work of a turn: handle events, send proposals, serve reads, flush responses.
+
+        A single put runs this twice, so it calls a Python helper only if that has work to do.
+        """
+        view, requests, proposer = self.view, self.requests, self.proposer
+        self.will_flush = True
+        while events := self.native.conns.take_events():
+            self.admin.on_events(events)
+        while requests.pending and requests.deliver():
             pass
-        self.proposals.send_gathered()
-        view = self.view
-        if self.in_quarantine():
+        self.proposals.send_queued()
+        if self.quarantined != bool(self.words.get(QUARANTINE)):
+            self.update_quarantine()
+        if self.quarantined:
             self.refuse_reads()
         elif view.reader is not None:
-            try:
-                self.serve_from_map()
-                view.late_since = 0.0
-            except NotYetError:
-                view.late_since = view.late_since or self.loop.time()
-                self.turns.later(NOT_YET_SECONDS)
-            view.end_snapshot()
-        if self.requests.take_answers():
+            self.serve_from_map()
+        if requests.pending and requests.deliver():
             self.turns.soon()
-        view.say_wanted(
-            bool(self.reading.queue.reads_waiting) or not self.watching.watches.idle
-        )
+        waiting = bool(self.reading.queue.reads_waiting) or not self.watching.watches.idle
+        if waiting != view.waiting:
+            view.set_waiting(waiting)
         blocked = self.writers.flush()
-        self.clients.end_turn()
-        if self.proposer.release_waiting():
+        self.will_flush = False
+        self.http2.flush()
+        overloaded = proposer.open_bytes + proposer.gathered_bytes > OPEN_BYTES_MAX
+        if overloaded != self.overloaded:
+            self.overloaded = overloaded
+            self.http2.hold(overloaded)
+        if proposer.release_waiting():
             self.turns.soon()
         elif blocked:
             self.turns.later(BLOCKED_SECONDS)
-        hit("flushed")
+        if armed:
+            hit("flushed")
 
     def serve_from_map(self) -> None:
-        """What this turn has to do with the map."""
-        self.reading.serve()
-        if len(self.compactions):
-            self.compactions.turn(self.view.snapshot())
-        if self.head_moved:
-            self.head_moved = False
-            for on_head in self.turns.on_head:
-                on_head()
-        for on_turn in self.turns.on_turn:
-            on_turn()
+        """Do the part of a turn that needs a snapshot of the map."""
+        view = self.view
+        try:
+            self.reading.serve()
+            if len(self.compactions):
+                self.compactions.turn(view.snapshot())
+            if self.hashes.queue:
+                self.hashes.turn()
+            if self.keep_alives.calls.wants_turn:
+                self.keep_alives.turn()
+            if not self.watching.watches.idle:
+                self.watching.turn()
+            view.late_since = 0.0
+        except NotYetError:
+            view.late_since = view.late_since or self.loop.time()
+            self.turns.later(NOT_YET_SECONDS)
+        if view.is_open:
+            view.end_snapshot()
 
     # --- quarantine -----------------------------------------------------------------------------
 
-    def in_quarantine(self) -> bool:
-        """Whether this member's map is being replaced: it is closed, and clients hear so. What was
-        proposed stays open: it is answered from the new map."""
-        quarantined = bool(self.words.get(QUARANTINE))
-        if quarantined != self.quarantined:
-            self.quarantined = quarantined
-            self.gate.update()
-            if quarantined:
-                self.proposals.give_up(Code.UNAVAILABLE)
-                self.view.close()
-                # A session opens after the healing only.
-                self.serve()
-            log.warning("clients are refused: this member is in quarantine" if quarantined
-                        else "clients are served again, from another map")
-        return quarantined
+    def update_quarantine(self) -> None:
+        """Enter or leave quarantine. Proposals stay open and get their results from the new map."""
+        if self.quarantined == bool(self.words.get(QUARANTINE)):
+            return
+        self.quarantined = not self.quarantined
+        self.gate.update()
+        if self.quarantined:
+            self.proposals.give_up(Code.UNAVAILABLE)
+            self.view.close()
+            self.serve()    # don't wait for the session, which can't open before the repair
+            log.warning("clients are refused: this member is in quarantine")
+        else:
+            log.warning("clients are served again: the map has been replaced")
 
     def refuse_reads(self) -> None:
-        """In quarantine: ends what needs the map, also what it has answered in part."""
+        """Fail all requests that need the map, including those that have been served in part."""
         self.compactions.refuse_all(Code.UNAVAILABLE)
         self.hashes.refuse_all(Code.QUARANTINED)
         self.keep_alives.refuse_all(Code.QUARANTINED)
@@ -315,22 +315,19 @@ class Gateway:
     # --- consensus ------------------------------------------------------------------------------
 
     def on_consensus_up(self) -> None:
-        """Another consensus: everything open is proposed again, in order."""
-        if not self.session_asked:
-            self.open_session()
-            return
+        """Resend what the previous consensus may have lost. The next turn resends the barrier."""
         self.proposals.send_again()
-        self.keep_alives.ask_again()
-        self.reading.on_consensus_up()
+        self.keep_alives.send_again()
+        if not self.session_requested:
+            self.open_session()
 
     def on_consensus_down(self) -> None:
-        """It is started again."""
-        self.reading.asked = self.leader_known = False
-        self.cluster.told_leader = 0
-        self.changes.on_consensus_down()
+        self.reading.requested = self.leader_known = False
+        self.cluster.reported_leader = 0
+        self.member.changes.finish_all(Code.UNAVAILABLE, 0)
+        self.turns.soon()
 
     def on_consensus(self, message: Message) -> None:
-        """A frame of consensus."""
         kind, payload = message.kind, message.payload
         if kind == Frame.BARRIER_OK:
             self.reading.on_barrier(payload)
@@ -344,87 +341,90 @@ class Gateway:
             self.gate.update()
             self.maybe_ready()
         elif kind == Frame.MEMBER_CHANGED:
-            self.changes.on_answer(payload)
-        elif kind in LEASE_ANSWERS:
-            self.keep_alives.on_answer(payload)
+            self.member.on_changed(*QUAD.unpack(payload))
+        elif kind in LEASE_RESPONSES:
+            self.keep_alives.calls.on_answer(payload)
 
     def on_leader(self, leader: int) -> None:
-        """Who leads. What went to the one before may be lost with it."""
-        self.cluster.told_leader = leader
+        """Record the leader, and resend the requests that the previous one may have lost."""
+        self.cluster.reported_leader = leader
         if leader:
-            self.http2.set_leader(True)     # no watch is refused any more
+            self.http2.set_leader(True)     # accept watches again immediately
         if leader and self.leader_known:
             self.proposals.send_again()
-            self.keep_alives.ask_again()
+            self.keep_alives.send_again()
         self.leader_known = True
 
     # --- the applier ----------------------------------------------------------------------------
 
     def on_applier_up(self) -> None:
-        """Another applier: its map is opened. It may not know this gateway yet."""
-        if not self.in_quarantine():
+        """Open the new applier's map. The applier may not know this gateway yet."""
+        self.update_quarantine()
+        if not self.quarantined:
             self.view.open()
-        self.greeted = False
+        self.applier_ready = False
 
     def on_applier_down(self) -> None:
-        """It is started again."""
-        self.member.on_applier_down()
+        detail = b"the applier exited during the defragmentation: try again"
+        self.member.defrags.finish_all(Code.UNAVAILABLE, detail)
+        self.turns.soon()
 
     def on_applier(self, message: Message) -> None:
-        """A frame of the applier."""
         if message.kind == Frame.RESULTS:
-            self.on_news()
+            self.on_map_changed()
             self.proposals.on_results(message.payload)
             if self.proposer.session_ended:
-                log.warning("the gateway ends: its session was given up for newer ones")
+                log.warning("the gateway is restarting: its session was evicted by newer sessions")
                 self.failed = True
                 self.loop.stop()
             if self.watching.watches.idle:
-                # No events are to go ahead of the answers: those of the native door leave now.
+                # No watch events have to go first, so native responses can be sent now.
                 self.writers.flush()
             self.proposals.forget_finished()
-            hit("results")
+            if armed:
+                hit("results")
         elif message.kind == Frame.HEAD:
             _, _, _, generation = QUAD.unpack(message.payload)
-            self.on_news()
+            self.on_map_changed()
             if generation != self.view.generation:
                 self.view.open()
-            if not self.greeted:
-                # Its first word: results find this gateway from here on. Those that the dead one
-                # did not send, or that found nobody, come back through the sessions' windows.
-                self.greeted = True
+            if not self.applier_ready:
+                # From now on the applier sends results to this gateway. Resending recovers any
+                # earlier results from the sessions' windows.
+                self.applier_ready = True
                 self.proposals.send_again()
         elif message.kind == Frame.INSTALLED:
-            # What held the open proposals may be in the snapshot: it is never applied here.
+            # The snapshot may cover open proposals, whose entries this member will never apply.
             self.proposals.send_again()
         elif message.kind == Frame.DEFRAGGED:
             self.member.on_defragmented(message.payload)
 
-    def on_news(self) -> None:
-        """The map has moved: this turn's snapshot is not to be an older one."""
-        self.head_moved = True
-        self.view.end_snapshot()
+    def on_map_changed(self) -> None:
+        """Make sure that this turn sees the change."""
+        self.watching.has_work = True
+        if self.view.is_open:
+            self.view.end_snapshot()
 
     # --- housekeeping ---------------------------------------------------------------------------
 
     def tick(self) -> None:
-        """Once a second: looks at what is not answered in time."""
+        """Handle timeouts. Called once a second."""
         self.proposals.tick(self.gate.session_ready)
         self.reading.tick()
         self.keep_alives.tick()
         if self.words.get(QUARANTINE) and not self.quarantined:
-            self.turns.soon()     # an applier that can't write its mark sends nothing
-        self.loop.call_later(TICK_SECONDS, self.tick)
+            self.turns.soon()     # an applier that can't write its quarantine mark sends no frame
 
     def on_exception(self, loop: asyncio.AbstractEventLoop, context: dict[str, object]) -> None:
-        """A programmer's error ends the process: the supervisor starts a sound one."""
+        """Exit after a programming error. The supervisor starts a new gateway."""
         error = context.get("exception")
-        log.critical("the gateway ends", exc_info=error if isinstance(error, Exception) else None)
+        cause = error if isinstance(error, Exception) else None
+        log.critical("the gateway is exiting after an unexpected error", exc_info=cause)
         self.failed = True
         loop.stop()
 
     def stop(self) -> None:
-        """Answers what was taken, then ends. Blocking: at most DRAIN_SECONDS."""
+        """Finish the accepted requests, for at most DRAIN_SECONDS, and then stop the loop."""
         if self.stopping:
             return
         self.stopping = True
@@ -434,9 +434,9 @@ class Gateway:
 
         def drained() -> None:
             self.pump()
-            busy = any([ask() for ask in self.turns.busy])
-            open_ones = self.proposals.open or self.reading.queue.reads_waiting
-            if (busy or open_ones) and self.loop.time() < deadline:
+            busy = any(is_busy() for is_busy in self.turns.busy)
+            pending = self.proposals.open or self.reading.queue.reads_waiting
+            if (busy or pending) and self.loop.time() < deadline:
                 self.loop.call_later(0.005, drained)
                 return
             self.words.set(READING + self.start.number, 0)
@@ -447,7 +447,7 @@ class Gateway:
 
 
 def main(start: Start) -> None:
-    """The process's life."""
+    """Run a gateway process until it stops."""
     begin("gateway", start)
     loop = uvloop.new_event_loop()
     asyncio.set_event_loop(loop)

@@ -1,100 +1,70 @@
-"""HashKV and Hash, a slice a turn.
+"""Computes Hash and HashKV, one slice per turn. Caller: server/gateway/member.
 
-Caller: server/gateway/member; the turns are the gateway's.
-
-Invariant: a hash takes at most HASH_WORK a turn, one request at a time; freeing waits for it as for
-a long read. One that freeing passed all the same begins anew.
+Invariant: hashes run one at a time and use at most HASH_WORK per turn. Freeing waits for a hash as
+it does for a long read. If freeing overtakes a hash anyway, the hash restarts.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from dataclasses import dataclass
-
 from kvnode._core.mvcc.hashkv import HashKeys
 from kvnode._core.mvcc.ranges import RangeReader
 from kvnode._core.shared import meters
-from kvnode.api.node import HashOfKeys
+from kvnode.api.node import HashDone, HashOfKeys
 from kvnode.base.clock import monotonic_us
 from kvnode.base.codes import Code
 from kvnode.server.gateway.mapview import MapView
 from kvnode.server.gateway.turns import Turns
 
-HASH_WORK = 5_000  # units of 100 ns: half a millisecond, the bound is one
+HASH_WORK = 5_000  # in units of 100 ns, so half of the millisecond that a slice may take
 HASHES_MAX = 64
-
-HashDone = Callable[[int, HashOfKeys | None], None]
-
-
-@dataclass
-class _Hashing:
-    """One that waits or runs; `made` is of `reader`'s snapshots."""
-
-    revision: int
-    whole: bool
-    done: HashDone
-    reader: RangeReader | None = None
-    made: HashKeys | None = None
 
 
 class Hashes:
-    """Those of one gateway, in order."""
+    """A queue of hash requests."""
 
     def __init__(self, view: MapView, turns: Turns) -> None:
         self.view = view
         self.turns = turns
-        self.waiting: list[_Hashing] = []
-        turns.on_turn.append(self.turn)
-        view.reading.append(self.lowest_reading)
+        self.queue: list[tuple[int, bool, HashDone, int]] = []
+        """The arguments of each `add`, and its time in microseconds."""
+        self.job: HashKeys | None = None
+        """The computation for the first request. It reads through `reader`."""
+        self.reader: RangeReader | None = None
+        view.reading.append(lambda: self.job.lowest if self.job else 0)
 
-    def begin(self, revision: int, whole: bool, done: HashDone) -> None:
-        """Of the keys at `revision` (0: now), or with `whole` of the other trees, too."""
-        if len(self.waiting) >= HASHES_MAX:
+    def add(self, revision: int, whole: bool, done: HashDone) -> None:
+        """Hash the keys at `revision` (0: the latest). `whole` includes the other trees."""
+        if len(self.queue) >= HASHES_MAX:
             done(Code.TOO_MANY_REQUESTS, None)
-            return
-        began = monotonic_us()
-
-        def timed(code: int, found: HashOfKeys | None) -> None:
-            if code == Code.OK:
-                name = "hash" if whole else "hash_kv"
-                meters.observe(meters.HISTOGRAM[name], (monotonic_us() - began) * 1000)
-            done(code, found)
-
-        self.waiting.append(_Hashing(revision, whole, timed))
-        self.turns.soon()
+        else:
+            self.queue.append((revision, whole, done, monotonic_us()))
+            self.turns.soon()
 
     def refuse_all(self, code: Code) -> None:
-        """All end with `code`, also the one under way."""
-        waiting, self.waiting = self.waiting, []
-        for hashing in waiting:
-            hashing.done(code, None)
-
-    def lowest_reading(self) -> int:
-        """The lowest revision that is read at, 0: none."""
-        made = self.waiting[0].made if self.waiting else None
-        return made.lowest if made is not None else 0
+        """Fail all requests, including the one in progress."""
+        self.job = self.reader = None
+        queue, self.queue = self.queue, []
+        for _, _, done, _ in queue:
+            done(code, None)
 
     def turn(self) -> None:
-        """One slice of the first that waits."""
-        if not self.waiting:
-            return
-        first = self.waiting[0]
+        """Compute one slice of the first request. The queue must not be empty."""
+        revision, whole, done, added_us = self.queue[0]
         reader = self.view.snapshot()
-        begun = first.made is None
-        if first.made is None or first.reader is not reader:
-            # Another generation's map is another reader: from the start.
-            first.made, first.reader = HashKeys(reader, first.revision, first.whole), reader
-        made = first.made
-        if made.step(HASH_WORK):
-            if made.code == Code.COMPACTED and not begun:
-                first.made = None
-            else:
-                del self.waiting[0]
-                first.done(made.code, HashOfKeys(
-                    made.crc, made.revision, made.compact_revision, made.current_revision
-                ) if made.code == Code.OK else None)
+        first_slice = self.job is None
+        if self.job is None or self.reader is not reader:   # a new generation has a new reader
+            self.job, self.reader = HashKeys(reader, revision, whole), reader
+        job = self.job
+        if job.step(HASH_WORK):
+            self.job = self.reader = None
+            if job.code == Code.OK:
+                histogram = meters.HISTOGRAM["hash" if whole else "hash_kv"]
+                meters.observe(histogram, (monotonic_us() - added_us) * 1000)
+            if first_slice or job.code != Code.COMPACTED:
+                del self.queue[0]
+                revisions = job.revision, job.compact_revision, job.current_revision
+                done(job.code, HashOfKeys(job.crc, *revisions) if job.code == Code.OK else None)
+        if first_slice or self.job is None:
             self.view.publish_reading()
-        elif begun:
-            self.view.publish_reading()
-        if self.waiting:
+        if self.queue:
             self.turns.soon()

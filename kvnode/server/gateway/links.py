@@ -1,12 +1,10 @@
-"""A gateway's connections to the node's other processes.
-
-Role: one link that is made again after it broke. Caller: server/gateway/gateway.
-"""
+"""A gateway's connections to consensus and to the applier."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from dataclasses import dataclass
 
 from kvnode.net.frames import Frame
 from kvnode.net.link import GONE, KINDS, Endpoint, Message, Peer
@@ -14,45 +12,35 @@ from kvnode.net.link import GONE, KINDS, Endpoint, Message, Peer
 RECONNECT_SECONDS = 0.003
 
 
-class Wire:
-    """A connection to consensus or applier that is made again after it broke."""
+@dataclass
+class ReconnectingLink:
+    """A connection to the socket at `path` that is established again whenever it breaks."""
 
-    def __init__(
-        self,
-        loop: asyncio.AbstractEventLoop,
-        kind: str,
-        path: str,
-        hello: bytes,
-        on_message: Callable[[Message], None],
-        on_up: Callable[[], None],
-        on_down: Callable[[], None],
-        at_end: Callable[[], None],
-    ) -> None:
-        self.loop = loop
-        self.endpoint_type = KINDS[kind]
-        self.path = path
-        self.hello = hello
-        self.on_message = on_message
-        self.on_up = on_up
-        self.on_down = on_down
-        self.at_end = at_end
-        self.endpoint: Endpoint | None = None
-        self.peer: Peer | None = None
+    loop: asyncio.AbstractEventLoop
+    kind: str
+    path: str
+    hello: bytes
+    on_message: Callable[[Message], None]
+    on_up: Callable[[], None]
+    on_down: Callable[[], None]
+    after_batch: Callable[[], None]
+    endpoint: Endpoint | None = None
+    peer: Peer | None = None
 
     def connect(self) -> None:
-        """Connects now, or tries again soon."""
-        made = self.endpoint_type.connect(self.path)
-        if made is None:
+        """Connect, retrying until the other process listens."""
+        connected = KINDS[self.kind].connect(self.path)
+        if connected is None:
             self.loop.call_later(RECONNECT_SECONDS, self.connect)
             return
-        self.endpoint, self.peer = made
+        self.endpoint, self.peer = connected
         self.loop.add_reader(self.endpoint.fileno(), self.on_readable)
         self.endpoint.send(self.peer, Frame.HELLO, self.hello)
         self.on_up()
         self.on_readable()
 
     def on_readable(self) -> None:
-        """Hands over every frame, then ends the turn."""
+        """Deliver all received frames, then call `after_batch`."""
         while self.endpoint is not None:
             for message in self.endpoint.receive():
                 if message.kind == GONE:
@@ -61,7 +49,7 @@ class Wire:
                 self.on_message(message)
             if self.endpoint is None or not self.endpoint.pending():
                 break
-        self.at_end()
+        self.after_batch()
 
     def _lost(self) -> None:
         assert self.endpoint is not None
@@ -72,7 +60,7 @@ class Wire:
         self.connect()
 
     def send(self, kind: int, *parts: bytes) -> bool:
-        """Sends one frame; False while there is nobody."""
+        """Send one frame. Return False if the link is down."""
         if self.endpoint is None or self.peer is None:
             return False
         self.endpoint.send(self.peer, kind, *parts)

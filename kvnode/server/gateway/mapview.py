@@ -1,10 +1,8 @@
-"""The map as a gateway reads it: one snapshot a turn, taken when first asked for.
-
-Callers: server/gateway/gateway and everything in it that answers from the map.
+"""A gateway's read access to the map. Each turn has one snapshot, which is taken on first use.
 
 Invariants:
-  1. A snapshot ends with its turn: an idle gateway pins no pages.
-  2. A snapshot that was waited for holds all that was answered to anybody before.
+  1. A snapshot is released at the end of its turn, so an idle gateway pins no pages.
+  2. A snapshot taken with `wait` contains every write that has been acknowledged.
 """
 
 from __future__ import annotations
@@ -25,18 +23,17 @@ WANTED_US = 100_000
 
 
 class NotYetError(Exception):
-    """The map does not hold yet what was answered."""
+    """An acknowledged write has not been committed to the map yet."""
 
 
 class MapView:
-    """`store` and `reader` are None while there is no map: the applier is away, or its state is
-    being replaced. `late_since`: since when the map lacks what was answered; 0: it does not."""
+    """`store` and `reader` are None before the applier has started, and during a quarantine."""
 
     def __init__(
         self, layout: Layout, quota_bytes: int, words: SharedCounters, number: int,
         hurry: Callable[[], object],
     ) -> None:
-        """number: this gateway's. hurry: tells the applier that a commit is waited for."""
+        """`number` identifies this gateway. `hurry` asks the applier to commit now."""
         self.layout = layout
         self.quota_bytes = quota_bytes
         self.words = words
@@ -46,17 +43,17 @@ class MapView:
         self.reader: RangeReader | None = None
         self.generation = 0
         self.late_since = 0.0
+        """Since when reads have been waiting for an acknowledged write, or 0 if they are not."""
         self.reading: list[Callable[[], int]] = []
-        """Each says the lowest revision that it reads at, 0: none."""
-        self.before_close: list[Callable[[], None]] = []
-        """Each ends what reads the map beside the loop."""
-        self.is_open = self.behind = False
-        self.waiting = False
+        """Each returns the lowest revision that a long read is using, or 0."""
+        self.stop_threads: Callable[[], None] = lambda: None
+        """Ends the read transactions of other threads."""
+        self.is_open = self.stale = False
+        self.waiting: bool | None = None
         self.wanted_us = 0
-        self.wanted_said = -1
 
     def open(self) -> None:
-        """Opens the map in use."""
+        """Open the current generation."""
         self.close()
         self.store, self.generation = open_for_read(
             self.layout.state, self.quota_bytes, self.layout.run
@@ -64,33 +61,34 @@ class MapView:
         self.reader = RangeReader(self.store)
 
     def close(self) -> None:
-        """Lets go of the map."""
         self.end_snapshot()
         if self.store is not None:
-            for end in self.before_close:
-                end()
+            self.stop_threads()
             self.store.close()
         self.store = self.reader = None
 
     def snapshot(self, newest: bool = False, wait: bool = True) -> RangeReader:
-        """This turn's snapshot; `newest`: taken now.
+        """Return this turn's snapshot. `newest` replaces it with a fresh one.
 
-        The applier answers a write that comes alone a moment before it commits: then this waits, as
-        long as a commit takes. Without `wait` the snapshot may lack that write. Errors:
-        NotYetError, the commit takes long (a new applier does it); ask again.
+        The applier acknowledges a single write shortly before committing it to the map. With `wait`
+        this blocks for that commit, and raises NotYetError if it takes longer than NOT_YET_US.
+        Without `wait` the snapshot may lack the write, in which case `stale` is set.
         """
         assert self.reader is not None
-        if newest or self.behind or not self.is_open:
-            self._refresh(self.reader)
+        if newest or self.stale or not self.is_open:
+            try:
+                self.reader.refresh()
+            except DiskError:
+                self._adopt_growth(self.reader)
             self.is_open = True
-            answered = self.words.get(ANSWERED)
-            self.behind = self.reader.applied_index < answered
-            if wait and self.behind:
-                committed = self.wait_commit(answered, NOT_YET_US)
-                self._refresh(self.reader)
-                if not committed or self.reader.applied_index < answered:
+            acknowledged = self.words.get(ANSWERED)
+            self.stale = self.reader.applied_index < acknowledged
+            if wait and self.stale:
+                committed = self.wait_commit(acknowledged)
+                self.snapshot(newest=True, wait=False)
+                self.stale = not committed or self.reader.applied_index < acknowledged
+                if self.stale:
                     raise NotYetError
-                self.behind = False
         return self.reader
 
     def begin_read(self) -> ReadTxn:
@@ -99,48 +97,52 @@ class MapView:
         try:
             return self.store.begin_read()
         except StoreError:
-            self._refresh(self.reader)      # the map may have grown
+            self._adopt_growth(self.reader)
             if not self.is_open:
                 self.reader.close()
             return self.store.begin_read()
 
-    def _refresh(self, reader: RangeReader) -> None:
-        try:
-            reader.refresh()
-        except DiskError:
-            # The applier may have grown the map. LMDB adopts the new size only while this process
-            # has no other transaction open. Any other error is raised by the second attempt.
-            for end in self.before_close:
-                end()
-            reader.refresh()
+    def get(self, tree: int, key: bytes) -> bytes | None:
+        """Return one record, or None if it does not exist or there is no map."""
+        if self.store is None:
+            return None
+        with self.begin_read() as txn:
+            return txn.get(tree, key)
+
+    def _adopt_growth(self, reader: RangeReader) -> None:
+        """Refresh the snapshot after a read failed to start, as it does when the map has grown.
+
+        LMDB adopts the new size only while this process has no other transaction open. If the
+        failure had another cause, this attempt raises it again.
+        """
+        self.stop_threads()
+        reader.refresh()
 
     def end_snapshot(self) -> None:
-        """Lets go of this turn's snapshot, so that its pages can be used again."""
+        """Release this turn's snapshot, so that its pages can be reused."""
         if self.is_open:
             self.is_open = False
             assert self.reader is not None
             self.reader.close()
 
-    def wait_commit(self, index: int, most_us: int) -> bool:
-        """Blocking: until the map has what was answered up to `index`, about `most_us` at most.
+    def wait_commit(self, index: int) -> bool:
+        """Return whether the map reaches `index` in time. Blocking: about NOT_YET_US at most.
 
-        The applier holds such commits back for a few milliseconds (_core/applier/lanes). It hears
-        that this one is waited for, and holds none back for WANTED_US.
+        The applier's fast path delays commits by a few milliseconds. This asks it to commit now,
+        and not to delay any commit for the next WANTED_US.
         """
         self.wanted_us = monotonic_us() + WANTED_US
-        self.say_wanted(self.waiting)
+        if not self.waiting:
+            self.set_waiting(False)
         self.hurry()
-        return self.words.wait_applied(index, most_us)
+        return self.words.wait_applied(index, NOT_YET_US)
 
-    def say_wanted(self, waiting: bool) -> None:
-        """Until when commits are not to be held back; always while watches or reads wait."""
+    def set_waiting(self, waiting: bool) -> None:
+        """Publish whether reads or watches are waiting. The applier delays no commit if so."""
         self.waiting = waiting
-        wanted = ALWAYS if waiting else self.wanted_us
-        if wanted != self.wanted_said:
-            self.wanted_said = wanted
-            self.words.set(WANTED, wanted)
+        self.words.set(WANTED, ALWAYS if waiting else self.wanted_us)
 
     def publish_reading(self) -> None:
-        """Says the lowest revision that is being read here: freeing stays below it."""
+        """Publish the lowest revision that is being read, so that freeing stays below it."""
         lowest = min(filter(None, [reads() for reads in self.reading]), default=0)
         self.words.set(READING + self.number, lowest)

@@ -1,157 +1,147 @@
-"""Proposals of a gateway until they are answered.
+"""Sends a gateway's proposals to consensus and keeps them until their results arrive.
 
-Role: sends what has gathered to consensus and keeps its bytes. On a member of several a proposal
-may be lost on its way to the leader: it is sent again when the leader changed, and after a while
-without an answer. Clients on the client port are told when etcd would tell them, while the proposal
-stays open until its outcome is known.
-Caller: server/gateway/gateway.
+In a cluster, a proposal can be lost on its way to the leader. It is sent again when the leader
+changes, or after some time without a result. gRPC clients get an error after etcd's request
+timeout, but the proposal stays open until its outcome is known. Caller: server/gateway/gateway.
 
 Invariants:
-  1. A proposal stays until all its groups are answered, and exactly these bytes are proposed again:
-     the sessions' windows make that safe.
-  2. Giving up answers clients of gRPC only. A native client has a session, waits as long as it
-     likes, and learns the outcome.
-  3. The session's window is never exceeded: above OWN_OPEN_MAX sequences requests gather.
+  1. A proposal is kept until all its groups have results, and is resent byte for byte. The
+     sessions' windows make resending safe.
+  2. Only gRPC clients time out. A native client has a session, so it can wait for the outcome.
+  3. The gateway's session window is never exceeded: above OWN_OPEN_MAX, requests are queued.
 """
 
 from __future__ import annotations
 
 import logging
+from dataclasses import dataclass, field
 
 from kvnode._core.gateway.proposer import Proposer
 from kvnode._core.gateway.responses import ResponseWriter
 from kvnode._core.shared import meters
 from kvnode.base.codes import Code
-from kvnode.base.failpoint import hit
-from kvnode.base.limits import SESSION_WINDOW
+from kvnode.base.failpoint import armed, hit
+from kvnode.base.limits import MIB, SESSION_WINDOW
 from kvnode.net.frames import Frame
 from kvnode.server.gateway.cluster import Cluster
-from kvnode.server.gateway.links import Wire
+from kvnode.server.gateway.links import ReconnectingLink
 from kvnode.server.gateway.turns import Turns
 
 log = logging.getLogger("gateway")
 
 OWN_OPEN_MAX = SESSION_WINDOW // 2
+OPEN_BYTES_MAX = 96 * MIB  # clients are not read while open and queued proposals exceed this
 FULL_SECONDS = 0.2
 REPEAT_SECONDS = 2.0
-REPEAT_SECONDS_MAX = 8.0   # one that stays open holds up all after it, once the window is full
+REPEAT_SECONDS_MAX = 8.0   # once the window is full, a lost proposal blocks all later ones
 STUCK_SECONDS = 1.0
 
 
-class Open:
-    """One proposal."""
-
-    __slots__ = ("batch", "clients_wait", "made_at", "patience", "repeated", "sent_at")
-
-    def __init__(self, batch: bytes, now: float) -> None:
-        self.batch = batch
-        self.made_at = self.sent_at = now
-        self.patience = REPEAT_SECONDS      # until it is sent again
-        self.clients_wait = True
-        self.repeated = False               # it may have been executed
+@dataclass(slots=True)
+class Proposal:
+    batch: bytes
+    created_at: float
+    sent_at: float
+    resend_after: float = REPEAT_SECONDS
+    clients_wait: bool = True
+    repeated: bool = False
+    """It was sent more than once, so an earlier copy may have been executed."""
 
 
+@dataclass
 class OpenProposals:
-    """`clients`: who writes the answers of gRPC."""
+    proposer: Proposer
+    clients: ResponseWriter
+    """The writer of gRPC responses."""
+    consensus: ReconnectingLink
+    cluster: Cluster
+    turns: Turns
+    disk: str
+    """The log's folder, for error messages."""
+    open: dict[int, Proposal] = field(default_factory=dict)
+    progress_at: float = 0.0
+    stuck: bool = False
 
-    def __init__(
-        self, proposer: Proposer, clients: ResponseWriter, consensus: Wire, cluster: Cluster,
-        turns: Turns, disk: str,
-    ) -> None:
-        """disk: the folder of the log, for messages."""
-        self.disk = disk
-        self.proposer = proposer
-        self.clients = clients
-        self.consensus = consensus
-        self.cluster = cluster
-        self.turns = turns
-        self.loop = turns.loop
-        self.open: dict[int, Open] = {}
-        self.progress_at = 0.0
-        self.stuck = False
-
-    def send_gathered(self) -> None:
-        """Writes that have gathered go to consensus, and are kept."""
+    def send_queued(self) -> None:
+        """Send the queued writes to consensus."""
         if self.proposer.own_open_count > OWN_OPEN_MAX:
             return
         for number, batch in self.proposer.take_proposals():
-            now = self.loop.time()
+            now = self.turns.loop.time()
             if not self.open:
                 self.progress_at = now
-            self.open[number] = Open(batch, now)
-            if not hit("proposal"):
+            self.open[number] = Proposal(batch, now, now)
+            if not (armed and hit("proposal")):
                 self.consensus.send(Frame.PROPOSE, batch)
-            hit("proposed")
+            if armed:
+                hit("proposed")
 
     def on_results(self, results: bytes) -> None:
-        """RESULTS of the applier."""
-        self.progress_at = self.loop.time()
+        """Handle a RESULTS frame from the applier."""
+        self.progress_at = self.turns.loop.time()
         self.proposer.on_results(results)
 
     def forget_finished(self) -> None:
-        """Lets go of proposals that are answered."""
         for number in self.proposer.take_finished():
             self.open.pop(number, None)
 
     def send_again(self) -> None:
-        """Everything open, in order: what was executed is answered from the windows."""
-        for proposal in self.open.values():
-            self._send_again(proposal)
+        """Resend all open proposals in order. Executed ones get their results from the windows."""
+        for number in self.open:
+            self._resend(number)
 
-    def _send_again(self, proposal: Open) -> None:
-        proposal.repeated = True
-        self.consensus.send(Frame.PROPOSE, proposal.batch)
+    def _resend(self, number: int) -> None:
+        if proposal := self.open.get(number):
+            proposal.repeated = True
+            self.consensus.send(Frame.PROPOSE, proposal.batch)
 
     def on_refused(self, payload: bytes) -> None:
-        """REFUSED: consensus did not take a proposal's bytes (a full disk).
+        """Handle a REFUSED frame: consensus did not accept a proposal because the disk is full.
 
-        One that was proposed before may have been executed then: it stays open, and is proposed
-        again until it is taken. The others' clients hear of it.
+        A repeated proposal may already have been executed, so it is resent until it is accepted.
+        Otherwise its clients get the error.
         """
         code, batch = int.from_bytes(payload[:8], "little"), payload[8:]
-        found = next((item for item in self.open.items() if item[1].batch == batch), None)
-        if found is None:
+        number = next((number for number, one in self.open.items() if one.batch == batch), None)
+        if number is None:
             return
-        number, proposal = found
-        if proposal.repeated:
-            self.loop.call_later(FULL_SECONDS, self._repeat, number)
+        if self.open[number].repeated:
+            self.turns.loop.call_later(FULL_SECONDS, self._resend, number)
             return
         meters.add(meters.SLOT["proposals_failed"])
         self.proposer.refuse(batch, code)
         self.forget_finished()
 
-    def _repeat(self, number: int) -> None:
-        proposal = self.open.get(number)
-        if proposal is not None:
-            self._send_again(proposal)
-
     def give_up(self, code: Code) -> None:
-        """Clients of gRPC hear now that nothing is known of what is open."""
+        """Fail the gRPC calls of all open proposals. Their outcome is unknown."""
         for proposal in self.open.values():
             self._give_up(proposal, code)
 
-    def _give_up(self, proposal: Open, code: Code) -> None:
+    def _give_up(self, proposal: Proposal, code: Code) -> None:
         if proposal.clients_wait:
             proposal.clients_wait = False
             self.proposer.give_up(proposal.batch, code, self.clients)
             self.turns.soon()
 
     def tick(self, serving: bool) -> None:
-        """Once a second: sends again what may be lost, and says aloud when nothing is answered.
-        `serving`: clients are served; before, the node's other processes may still open files."""
-        now = self.loop.time()
+        """Resend proposals that may be lost, and log when writes are stuck. Called once a second.
+
+        Nothing is logged before `serving`, since the other processes may still be opening files.
+        """
+        now = self.turns.loop.time()
         if self.cluster.several:
-            for proposal in self.open.values():
-                if now - proposal.made_at > self.cluster.timeout:
+            for number, proposal in self.open.items():
+                if now - proposal.created_at > self.cluster.timeout:
                     self._give_up(proposal, Code.TIMEOUT)
-                if now - proposal.sent_at > proposal.patience and self.cluster.leads_elsewhere():
+                overdue = now - proposal.sent_at > proposal.resend_after
+                if overdue and self.cluster.leads_elsewhere():
                     proposal.sent_at = now
-                    proposal.patience = min(2 * proposal.patience, REPEAT_SECONDS_MAX)
-                    self._send_again(proposal)
+                    proposal.resend_after = min(2 * proposal.resend_after, REPEAT_SECONDS_MAX)
+                    self._resend(number)
         stuck = serving and bool(self.open) and now - self.progress_at > STUCK_SECONDS
         if stuck and not self.stuck:
-            why = (f"the disk under {self.disk} may not answer" if self.cluster.told_leader
-                   else "no member leads, a majority of them has to be up")
+            why = (f"the disk under {self.disk} may be stalled" if self.cluster.reported_leader
+                   else "there is no leader; check that a majority of the members is running")
             log.error(
                 f"nothing was acknowledged for {STUCK_SECONDS:g} s though writes are waiting: {why}"
             )

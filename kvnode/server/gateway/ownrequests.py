@@ -1,7 +1,4 @@
-"""Requests of the gateway's own, and what Python's handlers ask for clients.
-
-Callers: everything in server/gateway that needs the log or a read of its own.
-"""
+"""Reads and writes that a gateway's Python code issues, for itself or on behalf of clients."""
 
 from __future__ import annotations
 
@@ -9,44 +6,55 @@ from collections.abc import Callable
 
 from kvnode._core.gateway.proposer import Proposer
 from kvnode._core.gateway.responses import OwnResponses
+from kvnode.api.node import Done
 from kvnode.base.codes import USER_NODE
 from kvnode.server.gateway.turns import Turns
 
-Done = Callable[[int, bytes], None]
-"""done(code, response)"""
+
+class Callbacks(dict[int, Callable[..., None]]):
+    """The `done` callbacks of pending requests, by token. Each is called at most once."""
+
+    last_token = 0
+
+    def add(self, done: Callable[..., None]) -> int:
+        """Store a callback and return its token, which fits into 32 bits."""
+        self.last_token = self.last_token % 0xFFFFFFF0 + 1
+        self[self.last_token] = done
+        return self.last_token
+
+    def finish(self, token: int, code: int, result: object) -> None:
+        if done := self.pop(token, None):
+            done(code, result)
+
+    def finish_all(self, code: int, result: object) -> None:
+        for token in list(self):
+            self.finish(token, code, result)
 
 
 class OwnRequests:
-    """They go the way of clients' requests; each `done` is called once."""
+    """These requests take the same path as those of clients."""
 
     def __init__(self, proposer: Proposer, responses: OwnResponses, turns: Turns) -> None:
         self.proposer = proposer
         self.responses = responses
         self.turns = turns
-        self.calls: dict[int, Done] = {}
-        self.next_token = 1
+        self.pending = Callbacks()
 
-    def propose(self, kind: int, body: bytes, done: Done, user: int = USER_NODE) -> None:
-        """A request for the log, the node's own or a user's."""
-        self.proposer.propose(self._expect(done), kind, body, user)
+    def propose(self, kind: int, body: bytes, done: Done, user: int = USER_NODE) -> int:
+        """Execute a request through the log, and return its token in `pending`."""
+        token = self.pending.add(done)
+        self.proposer.propose(token, kind, body, user)
         self.turns.soon()
-
-    def read(self, body: bytes, done: Done) -> None:
-        """A RangeRequest."""
-        self.proposer.read(self._expect(done), body)
-        self.turns.soon()
-
-    def _expect(self, done: Done) -> int:
-        token = self.next_token
-        self.next_token = token % 0xFFFFFFF0 + 1
-        self.calls[token] = done
         return token
 
-    def take_answers(self) -> bool:
-        """Hands over what was answered; whether there was any."""
-        answers = self.responses.take_answers()
-        for token, code, body in answers:
-            done = self.calls.pop(token, None)
-            if done is not None:
-                done(code, body)
-        return bool(answers)
+    def read(self, body: bytes, done: Done) -> None:
+        """Execute a RangeRequest."""
+        self.proposer.read(self.pending.add(done), body)
+        self.turns.soon()
+
+    def deliver(self) -> bool:
+        """Pass the responses that have arrived to their callbacks. Return whether any had."""
+        responses = self.responses.take_answers()
+        for token, code, body in responses:
+            self.pending.finish(token, code, body)
+        return bool(responses)

@@ -1,56 +1,50 @@
-"""Passwords: hashed and checked by bcrypt, in threads beside the gateway's loop.
+"""Hashes and checks passwords with bcrypt. Caller: server/gateway/users.
 
-Role: a check costs some 50 ms of a core on purpose. So it runs in threads of low priority, without
-the GIL, and no more than PASSWORDS_WAITING_MAX wait for one.
-Caller: server/gateway/users.
+A check deliberately costs about 50 ms of CPU, so it runs in a low-priority thread without the GIL.
+At most PASSWORDS_WAITING_MAX passwords are queued.
 
 Invariants:
-  1. A wrong password and a user who is not there take the same time.
-  2. A password leaves this module as a hash only.
+  1. A wrong password and an unknown user take the same time.
+  2. Only hashes leave this module, never passwords.
 """
 
 from __future__ import annotations
 
 import asyncio
 import os
-import threading
 from collections.abc import Callable
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 from kvnode.base.limits import PASSWORDS_WAITING_MAX
+from kvnode.server.gateway.turns import lower_thread_priority
 
 BYTES_MAX = 72
-"""What bcrypt looks at."""
-NICE = 10
+"""bcrypt ignores anything after this."""
 COST_DEFAULT, COST_MIN, COST_MAX = 10, 4, 31
 
 
-def _yield_to_others() -> None:
-    # On Linux this is the thread's own, not the process'.
-    os.setpriority(os.PRIO_PROCESS, threading.get_native_id(), NICE)
-
-
 class Passwords:
-    """`cost`: of new hashes, a power of two."""
+    """`cost` is the base-2 logarithm of the number of rounds for new hashes."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, cost: int) -> None:
         self.loop = loop
         self.cost = cost if COST_MIN <= cost <= COST_MAX else COST_DEFAULT
         self.waiting = 0
-        self.threads: ThreadPoolExecutor | None = None
-        self.nobody = b""
+        workers = max(1, (os.cpu_count() or 2) // 2)    # they are started on demand
+        self.threads = ThreadPoolExecutor(workers, "passwords", lower_thread_priority)
+        self.dummy_hash = b""
 
-    def make_hash(self, password: str, done: Callable[[bytes], None]) -> bool:
-        """done(hash) later; False: too many wait. Errors: ValueError, the password is too long."""
+    def create_hash(self, password: str, done: Callable[[bytes], None]) -> bool:
+        """Call done(hash) later, or return False if the queue is full. Raises ValueError."""
         given = password.encode()
         if len(given) > BYTES_MAX:
             raise ValueError("bcrypt: password length exceeds 72 bytes")
         return self._run(lambda: self._hash(given), done)
 
     def check(self, password: str, stored: bytes | None, done: Callable[[bool], None]) -> bool:
-        """done(whether it is the password of this hash) later; None: of nobody. False: too many
-        wait."""
+        """Call done(whether the password matches) later, or return False if the queue is full.
+        `stored` is None for an unknown user."""
         given = password.encode()[:BYTES_MAX]
         return self._run(lambda: self._check(given, stored), done)
 
@@ -62,27 +56,20 @@ class Passwords:
     def _check(self, password: bytes, stored: bytes | None) -> bool:
         import bcrypt
 
-        if not self.nobody:     # also for a user who is there: the first one waits as long
-            self.nobody = self._hash(b"nobody's")
+        if not self.dummy_hash:     # for known users too, so that the first check reveals nothing
+            self.dummy_hash = self._hash(b"nobody's")
         try:
-            return bcrypt.checkpw(password, stored or self.nobody) and stored is not None
+            return bcrypt.checkpw(password, stored or self.dummy_hash) and stored is not None
         except ValueError:
-            return False    # set by a client as a hash, and none
+            return False    # a client stored something that is not a bcrypt hash
 
     def _run(self, work: Callable[[], Any], done: Callable[[Any], None]) -> bool:
-        if self.waiting >= PASSWORDS_WAITING_MAX:
-            return False
-        if self.threads is None:
-            workers = max(1, (os.cpu_count() or 2) // 2)
-            self.threads = ThreadPoolExecutor(workers, "passwords", _yield_to_others)
-        self.waiting += 1
-
-        def ended(future: Future[Any]) -> None:
-            self.loop.call_soon_threadsafe(answered, future)
-
-        def answered(future: Future[Any]) -> None:
+        def finished(future: asyncio.Future[Any]) -> None:
             self.waiting -= 1
             done(future.result())
 
-        self.threads.submit(work).add_done_callback(ended)
+        if self.waiting >= PASSWORDS_WAITING_MAX:
+            return False
+        self.waiting += 1
+        self.loop.run_in_executor(self.threads, work).add_done_callback(finished)
         return True

@@ -1,55 +1,53 @@
-"""Reads of a gateway: each is answered when the map holds what was acknowledged before it came.
+"""Serves each read once the map contains every write that was acknowledged before it arrived.
 
-Role: begins a barrier for the reads that have gathered: the shared word says where the log is while
-this member is the sole voter, else consensus asks a quorum. When this member has applied that
-index, they are answered from a new snapshot. What is read is `_core/gateway/readqueue`'s.
-Caller: server/gateway/gateway.
+Queued reads share one barrier, which determines the commit index. A sole voter finds the index in a
+shared counter. Otherwise consensus confirms it with a quorum. Once this member has applied the
+index, `_core/gateway/readqueue` serves the reads. Caller: server/gateway/gateway.
 
 Invariants:
-  1. A read's barrier begins after the read arrived.
-  2. No read is answered by a barrier that was begun for others.
+  1. A read's barrier starts after the read has arrived.
+  2. A read is never served by a barrier that was started for other reads.
 """
 
 from __future__ import annotations
+
+from dataclasses import dataclass
 
 from kvnode._core.gateway.readqueue import ReadQueue
 from kvnode._core.shared.counters import COMMIT, SOLE, TERM, SharedCounters
 from kvnode.base.codes import Code
 from kvnode.net.frames import ONE, PAIR, Frame
 from kvnode.server.gateway.cluster import Cluster
-from kvnode.server.gateway.links import Wire
+from kvnode.server.gateway.links import ReconnectingLink
 from kvnode.server.gateway.mapview import MapView
 from kvnode.server.gateway.turns import Turns
 
 
+@dataclass
 class Reading:
-    """`need`: the index that the reads under way wait for; None: it is not known yet."""
-
-    def __init__(
-        self, queue: ReadQueue, view: MapView, words: SharedCounters, consensus: Wire,
-        cluster: Cluster, turns: Turns, always_ask: bool,
-    ) -> None:
-        """always_ask: the shared word alone is not enough (--force-read-barrier)."""
-        self.queue = queue
-        self.view = view
-        self.words = words
-        self.consensus = consensus
-        self.cluster = cluster
-        self.turns = turns
-        self.always_ask = always_ask
-        self.need: int | None = None
-        self.since = 0.0
-        self.barrier = 0
-        self.asked = False      # the barrier's answer is due
-        view.reading.append(queue.lowest_reading)
+    queue: ReadQueue
+    view: MapView
+    words: SharedCounters
+    consensus: ReconnectingLink
+    cluster: Cluster
+    turns: Turns
+    force_barrier: bool
+    """Go to consensus even as a sole voter (--force-read-barrier)."""
+    index: int | None = None
+    """The index that the waiting reads need, or None if it is not known yet."""
+    since: float = 0.0
+    barrier: int = 0
+    requested: bool = False
+    """The current barrier was sent to consensus, which has not responded yet."""
 
     def serve(self) -> None:
-        """Answers what can be answered now."""
+        """Serve all reads that are ready."""
         queue = self.queue
         if queue.reads_serializable:
             queue.set_term(self.words.get(TERM))
             queue.serve_serializable(self.view.snapshot())
-        self._advance()
+        if queue.reads_waiting or queue.reads_gathering:
+            self._advance()
         if queue.long_reads:
             more = queue.step_long(self.view.snapshot())
             self.view.publish_reading()
@@ -57,67 +55,53 @@ class Reading:
                 self.turns.soon()
 
     def _advance(self) -> None:
-        """Begins a barrier for gathered reads, answers those whose index is applied here."""
+        """Start a barrier for the queued reads, and serve those whose index has been applied."""
         queue = self.queue
-        while True:
-            if queue.reads_waiting == 0:
-                if queue.reads_gathering == 0:
-                    return
+        while queue.reads_waiting or queue.reads_gathering:
+            if not queue.reads_waiting:
                 queue.begin_barrier()
                 self.since = self.turns.loop.time()
-                self.need = None
-                word = self.words.get(COMMIT)
-                if word & SOLE and not self.always_ask:
-                    self.need = word & ~SOLE
-                elif not self._ask():
-                    return
-            if self.need is None:
-                if not self.asked:
-                    self._ask()
+                self.requested = False
+                commit = self.words.get(COMMIT)
+                self.index = commit & ~SOLE if commit & SOLE and not self.force_barrier else None
+            if self.index is None:
+                if not self.requested:      # also after consensus has restarted
+                    self.barrier += 1
+                    self.requested = self.consensus.send(Frame.READ_BARRIER, ONE.pack(self.barrier))
                 return
             reader = self.view.snapshot()
-            if reader.applied_index < self.need:
+            if reader.applied_index < self.index:
                 reader = self.view.snapshot(newest=True)
-                if reader.applied_index < self.need:
+                if reader.applied_index < self.index:
                     return
             queue.set_term(self.words.get(TERM))
             queue.serve_waiting(reader)
 
-    def _ask(self) -> bool:
-        self.barrier += 1
-        self.asked = self.consensus.send(Frame.READ_BARRIER, ONE.pack(self.barrier))
-        return self.asked
-
     def on_barrier(self, payload: bytes) -> None:
-        """BARRIER_OK of consensus."""
+        """Handle a BARRIER_OK frame from consensus."""
         number, index = PAIR.unpack(payload)
-        if number == self.barrier and self.asked:
-            self.asked = False
-            self.need = index
-
-    def on_consensus_up(self) -> None:
-        """Another consensus is asked anew."""
-        if self.queue.reads_waiting and self.need is None:
-            self._ask()
+        if number == self.barrier and self.requested:
+            self.requested = False
+            self.index = index
 
     def refuse_all(self, code: Code) -> None:
-        """Also what was answered in part."""
+        """Fail all reads, including those that have been served in part."""
         self.queue.refuse_all(code)
         self.view.publish_reading()
 
     def tick(self) -> None:
-        """Once a second: reads end when etcd's would, whatever they wait for."""
+        """Fail the reads that are older than etcd's request timeout. Called once a second."""
         if not self.cluster.several:
             return
         now, timeout = self.turns.loop.time(), self.cluster.timeout
         if self.queue.reads_waiting and now - self.since > timeout:
-            self.asked = False
+            self.requested = False
             self.queue.refuse_waiting(Code.TIMEOUT)
             if not self.cluster.leader() and self.queue.reads_gathering:
                 self.queue.begin_barrier()
                 self.queue.refuse_waiting(Code.NO_LEADER)
             self.turns.soon()
         if self.view.late_since and now - self.view.late_since > timeout:
-            # The map's commit hangs after an answer.
+            # The applier acknowledged a write but is stuck committing it.
             self.refuse_all(Code.TIMEOUT)
             self.turns.soon()

@@ -1,10 +1,10 @@
-"""Signed tokens (JWT): whoever has the key can tell whose they are, and nothing is stored.
+"""Signed tokens (JWT), which are verified with a key and not stored. Caller: server/gateway/users.
 
-Role: `--auth-token jwt,...` with etcd's options, signing methods and claims: username, revision (of
-users and roles, when it was signed) and exp. Caller: server/gateway/users.
+`--auth-token jwt,...` has etcd's options, signing methods and claims: `username`, `exp`, and
+`revision`, which is the auth revision at the time of signing.
 
-The keys' files are looked at each second, and read again when they have changed: tokens of the old
-key end then. A file that can't be read leaves the old key in use.
+The key files are checked every second. A new key invalidates the tokens of the old one. If a
+changed file can't be read, the old key stays in use.
 """
 
 from __future__ import annotations
@@ -32,19 +32,19 @@ METHODS = frozenset(
     [kind + bits for kind in ("HS", "RS", "PS", "ES") for bits in ("256", "384", "512")] + ["EdDSA"]
 )
 KNOWN = ("sign-method", "pub-key", "priv-key", "ttl")
-# golang-jwt looks at exp and nbf alone.
+# golang-jwt checks only exp and nbf.
 CHECKS: Any = {"verify_iat": False, "verify_aud": False, "verify_sub": False, "verify_jti": False,
                "verify_iss": False}  # fmt: skip
 
 
 def parse_options(text: str) -> dict[str, str]:
-    """Those of `jwt,NAME=VALUE,...`. Errors: ConfigError."""
+    """Parse and validate `jwt,NAME=VALUE,...`. Raises ConfigError."""
     kind, *pairs = text.split(",")
     options: dict[str, str] = {}
     for pair in pairs:
         name, equals, value = pair.partition("=")
         if not equals or "=" in value or name in options:
-            raise ConfigError(f"--auth-token has an option that is none, or is there twice: {pair}")
+            raise ConfigError(f"--auth-token has a malformed or repeated option: {pair}")
         options[name] = value
     if kind != "jwt":
         raise ConfigError(f"--auth-token must be simple or jwt,..., not {text}")
@@ -60,10 +60,10 @@ def parse_options(text: str) -> dict[str, str]:
 
 
 class Keys:
-    """What tokens are signed with (None: with nothing, they are only checked) and checked by."""
+    """The signing key and the verification key. `sign` is None if tokens are only verified."""
 
     def __init__(self, options: dict[str, str]) -> None:
-        """Reads the files. Errors: ConfigError."""
+        """Read the key files. Raises ConfigError."""
         self.method = options["sign-method"]
         self.sign: Any = None
         self.check: Any = None
@@ -84,7 +84,7 @@ class Keys:
         if self.sign is not None and not self.method.startswith("HS"):
             own = self.sign.public_key()
             if self.check is not None and self.check != own:
-                raise ConfigError("--auth-token: pub-key and priv-key are not of one pair")
+                raise ConfigError("--auth-token: pub-key does not match priv-key")
             self.check = own
         if self.check is None:
             raise ConfigError("--auth-token names no key: set priv-key or pub-key")
@@ -92,31 +92,28 @@ class Keys:
             algorithm = jwt.get_algorithm_by_name(self.method)
             algorithm.prepare_key(self.check)
         except (jwt.PyJWTError, TypeError, ValueError) as error:
-            raise ConfigError(f"--auth-token: no key for {self.method}: {error}") from None
+            raise ConfigError(f"--auth-token: invalid key for {self.method}: {error}") from None
 
 
 class SignedTokens:
-    """`options`: of parse_options, with a sign-method."""
+    """Issues and verifies tokens. `options` comes from `parse_options`."""
 
     tick_seconds = 1.0
 
-    def __init__(
-        self, admission: Admission, stored: StoredUsers, options: dict[str, str]
-    ) -> None:
+    def __init__(self, admission: Admission, stored: StoredUsers, options: dict[str, str]) -> None:
         self.admission = admission
         self.stored = stored
         self.options = options
         self.ttl = parse_duration(options.get("ttl") or "5m") or TTL_DEFAULT
-        self.seen = self.look()
+        self.seen = self.file_states()
         self.keys = Keys(options)
-        self.ends: dict[bytes, float] = {}
+        self.expires: dict[bytes, float] = {}
 
-    def look(self) -> list[tuple[int, ...]]:
-        """What tells a changed file."""
+    def file_states(self) -> list[tuple[int, ...]]:
         return [file_state(self.options.get(name, "")) for name in ("priv-key", "pub-key")]
 
     def user_of(self, token: bytes) -> int:
-        """Who is named in it, if it was signed with this key and is not over."""
+        """Return the token's user, or USER_INVALID if the token is forged or has expired."""
         try:
             claims = jwt.decode(token, self.keys.check, [self.keys.method], options=CHECKS)
         except (jwt.PyJWTError, ValueError):
@@ -124,14 +121,14 @@ class SignedTokens:
         name, revision = claims.get("username"), claims.get("revision")
         if not isinstance(name, str) or not isinstance(revision, (int, float)):
             return USER_INVALID
-        self.ends[token] = claims.get("exp", float("inf"))
+        self.expires[token] = claims.get("exp", float("inf"))
         found = self.stored.user(name)
         if found is None:
             return USER_UNKNOWN
         return found.number | (USER_OLD if revision < self.admission.epoch >> 1 else 0)
 
-    def give(self, user: int, name: str, done: Callable[[int, str], None]) -> None:
-        """done(code, token) for a user that has proved to be one."""
+    def issue(self, user: int, name: str, done: Callable[[int, str], None]) -> None:
+        """Call done(code, token) with a new token for an authenticated user."""
         if self.keys.sign is None:
             done(Code.VERIFY_ONLY, "")
             return
@@ -142,20 +139,20 @@ class SignedTokens:
         done(Code.OK, jwt.encode(claims, self.keys.sign, self.keys.method))
 
     def tick(self, now: float) -> None:
-        """Forgets tokens that are over, and reads changed keys."""
+        """Forget expired tokens, and reload the keys if their files have changed."""
         logins = self.admission.logins
-        for token, end in list(self.ends.items()):
+        for token, end in list(self.expires.items()):
             if end <= time.time():
                 logins.pop(token, None)
             if token not in logins:
-                del self.ends[token]
-        seen = self.look()
+                del self.expires[token]
+        seen = self.file_states()
         if seen != self.seen:
             self.seen = seen
             try:
                 self.keys = Keys(self.options)
             except ConfigError as error:
-                log.error("the old key of tokens stays in use: %s", error)
+                log.error("the new token key can't be used, so the old key stays: %s", error)
                 return
             logins.clear()
-            log.info("tokens have another key from now on")
+            log.info("the token key was reloaded; tokens signed with the old key are now invalid")

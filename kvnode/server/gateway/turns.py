@@ -1,48 +1,62 @@
-"""The turns of a gateway's loop: when the next one is due, and who takes part.
-
-Callers: server/gateway/gateway, which runs them, and everything in it that asks for one.
-
-Hooks:
-  on_head     () in a turn after frames of the applier, before answers leave
-  on_turn     () each turn, before answers leave; the map's snapshot is there for it
-  on_serving  () once: clients may be read. The session is open, or they are refused (gate)
-  on_drain    () once, at SIGTERM; then `busy` () is asked until none says True, a bounded time
-"""
+"""Schedules a gateway's turns and background work, and holds its start-up and shutdown hooks."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+import os
+import threading
+from collections.abc import Callable, Coroutine
 
-Hook = Callable[[], None]
+NICE = 10
+
+Hook = Callable[[], object]
+
+
+def lower_thread_priority() -> None:
+    """Let the loop take precedence over the calling thread. On Linux, niceness is per thread."""
+    os.setpriority(os.PRIO_PROCESS, threading.get_native_id(), NICE)
 
 
 class Turns:
-    """`run`: one turn."""
+    """`run` executes one turn."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, run: Hook) -> None:
         self.loop = loop
         self.run = run
         self.due: asyncio.Handle | None = None
-        self.on_head: list[Hook] = []
-        self.on_turn: list[Hook] = []
         self.on_serving: list[Hook] = []
+        """Called once, when clients may be read: the session is open, or the gate refuses them."""
         self.on_drain: list[Hook] = []
+        """Called once, at SIGTERM."""
         self.busy: list[Callable[[], bool]] = []
+        """Shutdown waits, for a limited time, until all of these return False."""
 
     def soon(self) -> None:
-        """Requests have come, or there is room for answers: one turn for all that comes in this
-        round of the loop."""
+        """Schedule one turn for all the work that arrives in this iteration of the loop."""
         if self.due is None:
             self.due = self.loop.call_soon(self.now)
 
     def now(self) -> None:
-        """A turn, which is also the one that was due."""
+        """Run a turn, which replaces the scheduled one."""
         if self.due is not None:
             self.due.cancel()
             self.due = None
         self.run()
 
     def later(self, seconds: float) -> None:
-        """A turn after a while."""
         self.loop.call_later(seconds, self.now)
+
+    def every(self, seconds: float, work: Hook) -> None:
+        """Call `work` now and then periodically."""
+        work()
+        self.loop.call_later(seconds, self.every, seconds, work)
+
+    def while_serving(self, work: Callable[[], Coroutine[None, None, None]]) -> None:
+        """Run `work` as a task from `on_serving` until `on_drain`. Its exceptions are fatal."""
+
+        def start() -> None:
+            task = self.loop.create_task(work())
+            task.add_done_callback(lambda _: task.cancelled() or task.result())
+            self.on_drain.append(task.cancel)
+
+        self.on_serving.append(start)

@@ -1,8 +1,7 @@
-"""Users as a gateway sees them: who is behind a token or a certificate, and who logs in.
+"""Authentication in a gateway: logs users in, and resolves tokens and certificates to users.
 
-Role: gives `_core/gateway/admission` its answers from this member's map, checks passwords, and has
-tokens made (`tokens`, `signing`). The handlers of etcd's Auth service ask it what is stored.
-Caller: server/gateway/gateway.
+`_core/gateway/admission` calls it to identify clients, and the handlers in `api/auth` call it to
+read users and roles. Tokens are issued by `tokens` or by `signing`.
 """
 
 from __future__ import annotations
@@ -28,13 +27,13 @@ if TYPE_CHECKING:
 
 
 class Users(StoredUsers):
-    """`api.node.Users` of one gateway."""
+    """Implements `api.node.Users`, which documents the methods."""
 
     def __init__(
         self, admission: Admission, view: MapView, words: SharedCounters, cluster: Cluster,
         requests: OwnRequests, turns: Turns, config: Config, number: int,
     ) -> None:
-        """number: this gateway's."""
+        """`number` identifies this gateway."""
         super().__init__(view)
         self.admission = admission
         self.words = words
@@ -43,24 +42,20 @@ class Users(StoredUsers):
         self.tokens: SimpleTokens | SignedTokens
         if config.auth_token == "simple":
             self.tokens = SimpleTokens(
-                admission, self, cluster, requests, config.auth_token_ttl, ends=number == 0)
+                admission, self, cluster, requests, config.auth_token_ttl, expires=number == 0)
         else:
             from kvnode.server.gateway.signing import SignedTokens, parse_options  # 20 MiB
 
             self.tokens = SignedTokens(admission, self, parse_options(config.auth_token))
         admission.user_of = self.user_of
         admission.newest = self.newest
-        turns.on_serving.append(self.tick)
+        turns.on_serving.append(lambda: turns.every(self.tokens.tick_seconds, self.tick))
 
     def tick(self) -> None:
-        """Tokens have their time."""
         self.tokens.tick(self.turns.loop.time())
-        self.turns.loop.call_later(self.tokens.tick_seconds, self.tick)
-
-    # --- who is who -----------------------------------------------------------------------------
 
     def newest(self) -> RangeReader | Code:
-        """A snapshot with all that was answered before, or why there is none now."""
+        """Return a snapshot with all acknowledged writes, or the reason why there is none."""
         if self.words.get(QUARANTINE):
             return Code.QUARANTINED
         if self.view.reader is None:
@@ -69,18 +64,17 @@ class Users(StoredUsers):
             reader = self.view.snapshot(newest=True)
         except NotYetError:
             return Code.UNAVAILABLE
-        self.turns.soon()       # the turn's end lets go of it
+        self.turns.soon()       # the end of a turn releases the snapshot
         return reader
 
     def state(self) -> tuple[bool, int]:
-        """Whether authentication is on, and the auth revision."""
         reader = self.newest()
         if isinstance(reader, RangeReader):
             self.admission.look(reader)
         return self.admission.on, self.admission.epoch >> 1
 
     def user_of(self, token: bytes, name: bytes) -> int:
-        """The user of a call's token, or else of its connection's certificate."""
+        """Return the user of a call's token or, without one, of its certificate's common name."""
         if token:
             user = self.tokens.user_of(token.removeprefix(b"Bearer "))
             if user < USER_STRANGERS:
@@ -92,7 +86,6 @@ class Users(StoredUsers):
         return USER_NOBODY
 
     def log_in(self, name: str, password: str, done: Callable[[int, str, int], None]) -> None:
-        """done(code, token, user); the caller has waited for a read barrier."""
         if not self.state()[0]:
             done(Code.AUTH_NOT_ENABLED, "", 0)
             return
@@ -104,11 +97,11 @@ class Users(StoredUsers):
             elif not good or found is None:
                 done(Code.AUTH_FAILED, "", 0)
             else:
-                self.tokens.give(
-                    found.number, name, lambda code, token: given(code, token, found.number))
+                self.tokens.issue(
+                    found.number, name, lambda code, token: issued(code, token, found.number))
             self.turns.soon()
 
-        def given(code: int, token: str, number: int) -> None:
+        def issued(code: int, token: str, number: int) -> None:
             latest = self.user(name)
             if latest is not None and latest.number != number:
                 self.log_in(name, password, done)       # the password has changed meanwhile
@@ -120,10 +113,8 @@ class Users(StoredUsers):
             done(Code.TOO_MANY_REQUESTS, "", 0)
 
     def hash_password(self, password: str, done: Callable[[bytes], None]) -> bool:
-        """done(hash) later; False: too many wait."""
-
-        def hashed(made: bytes) -> None:
-            done(made)
+        def hashed(result: bytes) -> None:
+            done(result)
             self.turns.soon()
 
-        return self.passwords.make_hash(password, hashed)
+        return self.passwords.create_hash(password, hashed)

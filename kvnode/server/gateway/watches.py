@@ -1,13 +1,11 @@
-"""Watches in a gateway: when the hub gets its turns.
+"""Drives a gateway's watch hub (`_core/watch/watchhub`), which has no clock of its own.
 
-Role: makes the hub (`_core/watch/watchhub`) and routes the Watch method to it; gives it a turn
-whenever this member's head has moved, requests have come, it said that there is more to do, or
-progress notifications are due. The hub itself reads no clock.
-Caller: server/gateway/gateway.
+The hub gets a turn when the map has changed, requests have arrived, it has unfinished work, or
+progress notifications are due. Caller: server/gateway/gateway.
 
 Invariants:
-  1. A turn's snapshot is taken after the requests that it answers have come.
-  2. Without open streams a turn of the loop costs two looks at flags.
+  1. A turn's snapshot is taken after the requests that it serves have arrived.
+  2. Without open streams, a turn only checks a flag.
 """
 
 from __future__ import annotations
@@ -29,9 +27,9 @@ PROGRESS_SECONDS_DEFAULT = 600.0
 PROGRESS_SECONDS_MIN = 0.1
 
 
-def progress_seconds(asked: float) -> float:
-    """etcd takes 0 for its default, and less than 100 ms for 100 ms."""
-    return max(PROGRESS_SECONDS_MIN, asked) if asked > 0 else PROGRESS_SECONDS_DEFAULT
+def progress_seconds(seconds: float) -> float:
+    """Return the progress interval. As in etcd, 0 means the default and 100 ms is the minimum."""
+    return max(PROGRESS_SECONDS_MIN, seconds) if seconds > 0 else PROGRESS_SECONDS_DEFAULT
 
 
 class Watching:
@@ -54,30 +52,21 @@ class Watching:
         )
         self.hub.identify(cluster_id, member_id)
         self.watches = Watches(self.hub, admission)
-        self.moved = False
+        self.has_work = False
         self.timer_due_us: int | None = None
         http2.route(WATCH, self.watches, 0, True, True)
-        turns.on_head.append(self.on_head)
-        turns.on_turn.append(self.turn)
         turns.on_drain.append(self.drain)
 
-    def on_head(self) -> None:
-        """The map has moved."""
-        self.moved = True
-
     def turn(self) -> None:
-        """The hub's turn, if it has anything to do."""
-        watches, view = self.watches, self.view
-        if not (self.moved or watches.wants_turn) or watches.idle or view.reader is None:
+        """Run the hub if it has work. The caller has checked that there are streams and a map."""
+        watches = self.watches
+        if not (self.has_work or watches.wants_turn):
             return
-        reader = view.snapshot(newest=watches.wants_turn)
+        reader = self.view.snapshot(newest=watches.wants_turn)
         self.hub.set_term(self.words.get(TERM))
-        self.moved = watches.turn(reader, monotonic_us())
-        if self.moved:
+        self.has_work = watches.turn(reader, monotonic_us())
+        if self.has_work:
             self.turns.soon()
-        self._set_timer()
-
-    def _set_timer(self) -> None:
         due = self.hub.next_due_us
         if due is None or (self.timer_due_us is not None and self.timer_due_us <= due):
             return
@@ -88,10 +77,10 @@ class Watching:
         if due != self.timer_due_us:
             return
         self.timer_due_us = None
-        self.moved = True
+        self.has_work = True
         self.turns.soon()
 
     def drain(self) -> None:
-        """The process is going away: clients go on elsewhere."""
+        """End all watches, so that their clients resume them on another member."""
         status, text = STATUS[Code.STOPPED]
         self.watches.finish_all(int(status), text.encode())

@@ -1,12 +1,11 @@
-"""CURVE on the native port: who may connect.
+"""CURVE authentication on the native port. Caller: server/gateway/zmqserver.
 
-Role: libzmq encrypts, proves that a client has the secret of its key, and then asks here whether
-that key is one of --zmq-allowed-keys-file (ZAP, ZeroMQ's RFC 27). The file is read again when it
-has changed; who is connected stays.
-Caller: zmqserver.
+libzmq encrypts the connection and verifies that the client owns its key. It then sends a ZAP
+request (ZeroMQ RFC 27), and this module checks the key against --zmq-allowed-keys-file. The file is
+reloaded when it changes, which does not affect connected clients.
 
-A question is seven frames: version, its number, domain, address, identity, "CURVE", the key's 32
-bytes. An answer is six: version, its number, 200 or 400, why, user, metadata.
+A request has seven frames: version, id, domain, address, identity, "CURVE", and the 32-byte key.
+A response has six: version, id, 200 or 400, reason, user, and metadata.
 """
 
 from __future__ import annotations
@@ -23,55 +22,51 @@ from kvnode.base.filestate import file_state
 
 log = logging.getLogger("gateway")
 
-ASKED_AT = "inproc://zeromq.zap.01"
+ZAP_URL = "inproc://zeromq.zap.01"
 DOMAIN = b"kvnode"
 
 
 class ZmqKeys:
-    """The keys of one gateway. Errors: ConfigError, if a file can't be used at first."""
+    """A gateway's secret key and its allowed clients. Raises ConfigError for an unusable file."""
 
     def __init__(self, key_file: str, allowed_file: str) -> None:
         self.secret = read_key(key_file).encode()
         self.path = allowed_file
         self.seen = file_state(allowed_file)
         self.allowed = frozenset(read_keys(allowed_file))
-        self.questions: zmq.Socket[bytes] | None = None
 
     def protect(self, sock: zmq.Socket[bytes], loop: asyncio.AbstractEventLoop) -> None:
-        """Before `sock` is bound: only clients with an allowed key reach it."""
-        self.questions = zmq.Context.instance().socket(zmq.REP)
-        self.questions.setsockopt(zmq.LINGER, 0)
-        self.questions.bind(ASKED_AT)
-        loop.add_reader(self.questions.FD, self.answer)
+        """Restrict `sock` to clients with an allowed key. Call this before binding it."""
+        self.zap: zmq.Socket[bytes] = zmq.Context.instance().socket(zmq.REP)
+        self.zap.setsockopt(zmq.LINGER, 0)
+        self.zap.bind(ZAP_URL)
+        loop.add_reader(self.zap.FD, self.on_requests)
         sock.setsockopt(zmq.CURVE_SERVER, 1)
         sock.setsockopt(zmq.CURVE_SECRETKEY, self.secret)
         sock.setsockopt(zmq.ZAP_DOMAIN, DOMAIN)
         sock.setsockopt(zmq.ZAP_ENFORCE_DOMAIN, 1)
 
-    def answer(self) -> None:
-        """Answers all questions: the descriptor speaks only of the first."""
-        assert self.questions is not None
-        while int(self.questions.EVENTS) & zmq.POLLIN:
-            version, number, _, address, _, _, *key = self.questions.recv_multipart()
+    def on_requests(self) -> None:
+        """Handle all pending requests, because the descriptor is edge-triggered."""
+        while int(self.zap.EVENTS) & zmq.POLLIN:
+            version, number, _, address, _, _, *key = self.zap.recv_multipart()
             known = len(key) == 1 and self.allows(z85.encode(key[0]).decode())
             if not known:
                 log.warning("a client was refused: its key is not in --zmq-allowed-keys-file",
                             extra={"fields": {"remote-addr": address.decode()}})
             verdict = (b"200", b"OK") if known else (b"400", b"unknown key")
-            self.questions.send_multipart([version, number, *verdict, b"", b""])
+            self.zap.send_multipart([version, number, *verdict, b"", b""])
 
     def allows(self, key: str) -> bool:
-        """Whether the file has this public key now."""
+        """Return whether the file currently lists this public key."""
         seen = file_state(self.path)
         if seen != self.seen:
             self.seen = seen
             try:
                 self.allowed = frozenset(read_keys(self.path))
             except ConfigError as error:
-                log.warning("the keys from before stay: %s", error)
+                log.warning("the allowed keys can't be reloaded, so the old ones stay: %s", error)
         return key in self.allowed
 
     def stop(self, loop: asyncio.AbstractEventLoop) -> None:
-        """The loop ends."""
-        assert self.questions is not None
-        loop.remove_reader(self.questions.FD)
+        loop.remove_reader(self.zap.FD)
