@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import os
 import struct
+import subprocess
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -99,6 +101,8 @@ def gateway(tmp_path: Path, store: MemStore) -> Iterator[Gateway]:
     made.words.set(COMMIT, SOLE)
     yield made
     loop.run_until_complete(asyncio.sleep(0))
+    if tasks := asyncio.all_tasks(loop):
+        loop.run_until_complete(asyncio.wait(tasks, timeout=60))
     made.native.close()
     loop.close()
     for fd in (words, status, told):
@@ -250,3 +254,18 @@ def test_a_silent_native_client_begins_anew(gateway: Gateway) -> None:
     assert binding.error() == (MALFORMED, b"the first message must be HELLO")
     assert not gateway.proposals.open
     binding.close()
+
+
+@pytest.mark.usefixtures("applier")
+def test_http_pages_load_after_start_up_and_before_any_request(gateway: Gateway) -> None:
+    server = gateway.http.server
+    assert "app" not in vars(server), "start-up would wait for the imports"
+    gateway.loop.run_until_complete(asyncio.sleep(0))
+    assert "app" in vars(server), "the first /health would wait for the imports"
+    assert gateway.loop.run_until_complete(server.app) is not None
+
+
+def test_http_pages_import_no_large_library() -> None:
+    code = "import sys, kvnode.api.http, kvnode.api.httpstack; print(*sys.modules)"
+    loaded = subprocess.check_output([sys.executable, "-c", code], text=True, timeout=60).split()
+    assert not {"prometheus_client", "uvicorn", "websockets"} & set(loaded)

@@ -71,14 +71,13 @@ class HttpSite:
         turns.busy += [self.server.busy, self.metrics_server.busy]
 
     async def serve(self) -> None:
-        """Open the ports that serve only HTTP."""
+        """Open the HTTP-only ports, and load the application so that no request waits for it."""
         start = self.start
         if self.config.gateways > 1:
             self.turns.every(SHARE_SECONDS, self.share_counters)
         await self.listener.listen_all(start.http_listeners, self.server.on_connection)
         await self.listener.listen_all(start.metrics_listeners, self.metrics_server.on_connection)
-        if start.http_listeners or start.metrics_listeners:
-            await asyncio.shield(self.server.app)
+        await asyncio.shield(self.server.app)
 
     def auth_enabled(self) -> bool:
         return self.member.users.state()[0]

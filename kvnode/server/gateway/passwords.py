@@ -37,16 +37,16 @@ class Passwords:
 
     def create_hash(self, password: str, done: Callable[[bytes], None]) -> bool:
         """Call done(hash) later, or return False if the queue is full. Raises ValueError."""
-        given = password.encode()
-        if len(given) > BYTES_MAX:
+        encoded = password.encode()
+        if len(encoded) > BYTES_MAX:
             raise ValueError("bcrypt: password length exceeds 72 bytes")
-        return self._run(lambda: self._hash(given), done)
+        return self._run(lambda: self._hash(encoded), done)
 
     def check(self, password: str, stored: bytes | None, done: Callable[[bool], None]) -> bool:
         """Call done(whether the password matches) later, or return False if the queue is full.
         `stored` is None for an unknown user."""
-        given = password.encode()[:BYTES_MAX]
-        return self._run(lambda: self._check(given, stored), done)
+        encoded = password.encode()[:BYTES_MAX]
+        return self._run(lambda: self._check(encoded, stored), done)
 
     def _hash(self, password: bytes) -> bytes:
         import bcrypt

@@ -44,7 +44,7 @@ class Users(StoredUsers):
             self.tokens = SimpleTokens(
                 admission, self, cluster, requests, config.auth_token_ttl, expires=number == 0)
         else:
-            from kvnode.server.gateway.signing import SignedTokens, parse_options  # 20 MiB
+            from kvnode.server.gateway.signing import SignedTokens, parse_options  # costs 20 MiB
 
             self.tokens = SignedTokens(admission, self, parse_options(config.auth_token))
         admission.user_of = self.user_of
