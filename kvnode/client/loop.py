@@ -548,27 +548,33 @@ class Deadlines:
         self._loop = loop
         self._result = result
         self._queue: deque[tuple[float, Any]] = deque()
-        self._timer: Timer | None = None
+        self._timer_at: float | None = None
 
     def add(self, deadline: float, future: Any) -> None:
         """`deadline`: a time of the loop."""
         queue = self._queue
         while queue and queue[0][1].done():
             queue.popleft()
-        if queue and queue[-1][0] > deadline:
-            self._loop.call_at(deadline, resolve, future, self._result)
+        if self._timer_at is None:
+            self._set_timer(deadline)
+        elif deadline < (queue[-1][0] if queue else self._timer_at):
+            # The shared timer would fire too late for this deadline.
+            timer = self._loop.call_at(deadline, resolve, future, self._result)
+            future.add_done_callback(lambda _: timer.cancel())
             return
         queue.append((deadline, future))
-        if self._timer is None:
-            self._timer = self._loop.call_at(deadline, self._look)
 
-    def _look(self) -> None:
-        self._timer = None
+    def _set_timer(self, when: float) -> None:
+        self._timer_at = when
+        self._loop.call_at(when, self._expire)
+
+    def _expire(self) -> None:
+        self._timer_at = None
         now, queue = self._loop.time(), self._queue
         while queue and (queue[0][0] <= now or queue[0][1].done()):
             resolve(queue.popleft()[1], self._result)
         if queue:
-            self._timer = self._loop.call_at(queue[0][0], self._look)
+            self._set_timer(queue[0][0])
 
 
 class Event:

@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from kvnode.base.errors import CallerError
-from kvnode.client.loop import BlockingLoop, Cancelled, Event, sleep, wait_for
+from kvnode.client.loop import BlockingLoop, Cancelled, Deadlines, Event, sleep, wait_for
 
 
 @pytest.fixture
@@ -149,3 +149,18 @@ def test_a_closed_loop_lets_go(loop: BlockingLoop) -> None:
     loop.remove_reader(out)
     os.close(out)
     os.close(into)
+
+
+def test_a_short_deadline_after_a_long_one_expires_on_time() -> None:
+    loop = BlockingLoop()
+    deadlines = Deadlines(loop, "expired")
+
+    async def two_calls() -> str:
+        first, second = loop.create_future(), loop.create_future()
+        deadlines.add(loop.time() + 3600, first)
+        first.set_result("answered")
+        deadlines.add(loop.time() + 0.01, second)
+        return await second
+
+    assert loop.run(wait_for(loop, two_calls(), 5)) == "expired"
+    loop.close()
