@@ -28,6 +28,7 @@ import base64
 import math
 import re
 from collections.abc import Callable, Iterator
+from ctypes import c_float
 from decimal import Decimal
 from typing import Any
 
@@ -162,31 +163,16 @@ def map_key(key: Any) -> str:
 
 
 def _go_float32_text(number: float) -> str:
-    """strconv.FormatFloat(number, 'g', -1, 32): the shortest text that is the same float32."""
-    import struct
-
+    """Returns the shortest text of a float32, like Go's strconv.FormatFloat(x, 'g', -1, 32)."""
     if math.isnan(number):
         return ".nan"
-    try:
-        wanted = struct.pack("<f", number)
-    except OverflowError:
-        wanted = struct.pack("<f", math.inf)
-    single = struct.unpack("<f", wanted)[0]
+    single = c_float(number).value
     if math.isinf(single):
         return ".inf" if single > 0 else "-.inf"
-    text = next(t for digits in range(1, 18) for t in (f"{single:.{digits - 1}e}",)
-                if struct.pack("<f", float(t)) == wanted)  # fmt: skip
-    mantissa, exponent = text.split("e")
-    sign = "-" if mantissa.startswith("-") else ""
-    digits = mantissa.lstrip("-").replace(".", "")
-    power = int(exponent)
-    if power < -4 or power >= 6:
-        tail = f".{digits[1:]}" if len(digits) > 1 else ""
-        return f"{sign}{digits[0]}{tail}e{'-' if power < 0 else '+'}{abs(power):02d}"
-    if power < 0:
-        return f"{sign}0.{'0' * (-power - 1)}{digits}"
-    whole, fraction = digits[: power + 1].ljust(power + 1, "0"), digits[power + 1 :]
-    return f"{sign}{whole}.{fraction}" if fraction else sign + whole
+    candidates = (f"{single:.{digits}e}" for digits in range(17))
+    text = next(text for text in candidates if c_float(float(text)).value == single)
+    exponent = int(text.partition("e")[2])
+    return f"{Decimal(text):f}" if -4 <= exponent < 6 else text
 
 
 class _Reader:

@@ -154,3 +154,8 @@ def test_any_bytes_are_read_or_refused() -> None:
             data.insert(rng.randrange(len(data) + 1), rng.randrange(256))
         with contextlib.suppress(YamlError):
             list(documents(bytes(data), ignore))
+
+
+def test_float_keys_at_the_limits_of_float32() -> None:
+    keys = [goyaml.map_key(number) for number in (1e300, -1e300, 3.4028235e38)]
+    assert keys == [".inf", "-.inf", "3.4028235e+38"]
