@@ -5,7 +5,7 @@
     with kvnode.connect("http://127.0.0.1:2379") as client:
         client.put("greeting", "hello")
 
-Everything loads when it is first used.
+The exported names are imported on first use.
 """
 
 __version__ = "0.1.0"

@@ -70,7 +70,7 @@ def import_command(args: Args) -> int:
 
 def _import(args: Args) -> int:
     from kvnode.ingest.job import Fenced, Job
-    from kvnode.ingest.progress import Bar, summary_line
+    from kvnode.ingest.progress import progress_bar, summary_line
     from kvnode.ingest.records import Limits
     from kvnode.ingest.run import Importer, Rejects
     from kvnode.ingest.sources import Reader, digest, find_sources
@@ -92,9 +92,10 @@ def _import(args: Args) -> int:
         reader = Reader(found.sources, args.batch_size, limits, skip_bad,
                         lambda text: report(f"Warning: {text}"))
         rejects = Rejects(args.rejects, job.name, state.resumed) if skip_bad else None
-        with Bar(reader, found.bytes_total, False if args.no_progress else args.progress) as bar:
+        wanted = False if args.no_progress else args.progress
+        with progress_bar(reader, found.bytes_total, wanted) as update:
             importer = Importer(client, job, reader, state, rejects, args.batch_size,
-                                patience_seconds=max(timeout, 1.0), on_progress=bar.update)
+                                timeout=max(timeout, 1.0), on_progress=update)
             summary = importer.run()
         print(summary_line(summary, job.name), flush=True)
         if rejects is not None:

@@ -153,7 +153,7 @@ def _interactive(args: Args, out: Output) -> None:
             words = split_words(line.rstrip("\n"))
             if words[:1] == ["progress"]:
                 watches.progress_requests += 1
-                loop.call_soon_threadsafe(watches.ask_progress)
+                loop.call_soon_threadsafe(watches.request_progress)
             elif words[:1] == ["watch"]:
                 options = command.parse("watch", words[1:])
                 span, words = _parts(options)

@@ -1,1 +1,1 @@
-"""The Python client: `client` has Client and AsyncClient."""
+"""The Python client. `Client` and `AsyncClient` are in the module `client`."""

@@ -1,8 +1,8 @@
-"""What a transaction is made of, written as Python: its conditions and its operations.
+"""The conditions and operations of a transaction, written as Python expressions.
 
     client.txn(version("a") == 0, then=[put("a", "1")], otherwise=[get("a")])
 
-Callers: applications, through `kvnode`. Each result is the message's bytes, for `Operations.txn`.
+Applications import them from `kvnode`. Each one produces an encoded message for `Operations.txn`.
 """
 
 from __future__ import annotations
@@ -10,25 +10,23 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from kvnode.client import messages
-from kvnode.client.messages import Data
+from kvnode.client.messages import Data, key_range
 
 
 class Subject:
-    """Something of a key, to be compared: by == != < >.
+    """A property of a key. Comparing it with ==, !=, < or > produces a condition.
 
-    With `range_end` or `prefix` the comparison must hold for all keys of the range that exist.
+    With `range_end` or `prefix`, the comparison must hold for every existing key in the range.
     """
 
     __hash__ = None     # type: ignore[assignment]
 
     def __init__(self, target: str, key: Data, range_end: Data, prefix: bool) -> None:
         self._target = target
-        self._key, self._range_end = (
-            messages.prefix_range(key) if prefix else (key, range_end))
+        self._key, self._end = key_range(key, range_end, prefix)
 
     def _compare(self, comparison: str, value: Data | int) -> bytes:
-        return messages.compare(
-            self._key, self._target, comparison, value, range_end=self._range_end)
+        return messages.compare(self._key, self._target, comparison, value, range_end=self._end)
 
     def __eq__(self, value: Data | int) -> bytes:   # type: ignore[override]
         return self._compare("=", value)
@@ -44,27 +42,27 @@ class Subject:
 
 
 def version(key: Data, range_end: Data = b"", *, prefix: bool = False) -> Subject:
-    """How often the key was written since it was created; 0: it doesn't exist."""
+    """The number of writes to the key since its creation, or 0 if it doesn't exist."""
     return Subject("version", key, range_end, prefix)
 
 
 def value(key: Data, range_end: Data = b"", *, prefix: bool = False) -> Subject:
-    """The key's value; of a key that doesn't exist no comparison holds."""
+    """The key's value. Every comparison is false if the key doesn't exist."""
     return Subject("value", key, range_end, prefix)
 
 
 def create_revision(key: Data, range_end: Data = b"", *, prefix: bool = False) -> Subject:
-    """The revision that created the key; 0: it doesn't exist."""
+    """The revision that created the key, or 0 if it doesn't exist."""
     return Subject("create", key, range_end, prefix)
 
 
 def mod_revision(key: Data, range_end: Data = b"", *, prefix: bool = False) -> Subject:
-    """The revision of the key's last change; 0: it doesn't exist."""
+    """The revision of the key's last change, or 0 if it doesn't exist."""
     return Subject("mod", key, range_end, prefix)
 
 
 def lease(key: Data, range_end: Data = b"", *, prefix: bool = False) -> Subject:
-    """The number of the lease that the key is attached to; 0: none."""
+    """The ID of the lease that the key is attached to, or 0 if there is none."""
     return Subject("lease", key, range_end, prefix)
 
 
@@ -80,8 +78,7 @@ def put(
 
 def get(key: Data, range_end: Data = b"", *, prefix: bool = False, limit: int = 0) -> bytes:
     """Reads a key or a range; its result is a RangeResult."""
-    if prefix:
-        key, range_end = messages.prefix_range(key)
+    key, range_end = key_range(key, range_end, prefix)
     return messages.op_range(messages.range_request(key, range_end, limit=limit))
 
 
@@ -89,13 +86,12 @@ def delete(
     key: Data, range_end: Data = b"", *, prefix: bool = False, prev_kv: bool = False
 ) -> bytes:
     """Deletes a key or a range; its result is a DeleteResult."""
-    if prefix:
-        key, range_end = messages.prefix_range(key)
+    key, range_end = key_range(key, range_end, prefix)
     return messages.op_delete_range(messages.delete_range_request(key, range_end, prev_kv=prev_kv))
 
 
 def txn(
     *conditions: bytes, then: Sequence[bytes] = (), otherwise: Sequence[bytes] = ()
 ) -> bytes:
-    """A transaction within the transaction; its result is a TxnResult."""
+    """A nested transaction; its result is a TxnResult."""
     return messages.op_txn(messages.txn_request(conditions, then, otherwise))

@@ -1,7 +1,4 @@
-"""What a client proves itself by, and whom it trusts.
-
-Callers: the links, and whoever makes a Client.
-"""
+"""How a client proves its identity, and which servers it trusts."""
 
 from __future__ import annotations
 
@@ -18,12 +15,13 @@ if TYPE_CHECKING:
 
 
 class Credentials(NamedTuple):
-    """Names of files; "" for what is not needed.
+    """Certificates and keys. Leave out the fields that you don't need.
 
-    cacert, cert, key: for https:// endpoints, in PEM. Without cacert the system's authorities.
-    curve_key: the client's secret key for tcp:// endpoints that ask for one (`kvnode zmq-key`).
-    curve_server_key: not a file, but the public key itself of whose port that is.
-    insecure: not a file either: True trusts every https:// endpoint, which is for tests only.
+    cacert, cert, key: paths of PEM files for https:// endpoints. Without cacert, the system's
+        certificate authorities are trusted.
+    curve_key: the path of the client's secret key (`kvnode zmq-key`) for tcp:// endpoints.
+    curve_server_key: the server's public key itself, not a path.
+    insecure: trust every https:// endpoint. Use this only in tests.
     """
 
     cacert: str = ""
@@ -34,7 +32,7 @@ class Credentials(NamedTuple):
     insecure: bool = False
 
     def context(self) -> SSLContext:
-        """For TLS to the port of etcd's API. Errors: CallerError."""
+        """Creates the TLS context for https:// endpoints. Errors: CallerError."""
         from ssl import CERT_NONE, SSLError, create_default_context
 
         try:
@@ -43,7 +41,7 @@ class Credentials(NamedTuple):
                 context.load_cert_chain(self.cert, self.key or None)
         except (OSError, SSLError) as error:
             files = ", ".join(filter(None, (self.cacert, self.cert, self.key)))
-            raise CallerError(f"certificates of the client ({files}): {error}") from error
+            raise CallerError(f"cannot load the client certificates ({files}): {error}") from error
         if self.insecure:
             context.check_hostname = False
             context.verify_mode = CERT_NONE
@@ -52,23 +50,19 @@ class Credentials(NamedTuple):
 
 
 TOKEN_REFUSED = frozenset({Code.INVALID_AUTH_TOKEN, Code.AUTH_OLD_REVISION, Code.USER_EMPTY})
-"""Refusals that a new login may cure. USER_EMPTY: authentication was off at the last one."""
+"""Refusals that a new login may fix. USER_EMPTY means authentication was off at the last login."""
 
 
 class Login:
-    """How a client gets a token: from a user and password, or from a function; or it has one."""
+    """The source of a client's token: a user and password, a function, or a fixed token."""
 
     def __init__(self, user: str = "", password: str = "", token: str | Token = "") -> None:
         self.user = user
         self.password = password
         self.token = token
+        self.renews = bool(user) or callable(token)     # a refused token can be replaced
 
-    @property
-    def given(self) -> bool:
-        """Whether there is one at all."""
-        return bool(self.user or self.token)
-
-    @property
-    def renews(self) -> bool:
-        """Whether there will be another token when this one is refused."""
-        return bool(self.user) or callable(self.token)
+    async def fetch_token(self) -> str:
+        """Returns the fixed token, or the result of the token function."""
+        token = self.token() if callable(self.token) else self.token
+        return token if isinstance(token, str) else await token

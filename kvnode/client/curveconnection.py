@@ -1,13 +1,12 @@
-"""A connection to a native port that asks for keys: a DEALER socket of libzmq, which has CURVE.
+"""A connection to a native port that requires CURVE keys, over a libzmq DEALER socket.
 
-Role and caller: as `nativeconnection`.
+It has the same interface and the same caller as `nativeconnection`.
 
 Invariants:
-  1. libzmq never reconnects by itself (RECONNECT_IVL -1): a new TCP connection is a new identity
-     for the gateway, which would not know that HELLO was said, and credit would be miscounted.
-  2. The sockets' descriptors are edge-triggered, and signal only what comes after a look at the
-     socket that found nothing: there is one after connecting. A send may take an edge, so after
-     each send the socket is looked at again.
+  1. libzmq never reconnects by itself (RECONNECT_IVL -1). The gateway would see a new client that
+     has not sent HELLO, and credit would be miscounted.
+  2. libzmq's descriptors are edge-triggered: they signal only after a check of the socket has found
+     nothing. So we check once after connecting, and after each send, which may consume an edge.
 """
 
 from __future__ import annotations
@@ -22,26 +21,25 @@ from kvnode.client.link import ConnectionLost
 from kvnode.client.loop import Loop
 
 SEND_MESSAGES_MAX = 16384
-"""libzmq's HWM counts messages: the bytes are bounded by the credit."""
-TAKE_MESSAGES_MAX = 64
-"""In one turn of the loop; others have theirs between."""
+"""libzmq's high-water mark counts messages. The credit limits their bytes."""
+READ_MESSAGES_MAX = 64
+"""The limit for one turn of the loop, so that other callbacks get to run."""
 
 _CLOSE_LINGER_MS = 200
-_EVENTS, _IN = int(zmq.EVENTS), int(zmq.POLLIN)    # pyzmq's enums cost as much as the look
+_EVENTS, _IN = int(zmq.EVENTS), int(zmq.POLLIN)    # pyzmq's enums cost as much as the check itself
 _EVENT = struct.Struct("=H")
-_REFUSED = (zmq.EVENT_HANDSHAKE_FAILED_AUTH, zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL)
-_LOST = (
-    zmq.EVENT_DISCONNECTED
-    | zmq.EVENT_CLOSED
-    | zmq.EVENT_CONNECT_RETRIED
-    | zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL
-    | zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL
-    | zmq.EVENT_HANDSHAKE_FAILED_AUTH
-)
+_FAILURES = {
+    zmq.EVENT_DISCONNECTED: "connection closed by the server",
+    zmq.EVENT_CLOSED: "cannot connect",
+    zmq.EVENT_CONNECT_RETRIED: "cannot connect",
+    zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL: "cannot connect",
+    zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL: "the keys of the connection were refused",
+    zmq.EVENT_HANDSHAKE_FAILED_AUTH: "the keys of the connection were refused",
+}
 
 
 class CurveConnection:
-    """`on_message(bytes)` for each message; `on_lost(ConnectionLost)` at most once."""
+    """Calls `on_message` for each message, and `on_lost` at most once."""
 
     def __init__(
         self, secret: str, server: str, loop: Loop, endpoint: Endpoint,
@@ -60,12 +58,12 @@ class CurveConnection:
         socket.setsockopt(zmq.CURVE_SECRETKEY, secret.encode())
         socket.setsockopt(zmq.CURVE_PUBLICKEY, zmq.curve_public(secret.encode()))
         socket.setsockopt(zmq.CURVE_SERVERKEY, server.encode())
-        self._monitor = socket.get_monitor_socket(_LOST)
+        self._monitor = socket.get_monitor_socket(sum(_FAILURES))      # each event is one bit
         self._monitor.setsockopt(zmq.LINGER, 0)
         self._socket = socket
         self._fds = int(socket.FD), int(self._monitor.FD)
         self.closed = False
-        self.last_sent = self.last_heard = loop.time()
+        self.last_sent = self.last_received = loop.time()
         loop.add_reader(self._fds[0], self.read)
         loop.add_reader(self._fds[1], self._on_event)
         try:
@@ -76,7 +74,7 @@ class CurveConnection:
         loop.call_soon(self._on_event)
 
     def send(self, message: bytes) -> bool:
-        """Hands a message to libzmq; False when its queue is full (nothing was sent)."""
+        """Passes a message to libzmq. Returns False and sends nothing if its queue is full."""
         try:
             self._socket.send(message, zmq.DONTWAIT)
         except zmq.Again:
@@ -87,51 +85,38 @@ class CurveConnection:
         return True
 
     def read(self) -> None:
-        """Gives on what has come."""
+        """Delivers the messages that have arrived."""
         socket = self._socket
-        for _ in range(TAKE_MESSAGES_MAX):
+        for _ in range(READ_MESSAGES_MAX):
             if self.closed or not socket.getsockopt(_EVENTS) & _IN:  # type: ignore[operator]
                 return
-            # One message is one frame. What has more is not this protocol: the decoder says so.
+            # A message is one frame. The decoder rejects the parts of a multi-frame message.
             message = socket.recv()
-            self.last_heard = self._loop.time()
+            self.last_received = self._loop.time()
             self._on_message(message)
         self._loop.call_soon(self.read)
 
     def _on_event(self) -> None:
         if self.closed or not int(self._monitor.EVENTS) & zmq.POLLIN:
             return
-        # As zmq.utils.monitor reads it, which would import asyncio: 50 ms of a command's start.
+        # zmq.utils.monitor could parse this, but it imports asyncio, which takes 50 ms.
         (event,) = _EVENT.unpack_from(self._monitor.recv_multipart()[0])
-        self.read()                        # what came before the end
-        if self.closed:
-            return
-        if event in _REFUSED:
-            why = "the keys of the connection were refused"
-        elif event == zmq.EVENT_DISCONNECTED:
-            why = "connection closed by the node"
-        else:
-            why = "cannot connect"
-        self._on_lost(ConnectionLost(f"{self.endpoint}: {why}"))
+        self.read()     # messages that arrived before the failure
+        if not self.closed:
+            self._on_lost(ConnectionLost(f"{self.endpoint}: {_FAILURES[event]}"))
 
     def close(self, goodbye: bytes = b"") -> None:
-        """Closes the socket. Blocking: no; libzmq tries for 0.2 s to hand over `goodbye`."""
+        """Closes the socket without blocking. libzmq tries for 0.2 s to deliver `goodbye`."""
         if self.closed:
             return
         self.closed = True
         for fd in self._fds:
             self._loop.remove_reader(fd)
-        linger = 0
-        if goodbye:
-            try:
-                self._socket.send(goodbye, zmq.DONTWAIT)
-                linger = _CLOSE_LINGER_MS
-            except zmq.Again:
-                pass
+        linger = _CLOSE_LINGER_MS if goodbye and self.send(goodbye) else 0
         self._socket.disable_monitor()
         self._monitor.close(0)
         self._socket.close(linger)
 
-    def forget(self) -> None:
-        """In a forked child: the sockets are the parent's."""
+    def after_fork(self) -> None:
+        """In a forked child, stops using the sockets, which belong to the parent."""
         self.closed = True

@@ -1,7 +1,4 @@
-"""Endpoints: where a cluster's members are reached, as texts and taken apart.
-
-Callers: whoever makes a client or a link.
-"""
+"""Parsing and discovery of endpoints: the addresses of a cluster's members."""
 
 from __future__ import annotations
 
@@ -14,7 +11,7 @@ SCHEMES = "tcp", "http", "https"
 
 
 class Endpoint(NamedTuple):
-    """SCHEME://HOST:PORT."""
+    """The parts of SCHEME://HOST:PORT."""
 
     scheme: str
     host: str
@@ -27,17 +24,12 @@ class Endpoint(NamedTuple):
 
     @property
     def url(self) -> str:
-        """The whole text."""
+        """SCHEME://HOST:PORT."""
         return f"{self.scheme}://{self.authority}"
-
-    @property
-    def secure(self) -> bool:
-        """Whether it is reached by TLS."""
-        return self.scheme == "https"
 
 
 def parse_endpoints(endpoints: str | Sequence[str]) -> list[Endpoint]:
-    """Texts with commas between them, or a list; CallerError says what is wrong with one."""
+    """Parses a list of URLs, or a string of comma-separated URLs. Errors: CallerError."""
     texts = endpoints.split(",") if isinstance(endpoints, str) else list(endpoints)
     found = [_parse(text.strip()) for text in texts if text.strip()]
     if not found:
@@ -63,11 +55,12 @@ def _parse(text: str) -> Endpoint:
 
 
 def discover(domain: str, name: str = "", *, insecure: bool = True) -> list[str]:
-    """The endpoints that a domain's SRV records name: of _etcd-client-ssl._tcp and, if `insecure`,
-    _etcd-client._tcp; with `name` those of _etcd-client-ssl-NAME._tcp and so on.
+    """Returns the endpoints in a domain's SRV records. Requires the package dnspython.
 
-    Blocking: as long as the system's resolver waits. Needs the package dnspython. Errors:
-    CallerError if there are none.
+    It looks up _etcd-client-ssl._tcp and, if `insecure` is set, _etcd-client._tcp. With `name`, the
+    services are _etcd-client-ssl-NAME._tcp and _etcd-client-NAME._tcp.
+
+    Blocking: until the system's resolver times out. Errors: CallerError if there are no records.
     """
     from kvnode.net.srv import lookup
 
@@ -78,5 +71,5 @@ def discover(domain: str, name: str = "", *, insecure: bool = True) -> list[str]
                 f"{scheme}://{host}:{port}"
                 for host, port in lookup(f"{service}-{name}" if name else service, domain)]
     if not found:
-        raise CallerError(f"{domain} has no SRV records of etcd's clients")
+        raise CallerError(f"{domain} has no SRV records for etcd clients")
     return found

@@ -1,12 +1,11 @@
-"""Leases that are kept alive, and that say so when they are lost.
+"""Leases that renew themselves from a task on the client's loop, and report when they are lost.
 
-Role: an `AsyncLease` renews a lease from a task of the client's loop. Callers: applications, locks,
-elections.
+Callers: applications, locks, elections.
 
-A lease is *alive* as long as its holder can be sure of it: for the time that the last answered
-renewal gave it, counted from when that renewal was sent. After that it may be gone. Renewals go on,
-and it is alive again if it still exists: a cluster that was away gives leases their whole time. It
-is *lost* when a member has said that it doesn't exist.
+A lease is *alive* while its holder can be sure that it exists: for the TTL of the last successful
+renewal, counted from when that renewal was sent. After that it may have expired. Renewals continue,
+and the lease can become alive again, because a cluster that was down restarts every TTL. A lease
+is *lost* once a member has reported that it doesn't exist.
 """
 
 from __future__ import annotations
@@ -20,27 +19,29 @@ from kvnode.base.errors import CallerError, PeerError, RequestError
 from kvnode.client.link import Link
 from kvnode.client.loop import sleep
 from kvnode.client.messages import message
-from kvnode.client.opened import Opened
-from kvnode.client.results import GrantResult, KeepAliveResult
+from kvnode.client.resource import AsyncResource, Resource
 
 RENEWALS = 3
-"""In the time of a lease, so that two may fail."""
+"""Renewals per TTL, so that two of them may fail."""
 PAUSE_SECONDS_MAX = 1.0
-"""Before a renewal is tried again that failed."""
+"""The longest pause before a failed renewal is retried."""
 
 
-class AsyncLease(Opened):
+class BaseLease(Resource):
     """A lease that is kept alive until it is closed.
 
-    ttl: seconds that it lives on when nobody renews it. id: keeps an existing lease alive, by its
-    number alone; closing it then only ends the renewals, while a lease made here is revoked.
-    on_lost: called with the lease, by the client's loop, as soon as it is not alive any more, and
-    again if it turns out to be lost. timeout: seconds in which it must have begun, and may end.
+    Closing revokes a lease that this object created, which deletes its keys. If the object was
+    given an `id`, closing only stops the renewals, and opening may fail with LEASE_NOT_FOUND.
+
+    ttl: how many seconds the lease lasts without a renewal.
+    on_lost: the client's loop calls it with the lease when `alive` becomes False, and again when
+        `lost` becomes True.
+    timeout: how many seconds opening and closing may take.
     """
 
     def __init__(
-        self, link: Link, ttl: int = 0, id: int = 0,
-        on_lost: Callable[[AsyncLease], object] | None = None, timeout: float | None = None,
+        self, link: Link, ttl: int, id: int, on_lost: Callable[[Any], object] | None,
+        timeout: float | None,
     ) -> None:
         self.id = id
         self.ttl = ttl
@@ -54,34 +55,31 @@ class AsyncLease(Opened):
         self._task: Any = None
 
     def __int__(self) -> int:
-        """So that it can be given to `put` as it is."""
+        """Returns the ID, so that the lease itself can be passed to `put`."""
         return self.id
 
     @property
     def alive(self) -> bool:
-        """Whether it certainly exists now."""
+        """Whether the lease is certain to exist now."""
         return not self.lost and self._link.loop.time() < self._alive_until
 
-    async def open(self) -> None:
-        """Gets the lease, and begins to renew it. Errors: LEASE_NOT_FOUND for a number of none."""
+    async def _open(self) -> None:
         if self._task is not None:
             return
-        began = self._link.loop.time()
+        started = self._link.loop.time()
         if self.id:
             await self._renew(self._timeout)
             if self.lost:
                 raise RequestError(Code.LEASE_NOT_FOUND)
         else:
-            # Granted twice, the first one ends by itself.
-            body = message(self.ttl)
-            granted = GrantResult.decode(
-                await self._link.call(Kind.LEASE_GRANT, body, self._timeout, repeats=True))
+            # If a retry grants a second lease, the first one simply expires.
+            granted = await self._link.request(
+                Kind.LEASE_GRANT, message(self.ttl), self._timeout, repeats=True)
             self.id = granted.id
-            self._renewed(began, granted.ttl)
+            self._renewed(started, granted.ttl)
         self._task = self._link.loop.create_task(self._keep_alive())
 
-    async def close(self) -> None:
-        """Ends the renewals, and a lease that was made here: its keys are deleted."""
+    async def _close(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
         if self._task is not None:
@@ -89,13 +87,12 @@ class AsyncLease(Opened):
         self._alive_until = float("-inf")
         if self._owned and self.id and not self.lost:
             self._owned = False
-            # Not heard, it ends by itself.
+            # If the request fails, the lease expires by itself.
             with suppress(PeerError, RequestError):
                 await self._link.call(
                     Kind.LEASE_REVOKE, message(self.id), self._timeout, repeats=True)
 
-    def forget(self) -> None:
-        """This is a forked child, and the lease is the parent's."""
+    def _after_fork(self) -> None:
         self._timer = self._task = None
         self._alive_until = float("-inf")
         self._owned = False
@@ -103,7 +100,7 @@ class AsyncLease(Opened):
     async def _keep_alive(self) -> None:
         loop = self._link.loop
         while not self.lost:
-            await sleep(loop, max(0.0, self._renewed_at + self.ttl / RENEWALS - loop.time()))
+            await sleep(loop, self._renewed_at + self.ttl / RENEWALS - loop.time())
             try:
                 await self._renew(self.ttl / RENEWALS)
             except (PeerError, RequestError):
@@ -112,26 +109,27 @@ class AsyncLease(Opened):
                 return      # the client is closed
 
     async def _renew(self, timeout: float | None) -> None:
-        """One renewal."""
-        began = self._link.loop.time()
-        body = await self._link.call(Kind.LEASE_KEEP_ALIVE, message(self.id), timeout)
-        ttl = KeepAliveResult.decode(body).ttl
-        if ttl > 0:
-            self._renewed(began, ttl)
+        started = self._link.loop.time()
+        response = await self._link.request(Kind.LEASE_KEEP_ALIVE, message(self.id), timeout)
+        if response.ttl > 0:
+            self._renewed(started, response.ttl)
         else:
             self.lost = True
-            self._tell()
+            self._notify_lost()
 
     def _renewed(self, at: float, ttl: int) -> None:
-        """It lives for `ttl` seconds from `at` on."""
+        """Records that the lease lasts for `ttl` seconds from time `at`."""
         self.ttl, self._renewed_at, self._alive_until = ttl, at, at + ttl
         if self._timer is not None:
             self._timer.cancel()
-        self._timer = self._link.loop.call_at(self._alive_until, self._tell)
+        self._timer = self._link.loop.call_at(self._alive_until, self._notify_lost)
 
-    def _tell(self) -> None:
-        """It is not alive any more."""
+    def _notify_lost(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
         if self._on_lost is not None and self._task is not None:
-            self._link.loop.call_soon(self._on_lost, self)      # its errors are the loop's to log
+            self._link.loop.call_soon(self._on_lost, self)      # the loop logs its exceptions
+
+
+class AsyncLease(BaseLease, AsyncResource):
+    """A lease that is kept alive until it is closed, for asyncio. See `BaseLease`."""

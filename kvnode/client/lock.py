@@ -1,16 +1,15 @@
-"""Locks and elections, with the keys of Go's clientv3: its programs and etcdctl compete for them.
+"""Locks and elections. They use the same keys as Go's clientv3 and etcdctl, so all can compete.
 
-Role: `AsyncLock` and `AsyncElection`, over a lease and a watch. Callers: applications, the command
-line (`lock`, `elect`).
+Callers: applications, and the commands `lock` and `elect`.
 
-Whoever wants the lock NAME puts a key NAME/LEASE (the lease's number in hex) that lives as long as
-its lease. The key that was created first holds the lock; each of the others waits until the one
-created just before it is gone. An election is the same with a value in the key.
+A client that wants the lock NAME puts the key NAME/LEASE, attached to a new lease whose ID in hex
+is LEASE. The oldest key holds the lock. Every other client waits until the key that was created
+just before its own is deleted. An election is a lock whose keys have values.
 
 Invariants:
-1. Nobody holds the lock whose key is gone: one transaction finds the own key there, and no older
-   one. Who loses the lease while waiting begins anew.
-2. Each lock has a lease of its own, so two locks of one program exclude each other, too.
+  1. A client acquires the lock only if one transaction finds its key and no older key. A client
+     that loses its lease while waiting starts again.
+  2. Each lock object has its own lease, so two objects in one program also exclude each other.
 """
 
 from __future__ import annotations
@@ -21,124 +20,103 @@ from typing import Any, Self
 
 from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import CompactedError, LockLostError, RequestError
+from kvnode.client.conditions import create_revision, put
 from kvnode.client.lease import AsyncLease
 from kvnode.client.loop import Event as Flag
 from kvnode.client.loop import wait_for
-from kvnode.client.messages import (
-    Data,
-    as_bytes,
-    compare,
-    op_put,
-    op_range,
-    prefix_end,
-    put_request,
-    range_request,
-    txn_request,
-)
+from kvnode.client.messages import Data, as_bytes, op_range, prefix_end, range_request, txn_request
+from kvnode.client.resource import Resource
 from kvnode.client.results import KeyValue, RangeResult, TxnResult
 from kvnode.client.watch import AsyncWatch, WatchStream
 
-LOCK_SECONDS = 10
-"""How long a lock outlives its holder, as etcdctl's."""
 
+class BaseLock(Resource):
+    """A lock that one program holds at a time.
 
-class AsyncLock:
-    """A lock that one program at a time holds: `async with` waits for it, and gives it back.
+    Tasks or threads that share this object also exclude each other. Pass it as `guard` to writes
+    that must be executed only while it is held.
 
-    Tasks that share one of these exclude each other, too. ttl: seconds after which it is free when
-    its holder has died. on_lost: called with the lock when it is not certain any more that it is
-    held. Give the lock as `guard` to writes that must not be executed then.
+    ttl: the lock is freed this many seconds after its holder dies.
+    on_lost: called with the lock when it may no longer be held.
     """
 
     def __init__(
-        self, watches: WatchStream, name: Data, ttl: int = LOCK_SECONDS, value: Data = b"",
-        on_lost: Callable[[Any], object] | None = None,
+        self, watches: WatchStream, name: Data, ttl: int, on_lost: Callable[[Any], object] | None,
+        value: Data = b"",
     ) -> None:
         self.name = as_bytes(name)
         self.key = b""
         self.revision = 0
-        """Of the key's creation; 0: not held."""
+        """The revision that created the key, or 0 if the lock is not held."""
         self.value = as_bytes(value)
         self._watches = watches
+        self._link = watches.link
         self._ttl = ttl
         self._on_lost = on_lost
         self._lease: AsyncLease | None = None
         self._waits_for: AsyncWatch | None = None
-        self._user: object = None       # the call of `acquire` that has or wants it now
+        self._owner: object = None       # the `acquire` call that holds or is acquiring the lock
         self._free = Flag(watches.link.loop)
 
     @property
     def held(self) -> bool:
-        """Whether it is certainly held now."""
+        """Whether the lock is certain to be held now."""
         return self.revision != 0 and self._lease is not None and self._lease.alive
 
     @property
     def condition(self) -> bytes:
-        """The etcdserverpb.Compare that holds while the lock does. Errors: LockLostError."""
+        """A transaction condition that is true while the lock is held. Errors: LockLostError."""
         if not self.revision:
             raise LockLostError(self.name)
-        return compare(self.key, "create", "=", self.revision)
+        return create_revision(self.key) == self.revision
 
-    async def acquire(self, timeout: float | None = None) -> None:
-        """Waits until it is held. Errors: TimeoutError if others hold it all that time; those of
-        writes."""
+    async def _acquire(self, timeout: float | None) -> None:
         me = object()
         try:
-            await wait_for(self._watches.link.loop, self._acquire(me), timeout)
+            await wait_for(self._link.loop, self._compete(me), timeout)
         except BaseException:
-            if self._user is me:
-                await self.release()
+            if self._owner is me:
+                await self._close()
             raise
 
-    async def release(self) -> None:
-        """Gives it back. Without an answer in time it is free when its time is over."""
+    async def _close(self) -> None:
         await self._drop()
-        self._user = None
+        self._owner = None
         self._free.set()
 
     async def _drop(self) -> None:
         self.revision = 0
         lease, self._lease = self._lease, None
         if lease is not None:
-            await lease.close()     # and with it goes the key
+            await lease.close()     # this deletes the key
 
-    def forget(self) -> None:
-        """This is a forked child, and the lock is the parent's."""
+    def _after_fork(self) -> None:
         self.revision = 0
-        self._lease = self._waits_for = self._user = None
-        self._free = Flag(self._watches.link.loop)
+        self._lease = self._waits_for = self._owner = None
+        self._free = Flag(self._link.loop)
 
-    async def __aenter__(self) -> Self:
-        await self.acquire()
-        return self
-
-    async def __aexit__(self, *_: object) -> None:
-        await self.release()
-
-    async def _acquire(self, user: object) -> None:
-        while self._user is not None:
-            self._free.clear()
-            await self._free.wait()
-        self._user = user
+    async def _compete(self, owner: object) -> None:
+        while self._owner is not None:
+            await self._free.wait_next()
+        self._owner = owner
         while not self.held:
             await self._drop()
             try:
                 created, first = await self._enqueue()
-                if first or await self._becomes_first(created):
+                if first or await self._wait_until_oldest(created):
                     self.revision = created
             except RequestError as error:
                 if error.code is not Code.LEASE_NOT_FOUND:
                     raise
 
     async def _enqueue(self) -> tuple[int, bool]:
-        """Puts the key under a new lease: its creation's revision, and whether it is the first."""
+        """Puts the key with a new lease. Returns its revision, and whether it is the oldest key."""
         self._lease = AsyncLease(
-            self._watches.link, self._ttl, on_lost=self._on_lease_lost,
-            timeout=self._watches.timeout)
+            self._link, self._ttl, 0, self._on_lease_lost, self._watches.timeout)
         await self._lease.open()
         self.key = b"%b/%x" % (self.name, self._lease.id)
         _, own, oldest = (await self._txn([], [
-            op_put(put_request(self.key, self.value, lease=self._lease.id)),
+            put(self.key, self.value, lease=self._lease.id),
             op_range(range_request(self.key, keys_only=True)),
             op_range(oldest_request(self.name)),
         ], self._watches.timeout)).responses
@@ -146,24 +124,24 @@ class AsyncLock:
         created = own.kvs[0].create_revision
         return created, oldest.kvs[0].create_revision == created
 
-    async def _becomes_first(self, created: int) -> bool:
-        """Waits until no older key is there; False: the own one is gone."""
-        own = compare(self.key, "create", "=", created)
+    async def _wait_until_oldest(self, created: int) -> bool:
+        """Waits until there is no older key. Returns False if our own key is gone."""
+        own = create_revision(self.key) == created
         prefix = self.name + b"/"
         before = op_range(range_request(
             prefix, prefix_end(prefix), limit=1, max_create_revision=created - 1,
             sort_order="DESCEND", sort_target="CREATE", keys_only=True,
         ))
         while True:
-            answer = await self._txn([own], [before])
-            if not answer.succeeded or self._lease is None or self._lease.lost:
+            response = await self._txn([own], [before])
+            if not response.succeeded or self._lease is None or self._lease.lost:
                 return False
-            older = answer.responses[0]
+            older = response.responses[0]
             assert isinstance(older, RangeResult)
             if not older.kvs:
                 return True
             self._waits_for = AsyncWatch(
-                self._watches, older.kvs[0].key, start_revision=answer.revision + 1, puts=False)
+                self._watches, older.kvs[0].key, start_revision=response.revision + 1, puts=False)
             await wait_change(self._waits_for)
             self._waits_for = None
 
@@ -176,70 +154,98 @@ class AsyncLock:
     async def _txn(
         self, conditions: list[bytes], operations: list[bytes], timeout: float | None = None
     ) -> TxnResult:
-        """A transaction that does no harm if it is executed twice."""
+        """Executes a transaction that is safe to repeat."""
         body = txn_request(conditions, operations)
-        return TxnResult.decode(
-            await self._watches.link.call(Kind.TXN, body, timeout, repeats=True))
+        return await self._link.request(Kind.TXN, body, timeout, repeats=True)
+
+    async def _proclaim(self, value: Data) -> None:
+        assert self._lease is not None
+        write = put(self.key, value, lease=self._lease.id)
+        if not (await self._txn([self.condition], [write], self._watches.timeout)).succeeded:
+            raise LockLostError(self.name)
+        self.value = as_bytes(value)
 
 
 async def wait_change(watch: AsyncWatch) -> None:
-    """Until there was an event, or may have been one, or somebody else has closed the watch."""
+    """Waits until an event arrives, an event may have been compacted, or the watch is closed."""
     async with watch:
         with suppress(CompactedError):
             await watch.take()
 
 
 def oldest_request(name: bytes) -> bytes:
-    """The RangeRequest of the key that holds a lock or leads in an election."""
+    """Returns the RangeRequest for the key that holds a lock or leads an election."""
     return range_request(
         name + b"/", prefix_end(name + b"/"), limit=1, sort_order="ASCEND", sort_target="CREATE")
 
 
-class AsyncLeadership(AsyncLock):
-    """The lead in an election: a lock with a value that everybody can read."""
+class BaseElection:
+    """Reads and observes the leader of an election."""
 
-    async def proclaim(self, value: Data) -> None:
-        """Changes the value. Errors: LockLostError if it doesn't lead any more."""
-        assert self._lease is not None
-        put = op_put(put_request(self.key, value, lease=self._lease.id))
-        if not (await self._txn([self.condition], [put], self._watches.timeout)).succeeded:
-            raise LockLostError(self.name)
-        self.value = as_bytes(value)
-
-
-class AsyncElection:
-    """An election: who leads, and the way to the lead."""
-
-    def __init__(self, watches: WatchStream, name: Data, ttl: int = LOCK_SECONDS) -> None:
+    def __init__(self, watches: WatchStream, name: Data, ttl: int) -> None:
         self.name = as_bytes(name)
         self._watches = watches
+        self._link = watches.link
         self._ttl = ttl
+
+    async def _observe(self) -> AsyncGenerator[KeyValue | None, None]:
+        prefix = self.name + b"/"
+        leader, revision = await self._read_leader()
+        while True:
+            yield leader
+            reported = leader
+            while leader == reported:
+                watch = AsyncWatch(self._watches, prefix, prefix_end(prefix), revision + 1)
+                await wait_change(watch)
+                leader, revision = await self._read_leader()
+
+    async def _read_leader(self) -> tuple[KeyValue | None, int]:
+        """Returns the leader's key and the revision at which it was read."""
+        response = await self._link.request(
+            Kind.RANGE, oldest_request(self.name), self._watches.timeout)
+        return response.kvs[0] if response.kvs else None, response.revision
+
+
+class AsyncLock(BaseLock):
+    """A lock that `async with` acquires and releases. See `BaseLock`."""
+
+    async def acquire(self, timeout: float | None = None) -> None:
+        """Waits until the lock is held. Errors: TimeoutError, and the errors of a write."""
+        await self._acquire(timeout)
+
+    async def release(self) -> None:
+        """Releases the lock. If no member responds in time, it is freed when its TTL expires."""
+        await self._close()
+
+    async def __aenter__(self) -> Self:
+        await self.acquire()
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.release()
+
+
+class AsyncLeadership(AsyncLock):
+    """The leadership in an election: a lock with a value that everyone can read."""
+
+    async def proclaim(self, value: Data) -> None:
+        """Changes the value. Errors: LockLostError if this program is no longer the leader."""
+        await self._proclaim(value)
+
+
+class AsyncElection(BaseElection):
+    """An election that a program can observe or run in."""
 
     def lead(
         self, value: Data, on_lost: Callable[[AsyncLeadership], object] | None = None
     ) -> AsyncLeadership:
-        """The lead, to be waited for: `async with election.lead("node-1"):`."""
-        return AsyncLeadership(self._watches, self.name, self._ttl, value, on_lost)
+        """Returns a leadership to acquire: `async with election.lead("node-1"):`."""
+        return AsyncLeadership(self._watches, self.name, self._ttl, on_lost, value)
 
     async def leader(self) -> KeyValue | None:
-        """Who leads: the key, with the leader's value."""
-        return (await self._look())[0]
+        """Returns the leader's key and value, or None if there is no leader."""
+        return (await self._read_leader())[0]
 
-    async def observe(self) -> AsyncGenerator[KeyValue | None, None]:
-        """Who leads, now and after each change; None: nobody."""
-        prefix = self.name + b"/"
-        leader, revision = await self._look()
-        while True:
-            yield leader
-            told = leader
-            while leader == told:
-                watch = AsyncWatch(self._watches, prefix, prefix_end(prefix), revision + 1)
-                await wait_change(watch)
-                leader, revision = await self._look()
-
-    async def _look(self) -> tuple[KeyValue | None, int]:
-        """Who leads, and the revision at which that is so."""
-        answer = RangeResult.decode(
-            await self._watches.link.call(
-                Kind.RANGE, oldest_request(self.name), self._watches.timeout))
-        return answer.kvs[0] if answer.kvs else None, answer.revision
+    def observe(self) -> AsyncGenerator[KeyValue | None, None]:
+        """Yields the result of `leader`, now and after each change."""
+        return self._observe()

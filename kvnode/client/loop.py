@@ -1,21 +1,21 @@
-"""The client's event loop for programs without asyncio, and what its coroutines need beside one.
+"""The client's event loop for programs without asyncio, and helpers that work on any loop.
 
-Role: the client's logic is written as coroutines that use only the part of an asyncio loop that
-`Loop` names. `AsyncClient` runs them on the program's own loop, `Client` on a `BlockingLoop`:
-importing asyncio costs 50 ms, which a command and many programs would pay for nothing.
+The client's coroutines use only the methods of an asyncio loop that `Loop` lists. `AsyncClient`
+runs them on the program's own loop. `Client` runs them on a `BlockingLoop`, because importing
+asyncio takes 50 ms, which commands and short programs would pay for nothing.
 
-How a BlockingLoop turns: it has no thread. Whoever waits in `run` turns it; other threads that
-wait meanwhile sleep until their call is done, or until it is their turn to turn. While `hold` asks
-for it, one background thread turns when nobody else does.
+A BlockingLoop has no thread of its own. A thread that waits in `run` becomes its runner. Other
+threads in `run` sleep until their call is done or they become the runner. Between `hold` and
+`unhold`, a background thread runs the loop when no other thread does.
 
 Invariants:
-  1. Callbacks and coroutines run in one thread at a time: the one whose turn it is.
-  2. Only `run`, `hold`, `unhold`, `call_soon_threadsafe` may be called from other threads.
-  3. In a forked child the loop starts anew and empty; `at_fork` callbacks run first, so that
-     nothing of the child writes to a socket of the parent.
+  1. Callbacks and coroutines run in only one thread at a time: the runner.
+  2. Other threads may call only `run`, `hold`, `unhold` and `call_soon_threadsafe`.
+  3. In a forked child the loop restarts empty. The `at_fork` callbacks run first, so that the child
+     never writes to one of the parent's sockets.
 
-Coroutines must let BaseException pass: a cancelled task ends by asyncio's CancelledError on its
-loop and by `Cancelled` here.
+Coroutines must not swallow BaseException. Cancelling a task raises CancelledError on an asyncio
+loop and `Cancelled` on a BlockingLoop.
 """
 
 from __future__ import annotations
@@ -36,19 +36,19 @@ from kvnode.base.errors import CallerError
 T = TypeVar("T")
 
 _CANCELLED_TIMERS_MAX = 256
-SKIPS = 8
-"""After so many rounds of callbacks at most, descriptors and timers have their turn."""
+POLL_EVERY_TURNS = 8
+"""While callbacks are ready, descriptors and timers are checked only this often."""
 
 
 class Timer(Protocol):
     """A callback that is due later."""
 
     def cancel(self) -> None:
-        """It will not be called."""
+        """Prevents the call."""
 
 
 class Loop(Protocol):
-    """What the client uses of a loop; asyncio's and uvloop's have it, too."""
+    """The loop methods that the client uses. asyncio's and uvloop's loops have them too."""
 
     def time(self) -> float: ...
     def call_soon(self, callback: Callable[..., Any], *args: Any) -> Any: ...
@@ -68,7 +68,7 @@ class Cancelled(BaseException):
 
 
 class Future(Generic[T]):
-    """A result that is not there yet; the part of asyncio.Future that the client uses."""
+    """A pending result. It implements the part of asyncio.Future that the client uses."""
 
     __slots__ = ("__weakref__", "_callbacks", "_done", "_error", "_loop", "_result")
 
@@ -80,7 +80,7 @@ class Future(Generic[T]):
         self._callbacks: list[Callable[[Any], Any]] = []
 
     def done(self) -> bool:
-        """Whether there is a result, an error, or it was cancelled."""
+        """Whether it has a result or an error, or was cancelled."""
         return self._done
 
     def cancelled(self) -> bool:
@@ -88,34 +88,34 @@ class Future(Generic[T]):
         return isinstance(self._error, Cancelled)
 
     def result(self) -> T:
-        """The result; raises the error if there is one."""
+        """Returns the result, or raises the error."""
         if self._error is not None:
             raise self._error
         return self._result  # type: ignore[no-any-return]
 
     def exception(self) -> BaseException | None:
-        """The error, or None."""
+        """Returns the error, or None."""
         return self._error
 
     def set_result(self, result: T) -> None:
-        """Wakes who waits."""
+        """Completes the future with a result."""
         self._result = result
         self._finish()
 
     def set_exception(self, error: BaseException) -> None:
-        """Wakes who waits, with an error."""
+        """Completes the future with an error."""
         self._error = error
         self._finish()
 
     def cancel(self) -> bool:
-        """Whoever waits for it gets Cancelled; False if it was done already."""
+        """Completes the future with Cancelled. Returns False if it was already done."""
         if self._done:
             return False
         self.set_exception(Cancelled())
         return True
 
     def add_done_callback(self, callback: Callable[[Any], Any]) -> None:
-        """Called soon after it is done, with the future."""
+        """Schedules `callback(future)` for when the future is done."""
         if self._done:
             self._loop.call_soon(callback, self)
         else:
@@ -135,7 +135,7 @@ class Future(Generic[T]):
 
 
 class Task(Future[T]):
-    """A coroutine that the loop runs, from the first call of `step` on."""
+    """Runs a coroutine on the loop, starting with the first call of `step`."""
 
     __slots__ = ("_cancelling", "_coroutine", "_waits_for")
 
@@ -154,7 +154,7 @@ class Task(Future[T]):
         return True
 
     def step(self, _: Any = None) -> None:
-        """Runs it until it waits again."""
+        """Runs the coroutine until it next waits."""
         self._waits_for = None
         try:
             if self._cancelling:
@@ -176,8 +176,8 @@ class Task(Future[T]):
                 self._cancelling = False
 
 
-class _Callback:
-    """A callback with its arguments; ordered by when it is due."""
+class _Timer:
+    """A callback and its arguments, ordered by when it is due."""
 
     __slots__ = ("args", "function", "loop", "when")
 
@@ -187,7 +187,7 @@ class _Callback:
         self.function: Callable[..., Any] | None = function
         self.args = args
 
-    def __lt__(self, other: _Callback) -> bool:
+    def __lt__(self, other: _Timer) -> bool:
         return self.when < other.when
 
     def cancel(self) -> None:
@@ -198,9 +198,7 @@ class _Callback:
 
 
 class _Sleeper:
-    """A thread that waits until its call is done or the loop is its to turn."""
-
-    __slots__ = ("lock", "thread")
+    """A thread that sleeps until its call is done or it becomes the runner."""
 
     def __init__(self) -> None:
         self.thread = threading.get_ident()
@@ -209,7 +207,7 @@ class _Sleeper:
 
 
 class BlockingLoop:
-    """A loop that is turned by the threads that wait for something."""
+    """An event loop that is run by the threads that wait for it."""
 
     def __init__(self) -> None:
         self.closed = False
@@ -219,106 +217,89 @@ class BlockingLoop:
 
     def _start(self) -> None:
         self._ready: deque[tuple[Callable[..., Any], tuple[Any, ...]]] = deque()
-        self._timers: list[_Callback] = []
+        self._timers: list[_Timer] = []
         self._timers_cancelled = 0
         self._skipped = 0
         self._readers: dict[int, tuple[Callable[..., Any], tuple[Any, ...]]] = {}
         self._writers: dict[int, tuple[Callable[..., Any], tuple[Any, ...]]] = {}
         self._selector = selectors.DefaultSelector()
-        self._wake_out, self._wake_in = os.pipe()
-        os.set_blocking(self._wake_out, False)
-        os.set_blocking(self._wake_in, False)
-        self.add_reader(self._wake_out, self._woken)
-        self._guard = threading.Lock()      # of the next four
-        self._turner = 0
+        self._wake_fd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
+        self.add_reader(self._wake_fd, os.eventfd_read, self._wake_fd)
+        self._guard = threading.Lock()      # protects the next four attributes
+        self._runner = 0
         self._sleepers: deque[_Sleeper] = deque()
         self._holds = 0
         self._background: _Sleeper | None = None
 
     def close(self) -> None:
-        """Does what is ready, and gives back its descriptors. Who waits in `run` gets an error."""
+        """Runs the ready callbacks and closes the loop's descriptors. After that, `run` raises."""
         with self._guard:
             self.closed = True
-            self._dismiss()
-            turning = self._turner != 0
-        if turning:
-            self._wake()        # the last thread that turns it ends it
+            self._stop_background()
+            running = self._runner != 0
+        if running:
+            self._wake()        # the last runner calls `_shut_down`
         else:
-            self._end()
+            self._shut_down()
 
-    def _end(self) -> None:
+    def _shut_down(self) -> None:
         while self._ready:
             self._turn()
         self._selector.close()
-        os.close(self._wake_out)
-        os.close(self._wake_in)
-        self._wake_in = -1      # somebody may still try to wake it
+        fd, self._wake_fd = self._wake_fd, -1       # other threads may still call `_wake`
+        os.close(fd)
         _loops.discard(self)
 
-    # --- what coroutines use ----------------------------------------------------------------------
+    # --- the Loop interface: these methods behave like asyncio's ----------------------------------
 
     def time(self) -> float:
-        """Seconds of a clock that never jumps."""
         return monotonic()
 
     def call_soon(self, callback: Callable[..., Any], *args: Any) -> None:
-        """Calls it in the next turn."""
         self._ready.append((callback, args))
 
     def call_soon_threadsafe(self, callback: Callable[..., Any], *args: Any) -> None:
-        """The same, from any thread."""
         self._ready.append((callback, args))
         self._wake()
 
     def call_later(self, delay: float, callback: Callable[..., Any], *args: Any) -> Timer:
-        """Calls it after `delay` seconds."""
         return self.call_at(monotonic() + delay, callback, *args)
 
     def call_at(self, when: float, callback: Callable[..., Any], *args: Any) -> Timer:
-        """Calls it when `time()` has reached `when`."""
-        timer = _Callback(self, when, callback, args)
+        timer = _Timer(self, when, callback, args)
         heappush(self._timers, timer)
         return timer
 
     def add_reader(self, fd: int, callback: Callable[..., Any], *args: Any) -> None:
-        """Calls it in each turn in which `fd` can be read."""
         self._readers[fd] = callback, args
-        self._watch(fd)
+        self._update_selector(fd)
 
-    def remove_reader(self, fd: int) -> bool:
-        """Whether there was one."""
-        found = self._readers.pop(fd, None) is not None
-        self._watch(fd)
-        return found
+    def remove_reader(self, fd: int) -> None:
+        self._readers.pop(fd, None)
+        self._update_selector(fd)
 
     def add_writer(self, fd: int, callback: Callable[..., Any], *args: Any) -> None:
-        """Calls it in each turn in which `fd` can be written."""
         self._writers[fd] = callback, args
-        self._watch(fd)
+        self._update_selector(fd)
 
-    def remove_writer(self, fd: int) -> bool:
-        """Whether there was one."""
-        found = self._writers.pop(fd, None) is not None
-        self._watch(fd)
-        return found
+    def remove_writer(self, fd: int) -> None:
+        self._writers.pop(fd, None)
+        self._update_selector(fd)
 
     def create_future(self) -> Future[Any]:
-        """A future of this loop."""
         return Future(self)
 
     def create_task(self, coroutine: Coroutine[Any, Any, T]) -> Task[T]:
-        """Starts a coroutine."""
         task = Task(self, coroutine)
         self.call_soon(task.step)
         return task
 
-    # --- what threads use -------------------------------------------------------------------------
+    # --- called by threads ------------------------------------------------------------------------
 
     def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
-        """Runs a coroutine to its end and returns its result. From any thread, and also from a
-        callback of this loop.
+        """Runs a coroutine and returns its result. Any thread or loop callback may call this.
 
-        Blocking: until the coroutine ends. Interrupted by an exception, it cancels the coroutine.
+        Blocking: until the coroutine returns. An exception that interrupts the wait cancels it.
         """
         if self.closed:
             coroutine.close()
@@ -326,17 +307,17 @@ class BlockingLoop:
         me = threading.get_ident()
         task = Task(self, coroutine)
         with self._guard:
-            nested = self._turner == me
-            sleeper = _Sleeper() if self._turner and not nested else None
+            nested = self._runner == me
+            sleeper = _Sleeper() if self._runner and not nested else None
             if sleeper is None:
-                self._turner = me
+                self._runner = me
             else:
                 self._sleepers.append(sleeper)
         try:
             if sleeper is None:
                 task.step()
             else:
-                task.add_done_callback(lambda _: self._rouse(sleeper))
+                task.add_done_callback(lambda _: self._wake_sleeper(sleeper))
                 self.call_soon_threadsafe(task.step)
                 sleeper.lock.acquire()
             while not task.done():
@@ -350,75 +331,76 @@ class BlockingLoop:
         return task.result()
 
     def hold(self) -> None:
-        """From now on somebody turns the loop also while no thread waits in `run`."""
+        """Keeps the loop running in a background thread while no thread waits in `run`."""
         with self._guard:
             self._holds += 1
             if self._background is not None:
                 return
             sleeper = self._background = _Sleeper()
             thread = threading.Thread(
-                target=self._turn_in_background, args=[sleeper], name="kvnode-client", daemon=True)
+                target=self._run_in_background, args=[sleeper], name="kvnode-client", daemon=True)
             thread.start()
             sleeper.thread = thread.ident or 0
-            if not self._turner:
-                self._turner = sleeper.thread
+            if not self._runner:
+                self._runner = sleeper.thread
                 sleeper.lock.release()
 
     def unhold(self) -> None:
-        """Takes one `hold` back; the background thread ends with the last."""
+        """Undoes one `hold`. The background thread exits after the last one."""
         with self._guard:
             self._holds -= 1
             if self._holds == 0:
-                self._dismiss()
+                self._stop_background()
         self._wake()
 
     def at_fork(self, method: Callable[[], None]) -> None:
-        """Calls a bound method in a forked child. The loop is new and empty then; the parent's
-        tasks are dropped afterwards."""
+        """Registers a bound method to call in a forked child.
+
+        When it is called, the loop is new and empty. The parent's tasks are dropped afterwards.
+        """
         self._at_fork = [one for one in self._at_fork if one() is not None]
         self._at_fork.append(weakref.WeakMethod(method))
 
     # --- internals --------------------------------------------------------------------------------
 
-    def _dismiss(self) -> None:
-        """Lets the background thread end."""
+    def _stop_background(self) -> None:
         sleeper, self._background = self._background, None
-        if sleeper is not None and self._turner != sleeper.thread:
+        if sleeper is not None and self._runner != sleeper.thread:
             sleeper.lock.release()
 
-    def _rouse(self, sleeper: _Sleeper) -> None:
-        """Its call is done."""
+    def _wake_sleeper(self, sleeper: _Sleeper) -> None:
+        """Wakes a sleeping thread whose call is done."""
         with self._guard:
             if sleeper in self._sleepers:
                 self._sleepers.remove(sleeper)
                 sleeper.lock.release()
 
     def _leave(self, me: int, sleeper: _Sleeper | None = None) -> None:
-        """A thread goes; if it turned the loop, the next one does."""
+        """Removes a thread from the loop. If it was the runner, the next thread takes over."""
         with self._guard:
             if sleeper in self._sleepers:
                 self._sleepers.remove(sleeper)      # type: ignore[arg-type]
-            if self._turner != me:
+            if self._runner != me:
                 return
-            follower = self._sleepers.popleft() if self._sleepers else self._background
-            self._turner = follower.thread if follower is not None else 0
-            if follower is not None:
-                follower.lock.release()
+            successor = self._sleepers.popleft() if self._sleepers else self._background
+            self._runner = successor.thread if successor is not None else 0
+            if successor is not None:
+                successor.lock.release()
             elif self.closed:
-                self._end()
+                self._shut_down()
 
-    def _turn_in_background(self, sleeper: _Sleeper) -> None:
+    def _run_in_background(self, sleeper: _Sleeper) -> None:
         sleeper.lock.acquire()
         while self._background is sleeper:
             self._turn()
         self._leave(sleeper.thread)
 
     def _turn(self) -> None:
-        """One round: waits for something to do, and does it."""
+        """Waits for callbacks to become ready, and runs them."""
         timers, ready = self._timers, self._ready
         self._skipped += 1
-        if ready and self._skipped < SKIPS:
-            self._run_ready()       # what follows from one event needs no look at the others
+        if ready and self._skipped < POLL_EVERY_TURNS:
+            self._run_ready()       # a chain of callbacks needs no system call between its steps
             return
         self._skipped = 0
         if ready:
@@ -454,17 +436,17 @@ class BlockingLoop:
                 getLogger("kvnode.client").exception("a callback failed")
 
     def _timer_cancelled(self) -> None:
-        """Most timers are those of calls that were answered in time: they must not pile up."""
+        """Purges cancelled timers from time to time. Most timers are cancelled and never fire."""
         self._timers_cancelled += 1
         if self._timers_cancelled > max(_CANCELLED_TIMERS_MAX, len(self._timers) // 2):
             self._timers[:] = [timer for timer in self._timers if timer.function is not None]
             heapify(self._timers)
             self._timers_cancelled = 0
 
-    def _watch(self, fd: int) -> None:
+    def _update_selector(self, fd: int) -> None:
         watched = self._selector.get_map()
         if watched is None:
-            return      # closed: what it ran is collected, and lets go of its descriptors
+            return      # the loop is closed, and garbage-collected coroutines are cleaning up
         events = (selectors.EVENT_READ if fd in self._readers else 0) | (
             selectors.EVENT_WRITE if fd in self._writers else 0)
         known = fd in watched
@@ -476,72 +458,72 @@ class BlockingLoop:
             self._selector.unregister(fd)
 
     def _wake(self) -> None:
-        with suppress(OSError):     # full: it is awake; or it is closed
-            os.write(self._wake_in, b"!")
+        with suppress(OSError, ValueError):     # the loop is closed
+            os.eventfd_write(self._wake_fd, 1)
 
-    def _woken(self) -> None:
-        os.read(self._wake_out, 4096)
-
-    def _begin_in_child(self) -> None:
-        parents = vars(self).copy()
+    def _after_fork(self) -> None:
+        inherited = vars(self).copy()
         self._start()
         for reference in self._at_fork:
             method = reference()
             if method is not None:
                 method()
-        # Only this process's references: the parent's loop goes on with the same descriptors.
-        parents["_selector"].close()
-        os.close(parents["_wake_out"])
-        os.close(parents["_wake_in"])
+        # This closes only the child's copies. The parent keeps using its descriptors.
+        inherited["_selector"].close()
+        os.close(inherited["_wake_fd"])
 
 
 _loops: weakref.WeakSet[BlockingLoop] = weakref.WeakSet()
 
 
-def _begin_in_child() -> None:
+def _after_fork() -> None:
     for loop in list(_loops):
-        loop._begin_in_child()
+        loop._after_fork()
 
 
-os.register_at_fork(after_in_child=_begin_in_child)
+os.register_at_fork(after_in_child=_after_fork)
 
 
-# --- what asyncio has, for any loop ---------------------------------------------------------------
+# --- helpers that work on any loop ----------------------------------------------------------------
+
+
+async def wait_until(loop: Loop, future: Any, deadline: float | None) -> Any:
+    """Returns the future's result. At the deadline, the future is completed with None."""
+    if deadline is None:
+        return await future
+    timer = loop.call_at(deadline, resolve, future)
+    try:
+        return await future
+    finally:
+        timer.cancel()
 
 
 async def sleep(loop: Loop, seconds: float) -> None:
-    """Waits so long."""
-    future = loop.create_future()
-    timer = loop.call_later(max(0.0, seconds), resolve, future)
-    try:
-        await future
-    finally:
-        timer.cancel()
+    """Waits for `seconds`, which may be negative."""
+    await wait_until(loop, loop.create_future(), loop.time() + seconds)
 
 
 async def wait_for(loop: Loop, work: Coroutine[Any, Any, T], seconds: float | None) -> T:
-    """The coroutine's result; after so many seconds it is cancelled, and TimeoutError raised."""
+    """Returns the coroutine's result, or cancels it after `seconds` and raises TimeoutError."""
     if seconds is None:
         return await work
     task = loop.create_task(work)
-    over = loop.create_future()
-    timer = loop.call_later(seconds, resolve, over)
-    task.add_done_callback(lambda _: resolve(over))
+    done = loop.create_future()
+    task.add_done_callback(lambda _: resolve(done))
     try:
-        await over
+        await wait_until(loop, done, loop.time() + seconds)
         if task.done():
             return task.result()  # type: ignore[no-any-return]
     finally:
-        timer.cancel()
         task.cancel()
-    raise TimeoutError(f"not done in {seconds:g} s")
+    raise TimeoutError(f"timed out after {seconds:g} s")
 
 
 class Deadlines:
-    """Futures that get a result when their time is over, unless they have one.
+    """Completes futures with a fixed result if they are still pending at their deadlines.
 
-    Mostly the time limits of calls, which come in order: they share one timer, because a timer for
-    each call costs a fifth of all that the client does for it.
+    The deadlines of calls mostly arrive in order, so they share one timer. A timer for each call
+    would cost a fifth of the client's work for that call.
     """
 
     def __init__(self, loop: Loop, result: Any) -> None:
@@ -551,7 +533,7 @@ class Deadlines:
         self._timer_at: float | None = None
 
     def add(self, deadline: float, future: Any) -> None:
-        """`deadline`: a time of the loop."""
+        """Adds a future. `deadline` is on the loop's clock."""
         queue = self._queue
         while queue and queue[0][1].done():
             queue.popleft()
@@ -578,7 +560,7 @@ class Deadlines:
 
 
 class Event:
-    """Coroutines wait until it is set."""
+    """A flag that coroutines can wait for, like asyncio.Event."""
 
     def __init__(self, loop: Loop) -> None:
         self._loop = loop
@@ -590,25 +572,35 @@ class Event:
         return self._set
 
     def set(self) -> None:
-        """Wakes all who wait."""
+        """Sets the flag and wakes all waiters."""
         self._set = True
         for future in self._waiting:
             resolve(future)
         self._waiting.clear()
 
     def clear(self) -> None:
-        """From now on `wait` waits again."""
+        """Clears the flag, so that `wait` waits again."""
         self._set = False
 
     async def wait(self) -> None:
-        """Returns once it is set."""
+        """Waits until the flag is set."""
         if not self._set:
-            future = self._loop.create_future()
-            self._waiting.append(future)
-            await future
+            await self.wait_next()
+
+    async def wait_next(self) -> None:
+        """Waits for the next call of `set`, even if the flag is set now."""
+        future = self._loop.create_future()
+        self._waiting.append(future)
+        await future
 
 
 def resolve(future: Any, result: Any = None) -> None:
-    """Gives a future its result, if nobody was faster."""
+    """Completes a future with a result, unless it is already done."""
     if not future.done():
         future.set_result(result)
+
+
+def reject(future: Any, error: Exception) -> None:
+    """Completes a future with an error, unless it is already done."""
+    if not future.done():
+        future.set_exception(error)

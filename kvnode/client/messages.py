@@ -1,8 +1,8 @@
-"""Bodies of requests, as bytes: etcd's protobuf messages written without message objects.
+"""Encodes etcd's protobuf requests without creating message objects.
 
-Role: what the typed methods of the client and the command line send, in words instead of enum
-numbers. Callers: the rest of the client, cli/, and users who pipeline with `submit`. The encoding
-itself is `_core/codec/messages` (0.1 µs a put, 3.5 in plain Python).
+These functions accept names instead of enum numbers. The encoding itself is in
+`_core/codec/messages`: a put takes 0.1 µs there and 3.5 µs in plain Python.
+Callers: the rest of the client, cli/, and applications that pipeline with `submit`.
 
 Keys and values are bytes or str (sent as UTF-8).
 """
@@ -11,17 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
-from kvnode._core.codec.messages import (
-    encode_batch,
-    encode_compact,
-    encode_compare,
-    encode_delete_range,
-    encode_op,
-    encode_put,
-    encode_put_batch,
-    encode_range,
-    encode_txn,
-)
+from kvnode._core.codec import messages as codec
 from kvnode.base.varint import encode_varint
 
 Data = bytes | bytearray | memoryview | str
@@ -35,25 +25,30 @@ _OP_RANGE, _OP_PUT, _OP_DELETE_RANGE, _OP_TXN = 1, 2, 3, 4
 
 
 def as_bytes(data: Data) -> bytes:
-    """bytes as they are, str as UTF-8."""
+    """Converts to bytes. A str is encoded as UTF-8."""
     if type(data) is bytes:
         return data
     return data.encode() if isinstance(data, str) else bytes(data)
 
 
 def prefix_end(prefix: bytes) -> bytes:
-    """The end of the range of all keys that begin with `prefix`: its last byte below 0xff + 1.
+    """Returns the range end for a prefix, by incrementing its last byte that is below 0xff.
 
-    b"\\0" (all keys from there on) when there is none.
+    If there is no such byte, it returns b"\\0", which means that the range has no end.
     """
     stripped = prefix.rstrip(b"\xff")
     return stripped[:-1] + bytes([stripped[-1] + 1]) if stripped else b"\0"
 
 
 def prefix_range(prefix: Data) -> tuple[bytes, bytes]:
-    """(key, range_end) of all keys that begin with `prefix`; an empty one means all keys."""
+    """Returns (key, range_end) for all keys with a prefix. An empty prefix matches all keys."""
     key = as_bytes(prefix)
     return (key, prefix_end(key)) if key else (b"\0", b"\0")
+
+
+def key_range(key: Data, range_end: Data, prefix: bool) -> tuple[bytes, bytes]:
+    """Returns (key, range_end) for the range arguments of a client method."""
+    return prefix_range(key) if prefix else (as_bytes(key), as_bytes(range_end))
 
 
 def put_request(
@@ -65,8 +60,9 @@ def put_request(
     ignore_value: bool = False,
     ignore_lease: bool = False,
 ) -> bytes:
-    """etcdserverpb.PutRequest."""
-    return encode_put(as_bytes(key), as_bytes(value), lease, prev_kv, ignore_value, ignore_lease)
+    """Encodes an etcdserverpb.PutRequest."""
+    return codec.encode_put(
+        as_bytes(key), as_bytes(value), lease, prev_kv, ignore_value, ignore_lease)
 
 
 def range_request(
@@ -85,8 +81,8 @@ def range_request(
     min_create_revision: int = 0,
     max_create_revision: int = 0,
 ) -> bytes:
-    """etcdserverpb.RangeRequest; sort_order of ORDERS, sort_target of SORT_TARGETS."""
-    return encode_range(
+    """Encodes an etcdserverpb.RangeRequest. ORDERS and SORT_TARGETS list the sort options."""
+    return codec.encode_range(
         as_bytes(key),
         as_bytes(range_end),
         limit,
@@ -104,20 +100,15 @@ def range_request(
 
 
 def delete_range_request(key: Data, range_end: Data = b"", *, prev_kv: bool = False) -> bytes:
-    """etcdserverpb.DeleteRangeRequest."""
-    return encode_delete_range(as_bytes(key), as_bytes(range_end), prev_kv)
-
-
-def compaction_request(revision: int, *, physical: bool = False) -> bytes:
-    """etcdserverpb.CompactionRequest."""
-    return encode_compact(revision, physical)
+    """Encodes an etcdserverpb.DeleteRangeRequest."""
+    return codec.encode_delete_range(as_bytes(key), as_bytes(range_end), prev_kv)
 
 
 def compare(
     key: Data, target: str, comparison: str, value: Data | int, *, range_end: Data = b""
 ) -> bytes:
-    """etcdserverpb.Compare: target version|create|mod|value|lease, comparison = > < !=."""
-    return encode_compare(
+    """Encodes an etcdserverpb.Compare. COMPARE_TARGETS and COMPARISONS list the options."""
+    return codec.encode_compare(
         as_bytes(key),
         COMPARISONS[comparison],
         COMPARE_TARGETS[target],
@@ -127,52 +118,49 @@ def compare(
 
 
 def op_range(body: bytes) -> bytes:
-    """etcdserverpb.RequestOp of a RangeRequest."""
-    return encode_op(_OP_RANGE, body)
+    """Wraps a RangeRequest in an etcdserverpb.RequestOp."""
+    return codec.encode_op(_OP_RANGE, body)
 
 
 def op_put(body: bytes) -> bytes:
-    """etcdserverpb.RequestOp of a PutRequest."""
-    return encode_op(_OP_PUT, body)
+    """Wraps a PutRequest in an etcdserverpb.RequestOp."""
+    return codec.encode_op(_OP_PUT, body)
 
 
 def op_delete_range(body: bytes) -> bytes:
-    """etcdserverpb.RequestOp of a DeleteRangeRequest."""
-    return encode_op(_OP_DELETE_RANGE, body)
+    """Wraps a DeleteRangeRequest in an etcdserverpb.RequestOp."""
+    return codec.encode_op(_OP_DELETE_RANGE, body)
 
 
 def op_txn(body: bytes) -> bytes:
-    """etcdserverpb.RequestOp of a TxnRequest."""
-    return encode_op(_OP_TXN, body)
+    """Wraps a TxnRequest in an etcdserverpb.RequestOp."""
+    return codec.encode_op(_OP_TXN, body)
 
 
-def txn_request(
-    compares: Sequence[bytes] = (), success: Sequence[bytes] = (), failure: Sequence[bytes] = ()
-) -> bytes:
-    """etcdserverpb.TxnRequest from the bytes of `compare` and `op_...`."""
-    return encode_txn(compares, success, failure)
+txn_request = codec.encode_txn
+"""Encodes an etcdserverpb.TxnRequest from results of `compare` and two lists of operations."""
 
 
 def put_batch(pairs: Iterable[tuple[Data, Data]]) -> bytes:
-    """kvnodepb.PutBatch of (key, value) pairs."""
+    """Encodes a kvnodepb.PutBatch from (key, value) pairs."""
     keys: list[bytes] = []
     values: list[bytes] = []
     for key, value in pairs:
         keys.append(as_bytes(key))
         values.append(as_bytes(value))
-    return encode_put_batch(keys, values)
+    return codec.encode_put_batch(keys, values)
 
 
 def batch(bodies: Iterable[bytes]) -> bytes:
-    """kvnodepb.PutBatch of PutRequests, or kvnodepb.TxnBatch of TxnRequests."""
-    return encode_batch(bodies)
+    """Encodes a kvnodepb.PutBatch from PutRequests, or a kvnodepb.TxnBatch from TxnRequests."""
+    return codec.encode_batch(bodies)
 
 
 def message(*fields: int | bytes | str | Sequence[str | bytes] | None) -> bytes:
-    """A message of any of etcd's rarer requests: its fields from number 1 on, in their order.
+    """Encodes any message from its fields, which are numbered from 1. Used for rarer requests.
 
-    int (also bool): a varint; bytes, str and messages: as they are; a sequence: a repeated field.
-    None or a zero leaves a field out.
+    An int or bool becomes a varint. bytes, str and encoded messages are length-delimited. A
+    sequence becomes a repeated field. None, zero and empty values are left out.
     """
     out = bytearray()
     for number, value in enumerate(fields, 1):

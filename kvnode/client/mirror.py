@@ -1,19 +1,18 @@
-"""A mapping that follows the store: configuration that is always current, read like a dict.
+"""Mirrors: mappings that follow the store, for configuration that is always current.
 
-Role: a `Follower` reads a range once, and then applies what a watch brings. Programs read it as a
-mapping (`Mapped`): an `AsyncMirror`, or a `blocking.Mirror`.
+A mirror reads a range once and then applies the events of a watch.
 
 Invariants:
-1. No thread sees half of a revision. One call of dict.update puts it in place, so other threads see
-   all of it or nothing. Deleted keys get None by it, and are removed afterwards. Who reads one key
-   needs no lock therefore; who looks at many takes it.
-2. If history that it needs was compacted, it reads the range again, and gives the differences as
-   events.
+  1. No thread sees half of a revision, because one call of dict.update applies it. That call sets
+     deleted keys to None, and they are removed afterwards. So reading one key needs no lock, while
+     reading many keys takes it.
+  2. If the history that a mirror needs was compacted, it reads the range again and reports the
+     differences as events.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import AsyncIterator, Iterator, Mapping
 from threading import Lock
 from typing import Any, TypeVar, overload
 from weakref import WeakSet
@@ -21,29 +20,34 @@ from weakref import WeakSet
 from kvnode.base.codes import Kind
 from kvnode.base.errors import CallerError, CompactedError, PeerError, RequestError
 from kvnode.client.loop import Event as Flag
-from kvnode.client.loop import sleep
+from kvnode.client.loop import Loop, sleep
 from kvnode.client.messages import Data, as_bytes, prefix_range, range_request
-from kvnode.client.opened import Opened
-from kvnode.client.results import Event, KeyValue, RangeResult
+from kvnode.client.resource import AsyncResource, Resource
+from kvnode.client.results import Event, KeyValue
 from kvnode.client.watch import AsyncWatch, WatchStream
 
 PAGE_KEYS = 1000
-"""Keys of one request while it reads the range."""
+"""Keys per request while reading the range."""
 PAUSE_SECONDS = 5.0
-"""Before it tries again after an error: rights may come back."""
+"""The pause after an error. Even a refusal is retried, because permissions may be restored."""
 
 T = TypeVar("T")
 
 
-class Follower:
-    """Keeps a range of the store in a dict."""
+class BaseMirror(Mapping[Data, bytes], Resource):
+    """Maps the keys with a prefix to their current values.
+
+    Keys include the prefix and may be str or bytes. Reading never waits for the network and is safe
+    from any thread. A closed mirror keeps its contents, and its `changes` iterators end.
+    """
 
     def __init__(self, watches: WatchStream, prefix: Data) -> None:
-        self.kvs: dict[bytes, KeyValue | None] = {}     # None: was deleted just now
-        self.lock = Lock()
         self.revision = 0
-        self.readers: WeakSet[AsyncChanges] = WeakSet()
-        self.link = watches.link
+        """The revision of the last change that was applied."""
+        self._kvs: dict[bytes, KeyValue | None] = {}     # None marks a key that is being deleted
+        self._lock = Lock()
+        self._readers: WeakSet[AsyncChanges] = WeakSet()
+        self._link = watches.link
         self._watches = watches
         self._key, self._range_end = prefix_range(prefix)
         self._watch: AsyncWatch | None = None
@@ -51,30 +55,65 @@ class Follower:
 
     @property
     def connected(self) -> bool:
-        """Whether a member sends changes now."""
+        """Whether changes are arriving. If not, the contents may be stale until it reconnects."""
         return self._watch is not None and self._watch.connected
 
-    async def start(self) -> None:
-        """Reads the range, and goes on in the background. Errors: those of reads."""
+    def __getitem__(self, key: Data) -> bytes:
+        kv = self._kvs[key.encode() if type(key) is str else key]   # type: ignore[index]
+        if kv is None:
+            raise KeyError(key)
+        return kv.value
+
+    @overload
+    def get(self, key: Data) -> bytes | None: ...
+    @overload
+    def get(self, key: Data, default: T) -> bytes | T: ...
+    def get(self, key: Data, default: Any = None) -> Any:
+        """Returns the key's value, or the default."""
+        kv = self._kvs.get(key.encode() if type(key) is str else key)   # type: ignore[arg-type]
+        return default if kv is None else kv.value
+
+    def key_value(self, key: Data) -> KeyValue | None:
+        """Returns the key with its value, revisions and lease."""
+        return self._kvs.get(as_bytes(key))
+
+    def __contains__(self, key: object) -> bool:
+        return self.get(key) is not None    # type: ignore[call-overload]
+
+    def __iter__(self) -> Iterator[bytes]:
+        return iter(self.copy())
+
+    def __len__(self) -> int:
+        with self._lock:
+            return len(self._kvs)
+
+    def copy(self) -> dict[bytes, bytes]:
+        """Returns all keys and values as of one revision."""
+        with self._lock:
+            return {key: kv.value for key, kv in self._kvs.items() if kv is not None}
+
+    # --- following the store ----------------------------------------------------------------------
+
+    def _changes(self) -> AsyncChanges:
+        reader = AsyncChanges(self._link.loop)
+        self._readers.add(reader)
+        return reader
+
+    async def _open(self) -> None:
         if self._task is None:
             await self._load(self._watches.timeout)
-            self.go_on()
+            self._task = self._link.loop.create_task(self._follow())
 
-    def go_on(self) -> None:
-        """Follows the store from `revision` on."""
-        self._task = self.link.loop.create_task(self._follow())
-
-    async def stop(self) -> None:
-        """All stays as it is; iterators of changes end."""
+    async def _close(self) -> None:
         if self._task is not None:
             self._task.cancel()
             self._task = None
-        for reader in list(self.readers):
+        for reader in list(self._readers):
             reader.end()
 
     async def _follow(self) -> None:
         current = True
-        said = ""
+        logged = ""
         while True:
             try:
                 if not current:
@@ -90,160 +129,91 @@ class Follower:
                 current = False
             except (PeerError, RequestError) as error:
                 current = False
-                if said != str(error):
+                if logged != str(error):
                     import logging
 
-                    said = str(error)
+                    logged = str(error)
                     logging.getLogger("kvnode").warning(
                         "the mirror of %r is not current: %s", self._key, error)
-                await sleep(self.link.loop, PAUSE_SECONDS)
+                await sleep(self._link.loop, PAUSE_SECONDS)
             except CallerError:
                 return      # the client is closed
 
     async def _load(self, timeout: float | None = None) -> None:
-        """Reads the whole range as of one revision, and applies what is different."""
+        """Reads the whole range as of one revision and applies the differences."""
         found: dict[bytes, KeyValue] = {}
         key, revision, more = self._key, 0, True
         while more:
-            body = await self.link.call(Kind.RANGE, range_request(
-                key, self._range_end, limit=PAGE_KEYS, revision=revision), timeout)
-            page = RangeResult.decode(body)
+            body = range_request(key, self._range_end, limit=PAGE_KEYS, revision=revision)
+            page = await self._link.request(Kind.RANGE, body, timeout)
             found.update((kv.key, kv) for kv in page.kvs)
             revision = revision or page.revision
             more = page.more
             key = page.kvs[-1].key + b"\0" if more else key
         events = [
             Event(type="PUT", kv=kv, prev_kv=None) for key, kv in found.items()
-            if (old := self.kvs.get(key)) is None or old.mod_revision != kv.mod_revision
+            if (old := self._kvs.get(key)) is None or old.mod_revision != kv.mod_revision
         ]
         events += [
             Event(type="DELETE", prev_kv=None, kv=KeyValue(
                 key=key, value=b"", create_revision=0, mod_revision=revision, version=0, lease=0))
-            for key in self.kvs.keys() - found.keys()
+            for key in self._kvs.keys() - found.keys()
         ]
         self._apply(events, revision)
 
     def _apply(self, events: list[Event], revision: int) -> None:
-        """Puts whole revisions in place and tells those who read changes."""
+        """Applies whole revisions and passes their events to the readers of changes."""
         changed: dict[bytes, KeyValue | None] = {}
         for event in events:
             key = event.kv.key
-            event.prev_kv = changed[key] if key in changed else self.kvs.get(key)
+            event.prev_kv = changed[key] if key in changed else self._kvs.get(key)
             changed[key] = event.kv if event.type == "PUT" else None
-        with self.lock:
-            self.kvs.update(changed)
+        with self._lock:
+            self._kvs.update(changed)
             for key, kv in changed.items():
                 if kv is None:
-                    self.kvs.pop(key, None)
+                    self._kvs.pop(key, None)
             self.revision = revision
-        for reader in list(self.readers):
+        for reader in list(self._readers):
             reader.add(events)
 
 
-class AsyncChanges:
-    """The changes of a mirror that its reader has not taken yet, as an asynchronous iterator.
+class AsyncChanges(AsyncIterator[Event]):
+    """An asynchronous iterator over the changes of a mirror.
 
-    Of each key only the newest change waits, and `prev_kv` is what the reader knows: a slow reader
-    costs no more memory than the keys do.
+    It keeps only the newest change of each key, with `prev_kv` set to the state that the reader saw
+    last. So a slow reader costs at most one event per key.
     """
 
-    def __init__(self, follower: Follower) -> None:
+    def __init__(self, loop: Loop) -> None:
         self._waiting: dict[bytes, Event] = {}
-        self._news = Flag(follower.link.loop)
+        self._changed = Flag(loop)
         self._ended = False
-        follower.readers.add(self)
-
-    def __aiter__(self) -> AsyncChanges:
-        return self
 
     async def __anext__(self) -> Event:
         while not self._waiting:
             if self._ended:
                 raise StopAsyncIteration
-            self._news.clear()
-            await self._news.wait()
+            await self._changed.wait_next()
         return self._waiting.pop(next(iter(self._waiting)))
 
     def add(self, events: list[Event]) -> None:
-        """They were applied just now."""
+        """Queues events that the mirror has just applied."""
         for event in events:
             before = self._waiting.pop(event.kv.key, None)
             known = event.prev_kv if before is None else before.prev_kv
             self._waiting[event.kv.key] = Event(type=event.type, kv=event.kv, prev_kv=known)
-        self._news.set()
+        self._changed.set()
 
     def end(self) -> None:
-        """The mirror is closed."""
+        """Ends the iteration after the queued events."""
         self._ended = True
-        self._news.set()
+        self._changed.set()
 
 
-class Mapped(Mapping[Data, bytes]):
-    """The keys that begin with a prefix, and their values, as the store has them.
-
-    Keys are whole, as str or bytes. Reading never waits, and any thread may do it.
-    """
-
-    def __init__(self, follower: Follower) -> None:
-        self.follower = follower
-        self._kvs = follower.kvs
-
-    def __getitem__(self, key: Data) -> bytes:
-        kv = self._kvs[key.encode() if type(key) is str else key]   # type: ignore[index]
-        if kv is None:
-            raise KeyError(key)
-        return kv.value
-
-    @overload
-    def get(self, key: Data) -> bytes | None: ...
-    @overload
-    def get(self, key: Data, default: T) -> bytes | T: ...
-    def get(self, key: Data, default: Any = None) -> Any:
-        """The key's value, or the default."""
-        kv = self._kvs.get(key.encode() if type(key) is str else key)   # type: ignore[arg-type]
-        return default if kv is None else kv.value
-
-    def key_value(self, key: Data) -> KeyValue | None:
-        """The key with its revisions and its lease."""
-        return self._kvs.get(as_bytes(key))
-
-    def __contains__(self, key: object) -> bool:
-        return self.get(key) is not None    # type: ignore[call-overload]
-
-    def __iter__(self) -> Iterator[bytes]:
-        return iter(self.copy())
-
-    def __len__(self) -> int:
-        with self.follower.lock:
-            return len(self._kvs)
-
-    def copy(self) -> dict[bytes, bytes]:
-        """All keys and values as of one revision."""
-        with self.follower.lock:
-            return {key: kv.value for key, kv in self._kvs.items() if kv is not None}
-
-    @property
-    def revision(self) -> int:
-        """Of the last change that is in it."""
-        return self.follower.revision
-
-    @property
-    def connected(self) -> bool:
-        """Whether changes arrive at once. If not, it is as the store was, and catches up later."""
-        return self.follower.connected
-
-
-class AsyncMirror(Mapped, Opened):
-    """A mapping that follows the store, for programs with asyncio."""
-
-    async def open(self) -> None:
-        """Reads the range. Errors: those of reads."""
-        await self.follower.start()
-
-    async def close(self) -> None:
-        """It stays as it is; iterators of changes end."""
-        await self.follower.stop()
+class AsyncMirror(BaseMirror, AsyncResource):
+    """A mapping that follows the store, for asyncio. See `BaseMirror`."""
 
     def changes(self) -> AsyncChanges:
-        """The events from now on. A slow reader gets of each key only the newest."""
-        return AsyncChanges(self.follower)
+        """Returns the events from now on. A slow reader gets only the newest one for each key."""
+        return self._changes()

@@ -1,11 +1,11 @@
-"""What a client's calls return: small typed objects, with keys and values as bytes.
+"""The results of a client's calls: small typed objects, with keys and values as bytes.
 
-Role: one class for each of etcd's answers, which `decode` makes from its wire bytes. Callers:
-operations, the recipes (watch, lease, ...), the command line.
+Each of etcd's responses has a class, whose `decode` reads the wire format.
+Callers: the rest of the client, and the command line.
 
-The annotations are the whole table that the compiled decoder works by: fields are numbered from 1
-in their order, or by `numbers`. `Unsigned` is a uint64, a Literal an enum whose words are numbered
-from 0, a union of classes a message that holds one of them.
+The compiled decoder works from the annotations alone. Fields are numbered from 1 in order, unless
+the class sets `numbers`. `Unsigned` is a uint64, a Literal is an enum numbered from 0, and a union
+of classes is a message that holds one of them.
 """
 
 from __future__ import annotations
@@ -20,23 +20,23 @@ Unsigned = int
 
 
 class _Slots(type):
-    """Makes the slots of a class from its annotations; fields of its base come first."""
+    """Creates a class's slots from its annotations. Inherited fields come first."""
 
     def __new__(
-        cls, name: str, bases: tuple[type, ...], space: dict[str, Any], numbers: Any = ()
+        cls, name: str, bases: tuple[type, ...], namespace: dict[str, Any], numbers: Any = ()
     ) -> Any:
-        own = {name: text for name, text in space.get("__annotations__", {}).items()
+        own = {name: text for name, text in namespace.get("__annotations__", {}).items()
                if not text.startswith("ClassVar")}
-        space["__slots__"] = tuple(own)
-        made = super().__new__(cls, name, bases, space)
-        made._types = getattr(made, "_types", {}) | own    # type: ignore[attr-defined]
-        made._numbers = numbers or range(1, len(made._types) + 1)  # type: ignore[attr-defined]
-        return made
+        namespace["__slots__"] = tuple(own)
+        new = super().__new__(cls, name, bases, namespace)
+        new._types = getattr(new, "_types", {}) | own    # type: ignore[attr-defined]
+        new._numbers = numbers or range(1, len(new._types) + 1)  # type: ignore[attr-defined]
+        return new
 
 
 @dataclass_transform(kw_only_default=True)
 class Result(metaclass=_Slots):
-    """What all have: they compare by their fields, and print them."""
+    """The base class of results, which compare and print by their fields."""
 
     _types: ClassVar[dict[str, str]]
     _numbers: ClassVar[Sequence[int]]
@@ -48,7 +48,7 @@ class Result(metaclass=_Slots):
 
     @classmethod
     def decode(cls, data: bytes) -> Self:
-        """Reads one from the wire format. Errors: DecodeError."""
+        """Decodes the wire format. Errors: DecodeError."""
         return _shape_of(cls).decode(data)  # type: ignore[no-any-return]
 
     def __eq__(self, other: object) -> bool:
@@ -64,7 +64,7 @@ class Result(metaclass=_Slots):
 
 
 class Header(Result):
-    """Who answered, and the store's revision then."""
+    """Identifies the member that responded, and the store's revision at that time."""
 
     cluster_id: Unsigned
     member_id: Unsigned
@@ -72,14 +72,14 @@ class Header(Result):
     raft_term: Unsigned
 
 
-class Answer(Result):
-    """An answer with a header."""
+class Response(Result):
+    """A result with a header."""
 
     header: Header
 
     @property
     def revision(self) -> int:
-        """The store's revision: after a write, that write's."""
+        """The store's revision. For a write, this is the revision that it created."""
         return self.header.revision
 
 
@@ -87,7 +87,7 @@ class Answer(Result):
 
 
 class KeyValue(Result):
-    """A key as it was at one revision. `lease`: 0 if it has none."""
+    """A key at one revision. `lease` is 0 if it has no lease."""
 
     key: bytes
     create_revision: int
@@ -97,29 +97,29 @@ class KeyValue(Result):
     lease: int
 
 
-class RangeResult(Answer):
-    """`kvs`: what was read; `count`: how many keys are in the range; `more`: beyond the limit."""
+class RangeResult(Response):
+    """`count` is the number of keys in the range. `more` is set if the limit cut `kvs` short."""
 
     kvs: list[KeyValue]
     more: bool
     count: int
 
 
-class PutResult(Answer):
-    """`prev_kv`: the key before, if asked for and if there was one."""
+class PutResult(Response):
+    """`prev_kv` is the key before the put, if it existed and was requested."""
 
     prev_kv: KeyValue | None
 
 
-class DeleteResult(Answer):
-    """`deleted`: how many keys; `prev_kvs`: those keys, if asked for."""
+class DeleteResult(Response):
+    """`deleted` is the number of deleted keys. `prev_kvs` lists them if requested."""
 
     deleted: int
     prev_kvs: list[KeyValue]
 
 
-class TxnResult(Answer):
-    """`succeeded`: whether all comparisons held; `responses`: one for each operation executed."""
+class TxnResult(Response):
+    """`succeeded` is set if all conditions held. Each executed operation has a response."""
 
     succeeded: bool
     responses: list[OperationResult]
@@ -128,7 +128,7 @@ class TxnResult(Answer):
 OperationResult = RangeResult | PutResult | DeleteResult | TxnResult
 
 
-class CompactResult(Answer):
+class CompactResult(Response):
     """History was compacted."""
 
 
@@ -139,8 +139,8 @@ class Refusal(Result):
     code: int
 
 
-class BatchResult(Answer):
-    """`applied`: how many items were executed, at `first_revision` to `last_revision`."""
+class BatchResult(Response):
+    """`applied` items were executed, at the revisions `first_revision` to `last_revision`."""
 
     refused: list[Refusal]
     first_revision: int
@@ -149,7 +149,7 @@ class BatchResult(Answer):
 
 
 class RangePart(Result):
-    """A part of a streamed range: the last one has its `count`."""
+    """A part of a streamed range. Only the last part has the `count`."""
 
     range: RangeResult
 
@@ -158,14 +158,14 @@ class RangePart(Result):
 
 
 class Event(Result):
-    """A change. `kv` of a DELETE has the key and the revision of the deletion only."""
+    """A change. For a DELETE, `kv` holds only the key and the revision of the deletion."""
 
     type: Literal["PUT", "DELETE"]
     kv: KeyValue
     prev_kv: KeyValue | None
 
 
-class WatchResult(Answer, numbers=(1, 2, 3, 4, 5, 6, 7, 11)):
+class WatchResult(Response, numbers=(1, 2, 3, 4, 5, 6, 7, 11)):
     """One message of a watch stream."""
 
     watch_id: int
@@ -180,27 +180,27 @@ class WatchResult(Answer, numbers=(1, 2, 3, 4, 5, 6, 7, 11)):
 # --- leases ---------------------------------------------------------------------------------------
 
 
-class GrantResult(Answer):
-    """A new lease; `ttl`: seconds that it was given."""
+class GrantResult(Response):
+    """A new lease, granted for `ttl` seconds."""
 
     id: int
     ttl: int
     error: str
 
 
-class RevokeResult(Answer):
+class RevokeResult(Response):
     """The lease has ended and its keys are deleted."""
 
 
-class KeepAliveResult(Answer):
-    """`ttl`: seconds from now; 0: there is no such lease."""
+class KeepAliveResult(Response):
+    """The lease lasts for `ttl` seconds from now. `ttl` is 0 if the lease doesn't exist."""
 
     id: int
     ttl: int
 
 
-class TimeToLiveResult(Answer):
-    """`ttl`: seconds left, -1 if the lease is gone; `keys`: those attached, if asked for."""
+class TimeToLiveResult(Response):
+    """`ttl` is the seconds left, or -1 if the lease is gone. `keys` is filled if requested."""
 
     id: int
     ttl: int
@@ -209,12 +209,12 @@ class TimeToLiveResult(Answer):
 
 
 class LeaseStatus(Result):
-    """A lease by its number."""
+    """The ID of a lease."""
 
     id: int
 
 
-class LeasesResult(Answer):
+class LeasesResult(Response):
     """All leases."""
 
     leases: list[LeaseStatus]
@@ -224,7 +224,7 @@ class LeasesResult(Answer):
 
 
 class Member(Result, numbers=(1, 2, 3, 4, 5, 1000)):
-    """`name` is empty until it has started; `zmq_urls`: kvnode's native port."""
+    """A member. `name` is empty until it has started. `zmq_urls` are its native endpoints."""
 
     id: Unsigned
     name: str
@@ -234,14 +234,14 @@ class Member(Result, numbers=(1, 2, 3, 4, 5, 1000)):
     zmq_urls: list[str]
 
 
-class MembersResult(Answer):
-    """All members, after the change if it was one."""
+class MembersResult(Response):
+    """All members. For a membership change, these are the members after it."""
 
     members: list[Member]
 
 
-class MemberAddResult(Answer):
-    """`member`: the new one."""
+class MemberAddResult(Response):
+    """The new member, and all members."""
 
     member: Member
     members: list[Member]
@@ -254,21 +254,21 @@ class Alarm(Result):
     alarm: Literal["NONE", "NOSPACE", "CORRUPT"]
 
 
-class AlarmResult(Answer):
-    """Alarms that stand, or that were changed."""
+class AlarmResult(Response):
+    """The active alarms, or the alarms that were changed."""
 
     alarms: list[Alarm]
 
 
 class DowngradeInfo(Result):
-    """A downgrade of the cluster that is under way."""
+    """The state of a cluster downgrade."""
 
     enabled: bool
     target_version: str
 
 
-class StatusResult(Answer):
-    """The member that answered. Sizes are bytes."""
+class StatusResult(Response):
+    """The status of the member that responded. Sizes are in bytes."""
 
     version: str
     db_size: int
@@ -284,21 +284,21 @@ class StatusResult(Answer):
     downgrade_info: DowngradeInfo | None
 
 
-class DefragmentResult(Answer):
+class DefragmentResult(Response):
     """The member's storage was defragmented."""
 
 
-class MoveLeaderResult(Answer):
-    """Another member leads."""
+class MoveLeaderResult(Response):
+    """The leadership was transferred."""
 
 
-class HashResult(Answer):
+class HashResult(Response):
     """A hash of the member's whole storage."""
 
     hash: int
 
 
-class HashKVResult(Answer):
+class HashKVResult(Response):
     """A hash of the history from `compact_revision` to `hash_revision`."""
 
     hash: int
@@ -306,14 +306,14 @@ class HashKVResult(Answer):
     hash_revision: int
 
 
-class DowngradeResult(Answer):
-    """`version`: the cluster's."""
+class DowngradeResult(Response):
+    """`version` is the cluster's version."""
 
     version: str
 
 
-class SnapshotPart(Answer):
-    """A part of a snapshot; `remaining_bytes` come after it."""
+class SnapshotPart(Response):
+    """A part of a snapshot, which `remaining_bytes` more bytes follow."""
 
     remaining_bytes: Unsigned
     blob: bytes
@@ -323,56 +323,56 @@ class SnapshotPart(Answer):
 # --- users ----------------------------------------------------------------------------------------
 
 
-class AuthResult(Answer):
-    """A change of users or roles was made."""
+class AuthResult(Response):
+    """Users, roles or the authentication setting were changed."""
 
 
-class AuthStatusResult(Answer):
-    """`enabled`: whether requests need a user; `auth_revision` grows with each change."""
+class AuthStatusResult(Response):
+    """`enabled` is set if requests need a user. `auth_revision` increases with each change."""
 
     enabled: bool
     auth_revision: Unsigned
 
 
-class AuthenticateResult(Answer):
+class AuthenticateResult(Response):
     """A token."""
 
     token: str
 
 
-class UserResult(Answer):
+class UserResult(Response):
     """A user's roles."""
 
     roles: list[str]
 
 
-class UsersResult(Answer):
+class UsersResult(Response):
     """All users' names."""
 
     users: list[str]
 
 
 class Permission(Result):
-    """What a role may do with the keys of [key, range_end), as in a range."""
+    """A role's access to a key, or to the range [key, range_end)."""
 
     type: Literal["READ", "WRITE", "READWRITE"]
     key: bytes
     range_end: bytes
 
 
-class RoleResult(Answer):
+class RoleResult(Response):
     """A role's permissions."""
 
     permissions: list[Permission]
 
 
-class RolesResult(Answer):
+class RolesResult(Response):
     """All roles' names."""
 
     roles: list[str]
 
 
-RESULTS: dict[int, type[Answer]] = {
+RESULTS: dict[int, type[Response]] = {
     Kind.PUT: PutResult, Kind.RANGE: RangeResult, Kind.DELETE_RANGE: DeleteResult,
     Kind.TXN: TxnResult, Kind.COMPACT: CompactResult, Kind.PUT_BATCH: BatchResult,
     Kind.PUT_BATCH_ONE: BatchResult, Kind.TXN_BATCH: BatchResult, Kind.WATCH: WatchResult,
@@ -392,24 +392,24 @@ RESULTS: dict[int, type[Answer]] = {
         Kind.ROLE_DELETE, Kind.ROLE_GRANT_PERMISSION, Kind.ROLE_REVOKE_PERMISSION,
     ), AuthResult),
 }  # fmt: skip
-"""What answers a kind of request."""
+"""The result class for each kind of request."""
 
 
-def decode(kind: int, answer: bytes) -> Any:
-    """The answer to a request of that kind. Errors: DecodeError."""
-    return RESULTS[kind].decode(answer)
+def decode(kind: int, response: bytes) -> Any:
+    """Decodes the response to a request of this kind. Errors: DecodeError."""
+    return RESULTS[kind].decode(response)
 
 
 # --- the decoder's table --------------------------------------------------------------------------
 
 
 def _shape_of(cls: type[Result]) -> Shape:
-    """The class's shape, made when it is first needed."""
+    """Returns the class's shape, creating it on first use."""
     shape = cls.__dict__.get("_shape")
     if shape is None:
         shape = Shape(cls)
-        cls._shape = shape      # before its fields: a transaction's answer may hold another
-        # From now on without this step:
+        cls._shape = shape      # set before adding fields, because a TxnResult can hold another
+        # Later calls go straight to the compiled decoder.
         cls.decode = shape.decode   # type: ignore[method-assign]
         for number, (name, text) in zip(cls._numbers, cls._types.items(), strict=True):
             many = text.startswith("list[")
@@ -424,7 +424,7 @@ def _kind_of(text: str) -> tuple[int, Any]:
     if text in KINDS:
         return KINDS[text], None
     if text.startswith("Literal"):
-        return KINDS["choice"], tuple(text.split("'")[1::2])    # as the compiler writes it
+        return KINDS["choice"], tuple(text.split("'")[1::2])    # Python stores single quotes
     found = globals()[text]
     if isinstance(found, type):
         return KINDS["message"], _shape_of(found)

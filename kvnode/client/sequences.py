@@ -1,12 +1,13 @@
-"""Requests of the native protocol under way, and the sequences that make a session's writes exactly
-once (docs/protocol.md, Sessions). Caller: `nativelink`."""
+"""Open native requests, and the sequence numbers that make a session's writes execute exactly once.
+
+See "Sessions" in docs/protocol.md. Caller: `nativelink`.
+"""
 
 from __future__ import annotations
 
 from typing import Any
 
-from kvnode.base.codes import REQUESTS, Kind
-from kvnode.base.varint import encode_varint
+from kvnode.base.codes import REQUESTS
 from kvnode.net import native
 
 WRITES = frozenset(kind for kind, row in REQUESTS.items() if row.writes)
@@ -15,10 +16,10 @@ NEVER = float("inf")
 
 
 class Request:
-    """One call. `future` gets the answer's bytes or the error."""
+    """One call. `future` receives the encoded response or the error."""
 
-    __slots__ = ("attempts", "body", "cost", "deadline", "doubtful", "due", "future", "id", "kind",
-                 "repeats", "sequence")  # fmt: skip
+    __slots__ = ("attempts", "body", "cost", "deadline", "future", "id", "in_doubt", "kind",
+                 "repeats", "resend_at", "sequence")  # fmt: skip
 
     def __init__(self, kind: int, body: bytes, future: Any, deadline: float) -> None:
         self.kind = kind
@@ -29,13 +30,13 @@ class Request:
         self.id = 0
         self.sequence = 0
         self.attempts = 0
-        self.doubtful = False   # an attempt without an answer may have been executed
-        self.due = NEVER       # then it is sent again on another connection
-        self.repeats = False    # it may be sent again after an attempt without an answer
+        self.in_doubt = False   # an unanswered attempt may have been executed
+        self.resend_at = NEVER  # when to send it again on another connection
+        self.repeats = False    # it is safe to resend after an unanswered attempt
 
 
 class Session:
-    """Sequences of the writes of one session, as docs/protocol.md counts them."""
+    """Tracks the sequence numbers of one session's writes."""
 
     def __init__(self) -> None:
         self.number = 0
@@ -44,8 +45,8 @@ class Session:
         self.lowest = 1
         self.open: set[int] = set()
 
-    def give(self, request: Request) -> bool:
-        """A write gets its sequence, if it has none; False while the window is full."""
+    def assign(self, request: Request) -> bool:
+        """Gives a write a sequence number unless it has one. Returns False if it has to wait."""
         if request.sequence:
             return True
         if not self.number:
@@ -58,12 +59,7 @@ class Session:
         return True
 
     def advance(self) -> int:
-        """The lowest open sequence."""
+        """Updates and returns the lowest open sequence number."""
         while self.lowest < self.next and self.lowest not in self.open:
             self.lowest += 1
         return self.lowest
-
-    def end(self) -> bytes:
-        """The message that ends it."""
-        body = b"\x08" + encode_varint(self.number)
-        return native.encode_requests(0, 0, [(0, Kind.SESSION_CLOSE, 0, body)])

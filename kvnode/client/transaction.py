@@ -1,105 +1,100 @@
-"""`client.transaction(function)`: code that reads and writes as if it were alone.
+"""`client.transaction(function)`: optimistic transactions written as Python code.
 
-Role: an `AsyncTransaction` is one attempt. The client's method gives it to the function, commits,
-and repeats both when somebody else has changed what was read. Callers: AsyncClient, Client.
+A transaction object is one attempt. All its reads see the revision of its first read. Its writes
+are buffered until the commit: one etcd transaction that executes them if no key that was read has
+changed. Otherwise the function runs again.
 
-All reads are of one revision, that of the first. Writes are kept until the commit: one etcd
-transaction that executes them if every key that was read is as it was.
+Callers: AsyncClient, Client.
 """
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import SupportsInt, TypeVar
+from typing import Self, SupportsInt, TypeVar
 
 from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import RequestError
+from kvnode.client import conditions
 from kvnode.client.link import Link
-from kvnode.client.messages import (
-    Data,
-    as_bytes,
-    compare,
-    delete_range_request,
-    op_delete_range,
-    op_put,
-    put_request,
-    range_request,
-    txn_request,
-)
-from kvnode.client.results import KeyValue, RangeResult, TxnResult
+from kvnode.client.messages import Data, as_bytes, range_request, txn_request
+from kvnode.client.results import KeyValue
 
 T = TypeVar("T")
 
 
 class Conflict(Exception):
-    """What was read has changed: the function must run again."""
+    """A key that was read has changed, so the function must run again."""
 
 
-async def run_transaction(
-    link: Link, timeout: float | None, function: Callable[[AsyncTransaction], Awaitable[T]]
-) -> T:
-    """Runs the function until its transaction is executed; what it returned then."""
-    while True:
-        transaction = AsyncTransaction(link, timeout)
-        with suppress(Conflict):
-            result = await function(transaction)
-            await transaction.commit()
-            return result
-
-
-class AsyncTransaction:
-    """What a transaction's function gets: it sees one state, and its own writes."""
+class BaseTransaction:
+    """Sees the store at one revision, plus its own writes."""
 
     def __init__(self, link: Link, timeout: float | None) -> None:
         self.revision = 0
-        """Of the state that it sees; 0 before the first read."""
+        """The revision that it reads at, or 0 before the first read."""
         self._link = link
         self._timeout = timeout
         self._read: dict[bytes, KeyValue | None] = {}
         self._written: dict[bytes, tuple[bytes | None, int]] = {}
 
-    async def get(self, key: Data) -> bytes | None:
-        """The key's value, or None if it doesn't exist."""
+    async def _get(self, key: Data) -> bytes | None:
         key = as_bytes(key)
         if key in self._written:
             return self._written[key][0]
         if key not in self._read:
             request = range_request(key, revision=self.revision)
             try:
-                body = await self._link.call(Kind.RANGE, request, self._timeout)
+                response = await self._link.request(Kind.RANGE, request, self._timeout)
             except RequestError as error:
                 if error.code is Code.COMPACTED:
                     raise Conflict from None
                 raise
-            answer = RangeResult.decode(body)
-            self.revision = self.revision or answer.revision
-            self._read[key] = answer.kvs[0] if answer.kvs else None
+            self.revision = self.revision or response.revision
+            self._read[key] = response.kvs[0] if response.kvs else None
         found = self._read[key]
         return None if found is None else found.value
 
     def put(self, key: Data, value: Data, lease: SupportsInt = 0) -> None:
-        """Writes a key at the commit."""
+        """Writes a key when the transaction commits."""
         self._written[as_bytes(key)] = as_bytes(value), int(lease)
 
     def delete(self, key: Data) -> None:
-        """Deletes a key at the commit."""
+        """Deletes a key when the transaction commits."""
         self._written[as_bytes(key)] = None, 0
 
-    async def commit(self) -> None:
+    async def _commit(self) -> None:
         """Executes the writes. Errors: Conflict if a key that was read has changed."""
         if not self._written:
             return
         unchanged = [
-            compare(key, "mod", "=", 0 if kv is None else kv.mod_revision)
+            conditions.mod_revision(key) == (0 if kv is None else kv.mod_revision)
             for key, kv in self._read.items()
         ]
         writes = [
-            op_delete_range(delete_range_request(key)) if value is None
-            else op_put(put_request(key, value, lease=lease))
+            conditions.delete(key) if value is None else conditions.put(key, value, lease=lease)
             for key, (value, lease) in self._written.items()
         ]
-        body = txn_request(unchanged, writes)
-        answer = await self._link.call(Kind.TXN, body, self._timeout)
-        if not TxnResult.decode(answer).succeeded:
+        response = await self._link.request(Kind.TXN, txn_request(unchanged, writes), self._timeout)
+        if not response.succeeded:
             raise Conflict
+
+
+class AsyncTransaction(BaseTransaction):
+    """The argument of an asynchronous transaction function. See `BaseTransaction`."""
+
+    async def get(self, key: Data) -> bytes | None:
+        """Returns the key's value, or None if the key doesn't exist."""
+        return await self._get(key)
+
+    @classmethod
+    async def run(
+        cls, link: Link, timeout: float | None, function: Callable[[Self], Awaitable[T]]
+    ) -> T:
+        """Calls the function until its transaction commits, and returns its last result."""
+        while True:
+            transaction = cls(link, timeout)
+            with suppress(Conflict):
+                result = await function(transaction)
+                await transaction._commit()
+                return result

@@ -1,20 +1,20 @@
-"""Watches: every event once and in order, whatever happens to the connections.
+"""Watches that deliver every event once and in order, even if connections break.
 
-Role: an `AsyncWatch` is an iterator of events that an application, a mirror or a lock reads. All
-watches of a client share one stream to a member, which `WatchStream` opens, and opens again when it
-ends.
+A watch is an iterator of events that an application, a mirror or a lock reads. All watches of a
+client share one stream to a member. `WatchStream` opens that stream, and reopens it when it ends.
 
 Invariants:
-1. A watch always knows the revision that it goes on from: a read makes a number of "from now". So
-   after a lost stream, after a fork and for a reader who was too slow the same thing is done: the
-   watch is created again, from there.
-2. Only whole revisions are handed out. A large answer comes in fragments, which may end within one.
-3. Each creation on a stream has its own number, so late events of an earlier one are recognized.
+  1. A watch always knows the revision to resume from, because a read turns "from now" into a
+     number. After a lost stream, a fork or a slow reader, the watch is created again from there.
+  2. Only whole revisions are delivered, although a large response arrives in fragments that may
+     end inside a revision.
+  3. Each creation on a stream has a new ID, so late events for an earlier one are recognized.
 """
 
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import AsyncIterator
 from contextlib import suppress
 from typing import Any
 from weakref import WeakValueDictionary
@@ -25,39 +25,39 @@ from kvnode.client.link import ConnectionLost, Link, Stream
 from kvnode.client.loop import Event as Flag
 from kvnode.client.loop import sleep
 from kvnode.client.messages import message, range_request
-from kvnode.client.opened import Opened
-from kvnode.client.results import Event, RangeResult, WatchResult
+from kvnode.client.resource import AsyncResource, Resource
+from kvnode.client.results import Event, WatchResult
 
 WAITING_BYTES_MAX = 64 << 20
-"""What a watch holds for a slow reader. Above it the watch pauses until all is read."""
+"""A watch buffers this much for a slow reader. Then it pauses until everything has been read."""
 PROGRESS_SECONDS = 60.0
-"""How often quiet watches learn the store's revision, so that compaction doesn't pass them."""
+"""How often idle watches request the store's revision, so that compaction doesn't overtake them."""
 PAUSE_SECONDS = 0.05, 5.0
-"""The first and the longest pause between streams that end as soon as they are open."""
+"""The first and the longest pause before reopening a stream that ended right after it opened."""
 TOKENS_MAX = 3
-"""How many tokens may be refused, one after the other, before a watch gives up."""
+"""A watch gives up when this many tokens in a row are refused."""
 
-_ASK_PROGRESS = b"\x1a\0"
+_PROGRESS_REQUEST = b"\x1a\0"
 _OLD_TOKEN = Code.INVALID_AUTH_TOKEN, Code.AUTH_OLD_REVISION
 
 
 class WatchStream:
-    """The stream that carries all watches of a client; there is one while a watch needs it.
+    """The stream that carries all watches of a client. It is open only while a watch needs it.
 
-    timeout: seconds in which a watch must have begun; None: it waits for a member.
+    timeout: how many seconds a watch may take to start. With None, it waits for a member.
     """
 
     def __init__(self, link: Link, timeout: float | None = None) -> None:
         self.link = link
         self.timeout = timeout
-        self._watches: WeakValueDictionary[int, AsyncWatch] = WeakValueDictionary()
-        self._asked: deque[int] = deque()   # creations not answered yet, in their order
+        self._watches: WeakValueDictionary[int, BaseWatch] = WeakValueDictionary()
+        self._creating: deque[int] = deque()   # IDs of unanswered create requests, in order
         self._last_id = 0
-        self._refusals = 0      # since a watch was created
-        self._stream: Stream | None = None      # the one that is open
+        self._refusals = 0      # since the last successful creation
+        self._stream: Stream | None = None
         self._task: Any = None
 
-    def add(self, watch: AsyncWatch) -> None:
+    def add(self, watch: BaseWatch) -> None:
         """Creates the watch on the stream."""
         self._last_id = watch.id = self._last_id + 1
         self._watches[watch.id] = watch
@@ -67,7 +67,7 @@ class WatchStream:
             self._create(watch, self._stream)
 
     def drop(self, id: int) -> None:
-        """Ends a watch on the stream, and the stream with its last one."""
+        """Cancels a watch, and closes the stream if it was the last one."""
         self._watches.pop(id, None)
         if self._task is not None and not self._watches:
             self._task.cancel()
@@ -75,22 +75,22 @@ class WatchStream:
         elif self._stream is not None:
             self._send(message(None, message(id)), self._stream)
 
-    def ask_progress(self) -> None:
-        """Asks the member how far all watches are, which hear it by `on_progress`."""
+    def request_progress(self) -> None:
+        """Requests a progress notification, which all watches receive through `on_progress`."""
         if self._stream is not None:
-            self._send(_ASK_PROGRESS, self._stream)
+            self._send(_PROGRESS_REQUEST, self._stream)
 
     def on_progress(self, revision: int) -> None:
-        """All watches that the member had then have their events up to this revision."""
+        """Advances the watches that existed on the member when it sent this notification."""
         for watch in list(self._watches.values()):
-            # It had a watch if the store has changed since it was made.
+            # A watch certainly existed if the store has changed since it was created.
             if 0 < watch.created_at < revision:
                 watch.on_progress(revision)
 
-    def forget(self) -> None:
-        """This is a forked child, and the stream is the parent's. Who reads on is added again."""
+    def after_fork(self) -> None:
+        """In a forked child, drops the parent's stream. A watch rejoins when it is next read."""
         for watch in list(self._watches.values()):
-            watch.forget()
+            watch._after_fork()
         self._watches.clear()
         self._stream = self._task = None
 
@@ -98,7 +98,7 @@ class WatchStream:
         loop = self.link.loop
         pause = 0.0
         while True:
-            began = loop.time()
+            started = loop.time()
             try:
                 await self._follow(await self.link.stream(Kind.WATCH))
             except CallerError as error:        # refused, or the client is closed
@@ -106,28 +106,28 @@ class WatchStream:
                     watch.end(error)
             except PeerError:
                 pass
-            if loop.time() - began > 1:
+            if loop.time() - started > 1:
                 pause = 0.0
             await sleep(loop, pause)
             pause = min(max(PAUSE_SECONDS[0], 2 * pause), PAUSE_SECONDS[1])
 
     async def _follow(self, stream: Stream) -> None:
-        """Creates all watches on a new stream and hands out what comes, until it ends."""
-        timer: Any = None
+        """Creates all watches on a new stream, and delivers its responses until it ends."""
+        timer: Any
 
-        def ask_again() -> None:
+        def poll_progress() -> None:
             nonlocal timer
-            self.ask_progress()
-            timer = self.link.loop.call_later(PROGRESS_SECONDS, ask_again)
+            self.request_progress()
+            timer = self.link.loop.call_later(PROGRESS_SECONDS, poll_progress)
 
-        timer = self.link.loop.call_later(PROGRESS_SECONDS, ask_again)
+        timer = self.link.loop.call_later(PROGRESS_SECONDS, poll_progress)
         self._stream = stream
-        self._asked.clear()
+        self._creating.clear()
         try:
             for watch in list(self._watches.values()):
                 self._create(watch, stream)
             while (body := await stream.receive()) is not None:
-                self._on_answer(WatchResult.decode(body), len(body))
+                self._on_response(WatchResult.decode(body), len(body))
         finally:
             timer.cancel()
             if self._stream is stream:
@@ -136,137 +136,129 @@ class WatchStream:
                     watch.created_at = 0
             stream.close()
 
-    def _create(self, watch: AsyncWatch, stream: Stream) -> None:
-        self._asked.append(watch.id)
+    def _create(self, watch: BaseWatch, stream: Stream) -> None:
+        self._creating.append(watch.id)
         self._send(watch.request(), stream)
 
     def _send(self, body: bytes, stream: Stream) -> None:
         async def send() -> None:
-            with suppress(PeerError, RequestError):     # `receive` says it, too
+            with suppress(PeerError, RequestError):     # `receive` reports the same error
                 await stream.send(body)
 
         self.link.loop.create_task(send())
 
-    def _on_answer(self, answer: WatchResult, size: int) -> None:
-        if answer.created:
-            # A refused one has no number of its own.
-            watch = self._watches.get(self._asked.popleft())
-        elif answer.watch_id == -1:
-            self.on_progress(answer.revision)
+    def _on_response(self, response: WatchResult, size: int) -> None:
+        if response.created:
+            # The response to a refused creation has no watch ID, so match by order.
+            watch = self._watches.get(self._creating.popleft())
+        elif response.watch_id == -1:
+            self.on_progress(response.revision)
             return
         else:
-            watch = self._watches.get(answer.watch_id)
+            watch = self._watches.get(response.watch_id)
         if watch is None:
-            return      # closed meanwhile
-        if answer.canceled:
-            error = refusal(answer)
+            return      # it has been closed
+        if response.canceled:
+            error = refusal(response)
             self._refusals += 1
             if error.code in _OLD_TOKEN and self._refusals < TOKENS_MAX:
                 self.link.forget_token()
-                raise ConnectionLost(error.text)    # all go on over another stream
+                raise ConnectionLost(error.text)    # all watches resume on a new stream
             watch.end(error)
-        elif answer.created:
-            watch.created_at = answer.revision
+        elif response.created:
+            watch.created_at = response.revision
             self._refusals = 0
         else:
-            watch.on_events(answer, size)
+            watch.on_events(response, size)
 
 
-def refusal(answer: WatchResult) -> RequestError:
-    """Why the node ended a watch."""
-    if answer.compact_revision:
-        return CompactedError(answer.compact_revision)
+def refusal(response: WatchResult) -> RequestError:
+    """Returns the error for a watch that the node has cancelled."""
+    if response.compact_revision:
+        return CompactedError(response.compact_revision)
     for code, (_, text) in STATUS.items():
-        if text and text in answer.cancel_reason:
+        if text and text in response.cancel_reason:
             return RequestError(code)
-    return RequestError(Code.UNAVAILABLE, answer.cancel_reason)
+    return RequestError(Code.UNAVAILABLE, response.cancel_reason)
 
 
-class AsyncWatch(Opened):
-    """The changes of a key or a range, as an asynchronous iterator of `Event`.
+class BaseWatch(Resource):
+    """The changes of a key or a range, as `Event` objects.
 
-    Each event comes once and in the order of revisions, whatever happens to the connections.
-    Errors, while it is read: CompactedError if history that it needs is gone, RequestError if the
-    node refuses it.
+    Each event is delivered once and in revision order, even if connections break. No event is
+    missed after the watch is opened. Closing it ends the iteration, also for a waiting reader.
+
+    Errors while reading: CompactedError if the history that it needs is gone, and RequestError if
+    the node refuses the watch.
     """
 
     def __init__(
-        self, stream: WatchStream, key: bytes, range_end: bytes = b"", start_revision: int = 0, *,
+        self, stream: WatchStream, key: bytes, range_end: bytes = b"", start_revision: int = 0,
         puts: bool = True, deletes: bool = True, prev_kv: bool = False,
     ) -> None:
-        self.id = 0             # on the stream; 0: not there
-        self.created_at = 0     # the store's revision when the member created it; 0: not yet
+        self.id = 0             # its ID on the stream, or 0 if it is not on the stream
+        self.created_at = 0     # the store's revision when the member created it, or 0
         self._stream = stream
+        self._link = stream.link
         self._key, self._range_end = key, range_end
         self._options = puts, deletes, prev_kv
         self._next = start_revision
         self._events: deque[Event] = deque()
-        self._partial: list[Event] = []     # of a revision that goes on in the next fragment
+        self._partial: list[Event] = []     # events of a revision that the next fragment continues
         self._waiting_bytes = 0
-        self._news = Flag(stream.link.loop)
+        self._changed = Flag(stream.link.loop)
         self._error: CallerError | None = None
         self._closed = False
 
     @property
     def revision(self) -> int:
-        """All events up to this revision have been handed out."""
+        """The revision up to which all events have been delivered."""
         return (self._events[0].kv.mod_revision if self._events else self._next) - 1
 
     @property
     def connected(self) -> bool:
-        """Whether a member sends its events now."""
+        """Whether a member is serving the watch now."""
         return self.created_at != 0
 
-    async def open(self) -> None:
-        """From now on no event is missed. Errors: those of a read, if it starts now."""
+    async def _open(self) -> None:
         if not self._next:
-            body = await self._stream.link.call(
+            response = await self._link.request(
                 Kind.RANGE, range_request(self._key, count_only=True), self._stream.timeout)
-            self._next = self._next or RangeResult.decode(body).revision + 1
+            self._next = self._next or response.revision + 1
 
-    async def close(self) -> None:
-        """Ends it; who waits for an event gets the iterator's end."""
+    async def _close(self) -> None:
         self.end()
 
-    def __aiter__(self) -> AsyncWatch:
-        return self
-
-    async def __anext__(self) -> Event:
-        while (event := self.pop()) is None:
+    async def _next_event(self) -> Event:
+        while not self._events:
             await self._wait()
             if self._closed:
                 raise StopAsyncIteration
-        return event
+        return self._events.popleft()
 
-    def pop(self) -> Event | None:
-        """The next event if one is here."""
-        return self._events.popleft() if self._events else None
-
-    async def take(self) -> list[Event]:
-        """All events that are here, after waiting for one: whole revisions. Empty: it is closed."""
+    async def _take(self) -> list[Event]:
         await self._wait()
         events = list(self._events)
         self._events.clear()
         return events
 
     def end(self, error: CallerError | None = None) -> None:
-        """Closes it, or tells its reader why the node has ended it."""
+        """Closes the watch, or makes it raise `error` after the buffered events."""
         self._error = error
         self._closed = error is None
         self._leave()
-        self._news.set()
+        self._changed.set()
 
     async def _wait(self) -> None:
-        """Until there are events, or it is closed."""
-        await self.open()
+        """Waits until there are events or the watch is closed."""
+        await self._open()
         while not self._events and not self._closed:
             if self._error is not None:
                 raise self._error
             self._waiting_bytes = 0
             if not self.id:
                 self._stream.add(self)
-            self._news.clear()
-            await self._news.wait()
+            await self._changed.wait_next()
 
     def _leave(self) -> None:
         id, self.id, self.created_at = self.id, 0, 0
@@ -276,27 +268,27 @@ class AsyncWatch(Opened):
     def __del__(self) -> None:
         if self.id:
             with suppress(RuntimeError):    # the loop is closed
-                self._stream.link.loop.call_soon_threadsafe(self._stream.drop, self.id)
+                self._link.loop.call_soon_threadsafe(self._stream.drop, self.id)
 
     # --- called by the stream ---------------------------------------------------------------------
 
     def request(self) -> bytes:
-        """The WatchRequest that creates it, from where it is."""
+        """Returns the WatchRequest that creates the watch at its next revision."""
         self.created_at = 0
         self._partial = []
         puts, deletes, prev_kv = self._options
-        left_out = (b"" if puts else b"\0") + (b"" if deletes else b"\1")
+        filters = (b"" if puts else b"\0") + (b"" if deletes else b"\1")
         return message(message(
-            self._key, self._range_end, self._next, True, left_out, prev_kv, self.id, True))
+            self._key, self._range_end, self._next, True, filters, prev_kv, self.id, True))
 
-    def on_events(self, answer: WatchResult, size: int) -> None:
-        """Events, a fragment of them, or news of its progress."""
-        if not answer.events:
-            self.on_progress(answer.revision)
+    def on_events(self, response: WatchResult, size: int) -> None:
+        """Handles events, a fragment of events, or a progress notification."""
+        if not response.events:
+            self.on_progress(response.revision)
             return
-        events = self._partial + answer.events
+        events = self._partial + response.events
         whole = len(events)
-        if answer.fragment:
+        if response.fragment:
             last = events[-1].kv.mod_revision
             while whole and events[whole - 1].kv.mod_revision == last:
                 whole -= 1
@@ -309,14 +301,22 @@ class AsyncWatch(Opened):
         self._waiting_bytes += size
         if self._waiting_bytes > WAITING_BYTES_MAX:
             self._leave()
-        self._news.set()
+        self._changed.set()
 
     def on_progress(self, revision: int) -> None:
-        """All events up to `revision` have come."""
+        """Records that all events up to `revision` have arrived."""
         self._next = max(self._next, revision + 1)
 
-    def forget(self) -> None:
-        """The stream and those who waited are the parent's."""
+    def _after_fork(self) -> None:
         self.id = self.created_at = 0
-        self._news = Flag(self._stream.link.loop)
+        self._changed = Flag(self._link.loop)
 
+
+class AsyncWatch(BaseWatch, AsyncResource, AsyncIterator[Event]):
+    """An asynchronous iterator over the changes of a key or a range. See `BaseWatch`."""
+
+    __anext__ = BaseWatch._next_event
+
+    async def take(self) -> list[Event]:
+        """Waits for events and returns all that have arrived, in whole revisions; [] if closed."""
+        return await self._take()

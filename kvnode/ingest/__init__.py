@@ -1,4 +1,4 @@
-"""`kvnode import`: files and manifests into the store, in batches."""
+"""`kvnode import`: writes JSONL files and Kubernetes manifests to the store in batches."""
 
 from kvnode.base.extras import need
 

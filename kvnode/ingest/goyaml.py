@@ -1,25 +1,26 @@
-"""YAML as Kubernetes reads it: sigs.k8s.io/yaml over go-yaml v2, as Python values.
+"""Reads YAML into Python values the way Kubernetes does (sigs.k8s.io/yaml over go-yaml v2).
 
-Role: text to documents of dict, list, str, int, float, bool and None, typed as `kubectl` types
-them. Caller: manifests. PyYAML's own loader is not usable: it refuses a plain
-`=`, makes dates of `2001-01-01`, reads `1e3` as a string, `1:30` as 90 and `0o17` as text, and
-keeps the last of duplicate keys. So only its parser (libyaml, the same grammar as go-yaml's) is
-taken, and values are made from events here.
+Documents consist of dict, list, str, int, float, bool and None. Caller: manifests.
 
-Scalars without a tag, plain:
-    y Y yes Yes YES true True TRUE on On ON       true;  n no false off likewise false
+PyYAML's loader types values differently from kubectl. It refuses a plain `=`, and reads
+`2001-01-01` as a date, `1e3` and `0o17` as strings, and `1:30` as 90. It also does not report
+duplicate keys. So we use only its parser (libyaml, which has go-yaml's grammar) and build the
+values from its events.
+
+Plain scalars without a tag:
+    y Y yes Yes YES true True TRUE on On ON       true; likewise n, no, false and off are false
     (empty) ~ null Null NULL                      null
-    .inf -.inf .nan                               refused: JSON has no such number
-    digits, after `_` is taken out                0777 and 0o17 octal, 0x 0b, else decimal;
-                                                  -2^63..2^64-1 is an integer, beyond it a float
+    .inf -.inf .nan                               refused, because JSON has no such numbers
+    digits, ignoring `_`                          0777 and 0o17 octal, 0x, 0b, otherwise decimal;
+                                                  an integer within -2^63..2^64-1, else a float
     1.5 .5 1e3 08                                 float; a float without a fraction is written as
                                                   an integer, as Go's JSON does
     2001-01-01, 1:30, =, <<, anything else        string
-Map keys become strings: 1 "1", 1.5 "1.5", yes "true"; null, a list or a map is refused.
+Map keys become strings: 1 is "1", 1.5 is "1.5", yes is "true". Null, lists and maps are refused.
 
-A key that is set twice in a map has its last value, as for kubectl, and `warn` hears of it. `<<`
-sets the keys of its map where it stands: a key after it overrides them without a word, a key before
-it is overridden. `!!binary` must hold UTF-8.
+As in kubectl, a duplicate key gets its last value. It is also reported to `warn`. `<<` merges keys
+at its position: it overrides earlier keys, and later keys override it without a warning.
+`!!binary` must contain UTF-8.
 """
 
 from __future__ import annotations
@@ -49,18 +50,19 @@ _SPECIAL: dict[str, tuple[str, Any]] = (
 _INT = re.compile(r"([-+]?)(0[xX][0-9a-fA-F]+|0[bB][01]+|0[oO]?[0-7]+|0|[1-9][0-9]*)", re.ASCII)
 _FLOAT = re.compile(r"[-+]?(\.[0-9]+|[0-9]+(\.[0-9]*)?)([eE][-+]?[0-9]+)?", re.ASCII)
 _DOT_FLOAT = re.compile(r"\.[0-9]+(_[0-9]+)*([eE][-+]?[0-9]+(_[0-9]+)*)?", re.ASCII)
-_RESOLVABLE = ("str", "bool", "int", "float", "null", "timestamp")
+_RESOLVABLE = ("bool", "int", "float", "null", "timestamp")
+_TIMESTAMP = re.compile(r"[0-9]{4}-[0-9]{1,2}-[0-9]{1,2}([Tt ].*)?$")
 _INT64_MIN, _UINT64_MAX = -(1 << 63), (1 << 64) - 1
 _FLOAT_INT_MAX = 1e21
 _ALIAS_LOW, _ALIAS_HIGH = 400_000, 4_000_000
 _DEPTH_MAX = 250
 
 Warn = Callable[[int, str], None]
-"""Takes a line, counted from 1, and what is odd there."""
+"""Receives a line number, counted from 1, and a warning about that line."""
 
 
 class YamlError(ValueError):
-    """The text is not YAML that Kubernetes reads; `line` counts from 1."""
+    """Kubernetes would not accept the text as YAML. `line` counts from 1."""
 
     def __init__(self, reason: str, line: int) -> None:
         self.reason = reason
@@ -69,16 +71,12 @@ class YamlError(ValueError):
 
 
 def resolve(text: str) -> tuple[str, Any]:
-    """(short tag, value) of a plain scalar without a tag."""
-    first = text[:1]
-    if first and first not in "+-0123456789yYnNtTfFoO~.":
-        return "str", text
-    special = _SPECIAL.get(text)
-    if special is not None:
-        return special
-    if first == ".":
+    """Returns (short tag, value) for a plain scalar without a tag."""
+    if text in _SPECIAL:
+        return _SPECIAL[text]
+    if text[0] == ".":
         return _float_or_text(text, text, _DOT_FLOAT)
-    if first not in "+-0123456789":
+    if text[0] not in "+-0123456789":
         return "str", text
     plain = text.replace("_", "")
     match = _INT.fullmatch(plain)
@@ -86,20 +84,16 @@ def resolve(text: str) -> tuple[str, Any]:
         number = _go_int(match[2])
         if match[1] == "-":
             number = -number
-        # Go's unsigned reader takes no sign.
+        # Go's parser for unsigned numbers does not accept a sign.
         if _INT64_MIN <= number <= (_UINT64_MAX if not match[1] else _UINT64_MAX >> 1):
             return "int", number
     return _float_or_text(text, plain, _FLOAT)
 
 
 def _go_int(digits: str) -> int:
-    if digits[:2] in ("0x", "0X"):
-        return int(digits[2:], 16)
-    if digits[:2] in ("0b", "0B"):
-        return int(digits[2:], 2)
-    if digits[0] == "0" and len(digits) > 1:
-        return int(digits.lstrip("0oO") or "0", 8)
-    # Longer than any 64-bit number: out of range whatever it is, and no quadratic conversion.
+    if digits[0] == "0":
+        return int(digits, 8 if digits.isdecimal() else 0)      # base 0 reads 0x, 0b and 0o
+    # Such a long number is out of range anyway, and converting it would take quadratic time.
     return int(digits) if len(digits) < 40 else 1 << 65
 
 
@@ -112,42 +106,36 @@ def _float_or_text(text: str, plain: str, pattern: re.Pattern[str]) -> tuple[str
 
 
 def scalar(text: str, tag: str | None, plain: bool) -> Any:
-    """The value of a scalar event; ValueError says what is wrong. `tag` as the parser gives it."""
+    """Returns the value of a scalar event. Errors: ValueError."""
     if tag is None:
         return resolve(text)[1] if plain else text
     short = tag.removeprefix(_PREFIX)
     if short == tag or short not in (*_RESOLVABLE, "binary"):
-        return text
-    if short == "str":
         return text
     if short == "binary":
         return base64.b64decode("".join(text.split()), validate=True).decode("utf-8")
     got, value = resolve(text)
     if short == "float" and got == "int":
         return float(value)
-    if got != short and not (short == "timestamp" and got == "str" and _is_timestamp(text)):
+    if got != short and not (short == "timestamp" and got == "str" and _TIMESTAMP.match(text)):
         raise ValueError(f"cannot read !!{got} `{text}` as !!{short}")
     return value
 
 
-def _is_timestamp(text: str) -> bool:
-    return re.match(r"[0-9]{4}-[0-9]{1,2}-[0-9]{1,2}([Tt ].*)?$", text) is not None
-
-
 def json_number(number: float) -> float | int:
-    """A float as Go's JSON writes it: without a fraction below 1e21, digits as few as identify it.
+    """Converts a whole float below 1e21 to an int with the fewest digits, as Go's JSON does.
 
-    ValueError for infinities and NaN.
+    Errors: ValueError for infinities and NaN.
     """
     if not math.isfinite(number):
-        raise ValueError(f"{number} has no form in JSON")
+        raise ValueError(f"{number} cannot be represented in JSON")
     if number == int(number) and abs(number) < _FLOAT_INT_MAX:
         return int(Decimal(repr(number)))
     return number
 
 
 def map_key(key: Any) -> str:
-    """A key as sigs.k8s.io/yaml names it; ValueError if it can't be one."""
+    """Converts a map key to a string as sigs.k8s.io/yaml does. Errors: ValueError."""
     if isinstance(key, str):
         return key
     if isinstance(key, bool):
@@ -176,26 +164,13 @@ def _go_float32_text(number: float) -> str:
 
 
 class _Reader:
-    """Values from the events of one stream."""
+    """Builds the value of one document from the parser events that `get` returns."""
 
-    def __init__(self, text: bytes, warn: Warn) -> None:
-        loader = yaml.CSafeLoader(text)
+    def __init__(self, get: Callable[[], Any], warn: Warn) -> None:
+        self.get = get
         self.warn = warn
-        self.get: Callable[[], Any] = loader.get_event
-        self.dispose = loader.dispose
         self.anchors: dict[str, tuple[Any, int]] = {}
         self.nodes = self.aliased = 0
-
-    def documents(self) -> Iterator[tuple[int, Any]]:
-        while True:
-            event = self.get()
-            if isinstance(event, yaml.StreamEndEvent):
-                return
-            if isinstance(event, yaml.DocumentStartEvent):
-                self.anchors.clear()
-                self.nodes = self.aliased = 0
-                event = self.get()
-                yield event.start_mark.line + 1, self.value(event, 0)
 
     def value(self, event: Any, depth: int) -> Any:
         line = event.start_mark.line + 1
@@ -207,34 +182,34 @@ class _Reader:
             return self.alias(event.anchor or "", line)
         if event.anchor:
             self.anchors[event.anchor] = (None, -1)
-        made: Any
+        result: Any
         if isinstance(event, yaml.ScalarEvent):
             try:
-                made = scalar(event.value, event.tag, event.implicit[0])
+                result = scalar(event.value, event.tag, event.implicit[0])
             except ValueError as error:
                 raise YamlError(str(error), line) from None
             if event.value == "<<" and (event.tag == _PREFIX + "merge" or event.implicit[0]):
-                made = _MergeKey("<<")
+                result = _MergeKey("<<")
         elif isinstance(event, yaml.SequenceStartEvent):
-            made = self.sequence(depth)
+            result = self.sequence(depth)
         else:
-            made = self.mapping(depth)
+            result = self.mapping(depth)
         if event.anchor:
-            self.anchors[event.anchor] = (made, self.nodes - before)
-        return made
+            self.anchors[event.anchor] = (result, self.nodes - before)
+        return result
 
     def alias(self, name: str, line: int) -> Any:
         if name not in self.anchors:
             raise YamlError(f"unknown anchor '{name}' referenced", line)
-        made, size = self.anchors[name]
+        result, size = self.anchors[name]
         if size < 0:
             raise YamlError(f"anchor '{name}' value contains itself", line)
         self.nodes += size
         self.aliased += size
         part = self.aliased / self.nodes
-        if self.aliased > 100 and self.nodes > 1000 and part > _ratio(self.nodes):
+        if self.aliased > 100 and self.nodes > 1000 and part > _alias_share_max(self.nodes):
             raise YamlError("document contains excessive aliasing", line)
-        return made
+        return result
 
     def sequence(self, depth: int) -> list[Any]:
         out = []
@@ -245,54 +220,47 @@ class _Reader:
 
     def mapping(self, depth: int) -> dict[str, Any]:
         out: dict[str, Any] = {}
-        merged: set[str] = set()
-        """Keys of `out` whose value came by `<<`: they may be overridden."""
+        explicit: set[str] = set()      # overriding a key that came from `<<` causes no warning
         while not isinstance(event := self.get(), yaml.MappingEndEvent):
             line = event.start_mark.line + 1
             key = self.value(event, depth + 1)
             value = _finish(self.value(self.get(), depth + 1), line)
             is_merge = isinstance(key, _MergeKey) and isinstance(event, yaml.ScalarEvent)
-            if is_merge:
-                added = _merge_value(value, line)
-            else:
-                try:
-                    added = {map_key(key): value}
-                except ValueError as error:
-                    raise YamlError(str(error), line) from None
-            if not added.keys().isdisjoint(out):
-                for name in sorted((added.keys() & out.keys()) - merged):
-                    self.warn(line, twice_text(name))
+            try:
+                added = _merge_value(value) if is_merge else {map_key(key): value}
+            except ValueError as error:
+                raise YamlError(str(error), line) from None
+            for name in sorted(explicit.intersection(added)):
+                self.warn(line, duplicate_warning(name))
             out |= added
             if is_merge:
-                merged |= added.keys()
-            elif merged:
-                merged -= added.keys()
+                explicit.difference_update(added)
+            else:
+                explicit.update(added)
         return out
 
 
-def twice_text(name: str) -> str:
-    """The warning for a key that is set again."""
+def duplicate_warning(name: str) -> str:
+    """Returns the warning for a duplicate key."""
     return f'key "{name}" is set twice in this map; the last value counts'
 
 
-def _merge_value(value: Any, line: int) -> dict[str, Any]:
-    """The keys that `<<: value` sets. Of a list, the first map that has a key gives its value."""
+def _merge_value(value: Any) -> dict[str, Any]:
+    """Returns the keys that `<<: value` sets. In a list, the first map that has a key wins."""
     out: dict[str, Any] = {}
     for one in value[::-1] if isinstance(value, list) else [value]:
         if not isinstance(one, dict):
-            raise YamlError("`<<` needs a map or a list of maps as its value", line)
+            raise ValueError("`<<` needs a map or a list of maps as its value")
         out |= one
     return out
 
 
 class _MergeKey(str):
-    """A plain `<<`: a merge as a map's key, the text anywhere else."""
-
-    __slots__ = ()
+    """A plain `<<`. It means a merge if it is a map key, and is ordinary text anywhere else."""
 
 
 def _finish(value: Any, line: int) -> Any:
-    """A value as it stands in a document: a key may be an infinity, a value may not."""
+    """Converts a value that is not a map key for JSON. Only a key may be infinite."""
     if isinstance(value, float):
         try:
             return json_number(value)
@@ -301,33 +269,24 @@ def _finish(value: Any, line: int) -> Any:
     return "<<" if isinstance(value, _MergeKey) else value
 
 
-def _ratio(nodes: int) -> float:
-    """The part of a document's nodes that aliases may make up, as go-yaml bounds it."""
-    if nodes <= _ALIAS_LOW:
-        return 0.99
-    if nodes >= _ALIAS_HIGH:
-        return 0.10
+def _alias_share_max(nodes: int) -> float:
+    """Returns go-yaml's limit for the share of a document's nodes that come from aliases."""
+    nodes = min(max(nodes, _ALIAS_LOW), _ALIAS_HIGH)
     return 0.99 - 0.89 * (nodes - _ALIAS_LOW) / (_ALIAS_HIGH - _ALIAS_LOW)
 
 
 def documents(text: bytes, warn: Warn) -> Iterator[tuple[int, Any]]:
-    """(line from 1, value) of every document; YamlError at the first fault."""
+    """Yields (line, value) for each document, counting lines from 1. Errors: YamlError."""
     try:
-        reader = _Reader(text, warn)
+        get: Callable[[], Any] = yaml.CSafeLoader(text).get_event
+        while not isinstance(event := get(), yaml.StreamEndEvent):
+            if isinstance(event, yaml.DocumentStartEvent):
+                root = get()
+                line = root.start_mark.line + 1
+                yield line, _finish(_Reader(get, warn).value(root, 0), line)
     except yaml.YAMLError as error:
-        raise _yaml_error(error) from None
-    try:
-        for line, value in reader.documents():
-            yield line, _finish(value, line)
-    except yaml.YAMLError as error:
-        raise _yaml_error(error) from None
+        mark = getattr(error, "problem_mark", None) or getattr(error, "context_mark", None)
+        reason = getattr(error, "problem", None) or str(error).splitlines()[0]
+        raise YamlError(f"not YAML: {reason}", mark.line + 1 if mark else 1) from None
     except UnicodeError as error:
         raise YamlError(f"not text: {error}", 1) from None
-    finally:
-        reader.dispose()
-
-
-def _yaml_error(error: yaml.YAMLError) -> YamlError:
-    mark = getattr(error, "problem_mark", None) or getattr(error, "context_mark", None)
-    reason = getattr(error, "problem", None) or str(error).splitlines()[0]
-    return YamlError(f"not YAML: {reason}", mark.line + 1 if mark else 1)

@@ -1,29 +1,29 @@
-"""A job's memory in the store: which positions are applied, and who may apply more.
+"""An import job's state in the store: which positions are applied, and which session may add more.
 
-Role: starts, resumes and ends an import job; makes each batch's checkpoint. Caller: run.
+This module starts, resumes and finishes a job, and creates each batch's checkpoint. Caller: run.
 
     /kvnode/import/JOB        {"version":1,"content":..,"session":..,"low":..,"below":..,
                                "holes":[[start,end,records],..],"compares":false,"done":false}
-    /kvnode/import/JOB/LANE   {"start":..,"end":..,"records":..,"low":..,"below":..}   LANE 0, 1 ..
+    /kvnode/import/JOB/SLOT   {"start":..,"end":..,"records":..,"low":..,"below":..}   SLOT 0, 1 ..
 
-Positions below `low` are applied (`below` records), so are those of each [start, end) and of each
-hole. A batch and its lane's key are one request, so one log entry: applied both or not at all.
+All positions below `low` are applied, and they hold `below` records. The positions of each slot's
+[start, end) and of each hole are applied too. A batch and its checkpoint are one request, and so
+one log entry: either both are applied or neither is.
 
-An unfinished job goes on. One that was done, or whose sources have changed, begins anew and
-compares: it writes only what the store holds otherwise.
+An unfinished job resumes. A job that was done, or whose sources have changed, starts again and
+compares: it writes only the values that differ from those in the store.
 
-Batches in flight may be applied out of order (one refused in passing is sent again behind others),
-hence lanes instead of one key. Batch n writes lane n % lanes and is submitted only when all up to
-batch n - lanes are answered, and `low` in it covers those: what it overwrites is never lost.
+There are several slots because batches may be applied out of order: a batch that is temporarily
+refused is resent after later ones. Batch n writes slot n % slots. It is submitted only when all
+batches up to n - slots are answered, and its `low` covers them, so overwriting loses nothing.
 
-A process that died may have left batches on their way. They belong to its session; the next
-process closes that session through the log before it reads the lanes. Batches of a closed session
-are refused, so what is read then is final.
+A process that died may have left batches in flight. The next process closes their session through
+the log before it reads the slots. Batches of a closed session are refused, so that read is final.
 
 Invariants:
-  1. The job's key names the session before any batch of that session is sent; it changes only by
-     a transaction that compares its revision. So one session at most can write to a job.
-  2. The session of a job's client is never replaced by another (Fenced): the import ends instead.
+  1. The job's key names a session before any of its batches is sent, and changes only in a
+     transaction that compares its revision. So at most one session can write to a job.
+  2. A job's client (Fenced) never replaces its session. The import fails instead.
 """
 
 from __future__ import annotations
@@ -38,7 +38,6 @@ from kvnode.base.codes import Kind
 from kvnode.base.errors import UnavailableError
 from kvnode.client.client import Client
 from kvnode.client.conditions import delete, mod_revision, put
-from kvnode.client.credentials import Login
 from kvnode.client.loop import Loop
 from kvnode.client.messages import message
 from kvnode.client.nativelink import NativeLink
@@ -50,36 +49,34 @@ _TRIES = 10
 _JOB_ID = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,99}")
 
 
-class Taken(IngestError):
-    """The job goes on elsewhere."""
-
-
 class _OneSession(NativeLink):
-    """A link that ends when its session does: a new one would not be the job's."""
+    """A link that closes when its session ends, because a new session would not own the job."""
 
     def _renew_session(self) -> None:
-        taken = Taken("the import was taken over by another one of the same job, or its session "
-                      "was ended; run the same command to resume")
+        taken = IngestError("the job was taken over by another import, or its session was closed; "
+                            "run the same command to resume")
         for request in [*self._sent.values(), *self._queue]:
             self._fail(request, taken)
         self.close()
 
 
 class Fenced(Client):
-    """A client whose writes all belong to the session it begins with."""
+    """A client whose writes all belong to its first session."""
 
     _link: NativeLink
 
-    def _link_on(self, loop: Loop) -> NativeLink:
-        login = Login(self._user, self._password, self._token)
-        return _OneSession(loop, self.endpoints, self._credentials, login, name="kvnode-import")
+    def _create_link(self, loop: Loop) -> NativeLink:
+        return _OneSession(
+            loop, self.endpoints, self._credentials, self._login, name="kvnode-import")
 
     def open_session(self) -> int:
-        """Opens the session now and not with the first write; its number."""
+        """Opens the session without waiting for the first write, and returns its number."""
         return self._loop.run(self._link.open_session())
 
 
 class Base(msgspec.Struct):
+    """The value of the job's key."""
+
     version: int
     content: str
     session: int
@@ -90,8 +87,8 @@ class Base(msgspec.Struct):
     done: bool = False
 
 
-class Lane(msgspec.Struct):
-    """One batch. All below `low`, which is `below` records, was applied before it was sent."""
+class Checkpoint(msgspec.Struct):
+    """Describes one batch. The `below` records below `low` were applied before it was sent."""
 
     start: int
     end: int
@@ -102,7 +99,7 @@ class Lane(msgspec.Struct):
 
 @dataclass
 class State:
-    """What is applied: all below `low` (`below` records), and (start, end, records) above it."""
+    """The applied positions: all below `low` (`below` records), and each (start, end, records)."""
 
     low: int = 0
     below: int = 0
@@ -110,63 +107,60 @@ class State:
     resumed: bool = False
 
 
+@dataclass
 class Job:
-    """One job over one client. `begin` first, then `checkpoint` for each batch, then `finish`.
+    """One import job. Call `begin`, then `checkpoint` for each batch, then `finish`.
 
-    content: differs when the sources hold something else. lasting: False when nobody can come back
-    to it (standard input without a name): nothing of it stays in the store once it is done.
-
-    `compares`, once begun: only the records are written that the store holds otherwise.
+    content: a digest that changes when the sources change.
+    lasting: False if the job cannot be resumed (standard input without a job ID). Its keys are
+        deleted when it is done.
     """
 
-    def __init__(
-        self, client: Fenced, name: str, content: str, lanes: int, lasting: bool = True
-    ) -> None:
-        if not _JOB_ID.fullmatch(name):
-            raise IngestError(f'job id "{name}": use letters, digits, . _ - (at most 100)')
-        self._client = client
-        self._content = content
-        self._key = (ROOT + name).encode()
-        self._revision = 0
-        self.name = name
-        self.lanes = lanes
-        self._session = 0
-        self._lasting = lasting
-        self.compares = False
+    client: Fenced
+    name: str
+    content: str
+    slots: int
+    lasting: bool = True
+    compares = False    # set by `begin` if only values that differ from the store are written
+
+    def __post_init__(self) -> None:
+        if not _JOB_ID.fullmatch(self.name):
+            raise IngestError(f'job id "{self.name}": use letters, digits, . _ - (at most 100)')
+        self._key = (ROOT + self.name).encode()
 
     def begin(self, restart: bool) -> State:
-        """Takes the job over. restart: every record is written, whatever was done before."""
-        self._session = self._client.open_session()
+        """Takes over the job. With `restart`, every record is written again."""
+        self._session = self.client.open_session()
         for _ in range(_TRIES):
-            held = self._client.get(self._key)
-            base = self._decode(held.value) if held else None
+            stored = self.client.get(self._key)
+            base = self._decode(stored.value) if stored else None
             if base and base.session != self._session:
                 self._fence(base.session)
-            if base and not restart and not base.done and base.content == self._content:
-                state = merge(base, self._read_lanes())
+            if base and not restart and not base.done and base.content == self.content:
+                state = merge(base, self._read_slots())
                 state.resumed = True
                 self.compares = base.compares
             else:
                 state = State()
                 self.compares = not restart and base is not None
-            if self._swap(held.mod_revision if held else 0, state.low, state.below, state.holes):
+            if self._swap(stored.mod_revision if stored else 0, state):
                 return state
-        raise Taken(f"job {self.name}: other imports of the same job keep starting")
+        raise IngestError(f"job {self.name}: other imports of the same job keep starting")
 
-    def checkpoint(self, number: int, lane: Lane) -> tuple[bytes, bytes]:
-        """(key, value) that goes with batch `number`."""
-        return b"%s/%d" % (self._key, number % self.lanes), msgspec.json.encode(lane)
+    def checkpoint(self, number: int, slot: Checkpoint) -> tuple[bytes, bytes]:
+        """Returns the key and value to write together with batch `number`."""
+        return b"%s/%d" % (self._key, number % self.slots), msgspec.json.encode(slot)
 
     def finish(self, low: int, below: int, done: bool) -> None:
-        """Every batch below `low` is answered: the lanes are folded into the job's key."""
-        if not self._swap(self._revision, low, below, [], done):
-            raise Taken(f"job {self.name} was taken over by another import")
+        """Folds the slots into the job's key. Every batch below `low` must have been answered."""
+        if not self._swap(self._revision, State(low, below), done):
+            raise IngestError(f"job {self.name} was taken over by another import")
 
     def _fence(self, session: int) -> None:
-        """Nothing of that session is executed any more when this returns."""
+        """Closes a session, so that none of its batches is executed after this returns."""
         for last in (False, False, False, True):
             try:
-                self._client.call(Kind.SESSION_CLOSE, message(session))
+                self.client.call(Kind.SESSION_CLOSE, message(session))
                 return
             except UnavailableError:
                 if last:
@@ -182,29 +176,27 @@ class Job:
             raise IngestError(f"job {self.name} was written by another version of kvnode")
         return base
 
-    def _read_lanes(self) -> list[Lane]:
-        response = self._client.range(self._key + b"/", prefix=True)
-        return [msgspec.json.decode(kv.value, type=Lane) for kv in response.kvs]
+    def _read_slots(self) -> list[Checkpoint]:
+        response = self.client.range(self._key + b"/", prefix=True)
+        return [msgspec.json.decode(kv.value, type=Checkpoint) for kv in response.kvs]
 
-    def _swap(
-        self, revision: int, low: int, below: int, holes: list[tuple[int, int, int]],
-        done: bool = False,
-    ) -> bool:  # fmt: skip
-        """Writes the job's key and drops the lanes, if the key is still as it was read."""
-        base = Base(_VERSION, self._content, self._session, low, below, holes, self.compares, done)
-        gone = done and not self._lasting
+    def _swap(self, revision: int, state: State, done: bool = False) -> bool:
+        """Writes the job's key and deletes the slots, if the key is still at `revision`."""
+        base = Base(_VERSION, self.content, self._session, state.low, state.below, state.holes,
+                    self.compares, done)  # fmt: skip
+        gone = done and not self.lasting
         own = delete(self._key) if gone else put(self._key, msgspec.json.encode(base))
-        answer = self._client.txn(
+        response = self.client.txn(
             mod_revision(self._key) == revision, then=[own, delete(self._key + b"/", prefix=True)])
-        if answer.succeeded:
-            self._revision = answer.revision
-        return answer.succeeded
+        if response.succeeded:
+            self._revision = response.revision
+        return response.succeeded
 
 
-def merge(base: Base, lanes: Sequence[Lane]) -> State:
-    """The union of what the job's key and its lanes say is applied."""
-    spans = sorted([*base.holes, *((lane.start, lane.end, lane.records) for lane in lanes)])
-    low, below = max([(base.low, base.below), *((lane.low, lane.below) for lane in lanes)])
+def merge(base: Base, slots: Sequence[Checkpoint]) -> State:
+    """Combines the applied positions that the job's key and its slots record."""
+    spans = sorted([*base.holes, *((slot.start, slot.end, slot.records) for slot in slots)])
+    low, below = max([(base.low, base.below), *((slot.low, slot.below) for slot in slots)])
     state = State(low, below)
     for start, end, records in spans:
         if end <= state.low:

@@ -1,30 +1,29 @@
-"""JSONL: one {"key": ..., "value": ...} or {"key": ..., "value_b64": ...} a line.
+"""Reads JSONL: each line is {"key": ..., "value": ...} or {"key": ..., "value_b64": ...}.
 
-Role: bytes of lines to chunks of records. Caller: sources. Blocks of whole lines are decoded at
-once into typed records; only a block with something unusual in it (a bad or blank line, value_b64)
-is decoded line by line. 1.4 s of CPU for 1 M records of 310 bytes, encoding and sending included.
+The fast path decodes a whole block of lines at once. A block that contains a bad line, a blank line
+or value_b64 is decoded line by line. A million records of 310 bytes take 1.4 s of CPU, including
+encoding and sending. Caller: sources.
 
-Invariant: the fast way is taken only when every line of the block begins with `{`, ends with `}`
-and there are as many records as lines. A line ends where a byte 0x0a stands (JSON has none inside
-strings), and a record of strings has no brace outside of them but its own two, so each line is
-one record then and line numbers are exact.
+Invariant: the fast path is taken only if every line of the block starts with `{` and ends with `}`,
+and there are as many records as lines. JSON has no raw newline inside a string, and a record has
+only its own two braces outside its strings. So each line is one record and line numbers are exact.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from typing import Protocol
+from collections.abc import Callable, Iterator
+from itertools import pairwise
 
 import msgspec
 
 from kvnode.base.limits import KEY_BYTES_MAX
-from kvnode.ingest.records import BadRecord, Chunk, Limits, shown
+from kvnode.ingest.records import BadRecord, Chunk, Limits, excerpt
 
 BLOCK_BYTES = 1 << 20
-"""Bytes read at once. One batch is never larger, unless one line is."""
+"""How much is read at once. A batch is never larger, unless a single line is."""
 
 LINE_BYTES_MAX = 128 << 20
-"""A longer line is not a record (64 MiB of value in base64 fit), and is not read into memory."""
+"""A longer line is refused without being read. A value of 64 MiB in base64 still fits."""
 
 
 class _Plain(msgspec.Struct, forbid_unknown_fields=True, gc=False):
@@ -42,25 +41,16 @@ _PLAIN = msgspec.json.Decoder(_Plain)
 _FULL = msgspec.json.Decoder(_Full)
 
 
-class Readable(Protocol):
-    """What a source's bytes are read from; b"" is the end."""
-
-    def read(self, size: int = -1, /) -> bytes: ...
-
-
-def read_blocks(file: Readable, source: str, block_bytes: int) -> Iterator[bytes]:
-    """The file in blocks of whole lines, about block_bytes each; the last may lack its newline."""
+def read_blocks(read: Callable[[int], bytes], source: str, block_bytes: int) -> Iterator[bytes]:
+    """Yields blocks of whole lines, of about `block_bytes`. The last may lack its newline."""
     rest = b""
-    while True:
-        data = file.read(block_bytes)
-        if not data:
-            break
+    while data := read(block_bytes):
         at = data.rfind(b"\n") + 1
         if at == 0:
             rest += data
             if len(rest) > LINE_BYTES_MAX:
                 raise BadRecord(source, 0, f"a line of more than {LINE_BYTES_MAX >> 20} MiB: "
-                                "is this JSONL?", shown(rest))  # fmt: skip
+                                "is this JSONL?", excerpt(rest))  # fmt: skip
             continue
         yield rest + data[:at] if rest else data[:at]
         rest = data[at:]
@@ -68,61 +58,48 @@ def read_blocks(file: Readable, source: str, block_bytes: int) -> Iterator[bytes
         yield rest
 
 
-def count_lines(block: bytes) -> int:
-    """Lines of a block, the last one with or without its newline."""
-    return block.count(b"\n") + (not block.endswith(b"\n"))
-
-
 def read_jsonl(
-    file: Readable, source: str, start: int, skip_to: int, batch: int, limits: Limits,
-    skip_bad: bool, block_bytes: int = BLOCK_BYTES,
+    read: Callable[[int], bytes], source: str, start: int, skip_to: int, batch: int,
+    limits: Limits, skip_bad: bool, block_bytes: int = BLOCK_BYTES,
 ) -> Iterator[Chunk]:  # fmt: skip
-    """Chunks of at most `batch` lines. The first line has position `start`; blocks that end below
-    skip_to are only counted. A bad line is in its chunk's `bad`, and unless skip_bad the last
-    thing that is read."""
+    """Yields chunks of at most `batch` lines. The first line has position `start`.
+
+    Blocks that end below `skip_to` are counted but not decoded. A bad line is listed in its chunk's
+    `bad`, and reading stops there unless `skip_bad` is set.
+    """
     position = start
-    for block in read_blocks(file, source, block_bytes):
-        lines = count_lines(block)
-        first, position = position, position + lines
+    for block in read_blocks(read, source, block_bytes):
+        lines = block.count(b"\n") + (not block.endswith(b"\n"))
+        chunk = Chunk(source, position, position + lines, line=position - start + 1)
+        position = chunk.end
         if position <= skip_to:
-            # No record of it is wanted; the end of the source is still found by the caller.
-            yield Chunk(source, first, position, [], [], positions=[])
+            yield chunk     # the caller still needs its end position
             continue
-        for chunk in decode_block(block, lines, source, first, first - start + 1, limits, skip_bad):
-            yield from _slices(chunk, batch)
-            if chunk.bad and not skip_bad:
-                return
+        if columns := _decode_plain(block, lines, limits):
+            chunk.keys, chunk.values = columns
+            chunk.positions = range(chunk.start, chunk.end)
+        else:
+            _decode_lines(block, chunk, limits, skip_bad)
+        yield from _slices(chunk, batch)
+        if chunk.bad and not skip_bad:
+            return
 
 
-def _slices(chunk: Chunk, batch: int) -> Iterator[Chunk]:
-    """The chunk in equal parts of at most `batch` positions."""
+def _slices(chunk: Chunk, batch: int) -> list[Chunk]:
+    """Splits a chunk into equal parts of at most `batch` positions."""
     count = chunk.end - chunk.start
-    parts = -(-count // batch)
-    if parts <= 1:
-        yield chunk
-        return
-    for part in range(parts):
-        yield chunk.cut(chunk.start + count * part // parts,
-                        chunk.start + count * (part + 1) // parts)  # fmt: skip
-
-
-def decode_block(
-    block: bytes, lines: int, source: str, start: int, line: int, limits: Limits, skip_bad: bool
-) -> Iterator[Chunk]:
-    """One chunk of a block of whole lines: the fast way or line by line."""
-    columns = _decode_plain(block, lines, limits)
-    if columns is not None:
-        yield Chunk(source, start, start + lines, columns[0], columns[1], line)
-    else:
-        yield _decode_lines(block, source, start, line, limits, skip_bad)
+    parts = max(1, -(-count // batch))
+    bounds = (chunk.start + count * part // parts for part in range(parts + 1))
+    return [chunk.cut(start, end) for start, end in pairwise(bounds)]
 
 
 def _decode_plain(
     block: bytes, lines: int, limits: Limits
 ) -> tuple[list[bytes], list[bytes]] | None:
+    """The fast path. Returns (keys, values), or None if the block must be read line by line."""
     if not block.startswith(b"{") or not block.endswith((b"}\n", b"}", b"}\r\n")):
         return None
-    # One search: each costs as much as the decoder's half.
+    # One pattern checks both ends of all lines, because a search costs half as much as decoding.
     if block.count(b'"}\n{"') != lines - 1 and block.count(b'"}\r\n{"') != lines - 1:
         return None
     try:
@@ -132,10 +109,7 @@ def _decode_plain(
     if len(rows) != lines:
         return None
     prefix = limits.prefix
-    if prefix:
-        keys = [prefix + row.key.encode() for row in rows]
-    else:
-        keys = [row.key.encode() for row in rows]
+    keys = [prefix + row.key.encode() for row in rows]
     values = [row.value.encode() for row in rows]
     if (
         len(min(keys, key=len)) <= len(prefix)
@@ -149,50 +123,38 @@ def _decode_plain(
     return keys, values
 
 
-def _decode_lines(
-    block: bytes, source: str, start: int, line: int, limits: Limits, skip_bad: bool
-) -> Chunk:
-    chunk = Chunk(source, start, start, [], [], line, positions=[], lines=[])
-    assert chunk.positions is not None and chunk.lines is not None
-    texts = block.split(b"\n")
-    if not texts[-1]:
-        texts.pop()
-    for i, text in enumerate(texts):
-        chunk.end = start + i + 1
+def _decode_lines(block: bytes, chunk: Chunk, limits: Limits, skip_bad: bool) -> None:
+    """Fills an empty chunk from a block, one line at a time."""
+    chunk.positions = positions = list[int]()
+    for position, text in enumerate(block.split(b"\n"), chunk.start):
         if not text.strip():
             continue
-        got = _decode_line(text, limits)
-        if isinstance(got, str):
-            chunk.bad.append(BadRecord(source, line + i, got, shown(text), start + i))
-            if skip_bad:
-                continue
-            chunk.end -= 1
-            break
-        chunk.keys.append(got[0])
-        chunk.values.append(got[1])
-        chunk.positions.append(start + i)
-        chunk.lines.append(line + i)
-    return chunk
+        record = _decode_line(text, limits)
+        if isinstance(record, str):
+            chunk.bad.append(chunk.bad_record(position, record, excerpt(text)))
+            if not skip_bad:
+                chunk.end = position
+                return
+        else:
+            chunk.keys.append(record[0])
+            chunk.values.append(record[1])
+            positions.append(position)
 
 
 def _decode_line(text: bytes, limits: Limits) -> tuple[bytes, bytes] | str:
-    """(key, value), or why not."""
+    """Returns (key, value), or the reason why the line is bad."""
     if b"\0" in text:
-        return "binary data: a line of JSONL is text"
+        return "binary data: a line of JSONL must be text"
     try:
         row = _FULL.decode(text)
-        plain, binary = row.value, row.value_b64
-        if plain is not msgspec.UNSET and binary is not msgspec.UNSET:
-            return "`value` and `value_b64` are both there: give one"
-        if not isinstance(plain, msgspec.UnsetType):
-            value = plain.encode()
-        elif not isinstance(binary, msgspec.UnsetType):
-            value = binary
-        else:
-            return "neither `value` nor `value_b64` is there"
         key = limits.prefix + row.key.encode()
+        value = row.value.encode() if isinstance(row.value, str) else row.value_b64
     except msgspec.ValidationError as error:
         return f"not a record: {error} (known fields: key, value, value_b64)"
     except (msgspec.DecodeError, UnicodeError) as error:
         return f"not JSON: {error}"
+    if not isinstance(value, bytes):
+        return "the record has neither `value` nor `value_b64`"
+    if isinstance(row.value, str) and isinstance(row.value_b64, bytes):
+        return "the record has both `value` and `value_b64`; remove one"
     return limits.fault(key, value) or (key, value)

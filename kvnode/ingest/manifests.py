@@ -1,15 +1,14 @@
-"""Kubernetes manifests: YAML or JSON text to records keyed as the API server keys them.
+"""Reads Kubernetes manifests in YAML or JSON into records with the API server's keys.
 
-Role: documents to chunks of one object each. Caller: sources.
+Each object becomes one chunk. Caller: sources.
 
-    key    /registry/{resource}/{namespace}/{name}, without the namespace for cluster-wide kinds;
-           `default` when a namespaced object names none (resources.py says where a kind lives)
-    value  the object as compact JSON, keys sorted, nothing added or taken away
+    key    /registry/{resource}/{namespace}/{name}. Cluster-wide kinds have no namespace, and the
+           namespace defaults to `default`. resources.py maps kinds to resources.
+    value  the unchanged object as compact JSON with sorted keys
 
-Text is read as kubectl reads it, whatever the file's name ends in: first JSON objects, as many as
-there are, then YAML documents. They are cut at lines `---`, so that a malformed one spoils only
-itself. An object with `items` is a list and is unrolled; its items get the list's kind and
-apiVersion where they lack them.
+Like kubectl, this ignores the file's extension. It reads JSON objects as long as it can, and then
+YAML documents. These are split at `---` lines, so a malformed one does not affect the others. An
+object with `items` is a list. Its items are imported, and inherit a missing kind or apiVersion.
 """
 
 from __future__ import annotations
@@ -19,8 +18,8 @@ import re
 from collections.abc import Callable, Generator, Iterator
 from typing import Any
 
-from kvnode.ingest.goyaml import Warn, YamlError, documents, json_number, twice_text
-from kvnode.ingest.records import BadRecord, Chunk, Limits, shown
+from kvnode.ingest.goyaml import Warn, YamlError, documents, duplicate_warning, json_number
+from kvnode.ingest.records import BadRecord, Chunk, Limits, excerpt
 from kvnode.ingest.resources import Resources
 
 _BOM = b"\xef\xbb\xbf"
@@ -32,7 +31,7 @@ _UINT64_MAX, _INT64_MIN = (1 << 64) - 1, -(1 << 63)
 
 
 def canonical(value: Any) -> bytes:
-    """Compact JSON with sorted keys."""
+    """Encodes a value as compact JSON with sorted keys."""
     return json.dumps(
         value, ensure_ascii=False, sort_keys=True, separators=(",", ":"), allow_nan=False
     ).encode()
@@ -42,23 +41,27 @@ def read_manifests(
     data: bytes, source: str, start: int, resources: Resources, limits: Limits, skip_bad: bool,
     warn: Callable[[str], None],
 ) -> Iterator[Chunk]:  # fmt: skip
-    """A chunk for each object from position `start` on. A bad one is in its chunk's `bad`, and
-    unless skip_bad the last thing that is read. `warn` hears of what is odd and was taken."""
+    """Yields a chunk for each object. The first object has position `start`.
+
+    A bad object is listed in its chunk's `bad`, and reading stops there unless `skip_bad` is set.
+    `warn` receives warnings about input that was accepted.
+    """
     position = start
     for line, value in _documents(data, lambda line, text: warn(f"{source}:{line}: {text}")):
         if isinstance(value, _Fault):
-            things: list[tuple[bytes, bytes] | str] = [value]
+            records: list[tuple[bytes, bytes] | str] = [value]
             text = _line_text(data, line)
         else:
-            things = list(_records(value, resources, limits, 0))
-            text = b"" if all(isinstance(one, tuple) for one in things) else canonical(value)
-        for thing in things:
-            if isinstance(thing, tuple):
-                yield Chunk(source, position, position + 1, [thing[0]], [thing[1]], line)
+            records = list(_records(value, resources, limits, 0))
+            text = b"" if all(isinstance(one, tuple) for one in records) else canonical(value)
+        for record in records:
+            if isinstance(record, tuple):
+                key, body = record
+                yield Chunk(source, position, position + 1, [key], [body], [position], line)
             else:
-                bad = BadRecord(source, line, thing, shown(text), position)
+                bad = BadRecord(source, line, record, excerpt(text), position)
                 end = position + 1 if skip_bad else position
-                yield Chunk(source, position, end, [], [], line, [], [], [bad])
+                yield Chunk(source, position, end, bad=[bad])
                 if not skip_bad:
                     return
             position += 1
@@ -70,13 +73,11 @@ def _line_text(data: bytes, line: int) -> bytes:
 
 
 # --- documents ------------------------------------------------------------------------------------
-# Each yields (line, value), where a _Fault says why there is none.
+# These generators yield (line, value). The value is a _Fault if the document cannot be read.
 
 
 class _Fault(str):
-    """Why a document can't be read."""
-
-    __slots__ = ()
+    """The reason why a document cannot be read."""
 
 
 def _documents(data: bytes, warn: Warn) -> Iterator[tuple[int, Any]]:
@@ -88,13 +89,13 @@ def _documents(data: bytes, warn: Warn) -> Iterator[tuple[int, Any]]:
     if data.lstrip().startswith(b"{"):
         data, before, fault = yield from _json_objects(data, warn)
     for line, value in _yaml_documents(data, before, warn):
-        # What is neither JSON nor YAML was most likely meant to be JSON.
+        # Text that starts with "{" but is not valid YAML either was probably meant to be JSON.
         yield fault if fault and isinstance(value, _Fault) else (line, value)
         fault = None
 
 
 def _yaml_documents(data: bytes, before: int, warn: Warn) -> Iterator[tuple[int, Any]]:
-    """`before`: lines before `data`."""
+    """Reads YAML documents. `before` is the number of lines in the file before `data`."""
     for first, part in _split(data):
         first += before
         try:
@@ -110,10 +111,9 @@ def _shifted(warn: Warn, lines: int) -> Warn:
 
 
 def _split(data: bytes) -> Iterator[tuple[int, bytes]]:
-    """(lines before it, text) of each document; directives stay with the document they open.
+    """Yields (preceding lines, text) for each document, including the directives before it.
 
-    The last line gets a newline if it has none, as kubectl does it: a block of text (`|`) that ends
-    there ends in a newline, too.
+    Like kubectl, it adds a missing final newline, so that a block scalar (`|`) there ends in one.
     """
     begin = 0
     for mark in [*_SEPARATOR.finditer(data), None]:
@@ -128,13 +128,13 @@ def _split(data: bytes) -> Iterator[tuple[int, bytes]]:
 def _json_objects(
     data: bytes, warn: Warn
 ) -> Generator[tuple[int, Any], None, tuple[bytes, int, tuple[int, _Fault] | None]]:
-    """Reads as far as it is JSON; returns the rest, the lines before it, and why it isn't JSON."""
-    has_twice = False
+    """Yields the leading JSON values. Returns the rest, the lines before it, and its JSON error."""
+    has_duplicates = False
 
     def unique(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-        nonlocal has_twice
+        nonlocal has_duplicates
         out = dict(pairs)
-        has_twice = has_twice or len(out) != len(pairs)
+        has_duplicates = has_duplicates or len(out) != len(pairs)
         return out
 
     decoder = json.JSONDecoder(
@@ -147,9 +147,9 @@ def _json_objects(
         while (begin := _JSON_SPACES.match(text, at).end()) < len(text):  # type: ignore[union-attr]
             line += text.count("\n", at, begin)
             value, at = decoder.raw_decode(text, begin)
-            if has_twice:
-                _warn_twice(text[begin:at], line, warn)
-                has_twice = False
+            if has_duplicates:
+                _warn_duplicates(text[begin:at], line, warn)
+                has_duplicates = False
             yield line, value
             line += text.count("\n", begin, at)
     except json.JSONDecodeError as error:
@@ -159,8 +159,8 @@ def _json_objects(
     return b"", line, None
 
 
-def _warn_twice(text: str, line: int, warn: Warn) -> None:
-    """Warns of each key that is set again in its object; `text` is JSON that begins at `line`."""
+def _warn_duplicates(text: str, line: int, warn: Warn) -> None:
+    """Warns about each duplicate key in the JSON `text`, which starts at `line`."""
     objects: list[set[str]] = []
     for token in _JSON_TOKEN.finditer(text):
         brace, string, colon = token.groups()
@@ -171,7 +171,7 @@ def _warn_twice(text: str, line: int, warn: Warn) -> None:
         elif colon:
             name = json.loads(string)
             if name in objects[-1]:
-                warn(line + text.count("\n", 0, token.start()), twice_text(name))
+                warn(line + text.count("\n", 0, token.start()), duplicate_warning(name))
             objects[-1].add(name)
 
 
@@ -180,7 +180,7 @@ def _no_constant(name: str) -> Any:
 
 
 def _json_int(text: str) -> int | float:
-    """Beyond 64 bits a number is a float, as for the API server."""
+    """Parses an integer. As in the API server, one that exceeds 64 bits becomes a float."""
     if len(text) > 20 or not _INT64_MIN <= int(text) <= _UINT64_MAX:
         return json_number(float(text))
     return int(text)
@@ -192,49 +192,38 @@ def _json_int(text: str) -> int | float:
 def _records(
     value: Any, resources: Resources, limits: Limits, depth: int
 ) -> Iterator[tuple[bytes, bytes] | str]:
-    """(key, value) of the object, or of each item of a list; a str says what is wrong with it."""
+    """Yields (key, value) or an error text for the object, or for each item if it is a list."""
     if not isinstance(value, dict):
-        yield f"not a manifest: an object is needed, this is {_type_name(value)}"
+        yield f"not a manifest: expected an object, but this is {_type_name(value)}"
         return
     kind, version = value.get("kind"), value.get("apiVersion")
     if not isinstance(kind, str) or not kind:
-        hint = "; records of `key` and `value` are --format jsonl" if "key" in value else ""
+        hint = "; for records of `key` and `value`, use --format jsonl" if "key" in value else ""
         yield f"a manifest needs a `kind`{hint}"
-    elif "items" in value:
-        yield from _items(value, kind, version, resources, limits, depth)
-    elif not isinstance(version, str) or not version:
-        yield f"{kind}: a manifest needs an `apiVersion`"
-    else:
+    elif "items" not in value:
         yield _record(value, kind, version, resources, limits)
-
-
-def _items(
-    value: dict[str, Any], kind: str, version: Any, resources: Resources, limits: Limits, depth: int
-) -> Iterator[tuple[bytes, bytes] | str]:
-    items = value.get("items")
-    if items is None:
-        items = []
-    if not isinstance(items, list):
-        yield f"{kind}: `items` must be a list, this is {_type_name(items)}"
-        return
-    if depth >= _LIST_DEPTH_MAX:
-        yield f"lists in lists deeper than {_LIST_DEPTH_MAX}"
-        return
-    for item in items:
-        if isinstance(item, dict) and kind != "List":
-            item = {"kind": kind.removesuffix("List"), "apiVersion": version} | item
-        yield from _records(item, resources, limits, depth + 1)
+    elif not isinstance(value["items"], list | None):
+        yield f"{kind}: `items` must be a list, but this is {_type_name(value['items'])}"
+    elif depth >= _LIST_DEPTH_MAX:
+        yield f"lists are nested deeper than {_LIST_DEPTH_MAX}"
+    else:
+        for item in value["items"] or ():
+            if isinstance(item, dict) and kind != "List":
+                item = {"kind": kind.removesuffix("List"), "apiVersion": version} | item
+            yield from _records(item, resources, limits, depth + 1)
 
 
 def _record(
-    value: dict[str, Any], kind: str, version: str, resources: Resources, limits: Limits
+    value: dict[str, Any], kind: str, version: Any, resources: Resources, limits: Limits
 ) -> tuple[bytes, bytes] | str:
+    if not isinstance(version, str) or not version:
+        return f"{kind}: a manifest needs an `apiVersion`"
     metadata = value.get("metadata")
     if not isinstance(metadata, dict):
         return f"{kind}: a manifest needs a `metadata.name`"
     name, namespace = metadata.get("name"), metadata.get("namespace")
     if name is None and metadata.get("generateName"):
-        return f"{kind}: `generateName` makes a new name each time; give a `metadata.name`"
+        return f"{kind}: `generateName` would create a new name each time; set `metadata.name`"
     for what, text in (("name", name), ("namespace", namespace)):
         fault = _name_fault(text) if text or what == "name" else ""
         if fault:
@@ -243,23 +232,23 @@ def _record(
         return f'"{version}", "{kind}" is not an apiVersion and a kind'
     if kind == "CustomResourceDefinition":
         resources.learn(value)
-    place = resources.find(version, kind)
-    middle = f"{namespace or 'default'}/" if place.namespaced else ""
+    resource = resources.find(version, kind)
+    middle = f"{namespace or 'default'}/" if resource.namespaced else ""
     try:
-        key = limits.prefix + f"/registry/{place.path}/{middle}{name}".encode()
+        key = limits.prefix + f"/registry/{resource.path}/{middle}{name}".encode()
         body = canonical(value)
     except (UnicodeError, ValueError, RecursionError) as error:
-        return f"{kind} {name}: has no form in JSON: {error}"
+        return f"{kind} {name}: cannot be represented in JSON: {error}"
     fault = limits.fault(key, body)
     return f"{kind} {name}: {fault}" if fault else (key, body)
 
 
 def _name_fault(text: Any) -> str:
-    """Why it can't be a segment of a key; "" if it can."""
+    """Returns why `text` cannot be a segment of a key, or "" if it can."""
     if text is None or text == "":
         return "is missing" if text is None else "is empty"
     if not isinstance(text, str):
-        return f"must be a string, this is {_type_name(text)}: put it in quotes"
+        return f"must be a string, but this is {_type_name(text)}; put it in quotes"
     if "/" in text or "%" in text or text in (".", ".."):
         return f'"{text[:80]}" may not contain / or %, nor be . or ..'
     return ""

@@ -1,4 +1,4 @@
-"""What a person sees of an import: a bar on a terminal, one line at the end.
+"""The output of an import: a progress bar on a terminal, and a summary line at the end.
 
 Caller: cli. rich is imported only when there is a terminal to draw on.
 """
@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import sys
 import time
-from typing import Any
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 
 from kvnode.ingest.run import Summary
 from kvnode.ingest.sources import Reader
@@ -16,46 +17,40 @@ _DRAW_SECONDS = 0.1
 _MIB = 1 << 20
 
 
-class Bar:
-    """A bar on standard error, if that is a terminal; a context manager."""
+@contextmanager
+def progress_bar(
+    reader: Reader, total: int | None, wanted: bool | None
+) -> Iterator[Callable[[Summary], None] | None]:
+    """Shows a bar for `total` bytes on standard error, and yields the function that updates it.
 
-    def __init__(self, reader: Reader, bytes_total: int | None, wanted: bool | None) -> None:
-        self._reader = reader
-        self._total = bytes_total
-        self._wanted = sys.stderr.isatty() if wanted is None else wanted
-        self._bar: Any = None
-        self._drawn_at = 0.0
+    If `wanted` is None, the bar is shown only on a terminal. Without a bar, this yields None.
+    """
+    if not (sys.stderr.isatty() if wanted is None else wanted):
+        yield None
+        return
+    from rich.console import Console
+    from rich.progress import BarColumn, Progress, TextColumn, TimeRemainingColumn
 
-    def __enter__(self) -> Bar:
-        if self._wanted:
-            from rich.console import Console
-            from rich.progress import BarColumn, Progress, TextColumn, TimeRemainingColumn
+    bar = Progress(
+        TextColumn("import"), BarColumn(), TextColumn("{task.percentage:>3.0f}%"),
+        TextColumn("{task.fields[records]:,} records"), TimeRemainingColumn(),
+        console=Console(stderr=True), auto_refresh=False, transient=True,
+    )  # fmt: skip
+    task = bar.add_task("import", total=total, records=0)
+    drawn_at = 0.0
 
-            self._bar = Progress(
-                TextColumn("import"), BarColumn(), TextColumn("{task.percentage:>3.0f}%"),
-                TextColumn("{task.fields[text]}"), TimeRemainingColumn(),
-                console=Console(stderr=True), auto_refresh=False, transient=True,
-            )  # fmt: skip
-            self._task = self._bar.add_task("import", total=self._total, text="")
-            self._bar.start()
-        return self
+    def update(summary: Summary) -> None:
+        nonlocal drawn_at
+        if time.monotonic() - drawn_at >= _DRAW_SECONDS:
+            drawn_at = time.monotonic()
+            bar.update(task, completed=reader.bytes_read, records=summary.records, refresh=True)
 
-    def __exit__(self, *_: object) -> None:
-        if self._bar is not None:
-            self._bar.stop()
-
-    def update(self, summary: Summary) -> None:
-        """Called after each answered batch."""
-        now = time.monotonic()
-        if self._bar is None or now - self._drawn_at < _DRAW_SECONDS:
-            return
-        self._drawn_at = now
-        text = f"{summary.records:,} records"
-        self._bar.update(self._task, completed=self._reader.bytes_read, text=text, refresh=True)
+    with bar:
+        yield update
 
 
 def summary_line(summary: Summary, job: str) -> str:
-    """The result of a run, for people and for grep."""
+    """Formats the result of a run as one line."""
     seconds = max(summary.seconds, 1e-9)
     parts = [
         f"imported {summary.records:,} records, {summary.bytes / _MIB:,.1f} MiB "

@@ -1,11 +1,9 @@
-"""Where the API server keeps an object in etcd: the path of its kind, with or without a namespace.
+"""Maps a Kubernetes kind to the path below /registry where the API server stores its objects.
 
-Role: (group, kind) to (path below /registry, namespaced?). Caller: manifests.
-
-Built-in kinds have no group in their path and a few have old names; CustomResourceDefinitions,
-APIServices and custom resources stand below their group. A custom kind is named by the
-CustomResourceDefinition read before it in the same import, otherwise by the rule that kubectl
-guesses with, and is taken as namespaced.
+Built-in kinds have no group in their path, and a few have legacy names. The paths of
+CustomResourceDefinitions, APIServices and custom resources start with their group. A custom kind
+uses the CustomResourceDefinition that the same import read earlier. Without one, its plural is
+guessed as kubectl does, and it is assumed to be namespaced. Caller: manifests.
 """
 
 from __future__ import annotations
@@ -14,7 +12,7 @@ from typing import Any, NamedTuple
 
 
 class Resource(NamedTuple):
-    """`path` stands between /registry/ and the namespace or name."""
+    """`path` is the part of a key between /registry/ and the namespace or name."""
 
     path: str
     namespaced: bool
@@ -38,6 +36,7 @@ flowcontrol.apiserver.k8s.io/FlowSchema
 flowcontrol.apiserver.k8s.io/PriorityLevelConfiguration
 policy/PodSecurityPolicy resource.k8s.io/DeviceClass resource.k8s.io/ResourceSlice
 internal.apiserver.k8s.io/StorageVersion storagemigration.k8s.io/StorageVersionMigration
+apiextensions.k8s.io/CustomResourceDefinition apiregistration.k8s.io/APIService
 """
 
 _NAMESPACED = """
@@ -60,22 +59,18 @@ _PATHS = {
     "/Service": "services/specs",
     "/Endpoints": "services/endpoints",
     "/ReplicationController": "controllers",
-    "/ComponentStatus": "componentstatuses",
     "networking.k8s.io/Ingress": "ingress",
     "extensions/Ingress": "ingress",
     "policy/PodSecurityPolicy": "podsecuritypolicy",
-}
-
-# Served by API servers of their own, whose paths carry the group.
-_GROUPED = {
+    # These have their own API servers, which include the group in the path.
     "apiextensions.k8s.io/CustomResourceDefinition":
-        Resource("apiextensions.k8s.io/customresourcedefinitions", False),
-    "apiregistration.k8s.io/APIService": Resource("apiregistration.k8s.io/apiservices", False),
+        "apiextensions.k8s.io/customresourcedefinitions",
+    "apiregistration.k8s.io/APIService": "apiregistration.k8s.io/apiservices",
 }  # fmt: skip
 
 
 def guess_plural(kind: str) -> str:
-    """The resource name kubectl guesses for a kind."""
+    """Returns the resource name that kubectl would guess for a kind."""
     name = kind.lower()
     if name.endswith("s"):
         return name + "es"
@@ -84,43 +79,30 @@ def guess_plural(kind: str) -> str:
     return name + "s"
 
 
-def _built_in() -> dict[str, Resource]:
-    out = dict(_GROUPED)
-    for names, namespaced in ((_CLUSTER, False), (_NAMESPACED, True)):
-        for name in names.split():
-            path = _PATHS.get(name) or guess_plural(name.rpartition("/")[2])
-            out[name] = Resource(path, namespaced)
-    return out
+_BUILT_IN = {
+    name: Resource(_PATHS.get(name) or guess_plural(name.rpartition("/")[2]), namespaced)
+    for names, namespaced in ((_CLUSTER, False), (_NAMESPACED, True))
+    for name in names.split()
+}
 
 
 class Resources:
-    """The kinds of one import: the built-in ones and those its definitions add."""
+    """The kinds that one import knows: the built-in ones, and those that it has seen defined."""
 
     def __init__(self) -> None:
-        self._known = _built_in()
+        self._custom: dict[str, Resource] = {}
 
     def find(self, api_version: str, kind: str) -> Resource:
-        """The place of a kind; `api_version` is v1 or GROUP/VERSION."""
+        """Returns where a kind is stored. `api_version` is v1 or GROUP/VERSION."""
         group = api_version.rpartition("/")[0]
-        known = self._known.get(f"{group}/{kind}")
-        if known is not None:
-            return known
+        known = _BUILT_IN.get(f"{group}/{kind}") or self._custom.get(f"{group}/{kind}")
         plural = guess_plural(kind)
-        return Resource(f"{group}/{plural}" if group else plural, True)
+        return known or Resource(f"{group}/{plural}" if group else plural, True)
 
     def learn(self, definition: dict[str, Any]) -> None:
-        """Takes plural and scope from a CustomResourceDefinition; one that lacks them is let be."""
-        spec = definition.get("spec")
-        names = spec.get("names") if isinstance(spec, dict) else None
-        if not isinstance(spec, dict) or not isinstance(names, dict):
-            return
-        group, kind, plural = spec.get("group"), names.get("kind"), names.get("plural")
-        if not all(isinstance(one, str) and one for one in (group, kind, plural)):
-            return
-        if f"{group}/{kind}" not in _BUILT_IN:
-            self._known[f"{group}/{kind}"] = Resource(
-                f"{group}/{plural}", spec.get("scope") != "Cluster"
-            )
-
-
-_BUILT_IN = frozenset(_built_in())
+        """Records the plural and scope of a CustomResourceDefinition, unless it is incomplete."""
+        match definition.get("spec"):
+            case {"group": str(group), "names": {"kind": str(kind), "plural": str(plural)}}:
+                if group and kind and plural:
+                    namespaced = definition["spec"].get("scope") != "Cluster"
+                    self._custom[f"{group}/{kind}"] = Resource(f"{group}/{plural}", namespaced)

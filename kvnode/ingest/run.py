@@ -1,16 +1,18 @@
-"""The import itself: chunks to batches, several in flight, each with its checkpoint.
+"""Runs an import: packs chunks into batches and keeps several in flight, each with its checkpoint.
 
-Role: drives reader, job and client; one thread. Caller: cli. A batch is one PUT_BATCH request: its
-puts in order, each with a revision of its own, and the checkpoint last. 4,000 records a batch cost
-the node 3.4 us of CPU each, 1,000 cost 7.2 (random keys dirty fewer pages each); above it no gain.
+It drives the reader, the job and the client from one thread. Caller: cli.
 
-A job that compares reads what a batch's keys hold, with nothing in flight, and writes the others
-only. So a batch without a difference costs no entry of the log, and has no checkpoint of its own.
+A batch is one PUT_BATCH request: its puts in order, each with its own revision, and then the
+checkpoint. A record costs the node 3.4 us of CPU in batches of 4,000 and 7.2 us in batches of
+1,000, because random keys share more dirty pages in a large batch. Larger batches gain nothing.
+
+A job that compares waits until nothing is in flight, reads a batch's keys, and writes only the
+values that differ. A batch without differences needs no log entry and has no checkpoint.
 
 Invariants:
-  1. At most `lanes` batches are unanswered, and they are closed in the order of submission.
-  2. A batch covers positions that no checkpoint covers yet, and none twice.
-  3. After a bad record (unless they are skipped) or a refusal no batch is submitted.
+  1. At most `slots` batches are unanswered, and they are completed in the order of submission.
+  2. A batch covers only positions that no checkpoint and no other batch covers.
+  3. No batch is submitted after a refusal or a bad record, unless bad records are skipped.
 """
 
 from __future__ import annotations
@@ -21,7 +23,7 @@ import os
 import time
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
 from typing import IO
 
 from kvnode._core.codec.messages import encode_put_batch
@@ -31,21 +33,20 @@ from kvnode.client.client import Client
 from kvnode.client.loop import Task
 from kvnode.client.messages import range_request
 from kvnode.client.results import BatchResult, RangeResult, Refusal
-from kvnode.ingest.job import Job, Lane, State
+from kvnode.ingest.job import Checkpoint, Job, State
 from kvnode.ingest.records import BadRecord, Chunk, IngestError
 from kvnode.ingest.sources import Reader
 
 BATCH_RECORDS = 4000
 BATCH_BYTES = 1 << 20
-IN_FLIGHT = 8
 _POLL_SECONDS = 0.25
 
 
 @dataclass(slots=True)
 class Batch:
-    """Records of [start, end) in the order of their positions; `before`: records below start.
+    """The records at the positions [start, end), in order.
 
-    sent: the indexes of the records that are written.
+    before: the number of records below `start`. sent: the indexes of the records that are written.
     """
 
     start: int
@@ -57,7 +58,7 @@ class Batch:
     sent: Sequence[int] = ()
 
     def locate(self, index: int) -> tuple[Chunk, int]:
-        """The chunk of record `index`, and its index there."""
+        """Returns the chunk that holds record `index`, and the record's index in that chunk."""
         for chunk in self.chunks:
             if index < len(chunk.keys):
                 return chunk, index
@@ -67,9 +68,9 @@ class Batch:
 
 @dataclass
 class Summary:
-    """What one run did. `records` and `bytes` (keys and values) are this run's.
+    """The totals of one run. `bytes` counts keys and values.
 
-    unchanged: of the records, those that the store held already; None when nothing was compared.
+    unchanged: how many of the records were already in the store, or None if nothing was compared.
     """
 
     records: int = 0
@@ -82,19 +83,17 @@ class Summary:
 
 
 class Rejects:
-    """rejects.jsonl: {"source", "line", "reason", "record", "position", "job"} for each bad item.
+    """Writes {"source", "line", "reason", "record", "position", "job"} for each bad item.
 
-    A resumed job appends, and does not write a position again.
+    A resumed job appends to the file and skips the positions that are already in it.
     """
 
     def __init__(self, path: str, job: str, resumed: bool) -> None:
         self.path = path
-        self._job = job
-        self._file: IO[str] | None = None
+        self.job = job
         self._resumed = resumed
-        self._known: set[int] = set()
-        if resumed and os.path.exists(path):
-            self._known = set(self._positions())
+        self._file: IO[str] | None = None
+        self._known = set(self._positions() if resumed and os.path.exists(path) else ())
 
     def _positions(self) -> Iterator[int]:
         with open(self.path, encoding="utf-8") as file:
@@ -103,20 +102,18 @@ class Rejects:
                     row = json.loads(line)
                 except ValueError:
                     continue
-                if isinstance(row, dict) and row.get("job") == self._job:
+                if isinstance(row, dict) and row.get("job") == self.job:
                     yield int(row["position"])
 
     def add(self, bad: BadRecord) -> bool:
-        """Writes it, on disk before any later batch is sent; False if it was there before."""
+        """Writes and flushes a bad record. Returns False if it was already in the file."""
         if bad.position in self._known:
             return False
         self._known.add(bad.position)
         if self._file is None:
             self._file = open(self.path, "a" if self._resumed else "w",  # noqa: SIM115
                               encoding="utf-8", errors="replace")  # fmt: skip
-        row = {"source": bad.source, "line": bad.line, "reason": bad.reason, "record": bad.record,
-               "position": bad.position, "job": self._job}  # fmt: skip
-        self._file.write(json.dumps(row, ensure_ascii=False) + "\n")
+        self._file.write(json.dumps(asdict(bad) | {"job": self.job}, ensure_ascii=False) + "\n")
         self._file.flush()
         return True
 
@@ -125,87 +122,79 @@ class Rejects:
             self._file.close()
 
 
+@dataclass
 class Importer:
-    """One run of one job."""
+    """One run of one job. If `rejects` is None, a bad record stops the run."""
 
-    def __init__(
-        self, client: Client, job: Job, reader: Reader, state: State, rejects: Rejects | None,
-        batch_records: int = BATCH_RECORDS, batch_bytes: int = BATCH_BYTES,
-        patience_seconds: float = 60.0, on_progress: Callable[[Summary], None] | None = None,
-    ) -> None:  # fmt: skip
-        self.summary = Summary(records_before=state.below + sum(n for _, _, n in state.holes))
-        if job.compares:
-            self.summary.unchanged = 0
-        self._client = client
-        self._job = job
-        self._reader = reader
-        self._state = state
-        self._rejects = rejects
-        self._batch_records = batch_records
-        self._batch_bytes = batch_bytes
-        self._patience = patience_seconds
-        self._on_progress = on_progress
-        self._flying: deque[tuple[Batch, Task[bytes]]] = deque()
+    client: Client
+    job: Job
+    reader: Reader
+    state: State
+    rejects: Rejects | None
+    batch_records: int = BATCH_RECORDS
+    timeout: float = 60.0
+    on_progress: Callable[[Summary], None] | None = None
+
+    def __post_init__(self) -> None:
+        earlier = self.state.below + sum(records for _, _, records in self.state.holes)
+        self.summary = Summary(records_before=earlier, unchanged=0 if self.job.compares else None)
+        self._in_flight: deque[tuple[Batch, Task[bytes]]] = deque()
         self._submitted = 0
 
     def run(self) -> Summary:
-        """Everything to the end; BadRecord, IngestError, RequestError or UnavailableError.
+        """Imports all records that are not applied yet.
 
-        Durability: what a checkpoint names is on disk on a quorum.
+        Errors: BadRecord, IngestError, RequestError, UnavailableError.
+        Durability: the records that a checkpoint covers are on disk on a quorum.
         """
-        begun = time.monotonic()
+        started = time.monotonic()
         try:
             for batch in self._batches():
                 self._submit(batch)
-            self._land(0)
-            self._job.finish(self._position, self._before, done=True)
+            self._wait_in_flight(0)
+            self.job.finish(self._position, self._before, done=True)
         except BadRecord:
-            self._land(0)
-            self._job.finish(self._position, self._before, done=False)
+            self._wait_in_flight(0)
+            self.job.finish(self._position, self._before, done=False)
             raise
-        finally:
-            self.summary.seconds = time.monotonic() - begun
+        self.summary.seconds = time.monotonic() - started
         return self.summary
 
     # --- batches ----------------------------------------------------------------------------------
 
     def _batches(self) -> Iterator[Batch]:
-        """Batches of what is not applied yet, in order. A bad record ends them after the last
-        batch before it, unless bad records are skipped."""
-        holes = deque(self._state.holes)
-        self._position, self._before = self._state.low, self._state.below
-        open_batch: Batch | None = None
-        for chunk in self._reader.chunks(self._state.low):
-            for piece in self._missing(chunk, holes):
-                size = sum(map(len, piece.keys)) + sum(map(len, piece.values))
-                if open_batch is not None and (
-                    open_batch.end != piece.start
-                    or open_batch.count + len(piece.keys) > self._batch_records
-                    or open_batch.bytes + size > self._batch_bytes
+        """Yields batches of the records that are not applied yet, in order. Some may be empty.
+
+        Unless bad records are skipped, it raises the first one after the batches that precede it.
+        """
+        holes = deque(self.state.holes)
+        self._position, self._before = self.state.low, self.state.below
+        batch = Batch(self._position, self._position, self._before)
+        for chunk in self.reader.chunks(self.state.low):
+            for part in self._missing(chunk, holes):
+                size = sum(map(len, part.keys)) + sum(map(len, part.values))
+                if (
+                    batch.end != part.start
+                    or batch.count + len(part.keys) > self.batch_records
+                    or batch.bytes + size > BATCH_BYTES
                 ):
-                    yield open_batch
-                    open_batch = None
-                if open_batch is None:
-                    open_batch = Batch(piece.start, piece.end, self._before)
-                if piece.keys:
-                    open_batch.chunks.append(piece)
-                open_batch.end = piece.end
-                open_batch.count += len(piece.keys)
-                open_batch.bytes += size
-                self._position = piece.end
-                self._before += len(piece.keys)
-                for bad in piece.bad:
+                    yield batch
+                    batch = Batch(part.start, part.end, self._before)
+                if part.keys:
+                    batch.chunks.append(part)
+                batch.end = self._position = part.end
+                batch.count += len(part.keys)
+                batch.bytes += size
+                self._before += len(part.keys)
+                for bad in part.bad:
                     self._reject(bad)
-            for bad in chunk.bad:
-                if self._rejects is None:
-                    if open_batch is not None:
-                        yield open_batch
-                    raise bad
-        if open_batch is not None:
-            yield open_batch
+            if chunk.bad and self.rejects is None:
+                yield batch
+                raise chunk.bad[0]
+        yield batch
 
     def _missing(self, chunk: Chunk, holes: deque[tuple[int, int, int]]) -> Iterator[Chunk]:
-        """The parts of a chunk that are not applied yet."""
+        """Yields the parts of a chunk that are not applied yet."""
         at = max(chunk.start, self._position)
         while at < chunk.end:
             while holes and holes[0][1] <= at:
@@ -221,7 +210,7 @@ class Importer:
             at = end
 
     def _reject(self, bad: BadRecord) -> None:
-        if self._rejects is not None and self._rejects.add(bad):
+        if self.rejects is not None and self.rejects.add(bad):
             self.summary.rejected += 1
 
     # --- in flight --------------------------------------------------------------------------------
@@ -229,79 +218,77 @@ class Importer:
     def _submit(self, batch: Batch) -> None:
         if not batch.count:
             return
-        self._land(0 if self._job.compares else self._job.lanes - 1)
+        self._wait_in_flight(0 if self.job.compares else self.job.slots - 1)
         keys: list[bytes] = []
         values: list[bytes] = []
         for chunk in batch.chunks:
             keys += chunk.keys
             values += chunk.values
         batch.sent = range(batch.count)
-        if self._job.compares:
+        if self.job.compares:
             batch.sent = self._differing(keys, values)
             keys = [keys[i] for i in batch.sent]
             values = [values[i] for i in batch.sent]
             if not keys:
                 self._count(batch, 0)
                 return
-        first = self._flying[0][0] if self._flying else batch
-        lane = Lane(batch.start, batch.end, batch.count, first.start, first.before)
-        key, value = self._job.checkpoint(self._submitted, lane)
+        first = self._in_flight[0][0] if self._in_flight else batch
+        slot = Checkpoint(batch.start, batch.end, batch.count, first.start, first.before)
+        key, value = self.job.checkpoint(self._submitted, slot)
         keys.append(key)
         values.append(value)
-        pending = self._client.submit(Kind.PUT_BATCH, encode_put_batch(keys, values))
+        pending = self.client.submit(Kind.PUT_BATCH, encode_put_batch(keys, values))
         self._submitted += 1
-        self._flying.append((batch, pending))
-        self._client.poll()
-        self._close_answered()
+        self._in_flight.append((batch, pending))
+        self.client.poll()
+        self._complete_answered()
 
     def _differing(self, keys: list[bytes], values: list[bytes]) -> list[int]:
-        """Indexes of the records whose value the store doesn't hold. Of a key that is there
-        several times, only the last record counts."""
-        last = {key: index for index, key in enumerate(keys)}
-        held = self._held(sorted(last))
-        return sorted(index for key, index in last.items() if held.get(key) != values[index])
+        """Returns the indexes of the records that differ from the store.
 
-    def _held(self, keys: list[bytes]) -> dict[bytes, bytes]:
-        """What the store holds of these keys, which are sorted: one range for those that have no
-        others between them, eight times as fast as the reads of single keys for the rest."""
-        response = self._client.range(keys[0], keys[-1] + b"\0", limit=len(keys))
-        held = {kv.key: kv.value for kv in response.kvs}
+        If a key occurs more than once, only its last record counts.
+        """
+        last = {key: index for index, key in enumerate(keys)}
+        stored = self._read_stored(sorted(last))
+        return sorted(index for key, index in last.items() if stored.get(key) != values[index])
+
+    def _read_stored(self, keys: list[bytes]) -> dict[bytes, bytes]:
+        """Returns the stored values of these sorted keys, and possibly of others.
+
+        It starts with one range, which is eight times as fast as single reads. If unrelated keys
+        fill that range's limit, it reads the remaining keys one by one.
+        """
+        response = self.client.range(keys[0], keys[-1] + b"\0", limit=len(keys))
+        stored = {kv.key: kv.value for kv in response.kvs}
         if response.more:
             rest = keys[bisect.bisect_right(keys, response.kvs[-1].key) :]
-            reads = [self._client.submit(Kind.RANGE, range_request(key)) for key in rest]
+            reads = [self.client.submit(Kind.RANGE, range_request(key)) for key in rest]
             for read in reads:
-                answer = RangeResult.decode(self._client.wait(read))
-                held |= {kv.key: kv.value for kv in answer.kvs}
-        return held
+                response = RangeResult.decode(self.client.wait(read))
+                stored |= {kv.key: kv.value for kv in response.kvs}
+        return stored
 
-    def _land(self, flying_max: int) -> None:
-        """Waits until at most that many batches are unanswered."""
-        deadline = time.monotonic() + self._patience
-        while len(self._flying) > flying_max:
-            before = len(self._flying)
-            self._close_answered()
-            if len(self._flying) < before:
-                deadline = time.monotonic() + self._patience
-            elif len(self._flying) > flying_max:
+    def _wait_in_flight(self, in_flight_max: int) -> None:
+        """Waits until at most this many batches are unanswered."""
+        while len(self._in_flight) > in_flight_max:
+            deadline = time.monotonic() + self.timeout
+            while not self._in_flight[0][1].done():
                 if time.monotonic() > deadline:
                     raise UnavailableError(
-                        f"no answer for {self._patience:g} s; the same command resumes the import"
-                    )
-                self._client.poll(_POLL_SECONDS)
+                        f"no response for {self.timeout:g} s; the same command resumes the import")
+                self.client.poll(_POLL_SECONDS)
+            self._complete_answered()
 
-    def _close_answered(self) -> None:
-        flying = self._flying
-        while flying and flying[0][1].done():
-            batch, pending = flying.popleft()
-            self._on_answer(batch, pending)
+    def _complete_answered(self) -> None:
+        while self._in_flight and self._in_flight[0][1].done():
+            self._on_response(*self._in_flight.popleft())
 
-    def _on_answer(self, batch: Batch, pending: Task[bytes]) -> None:
-        summary = self.summary
+    def _on_response(self, batch: Batch, pending: Task[bytes]) -> None:
         refused: list[Refusal] = []
         try:
-            answer = BatchResult.decode(pending.result())
-            refused = answer.refused
-            summary.last_revision = max(summary.last_revision, answer.last_revision)
+            response = BatchResult.decode(pending.result())
+            refused = response.refused
+            self.summary.last_revision = max(self.summary.last_revision, response.last_revision)
         except RequestError as error:
             if error.code is not Code.APPLIED:
                 raise
@@ -315,25 +302,18 @@ class Importer:
         summary.bytes += batch.bytes
         if summary.unchanged is not None:
             summary.unchanged += batch.count - len(batch.sent)
-        if self._on_progress is not None:
-            self._on_progress(summary)
+        if self.on_progress is not None:
+            self.on_progress(summary)
 
     def _on_refusal(self, batch: Batch, index: int, code: int) -> None:
-        """The node refused one put of a batch that it applied."""
+        """Handles a put that the node refused while it applied the rest of the batch."""
         if index >= len(batch.sent):
-            raise IngestError(f"job {self._job.name}: the node refused its checkpoint, code {code}")
+            raise IngestError(f"job {self.job.name}: the node refused its checkpoint, code {code}")
         chunk, at = batch.locate(batch.sent[index])
-        try:
-            reason = STATUS[Code(code)][1]
-        except ValueError:
-            reason = f"code {code}"
-        position = chunk.start + at if chunk.positions is None else chunk.positions[at]
+        reason = STATUS[Code(code)][1] if code in STATUS else f"code {code}"
         text = chunk.keys[at].decode("utf-8", "replace")
-        bad = BadRecord(chunk.source, chunk.line_of(at), f"refused by the node: {reason}", text,
-                        position)  # fmt: skip
-        if self._rejects is None:
-            raise IngestError(f"{bad}; the job's checkpoint counts it as done: mend it and import "
-                              "it alone", status=3)  # fmt: skip
+        bad = chunk.bad_record(chunk.positions[at], f"refused by the node: {reason}", text)
+        if self.rejects is None:
+            raise IngestError(f"{bad}; the job's checkpoint counts this record as done, so fix it "
+                              "and import it separately", status=3)  # fmt: skip
         self._reject(bad)
-
-

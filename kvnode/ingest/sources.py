@@ -1,10 +1,10 @@
-"""What an import reads: files, folders and standard input, in one order, item by item.
+"""Finds the sources of an import (files, folders, standard input) and reads them in a fixed order.
 
-Role: arguments to sources, sources to chunks. Callers: cli (find), run (read).
+Unless --format is given, the extension decides: .jsonl and .ndjson are JSONL, and .yaml, .yml and
+.json are manifests. Standard input is JSONL by default. A folder is read recursively in sorted
+order. Hidden files and files with other extensions are left out and reported.
 
-Formats by the name's end: .jsonl .ndjson are JSONL, .yaml .yml .json are manifests; --format wins.
-Standard input is JSONL unless it says otherwise. A folder gives its files in sorted order, at any
-depth; what is hidden or has another ending is left out and reported.
+Callers: cli and run.
 """
 
 from __future__ import annotations
@@ -13,7 +13,9 @@ import hashlib
 import os
 import sys
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import nullcontext
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import BinaryIO
 
@@ -33,36 +35,30 @@ _SAMPLE_BYTES = 64 << 10
 
 @dataclass(frozen=True)
 class Source:
-    """One file or standard input. `name` is what messages call it."""
+    """A file or standard input. Messages call it `name`. `size` is -1 if it is unknown."""
 
     name: str
     path: str
     format: str
     size: int
 
-    def open(self) -> BinaryIO:
-        """Its bytes; OSError with the file's name."""
-        if self.path == STDIN:
-            return sys.stdin.buffer
-        return open(self.path, "rb")
-
 
 @dataclass
 class Found:
-    """All sources of a job, and files that are not taken."""
+    """The sources of a job, and the files that were left out."""
 
     sources: list[Source]
     left_out: list[str]
 
     @property
     def bytes_total(self) -> int | None:
-        """None when standard input is among them."""
+        """The total size, or None if a source such as standard input has no known size."""
         sizes = [source.size for source in self.sources]
         return None if -1 in sizes else sum(sizes)
 
 
 def find_sources(paths: Sequence[str], forced: str | None) -> Found:
-    """The sources that `paths` name; IngestError says what is missing."""
+    """Returns the sources in `paths`. `forced` overrides their format. Errors: IngestError."""
     found = Found([], [])
     for path in paths or [STDIN]:
         if path == STDIN:
@@ -84,7 +80,7 @@ def _add_file(path: str, forced: str | None, found: Found) -> None:
     if not os.path.exists(path):
         raise IngestError(f"{path}: no such file or folder", status=6)
     if kind is None:
-        raise IngestError(f"{path}: unknown ending; say --format {', '.join(FORMATS)}")
+        raise IngestError(f"{path}: unknown extension; use --format {', '.join(FORMATS)}")
     size = os.stat(path).st_size if os.path.isfile(path) else -1
     found.sources.append(Source(path, path, kind, size))
 
@@ -102,10 +98,10 @@ def _walk(folder: str, forced: str | None, found: Found) -> None:
 
 
 def digest(sources: Sequence[Source], extra: str, with_times: bool) -> tuple[str, str]:
-    """(name, content): hex digests of where the sources are, with `extra`, and of what they hold.
+    """Returns two hex digests: one of the sources' paths and `extra`, and one of their content.
 
-    Content is judged by size and the first and last 64 KiB, and with_times by the time of change:
-    without it a copy of the same files is the same.
+    The content digest covers each file's size and its first and last 64 KiB. If `with_times` is
+    set, it also covers the modification time, so a copy of the files has a different digest.
     """
     name, content = hashlib.sha256(extra.encode()), hashlib.sha256()
     for source in sources:
@@ -124,72 +120,46 @@ def digest(sources: Sequence[Source], extra: str, with_times: bool) -> tuple[str
     return name.hexdigest()[:16], content.hexdigest()[:32]
 
 
+@dataclass
 class Reader:
-    """Chunks of all sources, by position; `bytes_read` counts for the progress bar."""
+    """Reads the chunks of all sources."""
 
-    def __init__(
-        self, sources: Sequence[Source], batch: int, limits: Limits, skip_bad: bool,
-        warn: Callable[[str], None],
-    ) -> None:  # fmt: skip
-        self._sources = sources
-        self._batch = batch
-        self._limits = limits
-        self._skip_bad = skip_bad
-        self._warn = warn
-        self._resources = Resources()
-        self.bytes_read = 0
+    sources: Sequence[Source]
+    batch: int
+    limits: Limits
+    skip_bad: bool
+    warn: Callable[[str], None]
+    bytes_read = 0      # for the progress bar
 
     def chunks(self, skip_to: int) -> Iterator[Chunk]:
-        """Chunks in order; those below skip_to may come without their records."""
-        position = 0
-        for source in self._sources:
-            with _Counted(source, self) as file:
-                for chunk in self._read(file, source, position, skip_to):
+        """Yields the chunks in order. Chunks below `skip_to` may lack their records."""
+        position, resources = 0, Resources()
+        for source in self.sources:
+            stdin = source.path == STDIN
+            with nullcontext(sys.stdin.buffer) if stdin else open(source.path, "rb") as file:
+                if source.format == "jsonl":
+                    chunks = read_jsonl(partial(self._read, file), source.name, position, skip_to,
+                                        self.batch, self.limits, self.skip_bad)
+                else:
+                    chunks = read_manifests(self._read_all(file, source), source.name, position,
+                                            resources, self.limits, self.skip_bad, self.warn)
+                for chunk in chunks:
                     position = chunk.end
                     yield chunk
-                    if chunk.bad and not self._skip_bad:
+                    if chunk.bad and not self.skip_bad:
                         return
 
-    def _read(self, file: _Counted, source: Source, start: int, skip_to: int) -> Iterator[Chunk]:
-        if source.format == "jsonl":
-            yield from read_jsonl(file, source.name, start, skip_to, self._batch, self._limits,
-                                  self._skip_bad)  # fmt: skip
-            return
-        data = file.read_all(MANIFEST_BYTES_MAX)
-        yield from read_manifests(data, source.name, start, self._resources, self._limits,
-                                  self._skip_bad, self._warn)  # fmt: skip
-
-
-class _Counted:
-    """A source's file that adds to its reader's count."""
-
-    def __init__(self, source: Source, reader: Reader) -> None:
-        self._file = source.open()
-        self._reader = reader
-        self._source = source
-
-    def read(self, size: int = -1) -> bytes:
-        data = self._file.read(size)
-        self._reader.bytes_read += len(data)
+    def _read(self, file: BinaryIO, size: int) -> bytes:
+        data = file.read(size)
+        self.bytes_read += len(data)
         return data
 
-    def read_all(self, bytes_max: int) -> bytes:
-        """Everything; IngestError above bytes_max: a manifest is held in memory whole."""
-        parts = []
-        size = 0
-        while data := self.read(1 << 20):
-            parts.append(data)
-            size += len(data)
-            if size > bytes_max:
-                raise IngestError(f"{self._source.name}: more than {bytes_max >> 20} MiB in one "
-                                  "file of manifests: split it, or use JSONL")  # fmt: skip
-        return b"".join(parts)
-
-    def __enter__(self) -> _Counted:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        if self._source.path != STDIN:
-            self._file.close()
-
-
+    def _read_all(self, file: BinaryIO, source: Source) -> bytes:
+        """Reads a whole file of manifests into memory. Errors: IngestError if it is too large."""
+        data = bytearray()
+        while block := self._read(file, 1 << 20):
+            data += block
+            if len(data) > MANIFEST_BYTES_MAX:
+                raise IngestError(f"{source.name}: more than {MANIFEST_BYTES_MAX >> 20} MiB in one "
+                                  "file of manifests; split it, or use JSONL")  # fmt: skip
+        return bytes(data)

@@ -101,7 +101,7 @@ def test_a_service_survives_failures(
     monkeypatch.setattr("kvnode.cli.backup.time.sleep", sleep)
     assert run(["backup", "--to", str(tmp_path / "b"), "--every=1h", "--command-timeout=1s"]) == 5
     out = capfd.readouterr().out
-    assert re.search(r"Z the backup failed, the next try is in 1m0s: no answer from .*\n", out)
+    assert re.search(r"Z the backup failed, the next try is in 1m0s: no response from .*\n", out)
     assert out.count(" is verified: ") == 1
     assert slept[:2] == [60, 0] and 3500 < slept[2] <= 3600
 

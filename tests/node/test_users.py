@@ -103,7 +103,7 @@ def test_a_native_client_renews_its_login(made: Made) -> None:
         client.put("k", "1")
         client._link._token = "over"
         client._link._connection.close()
-        client._link._lose(ConnectionLost("a test cut it"))
+        client._link._fail_over(ConnectionLost("a test cut it"))
         client.put("k", "2")
         assert client.get("k").value == b"2"
 

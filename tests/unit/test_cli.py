@@ -302,7 +302,7 @@ def test_empty_key(kv: Run) -> None:
 def test_nobody_there(bare: Run) -> None:
     done = bare("get", "a", "--endpoints", "tcp://127.0.0.1:1", "--command-timeout", "200ms")
     assert done.status == 1
-    assert "no answer from tcp://127.0.0.1:1 in time; nothing was changed" in done.err
+    assert "no response from tcp://127.0.0.1:1 in time; nothing was changed" in done.err
     assert "kvnode serve" in done.err
 
 

@@ -148,7 +148,7 @@ def test_a_change_is_sent_once(ctl: Run, nodes: list[FakeNode]) -> None:
     nodes[0].drop_answers = 1
     done = ctl("member", "remove", "7", "--command-timeout", "1500ms")
     assert (done.status, len(store(nodes).changes)) == (1, 1)
-    assert "the request may have been executed, or not" in done.err
+    assert "the request may have been executed" in done.err
 
 
 def test_move_leader(ctl: Run, nodes: list[FakeNode]) -> None:
@@ -214,7 +214,7 @@ def test_endpoint_health(ctl: Run, nodes: list[FakeNode]) -> None:
                "--command-timeout", "300ms", "-w", "json")  # fmt: skip
     assert (done.status, done.err) == (1, "Error: unhealthy cluster\n")
     assert [one["health"] for one in json.loads(done.out)] == [True, False]
-    assert "no answer from tcp://127.0.0.1:1" in json.loads(done.out)[1]["error"]
+    assert "no response from tcp://127.0.0.1:1" in json.loads(done.out)[1]["error"]
     one.refuse_next = [Code.PERMISSION_DENIED]
     assert ok(ctl("endpoint", "health")).startswith(one.endpoint.encode())
 
@@ -280,7 +280,7 @@ def test_the_member_list_of_a_cluster_that_does_not_answer(ctl: Run) -> None:
     done = ctl("endpoint", "health", "--cluster", "--endpoints", "tcp://127.0.0.1:1",
                "--command-timeout", "200ms")  # fmt: skip
     assert done.status == 1
-    assert "failed to fetch endpoints from etcd cluster member list: no answer from" in done.err
+    assert "failed to fetch endpoints from etcd cluster member list: no response from" in done.err
 
 
 def test_a_table_without_rows() -> None:

@@ -556,7 +556,7 @@ def test_silent_node_is_left() -> None:
     with FakeNode(heartbeat_ms=40) as node, Client(node.endpoint, timeout=0.5) as client:
         client.status()
         node.mute = True
-        with pytest.raises(UnavailableError, match=r"silent|no answer"):
+        with pytest.raises(UnavailableError, match=r"no response"):
             client.defragment()
         node.mute = False
         client.status()

@@ -129,7 +129,7 @@ def test_closed(loop: BlockingLoop) -> None:
     loop.run(give(loop, 1))
     before = len(os.listdir("/proc/self/fd"))
     loop.close()
-    assert len(os.listdir("/proc/self/fd")) == before - 3
+    assert len(os.listdir("/proc/self/fd")) == before - 2
     with pytest.raises(CallerError):
         loop.run(give(loop, 1))
 

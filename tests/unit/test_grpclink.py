@@ -90,7 +90,7 @@ def test_a_closed_connection_is_noticed_before_a_write(
 def test_silence(stub: Callable[[Answer], GrpcStub], monkeypatch: pytest.MonkeyPatch) -> None:
     """A member that answers neither calls nor pings is left for another."""
     monkeypatch.setattr(grpcchannel, "QUIET_SECONDS", 0.02)
-    monkeypatch.setattr(grpcchannel, "PATIENCE_SECONDS", 0.05)
+    monkeypatch.setattr(grpcchannel, "PING_TIMEOUT_SECONDS", 0.05)
 
     def freeze(path: str, token: str, body: bytes) -> Reply:
         time.sleep(1)

@@ -22,7 +22,8 @@ DATA = Path(__file__).parents[1] / "data" / "ingest"
 
 def jsonl(data: bytes, skip_bad: bool = False, batch: int = 1000, block: int = 1 << 20,
           limits: Limits | None = None) -> list[Chunk]:
-    return list(read_jsonl(io.BytesIO(data), "s", 0, 0, batch, limits or Limits(), skip_bad, block))
+    read = io.BytesIO(data).read
+    return list(read_jsonl(read, "s", 0, 0, batch, limits or Limits(), skip_bad, block))
 
 
 def pairs(chunks: list[Chunk]) -> list[tuple[bytes, bytes]]:
@@ -70,8 +71,8 @@ def test_jsonl_positions(seed: int) -> None:
         assert chunk.start == at
         at = chunk.end
         for i, key in enumerate(chunk.keys):
-            position = chunk.start + i if chunk.positions is None else chunk.positions[i]
-            assert chunk.line_of(i) == position + 1
+            position = chunk.positions[i]
+            assert chunk.bad_record(position, "", "").line == position + 1
             got[position] = key
         cut = chunk.cut(chunk.start + 1, chunk.end)
         assert cut.keys == [k for p, k in got.items() if chunk.start + 1 <= p < chunk.end]
@@ -85,7 +86,7 @@ def test_jsonl_positions(seed: int) -> None:
     (b'{"key":1,"value":"a"}', "Expected `str`"),
     (b'{"key":"a","value":1}', "Expected `str"),
     (b'{"key":"a","value":null}', "Expected `str"),
-    (b'{"key":"a","value":"b","value_b64":"aGk="}', "both there"),
+    (b'{"key":"a","value":"b","value_b64":"aGk="}', "has both"),
     (b'{"key":"a","value":"b","lease":7}', "unknown field `lease`"),
     (b'{"key":"a","value_b64":"?"}', "base64"),
     (b'{"key":"a","value":"b"', "not JSON"),
@@ -171,8 +172,8 @@ def test_places(version: str, kind: str, path: str) -> None:
     ("apiVersion: v1\nmetadata: {name: a}\n", 4, "needs a `kind`"),
     ("kind: Pod\nmetadata: {name: a}\n", 4, "needs an `apiVersion`"),
     ("kind: PodList\napiVersion: v1\nitems: {a: 1}\n", 4, "`items` must be a list"),
-    ("- a\n", 4, "an object is needed, this is a list"),
-    ("hello\n", 4, "an object is needed, this is a string"),
+    ("- a\n", 4, "expected an object, but this is a list"),
+    ("hello\n", 4, "expected an object, but this is a string"),
     ("a: b: c\n", 4, "not YAML"),
     ("key: a\nvalue: b\n", 4, "--format jsonl"),
     ("a: [1\n", 5, "not YAML"),

@@ -17,7 +17,7 @@ import pytest
 from kvnode.base.codes import Kind
 from kvnode.client.loop import BlockingLoop, Future
 from kvnode.client.results import RangeResult, TxnResult
-from kvnode.ingest.job import Base, Job, Lane, State, merge
+from kvnode.ingest.job import Base, Checkpoint, Job, State, merge
 from kvnode.ingest.records import Chunk, IngestError
 from kvnode.ingest.run import Importer
 from kvnode.proto import kvnodepb_pb2, rpc_pb2
@@ -161,9 +161,7 @@ class ToyReader:
             end = min(self.count, at + self.rng.randrange(1, 12))
             here = [i for i in range(at, end) if i % 7]
             keys = [b"k%d" % i for i in here]
-            regular = len(here) == end - at
-            yield Chunk("toy", at, end, keys, keys, at, None if regular else here,
-                        None if regular else here)  # fmt: skip
+            yield Chunk("toy", at, end, keys, keys, here, at)
             at = end
 
 
@@ -173,7 +171,7 @@ def run_to_the_end(node: ToyNode, content: str, count: int, first_session: int) 
     for deaths in itertools.count():
         life = rng.randrange(2, 90) if deaths < 12 else IMMORTAL
         client: Any = ToyClient(node, first_session + deaths, life)
-        job = Job(client, "j", content, lanes=rng.randrange(1, 7))
+        job = Job(client, "j", content, slots=rng.randrange(1, 7))
         try:
             state = job.begin(restart=False)
             Importer(client, job, ToyReader(count, rng), state, None,  # type: ignore[arg-type]
@@ -220,10 +218,11 @@ def test_a_finished_job_writes_what_differs(seed: int) -> None:
 
 def test_merge() -> None:
     base = Base(1, "c", 5, low=10, below=9, holes=[(20, 25, 5)])
-    lanes = [Lane(30, 40, 10, 10, 9), Lane(10, 20, 8, 10, 9), Lane(50, 60, 10, 30, 27)]
-    assert merge(base, lanes) == State(40, 37, [(50, 60, 10)])
+    slots = [Checkpoint(30, 40, 10, 10, 9), Checkpoint(10, 20, 8, 10, 9),
+             Checkpoint(50, 60, 10, 30, 27)]
+    assert merge(base, slots) == State(40, 37, [(50, 60, 10)])
     assert merge(base, []) == State(10, 9, [(20, 25, 5)])
-    assert merge(base, [Lane(40, 41, 1, 40, 12)]) == State(41, 13)
+    assert merge(base, [Checkpoint(40, 41, 1, 40, 12)]) == State(41, 13)
 
 
 def test_what_begins_anew_and_what_compares() -> None:

@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from kvnode.client.dialing import dial
+from kvnode.client.connection import dial
 from kvnode.client.endpoints import Endpoint
 from kvnode.client.link import ConnectionLost
 from kvnode.client.loop import BlockingLoop, resolve
@@ -53,7 +53,7 @@ def test_messages_come_whole(piece: int) -> None:
     frames = b"".join(zmtp.frame(len(one)) + one for one in MESSAGES)
     got, why, sent = talk(zmtp.GREETING + READY + frames, piece)
     assert got == MESSAGES
-    assert why.endswith("connection closed by the node")
+    assert why.endswith("connection closed by the server")
     assert sent in (zmtp.OPENING + HELLO, zmtp.OPENING)     # the end may come before the writing
 
 
