@@ -1,28 +1,26 @@
-"""Bulk feeding by pre-encoded batches: the way for a program that has its data ready.
+"""Bulk loading of batches that are already encoded, with several in flight on one connection.
 
-A file of records is encoded into batches first; the time counts from the first byte sent to the
-last answer. Caller: bench/. One connection, several batches in flight.
+The time is measured from the first byte sent to the last response. Caller: bench/.
 """
 
 from __future__ import annotations
 
-import resource
 import time
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from kvnode.base.codes import STATUS, Code, Kind
+from kvnode.base.codes import Kind
 from kvnode.base.errors import PeerError
 from kvnode.loadgen.zmtp import Connection
-from kvnode.net.native import ANSWER, ITEM, Opcode
+from kvnode.net.native import ITEM_BYTES
 from kvnode.proto import kvnodepb_pb2 as pb
 
 PUTS_PER_BATCH = 1000
-BATCHES_IN_FLIGHT = 20      # as many puts as etcd's feeder with 200 clients of 100
+BATCHES_IN_FLIGHT = 20      # as many puts as the etcd benchmark's 200 clients with 100 each
 
 
 class BulkResult(NamedTuple):
-    """What was put, how long it took, and the CPU of this process meanwhile."""
+    """The number of puts, the time they took, and the CPU time that this process used."""
 
     puts: int
     seconds: float
@@ -30,65 +28,40 @@ class BulkResult(NamedTuple):
     last_revision: int
 
 
-def feed(endpoint: str, bodies: Iterable[bytes], kind: Kind = Kind.PUT_BATCH,
-         in_flight: int = BATCHES_IN_FLIGHT) -> BulkResult:
-    """Sends kvnodepb.PutBatch bodies; PeerError at the first refusal. Blocking."""
+def feed(endpoint: str, bodies: Iterable[bytes], in_flight: int = BATCHES_IN_FLIGHT) -> BulkResult:
+    """Sends kvnodepb.PutBatch bodies and waits for them. Errors: PeerError at the first refusal."""
     connection = Connection(endpoint)
     credit = connection.limits.credit_bytes or 1 << 62
-    use = resource.getrusage(resource.RUSAGE_SELF)
-    cpu, begun = use.ru_utime + use.ru_stime, time.monotonic()
-    puts = last = open_bytes = 0
-    sizes: dict[int, int] = {}
+    cpu, started = time.process_time(), time.monotonic()
+    puts = last = 0
+    sizes: dict[int, int] = {}      # of the batches in flight
 
-    def take() -> None:
-        nonlocal puts, last, open_bytes
-        message = connection.receive()
-        if message.opcode != Opcode.ANSWERS:
-            return
-        at = 0
-        for _ in range(message.requests):
-            number, size, code, _, _, _ = ANSWER.unpack_from(message.body, at)
-            at += ANSWER.size
-            if code:
-                raise PeerError(f"batch {number}: {STATUS[Code(code)][1]}")
-            response = pb.BatchResponse.FromString(bytes(message.body[at : at + size]))
+    def receive() -> None:
+        nonlocal puts, last
+        for number, body in connection.responses():
+            response = pb.BatchResponse.FromString(body)
             if response.refused:
                 raise PeerError(f"batch {number}: {len(response.refused)} puts were refused")
-            at += size
             puts += response.applied
             last = max(last, response.last_revision)
-            open_bytes -= sizes.pop(number)
+            del sizes[number]
 
-    try:
+    with connection.sock:
         for number, body in enumerate(bodies):
-            size = len(body) + ITEM.size
-            while sizes and (len(sizes) >= in_flight or open_bytes + size > credit):
-                take()
+            size = len(body) + ITEM_BYTES
+            while sizes and (len(sizes) >= in_flight or sum(sizes.values()) + size > credit):
+                receive()
             sizes[number] = size
-            open_bytes += size
-            item = ITEM.pack(number, len(body), kind, 0, 0, 0, 0)
-            connection.send(Opcode.REQUESTS, 1, item, body)
+            connection.request(number, Kind.PUT_BATCH, body)
         while sizes:
-            take()
-    finally:
-        connection.close()
-    seconds = time.monotonic() - begun
-    use = resource.getrusage(resource.RUSAGE_SELF)
-    return BulkResult(puts, seconds, use.ru_utime + use.ru_stime - cpu, last)
+            receive()
+    return BulkResult(puts, time.monotonic() - started, time.process_time() - cpu, last)
 
 
 def call(endpoint: str, kind: Kind, request: object) -> bytes:
-    """One request over a connection of its own; the response's bytes. PeerError if refused."""
+    """Sends a protobuf request on a new connection and returns its response. Errors: PeerError."""
     connection = Connection(endpoint)
-    connection.sock.settimeout(None)
-    try:
-        body = request.SerializeToString()  # type: ignore[attr-defined]
-        connection.send(Opcode.REQUESTS, 1, ITEM.pack(0, len(body), kind, 0, 0, 0, 0), body)
-        while (message := connection.receive()).opcode != Opcode.ANSWERS:
-            pass
-        _, size, code, _, _, _ = ANSWER.unpack_from(message.body)
-        if code:
-            raise PeerError(STATUS[Code(code)][1])
-        return bytes(message.body[ANSWER.size : ANSWER.size + size])
-    finally:
-        connection.close()
+    with connection.sock:
+        connection.sock.settimeout(None)
+        connection.request(0, kind, request.SerializeToString())  # type: ignore[attr-defined]
+        return connection.responses()[0][1]

@@ -1,27 +1,28 @@
-"""Load over the native protocol: who sends how, and what came of it.
+"""Generates load over the native protocol and reports throughput and latency.
 
-Callers: bench/, `kvnode bench` later. The loop itself is `_core/loadgen/loadcore`; here connections
-are made and results become numbers.
+This module opens the connections and computes the results. The request loop is in
+`_core/loadgen/loadcore`. Caller: bench/.
 """
 
 from __future__ import annotations
 
-import contextlib
-import resource
+import time
+from bisect import bisect_left
 from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from itertools import accumulate
 from typing import NamedTuple
 
-from kvnode._core.loadgen.loadcore import Load, LoadError, bucket
+from kvnode._core.loadgen.loadcore import Load, LoadError
 from kvnode.base.codes import STATUS, Code, Kind
 from kvnode.loadgen.zmtp import Connection
-from kvnode.net.native import ITEM, Opcode
 from kvnode.proto import rpc_pb2 as rpcpb
 
 REQUEST_BYTES = 24 + 32 + 256 + 8
 
 
 class Result(NamedTuple):
-    """A run: latencies in microseconds, CPU seconds of this process."""
+    """The measurements of one run. `cpu_seconds` is the CPU time of this process."""
 
     requests: int
     seconds: float
@@ -31,15 +32,16 @@ class Result(NamedTuple):
     p99_us: float
     p999_us: float
     max_us: float
+    events: int     # received by all watchers together
 
     @property
     def per_second(self) -> float:
-        """Requests answered a second."""
+        """Responses per second."""
         return self.requests / self.seconds
 
 
 class Shape(NamedTuple):
-    """How requests are sent: connections, open requests on each, packed or not, most a message."""
+    """How to send. `in_flight` is per connection. If `packed`, `pack_max` limits each message."""
 
     connections: int
     in_flight: int
@@ -52,12 +54,12 @@ UNPACKED = Shape(100, 10, False)
 ALONE = Shape(1, 1, False)
 PACED = Shape(4, 8192, False)
 
-WATCHING = 10
-"""Connections that watchers share, one stream each."""
+WATCH_CONNECTIONS = 10
+"""The number of connections that the watchers share. Each has one stream."""
 
 
 def _bucket_us(number: int) -> float:
-    """The middle of what bucket `number` counts."""
+    """Returns the midpoint of a latency bucket."""
     if number < 128:
         return number
     power, step = divmod(number, 64)
@@ -66,89 +68,57 @@ def _bucket_us(number: int) -> float:
 
 
 def quantile(buckets: list[int], share: float) -> float:
-    """The latency that this share of the answers did not exceed."""
-    want = share * sum(buckets)
-    seen = 0
-    for number, count in enumerate(buckets):
-        seen += count
-        if count and seen >= want:
-            return _bucket_us(number)
-    return 0.0
+    """Returns the latency that this share of the responses did not exceed."""
+    totals = list(accumulate(buckets))
+    return _bucket_us(bisect_left(totals, share * totals[-1]))
 
 
 def watching(endpoint: str, watchers: int) -> Connection:
-    """A connection with so many watches of all keys, in one stream."""
-    made = Connection(endpoint)
+    """Opens a connection with this many watches of all keys, in one stream."""
+    connection = Connection(endpoint)
     create = rpcpb.WatchCreateRequest(key=b"\0", range_end=b"\0")
     body = rpcpb.WatchRequest(create_request=create).SerializeToString()
-    item = ITEM.pack(1, len(body), Kind.WATCH, 0, 0, 0, 0) + body
-    made.send(Opcode.REQUESTS, watchers, item * watchers)
-    created = 0
-    while created < watchers:
-        created += made.receive().requests
-    return made
+    connection.request(1, Kind.WATCH, body, times=watchers)
+    while watchers > 0:
+        watchers -= len(connection.responses())
+    return connection
 
 
-class Driver:
-    """Open connections and the keys they ask for. Use as a context manager."""
+class Driver(NamedTuple):
+    """Runs load on the connections that `driver` has opened."""
 
-    def __init__(self, endpoint: str, shape: Shape, *, reads: bool, key_space: int, seed: int,
-                 draw_seed: int, value_bytes: int = 256, watchers: int = 0) -> None:
-        """watchers: a run of puts ends when each of them has got all events."""
-        self._watchers = watchers
-        watch = [watching(endpoint, len(range(n, watchers, WATCHING)))
-                 for n in range(min(watchers, WATCHING))]
-        self._connections = [Connection(endpoint) for _ in range(shape.connections)]
-        credit = self._connections[0].limits.credit_bytes
-        # Paced runs keep far fewer open than their slots; the node says so if one does not.
-        if shape is not PACED and credit and shape.in_flight * REQUEST_BYTES > credit:
-            raise LoadError(f"{shape.in_flight} open requests exceed the credit of {credit} bytes")
-        self._load = Load(
-            [c.fileno() for c in self._connections], shape.in_flight, reads=reads,
-            packed=shape.packed, pack_max=shape.pack_max, key_space=key_space, seed=seed,
-            draw_seed=draw_seed, value_bytes=value_bytes,
-            watching=[connection.fileno() for connection in watch],
-        )
-        self._connections += watch
+    load: Load
+    watchers: int
 
     def run(self, seconds: float, rate: float = 0.0, requests_max: int = 0) -> Result:
-        """Sends for so long. LoadError if any answer is a refusal or a read found no value."""
-        before = _cpu()
-        self._load.run(seconds, requests_max, rate, requests_max * self._watchers)
-        cpu = _cpu() - before
-        refused = {STATUS[Code(c)][1]: n for c, n in self._load.codes.items() if c}
-        if refused or self._load.short:
-            raise LoadError(f"refusals: {refused}; reads without a value: {self._load.short}")
-        buckets = self._load.buckets
-        highest = max((n for n, count in enumerate(buckets) if count), default=0)
+        """Sends for `seconds`. Errors: LoadError for a refusal or a read that finds no value."""
+        load, before = self.load, time.process_time()
+        load.run(seconds, requests_max, rate, requests_max * self.watchers)
+        cpu = time.process_time() - before
+        refused = {STATUS[Code(code)][1]: n for code, n in enumerate(load.codes) if code and n}
+        if refused or load.short:
+            raise LoadError(f"refusals: {refused}; reads without a value: {load.short}")
+        p50, p99, p999, most = (quantile(load.buckets, share) for share in (0.5, 0.99, 0.999, 1))
         return Result(
-            self._load.answered, self._load.seconds, cpu, self._load.messages_sent,
-            quantile(buckets, 0.5), quantile(buckets, 0.99), quantile(buckets, 0.999),
-            _bucket_us(highest),
+            load.answered, load.seconds, cpu, load.messages_sent, p50, p99, p999, most, load.events)
+
+
+@contextmanager
+def driver(endpoint: str, shape: Shape, *, reads: bool, key_space: int, seed: int, draw_seed: int,
+           value_bytes: int = 256, watchers: int = 0) -> Iterator[Driver]:
+    """Opens the connections for a Driver. A run of puts waits until `watchers` have all events."""
+    watch = [watching(endpoint, len(range(n, watchers, WATCH_CONNECTIONS)))
+             for n in range(min(watchers, WATCH_CONNECTIONS))]
+    senders = [Connection(endpoint) for _ in range(shape.connections)]
+    credit = senders[0].limits.credit_bytes
+    # A paced run uses few of its slots. If it does exceed the credit, the node reports that.
+    if shape is not PACED and credit and shape.in_flight * REQUEST_BYTES > credit:
+        raise LoadError(f"{shape.in_flight} open requests exceed the credit of {credit} bytes")
+    with ExitStack() as stack:
+        load = Load(
+            [stack.enter_context(one.sock).fileno() for one in senders], shape.in_flight,
+            reads=reads, packed=shape.packed, pack_max=shape.pack_max, key_space=key_space,
+            seed=seed, draw_seed=draw_seed, value_bytes=value_bytes,
+            watching=[stack.enter_context(one.sock).fileno() for one in watch],
         )
-
-    @property
-    def events(self) -> int:
-        """What all watchers got in the last run."""
-        return self._load.events
-
-    def close(self) -> None:
-        """Ends the connections."""
-        for connection in self._connections:
-            connection.close()
-
-
-@contextlib.contextmanager
-def driver(endpoint: str, shape: Shape, **options: object) -> Iterator[Driver]:
-    """A Driver that is closed at the end; options as its keywords."""
-    with contextlib.closing(Driver(endpoint, shape, **options)) as made:  # type: ignore[arg-type]
-        yield made
-
-
-def _cpu() -> float:
-    use = resource.getrusage(resource.RUSAGE_SELF)
-    return use.ru_utime + use.ru_stime
-
-
-__all__ = ["ALONE", "PACED", "PACKED", "UNPACKED", "Driver", "LoadError", "Result", "Shape",
-           "bucket", "driver", "quantile"]
+        yield Driver(load, watchers)

@@ -213,7 +213,7 @@ def test_the_load_generator_waits_for_all_events(node: Node) -> None:
     with native.driver(node.endpoint, native.Shape(1, 50, True), reads=False, key_space=1000,
                        seed=1, draw_seed=1, value_bytes=30_000, watchers=13) as load:
         result = load.run(60, requests_max=200)
-    assert (result.requests, load.events) == (200, 13 * 200)
+    assert (result.requests, result.events) == (200, 13 * 200)
 
 
 def test_new_and_old_versions_meet(binding: Binding) -> None:

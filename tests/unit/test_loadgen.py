@@ -69,12 +69,12 @@ class Echo:
         self.counts.append(count)
         out, at = [], protocol.HEADER.size
         for _ in range(count):
-            number, size, kind, _, _, _, _ = bulk.ITEM.unpack_from(message, at)
+            number, size, kind, _, _, _, _ = protocol.ITEM.unpack_from(message, at)
             body = message[at + 24 : at + 24 + size]
             self.requests.append((kind, body))
             at += 24 + size
             answer = self._response(kind, body) if not self.code else b""
-            out.append(bulk.ANSWER.pack(number, len(answer), self.code, 0, 0, 0) + answer)
+            out.append(protocol.ANSWER.pack(number, len(answer), self.code, 0, 0, 0) + answer)
         assert at == len(message)
         out *= 2 if self.twice else 1
         answers = head(protocol.MAGIC, protocol.Opcode.ANSWERS, 0, 0, len(out), 0, 0, 0)
@@ -166,7 +166,7 @@ def test_refusals_errors_and_answers_to_nothing_end_a_run(echo: Echo) -> None:
     with pytest.raises(LoadError, match="database space exceeded"):
         drive(echo, native.ALONE, 3)
     echo.code, echo.twice = Code.OK, True
-    with pytest.raises(LoadError, match="not an answer to an open request"):
+    with pytest.raises(LoadError, match="not a response to an open request"):
         drive(echo, native.ALONE, 3)
     echo.error = b"credit exceeded"
     with pytest.raises(LoadError, match="credit exceeded"):
@@ -182,7 +182,7 @@ def test_random_bytes_in_place_of_answers_only_raise(echo: Echo) -> None:
         ours, theirs = socket.socketpair()
         with ours, theirs:
             good = protocol.HEADER.pack(protocol.MAGIC, protocol.Opcode.ANSWERS, 0, 0, 1, 0, 0, 0)
-            good += bulk.ANSWER.pack(0, 0, 0, 0, 0, 0)
+            good += protocol.ANSWER.pack(0, 0, 0, 0, 0, 0)
             data = bytearray(zmtp.frame(len(good)) + good)
             for _ in range(rng.choice((0, 1, 2, 4))):
                 data[rng.randrange(len(data))] = rng.randrange(256)

@@ -1,1 +1,1 @@
-"""Load for benchmarks, cheap enough not to be what is measured."""
+"""The load generator's request loop, compiled so that it does not distort benchmarks."""

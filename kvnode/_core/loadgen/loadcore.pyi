@@ -14,6 +14,8 @@ class Load:
     short: int
     events: int
     seconds: float
+    codes: list[int]
+    buckets: list[int]
     def __init__(
         self,
         fds: Sequence[int],
@@ -28,10 +30,6 @@ class Load:
         pack_max: int = 0,
         watching: Sequence[int] = (),
     ) -> None: ...
-    @property
-    def codes(self) -> dict[int, int]: ...
-    @property
-    def buckets(self) -> list[int]: ...
     def run(
         self, seconds: float, requests_max: int = 0, rate: float = 0.0, events: int = 0
-    ) -> int: ...
+    ) -> None: ...
