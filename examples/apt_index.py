@@ -2,11 +2,11 @@
 
     python examples/apt_index.py | kvnode import - --job-id apt
 
-Key: /debian/package/NAME/VERSION/ARCHITECTURE/ORIGIN, value: the stanza's fields as JSON. ORIGIN is
-the package list it came from, since two lists may hold the same version.
+Each key is /debian/package/NAME/VERSION/ARCHITECTURE/ORIGIN, and its value is the package's fields
+as JSON. ORIGIN names the package list, because two lists may contain the same version.
 
-Reads the lists that apt keeps (/var/lib/apt/lists; packed ones through apt-helper). When there is
-none it runs `apt-get update` once; if there is still none it ends with status 1 and says why.
+It reads apt's lists in /var/lib/apt/lists and decompresses them with apt-helper. If there are none,
+it runs `apt-get update` once. If that does not help, it prints the reason and exits with status 1.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _HELPER = "/usr/lib/apt/apt-helper"
 
 
 def package_lists(folder: Path) -> list[Path]:
-    """Files of the package index, packed or not, sorted."""
+    """Returns the sorted files of the package index, including compressed ones."""
     return sorted(
         path
         for path in folder.glob("*_Packages*")
@@ -33,7 +33,7 @@ def package_lists(folder: Path) -> list[Path]:
 
 
 def find_lists(folder: Path) -> list[Path]:
-    """The package lists; fetches them if there are none. SystemExit with what is wrong."""
+    """Returns the package lists, fetching them if there are none. Exits if that fails."""
     found = package_lists(folder)
     if found:
         return found
@@ -41,18 +41,18 @@ def find_lists(folder: Path) -> list[Path]:
     try:
         done = subprocess.run(["apt-get", "update"], stdout=sys.stderr, check=False)
     except FileNotFoundError:
-        raise SystemExit("apt-get is not there: this is no Debian or Ubuntu") from None
+        raise SystemExit("apt-get was not found; this example needs Debian or Ubuntu") from None
     found = package_lists(folder)
     if not found:
         raise SystemExit(
-            f"still no package lists in {folder}; apt-get update ended with {done.returncode} "
+            f"still no package lists in {folder}; apt-get update exited with {done.returncode} "
             "(it needs root and the network)"
         )
     return found
 
 
 def read_list(path: Path) -> str:
-    """The text of one list, unpacked by apt's own helper."""
+    """Returns the text of one list, decompressing it if necessary."""
     if path.name.endswith("_Packages"):
         return path.read_text(encoding="utf-8")
     try:
@@ -63,7 +63,7 @@ def read_list(path: Path) -> str:
 
 
 def stanzas(text: str) -> Iterator[dict[str, str]]:
-    """The packages of a list: field names to values, continued lines joined by newlines."""
+    """Yields the fields of each package in a list. Continuation lines are joined with newlines."""
     fields: dict[str, str] = {}
     name = ""
     for line in text.split("\n"):
@@ -85,7 +85,7 @@ def stanzas(text: str) -> Iterator[dict[str, str]]:
 
 
 def records(paths: list[Path]) -> Iterator[tuple[str, str]]:
-    """(key, value) of every package of every list."""
+    """Yields (key, value) for every package in every list."""
     for path in paths:
         origin = path.name.partition("_Packages")[0]
         for fields in stanzas(read_list(path)):
@@ -98,7 +98,7 @@ def records(paths: list[Path]) -> Iterator[tuple[str, str]]:
 
 
 def main() -> None:
-    """Prints all records, their number on standard error."""
+    """Prints the records to standard output and their number to standard error."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--lists", type=Path, default=LISTS, help="apt's folder of lists")
     lists = find_lists(parser.parse_args().lists)

@@ -1,20 +1,20 @@
 // A small client of kvnode's native protocol, which docs/protocol.md describes.
 //
-// The client has one connection, to one member. When that member dies or falls silent, the client
-// connects to the next one, and sends everything again that has no answer yet. So nothing is lost.
-// Nothing is done twice either: each write has a number, and the cluster knows the numbers that it
-// has executed. A watch goes on with the revision after the last one that it has seen.
+// The client has one connection, to one member. If that member dies or stops responding, the client
+// connects to the next one and resends all unanswered requests, so nothing is lost. Nothing is
+// executed twice either, because each write has a sequence number that the cluster remembers. A
+// watch resumes at the revision after the last one that it has seen.
 
 import { setTimeout as sleep } from 'node:timers/promises';
 import { fileURLToPath } from 'node:url';
 import protobuf from 'protobufjs';
 import { Dealer } from 'zeromq';
 
-// What a message is.
+// Message opcodes.
 const HELLO = 1, HELLO_OK = 2, REQUESTS = 3, ANSWERS = 4, PING = 5, PONG = 6, GOODBYE = 7;
 const ERROR = 8, CREDIT = 9, CANCEL = 11, TAKEN = 12, LEAVING = 13;
 
-// What a request is. The protocol has more kinds: add what you need.
+// Request kinds. The protocol has more, so add the ones that you need.
 const KINDS = {
   PUT: { number: 1, request: 'PutRequest', response: 'PutResponse', write: true },
   RANGE: { number: 2, request: 'RangeRequest', response: 'RangeResponse' },
@@ -22,18 +22,18 @@ const KINDS = {
   WATCH: { number: 61, request: 'WatchRequest', response: 'WatchResponse', stream: true },
 };
 
-// The states of an answer.
-const MORE_ANSWERS_FOLLOW = 2, MESSAGE_GOES_ON = 4;
+// The state flags of a response.
+const MORE_ANSWERS_FOLLOW = 2, MESSAGE_CONTINUES = 4;
 
-// Codes that another member need not repeat: TIMEOUT, NO_LEADER, STOPPED, CORRUPT, UNAVAILABLE,
+// Refusals after which another member may work: TIMEOUT, NO_LEADER, STOPPED, CORRUPT, UNAVAILABLE,
 // UNHEALTHY, NOT_LEADER, NOT_FOR_LEARNER and QUARANTINED.
 const TRY_NEXT_MEMBER = new Set([16, 17, 18, 19, 31, 39, 41, 45, 46]);
 const OUTCOME_UNKNOWN = 24;
 
-const PAUSE = 100; // Milliseconds between two connections, so that a dead cluster is not stormed.
+const PAUSE = 100; // Milliseconds between connection attempts, to avoid flooding the cluster.
 const HEARTBEAT = 1000; // Milliseconds between two PINGs.
-const SILENCE = 3000; // Milliseconds. A stopped process keeps its connection: only silence tells.
-const WATCH_WINDOW = 1 << 20; // Bytes of events that wait for a slow reader.
+const SILENCE = 3000; // Milliseconds until we give up. A paused process keeps its connection open.
+const WATCH_WINDOW = 1 << 20; // Bytes of events that are buffered for a slow reader.
 
 // The schemas import each other by their paths from the repository's root.
 const repository = fileURLToPath(new URL('../../', import.meta.url));
@@ -48,11 +48,11 @@ function encode(name, message) {
 
 function decode(name, bytes) {
   const type = schemas.lookupType(name);
-  // Integers of 64 bits become BigInt: a Number would round the session.
+  // 64-bit integers become BigInt, because a Number would round the session ID.
   return type.toObject(type.decode(bytes), { longs: BigInt, defaults: true });
 }
 
-/** An answer without a response. docs/protocol.md says what its `code` means. */
+/** The node refused a request. docs/protocol.md explains each `code`. */
 export class Refusal extends Error {
   constructor(code, detail) {
     super(`kvnode refused a request with code ${code}: ${detail || 'no detail'}`);
@@ -64,18 +64,18 @@ export class Client {
   #endpoints;
   #closed = false;
   #socket = null;
-  #greeted = false; // Has the member answered this connection's HELLO?
+  #handshaken = false; // Has the member answered this connection's HELLO?
 
-  #requests = new Map(); // By id, the oldest first: all that wait for an answer.
-  #unsent = []; // Those of them that this connection has not carried yet.
+  #requests = new Map(); // All unanswered requests by id, oldest first.
+  #unsent = []; // The requests that have not been sent on this connection yet.
   #lastId = 0;
-  #inFlight = 0; // Bytes of the requests that this connection has carried without an answer,
-  #credit = 0; // and how many they may be.
+  #inFlight = 0; // Bytes of the unanswered requests on this connection.
+  #credit = 0; // The limit for #inFlight.
 
   #session = 0n;
   #lastSequence = 0n;
-  #openSequences = new Set(); // Of the writes without an answer, the lowest first.
-  #window = 0n; // How far these may be apart.
+  #openSequences = new Set(); // The sequence numbers of unanswered writes, lowest first.
+  #window = 0n; // How far apart the open sequence numbers may be.
 
   /** endpoints: where the members serve the native protocol, as in ['tcp://127.0.0.1:2382']. */
   constructor(endpoints) {
@@ -99,7 +99,7 @@ export class Client {
     const kind = KINDS[name];
     const body = encode(`etcdserverpb.${kind.request}`, message);
     return new Promise((resolve, reject) => {
-      this.#add({ kind, body, window: 0, answer: resolve, fail: reject });
+      this.#add({ kind, body, window: 0, deliver: resolve, fail: reject });
     });
   }
 
@@ -118,7 +118,7 @@ export class Client {
     return watch;
   }
 
-  /** Ends the connection. Writes without an answer fail, but may have been executed. */
+  /** Closes the connection. Unanswered writes fail, but may have been executed. */
   close() {
     this.#closed = true;
     this.#send(GOODBYE, [], 0, this.#session);
@@ -136,33 +136,35 @@ export class Client {
     }
   }
 
-  // Returns when the connection has ended. Whoever wants to end it closes the socket.
+  // Returns when the connection has ended. To end it, close the socket.
   async #useConnection(endpoint) {
-    // libzmq must not connect again by itself (-1): the new connection would lack a HELLO. The
-    // credit bounds what is sent, so libzmq need not (0).
+    // libzmq must not reconnect by itself (-1), because the new connection would lack a HELLO. It
+    // needs no high-water mark (0), because the credit limits what we send.
     const socket = new Dealer({ reconnectInterval: -1, sendHighWaterMark: 0, linger: 100 });
     this.#socket = socket;
-    socket.events.on('close', () => socket.close()); // Nobody listens at the endpoint.
+    socket.events.on('close', () => socket.close()); // Nothing is listening at the endpoint.
     socket.events.on('disconnect', () => socket.close());
     socket.connect(endpoint);
     const hello = { version_min: 1, version_max: 1, session: this.#session, want_session: true };
     this.#send(HELLO, [encode('kvnodepb.Hello', hello)]);
 
-    let heard = performance.now();
+    let lastReceived = performance.now();
     const heartbeat = setInterval(() => {
-      if (performance.now() - heard > SILENCE) socket.close();
-      else if (this.#greeted) this.#send(PING);
+      if (performance.now() - lastReceived > SILENCE) socket.close();
+      else if (this.#handshaken) this.#send(PING);
     }, HEARTBEAT);
     try {
       for await (const [message] of socket) {
-        // A member that has lost the others answers PINGs, but no writes.
-        if (message[4] !== PONG || this.#openSequences.size === 0) heard = performance.now();
+        // A member that is cut off from the others answers PINGs, but not writes.
+        if (message[4] !== PONG || this.#openSequences.size === 0) {
+          lastReceived = performance.now();
+        }
         this.#receive(message);
       }
     } finally {
       clearInterval(heartbeat);
       socket.close();
-      this.#greeted = false;
+      this.#handshaken = false;
     }
   }
 
@@ -173,18 +175,18 @@ export class Client {
     header.writeUInt32LE(count, 8);
     header.writeBigUInt64LE(session, 16);
     header.writeBigUInt64LE(lowestOpen, 24);
-    // A closed socket takes no messages. The next connection makes up for it.
+    // Sending fails on a closed socket. The next connection resends the requests.
     this.#socket.send(Buffer.concat([header, ...parts])).catch(() => {});
   }
 
   #receive(message) {
     if (message.toString('latin1', 0, 4) !== 'KVN1') throw new Error('this is not kvnode');
     const body = message.subarray(32);
-    switch (message.readUInt8(4)) { // What is not named here is ignored.
+    switch (message.readUInt8(4)) { // Other opcodes are ignored.
       case HELLO_OK:
-        return this.#begin(decode('kvnodepb.HelloOk', body));
+        return this.#onHelloOk(decode('kvnodepb.HelloOk', body));
       case ANSWERS:
-        return this.#readAnswers(body, message.readUInt32LE(8));
+        return this.#readResponses(body, message.readUInt32LE(8));
       case CREDIT:
         this.#credit = Number(body.readBigUInt64LE());
         return this.#sendRequests();
@@ -198,9 +200,9 @@ export class Client {
     }
   }
 
-  #begin(hello) {
+  #onHelloOk(hello) {
     if (hello.session !== this.#session) {
-      // The old session has ended. Nobody can tell which of its open writes were executed.
+      // The old session has ended, so we cannot know which of its open writes were executed.
       for (const request of this.#requests.values()) {
         if (request.sequence) this.#fail(request, new Refusal(OUTCOME_UNKNOWN, 'session ended'));
       }
@@ -212,7 +214,7 @@ export class Client {
     this.#inFlight = 0;
     this.#unsent = [...this.#requests.values()];
     for (const request of this.#unsent) request.sent = false;
-    this.#greeted = true;
+    this.#handshaken = true;
     this.#sendRequests();
   }
 
@@ -222,13 +224,13 @@ export class Client {
     do this.#lastId = (this.#lastId + 1) >>> 0; while (this.#requests.has(this.#lastId));
     Object.assign(request, { id: this.#lastId, sequence: 0n, attempts: 0, sent: false, parts: [] });
     this.#requests.set(request.id, request);
-    // Requests that are made together go out in one message.
+    // Requests from the same turn of the event loop are sent in one message.
     if (this.#unsent.push(request) === 1) setImmediate(() => this.#sendRequests());
   }
 
   #sendRequests() {
     const items = [];
-    while (this.#greeted && this.#unsent.length > 0 && this.#mayGo(this.#unsent[0])) {
+    while (this.#handshaken && this.#unsent.length > 0 && this.#maySend(this.#unsent[0])) {
       const request = this.#unsent.shift();
       if (!this.#requests.has(request.id)) continue; // It has failed or was cancelled.
       if (request.kind.write && !request.sequence) {
@@ -257,47 +259,47 @@ export class Client {
     return lowest;
   }
 
-  #mayGo({ kind, body, sequence }) {
+  #maySend({ kind, body, sequence }) {
     if (kind.stream) return true;
     if (this.#inFlight + 24 + body.length > this.#credit) return false;
     if (!kind.write || sequence) return true;
     return this.#session !== 0n && this.#lastSequence + 1n < this.#lowestOpen() + this.#window;
   }
 
-  #readAnswers(answers, count) {
+  #readResponses(responses, count) {
     let offset = 0;
     while (count-- > 0) {
-      const request = this.#requests.get(answers.readUInt32LE(offset));
-      const end = offset + 16 + answers.readUInt32LE(offset + 4);
-      const code = answers.readUInt8(offset + 8);
-      const state = answers.readUInt8(offset + 9);
-      const body = answers.subarray(offset + 16, end);
+      const request = this.#requests.get(responses.readUInt32LE(offset));
+      const end = offset + 16 + responses.readUInt32LE(offset + 4);
+      const code = responses.readUInt8(offset + 8);
+      const state = responses.readUInt8(offset + 9);
+      const body = responses.subarray(offset + 16, end);
       offset = end;
       if (!request) continue; // It was cancelled.
       if (code) this.#refused(request, code, body.toString());
       else this.#answered(request, state, body);
     }
-    if (offset !== answers.length) throw new Error('the answers do not fill their message');
+    if (offset !== responses.length) throw new Error('an ANSWERS message has the wrong length');
     // A client that has lost its session connects again for a new one.
     if (!this.#session && this.#openSequences.size === 0) this.#socket.close();
-    this.#sendRequests(); // The answers have given credit back.
+    this.#sendRequests(); // The responses have freed credit.
   }
 
   #answered(request, state, body) {
     request.parts.push(body);
-    if (state & MESSAGE_GOES_ON) return;
+    if (state & MESSAGE_CONTINUES) return;
     const whole = Buffer.concat(request.parts);
     request.parts = [];
     if (!(state & MORE_ANSWERS_FOLLOW)) this.#forget(request);
-    request.answer(decode(`etcdserverpb.${request.kind.response}`, whole), whole.length);
+    request.deliver(decode(`etcdserverpb.${request.kind.response}`, whole), whole.length);
   }
 
   #refused(request, code, detail) {
     if (TRY_NEXT_MEMBER.has(code)) {
       this.#socket.close(); // The request is kept, and goes to the next member.
     } else if (code === OUTCOME_UNKNOWN && request.attempts === 1) {
-      // The cluster has forgotten the session, because it was the longest unused one. The write was
-      // not executed, and waits for a new session.
+      // The cluster has evicted the session as the least recently used one. The write was not
+      // executed, so it waits for a new session.
       this.#session = 0n;
       this.#openSequences.delete(request.sequence);
       Object.assign(request, { sequence: 0n, attempts: 0 });
@@ -325,19 +327,19 @@ export class Client {
 /** The changes of some keys. Read it with `for await`: each step has events of whole revisions. */
 class Watch {
   kind = KINDS.WATCH;
-  #wanted; // An etcdserverpb.WatchCreateRequest. It begins with the next revision to be seen.
-  #tell; // Sends TAKEN or CANCEL.
+  #wanted; // An etcdserverpb.WatchCreateRequest that starts at the next unseen revision.
+  #notify; // Sends TAKEN or CANCEL.
   #unread = [];
   #unreadBytes = 0;
   #failure = null;
   #wake = () => {};
 
-  constructor(wanted, tell) {
+  constructor(wanted, notify) {
     this.#wanted = { ...wanted, progress_notify: true };
-    this.#tell = tell;
+    this.#notify = notify;
   }
 
-  // Each connection asks for `body` and `window` anew, and so goes on where the last one ended.
+  // Each new connection reads `body` and `window` again, so it resumes where the last one ended.
   get body() {
     return encode('etcdserverpb.WatchRequest', { create_request: this.#wanted });
   }
@@ -346,14 +348,14 @@ class Watch {
     return Math.max(1, WATCH_WINDOW - this.#unreadBytes); // 0 would mean that there is no bound.
   }
 
-  answer({ header, events, created, canceled, cancel_reason, compact_revision }, bytes) {
+  deliver({ header, events, created, canceled, cancel_reason, compact_revision }, bytes) {
     if (canceled) {
-      this.#tell(CANCEL); // The stream would stay, without a watch in it.
+      this.#notify(CANCEL); // Otherwise the stream would stay open without a watch.
       const reason = cancel_reason || `the history begins with revision ${compact_revision}`;
       return this.fail(new Error(`the watch has ended: ${reason}`));
     }
     if (events.length > 0) this.#wanted.start_revision = events.at(-1).kv.mod_revision + 1n;
-    // A watch from the past is created before its old events come: `created` does not tell of them.
+    // A watch of past revisions gets `created` before its old events, so it must not skip ahead.
     else if (!created || !this.#wanted.start_revision) {
       this.#wanted.start_revision = header.revision + 1n;
     }
@@ -375,7 +377,7 @@ class Watch {
     }
     const { events, bytes } = this.#unread.shift();
     this.#unreadBytes -= bytes;
-    this.#tell(TAKEN, bytes);
+    this.#notify(TAKEN, bytes);
     return events;
   }
 
@@ -386,7 +388,7 @@ class Watch {
         if (events.length > 0) yield events;
       }
     } finally {
-      this.#tell(CANCEL); // The reader has left the loop.
+      this.#notify(CANCEL); // The reader has left the loop.
     }
   }
 }

@@ -1,5 +1,5 @@
-// Writes numbers until Ctrl-C, each to a key of its own, and watches these keys. Then it checks that
-// every number was written once and seen once. Kill members meanwhile: it makes no difference.
+// Writes each number to its own key until Ctrl-C, and watches these keys. Then it checks that every
+// number was written once and seen once. That holds even if you kill members while it runs.
 //
 //     node demonstration.js tcp://127.0.0.1:2382 tcp://127.0.0.1:12382 tcp://127.0.0.1:22382
 

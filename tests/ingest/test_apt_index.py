@@ -61,4 +61,4 @@ def test_no_lists_is_an_error(tmp_path: Path) -> None:
     done = subprocess.run([sys.executable, str(SCRIPT), "--lists", str(tmp_path)], text=True,
                           capture_output=True, env={"PATH": str(tmp_path)})  # fmt: skip
     assert done.returncode == 1 and not done.stdout
-    assert "running apt-get update" in done.stderr and "ended with 100" in done.stderr
+    assert "running apt-get update" in done.stderr and "exited with 100" in done.stderr
