@@ -27,8 +27,8 @@ from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import RequestError
 from kvnode.client.client import Client
 from kvnode.client.messages import (
-    compaction_request,
     delete_range_request,
+    message,
     put_batch,
     put_request,
     range_request,
@@ -259,7 +259,7 @@ class Writer:
         if at <= self.model.compacting:
             return
         self.model.compacting = at
-        pending = self.client.submit(Kind.COMPACT, compaction_request(at))
+        pending = self.client.submit(Kind.COMPACT, message(at))
         while not pending.done() and not self.ending.is_set():
             self.client.poll(0.05)
         if outcome_of(pending) in DEFINITE:
