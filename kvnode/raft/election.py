@@ -98,11 +98,26 @@ def on_vote_request(r: Raft, message: Message) -> None:
     elif pre:
         # Echo the request's term, because the candidate ignores responses to other campaigns.
         r.send(Message(types.PRE_VOTE_RESPONSE, message.sender, r.id, message.term))
+        if r.leader_exited:
+            _defer_to(r, message)
     else:
         assert r.vote in (NO_MEMBER, message.sender), "R1: one vote per term"
         r.vote = message.sender
         r.election_elapsed = 0
         r.send_after_persist(Message(types.VOTE_RESPONSE, message.sender, r.id, message.term))
+
+
+def _defer_to(r: Raft, request: Message) -> None:
+    """Leave the early election to the sender of a granted pre-vote, so that votes don't split.
+
+    Of two pre-candidates with equal logs, the lower id continues. The election timer keeps running.
+    """
+    same_log = (request.index, request.log_term) == (r.log.last_index, r.log.last_term)
+    if r.leader or (r.role == Role.PRE_CANDIDATE and same_log and r.id < request.sender):
+        return
+    timer = r.election_elapsed, r.random_election_ticks
+    r.become_follower(r.term, NO_MEMBER)   # clears `leader_exited`, so this happens only once
+    r.election_elapsed, r.random_election_ticks = timer
 
 
 def on_vote_response(r: Raft, message: Message) -> None:
