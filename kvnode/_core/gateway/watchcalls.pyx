@@ -119,12 +119,12 @@ cdef class Watches(Methods):
     cdef int mark_ready(self, Stream *s) except -1:
         if not s.ready:
             s.ready = True
-            self.ready.push_back(s)
+            s.ready_at = self.ready.insert(self.ready.end(), s)
         return 0
 
     cdef int close(self, Stream *s) except -1:
         if s.ready:
-            self.ready.remove(s)
+            self.ready.erase(s.ready_at)
         self.progress_requests.discard(s.call.number)
         self.hub.close(s)
         return 0

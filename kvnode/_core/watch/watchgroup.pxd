@@ -6,6 +6,7 @@ group's. A parked watcher is only in its stream's `parked` list, and a dead one 
 """
 
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
+from libcpp.list cimport list as linked_list
 from libcpp.map cimport map
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_slice
@@ -91,6 +92,7 @@ cdef cppclass Stream:
     kv_buf inbox             # queued requests, each a u32 length and its bytes
     size_t inbox_at
     bint ready               # in Watches.ready
+    linked_list[Stream *].iterator ready_at
 
 
 cdef inline void list_append(WatcherList *watchers, Watcher *w, int link) noexcept:
