@@ -49,12 +49,17 @@ cdef class PyCall:
     cdef PyMethod method
     cdef Call call
     cdef readonly str path
-    cdef readonly dict metadata
     cdef readonly bint done
     cdef public object on_message
     cdef public object on_half_close
     cdef public object on_gone
     cdef public object on_room
+
+    @property
+    def metadata(self) -> dict:
+        """The client's metadata (see `decode_metadata`). It is empty once the call has ended."""
+        cdef Stream *s = self.method.streams.find(self.call)
+        return decode_metadata(metadata_of(s)) if s != NULL else {}
 
     @property
     def user(self) -> int:
@@ -107,7 +112,6 @@ cdef class PyMethod(Methods):
         c.method = self
         c.call = call
         c.path = self.path
-        c.metadata = decode_metadata(metadata_of(self.streams.find(call)))
         self.calls[call.number] = c
         return c.run(self.handler, (c,))
 
