@@ -204,6 +204,7 @@ cdef class LeaseCalls(Methods):
             batch.method = method
             batch.revision = <int64_t>reader.heads.revision if reader is not None else 0
             batch.requests.swap(self.queued[method])
+            self.scratch.n = 0            # an error in put_keys leaves part of a response here
             kv_put_u64(&self.scratch, self.next_token)
             if method != LEASES:
                 for r in batch.requests:
@@ -297,6 +298,7 @@ cdef class LeaseCalls(Methods):
         return 0
 
     cdef kv_buf *open_response(self, Request r, int64_t revision) except NULL:
+        self.scratch.n = 0
         cdef kv_buf *out = &self.scratch if r.callback else self.calls.begin_message(r.call)
         self.head.revision = revision
         put_header(out, &self.head)

@@ -17,7 +17,8 @@ Invariants:
   3. A client that stops reading costs only its entry in the list. Freeing waits for the lowest
      revision being read, but only for a limited time. After that the read ends with an error.
   4. A turn reads at most TURN_SLICES slices, round-robin.
-  5. Buffered output is charged to its client. Only one read of a full client continues at a time.
+  5. Buffered output is charged to its client. Of all buffered reads whose clients are full, only
+     one continues at a time.
 """
 
 from libc.string cimport memset
