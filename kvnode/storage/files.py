@@ -70,10 +70,10 @@ def remove_durably(path: Path) -> None:
 def read_numbers(path: Path) -> list[int]:
     """Returns the numbers in a text file, or [] if it is missing or contains anything else."""
     try:
-        fields = path.read_text().split()
+        fields = path.read_bytes().split()
     except FileNotFoundError:
         return []
-    return list(map(int, fields)) if all(map(str.isdigit, fields)) else []
+    return list(map(int, fields)) if all(map(bytes.isdigit, fields)) else []
 
 
 def lock_file(path: Path, exclusive: bool, wait_seconds: float = 0.0) -> FileIO:

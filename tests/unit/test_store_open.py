@@ -99,11 +99,12 @@ def test_a_clean_stop_keeps_everything(tmp_path: Path) -> None:
     assert open_for_write(tmp_path, **QUIET).rolled_back
 
 
-def test_a_mark_that_does_not_fit_counts_as_none(tmp_path: Path) -> None:
+@pytest.mark.parametrize("mark", [b"1 1 0\n", b"1 \xff 1\n"])
+def test_a_mark_that_does_not_fit_counts_as_none(tmp_path: Path, mark: bytes) -> None:
     opened = open_for_write(tmp_path, **QUIET)
     apply(opened, 1)
     opened.close_clean(1)
-    (tmp_path / env_store.CLEAN).write_text("1 1 0\n")
+    (tmp_path / env_store.CLEAN).write_bytes(mark)
     again = open_for_write(tmp_path, **QUIET)
     assert again.rolled_back and again.checkpointer.index == 1
     again.close()
