@@ -20,6 +20,7 @@ from __future__ import annotations
 import json
 import socket
 import time
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -33,6 +34,7 @@ from kvnode.server.datadir import place_log
 from kvnode.server.discovery import hash_id, member_id, members_of
 from kvnode.server.process import Founder, Layout
 from kvnode.state.members import MemberTable
+from kvnode.storage.files import fsync_dir
 from kvnode.storage.wholefile import whole_file
 
 FORMAT = 1
@@ -168,6 +170,11 @@ def open_identity(config: Config, layout: Layout) -> Identity:
         else:
             identity = found_cluster(config)
             check_first_start(config, layout, identity)
+        # The directories may be new, and a power cut must not lose their names.
+        fsync_dir(layout.data)
+        for parent in Path(layout.data).parents:
+            with suppress(OSError):     # It may be unreadable, or on a read-only file system.
+                fsync_dir(parent)
     except (json.JSONDecodeError, UnicodeDecodeError) as error:
         raise DiskError(f"{path} is damaged ({error}): restore it from a backup") from None
     else:

@@ -187,4 +187,4 @@ def migrate(
     table = best.members if keeps_members else founders_of(identity)
     with new_data_dir(data_dir, wal_dir) as layout:
         create_member(layout, identity, table, lambda store: fill_store(store, best.source.file),
-                    best.log.entries)
+                      best.log.entries)

@@ -237,6 +237,7 @@ def _prepare(root: Path, quota_bytes: int) -> int:
         text = f"CURRENT names generation {current}, which is missing: restore a backup"
         raise CorruptionError(text, str(root / CURRENT))
     for folder in folders.values():
+        files.fsync_dir(root)    # the last writer may have died before it synced the new CURRENT
         layout.undo_install(folder, current)
         layout.remove_folder(folder)
     return current
