@@ -48,7 +48,8 @@ class EtcdMember:
             self._refuse_running()
             self.heads = read_heads(self.source.file)
             self._prefer_received(snap)
-            self.log = read_log(wal, self.heads.index)
+            received_term = 0 if self.source.path == snap / "db" else self.heads.term
+            self.log = read_log(wal, self.heads.index, received_term)
             self.members = self._read_members()
         except BaseException:
             self.source.close()

@@ -9,12 +9,15 @@ hexadecimal digits. A segment is a sequence of records, numbers little-endian:
 
     types: 1 metadata {node = 1, cluster = 2}
            2 raftpb.Entry {type = 1, term = 2, index = 3, data = 4}
-           4 the CRC at a segment's start; 3 and 5 are not needed here
+           4 the CRC at a segment's start
+           5 a snapshot {index = 1, term = 2}; type 3 is not needed here
 
 Invariants:
   1. An entry with a repeated index replaces the earlier entry and all entries after it.
   2. A torn record at the very end was never acknowledged, so the log ends before it. Any other
      damage raises CorruptionError.
+  3. If the entry at a snapshot's index has another term than the snapshot, the entries after it
+     were never committed and are discarded (Raft, section 7).
 """
 
 from __future__ import annotations
@@ -32,7 +35,7 @@ from kvnode.base.errors import CorruptionError
 
 _NAME = re.compile(r"([0-9a-f]{16})-([0-9a-f]{16})\.wal")
 _SECTOR_BYTES = 512
-_METADATA, _ENTRY, _CRC = 1, 2, 4
+_METADATA, _ENTRY, _CRC, _SNAPSHOT = 1, 2, 4, 5
 
 
 def split(message: bytes) -> tuple[dict[int, int], dict[int, bytes]]:
@@ -67,6 +70,14 @@ class EtcdLog:
     member: int = 0
     cluster: int = 0
     entries: list[Entry] = field(default_factory=list)
+    terms: dict[int, int] = field(default_factory=dict)
+    """The last term read for each index that precedes `entries`."""
+
+    def note_snapshot(self, index: int, term: int) -> None:
+        """Applies invariant 3 for a snapshot whose index precedes `entries`."""
+        if self.terms.get(index, term) != term:
+            self.entries.clear()
+        self.terms[index] = term
 
     @property
     def rank(self) -> tuple[int, int]:
@@ -74,22 +85,27 @@ class EtcdLog:
         return (self.entries[-1].term, self.entries[-1].position) if self.entries else (0, 0)
 
 
-def read_log(folder: Path, after: int) -> EtcdLog:
-    """Reads the entries whose index is greater than `after`. Errors: CorruptionError, OSError."""
+def read_log(folder: Path, after: int, received_term: int = 0) -> EtcdLog:
+    """Reads the entries whose index is greater than `after`. Errors: CorruptionError, OSError.
+
+    `received_term` is the term of a snapshot at `after` that the log may not mention yet, or 0.
+    """
     found = sorted(
         (int(match[1], 16), int(match[2], 16), path)
         for path in folder.iterdir() if (match := _NAME.fullmatch(path.name))
     )
     if not found:
         raise CorruptionError("the folder contains no etcd log", str(folder))
-    # Find the last segment that starts at or before the first wanted entry.
-    start = max((i for i, row in enumerate(found) if row[1] <= after + 1), default=0)
+    # Find the last segment that starts at or before `after`, whose term invariant 3 needs.
+    start = max((i for i, row in enumerate(found) if row[1] <= after), default=0)
     segments = found[start:]
     if [row[0] for row in segments] != list(range(segments[0][0], segments[0][0] + len(segments))):
         raise CorruptionError("a segment of the log is missing", str(folder))
     log, crc = EtcdLog(), 0
     for _, _, path in segments:
         crc = _read_segment(log, path, crc, after, path == segments[-1][2])
+    if received_term:
+        log.note_snapshot(after, received_term)
     return log
 
 
@@ -97,11 +113,14 @@ def _read_segment(log: EtcdLog, path: Path, crc: int, after: int, last: bool) ->
     """Adds a segment's records to `log` and returns the running CRC."""
     for kind, data, sum_ in _records(path, crc, last):
         crc = sum_
-        if kind not in (_METADATA, _ENTRY):
+        if kind not in (_METADATA, _ENTRY, _SNAPSHOT):
             continue
         numbers, strings = split(data)
         if kind == _METADATA:
             log.member, log.cluster = numbers[1], numbers[2]
+        elif kind == _SNAPSHOT:
+            if numbers[1] <= after:
+                log.note_snapshot(numbers[1], numbers[2])
         elif (index := numbers[3]) > after:
             place = index - after - 1
             if place > len(log.entries):
@@ -110,6 +129,7 @@ def _read_segment(log: EtcdLog, path: Path, crc: int, after: int, last: bool) ->
             log.entries.append(Entry(index, numbers[2], numbers[1], strings[4]))
         else:
             log.entries.clear()      # invariant 1 also holds for an entry that is already applied
+            log.terms[index] = numbers[2]
     return crc
 
 

@@ -230,3 +230,18 @@ def test_an_applied_entry_still_replaces_the_entries_after_it(tmp_path: Path) ->
     path = tmp_path / f"{0:016x}-{0:016x}.wal"
     path.write_bytes(log_of(entry(1, 1, b"lost"), entry(2, 1, b"lost"), entry(1, 2, b"")))
     assert read_log(tmp_path, 1).entries == []
+
+
+@pytest.mark.parametrize("term", [1, 2, 3])
+def test_a_snapshot_discards_a_log_that_conflicts_with_it(tmp_path: Path, term: int) -> None:
+    path = tmp_path / f"{0:016x}-{0:016x}.wal"
+    old = [entry(index, term, b"old") for index in (1, 2, 3)]
+    snapshot = (5, b"\x08\x02\x10\x02")      # index 2, term 2
+    kept = [b"old"] if term == 2 else []
+    for later, received_term, expected in [
+        ([snapshot], 0, kept),
+        ([], 2, kept),                       # etcd stopped before it logged the snapshot
+        ([snapshot, entry(3, 4, b"new"), snapshot], 2, [b"new"]),
+    ]:
+        path.write_bytes(log_of(*old, *later))
+        assert [e.data for e in read_log(tmp_path, 2, received_term).entries] == expected
