@@ -77,14 +77,14 @@ class Archive:
         """
         found = []
         for file in sorted(self.storage.listing().files):
-            if file.endswith(_MANIFEST):
+            name = file.removesuffix(_MANIFEST)
+            if file.endswith(_MANIFEST) and _NAME.fullmatch(name):
                 try:
                     row = json.loads(self.storage.read(file))
                     found.append(Backup(**{**row, "parts": tuple(row["parts"])}))
                 except FileNotFoundError:
                     continue         # removed meanwhile
                 except (ValueError, TypeError, KeyError):
-                    name = file.removesuffix(_MANIFEST)
                     found.append(Backup(0, "", 0, 0, 0, bytes=-1, version="", name=name))
         return found
 

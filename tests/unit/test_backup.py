@@ -129,3 +129,14 @@ def test_unrelated_folders_are_left_alone(tmp_path: Path) -> None:
     archive = Archive(Folder(str(tmp_path)))
     archive.keep(1, add(archive))
     assert other.exists()
+
+
+def test_other_json_files_are_not_backups(tmp_path: Path) -> None:
+    archive = Archive(Folder(str(tmp_path)))
+    own = [add(archive, taken=taken) for taken in (1, 2)]
+    (tmp_path / "notes.json").write_text("{}")
+    (tmp_path / "copy.json").write_bytes(archive.storage.read(f"{own[0].name}.json"))
+    assert archive.keep(2, own[1]) == []
+    assert archive.backups() == own
+    assert archive.keep(1, own[1]) == own[:1]
+    assert (tmp_path / "notes.json").exists()
