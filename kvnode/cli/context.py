@@ -54,12 +54,15 @@ def list_command(args: Args) -> None:
 
 @command("[NAME]")
 def show(args: Args) -> None:
-    """Prints the flags of the named context, or of the default context."""
+    """Prints the flags of the named or default context, with passwords and tokens hidden."""
     name = _name(args) if args.positional else default_context()
     if not name:
         raise Fault("no context is in use", EXIT_ARGS, "`kvnode context use NAME`")
     for key, value in read_context(name).items():
-        write_line(f"--{key.replace('_', '-')}={'***' if key == 'password' else value}")
+        shown = "***" if key in ("password", "auth_jwt_token") else value
+        if key == "user" and ":" in value:
+            shown = value.partition(":")[0] + ":***"
+        write_line(f"--{key.replace('_', '-')}={shown}")
 
 
 @command("NAME")

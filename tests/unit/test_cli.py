@@ -464,6 +464,8 @@ def test_contexts(bare: Run, node: FakeNode, monkeypatch: pytest.MonkeyPatch, tm
     assert ok(bare("context", "list")) == b"  here\n"
     for words in ("use away", "show away", "show", "save", "save ../x", "save x"):
         assert bare("context", *words.split()).status == 128, words
+    bare("context", "save", "login", "--user=ann:se:cret", "--token=secret")
+    assert ok(bare("context", "show", "login")) == b"--user=ann:***\n--auth-jwt-token=***\n"
     assert bare("get", "a", "--context", "away").status == 128
 
 
