@@ -43,7 +43,8 @@ def facts(server: Server) -> list[object]:
     return [
         sums["hash"], sums["compact_revision"], sums["header"]["revision"], kvs,
         ctl(server, "get", "", "--prefix", "--rev", str(sums["compact_revision"])),
-        ctl(server, "lease", "list"),
+        # Leases are listed by expiry, and etcd restarts their clocks after a restore.
+        sorted(ctl(server, "lease", "list").splitlines()),
         *(ctl(server, *words.split()) for words in
           ("user get root", "user get ann", "role get r", "auth status")),
     ]
