@@ -272,7 +272,7 @@ cdef int put_answer(kv_buf *b, int kind, dict a, bint late_header) except -1:
         put_delete_response(b, now, a.get("deleted", 0), prevs.p, prevs.n)
         kv_buf_free(&prevs)
     elif kind == OP_RANGE:
-        range_begin(b, now)
+        put_header(b, now)
         for kv in a.get("kvs", ()):
             if a.get("keys_only"):
                 range_add_keys_only(b, slice_of(kv))
@@ -300,7 +300,7 @@ def encode_batch_answer(header, refused=(), int64_t first_revision=0, int64_t la
                         uint64_t applied=0):
     cdef kv_buf b = empty_buf()
     cdef RespHeader h
-    batch_begin(&b, header_of(header, &h))
+    put_header(&b, header_of(header, &h))
     for index, code in refused:
         batch_refuse(&b, index, code)
     batch_finish(&b, first_revision, last_revision, applied)
@@ -310,7 +310,7 @@ def encode_batch_answer(header, refused=(), int64_t first_revision=0, int64_t la
 def encode_compact_answer(header):
     cdef kv_buf b = empty_buf()
     cdef RespHeader h
-    put_compact_response(&b, header_of(header, &h))
+    put_header(&b, header_of(header, &h))
     return take_bytes(&b)
 
 

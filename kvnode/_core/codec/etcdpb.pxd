@@ -157,15 +157,13 @@ cdef void insert_header(kv_buf *b, size_t at, const RespHeader *h) noexcept nogi
 
 # prev_kv: raw KeyValue message, p = NULL for none
 cdef void put_put_response(kv_buf *b, const RespHeader *h, kv_slice prev_kv) noexcept nogil
-cdef void put_compact_response(kv_buf *b, const RespHeader *h) noexcept nogil
 
 # DeleteRangeResponse: collect prev_kvs in a separate buffer, then write the response.
 cdef void add_prev_kv(kv_buf *fields, kv_slice raw_kv) noexcept nogil
 cdef void put_delete_response(kv_buf *b, const RespHeader *h, int64_t deleted,
                               const uint8_t *prev_fields, size_t prev_n) noexcept nogil
 
-# RangeResponse: begin, add..., finish.
-cdef void range_begin(kv_buf *b, const RespHeader *h) noexcept nogil
+# RangeResponse: put_header, range_add for each key, range_finish.
 cdef void range_add(kv_buf *b, kv_slice raw_kv) noexcept nogil
 # Like range_add, without the value. Returns 0, or -1 without writing if raw_kv is malformed.
 cdef int range_add_keys_only(kv_buf *b, kv_slice raw_kv) noexcept nogil
@@ -177,8 +175,7 @@ cdef void txn_begin(kv_buf *b, const RespHeader *h, bint succeeded) noexcept nog
 cdef size_t op_open(kv_buf *b, int kind) noexcept nogil
 cdef void op_close(kv_buf *b, int kind, size_t mark) noexcept nogil
 
-# kvnodepb.BatchResponse: batch_begin, refusals in index order, batch_finish.
-cdef void batch_begin(kv_buf *b, const RespHeader *h) noexcept nogil
+# kvnodepb.BatchResponse: put_header, refusals in index order, batch_finish.
 cdef void batch_refuse(kv_buf *b, uint32_t index, uint32_t code) noexcept nogil
 cdef void batch_finish(kv_buf *b, int64_t first_revision, int64_t last_revision,
                        uint64_t applied) noexcept nogil

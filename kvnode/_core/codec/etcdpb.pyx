@@ -321,10 +321,6 @@ cdef void put_put_response(kv_buf *b, const RespHeader *h, kv_slice prev_kv) noe
         put_message_field(b, 0x12, prev_kv.p, prev_kv.n)
 
 
-cdef void put_compact_response(kv_buf *b, const RespHeader *h) noexcept nogil:
-    put_header(b, h)
-
-
 cdef void add_prev_kv(kv_buf *fields, kv_slice raw_kv) noexcept nogil:
     put_message_field(fields, 0x1A, raw_kv.p, raw_kv.n)
 
@@ -334,10 +330,6 @@ cdef void put_delete_response(kv_buf *b, const RespHeader *h, int64_t deleted,
     put_header(b, h)
     put_int_field(b, 0x10, <uint64_t>deleted)
     kv_put_bytes(b, prev_fields, prev_n)
-
-
-cdef void range_begin(kv_buf *b, const RespHeader *h) noexcept nogil:
-    put_header(b, h)
 
 
 cdef void range_add(kv_buf *b, kv_slice raw_kv) noexcept nogil:
@@ -388,10 +380,6 @@ cdef void op_close(kv_buf *b, int kind, size_t mark) noexcept nogil:
         d = kv_varint_write(d - 1, outer)
         d[0] = <uint8_t>(kind << 3 | 2)
         kv_varint_write(d + 1, inner)
-
-
-cdef void batch_begin(kv_buf *b, const RespHeader *h) noexcept nogil:
-    put_header(b, h)
 
 
 cdef void batch_refuse(kv_buf *b, uint32_t index, uint32_t code) noexcept nogil:

@@ -27,7 +27,7 @@ from kvnode._core.bytes.buf cimport (
     kv_buf_clear, kv_buf_free, kv_buf_trim, kv_put_bytes, kv_put_varint, kv_varint_size,
 )
 from kvnode._core.codec.envelope cimport STATE_EXECUTED
-from kvnode._core.codec.etcdpb cimport decode_range, header_size, range_begin, range_finish
+from kvnode._core.codec.etcdpb cimport decode_range, header_size, put_header, range_finish
 from kvnode._core.gateway.accounts cimport Accounts
 from kvnode._core.gateway.responses cimport call_of
 from kvnode._core.http2.calls cimport GRPC_RESOURCE_EXHAUSTED
@@ -307,7 +307,7 @@ cdef class LongReads:
             self.drop(r)
             return True
         if r.last or r.mode == LONG_CHUNKED:
-            range_begin(&r.out, &r.head)
+            put_header(&r.out, &r.head)
         calls.begin_long(call_of(&r.ref), r.left)
         r.state.sizing = False
         r.state.stop_at = r.state.emitted
