@@ -1,6 +1,6 @@
-"""The Cython extensions of kvnode and how they are built.
+"""Builds kvnode's Cython extensions.
 
-KVNODE_EXT=crc32c,logrec   builds only these (by last name)
+KVNODE_EXT=crc32c,logrec   builds only these modules (named without their package)
 KVNODE_SANITIZE=1          AddressSanitizer and UndefinedBehaviorSanitizer
 KVNODE_COVERAGE=1          line tracing
 """
@@ -28,8 +28,8 @@ LIBRARIES = {
 
 flags = ["-O2", "-g1", "-fno-plt", "-fno-strict-aliasing", "-Wno-unused-function"]
 links: list[str] = []
-# C++ containers call the first since GCC 11. With the second, which does the same for a caller that
-# doesn't tell them apart, a wheel runs beside older C++ libraries, too.
+# Since GCC 11, C++ containers call __throw_bad_array_new_length, which older versions of libstdc++
+# lack. Our callers treat bad_alloc the same way, so substitute it to keep the wheel portable.
 macros: list[tuple[str, str | None]] = [("__throw_bad_array_new_length", "__throw_bad_alloc")]
 if SANITIZE:
     flags = ["-O1", "-g", "-fno-omit-frame-pointer", "-fsanitize=address,undefined"]
@@ -37,7 +37,7 @@ if SANITIZE:
 
 sources = glob.glob("kvnode/**/*.pyx", recursive=True)
 if "--inplace" in sys.argv:
-    sources += glob.glob("tests/ext/*.pyx")    # not in what is installed
+    sources += glob.glob("tests/ext/*.pyx")    # test extensions are never installed
 
 extensions = []
 for path in sorted(sources):
@@ -53,12 +53,12 @@ for path in sorted(sources):
             define_macros=macros,
             extra_compile_args=flags,
             extra_link_args=links,
-            # Of .pxd files Cython itself knows which ones a module uses.
+            # Cython tracks dependencies on .pxd files itself.
             depends=glob.glob("kvnode/_core/**/*.h", recursive=True),
         )
     )
 
-# pip asks for the package's metadata first, and packing the sources needs no C either.
+# Generating metadata or an sdist does not need the C sources.
 if not {"dist_info", "egg_info", "sdist"}.intersection(sys.argv):
     runpy.run_path("tools/gen_proto.py")["main"]()
     extensions = cythonize(

@@ -1,10 +1,10 @@
-"""A pytest plugin for CI: a test that failed runs once more, alone.
+"""A pytest plugin for CI that retries each failed test once, on its own.
 
     make test ARGS="-p tools.again"
 
-A test that passes the second time is printed as FLAKY, and the run counts as passed. `FLAKY_MAX`
-tests may do so; with more failures, or after a second failure, the run stays red. A run of CI
-consists of several runs of pytest: the file that FLAKY_TESTS names counts for all of them.
+A test that passes on retry is reported as FLAKY and does not fail the run. The run fails if a retry
+fails or if more than `FLAKY_MAX` tests need one. CI invokes pytest several times, so the flaky
+tests of all invocations are recorded in the file named by FLAKY_TESTS.
 """
 
 from __future__ import annotations
@@ -21,20 +21,20 @@ import pytest
 
 FLAKY_MAX = 3
 
-deadline = math.inf   # on the monotonic clock: what still runs then has failed
+deadline = math.inf   # monotonic time at which a running retry is treated as failed
 
-_failed: dict[str, None] = {}   # names of tests, each once, in order
+_failed: dict[str, None] = {}   # ordered set of test names
 
 
 def pytest_runtest_logreport(report: pytest.TestReport) -> None:
-    """Remembers what failed, in whichever worker."""
+    """Records the failed tests of all workers."""
     if report.failed:
         _failed[report.nodeid] = None
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)
 def pytest_sessionfinish(session: pytest.Session) -> Iterator[None]:
-    """After pytest's own last lines, and after the end of all workers."""
+    """Retries failed tests after pytest has printed its summary and all workers have exited."""
     yield
     if hasattr(session.config, "workerinput") or not _failed:
         return
@@ -44,14 +44,14 @@ def pytest_sessionfinish(session: pytest.Session) -> Iterator[None]:
 
 
 def passes_again(names: list[str], folder: Path) -> bool:
-    """Runs each test alone; whether all of them passed and none was too many."""
+    """Retries each test. Returns whether all passed without exceeding FLAKY_MAX."""
     counted = Path(os.environ.get("FLAKY_TESTS", os.devnull))
     flaky = counted.read_text().splitlines()
     if len(flaky) + len(names) > FLAKY_MAX:
-        print(f"{len(flaky) + len(names)} tests failed in this run, {FLAKY_MAX} would run again")
+        print(f"{len(flaky) + len(names)} tests failed so far; at most {FLAKY_MAX} are retried")
         return False
     for name in names:
-        print(f"\nonce more, alone: {name}", flush=True)
+        print(f"\nretrying on its own: {name}", flush=True)
         if not passes(name, folder):
             return False
         print(f"FLAKY {name}", flush=True)
@@ -61,7 +61,7 @@ def passes_again(names: list[str], folder: Path) -> bool:
 
 
 def passes(name: str, folder: Path) -> bool:
-    """Runs one test in a process of its own."""
+    """Runs one test in a separate process and returns whether it passed."""
     left = None if deadline == math.inf else deadline - time.monotonic()
     try:
         done = subprocess.run([sys.executable, "-m", "pytest", name], cwd=folder, timeout=left)

@@ -1,8 +1,9 @@
-"""The house's checks in one go: ruff, mypy, cython-lint, layers, sizes, forbidden words.
+"""Runs the static checks: ruff, mypy, cython-lint, import rules, file sizes and unsafe calls.
 
     python tools/checks.py [NAME ...]
 
-Exit status 1 if one fails; what it found is printed. `tests/unit/test_house.py` runs the same.
+Prints the findings and exits with status 1 if any check fails. `tests/unit/test_house.py` runs the
+same checks.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[1]
 LINES_MAX = {".py": 650, ".pyx": 1000, ".h": 400}
-# What decides, without touching clocks, sockets or disks: it runs inside a simulator, too.
+# These modules also run in the simulator, so they must not use clocks, sockets or disks.
 SANS_IO = (
     "_core/", "base/", "proto/", "raft/", "state/", "storage/log/", "storage/snapfile",
     "net/frames", "net/members", "net/native", "net/peers.", "server/applier/pending",
@@ -26,7 +27,7 @@ SANS_IO = (
 OUTSIDE = re.compile(
     r"^\s*(?:import|from)\s+(time|random|socket|zmq|lmdb|select|subprocess|asyncio|threading|pickle)\b"
 )
-# base/config reads files and the environment for the CLI; the log's tools are for a person.
+# Exceptions to SANS_IO: the modules that each file may import anyway.
 OUTSIDE_ALLOWED: dict[str, set[str]] = {
     "base/clock.py": {"time"},
     "base/ports.py": {"socket"},
@@ -36,7 +37,7 @@ OUTSIDE_ALLOWED: dict[str, set[str]] = {
     "_core/net/unixlink.pyx": {"select", "socket"},
     "_core/loadgen/loadcore.pyx": {"random"},
 }
-# _core imports only itself and base, and from these the values that its code works with.
+# _core may import only _core and base, plus the value types of the packages listed here.
 UP_ALLOWED = {
     "_core/applier": ("net",),
     "_core/consensus": ("net", "raft"),
@@ -53,7 +54,7 @@ UNSAFE = re.compile(r"\b(recv_pyobj|send_pyobj|pickle\.|marshal\.loads|eval\(|ex
 
 
 def tool(name: str, *arguments: str) -> list[str]:
-    """A linter's complaints. `name` is a command of the environment this Python runs in."""
+    """Runs a linter from this Python's environment and returns its output if it fails."""
     commands = Path(sys.executable).parent
     done = subprocess.run(
         [commands / name, *arguments],
@@ -65,7 +66,7 @@ def tool(name: str, *arguments: str) -> list[str]:
 
 
 def sources() -> list[Path]:
-    """The project's own code, without what is generated."""
+    """Returns the project's source files, excluding generated code."""
     found = []
     for top in ("kvnode", "tests", "bench", "tools", "examples"):
         for path in sorted((ROOT / top).rglob("*")):
@@ -84,8 +85,8 @@ def check_mypy() -> list[str]:
 
 
 def check_cython() -> list[str]:
-    """cython-lint, with pycodestyle once for all files instead of a process for each (17 s)."""
-    from cython_lint.cython_lint import PYCODESTYLE_CODES  # Cython's parser takes a second
+    """Runs cython-lint, then pycodestyle once for all files (a process per file takes 17 s)."""
+    from cython_lint.cython_lint import PYCODESTYLE_CODES  # importing Cython takes a second
 
     ignored = sorted(PYCODESTYLE_CODES | set(CYTHON_LINT["ignore"]))
     return tool("cython-lint", "--no-pycodestyle", *CYTHON) + tool(
@@ -98,8 +99,8 @@ def check_layers() -> list[str]:
     return tool("lint-imports", "--no-cache")
 
 
-def check_circles() -> list[str]:
-    """No module needs itself through others, also not for types alone or in Cython."""
+def check_cycles() -> list[str]:
+    """Finds import cycles, including those through type-only imports and cimports."""
     modules: dict[str, str] = {}
     for path in sources():
         place = path.relative_to(ROOT)
@@ -115,18 +116,18 @@ def check_circles() -> list[str]:
     try:
         TopologicalSorter(graph).prepare()
     except CycleError as error:
-        return ["a circle of imports: " + " <- ".join(error.args[1])]
+        return ["import cycle: " + " <- ".join(error.args[1])]
     return []
 
 
 def check_helpers() -> list[str]:
-    """A helper takes what it uses, never the whole object of a process."""
+    """Checks that a process object passes its components only what they use, never itself."""
     out = []
     for role in ("gateway", "consensus", "applier"):
         path = ROOT / "kvnode" / "server" / role / f"{role}.py"
         for number, line in enumerate(path.read_text().splitlines(), 1):
             if re.search(r"\w\(self[,)]", line) and not line.lstrip().startswith("def "):
-                out.append(f"{path.relative_to(ROOT)}:{number}: hands itself to a helper")
+                out.append(f"{path.relative_to(ROOT)}:{number}: passes self to a component")
     return out
 
 
@@ -136,12 +137,12 @@ def check_sizes() -> list[str]:
         limit = LINES_MAX.get(path.suffix)
         lines = len(path.read_text().splitlines())
         if limit and lines > limit:
-            out.append(f"{path.relative_to(ROOT)}: {lines} lines, {limit} are a file's most")
+            out.append(f"{path.relative_to(ROOT)}: {lines} lines, but the limit is {limit}")
     return out
 
 
 def check_outside() -> list[str]:
-    """SANS_IO imports nothing that reaches outside; _core imports only _core and base."""
+    """Finds I/O imports in SANS_IO modules, upward imports in _core, and unsafe calls."""
     out = []
     for path in sources():
         place = path.relative_to(ROOT)
@@ -156,13 +157,13 @@ def check_outside() -> list[str]:
                 and name.startswith(SANS_IO)
                 and match[1] not in OUTSIDE_ALLOWED.get(name, set())
             ):
-                out.append(f"{place}:{number}: this code has no {match[1]} of its own")
+                out.append(f"{place}:{number}: sans-I/O code must not import {match[1]}")
             if UNSAFE.search(line):
-                out.append(f"{place}:{number}: no object serialization, no eval")
+                out.append(f"{place}:{number}: object serialization, eval and exec are forbidden")
             if place.parts[1] == "_core":
                 up = re.match(r"^\s*(?:from|import|cimport)\s+kvnode\.(\w+)", line)
                 if up and up[1] not in ("_core", "base", *UP_ALLOWED.get(folder, ())):
-                    out.append(f"{place}:{number}: _core imports {up[1]}")
+                    out.append(f"{place}:{number}: _core must not import {up[1]}")
     return out
 
 
@@ -171,7 +172,7 @@ CHECKS: dict[str, Callable[[], list[str]]] = {
     "mypy": check_mypy,
     "cython-lint": check_cython,
     "layers": check_layers,
-    "circles": check_circles,
+    "cycles": check_cycles,
     "helpers": check_helpers,
     "sizes": check_sizes,
     "outside": check_outside,
@@ -179,7 +180,7 @@ CHECKS: dict[str, Callable[[], list[str]]] = {
 
 
 def main() -> int:
-    """Runs the named checks, or all."""
+    """Runs the checks named on the command line, or all of them by default."""
     bad = 0
     for name in sys.argv[1:] or CHECKS:
         found = CHECKS[name]()

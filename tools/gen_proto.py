@@ -31,7 +31,7 @@ load(
 
 
 def compile_all(names: list[str], out: Path) -> descriptor_pb2.FileDescriptorSet:
-    """Runs protoc: .pyi files into `out`, descriptors of all files returned in import order."""
+    """Runs protoc, writing .pyi files to `out`. Returns all descriptors in import order."""
     descriptors = out / "all.binpb"
     include = Path(grpc_tools.__file__).parent / "_proto"
     status = protoc.main(
@@ -51,7 +51,7 @@ def compile_all(names: list[str], out: Path) -> descriptor_pb2.FileDescriptorSet
 
 
 def module_text(file: descriptor_pb2.FileDescriptorProto) -> str:
-    """The text of one generated module."""
+    """Returns the source of one generated module."""
     needed = [Path(name).with_suffix("") for name in file.dependency]
     imports = "".join(
         f"from {'.'.join(path.parent.parts)} import {path.name}_pb2\n" for path in needed
@@ -62,7 +62,7 @@ def module_text(file: descriptor_pb2.FileDescriptorProto) -> str:
 
 
 def write_if_changed(path: Path, text: str) -> bool:
-    """True when the file was written."""
+    """Returns whether the file had to be written."""
     if path.exists() and path.read_text() == text:
         return False
     path.write_text(text)

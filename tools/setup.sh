@@ -1,25 +1,25 @@
 #!/bin/sh
-# What a fresh Debian or Ubuntu machine needs to build, run and test kvnode; nothing when it is
-# all there already. `.venv/setup-stamp` holds a checksum of all that the build depends on.
+# Installs everything a fresh Debian or Ubuntu machine needs to build, run and test kvnode. Does
+# nothing if the checksum of the build inputs matches `.venv/setup-stamp`.
 #
-# The way of a run with nothing to do starts no Python: that alone would cost more than the rest.
+# That check avoids starting Python, which would take longer than the check itself.
 set -eu
 cd "$(dirname "$0")/.."
 
 say() { printf 'kvnode setup: %s\n' "$*" >&2; }
 die() { say "$*"; exit 1; }
 
-# Installs Debian packages, or says what to install.
+# Installs Debian packages, or tells the user which ones to install.
 need() {
   command -v apt-get >/dev/null \
     || die "missing: $* (names of Debian packages); install them, then run this again"
   as=
   if [ "$(id -u)" != 0 ]; then
     sudo -n true 2>/dev/null && as="sudo -n" \
-      || die "no right to install $*: run 'sudo apt-get install $*', then this again"
+      || die "no permission to install $*: run 'sudo apt-get install $*', then try again"
   fi
   say "installing $*"
-  $as apt-get -qq update >/dev/null || say "apt-get update failed, going on with the lists there are"
+  $as apt-get -qq update >/dev/null || say "apt-get update failed; using the existing package lists"
   DEBIAN_FRONTEND=noninteractive $as apt-get -qq -y install --no-install-recommends "$@" >/dev/null \
     || die "apt-get could not install $*"
 }
@@ -47,13 +47,13 @@ esac
 "$python" -c 'import sys; sys.exit(sys.version_info < (3, 11))' \
   || die "Python 3.11 or newer is needed, $python is $("$python" -V 2>&1): set PYTHON to another"
 
-# Two at once (`make run` in one terminal, `make test` in another) take turns.
+# Serialize concurrent runs, such as `make run` and `make test` in two terminals.
 mkdir -p .venv
 exec 9> .venv/setup-lock
 flock 9
 done_already && exit 0
 
-# System libraries that PyPI does not carry, a compiler, Python's headers.
+# Check for compilers, Python's headers, and system libraries that are not on PyPI.
 missing=
 command -v cc >/dev/null || missing="$missing gcc libc6-dev"
 command -v c++ >/dev/null || missing="$missing g++"
@@ -67,7 +67,7 @@ sys.exit(not os.path.exists(os.path.join(sysconfig.get_path("include"), "Python.
 [ -z "$missing" ] || need $missing
 
 if [ ! -x .venv/bin/python ]; then
-  say "making .venv"
+  say "creating .venv"
   "$python" -m venv .venv
 fi
 pip() { .venv/bin/python -m pip -q --disable-pip-version-check "$@"; }
@@ -86,16 +86,16 @@ PYTHON
   printf '%s' "$deps" > .venv/deps-stamp
 fi
 
-say "building the extensions (the first time: some minutes)"
+say "building the extensions (this takes a few minutes the first time)"
 now=$(wanted)
 .venv/bin/python setup.py -q build_ext --inplace -j "$(nproc)" > build.log 2>&1 \
   || { tail -40 build.log >&2; die "the build failed, see build.log"; }
 rm -f build.log
-# In place: the packages are this folder's, the command a small script.
+# Install in place: a .pth file points to this folder, and a small script provides the command.
 printf '%s\n' "$PWD" > "$(.venv/bin/python -c 'import sysconfig; print(sysconfig.get_path("purelib"))')/kvnode.pth"
 printf '#!%s/.venv/bin/python\nfrom kvnode.cli.main import main\n\nmain()\n' "$PWD" > .venv/bin/kvnode
 chmod +x .venv/bin/kvnode
-# A process of a node would compile them at each start where the environment forbids to keep them.
+# Precompile, or node processes would recompile at every start if they cannot write bytecode.
 .venv/bin/python -m compileall -q kvnode
 printf '%s' "$now" > "$stamp"
 say "done"

@@ -1,11 +1,11 @@
-"""Runs a slice of the long tests that fits a time limit, chosen by a commit's hash.
+"""Runs as many slow tests as fit in a time limit, in an order chosen by a commit hash.
 
     python -m tools.slow_slice HASH --minutes 12
 
-The long tests are shuffled by the hash and run one after another. Each says how long it takes
-(`@pytest.mark.slow(seconds=...)`, tests/conftest.py). It starts only when twice that is left, since
-it may fail and run once more (`tools/again.py`). On a busy machine tests take longer than they say:
-the slice counts in how much longer those before took. The exit status is pytest's own.
+The tests are shuffled by the hash and run sequentially. Each declares its duration with
+`@pytest.mark.slow(seconds=...)` (see tests/conftest.py). A test starts only if twice that time
+remains, to allow for a retry (`tools/again.py`). On a busy machine, the estimates are scaled up by
+how much the earlier tests overran. Exits with pytest's status.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from tools import again
 
 
 class Slice:
-    """The pytest plugin: order and time."""
+    """A pytest plugin that shuffles the tests and enforces the deadline."""
 
     def __init__(self, name: str, deadline: float) -> None:
         self.name = name
@@ -36,27 +36,27 @@ class Slice:
         random.Random(self.name).shuffle(items)
 
     def pytest_runtestloop(self, session: pytest.Session) -> bool:
-        """Instead of pytest's own loop, which runs all."""
+        """Replaces pytest's loop in order to leave out tests that do not fit."""
         if session.testsfailed:
             raise session.Interrupted("not all tests could be collected")
-        said = took = 0.0
-        end = self.deadline   # the time after it belongs to tests that run once more
+        declared = took = 0.0
+        end = self.deadline   # the time between `end` and the deadline is reserved for retries
         for item in session.items:
             began, failed = time.monotonic(), session.testsfailed
             seconds = seconds_of(item)
-            needed = seconds * max(1.0, took / said if said else 1.0)
+            needed = seconds * max(1.0, took / declared if declared else 1.0)
             if began + 2 * needed > end:
                 self.left_out += 1
                 continue
-            # Whatever happens, the slice ends in time.
+            # The timeout enforces the deadline even if the test hangs.
             item.add_marker(pytest.mark.timeout(end - needed - began), append=False)
             item.config.hook.pytest_runtest_protocol(item=item, nextitem=None)
             spent = time.monotonic() - began
-            said, took = said + seconds, took + spent
+            declared, took = declared + seconds, took + spent
             if session.testsfailed > failed:
                 end -= needed
             if spent > seconds:
-                self.longer.append(f"{item.nodeid} took {spent:.0f} s and says {seconds:.0f}")
+                self.longer.append(f"{item.nodeid} took {spent:.0f} s but declares {seconds:.0f} s")
         return True
 
     def pytest_terminal_summary(self, terminalreporter: pytest.TerminalReporter) -> None:
@@ -71,7 +71,7 @@ def main() -> int:
     parser.add_argument("hash")
     parser.add_argument("--minutes", type=float, default=12.0)
     options = parser.parse_args()
-    print(f"slice of the long tests by {options.hash}, {options.minutes:g} minutes", flush=True)
+    print(f"running slow tests for {options.minutes:g} minutes, seed {options.hash}", flush=True)
     again.deadline = time.monotonic() + options.minutes * 60
     return int(
         pytest.main(

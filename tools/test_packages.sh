@@ -1,7 +1,7 @@
 #!/bin/sh
-# Debian's packages that only some of the long tests want, for CI: network faults, clock jumps,
-# failing disks, stubs for foreign clients. Without the right to install them it says which are
-# missing; the tests that want them are skipped then, and say so.
+# Installs the Debian packages that some slow tests need in CI, for network faults, clock jumps,
+# disk failures and third-party client stubs. Without permission to install, it lists the missing
+# packages, and the tests that need them are skipped.
 set -eu
 missing=
 for pair in ip:iproute2 iptables:iptables strace:strace faketime:faketime protoc:protobuf-compiler \

@@ -1,11 +1,11 @@
-"""Makes what `pip install kvnode` takes: dist/kvnode-VERSION.tar.gz and a wheel with all libraries.
+"""Builds dist/kvnode-VERSION.tar.gz and a wheel that bundles the required libraries.
 
     make wheel                                      for .venv's Python
-    make wheel PYTHONS="python3.12 python3.13"      for these
+    make wheel PYTHONS="python3.12 python3.13"      for the listed interpreters
 
-A wheel takes the extensions that `make setup` has built, and builds what is missing. auditwheel
-puts the system's liblmdb and libnghttp2 beside them. The tag manylinux_2_24 says that the wheel
-runs with glibc 2.24 and GCC 6's libstdc++, or newer ones; auditwheel refuses one that doesn't.
+The build reuses the extensions from `make setup` and compiles any that are missing. auditwheel
+bundles the system's liblmdb and libnghttp2. It also verifies the manylinux_2_24 tag, which means
+that the wheel runs with glibc 2.24 and GCC 6's libstdc++ or later.
 """
 
 from __future__ import annotations
@@ -21,8 +21,8 @@ ROOT = Path(__file__).resolve().parents[1]
 PLATFORM = f"manylinux_2_24_{platform.machine()}"
 
 
-def forget_old_files() -> None:
-    """Empties build/lib* of all but present extensions: setuptools packs what lies there."""
+def remove_stale_files() -> None:
+    """Removes all but current extensions from build/lib*, which setuptools packages in full."""
     for folder in (ROOT / "build").glob("lib*"):
         for path in folder.rglob("*"):
             source = ROOT / path.relative_to(folder).with_name(path.name.split(".")[0] + ".pyx")
@@ -33,9 +33,9 @@ def forget_old_files() -> None:
 
 def build(python: str, out: Path) -> None:
     """Builds the wheel for one Python into `out`."""
-    forget_old_files()
+    remove_stale_files()
     with tempfile.TemporaryDirectory() as scratch:
-        # .venv has what a build needs; another Python gets it for the time of the build.
+        # .venv has the build dependencies. Other interpreters get a temporary environment.
         own = ["--no-build-isolation"] if python == sys.executable else []
         subprocess.run(
             [python, "-m", "pip", "-q", "--disable-pip-version-check", "wheel", "--no-deps", *own,
@@ -52,7 +52,7 @@ def build(python: str, out: Path) -> None:
 
 
 def pack_sources(out: Path) -> None:
-    """Packs what a build needs into `out`."""
+    """Builds the source distribution into `out`."""
     subprocess.run(
         [sys.executable, "-m", "build", "--sdist", "--no-isolation", "-o", out, ROOT], check=True,
         stdout=subprocess.DEVNULL,

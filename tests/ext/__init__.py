@@ -1,1 +1,1 @@
-"""Extensions that only tests and benchmarks use; `make setup` builds them beside the others."""
+"""Extensions used only by tests and benchmarks. `make setup` builds them."""

@@ -1,12 +1,12 @@
-"""Methods that send back what came: for tests of Calls, and for benches of them alone.
+"""Echo methods for testing and benchmarking Calls in isolation.
 
 | method | what it does |
 |---|---|
-| ECHO | one message, sent back |
-| CHAT | each message is sent back; ends when the client has half-closed |
-| LONG | the message is a decimal count: one message of so many bytes, in pieces as space allows |
-| FLOOD | the message is a decimal count: so many messages of 1 KiB, as space allows |
-| SHARED | each message goes to every call of this method, encoded once |
+| ECHO | echoes one message |
+| CHAT | echoes every message until the client half-closes |
+| LONG | given a decimal N, sends one message of N bytes, in chunks as space allows |
+| FLOOD | given a decimal N, sends N messages of 1 KiB as space allows |
+| SHARED | encodes each message once and sends it to every open call of this method |
 """
 
 from libc.stdint cimport int64_t, uint8_t
@@ -18,17 +18,17 @@ from kvnode._core.http2.calls cimport Call, Calls, Methods, Shared, shared_drop,
 ECHO, CHAT, LONG, FLOOD, SHARED = range(5)
 
 cdef enum:
-    PIECE_BYTES = 65536
-    NOTE_BYTES = 1024
+    CHUNK_BYTES = 65536
+    FLOOD_BYTES = 1024
 
 
 cdef class EchoMethods(Methods):
-    """`log` notes (upcall, method, call number) when it is a list."""
+    """If `log` is a list, each upcall appends (upcall, method, call number) to it."""
 
     cdef Calls calls
     cdef dict left             # call number -> bytes or messages that are still to be sent
-    cdef dict members          # of SHARED: number -> generation
-    cdef uint8_t piece[PIECE_BYTES]
+    cdef dict members          # open SHARED calls: number -> generation
+    cdef uint8_t chunk[CHUNK_BYTES]
     cdef public object log
 
     def __cinit__(self, Calls calls not None, log=None):
@@ -36,7 +36,7 @@ cdef class EchoMethods(Methods):
         self.left = {}
         self.members = {}
         self.log = log
-        memset(self.piece, 0x78, PIECE_BYTES)
+        memset(self.chunk, 0x78, CHUNK_BYTES)
 
     cdef int note(self, str what, Call call, int method) except -1:
         if self.log is not None:
@@ -74,11 +74,11 @@ cdef class EchoMethods(Methods):
         cdef int64_t left = self.left[call.number], n
         while left and self.calls.space(call) > 0:
             if method == 2:
-                n = min(left, <int64_t> PIECE_BYTES)
-                self.calls.add_long(call, self.piece, n)
+                n = min(left, <int64_t> CHUNK_BYTES)
+                self.calls.add_long(call, self.chunk, n)
                 left -= n
             else:
-                kv_put_bytes(self.calls.begin_message(call), self.piece, NOTE_BYTES)
+                kv_put_bytes(self.calls.begin_message(call), self.chunk, FLOOD_BYTES)
                 self.calls.end_message(call)
                 left -= 1
         self.left[call.number] = left

@@ -1,7 +1,7 @@
-"""Calls within this process: streams that end in Python lists. For tests of Methods and benches.
+"""In-process calls that collect responses in Python lists, for testing and benchmarking Methods.
 
-Stands where h2.Http2 stands in a gateway. A stream counts as full from `limit` bytes on that
-nobody took; taking them calls on_space, as a transport that drains does.
+LocalCalls replaces a gateway's h2.Http2. A stream is full once it holds `limit` unread bytes.
+Reading them triggers on_space, as a draining transport would.
 
 Invariants: upcalls happen inside the methods below, never inside a downcall.
 """
@@ -25,8 +25,8 @@ cdef class Stream:
 
 
 cdef class LocalCalls(Calls):
-    """limit: bytes of messages that a stream takes before it is full. `caller`: whose calls they
-    are; 0: nobody's."""
+    """`limit` is the capacity of each stream in bytes. `caller` is the user making the calls, or 0
+    for none."""
 
     cdef dict streams
     cdef uint32_t next_number
@@ -52,7 +52,7 @@ cdef class LocalCalls(Calls):
     # --- the client's side
 
     def open(self, Methods methods not None, int number=0):
-        """A new call of a method; its handle."""
+        """Opens a call to method `number` and returns its handle."""
         cdef Stream s = Stream()
         s.call.number = self.next_number
         s.call.generation = 7
@@ -75,13 +75,13 @@ cdef class LocalCalls(Calls):
             s.methods.on_half_close(s.call, s.number)
 
     def reset(self, unsigned int handle):
-        """The client goes away."""
+        """Simulates the client resetting the stream."""
         cdef Stream s = self.streams.pop(handle)
         if s.status is None:
             s.methods.on_gone(s.call, s.number)
 
     def take(self, unsigned int handle, int count=-1):
-        """The next messages, at most `count`; the stream has space again."""
+        """Removes and returns up to `count` messages, which frees space in the stream."""
         cdef Stream s = self.streams[handle]
         cdef list taken = s.messages if count < 0 else s.messages[:count]
         s.messages = [] if count < 0 else s.messages[count:]
@@ -93,11 +93,11 @@ cdef class LocalCalls(Calls):
         return taken
 
     def status(self, unsigned int handle):
-        """(code, text) once it was finished, else None."""
+        """Returns (code, text) if the call has finished, otherwise None."""
         return self.streams[handle].status
 
     def pending(self, unsigned int handle):
-        """Bytes that wait to be taken."""
+        """Returns the number of unread bytes."""
         return self.streams[handle].pending
 
     # --- downcalls

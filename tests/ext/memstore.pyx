@@ -5,8 +5,8 @@ Callers: the cluster simulator and unit tests. Production uses lmdbstore.
 Each tree is a treap whose nodes are shared between versions: a transaction holds its own roots,
 and a write copies the nodes on its path only where another version still refers to them. So
 commit is one swap of roots, abort drops them, and any number of read transactions keep their
-snapshot while a writer goes on, as in LMDB. A node's priority is a hash of its key, so a tree's
-shape depends on its content alone and a run repeats exactly.
+snapshot while a writer continues, as in LMDB. A node's priority is a hash of its key, so a tree's
+shape depends only on its content and runs are reproducible.
 
 Invariants
  1. refs of a node or item = number of roots, parent nodes and cursors that point at it.
@@ -14,9 +14,9 @@ Invariants
  3. left < node < right in key order; priority of a node >= those of its children.
  4. One write transaction at a time; a second begin_write fails instead of blocking.
 
-Not here: threads (no locks, one thread at a time), durability, a size limit. Out of memory ends
-the process. A cursor that met the end (ST_NOTFOUND) stays there until it is positioned again; a
-fresh one starts with cursor_next at the first entry.
+The store is not thread-safe, is not durable and has no size limit. The process aborts if it runs
+out of memory. A cursor that reaches the end (ST_NOTFOUND) stays there until it is repositioned. On
+a new cursor, cursor_next returns the first entry.
 """
 
 from libc.stdint cimport uint8_t, uint64_t
@@ -36,7 +36,7 @@ cdef enum:
     CUR_AT = 1
     CUR_END = 2
 
-    ENTRY_OVERHEAD = 16     # what LMDB's node header and page slot cost, about
+    ENTRY_OVERHEAD = 16     # approximate size of LMDB's node header and page slot
 
 ctypedef struct item:
     size_t refs
@@ -144,7 +144,7 @@ cdef void node_drop(node *t) noexcept nogil:
 
 
 cdef node *node_own(node *t) noexcept nogil:
-    """Consumes a reference, returns a node that may be changed."""
+    """Consumes a reference and returns a node that is safe to modify."""
     cdef node *c
     if t.refs == 1:
         return t
@@ -173,7 +173,7 @@ cdef item *find(node *t, kv_slice key) noexcept nogil:
 
 
 cdef item *bound(node *t, kv_slice key, bint above, bint or_equal) noexcept nogil:
-    """The nearest entry above (or below) key, key itself included with or_equal."""
+    """Returns the nearest entry above or below `key`. With `or_equal`, `key` itself matches."""
     cdef item *best = NULL
     cdef int c
     while t != NULL:
@@ -209,7 +209,7 @@ cdef item *edge(node *t, bint last) noexcept nogil:
 
 
 cdef void split(node *t, kv_slice key, node **left, node **right) noexcept nogil:
-    """Consumes t; key is not in it."""
+    """Splits `t` around `key`, which must not be in it. Consumes `t`."""
     if t == NULL:
         left[0] = NULL
         right[0] = NULL
@@ -224,7 +224,7 @@ cdef void split(node *t, kv_slice key, node **left, node **right) noexcept nogil
 
 
 cdef node *merge(node *a, node *b) noexcept nogil:
-    """Consumes both; every key of a is below every key of b."""
+    """Joins and consumes both trees. Every key in `a` must sort before every key in `b`."""
     if a == NULL:
         return b
     if b == NULL:
@@ -239,7 +239,7 @@ cdef node *merge(node *a, node *b) noexcept nogil:
 
 
 cdef node *insert(node *t, item *it, uint64_t prio) noexcept nogil:
-    """Consumes t and it; the key is not in t."""
+    """Inserts an item whose key is not yet in `t`. Consumes `t` and `it`."""
     cdef node *n
     if t == NULL or prio > t.prio:
         n = <node *>need(malloc(sizeof(node)))
@@ -257,7 +257,7 @@ cdef node *insert(node *t, item *it, uint64_t prio) noexcept nogil:
 
 
 cdef void replace(node **slot, item *it) noexcept nogil:
-    """Puts `it` where its key stands already; consumes it."""
+    """Replaces the existing item that has the same key. Consumes `it`."""
     cdef int c
     while True:
         slot[0] = node_own(slot[0])
@@ -270,7 +270,7 @@ cdef void replace(node **slot, item *it) noexcept nogil:
 
 
 cdef void remove(node **slot, kv_slice key) noexcept nogil:
-    """Takes out an entry that is there."""
+    """Removes an entry, which must exist."""
     cdef node *t
     cdef int c
     while True:
@@ -525,7 +525,7 @@ cdef const char *mem_last_error(void *env) noexcept nogil:
 
 
 cdef class MemStore(Store):
-    """An empty store. Transactions must end before it is dropped (they keep it alive)."""
+    """An initially empty store. Open transactions keep it alive."""
 
     def __cinit__(self):
         memset(&self.ops, 0, sizeof(self.ops))
@@ -552,11 +552,11 @@ cdef class MemStore(Store):
         self.ops.last_error = mem_last_error
 
     def begin_write(self):
-        """A WriteTxn; fails while another is active."""
+        """Returns a WriteTxn. Fails if another one is active."""
         return WriteTxn(self)
 
     def begin_read(self):
-        """A ReadTxn on the last committed state."""
+        """Returns a ReadTxn on the last committed state."""
         return ReadTxn(self)
 
     @property
@@ -565,7 +565,7 @@ cdef class MemStore(Store):
         return (<mem_env *>self.ops.env).commits * 4096
 
     def clone(self):
-        """A second store with the same committed content, sharing its nodes."""
+        """Returns a copy of the committed content that shares this store's nodes."""
         cdef MemStore other = MemStore()
         cdef mem_env *e = <mem_env *>self.ops.env
         cdef mem_env *o = <mem_env *>other.ops.env

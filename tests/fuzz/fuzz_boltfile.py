@@ -1,4 +1,4 @@
-"""Any bytes as a database of etcd: entries in order, or CorruptionError.
+"""Fuzzes the etcd database reader, which must yield sorted entries or raise CorruptionError.
 
 Run by tests/unit with seeded mutations, or under atheris: `python -m tests.fuzz.fuzz_boltfile`.
 """
@@ -17,7 +17,7 @@ from kvnode.base.errors import CorruptionError
 
 @contextlib.contextmanager
 def opened(data: bytes) -> Iterator[BoltFile]:
-    """The bytes as a file."""
+    """Opens `data` as a BoltFile."""
     fd = os.memfd_create("database")
     try:
         os.write(fd, data)
@@ -27,7 +27,7 @@ def opened(data: bytes) -> Iterator[BoltFile]:
 
 
 def with_checksum(data: bytes) -> bytes:
-    """A snapshot's file."""
+    """Appends the SHA-256 checksum that ends an etcd snapshot."""
     return data + hashlib.sha256(data).digest()
 
 

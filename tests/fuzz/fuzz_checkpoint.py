@@ -1,4 +1,4 @@
-"""Any bytes as a checkpoint file: a value that encodes back, or CorruptionError.
+"""Fuzzes checkpoint files: the input must round-trip or raise CorruptionError.
 
 Run by tests/unit with seeded mutations, or under atheris: `python -m tests.fuzz.fuzz_checkpoint`.
 """

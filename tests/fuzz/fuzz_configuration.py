@@ -1,6 +1,6 @@
-"""Any bytes as a configuration or a change of one: a value that encodes back, or DecodeError.
+"""Fuzzes Raft configurations and their changes: the input must round-trip or raise DecodeError.
 
-The first byte chooses which. Run by tests/raft with seeded mutations, or under atheris:
+The first byte selects the decoder. Run by tests/raft with seeded mutations, or under atheris:
 `python -m tests.fuzz.fuzz_configuration CORPUS`.
 """
 

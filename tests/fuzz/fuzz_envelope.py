@@ -1,6 +1,6 @@
-"""Any bytes as a batch or as results: read as the plain twin reads them, or DecodeError.
+"""Fuzzes the batch and result parsers, which must agree with the reference implementation.
 
-The first byte chooses which. Run by tests/unit with seeded mutations, or under atheris:
+The first byte selects the parser. Run by tests/unit with seeded mutations, or under atheris:
 `python -m tests.fuzz.fuzz_envelope CORPUS`.
 """
 
@@ -36,7 +36,7 @@ def fuzz(data: bytes) -> None:
     groups = outcome(codecprobe.parse_batch, body)
     assert groups == outcome(oracle.parse_batch, body)
     if groups is not None:
-        assert envelope.build_batch(groups)[1:] == body[1:]     # one is of the first format
+        assert envelope.build_batch(groups)[1:] == body[1:]     # the format byte may differ
         requests = sum(len(g["requests"]) for g in groups)
         assert codecprobe.check_batch(body) == (len(groups), requests)
     outcome(lambda part: envelope.merge([part, part]), body)

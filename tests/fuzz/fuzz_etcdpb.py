@@ -1,4 +1,4 @@
-"""Any bytes as a request body: the codec gives a code, the twin's code, and nothing else.
+"""Fuzzes the request codec, which must agree with the reference implementation and never raise.
 
 The first byte chooses the kind. Run by tests/unit with seeded mutations, or under atheris:
 `python -m tests.fuzz.fuzz_etcdpb CORPUS`.
@@ -23,7 +23,7 @@ def fuzz(data: bytes) -> None:
     checked = codecprobe.check(kind, body)
     assert code in (Code.OK, checked), (kind, body, code, checked)
     expected, expected_fields = oracle.decode(kind, body)
-    # Which of two faults of one body is met first is not part of the contract.
+    # If a body has both faults, either may be reported.
     if code in (Code.MALFORMED, Code.NESTED_TOO_DEEP):
         assert expected in (Code.MALFORMED, Code.NESTED_TOO_DEEP)
     else:

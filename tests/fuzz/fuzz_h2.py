@@ -1,4 +1,4 @@
-"""Fuzz target: any bytes of a client are served or end the connection; memory stays bounded."""
+"""Fuzzes the HTTP/2 server, which must serve the input or disconnect, using bounded memory."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ BYTES_MAX = 40 << 20
 
 
 def new_server() -> Http2:
-    """An Http2 whose clock stands still."""
+    """Returns an Http2 server with a frozen clock."""
     server = Http2(max_message_bytes=1 << 20, header_bytes_max=16384)
     server.set_clock(1_000_000_000)
     methods = EchoMethods(server)
@@ -41,7 +41,7 @@ def new_server() -> Http2:
 
 
 def session() -> bytes:
-    """What a client sends that does a little of everything."""
+    """Returns the bytes sent by a client that exercises most features."""
     sent = bytearray()
     pair = Pair(new_server(), window=1 << 20)
     give = pair.give
@@ -67,7 +67,7 @@ def session() -> bytes:
 
 
 def fuzz(data: bytes, chunk: int = 0) -> None:
-    """Gives the bytes to a new connection, whole or in pieces."""
+    """Feeds `data` to a new connection, all at once or `chunk` bytes at a time."""
     server = new_server()
     accounts = server.accounts
     transport = Transport()
@@ -89,7 +89,7 @@ def fuzz(data: bytes, chunk: int = 0) -> None:
 
 
 def mutate(data: bytes, source: random.Random) -> bytes:
-    """Some bytes changed, taken out, doubled or moved."""
+    """Randomly changes, deletes, duplicates or copies a few bytes."""
     out = bytearray(data)
     for _ in range(source.choice((1, 1, 2, 5, 20))):
         at = source.randrange(24 if source.random() < 0.9 else 0, len(out))

@@ -1,4 +1,4 @@
-"""Any bytes as a JSON body: a message that goes through JSON and back, or JsonError.
+"""Fuzzes JSON request bodies: the input must round-trip or raise JsonError.
 
 The first byte chooses the message. Run by tests/unit with seeded mutations, or under atheris:
 `python -m tests.fuzz.fuzz_jsonmap CORPUS`.

@@ -1,4 +1,4 @@
-"""Any bytes as a lease request: decoded as google.protobuf does, or refused; never more.
+"""Fuzzes the lease request decoders against google.protobuf.
 
 The first byte chooses the message. Run by tests/unit with seeded mutations, or under atheris:
 `python -m tests.fuzz.fuzz_leases CORPUS`.
@@ -39,7 +39,7 @@ def fuzz(data: bytes) -> None:
     except DecodeError:
         message = None
     if found is None or message is None:
-        # Of a varint over 64 bits Go and this codec say that it is none; google.protobuf cuts it.
+        # Go and this codec reject varints over 64 bits, but google.protobuf truncates them.
         assert found is None and (message is None or LONG_VARINT.search(body)), (kind, body)
         return
     if kind == Kind.LEASE_CHECKPOINT:

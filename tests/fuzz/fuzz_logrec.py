@@ -1,4 +1,4 @@
-"""Any bytes: the scanner, the search for proof, the heads' decoders accept or refuse, no crash."""
+"""Fuzzes the log scanner, find_proof and the record decoders, none of which may crash."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ SEED = segment_seed(1, 0)
 
 
 def seal(data: bytes) -> bytes:
-    """Makes a chain of whole headers of any bytes, to meet what lies behind the CRCs."""
+    """Gives arbitrary bytes valid chained headers, so that fuzzing gets past the CRC checks."""
     out, at, prev = bytearray(data), 0, 0
     while at + HEADER_BYTES <= len(out):
         length = int.from_bytes(out[at + 12 : at + 16], "little") % 200
@@ -39,7 +39,7 @@ def seal(data: bytes) -> bytes:
 
 
 def fuzz(data: bytes) -> None:
-    """Accepts, or raises only DecodeError or CorruptionError inside (swallowed here)."""
+    """Runs every decoder on `data`. Only DecodeError and CorruptionError are tolerated."""
     sealed = data[:1] > b"\x80"
     data = seal(data[1:]) if sealed else data[1:]
     table = EntryTable()

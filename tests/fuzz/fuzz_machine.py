@@ -1,8 +1,8 @@
-"""Any bytes as an entry of the log, or as a request's body: the state machine takes them alike.
+"""Fuzzes log entries and request bodies, which the state machine must apply deterministically.
 
-Two machines over two stores, one answering and one not, get the same entries; whatever the bytes
-are, both must end with the same hash, and a fault is a refusal, never an exception. The first byte
-chooses what the rest is. Run by tests/unit with seeded mutations, or under atheris:
+Two machines with separate stores apply the same entries, and only one builds responses. Both must
+reach the same hash, and must reject malformed input without raising. The first byte selects how the
+rest is interpreted. Run by tests/unit with seeded mutations, or under atheris:
 `python -m tests.fuzz.fuzz_machine CORPUS`.
 """
 
@@ -49,7 +49,7 @@ def fuzz(data: bytes) -> None:
     except NewerFormatError:
         with contextlib.suppress(NewerFormatError):
             second.apply(entries, answer=False)
-            raise AssertionError("one read what the other can't") from None
+            raise AssertionError("only one of the machines rejected the format") from None
         return
     second.apply(entries, answer=False)
     assert first.state_hash == second.state_hash

@@ -1,4 +1,4 @@
-"""Fuzz target: any bytes are a message of the native protocol, or DecodeError; nothing else."""
+"""Fuzzes the native protocol's decoders, which may raise only DecodeError."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from kvnode.net.native import Opcode
 
 
 def fuzz(data: bytes) -> None:
-    """Decodes as what the header says; then as everything else."""
+    """Decodes `data` according to its opcode, then with each of the other decoders."""
     with contextlib.suppress(DecodeError):
         header = native.decode_header(data)
         if header.opcode == Opcode.REQUESTS:

@@ -1,8 +1,9 @@
-"""Any bytes as a hot request: what `_core` reads is what google.protobuf reads.
+"""Fuzzes the hot-path request decoders in `_core` against google.protobuf.
 
-The first byte chooses the message. `_core` may refuse what protobuf lets pass (Go's limits: wide
-varints, nesting), never the other way, and what both take has the same fields. Watch requests have
-fuzz_watch. Run by tests/unit, or under atheris: `python -m tests.fuzz.fuzz_protobuf CORPUS`.
+The first byte selects the message. `_core` may be stricter than protobuf (it has Go's limits on
+varints and nesting), but never more lenient. If both accept the input, the fields must match.
+fuzz_watch covers watch requests. Run by tests/unit, or under atheris: `python -m
+tests.fuzz.fuzz_protobuf CORPUS`.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ KINDS = list(MESSAGES)
 
 
 def fields_of(message: Message) -> dict[str, Any]:
-    """A message as codecprobe.decode gives it."""
+    """Converts a message to the form that codecprobe.decode returns."""
     out: dict[str, Any] = {}
     for field in message.DESCRIPTOR.fields:
         value = getattr(message, field.name)
@@ -48,19 +49,19 @@ def fields_of(message: Message) -> dict[str, Any]:
     return out
 
 
-def known(kind: Kind, message: Message, fields: Any) -> tuple[Any, Any]:
-    """What both sides say, in one shape."""
+def comparable(kind: Kind, message: Message, fields: Any) -> tuple[Any, Any]:
+    """Returns our fields and protobuf's in the same form."""
     theirs = fields_of(message)
     if kind in (Kind.PUT_BATCH, Kind.PUT_BATCH_ONE, Kind.TXN_BATCH):
         return fields, theirs.get("puts", theirs.get("txns"))
     if kind == Kind.LEASE_REVOKE:
-        # One decoder for all messages that begin with an id.
+        # All messages that start with a lease ID share one decoder.
         return {"ID": fields["ID"]}, theirs
     return fields, theirs
 
 
 def compare(kind: Kind, body: bytes) -> Code:
-    """Reads `body` both ways; the code of ours."""
+    """Checks that both decoders agree on `body`, and returns our decoder's code."""
     code, fields = codecprobe.decode(kind, body)
     try:
         message = MESSAGES[kind].FromString(body)
@@ -68,13 +69,13 @@ def compare(kind: Kind, body: bytes) -> Code:
         assert code != Code.OK, (kind, body)
         return Code(code)
     if code == Code.OK:
-        ours, theirs = known(kind, message, fields)
+        ours, theirs = comparable(kind, message, fields)
         assert ours == theirs, (kind, body)
     return Code(code)
 
 
 def compare_keyvalue(raw: bytes) -> Code:
-    """The same for what is stored."""
+    """Like compare, but for a stored KeyValue."""
     code, fields = codecprobe.decode_keyvalue(raw)
     try:
         message = kv_pb2.KeyValue.FromString(raw)

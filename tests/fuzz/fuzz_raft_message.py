@@ -1,4 +1,4 @@
-"""Any bytes as a message between members: a value that encodes back to them, or DecodeError.
+"""Fuzzes Raft messages: the input must round-trip or raise DecodeError.
 
 Run by tests/raft with seeded mutations, or under atheris:
 `python -m tests.fuzz.fuzz_raft_message CORPUS`.

@@ -1,4 +1,4 @@
-"""Records and index entries under arbitrary bytes: a valid value or CorruptionError, no more.
+"""Fuzzes stored records and index entries. Reading them may raise only CorruptionError.
 
 `fuzz(data)` is the target; run with atheris where it is installed, and by tests/unit/test_records
 over seeded mutations of real records.
@@ -20,7 +20,7 @@ LONG = b"k" * 600
 
 
 def fuzz(data: bytes) -> None:
-    """First byte: what the rest is put in place of; with a CRC made right in the upper half."""
+    """The first byte selects the entry to overwrite. If its high bit is set, the CRC is fixed."""
     if not data:
         return
     what, body = data[0], data[1:]
@@ -59,7 +59,7 @@ def fuzz(data: bytes) -> None:
 
 
 def run(seed: int, rounds: int) -> None:
-    """Seeded mutations of what really stands there."""
+    """Runs the target on seeded mutations of real records and index entries."""
     rng = random.Random(seed)
     with MemStore().begin_write() as txn:
         keyindex.write(txn, 2, 0, b"a", b"x" * 70_000)

@@ -1,4 +1,4 @@
-"""Any bytes as a WatchRequest: protobuf's fields or MALFORMED, and the method survives them.
+"""Fuzzes WatchRequest: it must decode as in protobuf or be MALFORMED, and never crash the hub.
 
 Run by tests/unit with seeded mutations, or under atheris: `python -m tests.fuzz.fuzz_watch CORPUS`.
 """
@@ -18,7 +18,7 @@ KINDS = {None: 0, "create_request": 1, "cancel_request": 2, "progress_request": 
 
 
 def expected(data: bytes) -> tuple[int, dict[str, bytes | int | bool]] | None:
-    """Kind and fields as protobuf reads them; None when it does not."""
+    """Returns the kind and fields that protobuf decodes, or None if it rejects `data`."""
     try:
         request = rpc_pb2.WatchRequest.FromString(data)
     except DecodeError:

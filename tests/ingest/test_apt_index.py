@@ -1,4 +1,4 @@
-"""The machine's Debian package index goes in through the example script and comes back equal."""
+"""Imports the local Debian package index with the example script and reads it back."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ SCRIPT = ROOT / "examples" / "apt_index.py"
 
 
 def check(node: Node, client: Client, path: Path) -> None:
-    """Imports the file, and compares what is in the store then."""
+    """Imports the file and checks that the store matches it."""
     status, out_text, err = run(node, str(path))
     assert status == 0, err
     print(out_text.strip())
@@ -33,7 +33,7 @@ def check(node: Node, client: Client, path: Path) -> None:
     assert {version for _, version in found.values()} == {1}
 
 
-def test_its_first_packages(node: Node, client: Client, tmp_path: Path) -> None:
+def test_import_of_the_first_packages(node: Node, client: Client, tmp_path: Path) -> None:
     path = tmp_path / "apt.jsonl"
     with subprocess.Popen([sys.executable, str(SCRIPT)], stdout=subprocess.PIPE,
                           stderr=subprocess.DEVNULL) as script:  # fmt: skip
@@ -44,7 +44,7 @@ def test_its_first_packages(node: Node, client: Client, tmp_path: Path) -> None:
 
 
 @pytest.mark.slow(seconds=30)
-def test_all_of_it(node: Node, client: Client, tmp_path: Path) -> None:
+def test_import_of_the_whole_index(node: Node, client: Client, tmp_path: Path) -> None:
     path = tmp_path / "apt.jsonl"
     with path.open("wb") as out:
         done = subprocess.run([sys.executable, str(SCRIPT)], stdout=out, stderr=subprocess.PIPE,
@@ -54,8 +54,8 @@ def test_all_of_it(node: Node, client: Client, tmp_path: Path) -> None:
     check(node, client, path)
 
 
-def test_no_lists_is_an_error(tmp_path: Path) -> None:
-    """A machine whose apt-get can't fetch: a message and status 1, never an empty success."""
+def test_missing_package_lists_are_an_error(tmp_path: Path) -> None:
+    """If apt-get fails, the script must report it and exit with status 1."""
     (tmp_path / "apt-get").write_text("#!/bin/sh\nexit 100\n")
     (tmp_path / "apt-get").chmod(0o755)
     done = subprocess.run([sys.executable, str(SCRIPT), "--lists", str(tmp_path)], text=True,

@@ -1,4 +1,4 @@
-"""`kvnode import` against a real node: real data there and back, kills, bad input, statuses."""
+"""Tests `kvnode import` on a real node: real data, crashes, bad input and exit statuses."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from kvnode.client.client import Client
 from kvnode.ingest.goyaml import documents
 from tests.support.node import CLI, ROOT, Node
 
-# Real manifests: where the variable says, or in a folder beside the repository.
+# Real manifests, found through the environment variable or in a folder next to the repository.
 KUBE_PROMETHEUS = Path(
     os.environ.get("KVNODE_KUBE_PROMETHEUS")
     or next(ROOT.parent.glob("*/data/kube-prometheus"), "kube-prometheus")
@@ -58,7 +58,7 @@ def run(node: Node, *arguments: str, text: str | None = None) -> tuple[int, str,
 
 
 def read_all(client: Client, prefix: bytes) -> dict[bytes, tuple[bytes, int]]:
-    """key to (value, version)."""
+    """Returns {key: (value, version)} for all keys with the prefix."""
     found, key, end = {}, prefix, prefix[:-1] + bytes([prefix[-1] + 1])
     while True:
         response = client.range(key, end, limit=5000)
@@ -86,7 +86,7 @@ def identity(one: dict) -> tuple[str, str, str, str]:
 
 def test_kube_prometheus(node: Node, client: Client, tmp_path: Path) -> None:
     if not KUBE_PROMETHEUS.is_dir():
-        pytest.skip(f"{KUBE_PROMETHEUS} is not there; KVNODE_KUBE_PROMETHEUS names the folder")
+        pytest.skip(f"{KUBE_PROMETHEUS} does not exist; set KVNODE_KUBE_PROMETHEUS to its path")
     big = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "big"},
            "data": {f"part-{i}": "0123456789abcde\n" * 4096 for i in range(22)}}  # fmt: skip
     (tmp_path / "big.json").write_text(json.dumps(big))
@@ -111,7 +111,7 @@ def test_kube_prometheus(node: Node, client: Client, tmp_path: Path) -> None:
 
 
 def test_killed_import_resumes_exactly(node: Node, client: Client, tmp_path: Path) -> None:
-    """SIGKILL at random progress, as the store's revision shows it; then once to the end."""
+    """Kills the import at several random revisions, then lets it finish."""
     rng = random.Random(11)
     path = tmp_path / "r.jsonl"
     gen.write_jsonl(path, 11, LINES)
@@ -138,15 +138,15 @@ def test_killed_import_resumes_exactly(node: Node, client: Client, tmp_path: Pat
 
 
 @pytest.mark.parametrize("role", ["gateway", "consensus", "applier"])
-def test_import_outlives_the_node(node: Node, client: Client, tmp_path: Path, role: str) -> None:
-    """A process of the node is killed under the import: nothing is lost, nothing doubled."""
+def test_import_survives_a_crash(node: Node, client: Client, tmp_path: Path, role: str) -> None:
+    """Killing a node process during an import neither loses nor duplicates records."""
     path = tmp_path / "r.jsonl"
     gen.write_jsonl(path, 12, LINES)
     before = client.range(b"x").header.revision
     process = start(node, str(path), "--prefix", f"{role}/", "--batch-size", "23")
     while process.poll() is None and client.range(b"x").header.revision < before + LINES // 10:
         pass
-    assert process.poll() is None, "too fast to be killed under"
+    assert process.poll() is None, "the import finished before the process could be killed"
     node.kill_process(role)
     _, err = process.communicate(timeout=120)
     assert process.returncode == 0, err
@@ -155,7 +155,7 @@ def test_import_outlives_the_node(node: Node, client: Client, tmp_path: Path, ro
 
 
 def test_a_second_import_takes_over(node: Node, client: Client) -> None:
-    """The first ends with a word instead of writing on."""
+    """The first import stops writing and exits with an error message."""
     first = start(node, "-", "--job-id", "both", "--batch-size", "1", stdin=subprocess.PIPE)
     assert first.stdin is not None
     first.stdin.write('{"key":"both/a","value":"1"}\n' * 2_000)
@@ -179,7 +179,7 @@ def test_duplicates_and_standard_input(node: Node, client: Client) -> None:
     assert found[b"in/again"] == (b"second", 2) and found[b"in/binary"] == (b"\0\xff\1\2", 1)
     assert len(found) == 6
     name = out.split()[-1]
-    assert client.get(f"/kvnode/import/{name}") is None, "a job nobody can resume leaves no key"
+    assert client.get(f"/kvnode/import/{name}") is None, "a non-resumable job must leave no key"
 
 
 def test_bad_records(node: Node, client: Client, tmp_path: Path) -> None:
@@ -200,8 +200,8 @@ def test_bad_records(node: Node, client: Client, tmp_path: Path) -> None:
     assert row["record"] == '{"key":"","value":"x"}'
 
 
-def test_every_night(node: Node, client: Client, tmp_path: Path) -> None:
-    """A second run writes only what differs: in the store, or in the file."""
+def test_repeated_import(node: Node, client: Client, tmp_path: Path) -> None:
+    """A second run writes only the keys that changed in the store or in the file."""
     path = tmp_path / "night.jsonl"
     lines = [f'{{"key":"n/{i * 7919 % 1000:03}","value":"{i}"}}\n' for i in range(1000)]
     lines.append('{"key":"n/000","value":"again"}\n')
@@ -220,7 +220,7 @@ def test_every_night(node: Node, client: Client, tmp_path: Path) -> None:
     assert after[b"n/001"][1] == 3 and after[b"n/003"][1] == 1
     revision = client.status().header.revision
     assert "0 written, 1,001 unchanged" in run(node, str(path))[1]
-    assert client.status().header.revision == revision + 2, "the job's own key only"
+    assert client.status().header.revision == revision + 2, "only the job's key may be written"
     path.write_text("".join(lines).replace('"5"', '"five"'))
     assert "1 written, 1,000 unchanged" in run(node, str(path))[1]
     assert "unchanged" not in run(node, str(path), "--restart")[1]
@@ -236,8 +236,8 @@ def test_changed_source(node: Node, tmp_path: Path) -> None:
     assert status == 0 and "1 written, 1 unchanged" in out
 
 
-def test_keys_set_twice(node: Node, client: Client, tmp_path: Path) -> None:
-    """Taken as kubectl takes them; a warning says where."""
+def test_duplicate_yaml_keys(node: Node, client: Client, tmp_path: Path) -> None:
+    """The last value wins, as in kubectl, and a warning gives the line."""
     path = tmp_path / "twice.yaml"
     path.write_text("kind: Pod\napiVersion: v1\nmetadata: {name: twice}\nspec: 1\nspec: 2\n")
     status, _, err = run(node, str(path))

@@ -1,8 +1,8 @@
-r"""The language of the state machine's scripts, and what they print.
+r"""Interprets the state machine's test scripts.
 
-A script is blocks of commands, a line `----`, and what the commands print. Each command line is
-one log entry of one group, unless it is one of the tools below. KVNODE_REWRITE=1 writes the
-outputs anew.
+Each block of a script has commands, a `----` line, and the expected output. Except for the tools
+below, each command becomes one log entry with one group. KVNODE_REWRITE=1 regenerates the expected
+output.
 
     put KEY [VALUE] [lease=N] [prev] [ignore_value] [ignore_lease]
     del KEY [END] [prev]          END: a key, * (from the key on)
@@ -14,8 +14,8 @@ outputs anew.
     open|close SESSION [gateway]
     SESSION:SEQUENCE[:LOWEST] command...        the same inside a session of user 1
 
-Tools: `free N` slices with N records each until done, `once N` a single slice, `restart`,
-`records` (each with flags, depth and previous), `sessions`, `hash`, `reset`.
+Tools: `free N` (frees everything in slices of N records), `once N` (frees one slice), `restart`,
+`records` (lists flags, depth and previous revision), `sessions`, `hash`, `reset`.
 """
 
 from __future__ import annotations
@@ -68,7 +68,7 @@ def end_of(word: str) -> bytes:
 
 
 class Parser:
-    """One command's words, left to right."""
+    """Parses the words of one command from left to right."""
 
     def __init__(self, words: list[str]) -> None:
         self.words = words
@@ -77,7 +77,7 @@ class Parser:
         return self.words.pop(0)
 
     def options(self) -> tuple[list[str], dict[str, str]]:
-        """Words up to the end of the operation: plain ones, and name=value ones."""
+        """Consumes the rest of the operation and returns its positional and named arguments."""
         plain, named = [], {}
         while self.words and self.words[0] not in (";", "}"):
             word = self.next()
@@ -130,7 +130,7 @@ class Parser:
         )
 
     def ops(self) -> list:
-        """`{ op ; op }`"""
+        """Parses `{ op ; op }`."""
         assert self.next() == "{"
         out = []
         while self.words[0] != "}":
@@ -177,7 +177,7 @@ def show_kv(kv: object) -> str:
 
 
 def show(response: object, at: str = "") -> list[str]:
-    """A response as lines: `rev N` is the header's revision."""
+    """Formats a response as lines. `rev N` is the revision in its header."""
     name = type(response).__name__
     r: object = response
     line = f"{at}rev {r.header.revision}" if r.HasField("header") else at + "no header"  # type: ignore[attr-defined]
@@ -201,7 +201,7 @@ def show(response: object, at: str = "") -> list[str]:
 
 
 class Script:
-    """A machine that commands act on."""
+    """Runs commands against a state machine."""
 
     def __init__(self) -> None:
         self.store = MemStore()

@@ -1,7 +1,7 @@
-"""The oracle model against real etcd 3.7.1, so that what the machine is compared with is right.
+"""Validates the reference model of the state machine against etcd 3.7.1.
 
-Random puts, deletes, ranges, transactions and compactions, over etcd's JSON gateway; every field
-of every answer but the header's ids and term, and the texts of errors.
+Sends random puts, deletes, ranges, transactions and compactions to etcd's JSON gateway. Compares
+error messages and all response fields except the IDs and term in the header.
 """
 
 from __future__ import annotations
@@ -26,13 +26,13 @@ DEFAULT_OPS = 128
 
 
 class Gateway:
-    """etcd's HTTP/JSON door."""
+    """A client for etcd's HTTP/JSON gateway."""
 
     def __init__(self, endpoint: str) -> None:
         self.connection = http.client.HTTPConnection(endpoint, timeout=30)
 
     def call(self, request: Request) -> Message | str:
-        """The response, or the error's text."""
+        """Returns the response or the error message."""
         name = NAMES[type(request)]
         message = getattr(rpc_pb2, name + "Request").FromString(request.encode())
         body = json_format.MessageToJson(message, preserving_proto_field_name=True)
@@ -71,7 +71,7 @@ def model(mvcc: Mvcc, request: Request) -> Message | str:
 
 
 def panics(request: Request) -> bool:
-    """Transactions that etcd's own check lets pass and that its apply loop then dies of."""
+    """Returns whether the request could pass etcd's validation and then crash its apply loop."""
     ops = [*request.success, *request.failure] if isinstance(request, Txn) else []
     while ops:
         op = ops.pop()
@@ -97,9 +97,9 @@ def run(etcd: Etcd, seed: int, count: int) -> None:
 @pytest.mark.parametrize(
     "count", [500, pytest.param(20_000, marks=pytest.mark.slow(seconds=200))]
 )
-def test_the_model_answers_as_etcd_does(count: int, tmp_path: Path) -> None:
+def test_model_matches_etcd(count: int, tmp_path: Path) -> None:
     if find("etcd") is None:
         pytest.skip(why_missing())
-    assert len(KEYS) > 12, "more keys than Go's sort treats as a short span"
+    assert len(KEYS) > 12, "too few keys: Go would use only insertion sort"
     with Etcd(tmp_path / "etcd") as etcd:
         run(etcd, count, count)

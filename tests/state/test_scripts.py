@@ -1,4 +1,4 @@
-"""Runs the datadriven scripts; KVNODE_REWRITE=1 writes their outputs anew."""
+"""Runs the data-driven scripts. KVNODE_REWRITE=1 regenerates their expected output."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ SCRIPTS = sorted((Path(__file__).parent / "testdata").glob("*.txt"))
 
 
 def run(text: str) -> str:
-    """The script with the outputs that it has now."""
+    """Runs a script and returns its text with the actual output filled in."""
     script = Script()
     done = []
     for block in text.strip("\n").split("\n\n"):

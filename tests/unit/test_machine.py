@@ -1,4 +1,4 @@
-"""The state machine against the plain model: random logs, crashes, restarts, groupings, freeing."""
+"""Compares the state machine with the model on random logs, with crashes, batching and freeing."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def run(pair: Pair, maker: LogMaker, calls: int) -> None:
 
 @pytest.mark.parametrize("kind", ["memory", "lmdb"])
 @pytest.mark.parametrize("seed", SEEDS)
-def test_every_answer_is_the_models(kind: str, seed: int, tmp_path: Path) -> None:
+def test_responses_match_the_model(kind: str, seed: int, tmp_path: Path) -> None:
     pair, maker = Pair(new_store(kind, tmp_path / "s")), LogMaker(seed)
     pair.apply([maker.opening()])
     for _ in range(10):
@@ -93,7 +93,7 @@ def test_a_crash_loses_only_what_was_not_committed(seed: int) -> None:
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_same_log_same_state(seed: int, tmp_path: Path) -> None:
-    """Grouping, member, restarts, answers wanted or not, freeing: nothing of it matters."""
+    """Batching, member ID, restarts, responding and freeing do not affect the state."""
     maker = LogMaker(3000 + seed)
     pair = Pair(MemStore())
     pair.apply([maker.opening()])
@@ -115,7 +115,7 @@ def test_same_log_same_state(seed: int, tmp_path: Path) -> None:
         assert contents(store) == wanted
 
 
-def test_the_hash_sees_every_change() -> None:
+def test_hash_reflects_every_change() -> None:
     def hash_of(groups: list[Group]) -> int:
         pair = Pair(MemStore())
         pair.apply([[Group([SessionOpen(7)], client=True)]])
@@ -138,7 +138,7 @@ def test_the_hash_sees_every_change() -> None:
     assert len({hash_of(log) for log in logs}) == len(logs)
 
 
-def test_gaps_and_falling_terms_assert_and_change_nothing() -> None:
+def test_index_gaps_and_decreasing_terms_fail_without_changing_state() -> None:
     pair = Pair(MemStore())
     pair.apply([[Group([Put(b"a")])]], term=3)
     before = contents(pair.store)
@@ -158,7 +158,7 @@ def test_gaps_and_falling_terms_assert_and_change_nothing() -> None:
     pair.apply([[Group([Put(b"b")])]], term=3)
 
 
-def test_entries_of_other_types_only_move_the_index() -> None:
+def test_other_entry_types_only_advance_the_index() -> None:
     machine = Machine(MemStore(), 1, 1)
     assert machine.apply(struct.pack("<QQII", 1, 1, 0, 0)) == []
     assert machine.apply(struct.pack("<QQII", 2, 1, 1, 3) + b"abc") == []
@@ -166,7 +166,7 @@ def test_entries_of_other_types_only_move_the_index() -> None:
     assert machine.state_hash == 0
 
 
-def test_only_the_origin_member_answers() -> None:
+def test_only_the_originating_member_responds() -> None:
     machine = Machine(MemStore(), 5, 9)
     groups = [
         Group([Put(b"a")], member=5, incarnation=2, slot=1),
@@ -181,7 +181,7 @@ def test_only_the_origin_member_answers() -> None:
     assert machine.apply(encode_entry(2, 7, groups), answer=False) == []
 
 
-def test_another_clusters_state_is_refused(tmp_path: Path) -> None:
+def test_state_of_another_cluster_is_rejected(tmp_path: Path) -> None:
     store = new_store("lmdb", tmp_path / "s")
     Machine(store, 1, 77)
     Machine(store, 2, 77)

@@ -1,4 +1,4 @@
-"""What the state machine does with damage, a store that fails, and bytes that make no sense."""
+"""Tests how the state machine handles corruption, store failures and malformed input."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from tests.support.statemachine import LogMaker, Pair, contents, encode_entry
 
 
 def seeds() -> list[bytes]:
-    """Bodies and entries that are good, to be broken."""
+    """Returns valid request bodies and entries to mutate."""
     maker = LogMaker(5, big=False)
     out = []
     for i in range(len(Kind)):
@@ -51,7 +51,7 @@ def mutate(rng: random.Random, data: bytes) -> bytes:
     return bytes(out)
 
 
-def test_poison_is_refused_alike() -> None:
+def test_malformed_input_is_rejected_deterministically() -> None:
     rng = random.Random(1)
     good = seeds()
     for data in good:
@@ -63,20 +63,20 @@ def test_poison_is_refused_alike() -> None:
 
 
 @pytest.mark.slow
-def test_poison_at_length() -> None:
+def test_malformed_input_long_run() -> None:
     rng = random.Random(2)
     good = seeds()
     for _ in range(100_000):
         fuzz(mutate(rng, rng.choice(good)))
 
 
-def test_an_entry_of_a_newer_format_ends_the_machine_and_changes_nothing() -> None:
+def test_entry_in_a_newer_format_stops_the_machine_without_changing_state() -> None:
     entry = bytearray(encode_entry(1, 1, [Group([Put(b"k")])]))
     entry[24] = FORMAT + 1
     store = MemStore()
     machine = Machine(store, 1, 1)
-    said = f"entry 1 of the log has format {FORMAT + 1}, this kvnode reads formats up to {FORMAT}"
-    with pytest.raises(NewerFormatError, match=said):
+    text = f"entry 1 of the log has format {FORMAT + 1}, this kvnode reads formats up to {FORMAT}"
+    with pytest.raises(NewerFormatError, match=text):
         machine.apply(bytes(entry))
     machine = Machine(store, 1, 1, format=FORMAT + 1)
     assert machine.applied_index == 0
@@ -108,7 +108,7 @@ def value_of(pair: Pair, tree: int, key: bytes) -> bytes:
         Txn((Compare(b"a", 3, 0, value=b"1"),)),
     ],
 )
-def test_a_damaged_record_stops_everything(request_: Put) -> None:
+def test_corrupt_record_stops_the_machine(request_: Put) -> None:
     pair = Pair(MemStore())
     pair.apply([[Group([Put(b"a", b"1")])]])
     with pair.store.begin_read() as txn:
@@ -118,7 +118,7 @@ def test_a_damaged_record_stops_everything(request_: Put) -> None:
     entry = encode_entry(2, 1, [Group([Put(b"z"), request_, Put(b"y")])])
     with pytest.raises(CorruptionError, match="entry 2"):
         machine.apply(entry)
-    # nothing half applied, and no more from this machine
+    # Nothing was partially applied, and the machine rejects further work.
     assert contents(pair.store) == before
     with pytest.raises(DiskError, match="stopped"):
         machine.apply(entry)
@@ -127,14 +127,14 @@ def test_a_damaged_record_stops_everything(request_: Put) -> None:
 
 
 @pytest.mark.parametrize("name", [b"applied", b"rev", b"hash", b"compact", b"alarms", b"cluster"])
-def test_a_damaged_head_is_not_opened(name: bytes) -> None:
+def test_corrupt_metadata_prevents_opening(name: bytes) -> None:
     pair = Pair(MemStore())
     pair.apply([[Group([Put(b"a", b"1")])]])
     with pytest.raises(CorruptionError):
         damaged(pair, TREE_META, name, b"123")
 
 
-def test_a_damaged_session_is_not_opened() -> None:
+def test_corrupt_session_prevents_opening() -> None:
     pair = Pair(MemStore())
     pair.apply([[Group([SessionOpen(7)], client=True)]])
     pair.apply([[Group([Put(b"a")], 7, 1, client=True)]])
@@ -146,7 +146,7 @@ def test_a_damaged_session_is_not_opened() -> None:
     damaged(pair, TREE_SESSIONS, key, value)
 
 
-def test_a_damaged_index_entry_stops() -> None:
+def test_corrupt_index_entry_stops_the_machine() -> None:
     pair = Pair(MemStore())
     pair.apply([[Group([Put(b"a", b"1")])]])
     machine = damaged(pair, TREE_KEYS, b"a", b"short")
@@ -154,20 +154,20 @@ def test_a_damaged_index_entry_stops() -> None:
         machine.apply(encode_entry(2, 1, [Group([Put(b"a")])]))
 
 
-def test_a_full_map_leaves_the_last_commit_and_goes_on_when_grown(tmp_path: Path) -> None:
+def test_full_map_keeps_the_last_commit_and_recovers_after_growing(tmp_path: Path) -> None:
     store = LmdbStore(tmp_path, 1 << 20)
     pair = Pair(store)
     batch = PutBatch(tuple(Put(b"%d" % i, b"v" * 1000) for i in range(50)))
     with pytest.raises(DiskError):
         for _ in range(100):
             pair.apply([[Group([batch])]])
-    # the model ran ahead by the entry that failed: it is applied again after growing
+    # The model is one entry ahead. The machine retries that entry after the map has grown.
     assert store.map_full
     index = pair.open().applied_index
     assert index == pair.model.applied - 1
-    check_less = contents(store)
+    before_growth = contents(store)
     store.grow(64 << 20)
-    assert contents(store) == check_less
+    assert contents(store) == before_growth
     pair.machine.apply(encode_entry(*pair.entries[-1]))
     pair.compare_heads()
     check_state(store, pair.model.mvcc)

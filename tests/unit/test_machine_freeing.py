@@ -1,4 +1,4 @@
-"""Freeing in slices: complete, linear, resumable anywhere, never below what is being read."""
+"""Tests that freeing is complete, takes linear time, can resume, and spares active reads."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def read(reader: RangeReader, request: Range) -> tuple[int, bytes]:
     return reader.serve(Kind.RANGE, request.encode())
 
 
-def test_one_key_of_many_versions_is_freed_linearly() -> None:
+def test_key_with_many_versions_is_freed_in_linear_time() -> None:
     pair = Pair(MemStore())
     for start in range(0, 20_000, 2_000):
         put_many(pair, *(Put(b"k", b"%d" % i) for i in range(start, start + 2_000)))
@@ -46,7 +46,7 @@ def test_one_key_of_many_versions_is_freed_linearly() -> None:
 
 @pytest.mark.parametrize("budget", [1, 2, 3, 10])
 def test_resumes_at_every_record(budget: int) -> None:
-    """A restart after each slice; tombstones at the limit; compactions between slices."""
+    """Restarts after every slice, with deletes and compactions between slices."""
     rng = random.Random(budget)
     pair = Pair(MemStore())
     for _ in range(60):
@@ -66,7 +66,7 @@ def test_resumes_at_every_record(budget: int) -> None:
     check_state(pair.store, pair.model.mvcc, freed=True)
 
 
-def test_a_tombstone_stays_while_it_is_exactly_at_the_compaction() -> None:
+def test_tombstone_at_the_compact_revision_is_kept() -> None:
     pair = Pair(MemStore())
     pair.apply([[Group([Put(b"a"), Delete(b"a"), Put(b"b"), Put(b"b")])]])
     compact(pair, 3)
@@ -79,8 +79,8 @@ def test_a_tombstone_stays_while_it_is_exactly_at_the_compaction() -> None:
     check_state(pair.store, pair.model.mvcc, freed=True)
 
 
-def test_nothing_that_is_read_goes() -> None:
-    """A reader below a compaction keeps every answer, also of keys deleted and put again since."""
+def test_revision_being_read_is_not_freed() -> None:
+    """A read below the compact revision is unaffected, even if keys are deleted and recreated."""
     pair = Pair(MemStore())
     rng = random.Random(3)
     for i in range(200):
@@ -115,7 +115,7 @@ def strip_header(body: bytes) -> bytes:
 
 
 def execute_at(txn: object, revision: int) -> tuple[int, bytes]:
-    """A Range begun before the compaction, as a gateway's slices go on with it."""
+    """Executes a Range as a gateway does when the read started before the compaction."""
     from kvnode._core.mvcc import ranges
 
     request = Range(b"k", b"l", revision=revision).encode()
@@ -123,14 +123,14 @@ def execute_at(txn: object, revision: int) -> tuple[int, bytes]:
     return code, body
 
 
-def test_freeing_changes_no_hash_and_no_answer() -> None:
+def test_freeing_does_not_change_the_hash_or_responses() -> None:
     pair = Pair(MemStore())
     put_many(pair, *(Put(b"k%d" % (i % 7), b"%d" % i) for i in range(300)))
     compact(pair, 250)
     state = pair.machine.state_hash
     pair.free_all(3)
     assert pair.machine.state_hash == state
-    # compares with the model, which frees nothing
+    # Pair.apply compares the responses with those of the model, which never frees.
     pair.apply([[Group([Range(b"k", b"l", revision=r) for r in range(249, 302)])]])
 
 

@@ -1,4 +1,4 @@
-"""Sessions: repeats, windows, bounds, whose a session is; exactly-once counted by versions."""
+"""Tests sessions: retries, windows, limits, ownership and exactly-once execution."""
 
 from __future__ import annotations
 
@@ -46,12 +46,12 @@ class Client:
     def send(self, *requests: Request, sequence: int, lowest: int = 0) -> GroupResult:
         group = self.group(list(requests), sequence, lowest)
         self.pair.apply([[group]])
-        # The pair compared the machine with the model: the model's answer is the machine's.
+        # Pair.apply has already checked the machine's response against the model.
         return last_result(self.pair)
 
 
 def last_result(pair: Pair) -> GroupResult:
-    """The last entry once more, over a copy of everything before it."""
+    """Replays the log on a new machine and returns the result of the last group."""
     index, term, groups = pair.entries[-1]
     fresh = Pair(MemStore(), window=pair.window, sessions_max=pair.sessions_max)
     for entry in pair.entries[:-1]:
@@ -60,7 +60,7 @@ def last_result(pair: Pair) -> GroupResult:
     return decode_results(data)[-1]
 
 
-def test_a_repeated_put_is_answered_and_not_executed() -> None:
+def test_retried_put_gets_a_response_but_is_not_executed_again() -> None:
     client = Client(Pair(MemStore()))
     first = client.send(Put(b"a", b"1"), sequence=1)
     again = client.send(Put(b"a", b"1"), sequence=1)
@@ -69,7 +69,7 @@ def test_a_repeated_put_is_answered_and_not_executed() -> None:
     assert client.pair.machine.revision == 2
 
 
-def test_whole_outcomes_are_answered_alike() -> None:
+def test_retry_with_a_complete_outcome_gets_the_same_response() -> None:
     client = Client(Pair(MemStore()))
     nested = Txn((), (Put(b"n", b"1"), Delete(b"q")))
     requests: list[Request] = [
@@ -94,7 +94,7 @@ def test_whole_outcomes_are_answered_alike() -> None:
     }  # fmt: skip
 
 
-def test_partial_outcomes_say_applied_and_the_revision() -> None:
+def test_retry_with_a_partial_outcome_gets_applied_and_the_revision() -> None:
     client = Client(Pair(MemStore()))
     requests: list[Request] = [
         Put(b"a", b"1", prev_kv=True),
@@ -109,7 +109,7 @@ def test_partial_outcomes_say_applied_and_the_revision() -> None:
     ]
 
 
-def test_an_outcome_that_would_be_large_is_partial() -> None:
+def test_large_outcome_is_stored_as_partial() -> None:
     client = Client(Pair(MemStore()))
     batch = PutBatch(tuple(Put(b"") for _ in range(3000)))
     assert client.send(batch, sequence=1).results[0][0] == Code.OK
@@ -137,13 +137,13 @@ def test_refused_groups_change_nothing() -> None:
     before = client.pair.machine.state_hash
     assert client.send(Put(b"k"), sequence=SESSION_WINDOW + 1).code == Code.WINDOW_EXCEEDED
     assert client.send(Put(b"k"), sequence=5, lowest=6).code == Code.OUTCOME_UNKNOWN
-    # the lowest of a refused group was not taken over
+    # The rejected group's `lowest` did not advance the window.
     assert client.send(Put(b"k"), sequence=1).state == 1
     assert client.pair.machine.revision == 2
     assert client.pair.machine.state_hash != before
 
 
-def test_sessions_serve_only_who_opened_them() -> None:
+def test_only_the_owner_can_use_a_session() -> None:
     pair = Pair(MemStore())
     client, gateway = Client(pair), Client(pair, 8, user=0, gateway=True)
     client.user = 2
@@ -159,25 +159,25 @@ def test_sessions_serve_only_who_opened_them() -> None:
 def test_closed_and_unknown_sessions_execute_nothing() -> None:
     client = Client(Pair(MemStore()))
     client.send(Put(b"k"), sequence=1)
-    # it closes itself, so its own outcome has nowhere to stand
+    # The session closes itself, so the outcome of this request cannot be stored.
     client.send(SessionClose(7), sequence=2)
     assert client.send(Put(b"k"), sequence=1).code == Code.OUTCOME_UNKNOWN
     client.pair.apply([[Group([SessionOpen(7)], user=1, client=True)]])
     assert client.send(Put(b"k"), sequence=1).state == 0
 
 
-def test_a_session_that_reopens_itself_knows_that_and_nothing_before() -> None:
+def test_reopened_session_remembers_only_the_group_that_reopened_it() -> None:
     client = Client(Pair(MemStore()))
     client.send(Put(b"k"), sequence=1)
     client.send(SessionClose(7), SessionOpen(7), sequence=2)
     client.pair.open()
     assert client.send(SessionClose(7), SessionOpen(7), sequence=2).state == 1
-    # another number of requests under the same sequence is the caller's mistake
+    # Reusing a sequence number with a different number of requests is a client error.
     assert client.send(Put(b"k"), sequence=2).code == Code.MALFORMED
     assert client.send(Put(b"k"), sequence=1).state == 0
 
 
-def test_the_oldest_idle_session_of_the_user_goes() -> None:
+def test_longest_idle_session_of_a_user_is_evicted() -> None:
     pair = Pair(MemStore(), sessions_max=3)
     clients = {id_: Client(pair, id_) for id_ in (5, 3, 9)}
     other = Client(pair, 100, user=2)
@@ -193,8 +193,8 @@ def test_the_oldest_idle_session_of_the_user_goes() -> None:
     assert clients[5].send(Put(b"k"), sequence=3).state == 0
 
 
-def test_sessions_of_gateways_that_are_gone_make_room() -> None:
-    """Else no gateway could start any more after as many starts."""
+def test_sessions_of_exited_gateways_are_evicted() -> None:
+    """Without eviction, no gateway could start after sessions_max restarts."""
     pair = Pair(MemStore(), sessions_max=2)
     gone, used = Client(pair, 1, gateway=True), Client(pair, 2, gateway=True)
     assert gone.send(Put(b"k"), sequence=1).state == 0
@@ -222,7 +222,7 @@ def test_windows_survive_restarts() -> None:
 def retries(window: bool, seed: int) -> tuple[Pair, dict[bytes, int]]:
     """Sends requests one to four times each, in any order inside the window.
 
-    Returns how often each key was to be written: once for each sequence that writes it.
+    Returns the pair and the expected number of writes to each key, ignoring retries.
     """
     pair = Pair(MemStore(), window=window)
     client = Client(pair)
@@ -247,8 +247,8 @@ def retries(window: bool, seed: int) -> tuple[Pair, dict[bytes, int]]:
     return pair, writes
 
 
-def count_doubled(pair: Pair, writes: dict[bytes, int]) -> int:
-    """Writes beyond one for each sequence, as the keys' versions in the store show them."""
+def count_duplicates(pair: Pair, writes: dict[bytes, int]) -> int:
+    """Counts duplicate writes, using the key versions in the store."""
     with pair.store.begin_read() as txn:
         versions = {key: struct.unpack_from("<Q", v, 16)[0] for key, v in txn.items(TREE_KEYS)}
     assert versions.keys() == writes.keys()
@@ -257,8 +257,8 @@ def count_doubled(pair: Pair, writes: dict[bytes, int]) -> int:
 
 @pytest.mark.parametrize("seed", range(5))
 def test_each_sequence_is_executed_once(seed: int) -> None:
-    assert count_doubled(*retries(True, seed)) == 0
+    assert count_duplicates(*retries(True, seed)) == 0
 
 
-def test_the_check_sees_a_window_that_is_off() -> None:
-    assert count_doubled(*retries(False, 0)) > 100
+def test_duplicates_are_detected_when_the_window_is_disabled() -> None:
+    assert count_duplicates(*retries(False, 0)) > 100

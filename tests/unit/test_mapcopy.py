@@ -1,4 +1,4 @@
-"""A compacting copy holds what the map holds, page by page without gaps, and nothing else."""
+"""Tests that a compacting copy has exactly the map's content and no unused pages."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ MAP_BYTES = 1 << 28
 
 
 def filled(path: Path, seed: int, count: int) -> LmdbStore:
-    """Small and large values, deep trees, and pages that were freed and used again."""
+    """Creates a store with small and large values, deep trees and reused pages."""
     path.mkdir()
     rng = random.Random(seed)
     store = LmdbStore(path, MAP_BYTES)
@@ -56,7 +56,7 @@ def copied(store: LmdbStore, folder: Path) -> tuple[MapCopy, Path]:
 
 
 @pytest.mark.parametrize("count", [0, 1, 40, 3000])
-def test_a_copy_is_the_map(tmp_path: Path, count: int) -> None:
+def test_copy_has_the_same_content(tmp_path: Path, count: int) -> None:
     store = filled(tmp_path / "map", count, count)
     copy, file = copied(store, tmp_path / "copy")
     data = file.read_bytes()
@@ -65,8 +65,8 @@ def test_a_copy_is_the_map(tmp_path: Path, count: int) -> None:
     assert (last + 1) * PAGE == len(data)
     other = LmdbStore(tmp_path / "copy", MAP_BYTES)
     with other.begin_read() as txn:
-        # Besides: two meta pages, and the leaf that names the trees.
-        assert txn.used_bytes() + 3 * PAGE == len(data), "nothing is free, nothing is lost"
+        # The three extra pages are the two meta pages and the leaf that lists the trees.
+        assert txn.used_bytes() + 3 * PAGE == len(data), "the copy has free or missing pages"
     assert content(other) == content(store)
     with other.begin_write() as txn:
         txn.put(TREE_META, b"new", b"x" * 9000)
@@ -76,8 +76,8 @@ def test_a_copy_is_the_map(tmp_path: Path, count: int) -> None:
     assert again.copied >= len(data)
 
 
-def test_what_was_deleted_is_not_in_a_copy(tmp_path: Path) -> None:
-    """Freed pages are not copied, and the free space of those in use is zero."""
+def test_copy_contains_no_deleted_data(tmp_path: Path) -> None:
+    """Free pages are skipped, and unused space within pages is zeroed."""
     store = filled(tmp_path / "map", 5, 500)
     with store.begin_write() as txn:
         for number in range(500):
@@ -88,8 +88,8 @@ def test_what_was_deleted_is_not_in_a_copy(tmp_path: Path) -> None:
     assert MARK not in file.read_bytes()
 
 
-def test_copies_beside_a_writer_are_whole(tmp_path: Path) -> None:
-    """Each is one snapshot: what a transaction wrote to two trees is in both, or in none."""
+def test_copies_are_consistent_during_writes(tmp_path: Path) -> None:
+    """A transaction that writes to two trees appears in both or in neither."""
     store = filled(tmp_path / "map", 9, 300)
     ending = threading.Event()
 
@@ -118,11 +118,11 @@ def test_copies_beside_a_writer_are_whole(tmp_path: Path) -> None:
 
 
 def test_a_damaged_map_is_not_copied(tmp_path: Path) -> None:
-    """Whatever bytes a page head or node has: an error, or a copy of the right length."""
+    """With a corrupt page header or node, copying either succeeds or raises CorruptionError."""
     store = filled(tmp_path / "map", 3, 300)
     file = (tmp_path / "map" / "data.mdb").open("r+b", buffering=0)
     whole = file.read()
-    heads = [   # of pages of trees, in use or freed
+    heads = [   # branch and leaf pages, whether in use or free
         page for page, at in enumerate(range(0, len(whole), PAGE))
         if struct.unpack_from("<Q", whole, at) == (page,) and whole[at + 10] & 15 in (1, 2)
     ]

@@ -1,4 +1,4 @@
-"""The members' table follows the changes of configuration, and equals what Raft makes of them."""
+"""Tests that the member table follows configuration changes and agrees with Raft."""
 
 from __future__ import annotations
 
@@ -32,16 +32,16 @@ def change(*changes: tuple[ChangeType, int], rows: tuple[Member, ...] = (),
         tuple(Change(*one) for one in changes), transition, encode_members(rows))
 
 
-def test_each_change_moves_the_table() -> None:
+def test_each_change_updates_the_table() -> None:
     table = MemberTable().apply(first_change(FOUNDERS, encode_members([A, B])))
     assert table == MemberTable.of([B, A]) == MemberTable.decode(table.encode())
     table = table.apply(change((ChangeType.ADD_LEARNER, 3), rows=(C,)))
     assert table.members[3] == C and [m.id for m in table.voters()] == [1, 2]
     table = table.apply(change((ChangeType.PROMOTE, 3)))
     assert table.members[3] == C._replace(learner=False, promote=False)
-    told = A._replace(starts=5, peer_urls=("http://a:9",), learner=True)
-    table = table.apply(change((ChangeType.UPDATE, 1), rows=(told,)))
-    assert table.members[1] == told._replace(learner=False)   # its place is not the row's to say
+    updated = A._replace(starts=5, peer_urls=("http://a:9",), learner=True)
+    table = table.apply(change((ChangeType.UPDATE, 1), rows=(updated,)))
+    assert table.members[1] == updated._replace(learner=False)   # UPDATE keeps the role
     table = table.apply(change((ChangeType.REMOVE, 2)))
     assert table.removed == {2} and set(table.members) == {1, 3}
     assert MemberTable.decode(table.encode()) == table
@@ -49,7 +49,7 @@ def test_each_change_moves_the_table() -> None:
     assert table.holder_of(["http://c:1"], but=3) is None
 
 
-def test_the_time_of_the_last_backup_outlives_who_was_told_of_it() -> None:
+def test_last_backup_time_survives_removal_of_the_member_that_recorded_it() -> None:
     table = MemberTable.of([A, B])
     for taken in (70, 50):                                    # a clock may be set back
         table = table.apply(change((ChangeType.UPDATE, 2), rows=(B._replace(backup=taken),)))
@@ -69,7 +69,7 @@ def test_a_replaced_configuration_keeps_one_and_removes_the_others() -> None:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_the_table_has_the_configurations_members(seed: int) -> None:
+def test_table_and_configuration_have_the_same_members(seed: int) -> None:
     rng = random.Random(seed)
     configuration, table = EMPTY, MemberTable()
     first = first_change(FOUNDERS, encode_members([A, B]))

@@ -1,4 +1,4 @@
-"""The members' table as bytes: beside protobuf's own encoder, and damaged."""
+"""Tests the member table's encoding against protobuf and with corrupt input."""
 
 from __future__ import annotations
 
@@ -18,19 +18,19 @@ TABLE = [
 ]
 
 
-def test_bytes_are_protobufs_and_equal_for_equal_tables() -> None:
+def test_encoding_matches_protobuf_and_is_canonical() -> None:
     data = encode_members(TABLE)
-    twin = b""
+    expected = b""
     for member in sorted(TABLE):
         one = rpcpb.Member(
             ID=member.id, name=member.name, peerURLs=sorted(member.peer_urls),
             clientURLs=sorted(member.client_urls), isLearner=member.learner,
         )
-        # Field 1 there as here is a header of another type: only the framing is compared.
-        twin += rpcpb.MemberListResponse(members=[one]).SerializeToString().replace(
+        # Members are field 2 in MemberListResponse but field 1 here, so replace the tag.
+        expected += rpcpb.MemberListResponse(members=[one]).SerializeToString().replace(
             b"\x12", b"\x0a", 1
         )
-    assert data == twin
+    assert data == expected
     assert decode_members(data) == sorted(TABLE)
     assert encode_members(reversed(TABLE)) == data
     example = encode_members([Member(1, "a", ("http://h:1",))])
@@ -42,7 +42,7 @@ def test_fields_of_a_later_version_are_skipped() -> None:
     assert decode_members(later) == [Member(1, "", ())]
 
 
-def test_damage_is_refused_or_read_and_nothing_else() -> None:
+def test_corrupt_input_raises_only_decode_error() -> None:
     data = encode_members(TABLE)
     rng = random.Random(5)
     for _ in range(20_000):
@@ -59,12 +59,12 @@ def test_damage_is_refused_or_read_and_nothing_else() -> None:
 @pytest.mark.parametrize(
     "text", ["0a", "0a05", "0a0100", "0a00", "0b", "0aff", "80" * 11, "0a0408011201"]
 )
-def test_what_is_cut_or_without_an_id_is_refused(text: str) -> None:
+def test_truncated_input_or_missing_id_is_rejected(text: str) -> None:
     with pytest.raises(DecodeError):
         decode_members(bytes.fromhex(text))
 
 
-def test_fields_of_kvnodes_own_and_removed_members() -> None:
+def test_kvnode_specific_fields_and_removed_members() -> None:
     rows = [
         Member(7, "g", ("http://g:1",), (), True, ("tcp://g:2", "tcp://g:3"), True, 300),
         Member(9, "h", (), (), False, (), False, (1 << 40)),
@@ -72,7 +72,7 @@ def test_fields_of_kvnodes_own_and_removed_members() -> None:
     data = encode_members(rows, removed={(1 << 63) + 1, 5})
     assert decode_members(data) == rows
     assert decode_removed(data) == {5, (1 << 63) + 1}
-    # etcd's clients skip what they don't know.
+    # etcd clients skip unknown fields.
     etcd = rpcpb.MemberListResponse.FromString(
         encode_members(rows[:1]).replace(b"\x0a", b"\x12", 1))
     assert etcd.members[0].ID == 7 and etcd.members[0].isLearner

@@ -1,4 +1,4 @@
-"""What consensus tells its sockets of the members, as the table moves."""
+"""Tests what consensus reports to the peer network when the member table changes."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ from kvnode.state.members import MemberTable
 IDS = tuple(map(MemberID, (1, 2, 3)))
 
 
-def test_an_older_copy_of_who_leaves_by_a_joint_change_is_known_until_its_end() -> None:
-    """It votes until then: the table that has it no more must not make others forget its starts."""
-    told: list[Any] = []
-    net = SimpleNamespace(set_known=lambda *known: told.append(known))
+def test_start_count_of_a_leaving_member_is_kept_until_the_joint_change_ends() -> None:
+    """The member still votes until then, so peers must be able to detect a stale copy of it."""
+    reported: list[Any] = []
+    net = SimpleNamespace(set_known=lambda *known: reported.append(known))
     links = SimpleNamespace(handlers={}, net=net, set_members=lambda urls: None)
     node = SimpleNamespace(configuration=Configuration(IDS))
     start = SimpleNamespace(config=Config(), member=1, founders=())
@@ -36,7 +36,7 @@ def test_an_older_copy_of_who_leaves_by_a_joint_change_is_known_until_its_end() 
     learn(1, 2)
     node.configuration = Configuration(IDS[:2])
     learn(1, 2)
-    assert [(removed, starts) for removed, starts, _ in told] == [
+    assert [(removed, starts) for removed, starts, _ in reported] == [
         (frozenset(), {1: 10, 2: 20, 3: 30}),
         (frozenset(), {1: 10, 2: 20, 3: 30}),
         (frozenset({3}), {1: 10, 2: 20}),

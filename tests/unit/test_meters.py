@@ -1,4 +1,4 @@
-"""The shared meters: regions, buckets against a plain computation, what survives a restart."""
+"""Tests the shared meters: regions, histogram buckets and persistence across restarts."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ for action in actions:
 
 
 def write(path: str, number: int, *actions: str) -> int:
-    """Another process counts; its id."""
+    """Runs `actions` in a new process attached to region `number`, and returns its pid."""
     done = subprocess.Popen(
         [sys.executable, "-c", WRITER, path, str(number), *actions], cwd=ROOT
     )
@@ -54,17 +54,17 @@ def test_a_region_is_read_by_others_and_survives_its_writer(tmp_path: Path) -> N
     assert (counts[:3], sum(counts), total) == ([0, 3, 0], 3, 4_500_000)
     again = write(path, meters.GATEWAY + 1)
     assert region.process_id == again != pid
-    assert region.get(SLOT["puts"]) == 12, "counters go on"
-    assert region.get(SLOT["watchers"]) == 0, "gauges do not"
+    assert region.get(SLOT["puts"]) == 12, "counters must survive a restart"
+    assert region.get(SLOT["watchers"]) == 0, "gauges must be reset by a restart"
     assert Region(path, meters.GATEWAY).process_id == 0
     raw = Path(path).read_bytes()
-    assert raw[:64] == b"\7" * 64, "the words stay"
+    assert raw[:64] == b"\7" * 64, "the shared counters were overwritten"
     at = 4096 + (meters.GATEWAY + 1) * 32768
     magic, _, began = struct.unpack_from("<8sQQ", raw, at)
     assert (magic, began) == (b"METERS01", 1234567)
 
 
-def test_other_members_have_rows(tmp_path: Path) -> None:
+def test_each_peer_has_a_row(tmp_path: Path) -> None:
     path = str(tmp_path / "words")
     Path(path).write_bytes(bytes(8))
     meters.create(path, 1)
@@ -79,31 +79,31 @@ def test_other_members_have_rows(tmp_path: Path) -> None:
     assert (region.peer(8, "active"), region.peer(7, "active")) == (1, 0)
     counts, total = region.peer_histogram(8, "round_trip")
     assert (counts[:3], sum(counts), total) == ([0, 1, 0], 1, 150_000)
-    # The process starts again, 7 has left and 9 has come; whoever is no member disturbs nobody.
+    # After a restart, member 9 has replaced 7. Counts for non-member 5 affect no other row.
     write(path, meters.CONSENSUS, "meters.set_peers([8, 9])", count % (8, 1), count % (5, 50))
     assert sorted(region.peers()) == [8, 9]
     assert [region.peer(member, "sent") for member in (8, 9)] == [81, 0]
-    assert region.peer(8, "active") == 0, "it is not connected any more"
+    assert region.peer(8, "active") == 0, "a restart must reset the connection state"
     assert sum(region.peer_histogram(8, "round_trip")[0]) == 1
-    # More members than rows: the last ones are not told of.
+    # Members that do not fit in the available rows are not reported.
     write(path, meters.CONSENSUS, "meters.set_peers(range(1, 40))", count % (39, 1))
     assert len(region.peers()) == 15 and 8 in region.peers()
 
 
-def test_in_memory_of_nobody_s(tmp_path: Path) -> None:
+def test_meters_in_anonymous_memory(tmp_path: Path) -> None:
     words = os.memfd_create("words")
     meters.create(f"fd:{words}", 1)
     assert Region(f"fd:{words}", 3).process_id == 0
     os.close(words)
 
 
-def test_names_have_slots_of_their_own() -> None:
+def test_slots_do_not_overlap() -> None:
     taken: set[int] = set()
     for name, slot in SLOT.items():
         wide = set(range(slot, slot + {"probes": 15, "not_promoted": 3}.get(name, 1)))
         assert not wide & taken, name
         taken |= wide
-    meters.set_peers(())    # another test may have had some in this process
+    meters.set_peers(())    # another test in this process may have set peers
     peers = meters.peer_slots(0)
     assert max(taken) < peers
     assert set(SLOT.values()) >= {slot for slot in meters.GAUGES if slot < peers}
@@ -116,7 +116,7 @@ def test_names_have_slots_of_their_own() -> None:
 
 
 def observed(seen: list[tuple[int, int]]) -> tuple[list[int], int]:
-    """The histogram of a fork that observed these, on top of what this process had."""
+    """Records `seen` in a forked child and returns its histogram, including inherited counts."""
     fd = os.memfd_create("words")
     path = f"fd:{fd}"
     meters.create(path, 1)
@@ -139,7 +139,7 @@ def observed(seen: list[tuple[int, int]]) -> tuple[list[int], int]:
 @settings(max_examples=50, deadline=None, derandomize=True)   # two forks each
 @given(st.lists(st.tuples(st.integers(0, 1 << 40), st.integers(1, 5)), max_size=20))
 def test_buckets(seen: list[tuple[int, int]]) -> None:
-    """One process's own memory is not readable from Python, so a region of a fork is compared."""
+    """Uses a forked child's region, because Python cannot read a process's private meters."""
     before, sum_before = observed([])
     counts, total = observed(seen)
     expected = [0] * 15
@@ -149,7 +149,7 @@ def test_buckets(seen: list[tuple[int, int]]) -> None:
     assert total - sum_before == sum(ns * times for ns, times in seen)
 
 
-def test_requests_are_told_in_batches(tmp_path: Path) -> None:
+def test_requests_are_recorded_in_batches(tmp_path: Path) -> None:
     path = str(tmp_path / "words")
     Path(path).write_bytes(bytes(8))
     meters.create(path, 1)

@@ -1,6 +1,6 @@
-"""/metrics from made-up readings: where values come from, and the exposition format.
+"""Tests the values and exposition format of /metrics, using fake readings.
 
-That names, types, labels and buckets are etcd's is in tests/cluster/test_metrics.py.
+tests/cluster/test_metrics.py compares names, types, labels and buckets with etcd.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from kvnode.base.processes import Use, read_use
 
 
 class FakeRegion:
-    """A region of chosen values."""
+    """A meter region with fixed values."""
 
     def __init__(self, **values: int) -> None:
         self.values = {SLOT[name]: value for name, value in values.items()}
@@ -88,7 +88,7 @@ def parsed(text: str) -> dict[str, Any]:
 
 
 def values(text: str) -> dict[tuple[str, str], float]:
-    """By sample's name and its labels."""
+    """Returns the sample values keyed by (name, labels)."""
     return {
         (s.name, ",".join(f"{k}={v}" for k, v in sorted(s.labels.items()))): s.value
         for family in text_string_to_metric_families(text)
@@ -96,7 +96,7 @@ def values(text: str) -> dict[tuple[str, str], float]:
     }
 
 
-def test_values_come_from_where_they_are_counted() -> None:
+def test_values_come_from_the_right_meters() -> None:
     got = values(render(readings()).decode())
     assert got["etcd_server_proposals_committed_total", ""] == 20
     assert got["etcd_server_proposals_applied_total", ""] == 19
@@ -134,7 +134,7 @@ def test_values_come_from_where_they_are_counted() -> None:
     assert (got[f"{trips}_count", "To=def"], got[f"{trips}_sum", "To=def"]) == (17, 1)
 
 
-def test_histograms_rise_to_their_count() -> None:
+def test_histogram_buckets_are_cumulative() -> None:
     families = parsed(render(readings()).decode())
     seen = 0
     for family in families.values():
@@ -155,7 +155,7 @@ def test_histograms_rise_to_their_count() -> None:
     assert seen > 8
 
 
-def test_buckets_are_etcd_s() -> None:
+def test_buckets_match_etcd() -> None:
     families = parsed(render(readings()).decode())
     for name, first, count in (
         ("etcd_disk_wal_fsync_duration_seconds", 0.001, 14),
@@ -170,7 +170,7 @@ def test_buckets_are_etcd_s() -> None:
     assert len(OPERATIONS) == 9
 
 
-def test_a_reading_of_this_process() -> None:
+def test_resource_usage_of_this_process() -> None:
     use = read_use([os.getpid(), 2**22 + 1])
     assert use.cpu_seconds > 0 and use.resident_bytes > 1 << 20
     assert 0 < use.descriptors < use.descriptors_max

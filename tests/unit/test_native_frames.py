@@ -1,4 +1,4 @@
-"""The native protocol's messages: golden bytes, round trips, and bytes of a stranger."""
+"""Tests native protocol messages with golden bytes, round trips and malformed input."""
 
 from __future__ import annotations
 
@@ -91,7 +91,7 @@ def test_unknown_hello_fields_are_skipped() -> None:
     assert native.decode_hello(native.encode_message(Opcode.HELLO, body)) == Hello(1, 1)
 
 
-def test_several_answers() -> None:
+def test_several_responses() -> None:
     answers = [Answer(7, 0, 1, b""), Answer(0xFFFFFFFF, 24, 0, b"detail"), Answer(1, 0, 0, b"x")]
     message = native.encode_answers(answers)
     header = native.decode_header(message)
@@ -130,7 +130,7 @@ def test_changed_header_is_refused(offset: int, value: int) -> None:
         native.decode_answers(bytes(message), native.decode_header(bytes(message)).items)
 
 
-def test_what_is_not_known_is_ignored() -> None:
+def test_reserved_bytes_and_unknown_opcodes_are_tolerated() -> None:
     message = bytearray(native.encode_answers([Answer(1, 0, 0, b"abc")]))
     for offset in (5, 6, 7, 12, 15, 32 + 10, 32 + 12):
         message[offset] = 0xFF
@@ -141,7 +141,7 @@ def test_what_is_not_known_is_ignored() -> None:
 
 
 @pytest.mark.parametrize("cut", range(1, 19))
-def test_cut_answers_are_refused(cut: int) -> None:
+def test_truncated_responses_are_rejected(cut: int) -> None:
     message = native.encode_answers([Answer(1, 0, 0, b"abc")])
     with pytest.raises(DecodeError):
         native.decode_answers(message[:-cut], 1)

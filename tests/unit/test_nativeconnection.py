@@ -1,4 +1,4 @@
-"""A native connection: messages come whole, however their bytes are cut; what is none ends it."""
+"""Tests that a native connection reassembles messages and closes on invalid input."""
 
 from __future__ import annotations
 
@@ -19,22 +19,22 @@ READY = zmtp.frame(12, zmtp.COMMAND) + b"\x05READY......"
 MESSAGES = [b"", b"a", b"b" * 255, b"c" * 256, b"d" * 3000]
 
 
-def serve(listener: socket.socket, data: bytes, piece: int) -> bytes:
-    """Sends data in pieces to one client; what came from it."""
+def serve(listener: socket.socket, data: bytes, chunk: int) -> bytes:
+    """Sends `data` to one client in chunks, and returns the bytes received from it."""
     connection, _ = listener.accept()
     with connection:
-        for at in range(0, len(data), piece):
-            connection.sendall(data[at : at + piece])
+        for at in range(0, len(data), chunk):
+            connection.sendall(data[at : at + chunk])
         connection.shutdown(socket.SHUT_WR)
         return b"".join(iter(lambda: connection.recv(65536), b""))
 
 
-def talk(data: bytes, piece: int = 1 << 20) -> tuple[list[bytes], str, bytes]:
-    """(the messages that a client got, why it ended, what it sent)"""
+def exchange(data: bytes, chunk: int = 1 << 20) -> tuple[list[bytes], str, bytes]:
+    """Serves `data` to a client. Returns (messages received, close reason, bytes sent)."""
     loop, got = BlockingLoop(), list[bytes]()
     ended = loop.create_future()
     with socket.create_server(("127.0.0.1", 0)) as listener, ThreadPoolExecutor(1) as pool:
-        sent = pool.submit(serve, listener, data, piece)
+        sent = pool.submit(serve, listener, data, chunk)
         client = NativeConnection(
             loop, Endpoint("tcp", "127.0.0.1", listener.getsockname()[1]), got.append,
             lambda error: resolve(ended, error))
@@ -48,13 +48,13 @@ def talk(data: bytes, piece: int = 1 << 20) -> tuple[list[bytes], str, bytes]:
         return got, why, sent.result(20)
 
 
-@pytest.mark.parametrize("piece", [1, 100_000])
-def test_messages_come_whole(piece: int) -> None:
+@pytest.mark.parametrize("chunk", [1, 100_000])
+def test_messages_are_reassembled(chunk: int) -> None:
     frames = b"".join(zmtp.frame(len(one)) + one for one in MESSAGES)
-    got, why, sent = talk(zmtp.GREETING + READY + frames, piece)
+    got, why, sent = exchange(zmtp.GREETING + READY + frames, chunk)
     assert got == MESSAGES
     assert why.endswith("connection closed by the server")
-    assert sent in (zmtp.OPENING + HELLO, zmtp.OPENING)     # the end may come before the writing
+    assert sent in (zmtp.OPENING + HELLO, zmtp.OPENING)     # it may close before sending HELLO
 
 
 @pytest.mark.parametrize(("data", "why"), [
@@ -63,13 +63,13 @@ def test_messages_come_whole(piece: int) -> None:
     (zmtp.GREETING + zmtp.frame(6, zmtp.COMMAND) + b"\x05ERROR", "was refused"),
     (zmtp.GREETING + READY + b"\1\1x", "several frames"),
 ])
-def test_what_is_no_message_ends_it(data: bytes, why: str) -> None:
-    got, said, sent = talk(data)
-    assert not got and sent.startswith(zmtp.OPENING) and why in said
+def test_invalid_input_closes_the_connection(data: bytes, why: str) -> None:
+    got, reason, sent = exchange(data)
+    assert not got and sent.startswith(zmtp.OPENING) and why in reason
 
 
-def test_an_address_without_a_way_to_it_is_no_connection() -> None:
-    """connect() itself says so, and not the socket afterwards."""
+def test_dialing_an_unreachable_address_fails() -> None:
+    """Covers an error that connect() returns immediately."""
     loop = BlockingLoop()
     with pytest.raises(OSError, match=r"unreachable|denied"):
         loop.run(dial(loop, Endpoint("tcp", "255.255.255.255", 9)))

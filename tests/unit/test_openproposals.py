@@ -1,4 +1,4 @@
-"""Proposals without an answer are sent again, and not too seldom."""
+"""Tests that unanswered proposals are resent at bounded intervals."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from kvnode.server.gateway.openproposals import REPEAT_SECONDS_MAX, OpenProposal
 HOUR = 3600
 
 
-def test_a_lost_proposal_goes_again_however_long_it_took() -> None:
+def test_lost_proposal_is_resent_with_bounded_backoff() -> None:
     now = [0.0]
     sent: list[float] = []
     proposer: Any = SimpleNamespace(

@@ -1,4 +1,4 @@
-"""The sockets between members: who is heard, who is refused, what is dropped."""
+"""Tests which frames the peer network delivers, rejects and drops."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ SECONDS_MAX = 10.0
 
 
 def wait(net: PeerNet, count: int = 1) -> list[Incoming]:
-    """Receives until `count` frames are there."""
+    """Receives at least `count` frames."""
     got: list[Incoming] = []
     end = time.monotonic() + SECONDS_MAX
     while len(got) < count:
@@ -64,10 +64,10 @@ def pair() -> Iterator[tuple[PeerNet, PeerNet, dict[int, list[str]]]]:
         net.close()
 
 
-def test_questions_of_strangers_take_no_members_place(
+def test_non_member_requests_do_not_fill_the_header_cache(
     pair: tuple[PeerNet, PeerNet, dict[int, list[str]]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A member's header is known after its first frame, however many others asked who is here."""
+    """A member's header is cached even after many ASK_CLUSTER requests from non-members."""
     monkeypatch.setattr(peernet, "GOOD_MAX", 4)
     one, two, urls = pair
     with zmq.Context() as context, context.socket(zmq.DEALER) as stranger:
@@ -91,8 +91,8 @@ def test_frames_arrive_with_their_sender(pair: tuple[PeerNet, PeerNet, object]) 
     assert wait(one)[0].payload == b"back"
 
 
-def test_every_connection_that_stands_is_known() -> None:
-    """Also one that a listening peer takes at once."""
+def test_every_established_connection_is_reported() -> None:
+    """This includes connections that the peer accepts immediately."""
     (port,) = free_ports(1)
     urls = {1: [f"http://127.0.0.1:{port}"]}
     one = PeerNet(CLUSTER, 1, 11, urls[1])
@@ -108,7 +108,7 @@ def test_every_connection_that_stands_is_known() -> None:
     one.close()
 
 
-def test_nothing_waits_for_a_peer_that_is_gone(pair: tuple[PeerNet, PeerNet, object]) -> None:
+def test_frames_to_a_disconnected_peer_are_dropped(pair: tuple[PeerNet, PeerNet, object]) -> None:
     one, two, _ = pair
     send(one, 2, b"x")
     wait(two)
@@ -123,7 +123,7 @@ def test_nothing_waits_for_a_peer_that_is_gone(pair: tuple[PeerNet, PeerNet, obj
 
 
 def test_queues_are_bounded() -> None:
-    """A peer that is connected and reads nothing: frames are dropped, not kept."""
+    """Frames are dropped if a connected peer stops reading."""
     listener: zmq.Socket[bytes] = zmq.Context.instance().socket(zmq.ROUTER)
     listener.setsockopt(zmq.RCVHWM, 1)
     port = listener.bind_to_random_port("tcp://127.0.0.1")
@@ -145,7 +145,7 @@ def test_queues_are_bounded() -> None:
     (CLUSTER + 1, 2, "cluster ID mismatch: cluster 8 is not this member's cluster 7"),
     (CLUSTER, 3, "a frame for member 3 came to member 2"),
 ])
-def test_a_wrong_peer_is_refused_and_named(
+def test_wrong_peer_is_rejected_and_logged(
     pair: tuple[PeerNet, PeerNet, dict[int, list[str]]], cluster: int, meant: int, words: str,
     caplog: pytest.LogCaptureFixture,
 ) -> None:
@@ -166,7 +166,7 @@ def test_a_wrong_peer_is_refused_and_named(
     wrong.close()
 
 
-def test_garbage_reaches_nobody(pair: tuple[PeerNet, PeerNet, dict[int, list[str]]]) -> None:
+def test_malformed_frames_are_dropped(pair: tuple[PeerNet, PeerNet, dict[int, list[str]]]) -> None:
     one, two, urls = pair
     sock: zmq.Socket[bytes] = zmq.Context.instance().socket(zmq.DEALER)
     sock.connect(urls[2][0].replace("http", "tcp"))
@@ -185,7 +185,7 @@ def test_a_busy_port_is_an_error(pair: tuple[PeerNet, PeerNet, dict[int, list[st
         PeerNet(CLUSTER, 3, 1, pair[2][1])
 
 
-def test_whoever_asks_for_the_cluster_is_answered(
+def test_non_member_can_request_cluster_information(
     pair: tuple[PeerNet, PeerNet, dict[int, list[str]]],
 ) -> None:
     _, two, urls = pair
@@ -220,10 +220,10 @@ def test_layouts() -> None:
             decode_ack(broken)
 
 
-def test_a_peer_whose_process_has_ended_is_told_and_one_that_comes_back_is_not(
+def test_exited_peer_is_reported_as_gone_once(
     pair: tuple[PeerNet, PeerNet, dict[int, list[str]]],
 ) -> None:
-    """A port that refuses: gone. A connection that only broke, and is made again: not."""
+    """A peer counts as gone when its port refuses connections."""
     one, two, urls = pair
     send(one, 2, b"x", urgent=True)
     wait(two)
@@ -236,7 +236,7 @@ def test_a_peer_whose_process_has_ended_is_told_and_one_that_comes_back_is_not(
         assert one.receive() == []
     assert one.gone == {2}
     one.gone.clear()
-    # Refused again and again from now on, and told once; then the peer is back.
+    # Further refused connections are not reported, and the restarted peer is reachable.
     back = PeerNet(CLUSTER, 2, 13, urls[2])
     back.set_members(urls)
     send(one, 2, b"y", urgent=True)
@@ -245,7 +245,7 @@ def test_a_peer_whose_process_has_ended_is_told_and_one_that_comes_back_is_not(
     back.close()
 
 
-def test_a_connection_that_broke_while_the_port_listens_is_nobodys_end() -> None:
+def test_broken_connection_to_a_listening_peer_is_not_reported_as_gone() -> None:
     listener = socket.create_server(("127.0.0.1", 0))
     [own] = free_ports(1)
     net = PeerNet(CLUSTER, 1, 1, [f"http://127.0.0.1:{own}"])

@@ -1,4 +1,4 @@
-"""The two ways to a peer: what is stuck on one never holds up the other, or takes more memory."""
+"""Tests that a stalled bulk path neither blocks the urgent path nor uses unbounded memory."""
 
 from __future__ import annotations
 
@@ -27,8 +27,8 @@ MIB = 1 << 20
 BUDGET = 256 * 1024
 
 
-class Narrow:
-    """A TCP proxy: each connection lets BUDGET bytes through, the rest when `open` is called."""
+class StallingProxy:
+    """A TCP proxy that stalls each connection after BUDGET bytes until `open` is called."""
 
     def __init__(self, target: int) -> None:
         self.target = target
@@ -73,11 +73,11 @@ class Narrow:
 
 
 @pytest.fixture
-def narrow() -> Iterator[tuple[PeerNet, PeerNet, Narrow]]:
+def proxied() -> Iterator[tuple[PeerNet, PeerNet, StallingProxy]]:
     ports = free_ports(2)
     urls = {m: [f"http://127.0.0.1:{p}"] for m, p in zip((1, 2), ports, strict=True)}
     one, two = (PeerNet(CLUSTER, m, 10 + m, urls[m]) for m in (1, 2))
-    proxy = Narrow(ports[1])
+    proxy = StallingProxy(ports[1])
     one.set_members({2: [f"http://127.0.0.1:{proxy.port}"]})
     two.set_members(urls)
     yield one, two, proxy
@@ -86,34 +86,34 @@ def narrow() -> Iterator[tuple[PeerNet, PeerNet, Narrow]]:
     proxy.close()
 
 
-def test_heartbeats_pass_a_bulk_path_that_is_stuck(
-    narrow: tuple[PeerNet, PeerNet, Narrow],
+def test_heartbeats_bypass_a_stalled_bulk_path(
+    proxied: tuple[PeerNet, PeerNet, StallingProxy],
 ) -> None:
-    """A 5 MB entry and a snapshot's pieces behind it do not move; heartbeats and answers do."""
-    one, two, proxy = narrow
-    entry, piece = b"e" * 5_000_000, b"p" * BUDGET
+    """Heartbeats arrive while a 5 MB entry and the snapshot chunks after it are stalled."""
+    one, two, proxy = proxied
+    entry, chunk = b"e" * 5_000_000, b"p" * BUDGET
     send(one, 2, entry)
     for _ in range(8):
-        assert one.send(2, PeerFrame.CHUNK, piece)
+        assert one.send(2, PeerFrame.CHUNK, chunk)
     beats = [b"beat %d" % n for n in range(200)]
     for beat in beats:
         send(one, 2, beat, urgent=True)
         assert [got.payload for got in wait(two)] == [beat]
-    assert proxy.stuck == 1, "the bulk path is stuck, and it alone"
+    assert proxy.stuck == 1, "only the bulk path should be stalled"
     proxy.open()
-    assert [len(got.payload) for got in wait(two, 9)] == [len(entry)] + [len(piece)] * 8
+    assert [len(got.payload) for got in wait(two, 9)] == [len(entry)] + [len(chunk)] * 8
 
 
-def test_raft_messages_that_must_not_wait_go_the_urgent_way() -> None:
+def test_time_critical_raft_messages_use_the_urgent_path() -> None:
     small = ("HEARTBEAT", "HEARTBEAT_RESPONSE", "VOTE", "VOTE_RESPONSE", "PRE_VOTE",
              "PRE_VOTE_RESPONSE", "APPEND_RESPONSE", "READ_INDEX", "TIMEOUT_NOW")
-    there = [getattr(types, name) for name in small if hasattr(types, name)]
-    assert types.HEARTBEAT in there and len(there) >= 6
-    assert not BULK & set(there)
+    urgent_types = [getattr(types, name) for name in small if hasattr(types, name)]
+    assert types.HEARTBEAT in urgent_types and len(urgent_types) >= 6
+    assert not BULK & set(urgent_types)
 
 
 def listening(member: int, incarnation: int, url: list[str]) -> PeerNet:
-    """A port closed in this process is free once libzmq's thread has let go of it."""
+    """Creates a PeerNet, retrying until libzmq's thread has released the port."""
     end = time.monotonic() + SECONDS_MAX
     while True:
         try:
@@ -122,10 +122,10 @@ def listening(member: int, incarnation: int, url: list[str]) -> PeerNet:
             assert time.monotonic() < end
 
 
-def test_a_peer_that_comes_back_is_reached_again(
-    narrow: tuple[PeerNet, PeerNet, Narrow],
+def test_restarted_peer_is_reachable(
+    proxied: tuple[PeerNet, PeerNet, StallingProxy],
 ) -> None:
-    one, two, proxy = narrow
+    one, two, proxy = proxied
     del one, proxy
     [port] = free_ports(1)
     url = [f"http://127.0.0.1:{port}"]
@@ -133,7 +133,7 @@ def test_a_peer_that_comes_back_is_reached_again(
     for incarnation in range(3):
         three = listening(3, incarnation, url)
         for urgent in (False, True):
-            # The first ones may go to the connection of the incarnation before.
+            # The first frames may be sent on the connection to the previous incarnation.
             end = time.monotonic() + SECONDS_MAX
             got: list[bytes] = []
             while b"%d" % incarnation not in got:
@@ -141,32 +141,32 @@ def test_a_peer_that_comes_back_is_reached_again(
                 two.send(3, PeerFrame.MESSAGE, b"%d" % incarnation, urgent)
                 select.select([three], [], [], 0.02)
                 got += [frame.payload for frame in three.receive()]
-            assert set(got) == {b"%d" % incarnation}, "nothing of a connection before comes late"
+            assert set(got) == {b"%d" % incarnation}, "received a frame of an earlier connection"
         three.close()
 
 
-def test_a_peer_of_another_version_is_refused_and_named(
-    narrow: tuple[PeerNet, PeerNet, Narrow], caplog: pytest.LogCaptureFixture
+def test_peer_with_a_newer_format_is_rejected_and_logged(
+    proxied: tuple[PeerNet, PeerNet, StallingProxy], caplog: pytest.LogCaptureFixture
 ) -> None:
-    _, two, proxy = narrow
+    _, two, proxy = proxied
     sock: zmq.Socket[bytes] = zmq.Context.instance().socket(zmq.DEALER)
     sock.connect(f"tcp://127.0.0.1:{proxy.target}")
     header = Header(PeerFrame.MESSAGE, CLUSTER, 0xABC, 2, 0).encode(9)
-    words = f"a frame of format 9, this member reads formats up to {FORMAT}"
+    expected = f"a frame of format 9, this member reads formats up to {FORMAT}"
     with caplog.at_level(logging.WARNING):
         for _ in range(3):
             sock.send_multipart([header, b"from the future"])
         end = time.monotonic() + SECONDS_MAX
         while not sock.poll(50):
             assert time.monotonic() < end and two.receive() == []
-    said, why = sock.recv_multipart()
-    assert decode_header(said).kind == PeerFrame.REFUSED and why.decode() == words
-    assert sum(words in m and "member abc is refused" in m for m in caplog.messages) == 1
+    reply, why = sock.recv_multipart()
+    assert decode_header(reply).kind == PeerFrame.REFUSED and why.decode() == expected
+    assert sum(expected in m and "member abc is refused" in m for m in caplog.messages) == 1
     sock.close(0)
 
 
 def stuck_peer() -> tuple[zmq.Socket[bytes], PeerNet]:
-    """A peer that is connected and never reads."""
+    """Returns a socket that never reads and a PeerNet connected to it."""
     listener: zmq.Socket[bytes] = zmq.Context.instance().socket(zmq.ROUTER)
     listener.setsockopt(zmq.RCVHWM, 1)
     port = listener.bind_to_random_port("tcp://127.0.0.1")
@@ -178,8 +178,8 @@ def stuck_peer() -> tuple[zmq.Socket[bytes], PeerNet]:
 
 
 @pytest.mark.parametrize("size", [40_000, 5_000_000])
-def test_memory_for_a_peer_that_is_gone_is_bounded(size: int) -> None:
-    """Gigabytes to a peer that is connected and reads nothing, then to one that is not there."""
+def test_memory_for_an_unresponsive_peer_is_bounded(size: int) -> None:
+    """Sends up to 2 GiB to a peer that never reads, then keeps sending after it has closed."""
     listener, net = stuck_peer()
     before = memory([os.getpid()]).pss
     offered = taken = 0
@@ -187,15 +187,15 @@ def test_memory_for_a_peer_that_is_gone_is_bounded(size: int) -> None:
     while offered < 2 << 30:
         if net.send(2, PeerFrame.MESSAGE, payload):
             taken += 1
-            payload = b"%07d" % taken * (size // 7)   # memory of its own
+            payload = b"%07d" % taken * (size // 7)   # allocate a new buffer for each frame
         offered += size
         if size < MIB and offered > 64 * MIB:
             break
     grown = memory([os.getpid()]).pss - before
-    # What the other end's libzmq and the sockets' buffers took is in this process, too.
+    # The receiver's buffers are also in this process, so allow for them.
     most = BULK_BYTES + 2 * size + 24 * MIB
     print(f"\nframes of {size:,} bytes, {offered / MIB:,.0f} MiB offered to a stuck peer: "
-          f"{taken} taken, Pss grew by {grown / MIB:.1f} MiB (bound {most / MIB:.0f})")
+          f"{taken} accepted, Pss grew by {grown / MIB:.1f} MiB (bound {most / MIB:.0f})")
     assert taken > 0 and grown <= most
     listener.close(0)
     end = time.monotonic() + SECONDS_MAX
@@ -209,12 +209,12 @@ def test_memory_for_a_peer_that_is_gone_is_bounded(size: int) -> None:
     net.close()
 
 
-def test_one_frame_above_the_bound_passes(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_single_frame_larger_than_the_limit_is_accepted(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(peernet, "BULK_BYTES", MIB)
     listener, net = stuck_peer()
     assert net.send(2, PeerFrame.MESSAGE, bytes(3 * MIB))
     while net.send(2, PeerFrame.MESSAGE, bytes(3 * MIB)):
-        pass      # what left for the kernel's buffers makes room
-    assert net.send(2, PeerFrame.MESSAGE, b"small"), "small ones have a bound of their own"
+        pass      # data that moves to the kernel's buffers frees queue space
+    assert net.send(2, PeerFrame.MESSAGE, b"small"), "small frames have a separate limit"
     listener.close(0)
     net.close()

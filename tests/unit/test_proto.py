@@ -1,4 +1,4 @@
-"""The schema: etcd's paths, and a pool that does not meet another package's etcd messages."""
+"""Tests that the schema has etcd's method paths and uses a private descriptor pool."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def test_services_and_methods():
     assert found == SERVICES
 
 
-def test_another_packages_etcd_messages_fit_in_the_same_process():
+def test_etcd_messages_from_another_package_do_not_conflict():
     file = descriptor_pb2.FileDescriptorProto(name="other/rpc.proto", package="etcdserverpb")
     file.syntax = "proto3"
     file.message_type.add(name="PutRequest").field.add(name="key", number=1, type=12, label=1)
@@ -62,6 +62,6 @@ def test_another_packages_etcd_messages_fit_in_the_same_process():
     assert proto.POOL.FindMessageTypeByName("etcdserverpb.TxnRequest")
 
 
-def test_values_of_enums_are_names_of_the_module():
+def test_enum_values_are_module_attributes():
     assert rpc_pb2.NOSPACE == rpc_pb2.AlarmType.Value("NOSPACE") == 1
     assert rpc_pb2.RangeRequest.DESCEND == 2

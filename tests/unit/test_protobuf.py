@@ -1,4 +1,4 @@
-"""Hot messages beside google.protobuf: random ones, and random damage to them."""
+"""Compares the hot-path codecs with google.protobuf on random and corrupted messages."""
 
 from __future__ import annotations
 
@@ -16,18 +16,18 @@ from tests.fuzz.fuzz_protobuf import KINDS, MESSAGES
 from tests.support.randompb import damage, fill
 
 NOT_IN_THE_LOG = {Kind.STATUS, Kind.DEFRAG, Kind.SESSION_OPEN, Kind.SESSION_CLOSE}
-OF_CONSENSUS = {Kind.QUARANTINE}   # an AlarmRequest, as ALARM's
-OF_STREAMS = {Kind.LEASE_KEEP_ALIVE, Kind.LEASE_TIME_TO_LIVE, Kind.LEASE_LEASES,
-              *(kind for kind, row in REQUESTS.items() if row.streams)}
-OF_HANDLERS = {
+CONSENSUS_KINDS = {Kind.QUARANTINE}   # uses AlarmRequest, like ALARM
+STREAM_KINDS = {Kind.LEASE_KEEP_ALIVE, Kind.LEASE_TIME_TO_LIVE, Kind.LEASE_LEASES,
+                *(kind for kind, row in REQUESTS.items() if row.streams)}
+HANDLER_KINDS = {
     Kind.MEMBER_ADD, Kind.MEMBER_REMOVE, Kind.MEMBER_UPDATE, Kind.MEMBER_LIST, Kind.MEMBER_PROMOTE,
     Kind.MOVE_LEADER, Kind.HASH, Kind.HASH_KV, Kind.DOWNGRADE, Kind.RECORD_BACKUP,
 }
-OF_USERS = {Kind.TOKENS, *(kind for kind, row in REQUESTS.items() if ".Auth/" in row.rpc)}
+AUTH_KINDS = {Kind.TOKENS, *(kind for kind, row in REQUESTS.items() if ".Auth/" in row.rpc)}
 
 
 def test_every_hot_kind_is_compared() -> None:
-    rest = NOT_IN_THE_LOG | OF_CONSENSUS | OF_STREAMS | OF_HANDLERS | OF_USERS
+    rest = NOT_IN_THE_LOG | CONSENSUS_KINDS | STREAM_KINDS | HANDLER_KINDS | AUTH_KINDS
     assert set(Kind) - set(KINDS) == rest
 
 
@@ -35,7 +35,7 @@ def test_every_hot_kind_is_compared() -> None:
 def test_random_messages(kind: Kind) -> None:
     rng = random.Random(int(kind))
     for _ in range(150):
-        # Two end to end are their merger.
+        # Concatenated messages are merged when decoded.
         body = b""
         for _ in range(rng.choice([1, 1, 2])):
             message = MESSAGES[kind]()
@@ -65,7 +65,7 @@ def test_stored_messages() -> None:
         fuzz_protobuf.compare_keyvalue(damage(rng, body))
 
 
-def test_lease_requests_are_written_as_protobuf_writes_them() -> None:
+def test_lease_request_encoding_matches_protobuf() -> None:
     for id_ in (0, 1, 300, (1 << 63) - 1, -1):
         revoke = pb.LeaseRevokeRequest(ID=id_)
         assert messages.encode_lease(id_) == revoke.SerializeToString()

@@ -1,4 +1,4 @@
-"""docs/protocol.md's tables and example frames are made here, from the table that the code uses."""
+"""Generates the tables and example frames of docs/protocol.md from the protocol definition."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ WATCH = rpc_pb2.WatchRequest(create_request=rpc_pb2.WatchCreateRequest(key=b"k",
 EVENT = rpc_pb2.WatchResponse(header=HEAD)
 EVENT.events.add().kv.MergeFrom(
     kv_pb2.KeyValue(key=b"k", create_revision=2, mod_revision=2, version=1, value=b"v"))
-NODES_OWN = {Kind.SESSION_OPEN, Kind.TOKENS, Kind.LEASE_CHECKPOINT, Kind.QUARANTINE}
+INTERNAL_KINDS = {Kind.SESSION_OPEN, Kind.TOKENS, Kind.LEASE_CHECKPOINT, Kind.QUARANTINE}
 
 
 # --- tables ---------------------------------------------------------------------------------------
@@ -51,7 +51,7 @@ def messages() -> list[str]:
 
 def kinds() -> Iterator[list[str]]:
     for kind in Kind:
-        if kind in NODES_OWN:
+        if kind in INTERNAL_KINDS:
             continue
         row, own = REQUESTS[kind], BODIES.get(kind, Body())
         rpc = RPCS.get(row.rpc)
@@ -116,7 +116,7 @@ EXAMPLES = {
 
 
 def spaced(data: bytes, fields: tuple[Field, ...]) -> str:
-    """Hex with a space between fields."""
+    """Formats a fixed layout as hex, with a space between fields."""
     out = []
     for field in fields:
         size = protocol.layout((field,)).size
@@ -126,7 +126,7 @@ def spaced(data: bytes, fields: tuple[Field, ...]) -> str:
 
 
 def protobuf(data: bytes) -> str:
-    """Hex with a space between fields, as far as they are small."""
+    """Formats a protobuf message as hex, with a space between top-level fields."""
     out, at = [], 0
     while at < len(data):
         begin = at
@@ -139,7 +139,7 @@ def protobuf(data: bytes) -> str:
 
 
 def frame(message: bytes) -> list[str]:
-    """A message as the page shows it: its header, its items, their bodies."""
+    """Formats a message for the page, with one line each for the header, item and body."""
     header, body = native.decode_header(message), message[native.HEADER_BYTES:]
     lines = [spaced(message, protocol.HEADER)]
     if header.items:

@@ -1,4 +1,4 @@
-"""The mark of a quarantine, and the snapshot that ends it; frames that tell of both."""
+"""Tests the quarantine mark, repair from a snapshot, and the related frames."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ QUOTA = 1 << 20
 
 @pytest.fixture
 def root(tmp_path: Path) -> Path:
-    """A state's folder with one generation, nobody in it."""
+    """Creates a state folder with one generation that no process has open."""
     root = Path(Layout(str(tmp_path), "").state)
     root.mkdir(parents=True)
     open_for_write(root, quota_bytes=QUOTA).close()
@@ -43,7 +43,7 @@ def root(tmp_path: Path) -> Path:
 
 
 def receive(root: Path, index: int, term: int) -> Path:
-    """A snapshot as storage/incoming leaves it."""
+    """Creates a fully received snapshot, as storage/incoming would."""
     folder = root / (generation_name(index, term) + INCOMING)
     folder.mkdir()
     store = LmdbStore(folder, map_bytes(QUOTA))
@@ -56,7 +56,7 @@ def receive(root: Path, index: int, term: int) -> Path:
     return folder
 
 
-def test_a_mark_stands_over_restarts_until_another_map_is_in_use(root: Path) -> None:
+def test_mark_persists_until_the_map_is_replaced(root: Path) -> None:
     assert read_mark(root) is None
     write_mark(root, 7, "two\nlines", b"\x00table")
     assert read_mark(root) == (1, 7, "two lines", b"\x00table")
@@ -69,21 +69,21 @@ def test_a_mark_stands_over_restarts_until_another_map_is_in_use(root: Path) -> 
     saved = opened.checkpointer.saved
     assert (opened.generation, saved.index, saved.term) == (2, 9, 2)
     opened.close()
-    assert generations(root) == [2], "the damaged one goes once the other is in use"
+    assert generations(root) == [2], "the corrupt generation must be removed after the switch"
 
 
-def test_a_mark_that_the_switch_outran_is_obsolete(root: Path) -> None:
+def test_mark_of_a_replaced_generation_is_discarded(root: Path) -> None:
     write_mark(root, 7, "why")
     kept = (root / MARK).read_bytes()
     receive(root, 9, 2)
     mark = read_mark(root)
     assert mark is not None
     repair(root, 9, 2)
-    (root / MARK).write_bytes(kept)     # as a crash before its removal leaves it
+    (root / MARK).write_bytes(kept)     # simulate a crash before the mark was removed
     assert read_mark(root) is None and not (root / MARK).exists()
 
 
-def test_a_mark_that_cannot_be_read_counts(root: Path) -> None:
+def test_unreadable_mark_still_quarantines(root: Path) -> None:
     (root / MARK).write_bytes(b"\xff\xfe")
     mark = read_mark(root)
     assert mark is not None and mark.generation == 1 and "damaged" in mark.why
@@ -101,7 +101,7 @@ def test_a_crash_between_the_renames_puts_the_snapshot_back(root: Path) -> None:
     assert repair(root, 9, 2) == 2
 
 
-def test_what_is_not_here_replaces_nothing(root: Path) -> None:
+def test_repair_fails_without_a_complete_snapshot(root: Path) -> None:
     write_mark(root, 7, "why")
     mark = read_mark(root)
     assert mark is not None
@@ -116,7 +116,7 @@ def test_what_is_not_here_replaces_nothing(root: Path) -> None:
 
 @pytest.fixture
 def start(root: Path) -> Iterator[Start]:
-    """An applier's start over `root`, with words that say which generation is in use."""
+    """Yields an applier's Start for `root`, with generation 1 in the shared counters."""
     fd = os.memfd_create("words")
     SharedCounters(f"fd:{fd}", create=True).set(GENERATION, 1)
     data = str(root.parent.parent)
@@ -139,11 +139,11 @@ enter(Outside(start), "why", b"table")
 """
 
 
-@pytest.mark.parametrize("room", [True, False])
-def test_an_applier_stays_until_its_mark_is_durable(tmp_path: Path, room: bool) -> None:
-    """Whoever came after it without a mark would serve the damaged map. A signal ends it."""
+@pytest.mark.parametrize("writable", [True, False])
+def test_applier_waits_until_its_mark_is_durable(tmp_path: Path, writable: bool) -> None:
+    """Without the mark, the next applier would serve the corrupt map. SIGTERM still stops it."""
     fd = os.memfd_create("words")
-    words = SharedCounters(f"fd:{fd}", create=True)
+    counters = SharedCounters(f"fd:{fd}", create=True)
     state = Path(Layout(str(tmp_path), "").state)
     with subprocess.Popen(
         [sys.executable, "-c", ENTER, str(tmp_path), str(fd)], pass_fds=[fd],
@@ -152,35 +152,35 @@ def test_an_applier_stays_until_its_mark_is_durable(tmp_path: Path, room: bool) 
         try:
             assert applier.stderr is not None
             assert "can't be written" in applier.stderr.readline()
-            assert words.get(QUARANTINE) and applier.poll() is None
-            if room:
+            assert counters.get(QUARANTINE) and applier.poll() is None
+            if writable:
                 state.mkdir(parents=True)
             else:
                 applier.terminate()
-            assert applier.wait(20) == (EXIT_AGAIN if room else -signal.SIGTERM)
+            assert applier.wait(20) == (EXIT_AGAIN if writable else -signal.SIGTERM)
         finally:
             applier.kill()
     os.close(fd)
-    if room:
+    if writable:
         assert read_mark(state) == (0, 0, "why", b"table")
 
 
-def test_a_quarantine_without_a_mark_goes_on(root: Path, start: Start) -> None:
-    """The process that was to write it died before: the damaged map is still in use."""
-    words = SharedCounters(start.layout.words)
+def test_quarantine_continues_without_a_mark(root: Path, start: Start) -> None:
+    """The applier died before writing the mark, so the corrupt map is still the current one."""
+    counters = SharedCounters(start.layout.words)
     check(Outside(start))
-    words.set(QUARANTINE, 1)
+    counters.set(QUARANTINE, 1)
     with pytest.raises(SystemExit):
         check(Outside(start))
     mark = read_mark(root)
-    assert mark is not None and words.get(QUARANTINE)
+    assert mark is not None and counters.get(QUARANTINE)
     receive(root, 9, 2)
     repair(root, 9, 2)
     check(Outside(start))
-    assert not words.get(QUARANTINE)
+    assert not counters.get(QUARANTINE)
 
 
-def test_the_supervisor_leaves_a_mark_without_room_to_the_applier(
+def test_supervisor_leaves_the_mark_to_the_applier_if_the_disk_is_full(
     start: Start, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def full(*_: object) -> None:
@@ -194,7 +194,7 @@ def test_the_supervisor_leaves_a_mark_without_room_to_the_applier(
     assert node.words.get(QUARANTINE)
 
 
-def test_frames_of_marks_and_reports() -> None:
+def test_mark_and_report_frames_round_trip() -> None:
     marks = {index: index * 77 for index in (1, 32, 1 << 40)}
     assert frames.decode_marks(frames.encode_marks([5, 6], marks)) == ([5, 6], marks)
     assert frames.decode_marks(frames.encode_marks([], {})) == ([], {})
@@ -206,7 +206,7 @@ def test_frames_of_marks_and_reports() -> None:
     assert peers.decode_verdict(verdict.encode()) == verdict
 
 
-def test_frames_of_other_members_are_taken_or_refused() -> None:
+def test_malformed_peer_frames_raise_only_decode_error() -> None:
     rng = random.Random(3)
     whole = peers.Report(False, 1, {2: 3, 4: 5}).encode()
     for _ in range(2000):

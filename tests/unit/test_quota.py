@@ -1,4 +1,4 @@
-"""NOSPACE: raised at the quota, cleared well below it."""
+"""Tests that the NOSPACE alarm is raised at the quota and cleared well below it."""
 
 from __future__ import annotations
 
@@ -25,6 +25,6 @@ def test_quota_raises_at_the_limit_and_clears_well_below(
     assert wanted_alarm(used, 100 * MIB, raised) is wanted
 
 
-def test_no_quota_raises_nothing() -> None:
+def test_no_alarm_without_a_quota() -> None:
     assert wanted_alarm(1 << 60, 0, False) is None
     assert wanted_alarm(0, 0, True) is False

@@ -1,4 +1,4 @@
-"""Range against the plain twin: every option, both stores, whole and in slices."""
+"""Compares Range with the reference implementation: all options, both stores, sliced or not."""
 
 from __future__ import annotations
 
@@ -39,13 +39,13 @@ def answer_of(code: int, response: bytes) -> Answer:
 
 
 def in_txn(w: Writer, r: Request) -> Answer:
-    """As the state machine runs it, on the open write transaction."""
+    """Runs the range in the open write transaction, as the state machine does."""
     h = w.history
     return answer_of(*ranges.execute(w.txn, body_of(r), h.revision, h.compacted, h.compacted))
 
 
 def in_slices(w: Writer, reader: ranges.RangeReader, r: Request, work: int) -> Answer:
-    """On the reader, with a write and a new snapshot after each slice."""
+    """Runs the range on the reader, with a write and a new snapshot after each slice."""
     long = ranges.LongRange(reader, body_of(r))
     parts = []
     while not long.step(work, 64):
@@ -108,7 +108,7 @@ def play(w: Writer, steps: list) -> None:
 
 @settings(max_examples=100, deadline=None, derandomize=True)
 @given(steps=HISTORY, requests=st.lists(REQUEST, min_size=1, max_size=12))
-def test_every_option_against_the_twin(steps: list, requests: list[Request]) -> None:
+def test_every_option_matches_the_reference(steps: list, requests: list[Request]) -> None:
     store = MemStore()
     w = Writer(store)
     play(w, steps)
@@ -126,8 +126,8 @@ def test_every_option_against_the_twin(steps: list, requests: list[Request]) -> 
 
 @settings(max_examples=80, deadline=None, derandomize=True)
 @given(steps=HISTORY, request=REQUEST, work=st.integers(1, 12))
-def test_slices_answer_as_the_whole(steps: list, request: Request, work: int) -> None:
-    """Keys written, created and deleted between slices don't show in the answer."""
+def test_sliced_range_matches_unsliced(steps: list, request: Request, work: int) -> None:
+    """Keys updated, created or deleted between slices do not affect the response."""
     store = MemStore()
     w = Writer(store)
     play(w, steps)
@@ -142,8 +142,8 @@ def test_slices_answer_as_the_whole(steps: list, request: Request, work: int) ->
 
 @pytest.mark.parametrize("target", range(5))
 @pytest.mark.parametrize("order", range(3))
-def test_ties_of_many_keys(target: int, order: int) -> None:
-    """More keys than an insertion sort takes, few distinct values, limit and none."""
+def test_sorting_with_many_ties(target: int, order: int) -> None:
+    """Uses too many keys for insertion sort and few distinct values, with and without a limit."""
     rng = random.Random(target * 3 + order)
     w = Writer(MemStore())
     values = (b"", b"s", b"s\0", b"s" * 15, b"s" * 16, b"s" * 17, b"s" * 21, b"s" * 15 + b"\0")
@@ -187,7 +187,7 @@ def test_on_lmdb_with_big_values(tmp_path: Path) -> None:
     store.close()
 
 
-def test_header_and_heads() -> None:
+def test_response_header_and_reader_revisions() -> None:
     store = MemStore()
     reader = ranges.RangeReader(store)
     reader.refresh()
@@ -245,7 +245,7 @@ def test_a_long_range_takes_several_slices() -> None:
     w.close()
 
 
-def test_slices_end_when_freeing_passed_their_revision() -> None:
+def test_sliced_range_fails_once_its_revision_is_freed() -> None:
     store = MemStore()
     w = Writer(store)
     for i in range(100):
@@ -269,8 +269,8 @@ def test_slices_end_when_freeing_passed_their_revision() -> None:
     w.close()
 
 
-def test_slices_see_what_was_deleted_compacted_and_put_again() -> None:
-    """Freeing has not come by yet, so the read at the old revision must not have a hole."""
+def test_sliced_range_sees_a_key_that_was_deleted_compacted_and_recreated() -> None:
+    """The old records are not freed yet, so the read must still return every key."""
     store = MemStore()
     w = Writer(store)
     for i in range(100):
@@ -310,7 +310,7 @@ def test_sorted_range_is_bounded_in_memory() -> None:
     w.close()
 
 
-def test_an_index_entry_of_another_key_is_no_answer() -> None:
+def test_index_entry_pointing_to_another_key_is_corruption() -> None:
     store = MemStore()
     w = Writer(store)
     w.write((b"a", b"1"))
@@ -322,7 +322,7 @@ def test_an_index_entry_of_another_key_is_no_answer() -> None:
     w.close()
 
 
-def test_damage_is_a_code_and_never_part_of_an_answer() -> None:
+def test_corruption_returns_an_error_code_and_no_data() -> None:
     store = MemStore()
     w = Writer(store)
     for i in range(3):

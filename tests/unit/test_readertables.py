@@ -1,4 +1,4 @@
-"""Tables of readers in memory: one for all processes of a generation, none for two."""
+"""Tests the in-memory LMDB reader tables. Each generation has one, shared by all processes."""
 
 from __future__ import annotations
 
@@ -42,13 +42,13 @@ def links(run: Path) -> dict[str, str]:
     return {path.name: os.readlink(path) for path in run.iterdir()}
 
 
-def test_readers_are_in_the_writers_table_and_not_on_its_disk(
+def test_readers_share_the_in_memory_table_of_the_writer(
     tmp_path: Path, run: Path, files: list[str]
 ) -> None:
     root = tmp_path / "state"
     tables = ReaderTables(run, files)
     opened = open_for_write(root, tables=tables, **QUIET)
-    (opened.folder / LOCK).unlink(missing_ok=True)   # left by whoever made the generation
+    (opened.folder / LOCK).unlink(missing_ok=True)   # left over from creating the generation
     apply(opened, 1)
     alone = opened.store.info()["readers"]
     with Reader(root, run) as reader:
@@ -58,7 +58,7 @@ def test_readers_are_in_the_writers_table_and_not_on_its_disk(
         assert reader.entries(TREE_REVS) == 2
     assert not (opened.folder / LOCK).exists()
     opened.close_clean(2)
-    # The writer's next process finds the same links; the next node begins with others.
+    # A restarted writer process reuses the same links.
     kept = links(run)
     assert kept["map-00000001-lock"] in files
     with Reader(root, run) as reader:
@@ -70,7 +70,7 @@ def test_readers_are_in_the_writers_table_and_not_on_its_disk(
     again.close()
 
 
-def test_each_generation_has_its_own_table_until_its_readers_left(
+def test_each_generation_has_its_own_table_until_its_readers_close(
     tmp_path: Path, run: Path, files: list[str]
 ) -> None:
     root = tmp_path / "state"
@@ -83,7 +83,7 @@ def test_each_generation_has_its_own_table_until_its_readers_left(
         retired = builder.switch()
         made = links(run)
         assert len(set(made.values())) == len(made) == 4
-        assert made[f"map-{number:08d}-lock"] in files, "what was left is used again"
+        assert made[f"map-{number:08d}-lock"] in files, "released tables must be reused"
         assert reader.entries(TREE_REVS) == 1
         reader.close()
         assert delete(retired)
@@ -99,22 +99,22 @@ def test_each_generation_has_its_own_table_until_its_readers_left(
     opened.close()
 
 
-def test_tables_of_generations_that_nobody_gave_back(
+def test_leaked_tables_are_reclaimed(
     tmp_path: Path, run: Path, files: list[str]
 ) -> None:
-    """Appliers that died before they had deleted the old map, one after another."""
+    """Simulates a series of appliers that die without releasing the old map's table."""
     tables = ReaderTables(run, files)
     for number in range(1, 2 * COUNT):
         data = tmp_path / f"{number:08d}" / "data.mdb"
         data.parent.mkdir()
         data.touch()
-        way = tables.link(data.parent, fresh=True)
-        assert os.readlink(way.with_name(way.name + "-lock")) in files
+        link = tables.link(data.parent, fresh=True)
+        assert os.readlink(link.with_name(link.name + "-lock")) in files
         shutil.rmtree(data.parent)
-    assert len(links(run)) == 4, "the last removed one may still be read"
+    assert len(links(run)) == 4, "the most recently removed map may still have readers"
 
 
-def test_without_memory_the_table_is_beside_the_map(tmp_path: Path, run: Path) -> None:
+def test_table_falls_back_to_a_file_next_to_the_map(tmp_path: Path, run: Path) -> None:
     root = tmp_path / "state"
     opened = open_for_write(root, tables=ReaderTables(run, ["/proc/0/fd/0"]), **QUIET)
     assert links(run)["map-00000001-lock"] == str(opened.folder / LOCK)
@@ -125,7 +125,7 @@ def test_without_memory_the_table_is_beside_the_map(tmp_path: Path, run: Path) -
     opened.close()
 
 
-def test_a_reader_that_would_be_in_another_table_is_refused(
+def test_reader_that_cannot_share_the_table_is_rejected(
     tmp_path: Path, run: Path, files: list[str]
 ) -> None:
     root = tmp_path / "state"
@@ -135,14 +135,14 @@ def test_a_reader_that_would_be_in_another_table_is_refused(
         open_for_read(root, run=run)
 
 
-def test_questions_about_leases_are_given_up_by_age() -> None:
+def test_lease_requests_time_out_oldest_first() -> None:
     calls = LeaseCalls(Calls(), lambda: None, cluster=1, member=2)
-    said: list[tuple[str, int]] = []
+    results: list[tuple[str, int]] = []
 
     def ask(name: str, kind: Kind) -> None:
         body = rpcpb.LeaseTimeToLiveRequest(ID=7).SerializeToString()
         calls.ask(kind, body if kind != Kind.LEASE_LEASES else b"",
-                  lambda code, _: said.append((name, code)))
+                  lambda code, _: results.append((name, code)))
 
     ask("kept", Kind.LEASE_KEEP_ALIVE)
     ask("times", Kind.LEASE_TIME_TO_LIVE)
@@ -152,10 +152,10 @@ def test_questions_about_leases_are_given_up_by_age() -> None:
     ask("all", Kind.LEASE_LEASES)
     (young,) = calls.take_questions(None, 1)
     calls.on_answer(asked[1][1][:8] + (5).to_bytes(8, "little") + bytes(32))
-    assert calls.wants_turn and not said, "it waits for index 5"
+    assert calls.wants_turn and not results, "the response must wait for index 5"
     calls.give_up(old, Code.TIMEOUT)
-    assert sorted(said) == [(name, Code.TIMEOUT) for name in ("kept", "late", "times")]
+    assert sorted(results) == [(name, Code.TIMEOUT) for name in ("kept", "late", "times")]
     assert calls.open_count == 1 and calls.questions_again() == [young]
-    calls.on_answer(asked[0][1][:8] + bytes(16))   # too late: it is nobody's
+    calls.on_answer(asked[0][1][:8] + bytes(16))   # a late response is ignored
     calls.give_up(calls.next_token, Code.TIMEOUT)
-    assert said[-1] == ("all", Code.TIMEOUT) and calls.open_count == 0
+    assert results[-1] == ("all", Code.TIMEOUT) and calls.open_count == 0

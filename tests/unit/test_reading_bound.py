@@ -1,4 +1,4 @@
-"""Freeing waits for a long read, but not for ever."""
+"""Tests that freeing waits for a long read, but only for a limited time."""
 
 from __future__ import annotations
 
@@ -10,16 +10,16 @@ from kvnode.server.applier.freeing import LongReads
 
 
 def long_reads(readings: dict[int, int]) -> LongReads:
-    words = SimpleNamespace(get=lambda slot: readings.get(slot - READING, 0))
-    return LongReads(words, SimpleNamespace(now=100.0), 3)  # type: ignore[arg-type]
+    counters = SimpleNamespace(get=lambda slot: readings.get(slot - READING, 0))
+    return LongReads(counters, SimpleNamespace(now=100.0), 3)  # type: ignore[arg-type]
 
 
-def test_the_lowest_of_all_gateways_counts() -> None:
+def test_lowest_revision_across_gateways_is_used() -> None:
     assert long_reads({}).lowest() == 0
     assert long_reads({0: 70, 2: 50}).lowest() == 50
 
 
-def test_a_read_that_holds_freeing_up_too_long_is_passed() -> None:
+def test_read_that_blocks_freeing_too_long_is_ignored() -> None:
     readings = {1: 50}
     reads = long_reads(readings)
     assert reads.lowest() == 50
@@ -28,4 +28,4 @@ def test_a_read_that_holds_freeing_up_too_long_is_passed() -> None:
     reads.loop.now += 0.1
     assert reads.lowest() == 0
     readings[1] = 60
-    assert reads.lowest() == 60, "another read has its own time"
+    assert reads.lowest() == 60, "a new read must restart the timeout"

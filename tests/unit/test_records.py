@@ -1,4 +1,4 @@
-"""Storage records against their plain twin, damage, and the fuzz target's seeded mutations."""
+"""Tests storage records against the reference implementation and with corrupt input."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def test_the_documented_example() -> None:
 
 @pytest.mark.parametrize("size", SIZES)
 @pytest.mark.parametrize("key_size", [1, 510, 4096])
-def test_bytes_are_the_twins(size: int, key_size: int) -> None:
+def test_encoding_matches_the_reference(size: int, key_size: int) -> None:
     key, value = noise(key_size, 2), noise(size)
     with MemStore().begin_write() as txn:
         crc = keyindex.write(txn, 9, 0, key, value, lease=1 << 40)
@@ -52,8 +52,8 @@ def test_bytes_are_the_twins(size: int, key_size: int) -> None:
         assert keyindex.read(txn, 10) is None
 
 
-def test_chunk_border_is_exact() -> None:
-    """A message of exactly 64 KiB is one entry, one byte more is two."""
+def test_chunk_boundary_is_exact() -> None:
+    """A message of exactly 64 KiB needs one entry. One more byte requires a second."""
     front = len(oracle.key_value(b"k", 9, 9, 1, b"x" * 65000)) - 65000
     for extra, chunks in ((0, 1), (1, 2)):
         with MemStore().begin_write() as txn:
@@ -77,7 +77,7 @@ def test_free_removes_every_chunk() -> None:
         assert [struct.unpack(">QII", k)[0] for k, _ in entries(txn)] == [3]
 
 
-def test_any_changed_byte_is_found() -> None:
+def test_any_changed_byte_is_detected() -> None:
     with MemStore().begin_write() as txn:
         keyindex.write(txn, 2, 0, b"key", b"some value", lease=5)
         ((key, value),) = entries(txn)
@@ -94,7 +94,7 @@ def test_any_changed_byte_is_found() -> None:
                 keyindex.read(txn, 2)
 
 
-def test_damaged_exchanged_and_missing_chunks_are_found() -> None:
+def test_corrupt_swapped_and_missing_chunks_are_detected() -> None:
     with MemStore().begin_write() as txn:
         keyindex.write(txn, 2, 0, b"k", noise(200_000, 3))
         keyindex.write(txn, 3, 0, b"l", noise(200_000, 4))
@@ -102,7 +102,7 @@ def test_damaged_exchanged_and_missing_chunks_are_found() -> None:
         first, other = (struct.pack(">QII", main, 0, 1) for main in (2, 3))
         last = struct.pack(">QII", 2, 0, 3)
         for name, bad in (
-            (first, good[other]),  # another record's chunk, whole in itself
+            (first, good[other]),  # a valid chunk of another record
             (first, good[first][:-1] + b"\0"),
             (first, good[first][:-1]),
             (last, good[last] + b"\0"),
@@ -129,15 +129,15 @@ def with_crc(body: bytes) -> bytes:
     [
         {"version": 2},
         {"flags": 4},
-        {"flags": 2},  # chunked, yet short
+        {"flags": 2},  # marked as chunked, but too short
         {"depth": 64},
         {"zero": 1},
-        {"prev": (9, 0)},  # its own revision: a walk would not end
+        {"prev": (9, 0)},  # points to itself, so walking the history would never end
         {"prev": (10, 0)},
         {"size": 7},
     ],
 )
-def test_right_crc_wrong_shape_is_corrupt(change: dict) -> None:
+def test_invalid_header_with_a_valid_crc_is_corrupt(change: dict) -> None:
     kv = oracle.key_value(b"k", 9, 9, 1, b"v")
     fields = {"version": 1, "flags": 0, "depth": 1, "zero": 0, "prev": (0, 0), "size": len(kv)}
     for change_now, fails in (({}, False), (change, True)):

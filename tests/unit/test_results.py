@@ -1,4 +1,4 @@
-"""The client's results have every field of etcd's answers, and read what protobuf reads."""
+"""Tests that client results have every field of etcd's responses and decode like protobuf."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ PAIRS = {
 
 
 def expect(result: Any, message: Any) -> None:
-    """The same in each field, as protobuf has it."""
+    """Asserts that every field of `result` matches the protobuf message."""
     for number, name in zip(result._numbers, result._types, strict=True):
         field = message.DESCRIPTOR.fields_by_number.get(number)
         if field is None:
@@ -53,7 +53,7 @@ def expect(result: Any, message: Any) -> None:
 @pytest.mark.parametrize(
     ("result", "message"), sorted(PAIRS, key=str), ids=lambda one: str(one.__name__))
 def test_fields(result: type[Result], message: type[Message]) -> None:
-    """None is missing, and random messages read alike."""
+    """No field is missing, and random messages decode to the same values."""
     assert {field.number for field in message.DESCRIPTOR.fields} <= set(result._numbers)
     rng = random.Random(7)
     for _ in range(30):
@@ -65,7 +65,7 @@ def test_fields(result: type[Result], message: type[Message]) -> None:
 
 
 def drop_unset(answer: Any) -> None:
-    """A transaction's answer never has an operation without a result."""
+    """Removes operations without a result, which a real TxnResponse never contains."""
     for response in list(answer.responses):
         if response.WhichOneof("response") is None:
             answer.responses.remove(response)
@@ -74,13 +74,12 @@ def drop_unset(answer: Any) -> None:
 
 
 def test_unknown_fields_are_skipped() -> None:
-    """A newer node may say more; a known number of another type counts as unknown."""
+    """A newer node may add fields. A known field with the wrong wire type is also skipped."""
     body = rpc_pb2.PutResponse(header={"revision": 5}).SerializeToString()
     assert RESULTS[Kind.PUT].decode(body + b"\x98\x06\x01\x10\x07").revision == 5
 
 
-def test_damage() -> None:
-    """Damaged bytes are read or refused, and nothing else."""
+def test_corrupt_input_raises_only_decode_error() -> None:
     rng = random.Random(3)
     refused = 0
     for _ in range(1000):
@@ -95,7 +94,7 @@ def test_damage() -> None:
 
 
 def test_nested_too_deep() -> None:
-    """A hostile answer can't use up the stack."""
+    """A malicious response cannot overflow the stack."""
     body = b""
     for _ in range(1000):
         inner = b"\x22" + varint(len(body)) + body
@@ -105,7 +104,7 @@ def test_nested_too_deep() -> None:
 
 
 def varint(value: int) -> bytes:
-    """As protobuf writes it."""
+    """Encodes a protobuf varint."""
     out = b""
     while value > 127:
         out += bytes([value & 127 | 128])
@@ -114,7 +113,7 @@ def varint(value: int) -> bytes:
 
 
 def test_results_compare_and_print() -> None:
-    """By their fields."""
+    """Equality and repr are based on the fields."""
     answer = rpc_pb2.PutResponse(header={"revision": 5}).SerializeToString()
     one, other = RESULTS[Kind.PUT].decode(answer), RESULTS[Kind.PUT].decode(answer)
     assert one == other and "revision=5" in repr(one)

@@ -1,4 +1,4 @@
-"""Unary calls that took longer than --warning-unary-request-duration are noted."""
+"""Tests that unary calls slower than --warning-unary-request-duration are recorded."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ import pytest
 from kvnode._core.http2.h2 import Http2
 
 UNARY, STREAM = "/x.S/Unary", "/x.S/Stream"
-NOTED_MAX = 64
+RECORDED_MAX = 64
 
 
-class Site:
-    """Two methods whose calls are ended by the test, and a clock of its own."""
+class Server:
+    """A server with a fake clock and two methods whose calls the test finishes."""
 
     def __init__(self) -> None:
         self.http2 = Http2()
@@ -33,34 +33,34 @@ class Site:
 
 
 @pytest.fixture
-def site() -> Site:
-    made = Site()
+def server() -> Server:
+    made = Server()
     made.http2.set_slow(300_000)
     return made
 
 
-def test_only_what_is_longer(site: Site) -> None:
-    site.run(UNARY, 300_000)
-    site.run(UNARY, 300_001, 14)
-    assert site.http2.take_slow() == ([(UNARY, 300_001, 14)], 1)
-    assert site.http2.take_slow() == ([], 0)
+def test_only_calls_over_the_threshold_are_recorded(server: Server) -> None:
+    server.run(UNARY, 300_000)
+    server.run(UNARY, 300_001, 14)
+    assert server.http2.take_slow() == ([(UNARY, 300_001, 14)], 1)
+    assert server.http2.take_slow() == ([], 0)
 
 
-def test_a_stream_may_take_its_time(site: Site) -> None:
-    site.run(STREAM, 10_000_000)
-    assert site.http2.take_slow() == ([], 0)
+def test_streams_are_not_recorded(server: Server) -> None:
+    server.run(STREAM, 10_000_000)
+    assert server.http2.take_slow() == ([], 0)
 
 
-def test_the_list_is_bounded_and_the_count_is_not(site: Site) -> None:
-    for _ in range(NOTED_MAX + 5):
-        site.run(UNARY, 400_000)
-    calls, count = site.http2.take_slow()
-    assert (len(calls), count) == (NOTED_MAX, NOTED_MAX + 5)
-    site.run(UNARY, 400_000)
-    assert site.http2.take_slow()[1] == 1
+def test_the_list_is_bounded_and_the_count_is_not(server: Server) -> None:
+    for _ in range(RECORDED_MAX + 5):
+        server.run(UNARY, 400_000)
+    calls, count = server.http2.take_slow()
+    assert (len(calls), count) == (RECORDED_MAX, RECORDED_MAX + 5)
+    server.run(UNARY, 400_000)
+    assert server.http2.take_slow()[1] == 1
 
 
-def test_off() -> None:
-    site = Site()
-    site.run(UNARY, 10_000_000)
-    assert site.http2.take_slow() == ([], 0)
+def test_nothing_is_recorded_without_a_threshold() -> None:
+    server = Server()
+    server.run(UNARY, 10_000_000)
+    assert server.http2.take_slow() == ([], 0)

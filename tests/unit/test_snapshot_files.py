@@ -1,4 +1,4 @@
-"""Snapshot files over real maps: made, received, installed, and killed between every two steps."""
+"""Tests creating, receiving and installing snapshots of real maps, with a crash at each step."""
 
 from __future__ import annotations
 
@@ -38,17 +38,17 @@ from tests.unit.test_store_open import QUIET, apply, content
 
 ROOT = Path(__file__).resolve().parents[2]
 CLUSTER = 77
-PIECE = 10_000
+CHUNK = 10_000
 Content = list[list[tuple[bytes, bytes]]]
 
 
 @pytest.fixture
-def made(tmp_path: Path) -> tuple[OutgoingFile, Content]:
-    """A snapshot at index 60 of a leader's map that has freed pages, and what is in it."""
-    return make(tmp_path / "leader")
+def snapshot(tmp_path: Path) -> tuple[OutgoingFile, Content]:
+    """Returns a snapshot at index 60 of a map with free pages, and its expected content."""
+    return create_snapshot(tmp_path / "leader")
 
 
-def make(root: Path) -> tuple[OutgoingFile, Content]:
+def create_snapshot(root: Path) -> tuple[OutgoingFile, Content]:
     opened = open_for_write(root, **QUIET)
     for index in range(1, 61):
         apply(opened, index, 200)
@@ -67,20 +67,20 @@ def make(root: Path) -> tuple[OutgoingFile, Content]:
 
 def receive(folder: IncomingFolder, file: OutgoingFile, to: int | None = None) -> None:
     while folder.have < (file.name.size if to is None else to):
-        size = min(PIECE, file.name.size - folder.have)
+        size = min(CHUNK, file.name.size - folder.have)
         folder.write(folder.have, file.read(folder.have, size))
 
 
-def behind(root: Path) -> None:
-    """A member that has applied 10 entries."""
+def create_lagging_member(root: Path) -> None:
+    """Creates the state of a member that has applied only 10 entries."""
     opened = open_for_write(root, **QUIET)
     for index in range(1, 11):
         apply(opened, index)
     opened.close_clean(10)
 
 
-def test_a_copy_has_a_tail_and_does_not_pin(made: tuple[OutgoingFile, Content]) -> None:
-    file, _ = made
+def test_a_copy_has_a_tail_and_does_not_pin(snapshot: tuple[OutgoingFile, Content]) -> None:
+    file, _ = snapshot
     raw = file.path.read_bytes()
     tail = decode_tail(raw[-TAIL_BYTES:])
     assert tail[1:] == (60, 1, CLUSTER, 5, len(raw) - TAIL_BYTES)
@@ -92,11 +92,11 @@ def test_a_copy_has_a_tail_and_does_not_pin(made: tuple[OutgoingFile, Content]) 
 
 
 def test_a_received_file_becomes_the_generation_in_use(
-    tmp_path: Path, made: tuple[OutgoingFile, Content]
+    tmp_path: Path, snapshot: tuple[OutgoingFile, Content]
 ) -> None:
-    file, expected = made
+    file, expected = snapshot
     root = tmp_path / "behind"
-    behind(root)
+    create_lagging_member(root)
     opened = open_for_write(root, **QUIET)
     old, reader = opened.folder, Reader(root)
     folder = IncomingFolder(root, CLUSTER, file.name)
@@ -110,7 +110,7 @@ def test_a_received_file_becomes_the_generation_in_use(
     assert content(opened.store) == expected
     assert opened.generation == current_generation(root) == 2
     assert not folders(root) and not (opened.folder / RECEIVED).exists()
-    assert not delete(retired) and old.exists(), "a reader still has it"
+    assert not delete(retired) and old.exists(), "a reader still has the old map open"
     reader.close()
     assert delete(retired) and not old.exists()
     for index in range(61, 65):
@@ -156,12 +156,12 @@ install(opened, 60, 1)
 @pytest.mark.parametrize("mode", ["node_start", "process_restart"])
 @pytest.mark.parametrize("point", POINTS)
 def test_killed_at(
-    point: str, mode: str, tmp_path: Path, made: tuple[OutgoingFile, Content],
+    point: str, mode: str, tmp_path: Path, snapshot: tuple[OutgoingFile, Content],
 ) -> None:  # fmt: skip
-    """The next start takes up what is there, and ends with the snapshot in use."""
-    file, expected = made
+    """The next start resumes from the files on disk and installs the snapshot."""
+    file, expected = snapshot
     root = tmp_path / "behind"
-    behind(root)
+    create_lagging_member(root)
     arguments = [sys.executable, "-c", CHILD, str(tmp_path / "leader"), str(root)]
     environment = {
         **os.environ, "PYTHONPATH": str(ROOT), "KVNODE_FAILPOINT": f"applier:{point}:1",
@@ -194,18 +194,18 @@ def test_killed_at(
     opened.close()
 
 
-def test_what_is_durable_is_resumed(
-    tmp_path: Path, made: tuple[OutgoingFile, Content], monkeypatch: pytest.MonkeyPatch
+def test_receiving_resumes_from_the_synced_offset(
+    tmp_path: Path, snapshot: tuple[OutgoingFile, Content], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    file, _ = made
-    monkeypatch.setattr(env_incoming, "SYNC_BYTES", 3 * PIECE)
+    file, _ = snapshot
+    monkeypatch.setattr(env_incoming, "SYNC_BYTES", 3 * CHUNK)
     folder = IncomingFolder(tmp_path, CLUSTER, file.name)
     folder.open()
-    receive(folder, file, 7 * PIECE)
+    receive(folder, file, 7 * CHUNK)
     folder.close()
     again = IncomingFolder(tmp_path, CLUSTER, file.name)
     again.open()
-    assert again.have in (3 * PIECE, 6 * PIECE, 7 * PIECE), "as far as syncs beside have come"
+    assert again.have in (3 * CHUNK, 6 * CHUNK, 7 * CHUNK), "must resume at a synced offset"
     receive(again, file)
     again.finish()
     again.close()
@@ -214,10 +214,10 @@ def test_what_is_durable_is_resumed(
     assert third.complete and third.have == file.name.size
 
 
-def test_another_file_at_the_same_place_begins_anew(
-    tmp_path: Path, made: tuple[OutgoingFile, Content]
+def test_different_file_restarts_the_transfer(
+    tmp_path: Path, snapshot: tuple[OutgoingFile, Content]
 ) -> None:
-    file, _ = made
+    file, _ = snapshot
     for name in (file.name, file.name._replace(file=6), FileName(61, 1, 5, 1000)):
         folder = IncomingFolder(tmp_path, CLUSTER, name)
         folder.open()
@@ -230,10 +230,10 @@ def test_another_file_at_the_same_place_begins_anew(
 
 
 @pytest.mark.parametrize("at", [0, 5000, -200, -TAIL_BYTES + 20, -1])
-def test_a_flipped_bit_anywhere_is_found(
-    at: int, tmp_path: Path, made: tuple[OutgoingFile, Content]
+def test_flipped_bit_is_detected_anywhere(
+    at: int, tmp_path: Path, snapshot: tuple[OutgoingFile, Content]
 ) -> None:
-    file, _ = made
+    file, _ = snapshot
     raw = bytearray(file.path.read_bytes())
     raw[at] ^= 4
     folder = IncomingFolder(tmp_path, CLUSTER, file.name)
@@ -245,10 +245,10 @@ def test_a_flipped_bit_anywhere_is_found(
     assert not has_snapshot(tmp_path, 60, 1)
 
 
-def test_another_clusters_file_and_a_false_name_are_refused(
-    tmp_path: Path, made: tuple[OutgoingFile, Content]
+def test_wrong_cluster_or_index_is_rejected(
+    tmp_path: Path, snapshot: tuple[OutgoingFile, Content]
 ) -> None:
-    file, _ = made
+    file, _ = snapshot
     for cluster, name in ((78, file.name), (CLUSTER, file.name._replace(index=61))):
         folder = IncomingFolder(tmp_path, cluster, name)
         folder.open()
@@ -259,7 +259,7 @@ def test_another_clusters_file_and_a_false_name_are_refused(
         remove_folder(folder.path)
 
 
-def news(thread: IncomingThread, count: int) -> list[tuple[object, ...]]:
+def wait_events(thread: IncomingThread, count: int) -> list[tuple[object, ...]]:
     out: list[tuple[object, ...]] = []
     while len(out) < count:
         assert select.select([thread.fileno()], [], [], 30)[0]
@@ -267,44 +267,44 @@ def news(thread: IncomingThread, count: int) -> list[tuple[object, ...]]:
     return out
 
 
-def test_the_thread_tells_what_it_did(
-    tmp_path: Path, made: tuple[OutgoingFile, Content]
+def test_incoming_thread_reports_progress(
+    tmp_path: Path, snapshot: tuple[OutgoingFile, Content]
 ) -> None:
-    file, _ = made
+    file, _ = snapshot
     name, half = file.name, file.name.size // 2
     thread = IncomingThread(tmp_path, CLUSTER)
     thread.begin(name)
     thread.write(0, file.read(0, half))
     thread.write(half, file.read(half, name.size - half))
     thread.finish()
-    assert news(thread, 4) == [
+    assert wait_events(thread, 4) == [
         ("opened", name, 0, False), ("written", name, half), ("written", name, name.size),
         ("finished", name),
     ]
     thread.begin(name._replace(file=9))
     thread.write(0, b"x" * name.size)
     thread.finish()
-    said = news(thread, 3)
-    assert [n[0] for n in said] == ["opened", "written", "broken"]
+    events = wait_events(thread, 3)
+    assert [n[0] for n in events] == ["opened", "written", "broken"]
     assert not folders(tmp_path)
     thread.begin(name)
-    news(thread, 1)
+    wait_events(thread, 1)
     thread.discard(60)
     thread.close()
     assert not folders(tmp_path)
 
 
-def test_no_room_is_an_error_before_anything_is_written(
-    tmp_path: Path, made: tuple[OutgoingFile, Content], monkeypatch: pytest.MonkeyPatch
+def test_insufficient_space_fails_before_writing(
+    tmp_path: Path, snapshot: tuple[OutgoingFile, Content], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    file, _ = made
+    file, _ = snapshot
     monkeypatch.setattr(diskspace, "RESERVE_BYTES", 1 << 60)
     with pytest.raises(DiskError, match="free up space"):
         IncomingFolder(tmp_path, CLUSTER, file.name).open()
     assert not folders(tmp_path)
 
 
-def test_a_copy_that_is_stopped_or_fails_leaves_nothing(tmp_path: Path) -> None:
+def test_stopped_or_failed_copy_leaves_no_files(tmp_path: Path) -> None:
     opened = open_for_write(tmp_path, **QUIET)
     for index in range(1, 101):
         apply(opened, index, 300)
@@ -320,13 +320,13 @@ def test_a_copy_that_is_stopped_or_fails_leaves_nothing(tmp_path: Path) -> None:
     opened.close_clean(100)
 
 
-def test_a_defragmentation_and_a_snapshot_side_by_side(
-    tmp_path: Path, made: tuple[OutgoingFile, Content]
+def test_defragmentation_while_receiving_a_snapshot(
+    tmp_path: Path, snapshot: tuple[OutgoingFile, Content]
 ) -> None:
-    """The number of the generation is chosen when it is installed."""
-    file, expected = made
+    """The snapshot gets its generation number only when it is installed."""
+    file, expected = snapshot
     root = tmp_path / "behind"
-    behind(root)
+    create_lagging_member(root)
     opened = open_for_write(root, **QUIET)
     folder = IncomingFolder(root, CLUSTER, file.name)
     folder.open()

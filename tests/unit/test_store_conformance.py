@@ -1,4 +1,4 @@
-"""MemStore and LmdbStore against the oracle: one sequence of operations, equal answers."""
+"""Checks that MemStore and LmdbStore behave like the reference implementation."""
 
 from __future__ import annotations
 
@@ -90,13 +90,13 @@ def run(store, script: list[tuple[list[tuple], str]]) -> None:
     oracle = OracleStore(TREE_COUNT)
     snapshot, expected = store.begin_read(), oracle.begin_read()
     for operations, ending in script:
-        txn, twin = store.begin_write(), oracle.begin_write()
+        txn, reference = store.begin_write(), oracle.begin_write()
         for op in operations:
-            perform(op, txn, twin)
-        assert_equal(txn, twin)
+            perform(op, txn, reference)
+        assert_equal(txn, reference)
         if ending == "c":
             txn.commit()
-            twin.commit()
+            reference.commit()
         elif ending == "a":
             txn.abort()
         del txn
@@ -131,7 +131,7 @@ def test_append_out_of_order_fails_the_transaction(store) -> None:
             txn.append(TREE_REVS, b"a", b"2")
 
 
-def test_put_over_needs_a_find(store) -> None:
+def test_put_over_requires_a_preceding_put_new(store) -> None:
     with store.begin_write() as txn, pytest.raises(StoreError, match="without a put_new"):
         txn.put_over(TREE_KEYS, b"k", b"v")
 

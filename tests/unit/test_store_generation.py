@@ -1,4 +1,4 @@
-"""New generations: copies under writers, catching up, switching, interrupted builds."""
+"""Tests building a generation: copying during writes, catching up, switching, interruptions."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from tests.unit.test_store_open import QUIET, applied, apply, content
 
 
 def catch_up(builder: GenerationBuilder, to: int) -> None:
-    """Replays the "log": apply() is a function of the index."""
+    """Simulates log replay. The data that apply() writes depends only on the index."""
     assert builder.new is not None
     for index in range(builder.keep_from + 1, to + 1):
         apply(builder.new, index)
@@ -76,7 +76,7 @@ def test_crash_after_the_switch_opens_the_copy_and_replays(tmp_path: Path) -> No
     again = open_for_write(tmp_path, **QUIET)
     assert (again.generation, again.rolled_back) == (2, True)
     assert again.checkpointer.index == builder.keep_from
-    assert generations(tmp_path) == [2], "the old one is removed by the start"
+    assert generations(tmp_path) == [2], "startup must remove the old generation"
     again.close()
 
 
@@ -102,7 +102,7 @@ def test_current_never_names_an_unfinished_folder(tmp_path: Path) -> None:
     opened.close()
 
 
-def test_abandon_and_rate(tmp_path: Path) -> None:
+def test_rate_limited_build_can_be_abandoned(tmp_path: Path) -> None:
     opened = open_for_write(tmp_path, **QUIET)
     for index in range(1, 101):
         apply(opened, index, 300)
@@ -112,7 +112,7 @@ def test_abandon_and_rate(tmp_path: Path) -> None:
     opened.close_clean(100)
 
 
-def test_no_room_is_an_error_before_anything_is_written(
+def test_insufficient_space_fails_before_writing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     opened = open_for_write(tmp_path, **QUIET)
@@ -123,7 +123,7 @@ def test_no_room_is_an_error_before_anything_is_written(
     opened.close()
 
 
-def test_a_failed_copy_leaves_the_old_one(tmp_path: Path) -> None:
+def test_failed_copy_leaves_the_old_generation_usable(tmp_path: Path) -> None:
     opened = open_for_write(tmp_path, **QUIET)
     apply(opened, 1)
     builder = GenerationBuilder(opened)

@@ -1,4 +1,4 @@
-"""What only LmdbStore has: growth, latching, readers of other processes, renewal."""
+"""Tests features specific to LmdbStore: growth, latched errors, other processes, renewal."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def test_engine_is_the_system_library() -> None:
     assert engine_version().startswith("LMDB 0.9.")
 
 
-def test_full_map_fails_the_transaction_and_growth_saves_it(tmp_path: Path) -> None:
+def test_full_map_fails_transactions_until_it_is_grown(tmp_path: Path) -> None:
     store = LmdbStore(tmp_path, MIB)
     fill(store, b"a", 10)
     pin = store.pin()
@@ -124,7 +124,7 @@ for begin in (store.begin_write, store.begin_read):
     assert [line.split(": ", 1)[1] for line in lines[1:]] == [lines[0].split(": ", 1)[1]] * 2
 
 
-def test_dead_readers_are_checked_away(tmp_path: Path) -> None:
+def test_reader_check_removes_dead_readers(tmp_path: Path) -> None:
     store = LmdbStore(tmp_path, 64 * MIB)
     fill(store, b"a", 10)
     reader = child(READER, str(tmp_path), "hold")
@@ -176,13 +176,13 @@ def test_read_only_cannot_write(tmp_path: Path) -> None:
     store.close()
 
 
-def test_not_a_map(tmp_path: Path) -> None:
+def test_invalid_map_file_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "data.mdb").write_bytes(os.urandom(1) * 40_000)
     with pytest.raises((CorruptionError, StoreError)):
         LmdbStore(tmp_path, 64 * MIB)
 
 
-def test_dirt_is_counted_from_above_and_not_far(tmp_path: Path) -> None:
+def test_dirtied_bytes_is_a_close_upper_bound(tmp_path: Path) -> None:
     store = LmdbStore(tmp_path, 256 * MIB)
     for i in range(20):
         fill(store, b"%d" % i, 500, 100)
@@ -194,15 +194,15 @@ def test_dirt_is_counted_from_above_and_not_far(tmp_path: Path) -> None:
     with store.begin_write() as txn:
         txn.put(TREE_META, b"big", b"x" * MIB)
         txn.commit()
-    # While all is pinned, every page written is a new one, but for those free before.
+    # The pin prevents reuse, so writes extend the file once the previously free pages run out.
     written = (store.info()["last_page"] - pages) * store.page_bytes
     assert written < store.dirtied_bytes - counted < 3 * written + 2 * MIB
     pin.close()
     store.close()
 
 
-def test_records_that_go_together_count_by_their_pages(tmp_path: Path) -> None:
-    """What compaction frees stands side by side: an entry a page would be ten times too much."""
+def test_adjacent_deletes_are_counted_by_page(tmp_path: Path) -> None:
+    """Compaction frees adjacent records. Counting a page for each would overestimate tenfold."""
     store = LmdbStore(tmp_path, 256 * MIB)
     keys = [b"%08d" % n for n in range(10_000)]
     with store.begin_write() as txn:
@@ -223,7 +223,7 @@ def test_records_that_go_together_count_by_their_pages(tmp_path: Path) -> None:
 
 
 def mapped_bytes(path: Path) -> int:
-    """Resident bytes of the map of `path` in this process."""
+    """Returns how many bytes of the map in `path` are resident in this process."""
     inside, found = False, 0
     for line in Path("/proc/self/smaps").read_text().splitlines():
         words = line.split(maxsplit=5)

@@ -1,4 +1,4 @@
-"""Starts, marks, roll-back, checkpoints: env.store and env.checkpoint over a real map."""
+"""Tests opening a real map: clean-shutdown marks, rollback and checkpoints."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ QUIET = {"policy": Policy(3600.0)}
 
 
 def apply(opened: Opened, index: int, count: int = 10) -> None:
-    """One transaction as the applier's: data with its applied index."""
+    """Commits data together with its applied index, as the applier does."""
     with opened.store.begin_write() as txn:
         for i in range(count):
             txn.put(TREE_KEYS, b"%d-%d" % (index % 7, i), b"v%d" % index)
@@ -52,7 +52,7 @@ def content(store: LmdbStore) -> list[list[tuple[bytes, bytes]]]:
         return [list(txn.items(tree)) for tree in (TREE_META, TREE_REVS, TREE_KEYS)]
 
 
-def test_first_start_makes_a_generation_with_a_checkpoint(tmp_path: Path) -> None:
+def test_first_start_creates_a_generation_with_a_checkpoint(tmp_path: Path) -> None:
     root = tmp_path / "state"
     opened = open_for_write(root)
     assert (opened.generation, opened.checkpointer.index) == (1, 0)
@@ -94,13 +94,13 @@ def test_a_clean_stop_keeps_everything(tmp_path: Path) -> None:
     again = open_for_write(tmp_path, **QUIET)
     assert not again.rolled_back and again.checkpointer.index == 5
     assert content(again.store) == expected
-    assert not (tmp_path / env_store.CLEAN).exists(), "the mark goes before the first write"
+    assert not (tmp_path / env_store.CLEAN).exists(), "the mark must be removed before any write"
     again.close()
     assert open_for_write(tmp_path, **QUIET).rolled_back
 
 
 @pytest.mark.parametrize("mark", [b"1 1 0\n", b"1 \xff 1\n"])
-def test_a_mark_that_does_not_fit_counts_as_none(tmp_path: Path, mark: bytes) -> None:
+def test_invalid_clean_mark_is_ignored(tmp_path: Path, mark: bytes) -> None:
     opened = open_for_write(tmp_path, **QUIET)
     apply(opened, 1)
     opened.close_clean(1)
@@ -116,7 +116,8 @@ def test_a_start_pins_the_checkpoint_before_the_first_write(tmp_path: Path) -> N
         apply(opened, index, 200)
     opened.close_clean(30)
     for _ in range(2):
-        # Without the pin the first interval reuses pages of T; the second round rolls back.
+        # Without the pin, these writes would reuse the checkpoint's pages. The first round starts
+        # after a clean stop, the second after a rollback.
         opened = open_for_write(tmp_path, **QUIET)
         expected = content(opened.store)
         for index in range(31, 131):
@@ -127,24 +128,24 @@ def test_a_start_pins_the_checkpoint_before_the_first_write(tmp_path: Path) -> N
         again.close()
 
 
-def test_without_the_pin_the_roll_back_is_seen_to_fail(tmp_path: Path) -> None:
+def test_rollback_fails_without_the_pin(tmp_path: Path) -> None:
     opened = open_for_write(tmp_path, **QUIET)
     for index in range(1, 31):
         apply(opened, index, 200)
     expected = content(opened.store)
     opened.close_clean(30)
-    assert content_elsewhere(tmp_path) == digest(expected)
+    assert digest_in_subprocess(tmp_path) == digest(expected)
     opened = open_for_write(tmp_path, policy=Policy(3600.0, hold=False))
     for index in range(31, 131):
         apply(opened, index, 200)
     opened.close()
-    assert content_elsewhere(tmp_path) != digest(expected)
+    assert digest_in_subprocess(tmp_path) != digest(expected)
 
 
-def content_elsewhere(root: Path) -> str:
-    """Digest read by a process of its own: a map with reused pages may end it in any way."""
-    words = [sys.executable, "-c", CONTENT, str(root)]
-    done = subprocess.run(words, cwd=REPOSITORY, capture_output=True, text=True, check=False)
+def digest_in_subprocess(root: Path) -> str:
+    """Computes the digest in a subprocess, because reading a map with reused pages may crash."""
+    command = [sys.executable, "-c", CONTENT, str(root)]
+    done = subprocess.run(command, cwd=REPOSITORY, capture_output=True, text=True, check=False)
     return done.stdout.strip()
 
 
@@ -168,8 +169,8 @@ os._exit(9)
 
 
 def test_process_restart_keeps_commits_and_takes_a_checkpoint(tmp_path: Path) -> None:
-    words = [sys.executable, "-c", RESTART, str(tmp_path)]
-    done = subprocess.run(words, cwd=REPOSITORY, check=False)
+    command = [sys.executable, "-c", RESTART, str(tmp_path)]
+    done = subprocess.run(command, cwd=REPOSITORY, check=False)
     assert done.returncode == 9
     reader = Reader(tmp_path)
     assert reader.generation == 1
@@ -212,7 +213,7 @@ def test_a_second_writer_and_a_roll_back_under_readers_are_refused(
     open_for_write(tmp_path).close()
 
 
-def test_interrupted_first_start_begins_again(tmp_path: Path) -> None:
+def test_interrupted_first_start_is_redone(tmp_path: Path) -> None:
     (tmp_path / "00000001").mkdir()
     (tmp_path / "00000001" / "data.mdb").write_bytes(b"half")
     opened = open_for_write(tmp_path)
@@ -220,7 +221,7 @@ def test_interrupted_first_start_begins_again(tmp_path: Path) -> None:
     opened.close()
 
 
-def test_lost_current_is_not_an_empty_node(tmp_path: Path) -> None:
+def test_missing_current_file_is_corruption(tmp_path: Path) -> None:
     opened = open_for_write(tmp_path)
     apply(opened, 1)
     opened.close_clean(1)
@@ -290,14 +291,14 @@ def test_mutated_checkpoint_files() -> None:
         fuzz_checkpoint.fuzz(bytes(data))
 
 
-def test_checkpoints_follow_time_and_dirt(tmp_path: Path) -> None:
+def test_periodic_checkpoint_runs_only_after_writes(tmp_path: Path) -> None:
     opened = open_for_write(tmp_path, policy=Policy(0.0))
     apply(opened, 1)
     pointer = opened.checkpointer
     assert pointer.running
     assert select.select([pointer.fileno()], [], [], 30)[0]
     assert pointer.poll() and pointer.index == 1
-    assert not pointer.poll() and not pointer.running, "nothing was written since"
+    assert not pointer.poll() and not pointer.running, "no checkpoint is due without new writes"
     opened.close()
 
 
@@ -324,7 +325,7 @@ def test_a_collected_checkpoint_does_not_wake_the_loop(
     opened.close()
 
 
-def test_write_budget_begins_checkpoints_and_slows_down(tmp_path: Path) -> None:
+def test_write_budget_triggers_checkpoints_and_throttles_writes(tmp_path: Path) -> None:
     opened = open_for_write(tmp_path, policy=Policy(3600.0, 1 << 20))
     pointer = opened.checkpointer
     index = 0

@@ -1,4 +1,4 @@
-"""The scrubber and verify: silent on good stores, and each kind of damage is found."""
+"""Tests that the scrubber and verify accept intact stores and detect each kind of corruption."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ LONG = b"p" * 511
 
 
 def history(store, seed: int = 3) -> Writer:
-    """A store with short, long and chunked, deleted and compacted keys."""
+    """Fills the store with short, long, deleted and compacted keys, and chunked values."""
     rng = random.Random(seed)
     writer = Writer(store)
     keys = [b"k%d" % i for i in range(40)] + [LONG + b"%d" % i for i in range(12)]
@@ -67,12 +67,12 @@ def test_a_good_store_has_no_findings(store, monkeypatch: pytest.MonkeyPatch) ->
     assert totals.records > 500 and totals.sparse >= 3 and totals.deleted_keys > 0
     monkeypatch.setattr(scrub, "SLICE_RANGE_BYTES", 1)
     monkeypatch.setattr(scrub, "SLICE_KEYS", 1)
-    pieces, found = scan(store)
-    assert found == [] and pieces == totals
+    sliced, found = scan(store)
+    assert found == [] and sliced == totals
 
 
-def spoil(writer: Writer, how: str) -> None:
-    """Damages what the writer wrote, in the way of the name."""
+def corrupt(writer: Writer, how: str) -> None:
+    """Corrupts the store. `how` is a key of DAMAGE."""
     txn = writer.txn
     revs, keys = list(txn.items(TREE_REVS)), dict(txn.items(TREE_KEYS))
     single = [k for k, v in revs if k[12:] == bytes(4) and not v[5]]
@@ -134,16 +134,16 @@ DAMAGE = {
 
 
 @pytest.mark.parametrize("how", DAMAGE)
-def test_damage_is_found(store, how: str) -> None:
+def test_corruption_is_detected(store, how: str) -> None:
     writer = history(store)
-    spoil(writer, how)
+    corrupt(writer, how)
     writer.close()
     _, found = scan(store)
     assert any(DAMAGE[how] in f.text for f in found), found
     assert all(str(f).startswith(f"tree {f.tree}") for f in found)
 
 
-def test_scrubber_keeps_its_rate_and_passes_again() -> None:
+def test_scrubber_keeps_its_rate_across_passes() -> None:
     store = MemStore()
     history(store).close()
     now = 0.0
@@ -155,7 +155,7 @@ def test_scrubber_keeps_its_rate_and_passes_again() -> None:
     assert size / 200_000 * 0.7 < now / 2 < size / 200_000 * 1.3 + 2
 
 
-def test_scrubber_finds_within_a_pass_while_writers_go_on(tmp_path: Path) -> None:
+def test_scrubber_detects_corruption_within_a_pass_during_writes(tmp_path: Path) -> None:
     store = LmdbStore(tmp_path, 1 << 30)
     writer = history(store)
     now = 0.0
@@ -165,7 +165,7 @@ def test_scrubber_finds_within_a_pass_while_writers_go_on(tmp_path: Path) -> Non
         writer.write((b"k1", b"%d" % step))
         writer.commit()
         now += 1.0
-    spoil(writer, "flip")
+    corrupt(writer, "flip")
     writer.close()
     passes, found = scrubber.passes, []
     while scrubber.passes < passes + 2:
@@ -239,7 +239,7 @@ sys.exit(0 if report.ok else 3)
 
 
 def test_flipped_bytes_in_live_records_are_found(tmp_path: Path) -> None:
-    """Every flip inside a record's bytes in the file; a page that no longer parses may kill."""
+    """Runs verify in a subprocess, because a malformed page could crash it."""
     make_state(tmp_path / "good")
     data = (tmp_path / "good" / "00000001" / "data.mdb").read_bytes()
     store = LmdbStore(tmp_path / "good" / "00000001", 1 << 30, readonly=True)

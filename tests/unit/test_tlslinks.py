@@ -1,4 +1,4 @@
-"""TLS between members: who is let in, as etcd judges it, and what becomes of everybody else."""
+"""Tests TLS between members, including that it accepts the same certificates as etcd."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ class Nets:
         self.open = ExitStack()
 
     def ways(self, member: int, *flags: str) -> Ways:
-        """With its own folder for sockets."""
+        """Returns the member's connection settings, with a separate folder for its sockets."""
         folder = self.folder / f"run{member}"
         folder.mkdir(exist_ok=True)
         config = load(f"--listen-peer-urls={self.urls[member][0]}", *flags,
@@ -52,7 +52,7 @@ class Nets:
         return Ways(config.peer_tls, str(folder))
 
     def start(self, member: int, *flags: str) -> PeerNet:
-        """One that knows all of them."""
+        """Starts a member that knows the URLs of all members."""
         net = PeerNet(CLUSTER, member, 10 + member, self.urls[member], self.ways(member, *flags))
         self.open.callback(net.close)
         net.set_members(self.urls)
@@ -69,8 +69,8 @@ def nets(tmp_path: Path) -> Iterator[Nets]:
         yield made
 
 
-def answer(port: int, trusted: Path, own: Certificate | None, hello: bytes) -> bytes:
-    """The first byte that a peer port says to who speaks to it; none if it does not let him in."""
+def probe(port: int, trusted: Path, own: Certificate | None, hello: bytes) -> bytes:
+    """Sends `hello` to a peer port. Returns the first response byte, or nothing if rejected."""
     context = ssl.create_default_context(cafile=str(trusted))
     if own is not None:
         context.load_cert_chain(own.cert, own.key)
@@ -85,7 +85,7 @@ def answer(port: int, trusted: Path, own: Certificate | None, hello: bytes) -> b
         return b""
 
 
-def test_verdicts_are_etcds(ca: Authority, nets: Nets, tmp_path: Path) -> None:
+def test_accepts_the_same_peers_as_etcd(ca: Authority, nets: Nets, tmp_path: Path) -> None:
     if find("etcd") is None:
         pytest.skip(why_missing())
     own, revoked = ca.member(), ca.member("revoked")
@@ -108,29 +108,29 @@ def test_verdicts_are_etcds(ca: Authority, nets: Nets, tmp_path: Path) -> None:
     etcd = Etcd(tmp_path / "etcd", *flags, peer_url=nets.urls[2][0])
     with etcd:
         for name, shown in (strangers | members).items():
-            said = (answer(nets.port(1), ca.root.cert, shown, GREETING),
-                    answer(nets.port(2), ca.root.cert, shown, b"GET /version HTTP/1.0\r\n\r\n"))
-            assert said == ((b"\xff", b"H") if name in members else (b"", b"")), name
+            replies = (probe(nets.port(1), ca.root.cert, shown, GREETING),
+                       probe(nets.port(2), ca.root.cert, shown, b"GET /version HTTP/1.0\r\n\r\n"))
+            assert replies == ((b"\xff", b"H") if name in members else (b"", b"")), name
 
 
-@pytest.mark.parametrize(("made", "said"), [
+@pytest.mark.parametrize(("made", "logged"), [
     ({"hosts": ("n7.example",)}, "its certificate is not for 127.0.0.1"),
     ({"days": (-9, -1)}, "certificate has expired"),
     ({"uses": (CLIENT,)}, "unsuitable certificate purpose"),
 ])
-def test_a_server_with_a_wrong_certificate_hears_nothing(
-    ca: Authority, nets: Nets, made: dict[str, object], said: str,
+def test_server_with_an_invalid_certificate_receives_nothing(
+    ca: Authority, nets: Nets, made: dict[str, object], logged: str,
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     one = nets.start(1, *ca.peer_flags())
     two = nets.start(2, *ca.peer_flags(ca.member("wrong", **made)))
-    until(lambda: said in caplog.text)
+    until(lambda: logged in caplog.text)
     assert not one.receive() and not two.receive()
     assert one.reached() == [] and not one.gone
 
 
 def until(done: Callable[[], bool]) -> None:
-    """Waits for something that another thread does."""
+    """Waits until another thread makes `done` true."""
     end = time.monotonic() + SECONDS_MAX
     while not done():
         assert time.monotonic() < end
@@ -139,7 +139,7 @@ def until(done: Callable[[], bool]) -> None:
 
 @contextmanager
 def stalled(port: int, count: int) -> Iterator[None]:
-    """Peers that stop in their handshake: after nothing, or after its first bytes."""
+    """Opens connections that stall before the handshake or after its first bytes."""
     with ExitStack() as held:
         for number in range(count):
             sock = held.enter_context(socket.create_connection(("127.0.0.1", port)))
@@ -148,7 +148,7 @@ def stalled(port: int, count: int) -> Iterator[None]:
         yield
 
 
-def test_a_thousand_handshakes_that_stop_hold_up_no_member(ca: Authority, nets: Nets) -> None:
+def test_stalled_handshakes_do_not_block_members(ca: Authority, nets: Nets) -> None:
     flags = ca.peer_flags()
     one, two = nets.start(1, *flags), nets.start(2, *flags)
     two.set_members({})
@@ -160,15 +160,15 @@ def test_a_thousand_handshakes_that_stop_hold_up_no_member(ca: Authority, nets: 
         assert memory([os.getpid()]).rss - before < 64 << 20
 
 
-def test_nobody_reads_what_passes(
+def test_traffic_is_encrypted(
     ca: Authority, nets: Nets, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A relay on the way keeps everything."""
+    """A relay between the members records all traffic."""
     wire = bytearray()
     pass_on = Relay._pass_on
 
     class Tap:
-        """A socket whose reader keeps what it reads."""
+        """A socket wrapper that records the bytes it receives."""
 
         def __init__(self, sock: socket.socket) -> None:
             self.sock = sock
@@ -192,10 +192,10 @@ def test_nobody_reads_what_passes(
         assert len(wire) > 1000 and b"KVP1" not in wire and secret not in wire
 
 
-def test_certificates_are_replaced_while_frames_pass(
+def test_certificates_can_be_rotated_during_traffic(
     ca: Authority, nets: Nets, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A new authority in three steps: connections stay, and new ones are judged by it."""
+    """Rotates the CA in three steps. Open connections survive, and new ones need the new CA."""
     monkeypatch.setattr(tlslinks, "FILES_SECONDS", 0.01)
     (tmp_path / "new").mkdir()
     new, own = Authority(tmp_path / "new", "new"), ca.member()
@@ -213,7 +213,7 @@ def test_certificates_are_replaced_while_frames_pass(
         (tmp_path / "next").write_bytes(data)
         shutil.move(tmp_path / "next", target)
         until(lambda: links.certificates.context is not context)
-        assert one.send(2, PeerFrame.MESSAGE, b"on"), "the connection stands"
+        assert one.send(2, PeerFrame.MESSAGE, b"on"), "the connection must stay open"
         assert wait(two)[0].payload == b"on"
 
     replace(trusted, ca.root.cert.read_bytes() + new.root.cert.read_bytes())
@@ -221,11 +221,11 @@ def test_certificates_are_replaced_while_frames_pass(
     own.key.write_bytes(later.key.read_bytes())
     replace(own.cert, later.cert.read_bytes())
     replace(trusted, new.root.cert.read_bytes())
-    until(lambda: answer(nets.port(1), new.root.cert, later, GREETING) == b"\xff")
-    assert answer(nets.port(1), new.root.cert, ca.member("old"), GREETING) == b""
+    until(lambda: probe(nets.port(1), new.root.cert, later, GREETING) == b"\xff")
+    assert probe(nets.port(1), new.root.cert, ca.member("old"), GREETING) == b""
 
 
-def test_a_member_that_ended_is_told_and_comes_back(ca: Authority, nets: Nets) -> None:
+def test_exited_member_is_reported_and_can_reconnect(ca: Authority, nets: Nets) -> None:
     flags = ca.peer_flags()
     one, two = nets.start(1, *flags), nets.start(2, *flags)
     send(one, 2, b"x", urgent=True)
@@ -243,13 +243,13 @@ def test_a_member_that_ended_is_told_and_comes_back(ca: Authority, nets: Nets) -
     assert wait(back)[0].payload == b"y" and not one.gone
 
 
-def test_who_joins_asks_by_tls(ca: Authority, nets: Nets) -> None:
+def test_joining_member_uses_tls(ca: Authority, nets: Nets) -> None:
     flags = ca.peer_flags()
     nets.start(1, *flags)
     assert ask_cluster(nets.urls[1], 0.05, nets.ways(2, *flags)) is None
 
 
-def test_a_certificate_that_nobody_signed(nets: Nets) -> None:
+def test_self_signed_certificates(nets: Nets) -> None:
     for member in (1, 2):
         options = nets.ways(member, "--peer-auto-tls").options
         assert options is not None

@@ -1,4 +1,4 @@
-"""Tokens and passwords of a gateway: signing with each method, times of simple tokens, bcrypt."""
+"""Tests a gateway's JWT signing methods, simple token lifetimes and bcrypt passwords."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ CURVES = {"ES256": ec.SECP256R1, "ES384": ec.SECP384R1, "ES512": ec.SECP521R1}
 
 @cache
 def key_of(method: str, name: str) -> Any:
-    """A private key; those of RSA are made once, that takes a while."""
+    """Returns a private key. RSA keys are slow to generate, so the RSA methods share them."""
     if method == "EdDSA":
         return ed25519.Ed25519PrivateKey.generate()
     if method in CURVES:
@@ -37,7 +37,7 @@ def key_of(method: str, name: str) -> Any:
 
 
 def write_keys(folder: Path, method: str, name: str = "") -> dict[str, str]:
-    """Files of a new pair, as options."""
+    """Writes the key files and returns the --auth-token options that refer to them."""
     private, public = folder / f"private{name}", folder / f"public{name}"
     if method.startswith("HS"):
         private.write_bytes(name.encode() + b"secret" * 12)
@@ -51,15 +51,15 @@ def write_keys(folder: Path, method: str, name: str = "") -> dict[str, str]:
     return {"sign-method": method, "priv-key": str(private), "pub-key": str(public)}
 
 
-class Stored:
-    """One user."""
+class FakeUsers:
+    """A fake user store that contains only the user `al`."""
 
     def user(self, name: str) -> User | None:
         return User(5, authpb.User()) if name == "al" else None
 
 
 def tokens(options: dict[str, str]) -> SignedTokens:
-    return SignedTokens(Admission(), Stored(), options)     # type: ignore[arg-type]
+    return SignedTokens(Admission(), FakeUsers(), options)     # type: ignore[arg-type]
 
 
 def given(made: SignedTokens) -> tuple[int, bytes]:
@@ -70,13 +70,13 @@ def given(made: SignedTokens) -> tuple[int, bytes]:
 
 
 @pytest.mark.parametrize("method", sorted(METHODS))
-def test_each_method_signs_and_checks(tmp_path: Path, method: str) -> None:
+def test_each_method_signs_and_verifies(tmp_path: Path, method: str) -> None:
     options = write_keys(tmp_path, method)
     made = tokens(options)
     code, token = given(made)
     assert (code, made.user_of(token)) == (Code.OK, 5)
     assert made.user_of(token[:-4] + b"AAAA") == USER_INVALID
-    if method[:2] not in ("RS", "PS"):      # one such key takes a second
+    if method[:2] not in ("RS", "PS"):      # generating another RSA key would take a second
         other = tokens(write_keys(tmp_path, method, "other"))
         assert other.user_of(token) == USER_INVALID
     if "pub-key" in options:
@@ -85,7 +85,7 @@ def test_each_method_signs_and_checks(tmp_path: Path, method: str) -> None:
 
 
 def test_claims(tmp_path: Path) -> None:
-    """etcd's: who, and at which auth revision. The algorithm is the configured one."""
+    """As in etcd, the claims are user and auth revision. Other algorithms are rejected."""
     options = write_keys(tmp_path, "HS256")
     made, secret = tokens(options), Path(options["priv-key"]).read_bytes()
     good = {"username": "al", "revision": 1, "exp": time.time() + 9}
@@ -101,7 +101,7 @@ def test_claims(tmp_path: Path) -> None:
             made.user_of(jwt.encode(good, "", "none").encode())} == {USER_INVALID}
 
 
-def test_a_changed_key_is_read(tmp_path: Path) -> None:
+def test_changed_key_is_reloaded(tmp_path: Path) -> None:
     options = write_keys(tmp_path, "ES256")
     made = tokens(options)
     _, old = given(made)
@@ -141,7 +141,7 @@ def test_bad_keys(tmp_path: Path) -> None:
 
 
 class Log:
-    """What was proposed."""
+    """A fake log that records proposals."""
 
     def __init__(self) -> None:
         self.changes: list[kvnodepb.TokenChanges] = []
@@ -150,9 +150,9 @@ class Log:
         self.changes.append(kvnodepb.TokenChanges.FromString(body))
 
 
-def test_use_is_said_once_in_half_a_time() -> None:
+def test_token_use_is_reported_once_per_half_ttl() -> None:
     admission, log = Admission(), Log()
-    made = SimpleTokens(admission, Stored(), None, log, 100.0, True)  # type: ignore[arg-type]
+    made = SimpleTokens(admission, FakeUsers(), None, log, 100.0, True)  # type: ignore[arg-type]
     logins = {b"busy": Login(1), b"once": Login(2)}
     for now in range(0, 300, 6):
         if b"busy" in logins:
@@ -160,7 +160,7 @@ def test_use_is_said_once_in_half_a_time() -> None:
         made.report_used(now, logins)
     used = [[one.sha256 for one in change.used] for change in log.changes]
     assert used == [[digest(b"busy")]] * 5
-    assert list(logins) == [b"busy"], "the other is looked up when it comes again"
+    assert list(logins) == [b"busy"], "the idle token must be evicted from the cache"
 
 
 # --- passwords ------------------------------------------------------------------------------------
@@ -187,8 +187,8 @@ def test_passwords() -> None:
     asyncio.run(run())
 
 
-def test_nobodys_password_costs_as_much(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Who asks can't tell from the time whether there is such a user."""
+def test_unknown_user_has_the_same_bcrypt_cost(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Response time must not reveal whether a user exists."""
     import bcrypt
 
     costs = []

@@ -1,4 +1,4 @@
-"""Transfers of snapshot files over a network that loses, repeats, reorders and breaks off."""
+"""Tests snapshot transfers over a network that drops, duplicates, reorders and disconnects."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ CHUNK = 100
 
 
 class Disk:
-    """What a receiver wrote, done some steps after it was asked; `durable` outlives a restart."""
+    """A fake disk that completes jobs asynchronously. Only `durable` survives a restart."""
 
     def __init__(self, random: random.Random) -> None:
         self.random = random
@@ -38,7 +38,7 @@ class Disk:
         self.jobs.append(("finish", None))
 
     def step(self, receiver: Receiver) -> list[Response]:
-        """Does one job."""
+        """Runs the next queued job."""
         if not self.jobs:
             return []
         what, job = self.jobs.pop(0)
@@ -52,7 +52,7 @@ class Disk:
             return []
         if what == "write":
             offset, data = job  # type: ignore[misc]
-            assert offset == len(self.bytes), "a piece that continues nothing"
+            assert offset == len(self.bytes), "the chunk does not follow the previous one"
             self.bytes += data
             if self.flip and self.random.random() < 0.1:
                 self.bytes, self.flip = self.bytes[:-1] + b"?", False
@@ -69,7 +69,7 @@ class Disk:
 
 
 class Net:
-    """Both directions between one sender and one receiver."""
+    """Simulates the network between one sender and one receiver."""
 
     def __init__(self, seed: int, loss: float) -> None:
         self.random = random.Random(seed)
@@ -77,7 +77,7 @@ class Net:
         self.now = 0.0
         self.disk = Disk(self.random)
         self.receiver = Receiver(self.disk, lambda index: True)
-        self.flying: list[tuple[str, bytes]] = []
+        self.in_flight: list[tuple[str, bytes]] = []
         self.sender: Sender | None = None
         self.content = b""
 
@@ -97,16 +97,16 @@ class Net:
         roll = self.random.random()
         if roll < self.loss:
             return
-        self.flying.append((kind, raw))
+        self.in_flight.append((kind, raw))
         if roll < self.loss * 1.5:
-            self.flying.append((kind, raw))
+            self.in_flight.append((kind, raw))
 
     def answer(self, answers: list[Response]) -> None:
         for _, ack in answers:
             self.put("ack", ack.encode())
 
     def step(self) -> None:
-        """A while passes: something moves."""
+        """Advances the simulation by 10 ms."""
         self.now += 0.01
         sender = self.sender
         assert sender is not None
@@ -117,18 +117,18 @@ class Net:
                 sender.not_sent(chunk)
                 break
             self.put("chunk", chunk.encode())
-        while self.flying and self.random.random() < 0.8:
+        while self.in_flight and self.random.random() < 0.8:
             at = 0
             if self.loss and self.random.random() >= 0.8:
-                at = self.random.randrange(len(self.flying))
-            kind, raw = self.flying.pop(at)
+                at = self.random.randrange(len(self.in_flight))
+            kind, raw = self.in_flight.pop(at)
             if kind == "ack":
                 sender.on_ack(decode_ack(raw), self.now)
             else:
-                piece = decode_chunk(raw)
-                if self.random.random() < self.loss / 3 and piece.data:
-                    piece = piece._replace(data=piece.data[:-1] + b"!")
-                self.answer(self.receiver.on_chunk(1, piece, self.now))
+                received = decode_chunk(raw)
+                if self.random.random() < self.loss / 3 and received.data:
+                    received = received._replace(data=received.data[:-1] + b"!")
+                self.answer(self.receiver.on_chunk(1, received, self.now))
         if self.random.random() < 0.7:
             self.answer(self.disk.step(self.receiver))
 
@@ -147,7 +147,7 @@ def file(seed: int, size: int, index: int = 50, term: int = 2) -> tuple[FileName
 
 
 @pytest.mark.parametrize("seed", range(60))
-def test_a_file_arrives_whole_whatever_the_network_does(seed: int) -> None:
+def test_file_arrives_intact_over_a_faulty_network(seed: int) -> None:
     net = Net(seed, loss=(seed % 4) * 0.1)
     name, content = file(seed, 1 + seed * 137)
     net.offer(name, content)
@@ -157,7 +157,7 @@ def test_a_file_arrives_whole_whatever_the_network_does(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(30))
-def test_restarts_of_both_ends_resume(seed: int) -> None:
+def test_transfer_resumes_after_either_side_restarts(seed: int) -> None:
     net = Net(seed, loss=0.1)
     name, content = file(seed, 6000)
     net.offer(name, content)
@@ -184,7 +184,7 @@ def test_a_resumed_file_is_not_sent_again() -> None:
     assert net.run() == Outcome.COMPLETE and net.sender.sent_bytes == 0
 
 
-def test_a_damaged_file_begins_anew() -> None:
+def test_corrupt_file_is_sent_again() -> None:
     net = Net(3, loss=0.0)
     net.disk.flip = True
     name, content = file(3, 9_000)
@@ -194,7 +194,7 @@ def test_a_damaged_file_begins_anew() -> None:
     assert net.sender is not None and net.sender.sent_bytes > 9_000 and net.sender.setbacks == 1
 
 
-def test_a_file_that_is_never_whole_is_given_up() -> None:
+def test_transfer_fails_if_the_file_is_always_corrupt() -> None:
     net = Net(4, loss=0.0)
     name, content = file(4, 3_000)
     net.offer(name, content)
@@ -203,14 +203,14 @@ def test_a_file_that_is_never_whole_is_given_up() -> None:
     assert net.sender is not None and net.sender.setbacks > transfer.SETBACKS_MAX
 
 
-def test_the_rate_is_kept() -> None:
+def test_rate_limit_is_respected() -> None:
     net = Net(5, loss=0.0)
     name, content = file(5, 20_000)
     net.offer(name, content, rate=5_000)
     assert net.run() == Outcome.COMPLETE and 3.5 < net.now < 5.0
 
 
-def test_nobody_there_ends_the_transfer() -> None:
+def test_transfer_times_out_without_a_receiver() -> None:
     sender = Sender(FileName(1, 1, 1, 500), lambda at, n: b"x" * n, 0.0, chunk_bytes=CHUNK)
     asked = 0
     now = 0.0
@@ -233,7 +233,7 @@ def state_of(answers: list[Response]) -> ChunkState:
     return ack.state
 
 
-def test_a_newer_file_takes_the_place_of_an_older_one() -> None:
+def test_newer_file_replaces_an_older_one() -> None:
     disk = Disk(random.Random(1))
     receiver = Receiver(disk, lambda index: index > 10)
     old, new = FileName(50, 2, 1, 500), FileName(60, 2, 2, 500)
@@ -242,17 +242,17 @@ def test_a_newer_file_takes_the_place_of_an_older_one() -> None:
     assert receiver.on_chunk(2, chunk_of(new), 0.1) == []
     assert disk.step(receiver) == [(2, ChunkAck(60, 2, 2, 0, ChunkState.WANTED))]
     assert state_of(receiver.on_chunk(1, chunk_of(old), 0.2)) == ChunkState.UNWANTED
-    # The newer one's sender is gone: another leader's older file is better than none.
+    # The sender of the newer file has gone silent, so another leader's older file is accepted.
     later = transfer.STALE_SECONDS + 1
     assert receiver.on_chunk(1, chunk_of(old), later) == []
     assert state_of(disk.step(receiver)) == ChunkState.WANTED
-    assert receiver.on_written(new, 100) == [], "news of the file before"
+    assert receiver.on_written(new, 100) == [], "events for the previous file must be ignored"
     assert state_of(receiver.on_chunk(1, chunk_of(FileName(9, 1, 3, 5)), 99.0)) == (
         ChunkState.UNWANTED
     )
 
 
-def test_another_file_at_the_same_place_waits() -> None:
+def test_second_file_with_the_same_index_must_wait() -> None:
     disk = Disk(random.Random(1))
     receiver = Receiver(disk, lambda index: True)
     one, two = FileName(50, 2, 1, 500), FileName(50, 2, 2, 500)
@@ -261,7 +261,7 @@ def test_another_file_at_the_same_place_waits() -> None:
     assert state_of(receiver.on_chunk(2, chunk_of(two), 1.0)) == ChunkState.UNWANTED
 
 
-def test_a_claimed_file_keeps_its_place() -> None:
+def test_claimed_file_is_not_replaced() -> None:
     net = Net(6, loss=0.0)
     name, content = file(6, 1_000)
     net.offer(name, content)
@@ -278,7 +278,7 @@ def test_a_claimed_file_keeps_its_place() -> None:
     assert receiver.on_chunk(2, newer, 1000.0) == []
 
 
-def test_pieces_out_of_order_and_damaged_ones_are_not_written() -> None:
+def test_out_of_order_and_corrupt_chunks_are_not_written() -> None:
     disk = Disk(random.Random(1))
     receiver = Receiver(disk, lambda index: True)
     name = FileName(50, 2, 1, 300)

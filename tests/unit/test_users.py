@@ -1,4 +1,4 @@
-"""Users in the state machine: what the comparison with etcd (tests/differential) can't show."""
+"""Tests aspects of users in the state machine that tests/differential cannot compare with etcd."""
 
 from __future__ import annotations
 
@@ -23,14 +23,14 @@ NAMES = [bytes([number]) * 32 for number in range(9)]
 
 
 class State:
-    """A machine that is loaded anew before each entry: nothing may live in its memory alone."""
+    """Reloads the machine before each entry, to prove that all of its state is persisted."""
 
     def __init__(self) -> None:
         self.store = MemStore()
         self.index = 0
 
     def apply(self, kind: Kind, message: Any) -> int:
-        """The code of one request of the node's own."""
+        """Applies one internal request and returns its result code."""
         machine = Machine(self.store, 1, 1)
         self.index += 1
         data = build_batch([{
@@ -44,8 +44,8 @@ class State:
     def tokens(self, **changes: list[kvnodepb.Token]) -> int:
         return self.apply(Kind.TOKENS, kvnodepb.TokenChanges(**changes))
 
-    def there(self) -> dict[bytes, int]:
-        """The tokens that count, and their stamps."""
+    def stamps(self) -> dict[bytes, int]:
+        """Returns the stamp of each stored token, keyed by its hash."""
         with self.store.begin_read() as txn:
             return {key[1:]: int.from_bytes(value[4:12], "little")
                     for key, value in txn.items(TREE_AUTH, b"t") if key[:1] == b"t"}
@@ -57,7 +57,7 @@ def token(name: bytes, user: int = 1, stamp: int = 0) -> kvnodepb.Token:
 
 @pytest.fixture
 def state() -> State:
-    """The user root with number 1, and authentication on."""
+    """Returns a state with authentication enabled and root as user 1."""
     made = State()
     for kind, request in (
         (Kind.USER_ADD, pb.AuthUserAddRequest(name="root")),
@@ -68,7 +68,7 @@ def state() -> State:
     return made
 
 
-def test_the_longest_unused_token_goes_for_a_new_one(
+def test_least_recently_used_token_is_evicted(
     state: State, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(users, "TOKENS_PER_USER_MAX", 3)
@@ -76,45 +76,45 @@ def test_the_longest_unused_token_goes_for_a_new_one(
         assert state.tokens(given=[token(name)]) == Code.OK
     assert state.tokens(used=[token(NAMES[0])]) == Code.OK
     assert state.tokens(given=[token(NAMES[3])]) == Code.OK
-    assert list(state.there()) == [NAMES[0], NAMES[2], NAMES[3]]
+    assert list(state.stamps()) == [NAMES[0], NAMES[2], NAMES[3]]
 
 
-def test_a_token_that_was_used_meanwhile_is_not_over(state: State) -> None:
+def test_token_used_in_the_meantime_does_not_expire(state: State) -> None:
     state.tokens(given=[token(NAMES[0])])
-    seen = state.there()[NAMES[0]]
+    seen = state.stamps()[NAMES[0]]
     state.tokens(used=[token(NAMES[0])])
     state.tokens(over=[token(NAMES[0], stamp=seen)])
-    assert list(state.there()) == NAMES[:1]
-    state.tokens(over=[token(NAMES[0], stamp=state.there()[NAMES[0]])])
-    assert not state.there()
+    assert list(state.stamps()) == NAMES[:1]
+    state.tokens(over=[token(NAMES[0], stamp=state.stamps()[NAMES[0]])])
+    assert not state.stamps()
 
 
-def test_a_new_password_and_the_end_of_authentication_end_tokens(state: State) -> None:
+def test_changing_the_password_or_disabling_auth_revokes_tokens(state: State) -> None:
     state.tokens(given=[token(NAMES[0])])
     assert state.apply(
         Kind.USER_CHANGE_PASSWORD, pb.AuthUserChangePasswordRequest(name="root")) == Code.OK
-    assert not state.there()
-    assert state.tokens(given=[token(NAMES[1])]) == Code.AUTH_FAILED, "who asked had number 1"
+    assert not state.stamps()
+    assert state.tokens(given=[token(NAMES[1])]) == Code.AUTH_FAILED, "user number 1 is stale"
     assert state.tokens(given=[token(NAMES[1], user=2)]) == Code.OK
     assert state.apply(Kind.AUTH_DISABLE, pb.AuthDisableRequest()) == Code.OK
-    assert not state.there()
+    assert not state.stamps()
     assert state.tokens(given=[token(NAMES[1], user=3)]) == Code.AUTH_NOT_ENABLED
 
 
-def test_names_have_a_bound(state: State) -> None:
+def test_name_length_is_limited(state: State) -> None:
     for size, code in ((500, Code.OK), (501, Code.NAME_TOO_LONG)):
         assert state.apply(Kind.USER_ADD, pb.AuthUserAddRequest(name="x" * size)) == code
         assert state.apply(Kind.ROLE_ADD, pb.AuthRoleAddRequest(name="x" * size)) == code
 
 
-def one(number: int) -> bytes:
+def user_number(number: int) -> bytes:
     return number.to_bytes(4, "big")
 
 
 DAMAGE: dict[bytes, tuple[bytes, str]] = {
     b"uroot": (b"", "a number without its user"),
     b"rr": (b"", "has the role b'r', which is missing"),
-    b"n" + one(1): (b"", "number does not refer back"),
+    b"n" + user_number(1): (b"", "number does not refer back"),
     b"t" + NAMES[0]: (b"", "a token in a user's list is missing"),
     b"next": (bytes(4), "not assigned yet"),
     b"x": (b"1", "not a record of a user"),
@@ -122,13 +122,13 @@ DAMAGE: dict[bytes, tuple[bytes, str]] = {
 }
 
 
-def test_what_does_not_fit_is_found(state: State) -> None:
-    """Of each kind of record one is lost or spoiled."""
-    right = authpb.Permission(key=b"k")
+def test_inconsistent_records_are_detected(state: State) -> None:
+    """Deletes or corrupts one record of each kind."""
+    permit = authpb.Permission(key=b"k")
     for kind, request in (
         (Kind.USER_ADD, pb.AuthUserAddRequest(name="al")),
         (Kind.ROLE_ADD, pb.AuthRoleAddRequest(name="r")),
-        (Kind.ROLE_GRANT_PERMISSION, pb.AuthRoleGrantPermissionRequest(name="r", perm=right)),
+        (Kind.ROLE_GRANT_PERMISSION, pb.AuthRoleGrantPermissionRequest(name="r", perm=permit)),
         (Kind.USER_GRANT_ROLE, pb.AuthUserGrantRoleRequest(user="al", role="r")),
     ):
         assert state.apply(kind, request) == Code.OK
@@ -137,9 +137,9 @@ def test_what_does_not_fit_is_found(state: State) -> None:
     with state.store.begin_read() as txn:
         records = dict(txn.items(TREE_AUTH))
     assert not list(UserRecords(records.items()).findings())
-    for key, (value, said) in DAMAGE.items():
-        spoiled = {**records, key: value}
+    for key, (value, expected) in DAMAGE.items():
+        corrupted = {**records, key: value}
         if not value:
-            del spoiled[key]
-        found = list(UserRecords(spoiled.items()).findings())
-        assert any(said in text for _, text in found), (key, found)
+            del corrupted[key]
+        found = list(UserRecords(corrupted.items()).findings())
+        assert any(expected in text for _, text in found), (key, found)

@@ -1,6 +1,6 @@
-"""The log over a disk in memory: rotation, recycling, replacement, cutting, snapshots, faults.
+"""Tests the log on a simulated disk: rotation, recycling, conflicts, cuts, snapshots and faults.
 
-Damage and recovery have their own file (test_wal_damage.py), the real disk too (test_wal_disk.py).
+See test_wal_damage.py for corruption and recovery, and test_wal_disk.py for the real disk.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ def all_entries(log: Log) -> list:
 
 
 def test_vote_survives_three_rounds_of_recycling() -> None:
-    """The only hard state record is long cut and overwritten: each head carried it on."""
+    """The only hard state record gets overwritten, but each segment head carries a copy."""
     disk = MemDisk()
     log = make(disk)
     log.save_hard_state(7, 2, 0)
@@ -62,7 +62,7 @@ def test_vote_survives_three_rounds_of_recycling() -> None:
         names.update(n for n in disk.listdir("/wal") if n.endswith(".wal"))
         log.cut(index - 5)
         used.add(id(log.segments[-1].handle and disk.handles[log.segments[-1].handle]))
-    assert len(used) <= 4, "segments were recycled, not made anew"
+    assert len(used) <= 4, "segments must be recycled"
     assert log.state.term == 7 and len(log.segments) <= 3
     disk = disk.crash()
     log = reopen(disk, known_durable_index=index - 1)
@@ -71,15 +71,15 @@ def test_vote_survives_three_rounds_of_recycling() -> None:
     log.close()
 
 
-def test_durable_only_after_the_ticket() -> None:
+def test_entries_are_durable_only_once_their_ticket_completes() -> None:
     disk = MemDisk(lazy=True)
     log = make(disk)
     log.append(entries(1, 4))
     ticket = log.submit()
     assert log.completed() < ticket and log.durable_index == 0
-    assert all_entries(log) == entries(1, 4), "read from the buffers in flight"
+    assert all_entries(log) == entries(1, 4), "entries in flight must be readable"
     log.append(entries(5, 20))
-    assert all_entries(log) == entries(1, 24), "also across a rotation"
+    assert all_entries(log) == entries(1, 24), "entries must be readable across a rotation"
     disk.writers[-1].step()
     assert log.completed() > ticket and log.durable_index == 24
     log.append(entries(10, 1, term=2))
@@ -90,14 +90,14 @@ def test_durable_only_after_the_ticket() -> None:
     log.append(entries(11, 1, term=3))
     disk.writers[-1].step()
     log.completed()
-    assert log.durable_index == 10, "entry 11 of term 2 is durable, that of term 3 is not"
+    assert log.durable_index == 10, "entry 11 is durable for term 2 but not for term 3"
     log.submit()
     disk.writers[-1].step()
     log.completed()
     assert log.durable_index == 11 and log.term(11) == 3
 
 
-def test_entries_by_bytes() -> None:
+def test_entries_respects_the_byte_limit() -> None:
     log = make(MemDisk())
     save(log, entries(1, 30, size=100))
     assert len(log.entries(1, 31, 1)) == 1
@@ -136,7 +136,7 @@ def test_cut_keeps_the_entry_itself_and_its_term() -> None:
         log.cut(61)
 
 
-def test_snapshot_takes_the_place_of_the_log() -> None:
+def test_snapshot_replaces_the_log() -> None:
     disk = MemDisk()
     log = make(disk)
     save(log, entries(1, 30))
@@ -153,7 +153,7 @@ def test_snapshot_takes_the_place_of_the_log() -> None:
     assert all_entries(log) == entries(101, 30, term=5)
 
 
-def test_snapshot_is_durable_only_with_its_ticket() -> None:
+def test_snapshot_is_durable_only_once_its_ticket_completes() -> None:
     disk = MemDisk(lazy=True)
     log = make(disk)
     log.append(entries(1, 20))
@@ -169,7 +169,7 @@ def test_snapshot_is_durable_only_with_its_ticket() -> None:
 
 
 def test_a_segment_stays_until_the_next_head_is_durable() -> None:
-    """The snapshot's record is durable, the copy of it in the new head is not yet."""
+    """The snapshot record is durable, but its copy in the new segment head is not yet."""
     disk = MemDisk(lazy=True)
     log = make(disk)
     log.save_snapshot(50, 3, b"conf", 49, "g")
@@ -187,7 +187,7 @@ def test_a_segment_stays_until_the_next_head_is_durable() -> None:
     assert reopen(disk.crash(), known_durable_index=50).state.vote == 1
 
 
-def test_another_members_log_is_refused() -> None:
+def test_log_of_another_member_is_rejected() -> None:
     disk = MemDisk()
     make(disk).close()
     with pytest.raises(ConfigError, match="own data directory"):
@@ -210,8 +210,8 @@ def test_committed_entries_are_not_replaced() -> None:
 
 @pytest.mark.parametrize("call", ["pwrite", "fdatasync", "rename", "fsync_dir"])
 @pytest.mark.parametrize("code", [errno.EIO, errno.ENOSPC])
-def test_a_failed_write_or_sync_ends_the_log(call: str, code: int) -> None:
-    """Nothing is acknowledged after the first failure, nothing is tried again."""
+def test_failed_write_or_sync_is_fatal(call: str, code: int) -> None:
+    """After the first failure, nothing is acknowledged or retried."""
     disk = MemDisk(2)
     log = make(disk, spares=2)
     save(log, entries(1, 5))
@@ -232,7 +232,7 @@ def test_a_failed_write_or_sync_ends_the_log(call: str, code: int) -> None:
         with pytest.raises(LogFailedError):
             again()
     log.close()
-    assert disk.calls == calls, "nothing was tried again"
+    assert disk.calls == calls, "the log must not retry"
     log = reopen(disk.crash(), known_durable_index=acknowledged)
     assert log.last_index >= acknowledged
     save(log, entries(log.last_index + 1, 3))
@@ -275,11 +275,11 @@ def test_close_leaves_a_synced_mark_and_refuses_use() -> None:
     disk = disk.crash(power=True)
     log = reopen(disk)
     assert log.last_index == 4
-    assert disk.calls.get("pwrite", 0) == 0, "a clean log is not written at open"
+    assert disk.calls.get("pwrite", 0) == 0, "opening a clean log must not write to it"
 
 
 class LogMachine(RuleBasedStateMachine):
-    """append, conflict, votes, snapshots, cut and reopen against a list; crashes of both kinds."""
+    """Compares the log with a list under random operations, process crashes and power cuts."""
 
     @initialize(seed=st.integers(0, 1 << 20))
     def begin(self, seed: int) -> None:

@@ -1,6 +1,6 @@
-"""Damage: every byte of the last record, every byte of a segment, power cuts, missing files.
+"""Tests log recovery after torn writes, flipped bits, power cuts and missing files.
 
-The question is always the same: is it refused, or was what is lost never acknowledged?
+In every case, recovery must either reject the log or lose only unacknowledged entries.
 """
 
 from __future__ import annotations
@@ -28,14 +28,15 @@ def files(disk: MemDisk) -> list[str]:
 
 
 def last_index_of(disk: MemDisk, known: int = 0) -> int:
-    """Last index that a reader of the damaged log accepts; CorruptionError otherwise."""
+    """Returns the last index that recovery accepts, or raises CorruptionError."""
     scan = scan_log(disk, "/wal", known)
     close_segments(disk, [*scan.segments, *([scan.headless] if scan.headless else [])])
     return scan.table.last
 
 
-def lone_tail(mark: bool) -> tuple[MemDisk, str, int, int]:
-    """A log whose last record (entry 6) was written; with `mark` also synced and acknowledged."""
+def log_with_tail(mark: bool) -> tuple[MemDisk, str, int, int]:
+    """Writes six entries, and syncs the last only if `mark` is set. Returns the disk, the segment
+    path, and the start and end offsets of the last record."""
     disk = MemDisk(lazy=True)
     log = make(disk)
     log.append(entries(1, 5, size=20))
@@ -51,8 +52,8 @@ def lone_tail(mark: bool) -> tuple[MemDisk, str, int, int]:
 
 
 def test_torn_at_every_byte_of_the_last_record() -> None:
-    """Not synced: boots without it, keeps what was acknowledged, and takes new entries."""
-    disk, path, start, end = lone_tail(mark=False)
+    """Recovery drops the unsynced record, keeps acknowledged entries and accepts new ones."""
+    disk, path, start, end = log_with_tail(mark=False)
     whole = bytes(disk.names[path].data)
     assert last_index_of(disk) == 6
     for at in range(start, end):
@@ -74,9 +75,9 @@ def test_torn_at_every_byte_of_the_last_record() -> None:
                 assert all_entries(again) == entries(1, 5, size=20) + entries(6, 3, term=9)
 
 
-def test_damage_in_the_last_acknowledged_record_is_no_torn_tail() -> None:
-    """Synced and acknowledged: the mark behind it proves that, no later record is needed."""
-    disk, path, start, end = lone_tail(mark=True)
+def test_corrupt_last_acknowledged_record_is_not_treated_as_a_torn_tail() -> None:
+    """The mark after the record proves that it was synced, even without a later record."""
+    disk, path, start, end = log_with_tail(mark=True)
     whole = bytes(disk.names[path].data)
     for at in range(start, end):
         for bit in (1, 128):
@@ -89,8 +90,8 @@ def test_damage_in_the_last_acknowledged_record_is_no_torn_tail() -> None:
 
 
 def test_known_durable_index_bounds_the_cut() -> None:
-    """Without the mark (lost with the power) only the applied index can tell."""
-    disk, path, start, _ = lone_tail(mark=False)
+    """If a power cut loses the mark, only the applied index reveals the corruption."""
+    disk, path, start, _ = log_with_tail(mark=False)
     disk.names[path].data[start + 3] ^= 1
     assert last_index_of(disk, known=5) == 5
     with pytest.raises(CorruptionError, match="6 was known durable"):
@@ -98,7 +99,7 @@ def test_known_durable_index_bounds_the_cut() -> None:
 
 
 def test_a_torn_mark_loses_nothing() -> None:
-    disk, path, _, end = lone_tail(mark=True)
+    disk, path, _, end = log_with_tail(mark=True)
     whole = bytes(disk.names[path].data)
     for at in range(end, end + 48):
         damaged = bytearray(whole)
@@ -108,7 +109,7 @@ def test_a_torn_mark_loses_nothing() -> None:
 
 
 def full_log(segment_bytes: int) -> tuple[MemDisk, str]:
-    """A closed, full segment of random entries with another one behind it."""
+    """Creates a closed log of two segments. Returns the disk and the path of the full one."""
     rng = Random(7)
     disk = MemDisk(7)
     log = make(disk, segment_bytes=segment_bytes)
@@ -122,12 +123,12 @@ def full_log(segment_bytes: int) -> tuple[MemDisk, str]:
         log.completed()
     log.close()
     last = disk.names[files(disk)[-1]].data
-    del last[segment_bytes // 10 :]  # its empty rest only costs time
+    del last[segment_bytes // 10 :]  # scanning the empty remainder would only waste time
     return disk, files(disk)[0]
 
 
 def flips(disk: MemDisk, path: str, places: list[int], rng: Random) -> tuple[int, int]:
-    """(flips detected, flips behind the last record); any other outcome fails."""
+    """Flips a bit at each offset. Returns (flips detected, flips after the last record)."""
     file, disk.share = disk.names[path], True
     good = last_index_of(disk)
     scan = scan_log(disk, "/wal")
@@ -138,19 +139,19 @@ def flips(disk: MemDisk, path: str, places: list[int], rng: Random) -> tuple[int
         after = next(s for s in scan.segments if s.path != path)
         head = disk.names[after.path].data
         end = int.from_bytes(head[48 + 72 : 48 + 80], "little")
-    detected = behind = 0
+    detected = past_end = 0
     for at in places:
         bit = 1 << rng.randrange(8)
         file.data[at] ^= bit
         try:
-            assert last_index_of(disk) == good, f"flip at {at} changed the log in silence"
-            assert at >= end, f"flip at {at} below the end {end} was not seen"
-            behind += 1
+            assert last_index_of(disk) == good, f"flip at {at} silently changed the log"
+            assert at >= end, f"flip at {at}, before the end at {end}, was not detected"
+            past_end += 1
         except CorruptionError as e:
             assert e.path and "data directory" in str(e)
             detected += 1
         file.data[at] ^= bit
-    return detected, behind
+    return detected, past_end
 
 
 def test_every_byte_of_a_small_last_segment_flipped() -> None:
@@ -167,9 +168,9 @@ def test_every_byte_of_a_small_last_segment_flipped() -> None:
 @pytest.mark.slow(seconds=15)
 def test_every_byte_of_a_64_kib_segment_flipped() -> None:
     disk, path = full_log(BIG)
-    detected, behind = flips(disk, path, list(range(BIG)), Random(3))
-    print(f"flips: {detected} detected, {behind} behind the last record")
-    assert detected + behind == BIG and detected > BIG * 0.9
+    detected, past_end = flips(disk, path, list(range(BIG)), Random(3))
+    print(f"flips: {detected} detected, {past_end} after the last record")
+    assert detected + past_end == BIG and detected > BIG * 0.9
 
 
 @pytest.mark.slow(seconds=200)
@@ -177,9 +178,9 @@ def test_2000_random_bytes_of_a_full_segment_flipped() -> None:
     size = 64 << 20
     disk, path = full_log(size)
     rng = Random(4)
-    detected, behind = flips(disk, path, [rng.randrange(size) for _ in range(2000)], rng)
-    print(f"flips: {detected} detected, {behind} behind the last record")
-    assert detected + behind == 2000
+    detected, past_end = flips(disk, path, [rng.randrange(size) for _ in range(2000)], rng)
+    print(f"flips: {detected} detected, {past_end} after the last record")
+    assert detected + past_end == 2000
 
 
 def test_missing_files() -> None:
@@ -205,8 +206,8 @@ def test_missing_files() -> None:
         reopen(other)
 
 
-def test_segment_named_but_head_never_synced() -> None:
-    """A cut between the rename and the head's sync: the new segment is dropped, nothing is lost."""
+def test_segment_renamed_but_head_never_synced() -> None:
+    """After a crash between rename and sync, the new segment is dropped without data loss."""
     disk = MemDisk(6, lazy=True)
     log = make(disk)
     log.append(entries(1, 10))
@@ -237,8 +238,8 @@ def test_segment_named_but_head_never_synced() -> None:
         reopen(lost)
 
 
-def test_a_cut_zeroes_what_is_left_behind_it() -> None:
-    """Records behind the torn one came to the disk whole: no life after may find them."""
+def test_recovery_zeroes_everything_after_a_torn_record() -> None:
+    """Intact records after the torn one must not reappear in a later recovery."""
     disk = MemDisk(11, lazy=True)
     log = make(disk)
     log.append(entries(1, 5))
@@ -257,8 +258,8 @@ def test_a_cut_zeroes_what_is_left_behind_it() -> None:
     assert tools.verify(disk, "/wal").result.reason == CLOSED
 
 
-def test_values_that_look_like_records_do_not_disturb() -> None:
-    """A client stores a copy of the log's own bytes, marks and all; a tail is torn behind it."""
+def test_values_that_look_like_records_do_not_confuse_recovery() -> None:
+    """The torn record's value contains another log's bytes, including its sync marks."""
     disk = MemDisk(8)
     log = make(disk)
     save(log, entries(1, 2, size=8))
@@ -278,10 +279,10 @@ def test_values_that_look_like_records_do_not_disturb() -> None:
     assert last_index_of(disk) == 2
 
 
-def work_until_cut(
+def run_until_crash(
     log: Log, rng: Random, model: list, known: int, lying: bool = False
 ) -> tuple[MemDisk, int, tuple[int, int]]:
-    """Random work until the node dies: (the disk as it is then, acknowledged index, vote)."""
+    """Runs random operations up to a crash. Returns (disk, acknowledged index, (term, vote))."""
     disk: MemDisk = log._disk  # type: ignore[assignment]
     disk.lazy = True
     if lying:
@@ -314,12 +315,12 @@ def work_until_cut(
 
 @pytest.mark.parametrize("first", range(0, 200, 50))
 def test_power_cuts_lose_nothing_acknowledged(first: int) -> None:
-    """Four lives a seed, each ended by a kill or by a power cut, at any point of a rotation."""
+    """Each seed has four kills or power cuts, which can occur at any point of a rotation."""
     for seed in range(first, first + 50):
         rng = Random(seed)
         log, model, acked = make(MemDisk(seed)), [], 0
         for _ in range(4):
-            disk, acked, vote = work_until_cut(log, rng, model, acked)
+            disk, acked, vote = run_until_crash(log, rng, model, acked)
             log = reopen(
                 disk.crash(power=rng.random() < 0.6), known_durable_index=max(0, acked - 20)
             )
@@ -331,8 +332,8 @@ def test_power_cuts_lose_nothing_acknowledged(first: int) -> None:
             assert acked == log.last_index
 
 
-def test_killed_while_it_was_made_then_power_cut() -> None:
-    """The first life dies between the rename and the folder's sync; the second acknowledges."""
+def test_kill_during_creation_followed_by_a_power_cut() -> None:
+    """The first run dies before syncing the directory. The second acknowledges entries."""
     for seed in range(20):
         disk = MemDisk(seed)
         disk.fail("fsync_dir")
@@ -343,11 +344,11 @@ def test_killed_while_it_was_made_then_power_cut() -> None:
         assert last_index_of(log._disk.crash(power=True)) == 3
 
 
-def test_the_power_cut_check_sees_a_disk_that_lies() -> None:
+def test_power_cut_check_detects_a_disk_that_ignores_syncs() -> None:
     lost = 0
     for seed in range(30):
         log = make(MemDisk(seed))
-        disk, acked, _ = work_until_cut(log, Random(seed), [], 0, lying=True)
+        disk, acked, _ = run_until_crash(log, Random(seed), [], 0, lying=True)
         try:
             log = reopen(disk.crash(power=True))
             lost += log.last_index < acked

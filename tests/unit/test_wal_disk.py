@@ -1,4 +1,4 @@
-"""The log on the real disk: the writer thread, its failures, kill -9, files and their modes."""
+"""Tests the log on a real disk: the writer thread, I/O errors, kill -9 and file modes."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ STATE = LogState(1, 2)
 def wait(log: Log | LogWriter, ticket: int) -> int:
     done = log.completed()
     while done < ticket:
-        assert select.select([log.fileno()], [], [], 20)[0], "the writer said nothing for 20 s"
+        assert select.select([log.fileno()], [], [], 20)[0], "the writer made no progress for 20 s"
         done = log.completed()
     return done
 
@@ -48,7 +48,7 @@ def test_writer_writes_in_order_and_marks_only_the_last(file: int, tmp_path: Pat
     assert writer.in_flight_age_us() == 0
     want = b"".join(b"%010d" % i for i in range(600)) + b"MARK"
     assert (tmp_path / "f").read_bytes() == want
-    assert not select.select([writer.fileno()], [], [], 0)[0], "nothing new: not readable"
+    assert not select.select([writer.fileno()], [], [], 0)[0], "readable without a new completion"
     writer.close()
     assert writer.completed() == 600
     with pytest.raises(DiskError):
@@ -91,13 +91,13 @@ def test_writer_latches_the_first_failure(
     os.close(bad)
 
 
-def test_writer_that_is_let_go_ends_its_thread(file: int) -> None:
+def test_releasing_the_writer_stops_its_thread(file: int) -> None:
     writer = LogWriter()
     writer.submit(file, 0, b"x" * 1000)
     before = len(os.listdir("/proc/self/task"))
     del writer
     assert len(os.listdir("/proc/self/task")) == before - 1
-    assert os.fstat(file).st_size == 1000, "what was submitted was written"
+    assert os.fstat(file).st_size == 1000, "submitted data must still be written"
 
 
 def test_files_and_modes(tmp_path: Path) -> None:
@@ -138,14 +138,14 @@ while True:
         select.select([log.fileno()], [], [])
     log.cut(max(0, index - 12))
     while len(os.listdir(sys.argv[1])) > 6:
-        log.completed()  # the background is behind: renames and their syncs
+        log.completed()  # wait for the background renames and syncs to catch up
     os.write(1, b"%d\\n" % log.durable_index)
 """
 
 
 @pytest.mark.parametrize("lines", [1, 5, 40])
 def test_kill_9_keeps_vote_and_entries(tmp_path: Path, lines: int) -> None:
-    """40 turns fill and recycle some 20 segments; the vote was saved once, in the first."""
+    """40 rounds fill and recycle about 20 segments. The vote is saved only in the first."""
     path = str(tmp_path / "wal")
     child = subprocess.Popen([sys.executable, "-c", CHILD, path], stdout=subprocess.PIPE)
     assert child.stdout is not None
@@ -160,7 +160,7 @@ def test_kill_9_keeps_vote_and_entries(tmp_path: Path, lines: int) -> None:
     assert log.last_index >= acknowledged
     got = log.entries(log.first_index, log.last_index + 1, 1 << 30)
     assert all(e[1:] == (5, 0, b"v" * 900) for e in got)
-    assert len(list(Path(path).iterdir())) <= 6, "segments are recycled, not piled up"
+    assert len(list(Path(path).iterdir())) <= 6, "segments must be recycled"
     log.close()
 
 
@@ -188,8 +188,8 @@ except LogFailedError as e:
 """
 
 
-def test_short_write_is_taken_up_and_its_error_ends_the_log(tmp_path: Path) -> None:
-    """The limit lets 30,000 bytes of the record through (a short write), then EFBIG."""
+def test_short_write_is_continued_and_the_next_error_is_fatal(tmp_path: Path) -> None:
+    """The file size limit causes a short write at 30,000 bytes, followed by EFBIG."""
     path = str(tmp_path / "wal")
     done = subprocess.run([sys.executable, "-c", LIMITED, path], capture_output=True, text=True)
     assert done.stdout.startswith("1 the log in") and "File too large" in done.stdout, done

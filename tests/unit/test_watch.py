@@ -1,4 +1,4 @@
-"""The watch hub over a store in memory: full streams, compaction, progress, fragments."""
+"""Tests the watch hub on an in-memory store: full streams, compaction, progress and fragments."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def keys(response: rpc_pb2.WatchResponse) -> list[bytes]:
     return [event.kv.key for event in response.events]
 
 
-def test_events_come_once_and_in_order() -> None:
+def test_events_arrive_once_and_in_order() -> None:
     site = Site()
     client = created(site, Wish(b"a1"), PREFIX, Wish(b"a2", b"\0"))
     site.write((b"a1", b"x"), (b"a2", b"y"), (b"b", b"z"))
@@ -41,7 +41,7 @@ def test_events_come_once_and_in_order() -> None:
     assert client.read() == []
 
 
-def test_a_start_in_the_past_and_one_to_come() -> None:
+def test_past_and_future_start_revisions() -> None:
     site = Site()
     for i in range(20):
         site.write((b"a%d" % i, b"v"))
@@ -56,7 +56,7 @@ def test_a_start_in_the_past_and_one_to_come() -> None:
     assert [e.kv.mod_revision for r in client.seen if r.watch_id == 1 for e in r.events] == [25, 26]
 
 
-def test_joining_groups_share_one_pass() -> None:
+def test_watchers_catching_up_share_one_pass() -> None:
     site = Site()
     for i in range(300):
         site.write((b"a%d" % i, b"v"))
@@ -66,7 +66,7 @@ def test_joining_groups_share_one_pass() -> None:
     site.settle()
     client.read()
     assert all(not told.owed() for told in client.watches.values())
-    # one pass over 300 records, not 200
+    # The 200 watchers share a pass over the 300 records.
     assert site.hub.events_read < 700
     assert site.hub.slow == 0
 
@@ -87,7 +87,7 @@ def test_a_full_stream_lags_and_others_do_not() -> None:
     assert not slow.watches[0].owed() and site.hub.slow == 0
 
 
-def test_compacted_while_its_stream_was_full() -> None:
+def test_watcher_is_compacted_while_its_stream_is_full() -> None:
     site = Site(limit=500)
     client = created(site, PREFIX)
     for i in range(50):
@@ -121,7 +121,7 @@ def test_the_compact_revision_itself_is_served(start: int) -> None:
     assert (responses[1].compact_revision == 6) == (start < 6)
 
 
-def test_watchers_at_the_head_outlive_a_compaction_of_what_they_were_not_yet_given() -> None:
+def test_synced_watchers_survive_compaction_of_undelivered_events() -> None:
     site = Site()
     client = created(site, PREFIX)
     site.writer.write((b"a1", b"1"))
@@ -167,7 +167,7 @@ def test_filters() -> None:
 
 
 def etcds_fragments(whole: rpc_pb2.WatchResponse, limit: int) -> list[rpc_pb2.WatchResponse]:
-    """What etcd's loop makes of a response."""
+    """Splits a response into fragments the way etcd does."""
     made, index = [], 0
     while not made or made[-1].fragment:
         part = rpc_pb2.WatchResponse(header=whole.header, fragment=True)
@@ -184,7 +184,7 @@ def etcds_fragments(whole: rpc_pb2.WatchResponse, limit: int) -> list[rpc_pb2.Wa
 
 
 @pytest.mark.parametrize("limit", [1, 4200, 5000, *range(900, 1150)])
-def test_fragments_as_etcd_makes_them(limit: int) -> None:
+def test_fragments_match_etcd(limit: int) -> None:
     site = Site(fragment_bytes=limit)
     client = created(site, Wish(b"a", b"b", fragment=True), PREFIX)
     site.write(*((b"a%02d" % i, b"v" * 200) for i in range(20)))
@@ -206,7 +206,7 @@ def test_a_revision_larger_than_a_slice_is_one_response() -> None:
     assert sorted(len(r.events) for r in client.seen)[-2:] == [300, 300]
 
 
-def test_a_watcher_made_during_a_long_slice_gets_the_whole_revision() -> None:
+def test_watcher_created_during_a_long_slice_gets_the_whole_revision() -> None:
     site = Site(slice_work=50, slice_bytes=500)
     client = created(site, PREFIX)
     revision = site.write(*((b"a%03d" % i, b"v" * 20) for i in range(300)))
@@ -267,7 +267,7 @@ def test_progress_notify() -> None:
     client.read()
     site.now = due
     site.settle()
-    # 0 has heard something since, 2 did not ask
+    # Watcher 0 received an event in this interval, and watcher 2 did not request progress.
     assert [(r.watch_id, r.header.revision) for r in client.read()] == [(1, 2)]
     site.now = site.hub.next_due_us or 0
     site.settle()
@@ -281,7 +281,7 @@ def test_progress_notify() -> None:
     assert site.hub.next_due_us is None
 
 
-def test_ids_and_refusals_in_etcds_words() -> None:
+def test_watch_ids_and_cancel_reasons_match_etcd() -> None:
     site = Site()
     client = Client(site)
 
@@ -317,7 +317,7 @@ def test_ids_and_refusals_in_etcds_words() -> None:
     assert answer(a, -5) == (-5, False, "")
 
 
-def test_an_id_ended_by_compaction_is_in_use_until_it_is_cancelled() -> None:
+def test_id_of_a_compacted_watcher_stays_in_use_until_cancelled() -> None:
     site = Site()
     for i in range(9):
         site.write((b"a", b"%d" % i))
@@ -334,7 +334,7 @@ def test_an_id_ended_by_compaction_is_in_use_until_it_is_cancelled() -> None:
         (True, True), (False, True), (True, False)]
 
 
-def test_bad_bytes_and_requests_without_end_end_the_stream() -> None:
+def test_malformed_request_or_request_flood_closes_the_stream() -> None:
     site = Site(limit=1000)
     client = Client(site)
     client.send(b"\x0a\x05\x0a")
@@ -375,7 +375,7 @@ def test_watchers_are_bounded_in_number_and_in_bytes() -> None:
     assert [bool(r.cancel_reason) for r in client.read()][1:] == [False] * 4 + [True]
 
 
-def test_streams_that_go_leave_nothing() -> None:
+def test_closed_streams_leave_no_state() -> None:
     site = Site()
     clients = [created(site, PREFIX, Wish(b"a"), Wish(b"a", start=1)) for _ in range(5)]
     site.write((b"a", b"1"))
@@ -387,7 +387,7 @@ def test_streams_that_go_leave_nothing() -> None:
     assert site.hub.watchers == site.hub.stream_count == site.hub.slow == 0
 
 
-def test_damage_ends_the_watchers_it_concerns() -> None:
+def test_corruption_cancels_the_affected_watchers() -> None:
     site = Site()
     client = created(site, PREFIX)
     site.writer.write((b"a", b"1"))
@@ -402,7 +402,7 @@ def test_damage_ends_the_watchers_it_concerns() -> None:
 
 
 class Chaos:
-    """Random histories, clients that read when they like, compaction at any time."""
+    """Randomly interleaves writes, compactions and client actions."""
 
     def __init__(self, seed: int) -> None:
         r = self.random = random.Random(seed)
@@ -481,7 +481,7 @@ class Chaos:
 
 
 @pytest.mark.parametrize("seed", range(30))
-def test_any_history(seed: int) -> None:
+def test_random_histories(seed: int) -> None:
     chaos = Chaos(seed)
     for _ in range(250):
         chaos.step()

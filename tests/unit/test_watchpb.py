@@ -1,4 +1,4 @@
-"""Watch messages and the index of interests, against protobuf and plain sets."""
+"""Tests watch messages against protobuf, and the interest index against plain sets."""
 
 from __future__ import annotations
 
@@ -33,10 +33,10 @@ def random_request(rng: random.Random) -> rpc_pb2.WatchRequest:
     return rpc_pb2.WatchRequest(create_request=create)
 
 
-def test_requests_are_read_as_protobuf_reads_them() -> None:
+def test_request_decoding_matches_protobuf() -> None:
     rng = random.Random(3)
     for _ in range(500):
-        # Two messages end to end are their merger.
+        # Concatenated messages are merged when decoded.
         body = b"".join(random_request(rng).SerializeToString() for _ in range(rng.randint(1, 2)))
         code, kind, fields = codecprobe.decode_watch(body)
         assert (code, kind, fields) == (Code.OK, *(fuzz_watch.expected(body) or ()))
@@ -57,7 +57,7 @@ def test_a_golden_request() -> None:
     assert (code, kind, fields["key"], fields["start_revision"]) == (Code.OK, 1, b"a", 2)
 
 
-def test_responses_are_what_protobuf_writes() -> None:
+def test_response_encoding_matches_protobuf() -> None:
     rng = random.Random(4)
     for _ in range(300):
         header = (rng.getrandbits(64), rng.getrandbits(64), rng.choice(INT64), rng.getrandbits(10))
@@ -95,7 +95,7 @@ def test_fuzz() -> None:
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_the_index_finds_what_holds_a_key(seed: int) -> None:
+def test_index_finds_all_interests_that_contain_a_key(seed: int) -> None:
     rng = random.Random(seed)
     index, held = Interests(seed), set()
 

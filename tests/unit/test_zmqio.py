@@ -1,4 +1,4 @@
-"""Frames by libzmq's own functions: whole or not at all, and no sign of a message is lost."""
+"""Tests direct libzmq I/O: messages are sent atomically and no wakeup is lost."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import zmq
 from kvnode._core.net.zmqio import SocketIO
 from kvnode.net.zmqlib import functions
 
-PATIENCE_MS = 10_000
+TIMEOUT_MS = 10_000
 Pair = tuple["zmq.Socket[bytes]", "zmq.Socket[bytes]"]
 
 
@@ -24,7 +24,7 @@ def pair() -> Iterator[Pair]:
     dealer.setsockopt(zmq.SNDHWM, 64)
     router.setsockopt(zmq.RCVHWM, 64)
     dealer.connect(f"tcp://127.0.0.1:{router.bind_to_random_port('tcp://127.0.0.1')}")
-    assert dealer.poll(PATIENCE_MS, zmq.POLLOUT)
+    assert dealer.poll(TIMEOUT_MS, zmq.POLLOUT)
     yield dealer, router
     dealer.close(0)
     router.close(0)
@@ -35,20 +35,20 @@ def io(sock: zmq.Socket[bytes]) -> SocketIO:
 
 
 def receive(sock: zmq.Socket[bytes], reader: SocketIO, count: int) -> list[list[bytes]]:
-    """Waits by the descriptor alone, as the poll loop does: level triggered, with `pending`."""
+    """Receives `count` messages using only epoll and `pending`, as the event loop does."""
     out: list[list[bytes]] = []
     poll = select.epoll()
     poll.register(sock.FD, select.EPOLLIN)
     with poll:
         while len(out) < count:
             if not reader.pending():
-                assert poll.poll(PATIENCE_MS / 1000), f"no sign of a message after {len(out)}"
+                assert poll.poll(TIMEOUT_MS / 1000), f"no wakeup after {len(out)} messages"
             reader.receive(out, 2)
     return out
 
 
 @pytest.mark.parametrize("size", [0, 1, 29, 30, 33, 34, 1000, 1 << 20])
-def test_parts_arrive_as_they_were(pair: Pair, size: int) -> None:
+def test_parts_arrive_unchanged(pair: Pair, size: int) -> None:
     dealer, router = pair
     payload = bytes(range(256)) * (size // 256) + bytes(size % 256)
     assert io(dealer).send(b"header", payload)
@@ -56,7 +56,7 @@ def test_parts_arrive_as_they_were(pair: Pair, size: int) -> None:
     assert (header, got) == (b"header", payload) and len(route) == 5
 
 
-def test_messages_of_any_number_of_parts_stay_apart(pair: Pair) -> None:
+def test_multipart_message_boundaries_are_preserved(pair: Pair) -> None:
     dealer, router = pair
     sent = [[b"a"], [b"b", b"", b"c"], [b""], [b"d", b"e"]]
     for parts in sent:
@@ -64,7 +64,7 @@ def test_messages_of_any_number_of_parts_stay_apart(pair: Pair) -> None:
     assert [parts[1:] for parts in receive(router, io(router), 4)] == sent
 
 
-def test_receive_hands_out_at_most_what_is_asked_for_and_says_that_there_is_more(
+def test_receive_respects_the_limit_and_reports_reaching_it(
     pair: Pair,
 ) -> None:
     dealer, router = pair
@@ -75,12 +75,12 @@ def test_receive_hands_out_at_most_what_is_asked_for_and_says_that_there_is_more
     while len(out) < 3:
         before = len(out)
         more = reader.receive(out, 1)
-        assert len(out) - before == more, "it stops at one, or because nothing is there"
+        assert len(out) - before == more, "receive must return True exactly at the limit"
     assert [parts[1] for parts in out] == [b"0", b"1", b"2"]
     assert not reader.receive(out, 1) and not reader.pending()
 
 
-def test_a_full_queue_takes_nothing_and_no_half_of_a_message(pair: Pair) -> None:
+def test_full_queue_rejects_the_whole_message(pair: Pair) -> None:
     dealer, router = pair
     sender = io(dealer)
     taken = 0
@@ -95,14 +95,14 @@ def test_a_full_queue_takes_nothing_and_no_half_of_a_message(pair: Pair) -> None
     assert all(len(parts) == 3 for parts in out)
 
 
-def test_a_sign_that_sending_swallowed_is_found_by_pending(pair: Pair) -> None:
-    """Each side sends and receives on one socket, for so many rounds that a lost sign shows."""
+def test_pending_recovers_a_wakeup_consumed_by_send(pair: Pair) -> None:
+    """Both sides send and receive on one socket for enough rounds to expose a lost wakeup."""
     dealer, router = pair
     one, two = io(dealer), io(router)
     assert one.send(b"", b"hello")
     [[route, _, _]] = receive(router, two, 1)
     for number in range(300):
-        # The answer may be here before the next sends, which read libzmq's own messages.
+        # The response may arrive before the next sends, which consume libzmq's notifications.
         two.used = True
         router.send_multipart([route, b"%d" % number])
         for _ in range(2):
@@ -111,11 +111,11 @@ def test_a_sign_that_sending_swallowed_is_found_by_pending(pair: Pair) -> None:
         receive(router, two, 2)
 
 
-def test_a_socket_that_is_gone_is_an_error(pair: Pair) -> None:
+def test_closed_socket_raises(pair: Pair) -> None:
     context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
     sock = context.socket(zmq.DEALER)
     gone = io(sock)
-    assert not gone.send(b"a", b"b"), "nobody is connected"
+    assert not gone.send(b"a", b"b"), "send must fail without a peer"
     sock.close(0)
     context.term()
     with pytest.raises(OSError):

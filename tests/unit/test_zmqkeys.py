@@ -1,4 +1,4 @@
-"""CURVE on the native port: whose key is let in, and files of keys."""
+"""Tests CURVE authentication on the native port, and the parsing of key files."""
 
 from __future__ import annotations
 
@@ -22,13 +22,13 @@ from kvnode.server.gateway.zmqkeys import ZmqKeys
 
 
 def pair() -> tuple[str, str]:
-    """(public, secret)"""
+    """Returns a new (public, secret) key pair."""
     public, secret = zmq.curve_keypair()
     return public.decode(), secret.decode()
 
 
 class Port:
-    """A ROUTER with keys, whose questions are answered in a thread."""
+    """A ROUTER socket with CURVE enabled. A thread handles its authentication requests."""
 
     def __init__(self, folder: Path) -> None:
         self.public, secret = pair()
@@ -54,8 +54,8 @@ class Port:
         self.keys.zap.close()
         self.socket.close()
 
-    def lets_in(self, *keys: str) -> bool:
-        """Whether a message arrives of a client with this secret and server's key, or with none."""
+    def accepts(self, *keys: str) -> bool:
+        """Returns whether a client can send. `keys` is (client secret, server key) or empty."""
         new = partial(CurveConnection, *keys) if keys else NativeConnection
         loop = BlockingLoop()
         ended = loop.create_future()
@@ -76,7 +76,7 @@ class Port:
 
 
 async def waited(future: Any) -> bool:
-    """Its result."""
+    """Wraps a future in a coroutine."""
     return await future     # type: ignore[no-any-return]
 
 
@@ -87,32 +87,32 @@ def port(tmp_path: Path) -> Iterator[Port]:
     made.close()
 
 
-def test_only_allowed_keys_are_let_in(port: Port) -> None:
+def test_only_allowed_keys_are_accepted(port: Port) -> None:
     (ours, secret), (other, others) = pair(), pair()
     mine = secret, port.public
-    assert not port.lets_in(*mine)
-    port.allowed.write_text(f"# clients\n{ours}  a deployment\n")    # read again at once
-    assert port.lets_in(*mine)
-    assert not port.lets_in(others, port.public)
-    assert not port.lets_in(secret, other)    # another server than it thinks
-    assert not port.lets_in()
+    assert not port.accepts(*mine)
+    port.allowed.write_text(f"# clients\n{ours}  a deployment\n")    # reloaded immediately
+    assert port.accepts(*mine)
+    assert not port.accepts(others, port.public)
+    assert not port.accepts(secret, other)    # wrong server key
+    assert not port.accepts()
     port.allowed.write_text("cut off")
-    assert port.lets_in(*mine)
+    assert port.accepts(*mine)
     port.allowed.write_text(other)
-    assert not port.lets_in(*mine)
+    assert not port.accepts(*mine)
 
 
-def test_files_of_keys(tmp_path: Path) -> None:
+def test_key_files(tmp_path: Path) -> None:
     file, (public, _) = tmp_path / "keys", pair()
     file.write_text(f"\n# {public}\n{public} # mine\n")
     assert read_keys(str(file)) == [public]
     assert read_key(str(file)) == public
-    for content, said in (
+    for content, expected in (
         ("", "must have one key, but has 0"), (f"{public}\n{public}", "has 2"),
         (public[1:], "line 1: expected a key of 40 characters"), ("é", "line 1"),
     ):
         file.write_text(content)
-        with pytest.raises(ConfigError, match=said):
+        with pytest.raises(ConfigError, match=expected):
             read_key(str(file))
     with pytest.raises(ConfigError, match="No such file"):
         read_keys(str(tmp_path / "none"))
