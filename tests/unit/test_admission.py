@@ -1,4 +1,4 @@
-"""Every way into a node passes one gate, which knows who asks and what; the log says who asked."""
+"""Every request passes the gate, which checks its user. The log records that user."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from tests.unit.test_gateway import Applier, Call, applier, gateway, quarantine,
 __all__ = ["applier", "gateway", "store"]   # fixtures
 
 ROOT, AL = 1, 2
-"""Numbers of the users that `users` makes."""
+"""The IDs of the users that the `users` fixture creates."""
 PUT, RANGE, WATCH = "/etcdserverpb.KV/Put", "/etcdserverpb.KV/Range", "/etcdserverpb.Watch/Watch"
 EMPTY, DENIED, INVALID = [
     STATUS[code] for code in (Code.USER_EMPTY, Code.PERMISSION_DENIED, Code.INVALID_AUTH_TOKEN)
@@ -29,7 +29,7 @@ EMPTY, DENIED, INVALID = [
 
 
 def change(gateway: Gateway, applier: Applier, kind: Kind, request: object) -> None:
-    """One change of users, by the node itself."""
+    """Applies one change to users or roles on behalf of the node itself."""
     codes: list[int] = []
     body = request.SerializeToString()      # type: ignore[attr-defined]
     gateway.requests.propose(kind, body, lambda code, _: codes.append(code))
@@ -38,14 +38,17 @@ def change(gateway: Gateway, applier: Applier, kind: Kind, request: object) -> N
     assert codes == [Code.OK]
 
 
-def right(key: bytes, end: bytes = b"") -> pb.AuthRoleGrantPermissionRequest:
+def permission(key: bytes, end: bytes = b"") -> pb.AuthRoleGrantPermissionRequest:
     perm = authpb.Permission(permType=authpb.Permission.READWRITE, key=key, range_end=end)
     return pb.AuthRoleGrantPermissionRequest(name="r", perm=perm)
 
 
 @pytest.fixture
 def users(gateway: Gateway, applier: Applier, store: MemStore) -> Callable[[Kind, object], None]:
-    """root, and al who may do all with k; authentication is on. Makes further changes."""
+    """Enables authentication with two users: root, and al, who may read and write the key k.
+
+    Returns a function that applies further changes.
+    """
     gateway.view.store = store      # type: ignore[assignment]
 
     def more(kind: Kind, request: object) -> None:
@@ -55,7 +58,7 @@ def users(gateway: Gateway, applier: Applier, store: MemStore) -> Callable[[Kind
         more(Kind.USER_ADD, pb.AuthUserAddRequest(name=name))
         more(Kind.ROLE_ADD, pb.AuthRoleAddRequest(name=role))
         more(Kind.USER_GRANT_ROLE, pb.AuthUserGrantRoleRequest(user=name, role=role))
-    more(Kind.ROLE_GRANT_PERMISSION, right(b"k"))
+    more(Kind.ROLE_GRANT_PERMISSION, permission(b"k"))
     more(Kind.AUTH_ENABLE, pb.AuthEnableRequest())
     tokens = {b"root": ROOT, b"al": AL}
     gateway.admission.user_of = lambda token, name: tokens.get(token, USER_STRANGERS)
@@ -68,7 +71,7 @@ def users(gateway: Gateway, applier: Applier, store: MemStore) -> Callable[[Kind
 
 
 def settled(applier: Applier, *calls: Call) -> list[tuple[int, str] | None]:
-    """How they ended, once nothing moves any more."""
+    """Runs the applier until the calls have settled, and returns their final statuses."""
     for _ in range(4):
         applier.turn()
         applier.gateway.on_map_changed()
@@ -79,7 +82,7 @@ GUARDED = sorted(path for path in RPCS if NEEDS[path] not in (Need.NOTHING, Need
 
 
 @pytest.mark.usefixtures("users")
-def test_nobody_gets_past_the_gate(gateway: Gateway, applier: Applier) -> None:
+def test_the_gate_rejects_missing_and_invalid_tokens(gateway: Gateway, applier: Applier) -> None:
     who = ({}, {"token": "x"})
     watches = [Call(gateway, WATCH, b"\x0a\x03\x0a\x01k", data) for data in who]
     calls = {path: [Call(gateway, path, b"", data) for data in who]
@@ -93,14 +96,14 @@ def test_nobody_gets_past_the_gate(gateway: Gateway, applier: Applier) -> None:
         (True, EMPTY[1]), (True, INVALID[1])]
 
 
-def test_a_row_for_everything() -> None:
-    """The node does not start without."""
+def test_every_rpc_has_an_access_rule() -> None:
+    """The node refuses to start if a rule is missing."""
     assert RPCS.keys() <= NEEDS.keys()
     assert {row.rpc for row in REQUESTS.values() if row.rpc} <= NEEDS.keys()
 
 
 class Native:
-    """A client of the native port that was greeted."""
+    """A client of the native port that has completed the handshake."""
 
     def __init__(self, gateway: Gateway) -> None:
         self.server = gateway.native
@@ -111,12 +114,12 @@ class Native:
         assert self.binding.receive()[0] == HELLO_OK
 
     def turn(self) -> None:
-        """The gateway takes what has come."""
+        """Lets the gateway process the messages that have arrived."""
         assert self.server.socket.poll(20_000)
         self.server.on_socket()
 
     def ask(self, kinds: Iterable[int], applier: Applier) -> dict[int, int]:
-        """The codes that empty requests of these kinds are answered with."""
+        """Sends an empty request of each kind and returns the response codes."""
         wanted = list(kinds)
         self.binding.request(*[(number, kind, 0, b"") for number, kind in enumerate(wanted)])
         self.turn()
@@ -136,18 +139,21 @@ RPC_OF = {kind: row.rpc for kind, row in REQUESTS.items() if row.rpc}
 
 @pytest.mark.usefixtures("users")
 def test_every_native_request_passes_the_gate(native: Native, applier: Applier) -> None:
-    # A watch says it in a message of its own: test_a_watch_sees_no_more_than_its_range.
+    # A watch is rejected in a watch response: see test_a_watch_sees_no_more_than_its_range.
     guarded = [kind for kind, rpc in RPC_OF.items()
                if NEEDS[rpc] not in (Need.NOTHING, Need.TOKEN, Need.WATCH)]
     assert set(native.ask(guarded, applier).values()) == {Code.USER_EMPTY}
 
 
 @pytest.mark.parametrize("seen", [True, False])
-def test_in_quarantine_a_member_tells_only_how_it_is(
+def test_a_quarantined_member_only_reports_its_status(
     gateway: Gateway, applier: Applier, native: Native, request: pytest.FixtureRequest, seen: bool
 ) -> None:
-    """Nobody can be recognised without a map, nor is it known after a start whether anybody must
-    be (`seen`: this gateway knew it)."""
+    """Without a map the member cannot authenticate users.
+
+    After a restart it does not even know whether authentication is enabled. With `seen`, the
+    gateway learned that before the quarantine.
+    """
     if seen:
         request.getfixturevalue("users")
         gateway.view.store = None
@@ -155,24 +161,24 @@ def test_in_quarantine_a_member_tells_only_how_it_is(
     status = "/etcdserverpb.Maintenance/Status"
     calls = [Call(gateway, status, b"", data) for data in ({}, {"token": "al"}, {"token": "x"})]
     assert settled(applier, *calls) == [(0, "")] * 3
-    rare = [kind for kind, rpc in RPC_OF.items() if NEEDS[rpc] in (Need.USER, Need.ROOT)]
-    answers = native.ask(rare, applier)
+    restricted = [kind for kind, rpc in RPC_OF.items() if NEEDS[rpc] in (Need.USER, Need.ROOT)]
+    answers = native.ask(restricted, applier)
     assert answers.pop(Kind.STATUS) == Code.OK
     assert Code.QUARANTINED in answers.values()
     assert set(answers.values()) <= {Code.QUARANTINED, Code.USER_EMPTY}
 
 
-def test_no_client_sends_what_is_the_nodes_own(
+def test_clients_cannot_send_internal_requests(
     gateway: Gateway, native: Native, applier: Applier
 ) -> None:
-    """Sessions of gateways, checkpoints of leases, quarantine, tokens."""
+    """Internal requests cover gateway sessions, lease checkpoints, quarantine and tokens."""
     assert set(native.ask(set(Kind) - RPC_OF.keys(), applier).values()) == {Code.UNKNOWN_KIND}
     gateway.proposals.send_queued()
     assert not gateway.proposals.open
 
 
 @pytest.mark.usefixtures("users")
-def test_the_log_says_who_asked(gateway: Gateway, applier: Applier) -> None:
+def test_the_log_records_the_user_of_each_request(gateway: Gateway, applier: Applier) -> None:
     put = pb.PutRequest(key=b"k").SerializeToString()
     alarm = pb.AlarmRequest(action=pb.AlarmRequest.ACTIVATE, alarm=pb.NOSPACE).SerializeToString()
     calls = [Call(gateway, PUT, put, {"token": token}) for token in ("al", "al", "root", "al")]
@@ -188,37 +194,37 @@ def test_the_log_says_who_asked(gateway: Gateway, applier: Applier) -> None:
 
 @pytest.mark.usefixtures("users")
 def test_each_refusal_has_a_barrier_of_its_own(gateway: Gateway, applier: Applier) -> None:
-    """A token may be given while the barrier of a call before is under way."""
-    asked: list[tuple[int, int]] = []
-    gateway.http2.on_parked = lambda *call: asked.append(call)
+    """A token may be issued while the barrier of an earlier call is in flight."""
+    parked: list[tuple[int, int]] = []
+    gateway.http2.on_parked = lambda *call: parked.append(call)
     put = pb.PutRequest(key=b"k").SerializeToString()
     early, late = [Call(gateway, PUT, put, {"token": token}) for token in ("new", "newer")]
     settled(applier)
-    assert len(asked) == 2
-    gateway.http2.unpark(*asked[0], 0)
+    assert len(parked) == 2
+    gateway.http2.unpark(*parked[0], 0)
     gateway.admission.logins[b"newer"] = Login(AL)
-    gateway.http2.unpark(*asked[1], 0)
+    gateway.http2.unpark(*parked[1], 0)
     assert settled(applier, early, late) == [INVALID, (0, "")]
 
 
 def test_a_token_while_authentication_is_off_waits_once(
     gateway: Gateway, applier: Applier
 ) -> None:
-    """Somebody else may have switched it on. After that its calls cost a look into a dictionary."""
+    """Another member may have enabled authentication. Later calls only need a dict lookup."""
     gateway.admission.user_of = lambda token, name: USER_STRANGERS
-    asked: list[tuple[int, int]] = []
+    parked: list[tuple[int, int]] = []
     on_parked = gateway.http2.on_parked
-    gateway.http2.on_parked = lambda *call: (asked.append(call), on_parked(*call))
+    gateway.http2.on_parked = lambda *call: (parked.append(call), on_parked(*call))
     put = pb.PutRequest(key=b"k").SerializeToString()
     for _ in range(3):
         assert settled(applier, Call(gateway, PUT, put, {"token": "old"})) == [(0, "")]
-    assert len(asked) == 1
+    assert len(parked) == 1
 
 
-def test_what_is_on_its_way_is_decided_where_it_arrives(
+def test_permissions_are_checked_again_when_a_request_is_applied(
     gateway: Gateway, applier: Applier, users: Callable[[Kind, object], None]
 ) -> None:
-    """A put that this gateway let pass comes behind the end of its user's right in the log."""
+    """The gateway admits a put, but the log orders it after its permission is revoked."""
     key = pb.AuthRoleRevokePermissionRequest(role="r", key=b"k")
     gateway.requests.propose(
         Kind.ROLE_REVOKE_PERMISSION, key.SerializeToString(), lambda code, _: None)
@@ -226,10 +232,10 @@ def test_what_is_on_its_way_is_decided_where_it_arrives(
     assert settled(applier, late) == [DENIED]
 
 
-def test_a_watch_ends_with_the_right_to_it(
+def test_a_watch_is_canceled_when_its_permission_is_revoked(
     gateway: Gateway, applier: Applier, users: Callable[[Kind, object], None]
 ) -> None:
-    users(Kind.ROLE_GRANT_PERMISSION, right(b"l"))
+    users(Kind.ROLE_GRANT_PERMISSION, permission(b"l"))
     calls = []
     for key in (b"k", b"l"):
         create = pb.WatchCreateRequest(key=key)
@@ -241,7 +247,7 @@ def test_a_watch_ends_with_the_right_to_it(
         put = pb.PutRequest(key=key).SerializeToString()
         Call(gateway, PUT, put, {"token": "root"})
     settled(applier)
-    ended, goes_on = [
+    ended, still_open = [
         [pb.WatchResponse.FromString(one) for one in call.messages[1:]] for call in calls]
     assert [(one.canceled, len(one.events)) for one in ended] == [(True, 0)]
-    assert [(one.canceled, len(one.events)) for one in goes_on] == [(False, 1)]
+    assert [(one.canceled, len(one.events)) for one in still_open] == [(False, 1)]

@@ -1,4 +1,4 @@
-"""When NOSPACE is asked for: once a crossing and term, and never when nothing is to change."""
+"""A change of the NOSPACE alarm is proposed once per term each time a threshold is crossed."""
 
 from __future__ import annotations
 
@@ -19,16 +19,16 @@ def action(batch: bytes | None) -> str:
     return rpcpb.AlarmRequest.AlarmAction.Name(request.action)
 
 
-def test_a_start_asks_for_nothing_that_is_so() -> None:
+def test_nothing_is_proposed_if_the_alarm_is_already_correct() -> None:
     assert SpaceWatch(QUOTA, 7).on_used(0, False, 1) is None
     assert SpaceWatch(QUOTA, 7).on_used(QUOTA, True, 1) is None
     assert SpaceWatch(QUOTA, 7).on_used(LOW + 1, True, 1) is None
 
 
-def test_one_crossing_is_one_proposal() -> None:
+def test_each_threshold_crossing_is_proposed_once() -> None:
     watch = SpaceWatch(QUOTA, 7)
     assert action(watch.on_used(QUOTA, False, 1)) == "ACTIVATE"
-    assert watch.on_used(QUOTA + 1, False, 1) is None, "on its way"
+    assert watch.on_used(QUOTA + 1, False, 1) is None, "the proposal is still in flight"
     assert watch.on_used(QUOTA + 1, True, 1) is None
     assert action(watch.on_used(LOW, True, 1)) == "DEACTIVATE"
     assert watch.on_used(LOW, True, 1) is None
@@ -36,10 +36,10 @@ def test_one_crossing_is_one_proposal() -> None:
     assert action(watch.on_used(QUOTA, False, 1)) == "ACTIVATE"
 
 
-def test_what_may_be_lost_is_asked_for_again() -> None:
+def test_a_proposal_that_may_be_lost_is_repeated() -> None:
     watch = SpaceWatch(QUOTA, 7)
     assert action(watch.on_used(QUOTA, False, 1)) == "ACTIVATE"
-    assert action(watch.on_used(QUOTA, False, 2)) == "ACTIVATE", "another leader's log"
+    assert action(watch.on_used(QUOTA, False, 2)) == "ACTIVATE", "a new leader may have lost it"
     assert watch.on_used(QUOTA, False, 2) is None
     watch.forget()
     assert action(watch.on_used(QUOTA, False, 2)) == "ACTIVATE"

@@ -1,4 +1,4 @@
-"""The handlers of kvnode.api over a node of values; tests/clients has them over the wire."""
+"""The handlers of kvnode.api with a fake node. tests/clients tests them over the network."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ HEADER = rpcpb.ResponseHeader(cluster_id=7, member_id=8, revision=9, raft_term=2
 
 
 class FakeUsers:
-    """Nobody is there."""
+    """A user table without users or roles."""
 
     def state(self) -> tuple[bool, int]:
         return False, 1
@@ -47,7 +47,7 @@ class FakeUsers:
 
 
 class FakeNode:
-    """A node whose answers are set by the test."""
+    """A node whose responses are set by the test."""
 
     def __init__(self) -> None:
         self.users = FakeUsers()
@@ -97,7 +97,7 @@ class FakeNode:
         done(*self.outcome)
 
     def export(self, news) -> None:
-        """There is no map."""
+        """Does nothing, because this node has no map."""
 
     def hash_keys(self, revision: int, whole: bool, done) -> None:
         self.hashed.append((revision, whole))
@@ -129,7 +129,7 @@ def test_status(node, router):
     )  # fmt: skip
 
 
-def test_status_without_a_leader_names_it_and_each_alarm(node, router):
+def test_status_reports_a_missing_leader_and_each_alarm(node, router):
     node.seen = Facts(1, 1, 1, 0, 1, 1, 1, ((1, 8), (2, 5), (9, 4)), ("the disk is old",))
     status = router.call(M + "Status", rpcpb.StatusRequest())
     assert list(status.errors) == [
@@ -138,7 +138,7 @@ def test_status_without_a_leader_names_it_and_each_alarm(node, router):
     ]  # fmt: skip
 
 
-def test_alarms_that_stand_are_listed_after_a_barrier(node, router):
+def test_active_alarms_are_listed_after_a_barrier(node, router):
     node.seen = Facts(1, 1, 1, 8, 1, 1, 1, ((1, 8), (2, 5)))
     nospace = rpcpb.AlarmMember(memberID=8, alarm=rpcpb.NOSPACE)
     corrupt = rpcpb.AlarmMember(memberID=5, alarm=rpcpb.CORRUPT)
@@ -160,7 +160,7 @@ def test_an_alarm_is_set_through_the_log(node, router):
     assert node.proposed == [(Kind.ALARM, request.SerializeToString())]
 
 
-def test_a_refused_proposal_is_the_status_that_clients_know(node, router):
+def test_a_refused_proposal_returns_etcds_status(node, router):
     node.outcome = (Code.NO_SPACE, b"")
     request = rpcpb.AlarmRequest(action=rpcpb.AlarmRequest.DEACTIVATE)
     assert router.call(M + "Alarm", request) == (
@@ -168,7 +168,7 @@ def test_a_refused_proposal_is_the_status_that_clients_know(node, router):
     )  # fmt: skip
 
 
-def test_an_alarm_action_that_ends_etcd_is_refused(node, router):
+def test_an_alarm_action_that_crashes_etcd_is_refused(node, router):
     status, text = router.call(M + "Alarm", rpcpb.AlarmRequest(action=7))
     assert (status, text) == (Grpc.INVALID_ARGUMENT, "kvnode: unknown alarm action")
     assert not node.proposed
@@ -216,7 +216,7 @@ def test_member_list(node, router):
     )  # fmt: skip
 
 
-def test_changes_of_members_go_to_the_node(node, router):
+def test_membership_changes_are_passed_to_the_node(node, router):
     path = "/etcdserverpb.Cluster/Member"
     header = rpcpb.ResponseHeader(cluster_id=7, member_id=8, raft_term=2)
     urls = ["http://b:1", "http://a:1"]
@@ -239,7 +239,7 @@ def test_changes_of_members_go_to_the_node(node, router):
 
 
 @pytest.mark.parametrize("urls", [[], ["h:1"], ["ftp://h:1"], ["http://h"], ["http://h:1/x"]])
-def test_urls_that_no_member_can_have_are_refused(node, router, urls):
+def test_invalid_member_urls_are_refused(node, router, urls):
     for name, request in (("Add", rpcpb.MemberAddRequest(peerURLs=urls)),
                           ("Update", rpcpb.MemberUpdateRequest(ID=9, peerURLs=urls))):
         assert router.call(f"/etcdserverpb.Cluster/Member{name}", request) == (
@@ -255,7 +255,7 @@ def native_call(node, kind, request):
     return answers[0]
 
 
-def test_member_list_over_the_native_protocol_has_native_urls_besides(node, router):
+def test_the_native_member_list_includes_native_urls(node, router):
     code, body = native_call(node, Kind.MEMBER_LIST, rpcpb.MemberListRequest())
     found = kvnodepb_pb2.MemberListResponse.FromString(body)
     assert (code, node.barriers) == (Code.OK, 0)
@@ -282,7 +282,7 @@ def test_hash_kv_over_the_native_protocol(node):
     assert native_call(node, Kind.HASH_KV, rpcpb.HashKVRequest()) == (Code.FUTURE_REV, b"")
 
 
-def test_changes_of_members_over_the_native_protocol(node):
+def test_membership_changes_over_the_native_protocol(node):
     def call(kind, request, response):
         code, body = native_call(node, kind, request)
         assert code == Code.OK
@@ -310,7 +310,7 @@ def test_changes_of_members_over_the_native_protocol(node):
     assert refused == (Code.MEMBER_BAD_URLS, b"") and not node.changes
 
 
-def test_a_native_handler_that_fails_is_answered(node, caplog):
+def test_a_failing_native_handler_returns_an_error(node, caplog):
     node.members = lambda: 1 // 0
     code, detail = native_call(node, Kind.MEMBER_LIST, rpcpb.MemberListRequest())
     assert code and detail == b"kvnode: the handler failed, see the node's log"
@@ -322,7 +322,7 @@ def test_a_native_body_that_does_not_decode_is_refused(node, kind):
     assert native_call(node, kind, b"\xff\xff") == (Code.MALFORMED, b"")
 
 
-def test_what_does_not_decode_ends_its_call(router):
+def test_a_malformed_request_fails_its_call(router):
     assert router.call(M + "HashKV", b"\xff\xff")[0] == Grpc.INTERNAL
 
 
@@ -332,7 +332,7 @@ def test_a_handler_that_fails_ends_its_call(node, router, caplog):
     assert "ZeroDivisionError" in caplog.text
 
 
-def test_an_answer_after_the_client_went_is_dropped(node, router):
+def test_a_response_after_a_disconnect_is_dropped(node, router):
     waiting = []
     node.defragment = waiting.append
     call = router.open(M + "Defragment")
@@ -342,7 +342,7 @@ def test_an_answer_after_the_client_went_is_dropped(node, router):
     assert (call.sent, call.status) == ([], None)
 
 
-def test_questions_about_users_wait_for_a_barrier(node, router):
+def test_auth_queries_wait_for_a_barrier(node, router):
     assert router.call("/etcdserverpb.Auth/AuthStatus", b"") == rpcpb.AuthStatusResponse(
         header=HEADER, authRevision=1
     )
@@ -371,7 +371,7 @@ H = "/grpc.health.v1.Health/"
 Health = health_pb2.HealthCheckResponse
 
 
-def test_health_of_the_whole_and_of_others(router):
+def test_health_of_the_server_and_of_an_unknown_service(router):
     assert router.call(H + "Check", b"").status == Health.SERVING
     request = health_pb2.HealthCheckRequest(service="x")
     assert router.call(H + "Check", request) == (Grpc.NOT_FOUND, "unknown service")
@@ -390,7 +390,7 @@ def test_health_watch_sends_nothing_after_a_disconnect(router):
     assert router.call(H + "Check", b"").status == Health.NOT_SERVING
 
 
-def test_health_watchers_hear_of_the_end(router):
+def test_health_watchers_are_notified_of_shutdown(router):
     call = router.open(H + "Watch")
     call.on_message(b"")
     router.health.drain()
@@ -454,17 +454,19 @@ def test_reflection_sends_an_import_once(router):
         ({}, Grpc.INVALID_ARGUMENT),
     ],
 )  # fmt: skip
-def test_reflection_of_what_is_not_there(router, what, code):
+def test_reflection_errors(router, what, code):
     assert Reflection(router, "v1").ask(**what).error_response.error_code == code
 
 
-# --- any bytes ------------------------------------------------------------------------------------
+# --- arbitrary input ------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("path", sorted(p for p in PYTHON_PATHS if not p.startswith("/v3")))
-def test_any_bytes_end_in_a_status(node, router, path, caplog):
-    """Random messages and damage: an answer or a status, never a handler's mistake. Locks and
-    elections need a node that serves the rest: tests/faults/test_rpc_bytes.py has them."""
+def test_arbitrary_input_does_not_crash_a_handler(node, router, path, caplog):
+    """Random and corrupted messages get a response or an error status.
+
+    Locks and elections need a real node, so tests/faults/test_rpc_bytes.py covers them.
+    """
     rng = random.Random(path)
     node.found = (Code.OK, HashOfKeys(1, 2, 3, 4))
     for _ in range(60):

@@ -1,4 +1,4 @@
-"""The table of RPCs against what etcd's clients call."""
+"""Checks the RPC table against the methods that etcd's clients call."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ STREAMS = {
 }
 
 
-def test_every_method_of_every_service_stands_once():
+def test_every_method_of_every_service_is_listed_once():
     assert {service: len(rpcs) for service, rpcs in SERVICES.items()} == {
         "etcdserverpb.KV": 6,
         "etcdserverpb.Watch": 1,
@@ -35,13 +35,13 @@ def test_every_method_of_every_service_stands_once():
     assert len(RPCS) == sum(map(len, SERVICES.values()))
 
 
-def test_who_streams():
+def test_streaming_rpcs():
     names = {(False, False): None, (False, True): "server_stream", (True, True): "bidi_stream"}
     kinds = {path: names[rpc.client_streams, rpc.server_streams] for path, rpc in RPCS.items()}
     assert {path: kind for path, kind in kinds.items() if kind} == STREAMS
 
 
-def test_messages_are_the_schemas_own_classes():
+def test_messages_use_the_generated_classes():
     rpc = RPCS["/etcdserverpb.KV/Txn"]
     assert (rpc.request, rpc.response) == (rpc_pb2.TxnRequest, rpc_pb2.TxnResponse)
     info = RPCS["/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo"]

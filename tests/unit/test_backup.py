@@ -1,4 +1,4 @@
-"""Backups in a folder: whole or not there, whatever interrupts, doubles or damages them."""
+"""A backup is complete or absent, despite interruptions and concurrent runs. Damage is detected."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from kvnode.backup.job import PAUSE_SECONDS_MAX, retry_in
 from kvnode.backup.storage import Folder
 from kvnode.base.errors import CorruptionError
 
-SNAPSHOT = random.Random(7).randbytes(10_500)      # ten parts and a half
+SNAPSHOT = random.Random(7).randbytes(10_500)      # ten and a half parts
 PARTS = 11
 
 
@@ -48,20 +48,20 @@ def add(archive: Archive, data: bytes = SNAPSHOT, taken: int = 0, cluster: str =
 
 
 def test_an_interrupted_backup_is_resumed(tmp_path: Path) -> None:
-    def cut(count: int) -> None:
+    def interrupt(count: int) -> None:
         if count == 7:
             raise KeyboardInterrupt
 
     with pytest.raises(KeyboardInterrupt):
-        add(Archive(Watched(str(tmp_path), cut)))
+        add(Archive(Watched(str(tmp_path), interrupt)))
     storage = Watched(str(tmp_path))
     archive = Archive(storage)
     assert archive.backups() == []
     changed = SNAPSHOT[:-1] + b"x"
     backup = add(archive, changed)
-    assert storage.written == PARTS - 7 + 1          # the last one: what describes it
+    assert storage.written == PARTS - 7 + 1          # the extra file is the manifest
     assert b"".join(archive.read(backup)) == changed and archive.backups() == [backup]
-    # The rest of the first one may be of a run that goes on: it is removed a day later.
+    # The first run might still be active, so its leftovers are only removed a day later.
     (left,) = {path.name for path in tmp_path.iterdir() if path.is_dir()} - {backup.name}
     archive.keep(1, backup)
     assert (tmp_path / left).exists()
@@ -71,7 +71,7 @@ def test_an_interrupted_backup_is_resumed(tmp_path: Path) -> None:
     assert {path.name for path in tmp_path.iterdir()} == {backup.name, f"{backup.name}.json"}
 
 
-def test_two_at_the_same_time_are_both_whole(tmp_path: Path) -> None:
+def test_concurrent_backups_are_both_complete(tmp_path: Path) -> None:
     other = Archive(Folder(str(tmp_path)))
     done = []
 
@@ -88,7 +88,7 @@ def test_two_at_the_same_time_are_both_whole(tmp_path: Path) -> None:
     assert mine.keep(1, done[1]) == done[:1] and mine.backups() == done[1:]
 
 
-def test_every_damage_is_found(tmp_path: Path) -> None:
+def test_damage_to_any_file_is_detected(tmp_path: Path) -> None:
     archive = Archive(Folder(str(tmp_path)))
     backup = add(archive)
     for path in sorted((tmp_path / backup.name).iterdir()):
@@ -106,7 +106,7 @@ def test_every_damage_is_found(tmp_path: Path) -> None:
         archive.verify(described)
 
 
-def test_the_last_ones_of_each_cluster_are_kept(tmp_path: Path) -> None:
+def test_the_newest_backups_of_each_cluster_are_kept(tmp_path: Path) -> None:
     archive = Archive(Folder(str(tmp_path)))
     others = [add(archive, taken=taken, cluster="other") for taken in (1, 2)]
     own = [add(archive, taken=taken) for taken in (10, 20, 30)]
@@ -116,7 +116,7 @@ def test_the_last_ones_of_each_cluster_are_kept(tmp_path: Path) -> None:
     assert archive.backups() == [*others, late]
 
 
-def test_tries_come_less_and_less_often() -> None:
+def test_retries_back_off() -> None:
     assert [retry_in(count, 6 * 3600) for count in (1, 2, 3)] == [60, 120, 240]
     assert retry_in(5000, 6 * 3600) == PAUSE_SECONDS_MAX and retry_in(9, 5) == 5
 

@@ -1,4 +1,7 @@
-"""Members that are no part of the cluster any more are told so; one that joins may ask who is."""
+"""Removed and outdated members learn why they are rejected.
+
+Joining members get the member table.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +18,7 @@ from tests.unit.test_peernet import CLUSTER, SECONDS_MAX, send, wait
 
 
 def nets(start: int) -> tuple[PeerNet, PeerNet]:
-    """Members 1 and 2; the second one's directory is at that start."""
+    """Returns the networks of members 1 and 2. `start` is the incarnation of member 2."""
     ports = free_ports(2)
     urls = {m: [f"http://127.0.0.1:{port}"] for m, port in zip((1, 2), ports, strict=True)}
     made = PeerNet(CLUSTER, 1, 9, urls[1]), PeerNet(CLUSTER, 2, start, urls[2])
@@ -24,8 +27,8 @@ def nets(start: int) -> tuple[PeerNet, PeerNet]:
     return made
 
 
-def test_a_removed_member_and_an_older_copy_hear_why_they_are_not_heard() -> None:
-    for removed, starts, kind, word in (
+def test_removed_members_and_old_copies_learn_why_they_are_rejected() -> None:
+    for removed, starts, kind, reason in (
         (frozenset({2}), {}, PeerFrame.REMOVED, b"permanently removed from the cluster"),
         (frozenset[int](), {2: incarnation_of(4, 5)}, PeerFrame.OLD_COPY,
          b"was started 3 times, the cluster knows of 4"),
@@ -42,13 +45,13 @@ def test_a_removed_member_and_an_older_copy_hear_why_they_are_not_heard() -> Non
                 assert time.monotonic() < end
                 assert one.receive() == []
                 got = two.receive()
-            assert got[0].kind == kind and word in got[0].payload
+            assert got[0].kind == kind and reason in got[0].payload
         finally:
             one.close()
             two.close()
 
 
-def test_the_known_start_and_later_ones_are_heard() -> None:
+def test_the_known_incarnation_and_later_ones_are_accepted() -> None:
     for start in ((4, 9), (5, 1), (5, 1 << 40)):
         one, two = nets(incarnation_of(*start))
         try:
@@ -60,7 +63,7 @@ def test_the_known_start_and_later_ones_are_heard() -> None:
             two.close()
 
 
-def test_somebody_who_joins_hears_the_table_from_the_first_that_answers() -> None:
+def test_a_joining_member_gets_the_table_from_the_first_peer_that_responds() -> None:
     one, two = nets(1)
     ended = threading.Event()
 
@@ -74,13 +77,13 @@ def test_somebody_who_joins_hears_the_table_from_the_first_that_answers() -> Non
     thread = threading.Thread(target=serve)
     thread.start()
     try:
-        (nobody,) = free_ports(1)
-        (listening,) = one._router.getsockopt_string(zmq.LAST_ENDPOINT).split("\n")
-        urls = [f"http://127.0.0.1:{nobody}", listening.replace("tcp", "http")]
+        (unused_port,) = free_ports(1)
+        (endpoint,) = one._router.getsockopt_string(zmq.LAST_ENDPOINT).split("\n")
+        urls = [f"http://127.0.0.1:{unused_port}", endpoint.replace("tcp", "http")]
         threads = os.listdir("/proc/self/task")
         assert ask_cluster(urls, SECONDS_MAX) == (CLUSTER, b"table")
         assert ask_cluster(urls[:1], 0.05) is None
-        assert os.listdir("/proc/self/task") == threads, "whoever asks forks afterwards"
+        assert os.listdir("/proc/self/task") == threads, "no thread may be left: the caller forks"
     finally:
         ended.set()
         thread.join()
@@ -88,11 +91,11 @@ def test_somebody_who_joins_hears_the_table_from_the_first_that_answers() -> Non
         two.close()
 
 
-def test_what_is_known_of_starts_only_goes_on() -> None:
+def test_the_known_incarnation_never_goes_back() -> None:
     first, second, copy = incarnation_of(1, 7), incarnation_of(2, 3), incarnation_of(2, 8)
     assert [starts_of(start) for start in (first, second, copy)] == [1, 2, 2]
     assert later_start(first, 0) == first and later_start(second, first) == second
-    assert later_start(first, second) == second, "what was sent before comes late"
+    assert later_start(first, second) == second, "an older message may arrive late"
     assert later_start(copy, second) == second and later_start(second, copy) == copy
-    # A table from before starts had numbers: 3 and the like are counts.
+    # Older member tables store a plain count of starts, such as 3, instead of an incarnation.
     assert later_start(second, 3) == 3 and later_start(incarnation_of(4, 0), 3) == 4 << 32

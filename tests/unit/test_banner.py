@@ -1,4 +1,4 @@
-"""The banner of a node: its commands can be pasted as they stand."""
+"""The startup banner, whose commands must work when they are pasted into a shell."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from kvnode.server import banner
 
 @pytest.fixture
 def script(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """A `kvnode` beside this Python's name, in a folder of its own."""
+    """Creates a `kvnode` script next to a fake `sys.executable`."""
     place = tmp_path / "tree" / ".venv" / "bin" / "kvnode"
     place.parent.mkdir(parents=True)
     place.write_text("#!/bin/sh\n")
@@ -26,7 +26,7 @@ def script(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return place
 
 
-def test_by_name_only_where_the_shell_finds_this_one(
+def test_the_bare_command_is_shown_only_if_path_resolves_to_this_script(
     script: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("PATH", os.defpath)
@@ -64,7 +64,7 @@ def test_endpoint_to_paste(listen: str, endpoint: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("listeners", "said"),
+    ("listeners", "expected"),
     [
         (["tcp://127.0.0.1:2382", "tcp://[::1]:2382"], "from this machine only"),
         (["tcp://127.0.0.1:2382", "tcp://0.0.0.0:2383"], "NO TLS, NO AUTHENTICATION"),
@@ -72,18 +72,18 @@ def test_endpoint_to_paste(listen: str, endpoint: str) -> None:
         (["tcp://127.0.0.1:2382"], "etcd API   http://localhost:2379"),
     ],
 )
-def test_what_is_open_is_said_loudly(
-    listeners: list[str], said: str, capsys: pytest.CaptureFixture[str]
+def test_exposed_listeners_get_a_prominent_warning(
+    listeners: list[str], expected: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     config = Config(name="m1", log_format="text")
     banner.announce(config, 0xA, 0xB, "/tmp/data", listeners, 0.1, False)
     shown = capsys.readouterr().out
     assert "\nready to serve client requests\nready\n" in shown
-    assert said in shown and "m1 a, cluster b" in shown and shown.endswith("\nready\n")
+    assert expected in shown and "m1 a, cluster b" in shown and shown.endswith("\nready\n")
 
 
 @pytest.mark.parametrize(
-    ("client", "zmq", "said"),
+    ("client", "zmq", "expected"),
     [
         ("http://127.0.0.1:1", "tcp://127.0.0.1:2", "no authentication: reachable from this"),
         ("http://10.0.0.1:1", "tcp://127.0.0.1:2", "NO TLS, NO AUTHENTICATION"),
@@ -91,12 +91,12 @@ def test_what_is_open_is_said_loudly(
         ("https://10.0.0.1:1", "tcp://10.0.0.1:2", "NO TLS, NO AUTHENTICATION"),
     ],
 )
-def test_security_counts_every_listener(client: str, zmq: str, said: str) -> None:
-    assert banner.security(Config(listen_client_urls=(client,)), [zmq], False).startswith(said)
+def test_security_counts_every_listener(client: str, zmq: str, expected: str) -> None:
+    assert banner.security(Config(listen_client_urls=(client,)), [zmq], False).startswith(expected)
 
 
 @pytest.mark.parametrize(
-    ("flags", "zmq", "said"),
+    ("flags", "zmq", "expected"),
     [
         ({"client_cert_auth": True, "zmq_key_file": "/k"}, "tcp://0.0.0.0:2", "clients need a"),
         ({"trusted_ca_file": "/c"}, "tcp://127.0.0.1:2", "no authentication on tcp://127.0.0.1:2,"),
@@ -104,13 +104,13 @@ def test_security_counts_every_listener(client: str, zmq: str, said: str) -> Non
         ({"client_cert_auth": True}, "tcp://0.0.0.0:2", "NO TLS, NO AUTHENTICATION"),
     ],
 )
-def test_security_with_certificates_and_keys(flags: dict[str, Any], zmq: str, said: str) -> None:
+def test_security_with_certs_and_keys(flags: dict[str, Any], zmq: str, expected: str) -> None:
     config = Config(listen_client_urls=("https://10.0.0.1:1",), **flags)
-    assert banner.security(config, [zmq], False).startswith(said)
+    assert banner.security(config, [zmq], False).startswith(expected)
 
 
 @pytest.mark.parametrize(
-    ("client", "zmq", "said"),
+    ("client", "zmq", "expected"),
     [
         ("http://127.0.0.1:1", "tcp://127.0.0.1:2", "clients log in as users"),
         ("https://10.0.0.1:1", "tcp://127.0.0.1:2", "clients log in as users"),
@@ -118,5 +118,5 @@ def test_security_with_certificates_and_keys(flags: dict[str, Any], zmq: str, sa
          "clients log in as users, but NO TLS on tcp://10.0.0.1:2"),
     ],
 )
-def test_security_with_users(client: str, zmq: str, said: str) -> None:
-    assert banner.security(Config(listen_client_urls=(client,)), [zmq], True) == said
+def test_security_with_users(client: str, zmq: str, expected: str) -> None:
+    assert banner.security(Config(listen_client_urls=(client,)), [zmq], True) == expected

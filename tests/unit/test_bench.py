@@ -1,4 +1,4 @@
-"""The benchmarks' own arithmetic: their data, ratios and verdicts."""
+"""The data, ratios and verdicts that the benchmarks compute."""
 
 from __future__ import annotations
 
@@ -30,7 +30,9 @@ def test_the_files_hold_the_load_generators_keys(tmp_path: Path) -> None:
     assert rows == [{"key": p.key.decode(), "value": p.value.decode()} for p in puts]
 
 
-def test_chunks_do_not_show_in_the_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_chunk_size_does_not_affect_the_file(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     whole, cut = tmp_path / "whole", tmp_path / "cut"
     gen.write_records(whole, 3, 100)
     monkeypatch.setattr(gen, "CHUNK", 7)
@@ -49,7 +51,9 @@ def test_a_ratio_is_the_median_of_the_rounds_ratios() -> None:
     [(True, 10, "aim"), (True, 4, "ok"), (True, 3.9, "BELOW"), (False, 1, "aim"),
      (False, 1.6, "ok"), (False, 1.7, "BELOW")],
 )
-def test_a_verdict_knows_which_side_is_better(higher: bool, kvnode: float, verdict: str) -> None:
+def test_a_verdict_depends_on_whether_higher_is_better(
+    higher: bool, kvnode: float, verdict: str
+) -> None:
     bounds = (2, 4) if higher else (0.8, 0.5)
     row = Row("x", "s", *bounds, higher, samples(2), samples(kvnode))
     assert row.verdict() == verdict

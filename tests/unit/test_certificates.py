@@ -1,4 +1,4 @@
-"""Certificates of clients and their files, at a door in this process: names, renewals, ends."""
+"""Certificates on an in-process client listener: names, renewal and expiry."""
 
 from __future__ import annotations
 
@@ -47,13 +47,13 @@ def channel(port: int, trusted: Authority, own: Certificate) -> grpc.Channel:
 
 
 @pytest.mark.parametrize("flags", [["--client-cert-auth"], []])
-def test_the_gate_hears_the_common_name(ca: Authority, flags: list[str]) -> None:
+def test_the_gate_receives_the_common_name(ca: Authority, flags: list[str]) -> None:
     running = Running(certificates(ca, ca.server(), *flags))
-    heard: set[bytes] = set()
+    names: set[bytes] = set()
 
     def user_of(token: bytes, name: bytes) -> int:
         if not token:
-            heard.add(name)
+            names.add(name)
         return 0
 
     running.admission.user_of = user_of
@@ -62,15 +62,18 @@ def test_the_gate_hears_the_common_name(ca: Authority, flags: list[str]) -> None
         for metadata in ([], [("token", "t")], []):
             assert echo(b"x", metadata=metadata, timeout=10) == b"x"
     running.stop()
-    # As in etcd: asked for by --trusted-ca-file alone, a certificate names nobody.
-    assert heard == ({b"alice"} if flags else set())
+    # As in etcd, a certificate does not identify a user if only --trusted-ca-file is set.
+    assert names == ({b"alice"} if flags else set())
 
 
 def test_certificates_are_replaced_under_load(
     ca: Authority, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A new authority, step by step as one does it: no request fails, on old and new connections,
-    and at the end a client of the old one is not let in."""
+    """Rotates the certificate authority step by step, as an operator would.
+
+    No request fails on old or new connections. Afterwards, clients of the old authority are
+    rejected.
+    """
     monkeypatch.setattr(door_module, "FILES_SECONDS", 0.01)
     (tmp_path / "new").mkdir()
     new = Authority(tmp_path / "new", "new")
@@ -82,7 +85,7 @@ def test_certificates_are_replaced_under_load(
     both.write_bytes(trusted + new.root.cert.read_bytes())
 
     def presented() -> int:
-        """The serial number of what a new connection sees."""
+        """Returns the serial number of the certificate that a new connection receives."""
         client = ssl.create_default_context(cafile=str(both))
         client.load_cert_chain(old.cert, old.key)
         with (
@@ -92,7 +95,7 @@ def test_certificates_are_replaced_under_load(
             return int(sock.getpeercert()["serialNumber"], 16)  # type: ignore[index,arg-type]
 
     def renewed(**files: Path) -> None:
-        """Puts files in place; returns when new connections are judged by them."""
+        """Installs the files and waits until new connections use them."""
         context = running.door.certificates.context  # type: ignore[union-attr]
         for name, source in files.items():
             target = {"cert": server.cert, "key": server.key, "ca": bundle}[name]
@@ -101,22 +104,24 @@ def test_certificates_are_replaced_under_load(
 
     old, failures, calls, over = ca.issue("old"), [], [], threading.Event()
 
-    def load_it(own: Certificate, again: bool) -> None:
-        """Calls, on one connection or each on a new one."""
+    def generate_load(own: Certificate, reconnect: bool) -> None:
+        """Sends calls until stopped. With `reconnect`, each call uses a new connection."""
         authority = Authority(both.parent, root=Certificate(both, both, own.made, own.secret))
         held = channel(running.port, authority, own)
         while not over.is_set():
-            if again:
+            if reconnect:
                 held.close()
                 held = channel(running.port, authority, own)
             try:
                 held.unary_unary("/t.T/Echo")(b"x", timeout=10)
-                calls.append(again)
+                calls.append(reconnect)
             except grpc.RpcError as error:
                 failures.append(error)
         held.close()
 
-    threads = [threading.Thread(target=load_it, args=(old, again)) for again in (True, False)]
+    threads = [
+        threading.Thread(target=generate_load, args=(old, reconnect)) for reconnect in (True, False)
+    ]
     for thread in threads:
         thread.start()
     renewed(ca=both)
@@ -131,26 +136,26 @@ def test_certificates_are_replaced_under_load(
     assert not failures
     renewed(ca=new.root.cert)
     running.wait(lambda: len(running.door.servers) == 1)
-    for own, let_in in ((old, False), (new.issue("client"), True)):
+    for own, accepted in ((old, False), (new.issue("client"), True)):
         with channel(running.port, new, own) as fresh:
             try:
                 assert fresh.unary_unary("/t.T/Echo")(b"x", timeout=10) == b"x"
-                assert let_in
+                assert accepted
             except grpc.RpcError:
-                assert not let_in
+                assert not accepted
     running.stop()
 
 
 @pytest.mark.parametrize(
-    ("days", "said", "heard"),
+    ("days", "message", "alert"),
     [
         ((-9, -1), "certificate has expired", "EXPIRED"),
         (None, "it sent no certificate", "REQUIRED"),
     ],
 )
-def test_a_refused_client_and_the_log_hear_why(
-    ca: Authority, caplog: pytest.LogCaptureFixture, days: tuple[float, float] | None, said: str,
-    heard: str, monkeypatch: pytest.MonkeyPatch,
+def test_the_reason_for_a_refusal_is_sent_and_logged(
+    ca: Authority, caplog: pytest.LogCaptureFixture, days: tuple[float, float] | None,
+    message: str, alert: str, monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(tls._Handshake, "logged", 0.0)
     running = Running(certificates(ca, ca.server()))
@@ -162,27 +167,29 @@ def test_a_refused_client_and_the_log_hear_why(
         with (
             socket.create_connection(("127.0.0.1", running.port)) as raw,
             client.wrap_socket(raw, server_hostname="localhost") as sock,
-            pytest.raises(ssl.SSLError, match=heard),
+            pytest.raises(ssl.SSLError, match=alert),
         ):
             sock.recv(1)
     running.stop()
     assert [text for text in caplog.messages if "refused" in text] == [
-        f"a client was refused: {said}"
+        f"a client was refused: {message}"
     ]
 
 
 @pytest.mark.parametrize(
     ("names", "flags"),
     [
-        (b"0\x04\x82\x02\xff\xff", []),      # a host's name that is no text
+        (b"0\x04\x82\x02\xff\xff", []),      # a host name that is not valid text
         (b"0\x05\x87\x03abc", ["--client-cert-allowed-hostname=127.0.0.1"]),   # 3 bytes of IPv4
     ],
 )
-def test_a_certificate_that_cannot_be_read_ends_its_connection_alone(
+def test_an_unreadable_certificate_closes_only_its_connection(
     ca: Authority, names: bytes, flags: list[str]
 ) -> None:
-    """An authority has signed it, and OpenSSL takes it. In a gateway an error that nobody expects
-    would end the process."""
+    """The certificate is properly signed, and OpenSSL accepts it.
+
+    An unhandled exception would make the gateway exit.
+    """
     running, errors = Running(certificates(ca, ca.server(), *flags)), []
     running.loop.set_exception_handler(lambda _, context: errors.append(context))
     odd = x509.UnrecognizedExtension(x509.SubjectAlternativeName.oid, names)
@@ -202,23 +209,23 @@ def test_a_half_written_file_changes_nothing(
     server = ca.server()
     files = certificates(ca, server)
     context = files.context
-    whole = server.cert.read_bytes()
-    server.cert.write_bytes(whole[:100])
+    complete = server.cert.read_bytes()
+    server.cert.write_bytes(complete[:100])
     assert not files.renew() and files.context is context
     assert "can't be used yet" in caplog.text
-    server.cert.write_bytes(whole)
+    server.cert.write_bytes(complete)
     assert files.renew() and files.context is not context
     assert not files.renew()
 
 
-def test_a_process_that_is_started_again_waits_for_whole_files(
+def test_a_restarted_process_waits_for_complete_files(
     ca: Authority, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     server = ca.server()
     options = certificates(ca, server).options
-    whole = server.cert.read_bytes()
+    complete = server.cert.read_bytes()
     server.cert.unlink()
-    monkeypatch.setattr(time, "sleep", lambda _: server.cert.write_bytes(whole))
+    monkeypatch.setattr(time, "sleep", lambda _: server.cert.write_bytes(complete))
     assert tls.wait_for(Certificates, options).ends["server"]
     server.cert.unlink()
     monkeypatch.setattr(tls, "PATIENCE_SECONDS", -1.0)
@@ -226,7 +233,7 @@ def test_a_process_that_is_started_again_waits_for_whole_files(
         tls.wait_for(Certificates, options)
 
 
-def test_a_certificate_that_ends_soon_is_said_once_a_day(
+def test_an_expiring_certificate_is_logged_once_a_day(
     ca: Authority, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     server = ca.server(days=(-1, 20))
@@ -234,8 +241,8 @@ def test_a_certificate_that_ends_soon_is_said_once_a_day(
     assert files.ends["server"] == server.made.not_valid_after_utc.timestamp()
     for _ in range(2):
         files.warn()
-    (said,) = [text for text in caplog.messages if "ends in" in text]
-    assert f"{server.cert} ends in 19 days" in said
+    (message,) = [text for text in caplog.messages if "ends in" in text]
+    assert f"{server.cert} ends in 19 days" in message
     now = time.time() + 86400
     monkeypatch.setattr(time, "time", lambda: now)
     files.warn()
@@ -243,19 +250,19 @@ def test_a_certificate_that_ends_soon_is_said_once_a_day(
 
 
 @pytest.mark.parametrize(
-    ("flag", "content", "said"),
+    ("flag", "content", "message"),
     [
         ("trusted-ca-file", b"", "no certificate"), ("trusted-ca-file", None, "No such file"),
         ("client-crl-file", b"x", "no list of revoked"), ("client-crl-file", None, "No such file"),
     ],
 )
 def test_files_that_cannot_be_used(
-    ca: Authority, tmp_path: Path, flag: str, content: bytes | None, said: str
+    ca: Authority, tmp_path: Path, flag: str, content: bytes | None, message: str
 ) -> None:
     file = tmp_path / "file"
     if content is not None:
         file.write_bytes(content)
-    with pytest.raises(ConfigError, match=f"{flag} .*{said}"):
+    with pytest.raises(ConfigError, match=f"{flag} .*{message}"):
         certificates(ca, ca.server(), f"--{flag}={file}")
 
 

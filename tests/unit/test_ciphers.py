@@ -1,4 +1,4 @@
-"""Names of cipher suites: OpenSSL knows what stands for them."""
+"""Every cipher suite name maps to a name that OpenSSL knows."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ from kvnode.base.ciphers import OF_TLS13, OPENSSL, check_suites, openssl_list
 
 
 @pytest.mark.parametrize("name", sorted(OPENSSL))
-def test_openssl_takes_each(name: str) -> None:
+def test_openssl_accepts_each_suite(name: str) -> None:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    # Level 0: whether it is known, not whether the machine's policy lets it be used.
+    # Security level 0 keeps the system's policy from disabling a known suite.
     context.set_ciphers(openssl_list([name]) + ":@SECLEVEL=0")
     chosen = {c["name"] for c in context.get_ciphers() if c["protocol"] != "TLSv1.3"}
     assert chosen == {OPENSSL[name]}

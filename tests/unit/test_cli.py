@@ -1,7 +1,7 @@
-"""The command line: etcdctl's output and exit statuses, errors, start-up cost.
+"""The command line: etcdctl's output and exit statuses, errors and startup cost.
 
-Expected texts were taken from etcdctl 3.7.1 against etcd 3.7.1; cluster and member ids are the toy
-node's.
+The expected texts come from etcdctl 3.7.1 with etcd 3.7.1. The cluster and member IDs are those of
+the fake node.
 """
 
 from __future__ import annotations
@@ -224,7 +224,7 @@ def test_status_and_defrag(kv: Run, node: FakeNode) -> None:
     assert "Failed to defragment etcd member[tcp://127.0.0.1:1]" in done.err
 
 
-def test_verify_of_a_new_state_and_of_damage(bare: Run, tmp_path: Path) -> None:
+def test_verify_an_intact_and_a_damaged_state(bare: Run, tmp_path: Path) -> None:
     from kvnode.storage.layout import set_current
     from kvnode.storage.store import create_generation
 
@@ -299,7 +299,7 @@ def test_empty_key(kv: Run) -> None:
     assert (done.status, done.err.splitlines()[0]) == (1, "Error: etcdserver: key is not provided")
 
 
-def test_nobody_there(bare: Run) -> None:
+def test_unreachable_endpoint(bare: Run) -> None:
     done = bare("get", "a", "--endpoints", "tcp://127.0.0.1:1", "--command-timeout", "200ms")
     assert done.status == 1
     assert "no response from tcp://127.0.0.1:1 in time; nothing was changed" in done.err
@@ -368,7 +368,7 @@ def test_install_scripts_read_the_version_as_they_read_etcds(bare: Run, script: 
         (["-h"], ["-h"]),
     ],
 )
-def test_without_a_command_it_serves(given: list[str], meant: list[str]) -> None:
+def test_serve_is_the_default_command(given: list[str], meant: list[str]) -> None:
     name, words = split(given)
     assert [name, *words] == meant
 
@@ -478,19 +478,19 @@ def test_completion(bare: Run, shell: str) -> None:
 
 def test_bash_completes(bare: Run, tmp_path: Path) -> None:
     (tmp_path / "script").write_bytes(ok(bare("completion", "bash")))
-    asked = """
+    commands = """
         source ./script; kvnode() { :; }
         function=$(complete -p kvnode | sed 's/.*-F \\([^ ]*\\).*/\\1/')
         for line in "kvnode lea" "kvnode lease gr" "kvnode get --print" "kvnode get -w j"; do
             COMP_WORDS=($line); COMP_CWORD=$((${#COMP_WORDS[@]} - 1))
             $function kvnode "${COMP_WORDS[COMP_CWORD]}" ""; echo "${COMPREPLY[*]}"
         done"""
-    done = subprocess.run(["bash", "-c", asked], cwd=tmp_path, capture_output=True, text=True)
+    done = subprocess.run(["bash", "-c", commands], cwd=tmp_path, capture_output=True, text=True)
     assert done.stdout.split() == ["lease", "grant", "--print-value-only", "json"], done.stderr
 
 
-def test_a_get_imports_little() -> None:
-    """What it imports decides how fast it is: at most 5 times as long as `python -c pass`."""
+def test_get_avoids_heavy_imports() -> None:
+    """Imports dominate the run time, which must stay within 5 times that of `python -c pass`."""
     code = (
         "import sys\n"
         "from kvnode.cli.main import run\n"
@@ -503,8 +503,8 @@ def test_a_get_imports_little() -> None:
 
 
 @pytest.mark.slow(seconds=60)
-def test_a_get_takes_5_times_as_long_as_python(tmp_path: Path) -> None:
-    """CPU seconds, the best of many: a busy machine makes both slower, but not equally."""
+def test_get_takes_at_most_5_times_as_long_as_python_startup(tmp_path: Path) -> None:
+    """Compares the best CPU time of many runs, because load slows the two commands unequally."""
     if etcd.find("etcd") is None:
         pytest.skip(etcd.why_missing())
     with etcd.Etcd(tmp_path / "data", "--unsafe-no-fsync") as server:
@@ -514,13 +514,13 @@ def test_a_get_takes_5_times_as_long_as_python(tmp_path: Path) -> None:
         took: dict[str, list[float]] = {"-c": [], "-m": []}
         for _ in range(40):
             for words in (["-c", "pass"], get):
-                began = used()
+                started = child_cpu_seconds()
                 subprocess.run([sys.executable, *words], check=True, env=environment)
-                took[words[0]].append(used() - began)
+                took[words[0]].append(child_cpu_seconds() - started)
     assert min(took["-m"]) <= 5 * min(took["-c"])
 
 
-def used() -> float:
-    """CPU seconds of all processes that this one has waited for."""
+def child_cpu_seconds() -> float:
+    """Returns the CPU seconds of all child processes that have been waited for."""
     spent = resource.getrusage(resource.RUSAGE_CHILDREN)
     return spent.ru_utime + spent.ru_stime

@@ -1,7 +1,7 @@
-"""Commands about members and endpoints: etcdctl's output and exit statuses.
+"""The member and endpoint commands match etcdctl's output and exit statuses.
 
-Expected texts were taken from etcdctl 3.7.1 against three members of etcd 3.7.1; tests/cluster has
-both beside each other.
+The expected texts come from etcdctl 3.7.1 with three members of etcd 3.7.1. tests/cluster compares
+the two programs directly.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ TOOK = r"[0-9.]+(µs|ms|s)"
 
 @pytest.fixture
 def nodes() -> Iterator[list[FakeNode]]:
-    """Two nodes of one table, of which the first is the member of all headers."""
+    """Starts two nodes with the same member table. Both use the first node's ID in headers."""
     with FakeNode() as one, FakeNode() as two:
         members = [
             kvnodepb_pb2.Member(
@@ -50,7 +50,7 @@ def ctl(
     capsysbinary: pytest.CaptureFixture[bytes],
     monkeypatch: pytest.MonkeyPatch,
 ) -> Run:
-    """The command line towards the first node."""
+    """Returns a function that runs a command against the first node."""
     monkeypatch.setenv("KVNODE_ENDPOINTS", nodes[0].endpoint)
     monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"")))
 
@@ -67,7 +67,7 @@ def store(nodes: list[FakeNode]) -> Store:
 
 
 def out(done: Done) -> bytes:
-    """What was said of the members that have started."""
+    """Checks the warning about the unstarted member and returns the standard output."""
     assert (done.status, done.err) == (0, UNSTARTED)
     return done.out
 
@@ -90,23 +90,23 @@ def test_member_list(ctl: Run, nodes: list[FakeNode]) -> None:
     ]
     lists = store(nodes).lists
     assert lists[-1].linearizable
-    said = ok(ctl("member", "list", "--consistency=s", "-w", "json")).decode()
+    output = ok(ctl("member", "list", "--consistency=s", "-w", "json")).decode()
     assert not lists[-1].linearizable
-    assert said.startswith(f'{{{header(1)},"members":[{{"ID":{OTHER},"name":"b","peerURLs":["htt')
-    assert json.loads(said)["members"][1] == {
+    assert output.startswith(f'{{{header(1)},"members":[{{"ID":{OTHER},"name":"b","peerURLs":["htt')
+    assert json.loads(output)["members"][1] == {
         "ID": 7, "peerURLs": ["http://h:1", "http://h:2"], "isLearner": True,
     }  # fmt: skip
-    assert json.loads(said)["members"][2]["zmqURLs"] == [nodes[0].endpoint]
-    said = ok(ctl("member", "list", "-w", "json", "--hex")).decode()
-    assert said.startswith(
+    assert json.loads(output)["members"][2]["zmqURLs"] == [nodes[0].endpoint]
+    output = ok(ctl("member", "list", "-w", "json", "--hex")).decode()
+    assert output.startswith(
         f'{{"header":{{"cluster_id":"{CLUSTER:x}","member_id":"{MEMBER:x}","revision":1,'
         f'"raft_term":2}},"members":[{{"ID":"{OTHER:x}","name":"b"'
     )
 
 
 def test_member_add(ctl: Run, nodes: list[FakeNode]) -> None:
-    said = ok(ctl("member", "add", "d", "--peer-urls=http://127.0.0.1:23804,http://x:1"))
-    assert said.decode() == (
+    output = ok(ctl("member", "add", "d", "--peer-urls=http://127.0.0.1:23804,http://x:1"))
+    assert output.decode() == (
         f"Member 43fa087022d9eab6 added to cluster {CLUSTER:x}\n"
         "\n"
         'ETCD_NAME="d"\n'
@@ -117,15 +117,15 @@ def test_member_add(ctl: Run, nodes: list[FakeNode]) -> None:
     )
     request = rpc_pb2.MemberAddRequest(peerURLs=["http://127.0.0.1:23804", "http://x:1"])
     assert store(nodes).changes == [request]
-    said = ok(ctl("member", "add", "d", "--peer-urls=http://127.0.0.1:23804", "--learner"))
-    assert said.startswith(b"Member 43fa087022d9eab6 added as learner to cluster cdf8")
+    output = ok(ctl("member", "add", "d", "--peer-urls=http://127.0.0.1:23804", "--learner"))
+    assert output.startswith(b"Member 43fa087022d9eab6 added as learner to cluster cdf8")
     assert store(nodes).changes[-1].isLearner
-    said = ok(ctl("member", "add", "d", "--peer-urls=http://127.0.0.1:23804", "-w", "json"))
-    assert list(json.loads(said)) == ["header", "member", "members"]
-    assert len(json.loads(said)["members"]) == 4
+    output = ok(ctl("member", "add", "d", "--peer-urls=http://127.0.0.1:23804", "-w", "json"))
+    assert list(json.loads(output)) == ["header", "member", "members"]
+    assert len(json.loads(output)["members"]) == 4
 
 
-def test_changes_of_members(ctl: Run, nodes: list[FakeNode]) -> None:
+def test_membership_changes(ctl: Run, nodes: list[FakeNode]) -> None:
     cluster = f"cluster {CLUSTER:x}\n"
     assert ok(ctl("member", "remove", "43fa087022d9eab6")).decode() == (
         f"Member 43fa087022d9eab6 removed from {cluster}"
@@ -156,7 +156,7 @@ def test_move_leader(ctl: Run, nodes: list[FakeNode]) -> None:
         f"Leadership transferred from {MEMBER:x} to {OTHER:x}\n"
     )
     assert store(nodes).changes == [rpc_pb2.MoveLeaderRequest(targetID=OTHER)]
-    # The one that is asked does not lead: the member list tells where the leader is.
+    # The endpoint is not the leader, so the command finds the leader in the member list.
     store(nodes).leader = OTHER
     assert ok(ctl("move-leader", "7")).decode() == f"Leadership transferred from {OTHER:x} to 7\n"
     assert len(store(nodes).changes) == 1
@@ -178,7 +178,7 @@ def test_endpoint_status_of_the_cluster(ctl: Run, nodes: list[FakeNode]) -> None
     assert ok(ctl("endpoint", "status")).decode() == f"{nodes[0].endpoint}, {rest}\n"
     table = ok(ctl("endpoint", "status", "-w", "table")).decode().splitlines()
     assert len({len(line) for line in table}) == 1 and " PERCENTAGE NOT IN USE " in table[1]
-    # Who answers is asked where it answered, though it tells others nothing.
+    # The member that responded is reached at the same endpoint, even if it advertises no URL.
     del store(nodes).members[2].zmqURLs[:]
     assert out(ctl("endpoint", "status", "--cluster")).decode() == both
 
@@ -196,12 +196,12 @@ def test_members_without_a_native_url_are_named(ctl: Run, nodes: list[FakeNode])
 
 def test_endpoint_health(ctl: Run, nodes: list[FakeNode]) -> None:
     one, two = nodes
-    said = out(ctl("endpoint", "health", "--cluster")).decode()
+    output = out(ctl("endpoint", "health", "--cluster")).decode()
     line = f" is healthy: successfully committed proposal: took = {TOOK}\n"
-    assert re.fullmatch(f"{two.endpoint}{line}{one.endpoint}{line}", said)
-    said = ok(ctl("endpoint", "health", "-w", "json")).decode()
+    assert re.fullmatch(f"{two.endpoint}{line}{one.endpoint}{line}", output)
+    output = ok(ctl("endpoint", "health", "-w", "json")).decode()
     assert re.fullmatch(
-        rf'\[{{"endpoint":"{one.endpoint}","health":true,"took":"{TOOK}"}}\]\n', said
+        rf'\[{{"endpoint":"{one.endpoint}","health":true,"took":"{TOOK}"}}\]\n', output
     )
     two.store.alarms = [rpc_pb2.AlarmMember(memberID=OTHER, alarm=1)]
     done = ctl("endpoint", "health", "--cluster")
@@ -270,13 +270,13 @@ def test_failures(
     assert not store(nodes).changes and not store(nodes).executed
 
 
-def test_refusals_are_the_nodes_words(ctl: Run, nodes: list[FakeNode]) -> None:
+def test_a_refusal_prints_the_nodes_error_text(ctl: Run, nodes: list[FakeNode]) -> None:
     store(nodes).refuse_change = Code.TOO_MANY_REQUESTS
     done = ctl("member", "promote", "7")
     assert (done.status, done.err) == (1, "Error: etcdserver: too many requests\n")
 
 
-def test_the_member_list_of_a_cluster_that_does_not_answer(ctl: Run) -> None:
+def test_the_member_list_of_an_unreachable_cluster(ctl: Run) -> None:
     done = ctl("endpoint", "health", "--cluster", "--endpoints", "tcp://127.0.0.1:1",
                "--command-timeout", "200ms")  # fmt: skip
     assert done.status == 1

@@ -1,4 +1,4 @@
-"""The client against a toy node that speaks the real protocol and misbehaves on request."""
+"""Tests the client against a fake node that speaks the real protocol and can inject faults."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def put_body(key: bytes, value: bytes = b"v") -> bytes:
 
 
 def session_of(client: Client) -> int:
-    """The number of its session, 0 while it has none."""
+    """Returns the client's session number, or 0 if it has no session."""
     return client._link._session.number     # type: ignore[attr-defined]
 
 
@@ -143,7 +143,7 @@ def test_prefix_end(prefix: bytes, end: bytes) -> None:
 # --- pipelining, window, credit -------------------------------------------------------------------
 
 
-def test_submitted_together_share_a_message(node: FakeNode, client: Client) -> None:
+def test_requests_submitted_together_share_a_message(node: FakeNode, client: Client) -> None:
     client.status()
     node.messages.clear()
     pending = [client.submit(Kind.PUT, put_body(b"k%d" % i)) for i in range(50)]
@@ -174,7 +174,7 @@ def test_credit_is_respected() -> None:
         assert refused.value.code is Code.REQUEST_TOO_LARGE
 
 
-def test_answers_in_any_order(node: FakeNode, client: Client) -> None:
+def test_responses_may_arrive_in_any_order(node: FakeNode, client: Client) -> None:
     client.status()
     node.hold.clear()
     pending = [client.submit(Kind.PUT, put_body(b"k%d" % i)) for i in range(10)]
@@ -186,7 +186,7 @@ def test_answers_in_any_order(node: FakeNode, client: Client) -> None:
     assert {outcome_of(p) for p in pending} == {Outcome.EXECUTED}
 
 
-def test_reads_take_no_sequence(node: FakeNode, client: Client) -> None:
+def test_reads_use_no_sequence_number(node: FakeNode, client: Client) -> None:
     client.submit(Kind.RANGE, messages.range_request("k"))
     client.submit(Kind.PUT, put_body(b"k"))
     client.drain()
@@ -196,7 +196,7 @@ def test_reads_take_no_sequence(node: FakeNode, client: Client) -> None:
 # --- exactly once ---------------------------------------------------------------------------------
 
 
-def test_lost_answer_is_repeated_not_executed_again(node: FakeNode, client: Client) -> None:
+def test_a_lost_response_is_resent_without_executing_again(node: FakeNode, client: Client) -> None:
     client.put("k", "0")
     node.drop_answers = 2
     pending = client.submit(Kind.PUT, put_body(b"k"))
@@ -207,7 +207,7 @@ def test_lost_answer_is_repeated_not_executed_again(node: FakeNode, client: Clie
     assert {h.session for h in node.hellos[1:]} == {session_of(client)}
 
 
-def test_pipeline_survives_lost_answers(node: FakeNode, client: Client) -> None:
+def test_pipeline_survives_lost_responses(node: FakeNode, client: Client) -> None:
     client.status()
     pending = []
     for i in range(400):
@@ -221,8 +221,8 @@ def test_pipeline_survives_lost_answers(node: FakeNode, client: Client) -> None:
     assert sum(kv.version for kv in node.store.keys.values()) == 400
 
 
-def test_without_window_the_check_sees_doubles(node: FakeNode) -> None:
-    """The counter that the tests above trust does count: a resend by hand doubles."""
+def test_without_a_session_a_repeated_write_executes_twice(node: FakeNode) -> None:
+    """Checks that the version counter, which the tests above rely on, detects duplicates."""
     with Client(node.endpoint, session=False) as client:
         client.put("k", "1")
         client.put("k", "1")
@@ -254,7 +254,7 @@ def test_deadline_leaves_the_outcome_unknown(node: FakeNode, client: Client) -> 
 
 
 @pytest.mark.parametrize("code", [Code.UNAVAILABLE, Code.NO_LEADER, Code.TIMEOUT])
-def test_passing_refusals_are_tried_again(node: FakeNode, client: Client, code: Code) -> None:
+def test_transient_errors_are_retried(node: FakeNode, client: Client, code: Code) -> None:
     node.refuse_next = [code, code]
     pending = client.submit(Kind.PUT, put_body(b"k"))
     client.wait(pending)
@@ -275,7 +275,9 @@ def test_ended_session_is_replaced_when_nothing_was_executed(
     assert node.store.keys[b"k"].version == 2
 
 
-def test_ended_session_after_a_lost_answer_is_unknown(node: FakeNode, client: Client) -> None:
+def test_ended_session_after_a_lost_response_leaves_the_outcome_unknown(
+    node: FakeNode, client: Client
+) -> None:
     client.put("k", "1")
     node.drop_answers = 1
     pending = client.submit(Kind.PUT, put_body(b"k"))
@@ -289,7 +291,7 @@ def test_ended_session_after_a_lost_answer_is_unknown(node: FakeNode, client: Cl
     assert node.store.keys[b"k"].version == 3
 
 
-def test_applied_is_told(node: FakeNode, client: Client) -> None:
+def test_the_applied_code_is_reported(node: FakeNode, client: Client) -> None:
     node.refuse_next = [Code.APPLIED]
     pending = client.submit(Kind.PUT, put_body(b"k"))
     with pytest.raises(RequestError) as refused:
@@ -320,7 +322,7 @@ def test_a_session_is_opened_with_the_first_write(node: FakeNode) -> None:
         assert client.get("k") is None and session_of(client) == 0
         client.get("k", serializable=True)
         assert [hello.want_session for hello in node.hellos] == [False]
-        # A read that waits for its answer goes on, on the connection that has the session.
+        # A pending read continues on the connection that has the session.
         node.hold.clear()
         read = client.submit(Kind.RANGE, messages.range_request("k"))
         client.poll()
@@ -333,7 +335,7 @@ def test_a_session_is_opened_with_the_first_write(node: FakeNode) -> None:
     assert executed_once(node)
 
 
-def test_reads_go_on_where_no_session_can_be_opened(node: FakeNode) -> None:
+def test_reads_work_when_no_session_can_be_opened(node: FakeNode) -> None:
     node.no_sessions = True
     with Client(node.endpoint) as client:
         for _ in range(2):
@@ -358,7 +360,7 @@ def test_many_writes_wait_for_the_session(node: FakeNode) -> None:
 @pytest.mark.parametrize(
     "code", [Code.NO_LEADER, Code.UNAVAILABLE, Code.TIMEOUT, Code.STOPPED, Code.QUARANTINED]
 )
-def test_what_one_member_refuses_another_may_serve(code: Code) -> None:
+def test_a_refused_request_is_retried_on_another_member(code: Code) -> None:
     store = Store()
     with FakeNode(store) as first, FakeNode(store) as second:
         first.refuse_next = [code] * 50
@@ -370,14 +372,14 @@ def test_what_one_member_refuses_another_may_serve(code: Code) -> None:
 
 
 @pytest.mark.parametrize("code", [Code.NOT_FOR_LEARNER, Code.CORRUPT])
-def test_a_learner_and_a_member_with_a_damaged_map_are_left(code: Code) -> None:
+def test_the_client_fails_over_from_a_learner_or_a_corrupt_member(code: Code) -> None:
     store = Store()
     with FakeNode(store) as first, FakeNode(store) as second:
         first.refuse_next = [code] * 50
         with Client([first.endpoint, second.endpoint]) as client:
             client.put("k", "1")
             assert client.get("k").value == b"1"
-        # Where every member says it, it is the answer.
+        # If every member returns the error, the caller gets it.
         second.refuse_next = [code] * 50
         with Client([first.endpoint, second.endpoint]) as client:
             for call in (client.get, client.put):
@@ -392,7 +394,7 @@ def test_a_learner_and_a_member_with_a_damaged_map_are_left(code: Code) -> None:
 
 
 @pytest.mark.parametrize("code", [Code.NOT_FOR_LEARNER, Code.CORRUPT, Code.NO_SPACE])
-def test_who_did_not_look_for_an_earlier_attempt_does_not_know(code: Code) -> None:
+def test_a_retry_refused_before_deduplication_leaves_the_outcome_unknown(code: Code) -> None:
     with FakeNode() as node, Client(node.endpoint) as client:
         client.put("k", "1")
         node.drop_answers = 1
@@ -406,7 +408,7 @@ def test_who_did_not_look_for_an_earlier_attempt_does_not_know(code: Code) -> No
         assert node.store.keys[b"k"].version == 2
 
 
-def test_a_member_that_is_down_has_refused_nothing() -> None:
+def test_a_member_that_is_down_does_not_count_as_a_refusal() -> None:
     with FakeNode() as learner, FakeNode() as late:
         learner.refuse_next = [Code.NOT_FOR_LEARNER] * 500
         late.mute = True
@@ -419,19 +421,19 @@ def test_a_member_that_is_down_has_refused_nothing() -> None:
             assert outcome_of(pending) is Outcome.EXECUTED
 
 
-def test_refusals_of_all_members_are_not_hammered() -> None:
+def test_the_client_backs_off_when_all_members_refuse() -> None:
     with FakeNode() as first, FakeNode() as second:
         first.refuse_next = [Code.NO_LEADER] * 500
         second.refuse_next = [Code.NO_LEADER] * 500
-        said = pytest.raises(UnavailableError, match=r"nothing was changed.*etcdserver: no leader")
-        with Client([first.endpoint, second.endpoint], timeout=2) as client, said:
+        fails = pytest.raises(UnavailableError, match=r"nothing was changed.*etcdserver: no leader")
+        with Client([first.endpoint, second.endpoint], timeout=2) as client, fails:
             client.get("k")
         left = len(first.refuse_next) + len(second.refuse_next)
-        # Pauses of 20, 50, 100, 200 and then 400 ms, one a round of both: 9 rounds in 2 s.
+        # The client pauses 20, 50, 100, 200 and then 400 ms after trying both: 9 rounds in 2 s.
         assert 1000 - left <= 2 * 9
 
 
-def test_a_write_without_a_session_is_not_given_up_for_anothers_refusal() -> None:
+def test_a_refused_read_does_not_abort_a_write_without_a_session() -> None:
     with (
         FakeNode() as first,
         FakeNode() as second,
@@ -447,7 +449,7 @@ def test_a_write_without_a_session_is_not_given_up_for_anothers_refusal() -> Non
         until = time.monotonic() + 0.3
         while time.monotonic() < until:
             client.poll(0.05)
-        # It stays, without hammering, until the write is answered.
+        # The client stays connected and backs off until the write's response arrives.
         assert not second.hellos and len(first.refuse_next) > 40
         first.refuse_next = []
         first.hold.set()
@@ -455,7 +457,7 @@ def test_a_write_without_a_session_is_not_given_up_for_anothers_refusal() -> Non
         assert outcome_of(write) is outcome_of(read) is Outcome.EXECUTED
 
 
-def test_a_member_without_a_leader_says_so(node: FakeNode) -> None:
+def test_a_missing_leader_is_reported(node: FakeNode) -> None:
     node.store.leader = 0
     node.drop_answers = 100
     none = pytest.raises(UnavailableError, match="this member sees no leader")
@@ -473,18 +475,18 @@ def test_first_endpoint_down() -> None:
     port = socket.bind_to_random_port("tcp://127.0.0.1")
     context.destroy(linger=0)
     with FakeNode() as node, Client(f"tcp://127.0.0.1:{port},{node.endpoint}") as client:
-        began = time.monotonic()
+        started = time.monotonic()
         client.put("k", "1")
-        assert time.monotonic() - began < 3.0
+        assert time.monotonic() - started < 3.0
         assert client.get("k").value == b"1"
 
 
-def test_nobody_there() -> None:
+def test_unreachable_endpoint() -> None:
     with Client("tcp://127.0.0.1:1", timeout=0.3) as client:
-        began = time.monotonic()
+        started = time.monotonic()
         with pytest.raises(UnavailableError, match=r"nothing was changed.*cannot connect"):
             client.put("k", "1")
-        assert time.monotonic() - began < 1.0
+        assert time.monotonic() - started < 1.0
 
 
 def test_node_comes_back_on_the_same_port() -> None:
@@ -497,7 +499,7 @@ def test_node_comes_back_on_the_same_port() -> None:
     socket = context.socket(zmq.ROUTER)
     socket.setsockopt(zmq.LINGER, 0)
     try:
-        socket.bind(endpoint)  # a node that does not know us says so
+        socket.bind(endpoint)  # the new node rejects the handshake
         done = threading.Event()
 
         def stranger() -> None:
@@ -523,7 +525,7 @@ def test_node_comes_back_on_the_same_port() -> None:
         context.destroy(linger=0)
 
 
-def test_refused_hello_is_told(node: FakeNode) -> None:
+def test_a_refused_hello_is_reported(node: FakeNode) -> None:
     node.hello_error = (Code.PERMISSION_DENIED, "wrong token")
     with Client(node.endpoint, token="x") as client:
         with pytest.raises(RequestError, match="wrong token") as refused:
@@ -532,7 +534,7 @@ def test_refused_hello_is_told(node: FakeNode) -> None:
     assert node.hellos[0].token == "x"
 
 
-def test_garbage_ends_only_the_connection(node: FakeNode, client: Client) -> None:
+def test_garbage_closes_only_the_connection(node: FakeNode, client: Client) -> None:
     client.status()
     node.garbage_next = True
     pending = client.submit(Kind.PUT, put_body(b"k"))
@@ -552,7 +554,7 @@ def test_heartbeats_while_waiting() -> None:
         assert len(node.hellos) == 1
 
 
-def test_silent_node_is_left() -> None:
+def test_the_client_disconnects_from_a_silent_node() -> None:
     with FakeNode(heartbeat_ms=40) as node, Client(node.endpoint, timeout=0.5) as client:
         client.status()
         node.mute = True
@@ -563,7 +565,7 @@ def test_silent_node_is_left() -> None:
         assert len(node.hellos) >= 2
 
 
-def test_close_ends_session_and_says_goodbye(node: FakeNode) -> None:
+def test_close_ends_the_session_and_sends_goodbye(node: FakeNode) -> None:
     client = Client(node.endpoint)
     client.put("k", "1")
     session = session_of(client)

@@ -1,4 +1,4 @@
-"""The client's own event loop: turned by whoever waits, whole after errors and forks."""
+"""The client's event loop is run by whichever thread waits, and survives errors and forks."""
 
 from __future__ import annotations
 
@@ -16,53 +16,53 @@ from kvnode.client.loop import BlockingLoop, Cancelled, Deadlines, Event, sleep,
 
 @pytest.fixture
 def loop() -> Iterator[BlockingLoop]:
-    """A loop, closed at the end."""
+    """Creates a loop and closes it after the test."""
     loop = BlockingLoop()
     yield loop
     if not loop.closed:
         loop.close()
 
 
-async def give(loop: BlockingLoop, value: int, seconds: float = 0.0) -> int:
-    """The value, after a while."""
+async def delayed(loop: BlockingLoop, value: int, seconds: float = 0.0) -> int:
+    """Returns `value` after `seconds`."""
     await sleep(loop, seconds)
     return value
 
 
-def test_threads_share_it(loop: BlockingLoop) -> None:
-    """Each gets its own result, also those that wait while another turns the loop."""
+def test_threads_share_the_loop(loop: BlockingLoop) -> None:
+    """Each thread gets its own result, even if another thread runs the loop."""
     with ThreadPoolExecutor(8) as pool:
-        got = pool.map(lambda i: loop.run(give(loop, i, 0.001 * (i % 7))), range(200))
+        got = pool.map(lambda i: loop.run(delayed(loop, i, 0.001 * (i % 7))), range(200))
         assert list(got) == list(range(200))
 
 
-def test_whoever_turns_it_may_leave(loop: BlockingLoop) -> None:
-    """Another waiting thread goes on in its place."""
+def test_the_thread_that_runs_the_loop_may_return(loop: BlockingLoop) -> None:
+    """Another waiting thread takes over."""
     event = Event(loop)
     with ThreadPoolExecutor(3) as pool:
         waiting = [pool.submit(loop.run, event.wait()) for _ in range(3)]
-        first = pool.submit(loop.run, give(loop, 1))
+        first = pool.submit(loop.run, delayed(loop, 1))
         loop.call_soon_threadsafe(event.set)
         assert first.result(10) == 1
         for one in waiting:
             one.result(10)
 
 
-def test_a_callback_may_use_it(loop: BlockingLoop) -> None:
-    """For example the callback of a lost lease."""
+def test_a_callback_may_run_the_loop(loop: BlockingLoop) -> None:
+    """The callback for a lost lease may do this, for example."""
     got: list[int] = []
 
     async def outer() -> None:
         event = Event(loop)
-        loop.call_soon(lambda: (got.append(loop.run(give(loop, 5, 0.001))), event.set()))
+        loop.call_soon(lambda: (got.append(loop.run(delayed(loop, 5, 0.001))), event.set()))
         await event.wait()
 
     loop.run(outer())
     assert got == [5]
 
 
-def test_errors_reach_who_waits(loop: BlockingLoop) -> None:
-    """And a callback's error nobody else."""
+def test_errors_reach_the_waiting_caller(loop: BlockingLoop) -> None:
+    """An error in a callback does not affect any caller."""
     async def fail() -> None:
         loop.call_soon(lambda: 1 // 0)
         await sleep(loop, 0)
@@ -70,7 +70,7 @@ def test_errors_reach_who_waits(loop: BlockingLoop) -> None:
 
     with pytest.raises(KeyError):
         loop.run(fail())
-    assert loop.run(give(loop, 3)) == 3
+    assert loop.run(delayed(loop, 3)) == 3
 
 
 def test_time_limit(loop: BlockingLoop) -> None:
@@ -90,7 +90,7 @@ def test_time_limit(loop: BlockingLoop) -> None:
 
 
 def test_background_thread(loop: BlockingLoop) -> None:
-    """There is one while somebody asks for it, and no other."""
+    """A single background thread runs for as long as the loop is held."""
     threads = threading.active_count()
     loop.hold()
     loop.hold()
@@ -98,51 +98,51 @@ def test_background_thread(loop: BlockingLoop) -> None:
     done = threading.Event()
     loop.call_soon_threadsafe(done.set)
     assert done.wait(10)
-    assert loop.run(give(loop, 1, 0.001)) == 1
+    assert loop.run(delayed(loop, 1, 0.001)) == 1
     loop.unhold()
-    assert loop.run(give(loop, 2, 0.001)) == 2
+    assert loop.run(delayed(loop, 2, 0.001)) == 2
     loop.unhold()
     deadline = time.monotonic() + 10
     while threading.active_count() > threads:
         assert time.monotonic() < deadline
         time.sleep(0.001)
-    assert loop.run(give(loop, 3)) == 3
+    assert loop.run(delayed(loop, 3)) == 3
 
 
 def test_fork(loop: BlockingLoop) -> None:
-    """The child's loop is empty and works; the parent's goes on."""
+    """The child gets an empty, working loop, and the parent's loop keeps running."""
     loop.hold()
     late: list[int] = []
-    task = loop.create_task(give(loop, 7, 0.01))
+    task = loop.create_task(delayed(loop, 7, 0.01))
     task.add_done_callback(lambda _: late.append(os.getpid()))
     child = os.fork()
     if child == 0:
-        ok = loop.run(give(loop, 1, 0.05)) == 1 and not late and threading.active_count() == 1
+        ok = loop.run(delayed(loop, 1, 0.05)) == 1 and not late and threading.active_count() == 1
         os._exit(0 if ok else 1)
     assert os.waitpid(child, 0)[1] == 0
-    assert loop.run(give(loop, 2, 0.01)) == 2
+    assert loop.run(delayed(loop, 2, 0.01)) == 2
     loop.unhold()
 
 
 def test_closed(loop: BlockingLoop) -> None:
-    """Its descriptors are given back; using it is an error."""
-    loop.run(give(loop, 1))
+    """A closed loop has released its descriptors, and using it is an error."""
+    loop.run(delayed(loop, 1))
     before = len(os.listdir("/proc/self/fd"))
     loop.close()
     assert len(os.listdir("/proc/self/fd")) == before - 2
     with pytest.raises(CallerError):
-        loop.run(give(loop, 1))
+        loop.run(delayed(loop, 1))
 
 
 def test_cancelled_timers_do_not_pile_up(loop: BlockingLoop) -> None:
-    """Each call has one for its time limit."""
+    """Every call creates a timer for its timeout."""
     for _ in range(5000):
         loop.call_later(60, print).cancel()
     assert len(loop._timers) < 1000
 
 
-def test_a_closed_loop_lets_go(loop: BlockingLoop) -> None:
-    """Coroutines that never ended are collected later, and close what they had open."""
+def test_a_reader_can_be_removed_from_a_closed_loop(loop: BlockingLoop) -> None:
+    """Unfinished coroutines clean up when they are garbage collected, after the loop is closed."""
     out, into = os.pipe()
     loop.add_reader(out, print)
     loop.close()

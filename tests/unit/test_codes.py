@@ -1,4 +1,4 @@
-"""Numbers that Cython and Python share are one table: its constants for Cython are made here."""
+"""Generates and checks the Cython constants for the codes that Python and Cython share."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ STRUCTS = {"Header": protocol.HEADER, "Item": protocol.REQUEST, "AnswerHead": pr
 
 
 def request_of(kind: Kind) -> str:
-    """The full name of the message that is a request's body."""
+    """Returns the full name of the message type of a request's body."""
     own = BODIES.get(kind, Body()).request
     return own or RPCS[REQUESTS[kind].rpc].request.DESCRIPTOR.full_name
 

@@ -1,4 +1,4 @@
-"""Configuration: the table, where values come from, and what is said about wrong ones."""
+"""Configuration: the option table, the precedence of sources, and errors for invalid values."""
 
 from __future__ import annotations
 
@@ -37,8 +37,8 @@ def test_precedence() -> None:
     )
 
 
-def test_a_file_stands_for_etcds_variables(tmp_path: Path) -> None:
-    """As in etcd: Debian's unit always sets ETCD_NAME, whatever a file says."""
+def test_a_config_file_replaces_etcd_variables(tmp_path: Path) -> None:
+    """This matches etcd. Debian's unit sets ETCD_NAME even when a config file is used."""
     file = tmp_path / "conf.yaml"
     file.write_text("name: file\nmax-txn-ops: 7\ngateways: 2\nlink: zmq\n")
     loaded = load(
@@ -54,8 +54,8 @@ def test_a_file_stands_for_etcds_variables(tmp_path: Path) -> None:
     ]
 
 
-def test_every_option_by_every_way(tmp_path: Path) -> None:
-    """Each option takes its own default back from flag, variable, YAML and TOML."""
+def test_every_option_can_be_set_from_every_source(tmp_path: Path) -> None:
+    """Each option accepts its own default from a flag, a variable, YAML and TOML."""
     for name in OPTIONS:
         shown = dict((n, v) for n, v, _ in load().rows())[name]
         if not shown:
@@ -75,7 +75,7 @@ def test_every_option_by_every_way(tmp_path: Path) -> None:
             assert loaded.origin[name] not in ("default", "default, derived")
 
 
-def test_rates_of_snapshots() -> None:
+def test_snapshot_rate_limits() -> None:
     loaded = load("--snapshot-send-rate-bytes=1MiB", KVNODE_SNAPSHOT_COPY_RATE_BYTES="0")
     assert loaded.config.snapshot_send_rate_bytes == 1 << 20
     assert loaded.config.snapshot_copy_rate_bytes == 0
@@ -102,8 +102,8 @@ def test_default_zmq_listener(client: str, zmq: str) -> None:
     config = load("--listen-client-urls", client, *tls).config
     assert config.listen_zmq_urls == (zmq,)
     assert not config.listen_zmq_explicit
-    asked = load("--listen-client-urls", client, *tls, "--listen-zmq-urls", zmq).config
-    assert asked.listen_zmq_urls == (zmq,) and asked.listen_zmq_explicit
+    explicit = load("--listen-client-urls", client, *tls, "--listen-zmq-urls", zmq).config
+    assert explicit.listen_zmq_urls == (zmq,) and explicit.listen_zmq_explicit
 
 
 def test_derived_defaults() -> None:
@@ -176,12 +176,12 @@ def test_wrong_flags(flags: list[str], text: str) -> None:
         load(*flags)
 
 
-def test_wrong_variable_names_itself() -> None:
+def test_the_error_names_an_invalid_variable() -> None:
     with pytest.raises(ConfigError, match="from variable ETCD_MAX_TXN_OPS"):
         load(ETCD_MAX_TXN_OPS="x")
 
 
-def test_unknown_variables_are_warned_of() -> None:
+def test_unknown_variables_cause_a_warning() -> None:
     loaded = load(ETCD_NAM="x", KVNODE_ZZZ="1", KVNODE_ENDPOINTS="tcp://h:1", ETCD_NAME="")
     assert loaded.warnings == [
         "unknown variable ETCD_NAM is ignored; did you mean --name?",
@@ -203,8 +203,8 @@ def test_etcd_flags_without_effect() -> None:
     ]
 
 
-def test_etcd_flag_table_is_whole() -> None:
-    """Every flag of etcd 3.7's help is known in one of the three tables."""
+def test_etcd_flag_table_is_complete() -> None:
+    """Every flag in etcd 3.7's help is in one of the three tables."""
     flags = """name data-dir wal-dir snapshot-count heartbeat-interval election-timeout
     initial-election-tick-advance listen-peer-urls listen-client-urls listen-client-http-urls
     max-snapshots max-wals memory-mlock quota-backend-bytes backend-bbolt-freelist-type
@@ -256,7 +256,7 @@ def test_wrong_files(tmp_path: Path, content: str, text: str) -> None:
 
 
 def test_etcd_sample_file(tmp_path: Path) -> None:
-    """The keys of etcd's own sample file load, empty ones as unset."""
+    """The keys of etcd's sample file are accepted, and empty values count as unset."""
     file = tmp_path / "etcd.conf.yml"
     file.write_text(
         "name: 'default'\ndata-dir:\nsnapshot-count: 10000\nheartbeat-interval: 100\n"
@@ -277,8 +277,8 @@ def test_etcd_sample_file(tmp_path: Path) -> None:
         load("--config-file", str(tmp_path / "none"))
 
 
-def test_unknown_keys_of_a_file_are_warned_of(tmp_path: Path) -> None:
-    """etcd starts with each of these: keys that it no longer has, mistyped ones, any case."""
+def test_unknown_keys_in_a_file_cause_a_warning(tmp_path: Path) -> None:
+    """etcd also accepts obsolete keys, misspelled keys and keys in any letter case."""
     file = tmp_path / "c.yaml"
     file.write_text(
         "NAME: n1\nnam: x\n3: y\nclient-transport-security: {ca-file: /ca, Cert-File: /c}\n"
@@ -294,7 +294,7 @@ def test_unknown_keys_of_a_file_are_warned_of(tmp_path: Path) -> None:
     ]
 
 
-def test_a_files_section_sets_the_flags_it_stands_for(tmp_path: Path) -> None:
+def test_a_file_section_sets_the_corresponding_flags(tmp_path: Path) -> None:
     file = tmp_path / "c.yaml"
     file.write_text(
         "client-transport-security: {cert-file: /c, key-file: /k, auto-tls: false, trusted-ca-file:"
@@ -309,7 +309,7 @@ def test_a_files_section_sets_the_flags_it_stands_for(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("flags", "environ", "said"),
+    ("flags", "environ", "expected"),
     [
         # Kubernetes' kubeadm before 1.34
         (["--experimental-initial-corrupt-check=true",
@@ -324,13 +324,13 @@ def test_a_files_section_sets_the_flags_it_stands_for(tmp_path: Path) -> None:
         ([], {"ETCD_EXPERIMENTAL_COMPACTION_BATCH_LIMIT": "10"}, []),
     ],
 )  # fmt: skip
-def test_older_names_and_what_charts_set(flags, environ, said) -> None:
+def test_older_names_and_settings_from_common_deployments(flags, environ, expected) -> None:
     warnings = load(*flags, **environ).warnings
-    assert len(warnings) == len(said), warnings
-    assert all(any(one in warning for warning in warnings) for one in said)
+    assert len(warnings) == len(expected), warnings
+    assert all(any(one in warning for warning in warnings) for one in expected)
 
 
-def test_options_of_older_names_act() -> None:
+def test_older_option_names_take_effect() -> None:
     config = load("--experimental-watch-progress-notify-interval=5s").config
     assert config.watch_progress_notify_interval == 5
     assert load(ETCD_EXPERIMENTAL_COMPACTION_BATCH_LIMIT="10").config.compaction_batch_limit == 10
@@ -371,7 +371,7 @@ def test_sizes_and_urls() -> None:
 
 
 @pytest.mark.parametrize(
-    ("listener", "peer", "client", "told"),
+    ("listener", "peer", "client", "advertised"),
     [
         ("tcp://127.0.0.1:5", "http://localhost:2", "http://127.0.0.1:1", ["tcp://127.0.0.1:5"]),
         ("tcp://[::1]:5", "http://10.0.0.1:2", "http://localhost:1", []),
@@ -383,10 +383,10 @@ def test_sizes_and_urls() -> None:
         ("tcp://0.0.0.0:5", "http://10.0.0.1:2", "http://0.0.0.0:1", []),
     ],
 )
-def test_a_loopback_address_is_told_on_its_own_machine_only(
-    listener: str, peer: str, client: str, told: list[str]
+def test_a_loopback_address_is_advertised_only_in_a_local_cluster(
+    listener: str, peer: str, client: str, advertised: list[str]
 ) -> None:
-    assert reachable_zmq_urls([listener], [peer], client.split(",")) == tuple(told)
+    assert reachable_zmq_urls([listener], [peer], client.split(",")) == tuple(advertised)
 
 
 def test_log_format() -> None:

@@ -11,8 +11,8 @@ from kvnode._core.gateway.conns import Conns
 from kvnode.net.zmqlib import functions
 
 
-def test_a_connection_that_has_closed_is_no_hoarder() -> None:
-    """Its descriptor may be another's before anybody says that it is closed."""
+def test_a_closed_connection_is_not_dropped_for_hoarding() -> None:
+    """Its descriptor may be reused before the table is notified of the close."""
     with (
         zmq.Context.instance().socket(zmq.ROUTER) as router,
         socket.create_server(("127.0.0.1", 0)) as listener,

@@ -1,4 +1,4 @@
-"""Whose a data directory is, and where its log is; what a start refuses and leaves alone."""
+"""Ownership of a data directory, the location of its log, and directories that are refused."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from kvnode.storage.log.log import Log
 from kvnode.storage.log.state import LogState
 from tests.support import etcd
 
-ETCDS = "--data-dir NEW`, or choose another --"
+ETCD_DIRECTORY_HINT = "--data-dir NEW`, or choose another --"
 OWNER = (7, 8)
 
 
@@ -27,7 +27,7 @@ OWNER = (7, 8)
 
 
 def etcds_folders(folder: Path) -> tuple[Path, Path]:
-    """etcd's data directory and its --wal-dir; without etcd, what kvnode looks at in them."""
+    """Creates etcd's data directory and --wal-dir, or imitations if etcd is not installed."""
     data, wal = folder / "data", folder / "wal"
     if etcd.find("etcd", build=False) is not None:
         server = etcd.Etcd(data, "--wal-dir", str(wal))
@@ -42,7 +42,7 @@ def etcds_folders(folder: Path) -> tuple[Path, Path]:
 
 
 def contents(folder: Path) -> dict[str, tuple[int, int, int]]:
-    """Everything in a folder: mode, size and time of change by name."""
+    """Returns the mode, size and modification time of everything in a folder, by name."""
     found = {}
     for path in [folder, *folder.rglob("*")]:
         info = path.lstat()
@@ -51,8 +51,8 @@ def contents(folder: Path) -> dict[str, tuple[int, int, int]]:
 
 
 @pytest.fixture
-def logging_as_before() -> Iterator[None]:
-    """`serve` sets up the process's log."""
+def restore_logging() -> Iterator[None]:
+    """Restores the logging configuration, which `serve` changes."""
     root = logging.getLogger()
     handlers, level = root.handlers[:], root.level
     yield
@@ -61,7 +61,7 @@ def logging_as_before() -> Iterator[None]:
 
 
 def test_etcds_data_directory_is_left_alone(
-    tmp_path: Path, capfd: pytest.CaptureFixture[str], logging_as_before: None
+    tmp_path: Path, capfd: pytest.CaptureFixture[str], restore_logging: None
 ) -> None:
     data, wal = etcds_folders(tmp_path)
     before = contents(tmp_path)
@@ -77,14 +77,14 @@ def test_etcds_data_directory_is_left_alone(
         ["recover", "--yes", str(data)],
     ):
         assert run(words) != 0
-        assert ETCDS in capfd.readouterr().err, words
+        assert ETCD_DIRECTORY_HINT in capfd.readouterr().err, words
     assert contents(tmp_path) == before
 
 
-# --- where the log is -----------------------------------------------------------------------------
+# --- log location ---------------------------------------------------------------------------------
 
 
-def make_log(folder: Path, owner: tuple[int, int] = OWNER) -> None:
+def create_log(folder: Path, owner: tuple[int, int] = OWNER) -> None:
     disk = RealDisk()
     folder.parent.mkdir(parents=True, exist_ok=True)
     Log.create(disk, str(folder), LogState(*owner), segment_bytes=8192, spares=0).close()
@@ -101,8 +101,8 @@ def test_the_directory_remembers_its_log(tmp_path: Path, layout: Layout) -> None
     fast, moved = tmp_path / "fast", tmp_path / "moved"
     place_log(layout, str(fast), None)
     assert log_folder(layout) == str(fast)
-    place_log(layout, str(fast), OWNER)  # it died before it had a log
-    make_log(fast)
+    place_log(layout, str(fast), OWNER)  # the node crashed before it created a log
+    create_log(fast)
     place_log(layout, "", OWNER)
     assert log_folder(layout) == str(fast)
     fast.rename(moved)
@@ -115,7 +115,7 @@ def test_the_directory_remembers_its_log(tmp_path: Path, layout: Layout) -> None
 
 def test_a_log_moves_out_of_the_directory_and_back(tmp_path: Path, layout: Layout) -> None:
     place_log(layout, "", None)
-    make_log(Path(layout.wal))
+    create_log(Path(layout.wal))
     away = tmp_path / "away"
     with pytest.raises(ConfigError, match=f"start with --wal-dir={layout.wal}, or move its files"):
         place_log(layout, str(away), OWNER)
@@ -133,7 +133,7 @@ def test_a_log_moves_out_of_the_directory_and_back(tmp_path: Path, layout: Layou
 
 def test_a_foreign_log_is_refused_and_changes_nothing(tmp_path: Path, layout: Layout) -> None:
     foreign = tmp_path / "foreign"
-    make_log(foreign, (7, 9))
+    create_log(foreign, (7, 9))
     before = contents(tmp_path)
     with pytest.raises(DiskError, match=r"identity.json is missing but .*foreign has a log"):
         place_log(layout, str(foreign), None)

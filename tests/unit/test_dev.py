@@ -1,4 +1,4 @@
-"""`kvnode dev` without processes: whose folder, which ports, what is refused, lines of output."""
+"""`kvnode dev` without starting processes: its folder, ports, errors and output."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def opened() -> Iterator[list[int]]:
 
 
 def plan(folder: Path, nodes: int | None = None, port: int | None = None) -> dev.Plan:
-    """The folder's plan, let go of at once."""
+    """Returns the folder's plan and releases its lock."""
     made, lock = dev.open_plan(folder, nodes, port)
     os.close(lock)
     return made
@@ -50,7 +50,7 @@ def test_a_folder_keeps_its_cluster(tmp_path: Path, base: int) -> None:
             plan(folder, **wanted)
 
 
-def test_flags_of_a_member_are_a_configuration(tmp_path: Path, base: int) -> None:
+def test_member_flags_form_a_valid_configuration(tmp_path: Path, base: int) -> None:
     made = plan(tmp_path / "x", 3, base)
     for number in range(3):
         config = load_config([*made.flags(number), *made.founding_flags()], {}).config
@@ -62,7 +62,7 @@ def test_flags_of_a_member_are_a_configuration(tmp_path: Path, base: int) -> Non
     assert len(set(made.ports())) == 9
 
 
-def test_somebody_elses_folder_is_refused(tmp_path: Path, base: int, opened: list[int]) -> None:
+def test_a_foreign_folder_is_refused(tmp_path: Path, base: int, opened: list[int]) -> None:
     (tmp_path / "notes.txt").write_text("mine")
     with pytest.raises(CallerError, match="contains unrelated files"):
         plan(tmp_path)
@@ -74,13 +74,13 @@ def test_somebody_elses_folder_is_refused(tmp_path: Path, base: int, opened: lis
         plan(folder)
     damaged = tmp_path / "e"
     damaged.mkdir()
-    for text, said in (("{", "is damaged"), ("{}", "is damaged"), ('{"format": 2}', "a later")):
+    for text, message in (("{", "is damaged"), ("{}", "is damaged"), ('{"format": 2}', "a later")):
         (damaged / "dev.json").write_text(text)
-        with pytest.raises(CallerError, match=said):
+        with pytest.raises(CallerError, match=message):
             plan(damaged)
 
 
-def test_ports_that_are_taken(
+def test_ports_in_use(
     tmp_path: Path, base: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(dev, "CLIENT_PORT", base)
@@ -89,7 +89,7 @@ def test_ports_that_are_taken(
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", base + 11))
         taken.listen()
-        # Nobody asked for the default, so another base does.
+        # No port was requested explicitly, so another base port is chosen.
         assert plan(tmp_path / "b", 3).base_port == base + 30
         for folder, port in (("c", base), ("a", None)):
             with pytest.raises(CallerError, match=f"port {base + 11} is in use"):
@@ -102,7 +102,7 @@ def test_ports_that_are_taken(
     assert plan(tmp_path / "a").base_port == base
 
 
-def test_lines_are_cut_and_ended() -> None:
+def test_output_is_split_into_lines() -> None:
     lines: list[str] = []
     stream = dev.Stream(lines.append)
     for data in (b"one\ntw", b"o\n\n", b"\xff"):
@@ -116,7 +116,7 @@ def test_lines_are_cut_and_ended() -> None:
 
 
 @pytest.mark.parametrize(
-    ("arguments", "said"),
+    ("arguments", "message"),
     [
         ("--nodes 0", 'for "--nodes" flag: value out of range'),
         ("--nodes 8", 'for "--nodes" flag: value out of range'),
@@ -127,8 +127,8 @@ def test_lines_are_cut_and_ended() -> None:
     ],
 )
 def test_refused_command_lines(
-    arguments: str, said: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    arguments: str, message: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run_command(["dev", "--data-dir", str(tmp_path / "x"), *arguments.split()]) == 1
-    assert said in capsys.readouterr().err
+    assert message in capsys.readouterr().err
     assert not (tmp_path / "x").exists()

@@ -1,4 +1,4 @@
-"""Members found by DNS or a discovery service: each finds the same cluster, and itself in it."""
+"""With DNS or a discovery service, every member finds the same cluster and its own entry."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ RECORDS = {
 
 @pytest.fixture(scope="module", autouse=True)
 def name_server() -> Iterator[None]:
-    """Answers for RECORDS on loopback, and is asked instead of the system's."""
+    """Serves RECORDS on loopback and replaces the system's resolver."""
     with socket.socket(type=socket.SOCK_DGRAM) as sock, pytest.MonkeyPatch.context() as patch:
         sock.bind(("127.0.0.1", 0))
 
@@ -45,9 +45,9 @@ def name_server() -> Iterator[None]:
                 data, client = sock.recvfrom(4096)
                 if not data:
                     return
-                asked = dns.message.from_wire(data)
-                answer = dns.message.make_response(asked)
-                name = asked.question[0].name.to_text()
+                query = dns.message.from_wire(data)
+                answer = dns.message.make_response(query)
+                name = query.question[0].name.to_text()
                 if name in RECORDS:
                     answer.answer.append(dns.rrset.from_text(name, 1, "IN", "SRV", *RECORDS[name]))
                 else:
@@ -65,14 +65,14 @@ def name_server() -> Iterator[None]:
 
 
 def cluster(domain: str, url: str, **more: str) -> tuple[int, int, tuple[tuple[str, ...], ...]]:
-    """(own id, cluster id, peer URLs of all) of the member at a URL."""
+    """Returns (member ID, cluster ID, all peer URLs) as seen by the member at `url`."""
     found = found_cluster(complete({
         "name": url[-4:], "discovery-srv": domain, "initial-advertise-peer-urls": (url,), **more}))
     assert {founder.name for founder in found.founders} == {""}
     return found.member, found.cluster, tuple(founder.peer_urls for founder in found.founders)
 
 
-def test_all_find_the_same_cluster() -> None:
+def test_all_members_find_the_same_cluster() -> None:
     first = cluster("a.example", "http://127.0.0.1:2380")
     second = cluster("a.example", "http://localhost:2381")
     assert first[1:] == second[1:] and first[0] != second[0]
@@ -86,7 +86,7 @@ def test_all_find_the_same_cluster() -> None:
     ("a.example", "one record .* has to be this member's .* there are http://127.0.0.1:2380, "),
     ("b.example", "there are none"),
 ])
-def test_what_does_not_fit_is_said(domain: str, text: str) -> None:
+def test_missing_or_mismatched_records_are_reported(domain: str, text: str) -> None:
     with pytest.raises(ConfigError, match=text):
         cluster(domain, "http://127.0.0.1:9")
 
@@ -104,7 +104,7 @@ def test_a_client_finds_its_endpoints() -> None:
 
 
 class Registry:
-    """The service's keys, in the order in which they were put."""
+    """A fake discovery service that keeps its keys in insertion order."""
 
     def __init__(self, size: bytes | None) -> None:
         self.keys: dict[bytes, bytes] = {}
@@ -123,8 +123,8 @@ class Registry:
         return SimpleNamespace(kvs=rows)
 
 
-def ask(registry: Registry, name: str) -> list[Found]:
-    """What a member finds at its second look: at the first it registers."""
+def find_members(registry: Registry, name: str) -> list[Found]:
+    """Registers a member and returns the members that its next poll finds."""
     config = complete({
         "name": name, "discovery-endpoints": ("http://d:1",), "discovery-token": "t",
         "initial-advertise-peer-urls": (f"http://{name}:2", f"http://{name}:1")})
@@ -134,22 +134,22 @@ def ask(registry: Registry, name: str) -> list[Found]:
 
 def test_members_wait_for_each_other() -> None:
     registry = Registry(b"2")
-    assert ask(registry, "a") == []
+    assert find_members(registry, "a") == []
     first, second = ("a", ("http://a:1", "http://a:2")), ("b", ("http://b:1", "http://b:2"))
-    assert ask(registry, "b") == [Found(*first, False), Found(*second, True)]
-    assert ask(registry, "a") == [Found(*first, True), Found(*second, False)]
+    assert find_members(registry, "b") == [Found(*first, False), Found(*second, True)]
+    assert find_members(registry, "a") == [Found(*first, True), Found(*second, False)]
     with pytest.raises(ConfigError, match="its 2 members already"):
-        ask(registry, "c")
+        find_members(registry, "c")
 
 
 @pytest.mark.parametrize("size", [None, b"0", b"x"])
-def test_somebody_has_to_say_how_many(size: bytes | None) -> None:
+def test_the_cluster_size_must_be_set(size: bytes | None) -> None:
     with pytest.raises(ConfigError, match="put the number of members into /_etcd/registry/t/"):
-        ask(Registry(size), "a")
+        find_members(Registry(size), "a")
 
 
 @pytest.mark.slow(seconds=60)
-def test_a_cluster_finds_itself_with_etcd(tmp_path: Path) -> None:
+def test_a_cluster_forms_with_etcd_as_the_discovery_service(tmp_path: Path) -> None:
     if find("etcd") is None:
         pytest.skip(why_missing())
     with Etcd(tmp_path / "etcd") as etcd:
