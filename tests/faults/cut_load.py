@@ -1,18 +1,18 @@
-"""Writers whose every answer goes into a model, and the comparison of a node with that model.
+"""Writers that record every response in a model, and a checker that compares a node with it.
 
-Role: test_power_cut_node cuts the power under them. Each writer owns its keys and has at most one
-request open on a key, so what the store must hold follows from the answers alone; a request that
-was not answered may have been executed or not, but only whole.
+test_power_cut_node cuts the power while they run. Each writer owns its keys and has at most one
+open request per key, so the responses alone determine the contents of the store. An unanswered
+request may or may not have been executed, but never partially.
 
 Keys:
 
     s/NNNNNNN   the preloaded space: puts, batches of puts, deletes of short ranges
     big/W/N     values of 1 MB, written over and over, deleted now and then
-    hot/W/N     few keys whose history is remembered, for reads at old revisions
+    hot/W/N     a few keys whose history is recorded, for reads at old revisions
 
-Findings raise `Wrong`: lost (an acknowledged write is not there), wrong (other bytes, versions or
-revisions, a key that was deleted or never written), half (a batch or range of which only a part is
-there), doubled.
+The checker raises `Wrong` if an acknowledged write is missing (lost), if a key has an unexpected
+value, version or revision or should not exist (wrong), if a batch or range was only partly applied
+(half), or if a write was executed twice (doubled).
 """
 
 from __future__ import annotations
@@ -47,11 +47,11 @@ DEFINITE = (Outcome.EXECUTED,)
 
 
 class Wrong(Exception):
-    """The node is not what its answers said."""
+    """The node's state contradicts its responses."""
 
 
 class Version(NamedTuple):
-    """What the store says of one key."""
+    """The stored state of one key."""
 
     value: bytes
     create: int
@@ -61,7 +61,7 @@ class Version(NamedTuple):
 
 @dataclass
 class Write:
-    """One request: the keys it touches and what it makes of them (None: deleted)."""
+    """One request, with the keys it touches and their new values (None for a delete)."""
 
     pending: Pending
     effects: list[tuple[bytes, bytes | None]]
@@ -71,7 +71,7 @@ class Write:
 
 @dataclass
 class Model:
-    """All keys as the answers said, and the highest revision they named."""
+    """The keys and the highest revision, according to the responses."""
 
     keys: dict[bytes, Version] = field(default_factory=dict)
     history: dict[bytes, list[tuple[int, bytes | None]]] = field(default_factory=dict)
@@ -85,7 +85,7 @@ class Model:
     touched: set[bytes] = field(default_factory=set)
 
     def after(self, key: bytes, value: bytes | None, mod: int) -> Version | None:
-        """The key's next version, written at `mod`."""
+        """Returns the key's next version, written at `mod`."""
         if value is None:
             return None
         old = self.keys.get(key)
@@ -94,8 +94,10 @@ class Model:
         return Version(value, old.create, mod, old.version + 1)
 
     def fold(self, write: Write, first: int) -> None:
-        """A write was executed; its first (or only) revision is `first`, 0 if that is not known
-        (a deletion that was only seen)."""
+        """Records an executed write whose first or only revision is `first`.
+
+        `first` is 0 for an unanswered delete, whose revision is unknown.
+        """
         for number, (key, value) in enumerate(write.effects):
             mod = first if write.one_revision else first + number
             made = self.after(key, value, mod)
@@ -114,7 +116,7 @@ class Model:
 
 
 def first_revision(write: Write) -> int:
-    """The revision that an executed write was answered with."""
+    """Returns the first revision in the response to an executed write."""
     pending = write.pending
     answer = decode(write.kind, pending.result())
     if write.kind == Kind.PUT_BATCH:
@@ -125,7 +127,7 @@ def first_revision(write: Write) -> int:
 
 
 class Writer:
-    """One client; `begin` starts it, `halt` ends its thread, its open requests stay in `open`."""
+    """A client thread, started by `begin` and stopped by `halt`. `open` has its pending writes."""
 
     def __init__(self, number: int, writers: int, keys: int, seed: int, endpoint: str) -> None:
         self.number = number
@@ -165,16 +167,16 @@ class Writer:
             raise self.error
 
     def finish(self) -> None:
-        """Ends the thread with everything answered."""
+        """Stops the thread and waits for all responses."""
         self.halt()
         assert self.client is not None
         self.client.drain()
         self.take_answers()
         if self.open:
-            raise Wrong(f"without a cut: {self.open[0].pending}")
+            raise Wrong(f"unanswered although the power was not cut: {self.open[0].pending}")
 
     def drop(self) -> None:
-        """Leaves this client and its session; what was open stays unanswered for ever."""
+        """Abandons the client and its session. Open requests will never be answered."""
         if self.client is not None:
             self.client.close()
             self.client = None
@@ -188,7 +190,7 @@ class Writer:
         return head + b"v" * (size - len(head))
 
     def round(self) -> None:
-        """Some twenty requests on different keys, sent together; what is answered is folded."""
+        """Sends up to twenty requests on distinct keys at once and records the responses."""
         assert self.client is not None
         taken: set[bytes] = set()
         for _ in range(self.rng.randint(1, 20)):
@@ -211,7 +213,7 @@ class Writer:
     def make(
         self, chance: float
     ) -> tuple[Kind, bytes, list[tuple[bytes, bytes | None]], bool]:
-        """(kind, body, effects, one revision) of one random request."""
+        """Returns (kind, body, effects, whether it uses one revision) for a random request."""
         rng = self.rng
         if chance < 0.04:
             key = b"big/%d/%d" % (self.number, rng.randrange(BIGS))
@@ -253,7 +255,7 @@ class Writer:
         self.open = still
 
     def compact(self) -> None:
-        """Everything but the last revisions goes."""
+        """Compacts all but the last KEEP_REVISIONS revisions."""
         assert self.client is not None
         at = self.model.revision - KEEP_REVISIONS
         if at <= self.model.compacting:
@@ -268,9 +270,9 @@ class Writer:
     # --- after the cut --------------------------------------------------------------------------
 
     def settle(self, there: dict[int, int]) -> None:
-        """The client sends what is open once more: every answer must fit what was read before.
+        """Lets the client retry its open writes. Each response must match what the checker read.
 
-        there: id of each open write that was found executed -> its first revision.
+        `there` maps the id of each open write that was found in the store to its first revision.
         """
         assert self.client is not None
         self.client.drain()
@@ -278,13 +280,13 @@ class Writer:
             outcome = outcome_of(write.pending)
             found = there.get(id(write))
             if found and outcome in DEFINITE and (first := first_revision(write)) != found:
-                raise Wrong(f"doubled: {write.pending} with revision {first}, was there {found}")
+                raise Wrong(f"doubled: {write.pending} returned {first}, but is stored at {found}")
         self.take_answers()
         self.model.unknown += len(self.open)
         self.resolve(there)
 
     def resolve(self, there: dict[int, int]) -> None:
-        """Nobody will answer any more: what was read counts."""
+        """Resolves the writes that will never be answered, using what the checker read."""
         for write in self.open:
             if id(write) in there:
                 self.model.fold(write, there[id(write)])
@@ -300,12 +302,12 @@ class Checker:
         self.rng = random.Random(seed)
 
     def check(self, full: bool) -> dict[int, int]:
-        """Raises Wrong, or returns which open writes are there, with their first revisions."""
+        """Maps the id of each executed open write to its first revision, or raises Wrong."""
         with Client(self.endpoint, timeout=30, session=False, name="checker") as client:
             head = client.range(b"s/", count_only=True, prefix=True)
             newest = max(writer.model.revision for writer in self.writers)
             if head.header.revision < newest:
-                raise Wrong(f"lost: at revision {head.header.revision}, answered {newest}")
+                raise Wrong(f"lost: at revision {head.header.revision}, acknowledged {newest}")
             there: dict[int, int] = {}
             seen = self.read(client, head.header.revision, full)
             if not full:
@@ -319,12 +321,12 @@ class Checker:
                         there[id(write)] = first
                 writer.model.touched.clear()
             if full and seen:
-                raise Wrong(f"{len(seen)} keys too many: {sorted(seen)[:3]}")
+                raise Wrong(f"{len(seen)} unexpected keys: {sorted(seen)[:3]}")
             self.check_history(client)
         return there
 
     def read(self, client: Client, revision: int, full: bool) -> dict[bytes, Version]:
-        """All keys, or those that were touched since the last check."""
+        """Reads all keys if `full`, otherwise those touched since the last check."""
         if not full:
             return self.read_touched(client, revision)
         seen: dict[bytes, Version] = {}
@@ -352,7 +354,7 @@ class Checker:
         return seen
 
     def check_count(self, count: int, seen: dict[bytes, Version]) -> None:
-        """As many keys of the preloaded space as there must be."""
+        """Checks the number of keys in the preloaded key space."""
         must = 0
         for writer in self.writers:
             doubtful = {key for write in writer.open for key, _ in write.effects}
@@ -360,24 +362,24 @@ class Checker:
             must += sum(key.startswith(b"s/") for key in known)
             must += sum((key in seen) - (key in known) for key in doubtful if key[:2] == b"s/")
         if count != must:
-            raise Wrong(f"{count} keys, must be {must}")
+            raise Wrong(f"{count} keys, expected {must}")
 
     @staticmethod
     def compare(
         writer: Writer, seen: dict[bytes, Version], doubtful: set[bytes], full: bool
     ) -> None:
-        """The keys that no open request touches must be exactly the model's; takes them away."""
+        """Compares keys that have no open request with the model and removes them from `seen`."""
         keys = writer.model.keys
         for key in keys if full else writer.model.touched:
             if key in doubtful:
                 continue
             is_now, expected = seen.pop(key, None), keys.get(key)
             if is_now != expected:
-                raise Wrong(f"{key!r} is {shown(is_now)}, must be {shown(expected)}")
+                raise Wrong(f"{key!r} is {shown(is_now)}, expected {shown(expected)}")
 
     @staticmethod
     def found(model: Model, write: Write, seen: dict[bytes, Version]) -> int | None:
-        """The first revision of an open write that was executed; None: it was not."""
+        """Returns the first revision of an open write, or None if it was not executed."""
         states = [(key, value, seen.pop(key, None)) for key, value in write.effects]
         old = all(now == model.keys.get(key) for key, _, now in states)
         changed = [now.mod for _, value, now in states if value is not None and now is not None]
@@ -394,7 +396,7 @@ class Checker:
         return first
 
     def check_history(self, client: Client) -> None:
-        """Reads at old revisions, and the refusal of compacted ones."""
+        """Checks reads at old revisions, and that compacted revisions are refused."""
         compacted = max(writer.model.compacted for writer in self.writers)
         perhaps = max(writer.model.compacting for writer in self.writers)
         if compacted > 1:
@@ -423,7 +425,7 @@ def shown(version: object) -> str:
 
 
 def preload(endpoint: str, writers: list[Writer], keys: int) -> None:
-    """Puts every key of the space once, in batches of 1,000."""
+    """Puts every key under s/ once, in batches of 1,000."""
     owner = {number: writer for writer in writers for number in (writer.span,)}
     with Client(endpoint, timeout=120, name="preload") as client:
         sent: list[tuple[Writer, Write]] = []
@@ -443,7 +445,7 @@ def preload(endpoint: str, writers: list[Writer], keys: int) -> None:
 
 
 class Reader(threading.Thread):
-    """Keeps long reads running in the gateway: big ranges, one after another, not decoded."""
+    """Keeps long reads running in the gateway by requesting large ranges in a loop."""
 
     def __init__(self, endpoint: str, keys: int) -> None:
         super().__init__(name="cut-reader", daemon=True)

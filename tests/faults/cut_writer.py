@@ -2,11 +2,13 @@
 
     python -m tests.faults.cut_writer STATE SEED MODE SYNC HOLD WRITEMAP STOP
 
-MODE: node_start or process_restart; SYNC, HOLD: 0 leaves the step out that must be missed.
-WRITEMAP: 1 writes through the map.
-STOP: 0 writes until killed; n > 0 ends cleanly after n transactions; n < 0 dies after -n.
-Prints "open INDEX DIGEST", then "saved INDEX" for each durable checkpoint, "at INDEX" every few
-transactions. Transaction i is a function of (SEED, i) alone, so any state can be computed again.
+MODE is node_start or process_restart.
+SYNC=0 or HOLD=0 omits that checkpoint step, which the test must then detect.
+WRITEMAP=1 writes through the memory mapping.
+STOP=0 writes until killed. STOP=n exits cleanly after n transactions, and STOP=-n crashes instead.
+
+It prints "open INDEX DIGEST", then "saved INDEX" for each durable checkpoint and "at INDEX" every
+few transactions. Transaction i depends only on (SEED, i), so any state can be recomputed.
 """
 
 from __future__ import annotations
@@ -32,7 +34,7 @@ Op = tuple[str, int, bytes, bytes]
 
 
 def operations(seed: int, index: int) -> Iterator[Op]:
-    """Transaction `index`: up to 100 operations, one record, the applied index."""
+    """Yields transaction `index`: up to 100 key operations, one record and the applied index."""
     rng = random.Random(f"{seed}-{index}")
     for _ in range(rng.randint(1, 100)):
         key = b"key-%d" % rng.randrange(KEYS)
@@ -63,7 +65,7 @@ def perform(txn: WriteTxn, op: Op) -> None:
 
 
 class Model:
-    """The trees as dictionaries, moved forward by the same transactions."""
+    """The trees as dictionaries, updated by the same transactions."""
 
     def __init__(self, seed: int) -> None:
         self.seed = seed
@@ -97,7 +99,7 @@ def store_digest(txn: ReadTxn) -> str:
 
 
 def provoke(path: Path, seed: int) -> None:
-    """Writes random pages back early, the meta pages most of all."""
+    """Forces early writeback of random pages, especially the meta pages."""
     libc = ctypes.CDLL(None, use_errno=True)
     rng = random.Random(seed)
     fd = os.open(path, os.O_RDWR | os.O_CLOEXEC)

@@ -1,8 +1,8 @@
-"""A small ext4 in a file that loses power on demand.
+"""A small file-backed ext4 file system that loses power on demand.
 
-EXT4_IOC_SHUTDOWN without a log flush drops everything that was not synced, as a power cut does
-(no reordering inside the device and no torn sectors: those it does not show). Needs root and loop
-mounts; `available()` says what is missing.
+EXT4_IOC_SHUTDOWN without a log flush drops all unsynced data, as a power cut does. It does not
+simulate torn sectors or reordering inside the device. It needs root and loop mounts, and
+`available()` reports what is missing.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ def run(*words: str) -> None:
 
 
 def available(folder: Path) -> str:
-    """Empty, or why no loop mount can be made here."""
+    """Returns why power cuts cannot be simulated here, or an empty string if they can."""
     if os.geteuid() != 0:
         return "power cuts need root (loop mounts)"
     missing = [name for name in ("mkfs.ext4", "mount", "umount") if shutil.which(name) is None]
@@ -46,15 +46,15 @@ def available(folder: Path) -> str:
 
 
 def holders(path: Path) -> list[str]:
-    """Processes with an open file, a mapping or their folder below `path`, each with how."""
+    """Describes the processes with an open file, mapping or working directory under `path`."""
     found = []
     for process in Path("/proc").glob("[0-9]*"):
         held = []
         for name in (*process.glob("task/*/fd/*"), process / "cwd"):
-            with contextlib.suppress(OSError):    # closed meanwhile
+            with contextlib.suppress(OSError):    # the file has been closed
                 held += [str(name)] if os.readlink(name).startswith(str(path)) else []
         try:
-            # Threads may outlive the first one, which is a zombie then and says nothing of a map.
+            # Threads may outlive the main thread, which is then a zombie and lists no mappings.
             for task in process.glob("task/*"):
                 held += [f"{task}/maps"] if str(path) in (task / "maps").read_text() else []
             if held:
@@ -62,12 +62,12 @@ def holders(path: Path) -> list[str]:
                 state = (process / "stat").read_text().rpartition(") ")[2][0]
                 found.append(f"{process.name} {state} {title}: {held}")
         except OSError:
-            continue   # it ended meanwhile
+            continue   # the process has exited
     return found
 
 
 class CutDisk:
-    """An ext4 of `mib` MiB, mounted at `path` between mount() and cut()."""
+    """An ext4 file system of `mib` MiB, mounted at `path` between mount() and cut()."""
 
     def __init__(self, folder: Path, mib: int) -> None:
         folder.mkdir(parents=True)
@@ -84,7 +84,7 @@ class CutDisk:
         self.mounted = True
 
     def cut(self) -> None:
-        """From here on nothing reaches the disk. End the processes on it, then unmount()."""
+        """Stops all writes from reaching the disk. Kill its users next, then call unmount()."""
         fd = os.open(self.path, os.O_RDONLY)
         try:
             fcntl.ioctl(fd, EXT4_IOC_SHUTDOWN, struct.pack("I", NO_LOG_FLUSH))
@@ -92,7 +92,7 @@ class CutDisk:
             os.close(fd)
 
     def unmount(self) -> None:
-        """Blocking: the threads of a process that was killed let go of its map after its end."""
+        """Unmounts, retrying while the threads of a killed process still hold its map."""
         until = time.monotonic() + BUSY_SECONDS
         while self.mounted:
             try:
@@ -106,7 +106,7 @@ class CutDisk:
                 time.sleep(0.01)
 
     def close(self) -> None:
-        """Unmounts whatever happened before, lazily if it must be."""
+        """Unmounts in any state, falling back to a lazy unmount."""
         try:
             self.unmount()
         except OSError:

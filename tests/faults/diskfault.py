@@ -1,7 +1,6 @@
-"""Disks that fail on demand: a small tmpfs, a loop ext4 that freezes, strace that injects errors.
+"""Disk faults on demand: a small tmpfs that fills up, and errors injected by strace.
 
-Each says by `why_not` what is missing on this machine. Only processes of the test's own node are
-traced.
+`why_not` reports what this machine lacks. Only processes of the test's own node are traced.
 """
 
 from __future__ import annotations
@@ -17,7 +16,7 @@ from pathlib import Path
 
 
 def why_not(*tools: str) -> str:
-    """Empty, or what is missing."""
+    """Returns what is missing (root or one of `tools`), or an empty string."""
     if os.geteuid() != 0:
         return "needs root"
     missing = [name for name in tools if shutil.which(name) is None]
@@ -26,7 +25,7 @@ def why_not(*tools: str) -> str:
 
 @contextlib.contextmanager
 def small_disk(folder: Path, mib: int = 48) -> Iterator[Path]:
-    """A tmpfs of `mib` MiB."""
+    """Mounts a tmpfs of `mib` MiB."""
     path = folder / "small"
     path.mkdir(parents=True)
     words = ["mount", "-t", "tmpfs", "-o", f"size={mib}m", "tmpfs", str(path)]
@@ -38,7 +37,7 @@ def small_disk(folder: Path, mib: int = 48) -> Iterator[Path]:
 
 
 def fill(folder: Path, leave_bytes: int) -> Path:
-    """A file that leaves `leave_bytes` of the disk free."""
+    """Creates a file that leaves `leave_bytes` of the disk free."""
     info = os.statvfs(folder)
     path = folder / "filler"
     with path.open("wb", buffering=0) as out, contextlib.suppress(OSError):
@@ -49,9 +48,9 @@ def fill(folder: Path, leave_bytes: int) -> Path:
 
 
 class Injector:
-    """strace on one process: the `when`-th and all further `call`s on `paths` fail with `error`.
+    """Attaches strace to a process and makes the system call `call` on `paths` fail with `error`.
 
-    `injected_at`: wall clock of the first failed call, once there was one.
+    `when` selects the failing calls in strace's syntax. By default all of them fail.
     """
 
     def __init__(
@@ -64,7 +63,7 @@ class Injector:
         words += ["-e", f"trace={call}", "-e", f"inject={call}:error={error}:when={when}"]
         self.process = subprocess.Popen(words, stderr=subprocess.PIPE, text=True)
         until = time.monotonic() + 10
-        # The first fault may end the process before it is seen to be traced.
+        # The first fault may make the process exit before this loop sees the tracer.
         with contextlib.suppress(FileNotFoundError, ProcessLookupError):
             while "TracerPid:\t0\n" in Path(f"/proc/{pid}/status").read_text():
                 assert self.process.poll() is None, self.process.communicate()
@@ -73,12 +72,12 @@ class Injector:
 
     @property
     def injected_at(self) -> float:
-        """Seconds since the epoch; 0.0 while nothing failed."""
+        """The Unix time of the first injected error, or 0.0 if there has been none."""
         found = re.search(r"^\d+ +(\d+\.\d+) .*\(INJECTED\)", self.log.read_text(), re.M)
         return float(found[1]) if found else 0.0
 
     def close(self) -> None:
-        """Detaches."""
+        """Detaches strace."""
         if self.process.poll() is None:
             self.process.terminate()
         self.process.wait()

@@ -1,22 +1,22 @@
-"""Clients that write while a node is hurt, and the count of what became of it.
+"""Clients that write while faults are injected, and a check of the results.
 
-Role: `Writers` runs several pipelining clients in threads; each remembers what it submitted and
-what was answered. `check` compares that with the store afterwards.
-Callers: test_kill, test_dropped_answers, test_window_off and others of this folder.
+`Writers` runs several pipelining clients in threads. Each records its requests and responses, and
+`check` compares them with the store afterwards.
+Callers: test_kill, test_dropped_answers and other tests in this folder.
 
-What is written, each in key spaces of its own:
+Each kind of write has its own key space:
 
-    p/W/K    puts over and over by writer W alone
+    p/W/K    repeated puts by writer W alone
     c/N      counters: Txn(version = v) puts, by all writers
-    u/N      create-if-absent: all writers want the same names
+    u/N      create-if-absent: all writers compete for the same names
     b/W/G/I  put batches of BATCH keys, written once, every second one in a single revision
 
-What is counted:
+The check counts:
 
-    lost     an acknowledged write that is not there
+    lost     an acknowledged write that is missing
     doubled  more versions, increments or owners than were written
-    half     a batch of which some keys are there and some are not, or with foreign revisions
-    unknown  requests without a definite outcome (they may be there or not)
+    half     a batch that was only partly applied, or that has unexpected revisions
+    unknown  requests without a definite outcome (they may or may not have been executed)
 """
 
 from __future__ import annotations
@@ -41,7 +41,10 @@ DEFINITE = (Outcome.EXECUTED,)
 
 @dataclass
 class Verdict:
-    """Sums of one check; the first three must be 0. `notes`: the first few findings."""
+    """The totals of one check.
+
+    `lost`, `doubled` and `half` must be 0. `notes` describes the first few findings.
+    """
 
     acknowledged: int = 0
     lost: int = 0
@@ -70,7 +73,7 @@ class Verdict:
 
 
 class Writer(threading.Thread):
-    """One client in one thread: rounds of mixed requests, submitted together, then awaited."""
+    """A client thread that submits a round of mixed requests and then waits for all of them."""
 
     def __init__(self, endpoint: str, number: int, seed: int, timeout: float, pause: float) -> None:
         super().__init__(name=f"writer-{number}", daemon=True)
@@ -100,7 +103,7 @@ class Writer(threading.Thread):
             self.error = error
 
     def round(self, client: Client) -> None:
-        """One turn: about 20 requests in flight together."""
+        """Runs one round, with up to 17 requests in flight."""
         rng, sent = self.rng, []
         for _ in range(rng.randint(1, 12)):
             key = b"p/%d/%d" % (self.number, rng.randrange(KEYS))
@@ -138,7 +141,7 @@ class Writer(threading.Thread):
         self.look(client, increments)
 
     def look(self, client: Client, increments: list[tuple[int, int, Pending]]) -> None:
-        """Where the counters are now, for the next round."""
+        """Updates the known counter versions for the next round."""
         for counter, version, pending in increments:
             if outcome_of(pending) in DEFINITE and decode(Kind.TXN, pending.result()).succeeded:
                 self.versions[counter] = version + 1
@@ -148,7 +151,7 @@ class Writer(threading.Thread):
 
 
 class Writers:
-    """Several writers at once. `pause`: seconds between a writer's rounds."""
+    """Several concurrent writers. Each waits `pause` seconds between rounds."""
 
     def __init__(
         self, endpoint: str, count: int = 3, seed: int = 1, timeout: float = 60, pause: float = 0.0
@@ -163,16 +166,16 @@ class Writers:
 
     @property
     def answered(self) -> int:
-        """Requests answered so far, by all."""
+        """The number of responses that all writers have received so far."""
         return sum(writer.answered for writer in self.threads)
 
     def wait_answered(self, more: int, seconds: float = 60) -> None:
-        """Waits until `more` further requests were answered."""
+        """Waits for `more` additional responses."""
         until, goal = time.monotonic() + seconds, self.answered + more
         while self.answered < goal:
             self.raise_error()
             if time.monotonic() > until:
-                raise AssertionError(f"no {more} answers within {seconds} s")
+                raise AssertionError(f"fewer than {more} responses within {seconds} s")
             time.sleep(0.005)
 
     def raise_error(self) -> None:
@@ -181,16 +184,16 @@ class Writers:
                 raise writer.error
 
     def finish(self) -> None:
-        """Ends the writers after their round."""
+        """Stops the writers after their current round."""
         for writer in self.threads:
             writer.ending.set()
         for writer in self.threads:
             writer.join(self.timeout + 10)
-            assert not writer.is_alive(), f"{writer.name} hangs"
+            assert not writer.is_alive(), f"{writer.name} did not stop"
         self.raise_error()
 
     def check(self) -> Verdict:
-        """Reads everything back and counts. The writers have finished."""
+        """Reads everything back and counts anomalies. The writers must have finished."""
         verdict = Verdict()
         with Client(self.endpoint, timeout=self.timeout) as client:
             self._check_puts(client, verdict)
@@ -265,13 +268,13 @@ class Writers:
         for name, winners in owners.items():
             kv = found.get(b"u/%d" % name)
             if kv is None:
-                verdict.note("lost", f"name {name} was decided and is not there")
+                verdict.note("lost", f"name {name} was created but is missing")
             elif len(winners) > 1 or kv.version > 1:
                 verdict.note("doubled", f"name {name}: {winners}, version {kv.version}")
             elif winners and kv.value != winners[0]:
                 verdict.note("lost", f"name {name} is {kv.value!r}'s, acknowledged {winners}")
             elif not winners and not open_names[name]:
-                verdict.note("doubled", f"name {name} exists, all who wanted it were refused")
+                verdict.note("doubled", f"name {name} exists, but every create failed")
 
     def _check_batches(self, client: Client, verdict: Verdict) -> None:
         found = {kv.key: kv for kv in client.range(b"b/", prefix=True).kvs}

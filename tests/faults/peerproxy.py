@@ -1,18 +1,17 @@
-"""A proxy between the members of a cluster that repeats and reorders what they say to each other.
+"""A proxy that duplicates and reorders the messages between the members of a cluster.
 
-Role: a member's advertised peer URL leads here, and from here to the port that it listens on. ZMTP
-is understood as far as it takes to tell whole messages from each other (a greeting of 64 bytes,
-frames, commands): those are repeated at once, repeated late, swapped with the next one or held back
-behind several. Callers: tests/cluster.
+Each member's advertised peer URL points to the proxy, which forwards to the real port. It parses
+just enough ZMTP (the 64-byte greeting, frames and commands) to find message boundaries. A message
+may be duplicated immediately, duplicated later, or delayed until others have passed it. Callers:
+tests/cluster.
 
 Invariants:
-  1. Greeting and commands pass in their order, and before any message that came behind them.
-  2. A message passes whole, at least once, on the connection that it came by, while that stands:
-     nothing is lost or changed here.
-  3. Seeded; what it did is counted by the kind of message, so that a test can say what it tested.
+  1. The greeting and commands stay in order, and no later message overtakes them.
+  2. While a connection is open, each of its messages is delivered on it intact, at least once.
+  3. Faults are seeded and counted by message kind, so a test can assert what it covered.
 
-TCP gives no such thing: it stands for what reconnecting, several connections and a resending
-transport may do, and for what Raft has to bear by itself.
+A single TCP connection never behaves like this. Reconnects, parallel connections and retransmitting
+transports can, and Raft must tolerate it.
 """
 
 from __future__ import annotations
@@ -36,15 +35,15 @@ from tests.raft.names import MESSAGE_NAMES
 from tests.support.cluster import Cluster
 from tests.support.process import free_ports
 
-SHARE = 0.2                # of messages, for each of the three kinds of mischief
-LATE_SECONDS = 2.0         # a repetition comes so late, at most
-HELD_SECONDS = 0.05        # a message that is held back waits so long, if nothing comes behind it
-HELD_BEHIND = 4            # or behind so many, at most
-QUEUE_BYTES = 4 << 20      # a side that does not read stops the other
+SHARE = 0.2                # probability per message of each of the three faults
+LATE_SECONDS = 2.0         # maximum delay of a late duplicate
+HELD_SECONDS = 0.05        # maximum time that a message is held back
+HELD_BEHIND = 4            # maximum number of messages that overtake it
+QUEUE_BYTES = 4 << 20      # reading pauses when this much is queued for the receiver
 
 
 def frames(data: bytearray) -> Iterator[tuple[bool, bytes]]:
-    """Takes what is whole off `data`: whether it is a message, and its bytes."""
+    """Removes complete messages and commands from `data`. Yields (is a message, bytes)."""
     while True:
         at = 0
         while True:
@@ -64,7 +63,7 @@ def frames(data: bytearray) -> Iterator[tuple[bool, bytes]]:
 
 
 def body(message: bytes) -> tuple[bytes, bytes]:
-    """Header and payload of a message of two frames (net/peers)."""
+    """Returns the header and payload of a two-frame message (see net/peers)."""
     parts, at = [], 0
     while at < len(message):
         wide = 8 if message[at] & LONG else 1
@@ -75,7 +74,7 @@ def body(message: bytes) -> tuple[bytes, bytes]:
 
 
 def name_of(message: bytes) -> str:
-    """The kind of frame; for one of Raft the type of its message."""
+    """Returns the name of the frame kind, or of the message type for a Raft message."""
     header, payload = body(message)
     if len(header) != HEADER_BYTES:
         return "?"
@@ -89,22 +88,22 @@ def name_of(message: bytes) -> str:
 
 
 class Way:
-    """One direction of one connection: what came, what waits, what may leave."""
+    """One direction of a connection, with its input, held messages and output."""
 
     def __init__(self, source: socket.socket, target: socket.socket) -> None:
         self.source, self.target = source, target
         self.data = bytearray()
         self.out = bytearray()
         self.greeting_left = len(GREETING)
-        self.held: list[tuple[int, float, bytes]] = []   # (behind so many, or then, message)
+        self.held: list[tuple[int, float, bytes]] = []   # (messages to wait for, deadline, message)
         self.open = True
 
 
 class PeerProxy(threading.Thread):
-    """All proxies of a cluster in one thread; started and ended by `with`."""
+    """A context manager that runs all proxies of a cluster in one thread."""
 
     def __init__(self, seed: int, share: float = SHARE, always: Sequence[str] = ()) -> None:
-        """`share` of all messages meets each kind of mischief; of the kinds `always`, all do."""
+        """Each fault hits a fraction `share` of messages, and all whose kind is in `always`."""
         super().__init__(name="peer-proxy", daemon=True)
         self.rng = random.Random(seed)
         self.share = share
@@ -122,7 +121,7 @@ class PeerProxy(threading.Thread):
         self.error: BaseException | None = None
 
     def between(self, cluster: Cluster) -> None:
-        """Before its start: every member's peer URL leads through here."""
+        """Routes every member's peer URL through the proxy. Call it before starting them."""
         for node in cluster.nodes:
             (port,) = free_ports(1)
             at = node.argv.index("--listen-peer-urls") + 1
@@ -141,7 +140,7 @@ class PeerProxy(threading.Thread):
         assert self.error is None, self.error
 
     def seen(self, *kinds: str) -> None:
-        """AssertionError unless messages of each of these kinds came twice, late and reordered."""
+        """Asserts that each of these message kinds was hit by all three faults."""
         for kind in kinds:
             counts = self.repeated[kind], self.late[kind], self.swapped[kind]
             assert min(counts) > 0, f"{kind}: {counts}; {self}"
@@ -174,7 +173,7 @@ class PeerProxy(threading.Thread):
             self._selector.close()
 
     def _towards(self, sock: socket.socket) -> Way | None:
-        """The way that ends in a socket."""
+        """Returns the direction that writes to this socket."""
         back = self._ways.get(sock)
         return self._ways.get(back.target) if back else None
 
@@ -183,7 +182,7 @@ class PeerProxy(threading.Thread):
         try:
             far = socket.create_connection(("127.0.0.1", self._targets[listener]))
         except OSError:
-            near.close()   # the member is down: who asked sees its connection end
+            near.close()   # the member is down, so disconnect the caller
             return
         for one, other in ((near, far), (far, near)):
             one.setblocking(False)
@@ -210,7 +209,7 @@ class PeerProxy(threading.Thread):
             return
         greeting, got = got[: way.greeting_left], got[way.greeting_left :]
         way.greeting_left -= len(greeting)
-        way.out += greeting   # a byte at a time: each side waits for the other's first ones
+        way.out += greeting   # forward at once: each side waits for the other's first bytes
         way.data += got
         for message, whole in frames(way.data):
             if message:
@@ -243,7 +242,7 @@ class PeerProxy(threading.Thread):
             heapq.heappush(self._later, (due, next(self._number), way, message))
 
     def _release(self, now: float) -> None:
-        """What was held back long enough, and repetitions that are due."""
+        """Sends the held messages and late duplicates that are due."""
         for way in list(self._ways.values()):
             if any(due <= now for _, due, _ in way.held):
                 for _, due, message in way.held:
@@ -273,10 +272,10 @@ class PeerProxy(threading.Thread):
             self._selector.modify(way.source, self._wanted(way.source, self._ways.get(way.target)))
 
     def _wanted(self, sock: socket.socket, towards: Way | None) -> int:
-        """A socket is read while the other side takes it, and written while something waits."""
+        """Returns the events to wait for: read unless the queue is full, write if data waits."""
         source = self._ways[sock]
         wanted = selectors.EVENT_READ if len(source.out) < QUEUE_BYTES else 0
         if towards is not None and towards.out:
             wanted |= selectors.EVENT_WRITE
-        # A selector wants some event: what is neither read nor written waits for room, too.
+        # A selector needs at least one event, so fall back to waiting for writability.
         return wanted or selectors.EVENT_WRITE

@@ -1,4 +1,4 @@
-"""A TCP proxy between clients and a node that cuts connections in the middle of answers."""
+"""A TCP proxy between clients and a node that cuts connections in the middle of responses."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ import threading
 
 
 class Proxy(threading.Thread):
-    """Listens on loopback. Each connection is cut after a random count of the node's bytes.
+    """Listens on loopback and cuts each connection after a random number of response bytes.
 
-    `cut_bytes`: the range of that count; the bytes read but not passed on are dropped answers.
+    `cut_bytes` is the range of that number. Bytes read beyond it are dropped.
     """
 
     def __init__(self, port: int, seed: int = 1, cut_bytes: tuple[int, int] = (300, 6000)) -> None:
@@ -81,7 +81,7 @@ class Proxy(threading.Thread):
             one.close()
 
     def close(self) -> None:
-        """Ends all connections."""
+        """Closes all connections."""
         self._wake_write.send(b"x")
         self.join(5)
         for sock in (*self._other, self.listener, self._wake_read, self._wake_write):

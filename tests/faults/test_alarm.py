@@ -1,4 +1,4 @@
-"""NOSPACE over restarts: a start asks for no change that is none, and the end comes by itself."""
+"""The NOSPACE alarm survives restarts, is not proposed twice and clears automatically."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def test_alarm_stands_over_restarts_and_ends_without_further_writes(tmp_path: Pa
         with Client(node.endpoint) as client:
             client.put(b"small", b"")
         node.stop()
-    assert alarms() == 0, "an empty node proposed an alarm or its end"
+    assert alarms() == 0, "an empty node proposed to raise or clear an alarm"
     node.start()
     with Client(node.endpoint) as client:
         fill(client)
@@ -49,13 +49,13 @@ def test_alarm_stands_over_restarts_and_ends_without_further_writes(tmp_path: Pa
     with Client(node.endpoint) as client, pytest.raises(RequestError):
         client.put(b"small", b"")
     node.stop()
-    assert alarms() == 1, "a start proposed what stood"
+    assert alarms() == 1, "a restart proposed an alarm that was already active"
     node.start()
     with Client(node.endpoint) as client:
         assert "NOSPACE" in "".join(client.status().errors)
         deleted = client.delete(b"fill/", prefix=True)
         client.compact(deleted.header.revision)
-        wait(lambda: not client.status().errors)   # the alarm ends though nobody writes
+        wait(lambda: not client.status().errors)   # the alarm clears without further writes
         client.put(b"small", b"again")
     node.stop()
     assert alarms() == 2

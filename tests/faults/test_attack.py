@@ -1,4 +1,4 @@
-"""The native port under attack: the gateway lives, its memory is bounded, others are served."""
+"""Attacks on the native port. The gateway must survive, bound its memory and serve others."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def target(tmp_path: Path) -> Iterator[Target]:
 
 
 def requests(*items: bytes, count: int | None = None, session: int = 0) -> bytes:
-    """A REQUESTS message of items as they are."""
+    """Encodes a REQUESTS message without validating its items."""
     head = b"KVN1" + bytes((Opcode.REQUESTS, 0, 0, 0))
     head += struct.pack("<IIQQ", len(items) if count is None else count, 0, session, 0)
     return head + b"".join(items)
@@ -87,7 +87,7 @@ def test_malformed_messages_end_the_connection(target: Target) -> None:
 
 
 def test_bad_requests_are_refused(target: Target) -> None:
-    """Bodies that are no messages of their kind: a refusal each, the connection stays."""
+    """A request with an invalid body is refused, and the connection stays open."""
     bodies = [
         (Kind.PUT, b"\xff\xff"), (Kind.RANGE, b"\x0a\x7f"), (Kind.TXN, b"\x0a\x80\x80"),
         (99, b""), (Kind.PUT, b""), (Kind.SESSION_OPEN, b""), (Kind.STATUS, b"\xff"),
@@ -99,7 +99,7 @@ def test_bad_requests_are_refused(target: Target) -> None:
             answer = raw.read_frame()
             code = next(native.decode_answers(answer, 1).__iter__())[1]
             assert code, (kind, body)
-    target.check("bodies that are no messages")
+    target.check("invalid request bodies")
 
 
 def test_random_bytes(target: Target) -> None:
@@ -139,11 +139,11 @@ def test_cut_and_huge_frames(target: Target) -> None:
     assert all(raw.ended() == "closed" for raw in open_ones[-3:])
     for raw in open_ones:
         raw.close()
-    target.check("cut frames, frames of 2^27 to 2^63 bytes")
+    target.check("truncated frames, frames of 2^27 to 2^63 bytes")
 
 
 def test_endless_multipart(target: Target) -> None:
-    """libzmq keeps the parts of an unfinished message: the connection must be ended."""
+    """libzmq buffers the parts of an unfinished message, so the node must close the connection."""
     limit = 200 * MIB
     part = frame(bytes(MIB), MORE)
     with Raw(target.port) as raw:
@@ -158,17 +158,17 @@ def test_endless_multipart(target: Target) -> None:
                     target.look()
         except OSError:
             pass
-    assert sent < 2000 * MIB, "the connection was not ended"
+    assert sent < 2000 * MIB, "the connection was not closed"
     until = time.monotonic() + 10
     while target.look() > 40 * MIB and time.monotonic() < until:
         time.sleep(0.05)
-    print(f"\nendless message: ended after {sent >> 20} MiB, {target.look() >> 20} MiB left held")
+    print(f"\nendless message: closed after {sent >> 20} MiB, {target.look() >> 20} MiB held")
     assert target.look() < 40 * MIB
     target.check("an endless multipart message", limit)
 
 
 def test_silent_connections(target: Target) -> None:
-    """300 that say nothing, or greet and say nothing: others connect and are served."""
+    """Clients are served while 300 connections stay silent before or after the handshake."""
     silent = [Raw(target.port, handshake=number % 2 == 0) for number in range(300)]
     for raw in silent[:20:2]:
         raw.message(b"")
@@ -181,7 +181,7 @@ def test_silent_connections(target: Target) -> None:
 
 
 def unread(target: Target, body: bytes, kind: int, most: int) -> int:
-    """Sends the request again and again without ever reading; bytes sent until it was ended."""
+    """Repeats a request without reading the responses. Returns the number of bytes sent."""
     raw = Raw(target.port, timeout=1.0)
     raw.greet()
     message = frame(requests(*[item(body, kind=kind)] * 50))
@@ -200,9 +200,9 @@ def unread(target: Target, body: bytes, kind: int, most: int) -> int:
 
 
 def test_clients_that_never_read(target: Target) -> None:
-    """Answers of 1 MiB nobody takes: bounded, however many are asked for."""
+    """Memory stays bounded however many 1 MiB responses a client leaves unread."""
     with Client(target.node.endpoint) as client:
         client.put(b"large", bytes(MIB))
     sent = unread(target, range_request(b"large"), Kind.RANGE, 2 * MIB)
     print(f"\nsent {sent} bytes of requests for 1 MiB each")
-    target.check("a client that never reads its answers", 400 * MIB)
+    target.check("a client that never reads its responses", 400 * MIB)

@@ -1,4 +1,4 @@
-"""Bad data directories, ports and requests: a clear error, what to do, exit status not 0."""
+"""Bad data directories, ports and requests produce a clear error that says what to do."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from tests.support.process import free_base_port
 
 @pytest.fixture(scope="module")
 def used(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A data directory with a key in it, of a stopped node."""
+    """Returns the data directory of a stopped node that holds one key."""
     node = Node(tmp_path_factory.mktemp("used") / "data")
     node.start()
     with Client(node.endpoint) as client:
@@ -33,14 +33,14 @@ def used(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 def fails(data: Path, *flags: str) -> str:
-    """Starts a node that must end by itself, not 0; what it said."""
+    """Starts a node that is expected to fail and returns its output."""
     node = Node(data, *flags)
     try:
         node.start(20)
     except RuntimeError as error:
         return str(error)
     node.stop()
-    raise AssertionError("it started")
+    raise AssertionError("the node started unexpectedly")
 
 
 def member(data: Path) -> Path:
@@ -155,7 +155,7 @@ def test_a_file_instead_of_a_folder(tmp_path: Path) -> None:
 
 
 def test_unwritable(tmp_path: Path) -> None:
-    """Also for root: a read-only mount, where one can be made."""
+    """Uses a read-only mount, which even root cannot write to."""
     if os.geteuid() != 0 or shutil.which("mount") is None:
         pytest.skip("needs root and mount")
     path = tmp_path / "ro"
@@ -169,7 +169,7 @@ def test_unwritable(tmp_path: Path) -> None:
 
 
 def test_busy_port(tmp_path: Path) -> None:
-    """Asked for: an error. Only the default: one loud line, and the node runs without it."""
+    """A busy native port is an error if it was configured, but only a warning by default."""
     clients = free_base_port(4)
     native = clients + 3    # the default
     with socket.create_server(("127.0.0.1", native)):
@@ -187,7 +187,7 @@ def test_busy_port(tmp_path: Path) -> None:
 
 
 def test_a_listener_that_cannot_be(tmp_path: Path) -> None:
-    """What to do is said: a port in use is something else than an address of elsewhere."""
+    """A port in use and an address of another machine produce different advice."""
     with socket.create_server(("127.0.0.1", 0)) as sock:
         port = sock.getsockname()[1]
         text = fails(tmp_path / "busy", "--listen-client-urls", f"http://127.0.0.1:{port}")

@@ -1,5 +1,7 @@
-"""Saving, restoring and taking over, ended in the middle: nothing has its final name, no half file
-stands in the way of the next try."""
+"""Interrupts snapshot save, snapshot restore and migrate.
+
+No partial output may have its final name or block the next attempt.
+"""
 
 from __future__ import annotations
 
@@ -37,7 +39,7 @@ main()
 
 
 class World:
-    """A node that holds 16 MiB, a snapshot of it, and etcd's directory with the same."""
+    """A node that holds 16 MiB, its snapshot, and an etcd data directory with the same data."""
 
     def __init__(self, folder: Path) -> None:
         self.node = Node(folder / "node")
@@ -58,7 +60,7 @@ class World:
         (self.etcd / "member" / "wal" / f"{0:016x}-{0:016x}.wal").write_bytes(log_of((1, member)))
 
     def words(self, name: str, target: Path) -> list[str]:
-        """A command line that makes `target`."""
+        """Returns the command line that creates `target`."""
         if name == "save":
             return ["snapshot", "save", str(target), "--endpoints", self.url]
         if name == "restore":
@@ -116,7 +118,7 @@ def test_clients_that_go_away(world: World) -> None:
                 assert next(call(b""))
                 return
             except grpc.RpcError:
-                assert time.monotonic() < until, "their snapshots go on"
+                assert time.monotonic() < until, "the cancelled snapshots are still running"
 
 
 def test_a_killed_gateway(world: World, tmp_path: Path) -> None:

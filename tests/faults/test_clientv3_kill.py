@@ -1,7 +1,7 @@
-"""kill -9 of a node's processes under etcd's Go client: see tests/clients/go/resume.
+"""Kills a node's processes while etcd's Go client uses it. See tests/clients/go/resume.
 
-The client writes and watches all the while. Its watches resume by themselves: no event is missing,
-none comes twice, all are the history's; no acknowledged write is lost, none is there twice.
+The client writes and watches throughout, and its watches resume automatically. The events must
+match the history, without gaps or duplicates. Every acknowledged write must be stored exactly once.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ ANSWER_SECONDS_MAX = 200
 
 
 class Resume:
-    """The Go program, a line of command and a line of answer at a time."""
+    """Drives the Go program, which prints one line for each command."""
 
     def __init__(self, endpoint: str) -> None:
         self.process = subprocess.Popen(
@@ -41,17 +41,17 @@ class Resume:
         return self.process.stdout.readline().strip()
 
     def ask(self, command: str) -> dict[str, int]:
-        """Figures of an answer; fails with what the program found wrong."""
+        """Sends a command and returns the numbers in the response. Fails if it reports an error."""
         assert self.process.stdin is not None
         self.process.stdin.write(f"{command}\n")
         self.process.stdin.flush()
         line = self._line()
-        assert line.startswith("ok "), line or f"the program ended: {self.process.wait()}"
+        assert line.startswith("ok "), line or f"the program exited: {self.process.wait()}"
         words = line.removeprefix("ok ").split()
         return {name: int(value) for name, value in zip(words[::2], words[1::2], strict=False)}
 
     def end(self) -> None:
-        """Ends it if it still runs."""
+        """Kills the program if it is still running."""
         self.process.kill()
         self.process.wait()
 
@@ -64,7 +64,7 @@ def _program() -> Path:
 
 
 def kill_under_client(folder: Path, rounds: int, seed: int, node_share: float = 0.05) -> None:
-    """`rounds` times: one process dies (now and then the whole node), the client goes on."""
+    """Kills one process, or occasionally the whole node, `rounds` times while the client runs."""
     rng = random.Random(seed)
     _program()
     node = Node(folder / "data", "--checkpoint-interval", "200ms")
@@ -99,8 +99,8 @@ def kill_under_client(folder: Path, rounds: int, seed: int, node_share: float = 
     node.fsck()
     longest.sort()
     print(f"\nclientv3, seed {seed}: killed {killed} in {time.monotonic() - begun:.0f} s; "
-          f"{figures['revision']} revisions, {figures['events']} events at 6 watches, all the "
-          f"history's; {figures['unsure']} writes given up; longest write around a kill: p50 "
+          f"{figures['revision']} revisions, {figures['events']} events on 6 watches, all "
+          f"correct; {figures['unsure']} writes abandoned; longest write around a kill: p50 "
           f"{longest[len(longest) // 2]} ms, max {longest[-1]} ms")
     assert figures["events"] > 0
 

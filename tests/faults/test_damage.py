@@ -1,4 +1,4 @@
-"""Flipped bytes in the map: found by `kvnode verify`, and by the scrubber of a running node."""
+"""Both `kvnode verify` and the scrubber of a running node detect flipped bytes in the map."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def _put(number: int) -> bytes:
 
 
 def flip(path: Path, seed: int) -> int:
-    """Changes one byte inside a stored value; its offset."""
+    """Changes one byte inside a stored value and returns its offset."""
     data = path.read_bytes()
     places = []
     at = data.find(MARK)
@@ -86,12 +86,13 @@ def test_scrubber_finds_a_flipped_byte(tmp_path: Path) -> None:
         flip(map_file(node), 9)
         begun = time.monotonic()
         while not (errors := client.status().errors):
-            assert time.monotonic() - begun < 3 * SCRUB_SECONDS, "not found"
+            assert time.monotonic() - begun < 3 * SCRUB_SECONDS, "the scrubber found no damage"
             time.sleep(0.02)
         took = time.monotonic() - begun
-        # No other member can say what is right: as etcd does, until an operator has looked.
+        # No other member has an intact copy. Like etcd, the node refuses writes until an operator
+        # clears the alarm.
         while not any("alarm:CORRUPT" in text for text in errors):
-            assert time.monotonic() - begun < took + ALARM_SECONDS, "no alarm"
+            assert time.monotonic() - begun < took + ALARM_SECONDS, "no alarm was raised"
             time.sleep(0.02)
             errors = client.status().errors
         with pytest.raises(RequestError) as refused:
@@ -109,7 +110,7 @@ def test_scrubber_finds_a_flipped_byte(tmp_path: Path) -> None:
 
 
 def test_repeated_crashes_in_the_map_stop_the_node(tmp_path: Path) -> None:
-    """SIGSEGV or SIGBUS again and again is damage: no restart loop."""
+    """Repeated SIGSEGV or SIGBUS is treated as corruption and does not cause a restart loop."""
     node = Node(tmp_path / "data")
     node.start()
     for number in range(3):
@@ -128,7 +129,7 @@ def test_repeated_crashes_in_the_map_stop_the_node(tmp_path: Path) -> None:
 
 
 def test_verify_of_a_cut_log(tmp_path: Path) -> None:
-    """A log whose beginning the checkpoint made superfluous is sound."""
+    """A log is still valid after a checkpoint has allowed its oldest segments to be deleted."""
     node = Node(
         tmp_path / "data", "--wal-segment-bytes", "64KiB", "--checkpoint-interval", "50ms"
     )

@@ -1,9 +1,9 @@
-"""A crash while a generation is being built or just in use: the log reaches back far enough.
+"""The log reaches back far enough to recover from a crash during or just after defragmentation.
 
-Checkpoints come quickly and segments are small, so the log is cut all the time: it must be kept
-from the new generation's checkpoint on, until that generation has a newer one. Each crash is one of
-the applier alone (the map in use is kept as it is), or of the whole node (the map that CURRENT
-names is rolled back to its checkpoint, and the log is applied from there).
+Frequent checkpoints and small segments make the node trim its log constantly. It must keep the log
+from the new generation's checkpoint until that generation has a newer one. If only the applier
+crashes, the current map is kept as it is. If the whole node crashes, the map named in CURRENT is
+rolled back to its checkpoint and the log is replayed from there.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ def wait_until(what: str, condition, node: Node, seconds: float = 30) -> None:
 
 
 class Crashes:
-    """One data directory, hurt again and again."""
+    """Crashes a node repeatedly on the same data directory."""
 
     def __init__(self, folder: Path, keys: int, seed: int) -> None:
         self.folder = folder
@@ -62,7 +62,7 @@ class Crashes:
 
     def wait_answers(self, more: int) -> None:
         goal = self.acknowledged + more
-        wait_until("answers", lambda: self.acknowledged >= goal or self.failed(), self.node)
+        wait_until("responses", lambda: self.acknowledged >= goal or self.failed(), self.node)
         for writer in self.writers:
             if writer.error is not None:
                 raise writer.error
@@ -71,7 +71,7 @@ class Crashes:
         return any(writer.error is not None for writer in self.writers)
 
     def crash(self, point: str, whole: bool) -> None:
-        """Load, a defragmentation, the crash at `point`, load again if the node lives, a start."""
+        """Defragments under load and crashes at `point`, then restarts and checks the node."""
         node, marks = self.node, self.folder / f"marks-{len(self.firsts)}"
         marks.mkdir()
         name = "" if point == AFTER else f"applier:{point}"
@@ -84,7 +84,7 @@ class Crashes:
         with Client(node.endpoint, timeout=30, session=False) as client:
             asked = client.submit(Kind.DEFRAG, b"")
             if name:
-                # `poll` sends it, too.
+                # `poll` also sends the request.
                 wait_until(name, lambda: client.poll(0.002) or (marks / name).exists(), node)
             else:
                 client.wait(asked)
@@ -102,7 +102,7 @@ class Crashes:
         for writer in self.writers:
             writer.settle(there)
         with Client(node.endpoint, timeout=30, session=False) as client:
-            client.defragment()     # its catching up compares the state hashes
+            client.defragment()     # its catch-up phase compares the state hashes
         node.stop()
         node.fsck()
 
@@ -120,10 +120,10 @@ def crash_all(folder: Path, keys: int, cases: list[tuple[str, bool]], seed: int)
             bench.crash(point, whole)
     finally:
         bench.close()
-    assert len(set(bench.firsts)) > len(cases) // 2, "the log was hardly ever cut"
+    assert len(set(bench.firsts)) > len(cases) // 2, "the log was hardly ever trimmed"
     print(
         f"\n{len(cases)} crashes around a new generation: acknowledged {bench.acknowledged}, lost "
-        f"0, wrong 0; the log began at {', '.join(map(str, bench.firsts))}"
+        f"0, wrong 0; the log started at {', '.join(map(str, bench.firsts))}"
     )
 
 

@@ -1,7 +1,7 @@
-"""Errors of the disk under log and map: EIO, a full disk, a frozen disk.
+"""Disk errors in the log and the map: EIO, a full disk and a frozen disk.
 
-After a failed sync nothing is acknowledged and the node stops with a message; a full disk refuses
-writes, serves reads, and works again by itself when there is room.
+After a failed log sync, the node acknowledges nothing more and exits with a message. On a full disk
+it refuses writes, serves reads, and recovers automatically when space is available.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ MIB = 1 << 20
 
 
 class LoneWriter(threading.Thread):
-    """Puts one after another; remembers when each was sent and answered (wall clock)."""
+    """Sends one put at a time and records the wall-clock time of each request and response."""
 
     def __init__(self, endpoint: str, timeout: float = 30) -> None:
         super().__init__(daemon=True)
@@ -49,12 +49,12 @@ class LoneWriter(threading.Thread):
                 self.answered.append(time.time())
 
     def acknowledged_after(self, moment: float) -> int:
-        """Writes sent after `moment` and acknowledged all the same."""
+        """Returns the number of acknowledged writes that were sent after `moment`."""
         return sum(begun > moment for begun in self.sent)
 
 
 def wait_end(node: Node, seconds: float) -> tuple[int, float]:
-    """Exit status of the node, and how long it took."""
+    """Waits for the node to exit. Returns its exit status and the seconds waited."""
     begun = time.monotonic()
     status = node._process.wait(seconds) if node._process is not None else 0
     took = time.monotonic() - begun
@@ -65,12 +65,12 @@ def wait_end(node: Node, seconds: float) -> tuple[int, float]:
 def wait_until(what: str, condition, seconds: float = 60) -> None:
     until = time.monotonic() + seconds
     while not condition():
-        assert time.monotonic() < until, f"not within {seconds} s: {what}"
+        assert time.monotonic() < until, f"timed out after {seconds} s: {what}"
         time.sleep(0.01)
 
 
 def inject(tmp_path: Path, role: str, call: str, error: str) -> tuple[Node, LoneWriter, float, int]:
-    """A node whose `role` gets `error` from `call`; its writer, the moment, the exit status."""
+    """Makes `call` fail in one process. Returns (node, writer, time of error, exit status)."""
     node = Node(tmp_path / "data", "--checkpoint-interval", "200ms")
     node.start()
     member = tmp_path / "data" / "member"
@@ -117,7 +117,7 @@ def test_log_errors_are_fatal(tmp_path: Path, call: str, error: str) -> None:
     writer.join(30)
     after = writer.acknowledged_after(moment)
     print(f"\n{error} from {call} of the log: {len(writer.answered)} acknowledged, {after} late")
-    assert after <= 1, "more than the open one, which was sent again"
+    assert after <= 1, "more than the one retried write was acknowledged after the error"
     with Client(node.endpoint) as client:
         found = client.range(b"lone/", prefix=True, count_only=True).count
     node.stop()
@@ -130,7 +130,7 @@ def test_log_errors_are_fatal(tmp_path: Path, call: str, error: str) -> None:
     [("fdatasync,msync,fsync,sync_file_range", "EIO"), ("pwrite64,pwritev,write,writev", "ENOSPC")],
 )
 def test_map_errors_restart_the_applier(tmp_path: Path, call: str, error: str) -> None:
-    """The log has all of it: a new applier opens the map anew and applies what was not there."""
+    """The log has every write, so a new applier reopens the map and applies what is missing."""
     if reason := why_not("strace"):
         print(f"skipped: {reason}")
         pytest.skip(reason)
@@ -189,11 +189,11 @@ def test_full_disk_refuses_and_recovers(tmp_path: Path) -> None:
         assert node.process_ids() == pids
         node.stop()
         node.fsck()
-        print(f"\nfull disk: {number} puts, then NO_SPACE; reads and deletes served; then again")
+        print(f"\nfull disk: {number} puts, then NO_SPACE; reads and deletes served; recovered")
 
 
 def test_disk_that_fills_up_at_once(tmp_path: Path) -> None:
-    """Somebody else takes the last byte: what is in the log waits for room, nothing is lost."""
+    """Another program fills the disk. Logged entries wait for space and none is lost."""
     if reason := why_not("mount"):
         print(f"skipped: {reason}")
         pytest.skip(reason)
@@ -212,7 +212,7 @@ def test_disk_that_fills_up_at_once(tmp_path: Path) -> None:
         filler.unlink()
         client = Client(node.endpoint, timeout=30)
         client.put(b"again", b"works")
-        acknowledged = len(writer.answered)   # the writer goes on
+        acknowledged = len(writer.answered)   # the writer is still running
         found = client.range(b"lone/", prefix=True, count_only=True).count
         node.stop()
         node.fsck()
@@ -221,7 +221,7 @@ def test_disk_that_fills_up_at_once(tmp_path: Path) -> None:
 
 
 def test_frozen_disk(tmp_path: Path) -> None:
-    """Nothing is acknowledged while the disk is frozen; then all goes on.
+    """Nothing is acknowledged while the disk is frozen, and writes resume afterwards.
 
     The sleep is the fault itself, not a synchronisation.
     """

@@ -1,7 +1,7 @@
-"""The client port of a whole node under attack: floods, silence, clients that stop reading.
+"""Attacks on the client port: floods, silent connections and clients that stop reading.
 
-What each frame of HTTP/2 may do stands in tests/unit/test_h2.py; here a running node must live
-through it, keep its memory bounded and go on serving the client beside the attacker.
+tests/unit/test_h2.py covers individual HTTP/2 frames. Here a running node must survive the attack,
+keep its memory bounded and continue to serve another client.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ def connect(target: Target) -> socket.socket:
 
 
 def ended(sock: socket.socket) -> bool:
-    """Reads until the node ends the connection; False: it went on for SECONDS_MAX."""
+    """Reads for up to SECONDS_MAX and returns whether the node closed the connection."""
     until = time.monotonic() + SECONDS_MAX
     try:
         while time.monotonic() < until:
@@ -134,7 +134,7 @@ def test_random_bytes_and_cut_streams(target: Target) -> None:
 
 
 def nested(depth: int) -> bytes:
-    """A TxnRequest whose success holds one of its kind, `depth` times."""
+    """Encodes a TxnRequest nested `depth` levels deep in its success branch."""
     heads: list[bytes] = []
     size = 0
     for _ in range(depth):
@@ -165,7 +165,7 @@ def test_deeply_nested_transactions(target: Target) -> None:
 
 
 def fill(target: Target) -> None:
-    """64 MiB under big/."""
+    """Writes 64 MiB under big/."""
     records = b"".join(
         struct.pack("<II", 12, VALUE_BYTES) + b"big/%08d" % number + bytes(VALUE_BYTES)
         for number in range(KEYS)
@@ -176,7 +176,7 @@ def fill(target: Target) -> None:
 
 
 def test_clients_that_stop_reading_a_large_range(target: Target) -> None:
-    """Thirty of them: 2 GB of answers that nobody takes."""
+    """Thirty clients leave a total of 2 GB of responses unread."""
     fill(target)
     with contextlib.ExitStack() as stack:
         http2 = client()
@@ -218,7 +218,7 @@ def test_watchers_that_stop_reading(target: Target) -> None:
 
 
 def test_silent_handshakes_beside_plain_clients(target: Target) -> None:
-    """A TLS hello on a port without TLS, and half of a preface: neither holds up anybody."""
+    """Neither a TLS hello on a plaintext port nor a partial preface delays other clients."""
     hello = bytes.fromhex("16030100c8010000c40303") + bytes(30)
     stop = threading.Event()
 

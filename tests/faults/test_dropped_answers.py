@@ -1,7 +1,7 @@
-"""Answers dropped at every hop: the same (session, sequence) comes again and is executed once.
+"""When a message is lost at any hop, the retried (session, sequence) is executed only once.
 
-The applier leaves out results, the gateway leaves out proposals, a proxy cuts the connections of
-clients in the middle of answers.
+The applier drops results, the gateway drops proposals, and a proxy cuts client connections in the
+middle of responses.
 """
 
 from __future__ import annotations
@@ -64,7 +64,7 @@ def test_dropped_inside_the_node(tmp_path: Path, hop: str) -> None:
 def test_cut_connections(tmp_path: Path) -> None:
     verdict = cut_connections(tmp_path, answers=1500, seed=6)
     assert verdict.sound, "\n".join(verdict.notes)
-    assert verdict.unknown == 0     # answers that were lost come from the session's window
+    assert verdict.unknown == 0     # lost responses are replayed from the session's window
 
 
 def test_cut_connections_without_the_window_are_noticed(tmp_path: Path) -> None:

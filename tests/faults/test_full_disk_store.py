@@ -1,6 +1,6 @@
-"""A full disk under the map: an error at a place of our choosing, and work again with room.
+"""A full disk causes a controlled error in the map, and writes resume when space is available.
 
-The writer runs in a process of its own, because what must not happen is SIGBUS.
+The writer runs in a subprocess, because the failure to guard against is SIGBUS.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from tests.support.store_reader import Reader
 
 root, writemap = Path(sys.argv[1]), sys.argv[2] == "1"
 filler = root.parent / "filler"
-if not filler.exists():     # a disk may need a while to have the room of a deleted file again
+if not filler.exists():     # a disk may take a while to reclaim the space of a deleted file
     filler.write_bytes(bytes(16 << 20))
 opened = open_for_write(root, writemap=writemap, policy=Policy(0.05))
 reader = Reader(root)
@@ -89,8 +89,8 @@ def test_writemap_refuses_before_it_writes(disk: CutDisk) -> None:
 def test_plain_latches_at_the_commit_and_rolls_back(disk: CutDisk) -> None:
     code, out = write(disk, False)
     assert code == 0, out
-    # LMDB makes EIO of a short write, which is how a disk fills up.
+    # A full disk causes a short write, which LMDB reports as EIO.
     assert "full: lmdb: commit: " in out and "latched: True" in out
     code, out = write(disk, False)
     assert code == 0, out
-    assert "full:" in out, "it opened, went on from its checkpoint, and met the end again"
+    assert "full:" in out, "the writer should resume from its checkpoint and fill the disk again"

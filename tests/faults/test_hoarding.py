@@ -1,7 +1,7 @@
-"""Clients that send requests and never read the answers: the node's memory has a bound.
+"""The node's memory stays bounded when clients send requests and never read the responses.
 
-The quick tests have a node with small bounds, the slow one is the attack in full size. What honest
-clients may do stands here too, because the bounds must not touch it.
+The quick tests use a node with small limits, and the slow test runs the attacks at full size. Other
+tests here check that the limits do not affect well-behaved clients.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ ONE, ALL = 32 * MIB, 64 * MIB
 
 
 def fill(node: Node, count: int) -> None:
-    """What the attacks read: one large value, and `count` of 16 KB."""
+    """Writes the data that the attacks read: one large value and `count` values of 16 KB."""
     with Client(node.endpoint, timeout=60) as client:
         client.put(LARGE, bytes(VALUE_BYTES))
         for number in range(count):
@@ -52,7 +52,7 @@ def fill(node: Node, count: int) -> None:
 
 
 def ended_clients(node: Node) -> int:
-    """The counter of /metrics."""
+    """Returns the number of clients that the node has disconnected, from /metrics."""
     with urllib.request.urlopen(f"http://127.0.0.1:{node.port}/metrics", timeout=10) as answer:
         for line in answer.read().decode().splitlines():
             if line.startswith("kvnode_clients_ended_total "):
@@ -62,7 +62,7 @@ def ended_clients(node: Node) -> int:
 
 @pytest.fixture(scope="module")
 def small(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
-    """A node with small bounds."""
+    """A node with small memory limits."""
     node = Node(tmp_path_factory.mktemp("hoard") / "data", "--max-client-bytes", str(ONE),
                 "--max-all-clients-bytes", str(ALL))
     node.start()
@@ -75,7 +75,7 @@ def small(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
 
 
 def test_no_attack_fills_the_memory(small: Node) -> None:
-    """All attacks at once, each until the node takes nothing more of it."""
+    """Runs all attacks at once, each until the node stops accepting its data."""
     before = small.memory().pss_anon
     peak = 0
     hoarders = {
@@ -95,14 +95,15 @@ def test_no_attack_fills_the_memory(small: Node) -> None:
     with Client(small.endpoint, timeout=10) as client:
         client.put(b"honest", b"x")
         assert client.get(b"honest") is not None
-    # Without bounds it is above 1 GB. Not all is counted: code that HTTP/1.1 loads, free lists.
+    # Without limits the peak exceeds 1 GB. The limits do not cover free lists or the code that
+    # HTTP/1.1 imports.
     assert peak < 8 * ALL
     for hoarder in hoarders.values():
         hoarder.close()
 
 
 def test_who_goes_on_without_reading_is_ended(small: Node) -> None:
-    """It takes what comes, but opens no window: its answers stay, and it asks for more."""
+    """The client reads its socket but sends no window updates, so its responses pile up."""
     before = ended_clients(small)
     hoarder = Hoarder(small.port, GRPC["gets"], drain=True)
     hoarder.push(30)
@@ -111,7 +112,7 @@ def test_who_goes_on_without_reading_is_ended(small: Node) -> None:
 
 
 def test_who_goes_on_after_errors_is_ended(small: Node) -> None:
-    """Over ZeroMQ, without a HELLO: each message is answered with an error."""
+    """A ZeroMQ client keeps sending requests and never reads the responses or errors."""
     before = ended_clients(small)
     hoarder = Hoarder(small.zmq_port, NATIVE["native gets"], zmtp=True)
     hoarder.push(30)
@@ -120,7 +121,7 @@ def test_who_goes_on_after_errors_is_ended(small: Node) -> None:
 
 
 class Frames:
-    """The answers of one HTTP/2 connection: how many DATA frames each stream had."""
+    """Counts the DATA frames received on each stream of an HTTP/2 connection."""
 
     def __init__(self, sock: socket.socket) -> None:
         self.sock = sock
@@ -128,10 +129,10 @@ class Frames:
         self.counts: dict[int, int] = {}
 
     def wait(self, streams: int, frames: int) -> None:
-        """Reads until so many streams have so many frames each."""
+        """Reads until `streams` streams have received `frames` frames each."""
         while sum(count >= frames for count in self.counts.values()) < streams:
             got = self.sock.recv(1 << 20)
-            assert got, "the node ended the connection"
+            assert got, "the node closed the connection"
             self.rest += got
             at = 0
             while len(self.rest) - at >= 9:
@@ -161,7 +162,7 @@ def test_ten_thousand_watches_on_one_connection(small: Node) -> None:
         frames.wait(10_000, 2)
 
 
-ANSWERS = 60  # of VALUE_BYTES each, asked for at once: about twice the bound
+ANSWERS = 60  # concurrent responses of VALUE_BYTES each, about twice the limit
 
 
 def test_more_answers_at_once_than_the_bound_over_grpc(small: Node) -> None:
@@ -189,12 +190,12 @@ def test_more_answers_at_once_than_the_bound_over_zeromq(small: Node) -> None:
             assert len(client.wait(pending)) > VALUE_BYTES
 
 
-# --- in full size ---------------------------------------------------------------------------------
+# --- at full size ---------------------------------------------------------------------------------
 
 
 @pytest.fixture(scope="module")
 def full(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
-    """A node as it comes."""
+    """A node with default settings."""
     node = Node(tmp_path_factory.mktemp("full") / "data")
     node.start()
     try:
@@ -206,14 +207,14 @@ def full(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
 
 
 def p99(times: list[float]) -> float:
-    """Of a bystander's rounds, seconds."""
+    """Returns the 99th percentile of a bystander's round times, in seconds."""
     return statistics.quantiles(times, n=100)[98] if len(times) > 1 else 0.0
 
 
 @pytest.mark.slow(seconds=400)
 @pytest.mark.parametrize("name", ATTACKS)
 def test_attack_in_full_size(full: Node, name: str) -> None:
-    """One client: the node grows by less than 600 MB. What others wait is printed."""
+    """One attacker adds less than 600 MiB to the node. Prints another client's latency."""
     native = name in NATIVE
     before = full.memory().pss_anon
     bystander = GrpcBystander(full.port)

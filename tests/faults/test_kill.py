@@ -1,6 +1,7 @@
-"""kill -9 of one process, or of the whole node, at random times and at named points.
+"""Kills one process or the whole node, at random times and at named failpoints.
 
-Clients write all the while; nothing acknowledged is lost, nothing doubled, no batch half there.
+Clients write throughout. No acknowledged write may be lost or executed twice, and no batch may be
+partly applied.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ from tests.support.outcomes import Outcome, outcome_of
 from tests.support.process import alive, descendants
 
 ROLES = ("gateway", "consensus", "applier")
-RECOVERY_SECONDS_MAX = 10.0   # under 2 s is the goal and is printed; a busy machine takes longer
+RECOVERY_SECONDS_MAX = 10.0   # the goal is under 2 s, but a busy machine takes longer
 POINTS = (
     "gateway:drain", "gateway:proposed", "gateway:results", "gateway:flushed",
     "consensus:proposed", "consensus:submitted", "consensus:persisted", "consensus:border",
@@ -49,7 +50,7 @@ def wait_for(what: str, path: Path, seconds: float = 30) -> None:
 
 
 class Probe:
-    """Seconds from a kill to the first request begun and answered after it."""
+    """Measures the seconds from a kill until new requests succeed."""
 
     def __init__(self, endpoint: str) -> None:
         self.client = Client(endpoint, timeout=30, name="probe")
@@ -62,18 +63,18 @@ class Probe:
 
 
 def wait_reborn(node: Node, role: str, dead: int) -> None:
-    """The process' successor runs: the next kill finds one."""
+    """Waits until the killed process has been replaced, so that the next kill has a target."""
     until = time.monotonic() + 10
     while True:
         found = [p for name, p in node.process_ids().items() if name.startswith(role)]
         if found and found[0] != dead:
             return
-        assert time.monotonic() < until, f"{role} was not started again:\n" + "\n".join(node.tail)
+        assert time.monotonic() < until, f"{role} was not restarted:\n" + "\n".join(node.tail)
         time.sleep(0.005)
 
 
 def kill_node(node: Node) -> int:
-    """SIGKILL to the supervisor alone; how many of its processes outlived it by a second."""
+    """Kills only the supervisor. Returns how many of its children outlived it by a second."""
     below = descendants(node.pid)
     os.kill(node.pid, signal.SIGKILL)
     orphans = count_orphans(below)
@@ -82,7 +83,7 @@ def kill_node(node: Node) -> int:
 
 
 def count_orphans(pids: list[int]) -> int:
-    """How many of the processes still run a second from now."""
+    """Returns how many of the processes are still running after one second."""
     until = time.monotonic() + 1.0
     while time.monotonic() < until and any(alive(pid) for pid in pids):
         time.sleep(0.01)
@@ -99,7 +100,7 @@ def figures(name: str, times: list[float]) -> str:
 
 
 def kill_at_random(folder: Path, kills: int, seed: int) -> Verdict:
-    """`kills` times: one process, or (one in eight) the supervisor, at a random moment."""
+    """Kills a random process `kills` times. Every eighth kill hits the supervisor."""
     rng = random.Random(seed)
     node = Node(folder / "data", *FLAGS)
     node.start()
@@ -136,7 +137,10 @@ def kill_at_random(folder: Path, kills: int, seed: int) -> Verdict:
 
 
 def kill_at_point(folder: Path, point: str, nth: int, seed: int) -> tuple[Verdict, float]:
-    """One process dies at one point, then the node is killed, too. Recovery of the first."""
+    """Kills one process at a failpoint, and later the whole node.
+
+    Returns the verdict and the recovery time after the first kill.
+    """
     marks = folder / "marks"
     marks.mkdir(parents=True)
     name = f"{point}:{nth}"
@@ -200,8 +204,10 @@ def test_some_named_points(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(("point", "nth"), FAST_PATH_POINTS)
 def test_points_of_the_fast_path(tmp_path: Path, point: str, nth: int) -> None:
-    """One client, one request at a time: between what has left and what is behind it. A read
-    after each write sees it, and a write is executed once."""
+    """Kills a process in the fast path while one client sends one request at a time.
+
+    A read must see the preceding write, and each write must be executed once.
+    """
     name = f"{point}:{nth}"
     node = Node(tmp_path / "data", *FLAGS, env={VARIABLE: name, FOLDER_VARIABLE: str(tmp_path)})
     node.start()
@@ -227,7 +233,7 @@ def test_points_of_the_fast_path(tmp_path: Path, point: str, nth: int) -> None:
 
 @pytest.mark.slow
 def test_points_of_the_supervisor(tmp_path: Path) -> None:
-    """It dies while it starts the children, or when it should start one again."""
+    """The supervisor dies while starting its children or while restarting one."""
     orphans = 0
     for number, point in enumerate(NODE_POINTS):
         folder = tmp_path / str(number)
@@ -259,7 +265,7 @@ def test_points_of_the_supervisor(tmp_path: Path) -> None:
 
 
 def test_check_fails_without_the_window(tmp_path: Path) -> None:
-    """The same workload with exactly-once switched off: the check must say so."""
+    """The check must detect duplicates when exactly-once execution is disabled."""
     node = Node(tmp_path / "data", *FLAGS, env={"KVNODE_TEST_NO_WINDOW": "1"})
     node.start()
     try:
@@ -301,7 +307,7 @@ def test_points_of_defragmentation(tmp_path: Path) -> None:
 
 
 def test_requests_without_a_session_are_answered(tmp_path: Path) -> None:
-    """Nobody sends them again but the gateway itself: an applier's death must not lose them."""
+    """Only the gateway can retry these requests, and it must do so when the applier dies."""
     node = Node(tmp_path / "data", *FLAGS)
     node.start()
     slowest, count = 0.0, 0

@@ -1,4 +1,4 @@
-"""kill -9 of the node's processes and of `kvnode import` itself, while it imports."""
+"""Kills the node's processes and `kvnode import` itself during an import."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.support.node import CLI, Node
 
 
 def import_under_fire(folder: Path, records: int, kills: int, seed: int) -> None:
-    """Kills until `kills` fell and the import is through; then counts every key."""
+    """Kills up to `kills` processes while the import runs, then checks every key."""
     rng = random.Random(seed)
     path = folder / "records.jsonl"
     with path.open("w") as out:

@@ -1,4 +1,4 @@
-"""A map that is much too small at first: it grows under writers, readers, freeing and defrag."""
+"""A map that starts far too small grows during writes, reads, freeing and defragmentation."""
 
 from __future__ import annotations
 
@@ -52,11 +52,11 @@ def test_growth_under_load(tmp_path: Path) -> None:
             for _ in range(2):
                 try:
                     client.defragment(timeout=60)
-                except UnavailableError:    # the map grew under the copy
+                except UnavailableError:    # the map grew during the copy
                     refused += 1
                 wait_acknowledged(node, writers, 50)
         grown = sum(GROWN in line for line in node.tail)
-        assert node.process_ids() == pids, "a process ended:\n" + "\n".join(node.tail)
+        assert node.process_ids() == pids, "a process exited:\n" + "\n".join(node.tail)
         node.kill_process("applier")
         wait_acknowledged(node, writers, 50)
         for writer in writers:
@@ -79,7 +79,7 @@ def test_growth_under_load(tmp_path: Path) -> None:
     node.fsck()
     print(
         f"\nmap of 1 MiB at first: grown {grown} times under load, {reader.served} long reads, "
-        f"{sum(writer.model.acknowledged for writer in writers)} writes, defragmentations given up "
+        f"{sum(writer.model.acknowledged for writer in writers)} writes, defragmentations aborted "
         f"{refused} of 2"
     )
     assert grown >= 4
@@ -87,7 +87,7 @@ def test_growth_under_load(tmp_path: Path) -> None:
 
 
 def test_freeing_grows_a_full_map(tmp_path: Path) -> None:
-    """What compaction frees needs pages first, while old ones are pinned by the checkpoint."""
+    """Freeing compacted records needs new pages, because the checkpoint pins the old ones."""
     node = Node(
         tmp_path / "data", "--checkpoint-interval", "1s",
         env={"KVNODE_TEST_MAP_BYTES": str(MIB)},
@@ -102,7 +102,7 @@ def test_freeing_grows_a_full_map(tmp_path: Path) -> None:
             client.compact(head)
             until = time.monotonic() + 20
             while client.status().db_size_in_use > before.db_size_in_use // 4:
-                assert time.monotonic() < until, "not freed"
+                assert time.monotonic() < until, "the compacted records were not freed"
                 time.sleep(0.02)
             assert client.range(b"k/", prefix=True, count_only=True).count == 1000
         assert any(GROWN in line for line in node.tail)

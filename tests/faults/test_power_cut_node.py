@@ -1,11 +1,12 @@
-"""Power cuts under a whole node: what was answered is there at the next start, and nothing else.
+"""After a power cut, a node has every acknowledged write and nothing unexpected.
 
-One cut: a node with its data directory on a loop ext4 (cutdisk) serves writers and long readers
-while the harness writes random pages of the map back early, the meta pages most of all; at a
-random moment the disk loses what was not synced, every process is killed, the disk is mounted
-again. Cuts differ in what went before (`KINDS`). After each the node is started and compared with
-what it had answered (cut_load); now and then the log is replayed beside it, up to an index whose
-state hash was read before the cut, and `kvnode verify` looks at everything.
+In each round, a node on a loop-mounted ext4 (cutdisk) serves writers and long reads. The harness
+forces early writeback of random map pages, especially the meta pages. At a random moment the disk
+drops all unsynced data, every process is killed, and the disk is remounted. `KINDS` lists the
+situations in which the power is cut.
+
+The node is then restarted and compared with its earlier responses (cut_load). Some rounds also run
+`kvnode verify`, and replay the log up to an index whose state hash was read before the cut.
 """
 
 from __future__ import annotations
@@ -40,24 +41,24 @@ from tests.support.process import descendants
 from tests.support.wal_entries import wal_entries
 
 WRITERS = 3
-WAIT_SECONDS_MAX = 240.0    # of a busy machine
+WAIT_SECONDS_MAX = 240.0    # long enough for a busy machine
 SOON, LATE = "60ms", "60s"
 KINDS = ("plain", "rolled back", "clean", "before", "during", "after", "opening", "defrag")
-"""What happened since the last start when the power is cut:
+"""What happens between the last start and the power cut:
 
 plain        many checkpoints
-rolled back  none: the first interval after a roll-back
+rolled back  a rollback, and no checkpoint since
 clean        a clean stop and a start, no checkpoint
 before       the applier was killed before its first checkpoint, none since
-during       it was killed when it had begun its first checkpoint
-after        it was killed when its first checkpoint was done, before it told anybody
+during       it was killed during its first checkpoint
+after        it was killed after finishing its first checkpoint, but before reporting it
 opening      it was killed before it had opened the map
 defrag       a new generation is being built, or has just been switched to
 """
 
 
 class Provoker(threading.Thread):
-    """Writes random pages of the map in use back early."""
+    """Forces early writeback of random pages of the current map."""
 
     def __init__(self, state: Path, seed: int) -> None:
         super().__init__(name="provoker", daemon=True)
@@ -89,7 +90,7 @@ class Provoker(threading.Thread):
 
 
 class Bench:
-    """The disk, one node over it, its writers. `sync` False leaves the checkpoints' sync out."""
+    """A disk, a node on it and its writers. With `sync=False`, checkpoints do not sync."""
 
     def __init__(self, disk: CutDisk, folder: Path, keys: int, seed: int, sync: bool = True):
         self.disk = disk
@@ -113,7 +114,7 @@ class Bench:
     # --- the node -------------------------------------------------------------------------------
 
     def start(self, interval: str = SOON, point: str = "") -> Path:
-        """Starts the node; returns the mark that `point`, a failpoint, leaves when it fires."""
+        """Starts the node. Returns the marker file that the failpoint `point` will create."""
         marks = self.folder / f"marks-{sum(self.cuts.values())}-{self.rng.randrange(1 << 30)}"
         marks.mkdir()
         self.node.argv[-1] = interval
@@ -125,7 +126,7 @@ class Bench:
         return marks / point
 
     def start_and_kill_applier(self) -> None:
-        """Starts the node; its first applier is killed at first sight, before it has a map."""
+        """Starts the node and kills its first applier before it can open the map."""
         killed = threading.Event()
 
         def watch() -> None:
@@ -146,7 +147,7 @@ class Bench:
         assert killed.is_set(), "the applier was not seen"
 
     def check(self, full: bool) -> None:
-        """Everything answered is there; then what is open is settled."""
+        """Checks that all acknowledged writes are present, then resolves the open ones."""
         there = self.checker.check(full)
         for writer in self.writers:
             if self.resend:
@@ -155,7 +156,7 @@ class Bench:
                 writer.resolve(there)
 
     def load(self) -> None:
-        """Writers, a long reader and early write-back begin."""
+        """Starts the writers, a long reader and early writeback."""
         seed = self.rng.randrange(1 << 30)
         self.background = [Reader(self.node.endpoint, self.keys), Provoker(self.state, seed)]
         for writer in self.writers:
@@ -164,7 +165,7 @@ class Bench:
             thread.start()
 
     def unload(self, answered: bool = False) -> None:
-        """All threads end; `answered`: when nothing is open any more."""
+        """Stops all threads. With `answered`, also waits for the outstanding responses."""
         for thread in self.background:
             thread.ending.set()
         for writer in self.writers:
@@ -182,7 +183,7 @@ class Bench:
                 if writer.error is not None:
                     raise writer.error
             if time.monotonic() > until:
-                raise AssertionError("no answers:\n" + "\n".join(self.node.tail))
+                raise AssertionError("too few responses:\n" + "\n".join(self.node.tail))
             time.sleep(0.002)
 
     @property
@@ -192,7 +193,7 @@ class Bench:
     # --- one cut --------------------------------------------------------------------------------
 
     def round(self, kind: str, full: bool, thorough: bool) -> None:
-        """Start, check, load, what `kind` says, cut."""
+        """Starts and checks the node, sets up the situation `kind` under load, and cuts power."""
         rng, mark = self.rng, Path()
         if kind == "opening":
             self.start_and_kill_applier()
@@ -247,7 +248,7 @@ class Bench:
         self.disk.mount()
 
     def sample(self) -> tuple[int, int]:
-        """Applied index and state hash of the running node, from its map."""
+        """Reads the applied index and state hash from the running node's map."""
         store, _ = open_for_read(self.state, run=run_folder(str(self.data.absolute())))
         with store.begin_read() as txn:
             (index,) = struct.unpack_from("<Q", txn.get(TREE_META, b"applied"))
@@ -256,7 +257,7 @@ class Bench:
         return index, digest
 
     def replay(self, index: int, digest: int) -> None:
-        """Rolls the map back as a start does, applies the log up to `index`: the same hash?"""
+        """Rolls the map back as at startup, replays the log to `index` and compares hashes."""
         opened = open_for_write(self.state)
         try:
             identity = json.loads((self.data / "member" / "identity.json").read_text())
@@ -268,14 +269,14 @@ class Bench:
             for entries in wal_entries(self.data / "member" / "wal", at + 1, index):
                 machine.apply(encode_entries(entries), False)
             if machine.state_hash != digest:
-                raise Wrong(f"another state hash at index {index}")
+                raise Wrong(f"the state hash differs at index {index}")
             self.hashes += 1
         except IndexError as error:
             raise Wrong(f"lost: applied {index} before the cut: {error}") from None
         finally:
             opened.close()
 
-    # --- all of it ------------------------------------------------------------------------------
+    # --- the whole run --------------------------------------------------------------------------
 
     def preload(self) -> None:
         self.disk.mount()
@@ -284,7 +285,7 @@ class Bench:
         self.node.stop()
 
     def run(self, count: int, full_every: int, thorough_every: int) -> str:
-        """`count` cuts; the figures as one line. Raises Wrong."""
+        """Cuts the power `count` times. Returns a one-line summary or raises Wrong."""
         for number in range(count):
             kind = KINDS[number % len(KINDS)]
             try:
@@ -347,7 +348,7 @@ def test_hundred_cuts(disk: CutDisk, tmp_path: Path, seed: int) -> None:
 
 @pytest.mark.slow
 def test_checkpoint_without_sync_is_caught(disk: CutDisk, tmp_path: Path) -> None:
-    """The same harness over a node whose checkpoints don't sync the map."""
+    """The harness must detect a node whose checkpoints do not sync the map."""
     bench = Bench(disk, tmp_path, 5_000, seed=7, sync=False)
     try:
         bench.preload()

@@ -1,8 +1,8 @@
-"""Power cuts under the map: every start finds exactly the state of its checkpoint.
+"""After a power cut, the map opens with exactly the state of its checkpoint.
 
-One round: start the writer (rolls back), compare what it opened with the model, let it write with
-early write-back of random and meta pages, cut the power. Rounds differ in what went before: a
-clean stop, a writer that died and was restarted, a cut before the first checkpoint.
+Each round starts the writer, which rolls back, and compares its state with the model. The writer
+then runs with early writeback of random and meta pages until the power is cut. Some rounds first
+stop the writer cleanly, or crash and restart it. Others cut before the first checkpoint.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ SEED = 20
 
 
 class Wrong(Exception):
-    """The store opened at a state that is not the model's, or did not open."""
+    """The store did not open, or its state differs from the model."""
 
 
 class Bench:
@@ -47,7 +47,7 @@ class Bench:
         self.writer: subprocess.Popen[str] | None = None
 
     def start(self, mode: str = "node_start", stop: int = 0) -> None:
-        """Starts a writer; checks what it opened against the model."""
+        """Starts a writer and compares its initial state with the model."""
         state = str(self.disk.path / "state")
         words = ["-m", "tests.faults.cut_writer", state, str(self.seed), mode, *self.flags]
         self.writer = subprocess.Popen(
@@ -67,7 +67,7 @@ class Bench:
         self.saved = int(index)
         self.model.forward(int(index))
         if self.model.digest() != digest:
-            raise Wrong(f"another content at index {index}")
+            raise Wrong(f"the contents differ at index {index}")
 
     def line(self) -> str:
         assert self.writer is not None and self.writer.stdout is not None
@@ -88,7 +88,7 @@ class Bench:
         self.disk.mount()
 
     def kill(self) -> None:
-        """Kills the writer and reads what it had said."""
+        """Kills the writer and reads its remaining output."""
         if self.writer is None:
             return
         self.writer.kill()
@@ -98,7 +98,7 @@ class Bench:
         self.writer = None
 
     def drain(self) -> int:
-        """Lets a writer that ends by itself end."""
+        """Waits for the writer to exit on its own and returns its exit status."""
         assert self.writer is not None
         while self.line():
             pass
@@ -109,7 +109,7 @@ class Bench:
         return code
 
     def round(self, kind: str) -> None:
-        """Writes from the state before, in one of four ways, and cuts."""
+        """Continues writing in one of four scenarios, then cuts the power."""
         rng = self.rng
         if kind == "clean":
             self.start(stop=rng.randint(1, 40))
@@ -141,7 +141,7 @@ def disk(tmp_path: Path) -> Iterator[CutDisk]:
 
 
 def rounds(bench: Bench, count: int) -> int:
-    """Cuts the power `count` times; returns the transactions that were durable."""
+    """Cuts the power `count` times; returns the number of durable transactions."""
     kinds = ["plain", "clean", "plain", "restart", "early"]
     try:
         for number in range(count):
@@ -153,7 +153,7 @@ def rounds(bench: Bench, count: int) -> int:
 
 
 def caught(bench: Bench, count: int) -> int:
-    """The number of the cut after which a broken writer was found out; 0: it never was."""
+    """Returns the number of the cut that exposed a broken writer, or 0 if none did."""
     for number in range(1, count + 1):
         try:
             rounds(bench, 1)

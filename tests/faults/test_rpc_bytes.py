@@ -1,7 +1,7 @@
-"""Every RPC of the client port with bad bodies: etcd's status, and the node goes on.
+"""Every RPC returns the same status as etcd for a bad body, and the node keeps running.
 
-Garbage, cut off, too large, nested deeply: over gRPC, on kvnode and where it serves the RPC on real
-etcd too. What HTTP/2 itself refuses is tests/unit/test_h2's.
+Garbage, truncated, oversized and deeply nested bodies are sent over gRPC to kvnode, and to real
+etcd if it has the RPC. tests/unit/test_h2 covers errors at the HTTP/2 level.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ MIB = 1 << 20
 
 
 def nested(depth: int) -> bytes:
-    """A TxnRequest in a TxnRequest in ... as protobuf writes it."""
+    """Encodes a TxnRequest nested `depth` levels deep."""
     body = b""
     for _ in range(depth):
         op = b"\x22" + varint(len(body)) + body
@@ -52,15 +52,16 @@ class Server:
         self.channel = grpc.insecure_channel(port, options=options)
 
     def status(self, path: str, body: bytes) -> str:
-        """The name of the status that a call with this one message ends with, or OPEN."""
+        """Sends one message. Returns the name of the final status, or OPEN for a live stream."""
         rpc = RPCS[path]
         name = {(False, False): "unary_unary", (False, True): "unary_stream",
                 (True, False): "stream_unary", (True, True): "stream_stream"}[
             rpc.client_streams, rpc.server_streams]  # fmt: skip
         method: Any = getattr(self.channel, name)(path)
         sent = iter([body]) if rpc.client_streams else body
-        # Watch takes a cancellation of nothing and waits for more, Campaign waits for the lock of
-        # the same name, Observe for a leader: on both servers to the deadline.
+        # On both servers, three calls block until the deadline. Watch parses the body as a no-op
+        # cancellation, Campaign waits for the lock of the same name, and Observe waits for a
+        # leader.
         waits = path.endswith(("/Watch", "/Campaign", "/Observe"))
         quiet = waits and body == BODIES["deep"]
         try:
@@ -73,7 +74,7 @@ class Server:
                 list(call)
             return "OK"
         except grpc.RpcError as error:
-            # Both ends count down; whoever is first says it in its own words.
+            # Both ends enforce the deadline, and the status depends on which one is first.
             ended = quiet and error.code() is grpc.StatusCode.CANCELLED
             return "DEADLINE_EXCEEDED" if ended else error.code().name
         except StopIteration:
@@ -82,7 +83,7 @@ class Server:
 
 @pytest.fixture(scope="module")
 def pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Server, Server]]:
-    """(kvnode, etcd)."""
+    """Yields (kvnode, etcd)."""
     if find("etcd") is None:
         pytest.skip(why_missing())
     folder: Path = tmp_path_factory.mktemp("bytes")

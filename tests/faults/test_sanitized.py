@@ -1,7 +1,7 @@
-"""The extensions under AddressSanitizer and UndefinedBehaviorSanitizer, with their own tests.
+"""Runs the extensions' tests under AddressSanitizer and UndefinedBehaviorSanitizer.
 
-The tree is copied, built with KVNODE_SANITIZE=1 and its unit tests of `_core` (fuzz rounds
-included) run in that copy; any report of a sanitizer fails.
+The test builds a copy of the tree with KVNODE_SANITIZE=1 and runs the unit and fuzz tests of
+`_core` in it. Any sanitizer report is a failure.
 """
 
 from __future__ import annotations

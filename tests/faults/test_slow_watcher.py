@@ -1,4 +1,4 @@
-"""A watcher that stops reading: the node's memory stays bounded, and it misses nothing."""
+"""A watcher that stops reading misses no events, and the node's memory stays bounded."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def test_one_of_ten_stops_reading(tmp_path: Path) -> None:
 
 
 def test_late_readers_need_no_further_news(tmp_path: Path) -> None:
-    """What waited for a reader's window goes out when it opens, not with the next write."""
+    """Pending events are sent as soon as the window opens, without waiting for another write."""
     with Node(tmp_path) as node, Client(node.endpoint, timeout=60) as client:
         client.put(b"first", b"")
         for number in range(12):

@@ -1,4 +1,4 @@
-"""The quota: NOSPACE through the log, room kept for deletes and compaction, recovery by itself."""
+"""Exceeding the quota raises NOSPACE. Deletes and compaction still work, and the node recovers."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def put_until_refused(client: Client, name: bytes) -> tuple[int, RequestError]:
 
 
 def put_within(client: Client, seconds: float) -> float:
-    """Puts until one is taken; after how long."""
+    """Retries a put until it is accepted and returns the elapsed seconds."""
     begun = time.monotonic()
     while True:
         try:

@@ -1,4 +1,4 @@
-"""How a node ends and begins: SIGTERM under load, kill -9, and what the next start does."""
+"""Shutdown and restart: SIGTERM under load, kill -9, and recovery at the next start."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def test_sigterm_under_load_leaves_the_clean_mark(tmp_path: Path) -> None:
 
 
 def test_kill_9_rolls_back_and_loses_nothing(tmp_path: Path) -> None:
-    """No checkpoint since the start: all of it comes back from the log."""
+    """Without a checkpoint since startup, all data is recovered from the log."""
     node = Node(tmp_path / "data", "--checkpoint-interval", "60s")
     node.start()
     with Client(node.endpoint) as client:
@@ -72,13 +72,13 @@ def test_kill_9_rolls_back_and_loses_nothing(tmp_path: Path) -> None:
     node.start()
     with Client(node.endpoint) as client:
         assert client.range(b"load/", prefix=True, count_only=True).count == 10_000
-    print(f"\nkill -9 with nothing checkpointed: ready in {node.ready_seconds:.2f} s, all there")
+    print(f"\nkill -9 with nothing checkpointed: ready in {node.ready_seconds:.2f} s, none lost")
     node.stop()
     node.fsck()
 
 
 def test_sigterm_twice_and_at_the_start(tmp_path: Path) -> None:
-    """Signals at awkward moments end the node, and the next start works."""
+    """Signals at awkward moments stop the node, and the next start works."""
     node = Node(tmp_path / "data")
     for _ in range(3):
         node.start()

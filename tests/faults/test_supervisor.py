@@ -1,4 +1,4 @@
-"""What a supervisor must get right whoever started it, and however slow its machine is."""
+"""The supervisor works regardless of how it was started and how slow the machine is."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ main()
 
 
 def test_two_processes_die_at_once_and_their_successors_are_slow(tmp_path: Path) -> None:
-    """A successor has copies of the supervisor's descriptors until it lets go of them."""
+    """A restarted child holds copies of the supervisor's descriptors until it closes them."""
     node = Node(tmp_path / "data")
     node.argv[1:3] = ["-c", LATE]
     with node, Client(node.endpoint, timeout=20) as client:
@@ -46,12 +46,12 @@ def test_two_processes_die_at_once_and_their_successors_are_slow(tmp_path: Path)
 
 
 def test_the_first_process_of_a_container(tmp_path: Path) -> None:
-    """Its children's parent has the id of those whose parent has ended."""
+    """The supervisor has pid 1, so its children have the same parent pid as orphans do."""
     alone = ["unshare", "--pid", "--fork", "--mount-proc"]
     if subprocess.run([*alone, "true"], capture_output=True).returncode:
-        pytest.skip("no right to make a namespace of process ids")
+        pytest.skip("no permission to create a PID namespace")
     with Node(tmp_path / "data", prefix=alone) as node, Client(node.endpoint) as client:
         client.put(b"k", b"v")
         node.kill_process("gateway")
         assert client.get(b"k").value == b"v"
-        os.kill(descendants(node.pid)[0], signal.SIGTERM)    # unshare passes none on
+        os.kill(descendants(node.pid)[0], signal.SIGTERM)    # unshare does not forward signals

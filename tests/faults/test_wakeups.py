@@ -1,7 +1,8 @@
-"""No message waits for another one's wake-up.
+"""A message must not depend on a later message to wake up the gateway.
 
-libzmq's descriptor is edge-triggered, and a send takes the edge of what arrived meanwhile: a
-gateway that doesn't look again after sending leaves a request until the next one comes.
+libzmq's descriptor is edge-triggered, and a send consumes the edge of any message that has just
+arrived. Unless the gateway polls again after sending, that request waits until the next one
+arrives.
 """
 
 from __future__ import annotations
@@ -19,8 +20,10 @@ SLOWEST_SECONDS_MAX = 0.6
 
 
 def test_lone_requests_are_not_left(tmp_path: Path) -> None:
-    """Two clients ask once a round, up to 0.4 ms apart, and both wait for their answers: one whose
-    request came while the other's answer was sent must not wait for its retry (1 s)."""
+    """Two clients each send one request per round, up to 0.4 ms apart.
+
+    A request that arrives while the other response is being sent must not wait for a retry (1 s).
+    """
     node = Node(tmp_path / "data")
     node.start()
     times: list[float] = []
@@ -56,6 +59,6 @@ def test_lone_requests_are_not_left(tmp_path: Path) -> None:
         node.stop()
     node.fsck()
     slow = sum(t > SLOWEST_SECONDS_MAX for t in times)
-    print(f"\n{len(times)} lone reads, slowest {max(times) * 1000:.0f} ms, left behind {slow}")
+    print(f"\n{len(times)} single reads, slowest {max(times) * 1000:.0f} ms, stalled {slow}")
     assert not errors, "\n".join([*map(str, errors), *node.tail])
     assert slow == 0

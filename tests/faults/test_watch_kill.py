@@ -1,8 +1,7 @@
-"""kill -9 of processes while a client watches: it resumes at the last revision it knows, plus one.
+"""Kills processes while a client watches. The client resumes after the last revision it saw.
 
-One writer puts a new key at a time below the watched prefix, so every revision of the store is
-one event: the watcher must see each revision exactly once, whatever died meanwhile, and every
-acknowledged put under its own.
+One writer puts one new key at a time under the watched prefix, so every revision is one event. The
+watcher must see each revision exactly once, and each acknowledged put at its reported revision.
 """
 
 from __future__ import annotations
@@ -26,7 +25,7 @@ ROLES = ("gateway", "applier", "consensus")
 
 
 class Writer:
-    """Puts numbered keys; one that was not acknowledged is left alone, and the next one tried."""
+    """Puts numbered keys. After a failed put it moves on to the next key without retrying."""
 
     def __init__(self, endpoint: str) -> None:
         self.kv = Kv(dial(endpoint))
@@ -47,7 +46,7 @@ class Writer:
                     self.changed.notify_all()
 
     def wait_more(self, count: int) -> None:
-        """Until so many more are acknowledged."""
+        """Waits until `count` more puts are acknowledged."""
         with self.changed:
             aim = len(self.acknowledged) + count
             assert self.changed.wait_for(lambda: len(self.acknowledged) >= aim, 60), "no writes"
@@ -93,10 +92,10 @@ class Watcher:
             self.next = response.events[-1].kv.mod_revision + 1
 
     def finish(self, revision: int) -> None:
-        """Waits until it has come that far."""
+        """Waits until the watcher has seen `revision`, then stops it."""
         until = time.monotonic() + 30
         while self.next <= revision:
-            assert time.monotonic() < until, f"at {self.next}, of {revision}"
+            assert time.monotonic() < until, f"stalled at revision {self.next} of {revision}"
             time.sleep(0.01)
         self.stopped = True
         self.thread.join(30)

@@ -1,4 +1,4 @@
-"""A client of the native port that keeps no rules: ZMTP 3.0 by hand over a plain TCP socket."""
+"""A native client that can violate the protocol. It speaks ZMTP 3.0 over a plain TCP socket."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ MORE, LONG, COMMAND = 1, 2, 4
 
 
 def frame(body: bytes, flags: int = 0) -> bytes:
-    """One ZMTP frame."""
+    """Encodes a ZMTP frame."""
     if len(body) < 256:
         return bytes((flags, len(body))) + body
     return bytes((flags | LONG,)) + len(body).to_bytes(8, "big") + body
 
 
 class Raw:
-    """A connection that sends any bytes. `handshake=False` leaves ZMTP's greeting out."""
+    """A connection that sends arbitrary bytes. `handshake=False` skips the ZMTP greeting."""
 
     def __init__(self, port: int, handshake: bool = True, timeout: float = 5.0) -> None:
         self.sock = socket.create_connection(("127.0.0.1", port), timeout=timeout)
@@ -40,27 +40,27 @@ class Raw:
         return out
 
     def read_frame(self) -> bytes:
-        """The body of the next frame; ConnectionError when the node ended the connection."""
+        """Returns the next frame's body. Raises ConnectionError if the node has disconnected."""
         flags = self._take(1)[0]
         size = int.from_bytes(self._take(8 if flags & LONG else 1), "big")
         return self._take(size)
 
     def send(self, data: bytes) -> None:
-        """Bytes as they are."""
+        """Sends raw bytes."""
         self.sock.sendall(data)
 
     def message(self, body: bytes, flags: int = 0) -> None:
-        """One frame."""
+        """Sends one frame."""
         self.sock.sendall(frame(body, flags))
 
     def greet(self) -> None:
-        """HELLO without a session."""
+        """Sends HELLO without a session and waits for HELLO_OK."""
         self.message(native.encode_hello(Hello(1, 1, "raw", "", 0, False)))
         header = native.decode_header(self.read_frame())
         assert header.opcode == Opcode.HELLO_OK
 
     def ended(self) -> str:
-        """How the node ends the connection: the text of its ERROR, "closed", or "" (still open)."""
+        """Returns the text of the node's ERROR, "closed", or "" if the connection stays open."""
         try:
             while True:
                 body = self.read_frame()

@@ -1,6 +1,6 @@
-"""A certificate authority for tests: certificates, files of a chain, lists of revoked ones.
+"""A certificate authority for tests. It writes certificates, keys and revocation lists.
 
-Keys are elliptic: an authority with ten certificates takes some milliseconds.
+It uses elliptic-curve keys, so issuing ten certificates takes only a few milliseconds.
 """
 
 from __future__ import annotations
@@ -37,10 +37,10 @@ def _host(name: str) -> x509.GeneralName:
 
 
 class Authority:
-    """Signs what it is asked for; its own certificate is `root.cert`."""
+    """Signs certificates on request. Its own certificate is `root.cert`."""
 
     def __init__(self, folder: Path, name: str = "ca", root: Certificate | None = None) -> None:
-        """root: the certificate of an authority that another one has signed."""
+        """For an intermediate authority, `root` is the certificate that its parent signed."""
         self.folder = folder
         self.root = root or self.issue(name, uses=(), is_authority=True, own=True)
 
@@ -50,8 +50,10 @@ class Authority:
         is_authority: bool = False, own: bool = False,
         more: Sequence[x509.ExtensionType] = (),
     ) -> Certificate:
-        """Files NAME.pem and NAME.key. days: from when to when it holds, from now on. cn: its
-        common name, if it is not NAME."""
+        """Issues a certificate and writes NAME.pem and NAME.key.
+
+        `days` is the validity period, relative to now. The common name `cn` defaults to NAME.
+        """
         key = ec.generate_private_key(ec.SECP256R1())
         common = name if cn is None else cn
         subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, common)] if common else [])
@@ -85,18 +87,18 @@ class Authority:
         return Certificate(cert, secret, made, key)
 
     def server(self, name: str = "server", **more: object) -> Certificate:
-        """A certificate for a listener on this machine."""
+        """Issues a certificate for a listener on this machine."""
         return self.issue(
             name, uses=(SERVER,), hosts=("localhost", "127.0.0.1"), **more  # type: ignore[arg-type]
         )
 
     def member(self, name: str = "member", **more: object) -> Certificate:
-        """A certificate for both ends of a connection between members on this machine."""
+        """Issues a peer certificate for this machine, valid as both server and client."""
         wanted = {"uses": (SERVER, CLIENT), "hosts": ("localhost", "127.0.0.1"), **more}
         return self.issue(name, **wanted)  # type: ignore[arg-type]
 
     def peer_flags(self, own: Certificate | None = None) -> list[str]:
-        """What a member is started with, to show a certificate and to ask others for theirs."""
+        """Returns the flags that make a member use mutual TLS with its peers."""
         own = own or self.member()
         return [f"--peer-cert-file={own.cert}", f"--peer-key-file={own.key}",
                 "--peer-client-cert-auth", f"--peer-trusted-ca-file={self.root.cert}"]

@@ -1,5 +1,7 @@
-"""A client of the native protocol as the author of a binding writes it first: plain ZeroMQ frames,
-from docs/protocol.md alone."""
+"""A minimal client of the native protocol, written from docs/protocol.md alone.
+
+It sends plain ZeroMQ frames, as the first draft of a new language binding would.
+"""
 
 from __future__ import annotations
 
@@ -33,10 +35,10 @@ class Answer(NamedTuple):
 
 
 class Binding:
-    """A DEALER that says what it is told."""
+    """A DEALER socket that sends exactly the messages that a test specifies."""
 
     def __init__(self, endpoint: str, messages_max: int = 1000) -> None:
-        """messages_max: so many wait to be read; the others stay at the gateway."""
+        """Up to `messages_max` unread messages are queued here. The rest wait at the gateway."""
         self.socket: zmq.Socket[bytes] = zmq.Context.instance().socket(zmq.DEALER)
         self.socket.setsockopt(zmq.LINGER, 0)
         self.socket.setsockopt(zmq.RCVTIMEO, PATIENCE_MS)
@@ -48,7 +50,7 @@ class Binding:
         self.answers: dict[int, deque[Answer]] = defaultdict(deque)
 
     def close(self) -> None:
-        """Without GOODBYE."""
+        """Closes the socket without sending GOODBYE."""
         self.socket.disable_monitor()
         self.monitor.close(0)
         self.socket.close()
@@ -58,19 +60,19 @@ class Binding:
         assert self.monitor.poll(PATIENCE_MS)
 
     def send(self, opcode: int, body: bytes = b"", count: int = 0, lowest: int = 0) -> None:
-        """One message."""
+        """Sends one message."""
         session = self.session if opcode in (REQUESTS, GOODBYE) else 0
         self.socket.send(MESSAGE.pack(b"KVN1", opcode, 0, 0, count, 0, session, lowest) + body)
 
     def receive(self) -> tuple[int, int, bytes]:
-        """Opcode, count and what follows the header."""
+        """Returns the opcode, count and body of the next message."""
         message = self.socket.recv()
         magic, opcode, _, _, count, _, _, _ = MESSAGE.unpack_from(message)
         assert magic == b"KVN1"
         return opcode, count, message[MESSAGE.size :]
 
     def hello(self, session: int = 0, want: bool = False, **who: str) -> kvnodepb.HelloOk:
-        """Says HELLO; its session is the one of the answer."""
+        """Sends HELLO and adopts the session in the response."""
         said = kvnodepb.Hello(
             version_min=1, version_max=1, session=session, want_session=want, **who)
         self.send(HELLO, said.SerializeToString())
@@ -81,19 +83,19 @@ class Binding:
         return answer
 
     def request(self, *items: tuple[int, int, int, bytes], lowest: int = 1) -> None:
-        """Items of id, kind, sequence, body in one message."""
+        """Sends (id, kind, sequence, body) items in one message."""
         packed = [REQUEST.pack(number, len(body), kind, 0, 0, 0, sequence) + body
                   for number, kind, sequence, body in items]  # fmt: skip
         self.send(REQUESTS, b"".join(packed), len(packed), lowest)
 
     def error(self) -> tuple[int, bytes]:
-        """Code and text of the ERROR that comes next."""
+        """Returns the code and text of the next message, which must be an ERROR."""
         opcode, _, body = self.receive()
         assert opcode == ERROR, (opcode, body)
         return int.from_bytes(body[:4], "little"), body[4:]
 
     def answer(self, number: int) -> Answer:
-        """The next answer to the request with this id; waits for it."""
+        """Waits for the next response to the request with this id."""
         while not self.answers[number]:
             opcode, count, body = self.receive()
             assert opcode == ANSWERS, (opcode, body)
@@ -106,40 +108,40 @@ class Binding:
         return self.answers[number].popleft()
 
     def stream(self, number: int, kind: int, body: bytes, window: int = 0) -> None:
-        """A stream's first request, or one more of a watch."""
+        """Opens a stream, or sends another request on a watch stream."""
         item = REQUEST.pack(number, len(body), kind, 0, 0, window, 0)
         self.send(REQUESTS, item + body, 1)
 
     def message(self, number: int) -> Answer:
-        """The next message of a stream, its parts joined; the last answer has state 0."""
+        """Reassembles the next message of a stream. The final response has state 0."""
         parts = [self.answer(number)]
         while parts[-1].state & PART:
             parts.append(self.answer(number))
         return Answer(parts[-1].code, parts[-1].state, b"".join(part.body for part in parts))
 
     def ask(self, kind: int, body: bytes, sequence: int = 0, lowest: int = 1) -> Answer:
-        """One request and its answer."""
+        """Sends one request and returns its response."""
         self.request((1, kind, sequence, body), lowest=lowest)
         return self.answer(1)
 
 
 def watch(key: bytes, end: bytes = b"", **wishes: Any) -> bytes:
-    """A WatchRequest that creates a watch."""
+    """Encodes a WatchRequest that creates a watch."""
     create = rpcpb.WatchCreateRequest(key=key, range_end=end, **wishes)
     return rpcpb.WatchRequest(create_request=create).SerializeToString()
 
 
 def put(key: bytes, value: bytes) -> bytes:
-    """A PutRequest."""
+    """Encodes a PutRequest."""
     return rpcpb.PutRequest(key=key, value=value).SerializeToString()
 
 
 def get(key: bytes, end: bytes = b"") -> bytes:
-    """A RangeRequest."""
+    """Encodes a RangeRequest."""
     return rpcpb.RangeRequest(key=key, range_end=end).SerializeToString()
 
 
 def values(answer: Answer) -> list[bytes]:
-    """What a RANGE found."""
+    """Returns the values in a RANGE response."""
     assert answer.code == 0, answer
     return [kv.value for kv in rpcpb.RangeResponse.FromString(answer.body).kvs]

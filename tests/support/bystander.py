@@ -1,7 +1,7 @@
-"""A node under attack, and a decent client beside the attacker.
+"""A node under attack, and a well-behaved client that uses it at the same time.
 
-Callers: the attack tests of both ports. `Target.check` says what an attack cost: the gateway must
-live, its memory stay bounded, the decent client be served; its p99 is printed.
+The attack tests of both ports end with `Target.check`. It asserts that the gateway survived, that
+its memory stayed bounded and that the client was served. It also prints the client's p99 latency.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ ROUNDS = 150
 
 
 class Bystander(threading.Thread):
-    """A decent client: puts and gets all the while; how long each round took."""
+    """A well-behaved client that puts and gets in a loop and times each round."""
 
     def __init__(self, endpoint: str) -> None:
         super().__init__(daemon=True)
@@ -35,7 +35,7 @@ class Bystander(threading.Thread):
 
     @contextlib.contextmanager
     def connect(self) -> Iterator[Callable[[], None]]:
-        """A connection, and what does one round over it."""
+        """Connects and yields a function that runs one round."""
         with Client(self.endpoint, timeout=10) as client:
 
             def rounds() -> None:
@@ -57,7 +57,7 @@ class Bystander(threading.Thread):
 
 
 class GrpcBystander(Bystander):
-    """The same over etcd's port."""
+    """A bystander that uses the etcd API."""
 
     def __init__(self, port: int) -> None:
         super().__init__(f"127.0.0.1:{port}")
@@ -95,7 +95,7 @@ class Target:
         self.bystander.start()
 
     def look(self) -> int:
-        """The gateway's memory beyond what it had, bytes."""
+        """Returns the gateway's memory growth in bytes and updates the peak."""
         now = memory([self.gateway]).pss_anon
         self.peak = max(self.peak, now)
         return now - self.before
@@ -113,7 +113,7 @@ class Target:
         times = self.bystander.times
         p99 = statistics.quantiles(times, n=100)[98] if len(times) > 1 else 0.0
         print(
-            f"\n{what}: gateway lives, memory + {growth / MIB:.1f} MiB at most, bystander "
+            f"\n{what}: gateway survived, peak memory + {growth / MIB:.1f} MiB, bystander "
             f"{len(times)} rounds, p99 {p99 * 1000:.1f} ms"
         )
         assert growth < growth_max

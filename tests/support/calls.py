@@ -1,4 +1,4 @@
-"""Calls of Python handlers without HTTP/2: what `kvnode.api` registers, called by path."""
+"""Calls the Python handlers that `kvnode.api` registers, by path and without HTTP/2."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from kvnode.api.service import RPCS
 
 
 class Call:
-    """One call, as a handler sees it, and what came of it."""
+    """One call as a handler sees it. Records the responses and the status."""
 
     def __init__(self) -> None:
         self.on_message: Callable[[bytes], None] = lambda data: None
@@ -25,7 +25,7 @@ class Call:
         return 1
 
     def send(self, message: bytes) -> None:
-        assert self.status is None, "a message after the end"
+        assert self.status is None, "a message was sent after the call finished"
         self.sent.append(message)
 
     def finish(self, status: int = 0, text: str = "") -> None:
@@ -34,7 +34,7 @@ class Call:
 
 
 class Router:
-    """Keeps handlers; `open` and `call` stand for a client."""
+    """Holds the registered handlers. `open` and `call` play the part of a client."""
 
     def __init__(self) -> None:
         self.handlers: dict[str, Callable[[Any], None]] = {}
@@ -47,25 +47,25 @@ class Router:
         client_streams: bool = False,
         server_streams: bool = False,
     ) -> None:
-        assert path not in self.handlers, f"{path} twice"
+        assert path not in self.handlers, f"{path} was registered twice"
         assert server_streams == RPCS[path].server_streams
         self.handlers[path] = handler
         if client_streams:
             self.client_streams.add(path)
 
     def open(self, path: str) -> Call:
-        """A call of which only the headers have come."""
+        """Starts a call as if only its headers had arrived."""
         call = Call()
         self.handlers[path](call)
         return call
 
     def call(self, path: str, request: Any) -> Any:
-        """One request: the decoded response, or (status, text)."""
+        """Sends one request. Returns the decoded response, or (status, text) on error."""
         call = self.open(path)
         if call.status is None:
             data = request if isinstance(request, bytes) else request.SerializeToString()
             call.on_message(data)
-        assert call.status is not None, "not answered"
+        assert call.status is not None, "the handler did not respond"
         if call.status:
             return call.status, call.text
         (body,) = call.sent

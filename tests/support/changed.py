@@ -1,17 +1,17 @@
-"""The kvnode command with a part of it changed, chosen by environment variables.
+"""Runs the kvnode command with patches that environment variables select.
 
-For tests that must see a check fail, and for what takes too long to happen by itself. The node's
-processes are forked from the one that this runs in, so they are changed, too.
+Tests use this to prove that a check can fail, or to trigger events that would otherwise take too
+long. The node's processes are forked from this one, so they inherit the patches.
 
 | variable | what it changes |
 |---|---|
 | KVNODE_TEST_APPLY_BUG=OLD:NEW | the first entry with OLD in it is applied with NEW instead |
-| KVNODE_TEST_LEASE_CHECKPOINT_SECONDS | how often remaining times of leases go through the log |
+| KVNODE_TEST_LEASE_CHECKPOINT_SECONDS | how often remaining lease TTLs are written to the log |
 | KVNODE_TEST_LOG_KEPT_BYTES | how much of the log is kept for members that are behind |
 | KVNODE_TEST_MAP_BYTES | address space reserved for the map |
-| KVNODE_TEST_FORMAT=N | what base/versions.FORMAT says: a version of kvnode that is to come |
-| KVNODE_TEST_NO_CHECKPOINT_SYNC=1 | checkpoints without their sync |
-| KVNODE_TEST_NO_WINDOW=1 | no exactly-once |
+| KVNODE_TEST_FORMAT=N | base/versions.FORMAT, to simulate a future version of kvnode |
+| KVNODE_TEST_NO_CHECKPOINT_SYNC=1 | checkpoints do not sync the map |
+| KVNODE_TEST_NO_WINDOW=1 | exactly-once execution is disabled |
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from kvnode.cli.main import main
 
 
 def apply_bug(text: str) -> None:
-    """A state machine that goes another way than the others, once. Both texts are equally long."""
+    """Makes the state machine diverge once. OLD and NEW must have the same length."""
     from kvnode.server.applier import applier
     from kvnode.server.applier.pending import Entry, Pending
 
@@ -42,7 +42,7 @@ def apply_bug(text: str) -> None:
         return batch, size
 
     Pending.take = take     # type: ignore[method-assign]
-    applier.points = lambda: frozenset({"apply-bug"})    # no fast path: it takes no entries
+    applier.points = lambda: frozenset({"apply-bug"})    # disable the fast path, which skips take
 
 
 def format(text: str) -> None:
@@ -94,7 +94,7 @@ CHANGES: dict[str, Callable[[str], None]] = {
 
 
 def run() -> None:
-    """The command of sys.argv, changed as the environment says."""
+    """Applies the patches that the environment selects and runs the command in sys.argv."""
     for name, change in CHANGES.items():
         if value := os.environ.pop(name, ""):
             change(value)

@@ -1,4 +1,4 @@
-"""A clock of a client that runs faster than the real one, so that minutes pass in a test."""
+"""A client clock that can run faster than real time, so that a test can cover minutes."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from kvnode.client import loop
 
 
 class Clock:
-    """Called, it gives the client's time in seconds; `pace`: how many pass in a real one."""
+    """A callable that returns the client's time in seconds."""
 
     def __init__(self) -> None:
         self._pace = 1.0
@@ -22,11 +22,11 @@ class Clock:
         return self._shown + (monotonic() - self._real) * self._pace
 
     def run(self, pace: float) -> None:
-        """From now on it runs at this pace. A loop that waits notices when something happens."""
+        """Runs at `pace` times real time. A waiting event loop notices when it next wakes up."""
         self._shown, self._real, self._pace = self(), monotonic(), pace
 
     def selector(self) -> Any:
-        """A selector whose time limits are by this clock."""
+        """Returns a selector whose timeouts follow this clock."""
         clock = self
 
         class Selector(selectors.DefaultSelector):
@@ -36,13 +36,13 @@ class Clock:
         return Selector()
 
     def asyncio_loop(self) -> asyncio.AbstractEventLoop:
-        """asyncio's loop by this clock."""
+        """Returns an asyncio event loop that follows this clock."""
         made = asyncio.SelectorEventLoop(self.selector())
         made.time = self    # type: ignore[method-assign]
         return made
 
     def blocking_loops(self) -> Any:
-        """While entered, a Client's loop is by this clock."""
+        """Returns a context manager in which a Client's event loop follows this clock."""
         return mock.patch.multiple(
             loop, monotonic=self, selectors=mock.Mock(
                 DefaultSelector=self.selector, EVENT_READ=selectors.EVENT_READ,

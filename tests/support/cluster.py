@@ -1,6 +1,6 @@
 """A cluster of kvnode nodes for tests: real processes on free loopback ports.
 
-Role: starts, hurts and compares the members. Callers: tests/cluster, bench/.
+tests/cluster and bench/ use it to start, kill and compare members.
 """
 
 from __future__ import annotations
@@ -26,8 +26,8 @@ from tests.support.etcd import Etcd
 from tests.support.node import Node
 from tests.support.process import free_ports
 
-SETTLE_SECONDS = 90.0   # of a busy machine
-STATUS_SECONDS = 2.0    # a member that stands still is asked, too
+SETTLE_SECONDS = 90.0   # long enough for a busy machine
+STATUS_SECONDS = 2.0    # short, because stalled members are queried too
 
 
 class MemberNode(Node):
@@ -37,10 +37,10 @@ class MemberNode(Node):
 
 
 class Cluster:
-    """Founders of one cluster, each with a data directory below `folder`.
+    """The initial members of a cluster, each with a data directory under `folder`.
 
-    `hosts`: the address of each and words before its command, for members in network namespaces.
-    `folders`: data directories elsewhere, by number. `scheme`: of their peer URLs.
+    `hosts` gives the address and command prefix of members in network namespaces. `folders`
+    overrides data directories by member number. `scheme` is the scheme of the peer URLs.
     """
 
     def __init__(
@@ -62,7 +62,7 @@ class Cluster:
             self.nodes.append(self._node(name, url, members))
 
     def _node(self, name: str, url: str, members: str, state: str = "new") -> MemberNode:
-        """The next one: its address and folder are those of its place in `nodes`."""
+        """Creates the next member. Its position in `nodes` selects its address and folder."""
         at = len(self.nodes)
         host, prefix = self.hosts[at] if at < len(self.hosts) else ("127.0.0.1", ())
         node = MemberNode(
@@ -75,7 +75,7 @@ class Cluster:
         return node
 
     def new_node(self, name: str) -> MemberNode:
-        """A member that joins when it is started, once it was added by its `peer_url`."""
+        """Creates a joining member. Add its `peer_url` to the cluster before starting it."""
         (port,) = free_ports(1)
         at = len(self.nodes)
         host = self.hosts[at][0] if at < len(self.hosts) else "127.0.0.1"
@@ -92,23 +92,23 @@ class Cluster:
         return ",".join(node.endpoint for node in self.nodes)
 
     def start(self, nodes: Sequence[Node] | None = None) -> None:
-        """Starts members side by side: none is ready before a quorum is."""
+        """Starts members concurrently, because none becomes ready without a quorum."""
         wanted = list(self.nodes if nodes is None else nodes)
         with ThreadPoolExecutor(len(wanted)) as pool:
             list(pool.map(lambda node: node.start(), wanted))
 
     def stop(self) -> None:
-        """Stops all at once."""
+        """Stops all members concurrently."""
         with ThreadPoolExecutor(len(self.nodes)) as pool:
             list(pool.map(lambda node: node.stop(), self.nodes))
 
     def kill(self) -> None:
-        """SIGKILL to all."""
+        """Sends SIGKILL to all members."""
         for node in self.nodes:
             node.kill()
 
     def status(self, node: Node) -> rpcpb.StatusResponse:
-        """What a member tells of itself."""
+        """Returns a member's Status response."""
         with grpc.insecure_channel(node.address) as channel:
             call = channel.unary_unary("/etcdserverpb.Maintenance/Status")
             raw = call(rpcpb.StatusRequest().SerializeToString(), timeout=STATUS_SECONDS)
@@ -117,7 +117,7 @@ class Cluster:
         return found
 
     def leader(self) -> Node:
-        """The member that leads; AssertionError when none does for long."""
+        """Waits for a leader and returns it. Raises AssertionError on timeout."""
         until = time.monotonic() + SETTLE_SECONDS
         while time.monotonic() < until:
             for node in self.nodes:
@@ -128,17 +128,17 @@ class Cluster:
                 if said.leader and said.leader == said.header.member_id:
                     return node
             time.sleep(0.02)
-        raise AssertionError("no member leads")
+        raise AssertionError("the cluster has no leader")
 
     def followers(self) -> list[Node]:
-        """All members but the leader."""
+        """Returns all members except the leader."""
         leader = self.leader()
         return [node for node in self.nodes if node is not leader]
 
     def settle(self) -> tuple[int, int]:
-        """Waits until all members have applied the same; (index, state hash) of all.
+        """Waits until all members reach the same applied index. Returns (index, state hash).
 
-        AssertionError: they don't come together, or their states differ.
+        Raises AssertionError if they do not converge or their states differ.
         """
         until = time.monotonic() + SETTLE_SECONDS
         while True:
@@ -148,11 +148,11 @@ class Cluster:
                 if again == seen:
                     assert len(set(seen)) == 1, f"state hashes differ: {seen}"
                     return seen[0]
-            assert time.monotonic() < until, f"members stay apart: {seen}"
+            assert time.monotonic() < until, f"members did not converge: {seen}"
             time.sleep(0.05)
 
     def starts(self, node: Node) -> dict[str, int]:
-        """How often each member's directory was started, as a member's map has it."""
+        """Returns the start count of each member, as recorded in the map of `node`."""
         store = open_map(node)
         try:
             with store.begin_read() as txn:
@@ -162,13 +162,13 @@ class Cluster:
         return {str(member.id): starts_of(member.starts) for member in table}
 
     def fsck(self) -> None:
-        """`kvnode verify` of every member, stopped."""
+        """Runs `kvnode verify` on every member. They must be stopped."""
         for node in self.nodes:
             node.fsck()
 
 
 class EtcdCluster(Cluster):
-    """The same of etcd's members: started, hurt and asked alike."""
+    """A cluster of etcd members that can be started, killed and queried like a Cluster."""
 
     def __init__(
         self, folder: Path, count: int = 3, *flags: str, scheme: str = "http"
@@ -184,7 +184,7 @@ class EtcdCluster(Cluster):
 
 @contextlib.contextmanager
 def serving(made: Cluster) -> Iterator[Cluster]:
-    """Starts all members; at the end their states and directories are compared."""
+    """Starts all members and runs the checks of `checked` on exit."""
     with checked(made):
         made.start()
         yield made
@@ -192,7 +192,7 @@ def serving(made: Cluster) -> Iterator[Cluster]:
 
 @contextlib.contextmanager
 def checked(made: Cluster) -> Iterator[Cluster]:
-    """Members that are started inside; at the end as in `serving`."""
+    """On exit, compares the members' states, stops them and verifies their directories."""
     try:
         yield made
         made.settle()
@@ -203,14 +203,14 @@ def checked(made: Cluster) -> Iterator[Cluster]:
 
 
 def open_map(node: Node) -> LmdbStore:
-    """A member's map, read-only, also of one that runs."""
+    """Opens a member's map read-only. The member may be running."""
     run = run_folder(str(node.data_dir.absolute()))
     running = node.running and os.path.isdir(run)
     return open_for_read(node.data_dir / "member" / "state", run=run if running else None)[0]
 
 
 def applied(node: Node) -> tuple[int, int]:
-    """Applied index and state hash, from a member's map."""
+    """Reads the applied index and state hash from a member's map."""
     store = open_map(node)
     try:
         with store.begin_read() as txn:

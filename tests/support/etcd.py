@@ -1,7 +1,8 @@
-"""Real etcd for tests and benchmarks: found or built, started on loopback.
+"""Finds or builds real etcd and runs it on loopback, for tests and benchmarks.
 
-Binaries come, in this order, from $KVNODE_PEERS, ~/.cache/kvnode-peers, tests/peers/bin, and
-last from a build of the Go module tests/peers into tests/peers/bin (about a minute the first time).
+Binaries are looked up in $KVNODE_PEERS, ~/.cache/kvnode-peers and tests/peers/bin, in that order. A
+missing binary is built from the Go module tests/peers into tests/peers/bin, which takes about a
+minute the first time.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ QUOTA_BYTES = 16 << 30
 
 
 def find(name: str, build: bool = True) -> Path | None:
-    """The program `name` (etcd, etcdctl, benchmark, feeder), built if need be; None without Go."""
+    """Returns the path of a program in tests/peers, or None if it cannot be found or built."""
     go = shutil.which("go") or shutil.which("go", path="/usr/local/go/bin")
     found = _at_hand(name)
     if found or not build or go is None:
@@ -34,7 +35,7 @@ def find(name: str, build: bool = True) -> Path | None:
 
 
 def _at_hand(name: str) -> Path | None:
-    """The program if it is there and not older than its source."""
+    """Returns the path of an existing binary, ignoring stale builds in tests/peers/bin."""
     cache = Path.home() / ".cache" / "kvnode-peers"
     for place in filter(None, (os.environ.get("KVNODE_PEERS"), cache, PEERS / "bin")):
         path = Path(place) / name
@@ -46,9 +47,9 @@ def _at_hand(name: str) -> Path | None:
 
 
 def _build(name: str, go: str) -> Path:
-    """Builds the program; others see it when it is whole."""
+    """Builds the program and moves it into place atomically."""
     path, half = PEERS / "bin" / name, PEERS / "bin" / f"{name}.half"
-    # The toolchain at hand must do: a test never downloads another Go.
+    # Use the installed toolchain, because a test must never download another Go.
     subprocess.run(
         [go, "build", "-buildvcs=false", "-o", str(half), f"./{name}"],
         cwd=PEERS, check=True, timeout=BUILD_SECONDS_MAX, env=os.environ | {"GOTOOLCHAIN": "local"},
@@ -57,8 +58,8 @@ def _build(name: str, go: str) -> Path:
 
 
 def why_missing() -> str:
-    """What to say when `find` gave None."""
-    return f"real etcd {VERSION} is not here: set KVNODE_PEERS, or install Go to have it built"
+    """Returns the message to show when `find` returns None."""
+    return f"real etcd {VERSION} was not found: set KVNODE_PEERS, or install Go to have it built"
 
 
 def _is_ready(line: str) -> bool:
@@ -71,9 +72,9 @@ def _is_ready(line: str) -> bool:
 
 
 class Etcd(Server):
-    """An etcd with its default fsync and a raised quota. Can be started again.
+    """A restartable etcd with its default fsync setting and a raised quota.
 
-    Alone if `cluster` is empty; else one member of it, whose --initial-cluster it is.
+    `cluster` is its --initial-cluster. If that is empty, it runs as a single member.
     """
 
     name = "etcd"
@@ -100,7 +101,7 @@ class Etcd(Server):
         )
 
     def ctl(self, *words: str) -> str:
-        """Runs etcdctl against it; its standard output."""
+        """Runs etcdctl against this server and returns its standard output."""
         program = find("etcdctl")
         assert program is not None
         return subprocess.run(
@@ -110,7 +111,7 @@ class Etcd(Server):
 
 
 class EtcdMember(Server):
-    """A founder of a cluster of etcd."""
+    """An initial member of an etcd cluster."""
 
     name = "etcd"
 
@@ -132,7 +133,7 @@ class EtcdMember(Server):
 
 
 def etcd_cluster(folder: Path, count: int) -> list[EtcdMember]:
-    """The founders n0, n1, ... of a cluster of etcd, not started."""
+    """Returns the initial members n0, n1, ... of an etcd cluster without starting them."""
     ports = free_ports(2 * count)
     urls = [f"http://127.0.0.1:{port}" for port in ports[count:]]
     members = ",".join(f"n{i}={url}" for i, url in enumerate(urls))

@@ -1,11 +1,10 @@
-"""Clients that follow all events of a prefix through deaths of members, as an informer does.
+"""Clients that keep watching a prefix while members fail, like a Kubernetes informer.
 
-Role: one thread a member: it watches there, and goes on at the next member, at the revision behind
-the last one it saw, when the stream ends or nothing comes for a while.
-Caller: tests/support/linear.
+tests/support/linear runs one thread per member. When a stream ends or stays silent for a while, the
+thread moves to the next member and resumes after the last revision it saw.
 
-Each write of a recorded history makes one event in a revision of its own, so what was seen must be
-all revisions, in order, each once, with what was written.
+Each write in a recorded history produces one event in its own revision. A client must therefore see
+every revision exactly once, in order, with the value that was written.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ DELETE = 1
 
 
 class Event(NamedTuple):
-    """One event of a key. `value` of a delete: ""."""
+    """One event for a key. `value` is empty for a delete."""
 
     revision: int
     key: str
@@ -30,7 +29,7 @@ class Event(NamedTuple):
 
 
 class Follower(threading.Thread):
-    """Watches `prefix` from `revision` on, at member `first` to begin with."""
+    """Watches `prefix` from `revision` on, starting at member `first`."""
 
     def __init__(self, hosts: Sequence[str], first: int, prefix: bytes, revision: int) -> None:
         super().__init__(name=f"follower-{first}", daemon=True)
@@ -52,7 +51,7 @@ class Follower(threading.Thread):
             self.error = error
 
     def follow(self, host: str) -> None:
-        """One stream, until it ends or is quiet."""
+        """Reads one stream until it ends or goes silent."""
         self.streams += 1
         with dial(host) as channel:
             stream = WatchStream(channel)
@@ -77,7 +76,7 @@ class Follower(threading.Thread):
                 stream.close()
 
     def wait(self, revision: int, seconds: float = 30) -> None:
-        """Until it has seen that revision; then it ends."""
+        """Waits until the thread has seen `revision`, then stops it."""
         until = time.monotonic() + seconds
         while self.next <= revision and self.error is None and time.monotonic() < until:
             time.sleep(0.01)
@@ -90,20 +89,20 @@ class Follower(threading.Thread):
 def wrong_events(
     events: Sequence[Event], first: int, last: int, writes: Sequence[dict[str, Any]]
 ) -> list[str]:
-    """What is missing, out of order, repeated, or not what was written.
+    """Describes the events that are missing, out of order, repeated or have the wrong content.
 
-    More may come behind `last`: a write whose client had given up is still executed.
+    Events after `last` are allowed, because a write may still execute after its client gave up.
     """
     found = []
     known = {o["revision"]: (o["key"], o["value"]) for o in writes}
     wanted = first
     for event in events:
         if event.revision != wanted:
-            found.append(f"revision {event.revision} came where {wanted} was due")
+            found.append(f"got revision {event.revision}, expected {wanted}")
         wanted = event.revision + 1
         written = known.get(event.revision)
         if written is not None and written != (event.key, event.value):
             found.append(f"{event} was acknowledged as {written}")
     if wanted <= last:
-        found.append(f"the last event was of revision {wanted - 1}, not {last}")
+        found.append(f"the last event had revision {wanted - 1}, not {last}")
     return found

@@ -1,8 +1,8 @@
-"""What must hold in a store after any sequence of operations, checked from the model's history.
+"""Checks the invariants of a store against the model's history.
 
-`check_state` re-reads every tree: records against the model, index entries against records,
-history marks against records, the scrubber's own checks, and that nothing is stored that no
-revision can see any more.
+`check_state` rereads every tree. It compares records with the model, and index entries and history
+marks with the records. It also runs the scrubber's checks, and can verify that freeing left no
+record that is invisible at every revision.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ TOMBSTONE = 1
 
 
 def read_records(store: Store) -> dict[tuple[int, int], Record]:
-    """Every record, its chunks put together, its checksums and lengths verified."""
+    """Reassembles every record from its chunks and verifies its checksums and lengths."""
     parts: dict[tuple[int, int], list[tuple[bytes, bytes]]] = {}
     with store.begin_read() as txn:
         for key, value in txn.items(TREE_REVS):
@@ -36,7 +36,7 @@ def read_records(store: Store) -> dict[tuple[int, int], Record]:
 
 
 def visible(versions: list[Version], compacted: int) -> list[Version]:
-    """The versions of one key that a compaction at `compacted` keeps."""
+    """Returns the versions of one key that a compaction at `compacted` keeps."""
     newer = [v for v in versions if v.main > compacted]
     older = [v for v in versions if v.main <= compacted]
     if older and (older[-1].kv is not None or older[-1].main == compacted):
@@ -45,7 +45,7 @@ def visible(versions: list[Version], compacted: int) -> list[Version]:
 
 
 def check_state(store: Store, model: Mvcc, *, freed: bool = False) -> None:
-    """`freed`: freeing is complete, so nothing invisible may be left."""
+    """Checks the store against the model. With `freed`, no invisible record may remain."""
     records = read_records(store)
     kept: dict[tuple[int, int], tuple[bytes, Version]] = {}
     everything: dict[tuple[int, int], tuple[bytes, Version]] = {}
@@ -53,9 +53,9 @@ def check_state(store: Store, model: Mvcc, *, freed: bool = False) -> None:
         everything |= {(v.main, v.sub): (key, v) for v in versions}
         kept |= {(v.main, v.sub): (key, v) for v in visible(versions, model.compacted)}
     assert kept.keys() <= records.keys(), "a visible record is gone"
-    assert records.keys() <= everything.keys(), "a record that was never written"
+    assert records.keys() <= everything.keys(), "found a record that was never written"
     if freed:
-        assert kept.keys() == records.keys(), "freeing left something"
+        assert kept.keys() == records.keys(), "freeing left invisible records"
     for place, record in records.items():
         key, version = everything[place]
         wanted = version.kv or KeyValue(key, mod=version.main)
@@ -89,7 +89,7 @@ def check_index(store: Store, records: dict[tuple[int, int], Record]) -> None:
     latest: dict[bytes, tuple[int, int]] = {}
     for place in sorted(records):
         latest[record_key(records[place].kv)] = place
-    assert entries == latest, "the index doesn't name the latest records"
+    assert entries == latest, "the index doesn't point to the latest records"
     deep = sorted(place for place, record in records.items() if record.depth == 0)
     assert sorted(marks) == deep, "history marks and records disagree"
 
@@ -108,7 +108,7 @@ def check_leases(store: Store, model: Mvcc) -> None:
 
 
 def record_key(message: bytes) -> bytes:
-    """The key field, which stands first."""
+    """Returns the key, which is the first field of an encoded KeyValue."""
     size, at, shift = 0, 1, 0
     while True:
         size |= (message[at] & 0x7F) << shift

@@ -1,7 +1,7 @@
-"""A gRPC server that does what a test tells it: answers, refusals, silence, GOAWAY, closed doors.
+"""A scripted gRPC server that can respond, refuse, stay silent, send GOAWAY or disconnect.
 
-Role: stands in for a member, a proxy or a broken network where no real server can be brought to do
-the same at the right moment.
+It stands in for a member, a proxy or a broken network when a real server cannot be made to
+misbehave at the right moment.
 """
 
 from __future__ import annotations
@@ -19,13 +19,18 @@ from h2.exceptions import ProtocolError
 FRAME_BYTES = 16384
 
 Reply = bytes | tuple[int, str] | str | None
-"""A message; a status and its text; or `goaway` (with an answer), `refuse` (the stream), `close`
-(the connection), `http 502`; None: silence."""
+"""A message, a (status, text) pair, None for no response, or an action.
+
+The actions are `goaway` (respond, then send GOAWAY), `refuse` (reset the stream), `close` (close
+the connection) and `http 502` (send that HTTP status).
+"""
 
 
 class GrpcStub:
-    """Listens on loopback. Each request goes to `answer(path, token, body)`, in a thread of its
-    connection."""
+    """Listens on loopback and passes each request to `answer(path, token, body)`.
+
+    Each connection has its own thread.
+    """
 
     def __init__(self, answer: Callable[[str, str, bytes], Reply]) -> None:
         self.answer = answer
@@ -36,7 +41,7 @@ class GrpcStub:
         threading.Thread(target=self._accept, daemon=True).start()
 
     def close(self) -> None:
-        """Ends the listener and all connections."""
+        """Closes the listener and all connections."""
         for one in [self._listener, *self._open]:
             with contextlib.suppress(OSError):
                 one.shutdown(socket.SHUT_RDWR)

@@ -1,7 +1,7 @@
-"""An HTTP/2 client on the PyPI package `h2`, against an Http2 without any socket.
+"""An HTTP/2 client, built on the PyPI package `h2`, that drives an Http2 without a socket.
 
-`Pair` moves bytes between the two. What came is kept by stream: `Answer`. `Server` is an Http2
-whose methods echo and whose clock stands. `Client` is a Pair with a server behind a socket.
+`Pair` moves bytes between the two and collects each stream's response in an `Answer`. `Server` is
+an Http2 with echo methods and a manual clock. `Client` is a Pair that uses a real socket.
 """
 
 from __future__ import annotations
@@ -32,13 +32,13 @@ SETTINGS_FRAME = bytes.fromhex("000000040000000000")
 
 
 def message(data: bytes, flag: int = 0) -> bytes:
-    """A gRPC message with its prefix."""
+    """Adds the gRPC length prefix to a message."""
     return struct.pack(">BI", flag, len(data)) + data
 
 
 @dataclass
 class Answer:
-    """What a client has of one stream."""
+    """Everything that the client has received on one stream."""
 
     headers: dict[str, str] = field(default_factory=dict)
     trailers: dict[str, str] = field(default_factory=dict)
@@ -48,7 +48,7 @@ class Answer:
 
     @property
     def over(self) -> bool:
-        """Nothing follows."""
+        """Whether the stream has ended or was reset."""
         return self.ended or self.reset is not None
 
     @property
@@ -73,7 +73,7 @@ class Answer:
 
 
 class Transport:
-    """What Http2 sees of a connection."""
+    """A fake transport that records what Http2 writes."""
 
     def __init__(self) -> None:
         self.written: list[bytes] = []
@@ -101,7 +101,7 @@ class Transport:
 
 
 class Pair:
-    """One connection: a client and its other end at `server`."""
+    """One connection between a client and `server`."""
 
     def __init__(
         self, server: Http2 | Remote, ack_data: bool = True, window: int = 65535, **options: Any
@@ -131,17 +131,17 @@ class Pair:
         self.run()
 
     def give(self, data: bytes) -> None:
-        """Raw bytes of a client."""
+        """Passes raw bytes to the server."""
         self.connection.received(data)
 
     def take(self) -> bytes:
-        """What the server has written since."""
+        """Returns the bytes that the server has written since the last call."""
         data = b"".join(self.transport.written)
         self.transport.written.clear()
         return data
 
     def run(self, rounds: int = 1000) -> None:
-        """Until neither has anything to say."""
+        """Exchanges bytes until neither side has more to send."""
         for _ in range(rounds):
             data = self.client.data_to_send()
             if data:
@@ -176,7 +176,7 @@ class Pair:
                 answer.reset = event.error_code
 
     def open(self, path: str, *more: tuple[str, str], end: bool = False, **replace: str) -> int:
-        """Headers of a call; returns its stream."""
+        """Sends the headers of a call and returns its stream id."""
         stream = self.client.get_next_available_stream_id()
         headers = {
             ":method": "POST",
@@ -194,7 +194,7 @@ class Pair:
         return stream
 
     def send(self, stream: int, data: bytes, end: bool = False) -> None:
-        """Bytes of a call, as windows allow."""
+        """Sends data on a stream, within the flow-control windows."""
         answer = self.answers[stream]
         while data:
             if answer.over:
@@ -209,14 +209,14 @@ class Pair:
                 n = min(n, len(data))
                 if answer.over:
                     return
-            assert n, "no window"
+            assert n, "the flow-control window is exhausted"
             self.client.send_data(stream, data[:n])
             data = data[n:]
         if end:
             self.client.end_stream(stream)
 
     def call(self, path: str, body: bytes, *more: tuple[str, str], **replace: str) -> Answer:
-        """A whole unary call with these bytes as its body."""
+        """Makes a unary call with this raw body and returns the response."""
         stream = self.open(path, *more, **replace)
         self.send(stream, body)
         answer = self.answers[stream]
@@ -227,7 +227,7 @@ class Pair:
 
 
 class Remote:
-    """A server behind a socket, as a Pair sees one."""
+    """Adapts a socket to the server interface that Pair expects."""
 
     def __init__(self, sock: socket.socket) -> None:
         self.sock = sock
@@ -245,7 +245,7 @@ class Remote:
                 select.select([], [self.sock], [], 20)
 
     def flush(self) -> None:
-        """Takes what has come."""
+        """Reads all bytes that have arrived."""
         try:
             while data := self.sock.recv(65536):
                 self.transport.write(data)
@@ -276,7 +276,7 @@ class Client(Pair):
             self.run()
 
     def send(self, stream: int, data: bytes, end: bool = False) -> None:
-        """Bytes of a call or request, up to its answer."""
+        """Sends data on a stream. Stops early if the response is already complete."""
         answer = self.answers[stream]
         window = self.client.local_flow_control_window
         for at in range(0, len(data), FRAME_BYTES):
@@ -291,7 +291,7 @@ class Client(Pair):
     def ask(
         self, method: str, target: str, body: bytes | None = None, **headers: str
     ) -> Answer:
-        """A whole request that is no gRPC call, and its answer."""
+        """Sends a plain HTTP request, not a gRPC call, and returns the response."""
         replace = {"te": "", "content_type": "", "method": method, **headers}
         stream = self.open(target, end=body is None, **replace)
         if body is not None:
@@ -302,7 +302,7 @@ class Client(Pair):
 
 
 class Server:
-    """An Http2 whose methods echo, and what they noted."""
+    """An Http2 with echo methods that record their upcalls in `log`."""
 
     def __init__(self, **options: int) -> None:
         self.http2 = Http2(**options)
@@ -317,7 +317,7 @@ class Server:
         self.http2.route(b"/t.T/Shared", methods, SHARED, True, True)
 
     def later(self, us: int) -> None:
-        """Time passes, in ticks as the door's."""
+        """Advances the clock by `us` microseconds, ticking periodically like the gateway."""
         end = self.now + us
         while self.now < end:
             self.now = min(end, self.now + max(10_000, us // 50))

@@ -1,7 +1,8 @@
-"""Damage in one member of a cluster, and what follows from it as clients see it.
+"""Corrupts one member of a cluster and observes the effects as a client would.
 
-Role: flips bytes in a running member's map, and watches from outside: the alarm on the others, the
-refusals of the damaged one, service of the others all the time, the end. Callers: tests/cluster.
+tests/cluster uses it to flip bytes in a running member's map. It then checks that the alarm is
+raised, that the corrupt member refuses requests while the others keep serving, and that the member
+is repaired.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ REFUSAL = "etcdserver: corrupt cluster"
 
 
 def load(node: Node, keys: int = KEYS) -> None:
-    """Values that can be found in the map's file."""
+    """Writes values that are easy to find in the map file."""
     with Client(node.endpoint, timeout=60) as client:
         for at in range(0, keys, 50):
             items = [(b"key/%d" % n, MARK + b"%06d" % n + b"x" * 500) for n in range(at, at + 50)]
@@ -45,15 +46,17 @@ def load(node: Node, keys: int = KEYS) -> None:
 
 
 def map_file(node: Node) -> Path:
-    """The map in use."""
+    """Returns the path of the current generation's map."""
     state = node.data_dir / "member" / "state"
     return state / f"{int((state / 'CURRENT').read_text()):08d}" / "data.mdb"
 
 
 @contextlib.contextmanager
 def held(node: Node) -> Iterator[None]:
-    """A member that finds damage inside goes no further than refusing its clients: the file that
-    marks its quarantine can't be written. It heals afterwards."""
+    """Delays a member's repair by preventing it from writing its quarantine marker.
+
+    If the member finds corruption during the block, it only refuses requests.
+    """
     obstacle = map_file(node).parents[1] / "QUARANTINE.tmp"
     obstacle.mkdir()
     try:
@@ -63,7 +66,7 @@ def held(node: Node) -> Iterator[None]:
 
 
 def flip(node: Node, seed: int, keys: int = KEYS) -> int:
-    """Changes a byte of one stored value, in all copies of its page; the number of its key."""
+    """Changes a byte of one value in every copy of its page. Returns the key's number."""
     path = map_file(node)
     number = random.Random(seed).randrange(keys)
     needle = MARK + b"%06d" % number
@@ -91,7 +94,7 @@ def call(node: Node, path: str, request: rpcpb.PutRequest | rpcpb.RangeRequest) 
 
 
 def refusal(node: Node, write: bool) -> str:
-    """What a member answers to a put or a read; empty: it is served. Also: nothing in time."""
+    """Sends a put or a read. Returns the error text, or an empty string on success."""
     try:
         if write:
             call(node, "/etcdserverpb.KV/Put", rpcpb.PutRequest(key=b"probe", value=b"1"))
@@ -103,7 +106,7 @@ def refusal(node: Node, write: bool) -> str:
 
 
 def disarm(node: Node) -> None:
-    """Every alarm that stands, as `etcdctl alarm disarm` does."""
+    """Clears all active alarms, as `etcdctl alarm disarm` does."""
     with grpc.insecure_channel(f"127.0.0.1:{node.port}") as channel:
         alarm = channel.unary_unary("/etcdserverpb.Maintenance/Alarm")
         raw = alarm(rpcpb.AlarmRequest().SerializeToString(), timeout=20)
@@ -116,7 +119,7 @@ def disarm(node: Node) -> None:
 
 
 def wait(done: Callable[[], bool], seconds: float = HEAL_SECONDS_MAX) -> None:
-    """Until it is so; a member that does not answer yet is asked again."""
+    """Polls until `done` returns true, retrying on gRPC errors."""
     until = time.monotonic() + seconds
     while True:
         with contextlib.suppress(grpc.RpcError):
@@ -127,7 +130,7 @@ def wait(done: Callable[[], bool], seconds: float = HEAL_SECONDS_MAX) -> None:
 
 
 class Watcher(threading.Thread):
-    """Asks one member something, again and again, while a `with` block lasts."""
+    """A thread that polls one member for the duration of a `with` block."""
 
     def __init__(self, node: Node) -> None:
         super().__init__(daemon=True)
@@ -144,7 +147,7 @@ class Watcher(threading.Thread):
 
 
 class Look(Watcher):
-    """Reads a key of one member as it has it, again and again; what it said, without repeats."""
+    """Polls a key with serializable reads and records each change in the result."""
 
     def __init__(self, node: Node, key: bytes) -> None:
         super().__init__(node)
@@ -165,7 +168,7 @@ class Look(Watcher):
 
 
 def page(node: Node, path: str) -> str:
-    """Status and text of an HTTP page; empty: nothing in time."""
+    """Returns the status and body of an HTTP page, or an empty string without a response."""
     try:
         with urllib.request.urlopen(f"http://127.0.0.1:{node.port}{path}", timeout=5) as answer:
             return f"{answer.status} {answer.read().decode()}"
@@ -176,7 +179,7 @@ def page(node: Node, path: str) -> str:
 
 
 class Pages(Watcher):
-    """The health pages of one member, again and again; each answer once."""
+    """Polls the health pages of one member and collects the distinct responses."""
 
     def __init__(self, node: Node) -> None:
         super().__init__(node)
@@ -188,7 +191,7 @@ class Pages(Watcher):
 
 
 class Pulse(Watcher):
-    """A put and a linearizable read through one member, again and again."""
+    """Repeatedly sends a put and a linearizable read through one member."""
 
     def __init__(self, node: Node) -> None:
         super().__init__(node)
@@ -213,17 +216,17 @@ class Pulse(Watcher):
 
 @dataclass
 class Course:
-    """Seconds from the damage to each step, as seen through another member."""
+    """Seconds from the corruption to the alarm and to the repair, as seen by another member."""
 
     alarm: float
     healed: float
     refused: list[str]
-    """What the damaged member answered on the way, each once."""
+    """The distinct errors that the corrupt member returned in the meantime."""
 
     def __str__(self) -> str:
         return (
             f"alarm after {self.alarm:.2f} s, healed after {self.healed:.2f} s, "
-            f"refusals of the damaged member: {self.refused}"
+            f"errors from the corrupt member: {self.refused}"
         )
 
 
@@ -232,13 +235,13 @@ def member_id(cluster: Cluster, node: Node) -> int:
 
 
 def alarmed(status: rpcpb.StatusResponse) -> set[int]:
-    """Members whose CORRUPT a member's status tells."""
+    """Returns the ids of the members that have a CORRUPT alarm in this status."""
     text = " ".join(status.errors)
     return {int(number) for number in re.findall(r"memberID:(\d+)\s+alarm:CORRUPT", text)}
 
 
 def follow(cluster: Cluster, ill: Node, ident: int, began: float) -> Course:
-    """Waits for the alarm and the healing of the member `ill` of id `ident`."""
+    """Waits for the alarm and the repair of the corrupt member, whose id is `ident`."""
     witness = next(node for node in cluster.nodes if node is not ill)
     refused: set[str] = set()
     stop = threading.Event()
@@ -255,7 +258,7 @@ def follow(cluster: Cluster, ill: Node, ident: int, began: float) -> Course:
     prober.start()
     try:
         while ident not in alarmed(cluster.status(witness)):
-            assert time.monotonic() - began < ALARM_SECONDS_MAX, "no alarm"
+            assert time.monotonic() - began < ALARM_SECONDS_MAX, "no alarm was raised"
             time.sleep(POLL_SECONDS)
         alarm = time.monotonic() - began
         while True:

@@ -1,7 +1,7 @@
-"""Clients that send requests and never read an answer, over each of the node's protocols.
+"""Clients that send requests and never read a response, for each of the node's protocols.
 
-Role: what tests/faults/test_hoarding.py attacks a node with. An attack is a name and a function
-that yields what one connection sends, whole requests at a time, for ever.
+tests/faults/test_hoarding.py attacks a node with them. An attack is a generator function that
+yields the bytes to send on one connection, usually without end.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from tests.faults.zmtp import Raw, frame
 MIB = 1 << 20
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + bytes.fromhex(
     "000000040000000000"  # SETTINGS
-    "000000040100000000"  # the acknowledgement of the server's, so that its larger windows hold
+    "000000040100000000"  # acknowledges the server's SETTINGS, so that its larger windows apply
 )
 LARGE = b"hoard/large"
 VALUE_BYTES = MIB
@@ -30,12 +30,12 @@ Attack = Callable[[], Iterator[bytes]]
 
 
 def h2_frame(kind: int, flags: int, stream: int, body: bytes) -> bytes:
-    """One frame of HTTP/2."""
+    """Encodes an HTTP/2 frame."""
     return struct.pack(">BHBBI", len(body) >> 16, len(body) & 0xFFFF, kind, flags, stream) + body
 
 
 def literal(name: bytes, value: bytes) -> bytes:
-    """A header field that is in no table."""
+    """Encodes a header field as an HPACK literal without indexing."""
     return b"\0" + _length(len(name)) + name + _length(len(value)) + value
 
 
@@ -51,7 +51,7 @@ def _length(size: int) -> bytes:
 
 
 def head(stream: int, path: str, *more: tuple[bytes, bytes]) -> bytes:
-    """The headers of a gRPC call."""
+    """Encodes the headers of a gRPC call."""
     block = b"".join(literal(name, value) for name, value in (
         (b":method", b"POST"), (b":scheme", b"http"), (b":authority", b"x"),
         (b":path", path.encode()), (b"content-type", b"application/grpc"), (b"te", b"trailers"),
@@ -65,7 +65,7 @@ def head(stream: int, path: str, *more: tuple[bytes, bytes]) -> bytes:
 
 
 def data(stream: int, body: bytes, end: bool = True, missing: int = 0) -> bytes:
-    """DATA frames of one gRPC message, or of one that lacks its last bytes."""
+    """Encodes a gRPC message as DATA frames. Its prefix announces `missing` extra bytes."""
     whole = b"\0" + struct.pack(">I", len(body) + missing) + body
     parts = [whole[at : at + 16384] for at in range(0, len(whole), 16384)]
     return b"".join(
@@ -75,7 +75,7 @@ def data(stream: int, body: bytes, end: bool = True, missing: int = 0) -> bytes:
 
 
 def calls(path: str, body: bytes, end: bool = True, *more: tuple[bytes, bytes]) -> Attack:
-    """The same call again and again, each in a stream of its own."""
+    """Returns an attack that repeats one call, each time on a new stream."""
 
     def attack() -> Iterator[bytes]:
         yield PREFACE
@@ -86,38 +86,38 @@ def calls(path: str, body: bytes, end: bool = True, *more: tuple[bytes, bytes]) 
 
 
 def large_txn() -> bytes:
-    """Sixteen reads of the large value."""
+    """Encodes a transaction that reads the large value sixteen times."""
     read = pb.RequestOp(request_range=pb.RangeRequest(key=LARGE))
     return pb.TxnRequest(success=[read] * 16).SerializeToString()
 
 
 def large_put() -> bytes:
-    """A put whose answer has the large value that was there before."""
+    """Encodes a put whose response contains the previous large value."""
     return pb.PutRequest(key=LARGE, value=bytes(VALUE_BYTES), prev_kv=True).SerializeToString()
 
 
 def watch_create(key: bytes, end: bytes = b"", start: int = 1) -> bytes:
-    """A watch with everything that makes its events large."""
+    """Encodes a watch request with the options that make its events large."""
     return pb.WatchRequest(create_request=pb.WatchCreateRequest(
         key=key, range_end=end, start_revision=start, prev_kv=True)).SerializeToString()
 
 
 def half_sent() -> Iterator[bytes]:
-    """Requests whose last byte never comes."""
+    """Yields requests that lack their last byte."""
     yield PREFACE
     for stream in itertools.count(1, 2):
         yield head(stream, "/etcdserverpb.KV/Put") + data(stream, bytes(1_000_000), False, 1)
 
 
 def metadata_only() -> Iterator[bytes]:
-    """Headers of 60 KB, and no request."""
+    """Yields calls with 60 KB of headers and no request."""
     yield PREFACE
     for stream in itertools.count(1, 2):
         yield head(stream, "/etcdserverpb.Maintenance/Status", (b"token", b"t" * 60_000))
 
 
 def pings() -> Iterator[bytes]:
-    """Pings whose acknowledgements nobody reads."""
+    """Yields pings, whose acknowledgements are never read."""
     yield PREFACE
     ping = h2_frame(6, 0, 0, bytes(8))
     while True:
@@ -125,7 +125,7 @@ def pings() -> Iterator[bytes]:
 
 
 def watches_on_one_stream() -> Iterator[bytes]:
-    """Watches with long keys."""
+    """Yields watch requests with long keys."""
     yield PREFACE + head(1, "/etcdserverpb.Watch/Watch")
     for number in itertools.count():
         yield data(1, watch_create(b"%d" % number + bytes(60_000), start=0), False)
@@ -150,7 +150,7 @@ GRPC: dict[str, Attack] = {
 
 
 def http1(path: str, body: bytes) -> Attack:
-    """The same JSON request again and again, without waiting for an answer."""
+    """Returns an attack that pipelines the same JSON request forever."""
 
     def attack() -> Iterator[bytes]:
         request = b"POST %s HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n%s" % (
@@ -173,7 +173,7 @@ HTTP1: dict[str, Attack] = {
 
 
 def native(kind: int, body: bytes) -> Attack:
-    """The same native request again and again."""
+    """Returns an attack that repeats one native request."""
 
     def attack() -> Iterator[bytes]:
         item = struct.pack("<IIBBHIQ", 7, len(body), kind, 0, 0, 0, 0) + body
@@ -194,7 +194,7 @@ NATIVE: dict[str, Attack] = {
 
 
 class Hoarder:
-    """One connection of an attack. With `drain` it reads, but never opens a window of HTTP/2."""
+    """One attacking connection. With `drain` it reads, but sends no HTTP/2 window updates."""
 
     def __init__(
         self, port: int, attack: Attack, zmtp: bool = False, drain: bool = False
@@ -213,7 +213,7 @@ class Hoarder:
         self.drain = drain
 
     def push(self, seconds: float) -> None:
-        """Sends for so long, or until the node ends the connection, as fast as it takes it."""
+        """Sends as fast as possible for `seconds`, or until the node closes the connection."""
         until = time.monotonic() + seconds
         while time.monotonic() < until and not self.ended:
             while len(self.rest) < 65536:
@@ -240,9 +240,9 @@ class Hoarder:
 
 
 def attack(port: int, name: str, seconds: float) -> tuple[int, bool]:
-    """One attack of these tables by its name: bytes sent, and whether the node ended it.
+    """Runs the named attack. Returns the bytes sent and whether the node disconnected it.
 
-    For a process of its own: a thread would keep others of this one waiting.
+    Run it in a separate process, because as a thread it would delay the test's other threads.
     """
     hoarder = Hoarder(port, {**GRPC, **HTTP1, **NATIVE}[name], name in NATIVE)
     hoarder.push(seconds)

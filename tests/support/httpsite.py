@@ -1,8 +1,8 @@
-"""A site for the HTTP/1.1 side without a node: RPCs answered by functions, connections by pipes.
+"""Fakes for testing the HTTP/1.1 server without a node.
 
-`FakeSite` serves RPCs by path: a function of the request message that returns the answer, raises
-Refused, or for a stream is called with the `FakeCall`. `Wire` is a client's end of a real
-loopback connection to an HttpServer on the running loop.
+`FakeSite` maps RPC paths to handlers. A unary handler takes the request and returns the response or
+raises Refused. A streaming handler also receives the `FakeCall`. `Served` runs an HttpServer on a
+loopback port in the current event loop.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ FACTS = Facts(4096, 2048, 1 << 31, 7, 20, 20, 2)
 
 
 class FakeCall:
-    """One local call as the site's functions see it."""
+    """One local call as the site's handlers see it."""
 
     def __init__(self, site: FakeSite, path: str, on_message: Any, on_end: Any) -> None:
         self.site = site
@@ -65,7 +65,7 @@ class FakeCall:
 
 
 class FakeSite:
-    """Serves `handlers`; everything it was asked stays in `calls`."""
+    """Serves `handlers` and records every call in `calls`."""
 
     member_id = 7
     cluster_id = 11
@@ -109,7 +109,7 @@ class FakeSite:
             done(self.read_code, b"")
 
     def request_turn(self) -> None:
-        """Calls are answered without one."""
+        """Does nothing, because these calls complete without a turn."""
 
     async def metrics(self) -> bytes:
         return b"# HELP up x\n"
@@ -119,7 +119,7 @@ class FakeSite:
 
 
 class _First(asyncio.Protocol):
-    """What server/gateway/listener does of its own: the first bytes decide."""
+    """Hands a connection over when its first bytes arrive, like server/gateway/listener."""
 
     def __init__(self, http: HttpServer) -> None:
         self.http = http
@@ -132,7 +132,7 @@ class _First(asyncio.Protocol):
 
 
 class Served:
-    """An HttpServer on a free port; `async with`."""
+    """An async context manager that runs an HttpServer on a free port."""
 
     def __init__(self, site: Any, metrics_only: bool = False) -> None:
         self.site = site
@@ -153,7 +153,7 @@ class Served:
         return await asyncio.open_connection("127.0.0.1", self.port, limit=1 << 24)
 
     async def raw(self, request: bytes) -> bytes:
-        """Sends bytes, reads until the server closes."""
+        """Sends raw bytes and reads until the server closes the connection."""
         reader, writer = await self.open()
         writer.write(request)
         try:
@@ -164,7 +164,7 @@ class Served:
     async def ask(
         self, method: str, target: str, body: bytes | None = None, **headers: str
     ) -> tuple[int, dict[str, str], bytes]:
-        """One request on a connection of its own: status, headers in lower case, body."""
+        """Sends one request on a new connection and returns the parsed response."""
         given = {"host": "x", "connection": "close"}
         given |= {k.replace("_", "-"): v for k, v in headers.items()}
         if body is not None:
@@ -175,7 +175,7 @@ class Served:
 
 
 def parse_response(raw: bytes) -> tuple[int, dict[str, str], bytes]:
-    """Status, headers, body with its chunks joined."""
+    """Returns the status, the headers with lowercase names, and the reassembled body."""
     head, _, body = raw.partition(b"\r\n\r\n")
     status, *lines = head.decode().split("\r\n")
     headers = {}

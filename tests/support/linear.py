@@ -1,25 +1,24 @@
-"""Clients that record what they did to a cluster, and what the record says of it.
+"""Records client operations against a cluster and checks that they are linearizable.
 
-Role: `Load` runs clients in threads, over gRPC and over the native protocol, each with all
-endpoints; they put, get, delete and compare-and-swap a few keys and note calls, answers and times
-(`History`). `Load.verdict` then judges: tests/peers/linearizer (porcupine, with a model of etcd's
-revisions) whether one order explains every answer; here what can be counted without it.
-Callers: tests/cluster.
+`Load` runs gRPC and native clients in threads, each with all endpoints. They put, get, delete and
+compare-and-swap a few keys, and record requests, responses and times in a `History`. `Load.verdict`
+counts the anomalies below. It also runs tests/peers/linearizer (porcupine with a model of etcd's
+revisions) to find an order that explains every response. Callers: tests/cluster.
 
-Nobody else may write while a history is recorded: the model counts every revision.
+No other client may write during a recording, because the model accounts for every revision.
 
 Invariants:
-  1. A line is written at the answer; its times are taken outside of the call.
-  2. A write without an answer is sent again only under its session (native), or when it surely
-     never left; else it is `open`, and the client goes on.
+  1. A line is recorded when the response arrives. Its timestamps enclose the whole call.
+  2. An unanswered write is retried only within its session (native), or if it was certainly never
+     sent. Otherwise it is recorded as `open` and the client continues.
   3. Values are unique.
 
-What is counted:
+Anomalies:
 
     lost      an acknowledged write that is not in the store at its revision
     doubled   revisions that no write, acknowledged or open, accounts for
-    events    what watches through all members missed, repeated, or were told wrongly
-    stale     a linearizable read answered from before an answer that ended before it began
+    events    watch events, on any member, that were missing, repeated or wrong
+    stale     a linearizable read older than a response that arrived before the read started
 """
 
 from __future__ import annotations
@@ -73,7 +72,7 @@ METHODS = {
 
 
 def blank(op: str, client: int, key: str) -> dict[str, Any]:
-    """A line of which nothing else is known yet."""
+    """Returns a history line with defaults in all other fields."""
     return {
         "op": op, "client": client, "key": key, "value": "", "expect": 0, "serializable": False,
         "revision": 0, "deleted": 0, "succeeded": False, "shown": False, "found": None,
@@ -81,7 +80,7 @@ def blank(op: str, client: int, key: str) -> dict[str, Any]:
 
 
 def shown(kvs: Any) -> dict[str, Any] | None:
-    """The one key-value of an answer, as a line holds it."""
+    """Converts the single key-value of a response to its form in a history line."""
     return {
         "value": kvs[0].value.decode(), "version": kvs[0].version,
         "created": kvs[0].create_revision, "modified": kvs[0].mod_revision,
@@ -89,7 +88,7 @@ def shown(kvs: Any) -> dict[str, Any] | None:
 
 
 class GrpcCaller:
-    """etcd's port of all members, the next one after a failure."""
+    """Calls the etcd API and moves on to the next member after a failure."""
 
     shows_range = True
 
@@ -99,7 +98,7 @@ class GrpcCaller:
         self.timeout = timeout
 
     def ask(self, kind: Kind, body: bytes, writes: bool) -> tuple[str, Any]:
-        """Outcome and response. Reads and what never left are asked of the next member."""
+        """Returns (outcome, response). Retries reads and unsent writes on the next member."""
         until = time.monotonic() + self.timeout
         name, answer = METHODS[kind]
         while True:
@@ -122,9 +121,9 @@ class GrpcCaller:
 
 
 class NativeCaller:
-    """The native port of all members: kvnode's own client does the rest."""
+    """Calls the native protocol through kvnode's client, which handles failover."""
 
-    # A repeated Txn that holds a range answers APPLIED: its range is not kept.
+    # A retried Txn that contains a range returns APPLIED, because range results are not kept.
     shows_range = False
 
     def __init__(self, endpoints: Sequence[str], first: int, timeout: float) -> None:
@@ -132,7 +131,7 @@ class NativeCaller:
         self.client = Client(ordered, timeout=timeout, name="recorder")
 
     def ask(self, kind: Kind, body: bytes, writes: bool) -> tuple[str, Any]:
-        """Outcome and response."""
+        """Returns (outcome, response)."""
         try:
             return OK, decode(kind, self.client.call(kind, body))
         except RequestError as error:
@@ -149,7 +148,10 @@ class NativeCaller:
 
 @dataclass
 class Verdict:
-    """What a history says. The first four must be 0; `order`: linearizable, or what it is not."""
+    """The result of checking a history.
+
+    The first four counts must be 0. `order` is the linearizer's verdict.
+    """
 
     lost: int = 0
     doubled: int = 0
@@ -177,14 +179,14 @@ class Verdict:
 
 
 class History:
-    """Lines for the linearizer, in the order of their answers. Shared by threads."""
+    """The linearizer's input lines, in response order. Shared between threads."""
 
     def __init__(self, revision: int) -> None:
         self.revision = revision
         self.lines: list[dict[str, Any]] = []
 
     def stale(self) -> list[dict[str, Any]]:
-        """Linearizable reads of a revision below one that was answered before they began."""
+        """Returns the linearizable reads that missed a revision reported before they started."""
         ended = sorted((o["return"], o["revision"]) for o in self.lines if o["result"] == OK)
         begun = sorted(
             (o for o in self.lines if o["op"] == "get" and not o["serializable"]),
@@ -200,7 +202,7 @@ class History:
         return found
 
     def writes(self, result: str) -> list[dict[str, Any]]:
-        """Those that changed the store (OK), or may have (OPEN)."""
+        """Returns the operations that changed the store (OK) or may have changed it (OPEN)."""
         return [
             o for o in self.lines
             if o["result"] == result and o["op"] != "get"
@@ -212,7 +214,7 @@ class History:
         return "\n".join([first, *map(json.dumps, self.lines)]) + "\n"
 
     def judge(self, seconds: int = CHECK_SECONDS) -> dict[str, Any] | None:
-        """The linearizer's word; None without Go."""
+        """Runs the linearizer and returns its result, or None if Go is not installed."""
         program = find("linearizer")
         if program is None:
             return None
@@ -225,9 +227,9 @@ class History:
         return said
 
     def outage(self, since: int, protocol: int | None = None) -> float:
-        """The longest stretch without an answer to a write around and behind `since` (ns).
+        """Returns the longest gap between acknowledged writes, in seconds, just after `since` (ns).
 
-        `protocol`: 0 looks at clients of gRPC alone, 1 at native ones.
+        `protocol` 0 considers only gRPC clients, and 1 only native clients.
         """
         ends = sorted(
             o["return"] for o in self.writes(OK) if protocol in (None, o["client"] % 2)
@@ -238,7 +240,7 @@ class History:
 
 
 class Recorder(threading.Thread):
-    """One client in one thread: one operation after another, each noted."""
+    """A client thread that runs one operation at a time and records each."""
 
     def __init__(
         self, number: int, caller: GrpcCaller | NativeCaller, history: History, seed: int
@@ -321,9 +323,9 @@ class Recorder(threading.Thread):
 
 
 class Load:
-    """`count` recorders of each protocol over all members, and followers of all events.
+    """Runs `count` recorders per protocol and one event follower per member.
 
-    `pinned`: another client of gRPC at each member that knows no other one.
+    `pinned` adds one gRPC client per member that never fails over.
     """
 
     def __init__(
@@ -333,7 +335,7 @@ class Load:
         self.endpoints = list(endpoints)
         with Client(self.endpoints, timeout=30) as client:
             found = client.range(b"r/", prefix=True)
-        assert not found.kvs, "a history begins with none of its keys"
+        assert not found.kvs, "the history's keys must not exist yet"
         self.history = History(found.header.revision)
         self.timeout = timeout
         callers: list[GrpcCaller | NativeCaller] = []
@@ -346,7 +348,7 @@ class Load:
         first = found.header.revision + 1
         self.followers = [Follower(hosts, at, b"r/", first) for at in range(len(hosts))]
         self.threads = [
-            # An even number says gRPC, see `outage`.
+            # gRPC clients have even numbers. See `outage`.
             Recorder(at if at < self.pinned_from else 2 * at, caller, self.history, seed)
             for at, caller in enumerate(callers)
         ]
@@ -358,14 +360,14 @@ class Load:
 
     @property
     def answered(self) -> int:
-        """Operations answered so far, to clients that know all members."""
+        """The number of completed operations, not counting those of pinned clients."""
         return sum(thread.answered for thread in self.threads[: self.pinned_from])
 
     def wait(self, more: int = 150, seconds: float = 60) -> None:
-        """Until `more` further operations were answered."""
+        """Waits until `more` additional operations have completed."""
         until, goal = time.monotonic() + seconds, self.answered + more
         wait_until(
-            f"{more} answers", lambda: self.raise_error() or self.answered >= goal,
+            f"{more} responses", lambda: self.raise_error() or self.answered >= goal,
             until - time.monotonic(),
         )
 
@@ -375,16 +377,16 @@ class Load:
                 raise thread.error
 
     def finish(self) -> None:
-        """Ends the clients after their operation."""
+        """Stops the clients after their current operation."""
         for thread in self.threads:
             thread.ending.set()
         for thread in self.threads:
             thread.join(self.timeout + 20)
-            assert not thread.is_alive(), f"{thread.name} hangs"
+            assert not thread.is_alive(), f"{thread.name} did not stop"
         self.raise_error()
 
     def verdict(self) -> Verdict:
-        """Judges what was recorded; the clients have finished, all members serve."""
+        """Checks the history. The clients must have finished and all members must be up."""
         history = self.history
         sure, perhaps = history.writes(OK), history.writes(OPEN)
         stale = history.stale()
@@ -424,7 +426,7 @@ class Load:
         return out
 
     def look_back(self, client: Client, revisions: Sequence[int]) -> None:
-        """Reads what open writes left behind: without that, too many orders are to be tried."""
+        """Records the effects of open writes. Otherwise there are too many orders to search."""
         for revision in revisions[:GAPS_MAX]:
             call = time.monotonic_ns()
             found = client.range(b"r/", prefix=True, revision=revision).kvs
@@ -439,8 +441,8 @@ class Load:
 
 
 def wait_until(what: str, done: Callable[[], Any], seconds: float = 30) -> None:
-    """Looks until `done` says yes."""
+    """Polls until `done` returns true."""
     until = time.monotonic() + seconds
     while not done():
-        assert time.monotonic() < until, f"not within {seconds:.0f} s: {what}"
+        assert time.monotonic() < until, f"timed out after {seconds:.0f} s: {what}"
         time.sleep(0.01)

@@ -1,4 +1,4 @@
-"""Puts over gRPC, thousands in flight, until enough are acknowledged and something happens."""
+"""Keeps thousands of gRPC puts in flight and triggers an action in the middle of the load."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ SECONDS = 60
 
 
 def put_until(address: str, count: int, then: Callable[[], object]) -> set[bytes]:
-    """Keys that were acknowledged; `then` is called in the middle of the load, after `count`."""
+    """Calls `then` after `count` acknowledged puts. Returns all acknowledged keys."""
     done: set[bytes] = set()
     enough = threading.Event()
     with grpc.insecure_channel(address) as channel:

@@ -1,11 +1,10 @@
-"""How etcd is started by what people run it with: the facts, for tests that start kvnode so.
+"""Describes how common deployment tools start etcd, so that tests can start kvnode the same way.
 
-Role: each function gives the files, flags and variables of one member as kubeadm, k3s, Bitnami's
-chart and the units of etcd and Debian make them. Callers: tests/cluster/in_manifests, test_drop_in.
+The functions produce one member's files, flags and environment as kubeadm, k3s, Bitnami's chart and
+the systemd units of etcd and Debian would. Callers: tests/cluster/in_manifests, test_drop_in.
 
-What a machine has (its name, address and certificates) is a `Machine`. Ports are etcd's own: each
-machine has a network of its own. Paths stand below a folder of the test's, where the real ones are
-below /.
+Each `Machine` has its own network, so it uses etcd's default ports. Its paths are under a test
+folder instead of /.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ CHART_DOMAIN = "etcd-headless.default.svc.cluster.local"
 
 
 class Machine(NamedTuple):
-    """A machine: its host name, its address, and the folder that stands for its /."""
+    """A host name, an address, and the folder that serves as the machine's root directory."""
 
     name: str
     address: str
@@ -30,11 +29,11 @@ class Machine(NamedTuple):
 
     @property
     def peer(self) -> str:
-        """NAME=URL, as --initial-cluster has it."""
+        """The machine's NAME=URL entry in --initial-cluster."""
         return f"{self.name}=https://{self.address}:2380"
 
     def file(self, path: str, text: str) -> Path:
-        """Writes a file that belongs to root alone."""
+        """Writes a file that only its owner can access."""
         made = self.root / path
         made.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         made.write_text(text)
@@ -46,8 +45,11 @@ def certify(
     ca: Authority, machine: Machine, folder: str, authorities: Sequence[str], *names: str,
     cert: str = "{}.crt", key: str = "{}.key",
 ) -> None:
-    """Gives a machine the authority's certificate, under each of these names, and its own ones, for
-    both ends of a connection."""
+    """Installs certificates on a machine.
+
+    The CA certificate is copied to each name in `authorities`. Each of `names` gets a new
+    certificate that is valid as both server and client.
+    """
     pki = machine.root / folder
     pki.mkdir(parents=True)
     for name in authorities:
@@ -62,7 +64,7 @@ def certify(
 
 
 class Start(NamedTuple):
-    """A command line after the word `etcd`, and its variables."""
+    """The arguments and environment variables of an `etcd` command."""
 
     flags: Sequence[str] = ()
     env: Mapping[str, str] = {}
@@ -75,7 +77,7 @@ KUBEADM_PROBES = ("http://127.0.0.1:2381/livez", "http://127.0.0.1:2381/readyz")
 
 
 def kubeadm(machine: Machine, members: Iterable[str]) -> Start:
-    """members: NAME=URL of those that there are and of this one; alone, it begins a cluster."""
+    """`members` lists NAME=URL of all members, including this one. A sole member bootstraps."""
     pki, client = machine.root / KUBEADM_PKI, f"https://{machine.address}:2379"
     peer = f"https://{machine.address}:2380"
     cluster = ",".join(members)
@@ -104,13 +106,14 @@ def kubeadm(machine: Machine, members: Iterable[str]) -> Start:
     return Start([f"--{name}={value}" for name, value in flags.items()])
 
 
-# --- k3s: the file that it makes for the etcd inside it -------------------------------------------
+# --- k3s: the configuration file of its embedded etcd ---------------------------------------------
 
 K3S_PKI = "var/lib/rancher/k3s/server/tls/etcd"
 
 
 def k3s(machine: Machine, members: Iterable[str]) -> Start:
-    """members: as for kubeadm. Its data directory has the file itself in it, and one more."""
+    """`members` is as for kubeadm. k3s keeps the files `config` and `name` in the data
+    directory."""
     pki, data = machine.root / K3S_PKI, "var/lib/rancher/k3s/server/db/etcd"
     cluster, ip = ",".join(members), machine.address
     state = "existing" if "," in cluster else "new"
@@ -157,7 +160,7 @@ CHART_PASSWORD = "Ax9kQ2mZ"
 
 
 def chart(machine: Machine, members: Sequence[Machine]) -> Start:
-    """With TLS for clients, certificates that members make themselves, and the user root."""
+    """Configures client TLS, self-signed peer certificates and the root user."""
     certs, host = machine.root / "opt/bitnami/etcd/certs", f"{machine.name}.{CHART_DOMAIN}"
     variables = {
         "ADVERTISE_CLIENT_URLS":
@@ -187,26 +190,26 @@ def chart(machine: Machine, members: Sequence[Machine]) -> Start:
     return Start(env={f"ETCD_{name}": value for name, value in variables.items()})
 
 
-# --- systemd: a unit, and what its machine's owner writes -----------------------------------------
+# --- systemd: a unit, and the operator's settings -------------------------------------------------
 
 ETCD_UNIT = {
     "Environment": "ETCD_DATA_DIR=/var/lib/etcd ETCD_NAME=%m",
     "ExecStart": "/usr/bin/etcd",
 }
-"""etcd's own. %m: the machine's id."""
+"""The unit that etcd ships. %m is the machine id."""
 
 DEBIAN_UNIT = {
     "Environment": "DAEMON_ARGS= ETCD_NAME=%H ETCD_DATA_DIR=/var/lib/etcd/default",
     "EnvironmentFile": "/etc/default/etcd",
     "ExecStart": "/usr/bin/etcd $DAEMON_ARGS",
 }
-"""Debian's. %H: the host's name."""
+"""The unit that Debian ships. %H is the host name."""
 
 OWN_PKI = "etc/etcd/pki"
 
 
 def owned(machine: Machine, members: Iterable[str]) -> dict[str, str]:
-    """The flags that owners of a cluster set, as etcd's documentation has them."""
+    """Returns the flags that an operator sets when following etcd's documentation."""
     pki, ip = machine.root / OWN_PKI, machine.address
     return {
         "initial-advertise-peer-urls": f"https://{ip}:2380",
@@ -228,13 +231,13 @@ def owned(machine: Machine, members: Iterable[str]) -> dict[str, str]:
 
 
 def as_variables(settings: Mapping[str, str]) -> str:
-    """Lines of an environment file."""
+    """Formats the settings as an environment file."""
     return "".join(f'ETCD_{name.upper().replace("-", "_")}="{value}"\n'
                    for name, value in settings.items())
 
 
 def as_file(settings: Mapping[str, str]) -> str:
-    """etcd's configuration file."""
+    """Formats the settings as an etcd configuration file."""
     sections = {"": "", "client-transport-security": "", "peer-transport-security": ""}
     for name, value in settings.items():
         of_peers = name.startswith("peer-")
@@ -246,7 +249,7 @@ def as_file(settings: Mapping[str, str]) -> str:
 
 
 def unit(made: Mapping[str, str], machine: Machine, more: str = "") -> Start:
-    """What systemd makes of a unit. more: the environment file, or Environment= of a drop-in."""
+    """Expands a unit like systemd. `more` is the environment file or a drop-in's Environment=."""
     env = dict(word.split("=", 1) for word in [
         *made["Environment"].split(), *shlex.split(more, comments=True)
     ])

@@ -1,8 +1,9 @@
-"""A disk in memory for the log: what is synced and what is not, crashes, power cuts, faults.
+"""An in-memory disk for the log that simulates crashes, power cuts and I/O errors.
 
-Shape: kvnode/storage/log/disk.py. Writes of the writer are queued and run by `step()`, or at once
-when `lazy` is False. A power cut keeps of each file what was synced plus any subset of the sectors
-written since, and of the folder's changes since its last sync any prefix.
+It has the interface of kvnode/storage/disk.py. The writer queues writes until `step()`, or runs
+them immediately if `lazy` is False. After a power cut, each file keeps its synced data plus a
+random subset of the sectors written since. The folder keeps a random prefix of its unsynced
+changes.
 """
 
 from __future__ import annotations
@@ -53,7 +54,7 @@ class MemJob:
 
 
 class MemWriter:
-    """The contract of _core/log/logwriter.pyx without a thread."""
+    """Implements the contract of _core/log/logwriter.pyx without a thread."""
 
     def __init__(self, disk: MemDisk) -> None:
         self.disk = disk
@@ -77,7 +78,7 @@ class MemWriter:
         return self.tickets
 
     def step(self, sync: bool = True) -> None:
-        """Runs all that is queued; without `sync` the bytes of the first file are left unsynced."""
+        """Runs the queue. Without `sync`, stops just before syncing the first file."""
         while self.queue and self.error is None:
             op = self.queue[0]
             try:
@@ -119,7 +120,7 @@ class MemWriter:
 
 
 class MemDisk:
-    """`faults` maps a call's name to a function that may raise, given the number of the call."""
+    """The simulated disk. `faults` maps a method name to a hook that gets the call count."""
 
     def __init__(self, seed: int = 1, lazy: bool = False) -> None:
         self.rng = Random(seed)
@@ -131,7 +132,7 @@ class MemDisk:
         self.faults: dict[str, Callable[[int], None]] = {}
         self.calls: dict[str, int] = {}
         self.writers: list[MemWriter] = []
-        self.share = False  # reads give views, for tests that read one large file often
+        self.share = False  # reads return views, for tests that read one large file often
 
     def _call(self, name: str) -> None:
         self.calls[name] = self.calls.get(name, 0) + 1
@@ -139,7 +140,7 @@ class MemDisk:
             self.faults[name](self.calls[name])
 
     def fail(self, name: str, code: int = errno.EIO, after: int = 0) -> None:
-        """Makes the call `name` fail with `code` from its (after + 1)th run from now on."""
+        """Lets the method `name` succeed `after` more times and then fail with `code`."""
         begin = self.calls.get(name, 0) + after
 
         def fault(number: int) -> None:
@@ -149,7 +150,7 @@ class MemDisk:
         self.faults[name] = fault
 
     def crash(self, power: bool = False) -> MemDisk:
-        """The disk that the next life finds; not lazy."""
+        """Returns the disk as the restarted process would find it, with `lazy` off."""
         other = MemDisk(self.rng.randrange(1 << 30))
         if power:
             names = self.rng.choice([*self.history, self.names])
@@ -157,7 +158,7 @@ class MemDisk:
                 other.names[path] = MemFile(bytearray(file.data), bytearray(file.synced))
                 other.names[path].cut_power(self.rng)
             return other
-        # Killed only: all is seen by the next life, and what was not synced still is not.
+        # After a process crash all data is still visible, and unsynced data is still unsynced.
         copies: dict[int, MemFile] = {}
 
         def copied(names: dict[str, MemFile]) -> dict[str, MemFile]:

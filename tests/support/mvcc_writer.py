@@ -15,7 +15,7 @@ LEASES, LEASE_KEYS = 5, 6
 
 
 class Writer:
-    """One main revision a `write`, as the state machine gives them out."""
+    """Assigns one main revision per `write`, as the state machine does."""
 
     def __init__(self, store: Store) -> None:
         self.store = store
@@ -36,7 +36,7 @@ class Writer:
         return self.history.revision
 
     def attach(self, key: bytes, main: int, sub: int, lease: int) -> None:
-        """Keeps the lease trees as the state machine does; leases come into being when named."""
+        """Maintains the lease trees like the state machine, but creates leases on first use."""
         entry = self.attached.pop(key, None)
         if entry is not None:
             self.txn.delete(LEASE_KEYS, entry)
@@ -51,7 +51,7 @@ class Writer:
         self.history.compacted = revision
 
     def free(self, start: int, compacted: int) -> None:
-        """Frees what a compaction at `compacted` allows; `start`: the compaction before."""
+        """Frees the records that `compacted` made obsolete. `start` is the previous compaction."""
         todo = [
             struct.unpack(">QII", key)
             for key, _ in self.txn.items(REVS, struct.pack(">Q", start))
@@ -63,7 +63,7 @@ class Writer:
         self.history.free(compacted)
 
     def commit(self, freed: int = 0) -> None:
-        """Makes it visible to readers, with the heads that they look for."""
+        """Commits the writes together with the metadata that readers need."""
         h = self.history
         self.txn.put(META, b"rev", struct.pack("<Q", h.revision))
         self.txn.put(META, b"compact", struct.pack("<QQQQ", h.compacted, 0, 0, freed))

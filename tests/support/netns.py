@@ -1,17 +1,16 @@
-"""A network of its own for the members of a cluster: one namespace each, one bridge between them.
+"""An isolated network for a cluster, with one namespace per member and a bridge between them.
 
-Role: what the tests under real network faults stand on. `inside` runs a test file in a new network,
-mount and process namespace (unshare): the bridge, the members' namespaces and all processes are
-gone with it, however it ends, and nothing of it is seen outside. In there `Net` makes a namespace
-and an address for each member, and cuts, hurts and heals their traffic by iptables.
-Callers: tests/cluster.
+tests/cluster uses it to inject real network faults. `inside` runs a test in new network, mount and
+PID namespaces (unshare). The bridge and all processes are isolated there, and they disappear
+however the test ends. Within it, `Net` gives each member a namespace and an address, and drops or
+throttles traffic with iptables.
 
-The test itself, and its clients, stand at the bridge: they reach every member, cut off or not,
-unless `hide` says otherwise.
+The test and its clients are attached to the bridge. They can reach even a partitioned member,
+unless `hide` was called for it.
 
 Invariants:
-  1. Rules stand in a chain of ours, in the receiver's namespace: `heal` empties it.
-  2. A cut is one-way: frames of `sender` are dropped before `receiver` sees them.
+  1. All rules are in a dedicated chain in the receiver's namespace, which `heal` flushes.
+  2. A cut is one-way: packets from `sender` are dropped before `receiver` sees them.
 """
 
 from __future__ import annotations
@@ -32,7 +31,7 @@ _SETUP = 'mkdir -p /run/netns && mount -t tmpfs tmpfs /run/netns && exec "$@"'
 
 
 def missing() -> str:
-    """Why this machine can't do it; empty if it can."""
+    """Returns why this machine cannot run these tests, or an empty string if it can."""
     if reason := why_not("ip", "iptables", "unshare"):
         return reason + " (as root: apt-get install iproute2 iptables)"
     done = subprocess.run(
@@ -44,7 +43,7 @@ def missing() -> str:
 
 
 def inside(file: Path, name: str, seconds: int = 600) -> str:
-    """Runs the test `name` of `file` in a network of its own; its output, or AssertionError."""
+    """Runs one test in an isolated network. Returns its output or raises AssertionError."""
     words = [
         "unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc",
         "sh", "-c", _SETUP, "sh",
@@ -60,17 +59,17 @@ def inside(file: Path, name: str, seconds: int = 600) -> str:
 
 
 def run(*words: str) -> str:
-    """Runs a command; its standard output, or AssertionError."""
+    """Runs a command. Returns its standard output or raises AssertionError."""
     done = subprocess.run(words, capture_output=True, text=True)
     assert done.returncode == 0, f"{' '.join(words)}: {done.stderr}"
     return done.stdout
 
 
 class Net:
-    """The bridge and `count` members' namespaces, in a network that `inside` made."""
+    """The bridge and `count` members' namespaces, in a network that `inside` created."""
 
     def __init__(self, count: int) -> None:
-        assert os.environ.get(INSIDE), "not in a network of its own"
+        assert os.environ.get(INSIDE), "this test must be run through netns.inside"
         self.count = count
         self.faults = 0
         run("ip", "link", "set", "lo", "up")
@@ -94,7 +93,7 @@ class Net:
 
     @property
     def hosts(self) -> list[tuple[str, Sequence[str]]]:
-        """For `Cluster`: address and command of each member."""
+        """The address and command prefix of each member, for `Cluster`."""
         return [(self.address(m), ("ip", "netns", "exec", f"m{m}")) for m in range(self.count)]
 
     def _in(self, member: int, *words: str) -> None:
@@ -104,24 +103,24 @@ class Net:
         self._in(member, "iptables", "-w", "-A", CHAIN, *words)
 
     def cut(self, sender: int, receiver: int) -> None:
-        """One way: nothing of `sender` reaches `receiver`."""
+        """Drops all packets from `sender` to `receiver`, in that direction only."""
         self.faults += 1
         self._rule(receiver, "-s", self.address(sender), "-j", "DROP")
 
     def part(self, left: Sequence[int], right: Sequence[int]) -> None:
-        """Nothing passes between the two sides."""
+        """Partitions the two groups from each other."""
         for one in left:
             for other in right:
                 self.cut(one, other)
                 self.cut(other, one)
 
     def hide(self, member: int) -> None:
-        """Clients don't reach it either."""
+        """Makes a member unreachable for clients."""
         self.faults += 1
         self._rule(member, "-s", HUB, "-j", "DROP")
 
     def lose(self, share: float) -> None:
-        """That share of all packets between members is lost."""
+        """Drops this fraction of all packets between members."""
         for receiver in range(self.count):
             self.faults += 1
             for sender in range(self.count):
@@ -132,7 +131,7 @@ class Net:
                     )
 
     def slow(self, member: int, packets_per_second: int) -> None:
-        """A member to which the others' packets trickle."""
+        """Limits the rate of packets that a member receives from each peer."""
         self.faults += 1
         for sender in range(self.count):
             if sender != member:
@@ -143,6 +142,6 @@ class Net:
                 self._rule(member, "-s", self.address(sender), "-j", "DROP")
 
     def heal(self) -> None:
-        """All of it works again."""
+        """Removes all faults."""
         for member in range(self.count):
             self._in(member, "iptables", "-w", "-F", CHAIN)

@@ -1,7 +1,7 @@
 """A kvnode node for tests and benchmarks: real processes on free loopback ports.
 
-`kvnode serve` is started with a data directory of the test's, as `changed` has it; every way to end
-it is here, and `fsck` (`kvnode verify`) belongs at the end of each fixture.
+It runs `kvnode serve` through tests.support.changed, on a data directory that the test supplies.
+Every fixture should end with `fsck`, which runs `kvnode verify`.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ ROLES = ("gateway", "consensus", "applier")
 
 
 def _is_ready(line: str) -> bool:
-    """A JSON log line with msg "ready", or a line for people that ends in `ready`."""
+    """Returns whether this is the "ready" log line, in JSON or in text format."""
     text = line.strip()
     if text.startswith("{"):
         try:
@@ -39,16 +39,16 @@ def _is_ready(line: str) -> bool:
 
 
 class Node(Server):
-    """A one-member node. Can be started again over the same directory after stop or kill."""
+    """A single node. It can be restarted on the same directory after a stop or kill."""
 
     name = "kvnode"
-    quick = False   # with a small log, and forked from a process that has loaded the code
+    quick = False   # use a small log, and fork from a process that has preloaded the code
 
     def __init__(
         self, data_dir: Path, *flags: str, env: Mapping[str, str] | None = None,
         host: str = "127.0.0.1", prefix: Sequence[str] = (),
     ) -> None:
-        """`host`: where it listens; `prefix`: words before its command (ip netns exec ...)."""
+        """The node listens on `host`. `prefix` precedes its command, as in `ip netns exec`."""
         self.data_dir = data_dir
         self.port, self.zmq_port = free_ports(2)
         self.address = f"{host}:{self.port}"
@@ -70,34 +70,34 @@ class Node(Server):
         return super()._launch()
 
     def process_ids(self) -> dict[str, int]:
-        """Role (gateway0, consensus, applier, as the process titles say) to process id."""
+        """Maps each role in the process titles (gateway-0, consensus, applier) to its pid."""
         named = {}
         for pid in descendants(self.pid):
             try:
                 title = Path(f"/proc/{pid}/cmdline").read_bytes().replace(b"\0", b" ").decode()
             except OSError:
-                continue  # it ended meanwhile
+                continue  # the process has exited
             words = title.split()
             if len(words) > 1 and words[0] == "kvnode:" and words[1].startswith(ROLES):
                 named[words[1]] = pid
         return named
 
     def kill_process(self, role: str) -> int:
-        """SIGKILL to one process of the node (`gateway`, `consensus`, `applier`); its id."""
+        """Sends SIGKILL to the `gateway`, `consensus` or `applier` process. Returns its pid."""
         pid = next(pid for name, pid in self.process_ids().items() if name.startswith(role))
         os.kill(pid, signal.SIGKILL)
         return pid
 
     def signal_processes(self, number: int, role: str) -> None:
-        """A signal to the node's processes of a role."""
+        """Sends a signal to all of the node's processes that have this role."""
         for name, pid in self.process_ids().items():
             if name.startswith(role):
                 os.kill(pid, number)
 
     def fsck(self) -> str:
-        """`kvnode verify` over the directory of a node that doesn't run; AssertionError if bad.
+        """Runs `kvnode verify` on a stopped node. Returns its output or raises AssertionError.
 
-        In this process: a process of its own would cost 0.4 s, some hundred times in `make test`.
+        It runs in-process, because a subprocess would cost 0.4 s hundreds of times in `make test`.
         """
         said = io.TextIOWrapper(io.BytesIO(), write_through=True)
         with contextlib.redirect_stdout(said), contextlib.redirect_stderr(said):

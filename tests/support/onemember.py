@@ -1,7 +1,7 @@
-"""A whole member in one process, without links, disk or clock: front, reads, machine, gRPC calls.
+"""A whole member in one process, without links, disk or clock.
 
-`OneMember.turn` does what a gateway's turn and an applier's turn do. Calls come through
-`http2.open_local`, so the way of a request is the real one but for the sockets and the log.
+`OneMember.turn` does the work of one gateway turn and one applier turn. Calls arrive through
+`http2.open_local`, so a request takes the real path except for the sockets and the log.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ MEMBER, CLUSTER, TERM, SESSION, INCARNATION = 11, 12, 3, 77, 78
 
 
 class Call:
-    """One call and what came of it."""
+    """One call, with its responses and final status."""
 
     def __init__(self, member: OneMember, path: str, body: bytes | None) -> None:
         self.messages: list[bytes] = []
@@ -38,13 +38,13 @@ class Call:
             self.made.half_close()
 
     def on_end(self, status: int, text: str) -> None:
-        """The call is over."""
+        """Records the final status."""
         assert self.status is None
         self.status, self.text = status, text
 
 
 class OneMember:
-    """One member; `asked` says whether somebody asked for a turn."""
+    """One member. `asked` counts the requests for another turn."""
 
     def __init__(
         self,
@@ -92,11 +92,11 @@ class OneMember:
         self.front.set_session(SESSION)
 
     def wake(self) -> None:
-        """Somebody asks for a turn."""
+        """Requests another turn."""
         self.asked += 1
 
     def write(self) -> None:
-        """Applies what has gathered."""
+        """Applies the queued proposals."""
         for _, batch in self.front.take_proposals():
             self.proposals += 1
             self.index += 1
@@ -106,7 +106,7 @@ class OneMember:
         self.front.take_finished()
 
     def read(self) -> bool:
-        """Answers reads, one slice of long ones; True: there is more to do at once."""
+        """Serves reads and one slice of the long reads. Returns whether more work is ready."""
         more = False
         self.reads.set_term(TERM)
         self.reader.refresh()
@@ -122,7 +122,7 @@ class OneMember:
         return more
 
     def turn(self) -> bool:
-        """A turn of the gateway, the applier's in it."""
+        """Runs one turn of the gateway and the applier. Returns whether another is needed."""
         self.asked = 0
         self.write()
         more = self.read()
@@ -130,25 +130,25 @@ class OneMember:
         return self.front.release_waiting() or more or bool(self.asked)
 
     def run(self, turns_max: int = 10_000) -> None:
-        """Turns until nothing is left to do at once."""
+        """Runs turns until the member is idle."""
         for _ in range(turns_max):
             if not self.turn():
                 return
-        raise AssertionError("it does not come to rest")
+        raise AssertionError("the member never became idle")
 
     def free(self, reading: bool = True) -> None:
-        """Frees all that compactions left, but what long reads need (unless not `reading`)."""
+        """Frees compacted records. With `reading`, keeps those that long reads still need."""
         lowest = self.reads.lowest_reading() if reading else 0
         while self.machine.free_some(100, lowest or None):
             pass
 
     def start(self, method: str, body: bytes | None) -> Call:
-        """Begins a call: `method` as KV/Put."""
+        """Starts a call. `method` has the form KV/Put."""
         return Call(self, f"/etcdserverpb.{method}", body)
 
     def call(self, method: str, body: bytes) -> Call:
-        """A call, to its end."""
+        """Runs a call to completion."""
         call = self.start(method, body)
         self.run()
-        assert call.status is not None, f"{method} has no end"
+        assert call.status is not None, f"{method} did not finish"
         return call

@@ -1,4 +1,4 @@
-"""What became of requests that a client had in flight."""
+"""Classifies the outcomes of a client's requests."""
 
 from __future__ import annotations
 
@@ -12,19 +12,19 @@ Pending = Task[bytes]
 
 
 class Outcome(Enum):
-    """What is known of a request."""
+    """The outcome of a request, as far as the client knows."""
 
     OPEN = auto()
     EXECUTED = auto()
     APPLIED = auto()
-    """By an earlier attempt whose answer is no longer known."""
+    """An earlier attempt was executed, but its response is no longer available."""
     REFUSED = auto()
     UNKNOWN = auto()
     NOT_SENT = auto()
 
 
 def outcome_of(pending: Pending) -> Outcome:
-    """Of a request that was begun by `Client.submit`."""
+    """Returns the outcome of a request started by `Client.submit`."""
     if not pending.done():
         return Outcome.OPEN
     error = pending.exception()

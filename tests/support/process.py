@@ -1,12 +1,12 @@
-"""A server under test: started, waited for, looked at in /proc, and ended by its process ids.
+"""Starts a server under test, waits for it, inspects it through /proc and stops it.
 
-Role: what real etcd and a kvnode node have in common for tests and benchmarks.
+This is the code that real etcd and a kvnode node share in tests and benchmarks.
 Callers: support/etcd.py, support/node.py, bench/.
 
 Invariants:
-1. Only processes started here, and their descendants, are ever signalled, each by its id.
-2. Every wait has a bound; `ready` is a line the server printed, not a guess or a sleep.
-3. All output is drained, so no server ever blocks on a full pipe; the last lines go into errors.
+1. Only processes started here and their descendants are signalled, always by pid.
+2. Every wait has a timeout. A server is ready when it logs so, not after a sleep.
+3. All output is drained, so a server never blocks on a full pipe. Errors include the last lines.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ class Memory(NamedTuple):
 
 @dataclass
 class Peak:
-    """Highest memory seen so far, bytes over all processes."""
+    """The peak memory use so far, in bytes, summed over all processes."""
 
     rss: int = 0
     pss_anon: int = 0
@@ -56,11 +56,11 @@ _block_reservation = contextlib.ExitStack()
 
 
 def free_ports(count: int) -> list[int]:
-    """Ports of loopback that nobody listened on a moment ago; all different, also from those of the
-    calls before, whose servers may not have bound theirs yet.
+    """Returns distinct loopback ports that were free a moment ago.
 
-    Below those that the system gives to connections: whoever connects again and again to a member
-    that is down would else take its port one day, or be connected to itself.
+    Ports from recent calls are excluded, because their servers may not have bound them yet. All
+    ports are below the ephemeral range. Otherwise a client that keeps reconnecting to a stopped
+    member could eventually take that member's port or connect to itself.
     """
     with contextlib.ExitStack() as stack:
         found: list[int] = []
@@ -96,7 +96,7 @@ def free_base_port(count: int) -> int:
 
 
 def _stat(pid: int) -> list[str] | None:
-    """The fields of /proc/PID/stat from the state on (index 0); None if it is gone."""
+    """Returns the fields of /proc/PID/stat from the state on, or None if the process is gone."""
     try:
         text = Path(f"/proc/{pid}/stat").read_text()
     except OSError:
@@ -105,7 +105,7 @@ def _stat(pid: int) -> list[str] | None:
 
 
 def descendants(root: int) -> list[int]:
-    """All live processes below `root`, parents first, zombies left out."""
+    """Returns the descendants of `root`, parents first, without zombies."""
     parents: dict[int, list[int]] = {}
     for name in os.listdir("/proc"):
         if name.isdigit() and (stat := _stat(int(name))) and stat[0] != "Z":
@@ -120,19 +120,19 @@ def descendants(root: int) -> list[int]:
 
 
 def alive(pid: int) -> bool:
-    """True while the process runs; a zombie doesn't."""
+    """Returns whether the process exists and is not a zombie."""
     stat = _stat(pid)
     return stat is not None and stat[0] != "Z"
 
 
 def cpu_seconds(pid: int) -> float:
-    """User and system time of one process (10 ms ticks); 0.0 if it is gone."""
+    """Returns a process's user plus system time (10 ms resolution), or 0.0 if it is gone."""
     stat = _stat(pid)
     return (int(stat[11]) + int(stat[12])) / TICKS_PER_SECOND if stat else 0.0
 
 
 def memory(pids: Sequence[int]) -> Memory:
-    """Sums of smaps_rollup over the processes."""
+    """Sums smaps_rollup over the processes."""
     sums = {"Rss": 0, "Pss": 0, "Pss_Anon": 0}
     for pid in pids:
         for line in Path(f"/proc/{pid}/smaps_rollup").read_text().splitlines()[1:]:
@@ -146,7 +146,7 @@ _servers: weakref.WeakSet[Server] = weakref.WeakSet()
 
 
 def last_words(lines: int = 30, width: int = 300) -> Iterator[tuple[str, str]]:
-    """Name and last output of each server that is still known: for the report of a failed test."""
+    """Yields the name and recent output of each known server, for the report of a failed test."""
     for server in sorted(_servers, key=lambda server: server.argv):
         if server.tail:
             said = [line[:width] for line in list(server.tail)[-lines:]]
@@ -154,10 +154,10 @@ def last_words(lines: int = 30, width: int = 300) -> Iterator[tuple[str, str]]:
 
 
 class Server:
-    """One server: its process, the processes below it, and its output.
+    """A server process with its descendants and its output.
 
-    `is_ready` looks at each line of output. `start` returns once it said yes; `ready_seconds` is
-    the time from exec to that line.
+    `start` returns once `is_ready` has accepted a line of output. `ready_seconds` is the time from
+    launch to that line.
     """
 
     name = "server"
@@ -177,20 +177,20 @@ class Server:
 
     @property
     def pid(self) -> int:
-        """Id of the process that was started."""
+        """The id of the process that was started."""
         assert self._process is not None, "not started"
         return self._process.pid
 
     def start(self, seconds_max: float = READY_SECONDS_MAX) -> None:
-        """Starts it and waits for its ready line. RuntimeError with its output if that fails."""
+        """Starts the server and waits until it is ready, or raises RuntimeError with its output."""
         self.begin()
         if not self._ready.wait(seconds_max) or self.ready_seconds == 0.0:
             self.kill()
             raise RuntimeError(f"{self.name} did not become ready:\n" + "\n".join(self.tail))
 
     def begin(self) -> None:
-        """Starts it without waiting: what is not ready before something else has happened."""
-        assert self._process is None, "started already"
+        """Starts the server without waiting for it to become ready."""
+        assert self._process is None, "already started"
         self._ready.clear()
         self.tail.clear()
         begun = time.monotonic()
@@ -216,39 +216,38 @@ class Server:
         self._ready.set()
 
     def running(self) -> bool:
-        """Whether it was started and its first process has not ended."""
+        """Returns whether the server's main process is running."""
         return self._process is not None and self._process.poll() is None
 
     def wait_end(self) -> int:
-        """Waits until it ends by itself; its exit status."""
+        """Waits for the server to exit on its own and returns its exit status."""
         assert self._process is not None, "not started"
         status = self._process.wait(READY_SECONDS_MAX)
         self._end([])
         return status
 
     def wait_line(self, text: str) -> None:
-        """Waits until `text` stands in the last lines of output; AssertionError if it never does.
-        """
+        """Waits until `text` appears in the recent output. Raises AssertionError on timeout."""
         until = time.monotonic() + READY_SECONDS_MAX
         while not any(text in line for line in list(self.tail)):
-            assert time.monotonic() < until, f"{text!r} was not said:\n" + "\n".join(self.tail)
+            assert time.monotonic() < until, f"{text!r} was not logged:\n" + "\n".join(self.tail)
             time.sleep(0.02)
 
     def pids(self) -> list[int]:
-        """The process and all below it."""
+        """Returns the ids of the main process and its descendants."""
         return [self.pid, *descendants(self.pid)]
 
     def cpu_seconds(self) -> float:
-        """User and system time of all processes so far."""
+        """Returns the user plus system time of all processes so far."""
         return sum(cpu_seconds(pid) for pid in self.pids())
 
     def memory(self) -> Memory:
-        """Resident memory of all processes."""
+        """Returns the resident memory of all processes."""
         return memory(self.pids())
 
     @contextlib.contextmanager
     def watch_memory(self, seconds: float = 0.05) -> Iterator[Peak]:
-        """The highest memory of the time inside, looked at every `seconds`."""
+        """Tracks peak memory use during the block, sampling every `seconds`."""
         peak = Peak()
         ended = threading.Event()
 
@@ -270,7 +269,10 @@ class Server:
             thread.join()
 
     def stop(self) -> float:
-        """SIGTERM, then waits for the end; the seconds it took. Too long: SIGKILL and an error."""
+        """Sends SIGTERM and returns the seconds until the server exited.
+
+        On timeout, kills the server and raises RuntimeError.
+        """
         if self._process is None:
             return 0.0
         begun = time.monotonic()
@@ -286,7 +288,7 @@ class Server:
         return took
 
     def kill(self) -> None:
-        """SIGKILL to every process of it, the first one first, and waits until all are gone."""
+        """Sends SIGKILL to the main process, then to its descendants, and waits for all."""
         if self._process is None:
             return
         below = descendants(self.pid)
@@ -298,7 +300,7 @@ class Server:
         self._end(below)
 
     def _end(self, below: Sequence[int]) -> None:
-        """Waits for the descendants and the output; leftovers after a bound are an error."""
+        """Waits for the descendants to exit and the output to end. Raises if any survive."""
         deadline = time.monotonic() + STOP_SECONDS_MAX
         while left := [pid for pid in below if alive(pid)]:
             if time.monotonic() > deadline:

@@ -1,4 +1,4 @@
-"""Random messages of any schema, from a seed, and damage to their bytes."""
+"""Generates seeded random protobuf messages of any schema and corrupts their bytes."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ DEPTH_MAX = 4
 
 
 def value_of(rng: random.Random, field: Any, depth: int) -> Any:
-    """A value for a singular field that is no message."""
+    """Returns a random value for a scalar field."""
     if field.type == field.TYPE_BYTES:
         return rng.choice(TEXTS)
     if field.type == field.TYPE_STRING:
@@ -29,7 +29,7 @@ def value_of(rng: random.Random, field: Any, depth: int) -> Any:
 
 
 def fill(rng: random.Random, message: Message, depth: int = 0) -> None:
-    """Sets some of the fields, members of oneofs among them."""
+    """Sets a random subset of the fields, including members of oneofs."""
     for field in message.DESCRIPTOR.fields:
         if rng.random() < 0.4:
             continue
@@ -50,7 +50,7 @@ def fill(rng: random.Random, message: Message, depth: int = 0) -> None:
 
 
 def damage(rng: random.Random, data: bytes) -> bytes:
-    """A few bytes changed, added or taken away."""
+    """Changes, inserts or removes a few bytes."""
     out = bytearray(data)
     for _ in range(rng.randint(1, 4)):
         at = rng.randrange(len(out) + 1)

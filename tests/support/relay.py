@@ -1,6 +1,6 @@
-"""A TCP relay in front of a server, that can be silent, refuse, cut, or say goodbye.
+"""A TCP relay that can stall, refuse or cut connections, or send GOAWAY.
 
-Callers: tests of clients. To a client it is a member: one server with two relays is two members.
+Client tests use it. Each relay looks like a member, so one server can appear to be several.
 """
 
 from __future__ import annotations
@@ -11,18 +11,18 @@ import struct
 import threading
 
 _GOAWAY = struct.pack(">BHBBIII", 0, 8, 7, 0, 0, 0x7FFFFFFF, 0)
-"""HTTP/2's: no more streams than those that are open, and no error."""
+"""An HTTP/2 GOAWAY frame with no error code, which lets open streams finish."""
 
 
 class Relay:
-    """Listens on loopback and passes everything on to `port`, until told otherwise."""
+    """Listens on loopback and by default forwards everything to `port`."""
 
     def __init__(self, port: int) -> None:
         self.port = port
         self.connections = 0
-        """How many it has accepted, also while it refuses."""
+        """The number of connections so far, including refused ones."""
         self.refuses = False
-        """New connections are closed at once."""
+        """If true, new connections are closed immediately."""
         self._open: set[socket.socket] = set()
         self._passes = threading.Event()
         self._passes.set()
@@ -39,21 +39,21 @@ class Relay:
         self.cut()
 
     def freeze(self) -> None:
-        """Nothing passes, but connections stay: as if the server had got SIGSTOP."""
+        """Stops forwarding but keeps connections open, as if the server had received SIGSTOP."""
         self._passes.clear()
 
     def thaw(self) -> None:
-        """All that was held back passes."""
+        """Resumes forwarding, starting with the data that was held back."""
         self._passes.set()
 
     def cut(self) -> None:
-        """Ends all connections."""
+        """Closes all connections."""
         for one in list(self._open):
             with contextlib.suppress(OSError):
                 one.shutdown(socket.SHUT_RDWR)
 
     def say_goodbye(self) -> None:
-        """Sends GOAWAY to all clients. Between frames: call it while the server is quiet."""
+        """Sends GOAWAY to all clients. The server must be idle, or this could split a frame."""
         for one in list(self._open):
             one.sendall(_GOAWAY)
 

@@ -1,9 +1,9 @@
-"""Random logs for the state machine, and the machine beside its oracle.
+"""Generates random logs and runs the state machine against its reference implementation.
 
-`Pair` feeds the same entries to a Machine and to tests/oracle/statemachine.py and compares answers
-and heads; `contents` reads back what a store holds, independent of how far freeing got.
-`LogMaker` makes groups of every request kind from a seed, over few keys, so that conflicts,
-deletes of nothing, ties and repeats are common.
+`Pair` feeds the same entries to a Machine and to tests/oracle/statemachine.py, and compares their
+responses and metadata. `contents` reads back a store, independently of how far freeing has got.
+`LogMaker` generates groups with every kind of request from a seed. It uses few keys, so conflicts,
+empty deletes, ties and retries are common.
 """
 
 from __future__ import annotations
@@ -66,14 +66,14 @@ class Pair:
         self.machine = self.open()
 
     def open(self) -> Machine:
-        """Opens the machine (again) over its store; the model stays."""
+        """Opens or reopens the machine on its store. The model is unchanged."""
         self.machine = Machine(
             self.store, 1, 1, window=self.window, sessions_per_user=self.sessions_max
         )
         return self.machine
 
     def apply(self, batches: Sequence[list[Group] | None], term: int = 1) -> None:
-        """One call of apply with these entries."""
+        """Applies these entries in one call and compares the results with the model's."""
         first = self.model.applied + 1
         entries = [(first + i, term, groups) for i, groups in enumerate(batches)]
         self.entries += entries
@@ -89,7 +89,7 @@ class Pair:
         self.compare_heads()
 
     def crash(self, store: Store, rng: random.Random) -> None:
-        """Goes on over `store`, an earlier state: what it lacks is applied again, regrouped."""
+        """Resumes from the older state in `store` and replays the rest in random batches."""
         self.store = store
         self.open()
         for part in regroup(self.entries[self.machine.applied_index :], rng):
@@ -115,7 +115,7 @@ class Pair:
 
 
 def regroup(entries: Sequence[Entry], rng: random.Random) -> Iterator[bytes]:
-    """The same entries in calls of random length."""
+    """Yields the encoded entries in batches of random length."""
     at = 0
     while at < len(entries):
         count = rng.choice([1, 1, 2, 5, 40])
@@ -124,26 +124,26 @@ def regroup(entries: Sequence[Entry], rng: random.Random) -> Iterator[bytes]:
 
 
 def explain(entries: list[Entry], expected: dict[int, list], answers: dict[int, list]) -> None:
-    """Prints the first group whose answer differs, and what was asked."""
+    """Prints the first group whose response differs from the model's."""
     sent = {(g.incarnation, g.slot): g for _, _, groups in entries for g in groups or []}
     for incarnation, wanted in expected.items():
         got = answers.get(incarnation, [])
         for i, result in enumerate(wanted):
             if i >= len(got) or got[i] != result:
-                print("asked   ", sent[incarnation, result.slot])
+                print("request ", sent[incarnation, result.slot])
                 print("expected", result)
-                print("answered", got[i] if i < len(got) else None)
+                print("actual  ", got[i] if i < len(got) else None)
                 return
 
 
 def contents(store: Store) -> dict[str, object]:
-    """Sessions, heads that the log determines, and every record's place and message."""
+    """Returns the parts of a store that are determined by the log alone."""
     with store.begin_read() as txn:
         meta = dict(txn.items(TREE_META))
         meta["compact"] = meta.pop(b"compact", b"")[:8]
         keys = {}
         for key, value in txn.items(TREE_KEYS):
-            # depth, and under long keys the order of equal entries, are local
+            # The depth, and the order of equal entries under long keys, may vary by member.
             keys[key] = [value[at : at + 37] for at in range(0, len(value), 40)]
         return {
             "meta": meta,
@@ -183,7 +183,7 @@ VALUES = [b"", b"0", b"1", b"2", b"v" * 40]
 
 
 class LogMaker:
-    """Groups from a seed. `revision` and `compacted` steer which revisions are asked for."""
+    """Generates groups from a seed. `revision` and `compacted` guide the requested revisions."""
 
     def __init__(self, seed: int, *, big: bool = True) -> None:
         self.random = random.Random(seed)
@@ -351,7 +351,7 @@ class LogMaker:
         return group
 
     def number(self, group: Group) -> None:
-        """Gives the group a session and a sequence, mostly a good one."""
+        """Assigns the group a session and a sequence number, which are usually valid."""
         group.session = self.random.choice(list(self.sessions))
         group.user, group.client = self.sessions[group.session]
         following = self.next[group.session]

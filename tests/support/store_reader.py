@@ -1,6 +1,6 @@
-"""A reader of a state's folder in a process of its own: no process opens a map twice.
+"""Reads a state folder from a subprocess, because a process must not open a map twice.
 
-    with Reader(root) as reader:    # (root, run folder) of a node that runs
+    with Reader(root) as reader:    # for a running node, also pass its run folder
         reader.entries(tree)
 """
 
@@ -26,7 +26,7 @@ store.close()
 
 
 class Reader:
-    """Opens at once; `generation` is the one it reads."""
+    """Opens the map immediately. `generation` is the generation that it reads."""
 
     def __init__(self, root: Path, run: Path | str = "") -> None:
         self.process = subprocess.Popen(

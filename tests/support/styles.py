@@ -1,7 +1,7 @@
-"""One test for both styles of the Python client: each is written for an AsyncClient.
+"""Runs a test written for AsyncClient against both the async and the blocking client.
 
-`Awaited` lets a `Client` be used in the same words. What an AsyncClient awaits, it does in a thread
-that may block, so a test can do several things at a time in both styles.
+`Awaited` gives a `Client` the async interface. It runs each blocking call in a thread, so a test
+can do several things concurrently in either style.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from tests.support.etcd import Etcd, find, why_missing
 from tests.support.node import Node
 
 STYLES = "async", "blocking"
-SECONDS_MAX = 3600.0    # of the clock, which may run fast
+SECONDS_MAX = 3600.0    # measured on the test clock, which may run fast
 NAMESAKES = {
     blocking.Watch: watch.AsyncWatch, blocking.Mirror: mirror.AsyncMirror,
     blocking.Lease: lease.AsyncLease, blocking.Lock: lock.AsyncLock,
@@ -33,9 +33,10 @@ _END = object()
 
 
 class Door:
-    """A running server, and the protocol by which clients come in.
+    """A running server and the protocol that clients use to reach it.
 
-    kind: etcd, kvnode (both by etcd's API), or native (kvnode by its own protocol)."""
+    `kind` is etcd or kvnode (both over the etcd API), or native (kvnode's own protocol).
+    """
 
     def __init__(self, kind: str, folder: Path, *flags: str) -> None:
         if kind == "etcd" and find("etcd") is None:
@@ -50,13 +51,13 @@ class Door:
 
 
 def doors(*quick: str) -> list[Any]:
-    """Parameters of a test for each kind of door; those that are not `quick` are long ones."""
+    """Returns a test parameter for each kind of server. Kinds not in `quick` are marked slow."""
     return [kind if kind in quick else pytest.param(kind, marks=pytest.mark.slow(seconds=20))
             for kind in ("etcd", "kvnode", "native")]
 
 
 class Awaited:
-    """Something blocking, in the words of its asynchronous namesake; made when it is needed."""
+    """Wraps a lazily created blocking object in the interface of its async counterpart."""
 
     def __init__(self, make: Callable[[], Any]) -> None:
         self._make = make
@@ -64,7 +65,7 @@ class Awaited:
 
     @property
     def made(self) -> Any:
-        """The blocking one."""
+        """The wrapped blocking object."""
         if self._made is None:
             self._made = self._make()
         return self._made
@@ -76,14 +77,14 @@ class Awaited:
             return functools.partial(asyncio.to_thread, found)
         if not callable(found):
             return found
-        if type(self.made) is Client:       # watch, lock, ...: some block while they are made
+        if type(self.made) is Client:       # creating a watch, a lock and so on may block
             return lambda *args, **options: Awaited(lambda: found(*args, **options))
         if name in ("changes", "lead", "observe"):
             return lambda *args, **options: _made(found(*args, **options))
         return found
 
     async def transaction(self, function: Callable[[Any], Awaitable[Any]]) -> Any:
-        """`Client.transaction` of a coroutine function."""
+        """Runs `Client.transaction` with a coroutine function."""
         return await asyncio.to_thread(
             self.made.transaction, lambda one: asyncio.run(function(_made(one))))   # type: ignore[arg-type]
 
@@ -128,7 +129,7 @@ def run(
     test: Callable[..., Awaitable[None]], style: str, endpoints: str, clock: Clock | None = None,
     **options: Any,
 ) -> None:
-    """Runs a test with a client of that style, by that clock; `options` are the client's."""
+    """Runs a test with a client of the given style and clock. `options` go to the client."""
     clock = clock or Clock()
 
     async def play() -> None:

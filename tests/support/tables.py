@@ -1,6 +1,6 @@
-"""Text in files that is made from tables of the code: between `NAME: begin` and `NAME: end`.
+"""Checks generated text between the markers `NAME: begin` and `NAME: end` in a file.
 
-KVNODE_REWRITE=1 writes it anew; otherwise a difference is a failure.
+A difference fails the test. With KVNODE_REWRITE=1 the text is regenerated instead.
 """
 
 from __future__ import annotations
@@ -13,13 +13,13 @@ MARKS = {".md": "<!-- {} -->", ".pxd": "# {}"}
 
 
 def table(head: str, rows: Iterable[Iterable[str]]) -> list[str]:
-    """Lines of a Markdown table, and an empty one."""
+    """Returns the lines of a Markdown table, followed by an empty line."""
     cells = head.count("|") - 1
     return [head, "|" + "---|" * cells, *(f"| {' | '.join(row)} |" for row in rows), ""]
 
 
 def check(path: Path, name: str, lines: Iterable[str]) -> None:
-    """The part `name` of the file consists of these lines."""
+    """Asserts that the section `name` of the file consists of these lines."""
     begin, end = (MARKS[path.suffix].format(f"{name}: {word}") for word in ("begin", "end"))
     text = path.read_text()
     before, rest = text.split(begin + "\n")
@@ -28,4 +28,4 @@ def check(path: Path, name: str, lines: Iterable[str]) -> None:
     if os.environ.get("KVNODE_REWRITE"):
         path.write_text(before + begin + "\n" + wanted + end + after)
     else:
-        assert found == wanted, f"make data-rewrite writes the tables of {path.name} anew"
+        assert found == wanted, f"the tables in {path.name} are out of date: run make data-rewrite"

@@ -1,4 +1,4 @@
-"""Calls of etcd's API as any user, to kvnode and etcd alike."""
+"""Calls the etcd API as a given user, on either kvnode or etcd."""
 
 from __future__ import annotations
 
@@ -13,20 +13,20 @@ from kvnode.proto import rpc_pb2 as pb
 
 SECONDS = 20
 E = "/etcdserverpb."
-FLAGS = ("--bcrypt-cost=4",)     # bcrypt's least: tests log in often
+FLAGS = ("--bcrypt-cost=4",)     # the minimum cost, because tests log in often
 
 
 class Server:
-    """One of the two: calls as any user."""
+    """A connection to kvnode or etcd that can make calls as any user."""
 
     def __init__(self, port: int, tokens: dict[str, str] | None = None) -> None:
-        """tokens: shared with other members' servers."""
+        """Pass `tokens` to share logins with the connections to other members."""
         self.channel = grpc.insecure_channel(f"127.0.0.1:{port}")
         self.tokens = {} if tokens is None else tokens
         self.tokens |= {"": "", "?": "abcdefghijklmnop.12"}
 
     def call(self, name: str, request: Message, user: str = "") -> Any:
-        """The first response, or (status, text)."""
+        """Returns the first response, or (status, text) on error."""
         path = name if name.startswith("/") else E + name
         rpc = RPCS[path]
         data: Any = request.SerializeToString()
@@ -51,7 +51,7 @@ class Server:
             return error.code().value[0], error.details().replace("\xa0", " ")
 
     def log_in(self, user: str, password: str = "pw") -> Any:
-        """Later calls of this user have this token."""
+        """Authenticates and keeps the token for this user's later calls."""
         request = pb.AuthenticateRequest(name=user, password=password)
         answer = self.call("Auth/Authenticate", request)
         if isinstance(answer, Message):
@@ -60,7 +60,7 @@ class Server:
         return answer
 
     def make_user(self, name: str, *rights: authpb.Permission, role: str = "") -> None:
-        """A user with a role of the same name, or with `role`, which is there."""
+        """Creates a user with the existing `role`, or with a new role named after the user."""
         self.done("Auth/UserAdd", pb.AuthUserAddRequest(name=name, password="pw"))
         if not role:
             role = name
@@ -71,18 +71,18 @@ class Server:
         self.done("Auth/UserGrantRole", pb.AuthUserGrantRoleRequest(user=name, role=role))
 
     def done(self, name: str, request: Message, user: str = "root") -> Any:
-        """The response; AssertionError for a refusal."""
+        """Returns the response. Raises AssertionError if the call fails."""
         answer = self.call(name, request, user)
         assert isinstance(answer, Message), (name, request, answer)
         return answer
 
     def start_auth(self) -> None:
-        """The user root, and authentication on."""
+        """Creates the root user, enables authentication and logs in."""
         self.make_user("root")
         self.done("Auth/AuthEnable", pb.AuthEnableRequest())
         assert isinstance(self.log_in("root"), Message)
 
 
 def both(key: bytes, end: bytes = b"") -> authpb.Permission:
-    """To read and write."""
+    """Returns a read-write permission for a key or range."""
     return authpb.Permission(permType=authpb.Permission.READWRITE, key=key, range_end=end)

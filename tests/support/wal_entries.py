@@ -1,4 +1,4 @@
-"""Entries of a stopped node's log, read without changing a file."""
+"""Reads the entries of a stopped node's log without modifying any file."""
 
 from __future__ import annotations
 
@@ -10,15 +10,15 @@ from kvnode.storage.disk import RealDisk
 from kvnode.storage.log.recover import list_segments, scan_log
 
 CHUNK_BYTES = 8 << 20
-FIRST_KIND_AT = 88  # behind the heads of the batch and of its first group
+FIRST_KIND_AT = 88  # after the batch header and the first group header
 
 
 def wal_entries(
     folder: Path, first: int = 0, last: int | None = None
 ) -> Iterator[list[tuple[int, int, int, bytes]]]:
-    """Lists of (index, term, type, data) from `first` (0: the oldest) to `last` (None: the newest).
+    """Yields lists of (index, term, type, data) from `first` to `last`, by default the whole log.
 
-    IndexError when the log begins behind `first` or ends before `last`.
+    Raises IndexError if the log starts after `first` or ends before `last`.
     """
     disk = RealDisk()
     scan = scan_log(disk, str(folder), list_segments(disk, str(folder))[0].first - 1)
@@ -26,7 +26,7 @@ def wal_entries(
         at = max(first, scan.table.first)
         last = scan.table.last if last is None else last
         if first and first < at:
-            raise IndexError(f"the log begins at {at}, behind {first}")
+            raise IndexError(f"the log starts at {at}, after {first}")
         if last > scan.table.last:
             raise IndexError(f"the log ends at {scan.table.last}, before {last}")
         while at <= last:
@@ -41,7 +41,7 @@ def wal_entries(
 
 
 def first_kinds(folder: Path) -> list[int]:
-    """The kind of each batch's first request, in the log's order."""
+    """Returns the kind of each batch's first request, in log order."""
     return [
         data[FIRST_KIND_AT]
         for entries in wal_entries(folder)

@@ -1,7 +1,7 @@
-"""kvnode's command in processes that were forked from one that has loaded its code.
+"""Runs the kvnode command in processes forked from one that has preloaded the code.
 
-Loading Python's modules takes 0.45 s of CPU, and `make test` starts some hundred nodes. Callers:
-support/node, after tests/conftest has switched it on; benchmarks start the command as people do.
+Importing the modules takes 0.45 s of CPU, and `make test` starts hundreds of nodes. support/node
+uses this once tests/conftest has enabled it. Benchmarks start the command normally.
 """
 
 from __future__ import annotations
@@ -24,14 +24,14 @@ _context.set_forkserver_preload(list(LOADED))
 
 
 class Warm:
-    """The part of subprocess.Popen that `Server` uses: a process in a session of its own.
+    """A process in its own session, with the subset of subprocess.Popen that `Server` uses.
 
-    `words` are those after the command, `env` is its whole environment. Its output is `stdout`.
+    `words` are its arguments and `env` is its whole environment. All output goes to `stdout`.
     """
 
     def __init__(self, words: Sequence[str], env: Mapping[str, str]) -> None:
         reader, writer = _context.Pipe(duplex=False)
-        # A daemon: it gets SIGTERM if this process ends before it.
+        # As a daemon, the child gets SIGTERM if this process exits first.
         self._process = _context.Process(
             target=_run, args=(list(words), dict(env), writer), daemon=True)
         self._process.start()
@@ -42,11 +42,11 @@ class Warm:
         self.pid = self._process.pid
 
     def poll(self) -> int | None:
-        """Its exit status, negative for a signal; None while it runs."""
+        """Returns the exit status (negative for a signal), or None if it is still running."""
         return self._process.exitcode
 
     def wait(self, timeout: float | None = None) -> int:
-        """Its exit status once it has ended. subprocess.TimeoutExpired."""
+        """Waits for the exit status. Raises subprocess.TimeoutExpired on timeout."""
         self._process.join(timeout)
         status = self._process.exitcode
         if status is None:
@@ -54,12 +54,12 @@ class Warm:
         return status
 
     def send_signal(self, number: int) -> None:
-        """Signals it, unless it has ended."""
+        """Sends a signal unless the process has exited."""
         if self.poll() is None:
             os.kill(self.pid, number)
 
     def kill(self) -> None:
-        """SIGKILL, unless it has ended."""
+        """Sends SIGKILL unless the process has exited."""
         self._process.kill()
 
 
@@ -70,7 +70,7 @@ def _run(words: list[str], env: dict[str, str], writer: Connection) -> None:
     os.dup2(writer.fileno(), 1)
     os.dup2(writer.fileno(), 2)
     writer.close()
-    setproctitle.getproctitle()     # finds the place of the title by the old environment
+    setproctitle.getproctitle()     # needs the original environment to locate the title
     os.environ.clear()
     os.environ.update(env)
     sys.argv = ["kvnode", *words]

@@ -1,4 +1,4 @@
-"""Watches over a store in memory, and clients that check all they are told."""
+"""Watches on an in-memory store, with clients that check every response."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.support.mvcc_writer import Writer
 
 
 class Site:
-    """A hub over a store in memory; `now` is its clock."""
+    """A watch hub on an in-memory store. `now` is its clock."""
 
     def __init__(self, limit: int = 1 << 20, **hub: int) -> None:
         self.store = MemStore()
@@ -37,11 +37,11 @@ class Site:
         return more
 
     def settle(self) -> int:
-        """Turns until nothing is left to do; how many."""
+        """Runs turns until the hub is idle and returns their number."""
         turns = 1
         while self.turn():
             turns += 1
-            assert turns < 100_000, "the hub never rests"
+            assert turns < 100_000, "the hub never became idle"
         return turns
 
     def write(self, *ops: tuple[bytes, bytes | None]) -> int:
@@ -68,7 +68,7 @@ class Client:
     site: Site
     handle: int = -1
     watches: dict[int, Told] = field(default_factory=dict)
-    # requests that were not answered yet
+    # Requests that are still waiting for a response.
     creating: list[Wish] = field(default_factory=list)
     cancelling: list[int] = field(default_factory=list)
     gone: dict[int, Told] = field(default_factory=dict)
@@ -96,7 +96,7 @@ class Client:
         self.send(rpc_pb2.WatchRequest(progress_request=rpc_pb2.WatchProgressRequest()))
 
     def read(self, count: int = -1) -> list[rpc_pb2.WatchResponse]:
-        """Takes responses and checks each."""
+        """Reads, checks and returns the pending responses."""
         responses = [
             rpc_pb2.WatchResponse.FromString(body)
             for body in self.site.calls.take(self.handle, count)

@@ -13,14 +13,14 @@ from kvnode.proto import rpc_pb2
 
 OPTIONS = [
     ("grpc.initial_reconnect_backoff_ms", 20),
-    # also how long an attempt may take
+    # This is also the timeout of a connection attempt.
     ("grpc.min_reconnect_backoff_ms", 5000),
     ("grpc.max_reconnect_backoff_ms", 100),
     ("grpc.max_receive_message_length", -1),
     ("grpc.use_local_subchannel_pool", 1),
 ]
 Ended = grpc.RpcError
-"""What `WatchStream.get` raises once the stream has ended; it has code() and details()."""
+"""Raised by `WatchStream.get` once the stream has ended. It has code() and details()."""
 
 
 def dial(endpoint: str, *options: tuple[str, int]) -> grpc.Channel:
@@ -45,7 +45,7 @@ class Kv:
         self.compact_call = unary("Compact", rpc_pb2.CompactionResponse)
 
     def put(self, key: bytes, value: bytes, timeout: float = 20) -> int:
-        """The revision it made."""
+        """Puts a key and returns the new revision."""
         request = rpc_pb2.PutRequest(key=key, value=value)
         return int(self.put_call(request, timeout=timeout, wait_for_ready=True).header.revision)
 
@@ -75,7 +75,7 @@ class Kv:
 
 
 class WatchStream:
-    """One call of Watch. Responses are read by a thread, as a client does that keeps up."""
+    """One Watch call. A thread reads the responses, so the client never falls behind."""
 
     def __init__(self, channel: grpc.Channel) -> None:
         self._requests: queue.SimpleQueue[rpc_pb2.WatchRequest | None] = queue.SimpleQueue()
@@ -112,7 +112,7 @@ class WatchStream:
         self.send(rpc_pb2.WatchRequest(progress_request=rpc_pb2.WatchProgressRequest()))
 
     def get(self, seconds: float) -> rpc_pb2.WatchResponse | None:
-        """The next response; None when none comes in time. Raises `Ended`."""
+        """Returns the next response, or None on timeout. Raises `Ended` if the stream failed."""
         try:
             response = self._responses.get(timeout=seconds)
         except queue.Empty:
@@ -124,7 +124,7 @@ class WatchStream:
         return response
 
     def here(self) -> Iterator[rpc_pb2.WatchResponse]:
-        """What has come already."""
+        """Yields the responses that have already arrived."""
         while (response := self.get(0.0)) is not None:
             yield response
 

@@ -1,4 +1,4 @@
-// Command etcdctl is etcd's own command line, for the tests that use it as a foreign client.
+// Command etcdctl is etcd's own CLI. Tests use it as a third-party client.
 package main
 
 import "go.etcd.io/etcd/etcdctl/v3/ctlv3"

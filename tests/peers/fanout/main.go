@@ -1,9 +1,9 @@
-// Command fanout measures how long an etcd v3 server takes to bring every event of one writer to
-// every watcher of one prefix: from the first put until the last watcher has counted its last event.
+// Command fanout measures how long an etcd v3 server takes to deliver one writer's events to all
+// watchers of a prefix, from the first put until the last watcher has received its last event.
 //
-// The watchers are -watchers watches on -conns connections, one stream a connection, as clientv3
-// multiplexes them. They count events on the wire without building messages, so that the client is
-// not what is measured. The writer is one connection with -inflight puts on their way.
+// It opens -watchers watches on -conns connections, with one stream per connection like clientv3.
+// Events are counted without decoding them, so that the client is not the bottleneck. The writer
+// uses one connection and keeps -inflight puts in flight.
 //
 // It prints one JSON object: puts, watchers, events, seconds, writer_seconds, responses, cpu_s.
 package main
@@ -44,10 +44,10 @@ func fail(what string, err error) {
 	os.Exit(1)
 }
 
-// raw is a message that stays bytes.
+// raw is an undecoded message.
 type raw struct{ data []byte }
 
-// codec marshals protobuf messages and leaves a *raw as it came.
+// codec marshals protobuf messages and leaves a *raw undecoded.
 type codec struct{}
 
 func (codec) Name() string { return "proto" }
@@ -67,8 +67,7 @@ func (codec) Unmarshal(data mem.BufferSlice, v any) error {
 
 var _ encoding.CodecV2 = codec{}
 
-// scan counts the events of a WatchResponse and tells whether it says that a watch was created or
-// cancelled.
+// scan counts the events in a WatchResponse and returns its created and canceled flags.
 func scan(p []byte) (watch int64, events int64, created, canceled bool) {
 	for len(p) > 0 {
 		tag, n := binary.Uvarint(p)
@@ -117,7 +116,7 @@ func dial(endpoint string) *grpc.ClientConn {
 }
 
 // watch opens one stream with `count` watches, reports when all are created, and counts until each
-// has had `want` events.
+// has received `want` events.
 func watch(endpoint, prefix string, count int, want int64, created, done *sync.WaitGroup,
 	events, responses *atomic.Int64) {
 	stream, err := dial(endpoint).NewStream(context.Background(),
@@ -172,9 +171,9 @@ func main() {
 	endpoint := flag.String("endpoints", "127.0.0.1:2379", "HOST:PORT")
 	watchers := flag.Int("watchers", 100, "watches on the prefix")
 	conns := flag.Int("conns", 10, "connections, one stream each")
-	puts := flag.Int("puts", 2000, "puts of the writer")
-	inflight := flag.Int("inflight", 100, "puts of the writer on their way")
-	size := flag.Int("value", 64, "bytes of a value")
+	puts := flag.Int("puts", 2000, "total number of puts")
+	inflight := flag.Int("inflight", 100, "puts in flight")
+	size := flag.Int("value", 64, "value size in bytes")
 	prefix := flag.String("prefix", "fanout/", "the prefix")
 	flag.Parse()
 

@@ -1,13 +1,12 @@
 // Command feeder puts a file of keys into an etcd v3 server the way a careful Go program would:
-// clientv3, one transaction of -batch puts a request, -clients goroutines over -conns connections.
+// with clientv3, -batch puts per transaction, and -clients goroutines on -conns connections.
 //
 // The file is what bench/gen.py writes: records { u32 LE key length, u32 LE value length, key,
-// value } and nothing else. It is read and cut into records before the clock starts; building the
+// value } and nothing else. It is read and split into records before the clock starts; building the
 // requests is part of the time, as it is for every user of clientv3.
 //
-// With -rate > 0 it sends that many requests a second in all, evenly spaced, and times each one
-// from the moment it was due, so that a stall of the server shows in the latencies of all the
-// requests that should have been sent during it.
+// With -rate > 0 it sends that many requests per second in total, evenly spaced. Each request is
+// timed from when it was due, so a server stall shows in the latency of every request it delayed.
 //
 // It prints one JSON object: keys, requests, seconds, keys_per_s, cpu_s, p50_us, p99_us, max_us.
 package main
@@ -48,7 +47,7 @@ func fail(what string, err error) {
 	os.Exit(1)
 }
 
-// load cuts the file into records; the strings are copies, so the file's bytes can go.
+// load splits the file into records. The strings are copies, so the file buffer can be freed.
 func load(path string, skip, limit int) []record {
 	raw, err := os.ReadFile(path)
 	if err != nil {
@@ -101,13 +100,13 @@ func send(cli *clientv3.Client, part []record) error {
 func main() {
 	endpoints := flag.String("endpoints", "127.0.0.1:2379", "comma-separated HOST:PORT")
 	path := flag.String("file", "", "records to put")
-	batch := flag.Int("batch", 100, "puts a transaction; 1 sends plain puts")
+	batch := flag.Int("batch", 100, "puts per transaction; 1 sends plain puts")
 	clients := flag.Int("clients", 50, "goroutines, each with one request in flight")
 	conns := flag.Int("conns", 0, "connections; 0: one per client, at most 50")
-	skip := flag.Int("skip", 0, "records to leave out at the beginning")
+	skip := flag.Int("skip", 0, "records to skip at the start")
 	limit := flag.Int("limit", 0, "records to send; 0: all")
-	rate := flag.Float64("rate", 0, "requests a second, evenly spaced; 0: as fast as it goes")
-	seconds := flag.Float64("seconds", 0, "go round the file for so long; 0: once")
+	rate := flag.Float64("rate", 0, "requests per second, evenly spaced; 0: unlimited")
+	seconds := flag.Float64("seconds", 0, "loop over the file for this long; 0: once")
 	flag.Parse()
 
 	records := load(*path, *skip, *limit)

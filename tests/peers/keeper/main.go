@@ -1,13 +1,13 @@
-// Command keeper keeps many leases alive on an etcd v3 server, and says whether any was lost.
+// Command keeper keeps many leases alive on an etcd v3 server and reports whether any were lost.
 //
-// It grants -leases leases of -ttl seconds over -conns connections and, from each one's grant until
-// -seconds after the last, sends a keep-alive for it -per-ttl times in a TTL, over one stream a
-// connection. A lease is lost when a keep-alive is answered with TTL 0, and late when its answers are further
-// apart than its TTL. At the end the server is asked how many leases it has.
+// It grants -leases leases of -ttl seconds over -conns connections, with one stream per connection.
+// Each lease gets -per-ttl keep-alives per TTL until -seconds after the last grant. A lease is lost
+// if a keep-alive returns TTL 0, and late if two responses are more than a TTL apart. At the end,
+// keeper counts the leases on the server.
 //
-// With several endpoints each connection begins at another one. One whose stream breaks goes on at
-// the next, and sends again what was not answered; so a member may die meanwhile. The first line of
-// output then is "granted", when all leases are there.
+// With several endpoints, the connections are spread across them, and a member may die during the
+// run. A broken stream moves to the next endpoint and resends its unanswered keep-alives. In this
+// mode keeper first prints "granted" once all leases exist.
 //
 // It prints one JSON object: leases, granted_seconds, seconds, sent, answered, lost, late,
 // answers_per_second, p50_ms, p99_ms, max_ms, left (what LeaseLeases counts), broken (streams),
@@ -48,13 +48,13 @@ type result struct {
 	CPUs    float64 `json:"cpu_s"`
 }
 
-// lease is one lease and its times.
+// lease records the times of a lease's last keep-alive request and response.
 type lease struct {
 	id           int64
 	asked, heard time.Time
 }
 
-// share is what one connection keeps.
+// share holds the leases and statistics of one connection.
 type share struct {
 	mu             sync.Mutex
 	leases         []*lease
@@ -109,8 +109,8 @@ func (s *share) grant(conn *grpc.ClientConn, count int, ttl int64) {
 	wait.Wait()
 }
 
-// due returns the leases whose next keep-alive is due, and takes it as sent. After `again` it is all
-// those whose last one was not answered, too.
+// due returns the leases that need a keep-alive and marks them as sent. With `again`, it includes
+// those whose last keep-alive was not answered.
 func (s *share) due(period time.Duration, again bool) []*lease {
 	now := time.Now()
 	var out []*lease
@@ -125,8 +125,8 @@ func (s *share) due(period time.Duration, again bool) []*lease {
 	return out
 }
 
-// hear takes the answers of a stream until it ends.
-func (s *share) hear(stream pb.Lease_LeaseKeepAliveClient, ttl time.Duration) {
+// receive reads a stream's responses until it ends.
+func (s *share) receive(stream pb.Lease_LeaseKeepAliveClient, ttl time.Duration) {
 	for {
 		kept, err := stream.Recv()
 		if err != nil {
@@ -150,8 +150,8 @@ func (s *share) hear(stream pb.Lease_LeaseKeepAliveClient, ttl time.Duration) {
 	}
 }
 
-// keep keeps all leases of the share alive until it is told to stop, and hears what is owed then.
-// links[at] is its connection; a broken stream goes on at the next one.
+// keep renews the share's leases until stop is closed, then waits for outstanding responses. It
+// starts on links[at] and moves to the next connection when a stream breaks.
 func (s *share) keep(links []*grpc.ClientConn, at int, ttl, period time.Duration, stop <-chan struct{}) {
 	tick := time.NewTicker(period / 100)
 	defer tick.Stop()
@@ -172,7 +172,7 @@ func (s *share) keep(links []*grpc.ClientConn, at int, ttl, period time.Duration
 		done := make(chan struct{})
 		go func() {
 			defer close(done)
-			s.hear(stream, ttl)
+			s.receive(stream, ttl)
 		}()
 		broken := false
 		for running && !broken {
@@ -220,9 +220,9 @@ func main() {
 	endpoint := flag.String("endpoints", "127.0.0.1:2379", "HOST:PORT[,HOST:PORT...]")
 	leases := flag.Int("leases", 100000, "leases")
 	conns := flag.Int("conns", 20, "connections, one stream each")
-	ttl := flag.Int("ttl", 10, "seconds of a lease")
-	perTTL := flag.Int("per-ttl", 3, "keep-alives of a lease in its TTL")
-	seconds := flag.Int("seconds", 30, "how long")
+	ttl := flag.Int("ttl", 10, "lease TTL in seconds")
+	perTTL := flag.Int("per-ttl", 3, "keep-alives per lease per TTL")
+	seconds := flag.Int("seconds", 30, "duration of the run")
 	flag.Parse()
 
 	shares := make([]share, *conns)

@@ -1,30 +1,29 @@
-// Command linearizer decides whether a history of clients of a store with etcd's semantics is
-// linearizable. It reads JSON lines from its standard input and prints one JSON object:
-// verdict ("linearizable", "illegal", "undecided"), operations, open, seconds, and with "illegal"
-// how many operations the longest partial order holds and the first that fits nowhere behind it.
-// The exit status is 0 whatever the verdict; 2 for a history that can't be read.
+// Command linearizer decides whether a client history is linearizable under etcd's semantics. It
+// reads JSON lines from standard input and prints one JSON object: verdict ("linearizable",
+// "illegal" or "undecided"), operations, open and seconds. For "illegal" it adds the length of the
+// longest partial order and the first operation that cannot follow it. The exit status is 0 for any
+// verdict, and 2 if the history cannot be read.
 //
-// The model is the whole store: one revision for all keys, and of each key its value, version,
-// creation and modification revision. Every answer names the revision it was given at, so an order
-// that explains one answer leaves little choice for the next, and searching stays cheap. What costs
-// are open writes: read at the end what each revision without a known write holds (serializable
-// gets will do), and those are known, too.
+// The model is the whole store: a global revision, and each key's value, version, creation revision
+// and modification revision. Every response includes its revision, which leaves few possible orders
+// and keeps the search cheap. Only open writes are expensive. To resolve them, end the history with
+// reads at each revision that has no known write. Serializable gets are sufficient.
 //
-// A line, times in ns of one clock:
+// Input lines look like this, with times in nanoseconds from a single clock:
 //
-//	{"op": "begin", "revision": 7}                 the store before, without the history's keys
+//	{"op": "begin", "revision": 7}                 the initial store, without the history's keys
 //	{"op": "put|get|delete|cas", "client": 3, "key": "a", "call": 10, "return": 20,
 //	 "value": "v1",                                put, cas
 //	 "expect": 12,                                 cas: the key's modification revision, 0: absent
-//	 "serializable": true,                         get: may be of the past
-//	 "result": "ok|applied|open",                  what is known, see below
+//	 "serializable": true,                         get: may be stale
+//	 "result": "ok|applied|open",                  the outcome, see below
 //	 "revision": 13, "deleted": 1, "succeeded": true,
 //	 "shown": true, "found": {"value": "v0", "version": 1, "created": 12, "modified": 12}}
 //
-// "open": sent, outcome unknown: executed once at any time after the call, or never. "applied":
-// executed at `revision`, the rest of the answer is not known. "shown": `found` is what the get, or
-// the losing cas, answered; null: no such key. Operations that were surely not executed are not in
-// a history.
+// An "open" operation has an unknown outcome: it was executed once at any time after the call, or
+// never. An "applied" operation was executed at `revision`, but the rest of its response is
+// unknown. If "shown" is true, `found` is the result of the get or failed cas, or null if the key
+// did not exist. A history omits operations that were certainly not executed.
 package main
 
 import (
@@ -64,15 +63,15 @@ type line struct {
 	Shown        bool   `json:"shown"`
 	Found        *found `json:"found"`
 
-	number int // of the line
+	number int // line number in the input
 	key    int
-	seen   bool // others saw its value, at revision
+	seen   bool // another operation saw its value at Revision
 }
 
 // store is the state of the model. It is compared and copied as a value.
 type store struct {
 	revision int64
-	answered int // of the operations that only saw this revision
+	answered int // operations so far that saw this revision without changing it
 	keys     [keysMax]found
 }
 
@@ -110,7 +109,7 @@ func (s store) shows(l *line) bool {
 	return s.keys[l.key] == *l.Found
 }
 
-// execute is what the store does with an operation, and whether that is what was answered.
+// execute returns the state after an operation and whether the recorded response matches.
 func (s store) execute(l *line) (store, bool) {
 	next := s
 	here := s.keys[l.key]
@@ -144,8 +143,8 @@ func (s store) execute(l *line) (store, bool) {
 	return next, true
 }
 
-// read parses the history. What an open or applied write left behind may have been seen by others:
-// values are unique, so that tells its revision.
+// read parses the history. Values are unique, so if another operation saw the value of an open
+// write, that reveals the write's revision.
 func read() (first int64, lines []*line) {
 	in := bufio.NewScanner(os.Stdin)
 	in.Buffer(nil, 1<<24)
@@ -196,7 +195,7 @@ func read() (first int64, lines []*line) {
 	return first, lines
 }
 
-// changes says whether an operation is known to have made the revision it names.
+// changes reports whether an operation is known to have created its revision.
 func changes(l *line) bool {
 	switch l.Result {
 	case "ok":
@@ -208,7 +207,7 @@ func changes(l *line) bool {
 }
 
 func main() {
-	limit := flag.Duration("timeout", time.Minute, "search no longer than that")
+	limit := flag.Duration("timeout", time.Minute, "time limit for the search")
 	flag.Parse()
 	first, lines := read()
 	taken := map[int64]bool{}
@@ -243,10 +242,10 @@ func main() {
 					next.answered++
 				}
 			} else if now.answered != lookers[now.revision] {
-				// Whoever saw this revision can't come behind the next one.
+				// All operations that saw this revision must precede the next one.
 				fits = false
 			}
-			// An open write made no revision that another one is known to have made.
+			// An open write cannot create a revision that belongs to another write.
 			if l.Result == "open" && next.revision != now.revision && taken[next.revision] {
 				fits = false
 			}
@@ -273,7 +272,7 @@ func main() {
 	}
 }
 
-// explain names the earliest operation, by its end, that the longest partial order lacks.
+// explain reports the earliest-finishing operation that is missing from the longest partial order.
 func explain(out *verdict, operations []porcupine.Operation, info porcupine.LinearizationInfo) {
 	longest := map[int]bool{}
 	for _, partitions := range info.PartialLinearizations() {

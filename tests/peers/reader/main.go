@@ -1,6 +1,6 @@
-// Command reader measures how long an etcd v3 server takes to hand out a whole key range: by one
-// Range, by one RangeStream, or page by page. It walks the answers on the wire without building
-// messages, so that decoding a million keys is not what is measured, and checks their number.
+// Command reader measures how long an etcd v3 server takes to return a whole key range, using one
+// Range, one RangeStream or pagination. It counts the keys without decoding the responses, so that
+// decoding a million keys does not dominate the measurement.
 //
 // It prints one JSON object: keys, bytes, seconds, first_seconds (to the first message), cpu_s.
 package main
@@ -37,7 +37,7 @@ func fail(what string, err error) {
 	os.Exit(1)
 }
 
-// raw is a message that stays as it came; its buffers are pooled, so free it.
+// raw is an undecoded message. Its buffer is pooled, so the caller must free it.
 type raw struct{ data mem.Buffer }
 
 type codec struct{}
@@ -61,17 +61,17 @@ func (codec) Unmarshal(data mem.BufferSlice, v any) error {
 func field(p []byte) (tag, value uint64, rest []byte) {
 	tag, n := binary.Uvarint(p)
 	if n <= 0 {
-		fail("answer", errors.New("bad tag"))
+		fail("response", errors.New("bad tag"))
 	}
 	p = p[n:]
 	value, n = binary.Uvarint(p)
 	if n <= 0 || (tag&7 == 2 && value > uint64(len(p)-n)) || (tag&7 != 0 && tag&7 != 2) {
-		fail("answer", errors.New("bad field"))
+		fail("response", errors.New("bad field"))
 	}
 	return tag, value, p[n:]
 }
 
-// page is what a RangeResponse says of itself.
+// page summarizes a RangeResponse.
 type page struct {
 	keys     int
 	more     bool
@@ -114,7 +114,7 @@ func scan(p []byte) page {
 	if kv != nil {
 		tag, n, rest := field(kv)
 		if tag != 10 {
-			fail("answer", errors.New("a KeyValue without a key"))
+			fail("response", errors.New("a KeyValue without a key"))
 		}
 		out.last = append(out.last, rest[:n]...)
 	}
@@ -132,10 +132,10 @@ func cpu() float64 {
 func main() {
 	endpoint := flag.String("endpoints", "127.0.0.1:2379", "HOST:PORT")
 	mode := flag.String("mode", "range", "range, stream or pages")
-	first := flag.String("key", "0", "where the range begins")
-	end := flag.String("end", "g", "where it ends")
-	limit := flag.Int64("page", 10_000, "keys a page")
-	want := flag.Int("want", 0, "keys that must come; 0: any number")
+	first := flag.String("key", "0", "start of the range")
+	end := flag.String("end", "g", "end of the range")
+	limit := flag.Int64("page", 10_000, "keys per page")
+	want := flag.Int("want", 0, "expected number of keys; 0: any number")
 	flag.Parse()
 	conn, err := grpc.NewClient("passthrough:///"+*endpoint,
 		grpc.WithTransportCredentials(insecure.NewCredentials()),
@@ -214,7 +214,7 @@ func main() {
 	}
 	out.Seconds, out.CPUs = time.Since(start).Seconds(), cpu()-cpu0
 	if *want > 0 && out.Keys != *want {
-		fail("keys", fmt.Errorf("%d came, %d should", out.Keys, *want))
+		fail("keys", fmt.Errorf("got %d, expected %d", out.Keys, *want))
 	}
 	if err := json.NewEncoder(os.Stdout).Encode(out); err != nil {
 		fail("print", err)

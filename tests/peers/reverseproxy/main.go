@@ -1,5 +1,5 @@
-// Command reverseproxy is Go's httputil.ReverseProxy before a server, TLS on both sides: what
-// Traefik and many gateways are made of. Its transport offers HTTP/2 and HTTP/1.1.
+// Command reverseproxy runs Go's httputil.ReverseProxy in front of a server, with TLS on both
+// sides. Traefik and many gateways are built on it. Its transport offers HTTP/2 and HTTP/1.1.
 //
 // It prints its port, and serves until its standard input ends.
 package main
@@ -19,9 +19,9 @@ import (
 )
 
 func main() {
-	to := flag.String("to", "", "URL of the server behind it")
-	cert := flag.String("cert", "", "file of its certificate, which the server's must match, too")
-	key := flag.String("key", "", "file of its key")
+	to := flag.String("to", "", "URL of the backend server")
+	cert := flag.String("cert", "", "certificate file, also used to verify the backend")
+	key := flag.String("key", "", "private key file")
 	flag.Parse()
 	target, err := url.Parse(*to)
 	if err != nil {

@@ -1,5 +1,5 @@
-// Prints a serialized google.protobuf.FileDescriptorSet of etcd's own schema, and of gRPC's
-// services that etcd's port is expected to have: what kvnode's .proto files are compared with.
+// Command schema prints a serialized google.protobuf.FileDescriptorSet of etcd's schema and the
+// standard gRPC services expected on its port. Tests compare kvnode's .proto files with it.
 package main
 
 import (
@@ -30,7 +30,7 @@ func main() {
 	for _, message := range messages {
 		var file protoreflect.FileDescriptor = message.ProtoReflect().Descriptor().ParentFile()
 		one := protodesc.ToFileDescriptorProto(file)
-		// Options are other people's schemas: HTTP paths, versions of fields.
+		// Drop the options, which refer to third-party schemas (HTTP paths, field versions).
 		one.Options = nil
 		set.File = append(set.File, one)
 	}
