@@ -1,4 +1,4 @@
-"""Plain twin of `_core/codec/envelope`: struct formats and strict reading."""
+"""Reference implementation of `_core/codec/envelope`, using struct and strict parsing."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""Plain twin of `_core/codec/etcdpb` and `_core/codec/txncheck`: one table of fields, no care for
-speed.
+"""Table-driven reference implementation of `_core/codec/etcdpb` and `_core/codec/txncheck`.
 
-Messages are dicts by protobuf's field names, in the shape of `_core/codec/messages.decode`: every
-scalar present with its default, repeated fields as lists, of a oneof only the set member.
+Messages are dicts keyed by protobuf field name, as `codecprobe.decode` returns them. Scalars are
+always present, with their default if unset. Repeated fields are lists. A oneof contributes only the
+member that is set.
 """
 
 from __future__ import annotations
@@ -14,8 +14,8 @@ from kvnode.base.limits import KEY_BYTES_MAX, TXN_DEPTH_MAX
 
 Fields = dict[str, Any]
 
-# message -> number -> (name, type, oneof); type: bytes, int, uint, enum, bool, or [message]
-# for repeated messages, "message" for a single one
+# Maps message -> field number -> (name, type, whether it is in a oneof). The type is bytes, int,
+# uint, enum, bool, a message name, or [message name] for a repeated message.
 SCHEMA: dict[str, dict[int, tuple[str, Any, bool]]] = {
     "Put": {
         1: ("key", "bytes", False),
@@ -113,15 +113,15 @@ DEFAULTS = {"bytes": b"", "int": 0, "uint": 0, "enum": 0, "bool": False}
 
 
 class Malformed(Exception):
-    """Not a message."""
+    """The bytes are not a valid message."""
 
 
 class TooDeep(Exception):
-    """Transactions nested over TXN_DEPTH_MAX levels."""
+    """Transactions are nested more than TXN_DEPTH_MAX levels deep."""
 
 
 def read_varint(data: bytes, at: int, bytes_max: int = 10, bits: int = 64) -> tuple[int, int]:
-    """(value, position behind it)."""
+    """Returns the value and the position after it."""
     value = 0
     for i in range(bytes_max):
         if at + i >= len(data):
@@ -135,7 +135,7 @@ def read_varint(data: bytes, at: int, bytes_max: int = 10, bits: int = 64) -> tu
 
 
 def read_field(data: bytes, at: int, depth: int = 0) -> tuple[int, int, Any, int]:
-    """(number, wire type, value, position behind it); a group's value is None."""
+    """Returns (number, wire type, value, next position). The value of a group is None."""
     tag, at = read_varint(data, at, 5, 32)
     number, wire = tag >> 3, tag & 7
     if number == 0:
@@ -176,7 +176,7 @@ def scalar(kind: str, value: int) -> int | bool:
 
 
 def decode_message(message: str, data: bytes, depth: int = 1, into: Fields | None = None) -> Fields:
-    """Raises Malformed or TooDeep. `into`: merges over an earlier occurrence."""
+    """Decodes a message, merging it into `into` if given. Raises Malformed or TooDeep."""
     schema = SCHEMA[message]
     if message == "Txn" and depth > TXN_DEPTH_MAX:
         raise TooDeep
@@ -210,7 +210,7 @@ def decode_message(message: str, data: bytes, depth: int = 1, into: Fields | Non
 
 
 def decode(kind: int, data: bytes) -> tuple[Code, Any]:
-    """(code, fields); of a batch kind the list of its items."""
+    """Returns (code, fields). For a batch, `fields` is the list of its items."""
     if kind not in MESSAGE_OF_KIND:
         return Code.UNKNOWN_KIND, None
     try:
@@ -233,7 +233,7 @@ def write_varint(value: int) -> bytes:
 
 
 def encode_message(message: str, fields: Fields) -> bytes:
-    """Fields in the order of their numbers, defaults omitted (not in a oneof)."""
+    """Encodes the fields in numeric order and omits defaults, except in a oneof."""
     out = b""
     for number, (name, kind, oneof) in sorted(SCHEMA[message].items()):
         if name not in fields:
@@ -303,7 +303,7 @@ def check_txn(r: Fields, ops_max: int) -> None:
 
 
 def check_intervals(ops: list[Fields]) -> tuple[set[bytes], list[tuple[bytes, bytes]]]:
-    """The keys put and the ranges deleted by a list of operations; see txncheck.pyx."""
+    """Returns the keys put and the ranges deleted by `ops`. See txncheck.pyx."""
     deletes = []
     for op in ops:
         if delete := op.get("request_delete_range"):
@@ -332,7 +332,7 @@ def check_intervals(ops: list[Fields]) -> tuple[set[bytes], list[tuple[bytes, by
 
 
 def long_keys(fields: Any) -> bool:
-    """Whether a key or range end anywhere in the request is over the limit."""
+    """Returns whether any key or range end in the request is too long."""
     if isinstance(fields, list):
         return any(long_keys(item) for item in fields)
     for name, value in fields.items():
@@ -344,7 +344,7 @@ def long_keys(fields: Any) -> bool:
 
 
 def check(kind: int, data: bytes, txn_ops_max: int = 128) -> Code:
-    """The code that `_core/codec/etcdpb.check_request` gives."""
+    """Returns the code that `_core/codec/etcdpb.check_request` must return."""
     code, fields = decode(kind, data)
     if code:
         return code

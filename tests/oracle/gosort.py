@@ -1,4 +1,4 @@
-"""Go's sort.Sort as plain Python: the slow twin of _core/mvcc/gosort.pyx, which has the rules."""
+"""Reference implementation of Go's sort.Sort. _core/mvcc/gosort.pyx describes the algorithm."""
 
 from __future__ import annotations
 
@@ -90,7 +90,7 @@ class _Sorter:
         return False
 
     def split(self, a: int, b: int, left: Callable[[int], bool]) -> tuple[int, bool]:
-        """Elements of a+1..b for which left() holds come first; their end, and if any moved."""
+        """Partitions a+1..b by left(). Returns the split point and whether any element moved."""
         i, j, moved = a + 1, b, False
         while True:
             while i < j and left(i):
@@ -140,7 +140,7 @@ class _Sorter:
 
 
 def go_sorted(items: list[T], key: Callable[[T], object], descending: bool = False) -> list[T]:
-    """The items in the order that sort.Sort (or sort.Sort of sort.Reverse) leaves them in."""
+    """Returns the items as sort.Sort orders them, with sort.Reverse if `descending`."""
     if descending:
         sorter = _Sorter(list(items), lambda x, y: key(y) < key(x))  # type: ignore[operator]
     else:

@@ -1,4 +1,4 @@
-"""What `_core/auth/grants` must decide, by going from permission to permission."""
+"""Reference implementation of `_core/auth/grants`, which scans the permissions one by one."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from __future__ import annotations
 def permits(
     permissions: list[tuple[int, bytes, bytes]], key: bytes, end: bytes, write: bool
 ) -> bool:
-    """Whether permissions (type, key, range_end) cover a key, or all keys of a range."""
+    """Returns whether the permissions (type, key, range_end) cover a key or a whole range."""
     if not end:
         end = key + b"\0"
     at = key

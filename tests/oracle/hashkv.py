@@ -1,6 +1,6 @@
-"""HashKV over a whole history in plain Python: the slow twin of `_core/mvcc/hashkv`.
+"""Reference implementation of `_core/mvcc/hashkv`.
 
-It knows every record that was ever written, so it depends on no index and on no freeing.
+It has every record that was ever written, so it depends on neither the index nor freeing.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 
 class Written(NamedTuple):
-    """One record: a KeyValue message, or for a delete the key alone."""
+    """One record: a KeyValue message, or only the key for a delete."""
 
     main: int
     sub: int
@@ -34,7 +34,7 @@ def crc32c(data: bytes, crc: int = 0) -> int:
 
 
 def living(history: list[Written], at: int) -> set[tuple[int, int]]:
-    """Places of what each key has at revision `at`."""
+    """Returns the (main, sub) revision of each key that exists at revision `at`."""
     last = {w.key: w for w in history if w.main <= at}
     return {(w.main, w.sub) for w in last.values() if not w.tombstone}
 
@@ -44,7 +44,7 @@ def varint(n: int) -> bytes:
 
 
 def hash_kv(history: list[Written], revision: int, compacted: int) -> int:
-    """The CRC at `revision` of a store that was last compacted at `compacted` (-1: never)."""
+    """Returns the CRC at `revision` of a store last compacted at `compacted` (-1 if never)."""
     keep = living(history, revision) or living(history, compacted)
     crc = crc32c(b"key")
     for w in history:

@@ -1,6 +1,6 @@
-"""The revision index as a dict of lists: the slow twin of _core/mvcc/keyindex.pyx.
+"""Reference implementation of _core/mvcc/keyindex.pyx, as a dict of lists.
 
-`History` also is the multi-version store that tests/oracle/ranges.py answers from.
+`History` is also the multi-version store that tests/oracle/ranges.py reads from.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ class Version:
 
     @property
     def entry(self) -> tuple[int, int, int, int, int, bool, int]:
-        """As keyindex.get gives it."""
+        """This version in the form that keyindex.get returns."""
         return (
             self.main,
             self.sub,
@@ -40,7 +40,10 @@ class Version:
 
 @dataclass
 class History:
-    """Every version of every key, oldest first; `freed`: keys whose last tombstone was freed."""
+    """Every version of every key, oldest first.
+
+    `freed` holds the keys whose last tombstone was freed.
+    """
 
     keys: dict[bytes, list[Version]] = field(default_factory=dict)
     freed: set[bytes] = field(default_factory=set)
@@ -50,7 +53,7 @@ class History:
     def write(
         self, main: int, sub: int, key: bytes, value: bytes | None, lease: int = 0
     ) -> Version | None:
-        """Puts or deletes (None); a delete of nothing is None."""
+        """Puts a key, or deletes it if `value` is None. Deleting a missing key returns None."""
         versions = self.keys.setdefault(key, [])
         old = versions[-1] if versions and key not in self.freed else None
         live = old is not None and old.value is not None
@@ -74,25 +77,25 @@ class History:
         return new
 
     def free(self, compacted: int) -> None:
-        """What freeing up to `compacted` does that can be told from outside."""
+        """Applies the observable effects of freeing up to `compacted`."""
         for key, versions in self.keys.items():
             if versions[-1].value is None and versions[-1].main < compacted:
                 self.freed.add(key)
 
     def at(self, key: bytes, revision: int) -> Version | None:
-        """The live version visible at `revision`."""
+        """Returns the live version that is visible at `revision`, or None."""
         seen = [v for v in self.keys.get(key, []) if v.main <= revision]
         return seen[-1] if seen and seen[-1].value is not None else None
 
     def scan(self, start: bytes, end: bytes) -> list[bytes]:
-        """Keys of the range in byte order, deleted ones included."""
+        """Returns the keys of the range in byte order, including deleted ones."""
         if not end:
             return [start] if start in self.keys else []
         return sorted(k for k in self.keys if k >= start and (end == b"\0" or k < end))
 
 
 def meta(v: Version) -> bytes:
-    """The 40 bytes in TREE_KEYS."""
+    """Returns the 40 bytes that TREE_KEYS stores for a version."""
     flags = 1 if v.value is None else 0
     mark = 0 if v.value is None or len(v.value) >= 65535 else len(v.value) + 1
     return struct.pack(
@@ -101,7 +104,7 @@ def meta(v: Version) -> bytes:
 
 
 def tree_keys(history: History) -> dict[bytes, bytes]:
-    """What TREE_KEYS holds for the history: short keys as themselves, long ones in buckets."""
+    """Returns the expected contents of TREE_KEYS, where long keys share buckets."""
     out: dict[bytes, bytes] = {}
     for key in sorted(set(history.keys) - history.freed):
         name = key if len(key) <= 510 else key[:510] + b"\0"

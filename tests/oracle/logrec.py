@@ -1,4 +1,4 @@
-"""The slow, obvious twin of _core/log/logrec: records by struct, replay by lists."""
+"""Reference implementation of _core/log/logrec, using struct and lists."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ class Record:
 
 
 def encode(record: Record, seed: int, prev_crc: int) -> tuple[bytes, int]:
-    """(the record's bytes, its header_crc)."""
+    """Returns the encoded record and its header CRC."""
     body = record.data + bytes(-len(record.data) % 8)
     raw = HEADER.pack(
         0, prev_crc, crc32c(body), len(record.data), MAGIC, record.kind, record.entry_type, 0,
@@ -48,7 +48,7 @@ def encode(record: Record, seed: int, prev_crc: int) -> tuple[bytes, int]:
 
 
 def decode(data: bytes, seed: int, prev_crc: int) -> tuple[list[Record], int]:
-    """(records up to the first that is not good or is a mark, the offset of that)."""
+    """Returns the records before the first mark or invalid record, and the offset after them."""
     out, at = [], 0
     while at + HEADER.size <= len(data):
         crc, prev, data_crc, length, magic, kind, etype, _, index, term, durable = (
@@ -72,7 +72,7 @@ def decode(data: bytes, seed: int, prev_crc: int) -> tuple[list[Record], int]:
 
 
 class ListLog:
-    """A log's entries as a plain list: append with Raft's replacement, cut, snapshot."""
+    """A log as a plain list of entries, with Raft's replacement rule and snapshots."""
 
     def __init__(self) -> None:
         self.before = 0

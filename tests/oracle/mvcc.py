@@ -1,13 +1,12 @@
-"""The whole state machine, written for being obviously right: the oracle of
-kvnode/_core/state/machine.
+"""Reference implementation of kvnode/_core/state/machine, written to be obviously correct.
 
-Every key keeps its full history as a list; compaction only moves a number; nothing is ever freed.
-Requests are the values of tests/oracle/requests.py, answers are bytes, so that a differential
-test compares what a client would see. Slow on purpose: no index, no cache, linear scans.
+Every key keeps its full history as a list. Compaction only updates a number, and nothing is ever
+freed. Requests are the values of tests/oracle/requests.py. Responses are bytes, so a differential
+test compares what a client would see. The model deliberately has no index or cache.
 
-Differences from etcd that the model states as well: keys over 4096 bytes are refused; in a
-transaction whose earlier operation deletes a key, ignore_value and ignore_lease on that key are
-refused up front (etcd's check doesn't look, and its apply loop then panics).
+The model shares two of kvnode's differences from etcd. Keys over 4096 bytes are refused. A
+transaction that deletes a key and then uses ignore_value or ignore_lease on it is refused up front,
+whereas etcd misses this case and panics in its apply loop.
 """
 
 from __future__ import annotations
@@ -107,10 +106,10 @@ def check_ops(req: Txn, max_ops: int) -> None:
 
 
 def check_duplicates(ops: tuple) -> tuple[set[bytes], list[Delete]]:
-    """The keys put and the ranges deleted by `ops`, as etcd gathers them."""
+    """Returns the keys put and the ranges deleted by `ops`, collected as etcd does."""
 
     def deleted(key: bytes) -> bool:
-        # a from-key delete is an interval that ends before it begins: it never overlaps
+        # A from-key delete is an interval that ends before it starts, so it never overlaps.
         return any(d.end != b"\0" and in_range(key, d.key, d.end) for d in dels)
 
     dels = [op for op in ops if isinstance(op, Delete)]
@@ -165,7 +164,7 @@ def has_put(req: Txn) -> bool:
 
 @dataclass
 class Mvcc:
-    """Keys, revisions, compaction and alarms; one call per request, answers with bytes."""
+    """Keys, revisions, compaction and alarms. Each request is one call that returns bytes."""
 
     cluster: int = 1
     member: int = 1
@@ -177,7 +176,7 @@ class Mvcc:
     keys: dict[bytes, list[Version]] = field(default_factory=dict)
     log: list[tuple[int, int, bytes]] = field(default_factory=list)
     alarms: set[tuple[int, int]] = field(default_factory=set)  # (alarm, member)
-    of_one: set[tuple[int, int]] = field(default_factory=set)  # those of one member alone
+    of_one: set[tuple[int, int]] = field(default_factory=set)  # alarms limited to one member
     leases: dict[int, Lease] = field(default_factory=dict)
 
     # --- state hash
@@ -203,7 +202,7 @@ class Mvcc:
         return None
 
     def select(self, start: bytes, end: bytes, revision: int | None = None) -> list[KeyValue]:
-        """The keys of a range in order; by default as the transaction under way left them."""
+        """Returns the keys of a range in order, by default including the current transaction."""
         if end == b"":
             wanted = [start] if start in self.keys else []
         else:
@@ -248,7 +247,7 @@ class Mvcc:
             out += sub(2, kv.encode())
         return out + num(3, more) + num(4, count)
 
-    # --- writing; `writer` is the revision under way
+    # --- writing; `writer` is the revision being written
 
     def write(self, writer: Writer, key: bytes, kv: KeyValue | None) -> None:
         self.keys.setdefault(key, []).append(Version(writer.main, writer.sub, kv))
@@ -269,7 +268,7 @@ class Mvcc:
         writer.sub += 1
 
     def do_put(self, writer: Writer, req: Put) -> bytes:
-        """Writes, and returns the response without its header."""
+        """Applies the put and returns the response without its header."""
         old = self.latest(req.key)
         value, lease = req.value, req.lease
         if req.ignore_value:
@@ -355,7 +354,7 @@ class Mvcc:
     def alarm(
         self, action: int, member: int, alarm: int, kind: Kind = Kind.ALARM
     ) -> tuple[bytes, bytes]:
-        own = kind == Kind.QUARANTINE   # of that member alone
+        own = kind == Kind.QUARANTINE   # affects only that member
         shown: list[tuple[int, int]] = []
         if action == 0:
             shown = sorted(a for a in self.alarms if alarm in (0, a[0]))
@@ -382,7 +381,7 @@ class Mvcc:
         return sub(1, self.head(self.revision)) + rest, self.outcome(kind, bool(shown))
 
     def batch(self, req: PutBatch) -> tuple[bytes, bytes]:
-        """Batches whose items are refused alone: PUT_BATCH and TXN_BATCH."""
+        """Executes a PUT_BATCH or TXN_BATCH, whose items are refused individually."""
         self.check_alarms(writes=req.kind == Kind.PUT_BATCH)
         before, applied, refused = self.revision, 0, []
         for index, item in enumerate(req.items):
@@ -427,7 +426,7 @@ class Mvcc:
     # --- leases
 
     def attached(self, lease: int) -> list[bytes]:
-        """The keys of a lease, in order."""
+        """Returns the keys attached to a lease, in order."""
         latest = {key: self.latest(key) for key in self.keys}
         return sorted(key for key, kv in latest.items() if kv is not None and kv.lease == lease)
 
@@ -481,7 +480,7 @@ class Mvcc:
     # --- transactions
 
     def decide(self, req: Txn) -> Taken:
-        """Which branch every transaction takes, all against the state before the first write."""
+        """Chooses the branch of every nested transaction from the state before the first write."""
         succeeded = all(self.compare(c) for c in req.compare)
         ops = req.success if succeeded else req.failure
         return Taken(succeeded, [self.decide(op) if isinstance(op, Txn) else op for op in ops])
@@ -510,7 +509,11 @@ class Mvcc:
                 raise Refused(Code.COMPACTED)
 
     def execute(self, writer: Writer, taken: Taken) -> Executed:
-        """Body without the header; headers of operations hold the revision at their time."""
+        """Executes the chosen branch.
+
+        The returned body has no header. Each operation's header has the revision at the time it
+        ran.
+        """
         body = num(2, taken.succeeded)
         outcome = varint(taken.succeeded) + varint(len(taken.ops))
         partial = False
@@ -540,12 +543,12 @@ class Mvcc:
 @dataclass
 class Lease:
     ttl: int
-    remaining: int = 0  # 0: the whole ttl
+    remaining: int = 0  # 0 means the full TTL
 
 
 @dataclass
 class Writer:
-    """The main revision under way and the next sub-revision in it."""
+    """The main revision being written and its next sub-revision."""
 
     main: int
     sub: int = 0

@@ -1,4 +1,4 @@
-"""etcd 3.7's Range over a History, step by step as etcd does it: the slow twin of ranges.pyx."""
+"""Reference implementation of ranges.pyx, which follows etcd 3.7's Range step by step."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ class Answer:
 
 
 def fetch(history: History, r: Request, revision: int, limit: int) -> tuple[list[KV], int]:
-    """The first `limit` (0: all) keys in key order, and how many there are."""
+    """Returns the first `limit` keys in key order (all if 0), and the total count."""
     found = []
     for key in history.scan(r.key, r.range_end):
         v = history.at(key, revision)

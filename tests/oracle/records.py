@@ -1,4 +1,4 @@
-"""Storage records as plain Python: the slow twin of _core/mvcc/records.pyx."""
+"""Reference implementation of the storage records in _core/mvcc/records.pyx."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def varint(n: int) -> bytes:
 def key_value(
     key: bytes, create: int = 0, mod: int = 0, version: int = 0, value: bytes = b"", lease: int = 0
 ) -> bytes:
-    """The KeyValue message as Go marshals it: field order, zero fields left out."""
+    """Encodes a KeyValue as Go does: in field order, omitting zero values."""
     out = b"\x0a" + varint(len(key)) + key
     for tag, number in ((b"\x10", create), (b"\x18", mod), (b"\x20", version)):
         if number:
@@ -45,7 +45,7 @@ class Record:
 
 
 def encode(r: Record) -> tuple[list[tuple[bytes, bytes]], int]:
-    """The entries of TREE_REVS, and the crc over all of them."""
+    """Returns the record's entries in TREE_REVS and the CRC over all of them."""
     parts = [r.kv[i : i + CHUNK] for i in range(0, len(r.kv), CHUNK)]
     flags = r.flags | (CHUNKED if len(parts) > 1 else 0)
     head = struct.pack("<BBBBQII", 1, flags, r.depth, 0, *r.prev, len(r.kv))
@@ -59,7 +59,7 @@ def encode(r: Record) -> tuple[list[tuple[bytes, bytes]], int]:
 
 
 def decode(entries: list[tuple[bytes, bytes]]) -> Record:
-    """The inverse of encode; ValueError for anything that encode would not have written."""
+    """Reverses `encode`. Raises ValueError for anything that `encode` would not produce."""
     (key, value), *rest = entries
     main, sub, _ = struct.unpack(">QII", key)
     flags, depth, prev_main, prev_sub = struct.unpack_from("<5xBBxQI", value)

@@ -1,9 +1,8 @@
-"""Requests and responses of the state machine's tests, written down as plain Python values.
+"""Requests and responses for the state machine tests, as plain Python values.
 
-Used by the oracle model (tests/oracle/mvcc.py) and by the generators of the differential tests.
-Every request knows its `kind` and encodes itself as etcd's message; responses are encoded by small
-functions. Only the fields that the state machine meets are here. Zero fields are left out, as
-proto3 does, so equal values have equal bytes.
+The model (tests/oracle/mvcc.py) and the generators of the differential tests use them. Every
+request has a `kind` and encodes itself as etcd's message. Only the fields that the state machine
+uses are included. Zero values are omitted as in proto3, so equal values have equal bytes.
 """
 
 from __future__ import annotations
@@ -17,7 +16,7 @@ MASK64 = (1 << 64) - 1
 
 
 def varint(number: int) -> bytes:
-    """`number` (int64 or uint64) as a protobuf varint."""
+    """Encodes an int64 or uint64 as a protobuf varint."""
     number &= MASK64
     out = bytearray()
     while number >= 0x80:
@@ -28,17 +27,17 @@ def varint(number: int) -> bytes:
 
 
 def num(tag: int, number: int) -> bytes:
-    """A varint field; nothing when zero."""
+    """Encodes a varint field, or nothing if it is zero."""
     return varint(tag << 3) + varint(number) if number else b""
 
 
 def sub(tag: int, body: bytes) -> bytes:
-    """A length-prefixed field, also when empty."""
+    """Encodes a length-prefixed field, even if it is empty."""
     return varint(tag << 3 | 2) + varint(len(body)) + body
 
 
 def raw(tag: int, body: bytes) -> bytes:
-    """A bytes field; nothing when empty."""
+    """Encodes a bytes field, or nothing if it is empty."""
     return sub(tag, body) if body else b""
 
 
@@ -255,7 +254,7 @@ class UserChange:
 
 @dataclass(frozen=True)
 class Poison:
-    """Bytes that are no message of their kind."""
+    """A request whose body is not a valid message of its kind."""
 
     kind: int
     body: bytes
@@ -315,7 +314,7 @@ class Group:
 
 
 def encode_batch(groups: list[Group]) -> bytes:
-    """The data of one log entry."""
+    """Returns the data of one log entry."""
     return struct.pack("<BBHI", 1, 0, 0, len(groups)) + b"".join(g.encode() for g in groups)
 
 

@@ -1,8 +1,8 @@
-"""Sessions and the apply loop over tests/oracle/mvcc.py: what kvnode/_core/state/machine must do.
+"""Reference implementation of the sessions and the apply loop in kvnode/_core/state/machine.
 
-`apply(index, term, groups)` takes one log entry as values and returns the result groups of the
-model's own member. A session is a dict of outcomes; there is no storage, so a crash is modelled
-by the tests (they copy the model).
+It builds on tests/oracle/mvcc.py. `apply(index, term, groups)` accepts one log entry as values and
+returns the result groups for the model's own member. A session is a dict of outcomes. There is no
+storage, so tests model a crash by copying the model.
 """
 
 from __future__ import annotations
@@ -55,11 +55,11 @@ class Session:
     lowest: int = 1
     highest: int = 0
     last_index: int = 0
-    outcomes: dict[int, list[bytes]] = field(default_factory=dict)  # sequence -> one a request
+    outcomes: dict[int, list[bytes]] = field(default_factory=dict)  # by sequence, one per request
 
 
 class Ignored(Exception):
-    """The session is another's, or the group is beyond what may be executed."""
+    """The whole group is refused, for example for a foreign session or an exceeded window."""
 
     def __init__(self, code: Code) -> None:
         self.code = code
@@ -75,7 +75,7 @@ class StateMachine:
     users: Users = field(default_factory=Users)
 
     def apply(self, index: int, term: int, groups: list[Group] | None) -> list[GroupResult]:
-        """`groups` None: an entry whose data is no batch."""
+        """Applies one entry. `groups` is None if its data is not a valid batch."""
         assert index == self.applied + 1
         self.applied = index
         self.mvcc.term = term
@@ -147,7 +147,7 @@ class StateMachine:
     # --- one request
 
     def execute(self, group: Group, request: Request) -> tuple[Code, bytes, bytes]:
-        """(code, response body, outcome)"""
+        """Returns (code, response body, outcome)."""
         try:
             body, outcome = self.dispatch(group, request)
         except Refused as refusal:
@@ -231,7 +231,7 @@ class StateMachine:
         del self.sessions[id_]
         self.mvcc.fold_event(EVENT_CLOSE, id_)
 
-    # --- answers from outcomes
+    # --- responses rebuilt from outcomes
 
     def answer(self, outcome: bytes) -> tuple[int, int, bytes]:
         read = Reader(outcome)
@@ -282,7 +282,7 @@ class Reader:
 
 
 def txn_changes(read: Reader) -> bool:
-    """Whether the transaction of this outcome wrote anything."""
+    """Returns whether the transaction of this outcome wrote anything."""
     read()
     changed = False
     for _ in range(read()):
@@ -297,7 +297,7 @@ def txn_changes(read: Reader) -> bool:
 
 
 def txn_body(read: Reader, seen: list[int]) -> bytes:
-    """The answer without its header; seen[0] is the revision that operations show by now."""
+    """Returns the response without its header. seen[0] is the revision that operations report."""
     succeeded, ops = read(), read()
     body = num(2, succeeded)
     for _ in range(ops):

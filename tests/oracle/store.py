@@ -1,10 +1,10 @@
-"""The slow twin of stores: sorted dictionaries, one copy a transaction."""
+"""Reference implementation of the stores: dictionaries that each transaction copies."""
 
 from __future__ import annotations
 
 
 class OracleTxn:
-    """A transaction over copies of the trees; commit() hands them back."""
+    """A transaction on copies of the trees, which commit() installs in the store."""
 
     def __init__(self, store: OracleStore) -> None:
         self.store = store
@@ -45,7 +45,7 @@ class OracleTxn:
 
 
 class OracleStore:
-    """Committed trees."""
+    """Holds the committed trees."""
 
     def __init__(self, count: int) -> None:
         self.trees: list[dict[bytes, bytes]] = [{} for _ in range(count)]

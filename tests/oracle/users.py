@@ -1,8 +1,8 @@
-"""Users, roles and who may do what, by the plain rules: what `_core/auth` must do.
+"""Reference implementation of the users, roles and permissions in `_core/auth`.
 
-`change` executes one request of etcd's Auth service as it stands in the log, `may` decides about a
-request of a user. Both return a code. Only the parts of requests that the simulator's clients use
-are here: no leases, no previous keys.
+`change` executes an Auth request as it appears in the log, and `may` authorizes a user's request.
+Both return a code. Only the features that the simulator's clients use are modeled, which excludes
+leases and previous keys.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ class Users:
     # --- decisions
 
     def may(self, number: int, request: Request) -> Code:
-        """Whether the user with this number may do it."""
+        """Returns OK if the user with this number may make the request, or else the error."""
         if not self.enabled:
             return Code.OK
         if number == USER_NOBODY:
@@ -60,15 +60,15 @@ class Users:
     # --- changes
 
     def change(self, kind: int, body: bytes) -> Code:
-        """The revision goes up by one with each, but for switching on and tokens."""
+        """Applies a change. Each one increments the revision, except AUTH_ENABLE and TOKENS."""
         if kind == Kind.TOKENS:
             given = kvnodepb.TokenChanges.FromString(body).given
-            there = {user.number for user in self.users.values()}
+            existing = {user.number for user in self.users.values()}
             if not given:
                 return Code.OK
             if not self.enabled:
                 return Code.AUTH_NOT_ENABLED
-            return Code.OK if given[0].user in there else Code.AUTH_FAILED
+            return Code.OK if given[0].user in existing else Code.AUTH_FAILED
         if kind == Kind.AUTH_ENABLE:
             self.enabled = True
             return Code.OK
@@ -95,22 +95,22 @@ class Users:
         return Code.OK
 
     def user_grant_role(self, body: bytes) -> Code:
-        asked = pb.AuthUserGrantRoleRequest.FromString(body)
-        if asked.user not in self.users:
+        request = pb.AuthUserGrantRoleRequest.FromString(body)
+        if request.user not in self.users:
             return Code.USER_NOT_FOUND
-        if asked.role != ROOT and asked.role not in self.roles:
+        if request.role != ROOT and request.role not in self.roles:
             return Code.ROLE_NOT_FOUND
-        self.revision -= asked.role in self.users[asked.user].roles     # nothing changes
-        self.users[asked.user].roles.add(asked.role)
+        self.revision -= request.role in self.users[request.user].roles     # nothing changes
+        self.users[request.user].roles.add(request.role)
         return Code.OK
 
     def user_revoke_role(self, body: bytes) -> Code:
-        asked = pb.AuthUserRevokeRoleRequest.FromString(body)
-        if asked.name not in self.users:
+        request = pb.AuthUserRevokeRoleRequest.FromString(body)
+        if request.name not in self.users:
             return Code.USER_NOT_FOUND
-        if asked.role not in self.users[asked.name].roles:
+        if request.role not in self.users[request.name].roles:
             return Code.ROLE_NOT_GRANTED
-        self.users[asked.name].roles.remove(asked.role)
+        self.users[request.name].roles.remove(request.role)
         return Code.OK
 
     def role_add(self, body: bytes) -> Code:
@@ -130,22 +130,22 @@ class Users:
         return Code.OK
 
     def role_grant_permission(self, body: bytes) -> Code:
-        asked = pb.AuthRoleGrantPermissionRequest.FromString(body)
-        if asked.name not in self.roles:
+        request = pb.AuthRoleGrantPermissionRequest.FromString(body)
+        if request.name not in self.roles:
             return Code.ROLE_NOT_FOUND
-        self.roles[asked.name][asked.perm.key, asked.perm.range_end] = asked.perm.permType
+        self.roles[request.name][request.perm.key, request.perm.range_end] = request.perm.permType
         return Code.OK
 
     def role_revoke_permission(self, body: bytes) -> Code:
-        asked = pb.AuthRoleRevokePermissionRequest.FromString(body)
-        if asked.role not in self.roles:
+        request = pb.AuthRoleRevokePermissionRequest.FromString(body)
+        if request.role not in self.roles:
             return Code.ROLE_NOT_FOUND
-        gone = self.roles[asked.role].pop((asked.key, asked.range_end), None)
+        gone = self.roles[request.role].pop((request.key, request.range_end), None)
         return Code.PERMISSION_NOT_GRANTED if gone is None else Code.OK
 
 
 def covered(rights: list[Right], request: Request) -> bool:
-    """Whether rights are enough for all that stands in a request, executed or not."""
+    """Returns whether `rights` cover every operation in a request, even in an untaken branch."""
     if isinstance(request, Put):
         return permits(rights, request.key, b"", True)
     if isinstance(request, Range | Delete):
@@ -153,7 +153,7 @@ def covered(rights: list[Right], request: Request) -> bool:
     if isinstance(request, Txn):
         return all(permits(rights, one.key, one.end, False) for one in request.compare) and all(
             covered(rights, one) for one in request.success + request.failure)
-    return False        # for root alone
+    return False        # only root may make other requests
 
 
 CHANGES = {

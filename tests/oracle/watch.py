@@ -1,8 +1,8 @@
-"""What a watcher must be told, out of the full history: the slow twin of _core/watch/watchhub.pyx.
+"""Reference implementation of _core/watch/watchhub.pyx, based on the full history.
 
-`Told` follows one watcher from outside: each response is checked when it comes (in order, nothing
-twice, nothing missing below what the header says, whole revisions only), and `owed` is what is
-still to come.
+`WatchChecker` checks each response that one watcher receives. Events must arrive in order, exactly
+once and in whole revisions, with none missing up to the header's revision. `owed` returns the
+events that are still outstanding.
 """
 
 from __future__ import annotations
@@ -15,7 +15,10 @@ from tests.oracle.keyindex import History, Version
 
 @dataclass(frozen=True)
 class Wish:
-    """What a client asked for. end: b"" one key, b"\\0" from the key on."""
+    """The options of a watch.
+
+    An `end` of b"" selects one key, and b"\\0" all keys from `key` on.
+    """
 
     key: bytes
     end: bytes = b""
@@ -47,7 +50,7 @@ class Wish:
 
 
 def message(key: bytes, version: Version) -> kv_pb2.KeyValue:
-    """The KeyValue of an event."""
+    """Returns the KeyValue of an event."""
     if version.value is None:
         return kv_pb2.KeyValue(key=key, mod_revision=version.main)
     return kv_pb2.KeyValue(
@@ -57,7 +60,7 @@ def message(key: bytes, version: Version) -> kv_pb2.KeyValue:
 
 
 def events(history: History, wish: Wish, first: int) -> list[tuple[bytes, Version]]:
-    """All that the wish concerns from revision `first` on, in order."""
+    """Returns the events that match the watch from revision `first` on, in order."""
     found = [
         (key, version)
         for key, versions in history.keys.items()
@@ -69,13 +72,14 @@ def events(history: History, wish: Wish, first: int) -> list[tuple[bytes, Versio
 
 
 class Told:
-    """One watcher. first: the lowest revision that it is owed."""
+    """Checks the responses of one watcher, which must receive all events from revision `first` on.
+    """
 
     def __init__(self, history: History, wish: Wish, first: int) -> None:
         self.history = history
         self.wish = wish
         self.next = (first, 0)
-        self.upto = first - 1       # the greatest revision it knows that it has all of
+        self.upto = first - 1       # the highest revision known to be fully delivered
         self.part: list[kv_pb2.Event] = []
 
     def owed(self) -> list[tuple[bytes, Version]]:
@@ -86,29 +90,29 @@ class Told:
         ]
 
     def on_events(self, response: rpc_pb2.WatchResponse) -> None:
-        """A response with events."""
+        """Checks a response that contains events."""
         self.part.extend(response.events)
         if response.fragment:
             assert self.wish.fragment
             return
-        told, self.part = self.part, []
+        received, self.part = self.part, []
         owed = self.owed()
-        assert len(told) <= len(owed), (told, owed)
-        for event, (key, version) in zip(told, owed, strict=False):
+        assert len(received) <= len(owed), (received, owed)
+        for event, (key, version) in zip(received, owed, strict=False):
             self._equal(event, key, version)
             self.next = (version.main, version.sub + 1)
         assert response.header.revision >= self.next[0]
         self.on_revision(response.header.revision)
 
     def on_revision(self, revision: int) -> None:
-        """The server says that all up to `revision` was sent."""
+        """Checks the server's claim that all events up to `revision` were sent."""
         assert revision >= self.upto
         missing = [v.main for _, v in self.owed() if v.main <= revision]
-        assert not missing, f"said to be at {revision}, but {missing} did not come"
+        assert not missing, f"the server reported revision {revision}, but {missing} never arrived"
         self.upto = revision
 
     def on_compacted(self, compact_revision: int) -> None:
-        """It was cancelled: its history is gone. Resuming there misses nothing that still is."""
+        """Checks that a watch canceled by compaction still needed a compacted revision."""
         assert compact_revision > self.upto + 1
 
     def _equal(self, event: kv_pb2.Event, key: bytes, version: Version) -> None:

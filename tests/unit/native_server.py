@@ -1,7 +1,7 @@
-"""A tiny node for client tests: a ROUTER that speaks the native protocol over a toy store.
+"""A fake node for client tests: a ROUTER that serves the native protocol from a simple store.
 
-Single revisions, no history: enough of etcd's semantics for the client and the command line. It
-counts every execution, checks the protocol strictly, and can be told to misbehave.
+The store keeps no history and implements only as much of etcd as the client and the command line
+need. The node counts every execution, checks the protocol strictly, and can inject faults.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ class Refused(Exception):
 
 @dataclass
 class Store:
-    """The newest version of each key; outcomes a session."""
+    """The latest version of each key, and the outcomes of each session."""
 
     revision: int = 1
     compacted: int = 0
@@ -223,18 +223,18 @@ class Store:
 
 
 class FakeNode:
-    """The ROUTER and its thread. Faults are plain attributes, read for each message."""
+    """The ROUTER and its thread. Tests inject faults by setting attributes."""
 
     def __init__(self, store: Store | None = None, **limits: int) -> None:
         self.store = store or Store()
         self.limits = {"window": 64, "credit_bytes": 1 << 20, "heartbeat_ms": 2000, **limits}
-        self.drop_answers = 0  # messages of answers to lose
-        self.mute = False  # hears everything, says nothing
-        self.refuse_next: list[Code] = []  # codes for the next requests, executed or not
-        self.no_sessions = False  # HELLOs that want one are not answered
+        self.drop_answers = 0  # number of response messages to drop
+        self.mute = False  # receives everything but sends nothing
+        self.refuse_next: list[Code] = []  # error codes for the next requests
+        self.no_sessions = False  # ignores HELLOs that request a session
         self.hello_error: tuple[int, str] | None = None
         self.garbage_next = False
-        self.hold = threading.Event()  # cleared: requests (of these kinds) wait unanswered
+        self.hold = threading.Event()  # while cleared, requests of hold_kinds wait
         self.hold_kinds = frozenset(Kind)
         self.hold.set()
         self.hellos: list[Any] = []
@@ -277,7 +277,7 @@ class FakeNode:
                 self._on_message(peer, frames[0])
         self._socket.close(0)
 
-    def _say(self, peer: bytes, message: bytes) -> None:
+    def _send(self, peer: bytes, message: bytes) -> None:
         if not self.mute:
             self._socket.send_multipart([peer, message])
 
@@ -287,7 +287,7 @@ class FakeNode:
             self._on_hello(peer, native.decode_hello(message))
         elif header.opcode == Opcode.PING:
             self.pings += 1
-            self._say(peer, native.encode_message(Opcode.PONG))
+            self._send(peer, native.encode_message(Opcode.PONG))
         elif header.opcode == Opcode.GOODBYE:
             self.goodbyes.append(header.session)
         elif header.opcode == Opcode.REQUESTS:
@@ -298,7 +298,7 @@ class FakeNode:
     def _on_hello(self, peer: bytes, hello: Any) -> None:
         self.hellos.append(hello)
         if self.hello_error:
-            self._say(peer, native.encode_error(*self.hello_error))
+            self._send(peer, native.encode_error(*self.hello_error))
             return
         session = hello.session if hello.session in self.store.sessions else 0
         if self.no_sessions and hello.want_session:
@@ -308,7 +308,7 @@ class FakeNode:
             self.store.next_session += 1
             self.store.sessions[session] = {}
         self._session_of[peer] = session
-        self._say(
+        self._send(
             peer,
             native.encode_hello_ok(
                 HelloOk(
@@ -327,7 +327,7 @@ class FakeNode:
 
     def _on_requests(self, peer: bytes, header: native.Header, message: bytes) -> None:
         if peer not in self._session_of:
-            self._say(peer, native.encode_error(Code.MALFORMED, "the first message must be HELLO"))
+            self._send(peer, native.encode_error(Code.MALFORMED, "the first message must be HELLO"))
             return
         if header.session not in (0, self._session_of[peer]):
             self.violations.append(f"session {header.session}")
@@ -348,25 +348,25 @@ class FakeNode:
                 return
         answers = [self._serve(peer, r, header.session) for r in requests]
         if all(request.kind == Kind.STATUS for request in requests):
-            # What a client asks by itself meets no fault that was meant for the test's requests.
-            self._say(peer, native.encode_answers(answers))
+            # The client's own status requests must not consume faults that the test has set up.
+            self._send(peer, native.encode_answers(answers))
         else:
-            self._answer(peer, answers)
+            self._respond(peer, answers)
 
     def _release(self) -> None:
         held, self._held = self._held, []
-        for peer, request, session in reversed(held):  # answers come in any order
-            self._answer(peer, [self._serve(peer, request, session)])
+        for peer, request, session in reversed(held):  # responses may arrive in any order
+            self._respond(peer, [self._serve(peer, request, session)])
 
-    def _answer(self, peer: bytes, answers: list[tuple[int, int, int, bytes]]) -> None:
+    def _respond(self, peer: bytes, answers: list[tuple[int, int, int, bytes]]) -> None:
         if self.drop_answers > 0:
             self.drop_answers -= 1
             return
         if self.garbage_next:
             self.garbage_next = False
-            self._say(peer, b"not a message")
+            self._send(peer, b"not a message")
             return
-        self._say(peer, native.encode_answers(answers))
+        self._send(peer, native.encode_answers(answers))
 
     def _serve(
         self, peer: bytes, request: native.Request, session: int

@@ -139,7 +139,7 @@ RPC_OF = {kind: row.rpc for kind, row in REQUESTS.items() if row.rpc}
 
 @pytest.mark.usefixtures("users")
 def test_every_native_request_passes_the_gate(native: Native, applier: Applier) -> None:
-    # A watch is rejected in a watch response: see test_a_watch_sees_no_more_than_its_range.
+    # A watch is rejected in a watch response, which tests/node/test_users.py checks.
     guarded = [kind for kind, rpc in RPC_OF.items()
                if NEEDS[rpc] not in (Need.NOTHING, Need.TOKEN, Need.WATCH)]
     assert set(native.ask(guarded, applier).values()) == {Code.USER_EMPTY}

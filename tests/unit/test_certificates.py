@@ -18,7 +18,7 @@ from kvnode.base.errors import ConfigError
 from kvnode.base.peercert import common_name, is_for
 from kvnode.net import certificates as tls
 from kvnode.net.certificates import Certificates, self_signed
-from kvnode.server.gateway import listener as door_module
+from kvnode.server.gateway import listener
 from tests.support.authority import Authority, Certificate
 from tests.unit.test_config import load
 from tests.unit.test_listener import Running
@@ -74,7 +74,7 @@ def test_certificates_are_replaced_under_load(
     No request fails on old or new connections. Afterwards, clients of the old authority are
     rejected.
     """
-    monkeypatch.setattr(door_module, "FILES_SECONDS", 0.01)
+    monkeypatch.setattr(listener, "FILES_SECONDS", 0.01)
     (tmp_path / "new").mkdir()
     new = Authority(tmp_path / "new", "new")
     server, bundle = ca.server(), tmp_path / "bundle.pem"
@@ -96,11 +96,11 @@ def test_certificates_are_replaced_under_load(
 
     def renewed(**files: Path) -> None:
         """Installs the files and waits until new connections use them."""
-        context = running.door.certificates.context  # type: ignore[union-attr]
+        context = running.listener.certificates.context  # type: ignore[union-attr]
         for name, source in files.items():
             target = {"cert": server.cert, "key": server.key, "ca": bundle}[name]
             shutil.copy(source, target.with_suffix(".next")).rename(target)
-        running.wait(lambda: running.door.certificates.context is not context)  # type: ignore[union-attr]
+        running.wait(lambda: running.listener.certificates.context is not context)  # type: ignore[union-attr]
 
     old, failures, calls, over = ca.issue("old"), [], [], threading.Event()
 
@@ -135,7 +135,7 @@ def test_certificates_are_replaced_under_load(
         thread.join()
     assert not failures
     renewed(ca=new.root.cert)
-    running.wait(lambda: len(running.door.servers) == 1)
+    running.wait(lambda: len(running.listener.servers) == 1)
     for own, accepted in ((old, False), (new.issue("client"), True)):
         with channel(running.port, new, own) as fresh:
             try:

@@ -1,6 +1,6 @@
-"""The documents are true to the code: tables, names, links, commands.
+"""Checks the tables, names, links and commands in the documentation against the code.
 
-The tables of docs/etcd.md are made here; KVNODE_REWRITE=1 writes them anew.
+The tables of docs/etcd.md are generated here. Set KVNODE_REWRITE=1 to update them.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ DURATIONS = (("h", 3600), ("m", 60), ("s", 1))
 
 
 def default(name: str) -> str:
-    """The default as one would write it."""
+    """Returns an option's default as it would be written on the command line."""
     (item,) = [f for f in fields(Config) if f.name == name.replace("-", "_")]
     value = item.default
     assert value is not MISSING
@@ -101,7 +101,7 @@ def test_table(make: Callable[[], list[str]]) -> None:
 
 
 def test_http_paths_are_named() -> None:
-    """Every page that the client port serves stands in the table of docs/etcd.md."""
+    """The table in docs/etcd.md lists every page that the client port serves."""
 
     class Site:
         config = Config(advertise_client_urls=parse_list("http://localhost:2379"))
@@ -119,7 +119,7 @@ def test_http_paths_are_named() -> None:
 
 @cache
 def sources() -> dict[str, str]:
-    """Text of each source file by its path in the repository."""
+    """Returns the text of each source file, keyed by its path in the repository."""
     done = subprocess.run(
         ["git", "-C", str(ROOT), "ls-files", "--cached", "--others", "--exclude-standard"],
         capture_output=True, text=True,
@@ -151,7 +151,7 @@ def test_files_that_are_named_exist(page: Path) -> None:
 
 @cache
 def classes() -> dict[str, str]:
-    """Text of the files that define a class of that name."""
+    """Maps each class name to the text of the files that define it."""
     found: dict[str, str] = {}
     for text in sources().values():
         for name in re.findall(r"^ *(?:cdef )?class (\w+)", text, re.MULTILINE):
@@ -161,13 +161,13 @@ def classes() -> dict[str, str]:
 
 @cache
 def called() -> set[str]:
-    """Every name that is followed by a parenthesis somewhere."""
+    """Returns every name that is followed by a parenthesis in the sources."""
     return {name for text in sources().values() for name in re.findall(r"\b([a-z_]\w*)\(", text)}
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda p: p.name)
 def test_functions_that_are_named_exist(page: Path) -> None:
-    """`Class.name` is in that class's file; a plain name in a table of steps is in the code."""
+    """`Class.name` must be in that class's file, and names in step tables must be in the code."""
     missing = []
     for span in code_spans(page):
         if found := re.fullmatch(r"([A-Z]\w+)\.([a-z_]\w*)", span):
@@ -176,11 +176,11 @@ def test_functions_that_are_named_exist(page: Path) -> None:
                 missing.append(span)
     for cell in re.findall(r"^\| \d+ \|([^|]*)\|", page.read_text(), re.MULTILINE):
         missing += [name for name in re.findall(r"`([a-z_]\w*)`", cell) if name not in called()]
-    assert [m for m in missing if m != "BatchResponse.refused"] == []   # of a schema
+    assert [m for m in missing if m != "BatchResponse.refused"] == []   # a protobuf field
 
 
 def test_architecture_is_short() -> None:
-    """An engineer reads it in ten minutes; more belongs into docs/design."""
+    """The page should take ten minutes to read. Details belong in docs/design."""
     text = (ROOT / "ARCHITECTURE.md").read_text()
     assert len(text.encode()) <= 12 * 1024
     assert text.count("\n## Path of a ") == 2
@@ -209,14 +209,14 @@ def test_links(page: Path) -> None:
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda p: p.name)
 def test_commands(page: Path) -> None:
-    """`kvnode COMMAND` in a shell's block is a command; `make TARGET` anywhere is a target."""
+    """Every `kvnode COMMAND` in a shell block and every `make TARGET` exists."""
     text = page.read_text()
     known = set(COMMANDS)
     targets = set(re.findall(r"^([a-z-]+):", (ROOT / "Makefile").read_text(), re.MULTILINE))
     blocks = "\n".join(re.findall(r"```(?:console|sh)\n(.*?)```", text, re.DOTALL))
-    said = re.findall(r"(?:^|\| |/)(?:\$ )?(?:\.venv/bin/)?kvnode (?:-w json )?([a-z]\S*)", blocks,
+    used = re.findall(r"(?:^|\| |/)(?:\$ )?(?:\.venv/bin/)?kvnode (?:-w json )?([a-z]\S*)", blocks,
                       re.MULTILINE)  # fmt: skip
-    wrong = [name for name in said if name not in known and not name.startswith("0.")]
+    wrong = [name for name in used if name not in known and not name.startswith("0.")]
     wrong += [name for name in re.findall(r"(?:^|[`$] ?)make ([a-z-]+)", text, re.MULTILINE)
               if name not in targets]  # fmt: skip
     assert wrong == []

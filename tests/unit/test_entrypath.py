@@ -1,5 +1,8 @@
-"""Three members' consensus, each in a thread of its own: alone, together and large, through the
-leader and through another member, and every applier is told the same entries."""
+"""Runs the consensus of three members, each in its own thread.
+
+Every applier must receive the same entries, whether they are single, batched or large, and
+whichever member proposed them.
+"""
 
 from __future__ import annotations
 
@@ -41,13 +44,13 @@ TAG = re.compile(rb"<(\d+)>")
 
 
 class Member:
-    """A member's consensus, with one gateway and an applier that keeps what it may apply."""
+    """A member's consensus, with a fake gateway and an applier that records committed entries."""
 
     def __init__(
         self, number: int, founders: tuple[Founder, ...], folder: Path, heartbeat: int
     ) -> None:
         self.words_fd = os.memfd_create("words")
-        self.status, self.told = os.pipe()
+        self.status, self.status_out = os.pipe()
         layout = Layout(str(folder), str(folder), self.words_fd)
         os.makedirs(layout.wal)
         self.words = SharedCounters(layout.words, create=True)
@@ -57,7 +60,7 @@ class Member:
         )
         start = Start(
             config, layout, founders[number].id, 9, founders, False, incarnation_of(1, number),
-            False, 0, self.told, {}, {}, {}, {}, ["kvnode"],
+            False, 0, self.status_out, {}, {}, {}, {}, ["kvnode"],
         )  # fmt: skip
         self.wal = layout.wal
         self.loop = Loop()
@@ -80,7 +83,7 @@ class Member:
         self.thread.start()
 
     def call(self, work: Callable[[], object]) -> None:
-        """Runs it in the loop's thread."""
+        """Runs `work` in the loop's thread."""
         self.calls.put(work)
         os.write(self.caller, b"x")
 
@@ -94,16 +97,16 @@ class Member:
     def leads(self) -> bool:
         return self.consensus.node.role == RaftRole.LEADER
 
-    def look_at_links(self, connected: Event) -> None:
-        """In the loop's thread: whether every connection to another member stands."""
+    def check_links(self, connected: Event) -> None:
+        """Sets `connected` if all peer connections are up. Runs in the loop's thread."""
         net = self.consensus.members.net
         assert net is not None
-        stands = []
+        writable = []
         for peer in net._peers.values():
             for sock, io in ((peer.urgent, peer.urgent_io), (peer.bulk, peer.bulk_io)):
-                stands.append(sock.poll(0, zmq.POLLOUT))
-                io.used = True      # the look may have taken an edge from the loop
-        if len(stands) == 4 and all(stands):
+                writable.append(sock.poll(0, zmq.POLLOUT))
+                io.used = True      # the poll may have consumed an edge-triggered event
+        if len(writable) == 4 and all(writable):
             connected.set()
 
     def propose(self, tag: int, size: int = 10) -> None:
@@ -114,14 +117,14 @@ class Member:
         }])
         self.gateway.send(self.propose_to, Frame.PROPOSE, batch)
 
-    def hear(self) -> None:
-        """What consensus has sent to the applier."""
+    def receive(self) -> None:
+        """Processes the frames that consensus has sent to the applier."""
         for message in self.applier.receive():
             if message.kind == Frame.FEED:
                 self.pending.feed(message.payload, self.applied)
         self.gateway.receive()
         if self.pending.due:
-            # What is told to be committed is in the shared word by then.
+            # The shared counter is updated before the commit index is sent.
             assert self.words.get(COMMIT) & ~SOLE >= self.pending.commit_index
             entries, _ = self.pending.take(1 << 30)
             self.applied = entries[-1][0]
@@ -129,7 +132,7 @@ class Member:
         self.words.set(APPLIED, self.applied)
         self.words.set(LIFE, monotonic_us())
 
-    def tell_applied(self) -> None:
+    def report_applied(self) -> None:
         self.applier.send(self.to_consensus, Frame.APPLIED, FIVE.pack(self.applied, 0, 0, 0, 0))
 
     def stop(self) -> None:
@@ -137,12 +140,12 @@ class Member:
         self.thread.join(SECONDS_MAX)
         for endpoint in (self.applier, self.gateway):
             endpoint.close()
-        for fd in (self.words_fd, self.status, self.told, self.called, self.caller):
+        for fd in (self.words_fd, self.status, self.status_out, self.called, self.caller):
             os.close(fd)
 
 
 class Members:
-    """Three of them, heard from one thread."""
+    """Three members whose appliers are all driven by the test's thread."""
 
     def __init__(self, folder: Path, heartbeat: int = 20) -> None:
         founders = tuple(
@@ -161,14 +164,14 @@ class Members:
             self.poll.poll(0.01)
             for member in self.all:
                 if member.thread.is_alive():
-                    member.hear()
+                    member.receive()
 
     def connect(self) -> None:
-        """Until each of them can send to each: what is lost is sent again by a heartbeat only."""
+        """Waits until all members are connected, because only a heartbeat resends lost messages."""
         for member in self.all:
             connected = Event()
             while not connected.is_set():
-                member.call(partial(member.look_at_links, connected))
+                member.call(partial(member.check_links, connected))
                 self.poll.poll(0.01)
                 assert member.thread.is_alive()
 
@@ -181,10 +184,13 @@ class Members:
 def members(
     tmp_path: Path, request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
 ) -> Iterator[Members]:
-    """Heartbeats, every so many milliseconds, are the only timer that wakes a member at rest."""
+    """Starts three members.
+
+    The parameter is the heartbeat interval in milliseconds. No other timer wakes an idle member.
+    """
     monkeypatch.setattr(consensus, "SPARES_SECONDS", 1e3)
     interval = sys.getswitchinterval()
-    sys.setswitchinterval(1e-4)     # a member is caught where it waits
+    sys.setswitchinterval(1e-4)     # switch threads often to expose races
     made = Members(tmp_path, request.param)
     yield made
     for member in made.all:
@@ -194,7 +200,7 @@ def members(
     sys.setswitchinterval(interval)
 
 
-def test_every_member_is_told_the_same(members: Members) -> None:
+def test_every_member_receives_the_same_entries(members: Members) -> None:
     leader = members.leader()
     followers = [member for member in members.all if member is not leader]
     expected = []
@@ -203,10 +209,10 @@ def test_every_member_is_told_the_same(members: Members) -> None:
         at = followers[0] if tag % 37 == 5 else leader
         at.propose(tag, 20_000 if tag % 41 == 7 else tag)
         if tag % 23 == 3:
-            continue   # the next one comes right behind it
+            continue   # the next proposal follows immediately
         if tag % 29 == 11:
-            leader.tell_applied()
-        # A lone put's client goes on when the leader has applied it.
+            leader.report_applied()
+        # The client of a single put continues once the leader has applied it.
         members.until(lambda: sorted(leader.tags) == expected)
         if tag % 31 == 13:
             members.until(lambda: all(m.applied == leader.applied for m in members.all))
@@ -226,7 +232,7 @@ def test_every_member_is_told_the_same(members: Members) -> None:
 
 
 def test_a_leader_sleeps_after_a_commit(members: Members) -> None:
-    """The others are to be told of the commit, but not in a loop that runs and runs."""
+    """The leader must not spin while it has a commit index to send to its followers."""
     leader = members.leader()
     node = leader.consensus.node
     for tag in range(30):
@@ -240,22 +246,22 @@ def test_a_leader_sleeps_after_a_commit(members: Members) -> None:
 
 
 @pytest.mark.parametrize("members", [60_000], indirect=True)
-def test_a_late_member_hears_of_a_commit_before_the_next_heartbeat(members: Members) -> None:
-    """The others have the entry and were told; this one acknowledges it behind that."""
+def test_a_late_member_learns_of_a_commit_before_the_next_heartbeat(members: Members) -> None:
+    """The late member acknowledges the entry after the others have learned of its commit."""
     first, second, late = members.all
     members.connect()
     node = first.consensus.node
     while not first.leads():
-        asked = Event()
-        first.call(lambda: (node.campaign(), asked.set()))  # noqa: B023
+        started = Event()
+        first.call(lambda: (node.campaign(), started.set()))  # noqa: B023
         members.until(
-            lambda: asked.is_set() and node.role in (RaftRole.LEADER, RaftRole.FOLLOWER))  # noqa: B023
+            lambda: started.is_set() and node.role in (RaftRole.LEADER, RaftRole.FOLLOWER))  # noqa: B023
     for tag in range(0, 10, 2):
         first.propose(tag)
         members.until(lambda: all(len(m.tags) == tag + 1 for m in members.all))  # noqa: B023
-        go_on = Event()
-        late.call(go_on.wait)
+        resume = Event()
+        late.call(resume.wait)
         first.propose(tag + 1)
         members.until(lambda: len(second.tags) == tag + 2)  # noqa: B023
-        go_on.set()
+        resume.set()
         members.until(lambda: len(late.tags) == tag + 2)  # noqa: B023

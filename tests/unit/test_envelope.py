@@ -1,4 +1,4 @@
-"""The envelope against golden bytes and against the plain twin."""
+"""Checks the envelope format against golden bytes and the reference implementation."""
 
 from __future__ import annotations
 
@@ -84,7 +84,7 @@ def test_golden_results():
 
 @settings(max_examples=100, deadline=None, derandomize=True)
 @given(GROUPS)
-def test_batches_as_the_twin(groups: list[dict[str, Any]]):
+def test_batches_match_the_reference(groups: list[dict[str, Any]]):
     data = envelope.build_batch(groups)
     assert data == oracle.build_batch(groups)
     assert codecprobe.parse_batch(data) == groups == oracle.parse_batch(data)
@@ -138,9 +138,9 @@ def test_every_truncation_is_refused():
     for size in range(len(GOLDEN)):
         with pytest.raises(DecodeError):
             codecprobe.parse_batch(GOLDEN[:size])
-    borders = {0, 34, 77, 101}
+    boundaries = {0, 34, 77, 101}
     for size in range(len(GOLDEN_RESULTS)):
-        if size in borders:
+        if size in boundaries:
             codecprobe.parse_results(GOLDEN_RESULTS[:size])
             continue
         with pytest.raises(DecodeError):
@@ -151,7 +151,7 @@ def test_every_truncation_is_refused():
 
 
 def test_a_count_without_requests_allocates_nothing():
-    """4 billion announced groups or requests in a few bytes."""
+    """A few bytes of input claim to contain 4 billion groups or requests."""
     with pytest.raises(DecodeError):
         codecprobe.parse_batch(bytes.fromhex("01000000 ffffffff"))
     data = bytearray(GOLDEN)
@@ -160,7 +160,7 @@ def test_a_count_without_requests_allocates_nothing():
         codecprobe.parse_batch(bytes(data))
 
 
-def test_merge_refuses_a_part_without_head():
+def test_merge_refuses_a_part_without_a_header():
     with pytest.raises(DecodeError):
         envelope.merge([GOLDEN, b"\x01\0\0"])
     with pytest.raises(TypeError):

@@ -1,4 +1,4 @@
-"""etcd's files: the database written and read back, random states through it, damage, the log."""
+"""Reading and writing etcd's database and reading its log, including damaged files."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def database(keys: int = 40, version: bytes = b"3.7.0") -> bytes:
     return build({b"key": records, b"meta": sorted({**META, b"storageVersion": version}.items())})
 
 
-def test_pages_hold_what_was_put_in_them(tmp_path: Path) -> None:
+def test_buckets_survive_a_round_trip(tmp_path: Path) -> None:
     rng = random.Random(5)
     buckets = {b"empty": [], b"one": [(b"k", b"")]}
     for name, count, size in ((b"small", 9000, 9), (b"large", 90, 9000), (b"mixed", 900, 3000)):
@@ -56,7 +56,7 @@ def test_pages_hold_what_was_put_in_them(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_random_states_come_back_whole(tmp_path: Path, seed: int) -> None:
+def test_random_states_survive_export_and_import(tmp_path: Path, seed: int) -> None:
     stores = []
     for name in "ab":
         (tmp_path / name).mkdir()
@@ -84,7 +84,7 @@ def test_random_states_come_back_whole(tmp_path: Path, seed: int) -> None:
         store.close()
 
 
-def test_an_export_lets_go_of_what_it_has_read(tmp_path: Path) -> None:
+def test_an_export_releases_the_pages_it_has_read(tmp_path: Path) -> None:
     store, released = LmdbStore(tmp_path, 1 << 28), []
     with opened(build({b"key": [record(2 + i, b"k%d" % i, bytes(10_000)) for i in range(1000)],
                        b"meta": sorted(META.items())})) as file:
@@ -99,8 +99,8 @@ def test_an_export_lets_go_of_what_it_has_read(tmp_path: Path) -> None:
     store.close()
 
 
-# What `endpoint hashkv` said of each, when `snapshot save` wrote it: 46 revisions, compacted at 20,
-# with a lease, two users and a role.
+# The checksums are the output of `endpoint hashkv` at the time of `snapshot save`. Each snapshot
+# has 46 revisions, is compacted at 20, and contains a lease, two users and a role.
 @pytest.mark.parametrize(("version", "crc"), [("3.5", 2011512929), ("3.6", 2694484909)])
 def test_snapshots_of_older_etcd_are_read(tmp_path: Path, version: str, crc: int) -> None:
     path, state = tmp_path / "s.db", tmp_path / "state"
@@ -125,12 +125,12 @@ def test_snapshots_of_older_etcd_are_read(tmp_path: Path, version: str, crc: int
 
 
 def test_a_damaged_snapshot_is_refused_and_leaves_nothing(tmp_path: Path) -> None:
-    whole = with_checksum(database())
+    intact = with_checksum(database())
     path, rng = tmp_path / "s.db", random.Random(3)
     _, identity = new_identity({"name": "n", "data_dir": str(tmp_path / "data")})
-    flips = [rng.randrange(len(whole)) for _ in range(20)]
-    damaged = [whole[:at] for at in (0, 1, 31, 4096, len(whole) - 32, len(whole) - 1)]
-    damaged += [whole[:at] + bytes([whole[at] ^ 4]) + whole[at + 1 :] for at in flips]
+    flips = [rng.randrange(len(intact)) for _ in range(20)]
+    damaged = [intact[:at] for at in (0, 1, 31, 4096, len(intact) - 32, len(intact) - 1)]
+    damaged += [intact[:at] + bytes([intact[at] ^ 4]) + intact[at + 1 :] for at in flips]
     for data in damaged:
         path.write_bytes(data)
         with pytest.raises(CorruptionError):
@@ -157,25 +157,25 @@ def test_a_malformed_alarm_is_reported_as_corruption(tmp_path: Path) -> None:
 
 
 def test_fuzz_databases() -> None:
-    rng, whole = random.Random(11), database()
+    rng, intact = random.Random(11), database()
     for _ in range(400):
-        data = bytearray(whole)
+        data = bytearray(intact)
         for _ in range(rng.choice([1, 1, 3, 20])):
             data[rng.randrange(len(data))] = rng.choice([0, 1, 0x7F, 0xFF, rng.randrange(256)])
         fuzz_boltfile.fuzz(bytes(data[: rng.choice([len(data), rng.randrange(len(data))])]))
 
 
-def test_a_saved_file_is_whole_or_not_there(tmp_path: Path) -> None:
-    path, whole = tmp_path / "s.db", with_checksum(database())
-    for size in (20, 32, 1000, len(whole)):
-        pieces = [whole[at : at + size] for at in range(0, len(whole), size)]
-        answers = [SnapshotPart.decode(rpcpb.SnapshotResponse(blob=piece, version="3.7.0")
-                                       .SerializeToString()) for piece in pieces]
-        assert save(answers, path) == "3.7.0"
-        assert path.read_bytes() == whole
+def test_a_saved_file_is_complete_or_absent(tmp_path: Path) -> None:
+    path, intact = tmp_path / "s.db", with_checksum(database())
+    for size in (20, 32, 1000, len(intact)):
+        chunks = [intact[at : at + size] for at in range(0, len(intact), size)]
+        responses = [SnapshotPart.decode(rpcpb.SnapshotResponse(blob=chunk, version="3.7.0")
+                                       .SerializeToString()) for chunk in chunks]
+        assert save(responses, path) == "3.7.0"
+        assert path.read_bytes() == intact
         path.unlink()
         with pytest.raises(CorruptionError):
-            save(answers[:-1], path)
+            save(responses[:-1], path)
         assert not list(tmp_path.iterdir())
 
 
@@ -183,7 +183,7 @@ def test_a_saved_file_is_whole_or_not_there(tmp_path: Path) -> None:
 
 
 def log_of(*records: tuple[int, bytes]) -> bytes:
-    """A segment: (type, data) of each."""
+    """Builds a log segment from (type, data) records."""
     out, crc = b"", 0
     for kind, data in [(4, b""), *records]:
         crc = crc32c(data, crc)
@@ -211,17 +211,17 @@ def test_the_log_ends_before_a_torn_record_and_is_refused_when_damaged(tmp_path:
     path = tmp_path / f"{0:016x}-{0:016x}.wal"
     records = [(1, b"\x08\x07\x10\x09"), entry(1, 1, b"a"), entry(2, 1, b"lost"),
                entry(2, 2, b"b"), entry(3, 2, b"c" * 2000)]
-    whole = log_of(*records)
-    path.write_bytes(whole + bytes(4096))
+    intact = log_of(*records)
+    path.write_bytes(intact + bytes(4096))
     log = read_log(tmp_path, 1)
     assert (log.member, log.cluster, log.rank) == (7, 9, (2, 3))
     assert [(e.position, e.data[:1]) for e in log.entries] == [(2, b"b"), (3, b"c")]
-    # The last record did not come to the disk whole: its end, or a sector in it.
-    for torn in (whole[:-600], whole[:-1100] + bytes(1100 + 4096)):
+    # The last record was only partly written: its end or one of its sectors is missing.
+    for torn in (intact[:-600], intact[:-1100] + bytes(1100 + 4096)):
         path.write_bytes(torn)
         assert [e.position for e in read_log(tmp_path, 1).entries] == [2]
-    at = whole.index(b"lost")
-    path.write_bytes(whole[:at] + b"L" + whole[at + 1 :] + bytes(4096))
+    at = intact.index(b"lost")
+    path.write_bytes(intact[:at] + b"L" + intact[at + 1 :] + bytes(4096))
     with pytest.raises(CorruptionError):
         read_log(tmp_path, 1)
 

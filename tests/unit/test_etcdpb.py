@@ -1,4 +1,4 @@
-"""etcd's messages over bytes, against protobuf and against the plain twin."""
+"""Checks the codec for etcd's messages against protobuf and the reference implementation."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ MESSAGE = {
 }
 KINDS = sorted(MESSAGE)
 
-# value of an int64 and its varint, written by protobuf
+# Pairs of an int64 and its varint as encoded by protobuf.
 VARINTS = [
     (0, "00"),
     (1, "01"),
@@ -78,7 +78,7 @@ VARINTS = [
 
 
 def fields_of(message: Message) -> dict[str, Any]:
-    """A protobuf message in the shape of codecprobe.decode."""
+    """Converts a protobuf message to the shape that codecprobe.decode returns."""
     out: dict[str, Any] = {}
     for field in message.DESCRIPTOR.fields:
         value = getattr(message, field.name)
@@ -94,7 +94,7 @@ def fields_of(message: Message) -> dict[str, Any]:
 
 
 def request_fields(message: Message) -> Any:
-    """The same for a whole request: of a batch, its items."""
+    """Returns the fields of a request, or the list of items if it is a batch."""
     fields = fields_of(message)
     return fields.get("puts", fields.get("txns", fields))
 
@@ -103,7 +103,7 @@ def deterministic(message: Message) -> bytes:
     return message.SerializeToString(deterministic=True)
 
 
-# --- bytes of all sorts -------------------------------------------------------------------------
+# --- arbitrary input ----------------------------------------------------------------------------
 
 SMALL_KEYS = st.sampled_from([b"", b"\0", b"a", b"a\0", b"b", b"bb", b"c", b"\xff", b"\xff\xff"])
 EDGES = [0, 1, 2, 3, 4, 5, -1, 127, 128, 2**31, 2**63 - 1, -(2**63)]
@@ -118,7 +118,7 @@ def tag(number: int, wire: int) -> bytes:
 
 
 def wire_bytes(rng: random.Random, depth: int = 4) -> bytes:
-    """Fields in any order, repeated, unknown, of wrong wire types; well formed all in all."""
+    """Returns a well-formed message with unordered, repeated, unknown and mistyped fields."""
     out = b""
     for _ in range(rng.randint(0, 5)):
         number = rng.choice([1, 1, 2, 2, 3, 3, 4, 4, 4, 5, 6, 7, 8, 13, 14, 64, 9999])
@@ -132,15 +132,18 @@ def wire_bytes(rng: random.Random, depth: int = 4) -> bytes:
             out += wire_bytes(rng, depth - 1) if depth else b""
             out += tag(number, 4)
         else:
-            # The deepest may be read as a message, too.
+            # The innermost body must also be valid as a message.
             body = wire_bytes(rng, depth - 1) if depth else rng.choice([b"", b"\x08\x01"])
             out += oracle.write_varint(len(body)) + body
     return out
 
 
 def compare_decoders(kind: Kind, data: bytes) -> Code:
-    """Twin and extension agree on everything; protobuf on what the extension accepts, and it
-    rejects nothing that the extension accepts."""
+    """Decodes `data` with all three decoders and returns the extension's code.
+
+    The extension must always agree with the reference implementation. If it accepts the input,
+    protobuf must accept it too and return the same fields.
+    """
     code, fields = codecprobe.decode(kind, data)
     assert (code, fields) == oracle.decode(kind, data)
     assert codecprobe.check(kind, data) == oracle.check(kind, data)
@@ -154,14 +157,14 @@ def compare_decoders(kind: Kind, data: bytes) -> Code:
     return Code(code)
 
 
-def test_decodes_as_protobuf():
+def test_decoding_matches_protobuf():
     rng = random.Random(1)
     for _ in range(1500):
         kind, data = rng.choice(KINDS), wire_bytes(rng)
         assert compare_decoders(kind, data) == Code.OK, (kind, data)
 
 
-def test_damaged_bytes_as_protobuf():
+def test_decoding_of_damaged_bytes_matches_protobuf():
     rng = random.Random(2)
     refused = 0
     for _ in range(1500):
@@ -180,7 +183,7 @@ def test_damaged_bytes_as_protobuf():
     ("text", "code"),
     [
         ("8a80808000 01 61", Code.OK),  # tag of 5 bytes
-        ("8a8080808000 01 61", Code.MALFORMED),  # of 6
+        ("8a8080808000 01 61", Code.MALFORMED),  # tag of 6 bytes
         ("8a80808010 01 61", Code.MALFORMED),  # over 32 bits
         ("faffffff0f 00", Code.OK),  # the largest field number
         ("0200", Code.MALFORMED),  # field 0
@@ -210,7 +213,7 @@ def test_edges_of_the_wire_format(text: str, code: Code):
     assert compare_decoders(Kind.PUT, bytes.fromhex(text)) == code
 
 
-def test_wide_varint_is_refused_as_by_go():
+def test_wide_varint_is_refused_as_in_go():
     wide = bytes.fromhex("18 ffffffffffffffffff02")
     assert codecprobe.decode(Kind.PUT, wide) == (Code.MALFORMED, None)
     assert oracle.decode(Kind.PUT, wide) == (Code.MALFORMED, None)
@@ -220,21 +223,21 @@ def test_wide_varint_is_refused_as_by_go():
     "text",
     [
         "12 0a 1203 0a0161 1203 120162",  # two puts merge
-        "12 0f 1203 0a0161 0a03 0a0162 1203 120163",  # another member between: the first is gone
+        "12 0f 1203 0a0161 0a03 0a0162 1203 120163",  # a member in between discards the first
         "12 07 1203 0a0161 0801",  # a member with another wire type is unknown
-        "12 0c 2205 1203 1201 61 2203 0a011a",  # two transactions, second's compare broken
+        "12 0c 2205 1203 1201 61 2203 0a011a",  # the second txn has a broken compare
         "12 10 2207 1205 1203 0a0161 2205 1203 1201 62",  # nested lists append
         "12 04 2200 2200",
         "12 0b 2200 2207 1205 1203 0a0161",
         "12 0d 2207 1205 1203 0a0161 2200 5001",
     ],
 )
-def test_repeated_members_merge_as_protobuf(text: str):
+def test_repeated_members_merge_as_in_protobuf(text: str):
     compare_decoders(Kind.TXN, bytes.fromhex(text))
 
 
 def test_each_occurrence_must_be_well_framed():
-    """The two joined would parse, the first alone does not."""
+    """The two occurrences would parse if they were joined, but the first alone is malformed."""
     assert compare_decoders(Kind.TXN, bytes.fromhex("12 09 2202 1203 2203 5a0161")) == (
         Code.MALFORMED
     )
@@ -255,7 +258,7 @@ def test_depth_limit():
 
 
 def test_repeated_member_costs_linear_time():
-    """100,000 occurrences of one member: quadratic merging would not end."""
+    """With 100,000 occurrences of one member, a quadratic merge would time out."""
     part = bytes.fromhex("2207 1205 1203 0a0161")
     op = part * 100_000
     data = messages.encode_txn(success=[op])
@@ -342,7 +345,7 @@ def test_put_batch_equals_protobuf():
     assert messages.encode_batch(puts) == messages.encode_put_batch(keys, values)
 
 
-def test_put_batch_refuses_what_is_not_bytes():
+def test_put_batch_rejects_invalid_arguments():
     with pytest.raises(TypeError):
         messages.encode_put_batch([b"a", "b"], [b"", b""])
     with pytest.raises(ValueError, match="2 keys but 1 values"):
@@ -377,7 +380,7 @@ def header_of(header: tuple[int, int, int, int] | None) -> rpc_pb2.ResponseHeade
 
 @st.composite
 def answers(draw: st.DrawFn, depth: int = 3) -> tuple[int, dict[str, Any], Message]:
-    """(op kind, fields for encode_answer, the same as a protobuf message)."""
+    """Draws (operation kind, fields for the encoder, the equivalent protobuf message)."""
     kind = draw(st.sampled_from([1, 2, 3, 4] if depth else [1, 2, 3]))
     fields: dict[str, Any] = {"header": draw(HEADERS)}
     header = header_of(fields["header"])
@@ -412,7 +415,7 @@ def answers(draw: st.DrawFn, depth: int = 3) -> tuple[int, dict[str, Any], Messa
 
 @settings(max_examples=300, deadline=None, derandomize=True)
 @given(answers(), FLAGS)
-def test_answers_equal_protobuf(answer: tuple[int, dict[str, Any], Message], late: bool):
+def test_responses_equal_protobuf(answer: tuple[int, dict[str, Any], Message], late: bool):
     kind, fields, message = answer
     assert codecprobe.encode_answer(kind, fields, late) == deterministic(message)
 
@@ -441,7 +444,7 @@ def test_keyvalue_equals_protobuf(kv: kv_pb2.KeyValue):
     assert codecprobe.keys_only(raw) == deterministic(kv)
 
 
-def test_keys_only_of_damage_is_none():
+def test_keys_only_returns_none_for_damaged_input():
     assert codecprobe.keys_only(b"\x0a\x05k") is None
 
 
@@ -453,7 +456,7 @@ def test_keys_only_of_damage_is_none():
     INTS,
     st.integers(0, 2**64 - 1),
 )
-def test_batch_answers_equal_protobuf(header, refused, first, last, applied):
+def test_batch_responses_equal_protobuf(header, refused, first, last, applied):
     message = kvnodepb_pb2.BatchResponse(
         header=header_of(header),
         refused=[kvnodepb_pb2.Refusal(index=i, code=c) for i, c in refused],
@@ -465,7 +468,7 @@ def test_batch_answers_equal_protobuf(header, refused, first, last, applied):
     assert encoded == deterministic(message)
 
 
-def test_small_answers_equal_protobuf():
+def test_small_responses_equal_protobuf():
     header = (1, 2, 3, 4)
     expected = rpc_pb2.CompactionResponse(header=header_of(header))
     assert codecprobe.encode_compact_answer(header) == deterministic(expected)
@@ -521,7 +524,7 @@ CHECKS = [
     (Kind.TXN, txn([put(b"%d" % i) for i in range(128)]), Code.OK),
     (Kind.TXN, txn([put(b"%d" % i) for i in range(129)]), Code.TOO_MANY_OPS),
     (Kind.TXN, txn([], [get(b"k")] * 129), Code.TOO_MANY_OPS),
-    # a nested level may have what the longest list of the level above left
+    # The limit of a nested level is reduced by the longest list of its parent.
     (Kind.TXN, txn([inner([get(b"k")] * 127)]), Code.OK),
     (Kind.TXN, txn([inner([get(b"k")] * 128)]), Code.TOO_MANY_OPS),
     (Kind.TXN, txn([put(b"a"), put(b"a")]), Code.DUPLICATE_KEY),
@@ -530,7 +533,7 @@ CHECKS = [
     (Kind.TXN, txn([put(b"b"), delete(b"a", b"c")]), Code.DUPLICATE_KEY),
     (Kind.TXN, txn([put(b"c"), delete(b"a", b"c")]), Code.OK),
     (Kind.TXN, txn([delete(b"a"), delete(b"a", b"c")]), Code.OK),
-    # "from key on" holds no key in this rule, as in etcd
+    # As in etcd, a from-key delete never counts as an overlap.
     (Kind.TXN, txn([put(b"b"), delete(b"a", b"\0")]), Code.OK),
     (Kind.TXN, txn([inner([put(b"a")], [put(b"a")])]), Code.OK),
     (Kind.TXN, txn([inner([put(b"a")]), put(b"a")]), Code.DUPLICATE_KEY),
@@ -563,7 +566,7 @@ def test_checks(kind: int, body: bytes, code: Code):
 
 @st.composite
 def write_ops(draw: st.DrawFn, depth: int) -> list[bytes]:
-    """Operations over few keys, so that they clash about every other time."""
+    """Draws operations on only a few keys, so that about half of the lists have a conflict."""
     key = st.sampled_from([b"\0", b"a", b"a\0", b"b", b"c", b"d", b"e", b"f", b"\xff"])
     ops = []
     for _ in range(draw(st.integers(0, 3))):
@@ -583,13 +586,15 @@ def write_ops(draw: st.DrawFn, depth: int) -> list[bytes]:
 
 @settings(max_examples=200, deadline=None, derandomize=True)
 @given(write_ops(3), write_ops(2), st.integers(1, 8))
-def test_duplicate_keys_as_the_twin(success: list[bytes], failure: list[bytes], ops_max: int):
+def test_duplicate_keys_match_the_reference(
+    success: list[bytes], failure: list[bytes], ops_max: int
+):
     body = txn(success, failure)
     for limit in (ops_max, 128):
         assert codecprobe.check(Kind.TXN, body, limit) == oracle.check(Kind.TXN, body, limit)
 
 
-def test_overlapping_deletes_as_the_twin():
+def test_overlapping_deletes_match_the_reference():
     rng = random.Random(7)
     seen = {Code.OK: 0, Code.DUPLICATE_KEY: 0}
     for _ in range(400):
@@ -606,8 +611,8 @@ def test_overlapping_deletes_as_the_twin():
     assert min(seen.values()) > 50, seen
 
 
-def test_huge_transactions_cost_no_quadratic_time():
-    """Each of these took minutes with pairwise comparison; the limit is pytest's timeout."""
+def test_huge_transactions_do_not_take_quadratic_time():
+    """A pairwise comparison takes minutes for each of these and would hit pytest's timeout."""
     n = 100_000
     flat = [put(b"%d" % i) for i in range(n)] + [delete(b"x%d" % i, b"y") for i in range(n)]
     assert codecprobe.check(Kind.TXN, txn(flat), n * 2) == Code.OK

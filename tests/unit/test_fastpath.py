@@ -1,4 +1,4 @@
-"""The applier's fast path: what goes through it is what the general path does, to the byte."""
+"""The applier's fast path produces exactly the same bytes as the general path."""
 
 from __future__ import annotations
 
@@ -42,14 +42,14 @@ class Links:
     def __init__(self, folder: Path) -> None:
         self.server = UnixEndpoint.listen(str(folder / "socket"))
         self.gateway, self.to_server = UnixEndpoint.connect(str(folder / "socket"))
-        self.gateway_peer = self.greet(self.gateway, self.to_server)
+        self.gateway_peer = self.handshake(self.gateway, self.to_server)
         self.applier, self.applier_other = UnixEndpoint.connect(str(folder / "socket"))
-        self.applier_peer = self.greet(self.applier, self.applier_other)
+        self.applier_peer = self.handshake(self.applier, self.applier_other)
         self.loop = Loop()
         self.loop.add(self.server.fileno(), lambda: None)
 
-    def greet(self, endpoint: UnixEndpoint, listener: Peer) -> Peer:
-        """The listener's peer for a new connection: accepted first, then heard."""
+    def handshake(self, endpoint: UnixEndpoint, listener: Peer) -> Peer:
+        """Sends a hello on a new connection and returns the listener's peer for it."""
         endpoint.send(listener, Frame.HELLO, b"")
         assert self.server.receive() == []
         (hello,) = self.server.receive()
@@ -57,7 +57,7 @@ class Links:
 
 
 def batch_of(kind: Kind, body: bytes, slot: int) -> bytes:
-    """One group of one request without a session, from gateway incarnation 5."""
+    """Builds a batch with one request and no session, from gateway incarnation 5."""
     return build_batch([{
         "flags": 0, "user": 0, "session": 0, "sequence": 0, "lowest": 0, "member": MEMBER,
         "incarnation": 5, "slot": slot, "auth_revision": 0, "requests": [(kind, body)],
@@ -68,23 +68,23 @@ def committed(index: int, batch: bytes) -> bytes:
     return struct.pack("<QQ", index, 1) + encode_entries([(index, 1, 0, batch)])
 
 
-def border(index: int, term: int = 1) -> bytes:
+def commit(index: int, term: int = 1) -> bytes:
     return struct.pack("<QQ", index, term)
 
 
 def early(frame: bytes) -> bytes:
-    """The entry of a `committed` frame, whose border is the next one."""
-    return border(0) + frame[16:]
+    """Returns a `committed` frame without its commit index, which is sent separately."""
+    return commit(0) + frame[16:]
 
 
 def never(*_: object) -> None:
-    raise AssertionError("not to be called")
+    raise AssertionError("this callback must not be called")
 
 
-def lone_then(
+def send_early_then(
     links: Links, fast: FastPath, frame: bytes, then: Callable[[], None]
 ) -> list[tuple[int, int]]:
-    """A committed frame's entry ahead, then, when the fast path is at it, what else comes."""
+    """Sends the frame's entry early, and calls `then` once the fast path has read it."""
     done: list[list[tuple[int, int]]] = []
     links.gateway.send(links.to_server, Frame.FEED, early(frame))
     waiter = Thread(target=lambda: done.append(fast.wait(0.0)))
@@ -93,25 +93,25 @@ def lone_then(
     poll.register(links.server.fileno(), select.POLLIN)
     while poll.poll(0) and waiter.is_alive():
         pass
-    assert not done and links.applier.receive() == [], "nothing before the border"
+    assert not done and links.applier.receive() == [], "nothing may be sent before the commit"
     then()
     waiter.join(SECONDS)
     (found,) = done
     return found
 
 
-def test_the_fast_path_answers_as_the_machine_does(tmp_path: Path) -> None:
-    """The same entries through the fast path and through `Machine.apply`: results, state, words."""
+def test_the_fast_path_matches_the_general_path(tmp_path: Path) -> None:
+    """Compares results, state and shared counters with those of `Machine.apply`."""
     links = Links(tmp_path)
-    words = SharedCounters(str(tmp_path / "words"), create=True)
+    counters = SharedCounters(str(tmp_path / "words"), create=True)
     stores = []
     for name in ("fast", "long"):
         (tmp_path / name).mkdir()
         stores.append(LmdbStore(tmp_path / name, 1 << 28))
-    machine, long = (Machine(store, MEMBER, 1) for store in stores)
+    machine, general = (Machine(store, MEMBER, 1) for store in stores)
     settled: list[int] = []
     fast = FastPath(
-        links.loop.fileno(), lambda *_: settled.append(fast.entries), 4, links.server, words,
+        links.loop.fileno(), lambda *_: settled.append(fast.entries), 4, links.server, counters,
         lambda: None, never, never,
     )
     gateways = {5: links.applier_peer}
@@ -119,62 +119,64 @@ def test_the_fast_path_answers_as_the_machine_does(tmp_path: Path) -> None:
         kind = Kind.COMPACT if index == 20 else Kind.PUT
         body = b"\x08\x05" if kind == Kind.COMPACT else b"\x0a\x02k%d\x12\x01v" % (index % 10)
         batch = batch_of(kind, body, index)
-        # A frame of another kind, or of an entry that is not the next, is left.
+        # The fast path leaves a frame alone unless it contains the next entry.
         fast.arm(links.server, links.gateway_peer, machine, gateways)
         links.gateway.send(links.to_server, Frame.FEED, committed(index + 1, batch))
         assert fast.wait(SECONDS) and not settled
         assert [m.payload for m in links.server.receive()] == [committed(index + 1, batch)]
         fast.arm(links.server, links.gateway_peer, machine, gateways)
-        tell = partial(links.gateway.send, links.to_server, Frame.FEED, border(index))
+        send_commit = partial(links.gateway.send, links.to_server, Frame.FEED, commit(index))
         if index % 3 == 0:
             links.gateway.send(links.to_server, Frame.FEED, committed(index, batch))
             assert fast.wait(0.0)
         elif index % 3 == 1:
-            lone_then(links, fast, committed(index, batch), tell)
+            send_early_then(links, fast, committed(index, batch), send_commit)
         else:
-            # The applier was late: both are there.
+            # The applier is late, so both frames have already arrived.
             links.gateway.send(links.to_server, Frame.FEED, early(committed(index + 1, batch)))
-            tell()
+            send_commit()
             assert fast.wait(0.0) and not settled
             assert [m.kind for m in links.server.receive()] == [Frame.FEED, Frame.FEED]
             fast.arm(links.server, links.gateway_peer, machine, gateways)
             links.gateway.send(links.to_server, Frame.FEED, early(committed(index, batch)))
-            tell()
+            send_commit()
             assert fast.wait(0.0)
         assert settled == [1]
         settled.clear()
-        ((_, results),) = long.apply(committed(index, batch)[16:])
-        (answer,) = links.applier.receive()
-        assert (answer.kind, answer.payload) == (Frame.RESULTS, results)
-        assert machine.state_hash == long.state_hash and machine.revision == long.revision
-        assert words.get(APPLIED) == machine.applied_index == index
-        assert words.get(ANSWERED) == (index if kind == Kind.PUT else index - 1)
-    assert words.wait_applied(29, 1000) and not words.wait_applied(30, 1000)
+        ((_, results),) = general.apply(committed(index, batch)[16:])
+        (response,) = links.applier.receive()
+        assert (response.kind, response.payload) == (Frame.RESULTS, results)
+        assert machine.state_hash == general.state_hash and machine.revision == general.revision
+        assert counters.get(APPLIED) == machine.applied_index == index
+        assert counters.get(ANSWERED) == (index if kind == Kind.PUT else index - 1)
+    assert counters.wait_applied(29, 1000) and not counters.wait_applied(30, 1000)
 
 
 @pytest.mark.parametrize("case", ["late", "gone", "another term", "another index", "entries"])
-def test_an_entry_without_its_border_leaves_nothing(tmp_path: Path, case: str) -> None:
-    """It was executed, and is undone: in the map, in memory, and nobody heard of it. What came is
-    found by `receive`, so the entry is applied once when its border does come."""
+def test_an_uncommitted_entry_leaves_no_trace(tmp_path: Path, case: str) -> None:
+    """The entry is executed, then undone in the map and in memory, and no result is sent.
+
+    `receive` still returns its frames, so the entry is applied exactly once when it is committed.
+    """
     links = Links(tmp_path)
-    words = SharedCounters(str(tmp_path / "words"), create=True)
+    counters = SharedCounters(str(tmp_path / "words"), create=True)
     for name in ("fast", "long"):
         (tmp_path / name).mkdir()
     store = LmdbStore(tmp_path / "fast", 1 << 28)
-    machine, long = Machine(store, MEMBER, 1), Machine(LmdbStore(tmp_path / "long", 1 << 28),
+    machine, general = Machine(store, MEMBER, 1), Machine(LmdbStore(tmp_path / "long", 1 << 28),
                                                        MEMBER, 1)
-    anew: list[Machine] = []
+    reopened: list[Machine] = []
     fast = FastPath(
-        links.loop.fileno(), never, 4, links.server, words, never, never,
-        lambda why, entries: anew.append(Machine(store, MEMBER, 1)),
+        links.loop.fileno(), never, 4, links.server, counters, never, never,
+        lambda why, entries: reopened.append(Machine(store, MEMBER, 1)),
     )
     first, second = (
         committed(n, batch_of(Kind.PUT, b"\x0a\x01k\x12\x01%d" % n, n)) for n in (1, 2)
     )
-    assert machine.apply(first[16:]) == long.apply(first[16:])
+    assert machine.apply(first[16:]) == general.apply(first[16:])
     other = {
-        "another term": (Frame.FEED, border(2, 2)), "another index": (Frame.FEED, border(1)),
-        "entries": (Frame.FEED, border(0, 0) + second[16:]),
+        "another term": (Frame.FEED, commit(2, 2)), "another index": (Frame.FEED, commit(1)),
+        "entries": (Frame.FEED, commit(0, 0) + second[16:]),
     }.get(case)
 
     def then() -> None:
@@ -184,44 +186,47 @@ def test_an_entry_without_its_border_leaves_nothing(tmp_path: Path, case: str) -
             links.gateway.close()
 
     fast.arm(links.server, links.gateway_peer, machine, {5: links.applier_peer})
-    assert lone_then(links, fast, second, then)
-    assert (words.get(ANSWERED), words.get(APPLIED)) == (0, 0)
+    assert send_early_then(links, fast, second, then)
+    assert (counters.get(ANSWERED), counters.get(APPLIED)) == (0, 0)
     assert links.applier.receive() == []
     left = [(m.kind, m.payload) for m in links.server.receive()]
     end = [other] if other else [(GONE, b"")] if case == "gone" else []
     assert left == [(Frame.FEED, early(second)), *end]
     with pytest.raises(DiskError):
         machine.apply(second[16:])
-    (again,) = anew
+    (again,) = reopened
     assert (again.applied_index, again.revision) == (1, 2)
-    assert again.apply(second[16:]) == long.apply(second[16:])
-    assert again.state_hash == long.state_hash
+    assert again.apply(second[16:]) == general.apply(second[16:])
+    assert again.state_hash == general.state_hash
 
 
-def test_a_full_map_leaves_a_machine_that_is_whole(tmp_path: Path) -> None:
-    """What the loop does before it meets the entry again finds no dead machine; the entry then
-    fails where the map is made to grow."""
+def test_a_full_map_leaves_a_usable_machine(tmp_path: Path) -> None:
+    """The loop has a usable state machine until it retries the entry.
+
+    The retry then fails on the general path, which grows the map.
+    """
     links = Links(tmp_path)
-    words = SharedCounters(str(tmp_path / "words"), create=True)
+    counters = SharedCounters(str(tmp_path / "words"), create=True)
     (tmp_path / "map").mkdir()
     store = LmdbStore(tmp_path / "map", 1 << 18)
     machine = Machine(store, MEMBER, 1)
-    said: list[tuple[str, bytes]] = []
+    undone: list[tuple[str, bytes]] = []
     fast = FastPath(
-        links.loop.fileno(), lambda *_: None, 4, links.server, words, never, never,
-        lambda why, entries: said.append((why, entries)),
+        links.loop.fileno(), lambda *_: None, 4, links.server, counters, never, never,
+        lambda why, entries: undone.append((why, entries)),
     )
     for index in range(1, 1000):
         batch = batch_of(Kind.PUT, b"\x0a\x04%04d\x12\xa0\x1f" % index + b"v" * 4000, index)
         links.gateway.send(links.to_server, Frame.FEED, committed(index, batch))
         fast.arm(links.server, links.gateway_peer, machine, {5: links.applier_peer})
         assert fast.wait(0.0)
-        if said:
+        if undone:
             break
         assert links.applier.receive()
-    ((why, entries),) = said
+    ((why, entries),) = undone
     assert why == "the store refused it" and store.map_full
-    # Its commit failed, behind its results; before them it would have been left.
+    # The commit failed after the results were sent. An earlier failure would leave the frame
+    # unread.
     assert links.server.receive() == [] and entries == committed(index, batch)[16:]
     again = Machine(store, MEMBER, 1)
     assert again.applied_index == index - 1 and again.used_bytes() > 0
@@ -231,23 +236,23 @@ def test_a_full_map_leaves_a_machine_that_is_whole(tmp_path: Path) -> None:
 
 
 class Held:
-    """A fast path whose transaction stays open, and another machine that went the long way."""
+    """A fast path whose transaction stays open, and a second machine on the general path."""
 
     def __init__(self, folder: Path, map_bytes: int = 1 << 28) -> None:
         self.links = Links(folder)
-        self.words = SharedCounters(str(folder / "words"), create=True)
+        self.counters = SharedCounters(str(folder / "words"), create=True)
         for name in ("fast", "long"):
             (folder / name).mkdir()
         self.store = LmdbStore(folder / "fast", map_bytes)
         self.machine = Machine(self.store, MEMBER, 1)
-        self.long = Machine(LmdbStore(folder / "long", 1 << 28), MEMBER, 1)
+        self.general = Machine(LmdbStore(folder / "long", 1 << 28), MEMBER, 1)
         self.undone: list[bytes] = []
         self.settled: list[int] = []
         self.heads = 0
         self.gateways = {5: self.links.applier_peer}
         self.fast = FastPath(
             self.links.loop.fileno(), lambda *_: self.settled.append(self.fast.entries), 16,
-            self.links.server, self.words,
+            self.links.server, self.counters,
             never, self.on_unheard, lambda why, entries: self.undone.append(entries),
         )
         self.fast.hold_ms = 1000 * int(SECONDS)
@@ -262,28 +267,28 @@ class Held:
         self.waiter.start()
 
     def put(self, index: int, value: bytes = b"v", ahead: bool = True) -> bytes:
-        """An entry and its border go in; the entry."""
+        """Sends an entry and its commit index, and returns the entry."""
         links = self.links
         body = b"\x0a\x02k%d\x12" % (index % 10) + bytes([len(value)]) + value
         frame = committed(index, batch_of(Kind.PUT, body, index))
         if ahead:
             links.gateway.send(links.to_server, Frame.FEED, early(frame))
-            links.gateway.send(links.to_server, Frame.FEED, border(index))
+            links.gateway.send(links.to_server, Frame.FEED, commit(index))
         else:
             links.gateway.send(links.to_server, Frame.FEED, frame)
         return frame[16:]
 
     def result(self) -> bytes:
-        """What the gateway hears next."""
+        """Returns the next results that the gateway receives."""
         until = select.poll()
         until.register(self.links.applier.fileno(), select.POLLIN)
         assert until.poll(1000 * SECONDS)
-        (answer,) = self.links.applier.receive()
-        assert answer.kind == Frame.RESULTS
-        return answer.payload
+        (response,) = self.links.applier.receive()
+        assert response.kind == Frame.RESULTS
+        return response.payload
 
     def in_map(self) -> int:
-        """The applied index that a reader of the map finds."""
+        """Returns the applied index that a reader of the map sees."""
         with self.store.begin_read() as txn:
             return int.from_bytes((txn.get(TREE_META, b"applied") or b"")[:8], "little")
 
@@ -291,7 +296,10 @@ class Held:
 @pytest.mark.parametrize("ahead", [True, False])
 @pytest.mark.parametrize("end", ["wanted", "time", "passes", "another frame"])
 def test_entries_join_an_open_transaction(tmp_path: Path, end: str, ahead: bool) -> None:
-    """They are answered at once; the map has them together, at the latest when one is wanted."""
+    """Results are sent immediately.
+
+    The entries reach the map together, at the latest when a reader needs one.
+    """
     held = Held(tmp_path)
     links, count = held.links, 16 if end == "passes" else 5
     if end == "time":
@@ -299,77 +307,77 @@ def test_entries_join_an_open_transaction(tmp_path: Path, end: str, ahead: bool)
     held.start()
     for index in range(1, count + 1):
         entry = held.put(index, ahead=ahead)
-        ((_, expected),) = held.long.apply(entry)
+        ((_, expected),) = held.general.apply(entry)
         assert held.result() == expected
-        assert held.words.get(ANSWERED) == index
+        assert held.counters.get(ANSWERED) == index
         if end not in ("time", "passes"):
-            assert held.words.get(APPLIED) == held.in_map() == 0
+            assert held.counters.get(APPLIED) == held.in_map() == 0
     if end == "wanted":
         links.applier.send(links.applier_other, Frame.WANTED)
     elif end == "another frame":
         links.gateway.send(links.to_server, Frame.MARKS, b"")
     if end != "passes":
-        assert held.words.wait_applied(count, int(1e6 * SECONDS))
+        assert held.counters.wait_applied(count, int(1e6 * SECONDS))
         links.applier.send(links.applier_other, Frame.WANTED)
     held.waiter.join(SECONDS)
-    assert held.in_map() == held.words.get(APPLIED) == count
-    assert held.machine.state_hash == held.long.state_hash
+    assert held.in_map() == held.counters.get(APPLIED) == count
+    assert held.machine.state_hash == held.general.state_hash
     assert sum(held.settled) == count and not held.undone and not held.heads
 
 
-def test_a_commit_that_is_wanted_is_not_held(tmp_path: Path) -> None:
+def test_a_requested_commit_is_not_delayed(tmp_path: Path) -> None:
     held = Held(tmp_path)
-    held.words.set(WANTED, ALWAYS)
+    held.counters.set(WANTED, ALWAYS)
     held.start()
     for index in range(1, 5):
         held.put(index)
         held.result()
-        assert held.words.wait_applied(index, int(1e6 * SECONDS)) and held.in_map() == index
+        assert held.counters.wait_applied(index, int(1e6 * SECONDS)) and held.in_map() == index
     held.links.applier.send(held.links.applier_other, Frame.WANTED)
     held.waiter.join(SECONDS)
     assert held.settled == [4]
 
 
 @pytest.mark.parametrize("wanted", [0, ALWAYS])
-def test_a_gateway_hears_of_entries_of_others(tmp_path: Path, wanted: int) -> None:
-    """What this member's clients did not ask for: whoever watches here is told at once."""
+def test_a_gateway_is_notified_of_entries_proposed_elsewhere(tmp_path: Path, wanted: int) -> None:
+    """Local watchers must learn at once about entries that no local client proposed."""
     held = Held(tmp_path)
-    held.words.set(WANTED, wanted)
+    held.counters.set(WANTED, wanted)
     held.gateways = {6: held.links.applier_peer}
     held.start()
     for index in range(1, 4):
         held.put(index)
         while held.machine.applied_index < index:
             assert held.waiter.is_alive()
-        assert not wanted or held.words.wait_applied(index, int(1e6 * SECONDS))
+        assert not wanted or held.counters.wait_applied(index, int(1e6 * SECONDS))
     held.links.applier.send(held.links.applier_other, Frame.WANTED)
     held.waiter.join(SECONDS)
-    assert held.words.get(APPLIED) == 3 and held.heads == (3 if wanted else 1)
+    assert held.counters.get(APPLIED) == 3 and held.heads == (3 if wanted else 1)
 
 
 @pytest.mark.parametrize("what", ["another term", "another index", "entries"])
-def test_what_is_held_outlives_an_entry_without_its_border(tmp_path: Path, what: str) -> None:
+def test_held_entries_survive_an_uncommitted_entry(tmp_path: Path, what: str) -> None:
     held = Held(tmp_path)
     held.start()
     for index in (1, 2):
-        held.long.apply(held.put(index))
+        held.general.apply(held.put(index))
         held.result()
     third = early(committed(3, batch_of(Kind.PUT, b"\x0a\x01k\x12\x01v", 3)))
     other = {
-        "another term": (Frame.FEED, border(3, 2)), "another index": (Frame.FEED, border(2)),
-        "entries": (Frame.FEED, border(0, 0) + third[16:]),
+        "another term": (Frame.FEED, commit(3, 2)), "another index": (Frame.FEED, commit(2)),
+        "entries": (Frame.FEED, commit(0, 0) + third[16:]),
     }[what]
     links = held.links
     links.gateway.send(links.to_server, Frame.FEED, third)
     links.gateway.send(links.to_server, *other)
     held.waiter.join(SECONDS)
     assert not held.undone and held.settled == [2] and held.in_map() == 2
-    assert held.machine.state_hash == held.long.state_hash
+    assert held.machine.state_hash == held.general.state_hash
     assert [(m.kind, m.payload) for m in links.server.receive()] == [(Frame.FEED, third), other]
     assert links.applier.receive() == []
 
 
-def test_what_was_answered_and_finds_no_room_goes_the_long_way(tmp_path: Path) -> None:
+def test_acknowledged_entries_take_the_general_path_when_the_map_is_full(tmp_path: Path) -> None:
     held = Held(tmp_path, 1 << 18)
     sent: list[bytes] = []
     turns = 0
@@ -386,5 +394,5 @@ def test_what_was_answered_and_finds_no_room_goes_the_long_way(tmp_path: Path) -
         held.links.server.receive()
     (entries,) = held.undone
     again = Machine(held.store, MEMBER, 1)
-    assert again.applied_index == held.words.get(APPLIED) == held.words.get(ANSWERED)
+    assert again.applied_index == held.counters.get(APPLIED) == held.counters.get(ANSWERED)
     assert entries and b"".join(sent[again.applied_index:]).startswith(entries)

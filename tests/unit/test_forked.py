@@ -1,4 +1,4 @@
-"""How a forked process ends, and what its parent hears of it."""
+"""How a forked process exits, and which status its parent sees."""
 
 from __future__ import annotations
 
@@ -34,8 +34,8 @@ def test_status(main: Callable[[], None], status: int) -> None:
     assert Process(main, nothing).wait() == status
 
 
-def test_a_signal_at_once_ends_it() -> None:
-    """It has no handlers yet, and its parent's are not for it."""
+def test_a_signal_right_after_the_fork_terminates_the_child() -> None:
+    """The child has no signal handlers yet and must not run its parent's."""
     before = signal.signal(signal.SIGTERM, lambda *_: None)
     try:
         for _ in range(20):
@@ -46,7 +46,7 @@ def test_a_signal_at_once_ends_it() -> None:
         signal.signal(signal.SIGTERM, before)
 
 
-def test_one_that_runs() -> None:
+def test_wait_returns_none_while_the_child_runs() -> None:
     read, write = os.pipe()
     process = Process(lambda: os.read(read, 1) and None, lambda: os.close(write))
     assert process.wait(0) is None

@@ -1,4 +1,4 @@
-"""A gateway of a member that is in quarantine, or a learner: who is served, who is refused."""
+"""Which requests the gateway of a quarantined member or a learner serves or refuses."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ FOUNDERS = tuple(Founder(n, f"n{n}", (f"http://127.0.0.1:{n}",)) for n in (1, 2,
 
 
 class Call:
-    """One call of the gateway's services and what came of it."""
+    """A call to one of the gateway's services, with its messages and final status."""
 
     def __init__(
         self, gateway: Gateway, path: str, body: bytes | None = None,
@@ -52,7 +52,7 @@ class Call:
 
 
 class Applier:
-    """Executes what the gateway has open, where consensus and applier would."""
+    """Executes the gateway's open proposals in place of consensus and the applier."""
 
     def __init__(self, gateway: Gateway, store: MemStore) -> None:
         self.gateway = gateway
@@ -71,13 +71,13 @@ class Applier:
 
 @pytest.fixture
 def store() -> MemStore:
-    """The map."""
+    """Returns an in-memory map."""
     return MemStore()
 
 
 @pytest.fixture
 def applier(gateway: Gateway, store: MemStore) -> Applier:
-    """One that the gateway's session was opened by."""
+    """Returns an applier that has already opened the gateway's session."""
     made = Applier(gateway, store)
     gateway.open_session()
     made.turn()
@@ -86,7 +86,7 @@ def applier(gateway: Gateway, store: MemStore) -> Applier:
 
 @pytest.fixture
 def gateway(tmp_path: Path, store: MemStore) -> Iterator[Gateway]:
-    """One of three members' gateways, over a map in memory; nobody else is there."""
+    """Creates the gateway of one of three members, with an in-memory map and no other process."""
     loop = asyncio.new_event_loop()
     words = os.memfd_create("words")
     layout = Layout(str(tmp_path), str(tmp_path), words)
@@ -110,21 +110,21 @@ def gateway(tmp_path: Path, store: MemStore) -> Iterator[Gateway]:
 
 
 def quarantine(gateway: Gateway, on: bool = True) -> None:
-    """As the applier and its stand-in say it."""
+    """Sets or clears the quarantine counter, as the applier does."""
     gateway.words.set(QUARANTINE, int(on))
     gateway.pump()
 
 
 @pytest.mark.usefixtures("applier")
-def test_streams_end_so_that_clients_go_on_elsewhere(gateway: Gateway) -> None:
-    """clientv3 gives a watch up for good at any other status (its isHaltErr)."""
-    open_ones = [Call(gateway, path) for path in (WATCH, ALIVE)]
+def test_streams_end_as_unavailable_so_that_clients_fail_over(gateway: Gateway) -> None:
+    """With any other status, clientv3 abandons a watch permanently (see its isHaltErr)."""
+    existing = [Call(gateway, path) for path in (WATCH, ALIVE)]
     gateway.pump()
-    assert [call.ended for call in open_ones] == [None, None]
+    assert [call.ended for call in existing] == [None, None]
     quarantine(gateway)
     new = [Call(gateway, path) for path in (WATCH, ALIVE)]
     gateway.pump()
-    assert {call.ended for call in open_ones + new} == {(Grpc.UNAVAILABLE, REFUSAL)}
+    assert {call.ended for call in existing + new} == {(Grpc.UNAVAILABLE, REFUSAL)}
 
 
 def test_a_hanging_commit_ends_long_reads(gateway: Gateway, applier: Applier) -> None:
@@ -139,12 +139,12 @@ def test_a_hanging_commit_ends_long_reads(gateway: Gateway, applier: Applier) ->
     assert gateway.reading.queue.long_reads and gateway.words.get(READING)
     gateway.view.late_since = gateway.loop.time() - gateway.cluster.timeout - 1
     gateway.reading.tick()
-    assert not gateway.words.get(READING), "freeing would wait for nobody"
+    assert not gateway.words.get(READING), "a finished read must not block freeing"
     gateway.pump()
     assert codes == [Code.TIMEOUT]
 
 
-def test_what_had_begun_ends_with_the_quarantine(gateway: Gateway, applier: Applier) -> None:
+def test_quarantine_ends_calls_in_progress(gateway: Gateway, applier: Applier) -> None:
     for n in range(8):
         items = [(b"%d/%04d" % (n, key), b"v" * 4000) for key in range(200)]
         gateway.requests.propose(Kind.PUT_BATCH, put_batch(items), lambda *_: None)
@@ -171,20 +171,20 @@ def test_what_had_begun_ends_with_the_quarantine(gateway: Gateway, applier: Appl
     assert not any(call.ended for call in calls)
     quarantine(gateway)
     gateway.pump()
-    # A message that was cut short is reset, without a status of ours.
+    # A partly sent message causes a stream reset instead of a status from kvnode.
     assert [call.ended and call.ended[0] for call in calls] == (
         [Grpc.INTERNAL] * 2 + [Grpc.UNAVAILABLE] * 5)
     assert own == [Code.QUARANTINED]
     assert not gateway.reading.queue.long_reads and not gateway.words.get(READING)
-    # The outcome of what was proposed finds nobody.
+    # The result of the pending proposal arrives after its caller has gone.
     quarantine(gateway, on=False)
     applier.turn()
 
 
-def test_the_doors_open_in_quarantine_and_take_writes_behind_it(
+def test_ports_open_during_quarantine_and_accept_writes_after_it(
     gateway: Gateway, store: MemStore
 ) -> None:
-    """A gateway that starts in quarantine: its session opens once the new map is there."""
+    """A gateway that starts in quarantine opens its session once the new map is ready."""
     applier = Applier(gateway, store)
     served = []
     gateway.turns.on_serving.append(lambda: served.append(gateway.gate.session_ready))
@@ -201,21 +201,21 @@ def test_the_doors_open_in_quarantine_and_take_writes_behind_it(
     gateway.pump()
     assert status.ended == (0, "") and refused.ended == (Grpc.UNAVAILABLE, REFUSAL)
     assert codes == [Code.QUARANTINED]
-    # The session's answer is not here yet: a write would not be executed exactly once.
+    # The session is not open yet, so a write could not be executed exactly once.
     quarantine(gateway, on=False)
     late = Call(gateway, "/etcdserverpb.KV/Put", put)
     gateway.pump()
     assert late.ended == (Grpc.UNAVAILABLE, REFUSAL) and len(gateway.proposals.open) == 1
     applier.turn()
     assert gateway.gate.session_ready and served == [False]
-    taken = Call(gateway, "/etcdserverpb.KV/Put", put)
+    accepted = Call(gateway, "/etcdserverpb.KV/Put", put)
     applier.turn()
-    assert taken.ended == (0, "")
+    assert accepted.ended == (0, "")
 
 
 @pytest.mark.usefixtures("applier")
-def test_a_learner_reads_for_itself(gateway: Gateway) -> None:
-    """/health and /readyz read within the server, as etcd's: clients' reads are refused."""
+def test_a_learner_serves_only_internal_reads(gateway: Gateway) -> None:
+    """As in etcd, /health and /readyz can read internally while client reads are refused."""
     gateway.cluster.is_learner = True
     gateway.gate.update()
     request = rpcpb.RangeRequest(key=b"k").SerializeToString()
@@ -230,7 +230,7 @@ def test_a_learner_reads_for_itself(gateway: Gateway) -> None:
 
 
 @pytest.mark.usefixtures("applier")
-def test_a_silent_native_client_begins_anew(gateway: Gateway) -> None:
+def test_a_silent_native_client_must_repeat_the_handshake(gateway: Gateway) -> None:
     native = gateway.native
     port = native.socket.bind_to_random_port("tcp://127.0.0.1")
     binding = Binding(f"tcp://127.0.0.1:{port}")

@@ -9,13 +9,13 @@ import pytest
 
 from kvnode._core.mvcc import gosort
 
-# Each row: n, shape, k, descending, FNV-1a 64 over the permutation; made with Go 1.26's sort.Sort.
+# Each row is n, shape, k, descending and the FNV-1a 64 of the permutation from Go 1.26's sort.Sort.
 GOLDEN = json.loads((Path(__file__).parent.parent / "data" / "gosort.json").read_text())
 MASK = (1 << 64) - 1
 
 
 def values_of(n: int, shape: int, k: int) -> list[int]:
-    """The inputs as the Go program made them: random, runs, saw teeth, disturbed, mountain."""
+    """Generates the Go program's inputs: random, runs, sawtooth, nearly sorted or mirrored."""
     x = n * 1000 + shape * 10 + k + 1
     out = []
     for i in range(n):
@@ -41,7 +41,7 @@ def values_of(n: int, shape: int, k: int) -> list[int]:
 
 
 @pytest.mark.parametrize("n", sorted({row[0] for row in GOLDEN}))
-def test_permutation_is_gos(n: int) -> None:
+def test_permutation_matches_go(n: int) -> None:
     for _, shape, k, descending, want in (row for row in GOLDEN if row[0] == n):
         got = gosort.order(values_of(n, shape, k), bool(descending))
         h = 14695981039346656037

@@ -1,4 +1,4 @@
-"""etcd's KV over gRPC calls, on a member in one process: answers, refusals, long ranges, bounds."""
+"""etcd's KV service on an in-process member: responses, errors, long ranges and limits."""
 
 from __future__ import annotations
 
@@ -41,7 +41,10 @@ def merged(parts: list[rpcpb.RangeResponse]) -> rpcpb.RangeResponse:
 
 
 def filled(keys: int, value_bytes: int = 100, seed: int = 1, **more: int) -> OneMember:
-    """A member with keys k000000.. in random order, values of random bytes up to twice as long."""
+    """Returns a member with the keys k000000, k000001 and so on, written in random order.
+
+    The values are random and up to twice `value_bytes` long.
+    """
     member = OneMember(**more)
     rng = random.Random(seed)
     for number in rng.sample(range(keys), keys):
@@ -53,13 +56,13 @@ def filled(keys: int, value_bytes: int = 100, seed: int = 1, **more: int) -> One
     return member
 
 
-def test_the_table_is_the_one_of_codes() -> None:
+def test_statuses_match_the_table_of_codes() -> None:
     for code, (grpc, text) in STATUS.items():
         assert status_of(code) == (grpc, text.encode())
     assert status_of(len(Code))[0] == Grpc.INTERNAL
 
 
-def test_every_unary_method_answers_with_its_header() -> None:
+def test_every_unary_response_has_a_header() -> None:
     member = OneMember()
     assert put(member, b"a", b"1").header.revision == 2
     got = range_(member, key=b"a")
@@ -91,7 +94,7 @@ def test_requests_of_one_turn_are_one_proposal() -> None:
     assert [call.status for call in calls] == [0] * 50
 
 
-def test_leases_get_an_id_and_a_least_ttl() -> None:
+def test_leases_get_an_id_and_a_minimum_ttl() -> None:
     member = OneMember()
     ids = set()
     for _ in range(20):
@@ -127,14 +130,14 @@ def test_leases_get_an_id_and_a_least_ttl() -> None:
         ("KV/Compact", b"\x08\x63", Code.FUTURE_REV),
     ],
 )
-def test_refusals_have_the_table_s_text(method: str, body: bytes, code: Code) -> None:
+def test_refusals_use_the_text_from_the_table(method: str, body: bytes, code: Code) -> None:
     member = OneMember()
     call = member.call(method, body)
     assert (call.status, call.text) == STATUS[code]
     assert call.messages == []
 
 
-def test_what_is_no_message_is_refused_in_grpc_s_words() -> None:
+def test_a_malformed_message_gets_the_grpc_error_text() -> None:
     member = OneMember()
     for method in ("Put", "Range", "DeleteRange", "Txn", "Compact"):
         call = member.call(f"KV/{method}", b"\x0a\x05a")
@@ -172,21 +175,21 @@ def test_garbage_ends_with_a_status() -> None:
 
 @pytest.mark.parametrize("order", [1, 2])
 @pytest.mark.parametrize("target", range(5))
-def test_sorted_and_filtered_streams_are_the_sorted_range(order: int, target: int) -> None:
+def test_sorted_and_filtered_streams_match_the_range(order: int, target: int) -> None:
     """etcd's RangeStream refuses these."""
     member = filled(3000, value_bytes=60)
     revision = range_(member, key=b"k").header.revision
     put(member, b"k000007", b"later")
     for options in ({}, {"limit": 1234}, {"revision": revision}, {"min_mod_revision": 900},
                     {"max_create_revision": 2000, "limit": 700}):
-        asked = {"key": b"k", "range_end": b"l", "sort_order": order, "sort_target": target,
+        request = {"key": b"k", "range_end": b"l", "sort_order": order, "sort_target": target,
                  **options}
-        parts = stream(member, **asked)
-        assert merged(parts) == range_(member, **asked)
+        parts = stream(member, **request)
+        assert merged(parts) == range_(member, **request)
         assert len(parts) > 1
 
 
-def test_too_much_at_once_is_refused_and_not_queued() -> None:
+def test_overload_is_refused_instead_of_queued() -> None:
     member = OneMember(held_bytes_max=100_000)
     body = rpcpb.PutRequest(key=b"k", value=bytes(10_000)).SerializeToString()
     calls = [member.start("KV/Put", body) for _ in range(20)]
@@ -200,10 +203,10 @@ def test_too_much_at_once_is_refused_and_not_queued() -> None:
 # --- ranges over many keys ------------------------------------------------------------------------
 
 
-def test_chunks_of_a_stream_are_etcd_s() -> None:
+def test_stream_chunks_match_etcd() -> None:
     member = filled(1000)
     parts = stream(member, key=b"k", range_end=b"l")
-    # 10 keys, then twice as many while a message is below half of what a request may have.
+    # Chunks start at 10 keys and double while a message is below half the request size limit.
     assert [len(p.kvs) for p in parts] == [10, 20, 40, 80, 160, 320, 370]
     assert all(not p.HasField("header") and not p.count and not p.more for p in parts[:-1])
     assert parts[-1].header.revision == 1001 and parts[-1].count == 1000
@@ -230,19 +233,19 @@ def test_chunks_of_a_stream_are_etcd_s() -> None:
 )
 def test_a_stream_merges_to_the_range(options: dict[str, object]) -> None:
     member = filled(400)
-    asked = {"key": b"k", "range_end": b"l"} | options
-    assert merged(stream(member, **asked)) == range_(member, **asked)
+    request = {"key": b"k", "range_end": b"l"} | options
+    assert merged(stream(member, **request)) == range_(member, **request)
 
 
 SORTS = [{}, {"sort_order": 2}, {"sort_order": 1, "sort_target": 4}, {"sort_target": 3}]
 
 
 @pytest.mark.parametrize("options", SORTS)
-def test_a_long_range_is_what_the_machine_answers(options: dict[str, object]) -> None:
-    """Over several slices, while others write and delete: as at its revision."""
+def test_a_long_range_matches_the_state_machine(options: dict[str, object]) -> None:
+    """The read spans several slices and keeps its revision despite concurrent writes."""
     member = filled(9000)
-    asked = rpcpb.RangeRequest(key=b"k", range_end=b"l", limit=8500, **options)
-    before = member.start("KV/Range", asked.SerializeToString())
+    request = rpcpb.RangeRequest(key=b"k", range_end=b"l", limit=8500, **options)
+    before = member.start("KV/Range", request.SerializeToString())
     more = rpcpb.DeleteRangeRequest(key=b"k0005", range_end=b"k0007").SerializeToString()
     member.turn()
     assert before.status is None and member.reads.long_reads
@@ -253,7 +256,7 @@ def test_a_long_range_is_what_the_machine_answers(options: dict[str, object]) ->
     got = rpcpb.RangeResponse.FromString(before.messages[0])
     assert got.count == 9000 and got.more and len(got.kvs) == 8500
     inside = rpcpb.TxnRequest(
-        success=[rpcpb.RequestOp(request_range=asked)]
+        success=[rpcpb.RequestOp(request_range=request)]
     )
     inside.success[0].request_range.revision = 9001
     done = member.call("KV/Txn", inside.SerializeToString())
@@ -262,16 +265,16 @@ def test_a_long_range_is_what_the_machine_answers(options: dict[str, object]) ->
 
 
 @pytest.mark.parametrize("method", ["KV/Range", "KV/RangeStream"])
-def test_who_does_not_read_keeps_nothing_in_memory(method: str) -> None:
+def test_a_client_that_does_not_read_uses_bounded_memory(method: str) -> None:
     member = filled(300, value_bytes=100_000)
-    asked = rpcpb.RangeRequest(key=b"k", range_end=b"l").SerializeToString()
-    call = member.start(method, asked)
+    request = rpcpb.RangeRequest(key=b"k", range_end=b"l").SerializeToString()
+    call = member.start(method, request)
     call.made.pause()
     member.run()
     assert call.status is None
     assert member.http2.accounts.out_bytes < 8 << 20
     assert member.reads.lowest_reading() == 301
-    assert put(member, b"other").header.revision == 302, "nobody is held up"
+    assert put(member, b"other").header.revision == 302, "other clients must not be blocked"
     call.made.resume()
     member.run()
     assert call.status == 0
@@ -282,8 +285,8 @@ def test_who_does_not_read_keeps_nothing_in_memory(method: str) -> None:
 
 def test_freeing_waits_for_a_long_read() -> None:
     member = filled(300, value_bytes=100_000)
-    asked = rpcpb.RangeRequest(key=b"k", range_end=b"l").SerializeToString()
-    call = member.start("KV/Range", asked)
+    request = rpcpb.RangeRequest(key=b"k", range_end=b"l").SerializeToString()
+    call = member.start("KV/Range", request)
     call.made.pause()
     member.run()
     delete = rpcpb.DeleteRangeRequest(key=b"k", range_end=b"l").SerializeToString()
@@ -293,7 +296,7 @@ def test_freeing_waits_for_a_long_read() -> None:
     member.run()
     member.free()
     member.run()
-    assert physical.status is None, "what the long read needs is not freed"
+    assert physical.status is None, "records that the long read needs must not be freed"
     call.made.resume()
     member.run()
     assert call.status == 0 and len(rpcpb.RangeResponse.FromString(call.messages[0]).kvs) == 300
@@ -303,10 +306,10 @@ def test_freeing_waits_for_a_long_read() -> None:
 
 
 @pytest.mark.parametrize("method", ["KV/Range", "KV/RangeStream"])
-def test_a_read_that_freeing_passed_ends_with_an_error(method: str) -> None:
+def test_a_read_overtaken_by_freeing_fails(method: str) -> None:
     member = filled(300, value_bytes=100_000)
-    asked = rpcpb.RangeRequest(key=b"k", range_end=b"l").SerializeToString()
-    call = member.start(method, asked)
+    request = rpcpb.RangeRequest(key=b"k", range_end=b"l").SerializeToString()
+    call = member.start(method, request)
     call.made.pause()
     member.run()
     delete = rpcpb.DeleteRangeRequest(key=b"k", range_end=b"l").SerializeToString()
@@ -315,42 +318,42 @@ def test_a_read_that_freeing_passed_ends_with_an_error(method: str) -> None:
     member.free(reading=False)
     call.made.resume()
     member.run()
-    # A message that was begun can't be taken back: its call then ends as broken.
+    # A partly sent message cannot be withdrawn, so the call fails with INTERNAL.
     assert (call.status, call.text) == (Grpc.INTERNAL, STATUS[Code.COMPACTED][1])
     assert sum(map(len, call.messages)) < 20 << 20
 
 
 def test_a_cancelled_read_is_forgotten() -> None:
     member = filled(300, value_bytes=100_000)
-    asked = rpcpb.RangeRequest(key=b"k", range_end=b"l").SerializeToString()
-    call = member.start("KV/Range", asked)
+    request = rpcpb.RangeRequest(key=b"k", range_end=b"l").SerializeToString()
+    call = member.start("KV/Range", request)
     call.made.pause()
     member.run()
     assert member.reads.long_reads == 1
     member.asked = 0
     call.made.cancel()
-    assert member.asked, "a turn is asked for"
+    assert member.asked, "the cancellation must request a turn"
     member.run()
     assert member.reads.long_reads == 0 and member.reads.lowest_reading() == 0
 
 
-def test_an_answer_that_is_gathered_has_a_bound() -> None:
-    """As those of native connections are."""
+def test_a_buffered_response_has_a_size_limit() -> None:
+    """Responses on native connections are buffered in this way."""
     member = filled(300, value_bytes=10_000, message_bytes_max=1 << 20)
     for token, end in ((1, b"k000050"), (2, b"l")):
-        asked = rpcpb.RangeRequest(key=b"k", range_end=end).SerializeToString()
-        member.front.read(token, asked)
+        request = rpcpb.RangeRequest(key=b"k", range_end=end).SerializeToString()
+        member.front.read(token, request)
     member.run()
     answers = {token: (code, body) for token, code, body in member.own.take_answers()}
     assert len(rpcpb.RangeResponse.FromString(answers[1][1]).kvs) == 50
-    said = b"the response is larger than 1048576 bytes: read fewer keys at a time"
-    assert answers[2] == (Code.REQUEST_TOO_LARGE, said)
+    expected = b"the response is larger than 1048576 bytes: read fewer keys at a time"
+    assert answers[2] == (Code.REQUEST_TOO_LARGE, expected)
 
 
 def test_many_long_reads_take_turns() -> None:
     member = filled(9000)
-    asked = rpcpb.RangeRequest(key=b"k", range_end=b"l").SerializeToString()
-    calls = [member.start("KV/Range", asked) for _ in range(20)]
+    request = rpcpb.RangeRequest(key=b"k", range_end=b"l").SerializeToString()
+    calls = [member.start("KV/Range", request) for _ in range(20)]
     turns = 0
     while any(call.status is None for call in calls):
         member.turn()
@@ -361,29 +364,29 @@ def test_many_long_reads_take_turns() -> None:
 
 
 @pytest.mark.parametrize("options", [{}, {"sort_order": 2}, {"sort_order": 1, "sort_target": 4}])
-def test_sizes_are_right_whatever_the_index_tells(options: dict[str, object]) -> None:
-    """Lengths around the largest that an index entry has room for; old versions; leases."""
+def test_sizes_are_correct_for_any_value_length(options: dict[str, object]) -> None:
+    """Covers old versions, and lengths around the largest that an index entry can store."""
     member = OneMember()
     lengths = [0, 1, 127, 128, 16383, 16384, 65533, 65534, 65535, 65536, 200_000]
     for number in range(80):
         put(member, b"%03d" % number, bytes(lengths[number % len(lengths)]))
         put(member, b"%03d" % number, bytes(lengths[(number * 7 + 1) % len(lengths)]))
     for revision in (0, 100):
-        asked = {"key": b"0", "range_end": b"1", "revision": revision} | options
-        got = range_(member, **asked)
+        request = {"key": b"0", "range_end": b"1", "revision": revision} | options
+        got = range_(member, **request)
         assert len(got.kvs) == got.count == (80 if revision == 0 else 50)
         if not options:
-            assert merged(stream(member, **asked)) == got
+            assert merged(stream(member, **request)) == got
 
 
-def test_a_message_above_grpc_s_bound_is_refused() -> None:
-    """Never built: its size comes first."""
+def test_a_message_above_the_grpc_limit_is_refused() -> None:
+    """The size is computed first, so the message is never built."""
     member = filled(300, value_bytes=10_000, message_bytes_max=1 << 20)
-    asked = rpcpb.RangeRequest(key=b"k", range_end=b"l")
+    request = rpcpb.RangeRequest(key=b"k", range_end=b"l")
     size = len(rpcpb.RangeResponse(kvs=range_(member, key=b"k", range_end=b"l", limit=99).kvs)
                .SerializeToString())
     assert size < 1 << 20
-    call = member.call("KV/Range", asked.SerializeToString())
+    call = member.call("KV/Range", request.SerializeToString())
     assert call.status == Grpc.RESOURCE_EXHAUSTED and call.messages == []
     assert re.fullmatch(
         r"grpc: trying to send message larger than max \(\d{7} vs. 1048576\)", call.text
@@ -393,7 +396,7 @@ def test_a_message_above_grpc_s_bound_is_refused() -> None:
 # --- compaction -----------------------------------------------------------------------------------
 
 
-def test_a_physical_compaction_waits_for_the_freeing() -> None:
+def test_a_physical_compaction_waits_for_freeing() -> None:
     member = filled(50)
     for number in range(50):
         put(member, b"k%06d" % number)

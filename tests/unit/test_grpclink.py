@@ -1,4 +1,4 @@
-"""The client's gRPC link where servers misbehave: what is sent again, what not, and how often."""
+"""Which requests the client's gRPC link retries when servers misbehave, and how often."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ Answer = Callable[[str, str, bytes], Reply]
 
 @pytest.fixture
 def stub() -> Iterator[Callable[[Answer], GrpcStub]]:
-    """Starts stubs, which are closed at the end."""
+    """Returns a function that starts stub servers, which are closed after the test."""
     started: list[GrpcStub] = []
 
     def start(answer: Answer) -> GrpcStub:
@@ -38,13 +38,13 @@ def stub() -> Iterator[Callable[[Answer], GrpcStub]]:
 
 
 def script(*replies: Reply) -> Answer:
-    """These replies, one after the other; then empty answers."""
+    """Returns a handler that sends these replies in order, and empty responses after that."""
     left = list(replies)
     return lambda path, token, body: left.pop(0) if left else b""
 
 
 def test_a_lost_read_is_repeated_a_write_is_not(stub: Callable[[Answer], GrpcStub]) -> None:
-    """The answer to a write that was lost leaves its outcome open, and the error says so."""
+    """If the response to a write is lost, the error reports that its outcome is unknown."""
     server = stub(script("close", b"", "close"))
     with Client(server.endpoint) as client:
         assert client.get("k") is None
@@ -55,10 +55,10 @@ def test_a_lost_read_is_repeated_a_write_is_not(stub: Callable[[Answer], GrpcStu
 
 
 @pytest.mark.parametrize("reply", ["refuse", (14, "etcdserver: no leader")])
-def test_what_was_not_executed_goes_elsewhere(
+def test_an_unexecuted_request_is_retried_on_another_member(
     stub: Callable[[Answer], GrpcStub], reply: Reply
 ) -> None:
-    """Also a write."""
+    """This is safe even for a write."""
     first, second = stub(script(reply)), stub(script())
     with Client([first.endpoint, second.endpoint]) as client:
         client.put("k", "v")
@@ -66,7 +66,7 @@ def test_what_was_not_executed_goes_elsewhere(
 
 
 def test_goaway(stub: Callable[[Answer], GrpcStub]) -> None:
-    """A proxy that ends its connections after each call is not noticed."""
+    """The caller does not notice a proxy that closes the connection after each call."""
     server = stub(lambda path, token, body: "goaway")
     with Client(server.endpoint) as client:
         for _ in range(5):
@@ -77,7 +77,7 @@ def test_goaway(stub: Callable[[Answer], GrpcStub]) -> None:
 def test_a_closed_connection_is_noticed_before_a_write(
     stub: Callable[[Answer], GrpcStub]
 ) -> None:
-    """While the program did other things, the server ended it."""
+    """The server closes the connection while the client is idle."""
     server = stub(script())
     with Client(server.endpoint) as client:
         client.put("k", "v")
@@ -88,7 +88,7 @@ def test_a_closed_connection_is_noticed_before_a_write(
 
 
 def test_silence(stub: Callable[[Answer], GrpcStub], monkeypatch: pytest.MonkeyPatch) -> None:
-    """A member that answers neither calls nor pings is left for another."""
+    """The client fails over from a member that responds to neither calls nor pings."""
     monkeypatch.setattr(grpcchannel, "QUIET_SECONDS", 0.02)
     monkeypatch.setattr(grpcchannel, "PING_TIMEOUT_SECONDS", 0.05)
 
@@ -105,7 +105,7 @@ def test_silence(stub: Callable[[Answer], GrpcStub], monkeypatch: pytest.MonkeyP
 
 
 def test_deadline(stub: Callable[[Answer], GrpcStub]) -> None:
-    """The error tells a write that may have been executed from one that was never sent."""
+    """The error distinguishes a write that may have been executed from one that was never sent."""
     server = stub(lambda path, token, body: None)
     with Client(server.endpoint, timeout=0.05) as client:
         with pytest.raises(UncertainError):
@@ -119,11 +119,13 @@ def test_deadline(stub: Callable[[Answer], GrpcStub]) -> None:
         assert not isinstance(caught.value, UncertainError)
 
 
-def test_members_away_for_ten_minutes(
+def test_members_are_down_for_ten_minutes(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """The tries slow down, the log has a few lines, and a second after a member is back, the call
-    that waited is done. The clock is the test's."""
+    """Retries back off and log only a few lines.
+
+    The waiting call completes about a second after a member returns. The test uses a virtual clock.
+    """
     now = 0.0
     tried: list[float] = []
 
@@ -158,8 +160,8 @@ def test_members_away_for_ten_minutes(
     assert 1 <= len(caplog.records) <= 5
 
 
-def test_refusals_have_the_servers_words(stub: Callable[[Answer], GrpcStub]) -> None:
-    """Also those that kvnode has no code for, with what gRPC escapes in them."""
+def test_errors_carry_the_servers_text(stub: Callable[[Answer], GrpcStub]) -> None:
+    """This includes errors without a kvnode code, and characters that gRPC escapes."""
     server = stub(script((3, "etcdserver: key is not provided"), (9, "a%25b %C3%BC"), "http 404"))
     with Client(server.endpoint) as client:
         with pytest.raises(RequestError, match=r"^etcdserver: key is not provided$") as caught:
@@ -173,16 +175,16 @@ def test_refusals_have_the_servers_words(stub: Callable[[Answer], GrpcStub]) -> 
 
 
 def test_tokens(stub: Callable[[Answer], GrpcStub]) -> None:
-    """A token that is refused, for whatever reason, is renewed; the program does not notice."""
-    given: list[str] = []
+    """A rejected token is renewed transparently, whatever the reason."""
+    issued: list[str] = []
     valid: list[str] = []
 
     def answer(path: str, token: str, body: bytes) -> Reply:
         if path.endswith("Authenticate"):
             assert body == message("root", "pw")
-            given.append(f"t{len(given)}")
-            valid.append(given[-1])
-            return message(None, given[-1])
+            issued.append(f"t{len(issued)}")
+            valid.append(issued[-1])
+            return message(None, issued[-1])
         if token not in valid:
             return 3, "etcdserver: revision of auth store is old"
         return b""
@@ -192,7 +194,7 @@ def test_tokens(stub: Callable[[Answer], GrpcStub]) -> None:
         for times in range(1, 4):
             client.put("k", "v")
             client.get("k")
-            assert len(given) == times
+            assert len(issued) == times
             valid.clear()
     valid.append("one")
     with Client(server.endpoint, token=lambda: valid[-1]) as client:
@@ -203,9 +205,12 @@ def test_tokens(stub: Callable[[Answer], GrpcStub]) -> None:
         client.put("k", "v")
 
 
-def test_what_is_imported(stub: Callable[[Answer], GrpcStub]) -> None:
-    """`import kvnode` loads nothing else; a client without asyncio none of what takes long, and
-    none of the packages that programs may need in another version."""
+def test_the_client_avoids_heavy_imports(stub: Callable[[Answer], GrpcStub]) -> None:
+    """`import kvnode` loads no other module.
+
+    The blocking client imports no slow modules, and no packages that an application may need in a
+    different version.
+    """
     server = stub(script())
     program = f"""
 import sys
@@ -220,10 +225,10 @@ print(*({{"asyncio", "google", "grpc", "numpy", "zmq", "ssl", "logging"}} & set(
     assert done.stdout.decode().split("\n") == ["kvnode", "", ""]
 
 
-def test_large_answers(stub: Callable[[Answer], GrpcStub]) -> None:
-    """Larger than HTTP/2's frames and first window, several at a time."""
+def test_large_responses(stub: Callable[[Answer], GrpcStub]) -> None:
+    """Several concurrent responses exceed the HTTP/2 frame size and initial window."""
     body = message(None, [message(b"k", None, None, None, b"v" * 1_000_000)])
     server = stub(lambda path, token, request: body)
     with Client(server.endpoint) as client:
-        asked = [client.submit(Kind.RANGE, b"") for _ in range(5)]
-        assert [client.wait(one) for one in asked] == [body] * 5
+        pending = [client.submit(Kind.RANGE, b"") for _ in range(5)]
+        assert [client.wait(one) for one in pending] == [body] * 5

@@ -1,6 +1,6 @@
-"""gRPC over HTTP/2 against an independent HTTP/2 implementation; no socket, no clock.
+"""Tests gRPC against an independent HTTP/2 implementation, without sockets or a real clock.
 
-Calls, what a client may do wrong, how calls and connections end, floods.
+Covers normal calls, client errors, the closing of calls and connections, and floods.
 """
 
 from __future__ import annotations
@@ -91,7 +91,7 @@ def test_messages_of_a_stream(server: Server, pair: Pair) -> None:
     assert server.upcalls() == ["open", "message", "message", "message", "half_close"]
 
 
-def test_shared_message_goes_to_all(server: Server, pair: Pair) -> None:
+def test_shared_message_reaches_all_streams(server: Server, pair: Pair) -> None:
     other = Pair(server.http2)
     streams = [(p, p.open("/t.T/Shared")) for p in (pair, pair, other)]
     pair.run()
@@ -105,7 +105,7 @@ def test_shared_message_goes_to_all(server: Server, pair: Pair) -> None:
     assert server.http2.accounts.out_bytes == server.http2.accounts.shared_bytes == 0
 
 
-def test_shared_messages_that_nobody_takes(server: Server) -> None:
+def test_unread_shared_messages_are_not_copied(server: Server) -> None:
     pair = Pair(server.http2, ack_data=False, window=0)
     writer = Pair(server.http2)
     for _ in range(10):
@@ -122,7 +122,7 @@ def test_shared_messages_that_nobody_takes(server: Server) -> None:
     assert len(writer.answers[stream].messages) == 20
 
 
-# --- what a client may do wrong -------------------------------------------------------------------
+# --- client errors --------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -236,7 +236,7 @@ def test_gzip(pair: Pair) -> None:
         (gzip.compress(b"abc")[:-6], 13),
         (b"not gzip", 13),
     ],
-    # Named: the packed bytes hold the time, and both workers must collect the same tests.
+    # Explicit IDs, because gzip data has a timestamp and all workers must collect the same tests.
     ids=["too large", "cut", "no gzip"],
 )
 def test_bad_gzip(pair: Pair, packed: bytes, status: int) -> None:
@@ -261,17 +261,17 @@ def test_max_concurrent_streams() -> None:
     for _ in range(3):
         pair.open("/t.T/Chat")
     pair.run()
-    # A client that doesn't care.
+    # Make the client ignore the limit.
     pair.client.remote_settings[3] = 100
     pair.client.remote_settings.acknowledge()
     stream = pair.open("/t.T/Chat")
     pair.run()
-    # It knew the limit: nghttp2 takes this for a connection error.
+    # The client had acknowledged the limit, so nghttp2 treats this as a connection error.
     assert pair.goaway is not None and pair.goaway[0] == h2.errors.ErrorCodes.PROTOCOL_ERROR
     assert server.upcalls() == ["open"] * 3 and not pair.answers[stream].ended
 
 
-# --- ends -----------------------------------------------------------------------------------------
+# --- closing calls and connections ----------------------------------------------------------------
 
 
 def test_reset_by_the_client(server: Server, pair: Pair) -> None:
@@ -337,7 +337,7 @@ def test_drain(server: Server, pair: Pair) -> None:
     server.http2.drain()
     server.http2.flush()
     first = pair.take()
-    # The first GOAWAY names no last stream: what was on its way is still served.
+    # The first GOAWAY names no last stream, so calls in flight are still served.
     stream = pair.open("/t.T/Chat")
     echo = pair.open("/t.T/Echo")
     pair.client.send_data(echo, message(b"x"), end_stream=True)
@@ -347,14 +347,14 @@ def test_drain(server: Server, pair: Pair) -> None:
     assert GOAWAY_HEAD in first and GOAWAY_HEAD not in second
     assert message(b"x") in second
     assert not server.http2.idle and not pair.transport.closed
-    # The ping behind the first GOAWAY is answered: the second names the last stream.
+    # Once the ping after the first GOAWAY is acknowledged, a second GOAWAY names the last stream.
     ack = bytearray(PING_FRAME)
     ack[4] = 1
     pair.give(bytes(ack))
     server.http2.flush()
     assert GOAWAY_HEAD in (last := pair.take())
     assert last[last.index(GOAWAY_HEAD) :][9:13] == struct.pack(">I", echo)
-    # Its last call ends: so does the connection.
+    # The connection closes when its last call ends.
     assert not pair.transport.closed
     pair.give(bytes.fromhex("000000000100000001")[:5] + struct.pack(">I", stream))
     server.http2.flush()
@@ -389,8 +389,8 @@ def test_drain_of_a_silent_client(server: Server, pair: Pair) -> None:
 # --- floods ---------------------------------------------------------------------------------------
 
 
-def calm(pair: Pair) -> bytes | None:
-    """The text of an ENHANCE_YOUR_CALM; None: there was none."""
+def calm_reason(pair: Pair) -> bytes | None:
+    """Returns the text of the ENHANCE_YOUR_CALM error, or None if there was no GOAWAY."""
     if pair.goaway is None:
         return None
     assert pair.goaway[0] == h2.errors.ErrorCodes.ENHANCE_YOUR_CALM
@@ -408,14 +408,14 @@ def test_rapid_reset(server: Server) -> None:
         if pair.goaway:
             break
     pair.run()
-    assert calm(pair) == b"too many resets"
+    assert calm_reason(pair) == b"too many resets"
     assert server.http2.open_streams == 0
     server.later(2 * SECOND)
     assert pair.transport.closed
     assert bystander.call("/t.T/Echo", message(b"x")).messages == [b"x"]
 
 
-def test_resets_at_a_bearable_rate(server: Server, pair: Pair) -> None:
+def test_resets_at_a_moderate_rate_are_allowed(server: Server, pair: Pair) -> None:
     for _ in range(60):
         for _ in range(100):
             stream = pair.open("/t.T/Echo")
@@ -439,10 +439,10 @@ def test_ping_strikes(server: Server, pair: Pair) -> None:
         server.later(SECOND)
         pair.client.ping(b"12345678")
         pair.run()
-    assert calm(pair) == b"too_many_pings"
+    assert calm_reason(pair) == b"too_many_pings"
 
 
-def test_pings_are_forgiven_while_answers_flow(server: Server, pair: Pair) -> None:
+def test_pings_are_allowed_while_responses_are_sent(server: Server, pair: Pair) -> None:
     for _ in range(20):
         assert pair.call("/t.T/Echo", message(b"x")).messages == [b"x"]
         pair.client.ping(b"12345678")
@@ -455,7 +455,7 @@ def test_pings_without_a_call(server: Server, pair: Pair) -> None:
         pair.client.ping(b"12345678")
         pair.run()
         server.later(10 * SECOND)
-    assert calm(pair) == b"too_many_pings"
+    assert calm_reason(pair) == b"too_many_pings"
 
 
 @pytest.mark.parametrize("path", ["/t.T/Chat", "/t.T/Unknown"])
@@ -464,7 +464,7 @@ def test_a_call_that_follows_a_flood_is_ignored(server: Server, pair: Pair, path
         pair.client.ping(b"12345678")
     pair.send(pair.open(path), message(b"x"), end=True)
     pair.run()
-    assert calm(pair) == b"too_many_pings"
+    assert calm_reason(pair) == b"too_many_pings"
     assert server.upcalls() == []
 
 

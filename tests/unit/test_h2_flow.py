@@ -1,4 +1,4 @@
-"""Flow control, fairness, keep-alive, Python's calls and any bytes, over Http2 without a socket."""
+"""Tests Http2 without sockets: flow control, fairness, keep-alive, Python handlers and fuzzing."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def test_long_message_waits_for_the_window(server: Server) -> None:
     assert "room" in server.upcalls()
 
 
-def test_transport_that_takes_nothing(server: Server) -> None:
+def test_a_paused_transport_gets_no_writes(server: Server) -> None:
     pair = Pair(server.http2, window=1 << 30)
     pair.client.increment_flow_control_window(1 << 30)
     pair.run()
@@ -67,7 +67,7 @@ def test_transport_that_takes_nothing(server: Server) -> None:
     assert [len(m) for m in pair.answers[stream].messages] == [20_000_000]
 
 
-def test_a_flush_writes_a_bounded_part(server: Server) -> None:
+def test_a_flush_writes_a_bounded_amount(server: Server) -> None:
     pair = Pair(server.http2, window=1 << 30)
     pair.client.increment_flow_control_window(1 << 30)
     pair.run()
@@ -83,8 +83,8 @@ def test_a_flush_writes_a_bounded_part(server: Server) -> None:
             break
 
 
-def test_small_streams_beside_a_long_one(server: Server) -> None:
-    """Behind a stream that always has data, a small answer waits for one write."""
+def test_a_long_stream_does_not_starve_small_ones(server: Server) -> None:
+    """A small response waits for only one write of a stream that always has data."""
     pair = Pair(server.http2, window=1 << 30)
     pair.client.increment_flow_control_window(1 << 30)
     chat = pair.open("/t.T/Chat")
@@ -108,9 +108,11 @@ def test_small_streams_beside_a_long_one(server: Server) -> None:
     assert len(pair.answers[long].data) > 1_000_000
 
 
-def test_many_answers_that_nobody_takes(server: Server) -> None:
-    """Above its bound a connection's new calls are refused, and one that goes on is ended; others
-    are served."""
+def test_unread_responses_are_bounded(server: Server) -> None:
+    """A connection over its limit has new calls refused, and is closed if it persists.
+
+    Other connections are still served.
+    """
     pair = Pair(server.http2, ack_data=False)
     body = message(b"z" * 1_000_000)
     refused = None
@@ -133,7 +135,7 @@ def test_many_answers_that_nobody_takes(server: Server) -> None:
     assert server.http2.accounts.out_bytes == 0
 
 
-def test_many_messages_that_never_end(server: Server, pair: Pair) -> None:
+def test_incomplete_messages_are_bounded(server: Server, pair: Pair) -> None:
     body = message(b"z" * 1_500_000)[:-1]
     streams = []
     for _ in range(60):
@@ -151,7 +153,7 @@ def test_many_messages_that_never_end(server: Server, pair: Pair) -> None:
     assert server.http2.accounts.in_bytes == 0
 
 
-def test_room_is_small_while_a_connection_has_much(server: Server) -> None:
+def test_send_windows_shrink_while_a_connection_has_a_backlog(server: Server) -> None:
     pair = Pair(server.http2, ack_data=False, window=0)
     streams = []
     for _ in range(200):
@@ -162,7 +164,7 @@ def test_room_is_small_while_a_connection_has_much(server: Server) -> None:
     assert server.http2.accounts.out_bytes < 20 << 20
 
 
-def test_streams_that_starved_go_on() -> None:
+def test_starved_streams_resume() -> None:
     server = Server()
     pair = Pair(server.http2, window=100_000)
     pair.client.increment_flow_control_window(1 << 28)
@@ -177,8 +179,8 @@ def test_streams_that_starved_go_on() -> None:
         assert pair.answers[stream].status == 0
 
 
-def test_stream_that_had_no_room_at_all(server: Server) -> None:
-    """It has sent nothing itself, so nothing of its own makes room for it."""
+def test_a_stream_that_never_had_a_send_window_resumes(server: Server) -> None:
+    """The stream has sent nothing, so only progress on other streams can wake it."""
     pair = Pair(server.http2, ack_data=False)
     streams = []
     for _ in range(35):
@@ -199,8 +201,8 @@ def test_stream_that_had_no_room_at_all(server: Server) -> None:
     assert len(pair.answers[late].messages) == 1000 and pair.answers[late].status == 0
 
 
-def test_who_was_given_room_is_told_of_apart(server: Server) -> None:
-    """Also by a flush in the middle of a turn, in which `on_work` is not listened to."""
+def test_an_opened_send_window_has_its_own_notification(server: Server) -> None:
+    """It must also work for a flush in the middle of a turn, when `on_work` is ignored."""
     given: list[bool] = []
     server.http2.on_given = lambda: given.append(True)
     pair = Pair(server.http2, ack_data=False)
@@ -237,7 +239,7 @@ def test_server_pings_silent_connections() -> None:
     assert dead.transport.closed and not pair.transport.closed
 
 
-@pytest.mark.skipif("KVNODE_SANITIZE" in os.environ, reason="a sanitizer takes memory of its own")
+@pytest.mark.skipif("KVNODE_SANITIZE" in os.environ, reason="a sanitizer uses extra memory")
 def test_idle_connections_are_cheap(server: Server) -> None:
     def resident() -> int:
         with open("/proc/self/statm") as file:
@@ -255,7 +257,7 @@ def test_idle_connections_are_cheap(server: Server) -> None:
     assert (resident() - before) / 2000 < 24_000
 
 
-# --- Python's calls -------------------------------------------------------------------------------
+# --- Python handlers ------------------------------------------------------------------------------
 
 
 def test_python_handler(server: Server, pair: Pair) -> None:
@@ -301,7 +303,7 @@ def test_python_stream(server: Server, pair: Pair) -> None:
 
 
 class Local:
-    """A local call and what came of it."""
+    """A local call with its messages and final status."""
 
     def __init__(self, server: Server, path: str, **more: object) -> None:
         self.messages: list[bytes] = []
@@ -392,12 +394,12 @@ def test_counters(server: Server, pair: Pair) -> None:
     assert chat["seconds"][7] == 1 and 1.0 <= chat["seconds_sum"] < 1.2
 
 
-def test_answer_reader_reads_half_messages() -> None:
-    """The helper of these tests: an incomplete message is none."""
+def test_the_response_reader_skips_incomplete_messages() -> None:
+    """Checks the helper that the other tests rely on."""
     assert Answer(data=bytearray(message(b"ab") + message(b"cd")[:-1])).messages == [b"ab"]
 
 
-# --- any bytes ------------------------------------------------------------------------------------
+# --- arbitrary input ------------------------------------------------------------------------------
 
 
 def test_fuzz_mutated_sessions() -> None:

@@ -1,4 +1,5 @@
-"""HashKV against its slow twin: random histories, compactions, freeing between slices."""
+"""Checks HashKV against its reference implementation, with compaction and freeing between slices.
+"""
 
 from __future__ import annotations
 
@@ -23,13 +24,13 @@ CHUNK = 65_536
 TOMBSTONE = 1
 
 
-def written(store: Store, beyond: tuple[int, int]) -> list[Written]:
-    """The records behind `beyond`."""
+def written(store: Store, after: tuple[int, int]) -> list[Written]:
+    """Returns the records that follow the (main, sub) revision `after`."""
     out: list[Written] = []
     with store.begin_read() as txn:
-        for place, _ in txn.items(TREE_REVS, struct.pack(">QII", *beyond, 0)):
+        for place, _ in txn.items(TREE_REVS, struct.pack(">QII", *after, 0)):
             main, sub, chunk = struct.unpack(">QII", place)
-            if (main, sub) <= beyond or chunk:
+            if (main, sub) <= after or chunk:
                 continue
             found = read(txn, main, sub)
             assert found is not None
@@ -40,7 +41,7 @@ def written(store: Store, beyond: tuple[int, int]) -> list[Written]:
 
 
 class History:
-    """Everything that a machine ever wrote, though freeing took it away since."""
+    """Every record that a state machine has written, including those that were freed since."""
 
     def __init__(self, store: Store) -> None:
         self.store = store
@@ -54,11 +55,11 @@ class History:
 def run(store: Store, revision: int = 0, *, work: int = 1 << 40, whole: bool = False) -> HashKeys:
     reader = RangeReader(store)
     reader.refresh()
-    made = HashKeys(reader, revision, whole)
-    while not made.done:
+    hashing = HashKeys(reader, revision, whole)
+    while not hashing.done:
         reader.refresh()
-        made.step(work)
-    return made
+        hashing.step(work)
+    return hashing
 
 
 def apply(machine: Machine, *requests) -> None:
@@ -72,11 +73,11 @@ def new() -> tuple[MemStore, Machine]:
     return store, Machine(store, 1, 1)
 
 
-def test_of_an_empty_store_as_etcd_has_it():
+def test_the_hash_of_an_empty_store_matches_etcd():
     store, _ = new()
-    made = run(store)
-    assert (made.code, made.crc) == (Code.OK, 1084519789)
-    assert (made.revision, made.compact_revision, made.current_revision) == (1, -1, 1)
+    hashing = run(store)
+    assert (hashing.code, hashing.crc) == (Code.OK, 1084519789)
+    assert (hashing.revision, hashing.compact_revision, hashing.current_revision) == (1, -1, 1)
     assert run(store, -5).crc == 1084519789
 
 
@@ -87,7 +88,7 @@ def test_the_worked_example():
     assert run(store).crc == crc32c(data)
 
 
-def test_refusals_are_etcds():
+def test_errors_match_etcd():
     store, machine = new()
     apply(machine, Put(b"a"), Put(b"a"), Put(b"a"), Compact(3))
     assert run(store, 2).code == Code.COMPACTED
@@ -115,18 +116,18 @@ def test_random_histories(seed):
         revisions = {0, max(compacted, 1), pair.machine.revision, maker.random.randint(
             max(compacted, 1), pair.machine.revision)}  # fmt: skip
         for revision in sorted(revisions):
-            made = run(pair.store, revision, work=work)
+            hashing = run(pair.store, revision, work=work)
             at = revision or pair.machine.revision
-            assert (made.code, made.revision) == (Code.OK, at)
-            assert made.crc == hash_kv(history.records, at, made.compact_revision)
+            assert (hashing.code, hashing.revision) == (Code.OK, at)
+            assert hashing.crc == hash_kv(history.records, at, hashing.compact_revision)
             compared += 1
         if maker.random.random() < 0.5:
             pair.machine.free_some(maker.random.choice([3, 1000]))
     assert compared > 100
 
 
-def test_nothing_lives_at_the_revision():
-    """etcd keeps everything that a compaction left, when no key lives at the revision asked for."""
+def test_no_key_exists_at_the_revision():
+    """In this case etcd hashes every record that the last compaction kept."""
     store, machine = new()
     apply(machine, Put(b"a"), Put(b"b"), Put(b"a"), Compact(4), Delete(b"\0", b"\0"))
     history = History(store)
@@ -145,36 +146,36 @@ def test_compaction_between_slices_changes_nothing_as_long_as_freeing_waits():
     expected = run(store).crc
     reader = RangeReader(store)
     reader.refresh()
-    made = HashKeys(reader)
-    assert made.lowest == 20
-    made.step(30)
+    hashing = HashKeys(reader)
+    assert hashing.lowest == 20
+    hashing.step(30)
     apply(machine, Compact(61), Put(b"k1"))
-    while machine.free_some(10, made.lowest):
+    while machine.free_some(10, hashing.lowest):
         pass
-    while not made.done:
+    while not hashing.done:
         reader.refresh()
-        made.step(30)
-    assert (made.code, made.crc, made.current_revision) == (Code.OK, expected, 61)
+        hashing.step(30)
+    assert (hashing.code, hashing.crc, hashing.current_revision) == (Code.OK, expected, 61)
 
 
-def test_freeing_that_does_not_wait_ends_it():
+def test_freeing_that_does_not_wait_aborts_the_hash():
     store, machine = new()
     apply(machine, *[Put(b"k%d" % (i % 7)) for i in range(60)])
     reader = RangeReader(store)
     reader.refresh()
-    made = HashKeys(reader)
-    assert made.lowest == 1
-    made.step(30)
-    assert not made.done
+    hashing = HashKeys(reader)
+    assert hashing.lowest == 1
+    hashing.step(30)
+    assert not hashing.done
     apply(machine, Compact(61))
     while machine.free_some(1000):
         pass
     reader.refresh()
-    assert made.step(1 << 40)
-    assert made.code == Code.COMPACTED
+    assert hashing.step(1 << 40)
+    assert hashing.code == Code.COMPACTED
 
 
-def test_whole_depends_on_every_tree_but_not_on_freeing():
+def test_the_full_hash_depends_on_every_tree_but_not_on_freeing():
     store, machine = new()
     apply(machine, *[Put(b"k%d" % (i % 3)) for i in range(20)], Compact(15))
     before = run(store, whole=True)
@@ -189,7 +190,7 @@ def test_whole_depends_on_every_tree_but_not_on_freeing():
     assert run(store, whole=True).crc != before.crc
 
 
-def test_a_flipped_bit_is_damage_and_no_sum():
+def test_a_flipped_bit_is_reported_as_corruption():
     store, machine = new()
     apply(machine, Put(b"a", b"1"))
     with store.begin_write() as txn:

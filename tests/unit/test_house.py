@@ -1,6 +1,7 @@
-"""The structure and style of the house, held by the quick checks of `make lint`.
+"""Runs the quick structure and style checks of `make lint`.
 
-mypy and cython-lint take as long as a sixth of all tests: `.ci/run` runs `make lint` before them.
+mypy and cython-lint are left out because they take a sixth as long as the whole test suite.
+`.ci/run` runs them before the tests, through `make lint`.
 """
 
 from __future__ import annotations
@@ -11,6 +12,6 @@ from tools.checks import CHECKS
 
 
 @pytest.mark.parametrize("name", sorted(CHECKS.keys() - {"mypy", "cython-lint"}))
-def test_house(name: str) -> None:
+def test_check_passes(name: str) -> None:
     found = CHECKS[name]()
     assert not found, "\n".join(found)

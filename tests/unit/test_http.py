@@ -1,4 +1,4 @@
-"""HTTP/1.1 over a site of values: pages, the JSON gateway, limits, streams, WebSocket."""
+"""HTTP/1.1 with a fake site: pages, the JSON gateway, limits, streams and WebSocket."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ Case = Callable[[FakeSite, Served], Awaitable[None]]
 
 
 def serve(case: Case, site: FakeSite | None = None, metrics_only: bool = False) -> None:
-    """Runs a case against a server of its own."""
+    """Runs a test case against a new server."""
 
     async def run() -> None:
         made = site or FakeSite()
@@ -37,7 +37,7 @@ def serve(case: Case, site: FakeSite | None = None, metrics_only: bool = False) 
     asyncio.run(run())
 
 
-def test_every_rpc_with_a_path_in_etcd_has_one() -> None:
+def test_rpcs_have_http_paths_as_in_etcd() -> None:
     without = set(RPCS) - set(PATHS.values())
     assert {path for path in without if path.startswith(("/etcdserverpb", "/v3"))} == {
         "/etcdserverpb.KV/RangeStream"
@@ -45,7 +45,7 @@ def test_every_rpc_with_a_path_in_etcd_has_one() -> None:
     assert set(PATHS.values()) <= set(RPCS)
 
 
-def test_a_call_and_its_refusals() -> None:
+def test_a_call_and_its_errors() -> None:
     async def case(site: FakeSite, served: Served) -> None:
         got = await served.ask("POST", "/v3/kv/put", b'{"key":"Zm9v","lease":"7"}')
         assert got[0] == 200 and got[2] == b"{}"
@@ -102,7 +102,7 @@ def test_the_gateway_can_be_switched_off() -> None:
     serve(case, FakeSite(enable_grpc_gateway=False))
 
 
-def test_a_large_answer_is_chunked_and_whole() -> None:
+def test_a_large_response_is_chunked_and_complete() -> None:
     async def case(site: FakeSite, served: Served) -> None:
         kvs = [kv_pb2.KeyValue(key=b"%06d" % n, value=b"x" * 300) for n in range(3000)]
         whole = rpcpb.RangeResponse(kvs=kvs, count=3000)
@@ -164,7 +164,7 @@ def test_a_range_of_many_keys_is_read_as_a_stream() -> None:
             + body
         )
         raw = await reader.read(-1)
-        assert b" 200 " in raw and not raw.endswith(b"0\r\n\r\n"), "no end, so no whole answer"
+        assert b" 200 " in raw and not raw.endswith(b"0\r\n\r\n"), "the response must be truncated"
         writer.close()
 
     serve(case)
@@ -207,7 +207,7 @@ def test_a_body_above_the_cap_is_refused_before_it_is_read() -> None:
     serve(case)
 
 
-def test_a_chunked_body_is_cut_at_the_cap() -> None:
+def test_a_chunked_body_is_refused_at_the_cap() -> None:
     async def case(site: FakeSite, served: Served) -> None:
         reader, writer = await served.open()
         writer.write(b"POST /v3/kv/put HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n")
@@ -230,7 +230,7 @@ def test_a_chunked_body_is_cut_at_the_cap() -> None:
     serve(case)
 
 
-def test_bodies_have_a_budget_together(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_bodies_share_a_memory_budget(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("kvnode.base.limits.HTTP_BODIES_BYTES_MAX", 100)
 
     async def case(site: FakeSite, served: Served) -> None:
@@ -253,7 +253,7 @@ def test_bodies_have_a_budget_together(monkeypatch: pytest.MonkeyPatch) -> None:
     serve(case)
 
 
-def test_what_asks_first_is_told_before_it_sends() -> None:
+def test_expect_100_continue_gets_a_response_before_the_body() -> None:
     async def case(site: FakeSite, served: Served) -> None:
         head = (
             "POST /v3/kv/put HTTP/1.1\r\nHost: x\r\nExpect: 100-continue\r\n"
@@ -273,7 +273,7 @@ def test_what_asks_first_is_told_before_it_sends() -> None:
 
 @pytest.mark.parametrize("apart", [False, True])
 def test_an_offer_of_http2_does_not_end_the_request(apart: bool) -> None:
-    """As curl --http2 and Java's HttpClient make it."""
+    """curl --http2 and Java's HttpClient offer this upgrade."""
 
     async def case(site: FakeSite, served: Served) -> None:
         reader, writer = await served.open()
@@ -311,7 +311,7 @@ def test_an_offer_of_http2_does_not_end_the_request(apart: bool) -> None:
         (b"GET / HTTP/2.0\r\nHost: x\r\n\r\n", 505),
     ],
 )
-def test_what_is_no_request(raw: bytes, status: int) -> None:
+def test_malformed_requests_are_refused(raw: bytes, status: int) -> None:
     async def case(site: FakeSite, served: Served) -> None:
         answer = await served.raw(raw)
         assert answer.startswith(b"HTTP/1.1 %d " % status), answer[:200]
@@ -319,7 +319,7 @@ def test_what_is_no_request(raw: bytes, status: int) -> None:
     serve(case)
 
 
-def test_slow_headers_and_bodies_end(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_slow_headers_and_bodies_time_out(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "HTTP_HEADER_SECONDS", 0.05)
     monkeypatch.setattr("kvnode.base.limits.HTTP_BODY_SECONDS", 0.05)
 
@@ -366,11 +366,11 @@ def test_a_client_that_does_not_read_is_cut_off(monkeypatch: pytest.MonkeyPatch)
         while not served.http.connections:
             await asyncio.sleep(0.01)
         (connection,) = served.http.connections
-        most = 0
+        peak = 0
         while served.http.connections:
-            most = max(most, connection.transport.get_write_buffer_size())
+            peak = max(peak, connection.transport.get_write_buffer_size())
             await asyncio.sleep(0.01)
-        assert most < 2 << 20
+        assert peak < 2 << 20
         writer.close()
 
     serve(case)
@@ -432,7 +432,7 @@ def test_a_learner_is_healthy_and_not_ready() -> None:
     serve(case)
 
 
-def test_whose_origin_and_host() -> None:
+def test_origin_and_host_checks() -> None:
     async def case(site: FakeSite, served: Served) -> None:
         got = await served.ask("GET", "/version", host="good:2379", origin="http://a")
         assert got[1]["access-control-allow-origin"] == "http://a"
@@ -447,7 +447,7 @@ def test_whose_origin_and_host() -> None:
     serve(case, FakeSite(cors=("http://a",), host_whitelist=("good",)))
 
 
-def test_metrics_listeners_serve_no_requests_of_clients() -> None:
+def test_metrics_listeners_serve_no_client_requests() -> None:
     async def case(site: FakeSite, served: Served) -> None:
         assert (await served.ask("GET", "/metrics"))[2] == b"# HELP up x\n"
         assert (await served.ask("GET", "/readyz"))[0] == 200
@@ -468,7 +468,7 @@ def echo(call: Any, request: rpcpb.LeaseKeepAliveRequest) -> None:
         call.end(int(Grpc.UNAVAILABLE), "etcdserver: no leader")
 
 
-def test_a_stream_both_ways() -> None:
+def test_a_bidirectional_stream() -> None:
     async def case(site: FakeSite, served: Served) -> None:
         site.handlers[ALIVE] = echo
         got = await served.ask("POST", "/v3/lease/keepalive", b'{"ID":1} {"ID":"2"}\n{"ID":99}x')
@@ -498,7 +498,7 @@ def test_a_stream_both_ways() -> None:
     serve(case)
 
 
-def test_a_stream_that_fails_before_anything_came() -> None:
+def test_a_stream_that_fails_before_its_first_message() -> None:
     async def case(site: FakeSite, served: Served) -> None:
         site.handlers[WATCH] = lambda call, request: call.end(14, "etcdserver: no leader")
         got = await served.ask("POST", "/v3/watch", b'{"create_request":{}}')
@@ -530,7 +530,7 @@ def test_a_stream_to_a_slow_client_pauses_its_call() -> None:
             call.reply(message)
             sent += 1
             await asyncio.sleep(0)
-        assert call.paused, "nothing ever paused"
+        assert call.paused, "the call was never paused"
         writer.transport.resume_reading()
         while call.paused:
             await asyncio.sleep(0.01)
@@ -539,7 +539,7 @@ def test_a_stream_to_a_slow_client_pauses_its_call() -> None:
     serve(case)
 
 
-def test_a_stream_s_client_message_has_a_cap() -> None:
+def test_a_client_message_on_a_stream_has_a_cap() -> None:
     async def case(site: FakeSite, served: Served) -> None:
         site.handlers[WATCH] = lambda call, request: None
         body = b'{"create_request":{"key":"' + b"A" * 100_000
@@ -580,7 +580,7 @@ def test_over_a_websocket() -> None:
     serve(case)
 
 
-def test_draining_ends_idle_connections_and_lets_answers_out() -> None:
+def test_draining_closes_idle_connections_and_finishes_responses() -> None:
     async def case(site: FakeSite, served: Served) -> None:
         site.handlers[PUT] = lambda request: None
         reader, writer = await served.open()

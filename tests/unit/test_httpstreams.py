@@ -1,4 +1,4 @@
-"""Requests over HTTP/2 that are no gRPC calls: an ASGI application behind an Http2, no socket."""
+"""Plain HTTP/2 requests, which Http2 passes to an ASGI application. No sockets are used."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ Case = Callable[["Site"], Awaitable[None]]
 
 
 class Site:
-    """An Http2 that answers `/t.T/...` as gRPC and all else by an application."""
+    """An Http2 that serves `/t.T/...` as gRPC and passes other requests to an application."""
 
     def __init__(self, app: App) -> None:
         self.server = Server()
@@ -30,13 +30,13 @@ class Site:
         return Pair(self.server.http2, **{"web": True, **options})
 
     async def until(self, pair: Pair, done: Callable[[], object]) -> None:
-        """Bytes go to and fro, and the application runs."""
+        """Exchanges bytes and runs the application until `done()` is true."""
         async with asyncio.timeout(20):
             while not done():
                 pair.run()
                 await asyncio.sleep(0)
 
-    async def ask(
+    async def request(
         self, pair: Pair, method: str, target: str, body: bytes = b"", *more: tuple[str, str]
     ) -> Answer:
         stream = pair.open(target, *more, end=not body, method=method, content_type="", te="")
@@ -63,11 +63,11 @@ async def read(receive: Receive) -> bytes:
         body += part["body"]
         if not part["more_body"]:
             return body
-    raise AssertionError("the client has gone")
+    raise AssertionError("the client disconnected")
 
 
-async def tell(scope: Scope, receive: Receive, send: Send) -> None:
-    """Answers with the request."""
+async def echo(scope: Scope, receive: Receive, send: Send) -> None:
+    """Responds with the request body."""
     body = await read(receive)
     await send({"type": "http.response.start", "status": 203, "headers": [
         (b"content-length", b"%d" % len(body)), (b"Connection", b"close"), (b"x-y", b"")]})
@@ -78,11 +78,11 @@ async def tell(scope: Scope, receive: Receive, send: Send) -> None:
 scopes: list[Scope] = []
 
 
-def test_a_request_and_its_answer() -> None:
+def test_a_request_and_its_response() -> None:
     async def case(site: Site) -> None:
         pair = site.connect()
         body = bytes(range(256)) * 10_000
-        answer = await site.ask(pair, "PUT", "/a%20b?c=d%20e", body, ("grpc-timeout", "1S"),
+        answer = await site.request(pair, "PUT", "/a%20b?c=d%20e", body, ("grpc-timeout", "1S"),
                                 ("hasleader", "true"), ("x-empty", ""))
         assert answer.headers == {":status": "203", "content-length": str(len(body)), "x-y": ""}
         assert (answer.data, answer.trailers, answer.reset) == (body, {}, None)
@@ -91,10 +91,10 @@ def test_a_request_and_its_answer() -> None:
             "PUT", "/a b", b"c=d%20e")
         assert scope["headers"] == [
             (b"grpc-timeout", b"1S"), (b"hasleader", b"true"), (b"x-empty", b"")]
-        assert (await site.ask(pair, "POST", "/")).headers[":status"] == "203"
+        assert (await site.request(pair, "POST", "/")).headers[":status"] == "203"
         assert scopes.pop()["method"] == "POST"
 
-    serve(tell, case)
+    serve(echo, case)
 
 
 def test_calls_and_requests_share_a_connection() -> None:
@@ -102,7 +102,7 @@ def test_calls_and_requests_share_a_connection() -> None:
         pair = site.connect()
         stream = pair.open("/t.T/Chat")
         pair.send(stream, message(b"1"))
-        assert (await site.ask(pair, "POST", "/x", b"body")).data == b"body"
+        assert (await site.request(pair, "POST", "/x", b"body")).data == b"body"
         assert pair.call("/t.T/Echo", message(b"2")).messages == [b"2"]
         pair.send(stream, message(b"3"), end=True)
         pair.run()
@@ -110,21 +110,21 @@ def test_calls_and_requests_share_a_connection() -> None:
         assert pair.call("/t.T/None", message(b"")).status == 12
         assert "" not in site.server.http2.counters()
 
-    serve(tell, case)
+    serve(echo, case)
 
 
-def test_without_web_all_but_calls_is_refused() -> None:
+def test_without_web_only_grpc_calls_are_served() -> None:
     async def case(site: Site) -> None:
-        answer = await site.ask(site.connect(web=False), "POST", "/x", b"body")
+        answer = await site.request(site.connect(web=False), "POST", "/x", b"body")
         assert (answer.headers[":status"], answer.status) == ("415", 3)
         assert not site.tasks
 
-    serve(tell, case)
+    serve(echo, case)
 
 
 def test_head_has_no_body() -> None:
     async def case(site: Site) -> None:
-        answer = await site.ask(site.connect(), "HEAD", "/")
+        answer = await site.request(site.connect(), "HEAD", "/")
         assert answer.headers["content-length"] == "5"
         assert (answer.data, answer.ended, answer.reset) == (b"", True, None)
 
@@ -136,7 +136,7 @@ def test_head_has_no_body() -> None:
     serve(app, case)
 
 
-def test_an_answer_before_the_end_of_the_body_stops_the_client() -> None:
+def test_a_response_before_the_end_of_the_body_stops_the_client() -> None:
     async def case(site: Site) -> None:
         pair = site.connect()
         stream = pair.open("/", content_type="")
@@ -181,7 +181,7 @@ def test_an_application_waits_for_a_client_that_reads_slowly() -> None:
     serve(app, case)
 
 
-def test_a_client_that_reads_nothing_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_client_that_reads_nothing_is_reset(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(httpstreams, "HTTP_STALL_SECONDS", 0.05)
 
     async def app(scope: Scope, receive: Receive, send: Send) -> None:
@@ -199,8 +199,8 @@ def test_a_client_that_reads_nothing_is_given_up(monkeypatch: pytest.MonkeyPatch
 
 
 @pytest.mark.parametrize("lost", [False, True])
-def test_an_application_hears_that_its_client_has_gone(lost: bool) -> None:
-    heard = asyncio.Event()
+def test_an_application_is_notified_of_a_disconnect(lost: bool) -> None:
+    notified = asyncio.Event()
 
     async def app(scope: Scope, receive: Receive, send: Send) -> None:
         assert await read(receive) == b"x"
@@ -208,7 +208,7 @@ def test_an_application_hears_that_its_client_has_gone(lost: bool) -> None:
         await send({"type": "http.response.body", "body": b"first", "more_body": True})
         assert (await receive())["type"] == "http.disconnect"
         await send({"type": "http.response.body", "body": b"late"})
-        heard.set()
+        notified.set()
 
     async def case(site: Site) -> None:
         pair = site.connect()
@@ -220,7 +220,7 @@ def test_an_application_hears_that_its_client_has_gone(lost: bool) -> None:
         else:
             pair.client.reset_stream(stream)
             pair.run()
-        await asyncio.wait_for(heard.wait(), 20)
+        await asyncio.wait_for(notified.wait(), 20)
 
     serve(app, case)
 
@@ -234,15 +234,15 @@ def test_an_application_that_fails() -> None:
 
     async def case(site: Site) -> None:
         pair = site.connect()
-        answer = await site.ask(pair, "GET", "/early")
+        answer = await site.request(pair, "GET", "/early")
         assert (answer.headers[":status"], answer.data) == ("500", b"Internal Server Error\n")
-        answer = await site.ask(pair, "GET", "/late")
+        answer = await site.request(pair, "GET", "/late")
         assert answer.reset == h2.errors.ErrorCodes.INTERNAL_ERROR and not answer.ended
 
     serve(app, case)
 
 
-def test_a_body_that_nobody_takes_has_a_bound() -> None:
+def test_an_unread_body_is_bounded() -> None:
     taken = asyncio.Event()
 
     async def app(scope: Scope, receive: Receive, send: Send) -> None:

@@ -1,4 +1,4 @@
-"""Records from JSONL and manifests: what is read, where it is kept, what is refused and why."""
+"""Reading records from JSONL and manifests: their keys and values, and errors for bad input."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def pairs(chunks: list[Chunk]) -> list[tuple[bytes, bytes]]:
     return [pair for chunk in chunks for pair in zip(chunk.keys, chunk.values, strict=True)]
 
 
-def bads(chunks: list[Chunk]) -> list[BadRecord]:
+def bad_records(chunks: list[Chunk]) -> list[BadRecord]:
     return [bad for chunk in chunks for bad in chunk.bad]
 
 
@@ -52,7 +52,7 @@ def test_jsonl_sample() -> None:
 
 @pytest.mark.parametrize("seed", range(20))
 def test_jsonl_positions(seed: int) -> None:
-    """Every line has one position, however blocks and batches fall, blanks and bad lines in it."""
+    """Every line, even a blank or bad one, has one position regardless of block and batch sizes."""
     rng = random.Random(seed)
     wanted, lines = {}, []
     for i in range(rng.randrange(1, 200)):
@@ -103,24 +103,24 @@ def test_jsonl_positions(seed: int) -> None:
 def test_bad_line(line: bytes, reason: str) -> None:
     data = b'{"key":"x","value":"1"}\n' + line + b'\n{"key":"y","value":"2"}\n'
     chunks = jsonl(data)
-    assert pairs(chunks) == [(b"x", b"1")], "nothing behind it"
-    [bad] = bads(chunks)
+    assert pairs(chunks) == [(b"x", b"1")], "reading must stop at the bad line"
+    [bad] = bad_records(chunks)
     assert str(bad).startswith("s:2: ") and reason in bad.reason
     assert bad.position == 1 and bad.status == 3
     chunks = jsonl(data, skip_bad=True)
-    assert pairs(chunks) == [(b"x", b"1"), (b"y", b"2")] and len(bads(chunks)) == 1
+    assert pairs(chunks) == [(b"x", b"1"), (b"y", b"2")] and len(bad_records(chunks)) == 1
 
 
-def test_record_over_lines_is_refused() -> None:
-    """Two records in one line and one in two lines: as many records as lines, and yet not JSONL."""
+def test_a_record_spanning_lines_is_refused() -> None:
+    """The input has as many records as lines, but they are not one per line."""
     two = b'{"key":"a","value":"1"}{"key":"b","value":"2"}\n{"key":"c",\n"value":"3"}\n'
-    assert len(bads(jsonl(two, skip_bad=True))) == 3
+    assert len(bad_records(jsonl(two, skip_bad=True))) == 3
 
 
 def test_prefix() -> None:
     limits = Limits(prefix=b"p/")
     assert pairs(jsonl(b'{"key":"a","value":"1"}\n', limits=limits)) == [(b"p/a", b"1")]
-    assert "empty" in bads(jsonl(b'{"key":"","value":"1"}\n', limits=limits))[0].reason
+    assert "empty" in bad_records(jsonl(b'{"key":"","value":"1"}\n', limits=limits))[0].reason
 
 
 def test_manifest_sample() -> None:
@@ -152,7 +152,7 @@ def test_manifest_sample() -> None:
     ("autoscaling/v2", "HorizontalPodAutoscaler", "horizontalpodautoscalers/default/"),
     ("monitoring.coreos.com/v1", "Prometheus", "monitoring.coreos.com/prometheuses/default/"),
 ])  # fmt: skip
-def test_places(version: str, kind: str, path: str) -> None:
+def test_registry_paths(version: str, kind: str, path: str) -> None:
     text = json.dumps({"apiVersion": version, "kind": kind, "metadata": {"name": "n"}})
     for form in (text, f"---\n{text}"):
         [(key, value)] = pairs(manifests(form))
@@ -186,12 +186,12 @@ def test_bad_manifest(text: str, line: int, reason: str) -> None:
     data = "#\n" + good % "x" + "---\n" + text + "---\n" + good % "z"
     chunks = manifests(data)
     assert [key for key, _ in pairs(chunks)] == [b"/registry/pods/default/x"]
-    [bad] = bads(chunks)
+    [bad] = bad_records(chunks)
     assert reason in bad.reason, bad.reason
     if line > 1:
         assert bad.line == line
     chunks = manifests(data, skip_bad=True)
-    assert len(pairs(chunks)) == 2 and len(bads(chunks)) == 1
+    assert len(pairs(chunks)) == 2 and len(bad_records(chunks)) == 1
 
 
 @pytest.mark.parametrize(("text", "line", "reason"), [
@@ -200,7 +200,7 @@ def test_bad_manifest(text: str, line: int, reason: str) -> None:
     ('\n{"a":"\xff"}', 1, "can't decode byte 0xff"), ('{"a":1}', 1, "needs a `kind`"),
 ])  # fmt: skip
 def test_bad_json(text: str, line: int, reason: str) -> None:
-    [bad] = bads(manifests(text.encode("latin-1")))
+    [bad] = bad_records(manifests(text.encode("latin-1")))
     assert bad.line == line and reason in bad.reason
 
 
@@ -208,11 +208,11 @@ KUBECTL = json.loads((DATA / "kubectl.json").read_text())["cases"]
 
 
 @pytest.mark.parametrize("case", KUBECTL, ids=lambda case: repr(case["text"])[-40:])
-def test_as_kubectl_reads_it(case: dict[str, Any]) -> None:
-    """The file's note says how its answers were made."""
+def test_manifests_are_parsed_like_kubectl(case: dict[str, Any]) -> None:
+    """The note in kubectl.json explains how the expected results were produced."""
     chunks = manifests(case["text"], warnings=[])
     assert [json.loads(value) for _, value in pairs(chunks)] == case["objects"]
-    assert bool(bads(chunks)) == case["refused"]
+    assert bool(bad_records(chunks)) == case["refused"]
 
 
 POD = "kind: Pod\napiVersion: v1\nmetadata: {name: a}\n"
@@ -230,7 +230,7 @@ POD = "kind: Pod\napiVersion: v1\nmetadata: {name: a}\n"
 ])  # fmt: skip
 def test_keys_set_twice(text: str, warned: list[tuple[int, str]]) -> None:
     warnings: list[str] = []
-    assert not bads(manifests(text, warnings=warnings))
+    assert not bad_records(manifests(text, warnings=warnings))
     assert warnings == [
         f's:{line}: key "{key}" is set twice in this map; the last value counts'
         for line, key in warned

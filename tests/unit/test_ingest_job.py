@@ -1,7 +1,7 @@
-"""Exactly once, whatever dies: the pipeline against a store that applies batches in any order.
+"""An import writes each record exactly once, even if it is killed and restarted.
 
-The toy node holds batches back, applies them out of order, answers late, and goes on applying those
-of a dead client until its session is closed: what a kill can do, by seed and without a process.
+The fake node delays batches, applies them out of order and responds late. It keeps applying a dead
+client's batches until that session is closed. This simulates a kill deterministically from a seed.
 """
 
 from __future__ import annotations
@@ -28,11 +28,11 @@ LOOP = BlockingLoop()
 
 
 class Died(BaseException):
-    """The process is gone."""
+    """Simulates the death of the importing process."""
 
 
 class ToyNode:
-    """A store with sessions; `waiting` are batches on their way, (session, pending, body)."""
+    """A store with sessions. `waiting` holds the batches in flight as (session, future, body)."""
 
     def __init__(self, rng: random.Random) -> None:
         self.rng = rng
@@ -48,7 +48,7 @@ class ToyNode:
         self.versions[key] = self.versions.get(key, 0) + 1
 
     def apply_some(self) -> None:
-        """Any one of the waiting batches."""
+        """Applies one of the waiting batches at random."""
         if self.waiting:
             session, pending, body = self.waiting.pop(self.rng.randrange(len(self.waiting)))
             if session in self.closed:
@@ -61,16 +61,16 @@ class ToyNode:
 
 
 class ToyClient:
-    """What ingest uses of a Client. Dies after `life` calls."""
+    """The part of Client that ingest uses. Raises Died after `calls_left` calls."""
 
-    def __init__(self, node: ToyNode, session: int, life: int) -> None:
+    def __init__(self, node: ToyNode, session: int, calls_left: int) -> None:
         self.node = node
         self.session = session
-        self.life = life
+        self.calls_left = calls_left
 
-    def _live(self) -> None:
-        self.life -= 1
-        if self.life < 0:
+    def _step(self) -> None:
+        self.calls_left -= 1
+        if self.calls_left < 0:
             raise Died
         if self.node.rng.random() < 0.6:
             self.node.apply_some()
@@ -79,7 +79,7 @@ class ToyClient:
         return self.session
 
     def get(self, key: bytes) -> Any:
-        self._live()
+        self._step()
         held = self.node.values.get(key)
         if held is None:
             return None
@@ -87,7 +87,7 @@ class ToyClient:
 
     def call(self, kind: int, body: bytes) -> bytes:
         assert kind == Kind.SESSION_CLOSE and body[0] == 8
-        self._live()
+        self._step()
         self.node.closed.add(_varint(body[1:]))
         return b""
 
@@ -97,7 +97,7 @@ class ToyClient:
     def _read(
         self, key: bytes, range_end: bytes = b"", prefix: bool = False, limit: int = 0
     ) -> rpc_pb2.RangeResponse:
-        self._live()
+        self._step()
         response = rpc_pb2.RangeResponse()
         for name, (value, _) in sorted(self.node.values.items()):
             if name.startswith(key) if prefix else key <= name < (range_end or key + b"\0"):
@@ -108,7 +108,7 @@ class ToyClient:
         return response
 
     def txn(self, condition: bytes, then: list[bytes]) -> TxnResult:
-        self._live()
+        self._step()
         compare = rpc_pb2.Compare.FromString(condition)
         held = self.node.values.get(compare.key)
         if (held[1] if held else 0) != compare.mod_revision:
@@ -118,8 +118,8 @@ class ToyClient:
         self.node.put(put.key, put.value)
         for name in [n for n in self.node.values if drop.key <= n < drop.range_end]:
             del self.node.values[name]
-        if self.life < IMMORTAL / 2 and self.node.rng.random() < 0.2:
-            raise Died  # executed, and nobody heard
+        if self.calls_left < IMMORTAL / 2 and self.node.rng.random() < 0.2:
+            raise Died  # the transaction was executed, but its response is lost
         return TxnResult.decode(rpc_pb2.TxnResponse(
             succeeded=True, header=rpc_pb2.ResponseHeader(revision=self.node.revision)
         ).SerializeToString())
@@ -131,7 +131,7 @@ class ToyClient:
             pending.set_result(self._read(key).SerializeToString())
             return pending
         assert kind == Kind.PUT_BATCH and self.session not in self.node.closed
-        self._live()
+        self._step()
         self.node.waiting.append((self.session, pending, body))
         return pending
 
@@ -139,7 +139,7 @@ class ToyClient:
         return pending.result()
 
     def poll(self, seconds: float = 0.0) -> None:
-        self._live()
+        self._step()
         if seconds:
             self.node.apply_some()
 
@@ -149,7 +149,7 @@ def _varint(data: bytes) -> int:
 
 
 class ToyReader:
-    """`count` records in chunks of any size, some positions blank."""
+    """Yields `count` positions in chunks of random size. Some positions are blank."""
 
     def __init__(self, count: int, rng: random.Random) -> None:
         self.count = count
@@ -166,11 +166,11 @@ class ToyReader:
 
 
 def run_to_the_end(node: ToyNode, content: str, count: int, first_session: int) -> None:
-    """Runs the job again and again while its clients die, until one reaches the end."""
+    """Restarts the job each time its client dies, until it completes."""
     rng = node.rng
     for deaths in itertools.count():
-        life = rng.randrange(2, 90) if deaths < 12 else IMMORTAL
-        client: Any = ToyClient(node, first_session + deaths, life)
+        calls_left = rng.randrange(2, 90) if deaths < 12 else IMMORTAL
+        client: Any = ToyClient(node, first_session + deaths, calls_left)
         job = Job(client, "j", content, slots=rng.randrange(1, 7))
         try:
             state = job.begin(restart=False)
@@ -182,7 +182,7 @@ def run_to_the_end(node: ToyNode, content: str, count: int, first_session: int) 
 
 
 def records(node: ToyNode) -> dict[bytes, int]:
-    """key to version."""
+    """Returns the version of each imported key."""
     return {key: n for key, n in node.versions.items() if key.startswith(b"k")}
 
 
@@ -198,7 +198,7 @@ def test_every_record_once(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(25))
-def test_a_finished_job_writes_what_differs(seed: int) -> None:
+def test_a_finished_job_rewrites_only_changed_keys(seed: int) -> None:
     node = ToyNode(random.Random(seed))
     count = 300
     run_to_the_end(node, "c", count, 1)
@@ -225,7 +225,7 @@ def test_merge() -> None:
     assert merge(base, [Checkpoint(40, 41, 1, 40, 12)]) == State(41, 13)
 
 
-def test_what_begins_anew_and_what_compares() -> None:
+def test_when_a_job_resumes_restarts_or_compares() -> None:
     node = ToyNode(random.Random(1))
 
     def begin(name: str, content: str, restart: bool = False) -> tuple[int, bool]:
@@ -236,7 +236,7 @@ def test_what_begins_anew_and_what_compares() -> None:
         return state.low, job.compares
 
     assert begin("a.b-1", "one") == (0, False)
-    assert begin("a.b-1", "one") == (5, False), "goes on as it began"
+    assert begin("a.b-1", "one") == (5, False), "the job resumes in the same mode"
     assert begin("a.b-1", "two") == (0, True), "its sources have changed"
     assert begin("a.b-1", "two") == (5, True)
     assert begin("a.b-1", "two", restart=True) == (0, False)

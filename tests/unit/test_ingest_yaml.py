@@ -1,6 +1,6 @@
-"""YAML is typed as Kubernetes types it.
+"""YAML values get the same types as in Kubernetes.
 
-The expected values are what sigs.k8s.io/yaml 1.6.0 (go-yaml v2.4.4) made of the same texts.
+The expected values were produced by sigs.k8s.io/yaml 1.6.0 (go-yaml v2.4.4).
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ SCALARS: dict[str, Any] = {
     "9223372036854775808": 9223372036854775808, "18446744073709551615": 18446744073709551615,
     "-9223372036854775808": -9223372036854775808, "0xFFFFFFFFFFFFFFFF": 18446744073709551615,
     "0xFFFFFFFFFFFFFFFFF": "0xFFFFFFFFFFFFFFFFF",
-    # integers beyond 64 bits, and what looks like octal, are floats
+    # integers beyond 64 bits and invalid octal numbers are floats
     "18446744073709551616": 18446744073709552000, "-9223372036854775809": -9223372036854776000,
     "+9223372036854775808": 9223372036854776000, "99999999999999999999": 100000000000000000000,
     "08": 8, "08.5": 8.5,
@@ -39,7 +39,7 @@ SCALARS: dict[str, Any] = {
     ".5": 0.5, "-.5": -0.5, "+.5": 0.5, ".5e3": 500, ".1_0": 0.1, "._5": "._5", ".5_": ".5_",
     ".": ".", "..": "..", "5.": 5, "1.0": 1, "1.5": 1.5, "1_0.5_0": 10.5, "1e": "1e", "e1": "e1",
     "1e21": 1e21, "1e20": 100000000000000000000, "0x1p-2": "0x1p-2",
-    # text that other readers type
+    # strings that other parsers convert to other types
     "=": "=", "==": "==", "<<": "<<", "1:30": "1:30", "190:20:30": "190:20:30",
     "2001-01-01": "2001-01-01", "2001-12-14t21:59:43.10-05:00": "2001-12-14t21:59:43.10-05:00",
     "2001-13-45": "2001-13-45", "10.0.0.1": "10.0.0.1", "1Gi": "1Gi", "100m": "100m",
@@ -87,7 +87,7 @@ REFUSED_DOCUMENTS = [
 
 
 def ignore(line: int, text: str) -> None:
-    """Takes warnings: test_ingest.py checks them."""
+    """Discards warnings, which test_ingest.py checks."""
 
 
 def one(text: str) -> Any:

@@ -1,4 +1,4 @@
-"""Integrity without a cluster: what it tells the node's other processes."""
+"""The shared counters that Integrity sets for the node's other processes."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from kvnode.server.consensus.integrity import Integrity
 
 
 @pytest.mark.parametrize(("voters", "others"), [((), 0), ((1,), 0), ((1, 2, 3), 2)])
-def test_a_member_that_joins_knows_of_nobody_at_first(
+def test_other_voters_are_counted_even_with_an_empty_configuration(
     tmp_path: Path, voters: tuple[int, ...], others: int
 ) -> None:
     words = SharedCounters(str(tmp_path / "words"), create=True)

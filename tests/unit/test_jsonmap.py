@@ -1,4 +1,4 @@
-"""The JSON mapping: against google's own for what is sound, against etcd's texts for what isn't."""
+"""Checks the JSON mapping against Google's for valid input, and against etcd's error texts."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ _BOUNDS = {
 }
 
 
-# A list of its own: hypothesis takes seconds to sort all of Unicode.
+# An explicit alphabet, because Hypothesis takes seconds to sort all of Unicode.
 LETTERS = ("\0\b\t\n\r\x1f \"\\/<>&'abzABZ09{}[]:,\x7f\x80\xa0éß\u2028\u2029"
            "\ud7ff\ue000\ufeff\uffff\U0001f511")
 
@@ -53,7 +53,7 @@ def values(field: FieldDescriptor, depth: int) -> st.SearchStrategy[Any]:
 
 
 def contents(kind: Descriptor, depth: int = 0) -> st.SearchStrategy[dict[str, Any]]:
-    """Field name to value; messages nest three deep at most."""
+    """Returns a strategy for dicts of field values, nested at most three levels deep."""
     return st.fixed_dictionaries(
         {},
         optional={
@@ -69,7 +69,7 @@ def contents(kind: Descriptor, depth: int = 0) -> st.SearchStrategy[dict[str, An
 
 
 def build(message: Message, given: dict[str, Any]) -> Message:
-    """Sets the fields; of a choice the last one stays, as in protobuf."""
+    """Sets the fields. As in protobuf, the last member of a oneof wins."""
     for name, value in given.items():
         field = message.DESCRIPTOR.fields_by_name[name]
         if field.cpp_type == FieldDescriptor.CPPTYPE_MESSAGE:
@@ -173,7 +173,7 @@ def test_the_golden_form_of_every_kv_message() -> None:
         ('{"key":"Zm9v"}}', '{"key":"Zm9v"}'),
     ],
 )
-def test_what_is_taken(body: str, text: str) -> None:
+def test_accepted_bodies(body: str, text: str) -> None:
     assert jsonmap.encode(jsonmap.decode(rpc_pb2.PutRequest, body.encode())) == text
 
 
@@ -212,13 +212,13 @@ def test_what_is_taken(body: str, text: str) -> None:
         ("[" * 200_000, "exceeded max depth"),
     ],
 )
-def test_what_is_refused(body: str, text: str) -> None:
+def test_refused_bodies(body: str, text: str) -> None:
     with pytest.raises(JsonError) as refused:
         jsonmap.decode(rpc_pb2.PutRequest, body.encode())
     assert str(refused.value) == text
 
 
-def test_two_members_of_a_choice_and_deep_nesting_are_refused() -> None:
+def test_two_members_of_a_oneof_and_deep_nesting_are_refused() -> None:
     body = b'{"success":[{"request_put":{},"requestRange":{}}]}'
     with pytest.raises(JsonError, match=r"oneof etcdserverpb\.RequestOp\.request is already set"):
         jsonmap.decode(rpc_pb2.TxnRequest, body)
@@ -239,7 +239,7 @@ def test_enums_by_name_or_number(order: str, number: int) -> None:
 
 @settings(max_examples=300, deadline=None, derandomize=True)
 @given(st.binary(max_size=60) | st.text(alphabet='{}[]":,\\u0dtrue1e-.key ', max_size=40))
-def test_any_bytes_are_taken_or_refused(body: bytes | str) -> None:
+def test_arbitrary_bytes_are_accepted_or_refused(body: bytes | str) -> None:
     raw = body if isinstance(body, bytes) else body.encode()
     try:
         message = jsonmap.decode(rpc_pb2.TxnRequest, raw)
@@ -260,20 +260,20 @@ def test_mutated_bodies() -> None:
         b'{"create_request":{"key":"Zg==","start_revision":"5","filters":["NOPUT",1]}}',
         b'{"peerURLs":["http:\\/\\/a","\\u00e9\\ud83d\\ude00"],"is_learner":true}',
     ]
-    pieces = [b'"', b"{", b"}", b"[", b"]", b",", b":", b"null", b"1.5", b"\\u0000", b"\xff", b" "]
+    chunks = [b'"', b"{", b"}", b"[", b"]", b",", b":", b"null", b"1.5", b"\\u0000", b"\xff", b" "]
     for _ in range(4000):
         data = bytearray(rng.choice(seeds))
         for _ in range(rng.randrange(4)):
             at = rng.randrange(len(data) + 1)
             cut = at + rng.choice((0, 0, 1, 3, 20))
-            data[at:cut] = rng.choice([*pieces, data[: rng.randrange(30)]])
+            data[at:cut] = rng.choice([*chunks, data[: rng.randrange(30)]])
         fuzz_jsonmap.fuzz(bytes([rng.randrange(256)]) + bytes(data))
 
 
-def test_a_large_answer_comes_in_pieces() -> None:
+def test_a_large_response_is_encoded_in_chunks() -> None:
     kvs = [kv_pb2.KeyValue(key=b"%06d" % n, value=b"x" * 200) for n in range(5000)]
     message = rpc_pb2.RangeResponse(kvs=kvs, count=5000)
-    pieces = list(jsonmap.encode_chunks(message))
-    assert len(pieces) > 5
-    assert max(map(len, pieces)) < jsonmap.CHUNK_CHARS + 1000
-    assert json_format.Parse("".join(pieces), rpc_pb2.RangeResponse()) == message
+    chunks = list(jsonmap.encode_chunks(message))
+    assert len(chunks) > 5
+    assert max(map(len, chunks)) < jsonmap.CHUNK_CHARS + 1000
+    assert json_format.Parse("".join(chunks), rpc_pb2.RangeResponse()) == message

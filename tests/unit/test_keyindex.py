@@ -1,4 +1,4 @@
-"""The revision index against its plain twin: long keys, iteration, history, freeing."""
+"""Checks the key index against its reference implementation: long keys, scans, history, freeing."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def same_trees(w: Writer) -> None:
 
 
 def some_keys(rng: random.Random, count: int) -> list[bytes]:
-    """Long keys equal in their first 511 bytes, and short ones around and between them."""
+    """Returns long keys with the same first 511 bytes, and short keys that sort around them."""
     keys = {PREFIX + rng.randbytes(rng.randrange(1, 4096 - 511 + 1)) for _ in range(count)}
     keys |= {PREFIX + bytes([c]) * n for c in (0, 255) for n in (1, 2, 3585)}
     keys |= {PREFIX[:n] for n in (1, 2, 100, 509, 510, 511)}
@@ -84,7 +84,7 @@ def test_bucket_disappears_with_its_last_key(store: Store) -> None:
     w.close()
 
 
-def test_delete_of_nothing_leaves_no_trace(store: Store) -> None:
+def test_deleting_a_missing_key_leaves_no_trace(store: Store) -> None:
     w = Writer(store)
     w.write((b"a", b"1"))
     before = list(w.txn.items(KEYS))
@@ -99,7 +99,7 @@ def test_delete_of_nothing_leaves_no_trace(store: Store) -> None:
 
 
 @pytest.mark.parametrize("key", [b"k", PREFIX + b"k"])
-def test_read_at_the_oldest_of_ten_thousand_is_bounded(store: Store, key: bytes) -> None:
+def test_reading_the_oldest_of_ten_thousand_versions_is_bounded(store: Store, key: bytes) -> None:
     w = Writer(store)
     revisions = [w.write((key, b"%d" % i)) for i in range(10_000)]
     assert len(list(w.txn.items(HIST))) == 10_000 // 64
@@ -113,7 +113,7 @@ def test_read_at_the_oldest_of_ten_thousand_is_bounded(store: Store, key: bytes)
     w.close()
 
 
-def test_history_goes_on_across_deletes() -> None:
+def test_history_continues_across_deletes() -> None:
     w = Writer(MemStore())
     revisions = [w.write((b"k", None if i % 3 == 2 else b"v")) for i in range(1000)]
     for i, revision in enumerate(revisions):
@@ -123,8 +123,8 @@ def test_history_goes_on_across_deletes() -> None:
     w.close()
 
 
-def test_colliding_hashes_are_told_apart() -> None:
-    """A history entry of another key with the same hash64, in front of the right one."""
+def test_colliding_hashes_are_distinguished() -> None:
+    """A history entry of another key with the same hash64 precedes the correct one."""
     w = Writer(MemStore())
     revisions = [w.write((b"k", b"v")) for _ in range(20)]
     other = w.write((b"other", b"v"))
@@ -152,7 +152,7 @@ def test_missing_record_is_corruption_only_above_the_floor() -> None:
     w.close()
 
 
-def test_chain_goes_on_across_a_tombstone_until_it_is_freed() -> None:
+def test_chain_continues_across_a_tombstone_until_it_is_freed() -> None:
     for freed, (depth, prev) in ((False, (3, 3)), (True, (1, 0))):
         w = Writer(MemStore())
         w.write((b"k", b"1"), (b"x", b"1"))
@@ -165,7 +165,7 @@ def test_chain_goes_on_across_a_tombstone_until_it_is_freed() -> None:
         assert keyindex.read(w.txn, 5)[1:3] == (depth, prev)
         assert keyindex.get(w.txn, b"k")[2:4] == (5, 1)
         if not freed:
-            assert keyindex.at(w.txn, b"k", 2)[0] == (2, 0)  # a read that began before
+            assert keyindex.at(w.txn, b"k", 2)[0] == (2, 0)  # a read from before the compaction
             w.free(0, 4)
         assert keyindex.at(w.txn, b"k", 4, floor=4)[0] is None
         same_trees(w)
@@ -202,7 +202,7 @@ KEY = st.sampled_from([b"a", b"b", b"a\0", b"\xff", PREFIX[:510], PREFIX, PREFIX
     )
 )
 def test_histories_at_every_revision(steps: list) -> None:
-    """Writes and compactions, freed as they come; every visible revision read back."""
+    """Applies writes and compactions, freeing at once, then reads every visible revision."""
     w = Writer(MemStore())
     for step in steps:
         if isinstance(step, int):

@@ -48,13 +48,13 @@ def events(machine: Machine) -> list[tuple[int, ...]]:
 
 
 def codes(pair: Pair, *requests: Request) -> list[int]:
-    """Applies them in one group, compared with the model; their codes."""
+    """Applies the requests as one group, compares with the model, and returns their codes."""
     pair.apply([[Group(list(requests))]])
     return [code for code, _, _ in last_results(pair)]
 
 
 def last_results(pair: Pair) -> list[tuple[int, int, bytes]]:
-    """Of the last entry, by a fresh model (the pair compared its own)."""
+    """Returns the results of the last entry by replaying the log on a fresh model."""
     model = StateMachine()
     results = [model.apply(*entry) for entry in pair.entries][-1]
     return list(results[0].results)
@@ -69,7 +69,7 @@ def test_a_revoke_deletes_its_keys_sorted_in_one_revision() -> None:
     deleted = [key for main, _, key in pair.model.mvcc.log if main == before + 1]
     assert deleted == [b"a", b"b", b"c", KEPT, KEPT + b"1"]
     pair.apply([[Group([LeaseRevoke(8), LeaseGrant(8, 5), LeaseRevoke(8)])]])
-    assert pair.machine.revision == before + 2, "a lease without keys takes no revision"
+    assert pair.machine.revision == before + 2, "revoking an empty lease adds no revision"
     check_state(pair.store, pair.model.mvcc)
 
 
@@ -95,7 +95,7 @@ def test_keys_move_between_leases() -> None:
     check_state(pair.store, pair.model.mvcc, freed=True)
 
 
-def test_refusals_are_etcds() -> None:
+def test_errors_match_etcd() -> None:
     pair = machine_pair(LeaseGrant(7, 60))
     assert codes(pair, LeaseGrant(7, 60)) == [Code.LEASE_EXIST]
     assert codes(pair, LeaseGrant(7, 9_000_000_001)) == [Code.LEASE_TTL_TOO_LARGE]
@@ -117,7 +117,7 @@ def test_alarms() -> None:
     assert codes(pair, LeaseCheckpoint(((8, 5),))) == [Code.OK]
 
 
-def test_events_tell_what_changed_and_nothing_else() -> None:
+def test_events_report_only_changes() -> None:
     pair = machine_pair(LeaseGrant(7, 60), LeaseGrant(7, 60), LeaseGrant(-8, 0))
     assert events(pair.machine) == [(1, 7, 60, 0, 1), (1, -8, 1, 0, 1)]
     pair.apply([[Group([Put(b"a", lease=7)])]])
@@ -129,7 +129,7 @@ def test_events_tell_what_changed_and_nothing_else() -> None:
     assert pair.machine.lease_count() == 1
 
 
-def test_a_repeated_grant_is_answered_with_its_id() -> None:
+def test_a_repeated_grant_returns_its_id() -> None:
     pair = Pair(MemStore())
     pair.apply([[Group([SessionOpen(7)], client=True)]])
     grant = Group([LeaseGrant(300, 60), LeaseRevoke(300)], session=7, sequence=1, client=True)
@@ -159,8 +159,8 @@ def test_damage_is_found(how: str) -> None:
     checker = Checker(pair.store)
     found = [
         text
-        for piece in (checker.keys(b"\0", 99), checker.leases(b"", 99), checker.attached(b"", 99))
-        for _, _, text in piece.findings
+        for chunk in (checker.keys(b"\0", 99), checker.leases(b"", 99), checker.attached(b"", 99))
+        for _, _, text in chunk.findings
     ]
     assert len(found) == 1
     wanted = {
@@ -174,13 +174,15 @@ def test_damage_is_found(how: str) -> None:
     ("ttl", "lease", "wanted"),
     [(5, 7, (5, 7)), (5, 0, (5, 300)), (1, 7, (2, 7)), (-9, 0, (2, 300)), (0, -4, (2, -4))],
 )
-def test_a_grant_is_completed(ttl: int, lease: int, wanted: tuple[int, int]) -> None:
+def test_a_grant_gets_an_id_and_a_minimum_ttl(
+    ttl: int, lease: int, wanted: tuple[int, int]
+) -> None:
     body = pb.LeaseGrantRequest(TTL=ttl, ID=lease).SerializeToString()
-    whole = codecprobe.complete_grant(body, 300, 2)
-    assert whole.startswith(body)
-    read = pb.LeaseGrantRequest.FromString(whole)
+    completed = codecprobe.complete_grant(body, 300, 2)
+    assert completed.startswith(body)
+    read = pb.LeaseGrantRequest.FromString(completed)
     assert wanted == (read.TTL, read.ID)
-    assert codecprobe.parse_lease(Kind.LEASE_GRANT, whole)[:2] == (wanted[1], wanted[0])
+    assert codecprobe.parse_lease(Kind.LEASE_GRANT, completed)[:2] == (wanted[1], wanted[0])
 
 
 def test_fuzz() -> None:

@@ -1,4 +1,5 @@
-"""The lessor with a virtual clock: nothing expires early, everything expires, stalls, terms."""
+"""Tests the lessor with a virtual clock: every lease expires, but never early, even after stalls.
+"""
 
 from __future__ import annotations
 
@@ -27,12 +28,12 @@ def ids(*leases: int) -> bytes:
 
 
 def rows(*events: tuple[int, int, int, int, int]) -> bytes:
-    """(index, lease, ttl, remaining, what)"""
+    """Packs lease events, each given as (index, lease, ttl, remaining, event type)."""
     return b"".join(ROW.pack(i, lease & (1 << 64) - 1, *rest) for i, lease, *rest in events)
 
 
 class World:
-    """A lessor whose proposals are applied at once, and what it promised to whom."""
+    """A lessor whose proposals are applied at once, with the lifetime promised for each lease."""
 
     def __init__(self, **settings: int) -> None:
         self.now = 10 * SECOND
@@ -60,7 +61,7 @@ class World:
         return answers
 
     def tick(self, passed: int = TICK, signs: tuple[int, ...] = ()) -> list[int]:
-        """Time passes; the leases whose revoke was proposed, and is applied."""
+        """Advances time, applies the lessor's proposals, and returns the revoked leases."""
         self.now += passed
         self.lessor.tick(self.now, signs)
         gone: list[int] = []
@@ -89,7 +90,7 @@ def requests(batch: bytes) -> list[tuple[int, bytes]]:
     return [(q[0], q[-1]) for group in parse_batch(batch) for q in group["requests"]]
 
 
-def test_a_lease_ends_after_its_ttl_and_not_before() -> None:
+def test_a_lease_expires_after_its_ttl_and_not_before() -> None:
     world = World()
     world.grant(7, 2)
     world.grant(-5, 3)
@@ -103,7 +104,7 @@ def test_a_lease_ends_after_its_ttl_and_not_before() -> None:
     assert world.lessor.clock.count == 0 and world.lessor.expired == 2
 
 
-def test_keep_alives_keep_and_too_late_ones_do_not() -> None:
+def test_a_keep_alive_renews_a_lease_unless_it_is_too_late() -> None:
     world = World()
     world.grant(7, 2)
     for _ in range(100):
@@ -112,16 +113,16 @@ def test_keep_alives_keep_and_too_late_ones_do_not() -> None:
             assert world.keep(7, 9) == [2, 0]
     due = world.lessor.clock.due(world.now + 5 * SECOND, 10)
     assert due == [7]
-    assert world.keep(7) == [0], "its revoke is proposed"
+    assert world.keep(7) == [0], "the revoke has already been proposed"
     world.lessor.clock.not_proposed(due)
-    assert world.keep(7) == [2], "the revoke was not taken after all"
+    assert world.keep(7) == [2], "the revoke was not accepted after all"
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_random_histories_expire_nothing_early_and_everything_in_the_end(seed: int) -> None:
+def test_leases_expire_eventually_but_never_early_in_random_histories(seed: int) -> None:
     rng = random.Random(seed)
     world = World(checkpoint_seconds=5, revokes_per_second=rng.choice([20, 1000]))
-    heard = world.now
+    last_seen = world.now
     for step in range(1500):
         if rng.random() < 0.3:
             world.grant(rng.choice([step + 1, -step - 1]), rng.choice([1, 2, 3, 10, 40]))
@@ -130,54 +131,54 @@ def test_random_histories_expire_nothing_early_and_everything_in_the_end(seed: i
             world.keep(*rng.sample(live, min(len(live), rng.randint(1, 20))))
         passed = rng.choice([TICK, TICK, TICK, TICK // 3, 2 * SECOND])
         if rng.random() < 0.9:
-            heard = world.now + passed
-        world.tick(passed, (heard,))
+            last_seen = world.now + passed
+        world.tick(passed, (last_seen,))
     for _ in range(1200):
         world.tick()
     assert set(world.ended) == set(world.promised)
     assert world.lessor.clock.count == 0
 
 
-def test_a_stall_stops_lease_time_and_what_waited_is_heard_first() -> None:
+def test_a_stall_pauses_lease_time_until_queued_keep_alives_arrive() -> None:
     world = World()
     for lease in range(1, 50):
         world.grant(lease, 2)
     assert world.tick() == []
-    assert world.tick(60 * SECOND) == [], "this process stood still: nothing expires"
+    assert world.tick(60 * SECOND) == [], "nothing may expire because this process stalled"
     assert world.tick(GRACE_US // 2) == []
     assert world.keep(*range(1, 40)) == [2] * 39
     gone = [lease for _ in range(24) for lease in world.tick()]
-    assert sorted(gone) == list(range(40, 50)), "kept ones live on, the others had their time"
+    assert sorted(gone) == list(range(40, 50)), "only leases that were not renewed expire"
     assert len([lease for _ in range(15) for lease in world.tick()]) == 39
 
 
-def test_a_silent_gateway_stops_lease_time_but_not_for_ever() -> None:
+def test_a_silent_gateway_pauses_lease_time_but_not_forever() -> None:
     world = World()
     world.grant(7, 2)
-    heard = world.now
+    last_seen = world.now
     for _ in range(15):
-        world.tick(signs=(heard + 0,))
-        if world.now - heard <= SILENT_US:
+        world.tick(signs=(last_seen + 0,))
+        if world.now - last_seen <= SILENT_US:
             assert world.left(7)[0] >= 0
-    assert world.left(7) == (2, 2), "the silence counts from its beginning"
-    while world.now - heard < SILENT_US_MAX:
-        assert world.tick(signs=(heard,)) == []
-    gone = [lease for _ in range(40) for lease in world.tick(signs=(heard,))]
+    assert world.left(7) == (2, 2), "the pause must cover the whole silence"
+    while world.now - last_seen < SILENT_US_MAX:
+        assert world.tick(signs=(last_seen,)) == []
+    gone = [lease for _ in range(40) for lease in world.tick(signs=(last_seen,))]
     assert gone == [7]
 
 
-def test_a_gateway_that_speaks_again_is_heard_before_anything_ends() -> None:
+def test_a_gateway_that_recovers_gets_a_grace_period() -> None:
     world = World()
     world.grant(7, 2)
-    heard = world.now
+    last_seen = world.now
     for _ in range(100):
-        assert world.tick(signs=(heard,)) == []
+        assert world.tick(signs=(last_seen,)) == []
     for _ in range(GRACE_US // TICK - 1):
         assert world.tick(signs=(world.now,)) == []
     assert world.keep(7) == [2]
 
 
-def test_slow_ticks_are_no_stall() -> None:
+def test_slow_ticks_are_not_a_stall() -> None:
     world = World()
     world.grant(7, 2)
     assert [world.tick(STALL_US) for _ in range(4)][-1] == [7]
@@ -191,13 +192,13 @@ def test_revokes_are_paced_and_batched() -> None:
     for _ in range(60):
         counts.append(len(world.tick()))
     assert sum(counts) == 300
-    assert max(counts) <= 50, "what gathered of the budget is bounded"
+    assert max(counts) <= 50, "unused budget must not accumulate without limit"
     assert counts.index(next(c for c in counts if c)) == 9
     seconds = [sum(counts[i : i + 10]) for i in range(9, 50, 10)]
     assert max(seconds[1:]) <= 110
 
 
-def test_a_batch_that_was_not_taken_is_due_again() -> None:
+def test_a_rejected_batch_is_due_again() -> None:
     world = World()
     world.grant(7, 1)
     world.now += SECOND
@@ -211,7 +212,7 @@ def test_a_batch_that_was_not_taken_is_due_again() -> None:
     assert world.tick() == [7]
 
 
-def test_long_leases_are_written_down_and_keep_alives_lift_it() -> None:
+def test_long_leases_are_checkpointed_and_keep_alives_clear_the_checkpoint() -> None:
     world = World(checkpoint_seconds=300)
     world.grant(7, 3600)
     world.grant(8, 200)
@@ -219,18 +220,18 @@ def test_long_leases_are_written_down_and_keep_alives_lift_it() -> None:
         world.tick()
     assert world.left(7)[0] in (3298, 3299)
     _, clear = world.lessor.renew(ids(7), 0, world.now)
-    assert clear, "a persisted time must go before the answer"
+    assert clear, "the checkpoint must be cleared before the response"
     work = world.lessor.clearing(ids(7), 0)
     assert work is not None
     assert parse_lease(Kind.LEASE_CHECKPOINT, requests(work.batch)[0][1]) == [(7, 0)]
-    assert world.lessor.clearing(ids(7), 0) is None, "it is on its way"
+    assert world.lessor.clearing(ids(7), 0) is None, "the proposal is already in flight"
     world.index += 1
     world.lessor.on_events(rows((world.index, 7, 3600, 0, CHECKPOINTED)), 0, world.now)
     assert world.lessor.renew(ids(7), 0, world.now)[1] is False
 
 
-def test_a_checkpoint_on_its_way_is_lifted_too() -> None:
-    """A keep-alive between a checkpoint's proposal and its application."""
+def test_a_checkpoint_in_flight_is_cleared_too() -> None:
+    """A keep-alive arrives after a checkpoint is proposed but before it is applied."""
     world = World(checkpoint_seconds=1)
     world.grant(7, 60)
     world.now += SECOND * 2
@@ -239,7 +240,7 @@ def test_a_checkpoint_on_its_way_is_lifted_too() -> None:
     assert world.lessor.renew(ids(7), 0, world.now)[1] is True
 
 
-def test_final_checkpoints_hold_what_every_lease_lost() -> None:
+def test_final_checkpoints_record_the_remaining_time() -> None:
     world = World()
     world.grant(7, 60)
     world.grant(8, 60)
@@ -266,13 +267,13 @@ def test_loading_gives_each_lease_its_persisted_time_from_now() -> None:
     lessor.loading(rows(*meanwhile), 0)
     lessor.load_done(2, now)
     assert lessor.loaded and lessor.clock.count == 29
-    assert struct.unpack("<qq", lessor.times(ids(7), 0, now)) == (33, 100), "known already"
+    assert struct.unpack("<qq", lessor.times(ids(7), 0, now)) == (33, 100), "old event ignored"
     assert struct.unpack("<qq", lessor.times(ids(8), 0, now)) == (-1, 0)
     assert struct.unpack("<qq", lessor.times(ids(99), 0, now)) == (5, 5)
     assert list(struct.unpack("<29q", lessor.clock.ids()))[:3] == [9, 99, 7]
 
 
-def test_nothing_is_due_before_the_table_is_whole_or_in_another_term() -> None:
+def test_nothing_is_due_before_loading_finishes_or_from_an_earlier_term() -> None:
     world = World()
     world.grant(7, 1)
     world.lessor.reset()
@@ -284,7 +285,7 @@ def test_nothing_is_due_before_the_table_is_whole_or_in_another_term() -> None:
     assert list(world.ended) == [8]
 
 
-def test_many_ids_with_equal_low_bits_come_and_go() -> None:
+def test_granting_and_revoking_many_ids_with_equal_low_bits() -> None:
     clock = LeaseClock()
     rng = random.Random(5)
     live: dict[int, int] = {}

@@ -1,4 +1,4 @@
-"""Both links: whole frames in order, large ones, many at once, and the news of a dead peer."""
+"""Both kinds of link deliver complete frames in order and report a dead peer."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from kvnode.net.link import GONE, KINDS, Endpoint, Message, Peer
 
 
 def wait(endpoint: Endpoint, done: Callable[[list[Message]], bool]) -> list[Message]:
-    """Receives until `done` says so; fails after ten seconds."""
+    """Receives messages until `done` returns true. Fails after ten seconds."""
     got: list[Message] = []
     for _ in range(2000):
         got += endpoint.receive()
@@ -31,7 +31,7 @@ def wait(endpoint: Endpoint, done: Callable[[list[Message]], bool]) -> list[Mess
 
 @pytest.fixture(params=sorted(KINDS))
 def pair(request, tmp_path):  # type: ignore[no-untyped-def]
-    """(listener, its peer, connector, its peer), connected."""
+    """Yields a connected (server, server's peer, client, client's peer)."""
     kind = KINDS[request.param]
     path = str(tmp_path / "s")
     assert kind.connect(path) is None
@@ -47,7 +47,7 @@ def pair(request, tmp_path):  # type: ignore[no-untyped-def]
     server.close()
 
 
-def test_frames_arrive_whole_and_in_order(pair) -> None:  # type: ignore[no-untyped-def]
+def test_frames_arrive_intact_and_in_order(pair) -> None:  # type: ignore[no-untyped-def]
     server, to_client, client, to_server = pair
     sizes = [0, 1, 7, 4096, 4097, 262_144, 262_145, 3_000_000, 5]
     for number, size in enumerate(sizes):
@@ -55,9 +55,9 @@ def test_frames_arrive_whole_and_in_order(pair) -> None:  # type: ignore[no-unty
     total = 0
     got: list[Message] = []
 
-    def done(news: list[Message]) -> bool:
-        client.receive()  # lets a full socket go on
-        return len(news) >= len(sizes)
+    def done(received: list[Message]) -> bool:
+        client.receive()  # resumes sending after the socket was full
+        return len(received) >= len(sizes)
 
     got = wait(server, done)
     assert [m.kind for m in got] == [10 + n for n in range(len(sizes))]
@@ -84,7 +84,7 @@ def test_many_small_frames(pair) -> None:  # type: ignore[no-untyped-def]
 
 
 @pytest.mark.parametrize("kind", sorted(KINDS))
-def test_death_of_a_peer_is_told_once(kind: str, tmp_path) -> None:  # type: ignore[no-untyped-def]
+def test_peer_death_is_reported_once(kind: str, tmp_path) -> None:  # type: ignore[no-untyped-def]
     path = str(tmp_path / "s")
     server = KINDS[kind].listen(path)
     code = (
@@ -112,7 +112,7 @@ def test_death_of_a_peer_is_told_once(kind: str, tmp_path) -> None:  # type: ign
 
 
 @pytest.mark.parametrize("kind", sorted(KINDS))
-def test_death_of_a_listener_that_never_said_a_word(kind: str, tmp_path) -> None:  # type: ignore[no-untyped-def]
+def test_death_of_a_listener_that_never_sent_anything(kind: str, tmp_path) -> None:  # type: ignore[no-untyped-def]
     path = str(tmp_path / "s")
     code = (
         "import time\n"
@@ -142,8 +142,10 @@ def test_death_of_a_listener_that_never_said_a_word(kind: str, tmp_path) -> None
 def test_a_listener_that_dies_while_zeromq_connects(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A dying process closes its connections first and its listener last: a gateway that had lost
-    one found the other, and waited for ever."""
+    """A dying process closes its connections before its listener.
+
+    A gateway that reconnects between the two must not wait forever.
+    """
     path = str(tmp_path / "s")
     code = (
         "import time\n"
@@ -155,10 +157,11 @@ def test_a_listener_that_dies_while_zeromq_connects(
     process = subprocess.Popen([sys.executable, "-c", code], stdout=subprocess.PIPE)
     connect = zmq.Socket.connect
 
-    def connect_and_lose(sock: zmq.Socket, address: str) -> None:
-        """The listener dies when it has the connection, before the first message."""
+    def connect_and_kill(sock: zmq.Socket, address: str) -> None:
+        """Kills the listener after it is connected but before the first message."""
         connect(sock, address)
-        # libzmq does both by itself. With too short a time the test would only miss the fault.
+        # libzmq connects and disconnects in the background. If these sleeps are too short, the test
+        # can miss the bug but does not fail.
         time.sleep(0.05)
         process.kill()
         process.wait()
@@ -166,7 +169,7 @@ def test_a_listener_that_dies_while_zeromq_connects(
 
     try:
         assert process.stdout is not None and process.stdout.readline() == b"listens\n"
-        monkeypatch.setattr(zmq.Socket, "connect", connect_and_lose)
+        monkeypatch.setattr(zmq.Socket, "connect", connect_and_kill)
         assert KINDS["zmq"].connect(path) is None
     finally:
         process.kill()
@@ -174,7 +177,7 @@ def test_a_listener_that_dies_while_zeromq_connects(
 
 
 @pytest.mark.parametrize("kind", ["unix"])
-def test_garbage_ends_the_peer(kind: str, tmp_path) -> None:  # type: ignore[no-untyped-def]
+def test_garbage_disconnects_the_peer(kind: str, tmp_path) -> None:  # type: ignore[no-untyped-def]
     import socket
 
     path = str(tmp_path / "s")

@@ -1,4 +1,4 @@
-"""The client port over real sockets: first bytes, TLS, a real gRPC client, silent and slow ones."""
+"""The client port with real sockets: protocol detection, TLS, gRPC, and silent or slow clients."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from kvnode._core.gateway.admission import Admission
 from kvnode._core.http2.h2 import Http2
 from kvnode.base.errors import ConfigError
 from kvnode.net.certificates import Certificates
-from kvnode.server.gateway import listener as door_module
+from kvnode.server.gateway import listener
 from kvnode.server.gateway.listener import PREFACE, ClientListener
 from tests.ext.echocalls import CHAT, ECHO, LONG, EchoMethods
 from tests.support.authority import Authority
@@ -30,7 +30,7 @@ STOPPED: list[Running] = []
 
 
 class Running:
-    """A door on a free port, its loop in a thread of its own."""
+    """A client listener on a free port, with its event loop in a separate thread."""
 
     def __init__(self, certificates: Certificates | None = None) -> None:
         self.loop = uvloop.new_event_loop()
@@ -42,11 +42,11 @@ class Running:
         self.http2.route(b"/t.T/Chat", methods, CHAT, True, True)
         self.http2.route(b"/t.T/Long", methods, LONG, False, True)
         self.http1: list[bytes] = []
-        self.door = ClientListener(self.loop, self.http2, self.on_http1, certificates)
+        self.listener = ClientListener(self.loop, self.http2, self.on_http1, certificates)
         sock = socket.create_server(("127.0.0.1", 0))
         self.port = sock.getsockname()[1]
-        self.loop.run_until_complete(self.door.listen(sock, certificates is not None))
-        self.door.start()
+        self.loop.run_until_complete(self.listener.listen(sock, certificates is not None))
+        self.listener.start()
         self.thread = threading.Thread(target=self.loop.run_forever)
         self.thread.start()
 
@@ -55,18 +55,18 @@ class Running:
         transport.write(b"HTTP/1.1 204 No Content\r\nConnection: close\r\n\r\n")
         transport.close()
 
-    def ask(self, what: Callable[[], Any]) -> Any:
-        """what() in the loop's thread."""
+    def in_loop(self, function: Callable[[], Any]) -> Any:
+        """Calls `function` in the loop's thread and returns its result."""
 
-        async def asked() -> Any:
-            return what()
+        async def run() -> Any:
+            return function()
 
-        return asyncio.run_coroutine_threadsafe(asked(), self.loop).result(10)
+        return asyncio.run_coroutine_threadsafe(run(), self.loop).result(10)
 
-    def wait(self, what: Callable[[], bool]) -> None:
-        """Until what(), asked in the loop's thread."""
+    def wait(self, function: Callable[[], bool]) -> None:
+        """Waits until `function`, called in the loop's thread, returns true."""
         deadline = time.monotonic() + 20
-        while not self.ask(what):
+        while not self.in_loop(function):
             assert time.monotonic() < deadline
 
     def stop(self) -> None:
@@ -105,7 +105,7 @@ def secure(certificate: tuple[Path, Path]) -> Iterator[Running]:
 
 
 def closed(sock: socket.socket) -> bool:
-    """Whether the other side has closed; waits for it."""
+    """Waits until the other side closes the connection, then returns True."""
     sock.settimeout(20)
     try:
         while sock.recv(65536):
@@ -115,27 +115,27 @@ def closed(sock: socket.socket) -> bool:
     return True
 
 
-# --- first bytes ----------------------------------------------------------------------------------
+# --- protocol detection ---------------------------------------------------------------------------
 
 
-def test_http1_is_given_away(running: Running) -> None:
+def test_http1_is_handed_to_its_server(running: Running) -> None:
     request = b"POST /v3/kv/put HTTP/1.1\r\nHost: x\r\n\r\n{}"
     with socket.create_connection(("127.0.0.1", running.port)) as sock:
         sock.sendall(request)
         assert sock.recv(100).startswith(b"HTTP/1.1 204")
         assert closed(sock)
     assert running.http1 == [request]
-    assert running.ask(lambda: running.http2.connections) == 0
+    assert running.in_loop(lambda: running.http2.connections) == 0
 
 
-def test_preface_in_pieces(running: Running) -> None:
+def test_preface_byte_by_byte(running: Running) -> None:
     with socket.create_connection(("127.0.0.1", running.port)) as sock:
         for at in range(len(PREFACE)):
             sock.sendall(PREFACE[at : at + 1])
         sock.sendall(bytes.fromhex("000000040000000000"))
         head = sock.recv(9)
         assert head[3] == 4
-        assert running.ask(lambda: running.http2.connections) == 1
+        assert running.in_loop(lambda: running.http2.connections) == 1
     running.wait(lambda: running.http2.connections == 0)
     assert running.http1 == []
 
@@ -147,8 +147,8 @@ def test_almost_a_preface(running: Running) -> None:
     assert running.http1 == [b"PRI * HTTP/2.0\r\n\r\nXX"]
 
 
-def test_silent_clients_are_ended(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(door_module, "FIRST_BYTES_SECONDS", 0.05)
+def test_silent_clients_are_disconnected(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(listener, "FIRST_BYTES_SECONDS", 0.05)
     running = Running()
     with (
         socket.create_connection(("127.0.0.1", running.port)) as silent,
@@ -171,7 +171,7 @@ def test_thousand_idle_connections(running: Running) -> None:
         held.append(sock)
     with grpc.insecure_channel(f"127.0.0.1:{running.port}") as channel:
         assert channel.unary_unary("/t.T/Echo")(b"x") == b"x"
-    assert running.ask(lambda: running.http2.connections) >= 1000
+    assert running.in_loop(lambda: running.http2.connections) >= 1000
     for sock in held:
         sock.close()
     running.wait(lambda: running.http2.connections == 0)
@@ -224,20 +224,20 @@ def test_alpn(
 
 
 def hello() -> bytes:
-    """What a client of TLS says first."""
+    """Returns a TLS ClientHello."""
     out, context = ssl.MemoryBIO(), ssl.create_default_context()
-    context.set_ecdh_curve("prime256v1")    # where P-384 comes first, an answer costs 4 ms
+    context.set_ecdh_curve("prime256v1")    # a response costs 4 ms if P-384 is preferred
     client = context.wrap_bio(ssl.MemoryBIO(), out, server_hostname="x")
     with pytest.raises(ssl.SSLWantReadError):
         client.do_handshake()
     return out.read()
 
 
-def test_handshakes_that_stop_are_ended(
+def test_stalled_handshakes_are_closed(
     monkeypatch: pytest.MonkeyPatch, certificate: tuple[Path, Path]
 ) -> None:
-    """A thousand of them, before, within and after a client's first word, and others are served."""
-    monkeypatch.setattr(door_module, "HANDSHAKE_SECONDS", 0.5)
+    """Clients are served while 1,000 others stall before, during or after their ClientHello."""
+    monkeypatch.setattr(listener, "HANDSHAKE_SECONDS", 0.5)
     secure = Running(certificates(*certificate))
     first = hello()
     held = []
@@ -274,8 +274,8 @@ def test_drain(running: Running) -> None:
 
         answers = channel.stream_stream("/t.T/Chat")(requests(), timeout=30)
         assert next(answers) == b"1"
-        running.ask(running.door.drain)
-        running.ask(running.http2.drain)
+        running.in_loop(running.listener.drain)
+        running.in_loop(running.http2.drain)
         release.set()
         assert list(answers) == [b"2"]
         running.wait(lambda: running.http2.idle)
@@ -287,20 +287,20 @@ def test_drain(running: Running) -> None:
 
 
 class Frames:
-    """Frames that a raw client reads."""
+    """Reads HTTP/2 frames from a raw socket."""
 
     def __init__(self, sock: socket.socket) -> None:
         self.sock = sock
         self.buffer = b""
 
     def until(self, kind: int, stream: int) -> int:
-        """Reads to the next such frame; returns the bytes of DATA before it."""
+        """Reads up to the next matching frame and returns the number of DATA bytes before it."""
         data = 0
         while True:
             while len(self.buffer) < 9 or len(self.buffer) < 9 + self.length():
-                came = self.sock.recv(65536)
-                assert came
-                self.buffer += came
+                received = self.sock.recv(65536)
+                assert received
+                self.buffer += received
             n = self.length()
             found = (self.buffer[3], int.from_bytes(self.buffer[5:9], "big"))
             self.buffer = self.buffer[9 + n :]
@@ -320,7 +320,7 @@ def frame(kind: int, flags: int, stream: int, payload: bytes = b"") -> bytes:
 
 
 def head(path: bytes) -> bytes:
-    """HPACK without its tables."""
+    """Encodes request headers as HPACK literals."""
     fields = [(b":method", b"POST"), (b":scheme", b"http"), (b":path", path), (b":authority", b"t"),
               (b"content-type", b"application/grpc"), (b"te", b"trailers")]  # fmt: skip
     return b"".join(b"\0" + bytes([len(n)]) + n + bytes([len(v)]) + v for n, v in fields)
@@ -330,9 +330,11 @@ WINDOW = frame(8, 0, 0, (1 << 30).to_bytes(4, "big"))
 OPENING = PREFACE + frame(4, 0, 0, bytes.fromhex("0004") + (1 << 30).to_bytes(4, "big")) + WINDOW
 
 
-def test_small_stream_beside_a_long_one_that_is_read_slowly(running: Running) -> None:
-    """A client that reads little by little: what a small answer waits behind is bounded by the
-    kernel's and the door's buffers, not by the long answer."""
+def test_a_slowly_read_long_stream_does_not_starve_a_small_one(running: Running) -> None:
+    """The delay of a small response is bounded by the kernel's and the server's buffers.
+
+    It does not depend on the size of the long response.
+    """
     with socket.socket() as sock:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 65536)
         sock.connect(("127.0.0.1", running.port))
@@ -346,7 +348,7 @@ def test_small_stream_beside_a_long_one_that_is_read_slowly(running: Running) ->
             sock.sendall(frame(0, 0, 1, message(b"ping%d" % n)))
             waits.append(frames.until(0, 1))
         assert max(waits) < 2_500_000
-        assert running.ask(lambda: running.http2.accounts.out_bytes) < 1 << 20
+        assert running.in_loop(lambda: running.http2.accounts.out_bytes) < 1 << 20
 
 
 def test_client_that_stops_reading(running: Running) -> None:
@@ -362,6 +364,6 @@ def test_client_that_stops_reading(running: Running) -> None:
             echo = channel.unary_unary("/t.T/Echo")
             for _ in range(200):
                 assert echo(b"x", timeout=10) == b"x"
-        assert running.ask(lambda: running.http2.accounts.out_bytes) < 40 << 20
+        assert running.in_loop(lambda: running.http2.accounts.out_bytes) < 40 << 20
     running.wait(lambda: running.http2.open_streams == 0)
-    assert running.ask(lambda: running.http2.accounts.out_bytes) == 0
+    assert running.in_loop(lambda: running.http2.accounts.out_bytes) == 0

@@ -1,4 +1,4 @@
-"""server/supervisor: the sockets that it opens for URLs."""
+"""The listening sockets that the supervisor opens for URLs."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ from kvnode.base.errors import ConfigError
 from kvnode.net.listening import open_sockets
 
 
-def test_port_0_becomes_a_free_one() -> None:
+def test_port_0_selects_a_free_port() -> None:
     ((url, socks),) = open_sockets(("http://127.0.0.1:0",), "listen-client-urls").items()
     assert [url] == [f"http://127.0.0.1:{sock.getsockname()[1]}" for sock in socks]
     socks[0].close()
 
 
-def test_a_dead_process_socket_is_replaced_and_nothing_else(tmp_path: Path) -> None:
+def test_only_a_stale_unix_socket_is_replaced(tmp_path: Path) -> None:
     path = tmp_path / "x.sock"
     url = f"unix://{path}"
     with socket.socket(socket.AF_UNIX) as dead:

@@ -1,4 +1,4 @@
-"""The load generator against a small server of its own protocol, over real libzmq."""
+"""Tests the load generator against a small native-protocol server that uses real libzmq."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def splitmix64(seed: int, n: int) -> int:
 
 
 class Echo:
-    """A ROUTER that answers every request with success, keeps what it got, and can misbehave."""
+    """A ROUTER that records and acknowledges every request, and can inject faults."""
 
     def __init__(self) -> None:
         self.context = zmq.Context()
@@ -112,7 +112,7 @@ def drive(echo: Echo, shape: native.Shape, requests: int, reads: bool = False) -
         return load.run(60.0, requests_max=requests)
 
 
-def test_keys_are_those_of_splitmix64() -> None:
+def test_keys_match_splitmix64() -> None:
     for seed, i in ((1, 0), (1, 1), (77, 999_999), (MASK, 5)):
         text = f"{splitmix64(seed, 2 * i):016x}{splitmix64(seed, 2 * i + 1):016x}"
         assert key_text(seed, i) == text.encode()
@@ -133,7 +133,7 @@ def test_a_bucket_holds_its_value_within_two_percent() -> None:
     [native.PACKED, native.Shape(1, 99, True, 30), native.Shape(7, 3, True),
      native.Shape(7, 3, False), native.ALONE],
 )
-def test_every_request_is_sent_as_asked_and_answered(
+def test_every_request_is_sent_as_configured_and_completes(
     echo: Echo, shape: native.Shape, reads: bool
 ) -> None:
     result = drive(echo, shape, 3000, reads)
@@ -161,7 +161,7 @@ def test_paced_requests_keep_their_rate(echo: Echo) -> None:
     assert set(echo.counts) == {1}
 
 
-def test_refusals_errors_and_answers_to_nothing_end_a_run(echo: Echo) -> None:
+def test_refusals_errors_and_unexpected_responses_end_a_run(echo: Echo) -> None:
     echo.code = Code.NO_SPACE
     with pytest.raises(LoadError, match="database space exceeded"):
         drive(echo, native.ALONE, 3)
@@ -173,8 +173,8 @@ def test_refusals_errors_and_answers_to_nothing_end_a_run(echo: Echo) -> None:
         drive(echo, native.ALONE, 3)
 
 
-def test_random_bytes_in_place_of_answers_only_raise(echo: Echo) -> None:
-    """The fuzz contract of the parser: it accepts, or raises LoadError."""
+def test_corrupt_responses_raise_only_load_error(echo: Echo) -> None:
+    """The parser must either accept its input or raise LoadError."""
     import socket
 
     rng = random.Random(5)

@@ -1,4 +1,4 @@
-"""How far back the log is kept for members that are behind."""
+"""How much of the log is retained for lagging members."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ from kvnode.server.consensus.snapshots import SILENT_SECONDS, SnapshotTransfers
 KEPT = 1 << 20
 
 
-class Keeping:
-    """A log that begins at 1, and members that need what they are said to need."""
+class Retention:
+    """A log that starts at index 1, and a second member whose progress the test controls."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(keptlog, "TAIL_BYTES", KEPT)
@@ -36,9 +36,9 @@ class Keeping:
         self.clock_us = lambda: int(self.now * 1e6)
         members.net = object()   # type: ignore[assignment]
         members.last_seen[2] = self.now
-        nobody: Any = None
+        unused: Any = None
         self.snapshots = SnapshotTransfers(
-            start, loop, self.node, wal, members, nobody, nobody, nobody)
+            start, loop, self.node, wal, members, unused, unused, unused)
         monkeypatch.setattr(self.snapshots, "keep_from", lambda keep: (
             keep if self.sent_from is None else min(keep, self.sent_from)))
         self.disk: Any = SimpleNamespace(roomy=True)
@@ -46,78 +46,78 @@ class Keeping:
         self.last = 0
 
     def append(self, *sizes: int) -> None:
-        """One Ready's entries."""
+        """Appends the entries of one Ready."""
         self.log.on_appended(self.last + 1, sum(sizes))
         self.last += len(sizes)
 
     def need(self, index: int) -> None:
-        """Make member 2 need the log from `index` on."""
+        """Makes member 2 need the log from `index` on."""
         self.node.progress[2] = SimpleNamespace(keep_from=lambda: index)
 
     def kept(self) -> int:
-        """Entries kept below the last one when the checkpoint is at the end."""
+        """Returns how many entries are kept before the last one if all are checkpointed."""
         return self.last - self.log.keep_from(self.last)
 
 
-def test_entries_beyond_the_bound_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    keeping = Keeping(monkeypatch)
-    keeping.append(4 * KEPT)
-    keeping.append(*[KEPT] * 5)
+def test_a_single_append_may_exceed_the_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    retention = Retention(monkeypatch)
+    retention.append(4 * KEPT)
+    retention.append(*[KEPT] * 5)
     for _ in range(10):
-        keeping.append(10)
-    assert keeping.kept() <= 15
+        retention.append(10)
+    assert retention.kept() <= 15
 
 
 @pytest.mark.parametrize("behind", ["a member", "a snapshot"])
-def test_the_log_is_kept_for_who_is_behind_within_its_bound(
+def test_the_log_is_kept_for_a_lagging_member_up_to_a_limit(
     behind: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    keeping = Keeping(monkeypatch)
-    keeping.log.tail_bytes = KEPT // 16      # what is kept for nobody in particular
-    keeping.log.mark_bytes = KEPT // 128
+    retention = Retention(monkeypatch)
+    retention.log.tail_bytes = KEPT // 16      # kept even if no member needs it
+    retention.log.mark_bytes = KEPT // 128
     for _ in range(100):
-        keeping.append(1000)
-    assert keeping.kept() < 100
+        retention.append(1000)
+    assert retention.kept() < 100
     if behind == "a snapshot":
-        keeping.sent_from = 10
-        assert keeping.kept() == 90
+        retention.sent_from = 10
+        assert retention.kept() == 90
     else:
-        keeping.need(10)
-        assert keeping.log.keep_from(100) == 10
+        retention.need(10)
+        assert retention.log.keep_from(100) == 10
     for _ in range(3000):
-        keeping.append(1000)
-    most = (KEPT + 2 * keeping.log.mark_bytes) // 1000
-    print(f"\nkept for {behind}: {keeping.kept()} entries of 1,000 bytes, bound {most}")
-    assert KEPT // 1000 - 20 <= keeping.kept() <= most
+        retention.append(1000)
+    most = (KEPT + 2 * retention.log.mark_bytes) // 1000
+    print(f"\nkept for {behind}: {retention.kept()} entries of 1,000 bytes, bound {most}")
+    assert KEPT // 1000 - 20 <= retention.kept() <= most
 
 
-def test_the_log_is_kept_for_as_much_as_a_large_snapshot_takes(
+def test_the_limit_grows_with_the_size_of_a_snapshot(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """With less a member would be sent one large file after another, and never catch up."""
-    keeping = Keeping(monkeypatch)
-    keeping.append(1000)
-    keeping.need(1)
-    keeping.snapshots.fed[2] = 10 * KEPT
-    keeping.snapshots.transfers[2] = None   # type: ignore[assignment]
+    """Otherwise a member would receive one large snapshot after another and never catch up."""
+    retention = Retention(monkeypatch)
+    retention.append(1000)
+    retention.need(1)
+    retention.snapshots.fed[2] = 10 * KEPT
+    retention.snapshots.transfers[2] = None   # type: ignore[assignment]
     for _ in range(15_000):
-        keeping.append(1000)
-        keeping.kept()
-    assert keeping.kept() == keeping.last - 1
-    keeping.disk.roomy = False
-    assert keeping.kept() <= KEPT // 1000 + 300
-    keeping.disk.roomy = True
-    keeping.snapshots.transfers.clear()
-    assert keeping.kept() == keeping.last - 1   # it is sent the log now
-    keeping.now += SILENT_SECONDS + 1
-    assert keeping.kept() <= KEPT // 1000 + 300 and not keeping.snapshots.fed
+        retention.append(1000)
+        retention.kept()
+    assert retention.kept() == retention.last - 1
+    retention.disk.roomy = False
+    assert retention.kept() <= KEPT // 1000 + 300
+    retention.disk.roomy = True
+    retention.snapshots.transfers.clear()
+    assert retention.kept() == retention.last - 1   # the member now catches up from the log
+    retention.now += SILENT_SECONDS + 1
+    assert retention.kept() <= KEPT // 1000 + 300 and not retention.snapshots.fed
 
 
-def test_nothing_is_kept_for_others_that_are_members_no_more(
+def test_nothing_is_kept_for_removed_members(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Entries of the fast lane are not counted: what is kept would grow until the disk is full."""
-    keeping = Keeping(monkeypatch)
-    assert keeping.log.keep_from(50_000) == 1
-    keeping.node.configuration = Configuration((MemberID(1),))
-    assert keeping.log.keep_from(50_000) == 50_000
+    """Fast path entries are not counted, so the retained log would grow until the disk is full."""
+    retention = Retention(monkeypatch)
+    assert retention.log.keep_from(50_000) == 1
+    retention.node.configuration = Configuration((MemberID(1),))
+    assert retention.log.keep_from(50_000) == 50_000

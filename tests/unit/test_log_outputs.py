@@ -22,7 +22,7 @@ from kvnode.server.process import log_handler, set_up_log
 
 @pytest.fixture(autouse=True)
 def root() -> Iterator[logging.Logger]:
-    """The root logger, put back as it was."""
+    """Yields the root logger and restores it afterwards."""
     logger = logging.getLogger()
     handlers, level = list(logger.handlers), logger.level
     yield logger
@@ -57,12 +57,12 @@ def test_files_are_appended_to(tmp_path: Path, root: logging.Logger) -> None:
     assert other.read_text().splitlines() == [line]
 
 
-def test_a_file_that_cannot_be_opened_is_no_traceback(tmp_path: Path) -> None:
+def test_a_file_that_cannot_be_opened_raises_os_error(tmp_path: Path) -> None:
     with pytest.raises(OSError, match="No such file"):
         set_up_log(Config(log_outputs=(str(tmp_path / "none" / "x"),)))
 
 
-def test_every_level_of_etcds_is_one(root: logging.Logger) -> None:
+def test_every_etcd_log_level_is_accepted(root: logging.Logger) -> None:
     levels = []
     for level in ("debug", "INFO", "warn", "warning", "error", "panic", "fatal"):
         set_up_log(load_config([f"--log-level={level}"], {}).config)
@@ -70,8 +70,8 @@ def test_every_level_of_etcds_is_one(root: logging.Logger) -> None:
     assert levels == [10, 20, 30, 30, 40, 50, 50]
 
 
-def test_a_renamed_file_is_left(tmp_path: Path, root: logging.Logger) -> None:
-    """As logrotate does it, without a signal."""
+def test_the_log_file_is_reopened_after_a_rename(tmp_path: Path, root: logging.Logger) -> None:
+    """logrotate renames the file without sending a signal."""
     file = tmp_path / "kvnode.log"
     set_up_log(Config(log_outputs=(str(file),), log_format="console"))
     root.warning("before")
@@ -91,7 +91,7 @@ LINES = 500
 
 
 def test_processes_rotate_a_file_together(tmp_path: Path) -> None:
-    """No line is lost, and none is in a file that was full."""
+    """No line is lost or written to a file that is already full."""
     path = str(tmp_path / "kvnode.log")
     words = ["one", "two", "three"]
     context = multiprocessing.get_context("spawn")
@@ -109,7 +109,7 @@ def test_processes_rotate_a_file_together(tmp_path: Path) -> None:
     assert sorted(lines) == sorted(f"{word} {n}" for word in words for n in range(LINES))
 
 
-def test_old_files_go(tmp_path: Path) -> None:
+def test_old_files_are_deleted(tmp_path: Path) -> None:
     path = tmp_path / "kvnode.log"
     for name, age_days in (("kvnode-2020-01-01T00-00-00.000.log", 3), ("kvnode-other.log", 9)):
         (tmp_path / name).write_text("")
@@ -121,7 +121,7 @@ def test_old_files_go(tmp_path: Path) -> None:
     assert (tmp_path / "kvnode-other.log").exists()
 
 
-def test_rotation_is_configured_as_etcds() -> None:
+def test_rotation_is_configured_as_in_etcd() -> None:
     text = '--log-rotation-config-json={"MaxSize": 5, "maxbackups": 3, "compress": true}'
     assert load_config([text], {}).config.rotation() is None
     loaded = load_config([text, "--enable-log-rotation"], {})

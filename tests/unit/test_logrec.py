@@ -1,4 +1,4 @@
-"""Framing of log records: golden bytes, the twin, the table of entries, random bytes."""
+"""Log record framing: golden bytes, the reference implementation, the entry table and fuzzing."""
 
 from __future__ import annotations
 
@@ -69,8 +69,8 @@ GOLDEN_ENTRY = (
 )
 
 
-def one(kind: int, index: int, term: int, data: bytes) -> tuple[bytes, bytes]:
-    """(the record, the mark that take() puts behind it)."""
+def encode_record(kind: int, index: int, term: int, data: bytes) -> tuple[bytes, bytes]:
+    """Returns the encoded record and the mark that take() appends to it."""
     encoder = Encoder()
     encoder.begin(0, 0, 0, 0)
     encoder.record(kind, index, term, data)
@@ -81,7 +81,7 @@ def one(kind: int, index: int, term: int, data: bytes) -> tuple[bytes, bytes]:
 @pytest.mark.parametrize("name", GOLDEN)
 def test_golden_bytes(name: str) -> None:
     kind, index, term, data, golden = GOLDEN[name]
-    raw, _ = one(kind, index, term, data)
+    raw, _ = encode_record(kind, index, term, data)
     assert raw.hex() == golden
     assert oracle.encode(oracle.Record(kind, index, term, data), 0, 0)[0] == raw
 
@@ -106,7 +106,7 @@ RECORDS = st.lists(
 
 @given(RECORDS, st.integers(0, 2**32 - 1), st.integers(0, 2**32 - 1))
 @settings(max_examples=60, deadline=None, derandomize=True)
-def test_encoder_and_scanner_equal_the_twin(records, salt, prev) -> None:
+def test_encoder_and_scanner_match_the_reference(records, salt, prev) -> None:
     seed = segment_seed(9, salt)
     assert seed == oracle.segment_seed(9, salt)
     encoder, table = Encoder(), EntryTable()
@@ -141,16 +141,16 @@ def test_encoder_and_scanner_equal_the_twin(records, salt, prev) -> None:
     ]
 
 
-def test_bytes_of_a_former_life_are_no_records() -> None:
+def test_stale_bytes_are_not_parsed_as_records() -> None:
     """A recycled segment, or a stored value that is a copy of a record, never parses."""
-    raw, mark = one(3, 1, 1, bytes(8))
+    raw, mark = encode_record(3, 1, 1, bytes(8))
     for seed in (segment_seed(1, 1), segment_seed(1, 2), segment_seed(2, 1)):
         assert Scanner(raw, seed, None, EntryTable(), 1).next() == 0
         assert find_proof(raw + mark, 0, seed) == (-1, 0, 0)
     assert find_proof(raw + mark, 0, 0) == (56, 56, 104)
 
 
-def test_every_flip_of_a_record_is_seen() -> None:
+def test_bit_flips_in_a_record_are_detected() -> None:
     encoder, table = Encoder(), EntryTable()
     encoder.begin(7, 0, 0, 0)
     encoder.entries([(1, 1, 0, b"abcdefghijk"), (2, 1, 0, b"x")], 0, table, 1, 4096, False)
@@ -167,7 +167,7 @@ def test_every_flip_of_a_record_is_seen() -> None:
 
 
 def add(table: EntryTable, index: int, term: int, segment: int, offset: int, length: int) -> bool:
-    """Encode one entry at `offset`, and return whether the table accepted it."""
+    """Encodes one entry at `offset` and returns whether the table accepted it."""
     encoder = Encoder()
     encoder.begin(0, 0, offset, 0)
     try:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from kvnode.server.loop import Loop
 
 
-def test_wishes_for_a_turn_do_not_add_up() -> None:
+def test_requests_for_a_turn_are_coalesced() -> None:
     loop, turns = Loop(), []
     for _ in range(3):
         loop.turn_within(0.0)
@@ -15,8 +15,8 @@ def test_wishes_for_a_turn_do_not_add_up() -> None:
     assert len(turns) == 1
 
 
-def test_a_turn_that_stops_the_loop_ends_there() -> None:
-    """What a timer closed is not used by the end of its turn."""
+def test_stopping_the_loop_skips_the_rest_of_the_turn() -> None:
+    """Later callbacks must not use resources that the stopping timer has closed."""
     loop, done = Loop(), []
 
     def stop() -> None:
