@@ -22,7 +22,7 @@ Node.quick = True
 
 PROCESSES = {"cluster": "clusters", "node": "nodes", "faults": "faults"}   # folder: unit of work
 BUILDS_ETCD = "tests/differential/test_differential.py"   # if it is not there yet
-HEAVY = frozenset({"tests/unit/test_house.py", "tests/sim/test_simulation.py"})
+HEAVY = frozenset({"tests/unit/test_lint.py", "tests/sim/test_simulation.py"})
 NICE = 10
 LONG_SECONDS = 60     # what a long test takes at most, unless its mark says otherwise
 PATIENCE = 10         # it fails when it takes so many times longer

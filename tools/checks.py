@@ -2,7 +2,7 @@
 
     python tools/checks.py [NAME ...]
 
-Prints the findings and exits with status 1 if any check fails. `tests/unit/test_house.py` runs the
+Prints the findings and exits with status 1 if any check fails. `tests/unit/test_lint.py` runs the
 same checks.
 """
 

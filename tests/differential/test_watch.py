@@ -19,7 +19,7 @@ import pytest
 
 from kvnode.proto import rpc_pb2
 from tests.oracle.keyindex import History
-from tests.oracle.watch import Told, Wish, events
+from tests.oracle.watch import WatchChecker, WatchSpec, events
 from tests.support.etcd import Etcd, find, why_missing
 from tests.support.node import Node
 from tests.support.process import Server
@@ -47,8 +47,8 @@ class Stream:
     def __init__(self, site: Site) -> None:
         self.site = site
         self.stream = WatchStream(site.channel)
-        self.wishes: list[Wish] = []
-        self.watches: dict[int, Told] = {}
+        self.wishes: list[WatchSpec] = []
+        self.watches: dict[int, WatchChecker] = {}
         self.used: set[int] = set()
         self.answers: list[tuple[object, ...]] = []
         self.progress: list[int] = []
@@ -61,7 +61,7 @@ class Stream:
             wish = self.wishes.pop(0)
             if not r.canceled:
                 first = wish.start or r.header.revision + 1
-                self.watches[r.watch_id] = Told(self.site.history, wish, first)
+                self.watches[r.watch_id] = WatchChecker(self.site.history, wish, first)
                 self.used.add(r.watch_id)
         elif r.canceled:
             self.watches.pop(r.watch_id, None)
@@ -131,10 +131,10 @@ class Site:
             for key, value in ops.items():
                 sub += h.write(revision, sub, key, value) is not None
 
-    def wish(self) -> Wish:
+    def wish(self) -> WatchSpec:
         rng, head = self.rng, self.history.revision
         key, end = self.key(), self.key()
-        wish = Wish(
+        wish = WatchSpec(
             key, rng.choice([b"", self.prefix[:-1] + b"0", end if end > key else b""]),
             start=rng.choice([0, 0, self.base + rng.randint(2, head - self.base), head + 3]),
             prev_kv=rng.random() < 0.4, noput=rng.random() < 0.1, nodelete=rng.random() < 0.1,
@@ -155,7 +155,7 @@ class Site:
         elif what < 0.85:
             wish, watch_id = self.wish(), rng.choice([0, 0, 3, 9, -1, -7])
             if rng.random() < 0.05:
-                wish = Wish(wish.key, wish.key[:-1] + b"\0")
+                wish = WatchSpec(wish.key, wish.key[:-1] + b"\0")
             # An id ended by compaction stays in use until it is cancelled.
             taken = watch_id in stream.used - {0}
             stream.wishes.append(wish)

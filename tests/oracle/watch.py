@@ -14,7 +14,7 @@ from tests.oracle.keyindex import History, Version
 
 
 @dataclass(frozen=True)
-class Wish:
+class WatchSpec:
     """The options of a watch.
 
     An `end` of b"" selects one key, and b"\\0" all keys from `key` on.
@@ -59,7 +59,7 @@ def message(key: bytes, version: Version) -> kv_pb2.KeyValue:
     )
 
 
-def events(history: History, wish: Wish, first: int) -> list[tuple[bytes, Version]]:
+def events(history: History, wish: WatchSpec, first: int) -> list[tuple[bytes, Version]]:
     """Returns the events that match the watch from revision `first` on, in order."""
     found = [
         (key, version)
@@ -71,11 +71,11 @@ def events(history: History, wish: Wish, first: int) -> list[tuple[bytes, Versio
     return sorted(found, key=lambda item: (item[1].main, item[1].sub))
 
 
-class Told:
+class WatchChecker:
     """Checks the responses of one watcher, which must receive all events from revision `first` on.
     """
 
-    def __init__(self, history: History, wish: Wish, first: int) -> None:
+    def __init__(self, history: History, wish: WatchSpec, first: int) -> None:
         self.history = history
         self.wish = wish
         self.next = (first, 0)

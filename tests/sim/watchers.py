@@ -19,7 +19,7 @@ from kvnode.base.codes import USER_NODE
 from kvnode.proto import kv_pb2, rpc_pb2
 from tests.ext.localcalls import LocalCalls
 from tests.oracle.mvcc import Mvcc, in_range
-from tests.oracle.watch import Wish
+from tests.oracle.watch import WatchSpec
 from tests.sim.world import MS, SECOND
 
 if TYPE_CHECKING:
@@ -32,9 +32,14 @@ GAP_US = 2 * SECOND
 PROGRESS_US = 3 * SECOND
 STREAM_BYTES = 3000
 WISHES = [
-    Wish(b"\0", b"\0"), Wish(b"\0", b"\0", prev_kv=True), Wish(b"p/", b"p0", prev_kv=True),
-    Wish(b"a"), Wish(b"n/", b"n0", progress_notify=True), Wish(b"b", b"d", nodelete=True),
-    Wish(b"q", b"r", noput=True), Wish(b"a", b"z", fragment=True, progress_notify=True),
+    WatchSpec(b"\0", b"\0"),
+    WatchSpec(b"\0", b"\0", prev_kv=True),
+    WatchSpec(b"p/", b"p0", prev_kv=True),
+    WatchSpec(b"a"),
+    WatchSpec(b"n/", b"n0", progress_notify=True),
+    WatchSpec(b"b", b"d", nodelete=True),
+    WatchSpec(b"q", b"r", noput=True),
+    WatchSpec(b"a", b"z", fragment=True, progress_notify=True),
 ]
 
 
@@ -112,7 +117,7 @@ class Hub:
 
 
 @dataclass
-class Told:
+class WatchChecker:
     """One stream: from which revision it is owed, and what came."""
 
     first: int
@@ -131,7 +136,7 @@ class Watcher:
         self.next = 0                # 0: from now on
         self.stream = self.accepted = 0
         self.slow = False
-        self.told: list[Told] = []
+        self.told: list[WatchChecker] = []
         self.pieces: dict[int, bytes] = {}
         self.expected = 0
         self.heard = 0
@@ -156,7 +161,7 @@ class Watcher:
 
     def request(self) -> bytes:
         wish = self.wish
-        create = Wish(wish.key, wish.end, self.next, wish.prev_kv, wish.noput, wish.nodelete,
+        create = WatchSpec(wish.key, wish.end, self.next, wish.prev_kv, wish.noput, wish.nodelete,
                       wish.fragment, wish.progress_notify)
         return create.request().SerializeToString()
 
@@ -203,7 +208,7 @@ class Watcher:
                 raise self.sim.violated(f"{self.name}: its watch was refused: {response}")
             self.is_open = True
             self.next = self.next or revision + 1
-            self.told.append(Told(self.next))
+            self.told.append(WatchChecker(self.next))
             return
         told = self.told[-1]
         if response.canceled:

@@ -10,7 +10,7 @@ from kvnode._core.watch.watchhub import WatchHub
 from kvnode.proto import rpc_pb2
 from tests.ext.localcalls import LocalCalls
 from tests.ext.memstore import MemStore
-from tests.oracle.watch import Told, Wish
+from tests.oracle.watch import WatchChecker, WatchSpec
 from tests.support.mvcc_writer import Writer
 
 
@@ -67,11 +67,11 @@ class Client:
 
     site: Site
     handle: int = -1
-    watches: dict[int, Told] = field(default_factory=dict)
+    watches: dict[int, WatchChecker] = field(default_factory=dict)
     # Requests that are still waiting for a response.
-    creating: list[Wish] = field(default_factory=list)
+    creating: list[WatchSpec] = field(default_factory=list)
     cancelling: list[int] = field(default_factory=list)
-    gone: dict[int, Told] = field(default_factory=dict)
+    gone: dict[int, WatchChecker] = field(default_factory=dict)
     progress: int = 0
     seen: list[rpc_pb2.WatchResponse] = field(default_factory=list)
 
@@ -82,7 +82,7 @@ class Client:
         body = request if isinstance(request, bytes) else request.SerializeToString()
         self.site.calls.message(self.handle, body)
 
-    def watch(self, wish: Wish, watch_id: int = 0) -> None:
+    def watch(self, wish: WatchSpec, watch_id: int = 0) -> None:
         self.creating.append(wish)
         self.send(wish.request(watch_id))
 
@@ -118,7 +118,7 @@ class Client:
                 return
             assert r.watch_id not in self.watches
             first = wish.start or r.header.revision + 1
-            self.watches[r.watch_id] = Told(self.site.writer.history, wish, first)
+            self.watches[r.watch_id] = WatchChecker(self.site.writer.history, wish, first)
         elif r.canceled and r.compact_revision:
             told = self.watches.pop(r.watch_id)
             told.on_compacted(r.compact_revision)

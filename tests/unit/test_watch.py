@@ -7,13 +7,13 @@ import random
 import pytest
 
 from kvnode.proto import rpc_pb2
-from tests.oracle.watch import Wish
+from tests.oracle.watch import WatchSpec
 from tests.support.watching import Client, Site
 
-PREFIX = Wish(b"a", b"b")
+PREFIX = WatchSpec(b"a", b"b")
 
 
-def created(site: Site, *wishes: Wish) -> Client:
+def created(site: Site, *wishes: WatchSpec) -> Client:
     client = Client(site)
     for wish in wishes:
         client.watch(wish)
@@ -28,7 +28,7 @@ def keys(response: rpc_pb2.WatchResponse) -> list[bytes]:
 
 def test_events_arrive_once_and_in_order() -> None:
     site = Site()
-    client = created(site, Wish(b"a1"), PREFIX, Wish(b"a2", b"\0"))
+    client = created(site, WatchSpec(b"a1"), PREFIX, WatchSpec(b"a2", b"\0"))
     site.write((b"a1", b"x"), (b"a2", b"y"), (b"b", b"z"))
     site.settle()
     got = {r.watch_id: keys(r) for r in client.read()}
@@ -45,7 +45,7 @@ def test_past_and_future_start_revisions() -> None:
     site = Site()
     for i in range(20):
         site.write((b"a%d" % i, b"v"))
-    client = created(site, Wish(b"a", b"b", start=2), Wish(b"a", b"b", start=25))
+    client = created(site, WatchSpec(b"a", b"b", start=2), WatchSpec(b"a", b"b", start=25))
     told = [k for r in client.seen for k in keys(r)]
     assert len(told) == 20 and client.watches[1].upto == 24
     for i in range(5):
@@ -62,7 +62,7 @@ def test_watchers_catching_up_share_one_pass() -> None:
         site.write((b"a%d" % i, b"v"))
     client = Client(site)
     for i in range(200):
-        client.watch(Wish(b"a", b"b", start=2 + i))
+        client.watch(WatchSpec(b"a", b"b", start=2 + i))
     site.settle()
     client.read()
     assert all(not told.owed() for told in client.watches.values())
@@ -99,7 +99,7 @@ def test_watcher_is_compacted_while_its_stream_is_full() -> None:
         site.settle()
     last = client.seen[-1]
     assert last.canceled and last.compact_revision == 40 and last.header.revision == 0
-    client.watch(Wish(b"a", b"b", start=40))
+    client.watch(WatchSpec(b"a", b"b", start=40))
     site.settle()
     while client.read():
         site.settle()
@@ -114,7 +114,7 @@ def test_the_compact_revision_itself_is_served(start: int) -> None:
         site.write((b"a%d" % i, b"v"))
     site.compact(6, free=True)
     client = Client(site)
-    client.watch(Wish(b"a", b"b", start=start))
+    client.watch(WatchSpec(b"a", b"b", start=start))
     site.settle()
     responses = client.read()
     assert responses[0].created and not responses[0].canceled
@@ -134,7 +134,7 @@ def test_synced_watchers_survive_compaction_of_undelivered_events() -> None:
 
 def test_prev_kv_ends_at_the_compact_revision() -> None:
     site = Site()
-    wish = Wish(b"a", prev_kv=True)
+    wish = WatchSpec(b"a", prev_kv=True)
     client = created(site, wish)
     for i in range(4):
         site.write((b"a", b"%d" % i))
@@ -145,7 +145,7 @@ def test_prev_kv_ends_at_the_compact_revision() -> None:
     values = [e.prev_kv.value for r in client.seen for e in r.events]
     assert values == [b"", b"0", b"1", b"2", b"3", b""]
     site.compact(4)
-    client.watch(Wish(b"a", start=4, prev_kv=True))
+    client.watch(WatchSpec(b"a", start=4, prev_kv=True))
     site.settle()
     client.read()
     values = [e.prev_kv.value for r in client.seen if r.watch_id == 1 for e in r.events]
@@ -155,8 +155,8 @@ def test_prev_kv_ends_at_the_compact_revision() -> None:
 def test_filters() -> None:
     site = Site()
     client = created(
-        site, Wish(b"a", noput=True), Wish(b"a", nodelete=True),
-        Wish(b"a", noput=True, nodelete=True),
+        site, WatchSpec(b"a", noput=True), WatchSpec(b"a", nodelete=True),
+        WatchSpec(b"a", noput=True, nodelete=True),
     )
     site.write((b"a", b"1"))
     site.write((b"a", None))
@@ -186,7 +186,7 @@ def etcds_fragments(whole: rpc_pb2.WatchResponse, limit: int) -> list[rpc_pb2.Wa
 @pytest.mark.parametrize("limit", [1, 4200, 5000, *range(900, 1150)])
 def test_fragments_match_etcd(limit: int) -> None:
     site = Site(fragment_bytes=limit)
-    client = created(site, Wish(b"a", b"b", fragment=True), PREFIX)
+    client = created(site, WatchSpec(b"a", b"b", fragment=True), PREFIX)
     site.write(*((b"a%02d" % i, b"v" * 200) for i in range(20)))
     site.settle()
     parsed = [rpc_pb2.WatchResponse.FromString(m) for m in site.calls.take(client.handle)]
@@ -199,7 +199,7 @@ def test_fragments_match_etcd(limit: int) -> None:
 
 def test_a_revision_larger_than_a_slice_is_one_response() -> None:
     site = Site(slice_work=50, slice_bytes=500)
-    client = created(site, PREFIX, Wish(b"a", b"b", start=1))
+    client = created(site, PREFIX, WatchSpec(b"a", b"b", start=1))
     site.write(*((b"a%03d" % i, b"v" * 20) for i in range(300)))
     assert site.settle() > 3
     assert client.read()
@@ -212,7 +212,7 @@ def test_watcher_created_during_a_long_slice_gets_the_whole_revision() -> None:
     revision = site.write(*((b"a%03d" % i, b"v" * 20) for i in range(300)))
     site.turn()
     site.turn()
-    client.watch(Wish(b"a0", b"b", start=revision))
+    client.watch(WatchSpec(b"a0", b"b", start=revision))
     site.settle()
     client.read()
     assert not client.watches[0].owed() and not client.watches[1].owed()
@@ -237,7 +237,7 @@ def test_progress_requests() -> None:
     site.settle()
     events, progress = client.read()
     assert events.events and (progress.watch_id, progress.header.revision) == (-1, 3)
-    client.watch(Wish(b"a", start=1000))
+    client.watch(WatchSpec(b"a", start=1000))
     client.ask_progress()
     site.settle()
     assert [r.created for r in client.read()] == [True]
@@ -258,7 +258,7 @@ def test_progress_waits_for_a_full_stream() -> None:
 def test_progress_notify() -> None:
     site = Site(progress_us=1_000_000)
     client = created(
-        site, Wish(b"a", progress_notify=True), Wish(b"b", progress_notify=True), PREFIX
+        site, WatchSpec(b"a", progress_notify=True), WatchSpec(b"b", progress_notify=True), PREFIX
     )
     due = site.hub.next_due_us
     assert due is not None and 1_000_000 <= due <= 1_100_000
@@ -285,26 +285,26 @@ def test_watch_ids_and_cancel_reasons_match_etcd() -> None:
     site = Site()
     client = Client(site)
 
-    def answer(wish: Wish, watch_id: int = 0) -> tuple[int, bool, str]:
+    def answer(wish: WatchSpec, watch_id: int = 0) -> tuple[int, bool, str]:
         client.watch(wish, watch_id)
         site.settle()
         (r,) = client.read()
         assert r.created
         return r.watch_id, r.canceled, r.cancel_reason
 
-    a = Wish(b"a")
+    a = WatchSpec(b"a")
     assert answer(a) == (0, False, "")
     assert answer(a) == (1, False, "")
     assert answer(a, 1) == (
         -1, True, "mvcc: duplicate watch ID provided on the WatchStream")
-    assert answer(Wish(b"a", start=-3), 7) == (
+    assert answer(WatchSpec(b"a", start=-3), 7) == (
         -1, True, "etcdserver: mvcc: required revision has been compacted")
-    assert answer(Wish(b"b", b"a")) == (-1, True, "mvcc: watcher range is empty")
-    assert answer(Wish(b"b", b"b")) == (-1, True, "mvcc: watcher range is empty")
+    assert answer(WatchSpec(b"b", b"a")) == (-1, True, "mvcc: watcher range is empty")
+    assert answer(WatchSpec(b"b", b"b")) == (-1, True, "mvcc: watcher range is empty")
     assert answer(a, 3) == (3, False, "")
     assert answer(a) == (2, False, "")
     assert answer(a) == (4, False, "")
-    assert answer(Wish(b""), 9) == (9, False, "")
+    assert answer(WatchSpec(b""), 9) == (9, False, "")
     client.cancel(0)
     site.settle()
     (r,) = client.read()
@@ -323,12 +323,12 @@ def test_id_of_a_compacted_watcher_stays_in_use_until_cancelled() -> None:
         site.write((b"a", b"%d" % i))
     site.compact(8)
     client = Client(site)
-    client.watch(Wish(b"a", start=2), 5)
+    client.watch(WatchSpec(b"a", start=2), 5)
     site.settle()
     assert [r.compact_revision for r in client.read()] == [0, 8]
-    client.watch(Wish(b"a"), 5)
+    client.watch(WatchSpec(b"a"), 5)
     client.cancel(5)
-    client.watch(Wish(b"a"), 5)
+    client.watch(WatchSpec(b"a"), 5)
     site.settle()
     assert [(r.created, r.canceled) for r in client.read()] == [
         (True, True), (False, True), (True, False)]
@@ -342,7 +342,7 @@ def test_malformed_request_or_request_flood_closes_the_stream() -> None:
     assert ended is not None and ended[0] == 13
     flood = Client(site)
     for _ in range(200_000):
-        flood.watch(Wish(b"k" * 100))
+        flood.watch(WatchSpec(b"k" * 100))
         if site.calls.status(flood.handle):
             break
     assert site.calls.status(flood.handle) == (8, "etcdserver: too many requests")
@@ -365,19 +365,19 @@ def test_watchers_are_bounded_in_number_and_in_bytes() -> None:
     site = Site(watchers_max=5, interest_bytes_max=100)
     client = Client(site)
     for key in (b"k" * 90, b"k" * 11, b"k" * 10):
-        client.watch(Wish(key))
+        client.watch(WatchSpec(key))
     site.settle()
     assert [r.cancel_reason for r in client.read()] == ["", "etcdserver: too many requests", ""]
     client.cancel(0)
     for _ in range(5):
-        client.watch(Wish(b"k"))
+        client.watch(WatchSpec(b"k"))
     site.settle()
     assert [bool(r.cancel_reason) for r in client.read()][1:] == [False] * 4 + [True]
 
 
 def test_closed_streams_leave_no_state() -> None:
     site = Site()
-    clients = [created(site, PREFIX, Wish(b"a"), Wish(b"a", start=1)) for _ in range(5)]
+    clients = [created(site, PREFIX, WatchSpec(b"a"), WatchSpec(b"a", start=1)) for _ in range(5)]
     site.write((b"a", b"1"))
     clients[0].watch(PREFIX)
     clients[0].ask_progress()
@@ -417,10 +417,10 @@ class Chaos:
     def key(self) -> bytes:
         return bytes(self.random.choice(b"ab") for _ in range(self.random.randint(1, 3)))
 
-    def wish(self) -> Wish:
+    def wish(self) -> WatchSpec:
         r, key, end = self.random, self.key(), self.key()
         head = self.site.writer.history.revision
-        return Wish(
+        return WatchSpec(
             key, r.choice([b"", b"\0", end if end > key else b""]),
             start=r.choice([0, 0, r.randint(1, head + 5),
                             max(1, self.compacted + r.randint(-2, 2))]),
