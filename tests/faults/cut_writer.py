@@ -110,13 +110,13 @@ def provoke(path: Path, seed: int) -> None:
         libc.sync_file_range(fd, offset, size, 7)
 
 
-def say(*words: object) -> None:
+def report(*words: object) -> None:
     print(*words, flush=True)
 
 
 def reap(pointer: Checkpointer) -> None:
     if pointer.poll():
-        say("saved", pointer.index)
+        report("saved", pointer.index)
 
 
 def main() -> None:
@@ -127,7 +127,7 @@ def main() -> None:
     )
     index, done = opened.checkpointer.index, 0
     with opened.store.begin_read() as txn:
-        say("open", index, store_digest(txn))
+        report("open", index, store_digest(txn))
     threading.Thread(
         target=provoke, args=(opened.folder / "data.mdb", index), daemon=True
     ).start()
@@ -141,12 +141,12 @@ def main() -> None:
         opened.checkpointer.committed()
         reap(opened.checkpointer)
         if index % 5 == 0:
-            say("at", index)
+            report("at", index)
         if done == -stop:
             os._exit(9)
         if done == stop:
             opened.close_clean(index)
-            say("saved", index)
+            report("saved", index)
             os._exit(0)
 
 

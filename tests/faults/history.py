@@ -2,7 +2,7 @@
 
 `Writers` runs several pipelining clients in threads. Each records its requests and responses, and
 `check` compares them with the store afterwards.
-Callers: test_kill, test_dropped_answers and other tests in this folder.
+Callers: test_kill, test_lost_responses and other tests in this folder.
 
 Each kind of write has its own key space:
 

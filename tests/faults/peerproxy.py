@@ -38,7 +38,7 @@ from tests.support.process import free_ports
 SHARE = 0.2                # probability per message of each of the three faults
 LATE_SECONDS = 2.0         # maximum delay of a late duplicate
 HELD_SECONDS = 0.05        # maximum time that a message is held back
-HELD_BEHIND = 4            # maximum number of messages that overtake it
+HELD_COUNT = 4             # maximum number of messages that overtake it
 QUEUE_BYTES = 4 << 20      # reading pauses when this much is queued for the receiver
 
 
@@ -87,7 +87,7 @@ def name_of(message: bytes) -> str:
         return "?"
 
 
-class Way:
+class Flow:
     """One direction of a connection, with its input, held messages and output."""
 
     def __init__(self, source: socket.socket, target: socket.socket) -> None:
@@ -114,8 +114,8 @@ class PeerProxy(threading.Thread):
         self.passed = 0
         self._selector = selectors.DefaultSelector()
         self._targets: dict[socket.socket, int] = {}
-        self._ways: dict[socket.socket, Way] = {}        # by source
-        self._later: list[tuple[float, int, Way, bytes]] = []
+        self._flows: dict[socket.socket, Flow] = {}        # by source
+        self._later: list[tuple[float, int, Flow, bytes]] = []
         self._number = itertools.count()
         self._ending = threading.Event()
         self.error: BaseException | None = None
@@ -160,22 +160,22 @@ class PeerProxy(threading.Thread):
                     if sock in self._targets:
                         self._accept(sock)
                         continue
-                    if events & selectors.EVENT_READ and (way := self._ways.get(sock)):
-                        self._read(way)
-                    if events & selectors.EVENT_WRITE and (way := self._towards(sock)):
-                        self._write(way)
+                    if events & selectors.EVENT_READ and (flow := self._flows.get(sock)):
+                        self._read(flow)
+                    if events & selectors.EVENT_WRITE and (flow := self._towards(sock)):
+                        self._write(flow)
                 self._release(time.monotonic())
         except BaseException as error:
             self.error = error
         finally:
-            for sock in (*self._targets, *self._ways):
+            for sock in (*self._targets, *self._flows):
                 sock.close()
             self._selector.close()
 
-    def _towards(self, sock: socket.socket) -> Way | None:
+    def _towards(self, sock: socket.socket) -> Flow | None:
         """Returns the direction that writes to this socket."""
-        back = self._ways.get(sock)
-        return self._ways.get(back.target) if back else None
+        back = self._flows.get(sock)
+        return self._flows.get(back.target) if back else None
 
     def _accept(self, listener: socket.socket) -> None:
         near, _ = listener.accept()
@@ -187,93 +187,94 @@ class PeerProxy(threading.Thread):
         for one, other in ((near, far), (far, near)):
             one.setblocking(False)
             one.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            self._ways[one] = Way(one, other)
+            self._flows[one] = Flow(one, other)
             self._selector.register(one, selectors.EVENT_READ)
 
-    def _end(self, way: Way) -> None:
-        for sock in (way.source, way.target):
-            if gone := self._ways.pop(sock, None):
+    def _end(self, flow: Flow) -> None:
+        for sock in (flow.source, flow.target):
+            if gone := self._flows.pop(sock, None):
                 gone.open = False
                 self._selector.unregister(sock)
             sock.close()
 
-    def _read(self, way: Way) -> None:
+    def _read(self, flow: Flow) -> None:
         try:
-            got = way.source.recv(1 << 16)
+            got = flow.source.recv(1 << 16)
         except BlockingIOError:
             return
         except OSError:
             got = b""
         if not got:
-            self._end(way)
+            self._end(flow)
             return
-        greeting, got = got[: way.greeting_left], got[way.greeting_left :]
-        way.greeting_left -= len(greeting)
-        way.out += greeting   # forward at once: each side waits for the other's first bytes
-        way.data += got
-        for message, whole in frames(way.data):
+        greeting, got = got[: flow.greeting_left], got[flow.greeting_left :]
+        flow.greeting_left -= len(greeting)
+        flow.out += greeting   # forward at once: each side waits for the other's first bytes
+        flow.data += got
+        for message, whole in frames(flow.data):
             if message:
-                self._pass_on(way, whole)
+                self._pass_on(flow, whole)
             else:
-                way.out += whole
-        self._write(way)
+                flow.out += whole
+        self._write(flow)
 
-    def _pass_on(self, way: Way, message: bytes) -> None:
+    def _pass_on(self, flow: Flow, message: bytes) -> None:
         self.passed += 1
         rng, what, now = self.rng, name_of(message), time.monotonic()
         share = 1.0 if what in self.always else self.share
-        held, way.held = way.held, []
+        held, flow.held = flow.held, []
         if rng.random() < share:
             self.repeated[what] += 1
-            way.out += message
+            flow.out += message
         if rng.random() < share:
             self.swapped[what] += 1
-            way.held.append((rng.randint(1, HELD_BEHIND), now + HELD_SECONDS, message))
+            flow.held.append((rng.randint(1, HELD_COUNT), now + HELD_SECONDS, message))
         else:
-            way.out += message
+            flow.out += message
         for behind, due, earlier in held:
             if behind > 1:
-                way.held.append((behind - 1, due, earlier))
+                flow.held.append((behind - 1, due, earlier))
             else:
-                way.out += earlier
+                flow.out += earlier
         if rng.random() < share:
             self.late[what] += 1
             due = now + rng.uniform(0, LATE_SECONDS)
-            heapq.heappush(self._later, (due, next(self._number), way, message))
+            heapq.heappush(self._later, (due, next(self._number), flow, message))
 
     def _release(self, now: float) -> None:
         """Sends the held messages and late duplicates that are due."""
-        for way in list(self._ways.values()):
-            if any(due <= now for _, due, _ in way.held):
-                for _, due, message in way.held:
+        for flow in list(self._flows.values()):
+            if any(due <= now for _, due, _ in flow.held):
+                for _, due, message in flow.held:
                     if due <= now:
-                        way.out += message
-                way.held = [one for one in way.held if one[1] > now]
-                self._write(way)
+                        flow.out += message
+                flow.held = [one for one in flow.held if one[1] > now]
+                self._write(flow)
         while self._later and self._later[0][0] <= now:
-            _, _, way, message = heapq.heappop(self._later)
-            if way.open:
-                way.out += message
-                self._write(way)
+            _, _, flow, message = heapq.heappop(self._later)
+            if flow.open:
+                flow.out += message
+                self._write(flow)
 
-    def _write(self, way: Way) -> None:
-        if not way.open:
+    def _write(self, flow: Flow) -> None:
+        if not flow.open:
             return
         try:
-            while way.out:
-                del way.out[: way.target.send(way.out)]
+            while flow.out:
+                del flow.out[: flow.target.send(flow.out)]
         except BlockingIOError:
             pass
         except OSError:
-            self._end(way)
+            self._end(flow)
             return
         with contextlib.suppress(KeyError):
-            self._selector.modify(way.target, self._wanted(way.target, way))
-            self._selector.modify(way.source, self._wanted(way.source, self._ways.get(way.target)))
+            self._selector.modify(flow.target, self._wanted(flow.target, flow))
+            self._selector.modify(
+                flow.source, self._wanted(flow.source, self._flows.get(flow.target)))
 
-    def _wanted(self, sock: socket.socket, towards: Way | None) -> int:
+    def _wanted(self, sock: socket.socket, towards: Flow | None) -> int:
         """Returns the events to wait for: read unless the queue is full, write if data waits."""
-        source = self._ways[sock]
+        source = self._flows[sock]
         wanted = selectors.EVENT_READ if len(source.out) < QUEUE_BYTES else 0
         if towards is not None and towards.out:
             wanted |= selectors.EVENT_WRITE

@@ -24,7 +24,7 @@ def fill(client: Client) -> None:
     assert refused.value.code == Code.NO_SPACE
 
 
-def test_alarm_stands_over_restarts_and_ends_without_further_writes(tmp_path: Path) -> None:
+def test_alarm_survives_restarts_and_clears_without_further_writes(tmp_path: Path) -> None:
     node = Node(
         tmp_path / "data", "--quota-backend-bytes", str(QUOTA), "--checkpoint-interval", "100ms"
     )

@@ -49,7 +49,7 @@ def header(magic: bytes = b"KVN1", opcode: int = 3) -> bytes:
 
 PUT = put_request(b"k", b"v")
 WATCH = bytes.fromhex("0a050a016b1802")
-SOUND = [
+VALID = [
     requests(item(PUT), item(PUT)),
     requests(item(WATCH, kind=Kind.WATCH), item(b"\x0a\x01k", kind=Kind.RANGE_STREAM)),
     native.encode_cancel(7),
@@ -70,10 +70,10 @@ MALFORMED = {
 }
 
 
-def test_malformed_messages_end_the_connection(target: Target) -> None:
+def test_malformed_messages_close_the_connection(target: Target) -> None:
     for what, body in MALFORMED.items():
         with Raw(target.port) as raw:
-            raw.greet()
+            raw.hello()
             raw.message(body)
             assert raw.ended(), what
     with Raw(target.port) as raw:
@@ -93,7 +93,7 @@ def test_bad_requests_are_refused(target: Target) -> None:
         (99, b""), (Kind.PUT, b""), (Kind.SESSION_OPEN, b""), (Kind.STATUS, b"\xff"),
     ]  # fmt: skip
     with Raw(target.port) as raw:
-        raw.greet()
+        raw.hello()
         for kind, body in bodies[:5]:
             raw.message(requests(item(body, kind=kind)))
             answer = raw.read_frame()
@@ -110,9 +110,9 @@ def test_random_bytes(target: Target) -> None:
             if number % 4 == 1:
                 raw.message(rng.randbytes(rng.randint(0, 2000)))
             elif number % 4 == 3:
-                raw.greet()
+                raw.hello()
                 raw.message(requests(item(WATCH, kind=Kind.WATCH)))
-                mutated = bytearray(rng.choice(SOUND))
+                mutated = bytearray(rng.choice(VALID))
                 for _ in range(rng.randint(1, 4)):
                     mutated[rng.randrange(len(mutated))] = rng.randrange(256)
                 raw.message(bytes(mutated))
@@ -124,16 +124,16 @@ def test_random_bytes(target: Target) -> None:
     target.check("300 connections of random bytes")
 
 
-def test_cut_and_huge_frames(target: Target) -> None:
+def test_truncated_and_huge_frames(target: Target) -> None:
     open_ones = []
     for number in range(50):
         raw = Raw(target.port)
-        raw.greet()
+        raw.hello()
         raw.send(frame(requests(item(put_request(b"k", b"v" * 5000))))[: 100 + number])
         open_ones.append(raw)
     for size in (1 << 27, 1 << 40, (1 << 63) - 1):
         raw = Raw(target.port)
-        raw.greet()
+        raw.hello()
         raw.send(b"\x02" + size.to_bytes(8, "big") + b"x" * 100)
         open_ones.append(raw)
     assert all(raw.ended() == "closed" for raw in open_ones[-3:])
@@ -147,7 +147,7 @@ def test_endless_multipart(target: Target) -> None:
     limit = 200 * MIB
     part = frame(bytes(MIB), MORE)
     with Raw(target.port) as raw:
-        raw.greet()
+        raw.hello()
         raw.sock.settimeout(1)
         sent = 0
         try:
@@ -183,7 +183,7 @@ def test_silent_connections(target: Target) -> None:
 def unread(target: Target, body: bytes, kind: int, most: int) -> int:
     """Repeats a request without reading the responses. Returns the number of bytes sent."""
     raw = Raw(target.port, timeout=1.0)
-    raw.greet()
+    raw.hello()
     message = frame(requests(*[item(body, kind=kind)] * 50))
     sent = 0
     try:

@@ -111,16 +111,16 @@ DIRECTORIES: list[tuple[Callable[[Path], None], tuple[str, ...], str]] = [
 
 
 @pytest.mark.parametrize(
-    ("hurt", "flags", "said"), DIRECTORIES, ids=lambda v: getattr(v, "__name__", None)
+    ("damage", "flags", "said"), DIRECTORIES, ids=lambda v: getattr(v, "__name__", None)
 )
 def test_data_directories(
-    used: Path, tmp_path: Path, hurt: Callable[[Path], None], flags: tuple[str, ...], said: str
+    used: Path, tmp_path: Path, damage: Callable[[Path], None], flags: tuple[str, ...], said: str
 ) -> None:
-    if hurt is foreign_owner and os.geteuid() != 0:
+    if damage is foreign_owner and os.geteuid() != 0:
         pytest.skip("needs root")
     data = tmp_path / "data"
     shutil.copytree(used, data)
-    hurt(data)
+    damage(data)
     before = {p: p.read_bytes() for p in member(data).rglob("*") if p.is_file()}
     text = fails(data, *flags)
     assert re.search(said, text, re.S), text
@@ -186,7 +186,7 @@ def test_busy_port(tmp_path: Path) -> None:
     assert "THE NATIVE PROTOCOL IS NOT SERVED" in said, said
 
 
-def test_a_listener_that_cannot_be(tmp_path: Path) -> None:
+def test_listen_errors_give_specific_advice(tmp_path: Path) -> None:
     """A port in use and an address of another machine produce different advice."""
     with socket.create_server(("127.0.0.1", 0)) as sock:
         port = sock.getsockname()[1]

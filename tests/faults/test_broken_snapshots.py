@@ -102,7 +102,7 @@ def test_a_full_disk(
         assert not list(disk.iterdir())
 
 
-def test_clients_that_go_away(world: World) -> None:
+def test_cancelled_snapshots_release_their_slots(world: World) -> None:
     with grpc.insecure_channel(world.node.address) as channel:
         call = channel.unary_stream("/etcdserverpb.Maintenance/Snapshot")
         streams = [call(b"") for _ in range(EXPORTS_MAX)]

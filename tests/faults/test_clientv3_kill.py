@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from tests.clients import programs
-from tests.faults.test_kill import wait_reborn
+from tests.faults.test_kill import wait_restarted
 from tests.support.node import Node
 from tests.support.process import descendants
 
@@ -85,7 +85,7 @@ def kill_under_client(folder: Path, rounds: int, seed: int, node_share: float = 
                 assert below
                 node.start()
             else:
-                wait_reborn(node, role, node.kill_process(role))
+                wait_restarted(node, role, node.kill_process(role))
             longest.append(client.ask("wait 1")["longest"])
             if number % CHECK_EVERY == CHECK_EVERY - 1:
                 client.ask("check")
@@ -105,12 +105,12 @@ def kill_under_client(folder: Path, rounds: int, seed: int, node_share: float = 
     assert figures["events"] > 0
 
 
-def test_clientv3_goes_on_after_kills(tmp_path: Path) -> None:
+def test_clientv3_resumes_after_kills(tmp_path: Path) -> None:
     kill_under_client(tmp_path, rounds=20, seed=int(os.environ.get("KVNODE_SEED", 41)))
 
 
 @pytest.mark.slow(seconds=400)
 @pytest.mark.parametrize("seed", [1, 2, 3, 4])
-def test_clientv3_goes_on_after_many_kills(tmp_path: Path, seed: int) -> None:
+def test_clientv3_resumes_after_many_kills(tmp_path: Path, seed: int) -> None:
     seed = int(os.environ.get("KVNODE_SEED", seed))
     kill_under_client(tmp_path, rounds=250, seed=seed)

@@ -101,11 +101,11 @@ def test_scrubber_finds_a_flipped_byte(tmp_path: Path) -> None:
         disarm(node)
         client.put(b"k", b"v")
         errors = client.status().errors
-    said = "\n".join(node.tail)
+    output = "\n".join(node.tail)
     node.stop()
     print(f"\nscrubber, period {SCRUB_SECONDS:g} s: found after {took:.2f} s: {errors[0]}")
     assert "damaged" in errors[0]
-    assert "stored data is damaged" in said and "restore" in said and "CRC" in said
+    assert "stored data is damaged" in output and "restore" in output and "CRC" in output
     assert took < 2 * SCRUB_SECONDS
 
 
@@ -121,14 +121,14 @@ def test_repeated_crashes_in_the_map_stop_the_node(tmp_path: Path) -> None:
             assert time.monotonic() < until
             time.sleep(0.01)
     status = node._process.wait(10)
-    said = "\n".join(node.tail)
+    output = "\n".join(node.tail)
     node.kill()
     print(f"\nthree crashes in the map: exit status {status}")
     assert status == 1
-    assert "its file is damaged" in said and "kvnode verify" in said
+    assert "its file is damaged" in output and "kvnode verify" in output
 
 
-def test_verify_of_a_cut_log(tmp_path: Path) -> None:
+def test_verify_accepts_a_trimmed_log(tmp_path: Path) -> None:
     """A log is still valid after a checkpoint has allowed its oldest segments to be deleted."""
     node = Node(
         tmp_path / "data", "--wal-segment-bytes", "64KiB", "--checkpoint-interval", "50ms"

@@ -24,7 +24,7 @@ from tests.support.node import Node
 MIB = 1 << 20
 
 
-class LoneWriter(threading.Thread):
+class SerialWriter(threading.Thread):
     """Sends one put at a time and records the wall-clock time of each request and response."""
 
     def __init__(self, endpoint: str, timeout: float = 30) -> None:
@@ -69,7 +69,9 @@ def wait_until(what: str, condition, seconds: float = 60) -> None:
         time.sleep(0.01)
 
 
-def inject(tmp_path: Path, role: str, call: str, error: str) -> tuple[Node, LoneWriter, float, int]:
+def inject(
+    tmp_path: Path, role: str, call: str, error: str
+) -> tuple[Node, SerialWriter, float, int]:
     """Makes `call` fail in one process. Returns (node, writer, time of error, exit status)."""
     node = Node(tmp_path / "data", "--checkpoint-interval", "200ms")
     node.start()
@@ -79,7 +81,7 @@ def inject(tmp_path: Path, role: str, call: str, error: str) -> tuple[Node, Lone
     else:
         paths = [member / "state" / "00000001" / "data.mdb"]
     pid = node.process_ids()[role]
-    writer = LoneWriter(node.endpoint)
+    writer = SerialWriter(node.endpoint)
     writer.start()
     wait_until("a hundred puts", lambda: len(writer.answered) > 100)
     injector = Injector(pid, paths, call, error, tmp_path / "strace.log")
@@ -110,9 +112,9 @@ def test_log_errors_are_fatal(tmp_path: Path, call: str, error: str) -> None:
         pytest.skip(reason)
     node, writer, moment, status = inject(tmp_path, "consensus", call, error)
     writer.ending.set()
-    said = "\n".join(node.tail)
-    assert status == 1, said
-    assert "can't be written" in said and "The node must stop: check the disk" in said
+    output = "\n".join(node.tail)
+    assert status == 1, output
+    assert "can't be written" in output and "The node must stop: check the disk" in output
     node.start()
     writer.join(30)
     after = writer.acknowledged_after(moment)
@@ -144,7 +146,7 @@ def test_map_errors_restart_the_applier(tmp_path: Path, call: str, error: str) -
         after - before
         for before, after in zip(writer.answered, writer.answered[1:], strict=False)
     )
-    said = "\n".join(node.tail)
+    output = "\n".join(node.tail)
     node.stop()
     node.fsck()
     print(
@@ -153,7 +155,7 @@ def test_map_errors_restart_the_applier(tmp_path: Path, call: str, error: str) -
     )
     assert not writer.error, writer.error
     assert found == len(writer.answered)
-    assert "applier" in said and ("lmdb" in said or "checkpoint" in said), said
+    assert "applier" in output and ("lmdb" in output or "checkpoint" in output), output
 
 
 def put_until_refused(client: Client, size: int, name: bytes) -> tuple[int, Exception | None]:
@@ -200,7 +202,7 @@ def test_disk_that_fills_up_at_once(tmp_path: Path) -> None:
     with small_disk(tmp_path) as disk:
         node = Node(disk / "data", "--wal-segment-bytes", "4MiB", "--checkpoint-interval", "200ms")
         node.start()
-        writer = LoneWriter(node.endpoint, timeout=20)
+        writer = SerialWriter(node.endpoint, timeout=20)
         writer.start()
         wait_until("a hundred puts", lambda: len(writer.answered) > 100)
         filler = fill(disk, 0)
@@ -233,14 +235,14 @@ def test_frozen_disk(tmp_path: Path) -> None:
     node = Node(disk.path / "data", "--wal-segment-bytes", "4MiB")
     try:
         node.start()
-        writer = LoneWriter(node.endpoint, timeout=30)
+        writer = SerialWriter(node.endpoint, timeout=30)
         writer.start()
         wait_until("fifty puts", lambda: len(writer.answered) > 50)
         subprocess.run(["fsfreeze", "-f", str(disk.path)], check=True)
         try:
             frozen = time.time()
             time.sleep(2.5)
-            said = "\n".join(node.tail)
+            output = "\n".join(node.tail)
             acknowledged = writer.acknowledged_after(frozen)
         finally:
             subprocess.run(["fsfreeze", "-u", str(disk.path)], check=True)
@@ -255,7 +257,7 @@ def test_frozen_disk(tmp_path: Path) -> None:
             f"first put after the thaw in {took * 1000:.0f} ms"
         )
         assert acknowledged == 0 and not writer.error
-        assert "nothing was acknowledged for 1 s" in said and "may be stalled" in said, said
+        assert "nothing was acknowledged for 1 s" in output and "may be stalled" in output, output
         assert "acknowledged again" in "\n".join(node.tail)
         node.stop()
         node.fsck()

@@ -51,7 +51,7 @@ def fill(node: Node, count: int) -> None:
             client.put(b"hoard/%d" % number, bytes(16384))
 
 
-def ended_clients(node: Node) -> int:
+def disconnected_clients(node: Node) -> int:
     """Returns the number of clients that the node has disconnected, from /metrics."""
     with urllib.request.urlopen(f"http://127.0.0.1:{node.port}/metrics", timeout=10) as answer:
         for line in answer.read().decode().splitlines():
@@ -102,22 +102,22 @@ def test_no_attack_fills_the_memory(small: Node) -> None:
         hoarder.close()
 
 
-def test_who_goes_on_without_reading_is_ended(small: Node) -> None:
+def test_grpc_client_that_hoards_responses_is_disconnected(small: Node) -> None:
     """The client reads its socket but sends no window updates, so its responses pile up."""
-    before = ended_clients(small)
+    before = disconnected_clients(small)
     hoarder = Hoarder(small.port, GRPC["gets"], drain=True)
     hoarder.push(30)
     assert hoarder.ended
-    assert ended_clients(small) == before + 1
+    assert disconnected_clients(small) == before + 1
 
 
-def test_who_goes_on_after_errors_is_ended(small: Node) -> None:
+def test_native_client_that_ignores_errors_is_disconnected(small: Node) -> None:
     """A ZeroMQ client keeps sending requests and never reads the responses or errors."""
-    before = ended_clients(small)
+    before = disconnected_clients(small)
     hoarder = Hoarder(small.zmq_port, NATIVE["native gets"], zmtp=True)
     hoarder.push(30)
     assert hoarder.ended
-    assert ended_clients(small) > before
+    assert disconnected_clients(small) > before
 
 
 class Frames:
@@ -165,7 +165,7 @@ def test_ten_thousand_watches_on_one_connection(small: Node) -> None:
 ANSWERS = 60  # concurrent responses of VALUE_BYTES each, about twice the limit
 
 
-def test_more_answers_at_once_than_the_bound_over_grpc(small: Node) -> None:
+def test_burst_above_the_limit_is_served_over_grpc(small: Node) -> None:
     ask = pb.RangeRequest(key=LARGE)
     txn = pb.TxnRequest(success=[pb.RequestOp(request_range=ask)])
     with grpc.insecure_channel(f"127.0.0.1:{small.port}") as channel:
@@ -182,7 +182,7 @@ def test_more_answers_at_once_than_the_bound_over_grpc(small: Node) -> None:
             assert len(call.result().responses[0].response_range.kvs[0].value) == VALUE_BYTES
 
 
-def test_more_answers_at_once_than_the_bound_over_zeromq(small: Node) -> None:
+def test_burst_above_the_limit_is_served_over_zeromq(small: Node) -> None:
     ask = range_request(LARGE)
     with Client(small.endpoint, timeout=60) as client:
         waiting = [client.submit(Kind.RANGE, ask) for _ in range(ANSWERS)]
@@ -213,7 +213,7 @@ def p99(times: list[float]) -> float:
 
 @pytest.mark.slow(seconds=400)
 @pytest.mark.parametrize("name", ATTACKS)
-def test_attack_in_full_size(full: Node, name: str) -> None:
+def test_full_size_attack(full: Node, name: str) -> None:
     """One attacker adds less than 600 MiB to the node. Prints another client's latency."""
     native = name in NATIVE
     before = full.memory().pss_anon

@@ -62,7 +62,7 @@ class Probe:
         return time.monotonic() - killed
 
 
-def wait_reborn(node: Node, role: str, dead: int) -> None:
+def wait_restarted(node: Node, role: str, dead: int) -> None:
     """Waits until the killed process has been replaced, so that the next kill has a target."""
     until = time.monotonic() + 10
     while True:
@@ -121,7 +121,7 @@ def kill_at_random(folder: Path, kills: int, seed: int) -> Verdict:
                 continue
             dead = node.kill_process(role)
             times[role].append(probe.recovery(time.monotonic()))
-            wait_reborn(node, role, dead)
+            wait_restarted(node, role, dead)
         writers.finish()
         verdict = writers.check()
     finally:
@@ -203,7 +203,7 @@ def test_some_named_points(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("point", "nth"), FAST_PATH_POINTS)
-def test_points_of_the_fast_path(tmp_path: Path, point: str, nth: int) -> None:
+def test_fast_path_failpoints(tmp_path: Path, point: str, nth: int) -> None:
     """Kills a process in the fast path while one client sends one request at a time.
 
     A read must see the preceding write, and each write must be executed once.
@@ -232,7 +232,7 @@ def test_points_of_the_fast_path(tmp_path: Path, point: str, nth: int) -> None:
 
 
 @pytest.mark.slow
-def test_points_of_the_supervisor(tmp_path: Path) -> None:
+def test_supervisor_failpoints(tmp_path: Path) -> None:
     """The supervisor dies while starting its children or while restarting one."""
     orphans = 0
     for number, point in enumerate(NODE_POINTS):
@@ -302,7 +302,7 @@ def test_sixty_named_points(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_points_of_defragmentation(tmp_path: Path) -> None:
+def test_defragmentation_failpoints(tmp_path: Path) -> None:
     kill_at_points(tmp_path, [(point, 1) for point in DEFRAG_POINTS], seed=400)
 
 
@@ -326,7 +326,7 @@ def test_requests_without_a_session_are_answered(tmp_path: Path) -> None:
                 slowest = max(slowest, time.monotonic() - begun)
                 count += len(sent)
                 assert all(outcome_of(p) is Outcome.EXECUTED for p in sent)
-                wait_reborn(node, "applier", dead)
+                wait_restarted(node, "applier", dead)
             versions = sum(kv.version for kv in client.range(b"n/", prefix=True).kvs)
     except UnavailableError as error:
         raise AssertionError("\n".join(node.tail)) from error

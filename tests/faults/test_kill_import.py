@@ -14,7 +14,7 @@ from tests.faults.test_kill import ROLES, kill_node
 from tests.support.node import CLI, Node
 
 
-def import_under_fire(folder: Path, records: int, kills: int, seed: int) -> None:
+def import_with_kills(folder: Path, records: int, kills: int, seed: int) -> None:
     """Kills up to `kills` processes while the import runs, then checks every key."""
     rng = random.Random(seed)
     path = folder / "records.jsonl"
@@ -27,7 +27,7 @@ def import_under_fire(folder: Path, records: int, kills: int, seed: int) -> None
         *CLI, "import", str(path), "--endpoints", node.endpoint, "--no-progress",
         "--batch-size", "100", "--in-flight", "4",
     ]  # fmt: skip
-    fallen: dict[str, int] = {}
+    killed: dict[str, int] = {}
     process = subprocess.Popen(words, env=node.env, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
     try:
         while True:
@@ -43,7 +43,7 @@ def import_under_fire(folder: Path, records: int, kills: int, seed: int) -> None
                     words, env=node.env, stdout=subprocess.PIPE, stderr=subprocess.PIPE
                 )
                 continue
-            if sum(fallen.values()) >= kills:
+            if sum(killed.values()) >= kills:
                 continue
             victim = rng.choice((*ROLES, "node", "import"))
             if victim == "node":
@@ -53,14 +53,14 @@ def import_under_fire(folder: Path, records: int, kills: int, seed: int) -> None
                 process.kill()
             elif any(name.startswith(victim) for name in node.process_ids()):
                 node.kill_process(victim)
-            fallen[victim] = fallen.get(victim, 0) + 1
+            killed[victim] = killed.get(victim, 0) + 1
         with Client(node.endpoint, timeout=20) as client:
             found = client.range(b"i/", prefix=True).kvs
         lost = records - len(found)
         doubled = sum(kv.version != 1 for kv in found)
         wrong = sum(len(kv.value) != int(kv.key[2:]) % 300 for kv in found)
         print(
-            f"\n{records} records imported under {sum(fallen.values())} kills ({fallen}): "
+            f"\n{records} records imported under {sum(killed.values())} kills ({killed}): "
             f"lost {lost}, doubled {doubled}, wrong {wrong}"
         )
     finally:
@@ -69,15 +69,15 @@ def import_under_fire(folder: Path, records: int, kills: int, seed: int) -> None
         node.stop()
     node.fsck()
     assert (lost, doubled, wrong) == (0, 0, 0)
-    assert sum(fallen.values()) > 0
+    assert sum(killed.values()) > 0
 
 
 def test_import_under_kills(tmp_path: Path) -> None:
-    import_under_fire(tmp_path, 40_000, 4, seed=1)
+    import_with_kills(tmp_path, 40_000, 4, seed=1)
 
 
 @pytest.mark.slow(seconds=200)
 def test_import_under_many_kills(tmp_path: Path) -> None:
     for seed in range(8):
         (tmp_path / str(seed)).mkdir()
-        import_under_fire(tmp_path / str(seed), 200_000, 8, seed=10 + seed)
+        import_with_kills(tmp_path / str(seed), 200_000, 8, seed=10 + seed)

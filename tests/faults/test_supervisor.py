@@ -45,7 +45,7 @@ def test_two_processes_die_at_once_and_their_successors_are_slow(tmp_path: Path)
         assert client.get(b"k").value == b"last"
 
 
-def test_the_first_process_of_a_container(tmp_path: Path) -> None:
+def test_supervisor_runs_as_pid_1(tmp_path: Path) -> None:
     """The supervisor has pid 1, so its children have the same parent pid as orphans do."""
     alone = ["unshare", "--pid", "--fork", "--mount-proc"]
     if subprocess.run([*alone, "true"], capture_output=True).returncode:

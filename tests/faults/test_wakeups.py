@@ -19,7 +19,7 @@ SECONDS = 2.0
 SLOWEST_SECONDS_MAX = 0.6
 
 
-def test_lone_requests_are_not_left(tmp_path: Path) -> None:
+def test_single_requests_do_not_stall(tmp_path: Path) -> None:
     """Two clients each send one request per round, up to 0.4 ms apart.
 
     A request that arrives while the other response is being sent must not wait for a retry (1 s).

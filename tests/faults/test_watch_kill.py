@@ -16,7 +16,7 @@ from pathlib import Path
 import grpc
 import pytest
 
-from tests.faults.test_kill import FLAGS, kill_node, wait_reborn
+from tests.faults.test_kill import FLAGS, kill_node, wait_restarted
 from tests.support.node import Node
 from tests.support.watchstream import Kv, WatchStream, dial
 
@@ -118,7 +118,7 @@ def watch_through_kills(folder: Path, kills: int, seed: int, roles: tuple[str, .
                 node.start()
                 continue
             role = rng.choice([r for r in roles if r != "node"])
-            wait_reborn(node, role, node.kill_process(role))
+            wait_restarted(node, role, node.kill_process(role))
         writer.wait_more(20)
         writer.stop()
         last = max(writer.acknowledged.values())

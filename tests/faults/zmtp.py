@@ -53,7 +53,7 @@ class Raw:
         """Sends one frame."""
         self.sock.sendall(frame(body, flags))
 
-    def greet(self) -> None:
+    def hello(self) -> None:
         """Sends HELLO without a session and waits for HELLO_OK."""
         self.message(native.encode_hello(Hello(1, 1, "raw", "", 0, False)))
         header = native.decode_header(self.read_frame())

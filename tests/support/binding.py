@@ -23,7 +23,7 @@ PUT, RANGE, TXN, PUT_BATCH, SESSION_CLOSE = 1, 2, 4, 6, 17
 LEASE_KEEP_ALIVE, MEMBER_ADD, WATCH, RANGE_STREAM = 34, 37, 61, 62
 MALFORMED, OUTCOME_UNKNOWN = 20, 24
 MORE, PART = 2, 4
-PATIENCE_MS = 20_000
+TIMEOUT_MS = 20_000
 
 
 class Answer(NamedTuple):
@@ -41,7 +41,7 @@ class Binding:
         """Up to `messages_max` unread messages are queued here. The rest wait at the gateway."""
         self.socket: zmq.Socket[bytes] = zmq.Context.instance().socket(zmq.DEALER)
         self.socket.setsockopt(zmq.LINGER, 0)
-        self.socket.setsockopt(zmq.RCVTIMEO, PATIENCE_MS)
+        self.socket.setsockopt(zmq.RCVTIMEO, TIMEOUT_MS)
         self.socket.setsockopt(zmq.RCVHWM, messages_max)
         self.socket.setsockopt(zmq.RECONNECT_IVL, -1)
         self.monitor = self.socket.get_monitor_socket(zmq.EVENT_DISCONNECTED)
@@ -57,7 +57,7 @@ class Binding:
 
     def wait_disconnected(self) -> None:
         """Returns when the other side has closed the connection."""
-        assert self.monitor.poll(PATIENCE_MS)
+        assert self.monitor.poll(TIMEOUT_MS)
 
     def send(self, opcode: int, body: bytes = b"", count: int = 0, lowest: int = 0) -> None:
         """Sends one message."""
@@ -125,9 +125,9 @@ class Binding:
         return self.answer(1)
 
 
-def watch(key: bytes, end: bytes = b"", **wishes: Any) -> bytes:
+def watch(key: bytes, end: bytes = b"", **fields: Any) -> bytes:
     """Encodes a WatchRequest that creates a watch."""
-    create = rpcpb.WatchCreateRequest(key=key, range_end=end, **wishes)
+    create = rpcpb.WatchCreateRequest(key=key, range_end=end, **fields)
     return rpcpb.WatchRequest(create_request=create).SerializeToString()
 
 

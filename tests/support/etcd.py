@@ -25,16 +25,16 @@ QUOTA_BYTES = 16 << 30
 def find(name: str, build: bool = True) -> Path | None:
     """Returns the path of a program in tests/peers, or None if it cannot be found or built."""
     go = shutil.which("go") or shutil.which("go", path="/usr/local/go/bin")
-    found = _at_hand(name)
+    found = _existing(name)
     if found or not build or go is None:
         return found
     (PEERS / "bin").mkdir(exist_ok=True)
     with open(PEERS / "bin" / "lock", "w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)   # another worker may be building it
-        return _at_hand(name) or _build(name, go)
+        return _existing(name) or _build(name, go)
 
 
-def _at_hand(name: str) -> Path | None:
+def _existing(name: str) -> Path | None:
     """Returns the path of an existing binary, ignoring stale builds in tests/peers/bin."""
     cache = Path.home() / ".cache" / "kvnode-peers"
     for place in filter(None, (os.environ.get("KVNODE_PEERS"), cache, PEERS / "bin")):

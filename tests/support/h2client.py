@@ -280,11 +280,11 @@ class Client(Pair):
         answer = self.answers[stream]
         window = self.client.local_flow_control_window
         for at in range(0, len(data), FRAME_BYTES):
-            piece = data[at : at + FRAME_BYTES]
-            self.until(lambda n: answer.over or window(stream) >= n, len(piece))
+            chunk = data[at : at + FRAME_BYTES]
+            self.until(lambda n: answer.over or window(stream) >= n, len(chunk))
             if answer.over:
                 return
-            self.client.send_data(stream, piece)
+            self.client.send_data(stream, chunk)
         if end:
             self.client.end_stream(stream)
 

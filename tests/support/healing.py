@@ -32,7 +32,7 @@ from tests.support.node import Node
 MARK = b"needle-in-the-map-"
 KEYS = 200
 ALARM_SECONDS_MAX = 60.0
-HEAL_SECONDS_MAX = 60.0
+REPAIR_SECONDS_MAX = 60.0
 POLL_SECONDS = 0.01
 REFUSAL = "etcdserver: corrupt cluster"
 
@@ -110,15 +110,15 @@ def disarm(node: Node) -> None:
     with grpc.insecure_channel(f"127.0.0.1:{node.port}") as channel:
         alarm = channel.unary_unary("/etcdserverpb.Maintenance/Alarm")
         raw = alarm(rpcpb.AlarmRequest().SerializeToString(), timeout=20)
-        for standing in rpcpb.AlarmResponse.FromString(raw).alarms:
+        for active in rpcpb.AlarmResponse.FromString(raw).alarms:
             body = rpcpb.AlarmRequest(
                 action=rpcpb.AlarmRequest.DEACTIVATE,
-                memberID=standing.memberID, alarm=standing.alarm,
+                memberID=active.memberID, alarm=active.alarm,
             )
             alarm(body.SerializeToString(), timeout=20)
 
 
-def wait(done: Callable[[], bool], seconds: float = HEAL_SECONDS_MAX) -> None:
+def wait(done: Callable[[], bool], seconds: float = REPAIR_SECONDS_MAX) -> None:
     """Polls until `done` returns true, retrying on gRPC errors."""
     until = time.monotonic() + seconds
     while True:
@@ -156,15 +156,15 @@ class Look(Watcher):
 
     def run(self) -> None:
         while not self.stopping.is_set():
-            said: bytes | str
+            result: bytes | str
             try:
                 raw = call(self.node, "/etcdserverpb.KV/Range", self.request)
                 kvs = rpcpb.RangeResponse.FromString(raw).kvs
-                said = kvs[0].value if kvs else b""
+                result = kvs[0].value if kvs else b""
             except grpc.RpcError as error:
-                said = str(error.details())
-            if not self.seen or self.seen[-1] != said:
-                self.seen.append(said)
+                result = str(error.details())
+            if not self.seen or self.seen[-1] != result:
+                self.seen.append(result)
 
 
 def page(node: Node, path: str) -> str:
@@ -202,10 +202,10 @@ class Pulse(Watcher):
     def run(self) -> None:
         last = time.monotonic()
         while not self.stopping.is_set():
-            said = refusal(self.node, write=True) or refusal(self.node, write=False)
+            result = refusal(self.node, write=True) or refusal(self.node, write=False)
             now = time.monotonic()
-            if said:
-                self.refused.append(said)
+            if result:
+                self.refused.append(result)
                 continue
             self.served += 1
             self.longest = max(self.longest, now - last)
@@ -215,17 +215,17 @@ class Pulse(Watcher):
 
 
 @dataclass
-class Course:
+class Timeline:
     """Seconds from the corruption to the alarm and to the repair, as seen by another member."""
 
     alarm: float
-    healed: float
+    repaired: float
     refused: list[str]
     """The distinct errors that the corrupt member returned in the meantime."""
 
     def __str__(self) -> str:
         return (
-            f"alarm after {self.alarm:.2f} s, healed after {self.healed:.2f} s, "
+            f"alarm after {self.alarm:.2f} s, repaired after {self.repaired:.2f} s, "
             f"errors from the corrupt member: {self.refused}"
         )
 
@@ -240,18 +240,18 @@ def alarmed(status: rpcpb.StatusResponse) -> set[int]:
     return {int(number) for number in re.findall(r"memberID:(\d+)\s+alarm:CORRUPT", text)}
 
 
-def follow(cluster: Cluster, ill: Node, ident: int, began: float) -> Course:
+def follow(cluster: Cluster, corrupt: Node, ident: int, began: float) -> Timeline:
     """Waits for the alarm and the repair of the corrupt member, whose id is `ident`."""
-    witness = next(node for node in cluster.nodes if node is not ill)
+    witness = next(node for node in cluster.nodes if node is not corrupt)
     refused: set[str] = set()
     stop = threading.Event()
 
     def probe() -> None:
         while not stop.is_set():
             for write in (True, False):
-                said = refusal(ill, write)
-                if said:
-                    refused.add(said)
+                result = refusal(corrupt, write)
+                if result:
+                    refused.add(result)
             stop.wait(POLL_SECONDS)
 
     prober = threading.Thread(target=probe, daemon=True)
@@ -263,12 +263,12 @@ def follow(cluster: Cluster, ill: Node, ident: int, began: float) -> Course:
         alarm = time.monotonic() - began
         while True:
             with contextlib.suppress(grpc.RpcError):
-                said = [cluster.status(node) for node in (witness, ill)]
-                if not any(status.errors for status in said) and not refusal(ill, write=True):
+                result = [cluster.status(node) for node in (witness, corrupt)]
+                if not any(status.errors for status in result) and not refusal(corrupt, write=True):
                     break
-            assert time.monotonic() - began < alarm + HEAL_SECONDS_MAX, "not healed"
+            assert time.monotonic() - began < alarm + REPAIR_SECONDS_MAX, "not repaired"
             time.sleep(POLL_SECONDS)
     finally:
         stop.set()
         prober.join()
-    return Course(alarm, time.monotonic() - began, sorted(refused))
+    return Timeline(alarm, time.monotonic() - began, sorted(refused))

@@ -201,12 +201,12 @@ class Hoarder:
     ) -> None:
         if zmtp:
             raw = Raw(port)
-            raw.greet()
+            raw.hello()
             self.sock = raw.sock
         else:
             self.sock = socket.create_connection(("127.0.0.1", port), timeout=5)
         self.sock.settimeout(0.05)
-        self.pieces = attack()
+        self.chunks = attack()
         self.rest = b""
         self.sent = 0
         self.ended = False
@@ -217,10 +217,10 @@ class Hoarder:
         until = time.monotonic() + seconds
         while time.monotonic() < until and not self.ended:
             while len(self.rest) < 65536:
-                piece = next(self.pieces, b"")
-                if not piece:
+                chunk = next(self.chunks, b"")
+                if not chunk:
                     break
-                self.rest += piece
+                self.rest += chunk
             if not self.rest:
                 time.sleep(0.01)
                 continue

@@ -57,7 +57,7 @@ PAUSE = 0.004
 GAPS_MAX = 1000
 OUTAGE_NS = 3_000_000_000
 CHECK_SECONDS = 120
-NEVER_LEFT = "failed to connect to all addresses"
+NEVER_SENT = "failed to connect to all addresses"
 OK, APPLIED, OPEN, NOT = "ok", "applied", "open", "not"
 OPTIONS = (
     ("grpc.initial_reconnect_backoff_ms", 50), ("grpc.min_reconnect_backoff_ms", 50),
@@ -111,7 +111,7 @@ class GrpcCaller:
                 return OK, answer.FromString(call(body, timeout=min(left, self.timeout / 3)))
             except grpc.RpcError as error:
                 self.at += 1
-                if writes and NEVER_LEFT not in (error.details() or ""):
+                if writes and NEVER_SENT not in (error.details() or ""):
                     return OPEN, None
                 time.sleep(0.02)
 
@@ -161,13 +161,13 @@ class Verdict:
     seen: int = 0
     acknowledged: int = 0
     open: int = 0
-    order: str = "not looked at: no Go"
+    order: str = "not checked: no Go"
     notes: list[str] = field(default_factory=list)
 
     @property
     def sound(self) -> bool:
         return not (self.lost or self.doubled or self.stale or self.events) and (
-            self.order == "linearizable" or self.order.startswith("not looked at")
+            self.order == "linearizable" or self.order.startswith("not checked")
         )
 
     def __str__(self) -> str:
@@ -223,8 +223,8 @@ class History:
             capture_output=True, timeout=seconds + 60,
         )
         assert done.returncode == 0, done.stderr
-        said: dict[str, Any] = json.loads(done.stdout)
-        return said
+        result: dict[str, Any] = json.loads(done.stdout)
+        return result
 
     def outage(self, since: int, protocol: int | None = None) -> float:
         """Returns the longest gap between acknowledged writes, in seconds, just after `since` (ns).
@@ -417,11 +417,11 @@ class Load:
                 out.notes.append(f"lost: {note} {there}")
         out.doubled += len(sure) - len(revisions)
         out.doubled += max(0, now - history.revision - len(revisions) - len(perhaps))
-        said = history.judge()
-        if said is not None:
-            out.order = said["verdict"]
+        result = history.judge()
+        if result is not None:
+            out.order = result["verdict"]
             if out.order == "illegal":
-                out.notes.append(f"after {said['ordered']} operations: {said['first']}")
+                out.notes.append(f"after {result['ordered']} operations: {result['first']}")
         del out.notes[12:]
         return out
 

@@ -23,7 +23,7 @@ from tests.support.node import Node
 
 STYLES = "async", "blocking"
 SECONDS_MAX = 3600.0    # measured on the test clock, which may run fast
-NAMESAKES = {
+ASYNC_TYPES = {
     blocking.Watch: watch.AsyncWatch, blocking.Mirror: mirror.AsyncMirror,
     blocking.Lease: lease.AsyncLease, blocking.Lock: lock.AsyncLock,
     blocking.Leadership: lock.AsyncLeadership, blocking.Election: lock.AsyncElection,
@@ -72,8 +72,8 @@ class Awaited:
 
     def __getattr__(self, name: str) -> Any:
         found = getattr(self.made, name)
-        namesake = getattr(NAMESAKES.get(type(self.made)), name, None)
-        if inspect.iscoroutinefunction(namesake):
+        counterpart = getattr(ASYNC_TYPES.get(type(self.made)), name, None)
+        if inspect.iscoroutinefunction(counterpart):
             return functools.partial(asyncio.to_thread, found)
         if not callable(found):
             return found

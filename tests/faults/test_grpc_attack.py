@@ -114,7 +114,7 @@ def test_thousand_idle_connections(target: Target) -> None:
         target.check("1,000 idle connections", growth_max=60 * MIB)
 
 
-def test_random_bytes_and_cut_streams(target: Target) -> None:
+def test_random_bytes_and_truncated_streams(target: Target) -> None:
     rng = random.Random(11)
     for number in range(300):
         with connect(target) as sock, contextlib.suppress(OSError):
@@ -217,7 +217,7 @@ def test_watchers_that_stop_reading(target: Target) -> None:
         target.check("20 watchers that stop reading 64 MiB of events", growth_max=120 * MIB)
 
 
-def test_silent_handshakes_beside_plain_clients(target: Target) -> None:
+def test_stalled_handshakes_do_not_delay_other_clients(target: Target) -> None:
     """Neither a TLS hello on a plaintext port nor a partial preface delays other clients."""
     hello = bytes.fromhex("16030100c8010000c40303") + bytes(30)
     stop = threading.Event()
