@@ -372,6 +372,7 @@ class Gateway:
 
     def on_applier(self, message: Message) -> None:
         if message.kind == Frame.RESULTS:
+            self.will_flush = True      # the link runs a turn after its frames
             self.on_map_changed()
             self.proposals.on_results(message.payload)
             if self.proposer.session_ended:
@@ -379,8 +380,9 @@ class Gateway:
                 self.failed = True
                 self.loop.stop()
             if self.watching.watches.idle:
-                # No watch events have to go first, so native responses can be sent now.
+                # No watch events have to go first, so the responses can be sent now.
                 self.writers.flush()
+                self.http2.flush()
             self.proposals.forget_finished()
             if armed:
                 hit("results")

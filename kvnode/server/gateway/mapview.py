@@ -131,11 +131,15 @@ class MapView:
         The applier's fast path delays commits by a few milliseconds. This asks it to commit now,
         and not to delay any commit for the next WANTED_US.
         """
+        self.want_commits()
+        self.hurry()
+        return self.words.wait_applied(index, NOT_YET_US)
+
+    def want_commits(self) -> None:
+        """Ask consensus and the applier not to delay any entry for the next WANTED_US."""
         self.wanted_us = monotonic_us() + WANTED_US
         if not self.waiting:
             self.set_waiting(False)
-        self.hurry()
-        return self.words.wait_applied(index, NOT_YET_US)
 
     def set_waiting(self, waiting: bool) -> None:
         """Publish whether reads or watches are waiting. The applier delays no commit if so."""
