@@ -9,6 +9,7 @@ each server. Long tests say how long they take.
 from __future__ import annotations
 
 import os
+import signal
 from collections.abc import Generator
 
 import pytest
@@ -19,6 +20,8 @@ from tests.support.node import Node
 from tests.support.process import last_words
 
 Node.quick = True
+# A background job inherits an ignored SIGINT, and would pass that on to the commands under test.
+signal.signal(signal.SIGINT, signal.default_int_handler)
 
 PROCESSES = {"cluster": "clusters", "node": "nodes", "faults": "faults"}   # folder: unit of work
 BUILDS_ETCD = "tests/differential/test_differential.py"   # if it is not there yet

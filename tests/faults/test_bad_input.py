@@ -101,7 +101,7 @@ DIRECTORIES: list[tuple[Callable[[Path], None], tuple[str, ...], str]] = [
     (foreign_owner, (), r"belongs to user id 12345.*run as its owner, or change the owner"),
     (no_log, (), r"there is no log: mount its disk, or restore it, or start with an empty"),
     (no_map, (), r"data\.mdb.*restore"),
-    (no_generation, (), r"CURRENT names generation 1, which is not there: restore"),
+    (no_generation, (), r"CURRENT names generation 1, which is missing: restore"),
     (no_current, (), r"CURRENT is missing.*write its number"),
     (no_identity, (), r"identity\.json is missing.*restore that file"),
     (damaged_identity, (), r"identity\.json is damaged.*restore"),

@@ -58,7 +58,7 @@ def test_pipelined_reads_behind_pipelined_writes(node: Node) -> None:
         pending = []
         for number in range(2000):
             key = b"p%d" % (number % 50)
-            client.submit(Kind.PUT, messages.encode_put(key, b"%d" % number))
+            client.submit(Kind.PUT, messages.put_request(key, b"%d" % number))
             if number % 20 == 19:
                 pending.append((number, client.submit(Kind.RANGE, messages.encode_range(key))))
         client.poll()

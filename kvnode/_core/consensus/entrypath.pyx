@@ -57,7 +57,7 @@ cdef dict ARMED = armed
 cdef uint64_t SOLE_FLAG = <uint64_t> 1 << 63
 cdef int MESSAGE = PeerFrame.MESSAGE
 cdef int PROPOSED = Frame.PROPOSE
-cdef frozenset BULK = frozenset({APPEND, PROPOSE, SNAPSHOT})
+BULK = frozenset({APPEND, PROPOSE, SNAPSHOT})
 
 
 cdef class Writing:
