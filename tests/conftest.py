@@ -1,9 +1,8 @@
-"""How the tests share the machine's cores, and what a failed one says of its servers.
+"""Schedules tests across cores, sets timeouts for long tests, and adds server logs to failures.
 
-Role: `make test` runs five workers of pytest-xdist on two cores. The tests of real processes often
-wait: three workers run most of them, each one after another. The others compute in what those
-leave, at a lower priority, heavy tests first. A report of a failure ends with the last lines of
-each server. Long tests say how long they take.
+`make test` runs five pytest-xdist workers on two cores. Tests with real processes mostly wait, so
+three workers run most of them, one folder each. The other workers run the CPU-bound tests at a
+lower priority, heaviest first.
 """
 
 from __future__ import annotations
@@ -24,15 +23,15 @@ Node.quick = True
 signal.signal(signal.SIGINT, signal.default_int_handler)
 
 PROCESSES = {"cluster": "clusters", "node": "nodes", "faults": "faults"}   # folder: unit of work
-BUILDS_ETCD = "tests/differential/test_differential.py"   # if it is not there yet
 HEAVY = frozenset({"tests/unit/test_lint.py", "tests/sim/test_simulation.py"})
+BUILDS_ETCD = "tests/differential/test_differential.py"   # unless it is already built
 NICE = 10
-LONG_SECONDS = 60     # what a long test takes at most, unless its mark says otherwise
-PATIENCE = 10         # it fails when it takes so many times longer
+LONG_SECONDS = 60     # expected duration of a long test, unless its mark gives one
+PATIENCE = 10         # a test times out after this multiple of its duration
 
 
 def scope(nodeid: str) -> str:
-    """The unit of work that a test belongs to."""
+    """Returns the unit of work that a test belongs to."""
     file = nodeid.partition("::")[0]
     if file in HEAVY:
         return nodeid
@@ -40,35 +39,37 @@ def scope(nodeid: str) -> str:
 
 
 def rank(unit: str) -> int:
-    """What takes long begins early, or one worker would go on alone at the end."""
+    """Sorts long units first, so that no worker is left running alone at the end."""
     if unit in PROCESSES.values():
         return 0
     return 1 if unit == BUILDS_ETCD else 2 if "::" in unit else 3
 
 
 class Rooms(LoadScopeScheduling):
-    """Units of work: the tests of real processes, each heavy test, and each other file."""
+    """Schedules each folder of process tests, each heavy test and each other file as one unit."""
 
     def _split_scope(self, nodeid: str) -> str:
         return scope(nodeid)
 
 
 def pytest_xdist_make_scheduler(config: pytest.Config, log: Producer) -> Rooms:
-    """The scheduler that xdist asks for. It keeps the order of the tests."""
+    """Returns a scheduler that preserves the order of the tests."""
     config.option.loadscopereorder = False
     return Rooms(config, log)
 
 
 def seconds_of(item: pytest.Item) -> float:
-    """How long a long test takes on a quiet machine, 0 for the others: what its mark says, as in
-    `@pytest.mark.slow(seconds=200)`."""
+    """Returns a long test's expected duration on an idle machine, or 0 for other tests.
+
+    The duration comes from its mark, such as `@pytest.mark.slow(seconds=200)`.
+    """
     mark = item.get_closest_marker("slow") or item.get_closest_marker("clients")
     return float(mark.kwargs.get("seconds", LONG_SECONDS)) if mark else 0.0
 
 
 @pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """The order of units, and the time limits of long tests."""
+    """Orders the units of work and sets the timeouts of long tests."""
     items.sort(key=lambda item: rank(scope(item.nodeid)))
     for item in items:
         if (seconds := seconds_of(item)) and not item.get_closest_marker("timeout"):
@@ -76,14 +77,14 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 
 def pytest_runtest_logstart(nodeid: str) -> None:
-    """A worker that computes stands back; it gets no tests of processes later."""
+    """Lowers the priority of a worker that runs CPU-bound tests. It gets no process tests later."""
     if "PYTEST_XDIST_WORKER" in os.environ and scope(nodeid) not in PROCESSES.values():
         os.setpriority(os.PRIO_PROCESS, 0, NICE)
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
-    """Adds what the servers said last."""
+    """Adds the last lines of each server's log to a failure report."""
     report = yield
     if report.failed:
         report.sections += last_words()

@@ -1,6 +1,6 @@
-"""The servers of the client tests, and the table of results that ends a run.
+"""Provides the servers for the client tests and prints a table of results after the run.
 
-Each module of tests gets a fresh kvnode and a fresh etcd; every case runs on both alike. kvnode's
+Each test module gets a fresh kvnode and a fresh etcd, and every case runs on both. kvnode's
 directory is checked offline at the end.
 """
 
@@ -32,7 +32,7 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
 
 @dataclass
 class Target:
-    """A running server: its name, and where its clients find it."""
+    """A running server, with its name and client port."""
 
     name: str
     port: int
@@ -45,7 +45,7 @@ class Target:
 
     @property
     def url(self) -> str:
-        """With the scheme before it."""
+        """The endpoint as an http:// URL."""
         return f"http://{self.endpoint}"
 
 

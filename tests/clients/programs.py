@@ -1,15 +1,15 @@
-"""The foreign clients' programs: fetched and built once, in build/clients, with pinned versions.
+"""Fetches and builds pinned versions of third-party clients, and caches them in build/clients.
 
-Role: turns tests/clients/{go,coredns,python,node,java,rust} into something that runs. Callers: the
-tests beside it, tests/faults/test_clientv3_kill.py.
+The sources are in tests/clients/{go,coredns,python,node,java,rust}. The tests in this folder and
+tests/faults/test_clientv3_kill.py run the results.
 
 Invariants:
-1. A program is made again only when one of its files, or a tool's version, changed (a stamp holds
-   their checksum); two test runs at once take turns (a lock).
-2. What a machine lacks is no failure of kvnode's: no tool, no way to a package registry. That is a
-   printed skip with its reason (`Missing`). A program that doesn't compile is a failure.
-3. Fetching is by the language's own client and its configuration; versions are pinned by go.sum,
-   package-lock.json, Cargo.lock, pom.xml and the requirements files.
+1. A program is rebuilt only when its files or its tool's version change. A stamp file holds their
+   checksum, and a lock serializes concurrent test runs.
+2. A missing tool or a failed download raises `Missing`, which skips the test. A compile error fails
+   the test.
+3. Each language's package manager does the fetching, with its usual configuration. Versions are
+   pinned by go.sum, package-lock.json, Cargo.lock, pom.xml and the requirements files.
 """
 
 from __future__ import annotations
@@ -34,11 +34,11 @@ ENV: Mapping[str, str] = os.environ | {"GOTOOLCHAIN": "local", "GOFLAGS": "-buil
 
 
 class Missing(Exception):
-    """A program can't be had on this machine; the text is the reason of a skip."""
+    """A program is not available on this machine. The message is used as the skip reason."""
 
 
 def tool(name: str, *more_places: str) -> str:
-    """The path of a program of the machine's."""
+    """Returns the path of an installed tool, or raises `Missing`."""
     places = os.pathsep.join([os.environ.get("PATH", ""), *more_places])
     found = shutil.which(name, path=places)
     if found is None:
@@ -51,19 +51,19 @@ def _tail(text: str) -> str:
 
 
 def fetch(argv: Sequence[str], folder: Path) -> None:
-    """A step that needs a package registry; `Missing` if it fails."""
+    """Runs a command that downloads packages. Raises `Missing` if it fails."""
     try:
         done = subprocess.run(
             argv, cwd=folder, env=ENV, capture_output=True, text=True, timeout=FETCH_SECONDS_MAX
         )
     except subprocess.TimeoutExpired:
-        raise Missing(f"{Path(argv[0]).name}: no packages in {FETCH_SECONDS_MAX} s") from None
+        raise Missing(f"{Path(argv[0]).name}: download took over {FETCH_SECONDS_MAX} s") from None
     if done.returncode != 0:
-        raise Missing(f"{Path(argv[0]).name}: no packages\n{_tail(done.stdout + done.stderr)}")
+        raise Missing(f"{Path(argv[0]).name}: download failed\n{_tail(done.stdout + done.stderr)}")
 
 
 def build(argv: Sequence[str], folder: Path, env: Mapping[str, str] | None = None) -> str:
-    """A step that must succeed; its standard output."""
+    """Runs a command that must succeed and returns its standard output."""
     done = subprocess.run(
         argv, cwd=folder, env=env or ENV, capture_output=True, text=True,
         timeout=BUILD_SECONDS_MAX,
@@ -93,7 +93,7 @@ def made(
     name: str, source: Path, version: str, make: Callable[[Path], None],
     names: Sequence[str] = (),
 ) -> Path:
-    """The folder of a program, made by `make` if `source` (or `names` in it) changed."""
+    """Returns a program's folder. Calls `make` first if `source` (or `names` in it) has changed."""
     with _turn(name):
         folder, stamp = BUILT / name, BUILT / f"{name}.stamp"
         wanted = _checksum(source, names, version)
@@ -106,7 +106,7 @@ def made(
 
 
 def go(module: str, program: str) -> Path:
-    """A Go program: `program` is a folder of tests/clients/`module`, or the module itself (".")."""
+    """Builds a Go program. `program` is a folder in tests/clients/`module`, or "." for its root."""
     compiler = tool("go", "/usr/local/go/bin")
     version = build([compiler, "version"], HERE)
     source = HERE / module
@@ -120,7 +120,7 @@ def go(module: str, program: str) -> Path:
 
 
 def python(name: str) -> Path:
-    """The interpreter of a virtual environment with python/`name`.txt in it."""
+    """Installs python/`name`.txt in a virtual environment and returns its interpreter."""
     source = HERE / "python"
 
     def make(folder: Path) -> None:
@@ -133,7 +133,7 @@ def python(name: str) -> Path:
 
 
 def python_source(name: str, version: str, interpreter: Path) -> Path:
-    """The unpacked source distribution of a Python package, with its own tests."""
+    """Downloads and unpacks a Python package's source distribution, which includes its tests."""
 
     def make(folder: Path) -> None:
         fetch(
@@ -151,7 +151,7 @@ def python_source(name: str, version: str, interpreter: Path) -> Path:
 
 
 def node(source: Path = HERE / "node") -> Path:
-    """The folder with node_modules of the package.json in `source`."""
+    """Installs the package.json in `source` and returns the folder that contains node_modules."""
     npm = tool("npm")
     version = build([tool("node"), "--version"], HERE)
 
@@ -164,7 +164,7 @@ def node(source: Path = HERE / "node") -> Path:
 
 
 def java() -> list[str]:
-    """The command that runs java/'s program, its classpath in it."""
+    """Builds the Java suite and returns the command that runs it."""
     machine, compiler, maven = tool("java"), tool("javac"), tool("mvn")
     version = build([compiler, "-version"], HERE)
     source = HERE / "java"
@@ -193,7 +193,7 @@ def _cargo() -> tuple[str, str]:
 
 
 def rust() -> Path:
-    """The program of rust/."""
+    """Builds the Rust suite and returns its path."""
     cargo, version = _cargo()
     source = HERE / "rust"
 
@@ -209,10 +209,10 @@ def rust() -> Path:
 
 
 def rust_own_tests() -> Path:
-    """The folder with the test programs of the etcd-client crate itself, its address a variable."""
+    """Builds the etcd-client crate's tests, patched to use $TEST_ENDPOINT. Returns their folder."""
     cargo, version = _cargo()
     source = HERE / "rust"
-    rust()  # fetched, and most of it built
+    rust()  # fetches the crate and builds most dependencies
 
     def make(folder: Path) -> None:
         described = json.loads(build(

@@ -1,7 +1,7 @@
 """Runs a client's program against a server, and reads the line it prints for each case.
 
-A program prints `ok NAME ...`, `skip NAME: why` or `FAIL NAME: why` for each case (further lines of
-a failure are indented), and last `cases N failed M`. Callers: the tests beside it.
+A program prints `ok NAME ...`, `skip NAME: why` or `FAIL NAME: why` for each case, and finally
+`cases N failed M`. Any further lines of a failure are indented.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ SECONDS_MAX = 240
 
 @dataclass
 class Result:
-    """What a client's run on one server came to."""
+    """The result of running one client against one server."""
 
     client: str
     server: str
@@ -33,10 +33,10 @@ class Result:
     seconds: float = 0.0
 
     def line(self) -> str:
-        """The result in one line."""
+        """Formats the result on one line."""
         text = f"{self.client} on {self.server}: {self.ok} ok"
         for name, of in (("failed", self.failed), ("skipped", self.skipped),
-                         ("not supported as planned", self.expected)):
+                         ("expected failures", self.expected)):
             if of:
                 text += f", {len(of)} {name} ({', '.join(entry.split(':')[0] for entry in of)})"
         return f"{text}; {self.seconds:.1f} s"
@@ -46,7 +46,7 @@ RESULTS: list[Result] = []
 
 
 def say(result: Result) -> None:
-    """Keeps a result for the summary that ends the run; see conftest.py."""
+    """Records a result for the summary that conftest.py prints."""
     RESULTS.append(result)
 
 
@@ -54,7 +54,7 @@ def run(
     client: str, server: str, argv: Sequence[str | Path], cases_min: int,
     env: Mapping[str, str] | None = None, cwd: Path | None = None, seconds_max: int = SECONDS_MAX,
 ) -> None:
-    """Runs a program of cases; fails with what failed, or if it ended before `cases_min` cases."""
+    """Runs a suite. Fails if any case fails or if fewer than `cases_min` cases ran."""
     begun = time.monotonic()
     done = subprocess.run(
         [str(word) for word in argv], env=os.environ | dict(env or {}), cwd=cwd,
@@ -79,7 +79,7 @@ def run(
 
 
 def need(make: object, *words: object) -> object:
-    """What a function of programs.py makes; a skip with its reason if this machine can't."""
+    """Calls a builder from programs.py, and skips the test if it raises `Missing`."""
     try:
         return make(*words)  # type: ignore[operator]
     except programs.Missing as reason:

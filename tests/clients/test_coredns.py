@@ -1,4 +1,4 @@
-"""CoreDNS with its etcd plugin answers names from kvnode, as it does from etcd."""
+"""Checks that CoreDNS's etcd plugin resolves names from kvnode as it does from etcd."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ RECORDS = {
 
 
 def _name(data: bytes, at: int) -> tuple[str, int]:
-    """The name at an offset of a message, and where it ends."""
+    """Decodes the DNS name at offset `at` and returns it with its end offset."""
     labels, end = [], 0
     while data[at]:
         if data[at] >= 0xC0:
@@ -42,7 +42,7 @@ def _name(data: bytes, at: int) -> tuple[str, int]:
 
 
 def ask(port: int, name: str, kind: int) -> tuple[int, list[str]]:
-    """The status and the answers of a DNS server on loopback, as text."""
+    """Queries a DNS server on loopback and returns the status and the answers as text."""
     labels = b"".join(bytes((len(part),)) + part.encode() for part in name.split("."))
     query = struct.pack(">6H", 7, 0x0100, 1, 0, 0, 0) + labels + b"\0" + struct.pack(">2H", kind, 1)
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
@@ -68,7 +68,7 @@ def ask(port: int, name: str, kind: int) -> tuple[int, list[str]]:
 
 @pytest.fixture
 def dns(server: Target, tmp_path: Path) -> Iterator[int]:
-    """The port of a CoreDNS that looks into the server."""
+    """Starts CoreDNS with the server as its backend and yields its port."""
     program = need(programs.go, "coredns", ".")
     (port,) = free_ports(1)
     (tmp_path / "Corefile").write_text(

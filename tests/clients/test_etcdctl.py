@@ -1,4 +1,4 @@
-"""etcdctl 3.7.1 and Debian's 3.4: every command that one member can serve."""
+"""Runs every command that a single member can serve with etcdctl 3.7.1 and Debian's 3.4."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ CASES: list[Callable[[Ctl], None]] = []
 
 
 def debian() -> Path | None:
-    """Debian's etcdctl 3.4; installed if this user may."""
+    """Returns the path of Debian's etcdctl 3.4, or None. Installs it if running as root."""
     path = shutil.which("etcdctl", path="/usr/bin")
     if path is None and os.geteuid() == 0 and shutil.which("apt-get"):
         for words in (["install"], ["update"], ["install"]):
@@ -43,7 +43,7 @@ def debian() -> Path | None:
 
 
 class Ctl:
-    """An etcdctl against a server; keys are this program's own."""
+    """Runs etcdctl against a server. Each version has its own key prefix."""
 
     def __init__(self, program: Path, target: Target, version: str) -> None:
         self.program, self.target, self.version = program, target, version
@@ -54,7 +54,7 @@ class Ctl:
         return [str(self.program), "--endpoints", self.target.endpoint, *words]
 
     def __call__(self, *words: str, stdin: str = "") -> str:
-        """Its output; AssertionError if it fails."""
+        """Runs a command, asserts that it succeeds, and returns its output."""
         done = self.attempt(*words, stdin=stdin)
         assert done.returncode == 0, f"{words}: {done.stdout}{done.stderr}"
         return done.stdout.strip()
@@ -70,7 +70,7 @@ class Ctl:
 
     @contextlib.contextmanager
     def running(self, *words: str) -> Iterator[Lines]:
-        """A command that goes on; ended at the end."""
+        """Starts a long-running command, and kills it when the block ends."""
         process = subprocess.Popen(
             self.argv(*words), stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
             stdin=subprocess.PIPE, text=True, env=self._env,
@@ -84,12 +84,12 @@ class Ctl:
     def until(self, what: str, holds: Callable[[], bool]) -> None:
         deadline = time.monotonic() + COMMAND_SECONDS_MAX
         while not holds():
-            assert time.monotonic() < deadline, f"in vain: {what}"
+            assert time.monotonic() < deadline, f"timed out: {what}"
             time.sleep(0.05)
 
 
 class Lines:
-    """What a command prints, as it does."""
+    """Collects a command's output as it is printed."""
 
     def __init__(self, process: subprocess.Popen[str]) -> None:
         self.process, self.lines = process, list[str]()
@@ -104,7 +104,7 @@ class Lines:
                 self._more.notify_all()
 
     def wait(self, count: int) -> list[str]:
-        """The first `count` lines."""
+        """Waits for the first `count` lines and returns them."""
         with self._more:
             came = self._more.wait_for(lambda: len(self.lines) >= count, COMMAND_SECONDS_MAX)
             assert came, self.lines
@@ -272,7 +272,7 @@ def refused(c: Ctl) -> None:
 
 @case
 def users(c: Ctl) -> None:
-    """Last: authentication is on in it."""
+    """Runs last, because it enables authentication."""
     for name in ("root", "ann"):
         c("user", "add", f"{name}:pw")
     c("role", "add", "mine")
@@ -307,7 +307,7 @@ def users(c: Ctl) -> None:
 def test_etcdctl(server: Target, version: str) -> None:
     program = find("etcdctl") if version == VERSION else debian()
     if program is None:
-        pytest.skip(why_missing() if version == VERSION else "Debian's etcd-client 3.4 isn't here")
+        pytest.skip(why_missing() if version == VERSION else "needs Debian's etcd-client 3.4")
     ctl, begun = Ctl(program, server, version), time.monotonic()
     result = Result(f"etcdctl {version}", server.name)
     for function in CASES:

@@ -1,6 +1,6 @@
-"""Commands about members: etcdctl on etcd, etcdctl on kvnode and `kvnode` on kvnode say the same.
+"""Compares member commands: etcdctl against etcd, and etcdctl and `kvnode` against kvnode.
 
-Three members of each. Ids, ports and times are replaced by names before outputs are compared.
+Each cluster has three members. Ids, ports and times are replaced by names before comparing.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ UNKNOWN = "77"
 
 
 class Said(NamedTuple):
-    """What a command came to."""
+    """The result of a command."""
 
     status: int
     out: list[str]
@@ -35,7 +35,7 @@ class Said(NamedTuple):
 
 
 class Ctl:
-    """A command line against the members of a cluster."""
+    """Runs etcdctl or kvnode against the members of a cluster."""
 
     def __init__(
         self, argv: Sequence[str], endpoints: Sequence[str], members: Sequence[Node | EtcdMember],
@@ -59,7 +59,7 @@ class Ctl:
         )
 
     def learn(self) -> None:
-        """The ids of the members that are there now."""
+        """Records the ids of the cluster and its current members."""
         for line in self.run("member", "list").stdout.splitlines():
             number, _, name = line.split(", ")[:3]
             self.ids.setdefault(name or "new", number)
@@ -67,7 +67,7 @@ class Ctl:
         self.ids["cluster"] = f"{listed['header']['cluster_id']:x}"
 
     def __call__(self, *words: str) -> Said:
-        """Runs it; {NAME} in a word is that member's id, {0} and {1} a new peer URL."""
+        """Runs a command. {NAME} expands to that member's id, and {0} and {1} to new peer URLs."""
         urls = [f"http://127.0.0.1:{port}" for port in self.new_port]
         done = self.run(*(word.format(*urls, **self.ids) for word in words))
         lines = [self.plain(line) for line in done.stdout.splitlines()]
@@ -85,7 +85,7 @@ class Ctl:
         return line
 
     def json(self, *words: str) -> object:
-        """The message, without its numbers, and what etcd has not."""
+        """Returns a command's JSON output with numbers masked and kvnode's extra field removed."""
         done = self.run(*words, "-w", "json")
         assert done.returncode == 0, done.stderr
 
@@ -137,8 +137,8 @@ def until(what: Callable[[], bool]) -> None:
 
 
 def story(c: Ctl) -> list[object]:
-    """What a person who runs a cluster does, each command with what it said."""
-    # Members tell their names once they serve.
+    """Runs typical operator commands and returns each one with its result."""
+    # Members publish their names once they are serving.
     until(lambda: c.run("member", "list").stdout.count(" started, n") == 3)
     c.learn()
     told: list[object] = []
@@ -166,7 +166,7 @@ def story(c: Ctl) -> list[object]:
         added.append(c("member", "add", "d", "--peer-urls={0}", "--learner"))
         return added[-1].status == 0
 
-    # etcd refuses changes of members until it has seen all of them for 5 seconds.
+    # etcd rejects membership changes until all members have been connected for 5 seconds.
     until(add)
     c.learn()
     told.append(sorted(c.plain(line) for line in added[-1].out))
@@ -174,7 +174,8 @@ def story(c: Ctl) -> list[object]:
     tell("member", "promote", "{new}")
     tell("member", "promote", "{n0}")
     tell("member", "promote", UNKNOWN)
-    # etcd makes an id of URLs and seconds: within one second it finds the id first, then the URL.
+    # etcd derives the id from the URLs and the time in seconds. Within the same second, it reports
+    # a duplicate id instead of a duplicate URL.
     add_again = ("member", "add", "e", "--peer-urls={0}")
     until(lambda: "member ID already exist" not in c(*add_again).error)
     tell(*add_again)
@@ -186,7 +187,7 @@ def story(c: Ctl) -> list[object]:
     tell("member", "remove", UNKNOWN)
     tell("member", "remove", "{new}", "-w", "table")
     told.append(c("member", "list").out)
-    if any("<new>" in line for line in told[-1]):  # `kvnode` refuses before it asks
+    if any("<new>" in line for line in told[-1]):  # `kvnode` rejects -w table before sending
         c("member", "remove", "{new}")
     told[-2:] = []
     tell("member", "remove", "{new}")

@@ -1,4 +1,4 @@
-"""The client in examples/javascript, whose members die and stand still while it writes."""
+"""Runs the client in examples/javascript while members are killed and suspended."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ EXAMPLE = ROOT / "examples" / "javascript"
 
 @pytest.fixture
 def demonstration(tmp_path: Path) -> Path:
-    """The program, its packages, and the schemas where it looks for them."""
+    """Copies the example, links its packages and schemas, and returns the script's path."""
     packages = Path(str(need(programs.node, EXAMPLE))) / "node_modules"
     folder = tmp_path / "examples" / "javascript"
     folder.mkdir(parents=True)
@@ -32,7 +32,7 @@ def demonstration(tmp_path: Path) -> Path:
 
 
 def goes_on(program: Server) -> None:
-    """Waits until it has written 1000 numbers more."""
+    """Waits until the program has written 1000 more numbers."""
     program.wait_line(f"{int(program.tail[-1].split()[0]) + 1000} numbers")
 
 

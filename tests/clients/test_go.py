@@ -1,4 +1,4 @@
-"""Go's clientv3 and the packages beside it; see go/suite."""
+"""Tests Go's clientv3 and its companion packages. See go/suite."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""Patroni keeps its cluster of PostgreSQL in kvnode as in etcd: with TLS, and as a user.
+"""Runs Patroni against kvnode and etcd, with TLS and authentication.
 
-Two real servers: a primary, and the standby that follows it.
+Patroni manages two real PostgreSQL servers: a primary and a standby.
 """
 
 from __future__ import annotations
@@ -39,12 +39,12 @@ USERS = (
 
 @pytest.fixture(params=["etcd", "kvnode"])
 def store(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[str, dict[str, str]]]:
-    """The server's name, and the section of Patroni's file that says how to reach it."""
+    """Yields the server's name and the etcd3 section of Patroni's configuration."""
     if find("etcd") is None:
         pytest.skip(why_missing())
     ca = Authority(tmp_path)
     own = ca.issue("server", uses=(SERVER, CLIENT), hosts=["127.0.0.1"])
-    # By JSON the name in a certificate can't be a user, so there must be none.
+    # With authentication on, the JSON API rejects certificates that have a common name.
     client = ca.issue("client", cn="")
     make = Etcd if request.param == "etcd" else Node
     server = make(tmp_path / "data", f"--cert-file={own.cert}", f"--key-file={own.key}",
@@ -64,7 +64,7 @@ def store(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[str,
 
 
 class Patroni(Server):
-    """One of its nodes, with the PostgreSQL that it runs."""
+    """A Patroni node and the PostgreSQL server that it runs."""
 
     name = "patroni"
 
@@ -90,7 +90,7 @@ class Patroni(Server):
         }
         self.file = folder / f"{name}.yml"
         self.file.write_text(yaml.safe_dump(settings))
-        # PostgreSQL refuses to run as root: it sees another user, whose files are root's.
+        # PostgreSQL refuses to run as root, so map root to another user in a namespace.
         mapped = ["unshare", "--user", "--map-user=65534", "--map-group=65534"]
         super().__init__(
             [*(mapped if os.geteuid() == 0 else ()), str(interpreter), "-m", "patroni",
@@ -99,13 +99,13 @@ class Patroni(Server):
         )
 
     def end(self) -> None:
-        """As if the machine died: PostgreSQL is no child of Patroni's, and would live on."""
+        """Kills Patroni and also PostgreSQL, which is not its child and would keep running."""
         with contextlib.suppress(FileNotFoundError, ProcessLookupError):
             os.kill(int((self.data / "postmaster.pid").read_text().split()[0]), signal.SIGKILL)
         self.kill()
 
     def roles(self) -> dict[str, str]:
-        """Role by name of the members that run, as this one reads them from the store."""
+        """Returns the roles of the running members by name, as this node sees them."""
         with urllib.request.urlopen(f"http://127.0.0.1:{self.rest}/cluster", timeout=5) as answer:
             members = json.load(answer)["members"]
         return {one["name"]: one["role"] for one in members
@@ -113,12 +113,12 @@ class Patroni(Server):
 
 
 @pytest.mark.clients(seconds=120)
-def test_a_cluster_of_postgresql(store: tuple[str, dict[str, str]]) -> None:
+def test_postgresql_cluster_starts(store: tuple[str, dict[str, str]]) -> None:
     need(programs.tool, "postgres")
     interpreter = Path(str(need(programs.python, "patroni")))
     server, section = store
     begun = time.monotonic()
-    # A short path, since sockets are in it. The last of PostgreSQL may still write there.
+    # Sockets need a short path. PostgreSQL processes may still write there during cleanup.
     with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as name:
         nodes = [Patroni(interpreter, Path(name), section, f"p{at}") for at in range(2)]
         try:

@@ -1,4 +1,4 @@
-"""Python's etcd3 and aetcd: cases of our own, and the tests that their source packages carry."""
+"""Tests Python's etcd3 and aetcd with our own cases and with their upstream test suites."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from tests.support.node import Node
 
 OWN_SECONDS_MAX = 280
 VERSIONS = {"etcd3": "0.12.0", "aetcd": "1.0.0"}
-# What one member without users, and etcdctl 3.7, can't pass by the tests' own making.
+# Upstream tests that cannot pass with a single member, no users and etcdctl 3.7.
 LEFT_OUT = {
     "etcd3": {
         "test_get_key_serializable": "stops two of three members",
@@ -33,7 +33,7 @@ LEFT_OUT = {
     },
     "aetcd": {"test_snapshot": "etcdctl 3.7 has no `snapshot status`"},
 }
-# What kvnode doesn't serve yet. One that passes is an error: it must leave this list.
+# Tests of features that kvnode lacks. A test that passes must be removed from this list.
 LATER = {
     "etcd3": {},
     "aetcd": {},
@@ -53,7 +53,7 @@ def test_cases(server: Target, client: str) -> None:
 
 @contextlib.contextmanager
 def _fresh(server: str, folder: Path) -> Iterator[int]:
-    """The port of a server of a test-suite's own: the suites delete every key they find."""
+    """Starts a server for one suite and yields its port. The suites delete every key they find."""
     if server == "etcd":
         with Etcd(folder / "data", "--unsafe-no-fsync") as etcd:
             assert isinstance(etcd, Etcd)
@@ -100,7 +100,7 @@ def _own_tests(client: str, server: str, interpreter: Path, source: Path, path: 
 
 @pytest.fixture(scope="module")
 def own(request: pytest.FixtureRequest) -> Iterator[dict[tuple[str, str], Future[Result]]]:
-    """The own tests of each client on each server: all at once, for most of the time they wait."""
+    """Runs the upstream suites on both servers in parallel, since they mostly wait."""
     etcdctl = find("etcdctl")
     if etcdctl is None or find("etcd") is None:
         pytest.skip(why_missing())
@@ -135,5 +135,5 @@ def test_own_tests(
     result.failed = [entry for entry in result.failed if entry not in result.expected]
     say(result)
     assert not result.failed, f"{result.line()}\n" + "\n".join(result.failed)
-    assert not (passing := set(later) - names), f"served by now, so no exceptions: {passing}"
+    assert not (passing := set(later) - names), f"these pass, remove from LATER: {passing}"
     assert result.ok > 60

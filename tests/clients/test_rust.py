@@ -1,4 +1,4 @@
-"""Rust's etcd-client: cases of our own, and the tests that its crate carries."""
+"""Tests Rust's etcd-client with our own cases and with its upstream test suite."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ from tests.clients.suite import Result, need, run, say
 
 NAME = "rust etcd-client 0.19.0"
 LEFT_OUT = {
-    "test_auth": "makes users, which later tests meet",
-    "test_role": "makes users, which later tests meet",
-    "test_user": "makes users, which later tests meet",
+    "test_auth": "creates users that affect later tests",
+    "test_role": "creates users that affect later tests",
+    "test_user": "creates users that affect later tests",
     "test_move_leader": "needs a second member",
-    "test_cluster": "adds members that are not there",
+    "test_cluster": "adds members that do not exist",
 }
-# What kvnode doesn't serve yet. One that passes is an error: it must leave this list.
+# Tests of features that kvnode lacks. A test that passes must be removed from this list.
 LATER = {"test_lock", "test_election", "test_snapshot"}
 _LINE = re.compile(r"^test (\w+) \.\.\. (ok|FAILED|ignored)$", re.MULTILINE)
 
@@ -53,4 +53,4 @@ def test_own_tests(server: Target) -> None:
     assert not result.failed, f"{result.line()}\n{text}"
     assert result.ok + len(result.expected) >= 19, text
     if server.name == "kvnode":
-        assert set(result.expected) == LATER, "served by now, so no exception"
+        assert set(result.expected) == LATER, "remove the tests that now pass from LATER"

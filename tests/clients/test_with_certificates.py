@@ -1,4 +1,4 @@
-"""Clients with a certificate, where none is let in without one: Go's, Java's, Node's, Python's."""
+"""Runs the Go, Java, Node and Python clients against servers that require client certificates."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.support.node import Node
 
 
 class Secure(NamedTuple):
-    """A server with TLS, and the variables that name a client's files."""
+    """A server with TLS, and the environment variables that point to the client's certificates."""
 
     name: str
     port: int

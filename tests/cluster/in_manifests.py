@@ -1,9 +1,9 @@
-"""Three members, each started as etcd is by what people run it with (tests/support/manifests).
+"""Starts three members the way common deployment tools start etcd (tests/support/manifests).
 
-Not collected by itself: test_manifests runs each test here in a network of its own
-(tests/support/netns). So every machine has its own loopback, and etcd's own ports are free. Each
-test runs with `etcd` and `etcdctl` as links to kvnode, and with etcd's own: that shows that the
-manifest is right.
+pytest does not collect this file. test_manifests runs each test in its own network namespace
+(tests/support/netns), so every machine has its own loopback and etcd's default ports are free. Each
+test runs once with `etcd` and `etcdctl` linked to kvnode. It also runs with the real programs, to
+prove that the manifest is correct.
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ class Member(Server):
 
 
 class Place:
-    """Three machines, their authority, and what runs on them."""
+    """Three machines, their CA, and the members that run on them."""
 
     def __init__(self, net: Net, folder: Path, programs: Mapping[str, Path]) -> None:
         self.net, self.folder, self.programs = net, folder, programs
@@ -80,30 +80,32 @@ class Place:
         self.running: dict[str, Member] = {}
 
     def on(self, machine: Machine) -> Sequence[str]:
-        """The words before a command on a machine."""
+        """Returns the prefix that runs a command on the machine."""
         return self.net.hosts[self.machines.index(machine)][1]
 
     def certify(self, folder: str, authorities: Sequence[str], *names: str, **files: str) -> None:
-        """Files of the authority's for each machine: see manifests.certify."""
+        """Writes certificate files for each machine. See manifests.certify."""
         for machine in self.machines:
             certify(self.ca, machine, folder, authorities, *names, **files)
 
     def start(self, machine: Machine, start: Start) -> Member:
-        """Begins a member; it serves once there are enough of them."""
+        """Starts a member without waiting, since it is not ready until there is a quorum."""
         member = self.running[machine.name] = Member(self, machine, start)
         member.begin()
         return member
 
     def stop(self) -> None:
-        """Stops all members, side by side."""
+        """Stops all members in parallel."""
         with ThreadPoolExecutor(3) as pool:
             list(pool.map(Member.stop, self.running.values()))
         self.running.clear()
 
     def ctl(self, *words: str, machine: Machine | None = None, stdin: str = "",
             tries: bool = True) -> str:
-        """etcdctl's output, from the machine where only that one's loopback is served, with the
-        client's certificate. tries: until it succeeds."""
+        """Runs etcdctl with the client certificate and returns its output.
+
+        With `machine`, it connects to that machine's loopback. With `tries`, it retries on failure.
+        """
         ends = time.monotonic() + SECONDS_MAX
         endpoints = ",".join(f"https://{one.address}:2379" for one in self.machines
                              if one.name in self.running)
@@ -122,7 +124,7 @@ class Place:
             time.sleep(0.1)
 
     def check(self, *login: str) -> None:
-        """All three are voters of one cluster, which serves through each of them."""
+        """Checks that all three members are voters in one cluster and serve reads."""
         def states() -> list[tuple[str, str]]:
             listed = [line.split(", ") for line in self.ctl("member", "list", *login).splitlines()]
             return [(status, learner) for _, status, *_, learner in listed]
@@ -156,7 +158,7 @@ def place(request: pytest.FixtureRequest, net: Net, tmp_path: Path) -> Iterator[
 
 
 def join(place: Place, start: Callable[[Machine, Sequence[str]], Start]) -> None:
-    """One member begins the cluster, the others are added one by one, as learners first."""
+    """Bootstraps one member, then adds each of the others as a learner and promotes it."""
     first, *others = place.machines
     place.start(first, start(first, [first.peer]))
     members = [first.peer]
@@ -173,7 +175,7 @@ def join(place: Place, start: Callable[[Machine, Sequence[str]], Start]) -> None
 
 
 def test_kubeadm(place: Place) -> None:
-    """Its static pods join as kubeadm lets them, and the kubelet finds them alive and ready."""
+    """Members join as they do under kubeadm, and pass the kubelet's probes."""
     place.certify(KUBEADM_PKI, ["ca.crt"], "server", "peer")
     join(place, kubeadm)
     for machine in place.machines:
@@ -182,8 +184,7 @@ def test_kubeadm(place: Place) -> None:
 
 
 def test_k3s(place: Place) -> None:
-    """By its file, with others beside it in the data directory; its next one has no first members.
-    """
+    """k3s keeps its config file in the data directory, and omits initial-* on later starts."""
     place.certify(K3S_PKI, ["server-ca.crt", "peer-ca.crt"], "server-client", "peer-server-client")
     join(place, k3s)
     again = place.running["etcd-2"]
@@ -196,8 +197,10 @@ def test_k3s(place: Place) -> None:
 
 
 def test_units(place: Place) -> None:
-    """etcd's unit with variables, Debian's with its environment file, and with a file of etcd's.
-    systemd hears of each from the process that it started."""
+    """Starts etcd's unit with variables, and Debian's with an environment file or a config file.
+
+    In each case, READY=1 must come from the process that systemd started.
+    """
     place.certify(OWN_PKI, ["ca.pem"], "server", "peer", cert="{}.pem", key="{}-key.pem")
     members = [machine.peer for machine in place.machines]
     first, second, third = place.machines
@@ -229,7 +232,7 @@ def test_units(place: Place) -> None:
 
 @pytest.fixture
 def names(place: Place) -> Iterator[None]:
-    """The chart's machines find each other by name."""
+    """Makes the chart's host names resolve."""
     text = "127.0.0.1 localhost\n"
     for machine in place.machines:
         text += f"{machine.address} {machine.name}.{CHART_DOMAIN} {machine.name} {CHART_DOMAIN}\n"
@@ -241,8 +244,11 @@ def names(place: Place) -> Iterator[None]:
 
 @pytest.mark.usefixtures("names")
 def test_chart(place: Place) -> None:
-    """Its image's scripts: users first, on the loopback alone; then look whether a pod that comes
-    again is a member still; and add one anew that has lost its volume."""
+    """Follows the scripts in the chart's image.
+
+    They create users while listening only on loopback, check whether a restarted pod is still a
+    member, and add a pod again after it has lost its volume.
+    """
     place.certify("opt/bitnami/etcd/certs/client", ["ca.crt"], "", cert="cert.pem", key="key.pem")
     key = place.folder / "jwt.pem"
     run("openssl", "genrsa", "-out", str(key), "2048")
@@ -263,9 +269,9 @@ def test_chart(place: Place) -> None:
     place.ctl("user", "grant-role", "root", "root", machine=first)
     place.ctl("auth", "enable", machine=first)
     for machine in others:
-        wait_until("users there", lambda: "Authentication Status: true" in place.ctl(
+        wait_until("authentication", lambda: "Authentication Status: true" in place.ctl(
             "auth", "status", machine=machine))     # noqa: B023
-    # So the scripts find what they stop.
+    # This is how the scripts find the processes to stop.
     found = run("pgrep", "-f", "^etcd").split()
     assert sorted(map(int, found)) == sorted(member.pid for member in place.running.values())
     place.stop()

@@ -1,7 +1,7 @@
-"""Members cut off from each other, one way or both, on bad and slow links, under load.
+"""Tests a cluster under load with full and one-way partitions, packet loss and slow links.
 
-Not collected by itself: test_networks runs each test here in a network of its own
-(tests/support/netns). Clients reach every member all the while, unless a test hides one.
+pytest does not collect this file. test_networks runs each test in its own network namespace
+(tests/support/netns). Clients can reach every member unless a test hides one.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ from tests.support.node import Node
 
 FLAGS = ("--checkpoint-interval", "200ms")
 ROUNDS = 15
-SAYS_SO_SECONDS_MAX = 10.0   # etcd's 5 s and two election timeouts, and a look each second
+SAYS_SO_SECONDS_MAX = 10.0   # etcd's 5 s plus two election timeouts, checked once a second
 
 
 @pytest.fixture(scope="module")
@@ -67,7 +67,7 @@ def test_full_partitions_with_tls(net: Net, tmp_path: Path) -> None:
 
 
 def part_fully(name: str, net: Net, make: Callable[[], Cluster]) -> None:
-    """The leader alone, then each other member alone, then the leader behind no client either."""
+    """Isolates the leader, then each follower, and finally the leader from its clients too."""
     with trial(name, make, pinned=True) as made:
         for turn in range(4):
             leader = number(made, made.cluster.leader())
@@ -85,7 +85,7 @@ def part_fully(name: str, net: Net, make: Callable[[], Cluster]) -> None:
 
 
 def test_one_way_partitions(net: Net, tmp_path: Path) -> None:
-    """Each direction between the leader and one, and between the leader and all."""
+    """Cuts each direction between the leader and one follower, and then all followers."""
     with trial("one-way partitions, 3", three(net, tmp_path), pinned=True) as made:
         before = net.faults
         for towards in (True, False):
@@ -101,7 +101,7 @@ def test_one_way_partitions(net: Net, tmp_path: Path) -> None:
         made.faults += net.faults - before
 
 
-def test_five_members_in_two_parts(net: Net, tmp_path: Path) -> None:
+def test_five_members_are_partitioned(net: Net, tmp_path: Path) -> None:
     def five() -> Cluster:
         return Cluster(tmp_path, 5, *FLAGS, hosts=net.hosts)
 
@@ -133,7 +133,7 @@ def test_a_third_of_all_packets_is_lost(net: Net, tmp_path: Path) -> None:
 
 
 def test_a_slow_follower(net: Net, tmp_path: Path) -> None:
-    """What reaches it is less than what is written; the others don't wait for it."""
+    """The follower's link is slower than the write rate. The other members do not wait for it."""
     with trial("a slow follower", three(net, tmp_path), pinned=True) as made:
         before = net.faults
         slow = next(m for m in range(3) if made.cluster.nodes[m] is not made.cluster.leader())
@@ -145,13 +145,15 @@ def test_a_slow_follower(net: Net, tmp_path: Path) -> None:
         made.faults += net.faults - before
 
 
-def test_read_leases_end_behind_a_partition(net: Net, tmp_path: Path) -> None:
-    """A leader that is cut off, awake or asleep, learns of its successor from nobody: only its
-    clock says that its lease is over. Those who ask it all the while see no past."""
+def test_read_leases_expire_during_a_partition(net: Net, tmp_path: Path) -> None:
+    """An isolated leader serves no stale reads, whether or not it was suspended.
+
+    It cannot learn of its successor, so it must rely on its clock to end the lease.
+    """
     def leasing() -> Cluster:
         return Cluster(tmp_path, 3, *FLAGS, "--read-lease", hosts=net.hosts[:3])
 
-    with trial("read leases behind a partition", leasing, pinned=True) as made:
+    with trial("read leases during a partition", leasing, pinned=True) as made:
         before = net.faults
         for role in (None, "", "consensus", None, "consensus"):
             leader = made.cluster.leader()
@@ -165,7 +167,7 @@ def test_read_leases_end_behind_a_partition(net: Net, tmp_path: Path) -> None:
                 wait_until("another leader", lambda: leads(made, rest))  # noqa: B023
                 made.after(60)
                 asker.ask()
-            made.last(1)   # awake, and still alone
+            made.last(1)   # resumed, but still isolated
             asker.ask()
             made.after(20)
             net.heal()
@@ -174,27 +176,27 @@ def test_read_leases_end_behind_a_partition(net: Net, tmp_path: Path) -> None:
         made.faults += net.faults - before
 
 
-def test_a_learner_is_cut_off_while_it_is_fed(net: Net, tmp_path: Path) -> None:
-    """From all, for longer than a leader waits for an answer; then from its leader alone."""
+def test_learner_is_cut_off_during_a_snapshot_transfer(net: Net, tmp_path: Path) -> None:
+    """It is cut off from all members until the transfer times out, then only from the leader."""
     made = slowly(tmp_path, net.hosts[:4])
     with joining(made) as (late, ident):
-        wait_until("a piece", more(late))
+        wait_until("a chunk", more(late))
         net.part([3], [0, 1, 2])
         before = received(late)
         made_up = time.monotonic() + SILENCE_SECONDS + 2
-        wait_until("the end of patience", lambda: time.monotonic() > made_up)
+        wait_until("the transfer timeout", lambda: time.monotonic() > made_up)
         assert received(late) - before < STEP and learner(made.leader(), ident)
         net.heal()
-        wait_until("a piece", more(late))
+        wait_until("a chunk", more(late))
         net.part([3], [made.nodes.index(made.leader())])
         made_up = time.monotonic() + LONG_SECONDS
-        wait_until("another while", lambda: time.monotonic() > made_up)
+        wait_until("the end of the partition", lambda: time.monotonic() > made_up)
         assert learner(made.leader(), ident)
         net.heal()
 
 
-def test_a_leader_without_its_quorum_says_so(net: Net, tmp_path: Path) -> None:
-    """Reads that would have to be linearizable, and writes, end with an error in bounded time."""
+def test_leader_without_a_quorum_returns_errors(net: Net, tmp_path: Path) -> None:
+    """Linearizable reads and writes fail within a bounded time."""
     with trial("cut off", three(net, tmp_path), pinned=True) as made:
         leader = made.cluster.leader()
         client = Client(leader.endpoint, timeout=4)
@@ -217,7 +219,7 @@ def test_a_leader_without_its_quorum_says_so(net: Net, tmp_path: Path) -> None:
                 said.append(time.monotonic() - begun)
                 assert caught.value.code() is grpc.StatusCode.UNAVAILABLE
                 ask(behind, timeout=2)
-        # One that was there before, and one that comes now.
+        # One client connected before the partition, and the other connects now.
         with client, Client(leader.endpoint, timeout=4) as late:
             for one in (client, late):
                 one.get(b"r/0", serializable=True)
@@ -227,19 +229,19 @@ def test_a_leader_without_its_quorum_says_so(net: Net, tmp_path: Path) -> None:
                 said.append(time.monotonic() - begun)
                 one.get(b"r/0", serializable=True)
                 begun = time.monotonic()
-                # A write that is refused wherever it is executed: the history stays true.
+                # This write fails even if it is applied, so it cannot affect the history.
                 pending = one.submit(Kind.PUT, put_request(b"r/0", b"v", lease=1 << 40))
                 with pytest.raises(KvnodeError):
                     one.wait(pending)
                 said.append(time.monotonic() - begun)
-        print(f"\na member without its quorum said so after {[f'{s:.1f}' for s in said]} s")
+        print(f"\na member without a quorum returned errors after {[f'{s:.1f}' for s in said]} s")
         assert max(said) < SAYS_SO_SECONDS_MAX
         net.heal()
         made.after()
 
 
 def test_a_long_nemesis(net: Net, tmp_path: Path) -> None:
-    """Five members, two faults at once, drawn by KVNODE_SEED; the quorum may go for a while."""
+    """Five members suffer two faults at a time, chosen by KVNODE_SEED, and may lose quorum."""
     seed = int(os.environ.get("KVNODE_SEED", "1"))
     rng = random.Random(seed)
     print(f"\nseed {seed}")
@@ -285,7 +287,7 @@ def lossy(made: Trial, net: Net, rng: random.Random) -> Iterator[None]:
 
 @contextlib.contextmanager
 def killed(made: Trial, net: Net, rng: random.Random) -> Iterator[None]:
-    """Down meanwhile. Who is down already stays it."""
+    """Keeps a random member down during the block. Does nothing if it is already down."""
     node = rng.choice(made.cluster.nodes)
     if node._process is None:
         yield
@@ -293,7 +295,7 @@ def killed(made: Trial, net: Net, rng: random.Random) -> Iterator[None]:
     made.faults += 1
     node.kill()
     yield
-    net.heal()   # it is ready once it has a quorum
+    net.heal()   # the member needs a quorum to become ready
     node.start()
 
 
@@ -302,7 +304,7 @@ def process_killed(made: Trial, net: Net, rng: random.Random) -> Iterator[None]:
     node = rng.choice(made.cluster.nodes)
     role = rng.choice(("gateway", "consensus", "applier"))
     if node._process is not None:
-        with contextlib.suppress(StopIteration, ProcessLookupError):   # between two lives
+        with contextlib.suppress(StopIteration, ProcessLookupError):   # it may be restarting
             made.kill_process(node, role)
     yield
 

@@ -1,8 +1,8 @@
-"""A cluster that is hurt while clients record what they see, and the judgement afterwards.
+"""Injects faults into a cluster while clients record a history, and then checks the result.
 
-Role: `Trial` is what every test of this folder under faults shares: a started cluster, the load
-(tests/support/linear), the faults, counted, and at the end the verdict: histories, equal states,
-`fsck`. Callers: test_nemesis, test_hurt_disks, in_networks.
+A `Trial` holds a running cluster, its load (tests/support/linear) and a count of the faults. At the
+end, the history is checked, the members' states are compared, and `fsck` runs. The fault tests in
+this folder are built on it.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ LONG_SECONDS = 2.5 * ELECTION_SECONDS
 
 @dataclass
 class Sums:
-    """What all trials of a run came to."""
+    """Totals over all trials in a test run."""
 
     trials: int = 0
     faults: int = 0
@@ -52,7 +52,7 @@ class Sums:
         return (
             f"{self.trials} trials so far: {self.faults} faults, {self.operations} operations, "
             f"{self.acknowledged} writes acknowledged, lost {self.lost}, stale reads {self.stale}, "
-            f"doubled {self.doubled}, longest without a write after a leader's kill {longest}"
+            f"doubled {self.doubled}, longest write outage after a leader kill {longest}"
         )
 
 
@@ -70,11 +70,11 @@ class Trial:
     kills_of_leaders: list[int] = field(default_factory=list)
 
     def after(self, more: int = 100) -> None:
-        """The clients go on."""
+        """Waits for the clients to complete `more` operations."""
         self.load.wait(more)
 
     def kill_leader(self) -> Node:
-        """SIGKILL to all processes of the leader; it is down."""
+        """Kills all of the leader's processes and returns the node, without restarting it."""
         leader = self.cluster.leader()
         self.faults += 1
         self.kills_of_leaders.append(time.monotonic_ns())
@@ -87,7 +87,7 @@ class Trial:
 
     @contextlib.contextmanager
     def stopped(self, node: Node, role: str = "") -> Iterator[None]:
-        """SIGSTOP to a node, or to one process of it (`supervisor`, too), SIGCONT at the end."""
+        """Suspends a node during the block, or only the process `role` (may be "supervisor")."""
         self.faults += 1
         if role == "supervisor":
             pids = [node.pid]
@@ -105,7 +105,7 @@ class Trial:
                     os.kill(pid, signal.SIGCONT)
 
     def leads(self, nodes: Sequence[Node]) -> bool:
-        """Whether one of them says that it leads; who can't answer doesn't."""
+        """Returns whether any reachable node in `nodes` reports that it is the leader."""
         for node in nodes:
             with contextlib.suppress(grpc.RpcError):
                 said = self.cluster.status(node)
@@ -115,20 +115,20 @@ class Trial:
 
     @staticmethod
     def last(seconds: float = LONG_SECONDS) -> None:
-        """The fault's duration, longer than an election timeout: no synchronisation."""
+        """Lets a fault persist, by default beyond an election timeout. Not for synchronization."""
         time.sleep(seconds)
 
     def judge(self) -> None:
-        """All members serve again; AssertionError if anything is wrong."""
+        """Checks the history and the members' states. All members must be running again."""
         self.load.finish()
         self.cluster.settle()
         verdict = self.load.verdict()
         index, digest = self.cluster.settle()
         history, kills = self.load.history, self.kills_of_leaders
         text = f"{self.name}: {self.faults} faults, {verdict}; states equal at {index}"
-        for name, protocol in (("anybody", None), ("gRPC", 0), ("native", 1)):
+        for name, protocol in (("all", None), ("gRPC", 0), ("native", 1)):
             if outages := [history.outage(since, protocol) for since in kills]:
-                text += f"; no write of {name} for " + ", ".join(f"{o:.2f}" for o in outages)
+                text += f"; write outages ({name}): " + ", ".join(f"{o:.2f}" for o in outages)
         SUMS.add(self.faults, verdict, [history.outage(since) for since in kills])
         print(f"\n{text}")
         assert digest and verdict.sound, "\n".join([text, *verdict.notes])
@@ -139,7 +139,7 @@ def trial(
     name: str, make: Callable[[], Cluster], clients: int = 2, timeout: float = 12,
     pinned: bool = False,
 ) -> Iterator[Trial]:
-    """Starts, hands out, judges, stops and looks into the directories."""
+    """Starts a cluster under load and yields the trial. Then checks it, stops it and runs fsck."""
     cluster = make()
     load = None
     try:

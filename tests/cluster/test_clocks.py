@@ -1,6 +1,6 @@
-"""Wall clocks of members jump: nothing notices, leases neither end early nor live on.
+"""Checks that wall clock jumps have no effect, so leases expire neither early nor late.
 
-The clocks are libfaketime's, preloaded; monotonic time stays the system's.
+libfaketime is preloaded to fake the wall clock. The monotonic clock is not changed.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ KEPT_SECONDS = 5
 
 
 class Clocks:
-    """What each member's wall clock is ahead, in a file that libfaketime reads at each look."""
+    """Keeps each member's clock offset in a file, which libfaketime reads on every call."""
 
     def __init__(self, folder: Path, cluster: Cluster) -> None:
         self.files = []
@@ -45,7 +45,7 @@ class Clocks:
 
 
 class Keeper(threading.Thread):
-    """Keeps one lease alive; `early`: it was gone though less than its time had passed."""
+    """Keeps one lease alive. `early` records each time it expired before its TTL."""
 
     def __init__(self, endpoints: str) -> None:
         super().__init__(daemon=True)
@@ -65,7 +65,7 @@ class Keeper(threading.Thread):
                 if client.keep_alive(lease).ttl:
                     self.count += 1
                     continue
-                # The lease had its whole time from the moment it was last asked for.
+                # The TTL started no earlier than the previous request was sent.
                 if time.monotonic() - before < KEPT_SECONDS:
                     self.early.append(time.monotonic() - before)
                 lease = 0
@@ -94,7 +94,7 @@ def test_wall_clocks_jump(tmp_path: Path) -> None:
             for turn, seconds in enumerate((HOUR, -HOUR, 600, -600, 24 * HOUR, 0)):
                 hurt(made, clocks, turn, seconds)
                 made.after(150)
-            wait_until("the short lease's end", lambda: client.time_to_live(short).ttl < 0)
+            wait_until("the short lease's expiry", lambda: client.time_to_live(short).ttl < 0)
             assert client.time_to_live(long).ttl > 400
             keeper.ending.set()
             keeper.join(30)
@@ -103,7 +103,7 @@ def test_wall_clocks_jump(tmp_path: Path) -> None:
 
 
 def hurt(made: Trial, clocks: Clocks, turn: int, seconds: int) -> None:
-    """Leader and follower in turns; in the end a leader falls whose clock is off."""
+    """Shifts the clock of the leader or a follower in turn. In round 4, also kills the leader."""
     leader = made.cluster.nodes.index(made.cluster.leader())
     clocks.jump((leader + turn) % 3, seconds)
     made.faults += 1
@@ -114,7 +114,7 @@ def hurt(made: Trial, clocks: Clocks, turn: int, seconds: int) -> None:
 
 
 def see_that_it_jumps(clocks: Clocks, cluster: Cluster) -> None:
-    """The injector works: a program with a member's environment sees the wall jump."""
+    """Checks that a program with a member's environment really sees the wall clock jump."""
     clocks.jump(0, HOUR)
     wall = int(shows("time", cluster.nodes[0].env, sys.executable))
     assert wall > time.time() + HOUR - 60

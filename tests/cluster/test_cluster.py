@@ -1,4 +1,4 @@
-"""Three members as real processes: service by each, deaths of members and of single processes."""
+"""Tests a cluster of three real members, including crashes of members and single processes."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.faults.history import Writers
 from tests.support.cluster import Cluster, serving
 from tests.support.node import Node
 
-FAILOVER_SECONDS_MAX = 10.0   # under 2 s is the goal and is printed; a busy machine takes longer
+FAILOVER_SECONDS_MAX = 10.0   # the goal is under 2 s, but a busy machine takes longer
 ROLES = ("gateway", "consensus", "applier")
 FLAGS = ("--checkpoint-interval", "200ms")
 
@@ -44,7 +44,7 @@ def cluster(members: Cluster) -> Iterator[Cluster]:
 
 
 def grpc_put(node: Node, key: bytes, value: bytes = b"1") -> int:
-    """The revision of a put over gRPC."""
+    """Sends a put over gRPC and returns its revision."""
     with grpc.insecure_channel(f"127.0.0.1:{node.port}") as channel:
         call = channel.unary_unary("/etcdserverpb.KV/Put")
         raw = call(rpcpb.PutRequest(key=key, value=value).SerializeToString(), timeout=20)
@@ -80,7 +80,7 @@ def test_every_member_serves_reads_and_writes_over_both_protocols(cluster: Clust
     assert len({s.header.cluster_id for s in said}) == 1
 
 
-def test_every_member_tells_the_age_of_a_backup(cluster: Cluster) -> None:
+def test_every_member_reports_the_backup_age(cluster: Cluster) -> None:
     follower, age = cluster.followers()[0], 5000
     with Client(f"http://{follower.address}", timeout=60) as client:
         revision = client.status().header.revision
@@ -93,7 +93,7 @@ def test_every_member_tells_the_age_of_a_backup(cluster: Cluster) -> None:
         assert age <= float(told) < age + 600
 
 
-def test_a_leaders_death_costs_two_seconds_and_nothing_acknowledged(cluster: Cluster) -> None:
+def test_failover_is_fast_and_loses_no_acknowledged_write(cluster: Cluster) -> None:
     writers = Writers(cluster.endpoints, count=3, timeout=60, pause=0.01)
     writers.start()
     writers.wait_answered(100)
@@ -114,7 +114,7 @@ def test_a_leaders_death_costs_two_seconds_and_nothing_acknowledged(cluster: Clu
     assert took < FAILOVER_SECONDS_MAX, f"{took:.2f} s without an acknowledgement"
 
 
-def test_a_follower_that_was_away_catches_up_from_the_log(cluster: Cluster) -> None:
+def test_restarted_follower_catches_up_from_the_log(cluster: Cluster) -> None:
     for hard in (False, True):
         follower = cluster.followers()[0]
         if hard:
@@ -156,7 +156,7 @@ def test_all_members_killed_at_once_and_started_again(cluster: Cluster) -> None:
     assert verdict.sound, f"{verdict}\n{verdict.notes}"
 
 
-def test_a_member_without_its_quorum_says_so_and_the_proposal_stays_open(cluster: Cluster) -> None:
+def test_proposals_stay_pending_without_a_quorum(cluster: Cluster) -> None:
     grpc_put(cluster.nodes[0], b"before", b"1")
     alone = cluster.leader()
     others = [node for node in cluster.nodes if node is not alone]
@@ -180,11 +180,11 @@ def test_a_member_without_its_quorum_says_so_and_the_proposal_stays_open(cluster
         client.wait(pending)
         found = client.get(b"native")
         assert found is not None and found.version == 1
-    # What timed out was not given up: its bytes stayed open, and are executed once.
+    # The put that timed out stayed pending and was applied exactly once.
     assert [kv.version for kv in grpc_get(alone, b"over grpc").kvs] == [1]
 
 
-def test_leases_live_by_keep_alives_through_any_member_and_end_everywhere(
+def test_leases_are_renewed_through_any_member_and_expire_on_all(
     cluster: Cluster,
 ) -> None:
     clients = [Client(node.endpoint, timeout=30) for node in cluster.nodes]
@@ -192,7 +192,7 @@ def test_leases_live_by_keep_alives_through_any_member_and_end_everywhere(
     for lease, client in zip(leases, clients, strict=True):
         client.put(b"leased/%d" % lease, b"v", lease=lease)
     for lease in leases:
-        # The member that asks is seldom the one that granted, or the leader.
+        # Most requests go to a member that did not grant the lease, or that is not the leader.
         for client in clients:
             assert client.keep_alive(lease).ttl == 3
             assert client.time_to_live(lease).granted_ttl == 3
@@ -218,7 +218,7 @@ def test_leases_live_by_keep_alives_through_any_member_and_end_everywhere(
         client.close()
 
 
-def test_a_leader_that_stops_hands_over_first(cluster: Cluster) -> None:
+def test_leader_transfers_leadership_before_it_stops(cluster: Cluster) -> None:
     term = cluster.status(cluster.nodes[0]).raftTerm
     leader = cluster.leader()
     other = next(node for node in cluster.nodes if node is not leader)
@@ -230,5 +230,5 @@ def test_a_leader_that_stops_hands_over_first(cluster: Cluster) -> None:
         took = time.monotonic() - began
     assert cluster.status(other).raftTerm == term + 1
     leader.start()
-    print(f"\na leader that stops hands over in {took:.2f} s")
+    print(f"\nthe first write after the leader stopped took {took:.2f} s")
     assert took < FAILOVER_SECONDS_MAX

@@ -1,4 +1,4 @@
-"""`kvnode dev` with real processes: a cluster that comes, says what happens, and goes whole."""
+"""Checks that `kvnode dev` starts a cluster, reports its events, and leaves no process behind."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ WAIT_SECONDS = 60
 
 
 class Dev(Server):
-    """`kvnode dev`; its facts are in `rows`, name -> (etcd API, zmq, peers, pid)."""
+    """A `kvnode dev` process."""
 
     name = "kvnode dev"
 
@@ -27,13 +27,13 @@ class Dev(Server):
 
     @property
     def rows(self) -> dict[str, list[str]]:
-        """As printed."""
+        """The printed table of members: name -> (etcd API, zmq, peers, pid)."""
         words = [line.split() for line in self.tail if re.match(r"  n\d  ", line)]
         return {row[0]: row[1:] for row in words}
 
     @property
     def endpoints(self) -> str:
-        """As the line to paste has them."""
+        """The printed value of KVNODE_ENDPOINTS."""
         (line,) = [one for one in self.tail if "KVNODE_ENDPOINTS=" in one]
         return line.partition("=")[2]
 
@@ -50,7 +50,7 @@ def test_a_cluster_in_one_terminal(tmp_path: Path) -> None:
         with Client(made.endpoints, timeout=WAIT_SECONDS) as client:
             client.put("a", "1")
             assert len(client.member_list().members) == 3
-        # kill -9 of the one process that a person started.
+        # Kill only the process that the user started.
         all_of_it = made.pids()
         assert len(all_of_it) == 1 + 3 * 4
         os.kill(made.pid, signal.SIGKILL)
@@ -66,7 +66,7 @@ def test_a_cluster_in_one_terminal(tmp_path: Path) -> None:
             os.kill(int(made.rows["n2"][3]), signal.SIGKILL)
             made.wait_line("killed by signal 9; 2 of 3 members are left. To start it again")
             client.put("a", "2")
-            # The command that was said brings the member back.
+            # The printed command restarts the member.
             made.wait_line("serve --name=n2")
             (line,) = [one for one in made.tail if "serve --name=n2" in one]
             command = shlex.split(line.partition("| ")[2])
@@ -97,7 +97,7 @@ def test_a_member_that_does_not_start_takes_the_others_down(tmp_path: Path) -> N
     base = free_base_port(24)
     folder = tmp_path / "d"
     (folder / "n2").mkdir(parents=True)
-    # A later kvnode's directory: this one can't read it.
+    # This directory belongs to a newer kvnode version, so the member cannot read it.
     (folder / "n2" / "member").mkdir()
     (folder / "n2" / "member" / "identity.json").write_text('{"format": 99, "version": "9"}')
     (folder / "dev.json").write_text(

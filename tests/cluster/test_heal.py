@@ -1,5 +1,8 @@
-"""A member whose data is damaged, or that applied something else than the others: it is found,
-alarmed, kept from serving, and has the others' state at the end, while the others serve."""
+"""Tests the repair of a member whose data is corrupt or has diverged.
+
+The member must raise an alarm, stop serving, and end up with the same state as the others, which
+keep serving throughout.
+"""
 
 from __future__ import annotations
 
@@ -39,7 +42,7 @@ FLAGS = ("--checkpoint-interval", "100ms", "--scrub-period", "2s")
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[Cluster]:
-    """Three members; their hashes are compared at the end, and each map is read whole."""
+    """Three members. At the end, their hashes are compared and each map is verified."""
     with checked(Cluster(tmp_path, 3, *FLAGS)) as made:
         yield made
 
@@ -49,7 +52,7 @@ def healthy(cluster: Cluster, ill: Node) -> list[Node]:
 
 
 def told(cluster: Cluster, ill: Node) -> None:
-    """Waits until the member whose state is damaged says so at every door."""
+    """Waits until requests, health checks and Status all report that the member is corrupt."""
     wait(lambda: refusal(ill, write=True) == refusal(ill, write=False) == REFUSAL)
     wait(lambda: page(ill, "/health").startswith('503 {"health":"false","reason":"ALARM CORRUPT"}'))
     failed = "503 [-]data_corruption failed: alarm activated: CORRUPT"
@@ -70,18 +73,18 @@ def test_flipped_bytes_in_a_follower_and_in_the_leader(cluster: Cluster) -> None
                 flip(ill, 9)
                 told(cluster, ill)
             course = follow(cluster, ill, ident, time.monotonic())
-        assert map_file(ill) != before, "another map is in use"
+        assert map_file(ill) != before, "the map was not replaced"
         assert one.served and other.served
-        # Nobody leads for a moment while a damaged leader gives leadership away.
+        # There is briefly no leader while a corrupt leader transfers leadership.
         assert not [text for text in pages.seen if "CORRUPT" in text], pages.seen
         assert not one.refused and not other.refused, (one.refused, other.refused)
         silent = max(one.longest, other.longest)
         print(f"\n{who}, scrub period 2 s: {course}; others served {one.served + other.served} "
-              f"rounds, longest silence {silent:.2f} s")
+              f"rounds, longest outage {silent:.2f} s")
 
 
-def test_a_member_that_applies_something_else(cluster: Cluster) -> None:
-    """Its hash differs from the majority's, though each of its records is whole."""
+def test_diverged_member_is_repaired(cluster: Cluster) -> None:
+    """The member's hash differs from the majority's, although all its records are intact."""
     ill = cluster.nodes[1]
     ill.env["KVNODE_TEST_APPLY_BUG"] = "seeded-bug-value:seeded-bug-valuf"
     cluster.start()
@@ -103,7 +106,7 @@ def test_a_member_that_applies_something_else(cluster: Cluster) -> None:
     said = "\n".join("\n".join(node.tail) for node in cluster.nodes)
     assert "a majority has" in said
     print(f"\napply bug: {course}; others served {one.served + other.served} rounds, longest "
-          f"silence {max(one.longest, other.longest):.2f} s")
+          f"outage {max(one.longest, other.longest):.2f} s")
     assert not any(alarmed(cluster.status(node)) for node in cluster.nodes)
 
 
@@ -115,7 +118,7 @@ POINTS = (
 
 @pytest.mark.slow
 @pytest.mark.parametrize("point", POINTS)
-def test_a_process_dies_on_the_way(tmp_path: Path, point: str) -> None:
+def test_process_crashes_during_the_repair(tmp_path: Path, point: str) -> None:
     cluster = Cluster(tmp_path, 3, *FLAGS)
     marks = tmp_path / "marks"
     marks.mkdir()
@@ -128,7 +131,7 @@ def test_a_process_dies_on_the_way(tmp_path: Path, point: str) -> None:
         ident = member_id(cluster, ill)
         flip(ill, 4)
         print(f"\n{point}: {follow(cluster, ill, ident, time.monotonic())}")
-        assert [path.name for path in marks.iterdir()] == [point], "it was not passed"
+        assert [path.name for path in marks.iterdir()] == [point], "the failpoint was not reached"
         cluster.settle()
         cluster.stop()
     finally:
@@ -138,7 +141,8 @@ def test_a_process_dies_on_the_way(tmp_path: Path, point: str) -> None:
 
 @pytest.mark.slow
 def test_the_node_is_killed_while_it_is_in_quarantine(cluster: Cluster) -> None:
-    """The mark stands over the start; nobody feeds it meanwhile: the others are stopped."""
+    """The quarantine marker survives a restart. The other appliers are suspended to delay repair.
+    """
     cluster.start()
     load(cluster.leader())
     cluster.settle()
@@ -147,7 +151,7 @@ def test_the_node_is_killed_while_it_is_in_quarantine(cluster: Cluster) -> None:
     mark = ill.data_dir / "member" / "state" / "QUARANTINE"
     others = healthy(cluster, ill)
     for node in others:
-        node.signal_processes(signal.SIGSTOP, "applier")    # no copy is made
+        node.signal_processes(signal.SIGSTOP, "applier")    # so they cannot create a snapshot
     flip(ill, 4)
     wait(mark.exists)
     ill.kill()
@@ -162,15 +166,15 @@ def test_the_node_is_killed_while_it_is_in_quarantine(cluster: Cluster) -> None:
 
 
 def follow_end(cluster: Cluster, ill: Node, ident: int, began: float) -> str:
-    """The alarm may have ended before anybody looked."""
+    """Waits until the member serves again. Its alarm may already have been cleared."""
     wait(lambda: not any(ident in alarmed(cluster.status(node)) for node in cluster.nodes))
     wait(lambda: not refusal(ill, write=True))
     return f"served again after {time.monotonic() - began:.2f} s"
 
 
 @pytest.mark.slow
-def test_a_mark_that_cannot_be_written_yet(cluster: Cluster) -> None:
-    """The damaged map is not served meanwhile, whoever dies; then the member heals."""
+def test_quarantine_marker_cannot_be_written_at_first(cluster: Cluster) -> None:
+    """The corrupt map is not served, even if the applier restarts, and is repaired later."""
     cluster.start()
     load(cluster.leader())
     cluster.settle()
@@ -185,15 +189,15 @@ def test_a_mark_that_cannot_be_written_yet(cluster: Cluster) -> None:
         for _ in range(2):
             pid = ill.kill_process("applier")
             wait(lambda: ill.process_ids().get("applier", pid) != pid)  # noqa: B023
-            time.sleep(1)   # time to serve again, wrongly
+            time.sleep(1)   # long enough for a bug to resume serving
     assert look.seen == [REFUSAL] and not mark.exists()
     began = time.monotonic()
     obstacle.rmdir()
-    print(f"\na mark that came late: {follow_end(cluster, ill, ident, began)}")
+    print(f"\ndelayed quarantine marker: {follow_end(cluster, ill, ident, began)}")
 
 
 @pytest.mark.slow
-def test_crashes_inside_the_map_of_a_member_among_several(cluster: Cluster) -> None:
+def test_repeated_crashes_in_the_map_trigger_a_repair(cluster: Cluster) -> None:
     cluster.start()
     load(cluster.leader())
     ill = cluster.followers()[0]
@@ -209,8 +213,8 @@ def test_crashes_inside_the_map_of_a_member_among_several(cluster: Cluster) -> N
 
 
 @pytest.mark.slow
-def test_an_applier_that_meets_a_damaged_record(tmp_path: Path) -> None:
-    """No scrubber was there first: the entry is not applied, and the member heals."""
+def test_applier_reads_a_corrupt_record(tmp_path: Path) -> None:
+    """With scrubbing off, the applier finds the damage and does not apply the entry."""
     cluster = Cluster(tmp_path, 3, "--checkpoint-interval", "100ms", "--scrub-period", "0")
     try:
         cluster.start()
@@ -226,7 +230,7 @@ def test_an_applier_that_meets_a_damaged_record(tmp_path: Path) -> None:
             put = rpcpb.RequestOp(request_put=rpcpb.PutRequest(key=b"behind", value=b"1"))
             txn = rpcpb.TxnRequest(compare=[compare], success=[put])
             client.call(Kind.TXN, txn.SerializeToString())
-        print(f"\na damaged record is met: {follow(cluster, ill, ident, began)}")
+        print(f"\ncorrupt record found by the applier: {follow(cluster, ill, ident, began)}")
         cluster.settle()
         cluster.stop()
     finally:
@@ -235,7 +239,7 @@ def test_an_applier_that_meets_a_damaged_record(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_two_members_that_differ_stop_until_an_operator_has_looked(tmp_path: Path) -> None:
+def test_two_diverged_members_stop_until_the_alarm_is_disarmed(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path, 2, *FLAGS)
     cluster.nodes[0].env["KVNODE_TEST_APPLY_BUG"] = "seeded-bug-value:seeded-bug-valuf"
     try:
@@ -244,7 +248,7 @@ def test_two_members_that_differ_stop_until_an_operator_has_looked(tmp_path: Pat
             client.put(b"k", b"seeded-bug-value")
         began = time.monotonic()
         wait(lambda: all(0 in alarmed(cluster.status(node)) for node in cluster.nodes))
-        print(f"\ntwo that differ: alarm after {time.monotonic() - began:.2f} s")
+        print(f"\ntwo diverged members: alarm after {time.monotonic() - began:.2f} s")
         for node in cluster.nodes:
             assert refusal(node, write=True) == REFUSAL
             assert not (node.data_dir / "member" / "state" / "QUARANTINE").exists()

@@ -1,4 +1,4 @@
-"""The disk of one member is full, fails or hangs; the others go on, and it comes back."""
+"""One member's disk fills up, fails or hangs. The others keep serving, and the member recovers."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def skip_for(reason: str) -> None:
 
 
 def place(made: Trial, node: Node, leads: bool) -> None:
-    """Leaders are killed until this one leads, or doesn't."""
+    """Kills leaders until `node` is the leader, or is a follower if `leads` is false."""
     for _ in range(30):
         leader = made.cluster.leader()
         if (leader is node) == leads:
@@ -47,11 +47,11 @@ def place(made: Trial, node: Node, leads: bool) -> None:
         leader.kill()
         made.after(20)
         leader.start()
-    raise AssertionError("no such leader in 30 elections")
+    raise AssertionError("the node did not get the wanted role in 30 elections")
 
 
 def ended(node: Node) -> bool:
-    """Whether the node stopped by itself."""
+    """Returns whether the node has exited."""
     assert node._process is not None
     return node._process.poll() is not None
 
@@ -59,7 +59,7 @@ def ended(node: Node) -> bool:
 @pytest.mark.slow
 @pytest.mark.parametrize("as_leader", [False, True])
 def test_a_member_whose_log_fails(tmp_path: Path, as_leader: bool) -> None:
-    """fdatasync gives EIO: the member stops with a message, having acknowledged nothing of it."""
+    """When fdatasync fails with EIO, the member logs why and exits without acknowledging."""
     skip_for(why_not("strace"))
     name = f"fsync error of the {'leader' if as_leader else 'follower'}"
     with trial(name, lambda: Cluster(tmp_path, 3, *FLAGS)) as made:
@@ -70,7 +70,7 @@ def test_a_member_whose_log_fails(tmp_path: Path, as_leader: bool) -> None:
         pid = node.process_ids()["consensus"]
         injector = Injector(pid, paths, "fdatasync", "EIO", tmp_path / "strace.log")
         try:
-            wait_until("the member's end", lambda: ended(node))
+            wait_until("the member's exit", lambda: ended(node))
         finally:
             injector.close()
         assert "The node must stop: check the disk" in "\n".join(node.tail)
@@ -83,7 +83,7 @@ def test_a_member_whose_log_fails(tmp_path: Path, as_leader: bool) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("as_leader", [False, True])
 def test_a_member_whose_disk_is_full(tmp_path: Path, as_leader: bool) -> None:
-    """Two disks of three have room: the cluster goes on, and the third when it has room again."""
+    """The cluster continues on two disks, and the third member recovers once it has space."""
     skip_for(why_not("mount"))
     name = f"full disk of the {'leader' if as_leader else 'follower'}"
     with small_disk(tmp_path, 64) as disk, trial(
@@ -97,7 +97,7 @@ def test_a_member_whose_disk_is_full(tmp_path: Path, as_leader: bool) -> None:
         made.after(2000)
         written = len(made.load.history.writes(OK)) - before
         filler.unlink()
-        # 55 % of operations write. A leader that keeps its place refuses all of them.
+        # 55 % of operations are writes. A full leader that did not step down would reject them all.
         assert written > 300, f"{written} of 2,000 operations were writes that went through"
         if ended(node):
             node.kill()
@@ -106,7 +106,7 @@ def test_a_member_whose_disk_is_full(tmp_path: Path, as_leader: bool) -> None:
 
 
 @pytest.mark.slow
-def test_a_leader_whose_disk_hangs_gives_leadership_away(tmp_path: Path) -> None:
+def test_leader_whose_disk_hangs_steps_down(tmp_path: Path) -> None:
     skip_for(why_not("fsfreeze") or available(tmp_path))
     disk = CutDisk(tmp_path / "frozen", 256)
     disk.mount()
@@ -127,22 +127,22 @@ def test_a_leader_whose_disk_hangs_gives_leadership_away(tmp_path: Path) -> None
                     made.last()
                 finally:
                     subprocess.run(["fsfreeze", "-u", str(disk.path)], check=True)
-                # Consensus may have stood still in a sync until now.
-                wait_until("it hears who leads", lambda: not made.leads([node]))
+                # Consensus may have been blocked in a sync until now.
+                wait_until("the leader change", lambda: not made.leads([node]))
                 made.after()
     finally:
         disk.close()
 
 
-# --- who asks the member itself ------------------------------------------------------------------
+# --- requests to the affected member --------------------------------------------------------------
 
-PATIENCE_SECONDS = 60.0   # nobody is to need it: a gateway gives up after 7 s
+PATIENCE_SECONDS = 60.0   # should never be reached: a gateway times out after 7 s
 TIMED_OUT = "etcdserver: request timed out"
 LEASE = 7001
 
 
 def ask(channel: grpc.Channel, path: str, request: object, stream: bool = False) -> str:
-    """Calls an RPC to its end: `ok`, or what the server said; AssertionError if it said nothing."""
+    """Calls an RPC and returns "ok" or the error text. Fails if the server does not respond."""
     path = f"/etcdserverpb.{path}"
     rpc = RPCS[path]
     make = channel.stream_stream if stream else channel.unary_unary
@@ -153,13 +153,13 @@ def ask(channel: grpc.Channel, path: str, request: object, stream: bool = False)
         else:
             call(request, timeout=PATIENCE_SECONDS)
     except grpc.RpcError as error:
-        assert error.code() != grpc.StatusCode.DEADLINE_EXCEEDED, f"{path}: no answer"
+        assert error.code() != grpc.StatusCode.DEADLINE_EXCEEDED, f"{path}: no response"
         return str(error.details())
     return "ok"
 
 
 def page(url: str) -> str:
-    """The status of an HTTP page."""
+    """Returns the HTTP status of a page."""
     try:
         with urlopen(url, timeout=PATIENCE_SECONDS) as answer:
             return str(answer.status)
@@ -170,7 +170,7 @@ def page(url: str) -> str:
 @pytest.mark.slow
 @pytest.mark.parametrize("as_leader", [False, True])
 def test_a_member_whose_disk_hangs_answers_its_clients(tmp_path: Path, as_leader: bool) -> None:
-    """What needs no disk is served; all else ends with an error in the time that etcd takes."""
+    """Requests that do not need the disk succeed. The rest time out as they do in etcd."""
     skip_for(why_not("fsfreeze") or available(tmp_path))
     disk = CutDisk(tmp_path / "frozen", 256)
     disk.mount()
@@ -192,7 +192,7 @@ def test_a_member_whose_disk_hangs_answers_its_clients(tmp_path: Path, as_leader
                 grant = rpcpb.LeaseGrantRequest(ID=LEASE, TTL=600)
                 assert ask(mine, "Lease/LeaseGrant", grant) == "ok"
                 assert ask(mine, "KV/Put", put) == "ok"
-                # An answer may be a few milliseconds ahead of its commit: a read waits for that.
+                # A response can precede the map commit by milliseconds. A read waits for it.
                 assert ask(mine, "KV/Range", rpcpb.RangeRequest(key=b"k")) == "ok"
                 subprocess.run(["fsfreeze", "-f", str(disk.path)], check=True)
                 try:
@@ -201,7 +201,7 @@ def test_a_member_whose_disk_hangs_answers_its_clients(tmp_path: Path, as_leader
                     assert ask(other, "KV/Put", put) == "ok"
                 finally:
                     subprocess.run(["fsfreeze", "-u", str(disk.path)], check=True)
-                print("\nits disk hangs: " + "; ".join(
+                print("\nwith a hung disk: " + "; ".join(
                     f"{what} {text} ({seconds:.2f} s)" for what, (text, seconds) in said.items()))
                 for what in ("status", "serializable range", "hash", "members", "metrics"):
                     assert said[what][0] in ("ok", "200"), said
@@ -211,16 +211,16 @@ def test_a_member_whose_disk_hangs_answers_its_clients(tmp_path: Path, as_leader
                     assert said[what][0] in ("ok", TIMED_OUT), said
                 assert said["range"][0] in ("ok", TIMED_OUT, "etcdserver: no leader"), said
                 assert said["health"][0] in ("200", "503"), said
-                # Consensus may have stood still in a sync until now.
+                # Consensus may have been blocked in a sync until now.
                 wait_until(
-                    "it hears who leads", lambda: not as_leader or made.leader() is not node)
-                wait_until("it serves again", lambda: ask(mine, "KV/Put", put) == "ok")
+                    "the leader change", lambda: not as_leader or made.leader() is not node)
+                wait_until("a successful write", lambda: ask(mine, "KV/Put", put) == "ok")
     finally:
         disk.close()
 
 
 def ask_all(channel: grpc.Channel, address: str) -> dict[str, tuple[str, float]]:
-    """One of each, side by side: what was said, after how many seconds."""
+    """Sends each kind of request in parallel. Returns (result, seconds) by name."""
     key = {"key": b"k"}
     asked: dict[str, Callable[[], str]] = {
         name: lambda path=path, request=request, stream=stream: ask(  # type: ignore[misc]

@@ -1,5 +1,7 @@
-"""A member joins that the log can't feed: a snapshot does, whatever happens on the way, and then
-it votes without being told to."""
+"""Tests a new member that needs a snapshot to catch up.
+
+The transfer must survive faults, and the member must then be promoted automatically.
+"""
 
 from __future__ import annotations
 
@@ -30,14 +32,14 @@ from tests.support.cluster import Cluster, MemberNode
 from tests.support.node import Node
 
 RATE = 1 << 20
-FILLED = 1500              # entries of 4 KB: some seconds at RATE
+FILLED = 1500              # entries of 4 KB, which take a few seconds at RATE
 STEP = 768 * 1024
-PAUSE = 0.5                # of writers: what they write while one snapshot is sent, the log keeps
+PAUSE = 0.5                # between writes, so the log can hold those made during a transfer
 KEPT_BYTES = 1 << 20
 
 
 def slowly(path: Path, hosts: Sequence[tuple[str, Sequence[str]]] = ()) -> Cluster:
-    """A cluster that keeps little of its log, and feeds at RATE."""
+    """Returns a cluster that retains little log and sends snapshots at RATE."""
     return grown(
         path, "--snapshot-send-rate-bytes", str(RATE), hosts=hosts,
         KVNODE_TEST_LOG_KEPT_BYTES=str(KEPT_BYTES),
@@ -46,8 +48,10 @@ def slowly(path: Path, hosts: Sequence[tuple[str, Sequence[str]]] = ()) -> Clust
 
 @contextlib.contextmanager
 def joining(made: Cluster) -> Iterator[tuple[MemberNode, int]]:
-    """A member that was added and has to be fed, and its id; in the end it votes, writes went on
-    all the while, and all have the same."""
+    """Adds a member under write load, and yields it with its id once its snapshot starts to arrive.
+
+    Afterwards, checks that it becomes a voter and that all members have the same state.
+    """
     try:
         made.start()
         fill(made.leader(), FILLED)
@@ -87,14 +91,14 @@ def learner(node: Node, ident: int) -> bool:
 
 
 def more(late: Node) -> Callable[[], bool]:
-    """Whether another piece of the snapshot has come."""
+    """Returns a condition that holds once STEP more bytes of the snapshot have arrived."""
     goal = received(late) + STEP
     return lambda: received(late) >= goal
 
 
 @pytest.mark.slow
-def test_a_learner_dies_while_it_is_fed(tmp_path: Path) -> None:
-    """Its node, then single processes; then the leader that feeds it."""
+def test_learner_is_killed_during_a_snapshot_transfer(tmp_path: Path) -> None:
+    """Kills the learner, then some of its processes, and then the sending leader."""
     made = slowly(tmp_path)
     with joining(made) as (late, ident):
         wait_until(lambda: durable(late) > 0)
@@ -103,7 +107,7 @@ def test_a_learner_dies_while_it_is_fed(tmp_path: Path) -> None:
         had = received(late)
         late.begin()
         wait_until(lambda: here(late) > 0)
-        print(f"\n{had} bytes had come, it went on at {here(late)}")
+        print(f"\n{had} bytes received, resumed at {here(late)}")
         for role in ("consensus", "applier"):
             wait_until(more(late))
             late.kill_process(role)

@@ -1,4 +1,4 @@
-"""Leases of a cluster: kept alive through a leader's death, never ended early, ended afterwards."""
+"""Checks that leases survive a leader failure, never expire early, and do expire eventually."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
 
 
 def until(done: Callable[[], bool]) -> float:
-    """Waits; the seconds it took."""
+    """Polls until the condition holds and returns the elapsed seconds."""
     began = time.monotonic()
     while not done():
         assert time.monotonic() - began < WAIT_SECONDS_MAX
@@ -47,11 +47,12 @@ def until(done: Callable[[], bool]) -> float:
 
 
 class Keeper(threading.Thread):
-    """Keeps leases alive over one gRPC stream, and over one of the next member when it breaks.
+    """Keeps leases alive over a gRPC stream, and switches to the next member when it breaks.
 
-    `lost`: those that were said to be gone. `rounds`: how often all were answered. `gap`: the
-    longest that a server may have been without a keep-alive, from one round's sending to the next
-    one's last answer. On a machine where that reaches the TTL, leases may end."""
+    `lost` holds the leases reported as expired, and `rounds` counts the completed rounds. `gap` is
+    the longest time from the start of one round to the end of the next. On a machine so slow that
+    `gap` reaches the TTL, leases may legitimately expire.
+    """
 
     def __init__(self, ports: list[int], leases: list[int], seconds: float) -> None:
         super().__init__(daemon=True)
@@ -76,7 +77,7 @@ class Keeper(threading.Thread):
                     self.ending.wait(0.05)
 
     def keep(self, channel: grpc.Channel) -> None:
-        """Until the stream breaks, or the end."""
+        """Sends keep-alives until the stream breaks or `ending` is set."""
         asked: queue.SimpleQueue[bytes | None] = queue.SimpleQueue()
         call = channel.stream_stream("/etcdserverpb.Lease/LeaseKeepAlive")
         answers = call(iter(asked.get, None))
@@ -96,7 +97,7 @@ class Keeper(threading.Thread):
 
 
 def grant_all(node: Node, count: int, ttl: int) -> list[int]:
-    """Leases through one member, in one go."""
+    """Grants `count` leases through one member and returns their ids."""
     with Client(node.endpoint, timeout=WAIT_SECONDS_MAX) as client:
         return [client.grant(ttl).id for _ in range(count)]
 
@@ -123,7 +124,7 @@ def test_a_thousand_leases_outlive_the_leader_and_end_without_keep_alives(
     failed_over = until(
         lambda: all(k.rounds > b for k, b in zip(keepers, before, strict=True))
     )
-    # So long that all would have ended, had nobody renewed them since.
+    # Wait long enough that any lease that was not renewed would have expired.
     began = time.monotonic()
     until(lambda: time.monotonic() - began > ttl + 2)
     there = [listed(node) for node in followers]
@@ -139,14 +140,14 @@ def test_a_thousand_leases_outlive_the_leader_and_end_without_keep_alives(
     assert any(keeper.broken for keeper in keepers)
     ended = until(lambda: not listed(followers[0]))
     print(f"\n999 leases of {ttl} s, leader killed: kept alive again after {failed_over:.2f} s; "
-          f"all ended {ended:.2f} s after the last keep-alive")
+          f"all expired {ended:.2f} s after the last keep-alive")
     leader.start()
 
 
 @pytest.mark.slow
 def test_a_deposed_leader_renews_nothing(cluster: Cluster) -> None:
-    """Its consensus stands still for longer than it leads; a keep-alive that waits in it meanwhile
-    is no promise when it goes on."""
+    """The leader's consensus process is suspended until it is deposed. The keep-alives queued in it
+    must not succeed when it resumes."""
     deposed = cluster.leader()
     other = next(node for node in cluster.nodes if node is not deposed)
     with (
@@ -169,16 +170,16 @@ def test_a_deposed_leader_renews_nothing(cluster: Cluster) -> None:
         times = []
         for pending in asked:
             times.append(KeepAliveResult.decode(waiting.wait(pending)).ttl)
-        print(f"\n20 leases of 2 s ended {took:.2f} s after their leader stood still, of the "
-              f"keep-alives that waited in it {sum(t > 0 for t in times)} were answered with a TTL")
+        print(f"\n20 leases of 2 s expired {took:.2f} s after the leader was suspended; "
+              f"{sum(t > 0 for t in times)} queued keep-alives returned a TTL")
         assert times == [0] * len(leases)
         assert not client.leases().leases and not waiting.leases().leases
 
 
 @pytest.mark.slow
-def test_a_new_leader_goes_on_where_the_old_one_stood(cluster: Cluster) -> None:
-    """Neither early nor anew: with what the log knows of the remaining time (written every second
-    here), less what has passed since."""
+def test_new_leader_preserves_the_remaining_ttl(cluster: Cluster) -> None:
+    """The new leader uses the TTL checkpointed in the log (every second here), minus the time that
+    has passed since."""
     granted = 600
     leader = cluster.leader()
     other = next(node for node in cluster.nodes if node is not leader)
@@ -189,12 +190,12 @@ def test_a_new_leader_goes_on_where_the_old_one_stood(cluster: Cluster) -> None:
         leader.kill()
         after = client.time_to_live(lease).ttl
         passed = time.monotonic() - asked
-        print(f"\n{before} s of {granted} were left, at the new leader {after}, {passed:.2f} s on")
+        print(f"\nTTL {before} of {granted} s; {after} on the new leader {passed:.2f} s later")
         assert before - math.ceil(passed) - 1 <= after <= before + 2
     leader.start()
 
 
-@pytest.mark.slow(seconds=180)    # 100 of them, as 1,000 leases end a second
+@pytest.mark.slow(seconds=180)    # expiry alone takes 100 s, at 1,000 leases per second
 def test_a_hundred_thousand_leases_are_kept_alive_through_the_leaders_death(
     tmp_path: Path,
 ) -> None:
@@ -225,7 +226,7 @@ def test_a_hundred_thousand_leases_are_kept_alive_through_the_leaders_death(
         print(f"\n{figures}")
         left = next(node for node in made.nodes if node is not leader)
         assert figures["lost"] == 0 and figures["left"] == 100_000 and figures["broken"] > 0
-        print(f"all ended {until(lambda: not listed(left)):.1f} s after the last keep-alive")
+        print(f"all expired {until(lambda: not listed(left)):.1f} s after the last keep-alive")
         leader.start()
         made.settle()
         made.stop()

@@ -1,7 +1,7 @@
-"""What a member that lags answers: never the past, where etcd's answer is linearizable.
+"""Checks that a lagging member never returns stale data for calls that are linearizable in etcd.
 
-The same calls go to etcd. There the whole member stands still, because etcd is one process. Of
-kvnode's member only the applier does, so it could answer from its old state.
+The same calls go to etcd, where the whole member is suspended because it is one process. In kvnode
+only the applier is suspended, so the member could respond from its old state.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from tests.support.node import Node
 LEASE, KEY, LEARNER = 77, b"k", "http://127.0.0.1:1"
 READ = pb.RequestOp(request_range=pb.RangeRequest(key=KEY))
 
-# Each request, and what shows in its answer that it is younger than `change`.
+# Each request, with a function that checks whether its response reflects `change`.
 LINEARIZABLE: dict[str, tuple[Message, Callable[[Any], object]]] = {
     "KV/Range": (pb.RangeRequest(key=KEY), lambda r: r.kvs),
     "KV/Txn": (pb.TxnRequest(success=[READ]), lambda r: r.responses[0].response_range.kvs),
@@ -48,7 +48,7 @@ def ask(channel: grpc.Channel, name: str, request: Message) -> grpc.Future:
 
 
 def change(node: Node) -> None:
-    """Changes all that the requests ask about."""
+    """Changes everything that the requests read."""
     with grpc.insecure_channel(node.address) as channel:
         for name, request in (
             ("Lease/LeaseGrant", pb.LeaseGrantRequest(ID=LEASE, TTL=600)),
@@ -62,7 +62,7 @@ def change(node: Node) -> None:
 
 @pytest.fixture(params=[Cluster, EtcdCluster], ids=["kvnode", "etcd"])
 def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Cluster]:
-    """Three members; a learner may be added at once."""
+    """Three members that allow a learner to be added immediately."""
     if request.param is EtcdCluster and find("etcd") is None:
         pytest.skip(why_missing())
     made = request.param(tmp_path, 3, "--strict-reconfig-check=false")
@@ -74,13 +74,13 @@ def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Cluster]
 
 
 def processes(node: Node) -> list[int]:
-    """Those that stand still, so that a member lags."""
+    """Returns the pids to suspend so that the member lags."""
     if isinstance(node, Etcd):
         return [node.pid]
     return [pid for name, pid in node.process_ids().items() if name.startswith("applier")]
 
 
-def test_a_member_that_lags_does_not_answer_from_the_past(cluster: Cluster) -> None:
+def test_lagging_member_returns_no_stale_data(cluster: Cluster) -> None:
     leader, lagging = cluster.leader(), cluster.followers()[0]
     with grpc.insecure_channel(lagging.address) as channel:
         ask(channel, "KV/Range", pb.RangeRequest(key=KEY)).result()
@@ -94,7 +94,7 @@ def test_a_member_that_lags_does_not_answer_from_the_past(cluster: Cluster) -> N
             # etcd refuses Authenticate after a barrier, too.
             refused = ask(channel, "Auth/Authenticate", pb.AuthenticateRequest(name="a"))
             if isinstance(lagging, Node):
-                # Status tells what this member has; it is asked last and answered first.
+                # Status reports local state, so it returns first although it is sent last.
                 assert ask(channel, "Maintenance/Status", pb.StatusRequest()).result()
                 early = [name for name, call in asked.items() if call.done()]
                 assert not early and not refused.done()

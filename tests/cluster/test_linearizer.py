@@ -1,4 +1,4 @@
-"""The judge of histories refuses wrong ones, and takes what etcd would have allowed."""
+"""Checks that the linearizability checker accepts valid histories and rejects invalid ones."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def order(*lines: Line, revision: int = 1) -> str:
 
 RIGHT: dict[str, list[Line]] = {
     "a put, then a get": [put((10, 20), 2), get((30, 40), 2, "v1", 1, 2, 2)],
-    "a get beside a put sees it or not": [
+    "a get may or may not see a concurrent put": [
         put((10, 40), 2), get((15, 20), 2, "v1", 1, 2, 2), get((11, 39), 1)],
     "two keys in one order": [
         put((10, 50), 3), put((10, 50), 2, "v2", key="b"),
@@ -68,7 +68,7 @@ RIGHT: dict[str, list[Line]] = {
     "an open cas that lost, and one that won": [
         put((10, 20), 2), cas((30, 0), 0, 7, "v2", False), cas((30, 0), 0, 2, "v3", False),
         get((60, 70), 3, "v3", 2, 2, 3)],
-    "deleted and made anew": [
+    "deleted and created again": [
         put((10, 20), 2), line("delete", (30, 40), 3, deleted=1), get((50, 60), 3),
         put((70, 80), 4, "v2"), get((90, 99), 4, "v2", 1, 4, 4)],
     "of two equal cas one wins": [
@@ -80,7 +80,7 @@ WRONG: dict[str, list[Line]] = {
     "a stale get of another key": [
         put((10, 20), 2), put((30, 40), 3, "v2", key="b"), get((50, 60), 2, "v1", 1, 2, 2)],
     "a lost put": [put((10, 20), 2), put((30, 40), 2, "v2", key="b")],
-    "a lost put behind the same revision": [put((10, 20), 2), get((30, 40), 2)],
+    "a lost put at the same revision": [put((10, 20), 2), get((30, 40), 2)],
     "a put executed twice": [put((10, 20), 2), get((30, 40), 3, "v1", 2, 2, 3)],
     "an open put executed twice": [
         put((10, 0)), put((20, 30), 2, "v2", key="b"), put((40, 50), 5, "v3", key="b")],
@@ -89,16 +89,16 @@ WRONG: dict[str, list[Line]] = {
         put((10, 90), 2), get((20, 30), 2, "v1", 1, 2, 2), get((40, 50), 1)],
     "both cas win": [
         put((10, 20), 2), cas((30, 60), 3, 2, "v2", True), cas((30, 60), 4, 2, "v3", True)],
-    "a cas loses against nobody": [put((10, 20), 2), cas((30, 40), 2, 2, "v2", False)],
+    "a cas fails without a conflict": [put((10, 20), 2), cas((30, 40), 2, 2, "v2", False)],
     "a serializable get of the future": [
         put((30, 40), 2), get((10, 20), 2, "v1", 1, 2, 2, serializable=True)],
-    "a serializable get of what never was": [
+    "a serializable get of a state that never existed": [
         put((10, 20), 2), put((30, 40), 3, "v2"),
         get((50, 60), 2, "v2", 1, 2, 2, serializable=True)],
     "an open put executed before its call": [
         get((10, 20), 2, "v1", 1, 2, 2), put((30, 0))],
     "a delete that deleted nothing": [put((10, 20), 2), line("delete", (30, 40), 2)],
-    "a deleted key is there": [
+    "a deleted key is still visible": [
         put((10, 20), 2), line("delete", (30, 40), 3, deleted=1),
         get((50, 60), 3, "v1", 1, 2, 2)],
     "a revision without a write": [put((10, 20), 2), put((30, 40), 4, "v2")],
@@ -106,17 +106,17 @@ WRONG: dict[str, list[Line]] = {
 
 
 @pytest.mark.parametrize("name", RIGHT)
-def test_what_may_be_is_taken(name: str) -> None:
+def test_valid_history_is_accepted(name: str) -> None:
     assert order(*RIGHT[name]) == "linearizable"
 
 
 @pytest.mark.parametrize("name", WRONG)
-def test_what_may_not_be_is_refused(name: str) -> None:
+def test_invalid_history_is_rejected(name: str) -> None:
     assert order(*WRONG[name]) == "illegal"
 
 
 def test_a_long_history_with_many_open_writes_is_decided() -> None:
-    """And the same with one answer changed is refused."""
+    """The same history is rejected once a single response is changed."""
     lines: list[Line] = []
     looks: list[Line] = []
     revision, now = 1, 0
@@ -125,7 +125,7 @@ def test_a_long_history_with_many_open_writes_is_decided() -> None:
         key, value, now = f"k{number % 7}", f"v{number}", now + 10
         if number % 150 == 3:
             lines.append(put((now, 0), 0, f"o{number}", key=key))
-            if number % 300 == 3:   # every second one is executed, just then
+            if number % 300 == 3:   # every other open write is applied immediately
                 revision += 1
                 _, version, made, _ = latest.get(key, ("", 0, revision, 0))
                 latest[key] = (f"o{number}", version + 1, made, revision)
@@ -144,7 +144,7 @@ def test_a_long_history_with_many_open_writes_is_decided() -> None:
     assert order(*lines, *looks) == "illegal"
 
 
-def test_stale_reads_are_counted_without_the_judge() -> None:
+def test_stale_reads_are_counted_without_the_checker() -> None:
     history = History(1)
     history.lines += [put((10, 20), 2), get((15, 18), 1), get((30, 40), 1),
                       get((30, 40), 1, serializable=True), get((50, 60), 2, "v1", 1, 2, 2)]

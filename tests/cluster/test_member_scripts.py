@@ -1,5 +1,8 @@
-"""Scripts change members by etcdctl: they wait for its words, start what it prints, and write at
-once to a member that says it serves. The same on etcd."""
+"""Changes membership the way shell scripts do, on both kvnode and etcd.
+
+Scripts parse etcdctl's output, start a member with the printed variables, and write to it as soon
+as it reports that it is ready.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +24,7 @@ from tests.support.process import Server, free_ports
 
 @pytest.fixture(params=["kvnode", "etcd"])
 def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Cluster]:
-    """One member. It lets another go at once: a strict etcd wants to know it for 5 s."""
+    """One member without the strict reconfiguration check, which makes etcd wait for 5 s."""
     if find("etcdctl") is None:
         pytest.skip(why_missing())
     made = (EtcdCluster if request.param == "etcd" else Cluster)(
@@ -37,7 +40,7 @@ def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Cluster]
         made.fsck()
 
 
-def test_what_member_add_prints_starts_a_member(cluster: Cluster, tmp_path: Path) -> None:
+def test_output_of_member_add_starts_a_member(cluster: Cluster, tmp_path: Path) -> None:
     first = cluster.nodes[0]
 
     def member(*words: str) -> str:
@@ -53,7 +56,7 @@ def test_what_member_add_prints_starts_a_member(cluster: Cluster, tmp_path: Path
     added = re.match(r"Member +([0-9a-f]+) added to cluster +[0-9a-f]+\n\nETCD_NAME=", said)
     assert added, said
     printed = dict(re.findall(r'(ETCD_\w+)="(.*)"', said))
-    assert f"={waiting}" in printed["ETCD_INITIAL_CLUSTER"].split(","), "it has no name yet"
+    assert f"={waiting}" in printed["ETCD_INITIAL_CLUSTER"].split(","), "expected no name"
 
     joining = Server(
         CLI if first.name == "kvnode" else [str(find("etcd"))], _is_ready,
@@ -73,8 +76,8 @@ def test_what_member_add_prints_starts_a_member(cluster: Cluster, tmp_path: Path
             told.setblocking(False)
             joining.begin()
             status = joining.wait_end()
-            # etcd's end then races with its start, and is a failure now and then.
+            # etcd's shutdown races with its startup here, so it sometimes exits with an error.
             assert status == 0 or first.name == "etcd"
-            assert status or told.recv(64) == b"READY=1", "to systemd the start failed"
+            assert status or told.recv(64) == b"READY=1", "systemd would report a failed start"
     finally:
         joining.kill()

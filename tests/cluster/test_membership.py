@@ -1,4 +1,4 @@
-"""Members come, vote, move and go, on real processes and over etcd's API."""
+"""Adds, promotes, updates and removes real members through etcd's API."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ FLAGS = ("--checkpoint-interval", "200ms")
 
 @pytest.fixture
 def make(tmp_path: Path) -> Iterator[Callable[..., Cluster]]:
-    """Clusters that are compared, stopped and checked at the end."""
+    """A factory for clusters, which are compared, stopped and verified after the test."""
     made: list[Cluster] = []
 
     def build(count: int, *flags: str) -> Cluster:
@@ -107,7 +107,7 @@ def test_one_member_grows_to_three_and_shrinks_again(make: Callable[..., Cluster
     with Client(cluster.nodes[2].endpoint) as client:
         assert client.get(b"before/99").value == b"x"
         client.put(b"after", b"y")
-    # The founder goes, though it leads; the others go on without it.
+    # Remove the founding member while it is the leader. The others continue without it.
     ids = {m.name: m.ID for m in rows}
     remove(cluster.nodes[1], ids["n0"])
     wait(lambda: not first.running())
@@ -117,13 +117,15 @@ def test_one_member_grows_to_three_and_shrinks_again(make: Callable[..., Cluster
         assert client.get(b"after").value == b"y"
         client.put(b"without", b"z")
     assert {m.name for m in members(cluster.nodes[0])} == {"n1", "n2"}
-    # It stays away for good: its own map knows, or its peers tell.
+    # It cannot restart: it learns of its removal from its own map or from its peers.
     gone.kill()
     with pytest.raises(RuntimeError, match="permanently removed from the cluster"):
         gone.start()
 
 
-def test_a_learner_learns_and_serves_only_what_a_learner_may(make: Callable[..., Cluster]) -> None:
+def test_learner_replicates_and_serves_only_permitted_requests(
+    make: Callable[..., Cluster]
+) -> None:
     cluster = make(1)
     first = cluster.nodes[0]
     with Client(first.endpoint) as client:
@@ -161,7 +163,7 @@ def test_a_learner_learns_and_serves_only_what_a_learner_may(make: Callable[...,
     assert call(joining, "KV/Range", rpcpb.RangeRequest(key=b"k"), rpcpb.RangeResponse).count == 1
 
 
-def test_a_bogus_peer_url_costs_nothing(make: Callable[..., Cluster]) -> None:
+def test_bogus_peer_url_does_not_affect_availability(make: Callable[..., Cluster]) -> None:
     cluster = make(1)
     first = cluster.nodes[0]
     bogus = "http://127.0.0.1:9"
@@ -223,8 +225,8 @@ def test_leadership_moves_on_request_and_changes_pass_through_followers(
 
 
 @pytest.mark.slow
-def test_an_old_data_directory_is_found_out(make: Callable[..., Cluster], tmp_path: Path) -> None:
-    """It was started once since the copy was taken. No leader remembers what it acknowledged."""
+def test_outdated_data_directory_is_detected(make: Callable[..., Cluster], tmp_path: Path) -> None:
+    """The member was started once after the copy, and no leader remembers its progress."""
     cluster = make(3)
     old = cluster.followers()[0]
     old.stop()
@@ -234,7 +236,7 @@ def test_an_old_data_directory_is_found_out(make: Callable[..., Cluster], tmp_pa
         for number in range(50):
             client.put(b"k", b"%d" % number)
     member = str(cluster.status(old).header.member_id)
-    # The table knows of the second start only once it was published.
+    # The member table shows the second start only after it has been published.
     for node in cluster.nodes:
         wait(lambda: cluster.starts(node).get(member) == 2)  # noqa: B023
     cluster.settle()

@@ -1,6 +1,6 @@
-"""/metrics beside etcd's, after the same requests: names, types, labels, buckets, and counts.
+"""Compares /metrics with etcd after the same requests: names, types, labels, buckets and counts.
 
-What etcd tells and kvnode does not stands in docs/etcd.md, with the reason.
+docs/etcd.md lists the metrics that kvnode omits, with the reasons.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ COUNTED = (
     "grpc_server_handled_total",
 )  # fmt: skip
 
-# What etcd tells only when it has happened, or after half a minute.
+# etcd exports these only after the first event, or after 30 seconds.
 LATE = (
     "etcd_network_peer_round_trip_time_seconds", "etcd_network_*_failures*",
     "etcd_network_snapshot_*", "etcd_network_disconnected_peers_total",
@@ -71,7 +71,7 @@ ENTRIES, ENTRY_BYTES = 200, 16_000      # more than the log keeps
 
 
 class Shape(NamedTuple):
-    """What a dashboard relies on."""
+    """The properties of a metric that dashboards rely on."""
 
     kind: str
     labels: frozenset[str]
@@ -79,7 +79,7 @@ class Shape(NamedTuple):
 
 
 def shapes(text: str) -> dict[str, Shape]:
-    """By name, of all that has samples."""
+    """Returns the shape of each metric that has samples, by name."""
     kinds = dict(re.findall(r"^# TYPE (\S+) (\S+)$", text, re.MULTILINE))
     found = {}
     for family in text_string_to_metric_families(text):
@@ -94,7 +94,7 @@ def shapes(text: str) -> dict[str, Shape]:
 
 
 def left_out() -> list[str]:
-    """Names and patterns in the table of docs/etcd.md."""
+    """Returns the names and patterns that docs/etcd.md lists as omitted."""
     part = PAGE.read_text().partition("\n### Left out\n")[2].partition("\n#")[0]
     return re.findall(r"`([^`]+)`", "".join(re.findall(r"^\| (`.*?) \|", part, re.MULTILINE)))
 
@@ -107,7 +107,7 @@ def wait_for(done: Callable[[], object]) -> None:
 
 
 def worked(cluster: Cluster, ready: Callable[[str], object]) -> str:
-    """The leader's page after the requests, once it is `ready`."""
+    """Sends REQUESTS to the leader and returns its metrics page once it satisfies `ready`."""
     try:
         cluster.start()
         port = cluster.leader().port
@@ -128,7 +128,7 @@ def worked(cluster: Cluster, ready: Callable[[str], object]) -> str:
 
 @pytest.fixture(scope="module")
 def pages(tmp_path_factory: pytest.TempPathFactory) -> tuple[str, str]:
-    """What kvnode and etcd say."""
+    """The metrics pages of kvnode and etcd."""
     if find("etcd") is None:
         pytest.skip(why_missing())
     folder = tmp_path_factory.mktemp("metrics")
@@ -141,7 +141,7 @@ def pages(tmp_path_factory: pytest.TempPathFactory) -> tuple[str, str]:
     )
 
 
-def test_names_types_labels_and_buckets_are_etcd_s(pages: tuple[str, str]) -> None:
+def test_names_types_labels_and_buckets_match_etcd(pages: tuple[str, str]) -> None:
     ours, theirs = map(shapes, pages)
     out = left_out()
     missing = [n for n in theirs if n not in ours and not any(fnmatch(n, o) for o in out)]
@@ -152,13 +152,13 @@ def test_names_types_labels_and_buckets_are_etcd_s(pages: tuple[str, str]) -> No
     assert [n for n in own if not any(fnmatch(n, late) for late in LATE)] == []
 
 
-def test_counts_are_etcd_s(pages: tuple[str, str]) -> None:
+def test_counts_match_etcd(pages: tuple[str, str]) -> None:
     def counts(text: str) -> dict[str, float]:
         return {
             f"{s.name} {sorted(s.labels.items())}": s.value
             for family in text_string_to_metric_families(text)
             for s in family.samples
-            # The cluster's own requests differ.
+            # Internal requests differ between the servers.
             if s.name in COUNTED and s.value and not s.labels.get("type", "").startswith("Cluster")
         }
 
@@ -167,8 +167,8 @@ def test_counts_are_etcd_s(pages: tuple[str, str]) -> None:
 
 
 @pytest.mark.slow
-def test_what_etcd_tells_late_has_its_labels_and_buckets(tmp_path: Path) -> None:
-    """Echoes of others, and a snapshot for a member that was away."""
+def test_late_metrics_match_etcd(tmp_path: Path) -> None:
+    """Covers peer round-trip times and a snapshot sent to a member that was down."""
     if find("etcd") is None:
         pytest.skip(why_missing())
 

@@ -1,4 +1,4 @@
-"""A cluster of etcd dies under load; kvnode goes on from the directories of a majority."""
+"""Kills an etcd cluster under load and migrates it from a majority of its data directories."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def held(endpoint: str) -> tuple[int, set[bytes]]:
 
 
 @pytest.mark.slow(seconds=60)
-def test_a_majority_has_all_that_was_acknowledged(tmp_path: Path) -> None:
+def test_migration_from_a_majority_keeps_all_acknowledged_writes(tmp_path: Path) -> None:
     if find("etcd") is None:
         pytest.skip(why_missing())
     old = etcd_cluster(tmp_path / "etcd", 3)
@@ -35,7 +35,7 @@ def test_a_majority_has_all_that_was_acknowledged(tmp_path: Path) -> None:
     assert run(["migrate", *sources[:2], "--data-dir", str(tmp_path / "x")]) != 0
     assert not (tmp_path / "x").exists()
 
-    # With the members' ids, and at their peer URLs.
+    # Migrate with the same member ids and peer URLs.
     same = []
     for i, member in enumerate(old):
         folder = tmp_path / f"same{i}"
@@ -49,7 +49,7 @@ def test_a_majority_has_all_that_was_acknowledged(tmp_path: Path) -> None:
         node.stop()
         node.fsck()
 
-    # As a new cluster.
+    # Migrate into a new cluster.
     for node in made.nodes:
         flags = dict(zip(node.argv, node.argv[1:], strict=False))
         words = [word for name in ("--name", "--data-dir", "--initial-cluster",

@@ -1,4 +1,4 @@
-"""The native client and a cluster: members die, stop, or lose their quorum."""
+"""Tests the native client while members crash, stall or lose their quorum."""
 
 from __future__ import annotations
 
@@ -25,12 +25,12 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
 
 
 def endpoints_from(cluster: Cluster, first: Node) -> list[str]:
-    """All endpoints, this node's first: where a client with nothing to complain of stays."""
+    """Returns all endpoints, starting with `first`, which the client uses until it fails."""
     others = [node for node in cluster.nodes if node is not first]
     return [node.endpoint for node in (first, *others)]
 
 
-def test_a_client_outlives_its_leader_and_knows_a_member_without_a_quorum(
+def test_client_survives_failover_and_reports_a_lost_quorum(
     cluster: Cluster,
 ) -> None:
     leader = cluster.leader()
@@ -48,7 +48,7 @@ def test_a_client_outlives_its_leader_and_knows_a_member_without_a_quorum(
     for node in others:
         node.kill()
     with Client(alone.endpoint) as client:
-        # A session can't be opened now, and who reads serializably needs none.
+        # No session can be opened now, but serializable reads do not need one.
         assert client.get("k", serializable=True).value == b"2"
         until = time.monotonic() + WAIT_SECONDS
         while client.status().leader:
@@ -67,7 +67,7 @@ def test_a_client_outlives_its_leader_and_knows_a_member_without_a_quorum(
 
 
 @pytest.mark.slow
-def test_a_client_leaves_a_leader_that_stands_still(cluster: Cluster) -> None:
+def test_client_fails_over_from_a_stalled_leader(cluster: Cluster) -> None:
     for role in ("gateway", "consensus", "applier", "all"):
         leader = cluster.leader()
         pids = leader.pids() if role == "all" else [
@@ -90,7 +90,7 @@ def test_a_client_leaves_a_leader_that_stands_still(cluster: Cluster) -> None:
 
 
 @pytest.mark.slow(seconds=60)
-def test_a_watch_leaves_a_member_whose_applier_stands_still(cluster: Cluster) -> None:
+def test_watch_fails_over_from_a_stalled_applier(cluster: Cluster) -> None:
     """That member still answers PINGs."""
     leader = cluster.leader()
     follower = next(node for node in cluster.nodes if node is not leader)

@@ -1,4 +1,4 @@
-"""Members and processes are killed and stopped under load: nothing lost, stale or doubled."""
+"""Kills and suspends members under load, and checks for lost or repeated writes and stale reads."""
 
 from __future__ import annotations
 
@@ -53,14 +53,15 @@ def test_a_short_nemesis(tmp_path: Path) -> None:
 
 
 def test_a_member_that_joins_late(tmp_path: Path) -> None:
-    """By then the others try it seldom: it runs without any configuration for some ticks."""
+    """The other members have backed off by then, so it runs for some ticks with no configuration.
+    """
     with trial("joined late", lambda: Cluster(tmp_path, 1, *FLAGS), clients=1) as made:
         joining = made.cluster.new_node("late")
         added = add(made.cluster.nodes[0], joining.peer_url).member.ID
         made.last(2)
         joining.start()
         assert "a process died" not in "\n".join(joining.tail)
-        wait_until("the vote", lambda: voter(made.cluster.nodes[0], added))
+        wait_until("the promotion", lambda: voter(made.cluster.nodes[0], added))
 
 
 @pytest.mark.slow
@@ -81,7 +82,7 @@ def test_single_processes_are_killed(tmp_path: Path, count: int) -> None:
                 made.after(60)
         leader = made.cluster.leader()
         made.faults += 1
-        os.kill(leader.pid, signal.SIGKILL)   # the supervisor: all others die with it
+        os.kill(leader.pid, signal.SIGKILL)   # killing the supervisor kills its children
         made.after()
         leader.kill()
         leader.start()
@@ -90,9 +91,9 @@ def test_single_processes_are_killed(tmp_path: Path, count: int) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("count", [3, 5])
-def test_a_leader_and_each_process_of_it_stand_still(tmp_path: Path, count: int) -> None:
-    """Longer than an election timeout; the others elect, and nobody reads the past on waking."""
-    with trial(f"stood still, {count}", lambda: Cluster(tmp_path, count, *FLAGS)) as made:
+def test_leader_and_each_of_its_processes_stall(tmp_path: Path, count: int) -> None:
+    """Each stall outlasts an election timeout. The old leader must not serve stale reads later."""
+    with trial(f"leader stalled, {count}", lambda: Cluster(tmp_path, count, *FLAGS)) as made:
         for role in ("", "consensus", "applier", "gateway", "supervisor", ""):
             with made.stopped(made.cluster.leader(), role):
                 made.last()
@@ -101,8 +102,8 @@ def test_a_leader_and_each_process_of_it_stand_still(tmp_path: Path, count: int)
 
 
 @pytest.mark.slow
-def test_a_follower_stands_still(tmp_path: Path) -> None:
-    with trial("a follower stood still", lambda: Cluster(tmp_path, 3, *FLAGS)) as made:
+def test_follower_stalls(tmp_path: Path) -> None:
+    with trial("a follower stalled", lambda: Cluster(tmp_path, 3, *FLAGS)) as made:
         for role in ("", "consensus", "applier", "gateway"):
             with made.stopped(other(made, made.cluster.leader()), role):
                 made.last()
@@ -148,12 +149,12 @@ def test_two_of_five_are_killed(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_members_come_and_go_while_leaders_die(tmp_path: Path) -> None:
-    """Added just before the leader's death, promoted by another one; removed just before the next.
+def test_membership_changes_while_leaders_are_killed(tmp_path: Path) -> None:
+    """Kills the leader right after a member is added, and again right after it is removed.
 
-    A change that was answered stays; one that failed is asked for again.
+    An acknowledged change must persist. A failed one is retried.
     """
-    with trial("members came and went", lambda: Cluster(tmp_path, 3, *FLAGS)) as made:
+    with trial("membership changes", lambda: Cluster(tmp_path, 3, *FLAGS)) as made:
         cluster = made.cluster
         for turn in range(2):
             name = f"late{turn}"
@@ -164,7 +165,7 @@ def test_members_come_and_go_while_leaders_die(tmp_path: Path) -> None:
                 made.after()
                 leader.start()
                 joining.start()
-                wait_until("the vote", lambda: voter(leader, added))  # noqa: B023
+                wait_until("the promotion", lambda: voter(leader, added))  # noqa: B023
                 made.after()
                 leader = made.cluster.leader()
                 with contextlib.suppress(grpc.RpcError):
@@ -174,8 +175,8 @@ def test_members_come_and_go_while_leaders_die(tmp_path: Path) -> None:
                 if leader is not joining:
                     leader.start()
                 asked = next(n for n in cluster.nodes if n not in (leader, joining))
-                wait_until("its going", lambda: gone(asked, added))  # noqa: B023
-                wait_until("its end", lambda: not joining.running())  # noqa: B023
+                wait_until("the removal", lambda: gone(asked, added))  # noqa: B023
+                wait_until("the member's exit", lambda: not joining.running())  # noqa: B023
             finally:
                 cluster.nodes.remove(joining)
                 joining.kill()
@@ -189,7 +190,7 @@ def voter(node: Node, member: int) -> bool:
 
 
 def gone(node: Node, member: int) -> bool:
-    """Asks for it as often as it takes."""
+    """Returns whether the member has been removed. If not, requests its removal again."""
     with contextlib.suppress(grpc.RpcError):
         if all(member != m.ID for m in members(node)):
             return True

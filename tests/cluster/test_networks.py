@@ -1,4 +1,4 @@
-"""The tests of in_networks, each in a network, mount and process namespace of its own."""
+"""Runs each test in in_networks in its own network, mount and PID namespaces."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""TLS between the members of real clusters: moving there and back, and faults."""
+"""Tests peer TLS in real clusters: enabling it, disabling it, and running under faults."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.support.process import free_ports
 
 
 def updated(node: MemberNode, request: rpcpb.MemberUpdateRequest) -> bool:
-    """Whether the cluster has taken it: on a busy machine it may have no leader for a while."""
+    """Returns whether the update succeeded. On a busy machine there may briefly be no leader."""
     try:
         call(node, "Cluster/MemberUpdate", request, rpcpb.MemberUpdateResponse)
     except grpc.RpcError:
@@ -27,7 +27,7 @@ def updated(node: MemberNode, request: rpcpb.MemberUpdateRequest) -> bool:
 
 
 def tell(made: Trial, urls: Sequence[str]) -> None:
-    """`member update` for each."""
+    """Updates the peer URL of each member."""
     for node, url in zip(made.cluster.nodes, urls, strict=True):
         ident = made.cluster.status(node).header.member_id
         request = rpcpb.MemberUpdateRequest(ID=ident, peerURLs=[url])
@@ -36,7 +36,7 @@ def tell(made: Trial, urls: Sequence[str]) -> None:
 
 
 def listen(made: Trial, *urls: Sequence[str]) -> None:
-    """Starts one member after the other again, with these URLs."""
+    """Restarts the members one at a time, listening on these peer URLs."""
     for node, own in zip(made.cluster.nodes, zip(*urls, strict=True), strict=True):
         node.argv[node.argv.index("--listen-peer-urls") + 1] = ",".join(own)
         node.stop()
@@ -47,7 +47,7 @@ def listen(made: Trial, *urls: Sequence[str]) -> None:
 
 @pytest.mark.slow(seconds=90)
 def test_a_cluster_moves_to_https_and_back(tmp_path: Path) -> None:
-    """As docs/security.md says, while clients write and read."""
+    """Follows the procedure in docs/security.md while clients read and write."""
     cluster = Cluster(tmp_path, 3, *Authority(tmp_path).peer_flags())
     plain = [node.peer_url for node in cluster.nodes]
     secure = [f"https://127.0.0.1:{port}" for port in free_ports(3)]

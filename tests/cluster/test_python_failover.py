@@ -1,4 +1,4 @@
-"""The Python client's calls while members stop, on clusters of kvnode and of real etcd alike."""
+"""Tests the Python client's failover on clusters of kvnode and of etcd."""
 
 from __future__ import annotations
 
@@ -17,14 +17,14 @@ from tests.support.etcd import etcd_cluster, find, why_missing
 from tests.support.process import Server
 from tests.support.styles import STYLES, run
 
-MOVE_SECONDS_MAX = 12.0     # of 4: a busy machine takes longer
+MOVE_SECONDS_MAX = 12.0     # normally 4 s, but a busy machine takes longer
 
 
 @pytest.fixture(scope="module", params=["etcd", "kvnode"])
 def members(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[dict[str, Server]]:
-    """Three members by their endpoints."""
+    """Three members, keyed by endpoint."""
     folder = tmp_path_factory.mktemp(request.param)
     if request.param == "kvnode":
         with serving(Cluster(folder, 3)) as made:
@@ -40,22 +40,22 @@ def members(
 
 
 def start(servers: Iterable[Server]) -> None:
-    """Starts them together: a member of etcd is ready once there is a quorum."""
+    """Starts the servers in parallel, because an etcd member is not ready without a quorum."""
     with ThreadPoolExecutor() as pool:
         list(pool.map(lambda one: one.start(), servers))
 
 
 def tell(server: Server, number: signal.Signals) -> None:
-    """A signal to all processes of a member."""
+    """Sends a signal to all processes of a member."""
     for pid in server.pids():
         os.kill(pid, number)
 
 
 @pytest.mark.slow(seconds=120)
 @pytest.mark.parametrize("style", STYLES)
-def test_a_stopped_member_is_left(members: dict[str, Server], style: str) -> None:
-    """It accepts connections and says nothing: reads go on elsewhere by themselves, and a write
-    that was on its way is either done or its error says that it may be."""
+def test_client_fails_over_from_a_suspended_member(members: dict[str, Server], style: str) -> None:
+    """The member accepts connections but never responds. Reads fail over automatically. A write in
+    flight either succeeds or raises UncertainError."""
     async def case(client: Any) -> None:
         await client.put("k", "1")
         for turn in range(2):
@@ -81,7 +81,7 @@ def test_a_stopped_member_is_left(members: dict[str, Server], style: str) -> Non
 @pytest.mark.slow(seconds=120)
 @pytest.mark.parametrize("style", STYLES)
 def test_all_members_restart(members: dict[str, Server], style: str) -> None:
-    """While they are away, calls end at their time limit; afterwards the same client works."""
+    """Calls time out while all members are down, and the same client works again afterwards."""
     async def case(client: Any) -> None:
         await client.put("k", "1")
         for one in members.values():

@@ -1,5 +1,8 @@
-"""Watches on a member that goes into quarantine: open ones end and new ones are refused with a
-status at which clientv3 goes on elsewhere, and who does misses nothing."""
+"""Tests watches on a member that enters quarantine.
+
+Open and new watches fail with a status that makes clientv3 switch to another member. A client that
+switches misses no events.
+"""
 
 from __future__ import annotations
 
@@ -20,14 +23,14 @@ from tests.support.watchstream import Ended, WatchStream, dial
 
 FLAGS = ("--checkpoint-interval", "100ms", "--scrub-period", "1s")
 KEYS = 2000
-FEED = "512KiB"            # a second: the quarantine lasts some
+FEED = "512KiB"            # per second, so that the quarantine lasts a few seconds
 PREFIX = b"w/"
 WAIT_SECONDS = 60
 UNAVAILABLE = grpc.StatusCode.UNAVAILABLE
 
 
 class Teller(threading.Thread):
-    """Writes one key after another through the sound members, and knows each one's revision."""
+    """Writes keys through the healthy members and records the revision of each write."""
 
     def __init__(self, endpoints: str) -> None:
         super().__init__(daemon=True)
@@ -45,7 +48,7 @@ class Teller(threading.Thread):
 
 
 def heard(stream: WatchStream) -> tuple[list[Event], grpc.RpcError]:
-    """All events of a stream's one watch, and how the stream ended."""
+    """Returns all events of the stream's only watch, and the error that ended the stream."""
     events: list[Event] = []
     until = time.monotonic() + WAIT_SECONDS
     while time.monotonic() < until:
@@ -59,15 +62,15 @@ def heard(stream: WatchStream) -> tuple[list[Event], grpc.RpcError]:
                 Event(e.kv.mod_revision, e.kv.key.decode(), e.kv.value.decode())
                 for e in response.events
             ]
-    raise AssertionError("the stream goes on")
+    raise AssertionError("the stream did not end")
 
 
 def new_watch(channel: grpc.Channel) -> grpc.RpcError | None:
-    """How a stream that comes now ends; None: it is served."""
+    """Opens a new watch. Returns its error, or None if it is accepted."""
     stream = WatchStream(channel)
     try:
         stream.create(key=PREFIX)
-        assert stream.get(5) is not None, "nothing is said"
+        assert stream.get(5) is not None, "no response"
     except Ended as error:
         return error
     finally:
@@ -76,7 +79,7 @@ def new_watch(channel: grpc.Channel) -> grpc.RpcError | None:
 
 
 def passing(ended: grpc.RpcError | None) -> bool:
-    """Whether clientv3 goes on elsewhere after this."""
+    """Returns whether this error makes clientv3 retry on another member."""
     return ended is not None and (ended.code(), ended.details()) == (UNAVAILABLE, REFUSAL)
 
 
@@ -109,7 +112,7 @@ def test_watches_on_a_member_in_quarantine(tmp_path: Path, who: str) -> None:
             assert passing(refused), refused
             events, ended = heard(stream)
             assert passing(ended), ended
-            # A gateway that starts now refuses as well, and says how this member is.
+            # A restarted gateway also rejects watches and reports the alarm.
             ill.kill_process("gateway")
             assert "ALARM CORRUPT" in page(ill, "/health") and mark.exists()
             refused = new_watch(channel)
@@ -117,7 +120,7 @@ def test_watches_on_a_member_in_quarantine(tmp_path: Path, who: str) -> None:
             course = follow(made, ill, ident, begun)
             assert map_file(ill) != before
             behind = len(teller.writes) + 50
-            wait_until("writes behind the healing", lambda: len(teller.writes) > behind)
+            wait_until("writes after the repair", lambda: len(teller.writes) > behind)
             assert new_watch(channel) is None
             teller.ending.set()
             teller.join(WAIT_SECONDS)
@@ -131,5 +134,5 @@ def test_watches_on_a_member_in_quarantine(tmp_path: Path, who: str) -> None:
 
 
 def told(events: list[Event], writes: list[dict[str, object]]) -> bool:
-    """Each write once, in order."""
+    """Returns whether the events contain each write exactly once, in order."""
     return [event._asdict() for event in events] == writes

@@ -1,7 +1,7 @@
-"""Reads by lease on real processes: whoever slept through the end of its lease reads no past.
+"""Checks that a leader that was suspended past the end of its read lease serves no stale reads.
 
-A client's own call that waits while its member sleeps proves little: it began before. So reads are
-asked of the sleeper after the others have acknowledged newer writes, and judged with all the rest.
+A read that started before the suspension proves little. So these tests send reads to the suspended
+member after the others have acknowledged newer writes, and add them to the checked history.
 """
 
 from __future__ import annotations
@@ -28,9 +28,9 @@ NAPS = (0.3, 0.7, 0.85, 1.0, 1.3)   # around the lease's end and the first elect
 
 
 class Asker:
-    """Reads of one member over a connection that was there before; each joins the history."""
+    """Reads from one member over an established connection and adds the results to the history."""
 
-    numbers = itertools.count(100)   # no other client's
+    numbers = itertools.count(100)   # client ids that the load does not use
 
     def __init__(self, made: Trial, node: Node) -> None:
         self.history = made.load.history
@@ -40,7 +40,7 @@ class Asker:
         self.answered = 0
 
     def ask(self) -> None:
-        """One read of each key, without waiting."""
+        """Starts one read of each key without waiting for the responses."""
         call = self.channel.unary_unary("/etcdserverpb.KV/Range")
         for key in (f"r/{number}" for number in range(KEYS)):
             note = blank("get", next(self.numbers), key)
@@ -52,7 +52,7 @@ class Asker:
             self.open.append((note, future))
 
     def close(self) -> None:
-        """Waits for all; an error is no answer."""
+        """Waits for all reads and records the successful ones."""
         for note, future in self.open:
             if future.exception() is not None:
                 continue
@@ -66,8 +66,10 @@ class Asker:
 
 
 def asleep(made: Trial, role: str) -> int:
-    """The leader, or a process of it, sleeps until others have written; how many reads that it
-    was asked meanwhile were answered."""
+    """Suspends the leader, or one of its processes, until the others have accepted writes.
+
+    Returns how many of the reads sent during the suspension succeeded.
+    """
     leader = made.cluster.leader()
     others = [node for node in made.cluster.nodes if node is not leader]
     asker = Asker(made, leader)
@@ -82,7 +84,7 @@ def asleep(made: Trial, role: str) -> int:
 
 
 def naps(made: Trial) -> Iterator[int]:
-    """Sleeps that may end before another leads, and reads at each moment of them."""
+    """Suspends the leader briefly while reading from it. Yields the counts of successful reads."""
     for seconds in NAPS:
         leader = made.cluster.leader()
         asker = Asker(made, leader)
@@ -98,19 +100,19 @@ def naps(made: Trial) -> Iterator[int]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("count", [3, 5])
-def test_a_leader_sleeps_through_its_lease(tmp_path: Path, count: int) -> None:
+def test_leader_is_suspended_past_its_lease(tmp_path: Path, count: int) -> None:
     name = f"read leases, sleep, {count}"
     with trial(name, lambda: Cluster(tmp_path, count, *FLAGS), pinned=True) as made:
         answered = [asleep(made, role)
                     for role in ("", "consensus", "", "consensus", "applier", "gateway")]
         answered += naps(made)
-    print(f"answers to what was asked of a sleeping leader: {answered}")
+    print(f"successful reads from a suspended leader: {answered}")
     assert min(answered[:4]) > 0
 
 
 @pytest.mark.slow
 def test_leaders_with_leases_are_killed(tmp_path: Path) -> None:
-    """Who comes back has promised something that it does not know of (`guard_until`)."""
+    """A restarted member must honor a lease that it no longer remembers (`guard_until`)."""
     with trial("read leases, kills", lambda: Cluster(tmp_path, 3, *FLAGS), pinned=True) as made:
         for turn in range(6):
             if turn % 2:

@@ -1,4 +1,4 @@
-"""A quorum that is lost for good: one survivor goes on, and the others find out."""
+"""Tests recovery from a permanent loss of quorum, where one survivor continues alone."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def fill(cluster: Cluster, count: int) -> None:
             client.put(b"k/%03d" % number, b"v")
 
 
-def test_the_best_survivor_goes_on_and_those_that_come_back_end(tmp_path: Path) -> None:
+def test_survivor_continues_and_old_members_are_rejected(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path, 3, "--checkpoint-interval", "200ms")
     first, survivor, last = cluster.nodes
     try:
@@ -51,7 +51,7 @@ def test_the_best_survivor_goes_on_and_those_that_come_back_end(tmp_path: Path) 
             assert client.get(b"k/049").value == b"v"
             client.put(b"again", b"1")
         took = time.monotonic() - began
-        print(f"\nwritable {took:.1f} s after the decision")
+        print(f"\nwritable {took:.1f} s after recovery started")
         assert took < WRITABLE_SECONDS_MAX
         assert [m.name for m in members(survivor)] == ["n1"]
         for old in (first, last):
@@ -101,7 +101,7 @@ def test_other_survivors_are_fenced(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_force_new_cluster_is_etcds_way(tmp_path: Path) -> None:
+def test_force_new_cluster_works_as_in_etcd(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path, 3, "--checkpoint-interval", "200ms")
     survivor = cluster.nodes[2]
     try:
@@ -117,7 +117,7 @@ def test_force_new_cluster_is_etcds_way(tmp_path: Path) -> None:
             survivor.stop()
         survivor.start()
         add(survivor, f"http://127.0.0.1:{free_ports(1)[0]}")
-        survivor.kill_process("consensus")   # whoever has joined by then stays
+        survivor.kill_process("consensus")   # this restart must not remove the new member
         with Client(survivor.endpoint, timeout=20) as client:
             client.put(b"again", b"2")
         assert len(members(survivor)) == 2

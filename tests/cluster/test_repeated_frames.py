@@ -1,4 +1,4 @@
-"""Messages between members come twice, late and in another order: nothing is harmed by it."""
+"""Checks that duplicated, delayed and reordered peer messages do no harm."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ ALWAYS = (
     "append", "append-response", "heartbeat", "heartbeat-response", "propose", "read-index",
     "read-index-response",
 )  # fmt: skip
-VOTES = ("pre-vote", "pre-vote-response", "vote", "vote-response")   # few: none is spared
+VOTES = ("pre-vote", "pre-vote-response", "vote", "vote-response")   # rare, so repeat them all
 SECONDS = 20
 
 
@@ -39,7 +39,7 @@ def under(proxy: PeerProxy, path: Path, **env: str) -> Cluster:
 
 
 def leader_and_process(made: Trial) -> None:
-    """New terms: what the old one said comes late."""
+    """Forces two elections, so that messages from old terms arrive late."""
     leader = made.kill_leader()
     made.after()
     leader.start()
@@ -48,7 +48,7 @@ def leader_and_process(made: Trial) -> None:
 
 
 @pytest.mark.slow
-def test_frames_come_twice_late_and_in_another_order(tmp_path: Path) -> None:
+def test_frames_are_duplicated_delayed_and_reordered(tmp_path: Path) -> None:
     proxy = PeerProxy(SEED, always=VOTES)
     with proxy, trial("repeated frames", lambda: under(proxy, tmp_path), pinned=True) as made:
         leader_and_process(made)
@@ -58,8 +58,8 @@ def test_frames_come_twice_late_and_in_another_order(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_repeated_proposals_are_seen_without_a_window(tmp_path: Path) -> None:
-    """The check can fail: what makes proposals exactly-once is switched off."""
+def test_duplicates_are_detected_when_deduplication_is_off(tmp_path: Path) -> None:
+    """Proves that the check can fail, by disabling the window that deduplicates proposals."""
     proxy = PeerProxy(SEED)
     with (
         proxy, pytest.raises(AssertionError, match=r"doubled [1-9]"),
@@ -70,7 +70,7 @@ def test_repeated_proposals_are_seen_without_a_window(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_repeated_frames_for_longer(tmp_path: Path) -> None:
-    """Half of all messages, and leaders that change by death, sleep and request."""
+    """Affects half of all messages while leaders are killed, suspended and shut down."""
     proxy = PeerProxy(SEED + 1, share=0.5, always=VOTES)
     with proxy, trial("repeated frames, long", lambda: under(proxy, tmp_path), pinned=True) as made:
         until = time.monotonic() + SECONDS
@@ -79,7 +79,7 @@ def test_repeated_frames_for_longer(tmp_path: Path) -> None:
             with made.stopped(made.cluster.leader()):
                 made.last()
                 made.after(20)
-            made.cluster.leader().stop()   # it hands over first
+            made.cluster.leader().stop()   # it transfers leadership first
             made.after(20)
             made.cluster.start([n for n in made.cluster.nodes if not n.running()])
             made.after()
@@ -88,7 +88,7 @@ def test_repeated_frames_for_longer(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_pieces_of_a_snapshot_come_twice_late_and_in_another_order(tmp_path: Path) -> None:
+def test_snapshot_chunks_are_duplicated_delayed_and_reordered(tmp_path: Path) -> None:
     proxy = PeerProxy(SEED, always=("snapshot", "chunk", "chunk_ack"))
     made = grown(tmp_path, "--snapshot-send-rate-bytes", "4MiB")
     proxy.between(made)
@@ -97,7 +97,7 @@ def test_pieces_of_a_snapshot_come_twice_late_and_in_another_order(tmp_path: Pat
             made.start()
             writers = Writers(made.endpoints, count=2, timeout=WAIT_SECONDS_MAX, pause=0.02)
             writers.start()
-            for number in range(2):   # what was left of the first file comes into the second
+            for number in range(2):   # late chunks of the first transfer arrive during the second
                 follower = made.followers()[number]
                 before = generation(follower)
                 follower.kill()

@@ -1,4 +1,4 @@
-"""A member that is behind all of the log is fed a snapshot, whatever ends in between."""
+"""Tests snapshot transfers to a member that cannot catch up from the log, including crashes."""
 
 from __future__ import annotations
 
@@ -27,8 +27,8 @@ KEPT_BYTES = 256 * 1024
 FLAGS = ("--checkpoint-interval", "200ms", "--wal-segment-bytes", "65536")
 VALUE = b"v" * 4000
 RANDOM_ROUNDS = 8
-FOUNDING = 5               # what a founder's empty log can be fed from has an index below it
-WAIT_SECONDS_MAX = 240.0   # a busy machine restarts a process in some seconds
+FOUNDING = 5               # once the log starts after this index, an empty member needs a snapshot
+WAIT_SECONDS_MAX = 240.0   # a process restart takes seconds on a busy machine
 
 
 def grown(
@@ -45,7 +45,7 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
 
 
 def fill(node: Node, count: int = 600, name: bytes = b"fill") -> None:
-    """More than the log keeps: what was applied here before is no longer in it."""
+    """Writes enough data to push all previously applied entries out of the node's log."""
     before, _ = applied(node)
     with Client(node.endpoint, timeout=60) as client:
         for at in range(0, count, 20):
@@ -55,7 +55,7 @@ def fill(node: Node, count: int = 600, name: bytes = b"fill") -> None:
 
 
 def log_begins(node: Node) -> int:
-    """Index of the oldest entry in the log's files."""
+    """Returns the index of the oldest entry in the log's files."""
     folder = node.data_dir / "member" / "wal"
     segments = [parse_name(str(folder), name) for name in os.listdir(folder)]
     return min(segment.first for segment in segments if segment is not None)
@@ -73,7 +73,7 @@ def wait_until(done: Callable[[], bool]) -> None:
 
 
 def received(node: Node) -> int:
-    """Bytes of a snapshot that are in the folder on its way in; 0: there is none."""
+    """Returns how many bytes of an incoming snapshot have arrived, or 0 if there is none."""
     state = node.data_dir / "member" / "state"
     try:
         return sum(f.stat().st_size for p in left_over(node) for f in (state / p).glob("data.mdb"))
@@ -82,13 +82,13 @@ def received(node: Node) -> int:
 
 
 def durable(node: Node) -> int:
-    """Bytes of it that a restart finds."""
+    """Returns how many bytes of the incoming snapshot would survive a restart."""
     marks = [node.data_dir / "member" / "state" / p / RECEIVED for p in left_over(node)]
     return sum(int(mark.read_text().split()[2]) for mark in marks if mark.exists())
 
 
 def here(node: Node) -> int:
-    """How much of a snapshot was here when it was last begun or resumed."""
+    """Returns the offset at which the latest transfer started or resumed."""
     lines = [line for line in node.tail if '"here"' in line]
     return int(json.loads(lines[-1])["here"]) if lines else 0
 
@@ -98,7 +98,7 @@ def left_over(node: Node) -> list[str]:
     return [p.name for p in state.iterdir() if p.name.endswith(".incoming")]
 
 
-def test_a_follower_that_was_away_too_long_is_fed_a_snapshot(cluster: Cluster) -> None:
+def test_follower_that_was_down_too_long_receives_a_snapshot(cluster: Cluster) -> None:
     follower = cluster.followers()[0]
     follower.kill()
     fill(cluster.leader())
@@ -115,7 +115,7 @@ def test_a_follower_that_was_away_too_long_is_fed_a_snapshot(cluster: Cluster) -
     assert verdict.sound, f"{verdict}\n{verdict.notes}"
 
 
-def test_a_wiped_member_is_fed_a_snapshot(cluster: Cluster) -> None:
+def test_wiped_member_receives_a_snapshot(cluster: Cluster) -> None:
     fill(cluster.leader())
     cluster.settle()
     wiped, *others = cluster.nodes
@@ -138,8 +138,8 @@ POINTS = (
 
 
 @pytest.mark.slow
-def test_processes_die_between_every_two_steps(tmp_path: Path) -> None:
-    """Each point kills once, on whichever member comes there first."""
+def test_processes_crash_at_every_step_of_a_transfer(tmp_path: Path) -> None:
+    """Each failpoint fires once, on the first member that reaches it."""
     marks = tmp_path / "marks"
     marks.mkdir()
     made = grown(
@@ -195,9 +195,9 @@ def test_a_killed_receiver_resumes_and_a_new_leader_takes_over(tmp_path: Path) -
 
 
 @pytest.mark.slow
-def test_a_sender_that_vanishes_and_comes_back(tmp_path: Path) -> None:
-    """Its consensus stands still in the middle of a transfer, another member leads and feeds; then
-    the old one goes on where it stood."""
+def test_sender_stalls_and_resumes(tmp_path: Path) -> None:
+    """The sender's consensus process is suspended during a transfer. It resumes after a new leader
+    has sent its own snapshot."""
     made = grown(tmp_path, "--snapshot-send-rate-bytes", "1MiB")
     try:
         made.start()
@@ -225,7 +225,7 @@ def test_a_sender_that_vanishes_and_comes_back(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_two_snapshots_close_together(cluster: Cluster) -> None:
-    """The member is killed as soon as one is in use, and is behind all of the log again."""
+    """The member is killed as soon as it installs a snapshot, and then needs another one."""
     follower = cluster.followers()[0]
     for number in range(3):
         before = generation(follower)
@@ -239,7 +239,7 @@ def test_two_snapshots_close_together(cluster: Cluster) -> None:
 
 @pytest.mark.slow
 def test_sender_and_receiver_are_killed_at_random(tmp_path: Path) -> None:
-    """Whole nodes and single processes of both ends, at any moment of transfer after transfer."""
+    """Kills nodes and single processes on both sides at random points in repeated transfers."""
     seed = int(os.environ.get("KVNODE_SEED", "5"))
     rng = random.Random(seed)
     made = grown(tmp_path, "--snapshot-send-rate-bytes", "2MiB")

@@ -1,4 +1,4 @@
-"""Members get a new version one by one, under load: what it writes waits until all can read it."""
+"""Tests a rolling upgrade under load. A new format is not written until all members can read it."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ FORMAT = "KVNODE_TEST_FORMAT"   # tests/support/changed
 
 
 def formats(node: Node) -> set[int]:
-    """Of the batches in a stopped node's log."""
+    """Returns the formats of the batches in a stopped node's log."""
     return {
         data[0]
         for entries in wal_entries(node.data_dir / "member" / "wal")

@@ -1,6 +1,6 @@
-"""Users of a cluster: each member knows what another one answered, and tokens have their time.
+"""Tests authentication in a cluster: changes are visible on every member, and tokens expire.
 
-What passes between the members is recorded, and searched with their disks for passwords and tokens.
+The peer traffic and the data directories are searched for leaked passwords and tokens.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ PASSWORD = "correct horse battery staple"
 
 
 class Recorder(PeerProxy):
-    """Keeps what passes, and changes nothing."""
+    """Records peer messages without changing them."""
 
     def __init__(self) -> None:
         super().__init__(1, share=0.0)
@@ -41,7 +41,7 @@ class Recorder(PeerProxy):
 
 
 class Made(NamedTuple):
-    """The members, a server for each with the same tokens, and what they said to each other."""
+    """The cluster, a connection to each member (with shared tokens), and the recorded traffic."""
 
     cluster: Cluster
     servers: list[Server]
@@ -62,12 +62,12 @@ def made(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Made]:
 
 
 def put(server: Server, key: bytes, user: str) -> object:
-    """The revision, or (status, text)."""
+    """Puts a key and returns the revision, or (status, text) on failure."""
     answer = server.call("KV/Put", pb.PutRequest(key=key, value=b"v"), user)
     return answer.header.revision if isinstance(answer, Message) else answer
 
 
-def test_what_one_member_answered_all_know(made: Made) -> None:
+def test_acknowledged_auth_changes_are_visible_on_all_members(made: Made) -> None:
     for turn in range(6):
         one, other, third = [made.servers[(turn + n) % 3] for n in range(3)]
         name, key = f"turn{turn}", b"turn%d" % turn
@@ -94,7 +94,7 @@ def writes_of(server: Server, user: str, until: threading.Event, seen: list[obje
 
 
 def insist(made: Made, name: str, request: Message, *already: Code) -> None:
-    """Asks one member after the other as root until it is done, or was by an earlier attempt."""
+    """Retries a request as root on each member until it succeeds or returns a code in `already`."""
     until = time.monotonic() + 60
     while True:
         for server in made.servers:
@@ -107,7 +107,7 @@ def insist(made: Made, name: str, request: Message, *already: Code) -> None:
 
 
 def revoked_under_load(made: Made, user: str) -> None:
-    """No write of the user is executed behind the answer to the revocation."""
+    """Checks that none of the user's writes succeed after the revocation is acknowledged."""
     made.servers[0].log_in("root")
     made.servers[0].make_user(user, both(b"w"))
     made.servers[0].log_in(user)
@@ -127,21 +127,21 @@ def revoked_under_load(made: Made, user: str) -> None:
     for writer in writers:
         writer.join()
     for one, before in zip(seen, count, strict=True):
-        # One was on its way.
+        # Skip one write, which may have been in flight.
         late = one[before + 1 :]
         assert DENIED in late and not [answer for answer in late if isinstance(answer, int)]
 
 
-def test_no_write_gets_in_behind_a_revocation(made: Made) -> None:
+def test_no_write_succeeds_after_a_revocation(made: Made) -> None:
     revoked_under_load(made, "busy")
 
 
-def test_a_token_ends_after_its_last_use(made: Made) -> None:
+def test_token_expires_when_it_is_idle(made: Made) -> None:
     made.servers[0].log_in("root")
     made.servers[0].make_user("idle", both(b"i"))
     made.servers[0].log_in("idle")
     began = time.monotonic()
-    while time.monotonic() < began + 1.5 * TTL:      # in use at one member: valid at all
+    while time.monotonic() < began + 1.5 * TTL:      # use on one member keeps it valid on all
         assert isinstance(put(made.servers[1], b"i", "idle"), int)
         time.sleep(TTL / 10)
     last = time.monotonic()
@@ -155,7 +155,7 @@ def test_a_token_ends_after_its_last_use(made: Made) -> None:
 
 
 def token_is_there(made: Made) -> bool:
-    """Whether `idle` has one, in any member's map: a question that does not use it."""
+    """Returns whether any member's map has a token for `idle`, without refreshing the token."""
     for node in made.cluster.nodes:
         store = open_map(node)
         with store.begin_read() as txn:
@@ -194,7 +194,7 @@ def test_no_password_and_no_token_leaves_the_gateway(made: Made) -> None:
 
 
 def leader_of(made: Made) -> Node:
-    """The member that leads, asked as root."""
+    """Returns the leader, using Status requests as root."""
     until = time.monotonic() + 60
     while time.monotonic() < until:
         for server, node in zip(made.servers, made.cluster.nodes, strict=True):
@@ -203,11 +203,11 @@ def leader_of(made: Made) -> Node:
                 server.log_in("root")
             elif isinstance(said, Message) and said.leader == said.header.member_id:
                 return node
-    raise AssertionError("no member leads")
+    raise AssertionError("there is no leader")
 
 
 def hurt(node: Node, role: str) -> None:
-    """Kills a process of a member, or all of it; it is started again."""
+    """Kills and restarts one process of a member, or the whole member if `role` is empty."""
     if role:
         node.kill_process(role)
     else:
@@ -217,7 +217,7 @@ def hurt(node: Node, role: str) -> None:
 
 @pytest.mark.slow(seconds=60)
 def test_a_revocation_while_members_and_processes_die(made: Made) -> None:
-    """Under load, across changes of leader and restarts of each process."""
+    """Revocation holds under load, across leader changes and restarts of each process."""
     for turn, role in enumerate(["gateway", "consensus", "applier", ""] * 3):
         hurting = threading.Timer(0.1 * (turn % 5), hurt, (leader_of(made), role))
         hurting.start()

@@ -1,5 +1,7 @@
-"""A founder that lost its whole data directory is started as it was the first time: refused, since
-it has forgotten what it promised and acknowledged, and told what to do."""
+"""Restarts a founding member with its original flags after it has lost its data directory.
+
+It has forgotten its votes and acknowledgements, so it must refuse to start and explain what to do.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +33,7 @@ def set_state(node: MemberNode, state: str) -> None:
 
 
 def refused(node: MemberNode) -> None:
-    """Both ways, and nothing is left that a next start could go on from."""
+    """Checks that the node fails to start as "new" or "existing", and leaves no state behind."""
     for state in ("new", "existing"):
         set_state(node, state)
         with pytest.raises(RuntimeError, match=WORDS):
@@ -41,13 +43,16 @@ def refused(node: MemberNode) -> None:
 
 
 def test_a_wiped_founder_is_refused_with_and_without_a_leader(cluster: Cluster) -> None:
-    """It was started once: the count of starts alone would not tell. The second part is where it
-    could do harm: with the third member it is a majority, and one of them knows nothing."""
+    """The member was started only once, so the start count alone cannot reveal the loss.
+
+    The case without a leader is the dangerous one: the wiped member could form a majority with the
+    remaining member.
+    """
     wiped, other = cluster.followers()
     assert isinstance(wiped, MemberNode)
     ident = cluster.status(wiped).header.member_id
     published = lambda: cluster.starts(other).get(f"{ident}") == 1  # noqa: E731
-    wait_until("its start is published", published)
+    wait_until("the published start count", published)
     with Client(cluster.endpoints, timeout=20) as client:
         for number in range(50):
             client.put(b"k/%d" % number, b"v")
@@ -64,6 +69,6 @@ def test_a_wiped_founder_is_refused_with_and_without_a_leader(cluster: Cluster) 
     remove(other, ident)
     ident = add(other, wiped.peer_url).member.ID
     wiped.start()
-    wait_until("its vote", lambda: voter(other, ident))
+    wait_until("the promotion", lambda: voter(other, ident))
     with Client(wiped.endpoint, timeout=20) as client:
         assert client.range(b"k/", prefix=True, count_only=True).count == 50

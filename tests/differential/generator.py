@@ -1,18 +1,17 @@
-"""Random sequences of KV requests, from a seed.
+"""Generates random sequences of KV requests from a seed.
 
-Role: what the differential test sends. Caller: runner.py, which feeds back the store's revision.
+runner.py sends the requests and reports the store's revision back to the generator.
 
-A `Step` is a list of requests that go out together: either one request of any kind, or several
-that write (a pipelined batch: one or more log entries), or several that read (no order among
-reads is promised, none is needed). Requests collide on purpose: about fifty keys with shared
-prefixes, zero bytes and 0xff bytes, some of 511 bytes and more with equal beginnings; few values,
-so that sorting meets ties.
+A `Step` is a list of requests that are sent together. It holds one request of any kind, several
+pipelined writes (one or more log entries), or several reads, whose order does not matter. Requests
+collide on purpose. There are about fifty keys, with shared prefixes, zero bytes and 0xff bytes.
+Some are 511 bytes or longer and differ only at the end. There are few values, so sorting has ties.
 
-Left out on purpose, because real etcd 3.7.1 has no answer to compare with:
-- a put with ignore_value or ignore_lease beside a from-key delete in one transaction (its overlap
-  check does not see the delete, and applying it panics the server);
-- keys over 4096 bytes (kvnode's own limit);
-- leases that end by themselves: each has TTL_SECONDS at least, more than a run takes.
+These cases are omitted because they cannot be compared with etcd 3.7.1:
+- A put with ignore_value or ignore_lease in the same transaction as a from-key delete. etcd's
+  overlap check misses the delete, and applying the transaction panics the server.
+- Keys over 4096 bytes.
+- Lease expiry. Every lease lasts at least TTL_SECONDS, which is longer than a run.
 """
 
 from __future__ import annotations
@@ -51,10 +50,10 @@ Step = list[Op]
 
 
 class Generator:
-    """Makes the steps of one run. `revision` is what the servers said last; see `heard`.
+    """Generates the steps of one run. `revision` is the latest one that the servers reported.
 
-    server_limits: also requests that a server refuses before its state machine sees them (too
-    large, or an operation with nothing in it).
+    With `server_limits`, it includes requests that are rejected before they reach the state
+    machine, because they are too large or contain an empty operation.
     """
 
     def __init__(
@@ -68,7 +67,7 @@ class Generator:
         self._count = 0
 
     def heard(self, revision: int) -> None:
-        """Takes the revision of an answer's header."""
+        """Records the revision from a response header."""
         self.revision = max(self.revision, revision)
 
     def step(self) -> Step:
@@ -100,17 +99,17 @@ class Generator:
     # --- parts ----------------------------------------------------------------------------------
 
     def chance(self, share: float) -> bool:
-        """True for this share of calls."""
+        """Returns True with probability `share`."""
         return self.random.random() < share
 
     def key(self) -> bytes:
-        """A key that is likely to be there; rarely the empty one."""
+        """A key that probably exists, or rarely the empty key."""
         if self.chance(0.01):
             return b""
         return self.random.choice(KEYS)
 
     def value(self) -> bytes:
-        """A value, equal to another key's more often than not; rarely a large or too large one."""
+        """A value that other keys usually share, or rarely a large or oversized one."""
         if self.chance(0.002):
             sizes = (70_000, 1 << 20, 1600 << 10 if self.server_limits else 65_536)
             return b"B" * self.random.choice(sizes)
@@ -135,7 +134,7 @@ class Generator:
         return key, self.random.choice(KEYS)
 
     def old_revision(self) -> int:
-        """A revision to read at or to compact: mostly legal, at and around every border."""
+        """A revision to read or compact at. Most are valid, and the rest probe the boundaries."""
         low, high = max(self.compacted, 1), self.revision
         return self.random.choice(
             (
@@ -148,7 +147,7 @@ class Generator:
     # --- requests -------------------------------------------------------------------------------
 
     def put(self, plain: bool = False) -> pb.PutRequest:
-        """A put with every flag; `plain` leaves out those that need the key to be there."""
+        """A put with random flags. `plain` omits the flags that require the key to exist."""
         put = pb.PutRequest(key=self.key(), value=self.value(), prev_kv=self.chance(0.3))
         if not plain and self.chance(0.12):
             put.ignore_value = True
@@ -161,7 +160,7 @@ class Generator:
         return put
 
     def lease(self) -> Op:
-        """A grant with an id, or a revoke; of leases that are there or not."""
+        """A grant with an explicit id, or a revoke. The lease may or may not exist."""
         lease = self.random.choice(LEASES)
         if self.chance(0.4):
             return Op(Kind.LEASE_REVOKE, pb.LeaseRevokeRequest(ID=self.random.choice((lease, 9))))
@@ -171,19 +170,19 @@ class Generator:
         return Op(Kind.LEASE_GRANT, pb.LeaseGrantRequest(ID=lease, TTL=ttl))
 
     def attached(self) -> Op:
-        """The keys of a lease; the time that it has left is not compared."""
+        """A request for the keys of a lease. The remaining TTL is not compared."""
         lease = self.random.choice((*LEASES, 0, 9))
         return Op(Kind.LEASE_TIME_TO_LIVE, pb.LeaseTimeToLiveRequest(ID=lease, keys=True))
 
     def delete(self) -> pb.DeleteRangeRequest:
-        """Deletes one key or a range. Ranges over everything are rare, or nothing would be left."""
+        """A delete of one key or a range. Open-ended ranges are rare, so that keys remain."""
         key, end = self.span()
         if end == FROM_KEY and self.chance(0.8):
             end = b""
         return pb.DeleteRangeRequest(key=key, range_end=end, prev_kv=self.chance(0.4))
 
     def range(self) -> Op:
-        """A read with every option."""
+        """A read with random options."""
         return Op(Kind.RANGE, self.range_request())
 
     def range_request(self) -> pb.RangeRequest:
@@ -212,7 +211,7 @@ class Generator:
         return read
 
     def compact(self) -> pb.CompactionRequest:
-        """Compaction: small steps mostly, so that old revisions remain to be read."""
+        """A compaction, usually by a small step so that old revisions stay readable."""
         if self.chance(0.3):
             revision = self.old_revision()
         else:
@@ -233,13 +232,13 @@ class Generator:
         )
         target = condition.target
         if self.chance(0.03):
-            target = self.random.randrange(5)  # the union holds another member than target names
+            target = self.random.randrange(5)  # the oneof field may not match the target
         if self.chance(0.01):
             condition.result = 7
         if self.chance(0.01):
             condition.target = 8
         if self.chance(0.04):
-            return condition  # no member at all: zero
+            return condition  # an unset oneof counts as zero
         if target == 0:
             condition.version = self.random.choice((0, 0, 1, 1, 2, 3, 9))
         elif target == 1:
@@ -257,8 +256,8 @@ class Generator:
         txn = pb.TxnRequest()
         for _ in range(self.random.choice((0, 1, 1, 1, 2, 3))):
             txn.compare.append(self.compare())
-        # Keys come from one shuffled list most times: duplicates are an error, and an error
-        # that is too frequent hides everything else.
+        # Usually draw keys without replacement. Duplicates are an error, and frequent errors would
+        # hide other bugs.
         fresh: Callable[[], bytes] | None = None
         if self.chance(0.85):
             deck = self.random.sample(KEYS, len(KEYS))
@@ -306,7 +305,7 @@ class Generator:
         return txn
 
     def _too_many(self, txn: pb.TxnRequest) -> None:
-        """Fills a branch to the limit and around it; nested ones count what their parents left."""
+        """Fills a branch to within one of the limit. A nested branch shares its parent's limit."""
         want = self.txn_ops_max + self.random.choice((-1, 0, 1))
         nested = self.chance(0.5)
         inner = txn.success.add().request_txn.success if nested else txn.success

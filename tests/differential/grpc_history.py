@@ -1,18 +1,19 @@
-"""Histories over gRPC with watches and leases in them: generator and target.
+"""The generator and the target for gRPC histories that include watches and leases.
 
-Role: what test_grpc.py sends to kvnode and to real etcd alike, beyond the requests of generator.py:
-watches with random options on three streams, their cancellation, what they were told, leases kept
-alive, listed and left to expire, ranges as streams. Caller: test_grpc.py, by way of runner.py.
+test_grpc.py sends these to kvnode and etcd through runner.py. They extend generator.py with
+streamed ranges, watches with random options on three streams, and lease renewal, listing and
+expiry.
 
-A watch is named by its stream and a number of the generator's (`Call`), so that a shortened history
-still means the same watches. What a watch was told is asked for by EVENTS: the target first asks
-the stream for progress until the server says that the watches have seen the last revision that any
-answer named. So both servers may pack events into responses as they like, and are compared in full.
+A watch is identified by its stream and a number from the generator (`Call`), so a shortened history
+still refers to the same watches. EVENTS returns the events that a watch has received. The target
+first requests progress until the stream reaches the latest revision seen in any response. All
+events are therefore compared, however each server batches them.
 
-Invariants, checked as responses come (a violation becomes an answer that no server gives):
-1. A watch's events ascend by revision; the events of one revision come in one response, or in
-   fragments of one.
-2. No event comes after progress at or beyond its revision; a response is not behind its events.
+Invariants, checked as responses arrive (a violation is reported with the status BROKEN):
+1. A watch's events are ordered by revision. The events of one revision arrive in one response, or
+   in its fragments.
+2. No event arrives after a progress notification that covers its revision. A response's revision is
+   at least that of its events.
 """
 
 from __future__ import annotations
@@ -34,12 +35,12 @@ WATCHES_MAX = 24
 DRAIN_SECONDS_MAX = 20.0
 ASK_SECONDS = 0.02
 EXPIRING = 4242
-BROKEN = 99  # a status no server answers with: the target found an invariant broken
+BROKEN = 99  # the status for a violated invariant; no server returns it
 
 
 @dataclass(frozen=True)
 class Call:
-    """What kind of request beyond KV and leases; of watches, which one."""
+    """A kind of request that generator.py lacks. `stream` and `number` identify a watch."""
 
     name: str
     stream: int = 0
@@ -47,7 +48,7 @@ class Call:
 
 
 class GrpcGenerator(Generator):
-    """Makes the steps of one run."""
+    """Generates the steps of one run."""
 
     def __init__(self, seed: int) -> None:
         super().__init__(seed)
@@ -55,7 +56,7 @@ class GrpcGenerator(Generator):
         self._numbers = iter(range(1 << 30))
 
     def step(self) -> Step:
-        """The next requests: as the base class', or of the kinds here."""
+        """Returns the next requests, either from the base class or of a kind added here."""
         roll = self.random.random()
         if roll < 0.14:
             return [self._watch()]
@@ -65,7 +66,7 @@ class GrpcGenerator(Generator):
             return self._events()
         if roll < 0.40:
             read = self.range_request()
-            # etcd's streams refuse what is sorted or filtered; kvnode's don't.
+            # etcd rejects sorted or filtered range streams, while kvnode accepts them.
             read.sort_order = read.sort_target = 0
             read.min_mod_revision = read.max_mod_revision = 0
             read.min_create_revision = read.max_create_revision = 0
@@ -98,7 +99,7 @@ class GrpcGenerator(Generator):
         return Op(call, pb.WatchCancelRequest())  # type: ignore[arg-type]
 
     def _events(self) -> Step:
-        """What every watch was told, those that ended or never were included."""
+        """Requests the events of every watch, including cancelled and rejected ones."""
         return [
             Op(Call("EVENTS", *watch), pb.WatchProgressRequest())  # type: ignore[arg-type]
             for watch in self.watches
@@ -111,7 +112,7 @@ class GrpcGenerator(Generator):
         return Op(Call("KEEP_ALIVE"), pb.LeaseKeepAliveRequest(ID=lease))  # type: ignore[arg-type]
 
     def _expiry(self) -> Step:
-        """A lease with a few keys ends by itself: one revision, the keys in order."""
+        """Lets a lease expire, which must delete its keys in order and in one revision."""
         keys = self.random.sample(KEYS, 3)
         puts = [pb.PutRequest(key=key, value=b"short", lease=EXPIRING) for key in keys]
         return [
@@ -123,22 +124,22 @@ class GrpcGenerator(Generator):
 
 
 class Broken(Exception):
-    """A server did what no watch may see."""
+    """A server violated a watch invariant or did not respond in time."""
 
 
 @dataclass
 class Watch:
-    """One watch of a stream, as its client knows it."""
+    """The client's view of one watch."""
 
     number: int
     told: pb.WatchResponse = field(default_factory=pb.WatchResponse)
     last: int = 0           # revision of the last event
-    progress: int = 0       # the highest that the server said was all
-    fragment: bool = False  # the last response was not the last piece
-    ended: bool = False     # by the server
+    progress: int = 0       # revision of the latest progress notification
+    fragment: bool = False  # more fragments will follow
+    ended: bool = False     # cancelled by the server
 
     def on_response(self, response: Any) -> None:
-        """Events, a cancellation, or progress."""
+        """Handles events, a cancellation or a progress notification."""
         events = response.events
         if events:
             first = events[0].kv.mod_revision
@@ -150,7 +151,7 @@ class Watch:
             if revisions != sorted(revisions):
                 raise Broken(f"revisions {revisions}")
             if response.header.revision < revisions[-1]:
-                raise Broken(f"revision {revisions[-1]} by {response.header.revision}")
+                raise Broken(f"revision {revisions[-1]} > header {response.header.revision}")
             self.last = revisions[-1]
             self.told.events.extend(events)
         elif not response.canceled:
@@ -162,14 +163,14 @@ class Watch:
             self.told.cancel_reason = response.cancel_reason
 
     def on_progress(self, revision: int) -> None:
-        """Everything up to `revision` was told, says the server."""
+        """Records that the server has sent all events up to `revision`."""
         if revision < self.progress or self.fragment:
             raise Broken(f"progress at {revision} after {self.progress}")
         self.progress = revision
 
 
 class Stream:
-    """A stream of watches, by the generator's numbers."""
+    """A watch stream, with its watches keyed by the generator's numbers."""
 
     def __init__(self, channel: grpc.Channel) -> None:
         self._stream = WatchStream(channel)
@@ -177,11 +178,11 @@ class Stream:
         self._by_id: dict[int, Watch] = {}
         self._ids: dict[int, int] = {}
         self._synced = -1
-        self._unanswered = 0  # requests for progress; a server may leave some without an answer
-        self._stale = 0       # answers that may still come and know nothing of the newest watch
+        self._unanswered = 0  # progress requests; a server may ignore some
+        self._stale = 0       # outstanding progress responses that predate the newest watch
 
     def create(self, number: int, request: Any) -> Any:
-        """The server's answer to a new watch."""
+        """Creates a watch and returns the server's response."""
         self._synced = -1
         self._stale = self._unanswered
         self._stream.send(pb.WatchRequest(create_request=request))
@@ -196,7 +197,7 @@ class Stream:
         return response
 
     def cancel(self, number: int) -> Any:
-        """The server's answer to the end of a watch; an empty one if there is no such watch."""
+        """Cancels a watch and returns the response, which is empty if the watch is unknown."""
         watch_id = self._ids.pop(number, None)
         if watch_id is None:
             return pb.WatchResponse()
@@ -208,9 +209,9 @@ class Stream:
         return response
 
     def drain(self, revision: int) -> None:
-        """Asks for progress until it reaches a revision: then everything before it has come.
+        """Requests progress until it reaches `revision`, so that all earlier events have arrived.
 
-        etcd gives no answer while a watch is there that its history's end ended, nor without any.
+        etcd does not respond if the stream has no watches, or has one that a compaction ended.
         """
         deadline = time.monotonic() + DRAIN_SECONDS_MAX
         while self._synced < revision and self._by_id:
@@ -232,7 +233,7 @@ class Stream:
         while True:
             response = self._stream.get(max(deadline - time.monotonic(), 0.001))
             if response is None:
-                raise Broken(f"no answer in {DRAIN_SECONDS_MAX} s")
+                raise Broken(f"no response in {DRAIN_SECONDS_MAX} s")
             if wanted(response):
                 return response
             self._take(response)
@@ -249,16 +250,16 @@ class Stream:
             return
         watch = self._by_id.get(response.watch_id)
         if watch is None:
-            raise Broken(f"a response of watch {response.watch_id}, which is not there: {response}")
+            raise Broken(f"a response for unknown watch {response.watch_id}: {response}")
         watch.on_response(response)
 
     def close(self) -> None:
-        """Ends the stream."""
+        """Closes the stream."""
         self._stream.close()
 
 
 class GrpcTarget(EtcdTarget):
-    """Any server over gRPC, watches and leases included."""
+    """A gRPC target for either server that also supports watches and leases."""
 
     def __init__(self, endpoint: str) -> None:
         super().__init__(endpoint)
@@ -280,7 +281,7 @@ class GrpcTarget(EtcdTarget):
                 answer = Answer(0, "", self._call(op.kind, op.message))
             else:
                 if op.kind == Kind.COMPACT:
-                    # Whether a watch that lags sees its history or its end is nobody's promise.
+                    # A lagging watch may either get its events or be cancelled, so catch up first.
                     self._drain()
                 answer = super()._one(op)
         except (grpc.RpcError, Ended) as error:
@@ -298,7 +299,8 @@ class GrpcTarget(EtcdTarget):
     def _call(self, call: Call, message: Any) -> Any:
         stream = self._streams[call.stream]
         if call.name == "WATCH":
-            # A shortened history may lack the revision; etcd tells no progress until it is there.
+            # A shortened history may not reach this revision, and etcd reports no progress until it
+            # does.
             message.start_revision = min(message.start_revision, self.revision)
             return stream.create(call.number, message)
         if call.name == "CANCEL":
@@ -322,7 +324,7 @@ class GrpcTarget(EtcdTarget):
         return self._expire(message)
 
     def _range_stream(self, message: Any) -> Any:
-        """The parts of an answer as one message, as a client merges them."""
+        """Merges the parts of a streamed range into one response."""
         method, response = self._stream_calls["RANGE_STREAM"]
         whole = pb.RangeResponse()
         for part in method(message.SerializeToString(), timeout=CALL_SECONDS_MAX):
@@ -349,7 +351,7 @@ class GrpcTarget(EtcdTarget):
         raise Broken(f"lease {message.ID} is still there after {DRAIN_SECONDS_MAX} s")
 
     def close(self) -> None:
-        """Ends streams and connection."""
+        """Closes the streams and the connection."""
         for stream in self._streams:
             stream.close()
         super().close()

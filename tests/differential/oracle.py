@@ -1,8 +1,8 @@
-"""The oracle (tests/oracle/mvcc.py) as a target: is the model itself right?
+"""Wraps the reference model (tests/oracle/mvcc.py) as a target, to compare it with etcd.
 
-Everything in `_core` is tested against the model; here the model meets real etcd. Caller:
-test_differential.py. Requests that the model's values can't hold (an operation of a transaction
-with nothing in it, a size limit of the gateway) raise `Unsupported`; generator and test avoid them.
+`_core` is tested against the model, so test_differential.py checks the model itself. The model
+cannot represent an empty transaction operation, which raises `Unsupported`, and does not know the
+gateway's size limits. The test avoids such requests.
 """
 
 from __future__ import annotations
@@ -22,11 +22,11 @@ UNIONS = {
 
 
 class Unsupported(Exception):
-    """The model has no value for this request."""
+    """The model cannot represent this request."""
 
 
 class OracleTarget:
-    """A fresh model with etcd's default limit of operations."""
+    """A fresh model that allows `txn_ops_max` operations per transaction."""
 
     def __init__(self, txn_ops_max: int) -> None:
         self._mvcc = mvcc.Mvcc(max_ops=txn_ops_max)
@@ -71,11 +71,11 @@ class OracleTarget:
         return response.SerializeToString()
 
     def close(self) -> None:
-        """Nothing is open."""
+        """Does nothing, since the model holds no resources."""
 
 
 def put(m: Any) -> requests.Put:
-    """A PutRequest as the model's value; so are the functions below for their messages."""
+    """Converts a PutRequest for the model. The functions below convert the other messages."""
     return requests.Put(m.key, m.value, m.lease, m.prev_kv, m.ignore_value, m.ignore_lease)
 
 
@@ -110,7 +110,7 @@ def txn(m: Any) -> requests.Txn:
 def operation(m: Any) -> requests.Put | requests.Range | requests.Delete | requests.Txn:
     which = m.WhichOneof("request")
     if which is None:
-        raise Unsupported("an operation with nothing in it")
+        raise Unsupported("empty operation")
     made = {"request_put": put, "request_range": read, "request_delete_range": delete,
             "request_txn": txn}[which]
     return made(getattr(m, which))

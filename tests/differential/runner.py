@@ -1,14 +1,14 @@
-"""Sends the same steps to two servers and compares every answer.
+"""Sends the same steps to two servers and compares every response.
 
-Role: targets (real etcd over gRPC, kvnode over its native client), comparison, the search for a
-shorter failing sequence. Caller: test_differential.py.
+This module provides the targets (etcd over gRPC, kvnode over the native protocol), the comparison,
+and the shrinking of failing sequences for test_differential.py.
 
 Invariants:
 1. Both servers are fresh, get the same requests in the same order, and see a batch's writes in
    the order they were given.
-2. An answer is (gRPC status, text, response message); of a response only cluster_id, member_id
-   and raft_term of the outermost header are left out of the comparison, and of a lease's time
-   what it has left and the order of its keys.
+2. A result is (gRPC status, text, response message). The comparison ignores only cluster_id,
+   member_id and raft_term in the outermost header, a lease's remaining TTL, and the order of its
+   keys.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ _RUN = re.compile(r"(\w)\1{11,}")
 
 
 class Answer(NamedTuple):
-    """What a server said to one request; `response` is None unless grpc is 0."""
+    """The result of one request. `response` is None unless `grpc` is 0."""
 
     grpc: int
     text: str
@@ -54,7 +54,7 @@ class Answer(NamedTuple):
 
 
 class Target(Protocol):
-    """A server's client: sends a step, returns one answer a request."""
+    """A client that sends a step and returns one result per request."""
 
     def send(self, step: Step) -> list[Answer]: ...
 
@@ -91,15 +91,15 @@ class EtcdTarget:
         return Answer(0, "", RESPONSES[op.kind].FromString(body))
 
     def close(self) -> None:
-        """Ends the connection."""
+        """Closes the connection."""
         self._channel.close()
 
 
 class KvnodeTarget:
     """A kvnode node over the native protocol.
 
-    The requests of a step leave in one message, in messages of a few, or each in its own, none
-    waiting for an answer: so a step is one log entry, or several that are under way together.
+    A step's requests are pipelined in one message, in groups of 16, or in one message each. So a
+    step becomes either one log entry or several that are in flight together.
     """
 
     def __init__(self, endpoint: str) -> None:
@@ -134,7 +134,7 @@ class KvnodeTarget:
         return Answer(0, "", RESPONSES[kind].FromString(body))
 
     def close(self) -> None:
-        """Ends the connection."""
+        """Closes the connection."""
         self._client.close()
 
 
@@ -155,7 +155,7 @@ class Mismatch(NamedTuple):
 
 
 class Report(NamedTuple):
-    """A run: all steps sent, requests counted, refusals by text, the first mismatch if any."""
+    """The steps of a run, its request count, its error counts by text, and its first mismatch."""
 
     steps: list[Step]
     requests: int
@@ -164,7 +164,7 @@ class Report(NamedTuple):
 
 
 def comparable(answer: Answer) -> tuple[int, str, bytes]:
-    """An answer without what differs between any two clusters."""
+    """Returns the result without the fields that differ between any two clusters."""
     if answer.response is None:
         return answer.grpc, answer.text, b""
     message = type(answer.response)()
@@ -172,14 +172,14 @@ def comparable(answer: Answer) -> tuple[int, str, bytes]:
     for name in ("cluster_id", "member_id", "raft_term"):
         message.header.ClearField(name)
     if isinstance(message, pb.LeaseTimeToLiveResponse):
-        message.TTL = min(message.TTL, 0)      # time passes
-        message.keys.sort()                    # etcd's stand in no order
+        message.TTL = min(message.TTL, 0)      # depends on timing
+        message.keys.sort()                    # etcd returns them in any order
     return answer.grpc, answer.text, message.SerializeToString(deterministic=True)
 
 
 def compare(steps: Iterator[Step] | Sequence[Step], reference: Target, subject: Target,
             heard: Callable[[int], None] = lambda revision: None) -> Report:
-    """Sends steps to both until one answer differs or the steps end."""
+    """Sends the steps to both targets and stops at the first mismatch."""
     sent: list[Step] = []
     texts: dict[str, int] = {}
     requests = 0
@@ -197,7 +197,7 @@ def compare(steps: Iterator[Step] | Sequence[Step], reference: Target, subject: 
 
 
 def run(seed: int, requests_min: int, reference: Start, subject: Start) -> Report:
-    """One run of a seed on fresh servers, at least `requests_min` requests long."""
+    """Runs at least `requests_min` requests from a seed on fresh servers."""
     generator = Generator(seed)
 
     def steps() -> Iterator[Step]:
@@ -212,9 +212,9 @@ def run(seed: int, requests_min: int, reference: Start, subject: Start) -> Repor
 
 
 def shorten(steps: list[Step], reference: Start, subject: Start, seconds_max: float) -> list[Step]:
-    """A shorter sequence that still ends in a mismatch: drops chunks while the time lasts."""
+    """Shrinks a failing sequence by dropping chunks of it, for up to `seconds_max`."""
     deadline = time.monotonic() + seconds_max
-    # The last step is the one that differed: it stays. Batches are first cut into single steps.
+    # Always keep the last step, which is the one that differed. First try to split the batches.
     best = steps
     singles = [[op] for step in steps for op in step]
 
@@ -240,28 +240,28 @@ def shorten(steps: list[Step], reference: Start, subject: Start, seconds_max: fl
 
 
 def show(op: Op) -> str:
-    """A request on one line."""
+    """Formats a request on one line."""
     return f"{op.kind.name} {{{_line(op.message)}}}"
 
 
 def show_answer(answer: Answer) -> str:
-    """An answer on one line."""
+    """Formats a result on one line."""
     return f"status {answer.grpc} {answer.text!r}" if answer.response is None else _line(
         answer.response
     )
 
 
 def _line(message: Any) -> str:
-    """A message as text; runs of one byte, as in long keys and values, as `X*length`."""
+    """Formats a message, abbreviating long runs of one byte as `X*length`."""
     text = text_format.MessageToString(message, as_one_line=True)
     return _RUN.sub(lambda run: f"{run[1]}*{len(run[0])}", text)[:LINE_CHARS_MAX]
 
 
 def explain(seed: int, report: Report, reference: Start, subject: Start,
             seconds_max: float = 30.0) -> str:
-    """The text of a failed run: seed, mismatch, the shortest failing sequence found in time."""
+    """Describes a failed run: its seed, the mismatch, and the shortest failing sequence found."""
     shortest = shorten(report.steps, reference, subject, seconds_max)
-    lines = [f"seed {seed}: answers differ after {report.requests} requests", str(report.mismatch)]
+    lines = [f"seed {seed}: results differ after {report.requests} requests", str(report.mismatch)]
     with reference() as left, subject() as right:
         again = compare(shortest, left, right)
     lines.append(f"shortened to {len(shortest)} steps:")

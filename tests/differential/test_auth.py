@@ -1,8 +1,7 @@
-"""Users, roles and permissions: kvnode and real etcd answer alike.
+"""Compares users, roles and permissions between kvnode and etcd.
 
-One table of every RPC, made from the services' descriptors: each is called by each user, what names
-keys with each span and in each place where a transaction can have it. Then the rules of the Auth
-service itself, as a script of calls.
+Every user calls every RPC in the service descriptors. Requests that take keys are tried with each
+span, and in each position in a transaction. Random calls then test the Auth service itself.
 """
 
 from __future__ import annotations
@@ -38,7 +37,7 @@ ROLES: dict[str, list[tuple[int, bytes, bytes]]] = {
     "none": [],
 }
 USERS = ["root", *ROLES, "", "?"]
-"""'': without a token; '?': with one that nobody has."""
+"""The user '' sends no token, and '?' sends an invalid one."""
 
 SPANS = [
     (b"b", b""), (b"c", b""), (b"b", b"d"), (b"b", b"e"), (b"a", b"c"), (b"b", b"\0"),
@@ -59,7 +58,7 @@ def pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Server, Ser
 
 
 def alike(pair: tuple[Server, Server], name: str, request: Message, user: str = "") -> Any:
-    """The answer that both give."""
+    """Asserts that both servers give the same response, and returns it."""
     ours, theirs = [blank(server.call(name, request, user)) for server in pair]
     assert ours == theirs, (name, user, request)
     return theirs
@@ -70,7 +69,7 @@ def right(kind: int, key: bytes, end: bytes) -> authpb.Permission:
 
 
 def set_up(pair: tuple[Server, Server]) -> None:
-    """USERS with their roles; keys, two of them with leases; authentication on."""
+    """Creates the users, their roles and some keys (two with leases), and enables auth."""
     for user in ["root", *ROLES]:
         alike(pair, "Auth/UserAdd", pb.AuthUserAddRequest(name=user, password="pw"))
     for role, rights in ROLES.items():
@@ -100,12 +99,12 @@ def in_failure(op: pb.RequestOp) -> pb.TxnRequest:
 
 
 def deep(op: pb.RequestOp) -> pb.TxnRequest:
-    """Two transactions down, on the side that is not executed."""
+    """Wraps `op` in a nested transaction, in the branch that is not executed."""
     return in_success(pb.RequestOp(request_txn=in_failure(op)))
 
 
 def of_keys(key: bytes, end: bytes) -> Iterator[tuple[str, Message]]:
-    """Every request that names a span: alone, and wherever a transaction can have it."""
+    """Yields every request that takes a span, both alone and in each position in a transaction."""
     range_ = pb.RangeRequest(key=key, range_end=end)
     deletes = [
         pb.DeleteRangeRequest(key=key, range_end=end, prev_kv=prev) for prev in (False, True)]
@@ -152,13 +151,13 @@ HARMLESS: dict[str, Message] = {
     "Cluster/MemberUpdate": pb.MemberUpdateRequest(ID=5, peerURLs=["http://127.0.0.1:1"]),
     "Auth/UserGet": pb.AuthUserGetRequest(name="none"),
 }
-"""What is asked where the empty request would change something, or is refused for itself."""
+"""Requests to use where an empty request would change the state or be invalid."""
 
 NOT_BY_ROOT = {"Auth/AuthDisable", "Cluster/MemberAdd"}
 
 
 def of_all_rpcs() -> Iterator[tuple[str, Message]]:
-    """The rest, as the descriptors name it."""
+    """Yields requests for the remaining RPCs in the service descriptors."""
     named = {"KV/Range", "KV/RangeStream", "KV/Put", "KV/DeleteRange", "KV/Txn", "Watch/Watch"}
     for path, rpc in RPCS.items():
         name = path.removeprefix(E)
@@ -171,7 +170,7 @@ def of_all_rpcs() -> Iterator[tuple[str, Message]]:
 
 
 def cases() -> list[tuple[str, str, Message]]:
-    """(user, RPC, request), all of them."""
+    """Returns every case as (user, RPC, request)."""
     found = [*of_all_rpcs(), *of_leases()]
     for span in SPANS:
         found += of_keys(*span)
@@ -182,11 +181,11 @@ def cases() -> list[tuple[str, str, Message]]:
 
 
 OWN = {"Maintenance/Status", "Maintenance/Hash", "Maintenance/Defragment", "Lease/LeaseTimeToLive"}
-"""What they say is each server's own: whether they answer is compared."""
+"""These responses are server-specific, so only success or failure is compared."""
 
 
 def run(pair: tuple[Server, Server], chosen: list[tuple[str, str, Message]]) -> list[str]:
-    """The cases that differ."""
+    """Runs the cases and describes those where the servers differ."""
     wrong = []
     for user, name, request in chosen:
         ours, theirs = [blank(server.call(name, request, user)) for server in pair]
@@ -197,10 +196,10 @@ def run(pair: tuple[Server, Server], chosen: list[tuple[str, str, Message]]) -> 
     return wrong
 
 
-STEP = 23    # of the short table: prime to the number of users
+STEP = 23    # stride of the short test; coprime to the number of users
 
 
-def test_who_may_do_what(pair: tuple[Server, Server]) -> None:
+def test_sample_of_users_and_spans(pair: tuple[Server, Server]) -> None:
     assert not run(pair, cases()[::STEP])
 
 
@@ -214,7 +213,7 @@ KEYS = [b"", b"a", b"b", b"\0"]
 
 
 def random_change(dice: random.Random) -> tuple[str, Message]:
-    """A call of the Auth service over few names and keys, so that many meet something."""
+    """Returns a random Auth call. There are few names and keys, so calls often interact."""
     name, other = dice.choice(NAMES), dice.choice(NAMES)
     key, end = dice.choice(KEYS), dice.choice(KEYS)
     options = authpb.UserAddOptions(no_password=True) if dice.random() < 0.2 else None
@@ -245,7 +244,7 @@ def random_change(dice: random.Random) -> tuple[str, Message]:
 
 
 def by_rules(pair: tuple[Server, Server], count: int) -> None:
-    """`count` random calls, most of them by root; then every user asks for a key."""
+    """Compares `count` random Auth calls, mostly by root, mixed with logins and reads."""
     dice = random.Random(int(os.environ.get("KVNODE_SEED", "1")))
     for _ in range(count):
         user = dice.choice(["root", "root", "root", "u", ""])
@@ -258,10 +257,10 @@ def by_rules(pair: tuple[Server, Server], count: int) -> None:
             alike(pair, "KV/Range", pb.RangeRequest(key=key, range_end=end), dice.choice(["u", ""]))
 
 
-def test_the_rules(pair: tuple[Server, Server]) -> None:
+def test_random_auth_calls(pair: tuple[Server, Server]) -> None:
     by_rules(pair, 100)
 
 
 @pytest.mark.slow(seconds=90)
-def test_the_rules_at_length(pair: tuple[Server, Server]) -> None:
+def test_random_auth_calls_long(pair: tuple[Server, Server]) -> None:
     by_rules(pair, 10_000)

@@ -1,7 +1,7 @@
-"""kvnode against real etcd: the same random requests, every field of every answer.
+"""Sends the same random requests to kvnode and etcd and compares every response field.
 
-KVNODE_SEED=N repeats one run. The harness itself is proven first: etcd beside etcd agrees, and
-every kind of wrong answer planted into one of them is found at its very request.
+KVNODE_SEED=N repeats a run. The harness is tested too: two etcd servers must agree, and each kind
+of injected error must be detected at the request where it occurs.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ SEEDS = (1,)
 REQUESTS = 1000
 SLOW_SEEDS = (2, 3, *range(100, 107))
 SLOW_REQUESTS = 2600
-# The files of many short-lived servers: no fsync for the reference, whose durability nobody tests.
+# etcd's durability is not under test, so these short-lived servers skip fsync.
 FLAGS = ("--unsafe-no-fsync", "--log-level", "info")
 
 
@@ -36,7 +36,7 @@ def _peers() -> None:
 
 
 def etcd_start(tmp_path: Path) -> Start:
-    """Starts a fresh etcd a call."""
+    """Returns a function that starts a fresh etcd on each call."""
     numbers = iter(range(1 << 30))
 
     @contextlib.contextmanager
@@ -49,7 +49,7 @@ def etcd_start(tmp_path: Path) -> Start:
 
 
 def node_start(tmp_path: Path) -> Start:
-    """Starts a fresh node a call; each ends with an offline check of its directory."""
+    """Returns a function that starts a fresh node on each call and runs fsck after it stops."""
     numbers = iter(range(1 << 30))
 
     @contextlib.contextmanager
@@ -63,12 +63,12 @@ def node_start(tmp_path: Path) -> Start:
 
 
 def check(seed: int, requests: int, reference: Start, subject: Start) -> Report:
-    """A run that must agree; fails with seed and a short sequence."""
+    """Compares one run. On a mismatch, fails with the seed and a shortened sequence."""
     seed = int(os.environ.get("KVNODE_SEED", seed))
     report = runner.run(seed, requests, reference, subject)
     if report.mismatch:
         pytest.fail(runner.explain(seed, report, reference, subject), pytrace=False)
-    print(f"seed {seed}: {report.requests} requests equal; refusals:",
+    print(f"seed {seed}: {report.requests} requests equal; errors:",
           {text: n for text, n in sorted(report.texts.items()) if text})
     return report
 
@@ -77,13 +77,13 @@ def check(seed: int, requests: int, reference: Start, subject: Start) -> Report:
 def test_etcd_agrees_with_etcd(tmp_path: Path) -> None:
     start = etcd_start(tmp_path)
     report = check(7, 700, start, etcd_start(tmp_path / "second"))
-    # A generator that only meets errors, or never meets them, tests nothing.
+    # The generator must produce both successes and a variety of errors.
     assert report.texts[""] > report.requests * 0.6
     assert len(report.texts) > 8
 
 
 @pytest.mark.parametrize("seed", [21])
-def test_the_oracle_answers_as_etcd(tmp_path: Path, seed: int) -> None:
+def test_oracle_matches_etcd(tmp_path: Path, seed: int) -> None:
     @contextlib.contextmanager
     def model() -> Iterator[Target]:
         yield OracleTarget(TXN_OPS_MAX)
@@ -100,17 +100,17 @@ def test_the_oracle_answers_as_etcd(tmp_path: Path, seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_kvnode_answers_as_etcd(tmp_path: Path, seed: int) -> None:
+def test_kvnode_matches_etcd(tmp_path: Path, seed: int) -> None:
     check(seed, REQUESTS, etcd_start(tmp_path), node_start(tmp_path))
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", SLOW_SEEDS)
-def test_kvnode_answers_as_etcd_long(tmp_path: Path, seed: int) -> None:
+def test_kvnode_matches_etcd_long(tmp_path: Path, seed: int) -> None:
     check(seed, SLOW_REQUESTS, etcd_start(tmp_path), node_start(tmp_path))
 
 
-# --- the harness catches wrong answers -----------------------------------------------------------
+# --- the harness detects wrong responses ----------------------------------------------------------
 
 
 def _count(answer: Answer) -> bool:
@@ -175,7 +175,7 @@ def _attached(answer: Answer) -> bool:
 
 
 class Liar:
-    """A target that changes its first answer that `lie` is able to change."""
+    """A target that corrupts the first response that `lie` applies to."""
 
     def __init__(self, target: Target, lie: Callable[[Answer], bool]) -> None:
         self.target, self.lie = target, lie
@@ -194,13 +194,13 @@ class Liar:
 @pytest.mark.parametrize(
     "lie", [_count, _order, _version, _more, _prev, _revision, _nested, _attached]
 )
-def test_a_planted_wrong_answer_is_found(tmp_path: Path, lie: Callable[[Answer], bool]) -> None:
+def test_injected_wrong_response_is_detected(tmp_path: Path, lie: Callable[[Answer], bool]) -> None:
     generator = Generator(11)
     with etcd_start(tmp_path)() as reference, etcd_start(tmp_path / "second")() as honest:
         liar = Liar(honest, lie)
         steps = (generator.step() for _ in range(400))
         report = runner.compare(steps, reference, liar, generator.heard)
-    assert liar.lied_at is not None, "the sequence has no answer to change"
+    assert liar.lied_at is not None, "the sequence has no response to change"
     assert report.mismatch is not None
     assert (report.mismatch.step_index, report.mismatch.op_index) == liar.lied_at
 

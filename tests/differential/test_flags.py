@@ -1,7 +1,7 @@
-"""Edge values of every flag, and every form of URL: what etcd starts with, kvnode starts with.
+"""Checks that kvnode accepts the same edge values and URL forms as etcd for every flag.
 
-Real etcd is the judge of the tables. It reads and checks all flags before it listens, so it is
-started where it can't listen: that costs milliseconds.
+The tables are validated against etcd. It checks all flags before it listens, so it is given a port
+that is in use and exits within milliseconds.
 """
 
 from __future__ import annotations
@@ -95,7 +95,7 @@ TOGETHER = [
     {flag: value for flag, value in zip(TAKEN, values, strict=True) if value is not None}
     for values in zip_longest(*TAKEN.values())
 ]
-"""The first values of all flags, their second ones, and so on."""
+"""One flag set with the first value of every flag, one with the second, and so on."""
 
 REFUSED = [
     "max-txn-ops=-1", "snapshot-count=-1", "max-concurrent-streams=4294967296",
@@ -115,7 +115,7 @@ def arguments(flags: dict[str, str], busy_url: str) -> list[str]:
 
 @pytest.fixture(autouse=True)
 def program() -> Path:
-    """Real etcd."""
+    """The path of the etcd binary."""
     found = etcd.find("etcd")
     if found is None:
         pytest.skip(etcd.why_missing())
@@ -132,7 +132,7 @@ def busy_url() -> Iterator[str]:
 
 @pytest.fixture
 def run_etcd(program: Path, tmp_path: Path) -> Callable[..., str]:
-    """Runs etcd with these flags until it ends; gives what it said."""
+    """A function that runs etcd with the given flags until it exits and returns its output."""
 
     def run(*flags: str) -> str:
         done = subprocess.run(
@@ -146,13 +146,13 @@ def run_etcd(program: Path, tmp_path: Path) -> Callable[..., str]:
 def test_every_flag_is_in_the_table(run_etcd: Callable[..., str]) -> None:
     flags = set(re.findall(r"^ +--([a-z0-9-]+)", run_etcd("--help"), re.MULTILINE))
     assert len(flags) > 100
-    # The help still has two flags of a discovery that etcd no longer knows.
+    # The help still lists two flags for a discovery protocol that etcd has removed.
     left = {"discovery", "discovery-proxy", "discovery-endpoints"}
     assert flags - set(TAKEN) == left
 
 
 @pytest.mark.parametrize("flags", TOGETHER, ids=range(len(TOGETHER)))
-def test_kvnode_takes_what_etcd_takes(
+def test_kvnode_accepts_what_etcd_accepts(
     flags: dict[str, str], busy_url: str, run_etcd: Callable[..., str]
 ) -> None:
     words = arguments(flags, busy_url)
@@ -191,10 +191,10 @@ def run(folder: Path, *words: str | Path) -> str:
     ).stdout
 
 
-def test_both_serve_with_the_least_of_everything(
+def test_both_serve_with_minimal_flag_values(
     start: Callable[..., Etcd | Node], tmp_path: Path
 ) -> None:
-    # An empty --host-whitelist allows all hosts, says etcd's help, but there it allows none.
+    # etcd's help says that an empty --host-whitelist allows all hosts, but it allows none.
     given = ("name", "data-dir", "initial-", "advertise-", "listen-client", "host-whitelist")
     least = {flag: value for flag, value in TOGETHER[0].items() if not flag.startswith(given)}
     server = start(*(f"--{flag}={value}" for flag, value in least.items()))
@@ -206,7 +206,7 @@ def test_both_serve_with_the_least_of_everything(
 def test_both_serve_on_sockets_and_free_ports(
     start: Callable[..., Etcd | Node], tmp_path: Path
 ) -> None:
-    """As Kubernetes' integration tests and controller-runtime's start etcd."""
+    """This is how the integration tests of Kubernetes and controller-runtime start etcd."""
     run(
         tmp_path, "openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt",
         "ec_paramgen_curve:prime256v1", "-nodes", "-subj", "/CN=x", "-keyout", "key.pem",

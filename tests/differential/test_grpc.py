@@ -1,4 +1,4 @@
-"""kvnode against real etcd over gRPC: KV, Watch and Lease in one history, every field compared.
+"""Compares kvnode with etcd over gRPC, on histories that mix KV, Watch and Lease calls.
 
 KVNODE_SEED=N repeats one run. See grpc_history.py.
 """
@@ -29,7 +29,7 @@ def _peers() -> None:
 
 
 def etcd_start(folder: Path) -> Start:
-    """Starts a fresh etcd a call; no fsync, whose durability nobody tests here."""
+    """Returns a function that starts a fresh etcd, without fsync, on each call."""
     numbers = iter(range(1 << 30))
 
     @contextlib.contextmanager
@@ -42,7 +42,7 @@ def etcd_start(folder: Path) -> Start:
 
 
 def node_start(folder: Path) -> Start:
-    """Starts a fresh node a call; each ends with an offline check of its directory."""
+    """Returns a function that starts a fresh node on each call and runs fsck after it stops."""
     numbers = iter(range(1 << 30))
 
     @contextlib.contextmanager
@@ -56,7 +56,7 @@ def node_start(folder: Path) -> Start:
 
 
 def check(seed: int, requests: int, reference: Start, subject: Start) -> Report:
-    """A run that must agree; fails with seed and a short sequence."""
+    """Compares one run. On a mismatch, fails with the seed and a shortened sequence."""
     seed = int(os.environ.get("KVNODE_SEED", seed))
     generator = GrpcGenerator(seed)
 
@@ -79,9 +79,9 @@ def check(seed: int, requests: int, reference: Start, subject: Start) -> Report:
     return report
 
 
-@pytest.mark.timeout(200)   # shortening what failed may take far longer
+@pytest.mark.timeout(200)   # shrinking a failure takes much longer than the run
 @pytest.mark.parametrize("seed", [62])
-def test_kvnode_answers_as_etcd_over_grpc(tmp_path: Path, seed: int) -> None:
+def test_kvnode_matches_etcd_over_grpc(tmp_path: Path, seed: int) -> None:
     report = check(seed, REQUESTS, etcd_start(tmp_path), node_start(tmp_path))
     names = {op.kind.name for step in report.steps for op in step}
     assert names >= {"WATCH", "CANCEL", "EVENTS", "RANGE_STREAM", "LEASES", "KEEP_ALIVE"}
@@ -89,12 +89,12 @@ def test_kvnode_answers_as_etcd_over_grpc(tmp_path: Path, seed: int) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [61, *range(200, 207)])
-def test_kvnode_answers_as_etcd_over_grpc_long(tmp_path: Path, seed: int) -> None:
+def test_kvnode_matches_etcd_over_grpc_long(tmp_path: Path, seed: int) -> None:
     check(seed, SLOW_REQUESTS, etcd_start(tmp_path), node_start(tmp_path))
 
 
 class Liar:
-    """A target that changes one event of what a watch was told."""
+    """A target that corrupts one watch event."""
 
     def __init__(self, target: Target) -> None:
         self.target, self.lied = target, False
@@ -109,7 +109,7 @@ class Liar:
         return answers
 
 
-def test_a_planted_wrong_event_is_found(tmp_path: Path) -> None:
+def test_injected_wrong_event_is_detected(tmp_path: Path) -> None:
     generator = GrpcGenerator(5)
     with etcd_start(tmp_path)() as reference, etcd_start(tmp_path / "second")() as honest:
         liar = Liar(honest)

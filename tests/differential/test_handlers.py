@@ -1,7 +1,6 @@
-"""Maintenance, Cluster, Auth, Lock, Election and Health: kvnode and real etcd answer alike.
+"""Compares the Maintenance, Cluster, Auth, Lock, Election and Health services with etcd.
 
-Left out of the comparison are ids, sizes, indexes and terms, which are each server's own; what
-they have to be is checked apart.
+Ids, sizes, indexes and terms are server-specific, so they are checked separately.
 """
 
 from __future__ import annotations
@@ -34,13 +33,13 @@ OWN_FIELDS = {"cluster_id", "member_id", "raft_term", "ID", "peerURLs", "clientU
 
 
 class Server:
-    """One of the two, by its endpoint."""
+    """A gRPC connection to kvnode or etcd."""
 
     def __init__(self, endpoint: str) -> None:
         self.channel = grpc.insecure_channel(endpoint)
 
     def call(self, path: str, request: Any = b"") -> Any:
-        """The response, or (status, text)."""
+        """Returns the response, or (status, text) on failure."""
         rpc = RPCS[path]
         data = request if isinstance(request, bytes) else request.SerializeToString()
         make = self.channel.unary_stream if rpc.server_streams else self.channel.unary_unary
@@ -56,7 +55,7 @@ class Server:
 
 
 def blank(message: Any) -> Any:
-    """Without what is each server's own: set fields of it become 1."""
+    """Replaces the server-specific fields that are set with placeholders."""
     if not isinstance(message, Message):
         return message
     for field, value in message.ListFields():
@@ -67,7 +66,7 @@ def blank(message: Any) -> Any:
             else:
                 setattr(message, field.name, "set" if isinstance(value, str) else 1)
         elif field.name == "errors":
-            # Go's text of a message has one space or two, drawn when a program is linked.
+            # Go's text format uses one or two spaces, depending on the build.
             message.errors[:] = [" ".join(text.split()) for text in value]
         elif field.type == field.TYPE_MESSAGE and not field.message_type.GetOptions().map_entry:
             for one in value if field.is_repeated else [value]:
@@ -90,7 +89,7 @@ def alarm(action: int, kind: int = 0) -> pb.AlarmRequest:
     return pb.AlarmRequest(action=action, memberID=7, alarm=kind)  # type: ignore[arg-type]
 
 
-# One after another on the same two servers.
+# These calls run in order on the same two servers.
 CALLS: list[tuple[str, Any]] = [
     (M + "Status", b""),
     (M + "HashKV", pb.HashKVRequest()),
@@ -127,7 +126,7 @@ CALLS: list[tuple[str, Any]] = [
 def assert_alike(
     pair: tuple[Server, Server], story: Callable[[Server], Iterator[Any]]
 ) -> None:
-    """Both tell the same story, but for what is each server's own."""
+    """Asserts that a scenario gives the same responses on both, except server-specific fields."""
     for number, step in enumerate(zip(*map(story, pair), strict=True)):
         ours, theirs = [
             [blank(answer) for answer in (got if isinstance(got, tuple) else (got,))]
@@ -137,7 +136,7 @@ def assert_alike(
 
 
 def of_downgrades(server: Server) -> Iterator[Any]:
-    """Every answer of a story about a downgrade."""
+    """Runs a downgrade scenario and yields its responses."""
     validate, enable, cancel = range(3)
 
     def ask(action: int, version: str = "") -> Any:
@@ -145,7 +144,7 @@ def of_downgrades(server: Server) -> Iterator[Any]:
             action=action, version=version))  # type: ignore[arg-type]
 
     def wait_for(version: str) -> Any:
-        """etcd's cluster goes there after some seconds."""
+        """Waits for the storage version to change, which takes etcd a few seconds."""
         until = time.monotonic() + SECONDS
         while (status := server.call(M + "Status")).storageVersion != version:
             assert time.monotonic() < until
@@ -165,18 +164,18 @@ def of_downgrades(server: Server) -> Iterator[Any]:
     yield ask(cancel), wait_for("3.7.0"), ask(validate, "3.6")
 
 
-def test_downgrades_go_as_in_etcd(pair: tuple[Server, Server]) -> None:
-    """The first one: etcd's process ends at a downgrade once its log has an unknown alarm."""
+def test_downgrades_match_etcd(pair: tuple[Server, Server]) -> None:
+    """Must run first: etcd exits on a downgrade once its log contains an unknown alarm."""
     assert_alike(pair, of_downgrades)
 
 
-def test_answers_are_etcds(pair: tuple[Server, Server]) -> None:
+def test_responses_match_etcd(pair: tuple[Server, Server]) -> None:
     for path, request in CALLS:
         ours, theirs = [blank(server.call(path, request)) for server in pair]
         assert ours == theirs, (path, request)
 
 
-def test_garbage_ends_with_etcds_status(pair: tuple[Server, Server]) -> None:
+def test_malformed_requests_get_the_same_status_as_in_etcd(pair: tuple[Server, Server]) -> None:
     for path in (M + "HashKV", M + "Alarm", C + "MemberList", H + "Check"):
         ours, theirs = [server.call(path, b"\xff\xff\xff") for server in pair]
         assert ours[0] == theirs[0] == grpc.StatusCode.INTERNAL.value[0]
@@ -196,7 +195,7 @@ def test_hash_kv_of_an_equal_history(pair: tuple[Server, Server]) -> None:
 
 
 class Contender:
-    """A call that waits for a lock or a lead; its key is there when this returns."""
+    """A pending Lock or Campaign call. The constructor waits until its key exists."""
 
     def __init__(self, server: Server, path: str, request: Any) -> None:
         self.answer = server.channel.unary_unary(
@@ -208,7 +207,7 @@ class Contender:
             assert time.monotonic() < until
 
     def result(self) -> Any:
-        """The response, or (status, text)."""
+        """Returns the response, or (status, text) on failure."""
         try:
             return self.answer.result()
         except grpc.RpcError as error:
@@ -216,7 +215,7 @@ class Contender:
 
 
 def of_locks(server: Server) -> Iterator[Any]:
-    """Every answer of a story about locks."""
+    """Runs a lock scenario and yields its responses."""
     for lease in range(7, 11):
         yield server.call(G + "LeaseGrant", pb.LeaseGrantRequest(TTL=600, ID=lease))
 
@@ -246,7 +245,7 @@ def of_locks(server: Server) -> Iterator[Any]:
 
 
 def of_elections(server: Server) -> Iterator[Any]:
-    """Every answer of a story about elections, after that about locks."""
+    """Runs an election scenario and yields its responses. It needs the lock scenario's leases."""
 
     def campaign(lease: int, value: bytes) -> electionpb.CampaignRequest:
         return electionpb.CampaignRequest(name=b"e", lease=lease, value=value)
@@ -284,13 +283,13 @@ def of_elections(server: Server) -> Iterator[Any]:
 
 
 @pytest.mark.parametrize("story", [of_locks, of_elections])
-def test_contests_go_as_in_etcd(
+def test_locks_and_elections_match_etcd(
     pair: tuple[Server, Server], story: Callable[[Server], Iterator[Any]]
 ) -> None:
     assert_alike(pair, story)
 
 
-def test_who_gives_up_a_lock_is_no_contender(pair: tuple[Server, Server]) -> None:
+def test_cancelled_lock_call_removes_its_key(pair: tuple[Server, Server]) -> None:
     server = pair[0]
     server.call(G + "LeaseGrant", pb.LeaseGrantRequest(TTL=600, ID=15))
     server.call(L + "Lock", lockpb.LockRequest(name=b"g"))
@@ -301,7 +300,7 @@ def test_who_gives_up_a_lock_is_no_contender(pair: tuple[Server, Server]) -> Non
         assert time.monotonic() < until
 
 
-def test_status_is_true(pair: tuple[Server, Server]) -> None:
+def test_status_reports_correct_values(pair: tuple[Server, Server]) -> None:
     ours = pair[0]
     before = ours.call(M + "Status")
     assert before.header.member_id == before.leader == ours.call(C + "MemberList").members[0].ID
@@ -316,7 +315,7 @@ def test_status_is_true(pair: tuple[Server, Server]) -> None:
     assert not after.isLearner and not after.errors
 
 
-def test_watching_the_health_hears_of_the_end(tmp_path: Path) -> None:
+def test_health_watch_reports_shutdown(tmp_path: Path) -> None:
     node = Node(tmp_path / "data")
     node.start()
     channel = grpc.insecure_channel(f"127.0.0.1:{node.port}")
@@ -330,7 +329,7 @@ def test_watching_the_health_hears_of_the_end(tmp_path: Path) -> None:
         next(watch)
 
 
-def test_reflection_by_the_client_of_grpc(pair: tuple[Server, Server]) -> None:
+def test_reflection_works_with_the_grpc_client(pair: tuple[Server, Server]) -> None:
     from google.protobuf.descriptor_pool import DescriptorPool
     from grpc_reflection.v1alpha.proto_reflection_descriptor_database import (
         ProtoReflectionDescriptorDatabase,

@@ -1,4 +1,4 @@
-"""HashKV beside real etcd: the same random history gives the same CRC at every revision."""
+"""Checks that HashKV gives the same CRC as etcd for the same random history."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ ENDS = [b"", b"", b"", b"c", b"p0", b"\0"]
 
 
 class Both:
-    """A history in real etcd and in a machine of ours."""
+    """Applies the same history to etcd and to kvnode's state machine."""
 
     def __init__(self, etcd: Etcd) -> None:
         self.etcd = etcd
@@ -51,7 +51,7 @@ class Both:
         self.write(Kind.COMPACT, "Compact", request, pb.CompactionResponse)
 
     def compare(self, revision: int) -> None:
-        """Both answer alike. Without etcd's cached sum of a compaction: see `restart`."""
+        """Compares the hashes at a revision, for which etcd must have no cached compaction hash."""
         reader = RangeReader(self.store)
         reader.refresh()
         made = HashKeys(reader, revision)
@@ -144,7 +144,7 @@ def test_everything_deleted_and_compacted_at_a_tombstone(etcd):
     both.compact(5)
     both.write(Kind.PUT, "Put", pb.PutRequest(key=b"c", lease=0), pb.PutResponse)
     both.compare(0)
-    # At the compact revision itself: a started etcd has no sum of the compaction in memory.
+    # To compare at the compact revision itself, restart etcd so that it drops its cached hash.
     both.channel.close()
     etcd.stop()
     etcd.start()

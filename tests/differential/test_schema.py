@@ -1,8 +1,8 @@
-"""kvnode's .proto files beside etcd 3.7.1's own descriptors, field by field.
+"""Compares kvnode's .proto files with the descriptors of etcd 3.7.1, field by field.
 
-tests/peers/schema prints the descriptors that etcd's Go modules are built with. Compared is what
-the wire, JSON and reflection show: names, numbers, types, labels, oneofs, enums, methods and who
-streams. Files, options and comments are each side's own.
+tests/peers/schema prints the descriptors compiled into etcd's Go modules. The comparison covers
+everything visible on the wire, in JSON or through reflection: names, numbers, types, labels,
+oneofs, enums, methods and streaming modes. File names, options and comments may differ.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ def json_name(name: str) -> str:
 
 
 def facts(files: list[descriptor_pb2.FileDescriptorProto]) -> Facts:
-    """What is compared, by full name."""
+    """Returns the properties to compare, keyed by full name."""
     out: Facts = {}
     for file in files:
         enums = [(f"{file.package}.{enum.name}", enum) for enum in file.enum_type]
@@ -93,14 +93,14 @@ def theirs() -> Facts:
     return facts(list(descriptor_pb2.FileDescriptorSet.FromString(data).file))
 
 
-def test_everything_of_etcds_is_here_as_it_is_there(theirs: Facts) -> None:
+def test_schema_has_every_etcd_definition_unchanged(theirs: Facts) -> None:
     ours = our_facts()
     assert set(theirs) - set(ours) == set()
     assert {name: (ours[name], theirs[name]) for name in set(ours) & set(theirs)
             if ours[name] != theirs[name]} == {}  # fmt: skip
 
 
-def test_nothing_is_here_that_etcd_has_not(theirs: Facts) -> None:
+def test_schema_has_no_extra_definitions(theirs: Facts) -> None:
     assert set(our_facts()) - set(theirs) == set()
 
 

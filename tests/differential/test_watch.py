@@ -1,9 +1,8 @@
-"""Watch on kvnode and on real etcd: the same histories, the same watches, over gRPC.
+"""Runs the same histories and watches on kvnode and etcd over gRPC.
 
-Events of both are checked against the full history (tests/oracle/watch), so they are equal;
-answers to requests (created, cancelled, refused, compacted) are compared field by field. Between
-steps each server may finish what it owes, since how events of several revisions are packed into
-responses is up to the server. KVNODE_SEED=N repeats one run.
+Each server's events are checked against the full history (tests/oracle/watch). Control responses
+(created, cancelled, rejected, compacted) are compared field by field. Servers may batch events
+differently, so each step waits for all outstanding events. KVNODE_SEED=N repeats a run.
 """
 
 from __future__ import annotations
@@ -42,7 +41,7 @@ def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[tuple[str
 
 
 class Stream:
-    """A stream, its watches, and what it answered to requests."""
+    """A stream with its watches and the control responses that it has received."""
 
     def __init__(self, site: Site) -> None:
         self.site = site
@@ -84,7 +83,7 @@ class Stream:
         return True
 
     def expect(self, answers: int) -> None:
-        """Waits until that many answers came and nothing is owed."""
+        """Waits for that many control responses and for all outstanding events."""
         until = time.monotonic() + OWED_SECONDS_MAX
         while len(self.answers) < answers or any(t.owed() for t in self.watches.values()):
             assert self.take(until - time.monotonic()), (
@@ -92,8 +91,8 @@ class Stream:
 
 
 class Site:
-    """One server, driven by the same random steps as the other. Revisions are counted from the
-    one it began at, so that both can be used again."""
+    """Drives one server with random steps. Revisions are relative to the starting revision, so that
+    servers can be reused."""
 
     def __init__(self, endpoint: str, seed: int) -> None:
         self.channel = dial(endpoint)
@@ -141,7 +140,7 @@ class Site:
             fragment=rng.random() < 0.3,
         )
         if self.compacted <= wish.start <= head and not events(self.history, wish, wish.start):
-            # etcd would look at it within 100 ms, unseen: a compaction before that ends it.
+            # etcd silently syncs such a watch within 100 ms. An earlier compaction would cancel it.
             return replace(wish, start=0)
         return wish
 
@@ -156,7 +155,7 @@ class Site:
             wish, watch_id = self.wish(), rng.choice([0, 0, 3, 9, -1, -7])
             if rng.random() < 0.05:
                 wish = WatchSpec(wish.key, wish.key[:-1] + b"\0")
-            # An id ended by compaction stays in use until it is cancelled.
+            # A watch that a compaction ended keeps its id until the client cancels it.
             taken = watch_id in stream.used - {0}
             stream.wishes.append(wish)
             stream.stream.send(wish.request(watch_id))
@@ -182,7 +181,7 @@ class Site:
 
 @pytest.mark.parametrize(
     "seed", [1, *[pytest.param(seed, marks=pytest.mark.slow) for seed in (2, 3)]])
-def test_the_same_answers_and_events(servers: list[tuple[str, Server, str]], seed: int) -> None:
+def test_responses_and_events_match_etcd(servers: list[tuple[str, Server, str]], seed: int) -> None:
     seed = int(os.environ.get("KVNODE_SEED", seed))
     answers = {}
     for name, _, endpoint in servers:
@@ -214,7 +213,7 @@ def test_progress_requests(servers: list[tuple[str, Server, str]]) -> None:
         assert progress is not None
         assert (progress.watch_id, progress.header.revision) == (-1, other)
         assert not progress.events and not progress.canceled
-        # of a stream whose watch waits for a revision to come: nothing
+        # A stream reports no progress while one of its watches waits for a future revision.
         stream.create(key=b"p", start_revision=other + 1000)
         answer = stream.get(10)
         assert answer is not None and answer.created
@@ -247,8 +246,8 @@ def test_progress_notices_of_idle_watches(tmp_path: Path) -> None:
 def test_fragments(servers: list[tuple[str, Server, str]]) -> None:
     """With `fragment`, a response is smaller than the largest request, or has one event.
 
-    etcd sends what it has read before its answer to the creation in one piece, so only kvnode's
-    sizes are looked at.
+    etcd does not fragment events that it read before confirming the watch, so only kvnode's sizes
+    are checked.
     """
     for name, _, endpoint in servers:
         channel = dial(endpoint)

@@ -1,4 +1,4 @@
-"""`kvnode backup` as docs/snapshots.md shows it: into a folder and S3, and back."""
+"""Runs the `kvnode backup` examples in docs/snapshots.md against a folder and against S3."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
 
 @pytest.fixture
 def s3(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    """An S3 server with the bucket of the page."""
+    """An S3 server with the bucket that the examples use."""
     server = ThreadedMotoServer("127.0.0.1", 0, verbose=False)
     server.start()
     host, port = server.get_host_and_port()
@@ -39,7 +39,7 @@ def s3(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     server.stop()
 
 
-def test_the_page_is_true(
+def test_documented_backup_commands_work(
     cluster: Node, s3: None, tmp_path: Path, capfd: pytest.CaptureFixture[str],
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -61,7 +61,7 @@ def test_the_page_is_true(
         elif words[0] == "kvnode":
             assert run(words[1:]) == 0, command
             said[" ".join(words[1:3])] = capfd.readouterr().out
-    # Without its description a backup counts as interrupted: the next one copies what is there.
+    # A backup without a manifest counts as interrupted, so the next one reuses its data.
     storage = open_storage("s3://backups/kvnode")
     storage.remove(storage.listing().files)
     assert run(["backup", "--to", "s3://backups/kvnode"]) == 0
@@ -71,7 +71,7 @@ def test_the_page_is_true(
         found = client.range("", prefix=True)
         assert [kv.value for kv in found.kvs] == [b"second"]
         assert found.header.revision == 1_000_000_003
-    # The cluster knows of it, and neither its keys nor its revision have changed.
+    # The cluster recorded the backup without changing its keys or its revision.
     with urllib.request.urlopen(f"http://{cluster.address}/metrics") as page:
         (age,) = re.findall(r"^kvnode_backup_age_seconds (\S+)", page.read().decode(), re.M)
     assert 0 <= float(age) < 600
@@ -84,11 +84,11 @@ def test_the_page_is_true(
     assert ": damaged: " in capfd.readouterr().err
 
 
-def test_a_service_survives_failures(
+def test_periodic_backup_retries_after_a_failure(
     cluster: Node, tmp_path: Path, capfd: pytest.CaptureFixture[str],
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """A cluster that is away, then there; then the next backup is due in an hour."""
+    """The first attempt fails, the retry succeeds, and the next backup is due an hour later."""
     slept = []
 
     def sleep(seconds: float) -> None:
@@ -106,7 +106,7 @@ def test_a_service_survives_failures(
     assert slept[:2] == [60, 0] and 3500 < slept[2] <= 3600
 
 
-def test_of_etcd(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+def test_backup_of_etcd(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     if find("etcd") is None:
         pytest.skip(why_missing())
     place = str(tmp_path / "backups")

@@ -1,8 +1,8 @@
-"""kvnode's command line beside etcdctl's: the same words give the same output and exit status.
+"""Checks that kvnode and etcdctl give the same output and exit status for the same arguments.
 
-Both run the same scripts on the same server, one after the other; a script ends as it began.
-What differs from run to run (revisions, lease ids, times) is masked, revisions by their distance
-from the first. A line may end in " <<< TEXT", its standard input.
+Both run the same scripts on one server, and each script is cleaned up afterwards. Lease ids and
+times are masked, and revisions are shown relative to the first one. A line that ends in " <<< TEXT"
+gets TEXT as its standard input.
 """
 
 from __future__ import annotations
@@ -196,7 +196,7 @@ endpoint status
 
 
 class Done(NamedTuple):
-    """What a command line gave: `error` is the line that begins with Error."""
+    """The result of a command. `error` is the line that starts with "Error"."""
 
     status: int
     out: str
@@ -204,7 +204,7 @@ class Done(NamedTuple):
 
 
 class Side:
-    """One of the two command lines, towards a server."""
+    """Runs either etcdctl or kvnode against a server."""
 
     def __init__(self, call: Callable[[list[str], bytes], tuple[int, bytes, bytes]]) -> None:
         self._call = call
@@ -212,7 +212,7 @@ class Side:
         self._lease = self._member = ""
 
     def script(self, text: str, *flags: str) -> dict[str, Done]:
-        """Runs each line; what each gave."""
+        """Runs a script and returns the result of each line."""
         header = self._call(["get", "x", "-w", "json"], b"")[1].decode()
         self._revision = int(re.findall(r'"revision":(\d+)', header)[0])
         self._lease = self._words("lease", "grant", "1000")[1]
@@ -237,7 +237,7 @@ class Side:
             stdin = stdin[1:-1].replace("\\n", "\n")
         while True:
             status, out, err = self._call([*shlex.split(command), *flags], stdin.encode())
-            # etcd takes no member in its first seconds, nor the same one twice in a second.
+            # etcd rejects a new member just after startup, or if it is added twice in one second.
             if b"unhealthy cluster" not in err and not (
                     command.startswith("member add") and b"member not found" in err):
                 break
@@ -246,7 +246,7 @@ class Side:
         said = self._masked(out.decode("utf-8", "backslashreplace"))
         if command.startswith(("lease", "member")):
             said = re.sub(r"\b([0-9a-f]{15,16}|\d{17,20})\b", "ID", said)
-        if command.startswith("member"):    # their order is that of their ids
+        if command.startswith("member"):    # members are ordered by id, which varies
             said = " ".join(sorted(re.findall(r"[\w:/.]+", said)))
         return Done(status, said,
                     re.sub(r'\(?(strconv|").*', "", errors[-1]) if errors else "")
@@ -306,7 +306,7 @@ def sides(
 
 
 def long(*values: str) -> Any:
-    """A case that only `make test-slow` runs."""
+    """Returns a case that only `make test-slow` runs."""
     return pytest.param(*values, marks=pytest.mark.slow(seconds=30))
 
 
@@ -321,7 +321,7 @@ def test_output(sides: tuple[Side, Side], script: str, form: str) -> None:
 
 
 def same(ours: dict[str, Done], theirs: dict[str, Done]) -> None:
-    """Shows each line that differs."""
+    """Asserts that the results are equal, and lists the commands that differ."""
     differ = [f"{line}\n  kvnode:  {ours[line]}\n  etcdctl: {theirs[line]}"
               for line in theirs if ours[line] != theirs[line]]
     assert not differ, "\n".join(differ)
@@ -329,7 +329,7 @@ def same(ours: dict[str, Done], theirs: dict[str, Done]) -> None:
 
 @pytest.mark.parametrize("form", ["json", *map(long, ("simple", "fields", "protobuf", "table"))])
 def test_reads(sides: tuple[Side, Side], form: str) -> None:
-    """The same state, byte by byte."""
+    """Both programs print the same bytes when they read the same state."""
     etcdctl, kvnode = sides
     kvnode.line("put a 1")
     pairs = [[side.line(line, "-w", form) for side in (kvnode, etcdctl)]
@@ -339,6 +339,6 @@ def test_reads(sides: tuple[Side, Side], form: str) -> None:
 
 
 @pytest.mark.slow(seconds=30)
-def test_refusals(sides: tuple[Side, Side]) -> None:
+def test_rejected_commands(sides: tuple[Side, Side]) -> None:
     theirs, ours = (side.script(REFUSED) for side in sides)
     same(ours, theirs)

@@ -1,4 +1,4 @@
-"""Who is let in by a certificate: the same verdicts from kvnode and from real etcd."""
+"""Checks that kvnode and etcd accept and reject the same client certificates."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from tests.support.process import free_ports
 
 
 class World(NamedTuple):
-    """Clients by what is special about them, and who is to judge them."""
+    """The CA, the client certificates by description, and the server's TLS flags."""
 
     ca: Authority
     clients: dict[str, Certificate | None]
@@ -40,7 +40,7 @@ def world(tmp_path_factory: pytest.TempPathFactory) -> World:
     crl = ca.revoke(folder / "crl", revoked, bad.root)
 
     def chain(authority: Authority, name: str) -> Certificate:
-        """A certificate with that of its authority after it."""
+        """Issues a certificate and appends its issuer's certificate to the file."""
         made = authority.issue(name)
         made.cert.write_bytes(made.cert.read_bytes() + authority.root.cert.read_bytes())
         return made
@@ -72,11 +72,13 @@ def world(tmp_path_factory: pytest.TempPathFactory) -> World:
 def ask(
     world: World, port: int, name: str, path: str = "/version", *, newest: bool = True
 ) -> bytes:
-    """What a client is answered, if it is let in. newest: TLS 1.3, where it is refused after its
-    handshake."""
+    """Returns the response to a GET, or b"" if the client is rejected.
+
+    `newest` selects TLS 1.3, where the rejection arrives after the client's handshake.
+    """
     own = world.clients[name]
     context = ssl.create_default_context(cafile=str(world.ca.root.cert))
-    context.set_ecdh_curve("prime256v1")    # the cheapest
+    context.set_ecdh_curve("prime256v1")    # the fastest curve
     if not newest:
         context.maximum_version = ssl.TLSVersion.TLSv1_2
     if own is not None:
@@ -93,7 +95,7 @@ def ask(
 
 
 def with_tls(server: Node | Etcd, port: int) -> Node | Etcd:
-    """The same server with https:// instead of http:// for its clients."""
+    """Switches the server's client URLs from http:// to https://."""
     for at, word in enumerate(server.argv):
         if word.endswith(f":{port}"):
             server.argv[at] = word.replace("http:", "https:")
@@ -101,7 +103,7 @@ def with_tls(server: Node | Etcd, port: int) -> Node | Etcd:
 
 
 class Judge(NamedTuple):
-    """A running server, by the ports of its listeners."""
+    """The listening ports of a running server."""
 
     client: int
     metrics: int
@@ -139,7 +141,9 @@ GOOD = {
 }
 
 
-def test_verdicts(world: World, judges: dict[str, Judge], request: pytest.FixtureRequest) -> None:
+def test_both_accept_the_same_certificates(
+    world: World, judges: dict[str, Judge], request: pytest.FixtureRequest
+) -> None:
     wanted = GOOD if "hosts" not in request.node.name else {"for a host"}
     for newest in (True, False):
         said = {
@@ -148,19 +152,19 @@ def test_verdicts(world: World, judges: dict[str, Judge], request: pytest.Fixtur
         }
         assert said == {"kvnode": wanted, "etcd": wanted}
     assert {c for c in world.clients if ask(world, judges["kvnode"].metrics, c)} == wanted
-    # There etcd also asks whether the client's address is one of the certificate's hosts.
+    # On the metrics port, etcd also requires the certificate to list the client's address.
     on_etcd = {c for c in world.clients if ask(world, judges["etcd"].metrics, c)}
     assert on_etcd == wanted - {"for a host"}
 
 
-def test_the_metrics_say_when_certificates_end(world: World, judges: dict[str, Judge]) -> None:
+def test_metrics_report_certificate_expiry(world: World, judges: dict[str, Judge]) -> None:
     text = ask(world, judges["kvnode"].metrics, "for a host", "/metrics").decode()
     assert 'kvnode_certificate_end_seconds{certificate="ca"}' in text
     assert 'kvnode_certificate_end_seconds{certificate="server"}' in text
 
 
 @pytest.mark.parametrize("name", ["kvnode", "etcd"])
-def test_the_python_client_speaks_to_either(
+def test_python_client_connects_with_a_certificate(
     world: World, judges: dict[str, Judge], name: str
 ) -> None:
     own = world.clients["for a host"]
@@ -189,10 +193,10 @@ def test_the_python_client_speaks_to_either(
 
 
 @pytest.mark.parametrize("name", ["kvnode", "etcd"])
-def test_a_certificate_is_a_login(
+def test_common_name_identifies_the_user(
     world: World, judges: dict[str, Judge], name: str, tmp_path: Path
 ) -> None:
-    """With authentication on, over gRPC; over JSON it would not count, and is refused."""
+    """The common name authenticates a gRPC client. The JSON API rejects such a certificate."""
     port, hosts = judges[name].client, ("client.example",)
 
     def ctl(who: Certificate, *words: str) -> str:

@@ -1,5 +1,4 @@
-"""The parts of docs/security.md about certificates, as their reader follows them, in an empty
-folder."""
+"""Runs the certificate instructions in docs/security.md, starting from an empty folder."""
 
 from __future__ import annotations
 
@@ -24,12 +23,12 @@ PAGE = ROOT / "docs" / "security.md"
 
 
 def part(title: str) -> str:
-    """What stands below a title of the page."""
+    """Returns the section of the page with this heading."""
     return PAGE.read_text().partition(f"\n{title}")[2].partition("\n## ")[0]
 
 
 def test_members(tmp_path: Path) -> None:
-    """Three of them form a cluster, and no certificate ends unseen."""
+    """Three members form a cluster, and the metrics show when the peer certificate expires."""
     text, ports = part("## Certificates between members\n"), free_ports(9)
     for name in "123":
         text = text.replace(f":{name}2379", f":{ports.pop()}").replace(

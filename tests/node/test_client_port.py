@@ -1,4 +1,4 @@
-"""The client port of a whole node: TLS, a busy port, SIGTERM with calls under way."""
+"""Tests a node's client port: TLS, a port that is in use, and SIGTERM with calls in flight."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""Commands that go on, or that write files: watch, lock, elect, make-mirror, snapshot, check.
+"""Tests the commands watch, lock, elect, make-mirror, snapshot and check.
 
-kvnode's and etcdctl's run at the same time, on etcd and on kvnode, and print the same.
+kvnode and etcdctl run side by side, against both servers, and must print the same output.
 """
 
 from __future__ import annotations
@@ -48,14 +48,14 @@ def client(server: Server) -> Iterator[Client]:
 
 @pytest.fixture
 def both(server: Server) -> list[list[str]]:
-    """The beginnings of the two command lines."""
+    """The command prefixes for etcdctl and kvnode."""
     endpoint = f"--endpoints=127.0.0.1:{server.port}"
     return [[str(find("etcdctl")), endpoint], [*KVNODE, endpoint]]
 
 
 @contextlib.contextmanager
 def running(*words: str) -> Iterator[subprocess.Popen[str]]:
-    """A command in a session of its own, killed at the end if it still runs."""
+    """Starts a command, and kills it when the block ends."""
     process = subprocess.Popen(
         words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True,
         env={name: value for name, value in os.environ.items() if "CTL_" not in name})
@@ -70,13 +70,13 @@ def running(*words: str) -> Iterator[subprocess.Popen[str]]:
 
 
 def lines(process: subprocess.Popen[str], count: int) -> list[str]:
-    """What it prints next."""
+    """Reads the next `count` lines of output."""
     assert process.stdout is not None
     return [process.stdout.readline().rstrip("\n") for _ in range(count)]
 
 
 def interrupt(process: subprocess.Popen[str]) -> int:
-    """Ctrl-C; its exit status."""
+    """Sends SIGINT and returns the exit status."""
     process.send_signal(signal.SIGINT)
     return process.wait(60)
 
@@ -112,7 +112,7 @@ def test_interactive_watch(client: Client, both: list[list[str]]) -> None:
 
 
 def test_lock(client: Client, both: list[list[str]]) -> None:
-    """Both compete for one lock, and get it in the order in which they came."""
+    """Both programs compete for one lock and acquire it in the order of their requests."""
     script = "echo $ETCD_LOCK_KEY; exit 7"
     with client.watch("L/", prefix=True, deletes=False) as requests, \
             running(*both[1], "lock", "L") as ours:
@@ -162,7 +162,7 @@ def test_snapshot(server: Server, both: list[list[str]], tmp_path: Path) -> None
     for command in both:
         path = tmp_path / "saved"
         done = subprocess.run([*command, "snapshot", "save", str(path)], capture_output=True)
-        # A database, and the SHA-256 of it.
+        # The file is a database followed by its SHA-256.
         said.append((done.returncode, done.stdout, path.stat().st_size % 512))
         path.unlink()
     assert said[0] == said[1] and said[0][2] == 32

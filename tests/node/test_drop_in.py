@@ -1,4 +1,4 @@
-"""Started as etcd is, without a command. Three members so: tests/cluster/test_manifests."""
+"""Starts kvnode like etcd, without a subcommand. For clusters, see tests/cluster/test_manifests."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ COMPACTED_SECONDS_MAX = 20.0
 
 
 class DropIn(Server):
-    """`kvnode` in etcd's place: what waits for etcd's line finds it ready."""
+    """Runs `kvnode` in place of etcd, and waits for the line that etcd logs when it is ready."""
 
     name = "kvnode"
 
@@ -34,7 +34,7 @@ class DropIn(Server):
 
 
 def test_kubeadms_command_line(tmp_path: Path) -> None:
-    """The first member of a cluster, on free ports, takes a put where etcd would."""
+    """The first member starts with kubeadm's flags, moved to free ports, and accepts a put."""
     ca = Authority(tmp_path)
     machine = Machine("control-plane", "127.0.0.1", tmp_path)
     certify(ca, machine, KUBEADM_PKI, ["ca.crt"], "server", "peer")
@@ -52,7 +52,7 @@ def test_kubeadms_command_line(tmp_path: Path) -> None:
         request = pb.PutRequest(key=b"a", value=b"1").SerializeToString()
         answer = put(request, timeout=20, wait_for_ready=True)
         assert pb.PutResponse.FromString(answer).header.revision == 2
-    # Every line is a record: what has no effect is said in the log.
+    # Every line is a JSON record, including the warnings about flags that have no effect.
     records = [json.loads(line) for line in server.tail]
     said = [record["msg"] for record in records]
     assert said.count(READY) == 1
@@ -61,8 +61,8 @@ def test_kubeadms_command_line(tmp_path: Path) -> None:
     assert not [text for text in warned if "unknown" in text]
 
 
-def test_history_is_compacted_by_itself(tmp_path: Path) -> None:
-    """A retention of 500 ms: what was current then is soon refused."""
+def test_history_is_compacted_automatically(tmp_path: Path) -> None:
+    """With a retention of 500 ms, reading an old revision soon fails."""
     node = Node(tmp_path / "data", "--auto-compaction-retention=500ms")
     node.start()
     try:
@@ -84,7 +84,7 @@ def test_history_is_compacted_by_itself(tmp_path: Path) -> None:
     node.fsck()
 
 
-def test_a_certificate_that_cannot_be_read_is_said_at_once(tmp_path: Path) -> None:
+def test_unreadable_certificate_is_reported_at_startup(tmp_path: Path) -> None:
     (port,) = free_ports(1)
     file = tmp_path / "not-pem"
     file.write_text("x")

@@ -1,4 +1,4 @@
-"""etcd's KV on the client port: beside real etcd, through etcdctl, and answers of any size."""
+"""Tests the gRPC KV service: compared with etcd, through etcdctl, and with large responses."""
 
 from __future__ import annotations
 
@@ -49,19 +49,19 @@ def channel(server: Node | Etcd) -> grpc.Channel:
 
 
 def call(made: grpc.Channel, method: str, body: bytes) -> Answer:
-    """(status, text, messages) of a call of raw bytes."""
+    """Sends a serialized request and returns (status, error text, response messages)."""
     kind = made.unary_stream if method == "KV/RangeStream" else made.unary_unary
     run = kind(SERVICE + method, request_serializer=None, response_deserializer=None)
     try:
         answer = run(body, timeout=30)
         return 0, "", list(answer) if method == "KV/RangeStream" else [answer]
     except grpc.RpcError as error:
-        # Go's protobuf draws its space from two kinds, by the build.
+        # Depending on the build, Go's protobuf writes a normal or a non-breaking space.
         return error.code().value[0], error.details().replace("\xa0", " "), []
 
 
 def fill(made: grpc.Channel, keys: int, value_bytes: int) -> None:
-    """Keys k0000000.. by transactions of 100 puts or about a mebibyte."""
+    """Writes the keys from k0000000 up, in transactions of at most 100 puts or about 1 MiB."""
     run = made.unary_unary(
         SERVICE + "KV/Txn", request_serializer=rpcpb.TxnRequest.SerializeToString,
         response_deserializer=rpcpb.TxnResponse.FromString,
@@ -144,7 +144,7 @@ REFUSED: list[tuple[str, bytes]] = [
 ]
 
 
-def test_refusals_are_etcd_s_to_the_letter(node: Node, etcd: Etcd) -> None:
+def test_errors_match_etcd_exactly(node: Node, etcd: Etcd) -> None:
     with channel(node) as here, channel(etcd) as there:
         for made in (here, there):
             assert call(made, "KV/Put", put(key=b"k", value=b"v"))[0] == 0
@@ -154,7 +154,7 @@ def test_refusals_are_etcd_s_to_the_letter(node: Node, etcd: Etcd) -> None:
             assert call(here, method, body) == expected, (method, body[:20])
 
 
-def test_streams_are_cut_as_etcd_cuts_them(node: Node, etcd: Etcd) -> None:
+def test_range_streams_are_chunked_like_etcd(node: Node, etcd: Etcd) -> None:
     def shape(message: bytes) -> tuple[object, ...]:
         part = rpcpb.RangeStreamResponse.FromString(message).range_response
         return [kv.key for kv in part.kvs], part.HasField("header"), part.more, part.count
@@ -193,7 +193,7 @@ def test_etcdctl(node: Node) -> None:
     assert run("compact", str(revision + 1), "--physical") == f"compacted revision {revision + 1}\n"
 
 
-def test_a_physical_compaction_answers_while_others_write(node: Node) -> None:
+def test_physical_compaction_finishes_during_writes(node: Node) -> None:
     with channel(node) as made:
         run = made.unary_unary(SERVICE + "KV/Put")
         writes = [run.future(put(key=b"p%d" % (n % 7), value=b"x" * 500)) for n in range(3000)]
@@ -205,7 +205,7 @@ def test_a_physical_compaction_answers_while_others_write(node: Node) -> None:
             write.result()
 
 
-# --- answers of any size --------------------------------------------------------------------------
+# --- large responses ------------------------------------------------------------------------------
 
 SIZES = [
     pytest.param((2048, 32_000), id="64MiB"),
@@ -215,7 +215,7 @@ SIZES = [
 
 @pytest.fixture(params=SIZES)
 def large(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[Node, int, int]]:
-    """A node with many bytes in it: (node, keys, bytes of a value)."""
+    """Yields a node filled with data, the number of keys, and the size of each value."""
     keys, value_bytes = request.param
     made = Node(tmp_path / "data")
     made.start()
@@ -225,8 +225,8 @@ def large(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[Node
     made.stop()
 
 
-def test_memory_of_a_large_answer(large: tuple[Node, int, int]) -> None:
-    """Unary, sorted, and as a stream: no process holds the answer."""
+def test_large_response_uses_bounded_memory(large: tuple[Node, int, int]) -> None:
+    """No process buffers the whole response, whether it is unary, sorted or streamed."""
     node, keys, value_bytes = large
     everything = asked(range_end=b"l")
     backwards = asked(range_end=b"l", sort_order=2)
@@ -258,7 +258,7 @@ def test_memory_of_a_large_answer(large: tuple[Node, int, int]) -> None:
 
 
 def test_a_client_that_does_not_read(tmp_path: Path) -> None:
-    """It keeps no memory and holds nobody up; what it reads later is whole."""
+    """A stalled client uses little memory, blocks no other client, and later gets all its data."""
     node = Node(tmp_path / "data")
     node.start()
     with channel(node) as slow, channel(node) as other:
@@ -276,7 +276,7 @@ def test_a_client_that_does_not_read(tmp_path: Path) -> None:
             count = 0
             for message in [first, *answer]:
                 part = rpcpb.RangeStreamResponse.FromString(message).range_response
-                assert all(len(kv.value) > 30_000 for kv in part.kvs), "as when it began"
+                assert all(len(kv.value) > 30_000 for kv in part.kvs), "saw a later write"
                 count += len(part.kvs)
             assert count == 4096
     node.stop()

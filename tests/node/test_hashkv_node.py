@@ -1,4 +1,4 @@
-"""HashKV of a running node: the same sum whatever happens to the map beneath it."""
+"""Checks that HashKV on a running node does not depend on the physical state of the map."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def facts(found: pb.HashKVResponse) -> tuple[int, int, int]:
     return found.hash, found.compact_revision, found.hash_revision
 
 
-def test_freeing_defragmentation_and_restarts_change_no_sum(tmp_path: Path) -> None:
+def test_hash_survives_compaction_defragmentation_and_restarts(tmp_path: Path) -> None:
     node = Node(tmp_path / "data")
     node.start()
     with Client(node.endpoint) as client:
@@ -41,7 +41,7 @@ def test_freeing_defragmentation_and_restarts_change_no_sum(tmp_path: Path) -> N
         client.compact(revision - KEYS // 2)
         expected = facts(hash_kv(node, revision))
         assert expected[1:] == (revision - KEYS // 2, revision)
-        # Freeing runs by now, and goes on beside these.
+        # Compacted records are freed in the background during these calls.
         with ThreadPoolExecutor(6) as pool:
             for found in pool.map(lambda _: hash_kv(node, revision), range(24)):
                 assert facts(found) == expected

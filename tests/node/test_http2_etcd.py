@@ -1,6 +1,6 @@
-"""HTTP/2 under TLS on the client port, beside a real etcd 3.7.1: gRPC and all else on one port.
+"""Compares HTTP/2 over TLS with etcd 3.7.1. gRPC and plain HTTP share the client port.
 
-Compared as in test_http_etcd. Behind Go's reverse proxy both must work as without it.
+Responses are compared as in test_http_etcd. Both servers must also work behind Go's reverse proxy.
 """
 
 from __future__ import annotations
@@ -30,20 +30,20 @@ BIG = 5
 
 
 class Servers(NamedTuple):
-    """Ports of kvnode and of etcd, and the certificate of both."""
+    """The ports of kvnode and etcd, and the certificate that they share."""
 
     ports: tuple[int, int]
     cert: Path
     key: Path
 
     def clients(self) -> Iterator[Client]:
-        """A new connection to each."""
+        """Yields a new connection to each server."""
         for port in self.ports:
             yield Client(port, self.cert)
 
 
 def secured(server: Node | Etcd, cert: Path, key: Path) -> None:
-    """Its client port will speak TLS."""
+    """Enables TLS on the server's client port."""
     plain_url = f"http://127.0.0.1:{server.port}"
     server.argv[:] = [word.replace(plain_url, f"https://127.0.0.1:{server.port}")
                       for word in server.argv]  # fmt: skip
@@ -51,7 +51,7 @@ def secured(server: Node | Etcd, cert: Path, key: Path) -> None:
 
 
 def certificate(folder: Path) -> tuple[Path, Path]:
-    """A new one for this machine, and its key."""
+    """Creates a self-signed certificate for localhost and returns it with its key."""
     cert, key = folder / "cert.pem", folder / "key.pem"
     subprocess.run(
         ["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1",
@@ -64,7 +64,7 @@ def certificate(folder: Path) -> tuple[Path, Path]:
 
 @pytest.fixture(scope="module")
 def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Servers]:
-    """Both empty at the module's start."""
+    """kvnode and etcd, started empty and shared by the module's tests."""
     if etcd.find("etcd") is None:
         pytest.skip(etcd.why_missing())
     folder = tmp_path_factory.mktemp("http2")
@@ -83,9 +83,9 @@ def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Servers]:
 
 
 def kept(answer: Answer) -> tuple[int, dict[str, str], Any]:
-    """What both must have alike."""
+    """Returns the parts of a response that must be equal on both servers."""
     assert answer.reset in (None, h2.errors.ErrorCodes.NO_ERROR) and answer.trailers == {}
-    # Under TLS etcd's gateway gives on headers of the HTTP server that its own calls go through.
+    # With TLS, etcd's gateway forwards headers from the HTTP server that handles its own calls.
     names = set(HEADERS) - {"grpc-metadata-content-type"}
     headers = {name: value for name in names if (value := answer.headers.get(name)) is not None}
     status = int(answer.headers[":status"])
@@ -94,7 +94,7 @@ def kept(answer: Answer) -> tuple[int, dict[str, str], Any]:
 
 def same(servers: Servers, method: str, target: str, body: str | None = None,
          **headers: str) -> tuple[int, dict[str, str], Any]:
-    """Both answer alike."""
+    """Asserts that both servers give the same response, and returns it."""
     ours, theirs = (
         kept(client.ask(method, target, None if body is None else body.encode(), **headers))
         for client in servers.clients()
@@ -133,7 +133,7 @@ def test_a_body_that_is_much_too_large(servers: Servers) -> None:
         assert client.ask("GET", "/version").headers[":status"] == "200"
 
 
-def test_calls_and_requests_share_a_connection(servers: Servers) -> None:
+def test_grpc_and_json_share_a_connection(servers: Servers) -> None:
     put = pb.PutRequest(key=b"shared", value=b"v" * 1000)
     for client in servers.clients():
         call = client.open("/etcdserverpb.KV/Put")
@@ -149,12 +149,12 @@ def test_calls_and_requests_share_a_connection(servers: Servers) -> None:
 
 
 def watchers(client: Client) -> float:
-    """How many the server has."""
+    """Returns the number of watchers on the server."""
     text = client.ask("GET", "/metrics").data.decode()
     return float(text.partition("\netcd_debugging_mvcc_watcher_total ")[2].partition("\n")[0])
 
 
-def test_a_watch_until_it_is_cancelled(servers: Servers) -> None:
+def test_watch_streams_until_it_is_cancelled(servers: Servers) -> None:
     told = []
     for client in servers.clients():
         watch = client.open("/v3/watch", content_type="", te="")
@@ -173,7 +173,7 @@ def test_a_watch_until_it_is_cancelled(servers: Servers) -> None:
         line["result"].get("events") for line in told[1]]
 
 
-def test_a_large_answer_to_a_client_that_reads_slowly(servers: Servers) -> None:
+def test_large_response_to_a_slow_reader(servers: Servers) -> None:
     values = []
     for client in servers.clients():
         for n in range(BIG):
@@ -194,7 +194,7 @@ def test_a_large_answer_to_a_client_that_reads_slowly(servers: Servers) -> None:
     assert values[0] == values[1] and len(values[0]) == BIG
 
 
-def test_behind_go_s_reverse_proxy(servers: Servers) -> None:
+def test_behind_a_go_reverse_proxy(servers: Servers) -> None:
     program = etcd.find("reverseproxy")
     assert program is not None
     for port in servers.ports:
@@ -209,7 +209,7 @@ def test_behind_go_s_reverse_proxy(servers: Servers) -> None:
 
 
 def through(port: int, cert: Path) -> None:
-    """Calls, a stream and pages over a proxy."""
+    """Checks unary calls, a watch stream and HTTP pages through a proxy."""
     credentials = grpc.ssl_channel_credentials(cert.read_bytes())
     with grpc.secure_channel(f"127.0.0.1:{port}", credentials) as channel:
         put = channel.unary_unary("/etcdserverpb.KV/Put", pb.PutRequest.SerializeToString,
@@ -232,8 +232,8 @@ def through(port: int, cert: Path) -> None:
     assert int(got["kvs"][0]["mod_revision"]) == revision
 
 
-def test_urls_of_their_own_for_http_and_metrics(tmp_path: Path) -> None:
-    """Under TLS; the client port then has gRPC alone."""
+def test_separate_urls_for_http_and_metrics(tmp_path: Path) -> None:
+    """The separate listeners use TLS, and the client port then serves only gRPC."""
     if etcd.find("etcd") is None:
         pytest.skip(etcd.why_missing())
     cert, key = certificate(tmp_path)

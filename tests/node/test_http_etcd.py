@@ -1,8 +1,8 @@
-"""The same HTTP/1.1 requests to kvnode and to a real etcd 3.7.1, answers compared.
+"""Sends the same HTTP/1.1 requests to kvnode and etcd 3.7.1 and compares the responses.
 
-Compared are the status, the content type, what else etcd says in headers, and the body: as JSON
-where it is JSON, with ids, indexes and sizes that are each server's own taken out, else byte for
-byte. The last part sends raw bytes, to see where each server lets a request end.
+The comparison covers the status, the headers in HEADERS and the body. JSON bodies are compared
+without server-specific fields, and other bodies byte for byte. The last section sends raw bytes to
+check that both servers agree on where a request ends.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ Answer = tuple[int, dict[str, str], bytes]
 
 @pytest.fixture(scope="module")
 def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[int, int]]:
-    """Ports of kvnode and of etcd, both empty at the module's start."""
+    """The ports of kvnode and etcd, started empty and shared by the module's tests."""
     if etcd.find("etcd") is None:
         pytest.skip(etcd.why_missing())
     folder: Path = tmp_path_factory.mktemp("http")
@@ -54,7 +54,7 @@ def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[int, int
 
 
 def wait_for_version(read: Callable[[], bytes]) -> None:
-    """etcd raises its storage's version a while after it serves. read: gets /version."""
+    """Waits for etcd to upgrade its storage version after startup. `read` fetches /version."""
     while json.loads(read())["storage"] != "3.7.0":
         time.sleep(0.05)
 
@@ -63,7 +63,7 @@ def ask(
     port: int, method: str, target: str, body: bytes | None = None,
     headers: dict[str, str] | None = None,
 ) -> Answer:
-    """One request on a connection of its own."""
+    """Sends one request on a new connection."""
     connection = http.client.HTTPConnection("127.0.0.1", port, timeout=20)
     try:
         connection.request(method, target, body, headers or {})
@@ -75,13 +75,13 @@ def ask(
 
 
 def plain(value: Any) -> Any:
-    """Without what is each server's own."""
+    """Removes server-specific fields from a JSON value."""
     if isinstance(value, dict):
         return {k: plain(v) for k, v in value.items() if k not in OWN}
     if isinstance(value, list):
         return [plain(item) for item in value]
     if isinstance(value, str) and value.startswith("proto:"):
-        # etcd's says where in the body, with a space or two as its build chose.
+        # etcd's message includes a position in the body, and its spacing depends on the build.
         words = value.replace("\xa0", " ").split(" ")
         if "(line" in words:
             at = words.index("(line")
@@ -100,7 +100,7 @@ def body_of(answer: Answer) -> Any:
 
 def same(servers: tuple[int, int], method: str, target: str, body: str | None = None,
          **headers: str) -> None:
-    """Both answer alike."""
+    """Asserts that both servers give the same response."""
     raw = None if body is None else body.encode()
     ours, theirs = (ask(port, method, target, raw, headers) for port in servers)
     said = f"{method} {target} {body}\n{ours}\n{theirs}"
@@ -129,12 +129,12 @@ def test_pages(servers: tuple[int, int], method: str, target: str) -> None:
 def test_readyz_lists_the_same_checks(servers: tuple[int, int]) -> None:
     ours, theirs = (ask(port, "GET", "/readyz?verbose") for port in servers)
     assert ours[:2] == theirs[:2]
-    # etcd's order is a Go map's.
+    # etcd iterates over a Go map, so its order varies.
     assert sorted(ours[2].splitlines()) == sorted(theirs[2].splitlines())
 
 
-def test_a_tour(servers: tuple[int, int]) -> None:
-    """Writes, reads, transactions, compaction; then leases. One history on both."""
+def test_json_api_matches_etcd(servers: tuple[int, int]) -> None:
+    """Runs the same writes, reads, transactions, compactions and lease calls on both servers."""
     for path, body in (
         ("kv/put", '{"key":"Zm9v","value":"YmFy"}'),
         ("kv/put", '{"key":"Zm9v","value":"YmF6","prev_kv":true}'),
@@ -203,7 +203,7 @@ def test_a_tour(servers: tuple[int, int]) -> None:
         '{"a" 1}', "{]", '{"prev_kv":1}', '{"lease":true}', '{"lease":{}}',
     ],
 )  # fmt: skip
-def test_bodies_that_are_no_put(servers: tuple[int, int], body: str) -> None:
+def test_invalid_put_bodies(servers: tuple[int, int], body: str) -> None:
     same(servers, "POST", "/v3/kv/put", body)
 
 
@@ -217,7 +217,7 @@ def test_methods_and_timeouts(servers: tuple[int, int]) -> None:
 
 
 def lines(port: int, target: str, body: str, count: int) -> tuple[int, dict[str, str], list[Any]]:
-    """The first `count` lines of a stream."""
+    """Returns the status, the headers and the first `count` lines of a streamed response."""
     connection = http.client.HTTPConnection("127.0.0.1", port, timeout=20)
     try:
         connection.request("POST", target, body.encode())
@@ -259,7 +259,7 @@ def test_keep_alives_in_one_request(servers: tuple[int, int]) -> None:
 
 
 def test_http2_without_tls_has_only_grpc(servers: tuple[int, int]) -> None:
-    """Under TLS it has both: test_http2_etcd."""
+    """With TLS, HTTP/2 also serves plain HTTP requests. See test_http2_etcd."""
     for port in servers:
         client = Client(port)
         assert client.ask("GET", "/version").headers[":status"] == "415"
@@ -268,8 +268,8 @@ def test_http2_without_tls_has_only_grpc(servers: tuple[int, int]) -> None:
         assert answer.headers[":status"] == "415"
 
 
-def test_http_has_urls_of_its_own(tmp_path: Path) -> None:
-    """With --listen-client-http-urls the other ports have gRPC alone."""
+def test_separate_urls_for_http(tmp_path: Path) -> None:
+    """With --listen-client-http-urls, the client ports serve only gRPC."""
     if etcd.find("etcd") is None:
         pytest.skip(etcd.why_missing())
     body = b'{"key":"Zm9v","value":"YmFy"}'
@@ -294,7 +294,7 @@ def test_http_has_urls_of_its_own(tmp_path: Path) -> None:
             assert b" 200 " not in said
 
 
-def test_members_as_the_peer_port_tells_them(servers: tuple[int, int]) -> None:
+def test_members_page_has_the_format_of_etcds_peer_port(servers: tuple[int, int]) -> None:
     status, headers, raw = ask(servers[0], "GET", "/members")
     assert (status, headers["content-type"]) == (200, "application/json")
     (member,) = json.loads(raw)
@@ -302,7 +302,7 @@ def test_members_as_the_peer_port_tells_them(servers: tuple[int, int]) -> None:
     assert ask(servers[0], "POST", "/members")[0] == 405
 
 
-def test_variables_have_etcd_s_names(servers: tuple[int, int]) -> None:
+def test_debug_vars_have_the_same_names_as_in_etcd(servers: tuple[int, int]) -> None:
     ours, theirs = (ask(port, "GET", "/debug/vars") for port in servers)
     assert ours[:2] == theirs[:2]
     mine, other = json.loads(ours[2]), json.loads(theirs[2])
@@ -311,19 +311,19 @@ def test_variables_have_etcd_s_names(servers: tuple[int, int]) -> None:
     assert mine["raft.status"]["raftState"] == other["raft.status"]["raftState"]
 
 
-# --- where a request ends -----------------------------------------------------------------------
+# --- request framing ------------------------------------------------------------------------------
 
 AFTER = (
     b"GET /version HTTP/1.1\r\nHost: x\r\n\r\n"
     b"GET /version HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"
 )
-"""What follows each request on its connection. How much of it is answered tells whether the
-connection stayed open and whether the server took a body for a request; it closes in any case."""
+"""Sent after each request. The number of responses shows whether the connection stayed open and
+whether the server mistook a body for a request. The last request closes the connection."""
 CHUNKED = "Transfer-Encoding: chunked"
 
 
 def talk(port: int, raw: bytes, single: bool = False, half_close: bool = False) -> bytes:
-    """Sends bytes, all at once or a packet each, and reads until the server closes."""
+    """Sends `raw`, one byte at a time if `single`, and reads until the server closes."""
     with socket.create_connection(("127.0.0.1", port), timeout=20) as wire:
         wire.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         got = b""
@@ -333,7 +333,7 @@ def talk(port: int, raw: bytes, single: bool = False, half_close: bool = False) 
             if half_close:
                 wire.shutdown(socket.SHUT_WR)
         except ConnectionError:
-            pass  # It has closed: what it said before is still there.
+            pass  # The server has closed, but its earlier responses can still be read.
         try:
             while part := wire.recv(1 << 16):
                 got += part
@@ -343,7 +343,7 @@ def talk(port: int, raw: bytes, single: bool = False, half_close: bool = False) 
 
 
 def answers(raw: bytes) -> list[str]:
-    """The status of each answer on a connection, with its Connection header."""
+    """Returns the status and the Connection header of each response in `raw`."""
     found = []
     for head in re.split(rb"HTTP/1\.(?=[01] \d{3} )", raw)[1:]:
         status, *lines = head.partition(b"\r\n\r\n")[0].decode().lower().split("\r\n")
@@ -358,7 +358,7 @@ def a_put(key: str) -> bytes:
 
 
 def stored(port: int, prefix: str) -> set[str]:
-    """The keys below a prefix that ends with a slash."""
+    """Returns the keys under a prefix that ends with a slash."""
     first, end = (base64.b64encode(key.encode()).decode() for key in (prefix, prefix[:-1] + "0"))
     asked = json.dumps({"key": first, "range_end": end, "keys_only": True}).encode()
     kvs = json.loads(ask(port, "POST", "/v3/kv/range", asked)[2]).get("kvs", [])
@@ -372,7 +372,7 @@ def in_chunks(body: bytes) -> bytes:
 def framed(
     version: str, upgrade: str, connection: str, coding: str, length: str, prefix: str
 ) -> tuple[str, bytes]:
-    """A put of the key that says what is special about it."""
+    """Builds a put with these headers. Returns its key, which lists them, and the raw request."""
     key = f"{prefix}{version} {upgrade} {connection} {coding} {length}"
     body = a_put(key)
     lengths = length.replace("N", str(len(body))).replace("M", str(len(body) - 3))
@@ -397,10 +397,10 @@ UPGRADES = ("", "Upgrade: h2c", "Upgrade: websocket")
 
 @pytest.mark.parametrize("single", [False, True], ids=["whole", "byte by byte"])
 @pytest.mark.parametrize("version", ["1.0", "1.1"])
-def test_what_headers_say_of_the_end(
+def test_framing_headers_match_etcd(
     servers: tuple[int, int], version: str, single: bool
 ) -> None:
-    """Every combination; byte by byte those of a client that offers HTTP/2."""
+    """Tries every combination. Only the h2c upgrade requests are also sent byte by byte."""
     prefix = f"end{single:d}/"
     upgrades, connections = (UPGRADES[1:2], CONNECTIONS[3:4]) if single else (UPGRADES, CONNECTIONS)
     heard: dict[str, list[list[str]]] = {}
@@ -410,16 +410,17 @@ def test_what_headers_say_of_the_end(
     ours, theirs = (stored(port, prefix) for port in servers)
     for key, (mine, other) in heard.items():
         if version == "1.0" and "Transfer-Encoding" in key:
-            # etcd doesn't look at the coding there. Where a proxy does, a body is a request.
+            # etcd ignores Transfer-Encoding in HTTP/1.0. That allows request smuggling behind a
+            # proxy that honors it.
             assert mine[0][:3] in ("400", "501") and len(mine) == 1 and key not in ours, key
         else:
             assert mine == other and (key in ours) == (key in theirs), (key, mine, other)
-    assert any(version in key for key in ours), "some are good requests"
+    assert any(version in key for key in ours), "no request succeeded"
 
 
 @pytest.mark.parametrize("single", [False, True], ids=["whole", "byte by byte"])
-def test_chunks_and_expectations(servers: tuple[int, int], single: bool) -> None:
-    """Their details; pages without a body for every method."""
+def test_chunked_encoding_and_expect_header(servers: tuple[int, int], single: bool) -> None:
+    """Covers edge cases of both, and GET and HEAD requests with and without a body."""
     heads = {
         "expects": "Expect: 100-continue\r\nContent-Length: %d",
         "expects in 1.0": "Expect: 100-continue\r\nContent-Length: %d",
@@ -466,7 +467,7 @@ def test_chunks_and_expectations(servers: tuple[int, int], single: bool) -> None
     assert heard[f"{prefix}expects"][0] == ["100", "200", "200", "200 connection: close"]
 
 
-def test_a_body_that_never_comes_is_an_error(servers: tuple[int, int]) -> None:
+def test_truncated_body_is_an_error(servers: tuple[int, int]) -> None:
     body = a_put("never")
     for announced in (
         "Content-Length: 2\r\n\r\n", f"Content-Length: {len(body)}\r\n\r\n" + body[:-1].decode(),

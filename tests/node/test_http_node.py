@@ -1,4 +1,4 @@
-"""HTTP/1.1 on a running node: true values in /metrics, huge bodies, slow clients, alarms, kills."""
+"""Tests HTTP/1.1 on a running node: metrics, huge bodies, slow clients, alarms and crashes."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.support.process import free_ports
 
 @pytest.fixture
 def node(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Node]:
-    """A running node; a mark's arguments are its flags."""
+    """A running node. An indirect parameter supplies its flags."""
     flags = getattr(request, "param", ())
     made = Node(tmp_path / "data", *flags)
     made.start()
@@ -29,7 +29,7 @@ def node(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Node]:
 
 
 def ask(port: int, method: str, target: str, body: bytes | None = None) -> tuple[int, bytes]:
-    """One request on a connection of its own."""
+    """Sends one request on a new connection."""
     connection = http.client.HTTPConnection("127.0.0.1", port, timeout=30)
     try:
         connection.request(method, target, body)
@@ -40,7 +40,7 @@ def ask(port: int, method: str, target: str, body: bytes | None = None) -> tuple
 
 
 def scrape(port: int) -> dict[tuple[str, str], float]:
-    """Samples by name and labels; the parser adds _total to a counter's name without."""
+    """Returns samples by name and labels. The parser adds _total to counters that lack it."""
     status, text = ask(port, "GET", "/metrics")
     assert status == 200
     return {
@@ -51,7 +51,7 @@ def scrape(port: int) -> dict[tuple[str, str], float]:
 
 
 def anonymous_bytes(pid: int) -> int:
-    """What a process has for itself."""
+    """Returns the anonymous resident memory of a process."""
     for line in Path(f"/proc/{pid}/status").read_text().splitlines():
         if line.startswith("RssAnon:"):
             return int(line.split()[1]) << 10
@@ -107,7 +107,7 @@ def test_metrics_count_what_was_done(node: Node) -> None:
     assert after["etcd_mvcc_range_total", ""] == ranges + 1
     assert grew("etcd_server_health_success_total") == 1
     assert grew("etcd_disk_backend_defrag_duration_seconds_count") == 1
-    # Each entry is synced once; entries hold several requests at most.
+    # Each entry is synced at most once, and may hold several requests.
     entries = grew("etcd_server_proposals_committed_total")
     assert 1 <= grew("etcd_disk_wal_fsync_duration_seconds_count") <= entries + 5
     assert grew("etcd_disk_wal_write_bytes_total") > 40 * 80
@@ -122,7 +122,7 @@ def test_metrics_count_what_was_done(node: Node) -> None:
     assert after["os_fd_used", ""] > 10
 
 
-def test_counters_survive_the_death_of_a_process(node: Node) -> None:
+def test_counters_survive_a_process_crash(node: Node) -> None:
     ask(node.port, "POST", "/v3/kv/put", b'{"key":"Zm9v"}')
     node.kill_process("applier")
     with Client(node.endpoint, timeout=30) as client:
@@ -133,12 +133,12 @@ def test_counters_survive_the_death_of_a_process(node: Node) -> None:
     node.kill_process("gateway")
     with Client(node.endpoint, timeout=30) as client:
         client.put(b"a", b"c")
-    # The port's queue is the supervisor's: a new gateway takes what waits in it.
+    # The supervisor owns the listening socket, so the new gateway accepts the queued connections.
     assert scrape(node.port)["kvnode_process_restarts_total", ""] == 2
 
 
 @pytest.mark.parametrize("node", [("--gateways", "2")], indirect=True)
-def test_any_gateway_tells_of_all(node: Node) -> None:
+def test_metrics_cover_all_gateways(node: Node) -> None:
     for number in range(20):
         body = b'{"key":"%s"}' % (b"QUFB" * (1 + number))
         assert ask(node.port, "POST", "/v3/kv/put", body)[0] == 200
@@ -146,7 +146,7 @@ def test_any_gateway_tells_of_all(node: Node) -> None:
     assert ask(node.port, "GET", "/readyz")[0] == 200
 
 
-def test_a_body_of_256_mb_costs_nothing(node: Node) -> None:
+def test_body_of_256_mb_is_not_buffered(node: Node) -> None:
     ask(node.port, "GET", "/version")
     gateway = gateway_of(node)
     before = anonymous_bytes(gateway)
@@ -170,7 +170,7 @@ def test_a_body_of_256_mb_costs_nothing(node: Node) -> None:
                 answer = client.recv(1 << 16)
             except ConnectionResetError:
                 answer = b""
-            # A client that never looks up may find the connection closed behind the answer.
+            # A client that keeps sending may see the connection reset before it reads the response.
             assert answer == b"" or b" 413 " in answer.split(b"\r\n")[0]
     assert anonymous_bytes(gateway) - before < 8 << 20
     assert ask(node.port, "POST", "/v3/kv/put", b'{"key":"Zm9v"}')[0] == 200
@@ -243,7 +243,7 @@ def test_an_alarm_shows_in_health(tmp_path: Path) -> None:
     node.fsck()
 
 
-def test_metrics_have_listeners_of_their_own(tmp_path: Path) -> None:
+def test_separate_listener_for_metrics(tmp_path: Path) -> None:
     (port,) = free_ports(1)
     node = Node(
         tmp_path / "data", "--listen-metrics-urls", f"http://127.0.0.1:{port}",

@@ -1,4 +1,4 @@
-"""Leases on a whole node: expiry, restarts, stalls and deaths of its processes."""
+"""Tests leases on a running node: expiry, restarts, and stalled or killed processes."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ LONG = b"L" * 2000
 @pytest.fixture(scope="module", params=sorted(SHAPES))
 def node(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
          ) -> Iterator[Node]:
-    """A running node of one shape; each test ends its leases."""
+    """A running node in each configuration. Tests must not leave leases behind."""
     made = Node(tmp_path_factory.mktemp("node") / "data", *SHAPES[request.param])
     made.start()
     yield made
@@ -43,7 +43,7 @@ def node(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactor
 
 @pytest.fixture
 def one(tmp_path: Path) -> Iterator[Node]:
-    """A node whose long leases are written down every second."""
+    """A node that checkpoints the remaining TTL of long leases every second."""
     made = Node(tmp_path / "data", env={"KVNODE_TEST_LEASE_CHECKPOINT_SECONDS": "1"})
     made.start()
     yield made
@@ -52,18 +52,18 @@ def one(tmp_path: Path) -> Iterator[Node]:
 
 
 def until(there: Callable[[], bool], seconds: float, every: float = 0.02) -> float:
-    """Asks again and again; the seconds that it took."""
+    """Polls until the condition holds and returns the elapsed seconds."""
     began = time.monotonic()
     pause = threading.Event()
     while not there():
-        assert time.monotonic() - began < seconds, "it did not come"
+        assert time.monotonic() - began < seconds, "timed out waiting for the condition"
         pause.wait(every)
     return time.monotonic() - began
 
 
 @contextlib.contextmanager
 def stopped(node: Node, role: str) -> Iterator[None]:
-    """A process of the node stands still."""
+    """Suspends one of the node's processes for the duration of the block."""
     pid = next(pid for name, pid in node.process_ids().items() if name.startswith(role))
     os.kill(pid, signal.SIGSTOP)
     try:
@@ -95,7 +95,7 @@ def test_expiry_deletes_all_keys_in_one_revision(node: Node) -> None:
         assert refused.value.code == Code.LEASE_NOT_FOUND
 
 
-def test_the_tour(node: Node) -> None:
+def test_basic_lease_operations(node: Node) -> None:
     with Client(node.endpoint) as client:
         for number, ttl in ((7, 500), (8, 100), (-9, 300)):
             assert number == client.grant(ttl, number).id
@@ -111,7 +111,7 @@ def test_the_tour(node: Node) -> None:
         assert client.keep_alive(-9).ttl == 300
         assert client.revoke(8).header.revision == last + 1
         assert client.get(b"k") is None
-        # What was acknowledged is seen by every keep-alive that begins afterwards.
+        # A keep-alive sees every grant and revoke that was acknowledged before it started.
         for number in range(200):
             client.grant(60, 1000 + number)
             assert client.keep_alive(1000 + number).ttl == 60
@@ -121,7 +121,7 @@ def test_the_tour(node: Node) -> None:
         client.revoke(-9)
 
 
-def test_an_orderly_restart_keeps_what_each_lease_has_left(one: Node) -> None:
+def test_clean_restart_preserves_remaining_ttls(one: Node) -> None:
     with Client(one.endpoint) as client:
         client.grant(30, 7)
         client.grant(30, 8)
@@ -139,11 +139,11 @@ def test_an_orderly_restart_keeps_what_each_lease_has_left(one: Node) -> None:
     one.kill()
     one.start()
     with Client(one.endpoint) as client:
-        assert client.time_to_live(7).ttl >= 28, "what the keep-alive promised outlives a crash"
+        assert client.time_to_live(7).ttl >= 28, "the crash lost a keep-alive"
 
 
 @pytest.mark.parametrize("victim", ["node", "consensus", "applier"])
-def test_a_crash_keeps_what_was_written_down(one: Node, victim: str) -> None:
+def test_crash_preserves_checkpointed_ttls(one: Node, victim: str) -> None:
     with Client(one.endpoint) as client:
         client.grant(60, 7)
         client.put(b"k", b"v", lease=7)
@@ -181,7 +181,7 @@ def test_a_stalled_process_expires_nothing_early(tmp_path: Path, role: str) -> N
             client.poll()
             began = time.monotonic()
             if role == "applier":
-                # Keep-alives need no applier: they are answered meanwhile.
+                # Keep-alives do not need the applier, so they still succeed.
                 while time.monotonic() - began < 5:
                     assert all(client.keep_alive(lease).ttl == 2 for lease in leases)
             until(lambda: time.monotonic() - began > 5, 10)
@@ -194,7 +194,7 @@ def test_a_stalled_process_expires_nothing_early(tmp_path: Path, role: str) -> N
     node.fsck()
 
 
-def test_keep_alives_cross_a_death_of_each_process(tmp_path: Path) -> None:
+def test_keep_alives_survive_a_crash_of_each_process(tmp_path: Path) -> None:
     node = Node(tmp_path / "data")
     with node, Client(node.endpoint, timeout=30) as client:
         for lease in range(1, 20):
@@ -221,11 +221,11 @@ def test_a_hundred_thousand_leases_are_kept_alive(tmp_path: Path) -> None:
             check=True, capture_output=True, text=True, timeout=240,
         )
         figures = json.loads(done.stdout)
-        print(figures, "cpu of the node:", round(node.cpu_seconds() - began, 2))
+        print(figures, "node CPU seconds:", round(node.cpu_seconds() - began, 2))
         assert figures["lost"] == figures["late"] == 0
         assert figures["left"] == 100_000 and figures["answered"] == figures["sent"]
         assert figures["sent"] > 800_000
         with Client(node.endpoint, timeout=60) as client:
-            # Then they end, paced, and every one of them.
-            print("ended after", until(lambda: len(client.leases().leases) == 0, 200, 1.0))
+            # Without keep-alives, all leases expire at a limited rate.
+            print("expired after", until(lambda: len(client.leases().leases) == 0, 200, 1.0))
     node.fsck()

@@ -1,5 +1,5 @@
-"""Streams of the native protocol, as docs/protocol.md promises them: watches, ranges of any size,
-cancellation, windows, and the notice before a gateway ends."""
+"""Tests the native protocol's streams against docs/protocol.md: watches, large ranges,
+cancellation, windows, and the notice that a gateway sends before it exits."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ Connect = Callable[..., Binding]
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
-    """One member for all tests here."""
+    """A node shared by the module's tests."""
     made = Node(tmp_path_factory.mktemp("streams") / "data")
     made.start()
     yield made
@@ -53,7 +53,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
 
 @pytest.fixture
 def connect(node: Node) -> Iterator[Connect]:
-    """Makes connections that have said HELLO."""
+    """A factory for connections that have completed the handshake."""
     made: list[Binding] = []
 
     def one(messages_max: int = 1000) -> Binding:
@@ -68,12 +68,11 @@ def connect(node: Node) -> Iterator[Connect]:
 
 @pytest.fixture
 def binding(connect: Connect) -> Binding:
-    """One of them."""
     return connect()
 
 
 def write(binding: Binding, *pairs: tuple[bytes, bytes], number: int = 900) -> int:
-    """Puts; the last one's revision."""
+    """Puts the pairs and returns the revision of the last one."""
     puts = [rpcpb.PutRequest(key=key, value=value) for key, value in pairs]
     binding.request((number, PUT_BATCH, 0, kvnodepb.PutBatch(puts=puts).SerializeToString()))
     answer = binding.answer(number)
@@ -82,7 +81,7 @@ def write(binding: Binding, *pairs: tuple[bytes, bytes], number: int = 900) -> i
 
 
 def memory(node: Node) -> int:
-    """Bytes that the gateway has of its own."""
+    """Returns the gateway's anonymous memory in bytes."""
     (pid,) = (pid for name, pid in node.process_ids().items() if name.startswith("gateway"))
     return sum(int(line.split()[1]) << 10 for line in
                Path(f"/proc/{pid}/smaps_rollup").read_text().splitlines()
@@ -90,13 +89,13 @@ def memory(node: Node) -> int:
 
 
 def said(answer: Answer) -> Any:
-    """A message of a watch."""
+    """Decodes a watch response."""
     assert (answer.code, answer.state) == (0, MORE), answer
     return rpcpb.WatchResponse.FromString(answer.body)
 
 
 def events(binding: Binding, number: int, count: int) -> list[tuple[int, bytes, bytes]]:
-    """(watch_id, key, value) of the next `count` events."""
+    """Returns (watch_id, key, value) for the next `count` events."""
     found: list[tuple[int, bytes, bytes]] = []
     while len(found) < count:
         message = said(binding.message(number))
@@ -123,7 +122,7 @@ def test_several_watches_in_one_stream(binding: Binding) -> None:
 
 
 def test_a_watch_from_the_past_is_created_before_its_events(binding: Binding) -> None:
-    """So the revision of `created` is not where to go on after a loss."""
+    """A client therefore must not resume from the revision in the `created` response."""
     first = write(binding, (b"past", b"1"))
     last = write(binding, (b"past", b"2"))
     binding.stream(1, WATCH, watch(b"past", start_revision=first))
@@ -136,7 +135,7 @@ def test_a_watch_from_the_past_is_created_before_its_events(binding: Binding) ->
     assert said(binding.message(2)).events[0].kv.mod_revision == last + 1
 
 
-def test_a_large_event_comes_in_parts(binding: Binding) -> None:
+def test_large_event_is_sent_in_parts(binding: Binding) -> None:
     binding.stream(1, WATCH, watch(b"large"))
     assert said(binding.message(1)).created
     value = bytes(range(250)) * 4000
@@ -156,14 +155,14 @@ def test_cancelled_streams_end_at_once(binding: Binding) -> None:
     assert binding.message(1) == (Code.CANCELLED, 0, b"")
     binding.stream(1, WATCH, watch(b"y"))      # its id is free again
     assert said(binding.message(1)).created
-    # Nobody's id, and a request that is answered anyway.
+    # Cancelling an unknown id or a unary request has no effect.
     binding.send(CANCEL, (77).to_bytes(4, "little"))
     binding.request((2, RANGE, 0, get(b"x")))
     binding.send(CANCEL, (2).to_bytes(4, "little"))
     assert binding.answer(2).code == 0
 
 
-def test_a_range_of_any_size(binding: Binding) -> None:
+def test_large_range_is_streamed(binding: Binding) -> None:
     pairs = [(b"r/%02d" % n, bytes([n]) * MIB) for n in range(24)]
     for at in range(0, len(pairs), 8):
         write(binding, *pairs[at : at + 8])
@@ -179,7 +178,7 @@ def test_a_range_of_any_size(binding: Binding) -> None:
     assert binding.message(1)[:2] == (Code.EMPTY_KEY, 0)
 
 
-def test_a_full_window_delays_nobody_else(binding: Binding) -> None:
+def test_full_window_does_not_block_other_streams(binding: Binding) -> None:
     first = write(binding, (b"w", b""))
     binding.stream(1, WATCH, watch(b"w", start_revision=first), window=MIB // 2)
     binding.stream(2, WATCH, watch(b"w", start_revision=first + 1))
@@ -194,8 +193,8 @@ def test_a_full_window_delays_nobody_else(binding: Binding) -> None:
     assert events(binding, 1, 31)[-1] == (0, b"w", last)
 
 
-def test_who_reads_nothing_costs_little(node: Node, connect: Connect) -> None:
-    """Its events wait in the store, and it gets all of them later."""
+def test_stalled_watcher_uses_little_memory(node: Node, connect: Connect) -> None:
+    """Its events stay in the store, and it receives all of them later."""
     lazy, writer = connect(1), connect()
     lazy.stream(1, WATCH, watch(b"lazy"))
     writer.stream(1, WATCH, watch(b"lazy"))
@@ -209,14 +208,14 @@ def test_who_reads_nothing_costs_little(node: Node, connect: Connect) -> None:
 
 
 def test_the_load_generator_waits_for_all_events(node: Node) -> None:
-    """Also for those of messages that come in parts."""
+    """This includes events in messages that are split into parts."""
     with native.driver(node.endpoint, native.Shape(1, 50, True), reads=False, key_space=1000,
                        seed=1, draw_seed=1, value_bytes=30_000, watchers=13) as load:
         result = load.run(60, requests_max=200)
     assert (result.requests, result.events) == (200, 13 * 200)
 
 
-def test_new_and_old_versions_meet(binding: Binding) -> None:
+def test_messages_from_a_newer_client_are_tolerated(binding: Binding) -> None:
     binding.send(99, b"a message of the future")
     assert binding.receive() == (UNKNOWN, 0, (99).to_bytes(4, "little"))
     binding.socket.send(b"KVN1\5\xff\xff\xff" + b"\xff" * 24 + b"fields that mean nothing yet")
@@ -227,8 +226,8 @@ def test_new_and_old_versions_meet(binding: Binding) -> None:
     assert binding.receive()[0] == PONG
 
 
-def test_a_client_that_leaves_takes_its_streams_along(connect: Connect) -> None:
-    """The gateway goes on with the others, also when the next connection has the same number."""
+def test_disconnect_closes_the_clients_streams(connect: Connect) -> None:
+    """Other clients are unaffected, even if the next connection reuses the same number."""
     stays = connect()
     stays.stream(1, WATCH, watch(b"stay"))
     assert said(stays.message(1)).created
@@ -242,7 +241,9 @@ def test_a_client_that_leaves_takes_its_streams_along(connect: Connect) -> None:
         assert events(stays, 1, 1) == [(0, b"stay", b"1")]
 
 
-def test_the_notice_before_a_gateway_ends(node: Node, binding: Binding, connect: Connect) -> None:
+def test_gateway_notifies_clients_before_it_exits(
+    node: Node, binding: Binding, connect: Connect
+) -> None:
     binding.stream(1, WATCH, watch(b"end"))
     assert said(binding.message(1)).created
     other = connect()

@@ -1,4 +1,4 @@
-"""The node as a whole, over both links, one and two gateways, with and without the shared word."""
+"""Tests a whole node with each link type, one or two gateways, and a forced read barrier."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ SHAPES = {
 @pytest.fixture(scope="module", params=sorted(SHAPES))
 def shape(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
           ) -> Iterator[Node]:
-    """A running node of one shape for all tests; its directory is verified at the end."""
+    """A shared node in each configuration. Its directory is verified at the end."""
     made = Node(tmp_path_factory.mktemp("node") / "data", *SHAPES[request.param])
     made.start()
     yield made
@@ -33,7 +33,7 @@ def shape(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFacto
 
 @pytest.fixture
 def node(shape: Node) -> Node:
-    """The node, without keys."""
+    """The shared node with all keys deleted."""
     with Client(shape.endpoint, timeout=20) as client:
         client.delete("", prefix=True)
     return shape
@@ -49,7 +49,7 @@ def test_a_read_sees_every_write_before_it(node: Node) -> None:
             assert kv.version == number + 1
 
 
-def test_pipelined_reads_behind_pipelined_writes(node: Node) -> None:
+def test_pipelined_reads_after_pipelined_writes(node: Node) -> None:
     from kvnode.base.codes import Kind
     from kvnode.client import messages
     from kvnode.client.results import decode
@@ -64,13 +64,13 @@ def test_pipelined_reads_behind_pipelined_writes(node: Node) -> None:
         client.poll()
         client.drain()
         for number, read in pending:
-            # Reads and writes of one message are concurrent: a read sees some write of its key,
-            # never one that was not sent.
+            # Reads and writes in one message are concurrent, so a read may see any value that was
+            # sent for its key.
             kvs = decode(Kind.RANGE, read.result()).kvs
             assert not kvs or (int(kvs[0].value) - number) % 50 == 0
 
 
-def test_the_answers_of_a_tour(node: Node) -> None:
+def test_basic_operations(node: Node) -> None:
     with Client(node.endpoint) as client:
         first = client.put(b"a", b"1").header.revision
         assert client.put_batch([(b"b", b"2"), (b"c", b"3")]).last_revision == first + 2
@@ -89,7 +89,7 @@ def test_the_answers_of_a_tour(node: Node) -> None:
 
 
 @pytest.mark.parametrize("role", ["gateway", "consensus", "applier"])
-def test_a_killed_process_comes_back(node: Node, role: str) -> None:
+def test_killed_process_is_restarted(node: Node, role: str) -> None:
     with Client(node.endpoint, timeout=20) as client:
         for number in range(60):
             if number in (20, 40):

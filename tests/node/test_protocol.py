@@ -1,5 +1,7 @@
-"""The native protocol as the author of a binding meets it. Each answer that docs/protocol.md gives
-is held by a test here; that of 60 silent seconds is in tests/unit/test_gateway.py."""
+"""Tests the guarantees that docs/protocol.md gives to authors of native clients.
+
+The 60-second idle timeout is tested in tests/unit/test_gateway.py.
+"""
 
 from __future__ import annotations
 
@@ -44,7 +46,7 @@ Connect = Callable[[], Binding]
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
-    """One member for all tests here."""
+    """A node shared by the module's tests."""
     made = Node(tmp_path_factory.mktemp("protocol") / "data")
     made.start()
     yield made
@@ -54,7 +56,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
 
 @pytest.fixture
 def connect(node: Node) -> Iterator[Connect]:
-    """Makes connections that have not said HELLO yet."""
+    """A factory for connections that have not sent HELLO yet."""
     made: list[Binding] = []
 
     def one() -> Binding:
@@ -68,7 +70,6 @@ def connect(node: Node) -> Iterator[Connect]:
 
 @pytest.fixture
 def binding(connect: Connect) -> Binding:
-    """One of them."""
     return connect()
 
 
@@ -82,10 +83,10 @@ def binding(connect: Connect) -> Binding:
         (True, MEMBER_ADD, rpcpb.MemberAddRequest(peerURLs=["http://h:1"]).SerializeToString()),
     ],
 )
-def test_a_sequence_that_would_not_be_kept_is_refused(
+def test_sequence_number_is_rejected_unless_it_can_be_honored(
     binding: Binding, session: bool, kind: int, body: bytes
 ) -> None:
-    """Its sender counts on it: the request would be executed each time that it is sent."""
+    """The sender expects deduplication, but the request would be executed on every retry."""
     binding.hello(want=session)
     refused = binding.ask(kind, body, sequence=1)
     assert (refused.code, refused.state) == (MALFORMED, 0)
@@ -95,7 +96,7 @@ def test_a_sequence_that_would_not_be_kept_is_refused(
     assert values(binding.ask(RANGE, get(b"once"))) == []
 
 
-def test_a_session_is_resumed_until_it_ends(connect: Connect, binding: Binding) -> None:
+def test_session_can_be_resumed_until_it_is_closed(connect: Connect, binding: Binding) -> None:
     session = binding.hello(want=True).session
     assert session
     first = binding.ask(PUT, put(b"resumed", b"1"), sequence=1)
@@ -104,14 +105,14 @@ def test_a_session_is_resumed_until_it_ends(connect: Connect, binding: Binding) 
     assert again.ask(PUT, put(b"resumed", b"1"), sequence=1) == (0, 1, first.body)
     close = kvnodepb.SessionClose(session=session).SerializeToString()
     assert again.ask(SESSION_CLOSE, close).code == 0
-    # Who still writes in it hears that, and so does who comes to resume it.
+    # Writes in the closed session fail, and it cannot be resumed.
     assert binding.ask(PUT, put(b"resumed", b"2"), sequence=2).code == OUTCOME_UNKNOWN
     assert connect().hello(session).session == 0
     assert connect().hello(session, want=True).session not in (0, session)
     assert values(binding.ask(RANGE, get(b"resumed"))) == [b"1"]
 
 
-def test_nothing_is_taken_before_hello_ok(binding: Binding) -> None:
+def test_nothing_is_accepted_before_hello_ok(binding: Binding) -> None:
     binding.send(HELLO, kvnodepb.Hello(version_max=1, want_session=True).SerializeToString())
     binding.send(PING)
     assert binding.error() == (MALFORMED, b"the first message must be HELLO")
@@ -123,7 +124,7 @@ def test_a_second_hello_changes_the_session(binding: Binding) -> None:
     assert binding.answer(7).code == 0
     first = binding.hello(want=True).session
     assert binding.ask(PUT, put(b"twice", b"1"), sequence=1).code == 0
-    assert binding.answer(7).code == 0      # the watch goes on
+    assert binding.answer(7).code == 0      # the watch is still active
     assert binding.hello(want=True).session not in (0, first)
     assert binding.ask(PUT, put(b"twice", b"2"), sequence=1)[:2] == (0, 0)
     binding.session = first
@@ -131,7 +132,7 @@ def test_a_second_hello_changes_the_session(binding: Binding) -> None:
     assert binding.error() == (OUTCOME_UNKNOWN, b"not the session of this connection's HELLO")
 
 
-def test_a_refusal_may_be_the_outcome(binding: Binding) -> None:
+def test_retry_returns_the_original_error(binding: Binding) -> None:
     binding.hello(want=True)
     lost = rpcpb.PutRequest(key=b"leased", lease=77).SerializeToString()
     assert binding.ask(PUT, lost, sequence=1)[:2] == (LEASE_NOT_FOUND, 0)
@@ -139,7 +140,7 @@ def test_a_refusal_may_be_the_outcome(binding: Binding) -> None:
     assert binding.ask(PUT, put(b"leased", b"1"), sequence=2)[:2] == (0, 0)
 
 
-def test_an_outcome_that_is_not_whole_has_a_header(binding: Binding) -> None:
+def test_retry_without_a_stored_response_returns_the_header(binding: Binding) -> None:
     binding.hello(want=True)
     body = rpcpb.PutRequest(key=b"whole", prev_kv=True).SerializeToString()
     first = rpcpb.PutResponse.FromString(binding.ask(PUT, body, sequence=1).body)
@@ -148,7 +149,7 @@ def test_an_outcome_that_is_not_whole_has_a_header(binding: Binding) -> None:
     assert rpcpb.PutResponse.FromString(again.body) == first
 
 
-def test_hello_names_the_largest_batch(binding: Binding) -> None:
+def test_hello_reports_the_batch_size_limit(binding: Binding) -> None:
     limits = binding.hello()
     assert limits.max_batch_bytes >= limits.max_request_bytes
     most = limits.max_batch_bytes
@@ -157,7 +158,7 @@ def test_hello_names_the_largest_batch(binding: Binding) -> None:
 
 
 def batch_of(size: int) -> bytes:
-    """A PutBatch of exactly so many bytes."""
+    """Returns a PutBatch of exactly `size` bytes."""
     count = size // 1_000_000
     puts = [rpcpb.PutRequest(key=b"%04d" % n, value=bytes(900_000)) for n in range(count)]
     batch = kvnodepb.PutBatch(puts=puts)
@@ -182,7 +183,7 @@ def test_a_read_may_overtake_a_write(node: Node, binding: Binding) -> None:
 
 
 def test_a_write_may_overtake_a_write(binding: Binding) -> None:
-    """Those with a sequence go first today; nobody should count on that either."""
+    """Writes with a sequence number currently go first. Clients must not rely on this."""
     binding.hello(want=True)
     binding.request((1, PUT, 0, put(b"both", b"sent first")), (2, PUT, 1, put(b"both", b"second")))
     first, second = (rpcpb.PutResponse.FromString(binding.answer(n).body) for n in (1, 2))
@@ -194,13 +195,13 @@ def test_connections_may_share_a_session(connect: Connect, binding: Binding) -> 
     assert other.hello(binding.hello(want=True).session).session == binding.session
     for sequence, one in enumerate((binding, other, binding, other), 1):
         assert one.ask(PUT, put(b"shared", b"%d" % sequence), sequence)[:2] == (0, 0)
-    # Who takes a sequence that is taken gets the other's answer, and its own write is lost.
+    # Reusing a sequence number returns the earlier response and drops the new write.
     assert binding.ask(PUT, put(b"shared", b"lost"), sequence=4)[:2] == (0, 1)
     assert values(binding.ask(RANGE, get(b"shared"))) == [b"4"]
 
 
-def test_after_an_error(connect: Connect, binding: Binding) -> None:
-    """What stood before the fault may be executed, what comes after it is not."""
+def test_requests_after_a_protocol_error_are_dropped(connect: Connect, binding: Binding) -> None:
+    """Requests before the malformed item may still be executed."""
     session = binding.hello(want=True).session
     before = put(b"before", b"1")
     item = REQUEST.pack(1, len(before), PUT, 0, 0, 0, 1) + before
@@ -214,8 +215,8 @@ def test_after_an_error(connect: Connect, binding: Binding) -> None:
     assert values(again.ask(RANGE, get(b"after"))) == []
 
 
-def test_after_the_death_of_a_gateway(node: Node, connect: Connect, binding: Binding) -> None:
-    """Its node starts another, which knows the session and what it has done."""
+def test_session_survives_a_gateway_crash(node: Node, connect: Connect, binding: Binding) -> None:
+    """The restarted gateway knows the session and the results of its writes."""
     session = binding.hello(want=True).session
     first = binding.ask(PUT, put(b"outlives", b"1"), sequence=1)
     node.kill_process("gateway")
@@ -227,7 +228,7 @@ def test_after_the_death_of_a_gateway(node: Node, connect: Connect, binding: Bin
 
 
 @pytest.mark.slow(seconds=120)
-def test_the_largest_answer(binding: Binding) -> None:
+def test_response_size_limit(binding: Binding) -> None:
     binding.hello()
     everything = get(b"large", b"largf")
     for number in range(14):
@@ -242,7 +243,7 @@ def test_the_largest_answer(binding: Binding) -> None:
     refused = binding.ask(RANGE, everything)
     assert refused.code == REQUEST_TOO_LARGE
     assert refused.body == b"the response is larger than 201326592 bytes: read fewer keys at a time"
-    # A transaction can't be refused any more.
+    # A transaction has already been applied by then, so it cannot be rejected.
     txn = rpcpb.TxnRequest()
     txn.success.add().request_range.ParseFromString(everything)
     txn.success.add().request_put.ParseFromString(put(b"read", b"all"))
@@ -251,7 +252,7 @@ def test_the_largest_answer(binding: Binding) -> None:
     assert values(binding.ask(RANGE, get(b"read"))) == [b"all"]
 
 
-def test_the_named_protobuf_files_are_all_that_a_binding_needs(tmp_path: Path) -> None:
+def test_documented_proto_files_are_self_contained(tmp_path: Path) -> None:
     page = (ROOT / "docs/protocol.md").read_text()
     (command,) = (line for line in page.splitlines() if line.startswith("protoc "))
     words = command.split()[1:]

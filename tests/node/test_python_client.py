@@ -1,4 +1,4 @@
-"""The Python client in both styles, on kvnode and on real etcd alike."""
+"""Tests the sync and async Python clients against both kvnode and etcd."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ TRIES = 3
 
 @pytest.fixture(scope="module")
 def flags(tmp_path_factory: pytest.TempPathFactory) -> tuple[str, ...]:
-    """Tokens are signed: every change of users makes all of them old."""
+    """Flags for signed tokens, which all become stale whenever the users change."""
     folder = tmp_path_factory.mktemp("keys")
     key = generate_private_key(65537, 2048)
     (folder / "private").write_bytes(
@@ -49,7 +49,6 @@ def flags(tmp_path_factory: pytest.TempPathFactory) -> tuple[str, ...]:
 
 @pytest.fixture(scope="module")
 def etcd(tmp_path_factory: pytest.TempPathFactory, flags: tuple[str, ...]) -> Iterator[Etcd]:
-    """A real one."""
     if find("etcd") is None:
         pytest.skip(why_missing())
     with Etcd(tmp_path_factory.mktemp("etcd"), *flags) as started:
@@ -58,14 +57,13 @@ def etcd(tmp_path_factory: pytest.TempPathFactory, flags: tuple[str, ...]) -> It
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory, flags: tuple[str, ...]) -> Iterator[Node]:
-    """One of ours."""
     with Node(tmp_path_factory.mktemp("kvnode"), *flags) as started:
         yield started
 
 
 @pytest.fixture(params=["etcd", "kvnode", "native"])
 def server(request: pytest.FixtureRequest) -> str:
-    """Where the client connects to."""
+    """The endpoint that the client connects to."""
     if request.param == "native":
         return str(request.getfixturevalue("node").endpoint)
     started = request.getfixturevalue("etcd" if request.param == "etcd" else "node")
@@ -74,7 +72,6 @@ def server(request: pytest.FixtureRequest) -> str:
 
 @pytest.mark.parametrize("style", STYLES)
 def test_keys(server: str, style: str) -> None:
-    """Everything that KV has."""
     async def case(client: Any) -> None:
         await client.delete("", prefix=True)
         first = await client.put("a/1", "one")
@@ -103,8 +100,7 @@ def test_keys(server: str, style: str) -> None:
 
 @pytest.mark.slow(seconds=60)
 @pytest.mark.parametrize("style", STYLES)
-def test_an_answer_of_50_mib(server: str, style: str) -> None:
-    """It arrives, beside others."""
+def test_response_of_50_mib(server: str, style: str) -> None:
     async def case(client: Any) -> None:
         for number in range(50):
             await client.put(f"large/{number:02}", bytes([number]) * (1 << 20))
@@ -118,7 +114,6 @@ def test_an_answer_of_50_mib(server: str, style: str) -> None:
 
 @pytest.mark.parametrize("style", STYLES)
 def test_transactions(server: str, style: str) -> None:
-    """They read like Python."""
     async def case(client: Any) -> None:
         await client.delete("", prefix=True)
         done = await client.txn(version("t") == 0, then=[put("t", "1")], otherwise=[get("t")])
@@ -136,7 +131,6 @@ def test_transactions(server: str, style: str) -> None:
 
 @pytest.mark.parametrize("style", STYLES)
 def test_leases_members_and_maintenance(server: str, style: str) -> None:
-    """The other services."""
     async def case(client: Any) -> None:
         granted = await client.grant(60)
         await client.put("l", lease=granted.id)
@@ -153,7 +147,7 @@ def test_leases_members_and_maintenance(server: str, style: str) -> None:
         assert (await client.hash()).hash
         assert (await client.hash_kv()).hash_revision == status.revision
         await client.defragment()
-        await client.defragment()       # perhaps the last one is still being read
+        await client.defragment()       # the previous map may still have readers
         with pytest.raises(RequestError):
             await client.move_leader(member.id + 1)
         with pytest.raises(RequestError):
@@ -163,9 +157,9 @@ def test_leases_members_and_maintenance(server: str, style: str) -> None:
 
 
 @pytest.mark.parametrize("style", STYLES)
-def test_old_tokens_are_not_noticed(server: str, style: str) -> None:
-    """Somebody adds a user, and all tokens are old: who has a password, or a function that brings
-    tokens, goes on."""
+def test_stale_tokens_are_renewed_transparently(server: str, style: str) -> None:
+    """Adding a user invalidates all tokens. A client with a password or a token callback recovers
+    automatically."""
     with Client(server, user="root", password="pw") as root:
         root.user_add("root", "pw")
         root.user_grant_role("root", "root")

@@ -1,6 +1,7 @@
-"""docs/python.md: its examples, one after another, print what the page says, on etcd and kvnode.
+"""Runs the Python examples in docs/python.md and the README against etcd and kvnode.
 
-And so does the README's."""
+The examples run in order and must print the documented output.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +18,7 @@ EXAMPLE = re.compile(r"^```python\n(.*?)^```\n(?:\n```text\n(.*?)^```\n)?", re.S
 
 
 @pytest.mark.parametrize("server", [Etcd, Node])
-def test_the_page_is_true(
+def test_examples_print_the_documented_output(
     server: type[Etcd | Node], tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     if server is Etcd and find("etcd") is None:

@@ -1,7 +1,7 @@
 """The Python client's watches, mirrors, leases and locks when something goes wrong.
 
-Each test runs in both styles, on real etcd and on kvnode. What takes minutes does so by the
-client's clock.
+The tests cover the sync and async clients, against etcd and kvnode. They speed up the client's
+clock to simulate long waits.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ SECRET = "--auth-token=jwt,sign-method=HS256,ttl=1s,priv-key="
 @pytest.fixture(scope="module", params=doors("etcd"))
 def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
            ) -> Iterator[Door]:
-    """A running server; each test has keys of its own."""
+    """A shared server. Each test uses its own keys."""
     made = Door(request.param, tmp_path_factory.mktemp("faults"))
     yield made
     made.server.stop()
@@ -42,13 +42,13 @@ def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
 
 @pytest.fixture
 def writer(server: Door) -> Iterator[Client]:
-    """Somebody whose connection is never hurt."""
+    """A client that connects directly, so no fault affects it."""
     with Client(server.url) as client:
         yield client
 
 
 @pytest.mark.parametrize("style", STYLES)
-def test_each_event_comes_once_however_connections_end(
+def test_events_arrive_exactly_once_across_connection_faults(
     style: str, server: Door, writer: Client
 ) -> None:
     clock = Clock()
@@ -61,9 +61,9 @@ def test_each_event_comes_once_however_connections_end(
                     writer.put(f"once/{written % 2}", str(written))
                     assert (await anext(watch)).kv.value == b"%d" % written
                     written += 1
-                clock.run(30 if hurt == "freeze" else 1)    # the heartbeat's time
+                clock.run(30 if hurt == "freeze" else 1)    # speed up the heartbeat timeout
                 for member in members:
-                    # One is silent, then it comes back and the other one is.
+                    # A cut affects both members. Freezing and thawing affect only one.
                     if member is members[written % 2] or hurt not in ("freeze", "thaw"):
                         getattr(member, hurt)()
                 writer.put(f"once/{written % 2}", str(written))
@@ -79,7 +79,7 @@ def test_each_event_comes_once_however_connections_end(
 
 
 @pytest.mark.parametrize("style", STYLES)
-def test_all_members_are_away_for_ten_minutes(
+def test_all_members_are_unreachable_for_ten_minutes(
     style: str, server: Door, writer: Client, caplog: pytest.LogCaptureFixture
 ) -> None:
     clock = Clock()
@@ -99,10 +99,10 @@ def test_all_members_are_away_for_ten_minutes(
             while clock() < began + 600 or not caplog.records:
                 await asyncio.sleep(0.1)
             clock.run(1)
-            assert members.connections - connections < (clock() - began) * 1.1      # one a second
-            # A busy machine stops the client for some of its seconds: then it counts anew.
+            assert members.connections - connections < (clock() - began) * 1.1      # one per second
+            # A busy machine can stall the client, which then restarts its count.
             assert len(caplog.records) <= 20
-            assert not lease.alive and told == [False]          # it may be lost
+            assert not lease.alive and told == [False]          # the lease may have expired
             assert not mirror.connected and mirror["away/a"] == b"before"
 
             members.refuses = False
@@ -119,7 +119,7 @@ def test_all_members_are_away_for_ten_minutes(
 
 
 @pytest.mark.parametrize("style", STYLES)
-def test_a_mirror_heals_itself_after_a_compaction(
+def test_mirror_resyncs_after_a_compaction(
     style: str, server: Door, writer: Client
 ) -> None:
     async def case(client: Any) -> None:
@@ -146,17 +146,17 @@ def test_a_mirror_heals_itself_after_a_compaction(
 
 
 @pytest.mark.parametrize("style", STYLES)
-def test_compaction_does_not_pass_a_quiet_watch(
+def test_idle_watch_survives_a_compaction(
     style: str, server: Door, writer: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It learns how far the store is, though nothing happens to its own key."""
+    """The watch tracks the store's revision even though its own key does not change."""
     monkeypatch.setattr("kvnode.client.watch.PROGRESS_SECONDS", 0.02)
 
     async def case(client: Any) -> None:
         async with client.watch("quiet") as watch:
             event = asyncio.ensure_future(anext(watch))
             now = watch.revision
-            while watch.revision <= now:    # those before the watch was there don't count
+            while watch.revision <= now:    # ignore puts from before the watch was created
                 latest = writer.put("busy", "").revision
                 await asyncio.sleep(0.01)
             while watch.revision < latest:
@@ -173,9 +173,11 @@ def test_compaction_does_not_pass_a_quiet_watch(
 
 
 @pytest.mark.parametrize("style", STYLES)
-def test_a_watch_before_there_is_a_server(style: str, server: Door, writer: Client) -> None:
+def test_watch_starts_before_the_server_is_reachable(
+    style: str, server: Door, writer: Client
+) -> None:
     async def case(client: Any) -> None:
-        with pytest.raises(UnavailableError):       # "from now" needs somebody who knows now
+        with pytest.raises(UnavailableError):       # only a server knows the current revision
             async with client.watch("early"):
                 pass
         first = asyncio.ensure_future(anext(client.watch("early", start_revision=revision)))
@@ -191,8 +193,8 @@ def test_a_watch_before_there_is_a_server(style: str, server: Door, writer: Clie
 
 
 @pytest.mark.parametrize("kind", doors("etcd"))
-def test_old_tokens_and_missing_rights(kind: str, tmp_path: Any) -> None:
-    """Tokens live for a second, and are old as soon as somebody changes the users."""
+def test_stale_tokens_and_missing_permissions(kind: str, tmp_path: Any) -> None:
+    """Tokens expire after a second, or as soon as the users change."""
     (tmp_path / "secret").write_text("a secret that both know" * 3)
     made = Door(kind, tmp_path, SECRET + str(tmp_path / "secret"), "--bcrypt-cost=4")
     url = made.url
@@ -216,7 +218,7 @@ def test_old_tokens_and_missing_rights(kind: str, tmp_path: Any) -> None:
             assert (await anext(watch)).kv.value == b"1"
             key = lock.key
         assert await client.get(key) is None
-        with pytest.raises(RequestError) as caught:     # refused in the first answer
+        with pytest.raises(RequestError) as caught:     # rejected in the first response
             await anext(client.watch("bob", start_revision=1))
         assert caught.value.code is Code.PERMISSION_DENIED
 
@@ -238,7 +240,7 @@ def test_old_tokens_and_missing_rights(kind: str, tmp_path: Any) -> None:
 
 
 def fork_workers(work: Callable[[], None]) -> list[int]:
-    """Eight forked workers. Their exit status is 0 if the work succeeds."""
+    """Forks eight workers and returns their pids. A worker exits with 0 if `work` succeeds."""
     forked = []
     for _ in range(8):
         if not (child := os.fork()):
@@ -255,11 +257,11 @@ def fork_workers(work: Callable[[], None]) -> list[int]:
 
 
 @pytest.mark.parametrize("rounds", [
-    2, pytest.param(125, marks=pytest.mark.slow(seconds=120))])     # the long one: a thousand
+    2, pytest.param(125, marks=pytest.mark.slow(seconds=120))])     # 1,000 workers in total
 def test_workers_are_forked_in_the_middle_of_a_watch(
     rounds: int, server: Door, writer: Client
 ) -> None:
-    """Watches and mirrors go on in the children; leases and locks stay the parent's."""
+    """Watches and mirrors keep working in the children. Leases and locks stay with the parent."""
     def work() -> None:
         assert next(watch).kv.value == b"%d" % number
         while mirror.get("fork/a") != b"%d" % number:
@@ -283,7 +285,7 @@ def test_workers_are_forked_in_the_middle_of_a_watch(
             assert next(watch).kv.value == b"%d" % number
             assert next(changes).kv.value == b"%d" % number
             used.add((threading.active_count(), len(os.listdir("/proc/self/fd"))))
-        assert len(used) == 1       # threads and descriptors stay as many
+        assert len(used) == 1       # no threads or file descriptors leak
         assert lease.alive and lock.held
         client.put("fork/b", "1", guard=lock)
 
@@ -312,7 +314,7 @@ def test_workers_are_forked_from_a_program_with_asyncio(
 
 
 def test_a_cancelled_task_ends(server: Door) -> None:
-    """CancelledError passes through, and what was waited for can be waited for again."""
+    """CancelledError propagates, and the cancelled operation can be awaited again."""
     async def case() -> None:
         async with (
             AsyncClient(server.url) as client, client.watch("cancel") as watch,
@@ -335,7 +337,7 @@ def test_a_cancelled_task_ends(server: Door) -> None:
 @pytest.mark.slow(seconds=90)
 @pytest.mark.parametrize("style", STYLES)
 def test_members_of_a_cluster_stop_and_lose_their_leader(style: str, tmp_path: Path) -> None:
-    """SIGSTOP of each member, then of two at a time: every event comes once."""
+    """Suspends each member in turn and then two at once. Every event arrives exactly once."""
     if find("etcd") is None:
         pytest.skip(why_missing())
 
@@ -349,7 +351,7 @@ def test_members_of_a_cluster_stop_and_lose_their_leader(style: str, tmp_path: P
                 for one in stopped:
                     os.kill(one.pid, signal.SIGSTOP)
                 if len(stopped) > 1:
-                    with pytest.raises(UnavailableError):       # nobody leads
+                    with pytest.raises(UnavailableError):       # there is no leader
                         await client.get("s/a", timeout=3)
                     for one in stopped:
                         os.kill(one.pid, signal.SIGCONT)
@@ -369,7 +371,7 @@ def test_members_of_a_cluster_stop_and_lose_their_leader(style: str, tmp_path: P
                 pass
 
     def write(value: str) -> None:
-        """Repeated when it may have been executed: then there may be two events."""
+        """Retries a put whose outcome is unknown, so it may cause two events."""
         while True:
             with contextlib.suppress(UncertainError):
                 writer.put("s/a", value, timeout=30)

@@ -1,6 +1,6 @@
 """The Python client's watches, mirrors, leases, locks, elections and transactions.
 
-Each test runs in both styles, on real etcd and on kvnode.
+The tests cover the sync and async clients, against etcd and kvnode.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ Case = Callable[[Any], Awaitable[None]]
 @pytest.fixture(scope="module", params=doors("etcd", "native"))
 def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
            ) -> Iterator[Door]:
-    """A running server; each test has keys of its own."""
+    """A shared server. Each test uses its own keys."""
     made = Door(request.param, tmp_path_factory.mktemp("recipes"))
     yield made
     made.server.stop()
@@ -34,12 +34,12 @@ def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
 
 @pytest.fixture(params=STYLES)
 def play(request: pytest.FixtureRequest, server: Door) -> Callable[[Case], None]:
-    """Runs a case with a client of one style."""
+    """Runs a case with the sync or the async client."""
     return lambda case: run(case, request.param, server.url)
 
 
 def ctl(server: Door, *words: str) -> subprocess.Popen[str]:
-    """etcdctl, running."""
+    """Starts etcdctl."""
     program = find("etcdctl")
     assert program is not None
     return subprocess.Popen(
@@ -47,13 +47,13 @@ def ctl(server: Door, *words: str) -> subprocess.Popen[str]:
 
 
 async def until(there: Callable[[], bool]) -> None:
-    """Looks again and again."""
+    """Polls until the condition holds."""
     while not there():
         await asyncio.sleep(0.01)
 
 
-def test_closed_in_any_order(server: Door) -> None:
-    """A client that is closed takes all with it, without a word."""
+def test_client_can_be_closed_before_its_resources(server: Door) -> None:
+    """Closing a client silently closes its watches, mirrors, leases and locks."""
     async def case() -> None:
         async with AsyncClient(url) as client:
             await client.mirror("closed")
@@ -120,7 +120,7 @@ def test_two_watches_never_see_each_others_events(play: Callable[[Case], None]) 
 def test_a_slow_reader_misses_nothing(
     play: Callable[[Case], None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Above a bound of what waits, the watch pauses; read, it goes on."""
+    """The watch pauses when its buffer is full and resumes when the buffer is read."""
     monkeypatch.setattr("kvnode.client.watch.WAITING_BYTES_MAX", 500)
 
     async def case(client: Any) -> None:
@@ -130,7 +130,7 @@ def test_a_slow_reader_misses_nothing(
             for number in range(1, 17):
                 await client.put("slow", "x" * 100)
                 await client.put("fast", "")
-                await anext(other)      # so the events of `slow` have come, too
+                await anext(other)      # so the events for `slow` have arrived too
                 if number % 8 == 1:
                     read += 1
                     assert (await anext(watch)).kv.version == read
@@ -142,7 +142,7 @@ def test_a_slow_reader_misses_nothing(
 
 
 def test_an_event_larger_than_a_message(play: Callable[[Case], None]) -> None:
-    """One revision whose events don't fit into one answer of the node comes as a whole."""
+    """A revision is delivered in full even if its events do not fit in one response."""
     async def case(client: Any) -> None:
         for mark in "xy":
             written = await client.txn(
@@ -199,7 +199,7 @@ def test_a_lease(play: Callable[[Case], None]) -> None:
         async with client.lease(30, on_lost=lost.append) as lease:
             assert lease.alive and not lease.lost and lease.ttl == 30
             await client.put("l", "1", lease=lease)
-            async with client.lease(id=lease.id) as same:       # by its number alone
+            async with client.lease(id=lease.id) as same:       # attach by id
                 assert same.ttl == 30 and same.alive
             assert (await client.get("l")).lease == lease.id
         assert await client.get("l") is None and not lost
@@ -209,7 +209,7 @@ def test_a_lease(play: Callable[[Case], None]) -> None:
 
         async with client.lease(3, on_lost=lost.append) as lease:
             await client.revoke(lease)
-            await until(lambda: bool(lost))     # with the next renewal, after a second
+            await until(lambda: bool(lost))     # detected by the next renewal, after a second
             assert lease.lost and not lease.alive
 
     play(case)
@@ -223,7 +223,7 @@ def test_a_lock(play: Callable[[Case], None], server: Door) -> None:
             other = ctl(server, "lock", "jobs", "echo", "mine")
             async with client.watch("jobs/", prefix=True, start_revision=lock.revision) as keys:
                 assert (await anext(keys)).kv.key == lock.key
-                await anext(keys)       # etcdctl waits
+                await anext(keys)       # etcdctl is now waiting
             with pytest.raises(TimeoutError):
                 await client.lock("jobs").acquire(timeout=0.05)
             assert (await client.put("guarded", "1", guard=lock)).revision > lock.revision
@@ -235,7 +235,7 @@ def test_a_lock(play: Callable[[Case], None], server: Door) -> None:
         with pytest.raises(LockLostError):
             await client.put("guarded", "2", guard=lock)
 
-        async with lock:        # its holder sleeps, and loses it
+        async with lock:        # the holder loses the lock without noticing
             await client.delete(lock.key)
             for write in (client.put("guarded", "2", guard=lock),
                           client.delete("guarded", guard=lock),
@@ -269,7 +269,7 @@ def test_tasks_that_share_a_lock_exclude_each_other(play: Callable[[Case], None]
     play(case)
 
 
-def test_who_loses_the_lease_while_waiting_does_not_get_the_lock(
+def test_waiter_that_loses_its_lease_does_not_get_the_lock(
     play: Callable[[Case], None]
 ) -> None:
     async def case(client: Any) -> None:
@@ -285,7 +285,7 @@ def test_who_loses_the_lease_while_waiting_does_not_get_the_lock(
             await first.release()
             await after
             assert third.held and not second.held
-            again = (await anext(keys)).kv      # it waits once more, as the last
+            again = (await anext(keys)).kv      # it rejoins at the end of the queue
             assert again.key != claim.key and not waiting.done()
             await third.release()
             await waiting
@@ -320,7 +320,7 @@ def test_an_election(play: Callable[[Case], None], server: Door) -> None:
     play(case)
 
 
-def test_a_transaction_that_is_repeated(play: Callable[[Case], None]) -> None:
+def test_conflicting_transactions_are_retried(play: Callable[[Case], None]) -> None:
     async def case(client: Any) -> None:
         await client.put("sum", "0")
 

@@ -1,4 +1,4 @@
-"""docs/security.md: its commands, one after another, print what the page says."""
+"""Runs the commands in docs/security.md in order and checks their output."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ PAGE = Path(__file__).parents[2] / "docs" / "security.md"
 
 
 def steps() -> list[tuple[str, str]]:
-    """(command, what it prints)"""
+    """Returns (command, expected output) for each command on the page."""
     blocks = re.findall(r"^```console\n(.*?)^```", PAGE.read_text(), re.DOTALL | re.MULTILINE)
     found = []
     for block in blocks:
@@ -26,7 +26,7 @@ def steps() -> list[tuple[str, str]]:
     return found
 
 
-def test_the_page_is_true(
+def test_commands_print_the_documented_output(
     tmp_path: Path, capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with Node(tmp_path / "demo", "--bcrypt-cost=4") as node:

@@ -1,4 +1,4 @@
-"""What systemd is told of a service with Type=notify, and with WatchdogSec=."""
+"""Tests the notifications sent to systemd for Type=notify and WatchdogSec=."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ WATCHDOG_US = 200_000
 
 @pytest.fixture(params=["path", "abstract"])
 def manager(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[str, socket.socket]]:
-    """NOTIFY_SOCKET, and the socket that it names."""
+    """Yields a value for NOTIFY_SOCKET and the socket bound to it."""
     address = str(tmp_path / "notify")
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sock:
         if request.param == "path":
@@ -34,7 +34,7 @@ def manager(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[st
         yield address, sock
 
 
-def test_a_watchdog_for_another_process_is_not_ours(manager: tuple[str, socket.socket]) -> None:
+def test_watchdog_for_another_process_is_ignored(manager: tuple[str, socket.socket]) -> None:
     environ = {"NOTIFY_SOCKET": manager[0], "WATCHDOG_USEC": "3000000"}
     assert ServiceManager(environ).watchdog_seconds == 3
     assert ServiceManager(environ | {"WATCHDOG_PID": str(os.getpid())}).watchdog_seconds == 3
@@ -46,13 +46,13 @@ def test_a_watchdog_for_another_process_is_not_ours(manager: tuple[str, socket.s
     assert manager[1].recv(64) == b"READY=1"
 
 
-def test_a_manager_that_is_gone_does_no_harm(tmp_path: Path) -> None:
+def test_missing_notify_socket_is_ignored(tmp_path: Path) -> None:
     ServiceManager({"NOTIFY_SOCKET": str(tmp_path / "gone")}).notify("READY=1")
 
 
 @pytest.mark.parametrize("manager", ["path"], indirect=True)
 @pytest.mark.parametrize("kind", [Node, Etcd])
-def test_a_service_says_when_it_serves(
+def test_service_reports_readiness(
     manager: tuple[str, socket.socket], kind: type[Node | Etcd], tmp_path: Path
 ) -> None:
     address, told = manager
@@ -62,27 +62,27 @@ def test_a_service_says_when_it_serves(
         assert told.recv(64) == b"READY=1"
         if isinstance(server, Node):
             check_watchdog(server, told)
-            # Read all the while: the socket holds ten signs of life, and then takes no more.
+            # Keep reading, because the socket queues only ten datagrams.
             os.kill(server.pid, signal.SIGTERM)
             while told.recv(64) != b"STOPPING=1":
                 pass
 
 
 def check_watchdog(node: Node, told: socket.socket) -> None:
-    """Signs of life come while every process of the node works."""
+    """Checks that watchdog pings arrive only while all of the node's processes are running."""
     for _ in range(3):
         assert told.recv(64) == b"WATCHDOG=1"
     for role in ("applier", "consensus", "gateway"):
         node.signal_processes(signal.SIGSTOP, role)
         waiting(told)
-        time.sleep(3 * WATCHDOG_US / 1e6)   # nothing is to be heard in it: there is no state
-        assert len(waiting(told)) <= 2      # what the process had said before
+        time.sleep(3 * WATCHDOG_US / 1e6)   # silence cannot be polled for
+        assert len(waiting(told)) <= 2      # pings from before the process was suspended
         node.signal_processes(signal.SIGCONT, role)
         assert told.recv(64) == b"WATCHDOG=1"
 
 
 def waiting(told: socket.socket) -> list[bytes]:
-    """All that was said and not read yet."""
+    """Returns all unread notifications."""
     heard = []
     while select.select([told], [], [], 0)[0]:
         heard.append(told.recv(64))

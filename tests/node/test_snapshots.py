@@ -1,6 +1,6 @@
-"""From kvnode to real etcd by a snapshot, and back by taking over what etcd left after a kill.
+"""Restores a kvnode snapshot into etcd, kills etcd, and migrates its directory back to kvnode.
 
-A random history is in it, and goes on in etcd and in kvnode with equal answers.
+The snapshot holds a random history. Both servers then continue it and must respond identically.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ def ctl(server: Server, *words: str) -> str:
 
 
 def facts(server: Server) -> list[object]:
-    """All that a client can see of the state, but for who serves it."""
+    """Returns the state that a client can see, except for the server's identity."""
     sums = json.loads(ctl(server, "endpoint", "hashkv", "-w", "json"))[0]["HashKV"]
     kvs = json.loads(ctl(server, "get", "", "--prefix", "-w", "json"))["kvs"]
     return [
@@ -80,7 +80,7 @@ def test_to_etcd_and_back(tmp_path: Path, seed: int, steps: int) -> None:
     assert run(["snapshot", "save", str(saved), "--endpoints", f"http://{node.address}"]) == 0
     node.stop()
 
-    # etcd's tools agree with ours on what is in it, and etcd serves it.
+    # etcdutl and kvnode agree on the snapshot's contents, and etcd can serve it.
     told = subprocess.run([etcdutl, "snapshot", "status", saved, "-w", "json"],
                           check=True, capture_output=True).stdout
     source = Source(saved)
@@ -99,7 +99,7 @@ def test_to_etcd_and_back(tmp_path: Path, seed: int, steps: int) -> None:
     node.start()
     stored = ctl(node, "get", "load/", "--prefix", "--keys-only").encode().split()
     assert keys <= set(stored)
-    etcd.start()     # what it had, it still has; and both go on from the same state
+    etcd.start()     # the migration left etcd's data intact, so both have the same state
     assert facts(etcd)[:4] == facts(node)[:4]
     with (contextlib.closing(EtcdTarget(etcd.endpoint)) as left,
           contextlib.closing(KvnodeTarget(node.endpoint)) as right):

@@ -1,4 +1,4 @@
-"""A node with authentication on: JSON, native clients, and what the node does by itself."""
+"""Tests authentication on a node: the JSON API, native clients, and internal requests."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from tests.support.users import FLAGS, Server, both
 
 
 class Made(Server):
-    """A running node with authentication on; root and `al`, who has the key k, are logged in."""
+    """A node with authentication enabled. root and `al`, who may access key k, are logged in."""
 
     def __init__(self, node: Node) -> None:
         super().__init__(node.port)
@@ -37,7 +37,7 @@ class Made(Server):
         self.log_in("al")
 
     def client(self, user: str = "al", password: str = "pw", **more: Any) -> Client:
-        """A native one."""
+        """Returns a native client."""
         return Client(self.node.endpoint, user=user, password=password, **more)
 
     def put(self, user: str, key: bytes = b"k", **more: Any) -> Any:
@@ -53,7 +53,7 @@ def made(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Made]:
 
 
 def ask(made: Made, path: str, body: dict[str, Any], token: str = "") -> tuple[int, Any]:
-    """(status, answer) of a POST."""
+    """Sends a POST and returns (status, response)."""
     headers = {"Authorization": token} if token else {}
     request = urllib.request.Request(
         f"http://{made.node.address}{path}", json.dumps(body).encode(), headers)
@@ -98,7 +98,7 @@ def test_native_clients_log_in(made: Made) -> None:
 
 
 def test_a_native_client_renews_its_login(made: Made) -> None:
-    """A token that is over, and a lost connection: nobody is asked for the password again."""
+    """The client logs in again by itself when it reconnects with an invalid token."""
     with made.client() as client:
         client.put("k", "1")
         client._link._token = "over"
@@ -108,8 +108,8 @@ def test_a_native_client_renews_its_login(made: Made) -> None:
         assert client.get("k").value == b"2"
 
 
-def test_a_session_is_its_users(made: Made) -> None:
-    """Another user who knows its number gets one of his own."""
+def test_session_belongs_to_its_user(made: Made) -> None:
+    """Another user who presents the session's id gets a new session."""
     made.make_user("eve", role="al")
     with made.client() as client, made.client("eve") as other:
         client.put("k", "1")
@@ -119,7 +119,7 @@ def test_a_session_is_its_users(made: Made) -> None:
 
 
 def test_a_lease_expires(made: Made) -> None:
-    """The node's own entries are nobody's, and may do everything."""
+    """Entries that the node proposes itself have no user and bypass permission checks."""
     made.done("Lease/LeaseGrant", pb.LeaseGrantRequest(ID=9, TTL=1), "al")
     assert isinstance(made.put("al", lease=9), Message)
     until = time.monotonic() + 60
@@ -128,7 +128,7 @@ def test_a_lease_expires(made: Made) -> None:
         time.sleep(0.05)
 
 
-def test_an_alarm_rises_and_ends(tmp_path: Path) -> None:
+def test_alarm_is_raised_and_cleared(tmp_path: Path) -> None:
     with Node(tmp_path / "data", *FLAGS, "--quota-backend-bytes=400000") as node:
         made = Made(node)
         full = STATUS[Code.NO_SPACE]
@@ -143,13 +143,13 @@ def test_an_alarm_rises_and_ends(tmp_path: Path) -> None:
             time.sleep(0.05)
 
 
-# --- what etcd's advisories tell of, through every door -------------------------------------------
+# --- attacks from etcd's security advisories, over every protocol ---------------------------------
 
 SECRET, LEASE = b"secret", 11
 
 
 def deep(op: pb.RequestOp) -> pb.TxnRequest:
-    """In a transaction in a transaction, on the side that is not executed."""
+    """Wraps `op` in a nested transaction, in the branch that is not executed."""
     inner = pb.RequestOp(request_txn=pb.TxnRequest(failure=[op]))
     return pb.TxnRequest(success=[inner])
 
@@ -179,10 +179,10 @@ ATTACKS: list[tuple[str, int, str, Message]] = [
     ("/v3/auth/user/list", Kind.USER_LIST, "Auth/UserList", pb.AuthUserListRequest()),
 ]
 OF_USERS = {"Cluster/MemberList", "Maintenance/Status"}
-"""What only nobody may not; likewise a list of alarms."""
+"""RPCs that any authenticated user may call. The same applies to listing alarms."""
 
 
-def test_old_holes_are_closed_at_every_door(made: Made) -> None:
+def test_known_attacks_fail_over_every_protocol(made: Made) -> None:
     made.done("Lease/LeaseGrant", pb.LeaseGrantRequest(ID=LEASE, TTL=1000))
     made.done("KV/Put", pb.PutRequest(key=SECRET, value=b"s", lease=LEASE))
     made.done("Auth/RoleGrantPermission", pb.AuthRoleGrantPermissionRequest(
@@ -202,8 +202,8 @@ def test_old_holes_are_closed_at_every_door(made: Made) -> None:
                 assert STATUS[error.value.code] == refusal, kind
 
 
-def test_a_watch_sees_no_more_than_its_range(made: Made) -> None:
-    """From a key on means all that follow, whatever the user may read of them."""
+def test_watch_needs_permission_for_its_whole_range(made: Made) -> None:
+    """A from-key watch covers all later keys, so permission for the first one is not enough."""
     native = Binding(made.node.endpoint)
     native.hello(user="al", password="pw")
     native.stream(1, WATCH, watch(b"k"))
@@ -218,7 +218,7 @@ def test_a_watch_sees_no_more_than_its_range(made: Made) -> None:
     native.close()
 
 
-def test_a_start_says_that_clients_log_in(made: Made) -> None:
+def test_startup_logs_that_authentication_is_enabled(made: Made) -> None:
     made.node.kill()
     made.node.start()
     made.node.wait_line("clients log in as users")

@@ -1,4 +1,4 @@
-"""--wal-dir: the log in a folder of its own, for the node and for the commands that read it."""
+"""Tests --wal-dir with a node and with the commands that read the log."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.support.node import Node
 
 
 def put(node: Node, key: bytes) -> int:
-    """Starts the node, puts a key, stops it; how many keys there are."""
+    """Starts the node, puts a key and stops the node. Returns the number of keys."""
     node.start()
     try:
         with Client(node.endpoint, timeout=20) as client:
@@ -22,9 +22,9 @@ def put(node: Node, key: bytes) -> int:
         node.stop()
 
 
-def test_the_log_in_a_folder_of_its_own(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+def test_log_in_a_separate_folder(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     data, fast = tmp_path / "data", tmp_path / "fast"
-    (fast / "lost+found").mkdir(parents=True)  # a disk of its own has one
+    (fast / "lost+found").mkdir(parents=True)  # as on a dedicated disk
     assert put(Node(data, f"--wal-dir={fast}"), b"a") == 1
     assert list(fast.glob("*.wal"))
     assert put(Node(data), b"b") == 2

@@ -1,5 +1,7 @@
-"""What `make wheel` makes, outside of the repository: from a wheel in an empty environment a node
-and a client run; the packed sources build."""
+"""Tests the output of `make wheel` outside the repository.
+
+The wheel must run a node and a client in a clean environment, and the sdist must build.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +27,7 @@ for endpoint in sys.argv[1:]:
 
 
 class Installed:
-    """An environment outside of the repository with nothing but what pip put there."""
+    """A clean virtual environment outside the repository."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -33,18 +35,18 @@ class Installed:
         self.env = {name: value for name, value in os.environ.items() if name != "PYTHONPATH"}
 
     def run(self, command: str, *words: str) -> subprocess.CompletedProcess[str]:
-        """Runs a command of the environment."""
+        """Runs a program that is installed in the environment."""
         return subprocess.run([self.folder / "env" / "bin" / command, *words], cwd=self.folder,
                               env=self.env, capture_output=True, text=True)
 
     def install(self, what: str) -> None:
-        """Installs with pip, and nothing that would have to be compiled."""
+        """Installs a package with pip, using only binary wheels."""
         done = self.run("pip", "install", "-q", "--only-binary=:all:", what)
         assert done.returncode == 0, done.stderr
 
 
 @pytest.mark.slow(seconds=180)
-def test_a_wheel_serves_and_is_a_client(tmp_path: Path) -> None:
+def test_wheel_provides_server_and_client(tmp_path: Path) -> None:
     installed = Installed(tmp_path)
     wheel.build(sys.executable, tmp_path)
     (made,) = tmp_path.glob("kvnode-*-manylinux*.whl")
@@ -76,8 +78,8 @@ def test_a_wheel_serves_and_is_a_client(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow(seconds=120)
-def test_the_packed_sources_build(tmp_path: Path) -> None:
-    """Two of the extensions stand for all: one in C, one in C++ with a library."""
+def test_source_distribution_builds(tmp_path: Path) -> None:
+    """Builds two representative extensions: one in C, and one in C++ that uses a library."""
     wheel.pack_sources(tmp_path)
     (packed,) = tmp_path.glob("kvnode-*.tar.gz")
     with tarfile.open(packed) as archive:

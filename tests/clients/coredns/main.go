@@ -1,4 +1,4 @@
-// CoreDNS with what a test needs of it: the etcd plugin, an address to bind to, and errors.
+// A minimal CoreDNS build with only the etcd, bind and errors plugins.
 package main
 
 import (

@@ -1,5 +1,5 @@
-// Node's etcd3, every API of it that one member can serve. Run: HOST:PORT, in a
-// folder with node_modules.
+// Tests every API of Node's etcd3 that a single member can serve. Run it with the argument
+// HOST:PORT in a folder that contains node_modules.
 
 import { createRequire } from 'node:module';
 import { readFileSync } from 'node:fs';
@@ -25,7 +25,7 @@ function add(name, run) {
 
 function bounded(promise, what) {
   const failed = later(SECONDS_MAX * 1000, null, { ref: false }).then(() => {
-    throw new Error(`in vain: ${what}`);
+    throw new Error(`timed out: ${what}`);
   });
   return Promise.race([promise, failed]);
 }
@@ -33,12 +33,12 @@ function bounded(promise, what) {
 async function until(what, holds) {
   const end = Date.now() + SECONDS_MAX * 1000;
   while (!(await holds())) {
-    assert.ok(Date.now() < end, `in vain: ${what}`);
+    assert.ok(Date.now() < end, `timed out: ${what}`);
     await later(30);
   }
 }
 
-// The next `count` calls of an emitter's event.
+// Resolves to the values of the next `count` events from an emitter.
 function heard(emitter, event, count) {
   return bounded(
     new Promise((resolve, reject) => {
@@ -309,7 +309,7 @@ let failed = 0;
 for (const { name, run } of cases) {
   const own = client.namespace(`/node-${name}/`);
   try {
-    await own.delete().all(); // of an earlier run
+    await own.delete().all(); // keys left by an earlier run
     await bounded(run(own), name);
     console.log('ok', name);
   } catch (error) {

@@ -1,4 +1,4 @@
-"""aetcd, every API of it that one member without users can serve. Run: HOST PORT."""
+"""Tests every aetcd API that a single member without auth can serve. Arguments: HOST PORT."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the programs of cases share: see ../suite.py for the lines they print."""
+"""Helpers shared by the Python suites. See ../suite.py for the output format."""
 
 from __future__ import annotations
 
@@ -15,21 +15,21 @@ SECONDS_MAX = 30.0
 
 
 def case(function: Callable) -> Callable:
-    """Makes a case known; it gets the client and a prefix of its own."""
+    """Registers a case, which is called with the client and its own key prefix."""
     CASES.append(function)
     return function
 
 
 def equal(what: str, found: object, expected: object) -> None:
-    """AssertionError unless they are equal."""
+    """Asserts that the values are equal."""
     assert found == expected, f"{what}: {found!r}, expected {expected!r}"
 
 
 def until(what: str, holds: Callable[[], object]) -> None:
-    """Asks again until it holds."""
+    """Polls until the condition holds."""
     deadline = time.monotonic() + SECONDS_MAX
     while not holds():
-        assert time.monotonic() < deadline, f"in vain: {what}"
+        assert time.monotonic() < deadline, f"timed out: {what}"
         time.sleep(0.05)
 
 
@@ -55,7 +55,7 @@ def main(client: Any) -> None:
     for function in CASES:
         error: BaseException | None = None
         try:
-            client.delete_prefix(f"/{function.__name__}/")  # of an earlier run
+            client.delete_prefix(f"/{function.__name__}/")  # keys left by an earlier run
             function(client, f"/{function.__name__}/")
         except BaseException as caught:
             error = caught
@@ -64,14 +64,14 @@ def main(client: Any) -> None:
 
 
 async def main_async(client: Any) -> None:
-    """The same for cases that are coroutines."""
+    """Like `main`, for cases that are coroutines."""
     failed = 0
     for function in CASES:
         assert inspect.iscoroutinefunction(function)
         error: BaseException | None = None
         prefix = f"/a-{function.__name__}/".encode()
         try:
-            await client.delete_prefix(prefix)  # of an earlier run
+            await client.delete_prefix(prefix)  # keys left by an earlier run
             await asyncio.wait_for(function(client, prefix), SECONDS_MAX)
         except BaseException as caught:
             error = caught

@@ -1,4 +1,4 @@
-"""A pytest plugin for the own tests of etcd3 and aetcd: their default address is $TEST_ENDPOINT.
+"""A pytest plugin that makes $TEST_ENDPOINT the default address in the tests of etcd3 and aetcd.
 
 Most of their tests take an address from the environment; a few use the client's default one.
 """
@@ -13,7 +13,7 @@ HOST, PORT = os.environ["TEST_ENDPOINT"].split(":")
 with suppress(ImportError):
     import hypothesis
 
-    # Each example runs etcdctl a few times: as many as time allows.
+    # Limit the examples, because each one runs etcdctl several times.
     hypothesis.settings.register_profile("few", max_examples=12)
     hypothesis.settings.load_profile("few")
 

@@ -1,4 +1,5 @@
-"""python-etcd3, every API of it that one member without users can serve. Run: HOST PORT."""
+"""Tests every python-etcd3 API that a single member without auth can serve. Arguments: HOST PORT.
+"""
 
 from __future__ import annotations
 
@@ -96,7 +97,7 @@ def watch_from_history(c, p):
     equal("history", [next(events).value for _ in range(2)], [b"1", b"2"])
     c.put(p + "a", "3")
     event = next(events)
-    equal("and on", (event.value, event.prev_value), (b"3", b"2"))
+    equal("live event", (event.value, event.prev_value), (b"3", b"2"))
     cancel()
 
 
@@ -105,7 +106,7 @@ def watch_callback_and_once(c, p):
     heard: queue.Queue = queue.Queue()
     number = c.add_watch_callback(p + "a", heard.put)
     c.put(p + "a", "1")
-    equal("heard", heard.get(timeout=10).events[0].value, b"1")
+    equal("callback", heard.get(timeout=10).events[0].value, b"1")
     c.cancel_watch(number)
     timer = threading.Timer(0.2, lambda: c.put(p + "b", "2"))
     timer.start()

@@ -1,18 +1,17 @@
-// Resume watches a prefix and writes under it while the server's processes are killed, and holds
-// both against the history that the server itself keeps.
+// Resume watches a prefix and writes under it while the server's processes are killed. It checks
+// the events and the writes against the server's own history.
 //
 //	resume ENDPOINT WRITERS
 //
-// It reads commands, a line each: `wait N` returns after N more acknowledged writes and says how long
-// the longest of them took; `check` waits until everything written so far is acknowledged or given up
-// and seen by every watch, compares, and prints figures; `end` does so and ends. A writer
-// puts one value after another, each in its own key: `/w/WRITER/NUMBER`, in a transaction that
-// refuses a key that is there already. So an answer lost on its way and sent again shows: a doubled
-// write would have a second version.
+// It reads one command per line. `wait N` waits for N more acknowledged writes and prints the
+// longest latency. `check` waits until all writes have finished and every watch has caught up, then
+// compares them and prints statistics. `end` does the same and exits. Each write creates a new key,
+// `/w/WRITER/NUMBER`, in a transaction that detects an existing key. A write that is applied twice
+// therefore shows up as a second version.
 //
-// Held: each watch sees every revision of the history once, in ascending order, with its key and
-// value; every acknowledged write is in the history at the revision that its answer said; nothing
-// is in the history that nobody wrote, and nothing twice.
+// Each watch must see every revision once, in order, with the right key and value. Every
+// acknowledged write must be in the history at the revision in its response. The history must
+// contain no other writes than those attempted, and no duplicates.
 package main
 
 import (
@@ -42,7 +41,7 @@ type event struct {
 	deleted    bool
 }
 
-// watcher gathers what one watch was told.
+// watcher collects the events of one watch.
 type watcher struct {
 	sync.Mutex
 	name   string
@@ -80,16 +79,16 @@ func (w *watcher) seen() int64 {
 	return w.last
 }
 
-// writer puts one value after another until it is told to rest.
+// writer puts values until it is stopped.
 type writer struct {
 	client   *clientv3.Client
 	name     int
-	turn     *sync.RWMutex // held shared around a write: a check takes it whole
+	turn     *sync.RWMutex // read-locked during a write, write-locked during a check
 	stop     *atomic.Bool
-	tried    map[string]string // key to value, of every write begun
-	answered map[string]int64  // key to revision, of every write acknowledged
+	tried    map[string]string // values of all attempted writes, by key
+	answered map[string]int64  // revisions of all acknowledged writes, by key
 	unsure   int
-	done     chan<- time.Duration // of each acknowledged write, if somebody waits for it
+	done     chan<- time.Duration // receives the latency of acknowledged writes
 }
 
 func (w *writer) run() {
@@ -107,7 +106,7 @@ func (w *writer) run() {
 		if err != nil {
 			w.unsure++
 		} else if !done.Succeeded {
-			fail("%s was there before it was written", key)
+			fail("%s existed before it was written", key)
 		} else {
 			w.answered[key] = done.Header.Revision
 			select {
@@ -129,12 +128,12 @@ type run struct {
 	turn     sync.RWMutex
 	writers  []*writer
 	watchers []*watcher
-	checked  int // events of each watch that were compared
+	checked  int // number of events compared per watch
 	from     int64
 	done     chan time.Duration
 }
 
-// settle is the revision of the store once nothing is under way.
+// settle returns the store's revision, retrying until the server responds.
 func (r *run) settle() int64 {
 	for deadline := time.Now().Add(waitSeconds); ; {
 		ctx, cancel := context.WithTimeout(context.Background(), callSeconds)
@@ -144,13 +143,13 @@ func (r *run) settle() int64 {
 			return got.Header.Revision
 		}
 		if time.Now().After(deadline) {
-			fail("no answer in %v: %v", waitSeconds, err)
+			fail("no response in %v: %v", waitSeconds, err)
 		}
 		time.Sleep(pause)
 	}
 }
 
-// history is what the server says of everything since the last check: a fresh watch of the past.
+// history returns all events since the last check, using a new watch.
 func (r *run) history(last int64) []event {
 	if last < r.from {
 		return nil
@@ -173,7 +172,7 @@ func (r *run) history(last int64) []event {
 	return nil
 }
 
-// wait waits for acknowledged writes, beginning now.
+// wait waits for count more acknowledged writes.
 func (r *run) wait(count int) {
 	for len(r.done) > 0 {
 		<-r.done
@@ -193,7 +192,7 @@ func (r *run) wait(count int) {
 func (r *run) check() {
 	r.turn.Lock()
 	defer r.turn.Unlock()
-	// One more write, so that the last revision is an event of every watch.
+	// Write once more, so that every watch gets an event at the last revision.
 	mark := fmt.Sprintf("%smark/%d", prefix, r.checked)
 	for {
 		ctx, cancel := context.WithTimeout(context.Background(), callSeconds)
@@ -222,7 +221,7 @@ func (r *run) check() {
 	r.from = last + 1
 }
 
-// compare holds one watch against the history since the last check.
+// compare checks one watch against the history since the last check.
 func (r *run) compare(w *watcher, history []event) {
 	w.Lock()
 	defer w.Unlock()
@@ -245,7 +244,7 @@ func (r *run) compare(w *watcher, history []event) {
 	w.events = nil
 }
 
-// hold compares the history since the last check with what the writers know.
+// hold checks the writers' records against the history since the last check.
 func (r *run) hold(history []event) {
 	found := map[string]int64{}
 	last := int64(0)
@@ -281,7 +280,7 @@ func (r *run) hold(history []event) {
 			}
 		}
 		clear(w.answered)
-		// What was given up may still come, until its call's time is over: it stays known.
+		// A write that failed may still be applied later, so it stays in tried.
 		for key := range w.tried {
 			if _, there := found[key]; there {
 				delete(w.tried, key)

@@ -72,7 +72,7 @@ func init() {
 		ctx, cancel := context.WithTimeout(t, 200*time.Millisecond)
 		defer cancel()
 		t.refused(concurrency.NewMutex(other, t.key("lock")).Lock(ctx), context.DeadlineExceeded)
-		t.until("the waiter's key goes", func() bool {
+		t.until("the waiter's key is deleted", func() bool {
 			return must(t.Get(t, t.key("lock"), clientv3.WithPrefix())).Count == 1
 		})
 	})
@@ -134,11 +134,11 @@ func take2[A any](t *T, what string, channel <-chan A) {
 	select {
 	case <-channel:
 	case <-t.Done():
-		t.fail("%s: in vain", what)
+		t.fail("%s: timed out", what)
 	}
 }
 
-// contended: eight holders in turn, never two at once.
+// contended checks that only one of eight contenders holds a mutex at a time.
 func contended(t *T) {
 	var group sync.WaitGroup
 	inside, most, turns := 0, 0, 0
@@ -185,7 +185,7 @@ func contended(t *T) {
 	locker.Unlock()
 }
 
-// campaign: the second candidate leads once the first resigns.
+// campaign checks that the second candidate becomes leader when the first resigns.
 func campaign(t *T) {
 	one, two := t.session(), t.session()
 	defer one.Close()
@@ -209,7 +209,7 @@ func campaign(t *T) {
 	t.refused(first.Proclaim(t, "gone"), concurrency.ErrElectionNotLeader)
 }
 
-// observe: each leader is seen, the last value of one and the next leader.
+// observe checks that an observer sees every leader and every proclaimed value.
 func observe(t *T) {
 	watcher := t.session()
 	defer watcher.Close()
@@ -229,7 +229,7 @@ func observe(t *T) {
 	}
 }
 
-// transfers: money moves between accounts, none is made or lost.
+// transfers moves money between accounts and checks that the total is unchanged.
 func transfers(t *T, isolation concurrency.Isolation) {
 	const accounts, money = 4, 100
 	for i := range accounts {

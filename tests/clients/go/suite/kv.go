@@ -12,7 +12,7 @@ import (
 func init() {
 	add("kv/put-get-delete", func(t *T) {
 		put := must(t.Put(t, t.key("a"), "1"))
-		t.true("no previous value unasked", put.PrevKv == nil)
+		t.true("no previous value by default", put.PrevKv == nil)
 		got := must(t.Get(t, t.key("a")))
 		t.equal("count", got.Count, int64(1))
 		kv := got.Kvs[0]
@@ -126,7 +126,7 @@ func init() {
 		_, err := t.Get(t, t.key("a"), clientv3.WithRev(revision-1))
 		t.refused(err, rpctypes.ErrCompacted)
 		got := must(t.Get(t, t.key("a"), clientv3.WithRev(revision)))
-		t.equal("value at the border", string(got.Kvs[0].Value), "2")
+		t.equal("value at the compact revision", string(got.Kvs[0].Value), "2")
 		_, err = t.Compact(t, revision)
 		t.refused(err, rpctypes.ErrCompacted)
 		_, err = t.Compact(t, revision+1000)
@@ -136,7 +136,7 @@ func init() {
 	})
 }
 
-// keysOf are the names of an answer's keys without the case's prefix.
+// keysOf returns the keys in a response, without the case's prefix.
 func (t *T) keysOf(got *clientv3.GetResponse) string {
 	var names []string
 	for _, kv := range got.Kvs {

@@ -47,7 +47,7 @@ func init() {
 		must(t.Put(t, t.key("a"), "", clientv3.WithLease(lease)))
 		left := must(t.TimeToLive(t, lease))
 		t.true("ttl", left.TTL > 50 && left.TTL <= 60 && left.GrantedTTL == 60)
-		t.equal("keys unasked", len(left.Keys), 0)
+		t.equal("keys by default", len(left.Keys), 0)
 		left = must(t.TimeToLive(t, lease, clientv3.WithAttachedKeys()))
 		t.equal("keys", len(left.Keys), 2)
 		must(t.Put(t, t.key("b"), ""))
@@ -76,9 +76,9 @@ func init() {
 		must(t.Put(t, t.key("a"), "1", clientv3.WithLease(first)))
 		must(t.Put(t, t.key("a"), "2", clientv3.WithLease(second)))
 		must(t.Revoke(t, first))
-		t.equal("it stays", must(t.Get(t, t.key("a"))).Count, int64(1))
+		t.equal("the key remains", must(t.Get(t, t.key("a"))).Count, int64(1))
 		must(t.Revoke(t, second))
-		t.equal("it goes", must(t.Get(t, t.key("a"))).Count, int64(0))
+		t.equal("the key is deleted", must(t.Get(t, t.key("a"))).Count, int64(0))
 	})
 	add("lease/keep-alive", func(t *T) {
 		lease := must(t.Grant(t, 2)).ID
@@ -110,7 +110,7 @@ func init() {
 	})
 	add("lease/expiry-is-one-revision", func(t *T) {
 		lease := must(t.Grant(t, 1))
-		t.true("at least the least", lease.TTL >= 1)
+		t.true("at least the requested TTL", lease.TTL >= 1)
 		for _, name := range []string{"c", "a", "b"} {
 			must(t.Put(t, t.key(name), "", clientv3.WithLease(lease.ID)))
 		}

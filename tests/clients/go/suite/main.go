@@ -1,9 +1,9 @@
-// Suite uses every API of etcd's Go client, and of the packages beside it, on one member.
+// Suite exercises etcd's Go client and its companion packages against one member.
 //
 //	suite ENDPOINT [-only PATTERN]
 //
-// A line a case: `ok NAME SECONDS`, `FAIL NAME: why`; the last line counts them. A case has its own
-// prefix of keys, so that cases share one server and one client without meeting.
+// It prints `ok NAME SECONDS` or `FAIL NAME: why` for each case, followed by the totals. Each case
+// has its own key prefix, so all cases can share one server and one client.
 package main
 
 import (
@@ -28,7 +28,7 @@ import (
 
 const caseSeconds = 30 * time.Second
 
-// T is what a case works with.
+// T holds the context, client and key prefix of a case.
 type T struct {
 	context.Context
 	*clientv3.Client
@@ -36,7 +36,7 @@ type T struct {
 	endpoint string
 }
 
-// failure is what a case panics with to end.
+// failure is the panic value that fails a case.
 type failure struct{ text string }
 
 type testCase struct {
@@ -46,10 +46,10 @@ type testCase struct {
 
 var cases []testCase
 
-// add makes a case known; the files' init functions call it.
+// add registers a case. Each file calls it from init.
 func add(name string, run func(*T)) { cases = append(cases, testCase{name, run}) }
 
-// key is a key of this case's own.
+// key returns a key under the case's prefix.
 func (t *T) key(name string) string { return t.prefix + name }
 
 // fail ends the case.
@@ -62,10 +62,10 @@ func (t *T) equal(what string, found, expected any) {
 	}
 }
 
-// true ends the case unless what is true.
+// true ends the case unless the condition holds.
 func (t *T) true(what string, holds bool) {
 	if !holds {
-		t.fail("not so: %s", what)
+		t.fail("check failed: %s", what)
 	}
 }
 
@@ -76,7 +76,7 @@ func (t *T) ok(err error) {
 	}
 }
 
-// refused ends the case unless err is this very error, by its text and, if it has one, its code.
+// refused ends the case unless err wraps the expected error or has the same text.
 func (t *T) refused(err, expected error) {
 	if err == nil || !(errors.Is(err, expected) || err.Error() == expected.Error()) {
 		t.fail("error %v, expected %v", err, expected)
@@ -90,7 +90,7 @@ func (t *T) code(err error, code codes.Code) {
 	}
 }
 
-// must passes an answer on, or ends the case.
+// must returns the result, or ends the case on an error.
 func must[A any](answer A, err error) A {
 	if err != nil {
 		panic(failure{fmt.Sprintf("error: %v", err)})
@@ -98,18 +98,18 @@ func must[A any](answer A, err error) A {
 	return answer
 }
 
-// until asks again until it holds; a bound is the case's own.
+// until polls until the condition holds or the case times out.
 func (t *T) until(what string, holds func() bool) {
 	for !holds() {
 		select {
 		case <-t.Done():
-			t.fail("in vain: %s", what)
+			t.fail("timed out: %s", what)
 		case <-time.After(20 * time.Millisecond):
 		}
 	}
 }
 
-// take receives one value of a channel.
+// take receives one value from a channel.
 func take[A any](t *T, what string, channel <-chan A) A {
 	select {
 	case value, open := <-channel:
@@ -118,12 +118,12 @@ func take[A any](t *T, what string, channel <-chan A) A {
 		}
 		return value
 	case <-t.Done():
-		t.fail("%s: nothing came", what)
+		t.fail("%s: timed out", what)
 	}
 	panic("unreachable")
 }
 
-// dial is a second client.
+// dial creates another client.
 func (t *T) dial() *clientv3.Client {
 	return must(clientv3.New(config(t.endpoint)))
 }
@@ -135,7 +135,7 @@ func config(endpoint string) clientv3.Config {
 	}
 }
 
-// certificates are those that etcdctl's variables name; without them there is no TLS.
+// certificates loads the TLS files named by ETCDCTL_* variables. It returns nil if they are unset.
 func certificates() *tls.Config {
 	authority := os.Getenv("ETCDCTL_CACERT")
 	if authority == "" {
@@ -159,14 +159,14 @@ func (c testCase) try(client *clientv3.Client, endpoint string) (why string) {
 			}
 		}
 	}()
-	// Of an earlier run on the same server.
+	// Delete keys left by an earlier run on the same server.
 	must(client.Delete(ctx, "/"+c.name+"/", clientv3.WithPrefix()))
 	c.run(&T{ctx, client, "/" + c.name + "/", endpoint})
 	return ""
 }
 
 func main() {
-	only := flag.String("only", "", "the cases whose names this pattern finds")
+	only := flag.String("only", "", "run only the cases that match this pattern")
 	flag.Parse()
 	pattern := regexp.MustCompile(*only)
 	endpoint := flag.Arg(0)

@@ -39,7 +39,7 @@ func init() {
 	add("naming/resolver", resolved)
 }
 
-// serve is a gRPC server on loopback whose health service knows one name, its own.
+// serve starts a gRPC server on loopback whose health service knows only the given name.
 func (t *T) serve(name string) (string, func()) {
 	listener := must(net.Listen("tcp", "127.0.0.1:0"))
 	server, status := grpc.NewServer(), health.NewServer()
@@ -49,7 +49,7 @@ func (t *T) serve(name string) (string, func()) {
 	return listener.Addr().String(), server.Stop
 }
 
-// resolved: a gRPC client finds a service by its name, and its second address once the first went.
+// resolved checks that a gRPC client resolves a service by name and follows an address change.
 func resolved(t *T) {
 	service := "service-of-" + fmt.Sprint(must(t.Get(t, "a")).Header.Revision)
 	manager := must(endpoints.NewManager(t.Client, service))

@@ -89,7 +89,7 @@ func init() {
 		for _, reader := range readers {
 			select {
 			case <-locked:
-				t.fail("a writer beside readers")
+				t.fail("the writer got the lock while readers held it")
 			default:
 			}
 			t.ok(reader.RUnlock())

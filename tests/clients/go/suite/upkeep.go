@@ -48,9 +48,9 @@ func init() {
 		must(t.Put(t, t.key("a"), "1"))
 		first := must(t.HashKV(t, t.endpoint, 0))
 		again := must(t.HashKV(t, t.endpoint, first.HashRevision))
-		t.equal("the same of the same revision", again.Hash, first.Hash)
+		t.equal("hash at the same revision", again.Hash, first.Hash)
 		must(t.Put(t, t.key("a"), "2"))
-		t.true("another of another", must(t.HashKV(t, t.endpoint, 0)).Hash != first.Hash)
+		t.true("the hash changes after a write", must(t.HashKV(t, t.endpoint, 0)).Hash != first.Hash)
 	})
 	add("client/required-leader", func(t *T) {
 		must(t.Put(clientv3.WithRequireLeader(t), t.key("a"), ""))
@@ -85,8 +85,8 @@ func init() {
 		stream := must(grpc_reflection_v1.NewServerReflectionClient(t.ActiveConnection()).ServerReflectionInfo(t))
 		stream.Send(&grpc_reflection_v1.ServerReflectionRequest{
 			MessageRequest: &grpc_reflection_v1.ServerReflectionRequest_ListServices{}})
-		answer, err := stream.Recv() // says why a Send failed, too
-		if err != nil {              // etcd serves it only if asked to
+		answer, err := stream.Recv() // also reports why Send failed
+		if err != nil {              // etcd does not serve reflection by default
 			t.code(err, codes.Unimplemented)
 			return
 		}

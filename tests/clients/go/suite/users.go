@@ -5,14 +5,14 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// as is a client that logs in.
+// as returns a client that is logged in as the given user.
 func (t *T) as(name, password string) *clientv3.Client {
 	with := config(t.endpoint)
 	with.Username, with.Password = name, password
 	return must(clientv3.New(with))
 }
 
-// secured runs a case with authentication on: as root, and as "ann", who may do all below t.prefix.
+// secured runs a case with authentication enabled. "ann" may read and write under t.prefix.
 func secured(run func(t *T, root, ann *clientv3.Client)) func(*T) {
 	return func(t *T) {
 		for _, name := range []string{"root", "ann"} {
@@ -58,7 +58,7 @@ func init() {
 		watch := ann.Watch(t, t.prefix, clientv3.WithPrefix())
 		lease := must(ann.Grant(t, 60))
 		alive := must(ann.KeepAlive(t, lease.ID))
-		take(t, "a sign of life", alive)
+		take(t, "a keep-alive response", alive)
 		must(ann.Put(t, t.key("a"), "1", clientv3.WithLease(lease.ID)))
 		t.equal("event", string(take(t, "an event", watch).Events[0].Kv.Value), "1")
 		denied := take(t, "a refusal", ann.Watch(t, "/other"))
@@ -69,7 +69,7 @@ func init() {
 		must(ann.Put(t, t.key("a"), "1"))
 		must(root.UserChangePassword(t, "ann", "new"))
 		_, err := ann.Put(t, t.key("a"), "2")
-		t.true("the old password is over", err != nil)
+		t.true("the old password is rejected", err != nil)
 		other := t.as("ann", "new")
 		defer other.Close()
 		must(other.Put(t, t.key("a"), "3"))

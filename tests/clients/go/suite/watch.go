@@ -10,7 +10,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// events takes this many events off a channel, as words: `put a=1`, `delete a`.
+// events receives count events and formats them, such as `put a=1, delete a`.
 func (t *T) events(channel clientv3.WatchChan, count int) string {
 	var words []string
 	for len(words) < count {
@@ -28,7 +28,7 @@ func (t *T) events(channel clientv3.WatchChan, count int) string {
 	return strings.Join(words, ", ")
 }
 
-// watching opens a watch and waits until the server says that it is there.
+// watching opens a watch and waits until the server confirms it.
 func (t *T) watching(key string, options ...clientv3.OpOption) clientv3.WatchChan {
 	channel := t.Watch(t, key, append(options, clientv3.WithCreatedNotify())...)
 	t.true("created", take(t, "created", channel).Created)
@@ -62,7 +62,7 @@ func init() {
 		channel := t.Watch(t, t.key("a"), clientv3.WithRev(first))
 		t.equal("history", t.events(channel, 3), "put a=1, put a=2, delete a")
 		must(t.Put(t, t.key("a"), "3"))
-		t.equal("and on", t.events(channel, 1), "put a=3")
+		t.equal("live events", t.events(channel, 1), "put a=3")
 	})
 	add("watch/from-the-future", func(t *T) {
 		now := must(t.Put(t, t.key("a"), "1")).Header.Revision
@@ -143,7 +143,7 @@ func init() {
 		for range channel {
 		}
 		must(t.Put(t, t.key("a"), "1"))
-		t.equal("another watch of the stream goes on", t.events(other, 1), "put a=1")
+		t.equal("another watch on the stream continues", t.events(other, 1), "put a=1")
 	})
 	add("watch/progress-request", func(t *T) {
 		channel := t.watching(t.key("a"))
@@ -151,7 +151,7 @@ func init() {
 		t.until("progress at the revision", func() bool {
 			t.ok(t.RequestProgress(t))
 			answer := take(t, "progress", channel)
-			t.true("it is one", answer.IsProgressNotify())
+			t.true("is a progress notification", answer.IsProgressNotify())
 			return answer.Header.Revision >= revision
 		})
 	})
@@ -189,7 +189,7 @@ func init() {
 	})
 }
 
-// fragments: a transaction too large for one message comes in pieces, and whole without the option.
+// fragments checks that large events arrive intact, with and without the fragment option.
 func fragments(t *T) {
 	value := strings.Repeat("v", 700<<10)
 	whole, pieces := t.watching(t.prefix, clientv3.WithPrefix()), t.watching(
@@ -211,10 +211,10 @@ func fragments(t *T) {
 	t.equal("deleted", gone.Deleted, int64(3))
 	history := t.Watch(t, t.prefix, clientv3.WithPrefix(), clientv3.WithPrevKV(),
 		clientv3.WithFragment(), clientv3.WithRev(gone.Header.Revision))
-	t.equal("deletes with what was there", t.events(history, 3), "delete 0, delete 1, delete 2")
+	t.equal("deletes with previous values", t.events(history, 3), "delete 0, delete 1, delete 2")
 }
 
-// orderUnderLoad: five writers, one watch: every revision once, in order, equal to what was put.
+// orderUnderLoad checks that a watch sees each write of five writers exactly once and in order.
 func orderUnderLoad(t *T) {
 	const writers, each = 5, 200
 	channel := t.watching(t.prefix, clientv3.WithPrefix())
@@ -251,7 +251,7 @@ func orderUnderLoad(t *T) {
 	}
 	select {
 	case answer := <-channel:
-		t.fail("one answer too many: %v", answer)
+		t.fail("unexpected response: %v", answer)
 	case <-time.After(100 * time.Millisecond):
 	}
 }

@@ -70,7 +70,7 @@ func init() {
 	add("kubernetes/storage", storage)
 }
 
-// mirrored: 2,500 keys in three pages, then what changes after them.
+// mirrored syncs 2,500 keys in three pages and then follows the updates.
 func mirrored(t *T) {
 	for i := range 25 {
 		var ops []clientv3.Op
@@ -93,7 +93,7 @@ func mirrored(t *T) {
 	updates := syncer.SyncUpdates(t)
 	must(t.Delete(t, t.key("0001")))
 	must(t.Put(t, t.key("0002"), "y"))
-	// The base is of the revision before the change, so the change is an update.
+	// The base was read before the change, so the change arrives as an update.
 	t.equal("the base", seen[t.key("0000")], "x")
 	t.equal("updates", t.events(updates, 3), "put 0000=changed meanwhile, delete 0001, put 0002=y")
 }
@@ -104,7 +104,7 @@ func (t *T) leasing() (clientv3.KV, func()) {
 	return kv, closes
 }
 
-// A cached answer of a deleted key keeps its count, by the client: the pairs are looked at.
+// leased checks Kvs after a delete, because the client's cached response keeps its old Count.
 func leased(t *T) {
 	kv, closes := t.leasing()
 	defer closes()
@@ -118,7 +118,7 @@ func leased(t *T) {
 	t.equal("in the store", string(must(t.Get(t, t.key("a"))).Kvs[0].Value), "2")
 	t.equal("missing", must(kv.Get(t, t.key("none"))).Count, int64(0))
 	must(kv.Put(t, t.key("none"), "now"))
-	t.equal("no more", must(kv.Get(t, t.key("none"))).Count, int64(1))
+	t.equal("no longer missing", must(kv.Get(t, t.key("none"))).Count, int64(1))
 	t.equal("a prefix", must(kv.Get(t, t.key("a"), clientv3.WithPrefix())).Count, int64(1))
 	t.equal("deleted", must(kv.Delete(t, t.key("a"))).Deleted, int64(1))
 	t.equal("gone", len(must(kv.Get(t, t.key("a"))).Kvs), 0)
@@ -150,7 +150,7 @@ func leasedTransactions(t *T) {
 	t.refused(err, rpctypes.ErrLeaseNotFound)
 }
 
-// twoOwners: a key's owner gives it up for another's write; counting stays exact.
+// twoOwners checks that a counter stays exact while two leasing clients compete for its key.
 func twoOwners(t *T) {
 	var group sync.WaitGroup
 	errs := make(chan error, 100)
@@ -194,7 +194,7 @@ func twoOwners(t *T) {
 	t.equal("count", string(must(t.Get(t, t.key("count"))).Kvs[0].Value), "40")
 }
 
-// storage: the client that Kubernetes' API server uses.
+// storage tests the client that the Kubernetes API server uses.
 func storage(t *T) {
 	client := must(kubernetes.New(config(t.endpoint)))
 	defer client.Close()

@@ -35,7 +35,7 @@ import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.TimeUnit;
 import javax.net.ssl.SSLException;
 
-/** Java's jetcd, every API of it that one member can serve. Run: URL. */
+/** Tests every jetcd API that a single member can serve. Argument: URL. */
 final class Suite {
     private static final int SECONDS = 30;
 
@@ -54,7 +54,7 @@ final class Suite {
         kv = client.getKVClient();
     }
 
-    /** With the certificates that etcdctl's variables name, if they do. */
+    /** Returns a builder that uses the certificates in the ETCDCTL_* variables, if set. */
     private static ClientBuilder builder(String url) throws SSLException {
         var builder = Client.builder().endpoints(url);
         var env = System.getenv();
@@ -106,7 +106,7 @@ final class Suite {
         return GetOption.builder().isPrefix(true);
     }
 
-    /** A watch whose answers come in a queue; returns once the server says that it is there. */
+    /** A watch that queues its responses. The constructor waits until the server confirms it. */
     private final class Watching implements AutoCloseable {
         final BlockingQueue<WatchResponse> answers = new LinkedBlockingQueue<>();
         final CompletableFuture<Throwable> failed = new CompletableFuture<>();
@@ -123,7 +123,7 @@ final class Suite {
         WatchResponse next() throws Exception {
             WatchResponse answer = answers.poll(SECONDS, TimeUnit.SECONDS);
             if (answer == null) {
-                throw new AssertionError("no answer of the watch");
+                throw new AssertionError("no response from the watch");
             }
             return answer;
         }
@@ -155,7 +155,7 @@ final class Suite {
         equal("previous", put.getPrevKv().getValue().toString(), "1");
         var gone = get(kv.delete(key("a"), DeleteOption.builder().withPrevKV(true).build()));
         equal("deleted", gone.getDeleted(), 1L);
-        equal("what it was", gone.getPrevKvs().get(0).getValue().toString(), "2");
+        equal("previous", gone.getPrevKvs().get(0).getValue().toString(), "2");
         equal("gone", value("a"), null);
     }
 
@@ -168,7 +168,7 @@ final class Suite {
         equal("more", all.isMore(), false);
         var top = get(kv.get(key(""), below().withSortField(GetOption.SortTarget.VALUE)
             .withSortOrder(GetOption.SortOrder.ASCEND).withLimit(2).build()));
-        equal("least values", top.getKvs().get(1).getValue().toString(), "2");
+        equal("smallest values", top.getKvs().get(1).getValue().toString(), "2");
         equal("more", top.isMore(), true);
         equal("only counted",
             get(kv.get(key(""), below().withCountOnly(true).build())).getCount(), 9L);
@@ -242,7 +242,7 @@ final class Suite {
         try (Watching watching = new Watching("a", since)) {
             equal("history", watching.events(2), "put a=1, put a=2");
             put("a", "3");
-            equal("and on", watching.events(1), "put a=3");
+            equal("live events", watching.events(1), "put a=3");
         }
         get(kv.compact(last));
         try (Watching late = new Watching("a", WatchOption.builder().withRevision(first))) {
@@ -416,7 +416,7 @@ final class Suite {
         for (Map.Entry<String, Case> entry : cases.entrySet()) {
             suite.prefix = "/java-" + entry.getKey() + "/";
             try {
-                // Of an earlier run.
+                // Delete keys left by an earlier run.
                 get(suite.kv.delete(suite.key(""), DeleteOption.builder().isPrefix(true).build()));
                 entry.getValue().run(suite);
                 System.out.println("ok " + entry.getKey());

@@ -1,4 +1,4 @@
-//! Rust's etcd-client, every API of it that one member without users can serve. Run: HOST:PORT.
+//! Tests every etcd-client API that a single member without auth can serve. Argument: HOST:PORT.
 
 use etcd_client::{
     Client, Compare, CompareOp, CompactionOptions, ConnectOptions, DeleteOptions, Error, EventType,
@@ -40,7 +40,7 @@ fn refused<A: Debug>(answer: Result<A, Error>, text: &str) -> Done {
     }
 }
 
-/// What a case works with: a client, and a prefix of its own.
+/// The client and the key prefix of a case.
 #[derive(Clone)]
 struct T {
     client: Client,
@@ -62,7 +62,7 @@ impl T {
         Ok(answer.kvs().first().map(|kv| kv.value_str().unwrap().to_string()))
     }
 
-    /// Opens a watch and waits until the server says that it is there.
+    /// Opens a watch and waits until the server confirms it.
     async fn watch(&mut self, name: &str, options: WatchOptions) -> Result<WatchStream, Failure> {
         let mut stream = self.client.watch(self.key(name), Some(options)).await?;
         holds("created", stream.message().await?.unwrap().created())?;
@@ -70,7 +70,7 @@ impl T {
     }
 }
 
-/// This many events of a stream, as words.
+/// Receives `count` events and formats them as text.
 async fn events(stream: &mut WatchStream, count: usize) -> Result<String, Failure> {
     let mut words = Vec::new();
     while words.len() < count {
@@ -96,7 +96,7 @@ async fn put_get_delete(mut t: T) -> Done {
     let all = DeleteOptions::new().with_prev_key();
     let answer = t.client.delete(t.key("a"), Some(all)).await?;
     equal("deleted", answer.deleted(), 1)?;
-    equal("what it was", answer.prev_kvs()[0].value(), b"2")?;
+    equal("previous", answer.prev_kvs()[0].value(), b"2")?;
     equal("gone", t.value("a").await?, None)
 }
 
@@ -109,7 +109,7 @@ async fn ranges(mut t: T) -> Done {
     equal("count", (answer.count(), answer.more()), (9, false))?;
     let top = prefix.clone().with_sort(SortTarget::Value, SortOrder::Ascend).with_limit(2);
     let answer = t.client.get(t.key(""), Some(top)).await?;
-    equal("least values", answer.kvs()[1].value(), b"2")?;
+    equal("smallest values", answer.kvs()[1].value(), b"2")?;
     equal("more", (answer.kvs().len(), answer.more()), (2, true))?;
     let counted = t.client.get(t.key(""), Some(prefix.clone().with_count_only())).await?;
     equal("only counted", (counted.kvs().len(), counted.count()), (0, 9))?;
@@ -203,7 +203,7 @@ async fn watch_filters_and_ids(mut t: T) -> Done {
     let mut stream = t.watch("a", options).await?;
     stream.watch(t.key("b"), Some(WatchOptions::new().with_progress_notify())).await?;
     let second = stream.message().await?.unwrap();
-    holds("a second of the stream", second.created() && second.watch_id() != 77)?;
+    holds("a second watch on the stream", second.created() && second.watch_id() != 77)?;
     t.put("a", "1").await?;
     t.client.delete(t.key("a"), None).await?;
     equal("deletes only", events(&mut stream, 1).await?, "delete a")?;
@@ -211,7 +211,7 @@ async fn watch_filters_and_ids(mut t: T) -> Done {
     let answer = stream.message().await?.unwrap();
     equal("cancelled", (answer.watch_id(), answer.canceled()), (77, true))?;
     t.put("b", "1").await?;
-    equal("the other goes on", events(&mut stream, 1).await?, "put b=1")
+    equal("the other watch continues", events(&mut stream, 1).await?, "put b=1")
 }
 
 async fn leases(mut t: T) -> Done {
@@ -306,7 +306,7 @@ impl Suite {
         let mut t = T { client: self.client.clone(), prefix: format!("/rust-{name}/") };
         let wipe = DeleteOptions::new().with_prefix();
         let run = async move {
-            t.client.delete(t.key(""), Some(wipe)).await?; // of an earlier run
+            t.client.delete(t.key(""), Some(wipe)).await?; // keys left by an earlier run
             run(t).await
         };
         self.count += 1;
