@@ -27,7 +27,7 @@ HEAVY = frozenset({"tests/unit/test_lint.py", "tests/sim/test_simulation.py"})
 BUILDS_ETCD = "tests/differential/test_differential.py"   # unless it is already built
 NICE = 10
 LONG_SECONDS = 60     # expected duration of a long test, unless its mark gives one
-PATIENCE = 10         # a test times out after this multiple of its duration
+TIMEOUT_FACTOR = 10         # a test times out after this multiple of its duration
 
 
 def scope(nodeid: str) -> str:
@@ -45,17 +45,17 @@ def rank(unit: str) -> int:
     return 1 if unit == BUILDS_ETCD else 2 if "::" in unit else 3
 
 
-class Rooms(LoadScopeScheduling):
+class Scheduler(LoadScopeScheduling):
     """Schedules each folder of process tests, each heavy test and each other file as one unit."""
 
     def _split_scope(self, nodeid: str) -> str:
         return scope(nodeid)
 
 
-def pytest_xdist_make_scheduler(config: pytest.Config, log: Producer) -> Rooms:
+def pytest_xdist_make_scheduler(config: pytest.Config, log: Producer) -> Scheduler:
     """Returns a scheduler that preserves the order of the tests."""
     config.option.loadscopereorder = False
-    return Rooms(config, log)
+    return Scheduler(config, log)
 
 
 def seconds_of(item: pytest.Item) -> float:
@@ -73,7 +73,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     items.sort(key=lambda item: rank(scope(item.nodeid)))
     for item in items:
         if (seconds := seconds_of(item)) and not item.get_closest_marker("timeout"):
-            item.add_marker(pytest.mark.timeout(PATIENCE * seconds))
+            item.add_marker(pytest.mark.timeout(TIMEOUT_FACTOR * seconds))
 
 
 def pytest_runtest_logstart(nodeid: str) -> None:

@@ -82,19 +82,19 @@ def _checksum(folder: Path, names: Sequence[str], tool_version: str) -> str:
 
 
 @contextlib.contextmanager
-def _turn(name: str) -> Iterator[None]:
+def _locked(name: str) -> Iterator[None]:
     BUILT.mkdir(parents=True, exist_ok=True)
     with (BUILT / f"{name}.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         yield
 
 
-def made(
+def cached(
     name: str, source: Path, version: str, make: Callable[[Path], None],
     names: Sequence[str] = (),
 ) -> Path:
     """Returns a program's folder. Calls `make` first if `source` (or `names` in it) has changed."""
-    with _turn(name):
+    with _locked(name):
         folder, stamp = BUILT / name, BUILT / f"{name}.stamp"
         wanted = _checksum(source, names, version)
         if not stamp.is_file() or stamp.read_text() != wanted:
@@ -116,7 +116,7 @@ def go(module: str, program: str) -> Path:
         fetch([compiler, "mod", "download"], source)
         build([compiler, "build", "-o", str(folder / name), f"./{program}"], source)
 
-    return made(name, source, version, make, ("go.mod", "go.sum", program, "main.go")) / name
+    return cached(name, source, version, make, ("go.mod", "go.sum", program, "main.go")) / name
 
 
 def python(name: str) -> Path:
@@ -129,7 +129,7 @@ def python(name: str) -> Path:
         pip = [str(folder / "bin/python"), "-m", "pip", "-q", "--disable-pip-version-check"]
         fetch([*pip, "install", "-r", str(source / f"{name}.txt")], HERE)
 
-    return made(f"py-{name}", source, sys.version, make, (f"{name}.txt",)) / "bin/python"
+    return cached(f"py-{name}", source, sys.version, make, (f"{name}.txt",)) / "bin/python"
 
 
 def python_source(name: str, version: str, interpreter: Path) -> Path:
@@ -145,7 +145,7 @@ def python_source(name: str, version: str, interpreter: Path) -> Path:
         archive = next(folder.glob("*.tar.gz"))
         shutil.unpack_archive(archive, folder, filter="data")
 
-    return made(f"src-{name}", HERE / "python", version, make, (f"{name}.txt",)) / (
+    return cached(f"src-{name}", HERE / "python", version, make, (f"{name}.txt",)) / (
         f"{name}-{version}"
     )
 
@@ -160,7 +160,7 @@ def node(source: Path = HERE / "node") -> Path:
             shutil.copy(source / name, folder)
         fetch([npm, "ci", "--omit=dev", "--no-audit", "--no-fund", "--ignore-scripts"], folder)
 
-    return made(source.name, source, version, make, ("package.json", "package-lock.json"))
+    return cached(source.name, source, version, make, ("package.json", "package-lock.json"))
 
 
 def java() -> list[str]:
@@ -182,7 +182,7 @@ def java() -> list[str]:
             folder,
         )
 
-    folder = made("java", source, version, make)
+    folder = cached("java", source, version, make)
     return [machine, "-cp", f"{folder / 'classes'}:{(folder / 'classpath').read_text()}", "Suite"]
 
 
@@ -203,7 +203,7 @@ def rust() -> Path:
             [cargo, "build", "--locked", "--offline", "-q", "--target-dir", str(folder)], source
         )
 
-    return made("rust", source, version, make, ("Cargo.toml", "Cargo.lock", "src")) / (
+    return cached("rust", source, version, make, ("Cargo.toml", "Cargo.lock", "src")) / (
         "debug/clients"
     )
 
@@ -244,4 +244,4 @@ def rust_own_tests() -> Path:
             if entry.get("executable") and entry["target"]["kind"] == ["test"]:
                 shutil.copy(entry["executable"], folder / entry["target"]["name"])
 
-    return made("rust-own", source, version, make, ("Cargo.lock",))
+    return cached("rust-own", source, version, make, ("Cargo.lock",))

@@ -45,7 +45,7 @@ class Result:
 RESULTS: list[Result] = []
 
 
-def say(result: Result) -> None:
+def add_result(result: Result) -> None:
     """Records a result for the summary that conftest.py prints."""
     RESULTS.append(result)
 
@@ -70,7 +70,7 @@ def run(
             result.failed.append(rest)
         elif word == "skip":
             result.skipped.append(rest)
-    say(result)
+    add_result(result)
     last = (done.stdout.splitlines() or [""])[-1]
     counted = len(result.failed) + result.ok + len(result.skipped)
     if result.failed or done.returncode != 0 or not last.startswith("cases "):

@@ -15,7 +15,7 @@ import pytest
 from kvnode.proto import rpc_pb2 as pb
 from tests.clients import programs
 from tests.clients.conftest import Target
-from tests.clients.suite import Result, need, say
+from tests.clients.suite import Result, add_result, need
 from tests.support.process import free_ports
 from tests.support.watchstream import Kv, dial
 
@@ -114,4 +114,4 @@ def test_names(server: Target, dns: int) -> None:
     expect("web.node.test", A, (0, ["10.0.0.1"]))
     expect("x2.web.node.test", A, (NXDOMAIN, []))
     channel.close()
-    say(Result("coredns 1.15.0", server.name, ok=7, seconds=time.monotonic() - begun))
+    add_result(Result("coredns 1.15.0", server.name, ok=7, seconds=time.monotonic() - begun))

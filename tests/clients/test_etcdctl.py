@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from tests.clients.conftest import Target
-from tests.clients.suite import Result, say
+from tests.clients.suite import Result, add_result
 from tests.support.etcd import VERSION, find, why_missing
 
 COMMAND_SECONDS_MAX = 40
@@ -249,7 +249,7 @@ def mirror(c: Ctl) -> None:
 
 
 @case
-def upkeep(c: Ctl) -> None:
+def maintenance(c: Ctl) -> None:
     members = c.json("member", "list")["members"]
     assert len(members) == 1
     status = c.json("endpoint", "status")[0]["Status"]
@@ -283,14 +283,14 @@ def users(c: Ctl) -> None:
     try:
         assert c(*ann, "put", c.prefix + "a", "1") == "OK"
         assert c(*ann, "get", c.prefix + "a", "--print-value-only") == "1"
-        for words, said in (
+        for words, message in (
             ([*ann, "put", "other", "1"], "permission denied"),
             (["put", "other", "1"], "user name is empty"),
             (["--user", "ann:x", "get", "a"], "authentication failed"),
             ([*root, "user", "delete", "root"], "invalid auth management"),
         ):
             done = c.attempt(*words)
-            assert done.returncode and said in done.stderr, done
+            assert done.returncode and message in done.stderr, done
         assert c(*root, "user", "list").split() == ["ann", "root"]
         assert "mine" in c(*ann, "user", "get", "ann")
         assert f"(prefix {c.prefix})" in c(*ann, "role", "get", "mine")
@@ -318,5 +318,5 @@ def test_etcdctl(server: Target, version: str) -> None:
         except (AssertionError, KeyError, ValueError, subprocess.TimeoutExpired) as error:
             result.failed.append(f"{function.__name__}: {error!r}")
     result.seconds = time.monotonic() - begun
-    say(result)
+    add_result(result)
     assert not result.failed, "\n".join(result.failed)

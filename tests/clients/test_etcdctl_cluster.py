@@ -26,7 +26,7 @@ COMMAND_SECONDS_MAX = 40
 UNKNOWN = "77"
 
 
-class Said(NamedTuple):
+class Result(NamedTuple):
     """The result of a command."""
 
     status: int
@@ -66,13 +66,13 @@ class Ctl:
         listed = json.loads(self.run("member", "list", "-w", "json").stdout)
         self.ids["cluster"] = f"{listed['header']['cluster_id']:x}"
 
-    def __call__(self, *words: str) -> Said:
+    def __call__(self, *words: str) -> Result:
         """Runs a command. {NAME} expands to that member's id, and {0} and {1} to new peer URLs."""
         urls = [f"http://127.0.0.1:{port}" for port in self.new_port]
         done = self.run(*(word.format(*urls, **self.ids) for word in words))
         lines = [self.plain(line) for line in done.stdout.splitlines()]
         errors = [self.plain(e) for e in done.stderr.splitlines() if e.startswith("Error: ")]
-        return Said(done.returncode, sorted(lines), "\n".join(errors))
+        return Result(done.returncode, sorted(lines), "\n".join(errors))
 
     def plain(self, line: str) -> str:
         for text, name in self.names.items():
@@ -136,31 +136,31 @@ def until(what: Callable[[], bool]) -> None:
         time.sleep(0.1)
 
 
-def story(c: Ctl) -> list[object]:
+def scenario(c: Ctl) -> list[object]:
     """Runs typical operator commands and returns each one with its result."""
     # Members publish their names once they are serving.
     until(lambda: c.run("member", "list").stdout.count(" started, n") == 3)
     c.learn()
-    told: list[object] = []
+    results: list[object] = []
 
-    def tell(*words: str) -> None:
-        told.append((words, c(*words)))
+    def record(*words: str) -> None:
+        results.append((words, c(*words)))
 
-    tell("member", "list")
-    tell("member", "list", "--consistency", "s")
-    told.append(c.json("member", "list"))
-    tell("endpoint", "health", "--cluster")
+    record("member", "list")
+    record("member", "list", "--consistency", "s")
+    results.append(c.json("member", "list"))
+    record("endpoint", "health", "--cluster")
     health = c.json("endpoint", "health", "--cluster")
     assert isinstance(health, list)
-    told.append([one.pop("took") and one for one in health])
+    results.append([one.pop("took") and one for one in health])
     rows = [line.split(", ") for line in c("endpoint", "status", "--cluster").out]
-    told.append([(row[0], row[1], len(row), row[9], row[13:]) for row in rows])
+    results.append([(row[0], row[1], len(row), row[9], row[13:]) for row in rows])
     assert [row[8] for row in rows].count("true") == 1
     hashes = [line.split(", ") for line in c("endpoint", "hashkv", "--cluster").out]
-    told.append([row[0] for row in hashes])
+    results.append([row[0] for row in hashes])
     assert len({row[1] for row in hashes}) == 1 and len(hashes) == 3
 
-    added: list[Said] = []
+    added: list[Result] = []
 
     def add() -> bool:
         added.append(c("member", "add", "d", "--peer-urls={0}", "--learner"))
@@ -169,45 +169,45 @@ def story(c: Ctl) -> list[object]:
     # etcd rejects membership changes until all members have been connected for 5 seconds.
     until(add)
     c.learn()
-    told.append(sorted(c.plain(line) for line in added[-1].out))
-    tell("member", "list")
-    tell("member", "promote", "{new}")
-    tell("member", "promote", "{n0}")
-    tell("member", "promote", UNKNOWN)
+    results.append(sorted(c.plain(line) for line in added[-1].out))
+    record("member", "list")
+    record("member", "promote", "{new}")
+    record("member", "promote", "{n0}")
+    record("member", "promote", UNKNOWN)
     # etcd derives the id from the URLs and the time in seconds. Within the same second, it reports
     # a duplicate id instead of a duplicate URL.
     add_again = ("member", "add", "e", "--peer-urls={0}")
     until(lambda: "member ID already exist" not in c(*add_again).error)
-    tell(*add_again)
-    tell("member", "update", "{new}", "--peer-urls={1}")
-    told.append(c.json("member", "update", c.ids["new"], f"--peer-urls=http://127.0.0.1:"
+    record(*add_again)
+    record("member", "update", "{new}", "--peer-urls={1}")
+    results.append(c.json("member", "update", c.ids["new"], f"--peer-urls=http://127.0.0.1:"
                        f"{c.new_port[1]}"))  # fmt: skip
-    tell("member", "update", UNKNOWN, "--peer-urls={1}")
-    tell("member", "list")
-    tell("member", "remove", UNKNOWN)
-    tell("member", "remove", "{new}", "-w", "table")
-    told.append(c("member", "list").out)
-    if any("<new>" in line for line in told[-1]):  # `kvnode` rejects -w table before sending
+    record("member", "update", UNKNOWN, "--peer-urls={1}")
+    record("member", "list")
+    record("member", "remove", UNKNOWN)
+    record("member", "remove", "{new}", "-w", "table")
+    results.append(c("member", "list").out)
+    if any("<new>" in line for line in results[-1]):  # `kvnode` rejects -w table before sending
         c("member", "remove", "{new}")
-    told[-2:] = []
-    tell("member", "remove", "{new}")
+    results[-2:] = []
+    record("member", "remove", "{new}")
 
     for name in ("n0", "n1"):
         leads = [row for row in c.run("endpoint", "status").stdout.splitlines()
                  if row.split(", ")[8] == "true"]  # fmt: skip
         leader = c.plain(leads[0]).split(", ")[1].strip(" <>")
         target = name if leader != name else "n2"
-        said = c("move-leader", f"{{{target}}}")
-        assert said.status == 0 and said.out == [
+        result = c("move-leader", f"{{{target}}}")
+        assert result.status == 0 and result.out == [
             f"Leadership transferred from <{leader}> to <{target}>"
-        ], said
-    tell("move-leader", UNKNOWN)
-    tell("move-leader")
-    tell("member", "add")
-    tell("member", "add", "d", "http://x:1")
-    tell("member", "remove")
-    tell("endpoint", "hashkv", "--rev", "1000")
-    return told
+        ], result
+    record("move-leader", UNKNOWN)
+    record("move-leader")
+    record("member", "add")
+    record("member", "add", "d", "http://x:1")
+    record("member", "remove")
+    record("endpoint", "hashkv", "--rev", "1000")
+    return results
 
 
 @pytest.mark.parametrize("natively", [False, True], ids=["etcdctl", "kvnode"])
@@ -215,9 +215,9 @@ def test_commands_about_members_agree(tmp_path: Path, natively: bool) -> None:
     if find("etcd") is None:
         pytest.skip(why_missing())
     with etcd(tmp_path / "etcd") as c:
-        expected = story(c)
+        expected = scenario(c)
     with kvnode(tmp_path / "kvnode", natively) as c:
-        found = story(c)
+        found = scenario(c)
     assert len(found) == len(expected) > 20
     for ours, theirs in zip(found, expected, strict=True):
         assert ours == theirs

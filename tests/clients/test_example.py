@@ -31,7 +31,7 @@ def demonstration(tmp_path: Path) -> Path:
     return folder / "demonstration.js"
 
 
-def goes_on(program: Server) -> None:
+def wait_for_progress(program: Server) -> None:
     """Waits until the program has written 1000 more numbers."""
     program.wait_line(f"{int(program.tail[-1].split()[0]) + 1000} numbers")
 
@@ -44,13 +44,13 @@ def test_nothing_is_lost_or_repeated(tmp_path: Path, demonstration: Path) -> Non
         try:
             for node in cluster.nodes:      # One of them has the client's connection.
                 node.kill()
-                goes_on(program)
+                wait_for_progress(program)
                 node.start()
             for node in cluster.nodes:
                 pids = node.pids()
                 for pid in pids:
                     os.kill(pid, signal.SIGSTOP)
-                goes_on(program)
+                wait_for_progress(program)
                 for pid in pids:
                     os.kill(pid, signal.SIGCONT)
             os.kill(program.pid, signal.SIGINT)

@@ -20,7 +20,7 @@ import yaml
 
 from kvnode.cli.main import run as ctl
 from tests.clients import programs
-from tests.clients.suite import Result, need, say
+from tests.clients.suite import Result, add_result, need
 from tests.support.authority import CLIENT, SERVER, Authority
 from tests.support.etcd import Etcd, find, why_missing
 from tests.support.linear import wait_until
@@ -131,4 +131,4 @@ def test_postgresql_cluster_starts(store: tuple[str, dict[str, str]]) -> None:
         finally:
             for node in nodes:
                 node.end()
-    say(Result(f"patroni {VERSION}", server, ok=1, seconds=time.monotonic() - begun))
+    add_result(Result(f"patroni {VERSION}", server, ok=1, seconds=time.monotonic() - begun))

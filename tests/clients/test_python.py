@@ -16,7 +16,7 @@ import pytest
 
 from tests.clients import programs
 from tests.clients.conftest import Target
-from tests.clients.suite import Result, need, run, say
+from tests.clients.suite import Result, add_result, need, run
 from tests.support.etcd import Etcd, find, why_missing
 from tests.support.node import Node
 
@@ -133,7 +133,7 @@ def test_own_tests(
     names = {entry.partition(":")[0] for entry in result.failed}
     result.expected = [entry for entry in result.failed if entry.partition(":")[0] in later]
     result.failed = [entry for entry in result.failed if entry not in result.expected]
-    say(result)
+    add_result(result)
     assert not result.failed, f"{result.line()}\n" + "\n".join(result.failed)
     assert not (passing := set(later) - names), f"these pass, remove from LATER: {passing}"
     assert result.ok > 60

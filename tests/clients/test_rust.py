@@ -10,7 +10,7 @@ from pathlib import Path
 
 from tests.clients import programs
 from tests.clients.conftest import Target
-from tests.clients.suite import Result, need, run, say
+from tests.clients.suite import Result, add_result, need, run
 
 NAME = "rust etcd-client 0.19.0"
 LEFT_OUT = {
@@ -49,7 +49,7 @@ def test_own_tests(server: Target) -> None:
             elif verdict == "FAILED":
                 result.failed.append(name)
     result.seconds = time.monotonic() - begun
-    say(result)
+    add_result(result)
     assert not result.failed, f"{result.line()}\n{text}"
     assert result.ok + len(result.expected) >= 19, text
     if server.name == "kvnode":

@@ -58,13 +58,13 @@ class Member(Server):
 
     name = "etcd"
 
-    def __init__(self, place: Place, machine: Machine, start: Start) -> None:
-        super().__init__([*place.on(machine), "etcd", *start.flags], is_ready,
-                         place.env | start.env)
+    def __init__(self, site: Site, machine: Machine, start: Start) -> None:
+        super().__init__([*site.on(machine), "etcd", *start.flags], is_ready,
+                         site.env | start.env)
         self.machine = machine
 
 
-class Place:
+class Site:
     """Three machines, their CA, and the members that run on them."""
 
     def __init__(self, net: Net, folder: Path, programs: Mapping[str, Path]) -> None:
@@ -142,13 +142,13 @@ def net() -> Net:
 
 
 @pytest.fixture(params=["kvnode", "etcd"])
-def place(request: pytest.FixtureRequest, net: Net, tmp_path: Path) -> Iterator[Place]:
+def site(request: pytest.FixtureRequest, net: Net, tmp_path: Path) -> Iterator[Site]:
     if request.param == "kvnode":
         kvnode = Path(sys.executable).with_name("kvnode")
         programs = dict.fromkeys(("etcd", "etcdctl"), kvnode)
     else:
         programs = {name: path for name in ("etcd", "etcdctl") if (path := find(name))}
-    made = Place(net, tmp_path, programs)
+    made = Site(net, tmp_path, programs)
     try:
         yield made
         made.stop()
@@ -157,62 +157,62 @@ def place(request: pytest.FixtureRequest, net: Net, tmp_path: Path) -> Iterator[
             member.kill()
 
 
-def join(place: Place, start: Callable[[Machine, Sequence[str]], Start]) -> None:
+def join(site: Site, start: Callable[[Machine, Sequence[str]], Start]) -> None:
     """Bootstraps one member, then adds each of the others as a learner and promotes it."""
-    first, *others = place.machines
-    place.start(first, start(first, [first.peer]))
+    first, *others = site.machines
+    site.start(first, start(first, [first.peer]))
     members = [first.peer]
     for machine in others:
         url = f"https://{machine.address}:2380"
-        added = place.ctl("member", "add", machine.name, "--learner", f"--peer-urls={url}")
+        added = site.ctl("member", "add", machine.name, "--learner", f"--peer-urls={url}")
         number = re.search(r"Member +([0-9a-f]+) added", added)
         assert number
         members.append(machine.peer)
-        place.start(machine, start(machine, members))
-        place.ctl("member", "promote", number[1])
-        place.ctl("endpoint", "status", "--cluster")
-    place.check()
+        site.start(machine, start(machine, members))
+        site.ctl("member", "promote", number[1])
+        site.ctl("endpoint", "status", "--cluster")
+    site.check()
 
 
-def test_kubeadm(place: Place) -> None:
+def test_kubeadm(site: Site) -> None:
     """Members join as they do under kubeadm, and pass the kubelet's probes."""
-    place.certify(KUBEADM_PKI, ["ca.crt"], "server", "peer")
-    join(place, kubeadm)
-    for machine in place.machines:
+    site.certify(KUBEADM_PKI, ["ca.crt"], "server", "peer")
+    join(site, kubeadm)
+    for machine in site.machines:
         for url in KUBEADM_PROBES:
-            run(*place.on(machine), "curl", "-sSf", url)
+            run(*site.on(machine), "curl", "-sSf", url)
 
 
-def test_k3s(place: Place) -> None:
+def test_k3s(site: Site) -> None:
     """k3s keeps its config file in the data directory, and omits initial-* on later starts."""
-    place.certify(K3S_PKI, ["server-ca.crt", "peer-ca.crt"], "server-client", "peer-server-client")
-    join(place, k3s)
-    again = place.running["etcd-2"]
+    site.certify(K3S_PKI, ["server-ca.crt", "peer-ca.crt"], "server-client", "peer-server-client")
+    join(site, k3s)
+    again = site.running["etcd-2"]
     again.stop()
     file = Path(again.argv[-1])
     kept = [line for line in file.read_text().splitlines() if not line.startswith("initial-")]
     file.write_text("\n".join(kept))
     again.start()
-    place.check()
+    site.check()
 
 
-def test_units(place: Place) -> None:
+def test_units(site: Site) -> None:
     """Starts etcd's unit with variables, and Debian's with an environment file or a config file.
 
     In each case, READY=1 must come from the process that systemd started.
     """
-    place.certify(OWN_PKI, ["ca.pem"], "server", "peer", cert="{}.pem", key="{}-key.pem")
-    members = [machine.peer for machine in place.machines]
-    first, second, third = place.machines
+    site.certify(OWN_PKI, ["ca.pem"], "server", "peer", cert="{}.pem", key="{}-key.pem")
+    members = [machine.peer for machine in site.machines]
+    first, second, third = site.machines
     listening = {}
 
     def start(machine: Machine, start: Start) -> None:
-        address = str(place.folder / f"notify-{machine.name}")
-        told = listening[machine.name] = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
-        told.setsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED, 1)
-        told.settimeout(SECONDS_MAX)
-        told.bind(address)
-        place.start(machine, Start(start.flags, start.env | {"NOTIFY_SOCKET": address}))
+        address = str(site.folder / f"notify-{machine.name}")
+        sock = listening[machine.name] = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED, 1)
+        sock.settimeout(SECONDS_MAX)
+        sock.bind(address)
+        site.start(machine, Start(start.flags, start.env | {"NOTIFY_SOCKET": address}))
 
     start(first, unit(ETCD_UNIT, first, as_variables(owned(first, members))))
     second_file = as_variables(owned(second, members)) + 'DAEMON_ARGS="-max-txn-ops 64"\n'
@@ -222,84 +222,84 @@ def test_units(place: Place) -> None:
     file = third.file("etc/etcd/etcd.conf.yml", as_file(settings))
     elsewhere = f'ETCD_NAME=another\nDAEMON_ARGS="--config-file={file}"\n'
     start(third, unit(DEBIAN_UNIT, third, elsewhere))
-    for name, told in listening.items():
-        text, [(_, _, credentials)], *_ = told.recvmsg(64, socket.CMSG_SPACE(12))
+    for name, sock in listening.items():
+        text, [(_, _, credentials)], *_ = sock.recvmsg(64, socket.CMSG_SPACE(12))
         assert text == b"READY=1"
-        assert struct.unpack("3i", credentials)[0] == place.running[name].pid
-        told.close()
-    place.check()
+        assert struct.unpack("3i", credentials)[0] == site.running[name].pid
+        sock.close()
+    site.check()
 
 
 @pytest.fixture
-def names(place: Place) -> Iterator[None]:
+def names(site: Site) -> Iterator[None]:
     """Makes the chart's host names resolve."""
     text = "127.0.0.1 localhost\n"
-    for machine in place.machines:
+    for machine in site.machines:
         text += f"{machine.address} {machine.name}.{CHART_DOMAIN} {machine.name} {CHART_DOMAIN}\n"
-    (place.folder / "hosts").write_text(text)
-    run("mount", "--bind", str(place.folder / "hosts"), "/etc/hosts")
+    (site.folder / "hosts").write_text(text)
+    run("mount", "--bind", str(site.folder / "hosts"), "/etc/hosts")
     yield
     run("umount", "/etc/hosts")
 
 
 @pytest.mark.usefixtures("names")
-def test_chart(place: Place) -> None:
+def test_chart(site: Site) -> None:
     """Follows the scripts in the chart's image.
 
     They create users while listening only on loopback, check whether a restarted pod is still a
     member, and add a pod again after it has lost its volume.
     """
-    place.certify("opt/bitnami/etcd/certs/client", ["ca.crt"], "", cert="cert.pem", key="key.pem")
-    key = place.folder / "jwt.pem"
+    site.certify("opt/bitnami/etcd/certs/client", ["ca.crt"], "", cert="cert.pem", key="key.pem")
+    key = site.folder / "jwt.pem"
     run("openssl", "genrsa", "-out", str(key), "2048")
-    for machine in place.machines:
+    for machine in site.machines:
         token = machine.root / "opt/bitnami/etcd/certs/token/jwt-token.pem"
         token.parent.mkdir()
         token.write_bytes(key.read_bytes())
 
-    starts = {machine: chart(machine, place.machines) for machine in place.machines}
+    starts = {machine: chart(machine, site.machines) for machine in site.machines}
     alone = {"ETCD_LISTEN_CLIENT_URLS": "https://127.0.0.1:2379"}
     for machine, start in starts.items():
-        place.start(machine, Start(env=start.env | alone))
-    first, *others = place.machines
-    place.ctl("member", "list", machine=first)
-    assert "Authentication Status: false" in place.ctl("auth", "status", machine=first)
-    place.ctl("user", "add", "root", "--interactive=false", machine=first,
+        site.start(machine, Start(env=start.env | alone))
+    first, *others = site.machines
+    site.ctl("member", "list", machine=first)
+    assert "Authentication Status: false" in site.ctl("auth", "status", machine=first)
+    site.ctl("user", "add", "root", "--interactive=false", machine=first,
               stdin=f"{CHART_PASSWORD}\n")
-    place.ctl("user", "grant-role", "root", "root", machine=first)
-    place.ctl("auth", "enable", machine=first)
+    site.ctl("user", "grant-role", "root", "root", machine=first)
+    site.ctl("auth", "enable", machine=first)
     for machine in others:
-        wait_until("authentication", lambda: "Authentication Status: true" in place.ctl(
+        wait_until("authentication", lambda: "Authentication Status: true" in site.ctl(
             "auth", "status", machine=machine))     # noqa: B023
     # This is how the scripts find the processes to stop.
     found = run("pgrep", "-f", "^etcd").split()
-    assert sorted(map(int, found)) == sorted(member.pid for member in place.running.values())
-    place.stop()
+    assert sorted(map(int, found)) == sorted(member.pid for member in site.running.values())
+    site.stop()
 
     for machine, start in starts.items():
-        place.start(machine, start)
+        site.start(machine, start)
     login = f"--user=root:{CHART_PASSWORD}"
-    place.check(login)
+    site.check(login)
 
     last = others[-1]
-    place.running[last.name].stop()
-    again = place.start(last, starts[last])
+    site.running[last.name].stop()
+    again = site.start(last, starts[last])
     again.wait_line("established TCP streaming connection with remote peer")
     again.stop()
     url = f"https://{last.name}.{CHART_DOMAIN}:2380"
-    (listed,) = [line for line in place.ctl("member", "list", login).splitlines() if url in line]
-    del place.running[last.name]
-    place.ctl("member", "remove", listed.split(",")[0], login)
-    removed = place.start(last, starts[last])
+    (listed,) = [line for line in site.ctl("member", "list", login).splitlines() if url in line]
+    del site.running[last.name]
+    site.ctl("member", "remove", listed.split(",")[0], login)
+    removed = site.start(last, starts[last])
     removed.wait_line("the member has been permanently removed from the cluster")
     removed.stop()
-    del place.running[last.name]
+    del site.running[last.name]
     data = Path(starts[last].env["ETCD_DATA_DIR"])
     shutil.rmtree(data)
     data.mkdir(mode=0o700)
-    added = place.ctl("member", "add", last.name, f"--peer-urls={url}", login)
+    added = site.ctl("member", "add", last.name, f"--peer-urls={url}", login)
     variables = "".join(re.findall("^ETCD_.*\n", added, re.MULTILINE))
     (data / "new_member_envs").write_text(variables)
     env = dict(line.split("=", 1) for line in shlex.split(variables))
-    place.start(last, Start(env=starts[last].env | env))
-    place.check(login)
+    site.start(last, Start(env=starts[last].env | env))
+    site.check(login)

@@ -23,8 +23,8 @@ from kvnode.client.messages import put_request
 from kvnode.proto import rpc_pb2 as rpcpb
 from kvnode.server.consensus.transfer import SILENCE_SECONDS
 from tests.cluster.nemesis import LONG_SECONDS, Trial, trial
-from tests.cluster.test_joining import STEP, joining, learner, more, slowly
-from tests.cluster.test_read_leases import Asker
+from tests.cluster.test_joining import STEP, joining, learner, next_chunk, throttled_cluster
+from tests.cluster.test_read_leases import Reader
 from tests.cluster.test_snapshots import received
 from tests.support.authority import Authority
 from tests.support.cluster import Cluster
@@ -34,7 +34,7 @@ from tests.support.node import Node
 
 FLAGS = ("--checkpoint-interval", "200ms")
 ROUNDS = 15
-SAYS_SO_SECONDS_MAX = 10.0   # etcd's 5 s plus two election timeouts, checked once a second
+ERROR_SECONDS_MAX = 10.0   # etcd's 5 s plus two election timeouts, checked once a second
 
 
 @pytest.fixture(scope="module")
@@ -55,18 +55,18 @@ def leads(made: Trial, among: list[int]) -> bool:
 
 
 def test_full_partitions(net: Net, tmp_path: Path) -> None:
-    part_fully("full partitions, 3", net, three(net, tmp_path))
+    run_partitions("full partitions, 3", net, three(net, tmp_path))
 
 
 def test_full_partitions_with_tls(net: Net, tmp_path: Path) -> None:
     hosts = net.hosts[:3]
     ca = Authority(tmp_path)
     flags = ca.peer_flags(ca.member(hosts=[address for address, _ in hosts]))
-    part_fully("full partitions, 3, TLS", net, lambda: Cluster(
+    run_partitions("full partitions, 3, TLS", net, lambda: Cluster(
         tmp_path, 3, *FLAGS, *flags, hosts=hosts, scheme="https"))
 
 
-def part_fully(name: str, net: Net, make: Callable[[], Cluster]) -> None:
+def run_partitions(name: str, net: Net, make: Callable[[], Cluster]) -> None:
     """Isolates the leader, then each follower, and finally the leader from its clients too."""
     with trial(name, make, pinned=True) as made:
         for turn in range(4):
@@ -77,10 +77,10 @@ def part_fully(name: str, net: Net, make: Callable[[], Cluster]) -> None:
             if turn == 3:
                 net.hide(alone)
             wait_until("a leader on the larger side", lambda: leads(made, rest))  # noqa: B023
-            made.last()
-            made.after()
+            made.hold()
+            made.wait_ops()
             net.heal()
-            made.after()
+            made.wait_ops()
         made.faults += net.faults
 
 
@@ -94,10 +94,10 @@ def test_one_way_partitions(net: Net, tmp_path: Path) -> None:
                 others = [m for m in range(3) if m != leader]
                 for other in others if many else others[:1]:
                     net.cut(*((leader, other) if towards else (other, leader)))
-                made.last(4)
-                made.after()
+                made.hold(4)
+                made.wait_ops()
                 net.heal()
-                made.after()
+                made.wait_ops()
         made.faults += net.faults - before
 
 
@@ -113,10 +113,10 @@ def test_five_members_are_partitioned(net: Net, tmp_path: Path) -> None:
             many = [m for m in range(5) if m not in few]
             net.part(few, many)
             wait_until("a leader on the larger side", lambda: leads(made, many))  # noqa: B023
-            made.last()
-            made.after()
+            made.hold()
+            made.wait_ops()
             net.heal()
-            made.after()
+            made.wait_ops()
         made.faults += net.faults - before
 
 
@@ -126,9 +126,9 @@ def test_a_third_of_all_packets_is_lost(net: Net, tmp_path: Path) -> None:
         net.lose(0.3)
         until = time.monotonic() + 12
         while time.monotonic() < until:
-            made.after(20)
+            made.wait_ops(20)
         net.heal()
-        made.after()
+        made.wait_ops()
         made.faults += net.faults - before
 
 
@@ -138,10 +138,10 @@ def test_a_slow_follower(net: Net, tmp_path: Path) -> None:
         before = net.faults
         slow = next(m for m in range(3) if made.cluster.nodes[m] is not made.cluster.leader())
         net.slow(slow, 15)
-        made.last(8)
-        made.after(300)
+        made.hold(8)
+        made.wait_ops(300)
         net.heal()
-        made.after()
+        made.wait_ops()
         made.faults += net.faults - before
 
 
@@ -157,7 +157,7 @@ def test_read_leases_expire_during_a_partition(net: Net, tmp_path: Path) -> None
         before = net.faults
         for role in (None, "", "consensus", None, "consensus"):
             leader = made.cluster.leader()
-            asker = Asker(made, leader)
+            reader = Reader(made, leader)
             alone = number(made, leader)
             rest = [m for m in range(3) if m != alone]
             with contextlib.ExitStack() as asleep:
@@ -165,32 +165,32 @@ def test_read_leases_expire_during_a_partition(net: Net, tmp_path: Path) -> None
                 if role is not None:
                     asleep.enter_context(made.stopped(leader, role))
                 wait_until("another leader", lambda: leads(made, rest))  # noqa: B023
-                made.after(60)
-                asker.ask()
-            made.last(1)   # resumed, but still isolated
-            asker.ask()
-            made.after(20)
+                made.wait_ops(60)
+                reader.ask()
+            made.hold(1)   # resumed, but still isolated
+            reader.ask()
+            made.wait_ops(20)
             net.heal()
-            asker.close()
-            made.after(60)
+            reader.close()
+            made.wait_ops(60)
         made.faults += net.faults - before
 
 
 def test_learner_is_cut_off_during_a_snapshot_transfer(net: Net, tmp_path: Path) -> None:
     """It is cut off from all members until the transfer times out, then only from the leader."""
-    made = slowly(tmp_path, net.hosts[:4])
+    made = throttled_cluster(tmp_path, net.hosts[:4])
     with joining(made) as (late, ident):
-        wait_until("a chunk", more(late))
+        wait_until("a chunk", next_chunk(late))
         net.part([3], [0, 1, 2])
         before = received(late)
-        made_up = time.monotonic() + SILENCE_SECONDS + 2
-        wait_until("the transfer timeout", lambda: time.monotonic() > made_up)
+        deadline = time.monotonic() + SILENCE_SECONDS + 2
+        wait_until("the transfer timeout", lambda: time.monotonic() > deadline)
         assert received(late) - before < STEP and learner(made.leader(), ident)
         net.heal()
-        wait_until("a chunk", more(late))
+        wait_until("a chunk", next_chunk(late))
         net.part([3], [made.nodes.index(made.leader())])
-        made_up = time.monotonic() + LONG_SECONDS
-        wait_until("the end of the partition", lambda: time.monotonic() > made_up)
+        deadline = time.monotonic() + LONG_SECONDS
+        wait_until("the end of the partition", lambda: time.monotonic() > deadline)
         assert learner(made.leader(), ident)
         net.heal()
 
@@ -206,19 +206,19 @@ def test_leader_without_a_quorum_returns_errors(net: Net, tmp_path: Path) -> Non
         net.part([alone], others)
         made.faults += 4
         wait_until("a leader on the larger side", lambda: leads(made, others))
-        made.after()
-        said = []
+        made.wait_ops()
+        delays = []
         with grpc.insecure_channel(leader.address) as channel:
             ask = channel.unary_unary("/etcdserverpb.KV/Range")
-            behind = rpcpb.RangeRequest(key=b"r/0", serializable=True).SerializeToString()
-            ask(behind, timeout=2)
+            local_read = rpcpb.RangeRequest(key=b"r/0", serializable=True).SerializeToString()
+            ask(local_read, timeout=2)
             for _ in range(2):
                 begun = time.monotonic()
                 with pytest.raises(grpc.RpcError) as caught:
                     ask(rpcpb.RangeRequest(key=b"r/0").SerializeToString(), timeout=20)
-                said.append(time.monotonic() - begun)
+                delays.append(time.monotonic() - begun)
                 assert caught.value.code() is grpc.StatusCode.UNAVAILABLE
-                ask(behind, timeout=2)
+                ask(local_read, timeout=2)
         # One client connected before the partition, and the other connects now.
         with client, Client(leader.endpoint, timeout=4) as late:
             for one in (client, late):
@@ -226,18 +226,18 @@ def test_leader_without_a_quorum_returns_errors(net: Net, tmp_path: Path) -> Non
                 begun = time.monotonic()
                 with pytest.raises(KvnodeError):
                     one.get(b"r/0")
-                said.append(time.monotonic() - begun)
+                delays.append(time.monotonic() - begun)
                 one.get(b"r/0", serializable=True)
                 begun = time.monotonic()
                 # This write fails even if it is applied, so it cannot affect the history.
                 pending = one.submit(Kind.PUT, put_request(b"r/0", b"v", lease=1 << 40))
                 with pytest.raises(KvnodeError):
                     one.wait(pending)
-                said.append(time.monotonic() - begun)
-        print(f"\na member without a quorum returned errors after {[f'{s:.1f}' for s in said]} s")
-        assert max(said) < SAYS_SO_SECONDS_MAX
+                delays.append(time.monotonic() - begun)
+        print(f"\na member without a quorum returned errors after {[f'{s:.1f}' for s in delays]} s")
+        assert max(delays) < ERROR_SECONDS_MAX
         net.heal()
-        made.after()
+        made.wait_ops()
 
 
 def test_a_long_nemesis(net: Net, tmp_path: Path) -> None:
@@ -256,8 +256,8 @@ def test_a_long_nemesis(net: Net, tmp_path: Path) -> None:
             with contextlib.ExitStack() as stack:
                 for name in names:
                     stack.enter_context(ACTIONS[name](made, net, rng))
-                made.last(rng.uniform(0.2, 3))
-            made.after(40)
+                made.hold(rng.uniform(0.2, 3))
+            made.wait_ops(40)
         made.faults += net.faults - before
 
 
@@ -310,7 +310,7 @@ def process_killed(made: Trial, net: Net, rng: random.Random) -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def standing_still(made: Trial, net: Net, rng: random.Random) -> Iterator[None]:
+def stalled(made: Trial, net: Net, rng: random.Random) -> Iterator[None]:
     node = rng.choice([n for n in made.cluster.nodes if n._process is not None])
     with made.stopped(node, rng.choice(("", "consensus", "applier", "gateway"))):
         yield
@@ -318,5 +318,5 @@ def standing_still(made: Trial, net: Net, rng: random.Random) -> Iterator[None]:
 
 ACTIONS = {
     "cut": cut, "parted": parted, "lossy": lossy, "killed": killed,
-    "process_killed": process_killed, "standing_still": standing_still,
+    "process_killed": process_killed, "stalled": stalled,
 }

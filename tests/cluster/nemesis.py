@@ -25,7 +25,7 @@ LONG_SECONDS = 2.5 * ELECTION_SECONDS
 
 
 @dataclass
-class Sums:
+class Totals:
     """Totals over all trials in a test run."""
 
     trials: int = 0
@@ -56,7 +56,7 @@ class Sums:
         )
 
 
-SUMS = Sums()
+TOTALS = Totals()
 
 
 @dataclass
@@ -69,7 +69,7 @@ class Trial:
     faults: int = 0
     kills_of_leaders: list[int] = field(default_factory=list)
 
-    def after(self, more: int = 100) -> None:
+    def wait_ops(self, more: int = 100) -> None:
         """Waits for the clients to complete `more` operations."""
         self.load.wait(more)
 
@@ -108,13 +108,13 @@ class Trial:
         """Returns whether any reachable node in `nodes` reports that it is the leader."""
         for node in nodes:
             with contextlib.suppress(grpc.RpcError):
-                said = self.cluster.status(node)
-                if said.leader and said.leader == said.header.member_id:
+                status = self.cluster.status(node)
+                if status.leader and status.leader == status.header.member_id:
                     return True
         return False
 
     @staticmethod
-    def last(seconds: float = LONG_SECONDS) -> None:
+    def hold(seconds: float = LONG_SECONDS) -> None:
         """Lets a fault persist, by default beyond an election timeout. Not for synchronization."""
         time.sleep(seconds)
 
@@ -129,7 +129,7 @@ class Trial:
         for name, protocol in (("all", None), ("gRPC", 0), ("native", 1)):
             if outages := [history.outage(since, protocol) for since in kills]:
                 text += f"; write outages ({name}): " + ", ".join(f"{o:.2f}" for o in outages)
-        SUMS.add(self.faults, verdict, [history.outage(since) for since in kills])
+        TOTALS.add(self.faults, verdict, [history.outage(since) for since in kills])
         print(f"\n{text}")
         assert digest and verdict.sound, "\n".join([text, *verdict.notes])
 
@@ -149,7 +149,7 @@ def trial(
             clients, timeout=timeout, pinned=pinned,
         ).start()
         made = Trial(name, cluster, load)
-        made.after()
+        made.wait_ops()
         yield made
         made.judge()
         load = None

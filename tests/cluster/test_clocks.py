@@ -71,7 +71,7 @@ class Keeper(threading.Thread):
                 lease = 0
 
 
-def shows(clock: str, node_env: dict[str, str], python: str) -> str:
+def clock_in(clock: str, node_env: dict[str, str], python: str) -> str:
     return subprocess.run(
         [python, "-c", f"import time; print(int(time.{clock}()))"], env=node_env,
         capture_output=True, text=True, check=True,
@@ -92,30 +92,30 @@ def test_wall_clocks_jump(tmp_path: Path) -> None:
             keeper = Keeper(cluster.endpoints)
             keeper.start()
             for turn, seconds in enumerate((HOUR, -HOUR, 600, -600, 24 * HOUR, 0)):
-                hurt(made, clocks, turn, seconds)
-                made.after(150)
+                shift_clock(made, clocks, turn, seconds)
+                made.wait_ops(150)
             wait_until("the short lease's expiry", lambda: client.time_to_live(short).ttl < 0)
             assert client.time_to_live(long).ttl > 400
             keeper.ending.set()
             keeper.join(30)
             assert not keeper.early and keeper.count > 10, (keeper.early, keeper.count)
-        see_that_it_jumps(clocks, cluster)
+        check_faketime(clocks, cluster)
 
 
-def hurt(made: Trial, clocks: Clocks, turn: int, seconds: int) -> None:
+def shift_clock(made: Trial, clocks: Clocks, turn: int, seconds: int) -> None:
     """Shifts the clock of the leader or a follower in turn. In round 4, also kills the leader."""
     leader = made.cluster.nodes.index(made.cluster.leader())
     clocks.jump((leader + turn) % 3, seconds)
     made.faults += 1
     if turn == 4:
         node = made.kill_leader()
-        made.after()
+        made.wait_ops()
         node.start()
 
 
-def see_that_it_jumps(clocks: Clocks, cluster: Cluster) -> None:
+def check_faketime(clocks: Clocks, cluster: Cluster) -> None:
     """Checks that a program with a member's environment really sees the wall clock jump."""
     clocks.jump(0, HOUR)
-    wall = int(shows("time", cluster.nodes[0].env, sys.executable))
+    wall = int(clock_in("time", cluster.nodes[0].env, sys.executable))
     assert wall > time.time() + HOUR - 60
-    assert int(shows("monotonic", cluster.nodes[0].env, sys.executable)) < time.monotonic() + 60
+    assert int(clock_in("monotonic", cluster.nodes[0].env, sys.executable)) < time.monotonic() + 60

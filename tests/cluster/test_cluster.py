@@ -74,10 +74,10 @@ def test_every_member_serves_reads_and_writes_over_both_protocols(cluster: Clust
             with Client(reader.endpoint) as client:
                 found = client.get(b"n%d" % number)
                 assert found is not None and found.mod_revision == revision
-    said = [cluster.status(node) for node in cluster.nodes]
-    assert len({s.leader for s in said}) == 1 and said[0].leader
-    assert len({s.header.member_id for s in said}) == 3
-    assert len({s.header.cluster_id for s in said}) == 1
+    statuses = [cluster.status(node) for node in cluster.nodes]
+    assert len({s.leader for s in statuses}) == 1 and statuses[0].leader
+    assert len({s.header.member_id for s in statuses}) == 3
+    assert len({s.header.cluster_id for s in statuses}) == 1
 
 
 def test_every_member_reports_the_backup_age(cluster: Cluster) -> None:
@@ -89,8 +89,8 @@ def test_every_member_reports_the_backup_age(cluster: Cluster) -> None:
     cluster.settle()
     for node in cluster.nodes:
         with urlopen(f"http://{node.address}/metrics") as page:
-            (told,) = re.findall(rb"^kvnode_backup_age_seconds (\S+)", page.read(), re.MULTILINE)
-        assert age <= float(told) < age + 600
+            (found,) = re.findall(rb"^kvnode_backup_age_seconds (\S+)", page.read(), re.MULTILINE)
+        assert age <= float(found) < age + 600
 
 
 def test_failover_is_fast_and_loses_no_acknowledged_write(cluster: Cluster) -> None:

@@ -19,12 +19,12 @@ from tests.cluster.test_snapshots import (
     WAIT_SECONDS_MAX,
     durable,
     fill,
+    first_index,
     generation,
-    grown,
-    here,
     left_over,
-    log_begins,
     received,
+    resume_offset,
+    short_log_cluster,
     wait_until,
 )
 from tests.faults.history import Writers
@@ -38,9 +38,9 @@ PAUSE = 0.5                # between writes, so the log can hold those made duri
 KEPT_BYTES = 1 << 20
 
 
-def slowly(path: Path, hosts: Sequence[tuple[str, Sequence[str]]] = ()) -> Cluster:
+def throttled_cluster(path: Path, hosts: Sequence[tuple[str, Sequence[str]]] = ()) -> Cluster:
     """Returns a cluster that retains little log and sends snapshots at RATE."""
-    return grown(
+    return short_log_cluster(
         path, "--snapshot-send-rate-bytes", str(RATE), hosts=hosts,
         KVNODE_TEST_LOG_KEPT_BYTES=str(KEPT_BYTES),
     )
@@ -56,7 +56,7 @@ def joining(made: Cluster) -> Iterator[tuple[MemberNode, int]]:
         made.start()
         fill(made.leader(), FILLED)
         founders = list(made.nodes)
-        wait_until(lambda: min(log_begins(node) for node in founders) > FOUNDING)
+        wait_until(lambda: min(first_index(node) for node in founders) > FOUNDING)
         writers = Writers(made.endpoints, count=2, timeout=WAIT_SECONDS_MAX, pause=PAUSE)
         writers.start()
         late = made.new_node("late")
@@ -90,7 +90,7 @@ def learner(node: Node, ident: int) -> bool:
     return any(ident == m.ID and m.isLearner for m in members(node))
 
 
-def more(late: Node) -> Callable[[], bool]:
+def next_chunk(late: Node) -> Callable[[], bool]:
     """Returns a condition that holds once STEP more bytes of the snapshot have arrived."""
     goal = received(late) + STEP
     return lambda: received(late) >= goal
@@ -99,19 +99,19 @@ def more(late: Node) -> Callable[[], bool]:
 @pytest.mark.slow
 def test_learner_is_killed_during_a_snapshot_transfer(tmp_path: Path) -> None:
     """Kills the learner, then some of its processes, and then the sending leader."""
-    made = slowly(tmp_path)
+    made = throttled_cluster(tmp_path)
     with joining(made) as (late, ident):
         wait_until(lambda: durable(late) > 0)
         late.kill()
         assert learner(made.leader(), ident)
         had = received(late)
         late.begin()
-        wait_until(lambda: here(late) > 0)
-        print(f"\n{had} bytes received, resumed at {here(late)}")
+        wait_until(lambda: resume_offset(late) > 0)
+        print(f"\n{had} bytes received, resumed at {resume_offset(late)}")
         for role in ("consensus", "applier"):
-            wait_until(more(late))
+            wait_until(next_chunk(late))
             late.kill_process(role)
-        wait_until(more(late))
+        wait_until(next_chunk(late))
         assert learner(made.leader(), ident) and generation(late) == 1
         leader = made.leader()
         leader.kill()

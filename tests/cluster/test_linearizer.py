@@ -46,9 +46,9 @@ def cas(at: tuple[int, int], revision: int, expect: int, value: str, won: bool) 
 def order(*lines: Line, revision: int = 1) -> str:
     history = History(revision)
     history.lines += lines
-    said = history.judge(20)
-    assert said is not None
-    return str(said["verdict"])
+    result = history.judge(20)
+    assert result is not None
+    return str(result["verdict"])
 
 
 RIGHT: dict[str, list[Line]] = {

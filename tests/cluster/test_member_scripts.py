@@ -50,12 +50,12 @@ def test_output_of_member_add_starts_a_member(cluster: Cluster, tmp_path: Path) 
         ).stdout  # fmt: skip
 
     waiting, peer, client = (f"http://127.0.0.1:{port}" for port in free_ports(3))
-    said = member("add", "waiting", "--learner", f"--peer-urls={waiting}")
-    assert re.match(r"Member +[0-9a-f]+ added as learner to cluster +[0-9a-f]+\n", said)
-    said = member("add", "joining", f"--peer-urls={peer}")
-    added = re.match(r"Member +([0-9a-f]+) added to cluster +[0-9a-f]+\n\nETCD_NAME=", said)
-    assert added, said
-    printed = dict(re.findall(r'(ETCD_\w+)="(.*)"', said))
+    output = member("add", "waiting", "--learner", f"--peer-urls={waiting}")
+    assert re.match(r"Member +[0-9a-f]+ added as learner to cluster +[0-9a-f]+\n", output)
+    output = member("add", "joining", f"--peer-urls={peer}")
+    added = re.match(r"Member +([0-9a-f]+) added to cluster +[0-9a-f]+\n\nETCD_NAME=", output)
+    assert added, output
+    printed = dict(re.findall(r'(ETCD_\w+)="(.*)"', output))
     assert f"={waiting}" in printed["ETCD_INITIAL_CLUSTER"].split(","), "expected no name"
 
     joining = Server(
@@ -71,13 +71,13 @@ def test_output_of_member_add_starts_a_member(cluster: Cluster, tmp_path: Path) 
             put(pb.PutRequest(key=b"a", value=b"1").SerializeToString(), timeout=20)
         member("remove", added[1])
         assert joining.wait_end() == 0, "a service manager would start it again"
-        with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as told:
-            told.bind(joining.env.setdefault("NOTIFY_SOCKET", str(tmp_path / "notify")))
-            told.setblocking(False)
+        with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sock:
+            sock.bind(joining.env.setdefault("NOTIFY_SOCKET", str(tmp_path / "notify")))
+            sock.setblocking(False)
             joining.begin()
             status = joining.wait_end()
             # etcd's shutdown races with its startup here, so it sometimes exits with an error.
             assert status == 0 or first.name == "etcd"
-            assert status or told.recv(64) == b"READY=1", "systemd would report a failed start"
+            assert status or sock.recv(64) == b"READY=1", "systemd would report a failed start"
     finally:
         joining.kill()

@@ -143,11 +143,11 @@ def test_learner_replicates_and_serves_only_permitted_requests(
     joining.start()
     key = rpcpb.RangeRequest(key=b"k", serializable=True)
     wait(lambda: call(joining, "KV/Range", key, rpcpb.RangeResponse).count == 1)
-    word = (grpc.StatusCode.FAILED_PRECONDITION, "etcdserver: rpc not supported for learner")
-    assert refused(joining, "KV/Range", rpcpb.RangeRequest(key=b"k")) == word
-    assert refused(joining, "KV/Put", rpcpb.PutRequest(key=b"k")) == word
-    assert refused(joining, "Cluster/MemberList", rpcpb.MemberListRequest()) == word
-    assert refused(joining, "Lease/LeaseGrant", rpcpb.LeaseGrantRequest(TTL=9)) == word
+    error = (grpc.StatusCode.FAILED_PRECONDITION, "etcdserver: rpc not supported for learner")
+    assert refused(joining, "KV/Range", rpcpb.RangeRequest(key=b"k")) == error
+    assert refused(joining, "KV/Put", rpcpb.PutRequest(key=b"k")) == error
+    assert refused(joining, "Cluster/MemberList", rpcpb.MemberListRequest()) == error
+    assert refused(joining, "Lease/LeaseGrant", rpcpb.LeaseGrantRequest(TTL=9)) == error
     assert cluster.status(joining).isLearner and not cluster.status(first).isLearner
     assert page(joining, "/health") == '200 {"health":"true","reason":""}'
     assert page(joining, "/readyz").split("\n")[2:4] == [

@@ -106,7 +106,7 @@ def wait_for(done: Callable[[], object]) -> None:
         time.sleep(0.05)
 
 
-def worked(cluster: Cluster, ready: Callable[[str], object]) -> str:
+def exercise(cluster: Cluster, ready: Callable[[str], object]) -> str:
     """Sends REQUESTS to the leader and returns its metrics page once it satisfies `ready`."""
     try:
         cluster.start()
@@ -135,8 +135,8 @@ def pages(tmp_path_factory: pytest.TempPathFactory) -> tuple[str, str]:
     freed = "etcd_debugging_mvcc_db_compaction_total_duration_milliseconds_count 1"
     echo = re.compile(r"etcd_network_peer_round_trip_time_seconds_count\S+ [1-9]")
     return (
-        worked(Cluster(folder / "kvnode", MEMBERS), lambda t: freed in t and echo.search(t)),
-        worked(EtcdCluster(folder / "etcd", MEMBERS, "--metrics=extensive"),
+        exercise(Cluster(folder / "kvnode", MEMBERS), lambda t: freed in t and echo.search(t)),
+        exercise(EtcdCluster(folder / "etcd", MEMBERS, "--metrics=extensive"),
                lambda t: freed in t),
     )
 
@@ -182,13 +182,13 @@ def test_late_metrics_match_etcd(tmp_path: Path) -> None:
                 assert ask(leader.port, "POST", "/v3/kv/put", json.dumps(body).encode())[0] == 200
             away.start()
 
-            def told() -> dict[str, Shape]:
+            def exported() -> dict[str, Shape]:
                 texts = [ask(node.port, "GET", "/metrics")[1].decode() for node in (leader, away)]
                 both = shapes(texts[0]) | shapes(texts[1])
                 return {n: s for n, s in both.items() if any(fnmatch(n, late) for late in LATE)}
 
-            wait_for(lambda: told().keys() >= LATE_SEEN)
-            return told()
+            wait_for(lambda: exported().keys() >= LATE_SEEN)
+            return exported()
         finally:
             cluster.kill()
 

@@ -54,8 +54,8 @@ def test_client_survives_failover_and_reports_a_lost_quorum(
         while client.status().leader:
             assert time.monotonic() < until
             time.sleep(0.05)
-        said = r"nothing was changed.*this member sees no leader"
-        with pytest.raises(UnavailableError, match=said):
+        message = r"nothing was changed.*this member sees no leader"
+        with pytest.raises(UnavailableError, match=message):
             client.get("k", timeout=2)
         with pytest.raises(UnavailableError):
             client.put("k", "3", timeout=0.5)

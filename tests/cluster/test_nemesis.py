@@ -11,7 +11,7 @@ from pathlib import Path
 import grpc
 import pytest
 
-from tests.cluster.nemesis import SUMS, Trial, trial
+from tests.cluster.nemesis import TOTALS, Trial, trial
 from tests.cluster.test_membership import add, members, remove
 from tests.support.cluster import Cluster
 from tests.support.linear import wait_until
@@ -22,16 +22,16 @@ ROLES = ("gateway", "consensus", "applier")
 
 
 @pytest.fixture(autouse=True, scope="module")
-def figures() -> Iterator[None]:
+def print_totals() -> Iterator[None]:
     yield
-    print(f"\n{SUMS}")
+    print(f"\n{TOTALS}")
 
 
 def kill_leader(made: Trial) -> None:
     leader = made.kill_leader()
-    made.after()
+    made.wait_ops()
     leader.start()
-    made.after()
+    made.wait_ops()
 
 
 def other(made: Trial, node: Node, number: int = 0) -> Node:
@@ -45,11 +45,11 @@ def test_a_short_nemesis(tmp_path: Path) -> None:
         for node, role in ((leader, "consensus"), (other(made, leader), "applier"),
                            (leader, "gateway")):
             made.kill_process(node, role)
-            made.after()
+            made.wait_ops()
         with made.stopped(made.cluster.leader()):
-            made.last()
-            made.after()
-        made.after()
+            made.hold()
+            made.wait_ops()
+        made.wait_ops()
 
 
 def test_a_member_that_joins_late(tmp_path: Path) -> None:
@@ -58,7 +58,7 @@ def test_a_member_that_joins_late(tmp_path: Path) -> None:
     with trial("joined late", lambda: Cluster(tmp_path, 1, *FLAGS), clients=1) as made:
         joining = made.cluster.new_node("late")
         added = add(made.cluster.nodes[0], joining.peer_url).member.ID
-        made.last(2)
+        made.hold(2)
         joining.start()
         assert "a process died" not in "\n".join(joining.tail)
         wait_until("the promotion", lambda: voter(made.cluster.nodes[0], added))
@@ -79,14 +79,14 @@ def test_single_processes_are_killed(tmp_path: Path, count: int) -> None:
         for role in ROLES:
             for node in (made.cluster.leader(), other(made, made.cluster.leader())):
                 made.kill_process(node, role)
-                made.after(60)
+                made.wait_ops(60)
         leader = made.cluster.leader()
         made.faults += 1
         os.kill(leader.pid, signal.SIGKILL)   # killing the supervisor kills its children
-        made.after()
+        made.wait_ops()
         leader.kill()
         leader.start()
-        made.after()
+        made.wait_ops()
 
 
 @pytest.mark.slow
@@ -96,9 +96,9 @@ def test_leader_and_each_of_its_processes_stall(tmp_path: Path, count: int) -> N
     with trial(f"leader stalled, {count}", lambda: Cluster(tmp_path, count, *FLAGS)) as made:
         for role in ("", "consensus", "applier", "gateway", "supervisor", ""):
             with made.stopped(made.cluster.leader(), role):
-                made.last()
-                made.after(60)
-            made.after(60)
+                made.hold()
+                made.wait_ops(60)
+            made.wait_ops(60)
 
 
 @pytest.mark.slow
@@ -106,9 +106,9 @@ def test_follower_stalls(tmp_path: Path) -> None:
     with trial("a follower stalled", lambda: Cluster(tmp_path, 3, *FLAGS)) as made:
         for role in ("", "consensus", "applier", "gateway"):
             with made.stopped(other(made, made.cluster.leader()), role):
-                made.last()
-                made.after(60)
-            made.after(60)
+                made.hold()
+                made.wait_ops(60)
+            made.wait_ops(60)
 
 
 @pytest.mark.slow
@@ -120,7 +120,7 @@ def test_all_members_are_killed_at_once(tmp_path: Path, count: int) -> None:
             made.faults += count
             made.cluster.kill()
             made.cluster.start()
-            made.after()
+            made.wait_ops()
 
 
 @pytest.mark.slow
@@ -130,9 +130,9 @@ def test_a_rolling_restart(tmp_path: Path, count: int) -> None:
         for node in made.cluster.nodes:
             made.faults += 1
             node.stop()
-            made.after(60)
+            made.wait_ops(60)
             node.start()
-            made.after(60)
+            made.wait_ops(60)
 
 
 @pytest.mark.slow
@@ -140,12 +140,12 @@ def test_two_of_five_are_killed(tmp_path: Path) -> None:
     with trial("two of five killed", lambda: Cluster(tmp_path, 5, *FLAGS)) as made:
         for _ in range(2):
             leader = made.kill_leader()
-            made.after()
+            made.wait_ops()
             second = made.kill_leader()
-            made.after()
+            made.wait_ops()
             leader.start()
             second.start()
-            made.after()
+            made.wait_ops()
 
 
 @pytest.mark.slow
@@ -162,16 +162,16 @@ def test_membership_changes_while_leaders_are_killed(tmp_path: Path) -> None:
             try:
                 added = add(cluster.leader(), joining.peer_url).member.ID
                 leader = made.kill_leader()
-                made.after()
+                made.wait_ops()
                 leader.start()
                 joining.start()
                 wait_until("the promotion", lambda: voter(leader, added))  # noqa: B023
-                made.after()
+                made.wait_ops()
                 leader = made.cluster.leader()
                 with contextlib.suppress(grpc.RpcError):
                     remove(next(n for n in cluster.nodes if n is not leader), added)
                 leader = made.kill_leader()
-                made.after()
+                made.wait_ops()
                 if leader is not joining:
                     leader.start()
                 asked = next(n for n in cluster.nodes if n not in (leader, joining))
@@ -180,7 +180,7 @@ def test_membership_changes_while_leaders_are_killed(tmp_path: Path) -> None:
             finally:
                 cluster.nodes.remove(joining)
                 joining.kill()
-            made.after()
+            made.wait_ops()
 
 
 def voter(node: Node, member: int) -> bool:

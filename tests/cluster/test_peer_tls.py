@@ -26,13 +26,13 @@ def updated(node: MemberNode, request: rpcpb.MemberUpdateRequest) -> bool:
     return True
 
 
-def tell(made: Trial, urls: Sequence[str]) -> None:
+def update_urls(made: Trial, urls: Sequence[str]) -> None:
     """Updates the peer URL of each member."""
     for node, url in zip(made.cluster.nodes, urls, strict=True):
         ident = made.cluster.status(node).header.member_id
         request = rpcpb.MemberUpdateRequest(ID=ident, peerURLs=[url])
         wait_until("the new URL", lambda: updated(node, request))  # noqa: B023
-        made.after(20)
+        made.wait_ops(20)
 
 
 def listen(made: Trial, *urls: Sequence[str]) -> None:
@@ -41,7 +41,7 @@ def listen(made: Trial, *urls: Sequence[str]) -> None:
         node.argv[node.argv.index("--listen-peer-urls") + 1] = ",".join(own)
         node.stop()
         node.start()
-        made.after(20)
+        made.wait_ops(20)
     made.faults += len(urls[0])
 
 
@@ -54,11 +54,11 @@ def test_a_cluster_moves_to_https_and_back(tmp_path: Path) -> None:
     for node, url in zip(cluster.nodes, secure, strict=True):
         node.argv[node.argv.index("--listen-peer-urls") + 1] += f",{url}"
     with trial("moved to https and back", lambda: cluster) as made:
-        tell(made, secure)
+        update_urls(made, secure)
         listen(made, secure)
         made.cluster.leader()
         listen(made, plain, secure)
-        tell(made, plain)
+        update_urls(made, plain)
 
 
 @pytest.mark.slow(seconds=90)
@@ -67,10 +67,10 @@ def test_members_are_killed_with_tls(tmp_path: Path) -> None:
     with trial("killed, with TLS", lambda: Cluster(tmp_path, 3, *flags, scheme="https")) as made:
         for _ in range(4):
             leader = made.kill_leader()
-            made.after()
+            made.wait_ops()
             leader.start()
             made.kill_process(made.cluster.leader(), "consensus")
-            made.after()
+            made.wait_ops()
             with made.stopped(made.cluster.leader()):
-                made.last()
-                made.after()
+                made.hold()
+                made.wait_ops()

@@ -45,7 +45,7 @@ def start(servers: Iterable[Server]) -> None:
         list(pool.map(lambda one: one.start(), servers))
 
 
-def tell(server: Server, number: signal.Signals) -> None:
+def send_signal(server: Server, number: signal.Signals) -> None:
     """Sends a signal to all processes of a member."""
     for pid in server.pids():
         os.kill(pid, number)
@@ -60,7 +60,7 @@ def test_client_fails_over_from_a_suspended_member(members: dict[str, Server], s
         await client.put("k", "1")
         for turn in range(2):
             stopped = members[client.endpoint]
-            tell(stopped, signal.SIGSTOP)
+            send_signal(stopped, signal.SIGSTOP)
             try:
                 began = time.monotonic()
                 if turn:
@@ -73,7 +73,7 @@ def test_client_fails_over_from_a_suspended_member(members: dict[str, Server], s
                 assert time.monotonic() - began < MOVE_SECONDS_MAX
                 assert members[client.endpoint] is not stopped
             finally:
-                tell(stopped, signal.SIGCONT)
+                send_signal(stopped, signal.SIGCONT)
 
     run(case, style, list(members))
 

@@ -29,7 +29,7 @@ WAIT_SECONDS = 60
 UNAVAILABLE = grpc.StatusCode.UNAVAILABLE
 
 
-class Teller(threading.Thread):
+class Writer(threading.Thread):
     """Writes keys through the healthy members and records the revision of each write."""
 
     def __init__(self, endpoints: str) -> None:
@@ -47,7 +47,7 @@ class Teller(threading.Thread):
                 self.writes.append({"revision": revision, "key": key, "value": value})
 
 
-def heard(stream: WatchStream) -> tuple[list[Event], grpc.RpcError]:
+def drain(stream: WatchStream) -> tuple[list[Event], grpc.RpcError]:
     """Returns all events of the stream's only watch, and the error that ended the stream."""
     events: list[Event] = []
     until = time.monotonic() + WAIT_SECONDS
@@ -78,7 +78,7 @@ def new_watch(channel: grpc.Channel) -> grpc.RpcError | None:
     return None
 
 
-def passing(ended: grpc.RpcError | None) -> bool:
+def retryable(ended: grpc.RpcError | None) -> bool:
     """Returns whether this error makes clientv3 retry on another member."""
     return ended is not None and (ended.code(), ended.details()) == (UNAVAILABLE, REFUSAL)
 
@@ -91,48 +91,48 @@ def test_watches_on_a_member_in_quarantine(tmp_path: Path, who: str) -> None:
         made.start()
         load(made.leader(), KEYS)
         made.settle()
-        ill: Node = made.leader() if who == "leader" else made.followers()[0]
-        others = [node for node in made.nodes if node is not ill]
-        ident, before = member_id(made, ill), map_file(ill)
-        teller = Teller(",".join(node.endpoint for node in others))
-        teller.start()
-        wait_until("some writes", lambda: len(teller.writes) > 20)
-        first = int(str(teller.writes[0]["revision"]))
-        with dial(ill.address) as channel:
+        victim: Node = made.leader() if who == "leader" else made.followers()[0]
+        others = [node for node in made.nodes if node is not victim]
+        ident, before = member_id(made, victim), map_file(victim)
+        writer = Writer(",".join(node.endpoint for node in others))
+        writer.start()
+        wait_until("some writes", lambda: len(writer.writes) > 20)
+        first = int(str(writer.writes[0]["revision"]))
+        with dial(victim.address) as channel:
             stream = WatchStream(channel)
             stream.create(key=PREFIX, range_end=b"w0", start_revision=first)
-            mover = Follower([ill.address, *(node.address for node in others)], 0, PREFIX, first)
+            mover = Follower([victim.address, *(node.address for node in others)], 0, PREFIX, first)
             mover.start()
             wait_until("the first events", lambda: len(mover.events) > 20)
-            mark = ill.data_dir / "member" / "state" / "QUARANTINE"
+            mark = victim.data_dir / "member" / "state" / "QUARANTINE"
             begun = time.monotonic()
-            flip(ill, 9, KEYS)
+            flip(victim, 9, KEYS)
             wait_until("the quarantine", mark.exists)
             refused = new_watch(channel)
-            assert passing(refused), refused
-            events, ended = heard(stream)
-            assert passing(ended), ended
+            assert retryable(refused), refused
+            events, ended = drain(stream)
+            assert retryable(ended), ended
             # A restarted gateway also rejects watches and reports the alarm.
-            ill.kill_process("gateway")
-            assert "ALARM CORRUPT" in page(ill, "/health") and mark.exists()
+            victim.kill_process("gateway")
+            assert "ALARM CORRUPT" in page(victim, "/health") and mark.exists()
             refused = new_watch(channel)
-            assert passing(refused), refused
-            course = follow(made, ill, ident, begun)
-            assert map_file(ill) != before
-            behind = len(teller.writes) + 50
-            wait_until("writes after the repair", lambda: len(teller.writes) > behind)
+            assert retryable(refused), refused
+            course = follow(made, victim, ident, begun)
+            assert map_file(victim) != before
+            goal = len(writer.writes) + 50
+            wait_until("writes after the repair", lambda: len(writer.writes) > goal)
             assert new_watch(channel) is None
-            teller.ending.set()
-            teller.join(WAIT_SECONDS)
-            last = int(str(teller.writes[-1]["revision"]))
+            writer.ending.set()
+            writer.join(WAIT_SECONDS)
+            last = int(str(writer.writes[-1]["revision"]))
             mover.wait(last)
             stream.close()
         print(f"\n{who}: {course}; its watch ended after {len(events)} events; the other watcher "
-              f"used {mover.streams} streams; {len(teller.writes)} writes")
-        assert events and told(events, teller.writes[: len(events)])
-        assert told(mover.events, teller.writes) and mover.streams > 1
+              f"used {mover.streams} streams; {len(writer.writes)} writes")
+        assert events and matches(events, writer.writes[: len(events)])
+        assert matches(mover.events, writer.writes) and mover.streams > 1
 
 
-def told(events: list[Event], writes: list[dict[str, object]]) -> bool:
+def matches(events: list[Event], writes: list[dict[str, object]]) -> bool:
     """Returns whether the events contain each write exactly once, in order."""
     return [event._asdict() for event in events] == writes

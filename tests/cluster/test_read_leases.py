@@ -24,10 +24,10 @@ from tests.support.node import Node
 
 FLAGS = ("--checkpoint-interval", "200ms", "--read-lease")
 ANSWER_SECONDS = 20
-NAPS = (0.3, 0.7, 0.85, 1.0, 1.3)   # around the lease's end and the first elections
+PAUSES = (0.3, 0.7, 0.85, 1.0, 1.3)   # around the lease's end and the first elections
 
 
-class Asker:
+class Reader:
     """Reads from one member over an established connection and adds the results to the history."""
 
     numbers = itertools.count(100)   # client ids that the load does not use
@@ -65,37 +65,37 @@ class Asker:
         self.channel.close()
 
 
-def asleep(made: Trial, role: str) -> int:
+def long_pause(made: Trial, role: str) -> int:
     """Suspends the leader, or one of its processes, until the others have accepted writes.
 
     Returns how many of the reads sent during the suspension succeeded.
     """
     leader = made.cluster.leader()
     others = [node for node in made.cluster.nodes if node is not leader]
-    asker = Asker(made, leader)
+    reader = Reader(made, leader)
     with made.stopped(leader, role):
         if role != "gateway":
             wait_until("another leader", lambda: made.leads(others))
-        made.after(40)
-        asker.ask()
-    asker.close()
-    made.after(60)
-    return asker.answered
+        made.wait_ops(40)
+        reader.ask()
+    reader.close()
+    made.wait_ops(60)
+    return reader.answered
 
 
-def naps(made: Trial) -> Iterator[int]:
+def short_pauses(made: Trial) -> Iterator[int]:
     """Suspends the leader briefly while reading from it. Yields the counts of successful reads."""
-    for seconds in NAPS:
+    for seconds in PAUSES:
         leader = made.cluster.leader()
-        asker = Asker(made, leader)
+        reader = Reader(made, leader)
         with made.stopped(leader):
             until = time.monotonic() + seconds
             while time.monotonic() < until:
-                made.last(0.1)
-                asker.ask()
-        asker.close()
-        made.after(40)
-        yield asker.answered
+                made.hold(0.1)
+                reader.ask()
+        reader.close()
+        made.wait_ops(40)
+        yield reader.answered
 
 
 @pytest.mark.slow
@@ -103,9 +103,9 @@ def naps(made: Trial) -> Iterator[int]:
 def test_leader_is_suspended_past_its_lease(tmp_path: Path, count: int) -> None:
     name = f"read leases, sleep, {count}"
     with trial(name, lambda: Cluster(tmp_path, count, *FLAGS), pinned=True) as made:
-        answered = [asleep(made, role)
+        answered = [long_pause(made, role)
                     for role in ("", "consensus", "", "consensus", "applier", "gateway")]
-        answered += naps(made)
+        answered += short_pauses(made)
     print(f"successful reads from a suspended leader: {answered}")
     assert min(answered[:4]) > 0
 
@@ -120,7 +120,7 @@ def test_leaders_with_leases_are_killed(tmp_path: Path) -> None:
             else:
                 leader = made.cluster.leader()
                 made.kill_process(leader, "consensus")
-            made.after()
+            made.wait_ops()
             if turn % 2:
                 leader.start()
-            made.after(60)
+            made.wait_ops(60)

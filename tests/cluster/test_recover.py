@@ -39,13 +39,13 @@ def test_survivor_continues_and_old_members_are_rejected(tmp_path: Path) -> None
         cluster.settle()
         cluster.kill()
         path = str(survivor.data_dir)
-        told = recover(cluster, path, answer="n\n")
-        assert told.returncode == 5 and "Lost: any writes that they" in told.stdout
+        result = recover(cluster, path, answer="n\n")
+        assert result.returncode == 5 and "Lost: any writes that they" in result.stdout
         two = recover(cluster, path, str(first.data_dir), "--yes")
         assert two.returncode == 128 and "a quorum: nothing is lost" in two.stderr
         began = time.monotonic()
-        told = recover(cluster, path, "--yes")
-        assert told.returncode == 0, told.stderr
+        result = recover(cluster, path, "--yes")
+        assert result.returncode == 0, result.stderr
         survivor.start()
         with Client(survivor.endpoint, timeout=20) as client:
             assert client.get(b"k/049").value == b"v"
@@ -82,9 +82,9 @@ def test_other_survivors_are_fenced(tmp_path: Path) -> None:
         fill(cluster, 40)
         best = cluster.followers()[1]
         cluster.kill()
-        told = recover(cluster, str(behind.data_dir), str(best.data_dir), "--yes")
-        assert told.returncode == 0, told.stderr
-        lines = {line.split(":")[0]: line for line in told.stdout.splitlines()}
+        result = recover(cluster, str(behind.data_dir), str(best.data_dir), "--yes")
+        assert result.returncode == 0, result.stderr
+        lines = {line.split(":")[0]: line for line in result.stdout.splitlines()}
         assert lines[str(best.data_dir)].endswith("continues")
         assert lines[str(behind.data_dir)].endswith("fenced")
         with pytest.raises(RuntimeError, match="is fenced: the cluster was recovered"):

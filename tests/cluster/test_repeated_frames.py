@@ -14,8 +14,8 @@ from tests.cluster.test_snapshots import (
     WAIT_SECONDS_MAX,
     fill,
     generation,
-    grown,
     left_over,
+    short_log_cluster,
     wait_until,
 )
 from tests.faults.history import Writers
@@ -41,10 +41,10 @@ def under(proxy: PeerProxy, path: Path, **env: str) -> Cluster:
 def leader_and_process(made: Trial) -> None:
     """Forces two elections, so that messages from old terms arrive late."""
     leader = made.kill_leader()
-    made.after()
+    made.wait_ops()
     leader.start()
     made.kill_process(made.cluster.leader(), "consensus")
-    made.after()
+    made.wait_ops()
 
 
 @pytest.mark.slow
@@ -52,7 +52,7 @@ def test_frames_are_duplicated_delayed_and_reordered(tmp_path: Path) -> None:
     proxy = PeerProxy(SEED, always=VOTES)
     with proxy, trial("repeated frames", lambda: under(proxy, tmp_path), pinned=True) as made:
         leader_and_process(made)
-        made.after(200)
+        made.wait_ops(200)
     print(proxy)
     proxy.seen(*ALWAYS, *VOTES)
 
@@ -65,7 +65,7 @@ def test_duplicates_are_detected_when_deduplication_is_off(tmp_path: Path) -> No
         proxy, pytest.raises(AssertionError, match=r"doubled [1-9]"),
         trial("no window", lambda: under(proxy, tmp_path, KVNODE_TEST_NO_WINDOW="1")) as made,
     ):
-        made.after(300)
+        made.wait_ops(300)
 
 
 @pytest.mark.slow
@@ -77,12 +77,12 @@ def test_repeated_frames_for_longer(tmp_path: Path) -> None:
         while time.monotonic() < until:
             leader_and_process(made)
             with made.stopped(made.cluster.leader()):
-                made.last()
-                made.after(20)
+                made.hold()
+                made.wait_ops(20)
             made.cluster.leader().stop()   # it transfers leadership first
-            made.after(20)
+            made.wait_ops(20)
             made.cluster.start([n for n in made.cluster.nodes if not n.running()])
-            made.after()
+            made.wait_ops()
     print(proxy)
     proxy.seen(*ALWAYS, *VOTES)
 
@@ -90,7 +90,7 @@ def test_repeated_frames_for_longer(tmp_path: Path) -> None:
 @pytest.mark.slow
 def test_snapshot_chunks_are_duplicated_delayed_and_reordered(tmp_path: Path) -> None:
     proxy = PeerProxy(SEED, always=("snapshot", "chunk", "chunk_ack"))
-    made = grown(tmp_path, "--snapshot-send-rate-bytes", "4MiB")
+    made = short_log_cluster(tmp_path, "--snapshot-send-rate-bytes", "4MiB")
     proxy.between(made)
     with proxy:
         try:

@@ -31,7 +31,7 @@ FOUNDING = 5               # once the log starts after this index, an empty memb
 WAIT_SECONDS_MAX = 240.0   # a process restart takes seconds on a busy machine
 
 
-def grown(
+def short_log_cluster(
     path: Path, *flags: str, hosts: Sequence[tuple[str, Sequence[str]]] = (), **env: str
 ) -> Cluster:
     kept = {"KVNODE_TEST_LOG_KEPT_BYTES": str(KEPT_BYTES), **env}
@@ -40,7 +40,7 @@ def grown(
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[Cluster]:
-    with serving(grown(tmp_path)) as made:
+    with serving(short_log_cluster(tmp_path)) as made:
         yield made
 
 
@@ -51,10 +51,10 @@ def fill(node: Node, count: int = 600, name: bytes = b"fill") -> None:
         for at in range(0, count, 20):
             items = [(b"%s/%06d" % (name, at + i), VALUE) for i in range(20)]
             client.wait(client.submit(Kind.PUT_BATCH, put_batch(items)))
-    wait_until(lambda: log_begins(node) > before + 1)
+    wait_until(lambda: first_index(node) > before + 1)
 
 
-def log_begins(node: Node) -> int:
+def first_index(node: Node) -> int:
     """Returns the index of the oldest entry in the log's files."""
     folder = node.data_dir / "member" / "wal"
     segments = [parse_name(str(folder), name) for name in os.listdir(folder)]
@@ -87,7 +87,7 @@ def durable(node: Node) -> int:
     return sum(int(mark.read_text().split()[2]) for mark in marks if mark.exists())
 
 
-def here(node: Node) -> int:
+def resume_offset(node: Node) -> int:
     """Returns the offset at which the latest transfer started or resumed."""
     lines = [line for line in node.tail if '"here"' in line]
     return int(json.loads(lines[-1])["here"]) if lines else 0
@@ -119,7 +119,7 @@ def test_wiped_member_receives_a_snapshot(cluster: Cluster) -> None:
     fill(cluster.leader())
     cluster.settle()
     wiped, *others = cluster.nodes
-    wait_until(lambda: min(log_begins(node) for node in others) > FOUNDING)   # either may lead
+    wait_until(lambda: min(first_index(node) for node in others) > FOUNDING)   # either may lead
     cluster.kill()
     shutil.rmtree(wiped.data_dir / "member" / "state")
     shutil.rmtree(wiped.data_dir / "member" / "wal")
@@ -142,7 +142,7 @@ def test_processes_crash_at_every_step_of_a_transfer(tmp_path: Path) -> None:
     """Each failpoint fires once, on the first member that reaches it."""
     marks = tmp_path / "marks"
     marks.mkdir()
-    made = grown(
+    made = short_log_cluster(
         tmp_path, KVNODE_FAILPOINT=",".join(f"{point}:1" for point in POINTS),
         KVNODE_FAILPOINT_DIR=str(marks),
     )
@@ -170,7 +170,7 @@ def test_processes_crash_at_every_step_of_a_transfer(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_a_killed_receiver_resumes_and_a_new_leader_takes_over(tmp_path: Path) -> None:
-    made = grown(tmp_path, "--snapshot-send-rate-bytes", "1MiB")
+    made = short_log_cluster(tmp_path, "--snapshot-send-rate-bytes", "1MiB")
     try:
         made.start()
         follower = made.followers()[0]
@@ -180,7 +180,7 @@ def test_a_killed_receiver_resumes_and_a_new_leader_takes_over(tmp_path: Path) -
         wait_until(lambda: durable(follower) >= 1 << 20)
         follower.kill()
         follower.begin()
-        wait_until(lambda: here(follower) >= 1 << 20)
+        wait_until(lambda: resume_offset(follower) >= 1 << 20)
         wait_until(lambda: received(follower) > 4 << 20 or generation(follower) > 1)
         leader = made.leader()
         leader.kill()
@@ -198,7 +198,7 @@ def test_a_killed_receiver_resumes_and_a_new_leader_takes_over(tmp_path: Path) -
 def test_sender_stalls_and_resumes(tmp_path: Path) -> None:
     """The sender's consensus process is suspended during a transfer. It resumes after a new leader
     has sent its own snapshot."""
-    made = grown(tmp_path, "--snapshot-send-rate-bytes", "1MiB")
+    made = short_log_cluster(tmp_path, "--snapshot-send-rate-bytes", "1MiB")
     try:
         made.start()
         follower = made.followers()[0]
@@ -242,7 +242,7 @@ def test_sender_and_receiver_are_killed_at_random(tmp_path: Path) -> None:
     """Kills nodes and single processes on both sides at random points in repeated transfers."""
     seed = int(os.environ.get("KVNODE_SEED", "5"))
     rng = random.Random(seed)
-    made = grown(tmp_path, "--snapshot-send-rate-bytes", "2MiB")
+    made = short_log_cluster(tmp_path, "--snapshot-send-rate-bytes", "2MiB")
     kills: Counter[str] = Counter()
     try:
         made.start()

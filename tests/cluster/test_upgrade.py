@@ -34,12 +34,12 @@ def test_a_new_format_is_written_once_all_members_read_it(tmp_path: Path) -> Non
             assert formats(node) == {1}
             del node.env[FORMAT]
             node.start()
-            made.after(60)
+            made.wait_ops(60)
     for node in made.cluster.nodes:
         assert formats(node) == {1, NEWEST}
 
     old = made.cluster.nodes[0]
     old.env[FORMAT] = "1"
-    said = f"has format {NEWEST}, this kvnode reads formats up to 1"
-    with pytest.raises(RuntimeError, match=said):
+    message = f"has format {NEWEST}, this kvnode reads formats up to 1"
+    with pytest.raises(RuntimeError, match=message):
         old.start()

@@ -40,7 +40,7 @@ class Recorder(PeerProxy):
         super()._pass_on(way, message)
 
 
-class Made(NamedTuple):
+class Setup(NamedTuple):
     """The cluster, a connection to each member (with shared tokens), and the recorded traffic."""
 
     cluster: Cluster
@@ -49,7 +49,7 @@ class Made(NamedTuple):
 
 
 @pytest.fixture(scope="module")
-def made(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Made]:
+def made(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Setup]:
     """Three members with authentication on, root logged in."""
     cluster = Cluster(tmp_path_factory.mktemp("users"), 3, *FLAGS, f"--auth-token-ttl={TTL}")
     recorder = Recorder()
@@ -58,7 +58,7 @@ def made(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Made]:
         tokens: dict[str, str] = {}
         servers = [Server(node.port, tokens) for node in cluster.nodes]
         servers[0].start_auth()
-        yield Made(cluster, servers, recorder)
+        yield Setup(cluster, servers, recorder)
 
 
 def put(server: Server, key: bytes, user: str) -> object:
@@ -67,7 +67,7 @@ def put(server: Server, key: bytes, user: str) -> object:
     return answer.header.revision if isinstance(answer, Message) else answer
 
 
-def test_acknowledged_auth_changes_are_visible_on_all_members(made: Made) -> None:
+def test_acknowledged_auth_changes_are_visible_on_all_members(made: Setup) -> None:
     for turn in range(6):
         one, other, third = [made.servers[(turn + n) % 3] for n in range(3)]
         name, key = f"turn{turn}", b"turn%d" % turn
@@ -93,7 +93,7 @@ def writes_of(server: Server, user: str, until: threading.Event, seen: list[obje
         seen.append(put(server, b"w", user))
 
 
-def insist(made: Made, name: str, request: Message, *already: Code) -> None:
+def retry_as_root(made: Setup, name: str, request: Message, *already: Code) -> None:
     """Retries a request as root on each member until it succeeds or returns a code in `already`."""
     until = time.monotonic() + 60
     while True:
@@ -106,7 +106,7 @@ def insist(made: Made, name: str, request: Message, *already: Code) -> None:
                 server.log_in("root")
 
 
-def revoked_under_load(made: Made, user: str) -> None:
+def revoked_under_load(made: Setup, user: str) -> None:
     """Checks that none of the user's writes succeed after the revocation is acknowledged."""
     made.servers[0].log_in("root")
     made.servers[0].make_user(user, both(b"w"))
@@ -119,7 +119,7 @@ def revoked_under_load(made: Made, user: str) -> None:
     while not all(len(one) > 20 for one in seen):
         time.sleep(0.01)
     revoke = pb.AuthUserRevokeRoleRequest(name=user, role=user)
-    insist(made, "Auth/UserRevokeRole", revoke, Code.ROLE_NOT_GRANTED)
+    retry_as_root(made, "Auth/UserRevokeRole", revoke, Code.ROLE_NOT_GRANTED)
     count = [len(one) for one in seen]
     while not all(len(one) > before + 20 for one, before in zip(seen, count, strict=True)):
         time.sleep(0.01)
@@ -132,11 +132,11 @@ def revoked_under_load(made: Made, user: str) -> None:
         assert DENIED in late and not [answer for answer in late if isinstance(answer, int)]
 
 
-def test_no_write_succeeds_after_a_revocation(made: Made) -> None:
+def test_no_write_succeeds_after_a_revocation(made: Setup) -> None:
     revoked_under_load(made, "busy")
 
 
-def test_token_expires_when_it_is_idle(made: Made) -> None:
+def test_token_expires_when_it_is_idle(made: Setup) -> None:
     made.servers[0].log_in("root")
     made.servers[0].make_user("idle", both(b"i"))
     made.servers[0].log_in("idle")
@@ -147,14 +147,14 @@ def test_token_expires_when_it_is_idle(made: Made) -> None:
     last = time.monotonic()
     assert isinstance(put(made.servers[2], b"i", "idle"), int)
     token = made.servers[0].tokens["idle"]
-    while token_is_there(made):
+    while token_exists(made):
         assert time.monotonic() < last + 20 * TTL
         time.sleep(0.05)
     assert time.monotonic() > last + 0.9 * TTL
     assert [put(server, b"i", "idle") for server in made.servers] == [INVALID] * 3, token
 
 
-def token_is_there(made: Made) -> bool:
+def token_exists(made: Setup) -> bool:
     """Returns whether any member's map has a token for `idle`, without refreshing the token."""
     for node in made.cluster.nodes:
         store = open_map(node)
@@ -168,7 +168,7 @@ def token_is_there(made: Made) -> bool:
     return False
 
 
-def test_no_password_and_no_token_leaves_the_gateway(made: Made) -> None:
+def test_no_password_and_no_token_leaves_the_gateway(made: Setup) -> None:
     server, node = made.servers[1], made.cluster.nodes[1]
     server.log_in("root")
     add = pb.AuthUserAddRequest(name="secret", password=PASSWORD)
@@ -193,20 +193,20 @@ def test_no_password_and_no_token_leaves_the_gateway(made: Made) -> None:
         assert not word or word.encode() not in data, word
 
 
-def leader_of(made: Made) -> Node:
+def leader_of(made: Setup) -> Node:
     """Returns the leader, using Status requests as root."""
     until = time.monotonic() + 60
     while time.monotonic() < until:
         for server, node in zip(made.servers, made.cluster.nodes, strict=True):
-            said = server.call("Maintenance/Status", pb.StatusRequest(), "root")
-            if said == INVALID:
+            status = server.call("Maintenance/Status", pb.StatusRequest(), "root")
+            if status == INVALID:
                 server.log_in("root")
-            elif isinstance(said, Message) and said.leader == said.header.member_id:
+            elif isinstance(status, Message) and status.leader == status.header.member_id:
                 return node
     raise AssertionError("there is no leader")
 
 
-def hurt(node: Node, role: str) -> None:
+def restart(node: Node, role: str) -> None:
     """Kills and restarts one process of a member, or the whole member if `role` is empty."""
     if role:
         node.kill_process(role)
@@ -216,10 +216,10 @@ def hurt(node: Node, role: str) -> None:
 
 
 @pytest.mark.slow(seconds=60)
-def test_a_revocation_while_members_and_processes_die(made: Made) -> None:
+def test_a_revocation_while_members_and_processes_die(made: Setup) -> None:
     """Revocation holds under load, across leader changes and restarts of each process."""
     for turn, role in enumerate(["gateway", "consensus", "applier", ""] * 3):
-        hurting = threading.Timer(0.1 * (turn % 5), hurt, (leader_of(made), role))
-        hurting.start()
+        timer = threading.Timer(0.1 * (turn % 5), restart, (leader_of(made), role))
+        timer.start()
         revoked_under_load(made, f"hurt{turn}")
-        hurting.join()
+        timer.join()

@@ -66,7 +66,7 @@ class Generator:
         self.compacted = 0
         self._count = 0
 
-    def heard(self, revision: int) -> None:
+    def observe(self, revision: int) -> None:
         """Records the revision from a response header."""
         self.revision = max(self.revision, revision)
 

@@ -132,7 +132,7 @@ class Watch:
     """The client's view of one watch."""
 
     number: int
-    told: pb.WatchResponse = field(default_factory=pb.WatchResponse)
+    received: pb.WatchResponse = field(default_factory=pb.WatchResponse)
     last: int = 0           # revision of the last event
     progress: int = 0       # revision of the latest progress notification
     fragment: bool = False  # more fragments will follow
@@ -153,14 +153,14 @@ class Watch:
             if response.header.revision < revisions[-1]:
                 raise Broken(f"revision {revisions[-1]} > header {response.header.revision}")
             self.last = revisions[-1]
-            self.told.events.extend(events)
+            self.received.events.extend(events)
         elif not response.canceled:
             self.on_progress(response.header.revision)
         self.fragment = response.fragment
         if response.canceled:
-            self.ended = self.told.canceled = True
-            self.told.compact_revision = response.compact_revision
-            self.told.cancel_reason = response.cancel_reason
+            self.ended = self.received.canceled = True
+            self.received.compact_revision = response.compact_revision
+            self.received.cancel_reason = response.cancel_reason
 
     def on_progress(self, revision: int) -> None:
         """Records that the server has sent all events up to `revision`."""
@@ -311,8 +311,8 @@ class GrpcTarget(EtcdTarget):
             watch = stream.by_number.get(call.number)
             if watch is None:
                 return pb.WatchResponse()
-            told, watch.told = watch.told, pb.WatchResponse()
-            return told
+            received, watch.received = watch.received, pb.WatchResponse()
+            return received
         if call.name == "RANGE_STREAM":
             return self._range_stream(message)
         if call.name == "LEASES":

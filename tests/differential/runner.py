@@ -178,7 +178,7 @@ def comparable(answer: Answer) -> tuple[int, str, bytes]:
 
 
 def compare(steps: Iterator[Step] | Sequence[Step], reference: Target, subject: Target,
-            heard: Callable[[int], None] = lambda revision: None) -> Report:
+            observe: Callable[[int], None] = lambda revision: None) -> Report:
     """Sends the steps to both targets and stops at the first mismatch."""
     sent: list[Step] = []
     texts: dict[str, int] = {}
@@ -192,7 +192,7 @@ def compare(steps: Iterator[Step] | Sequence[Step], reference: Target, subject: 
                 return Report(sent, requests, texts, Mismatch(number, at, op, left, right))
             texts[left.text] = texts.get(left.text, 0) + 1
             if left.response is not None:
-                heard(left.response.header.revision)
+                observe(left.response.header.revision)
     return Report(sent, requests, texts, None)
 
 
@@ -208,7 +208,7 @@ def run(seed: int, requests_min: int, reference: Start, subject: Start) -> Repor
             yield step
 
     with reference() as left, subject() as right:
-        return compare(steps(), left, right, generator.heard)
+        return compare(steps(), left, right, generator.observe)
 
 
 def shorten(steps: list[Step], reference: Start, subject: Start, seconds_max: float) -> list[Step]:

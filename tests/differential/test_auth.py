@@ -103,7 +103,7 @@ def deep(op: pb.RequestOp) -> pb.TxnRequest:
     return in_success(pb.RequestOp(request_txn=in_failure(op)))
 
 
-def of_keys(key: bytes, end: bytes) -> Iterator[tuple[str, Message]]:
+def key_requests(key: bytes, end: bytes) -> Iterator[tuple[str, Message]]:
     """Yields every request that takes a span, both alone and in each position in a transaction."""
     range_ = pb.RangeRequest(key=key, range_end=end)
     deletes = [
@@ -135,7 +135,7 @@ def of_keys(key: bytes, end: bytes) -> Iterator[tuple[str, Message]]:
         yield "KV/Txn", place(operation)
 
 
-def of_leases() -> Iterator[tuple[str, Message]]:
+def lease_requests() -> Iterator[tuple[str, Message]]:
     for number in (LEASE, OTHER_LEASE, 99):
         yield "Lease/LeaseKeepAlive", pb.LeaseKeepAliveRequest(ID=number)
         yield "Lease/LeaseTimeToLive", pb.LeaseTimeToLiveRequest(ID=number)
@@ -156,7 +156,7 @@ HARMLESS: dict[str, Message] = {
 NOT_BY_ROOT = {"Auth/AuthDisable", "Cluster/MemberAdd"}
 
 
-def of_all_rpcs() -> Iterator[tuple[str, Message]]:
+def other_requests() -> Iterator[tuple[str, Message]]:
     """Yields requests for the remaining RPCs in the service descriptors."""
     named = {"KV/Range", "KV/RangeStream", "KV/Put", "KV/DeleteRange", "KV/Txn", "Watch/Watch"}
     for path, rpc in RPCS.items():
@@ -171,9 +171,9 @@ def of_all_rpcs() -> Iterator[tuple[str, Message]]:
 
 def cases() -> list[tuple[str, str, Message]]:
     """Returns every case as (user, RPC, request)."""
-    found = [*of_all_rpcs(), *of_leases()]
+    found = [*other_requests(), *lease_requests()]
     for span in SPANS:
-        found += of_keys(*span)
+        found += key_requests(*span)
     return [
         (user, name, request) for name, request in found for user in USERS
         if not (user == "root" and name in NOT_BY_ROOT)
@@ -212,19 +212,19 @@ NAMES = ["root", "u", "v", "r", ""]
 KEYS = [b"", b"a", b"b", b"\0"]
 
 
-def random_change(dice: random.Random) -> tuple[str, Message]:
+def random_change(rng: random.Random) -> tuple[str, Message]:
     """Returns a random Auth call. There are few names and keys, so calls often interact."""
-    name, other = dice.choice(NAMES), dice.choice(NAMES)
-    key, end = dice.choice(KEYS), dice.choice(KEYS)
-    options = authpb.UserAddOptions(no_password=True) if dice.random() < 0.2 else None
-    perm = right(dice.randrange(3), key, end) if dice.random() < 0.95 else None
+    name, other = rng.choice(NAMES), rng.choice(NAMES)
+    key, end = rng.choice(KEYS), rng.choice(KEYS)
+    options = authpb.UserAddOptions(no_password=True) if rng.random() < 0.2 else None
+    perm = right(rng.randrange(3), key, end) if rng.random() < 0.95 else None
     calls: list[tuple[str, Message]] = [
         ("UserAdd", pb.AuthUserAddRequest(name=name, password="pw", options=options)),
         ("UserGet", pb.AuthUserGetRequest(name=name or "u")),
         ("UserList", pb.AuthUserListRequest()),
         ("UserDelete", pb.AuthUserDeleteRequest(name=name)),
         ("UserChangePassword", pb.AuthUserChangePasswordRequest(
-            name=name, password=dice.choice(["pw", "pw", ""]))),
+            name=name, password=rng.choice(["pw", "pw", ""]))),
         ("UserGrantRole", pb.AuthUserGrantRoleRequest(user=name, role=other)),
         ("UserRevokeRole", pb.AuthUserRevokeRoleRequest(name=name, role=other)),
         ("RoleAdd", pb.AuthRoleAddRequest(name=name)),
@@ -239,28 +239,28 @@ def random_change(dice: random.Random) -> tuple[str, Message]:
         ("AuthEnable", pb.AuthEnableRequest()),
         ("AuthDisable", pb.AuthDisableRequest()),
     ]
-    found, request = dice.choice(calls)
+    found, request = rng.choice(calls)
     return "Auth/" + found, request
 
 
-def by_rules(pair: tuple[Server, Server], count: int) -> None:
+def compare_random_calls(pair: tuple[Server, Server], count: int) -> None:
     """Compares `count` random Auth calls, mostly by root, mixed with logins and reads."""
-    dice = random.Random(int(os.environ.get("KVNODE_SEED", "1")))
+    rng = random.Random(int(os.environ.get("KVNODE_SEED", "1")))
     for _ in range(count):
-        user = dice.choice(["root", "root", "root", "u", ""])
-        if dice.random() < 0.3:
+        user = rng.choice(["root", "root", "root", "u", ""])
+        if rng.random() < 0.3:
             ours, theirs = [server.log_in(user) for server in pair]
             assert blank(ours) == blank(theirs), user
-        alike(pair, *random_change(dice), user)
-        if dice.random() < 0.3:
-            key, end = dice.choice(KEYS[1:]), dice.choice(KEYS)
-            alike(pair, "KV/Range", pb.RangeRequest(key=key, range_end=end), dice.choice(["u", ""]))
+        alike(pair, *random_change(rng), user)
+        if rng.random() < 0.3:
+            key, end = rng.choice(KEYS[1:]), rng.choice(KEYS)
+            alike(pair, "KV/Range", pb.RangeRequest(key=key, range_end=end), rng.choice(["u", ""]))
 
 
 def test_random_auth_calls(pair: tuple[Server, Server]) -> None:
-    by_rules(pair, 100)
+    compare_random_calls(pair, 100)
 
 
 @pytest.mark.slow(seconds=90)
 def test_random_auth_calls_long(pair: tuple[Server, Server]) -> None:
-    by_rules(pair, 10_000)
+    compare_random_calls(pair, 10_000)

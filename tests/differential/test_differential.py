@@ -93,7 +93,7 @@ def test_oracle_matches_etcd(tmp_path: Path, seed: int) -> None:
     generator = Generator(seed, server_limits=False)
     with start() as reference, model() as subject:
         steps = (generator.step() for _ in range(300))
-        report = runner.compare(steps, reference, subject, generator.heard)
+        report = runner.compare(steps, reference, subject, generator.observe)
     if report.mismatch:
         pytest.fail(runner.explain(seed, report, start, model), pytrace=False)
     assert report.requests > 800
@@ -199,7 +199,7 @@ def test_injected_wrong_response_is_detected(tmp_path: Path, lie: Callable[[Answ
     with etcd_start(tmp_path)() as reference, etcd_start(tmp_path / "second")() as honest:
         liar = Liar(honest, lie)
         steps = (generator.step() for _ in range(400))
-        report = runner.compare(steps, reference, liar, generator.heard)
+        report = runner.compare(steps, reference, liar, generator.observe)
     assert liar.lied_at is not None, "the sequence has no response to change"
     assert report.mismatch is not None
     assert (report.mismatch.step_index, report.mismatch.op_index) == liar.lied_at

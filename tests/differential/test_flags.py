@@ -55,7 +55,7 @@ VALUES = {
         distributed-tracing-address distributed-tracing-service-name
         distributed-tracing-instance-id""",
 }
-TAKEN: dict[str, tuple[str, ...]] = {
+ACCEPTED: dict[str, tuple[str, ...]] = {
     **{flag: values for values, flags in VALUES.items() for flag in flags.split()},
     "quota-backend-bytes": (*NUMBER, "9223372036854775807"),
     "max-learners": ("0", "1", "0x10"),
@@ -92,8 +92,8 @@ TAKEN: dict[str, tuple[str, ...]] = {
     "listen-peer-urls": ("http://localhost:0", "unix://peer.sock:0", "http://0.0.0.0:0"),
 }  # fmt: skip
 TOGETHER = [
-    {flag: value for flag, value in zip(TAKEN, values, strict=True) if value is not None}
-    for values in zip_longest(*TAKEN.values())
+    {flag: value for flag, value in zip(ACCEPTED, values, strict=True) if value is not None}
+    for values in zip_longest(*ACCEPTED.values())
 ]
 """One flag set with the first value of every flag, one with the second, and so on."""
 
@@ -148,7 +148,7 @@ def test_every_flag_is_in_the_table(run_etcd: Callable[..., str]) -> None:
     assert len(flags) > 100
     # The help still lists two flags for a discovery protocol that etcd has removed.
     left = {"discovery", "discovery-proxy", "discovery-endpoints"}
-    assert flags - set(TAKEN) == left
+    assert flags - set(ACCEPTED) == left
 
 
 @pytest.mark.parametrize("flags", TOGETHER, ids=range(len(TOGETHER)))
@@ -156,8 +156,8 @@ def test_kvnode_accepts_what_etcd_accepts(
     flags: dict[str, str], busy_url: str, run_etcd: Callable[..., str]
 ) -> None:
     words = arguments(flags, busy_url)
-    said = run_etcd(*words)
-    assert "address already in use" in said, said[-2000:]
+    output = run_etcd(*words)
+    assert "address already in use" in output, output[-2000:]
     load_config(words, {})
 
 

@@ -68,7 +68,7 @@ def check(seed: int, requests: int, reference: Start, subject: Start) -> Report:
             yield step
 
     with reference() as left, subject() as right:
-        report = runner.compare(steps(), left, right, generator.heard)
+        report = runner.compare(steps(), left, right, generator.observe)
     if report.mismatch:
         pytest.fail(runner.explain(seed, report, reference, subject), pytrace=False)
     kinds: dict[str, int] = {}
@@ -102,9 +102,9 @@ class Liar:
     def send(self, step: runner.Step) -> list[Answer]:
         answers = self.target.send(step)
         for op, answer in zip(step, answers, strict=True):
-            told = isinstance(op.kind, Call) and op.kind.name == "EVENTS" and answer.response
-            if told and told.events and not self.lied:
-                told.events[-1].kv.version += 1
+            received = isinstance(op.kind, Call) and op.kind.name == "EVENTS" and answer.response
+            if received and received.events and not self.lied:
+                received.events[-1].kv.version += 1
                 self.lied = True
         return answers
 
@@ -114,6 +114,6 @@ def test_injected_wrong_event_is_detected(tmp_path: Path) -> None:
     with etcd_start(tmp_path)() as reference, etcd_start(tmp_path / "second")() as honest:
         liar = Liar(honest)
         steps = (generator.step() for _ in range(150))
-        report = runner.compare(steps, reference, liar, generator.heard)
+        report = runner.compare(steps, reference, liar, generator.observe)
     assert liar.lied
     assert report.mismatch is not None and "events" in str(report.mismatch)

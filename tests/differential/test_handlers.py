@@ -124,10 +124,10 @@ CALLS: list[tuple[str, Any]] = [
 
 
 def assert_alike(
-    pair: tuple[Server, Server], story: Callable[[Server], Iterator[Any]]
+    pair: tuple[Server, Server], scenario: Callable[[Server], Iterator[Any]]
 ) -> None:
     """Asserts that a scenario gives the same responses on both, except server-specific fields."""
-    for number, step in enumerate(zip(*map(story, pair), strict=True)):
+    for number, step in enumerate(zip(*map(scenario, pair), strict=True)):
         ours, theirs = [
             [blank(answer) for answer in (got if isinstance(got, tuple) else (got,))]
             for got in step
@@ -135,7 +135,7 @@ def assert_alike(
         assert ours == theirs, number
 
 
-def of_downgrades(server: Server) -> Iterator[Any]:
+def downgrade_scenario(server: Server) -> Iterator[Any]:
     """Runs a downgrade scenario and yields its responses."""
     validate, enable, cancel = range(3)
 
@@ -166,7 +166,7 @@ def of_downgrades(server: Server) -> Iterator[Any]:
 
 def test_downgrades_match_etcd(pair: tuple[Server, Server]) -> None:
     """Must run first: etcd exits on a downgrade once its log contains an unknown alarm."""
-    assert_alike(pair, of_downgrades)
+    assert_alike(pair, downgrade_scenario)
 
 
 def test_responses_match_etcd(pair: tuple[Server, Server]) -> None:
@@ -214,7 +214,7 @@ class Contender:
             return error.code().value[0], error.details()
 
 
-def of_locks(server: Server) -> Iterator[Any]:
+def lock_scenario(server: Server) -> Iterator[Any]:
     """Runs a lock scenario and yields its responses."""
     for lease in range(7, 11):
         yield server.call(G + "LeaseGrant", pb.LeaseGrantRequest(TTL=600, ID=lease))
@@ -244,7 +244,7 @@ def of_locks(server: Server) -> Iterator[Any]:
     yield server.call(K + "Range", pb.RangeRequest(key=b"a/", range_end=b"a0"))
 
 
-def of_elections(server: Server) -> Iterator[Any]:
+def election_scenario(server: Server) -> Iterator[Any]:
     """Runs an election scenario and yields its responses. It needs the lock scenario's leases."""
 
     def campaign(lease: int, value: bytes) -> electionpb.CampaignRequest:
@@ -282,11 +282,11 @@ def of_elections(server: Server) -> Iterator[Any]:
     seen.cancel()
 
 
-@pytest.mark.parametrize("story", [of_locks, of_elections])
+@pytest.mark.parametrize("scenario", [lock_scenario, election_scenario])
 def test_locks_and_elections_match_etcd(
-    pair: tuple[Server, Server], story: Callable[[Server], Iterator[Any]]
+    pair: tuple[Server, Server], scenario: Callable[[Server], Iterator[Any]]
 ) -> None:
-    assert_alike(pair, story)
+    assert_alike(pair, scenario)
 
 
 def test_cancelled_lock_call_removes_its_key(pair: tuple[Server, Server]) -> None:

@@ -46,7 +46,7 @@ class Stream:
     def __init__(self, site: Site) -> None:
         self.site = site
         self.stream = WatchStream(site.channel)
-        self.wishes: list[WatchSpec] = []
+        self.specs: list[WatchSpec] = []
         self.watches: dict[int, WatchChecker] = {}
         self.used: set[int] = set()
         self.answers: list[tuple[object, ...]] = []
@@ -57,10 +57,10 @@ class Stream:
         if r is None:
             return False
         if r.created:
-            wish = self.wishes.pop(0)
+            spec = self.specs.pop(0)
             if not r.canceled:
-                first = wish.start or r.header.revision + 1
-                self.watches[r.watch_id] = WatchChecker(self.site.history, wish, first)
+                first = spec.start or r.header.revision + 1
+                self.watches[r.watch_id] = WatchChecker(self.site.history, spec, first)
                 self.used.add(r.watch_id)
         elif r.canceled:
             self.watches.pop(r.watch_id, None)
@@ -71,8 +71,8 @@ class Stream:
             return True
         else:
             self.progress.append(r.header.revision)
-            for told in self.watches.values():
-                told.on_revision(r.header.revision)
+            for watch in self.watches.values():
+                watch.on_revision(r.header.revision)
             return True
         revision = r.header.revision - self.site.base if r.header.revision else 0
         compact = r.compact_revision - self.site.base if r.compact_revision else 0
@@ -130,19 +130,19 @@ class Site:
             for key, value in ops.items():
                 sub += h.write(revision, sub, key, value) is not None
 
-    def wish(self) -> WatchSpec:
+    def spec(self) -> WatchSpec:
         rng, head = self.rng, self.history.revision
         key, end = self.key(), self.key()
-        wish = WatchSpec(
+        spec = WatchSpec(
             key, rng.choice([b"", self.prefix[:-1] + b"0", end if end > key else b""]),
             start=rng.choice([0, 0, self.base + rng.randint(2, head - self.base), head + 3]),
             prev_kv=rng.random() < 0.4, noput=rng.random() < 0.1, nodelete=rng.random() < 0.1,
             fragment=rng.random() < 0.3,
         )
-        if self.compacted <= wish.start <= head and not events(self.history, wish, wish.start):
+        if self.compacted <= spec.start <= head and not events(self.history, spec, spec.start):
             # etcd silently syncs such a watch within 100 ms. An earlier compaction would cancel it.
-            return replace(wish, start=0)
-        return wish
+            return replace(spec, start=0)
+        return spec
 
     def step(self) -> None:
         rng = self.rng
@@ -152,15 +152,15 @@ class Site:
         if what < 0.55:
             self.write()
         elif what < 0.85:
-            wish, watch_id = self.wish(), rng.choice([0, 0, 3, 9, -1, -7])
+            spec, watch_id = self.spec(), rng.choice([0, 0, 3, 9, -1, -7])
             if rng.random() < 0.05:
-                wish = WatchSpec(wish.key, wish.key[:-1] + b"\0")
+                spec = WatchSpec(spec.key, spec.key[:-1] + b"\0")
             # A watch that a compaction ended keeps its id until the client cancels it.
             taken = watch_id in stream.used - {0}
-            stream.wishes.append(wish)
-            stream.stream.send(wish.request(watch_id))
-            doomed = bool(wish.start) and wish.start < self.compacted
-            refused = taken or (wish.end and wish.end <= wish.key)
+            stream.specs.append(spec)
+            stream.stream.send(spec.request(watch_id))
+            doomed = bool(spec.start) and spec.start < self.compacted
+            refused = taken or (spec.end and spec.end <= spec.key)
             self.expected[number] += 2 if doomed and not refused else 1
         elif what < 0.93 and stream.used:
             stream.stream.cancel(rng.choice(sorted(stream.used)))

@@ -50,7 +50,7 @@ def test_documented_backup_commands_work(
         before = client.status().header.revision
     text = PAGE.read_text().partition("## A backup every night\n")[2].partition("\n## ")[0]
     text = text.replace("/var/", f"{tmp_path}/")
-    said = {}
+    output = {}
     for command in "".join(re.findall(r"^```sh\n(.*?)^```", text, re.M | re.S)).splitlines():
         words = shlex.split(command)
         if words[0] == "export":
@@ -60,13 +60,13 @@ def test_documented_backup_commands_work(
             restored = words[-1]
         elif words[0] == "kvnode":
             assert run(words[1:]) == 0, command
-            said[" ".join(words[1:3])] = capfd.readouterr().out
+            output[" ".join(words[1:3])] = capfd.readouterr().out
     # A backup without a manifest counts as interrupted, so the next one reuses its data.
     storage = open_storage("s3://backups/kvnode")
     storage.remove(storage.listing().files)
     assert run(["backup", "--to", "s3://backups/kvnode"]) == 0
     assert run(["backup", "verify", "--from", "s3://backups/kvnode"]) == 0
-    assert "revisions 1 to 4, " in said["backup list"] and ": intact\n" in said["backup verify"]
+    assert "revisions 1 to 4, " in output["backup list"] and ": intact\n" in output["backup verify"]
     with Node(Path(restored)) as node, Client(f"http://{node.address}") as client:
         found = client.range("", prefix=True)
         assert [kv.value for kv in found.kvs] == [b"second"]
@@ -112,5 +112,5 @@ def test_backup_of_etcd(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> No
     place = str(tmp_path / "backups")
     with Etcd(tmp_path / "etcd") as etcd:
         assert run(["backup", "--to", place, "--endpoints", f"http://{etcd.address}"]) == 0
-    said = capfd.readouterr()
-    assert said.err == "" and " is verified: revision 1, " in said.out
+    output = capfd.readouterr()
+    assert output.err == "" and " is verified: revision 1, " in output.out

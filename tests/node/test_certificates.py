@@ -22,7 +22,7 @@ from tests.support.node import Node
 from tests.support.process import free_ports
 
 
-class World(NamedTuple):
+class Pki(NamedTuple):
     """The CA, the client certificates by description, and the server's TLS flags."""
 
     ca: Authority
@@ -31,7 +31,7 @@ class World(NamedTuple):
 
 
 @pytest.fixture(scope="module")
-def world(tmp_path_factory: pytest.TempPathFactory) -> World:
+def pki(tmp_path_factory: pytest.TempPathFactory) -> Pki:
     folder = tmp_path_factory.mktemp("ca")
     ca, other = Authority(folder), Authority(folder, "other")
     below = Authority(folder, root=ca.issue("below", uses=(), is_authority=True))
@@ -66,20 +66,20 @@ def world(tmp_path_factory: pytest.TempPathFactory) -> World:
         f"--cert-file={server.cert}", f"--key-file={server.key}", "--client-cert-auth",
         f"--trusted-ca-file={ca.root.cert}", f"--client-crl-file={crl}",
     ]
-    return World(ca, clients, flags)
+    return Pki(ca, clients, flags)
 
 
-def ask(
-    world: World, port: int, name: str, path: str = "/version", *, newest: bool = True
+def fetch(
+    pki: Pki, port: int, name: str, path: str = "/version", *, tls13: bool = True
 ) -> bytes:
     """Returns the response to a GET, or b"" if the client is rejected.
 
-    `newest` selects TLS 1.3, where the rejection arrives after the client's handshake.
+    `tls13` selects TLS 1.3, where the rejection arrives after the client's handshake.
     """
-    own = world.clients[name]
-    context = ssl.create_default_context(cafile=str(world.ca.root.cert))
+    own = pki.clients[name]
+    context = ssl.create_default_context(cafile=str(pki.ca.root.cert))
     context.set_ecdh_curve("prime256v1")    # the fastest curve
-    if not newest:
+    if not tls13:
         context.maximum_version = ssl.TLSVersion.TLSv1_2
     if own is not None:
         context.load_cert_chain(own.cert, own.key)
@@ -102,7 +102,7 @@ def with_tls(server: Node | Etcd, port: int) -> Node | Etcd:
     return server
 
 
-class Judge(NamedTuple):
+class Ports(NamedTuple):
     """The listening ports of a running server."""
 
     client: int
@@ -110,25 +110,25 @@ class Judge(NamedTuple):
 
 
 @pytest.fixture(scope="module", params=["certificates", "hosts"])
-def judges(
-    request: pytest.FixtureRequest, world: World, tmp_path_factory: pytest.TempPathFactory
-) -> Iterator[dict[str, Judge]]:
+def listeners(
+    request: pytest.FixtureRequest, pki: Pki, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[dict[str, Ports]]:
     """kvnode and etcd with the same flags."""
     if find("etcd") is None:
         pytest.skip(why_missing())
-    flags = [*world.flags]
+    flags = [*pki.flags]
     if request.param == "hosts":
         flags.append("--client-cert-allowed-hostname=x.example,client.example")
     folder = tmp_path_factory.mktemp("judges")
     servers: dict[str, Node | Etcd] = {}
-    found: dict[str, Judge] = {}
+    found: dict[str, Ports] = {}
     try:
         for name, make in (("kvnode", Node), ("etcd", Etcd)):
             (metrics,) = free_ports(1)
             made = make(folder / name, f"--listen-metrics-urls=https://127.0.0.1:{metrics}", *flags)
             servers[name] = with_tls(made, made.port)
             servers[name].start()
-            found[name] = Judge(made.port, metrics)
+            found[name] = Ports(made.port, metrics)
         yield found
     finally:
         for server in servers.values():
@@ -142,34 +142,34 @@ GOOD = {
 
 
 def test_both_accept_the_same_certificates(
-    world: World, judges: dict[str, Judge], request: pytest.FixtureRequest
+    pki: Pki, listeners: dict[str, Ports], request: pytest.FixtureRequest
 ) -> None:
     wanted = GOOD if "hosts" not in request.node.name else {"for a host"}
-    for newest in (True, False):
-        said = {
-            name: {c for c in world.clients if ask(world, judge.client, c, newest=newest)}
-            for name, judge in judges.items()
+    for tls13 in (True, False):
+        accepted = {
+            name: {c for c in pki.clients if fetch(pki, ports.client, c, tls13=tls13)}
+            for name, ports in listeners.items()
         }
-        assert said == {"kvnode": wanted, "etcd": wanted}
-    assert {c for c in world.clients if ask(world, judges["kvnode"].metrics, c)} == wanted
+        assert accepted == {"kvnode": wanted, "etcd": wanted}
+    assert {c for c in pki.clients if fetch(pki, listeners["kvnode"].metrics, c)} == wanted
     # On the metrics port, etcd also requires the certificate to list the client's address.
-    on_etcd = {c for c in world.clients if ask(world, judges["etcd"].metrics, c)}
+    on_etcd = {c for c in pki.clients if fetch(pki, listeners["etcd"].metrics, c)}
     assert on_etcd == wanted - {"for a host"}
 
 
-def test_metrics_report_certificate_expiry(world: World, judges: dict[str, Judge]) -> None:
-    text = ask(world, judges["kvnode"].metrics, "for a host", "/metrics").decode()
+def test_metrics_report_certificate_expiry(pki: Pki, listeners: dict[str, Ports]) -> None:
+    text = fetch(pki, listeners["kvnode"].metrics, "for a host", "/metrics").decode()
     assert 'kvnode_certificate_end_seconds{certificate="ca"}' in text
     assert 'kvnode_certificate_end_seconds{certificate="server"}' in text
 
 
 @pytest.mark.parametrize("name", ["kvnode", "etcd"])
 def test_python_client_connects_with_a_certificate(
-    world: World, judges: dict[str, Judge], name: str
+    pki: Pki, listeners: dict[str, Ports], name: str
 ) -> None:
-    own = world.clients["for a host"]
+    own = pki.clients["for a host"]
     assert own is not None
-    endpoint, ca = f"https://localhost:{judges[name].client}", str(world.ca.root.cert)
+    endpoint, ca = f"https://localhost:{listeners[name].client}", str(pki.ca.root.cert)
     with Client(endpoint, credentials=Credentials(ca, str(own.cert), str(own.key))) as client:
         revision = client.put("k", "v").header.revision
         assert client.get("k").value == b"v"
@@ -194,22 +194,22 @@ def test_python_client_connects_with_a_certificate(
 
 @pytest.mark.parametrize("name", ["kvnode", "etcd"])
 def test_common_name_identifies_the_user(
-    world: World, judges: dict[str, Judge], name: str, tmp_path: Path
+    pki: Pki, listeners: dict[str, Ports], name: str, tmp_path: Path
 ) -> None:
     """The common name authenticates a gRPC client. The JSON API rejects such a certificate."""
-    port, hosts = judges[name].client, ("client.example",)
+    port, hosts = listeners[name].client, ("client.example",)
 
     def ctl(who: Certificate, *words: str) -> str:
         program = find("etcdctl")
         assert program is not None
         done = subprocess.run(
-            [program, f"--endpoints=https://localhost:{port}", f"--cacert={world.ca.root.cert}",
+            [program, f"--endpoints=https://localhost:{port}", f"--cacert={pki.ca.root.cert}",
              f"--cert={who.cert}", f"--key={who.key}", *words],
             capture_output=True, text=True, timeout=60,
         )  # fmt: skip
         return done.stdout or done.stderr.splitlines()[-1].removeprefix("Error: ")
 
-    root, alice, bob = [world.ca.issue(who, hosts=hosts) for who in ("root", "alice", "bob")]
+    root, alice, bob = [pki.ca.issue(who, hosts=hosts) for who in ("root", "alice", "bob")]
     for words in ("user add root --no-password", "user add alice --no-password", "role add r",
                   "role grant-permission r readwrite k", "user grant-role alice r",
                   "auth enable"):  # fmt: skip
@@ -217,10 +217,10 @@ def test_common_name_identifies_the_user(
     assert ctl(alice, "put", "k", "v") == "OK\n"
     assert ctl(alice, "put", "other", "v") == "etcdserver: permission denied"
     assert ctl(bob, "put", "k", "v") == "etcdserver: permission denied"
-    world.clients["alice"] = alice
-    assert ask(world, port, "alice").startswith(b"HTTP/1.1 200")
-    refused = ask(world, port, "alice", "/v3/kv/range")
+    pki.clients["alice"] = alice
+    assert fetch(pki, port, "alice").startswith(b"HTTP/1.1 200")
+    refused = fetch(pki, port, "alice", "/v3/kv/range")
     assert refused.startswith(b"HTTP/1.1 400") and b"CommonName of client" in refused
     assert ctl(root, "auth", "disable") == "Authentication Disabled\n"
-    del world.clients["alice"]
-    assert ask(world, port, "for a host", "/v3/kv/range").startswith(b"HTTP/1.1 501")
+    del pki.clients["alice"]
+    assert fetch(pki, port, "for a host", "/v3/kv/range").startswith(b"HTTP/1.1 501")

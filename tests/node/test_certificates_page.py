@@ -22,18 +22,18 @@ from tests.support.process import Server, free_ports
 PAGE = ROOT / "docs" / "security.md"
 
 
-def part(title: str) -> str:
+def section(title: str) -> str:
     """Returns the section of the page with this heading."""
     return PAGE.read_text().partition(f"\n{title}")[2].partition("\n## ")[0]
 
 
 def test_members(tmp_path: Path) -> None:
     """Three members form a cluster, and the metrics show when the peer certificate expires."""
-    text, ports = part("## Certificates between members\n"), free_ports(9)
+    text, ports = section("## Certificates between members\n"), free_ports(9)
     for name in "123":
         text = text.replace(f":{name}2379", f":{ports.pop()}").replace(
             f":{name}2380", f":{ports.pop()}")
-    first = re.findall(r"^```sh\n(.*?)^```", part("## Certificates\n"), re.MULTILINE | re.DOTALL)[0]
+    first = re.findall(r"^```sh\n(.*?)^```", section("## Certificates\n"), re.M | re.S)[0]
     made, common, *members = re.findall(r"^```sh\n(.*?)^```", text, re.MULTILINE | re.DOTALL)
     subprocess.run(["bash", "-ec", f"shopt -s expand_aliases\n{first}{made}"], check=True,
                    cwd=tmp_path, stderr=subprocess.DEVNULL, timeout=60)
@@ -56,7 +56,7 @@ def test_every_command(tmp_path: Path) -> None:
     etcdctl = find("etcdctl")
     if etcdctl is None:
         pytest.skip(why_missing())
-    text = part("## Certificates\n")
+    text = section("## Certificates\n")
     for port, free in zip(("2379", "2382", "2380"), free_ports(3), strict=True):
         text = text.replace(f":{port}", f":{free}")
     native = re.search(r"tcp://\S+:\d+", text)[0]   # type: ignore[index]
@@ -70,15 +70,15 @@ def test_every_command(tmp_path: Path) -> None:
                "HOME": str(tmp_path)}  # fmt: skip
     folder = tmp_path / "empty"
     folder.mkdir()
-    said, before, server = [], "shopt -s expand_aliases\n", None
+    outputs, before, server = [], "shopt -s expand_aliases\n", None
     try:
         for language, block in re.findall(r"^```(\w+)\n(.*?)^```", text, re.MULTILINE | re.DOTALL):
             if language == "python":
                 hello = kvnodepb.Hello(version_min=1, version_max=1).SerializeToString()
                 message = MESSAGE.pack(b"KVN1", HELLO, 0, 0, 0, 0, 0, 0) + hello
-                greet = f"client.send({message!r})\nassert client.poll(20_000)\n"
-                greet += f"assert client.recv()[4] == {HELLO_OK}\nclient.close(0)\n"
-                subprocess.run([sys.executable, "-c", block + greet], check=True, cwd=folder,
+                handshake = f"client.send({message!r})\nassert client.poll(20_000)\n"
+                handshake += f"assert client.recv()[4] == {HELLO_OK}\nclient.close(0)\n"
+                subprocess.run([sys.executable, "-c", block + handshake], check=True, cwd=folder,
                                timeout=60)  # fmt: skip
             elif block.startswith("kvnode --data-dir"):
                 words = f"cd {folder}; exec {block.strip()} {peers} --listen-zmq-urls={native}"
@@ -89,10 +89,10 @@ def test_every_command(tmp_path: Path) -> None:
                     ["bash", "-ec", before + block], check=True, cwd=folder, env=environ,
                     stdout=subprocess.PIPE, text=True, timeout=60,
                 )  # fmt: skip
-                said.append(done.stdout)
+                outputs.append(done.stdout)
                 before += "".join(re.findall(r"^export .*\n", block, re.MULTILINE))
     finally:
         if server is not None:
             server.stop()
-    assert said[:4] == ["", "", "OK\ngreeting\nhello\n", "greeting\nhello\n"]
-    assert said[4].endswith("Authentication Enabled\nOK\ngreeting\nhello, alice\n")
+    assert outputs[:4] == ["", "", "OK\ngreeting\nhello\n", "greeting\nhello\n"]
+    assert outputs[4].endswith("Authentication Enabled\nOK\ngreeting\nhello, alice\n")

@@ -96,19 +96,19 @@ def test_watch(client: Client, both: list[list[str]]) -> None:
 
 def test_interactive_watch(client: Client, both: list[list[str]]) -> None:
     revision = client.put("i", "1").revision
-    said = []
+    output = []
     for command in both:
         with running(*command, "watch", "-i") as process:
             assert process.stdin is not None
             process.stdin.write(f"watch i --rev {revision}\n")
             process.stdin.flush()
-            said.append(lines(process, 3))
+            output.append(lines(process, 3))
             process.stdin.write("progress\n")
             process.stdin.flush()
-            said[-1] += lines(process, 1)
+            output[-1] += lines(process, 1)
             process.stdin.close()
             assert process.wait(60) == 3
-    assert said[0] == said[1] == ["PUT", "i", "1", f"progress notify: {revision}"]
+    assert output[0] == output[1] == ["PUT", "i", "1", f"progress notify: {revision}"]
 
 
 def test_lock(client: Client, both: list[list[str]]) -> None:
@@ -158,14 +158,14 @@ def test_make_mirror(server: Server, client: Client, both: list[list[str]]) -> N
 
 @pytest.mark.slow(seconds=30)
 def test_snapshot(server: Server, both: list[list[str]], tmp_path: Path) -> None:
-    said = []
+    output = []
     for command in both:
         path = tmp_path / "saved"
         done = subprocess.run([*command, "snapshot", "save", str(path)], capture_output=True)
         # The file is a database followed by its SHA-256.
-        said.append((done.returncode, done.stdout, path.stat().st_size % 512))
+        output.append((done.returncode, done.stdout, path.stat().st_size % 512))
         path.unlink()
-    assert said[0] == said[1] and said[0][2] == 32
+    assert output[0] == output[1] and output[0][2] == 32
     assert not list(tmp_path.iterdir())
 
 
@@ -178,9 +178,9 @@ def test_check(
     monkeypatch.setitem(check.DATASCALE, "s", check.Load(1000, 50))
     endpoint = f"--endpoints=127.0.0.1:{server.port}"
     status = run([endpoint, "check", "perf", "--auto-compact", "--auto-defrag"])
-    said = capsys.readouterr().out.splitlines()
-    assert said[-1] == ("FAIL" if status else "PASS")
-    assert any("Throughput" in line for line in said)
+    output = capsys.readouterr().out.splitlines()
+    assert output[-1] == ("FAIL" if status else "PASS")
+    assert any("Throughput" in line for line in output)
     assert run([endpoint, "check", "datascale"]) == 0
     assert "PASS: Approximate system memory used" in capsys.readouterr().out
     assert not client.range("/etcdctl-check", prefix=True).kvs

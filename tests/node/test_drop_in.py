@@ -54,8 +54,8 @@ def test_kubeadms_command_line(tmp_path: Path) -> None:
         assert pb.PutResponse.FromString(answer).header.revision == 2
     # Every line is a JSON record, including the warnings about flags that have no effect.
     records = [json.loads(line) for line in server.tail]
-    said = [record["msg"] for record in records]
-    assert said.count(READY) == 1
+    logged = [record["msg"] for record in records]
+    assert logged.count(READY) == 1
     warned = [record["msg"] for record in records if record["level"] == "warn"]
     assert [text for text in warned if "--feature-gates" in text]
     assert not [text for text in warned if "unknown" in text]
@@ -88,12 +88,12 @@ def test_unreadable_certificate_is_reported_at_startup(tmp_path: Path) -> None:
     (port,) = free_ports(1)
     file = tmp_path / "not-pem"
     file.write_text("x")
-    for cert, said in ((tmp_path / "none", "No such file"), (file, "--cert-file")):
+    for cert, logged in ((tmp_path / "none", "No such file"), (file, "--cert-file")):
         done = subprocess.run(
             [*CLI, "--data-dir", str(tmp_path / "data"), "--cert-file", str(cert),
              "--key-file", str(file), "--listen-client-urls", f"https://127.0.0.1:{port}"],
             capture_output=True, text=True, timeout=60, env=os.environ | {"PYTHONPATH": str(ROOT)},
         )  # fmt: skip
         assert done.returncode == 2
-        assert said in done.stderr and str(cert) in done.stderr
+        assert logged in done.stderr and str(cert) in done.stderr
         assert "Traceback" not in done.stderr

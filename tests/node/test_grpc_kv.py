@@ -97,7 +97,7 @@ def put(**fields: object) -> bytes:
     return rpcpb.PutRequest(**fields).SerializeToString()
 
 
-def asked(**fields: object) -> bytes:
+def range_body(**fields: object) -> bytes:
     return rpcpb.RangeRequest(**{"key": b"k", **fields}).SerializeToString()
 
 
@@ -120,12 +120,12 @@ REFUSED: list[tuple[str, bytes]] = [
     ("KV/Put", b"\xff"),
     ("KV/Range", b""),
     ("KV/Range", b"\x07"),
-    ("KV/Range", asked(revision=1_000_000)),
+    ("KV/Range", range_body(revision=1_000_000)),
     ("KV/Range", b"\x0a\x01k\x28\x09"),
     ("KV/Range", b"\x0a\x01k\x30\x09"),
     ("KV/RangeStream", b""),
     ("KV/RangeStream", b"\x0a\x05a"),
-    ("KV/RangeStream", asked(revision=1_000_000)),
+    ("KV/RangeStream", range_body(revision=1_000_000)),
     ("KV/RangeStream", b"\x0a\x01k\x28\x09"),
     ("KV/DeleteRange", b""),
     ("KV/DeleteRange", b"\x0a\x80"),
@@ -164,7 +164,7 @@ def test_range_streams_are_chunked_like_etcd(node: Node, etcd: Etcd) -> None:
             fill(made, 3000, 900)
         for more in ({}, {"limit": 700}, {"limit": 10}, {"keys_only": True}, {"count_only": True},
                      {"sort_order": 1}, {"serializable": True}, {"limit": 3000}):
-            body = asked(range_end=b"l", **more)
+            body = range_body(range_end=b"l", **more)
             ours, theirs = (call(made, "KV/RangeStream", body) for made in (here, there))
             assert ours[0] == theirs[0] == 0
             assert [shape(m) for m in ours[2]] == [shape(m) for m in theirs[2]], more
@@ -175,17 +175,17 @@ def test_etcdctl(node: Node) -> None:
     if program is None:
         pytest.skip(why_missing())
 
-    def run(*words: str, said: str = "") -> str:
+    def run(*words: str, stdin: str = "") -> str:
         done = subprocess.run(
             [program, "--endpoints", f"127.0.0.1:{node.port}", *words],
-            input=said, capture_output=True, text=True, timeout=30,
+            input=stdin, capture_output=True, text=True, timeout=30,
         )
         assert done.returncode == 0, done.stderr
         return done.stdout
 
     assert run("put", "ctl/a", "1") == "OK\n"
     assert run("get", "ctl/a") == "ctl/a\n1\n"
-    assert run("txn", said='value("ctl/a") = "1"\n\nput ctl/b 2\n\n\n') == "SUCCESS\n\nOK\n"
+    assert run("txn", stdin='value("ctl/a") = "1"\n\nput ctl/b 2\n\n\n') == "SUCCESS\n\nOK\n"
     assert run("get", "--prefix", "ctl/", "--keys-only") == "ctl/a\n\nctl/b\n\n"
     revision = json.loads(run("get", "ctl/a", "-w", "json"))["header"]["revision"]
     assert run("del", "--prefix", "ctl/") == "2\n"
@@ -198,7 +198,7 @@ def test_physical_compaction_finishes_during_writes(node: Node) -> None:
         run = made.unary_unary(SERVICE + "KV/Put")
         writes = [run.future(put(key=b"p%d" % (n % 7), value=b"x" * 500)) for n in range(3000)]
         writes[1500].result()
-        head = rpcpb.RangeResponse.FromString(call(made, "KV/Range", asked())[2][0]).header
+        head = rpcpb.RangeResponse.FromString(call(made, "KV/Range", range_body())[2][0]).header
         body = rpcpb.CompactionRequest(revision=head.revision, physical=True)
         assert call(made, "KV/Compact", body.SerializeToString())[0] == 0
         for write in writes:
@@ -228,8 +228,8 @@ def large(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[Node
 def test_large_response_uses_bounded_memory(large: tuple[Node, int, int]) -> None:
     """No process buffers the whole response, whether it is unary, sorted or streamed."""
     node, keys, value_bytes = large
-    everything = asked(range_end=b"l")
-    backwards = asked(range_end=b"l", sort_order=2)
+    everything = range_body(range_end=b"l")
+    backwards = range_body(range_end=b"l", sort_order=2)
     with channel(node) as made:
         cases: list[tuple[str, bytes, Callable[[int], bytes]]] = [
             ("KV/Range", everything, lambda number: b"k%07d" % number),
@@ -265,7 +265,7 @@ def test_a_client_that_does_not_read(tmp_path: Path) -> None:
         fill(other, 4096, 32_000)
         before = node.memory()
         stalled = [
-            slow.unary_stream(SERVICE + "KV/RangeStream")(asked(range_end=b"l"), timeout=120)
+            slow.unary_stream(SERVICE + "KV/RangeStream")(range_body(range_end=b"l"), timeout=120)
             for _ in range(4)
         ]
         begun = [next(answer) for answer in stalled]

@@ -42,7 +42,7 @@ class Servers(NamedTuple):
             yield Client(port, self.cert)
 
 
-def secured(server: Node | Etcd, cert: Path, key: Path) -> None:
+def enable_tls(server: Node | Etcd, cert: Path, key: Path) -> None:
     """Enables TLS on the server's client port."""
     plain_url = f"http://127.0.0.1:{server.port}"
     server.argv[:] = [word.replace(plain_url, f"https://127.0.0.1:{server.port}")
@@ -71,7 +71,7 @@ def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Servers]:
     cert, key = certificate(folder)
     node, peer = Node(folder / "kvnode"), Etcd(folder / "etcd")
     for server in (node, peer):
-        secured(server, cert, key)
+        enable_tls(server, cert, key)
         server.start()
     made = Servers((node.port, peer.port), cert, key)
     _, client = made.clients()
@@ -82,7 +82,7 @@ def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Servers]:
     node.fsck()
 
 
-def kept(answer: Answer) -> tuple[int, dict[str, str], Any]:
+def comparable(answer: Answer) -> tuple[int, dict[str, str], Any]:
     """Returns the parts of a response that must be equal on both servers."""
     assert answer.reset in (None, h2.errors.ErrorCodes.NO_ERROR) and answer.trailers == {}
     # With TLS, etcd's gateway forwards headers from the HTTP server that handles its own calls.
@@ -96,7 +96,7 @@ def same(servers: Servers, method: str, target: str, body: str | None = None,
          **headers: str) -> tuple[int, dict[str, str], Any]:
     """Asserts that both servers give the same response, and returns it."""
     ours, theirs = (
-        kept(client.ask(method, target, None if body is None else body.encode(), **headers))
+        comparable(client.ask(method, target, None if body is None else body.encode(), **headers))
         for client in servers.clients()
     )
     assert ours == theirs, f"{method} {target} {body}\n{ours}\n{theirs}"
@@ -155,7 +155,7 @@ def watchers(client: Client) -> float:
 
 
 def test_watch_streams_until_it_is_cancelled(servers: Servers) -> None:
-    told = []
+    received = []
     for client in servers.clients():
         watch = client.open("/v3/watch", content_type="", te="")
         client.send(watch, b'{"create_request":{"key":"dw=="}}')
@@ -165,12 +165,12 @@ def test_watch_streams_until_it_is_cancelled(servers: Servers) -> None:
             client.ask("POST", "/v3/kv/put", json.dumps({"key": "dw==", "value": value}).encode())
         client.until(lambda answer: answer.data.count(b"\n") == 3, answer)
         assert watchers(client) == 1 and not answer.ended
-        told.append([plain(json.loads(line)) for line in answer.data.splitlines()])
+        received.append([plain(json.loads(line)) for line in answer.data.splitlines()])
         client.client.reset_stream(watch)
         while watchers(client):
             pass
-    assert [line["result"].get("events") for line in told[0]] == [
-        line["result"].get("events") for line in told[1]]
+    assert [line["result"].get("events") for line in received[0]] == [
+        line["result"].get("events") for line in received[1]]
 
 
 def test_large_response_to_a_slow_reader(servers: Servers) -> None:
@@ -204,11 +204,11 @@ def test_behind_a_go_reverse_proxy(servers: Servers) -> None:
         ) as proxy:  # fmt: skip
             assert proxy.stdout is not None and proxy.stdin is not None
             front = int(proxy.stdout.readline())
-            through(front, servers.cert)
+            check_proxy(front, servers.cert)
             proxy.stdin.close()
 
 
-def through(port: int, cert: Path) -> None:
+def check_proxy(port: int, cert: Path) -> None:
     """Checks unary calls, a watch stream and HTTP pages through a proxy."""
     credentials = grpc.ssl_channel_credentials(cert.read_bytes())
     with grpc.secure_channel(f"127.0.0.1:{port}", credentials) as channel:
@@ -244,7 +244,7 @@ def test_separate_urls_for_http_and_metrics(tmp_path: Path) -> None:
             tmp_path / make.name, f"--listen-client-http-urls=https://127.0.0.1:{http}",
             f"--listen-metrics-urls=https://127.0.0.1:{metrics}",
         )
-        secured(server, cert, key)
+        enable_tls(server, cert, key)
         with server:
             for port, path, wanted in (
                 (http, "/health", 200), (http, "/v3/kv/range", 501), (metrics, "/metrics", 200),

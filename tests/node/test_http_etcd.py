@@ -103,10 +103,10 @@ def same(servers: tuple[int, int], method: str, target: str, body: str | None = 
     """Asserts that both servers give the same response."""
     raw = None if body is None else body.encode()
     ours, theirs = (ask(port, method, target, raw, headers) for port in servers)
-    said = f"{method} {target} {body}\n{ours}\n{theirs}"
-    assert ours[0] == theirs[0], said
-    assert ours[1] == theirs[1], said
-    assert body_of(ours) == body_of(theirs), said
+    details = f"{method} {target} {body}\n{ours}\n{theirs}"
+    assert ours[0] == theirs[0], details
+    assert ours[1] == theirs[1], details
+    assert body_of(ours) == body_of(theirs), details
 
 
 @pytest.mark.parametrize("method", ["GET", "POST", "HEAD", "PUT", "OPTIONS"])
@@ -290,8 +290,8 @@ def test_separate_urls_for_http(tmp_path: Path) -> None:
                     else:
                         with pytest.raises(grpc.RpcError):
                             read(asked, timeout=20)
-            said = talk(server.port, b"GET /health HTTP/1.1\r\nHost: x\r\n\r\n")
-            assert b" 200 " not in said
+            details = exchange(server.port, b"GET /health HTTP/1.1\r\nHost: x\r\n\r\n")
+            assert b" 200 " not in details
 
 
 def test_members_page_has_the_format_of_etcds_peer_port(servers: tuple[int, int]) -> None:
@@ -322,7 +322,7 @@ whether the server mistook a body for a request. The last request closes the con
 CHUNKED = "Transfer-Encoding: chunked"
 
 
-def talk(port: int, raw: bytes, single: bool = False, half_close: bool = False) -> bytes:
+def exchange(port: int, raw: bytes, single: bool = False, half_close: bool = False) -> bytes:
     """Sends `raw`, one byte at a time if `single`, and reads until the server closes."""
     with socket.create_connection(("127.0.0.1", port), timeout=20) as wire:
         wire.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -352,7 +352,7 @@ def answers(raw: bytes) -> list[str]:
     return found
 
 
-def a_put(key: str) -> bytes:
+def put_body(key: str) -> bytes:
     encoded = base64.b64encode(key.encode()).decode()
     return f'{{"key":"{encoded}","value":"{encoded}"}}'.encode()
 
@@ -374,7 +374,7 @@ def framed(
 ) -> tuple[str, bytes]:
     """Builds a put with these headers. Returns its key, which lists them, and the raw request."""
     key = f"{prefix}{version} {upgrade} {connection} {coding} {length}"
-    body = a_put(key)
+    body = put_body(key)
     lengths = length.replace("N", str(len(body))).replace("M", str(len(body) - 3))
     lines = [f"POST /v3/kv/put HTTP/{version}", "Host: x", upgrade, connection]
     lines += [*coding.split("|"), *lengths.split("|")]
@@ -403,12 +403,12 @@ def test_framing_headers_match_etcd(
     """Tries every combination. Only the h2c upgrade requests are also sent byte by byte."""
     prefix = f"end{single:d}/"
     upgrades, connections = (UPGRADES[1:2], CONNECTIONS[3:4]) if single else (UPGRADES, CONNECTIONS)
-    heard: dict[str, list[list[str]]] = {}
+    statuses: dict[str, list[list[str]]] = {}
     for parts in itertools.product(upgrades, connections, CODINGS, LENGTHS):
         key, raw = framed(version, *parts, prefix)
-        heard[key] = [answers(talk(port, raw + AFTER, single)) for port in servers]
+        statuses[key] = [answers(exchange(port, raw + AFTER, single)) for port in servers]
     ours, theirs = (stored(port, prefix) for port in servers)
-    for key, (mine, other) in heard.items():
+    for key, (mine, other) in statuses.items():
         if version == "1.0" and "Transfer-Encoding" in key:
             # etcd ignores Transfer-Encoding in HTTP/1.0. That allows request smuggling behind a
             # proxy that honors it.
@@ -441,13 +441,13 @@ def test_chunked_encoding_and_expect_header(servers: tuple[int, int], single: bo
     prefix = f"more{single:d}/"
     cases: dict[str, bytes] = {}
     for name, head in heads.items():
-        body = a_put(prefix + name)
+        body = put_body(prefix + name)
         text = head % len(body) if "%d" in head else head
         version = "1.0" if "1.0" in name else "1.1"
         start = f"POST /v3/kv/put HTTP/{version}\r\nHost: x\r\n{text}\r\n\r\n".encode()
         cases[prefix + name] = start + (in_chunks(body) if "Length" not in head else body)
     for name, form in chunks.items():
-        body = a_put(prefix + name)
+        body = put_body(prefix + name)
         start = f"POST /v3/kv/put HTTP/1.1\r\nHost: x\r\n{CHUNKED}\r\n\r\n".encode()
         cases[prefix + name] = start + form % (len(body), body)
     nothing = "POST /v3/kv/put HTTP/1.1\r\nHost: x\r\nExpect: 100-continue\r\n\r\n"
@@ -457,18 +457,18 @@ def test_chunked_encoding_and_expect_header(servers: tuple[int, int], single: bo
             body = "abc" if rest else ""
             text = f"{method} /{path} HTTP/{version}\r\nHost: x\r\n{rest}\r\n{body}"
             cases[text] = text.encode()
-    heard = {
-        name: [answers(talk(port, raw + AFTER, single)) for port in servers]
+    statuses = {
+        name: [answers(exchange(port, raw + AFTER, single)) for port in servers]
         for name, raw in cases.items()
     }
     ours, theirs = (stored(port, prefix) for port in servers)
-    for name, (mine, other) in heard.items():
+    for name, (mine, other) in statuses.items():
         assert mine == other and (name in ours) == (name in theirs), (name, mine, other)
-    assert heard[f"{prefix}expects"][0] == ["100", "200", "200", "200 connection: close"]
+    assert statuses[f"{prefix}expects"][0] == ["100", "200", "200", "200 connection: close"]
 
 
 def test_truncated_body_is_an_error(servers: tuple[int, int]) -> None:
-    body = a_put("never")
+    body = put_body("never")
     for announced in (
         "Content-Length: 2\r\n\r\n", f"Content-Length: {len(body)}\r\n\r\n" + body[:-1].decode(),
         f"{CHUNKED}\r\n\r\n", f"{CHUNKED}\r\n\r\n2\r\n{{}}"[:-1],
@@ -477,5 +477,5 @@ def test_truncated_body_is_an_error(servers: tuple[int, int]) -> None:
         for path in ("kv/put", "kv/txn", "kv/range", "maintenance/status"):
             raw = f"POST /v3/{path} HTTP/1.1\r\nHost: x\r\n{announced}".encode()
             for port in servers:
-                (status,) = answers(talk(port, raw, half_close=True))
+                (status,) = answers(exchange(port, raw, half_close=True))
                 assert status.startswith("400"), (raw, port, status)

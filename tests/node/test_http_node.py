@@ -151,7 +151,7 @@ def test_body_of_256_mb_is_not_buffered(node: Node) -> None:
     gateway = gateway_of(node)
     before = anonymous_bytes(gateway)
     size = 256 << 20
-    piece = bytes(1 << 20)
+    chunk = bytes(1 << 20)
     for head in (
         b"Content-Length: %d\r\n\r\n" % size,
         b"Transfer-Encoding: chunked\r\n\r\n",
@@ -162,8 +162,8 @@ def test_body_of_256_mb_is_not_buffered(node: Node) -> None:
             sent = 0
             try:
                 while sent < size:
-                    client.sendall(b"100000\r\n" + piece + b"\r\n" if chunked else piece)
-                    sent += len(piece)
+                    client.sendall(b"100000\r\n" + chunk + b"\r\n" if chunked else chunk)
+                    sent += len(chunk)
             except (BrokenPipeError, ConnectionResetError):
                 pass
             try:

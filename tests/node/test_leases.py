@@ -51,11 +51,11 @@ def one(tmp_path: Path) -> Iterator[Node]:
     made.fsck()
 
 
-def until(there: Callable[[], bool], seconds: float, every: float = 0.02) -> float:
+def until(condition: Callable[[], bool], seconds: float, every: float = 0.02) -> float:
     """Polls until the condition holds and returns the elapsed seconds."""
     began = time.monotonic()
     pause = threading.Event()
-    while not there():
+    while not condition():
         assert time.monotonic() - began < seconds, "timed out waiting for the condition"
         pause.wait(every)
     return time.monotonic() - began

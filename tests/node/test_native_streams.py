@@ -88,7 +88,7 @@ def memory(node: Node) -> int:
                if line.startswith("Anonymous"))
 
 
-def said(answer: Answer) -> Any:
+def decode(answer: Answer) -> Any:
     """Decodes a watch response."""
     assert (answer.code, answer.state) == (0, MORE), answer
     return rpcpb.WatchResponse.FromString(answer.body)
@@ -98,7 +98,7 @@ def events(binding: Binding, number: int, count: int) -> list[tuple[int, bytes, 
     """Returns (watch_id, key, value) for the next `count` events."""
     found: list[tuple[int, bytes, bytes]] = []
     while len(found) < count:
-        message = said(binding.message(number))
+        message = decode(binding.message(number))
         found += [(message.watch_id, e.kv.key, e.kv.value) for e in message.events]
     return found
 
@@ -106,19 +106,19 @@ def events(binding: Binding, number: int, count: int) -> list[tuple[int, bytes, 
 def test_several_watches_in_one_stream(binding: Binding) -> None:
     first = write(binding, (b"a/1", b"old"))
     binding.stream(1, WATCH, watch(b"a/", b"a0", start_revision=first, prev_kv=True))
-    assert said(binding.message(1)).created
+    assert decode(binding.message(1)).created
     assert events(binding, 1, 1) == [(0, b"a/1", b"old")]
     binding.stream(1, WATCH, watch(b"b", filters=[rpcpb.WatchCreateRequest.NOPUT]))
-    assert said(binding.message(1)).created
+    assert decode(binding.message(1)).created
     write(binding, (b"b", b"not wanted"), (b"a/1", b"new"), (b"c", b"nobody's"))
-    message = said(binding.message(1))
+    message = decode(binding.message(1))
     assert [(e.kv.value, e.prev_kv.value) for e in message.events] == [(b"new", b"old")]
     cancel = rpcpb.WatchRequest(cancel_request=rpcpb.WatchCancelRequest(watch_id=0))
     binding.stream(1, WATCH, cancel.SerializeToString())
-    assert said(binding.message(1)).canceled
+    assert decode(binding.message(1)).canceled
     progress = rpcpb.WatchRequest(progress_request=rpcpb.WatchProgressRequest())
     binding.stream(1, WATCH, progress.SerializeToString())
-    assert said(binding.message(1)).header.revision == first + 3
+    assert decode(binding.message(1)).header.revision == first + 3
 
 
 def test_a_watch_from_the_past_is_created_before_its_events(binding: Binding) -> None:
@@ -126,18 +126,18 @@ def test_a_watch_from_the_past_is_created_before_its_events(binding: Binding) ->
     first = write(binding, (b"past", b"1"))
     last = write(binding, (b"past", b"2"))
     binding.stream(1, WATCH, watch(b"past", start_revision=first))
-    created = said(binding.message(1))
+    created = decode(binding.message(1))
     assert (created.created, created.header.revision, len(created.events)) == (True, last, 0)
     assert events(binding, 1, 2) == [(0, b"past", b"1"), (0, b"past", b"2")]
     binding.stream(2, WATCH, watch(b"past"))
-    assert said(binding.message(2)).header.revision == last
+    assert decode(binding.message(2)).header.revision == last
     write(binding, (b"past", b"3"))
-    assert said(binding.message(2)).events[0].kv.mod_revision == last + 1
+    assert decode(binding.message(2)).events[0].kv.mod_revision == last + 1
 
 
 def test_large_event_is_sent_in_parts(binding: Binding) -> None:
     binding.stream(1, WATCH, watch(b"large"))
-    assert said(binding.message(1)).created
+    assert decode(binding.message(1)).created
     value = bytes(range(250)) * 4000
     write(binding, (b"large", value))
     parts = [binding.answer(1)]
@@ -145,16 +145,16 @@ def test_large_event_is_sent_in_parts(binding: Binding) -> None:
         parts.append(binding.answer(1))
     assert max(len(part.body) for part in parts) == 256 << 10
     whole = Answer(0, parts[-1].state, b"".join(part.body for part in parts))
-    assert said(whole).events[0].kv.value == value
+    assert decode(whole).events[0].kv.value == value
 
 
 def test_cancelled_streams_end_at_once(binding: Binding) -> None:
     binding.stream(1, WATCH, watch(b"x"))
-    assert said(binding.message(1)).created
+    assert decode(binding.message(1)).created
     binding.send(CANCEL, (1).to_bytes(4, "little"))
     assert binding.message(1) == (Code.CANCELLED, 0, b"")
     binding.stream(1, WATCH, watch(b"y"))      # its id is free again
-    assert said(binding.message(1)).created
+    assert decode(binding.message(1)).created
     # Cancelling an unknown id or a unary request has no effect.
     binding.send(CANCEL, (77).to_bytes(4, "little"))
     binding.request((2, RANGE, 0, get(b"x")))
@@ -198,7 +198,7 @@ def test_stalled_watcher_uses_little_memory(node: Node, connect: Connect) -> Non
     lazy, writer = connect(1), connect()
     lazy.stream(1, WATCH, watch(b"lazy"))
     writer.stream(1, WATCH, watch(b"lazy"))
-    assert said(writer.message(1)).created
+    assert decode(writer.message(1)).created
     before = memory(node)
     for n in range(80):
         write(writer, (b"lazy", b"%03d" % n + bytes(500_000)))
@@ -230,12 +230,12 @@ def test_disconnect_closes_the_clients_streams(connect: Connect) -> None:
     """Other clients are unaffected, even if the next connection reuses the same number."""
     stays = connect()
     stays.stream(1, WATCH, watch(b"stay"))
-    assert said(stays.message(1)).created
+    assert decode(stays.message(1)).created
     for _ in range(3):
         goes = connect()
         for number in range(1, 50):
             goes.stream(number, WATCH, watch(b"stay"))
-            assert said(goes.message(number)).created
+            assert decode(goes.message(number)).created
         goes.send(GOODBYE)
         write(stays, (b"stay", b"1"))
         assert events(stays, 1, 1) == [(0, b"stay", b"1")]
@@ -245,7 +245,7 @@ def test_gateway_notifies_clients_before_it_exits(
     node: Node, binding: Binding, connect: Connect
 ) -> None:
     binding.stream(1, WATCH, watch(b"end"))
-    assert said(binding.message(1)).created
+    assert decode(binding.message(1)).created
     other = connect()
     node.signal_processes(signal.SIGTERM, "gateway")
     assert other.receive()[0] == LEAVING

@@ -168,11 +168,11 @@ def test_stale_tokens_are_renewed_transparently(server: str, style: str) -> None
         root.user_add("ann", "secret")
         root.user_grant_role("ann", "reader")
         root.auth_enable()
-        brought = []
+        tokens = []
 
-        def bring() -> str:
-            brought.append(root.authenticate("ann", "secret").token)
-            return brought[-1]
+        def fetch_token() -> str:
+            tokens.append(root.authenticate("ann", "secret").token)
+            return tokens[-1]
 
         async def case(client: Any) -> None:
             await client.put("r/1", "v")
@@ -187,8 +187,8 @@ def test_stale_tokens_are_renewed_transparently(server: str, style: str) -> None
 
         try:
             run(case, style, server, user="ann", password="secret")
-            run(case, style, server, token=bring)
-            assert brought
+            run(case, style, server, token=fetch_token)
+            assert tokens
             with Client(server, user="ann", password="no") as client, pytest.raises(RequestError):
                 client.get("r/1")
             assert root.user_get("ann").roles == ["reader"]

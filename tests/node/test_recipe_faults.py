@@ -26,22 +26,22 @@ from kvnode.client.client import AsyncClient, Client
 from tests.support.clock import Clock
 from tests.support.etcd import etcd_cluster, find, why_missing
 from tests.support.relay import Relay
-from tests.support.styles import STYLES, Door, doors, run
+from tests.support.styles import STYLES, Target, run, targets
 
 SECRET = "--auth-token=jwt,sign-method=HS256,ttl=1s,priv-key="
 
 
-@pytest.fixture(scope="module", params=doors("etcd"))
+@pytest.fixture(scope="module", params=targets("etcd"))
 def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
-           ) -> Iterator[Door]:
+           ) -> Iterator[Target]:
     """A shared server. Each test uses its own keys."""
-    made = Door(request.param, tmp_path_factory.mktemp("faults"))
+    made = Target(request.param, tmp_path_factory.mktemp("faults"))
     yield made
     made.server.stop()
 
 
 @pytest.fixture
-def writer(server: Door) -> Iterator[Client]:
+def writer(server: Target) -> Iterator[Client]:
     """A client that connects directly, so no fault affects it."""
     with Client(server.url) as client:
         yield client
@@ -49,23 +49,23 @@ def writer(server: Door) -> Iterator[Client]:
 
 @pytest.mark.parametrize("style", STYLES)
 def test_events_arrive_exactly_once_across_connection_faults(
-    style: str, server: Door, writer: Client
+    style: str, server: Target, writer: Client
 ) -> None:
     clock = Clock()
 
     async def case(client: Any) -> None:
         written = 0
         async with client.watch("once/", prefix=True, deletes=False) as watch:
-            for hurt in ("cut", *goodbye, "freeze", "thaw", "cut"):
+            for fault in ("cut", *goodbye, "freeze", "thaw", "cut"):
                 for _ in range(3):
                     writer.put(f"once/{written % 2}", str(written))
                     assert (await anext(watch)).kv.value == b"%d" % written
                     written += 1
-                clock.run(30 if hurt == "freeze" else 1)    # speed up the heartbeat timeout
+                clock.run(30 if fault == "freeze" else 1)    # speed up the heartbeat timeout
                 for member in members:
                     # A cut affects both members. Freezing and thawing affect only one.
-                    if member is members[written % 2] or hurt not in ("freeze", "thaw"):
-                        getattr(member, hurt)()
+                    if member is members[written % 2] or fault not in ("freeze", "thaw"):
+                        getattr(member, fault)()
                 writer.put(f"once/{written % 2}", str(written))
                 assert (await anext(watch)).kv.value == b"%d" % written
                 written += 1
@@ -80,15 +80,15 @@ def test_events_arrive_exactly_once_across_connection_faults(
 
 @pytest.mark.parametrize("style", STYLES)
 def test_all_members_are_unreachable_for_ten_minutes(
-    style: str, server: Door, writer: Client, caplog: pytest.LogCaptureFixture
+    style: str, server: Target, writer: Client, caplog: pytest.LogCaptureFixture
 ) -> None:
     clock = Clock()
-    told: list[bool] = []
+    losses: list[bool] = []
 
     async def case(client: Any) -> None:
         async with (
             client.watch("away/", prefix=True) as watch, client.mirror("away/") as mirror,
-            client.lease(60, on_lost=lambda lease: told.append(lease.lost)) as lease,
+            client.lease(60, on_lost=lambda lease: losses.append(lease.lost)) as lease,
         ):
             writer.put("away/a", "before")
             assert (await anext(watch)).kv.value == b"before"
@@ -102,7 +102,7 @@ def test_all_members_are_unreachable_for_ten_minutes(
             assert members.connections - connections < (clock() - began) * 1.1      # one per second
             # A busy machine can stall the client, which then restarts its count.
             assert len(caplog.records) <= 20
-            assert not lease.alive and told == [False]          # the lease may have expired
+            assert not lease.alive and losses == [False]          # the lease may have expired
             assert not mirror.connected and mirror["away/a"] == b"before"
 
             members.refuses = False
@@ -112,7 +112,7 @@ def test_all_members_are_unreachable_for_ten_minutes(
             while not (lease.alive and mirror.connected and mirror["away/a"] == b"after"):
                 await asyncio.sleep(0.01)
             assert monotonic() < back + 6       # two seconds when the machine is not busy
-            assert told == [False]
+            assert losses == [False]
 
     with Relay(server.port) as members, caplog.at_level(logging.INFO, "kvnode"):
         run(case, style, f"{server.scheme}://{members.address}", clock)
@@ -120,7 +120,7 @@ def test_all_members_are_unreachable_for_ten_minutes(
 
 @pytest.mark.parametrize("style", STYLES)
 def test_mirror_resyncs_after_a_compaction(
-    style: str, server: Door, writer: Client
+    style: str, server: Target, writer: Client
 ) -> None:
     async def case(client: Any) -> None:
         async with client.mirror("heal/") as mirror:
@@ -147,7 +147,7 @@ def test_mirror_resyncs_after_a_compaction(
 
 @pytest.mark.parametrize("style", STYLES)
 def test_idle_watch_survives_a_compaction(
-    style: str, server: Door, writer: Client, monkeypatch: pytest.MonkeyPatch
+    style: str, server: Target, writer: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The watch tracks the store's revision even though its own key does not change."""
     monkeypatch.setattr("kvnode.client.watch.PROGRESS_SECONDS", 0.02)
@@ -174,7 +174,7 @@ def test_idle_watch_survives_a_compaction(
 
 @pytest.mark.parametrize("style", STYLES)
 def test_watch_starts_before_the_server_is_reachable(
-    style: str, server: Door, writer: Client
+    style: str, server: Target, writer: Client
 ) -> None:
     async def case(client: Any) -> None:
         with pytest.raises(UnavailableError):       # only a server knows the current revision
@@ -192,11 +192,11 @@ def test_watch_starts_before_the_server_is_reachable(
         run(case, style, f"{server.scheme}://{members.address}", timeout=0.2)
 
 
-@pytest.mark.parametrize("kind", doors("etcd"))
+@pytest.mark.parametrize("kind", targets("etcd"))
 def test_stale_tokens_and_missing_permissions(kind: str, tmp_path: Any) -> None:
     """Tokens expire after a second, or as soon as the users change."""
     (tmp_path / "secret").write_text("a secret that both know" * 3)
-    made = Door(kind, tmp_path, SECRET + str(tmp_path / "secret"), "--bcrypt-cost=4")
+    made = Target(kind, tmp_path, SECRET + str(tmp_path / "secret"), "--bcrypt-cost=4")
     url = made.url
 
     async def case(client: Any) -> None:
@@ -259,7 +259,7 @@ def fork_workers(work: Callable[[], None]) -> list[int]:
 @pytest.mark.parametrize("rounds", [
     2, pytest.param(125, marks=pytest.mark.slow(seconds=120))])     # 1,000 workers in total
 def test_workers_are_forked_in_the_middle_of_a_watch(
-    rounds: int, server: Door, writer: Client
+    rounds: int, server: Target, writer: Client
 ) -> None:
     """Watches and mirrors keep working in the children. Leases and locks stay with the parent."""
     def work() -> None:
@@ -291,7 +291,7 @@ def test_workers_are_forked_in_the_middle_of_a_watch(
 
 
 def test_workers_are_forked_from_a_program_with_asyncio(
-    server: Door, writer: Client
+    server: Target, writer: Client
 ) -> None:
     async def case() -> None:
         async def read() -> None:
@@ -313,7 +313,7 @@ def test_workers_are_forked_from_a_program_with_asyncio(
     asyncio.run(asyncio.wait_for(case(), 60))
 
 
-def test_a_cancelled_task_ends(server: Door) -> None:
+def test_a_cancelled_task_ends(server: Target) -> None:
     """CancelledError propagates, and the cancelled operation can be awaited again."""
     async def case() -> None:
         async with (

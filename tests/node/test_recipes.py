@@ -18,27 +18,27 @@ from kvnode.base.errors import CallerError, CompactedError, LockLostError, Reque
 from kvnode.client import conditions
 from kvnode.client.client import AsyncClient, Client
 from tests.support.etcd import find
-from tests.support.styles import STYLES, Door, doors, run
+from tests.support.styles import STYLES, Target, run, targets
 
 Case = Callable[[Any], Awaitable[None]]
 
 
-@pytest.fixture(scope="module", params=doors("etcd", "native"))
+@pytest.fixture(scope="module", params=targets("etcd", "native"))
 def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
-           ) -> Iterator[Door]:
+           ) -> Iterator[Target]:
     """A shared server. Each test uses its own keys."""
-    made = Door(request.param, tmp_path_factory.mktemp("recipes"))
+    made = Target(request.param, tmp_path_factory.mktemp("recipes"))
     yield made
     made.server.stop()
 
 
 @pytest.fixture(params=STYLES)
-def play(request: pytest.FixtureRequest, server: Door) -> Callable[[Case], None]:
+def play(request: pytest.FixtureRequest, server: Target) -> Callable[[Case], None]:
     """Runs a case with the sync or the async client."""
     return lambda case: run(case, request.param, server.url)
 
 
-def ctl(server: Door, *words: str) -> subprocess.Popen[str]:
+def ctl(server: Target, *words: str) -> subprocess.Popen[str]:
     """Starts etcdctl."""
     program = find("etcdctl")
     assert program is not None
@@ -46,13 +46,13 @@ def ctl(server: Door, *words: str) -> subprocess.Popen[str]:
         [program, "--endpoints", server.etcd_address, *words], stdout=subprocess.PIPE, text=True)
 
 
-async def until(there: Callable[[], bool]) -> None:
+async def until(condition: Callable[[], bool]) -> None:
     """Polls until the condition holds."""
-    while not there():
+    while not condition():
         await asyncio.sleep(0.01)
 
 
-def test_client_can_be_closed_before_its_resources(server: Door) -> None:
+def test_client_can_be_closed_before_its_resources(server: Target) -> None:
     """Closing a client silently closes its watches, mirrors, leases and locks."""
     async def case() -> None:
         async with AsyncClient(url) as client:
@@ -215,7 +215,7 @@ def test_a_lease(play: Callable[[Case], None]) -> None:
     play(case)
 
 
-def test_a_lock(play: Callable[[Case], None], server: Door) -> None:
+def test_a_lock(play: Callable[[Case], None], server: Target) -> None:
     async def case(client: Any) -> None:
         lock = client.lock("jobs")
         async with lock:
@@ -295,7 +295,7 @@ def test_waiter_that_loses_its_lease_does_not_get_the_lock(
     play(case)
 
 
-def test_an_election(play: Callable[[Case], None], server: Door) -> None:
+def test_an_election(play: Callable[[Case], None], server: Target) -> None:
     async def case(client: Any) -> None:
         name = f"chief-{(await client.put('chief', '')).revision}"
         election = client.election(name)

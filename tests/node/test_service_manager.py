@@ -16,7 +16,7 @@ from kvnode.server.servicemanager import ServiceManager
 from tests.support.etcd import Etcd
 from tests.support.node import Node
 
-TOLD_SECONDS_MAX = 20.0
+NOTIFY_SECONDS_MAX = 20.0
 WATCHDOG_US = 200_000
 
 
@@ -30,7 +30,7 @@ def manager(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[st
         else:
             address = f"@{address}"
             sock.bind("\0" + address[1:])
-        sock.settimeout(TOLD_SECONDS_MAX)
+        sock.settimeout(NOTIFY_SECONDS_MAX)
         yield address, sock
 
 
@@ -55,35 +55,35 @@ def test_missing_notify_socket_is_ignored(tmp_path: Path) -> None:
 def test_service_reports_readiness(
     manager: tuple[str, socket.socket], kind: type[Node | Etcd], tmp_path: Path
 ) -> None:
-    address, told = manager
+    address, receiver = manager
     server = kind(tmp_path / "data")
     server.env |= {"NOTIFY_SOCKET": address, "WATCHDOG_USEC": str(WATCHDOG_US)}
     with server:
-        assert told.recv(64) == b"READY=1"
+        assert receiver.recv(64) == b"READY=1"
         if isinstance(server, Node):
-            check_watchdog(server, told)
+            check_watchdog(server, receiver)
             # Keep reading, because the socket queues only ten datagrams.
             os.kill(server.pid, signal.SIGTERM)
-            while told.recv(64) != b"STOPPING=1":
+            while receiver.recv(64) != b"STOPPING=1":
                 pass
 
 
-def check_watchdog(node: Node, told: socket.socket) -> None:
+def check_watchdog(node: Node, receiver: socket.socket) -> None:
     """Checks that watchdog pings arrive only while all of the node's processes are running."""
     for _ in range(3):
-        assert told.recv(64) == b"WATCHDOG=1"
+        assert receiver.recv(64) == b"WATCHDOG=1"
     for role in ("applier", "consensus", "gateway"):
         node.signal_processes(signal.SIGSTOP, role)
-        waiting(told)
+        drain(receiver)
         time.sleep(3 * WATCHDOG_US / 1e6)   # silence cannot be polled for
-        assert len(waiting(told)) <= 2      # pings from before the process was suspended
+        assert len(drain(receiver)) <= 2      # pings from before the process was suspended
         node.signal_processes(signal.SIGCONT, role)
-        assert told.recv(64) == b"WATCHDOG=1"
+        assert receiver.recv(64) == b"WATCHDOG=1"
 
 
-def waiting(told: socket.socket) -> list[bytes]:
+def drain(receiver: socket.socket) -> list[bytes]:
     """Returns all unread notifications."""
-    heard = []
-    while select.select([told], [], [], 0)[0]:
-        heard.append(told.recv(64))
-    return heard
+    messages = []
+    while select.select([receiver], [], [], 0)[0]:
+        messages.append(receiver.recv(64))
+    return messages

@@ -70,7 +70,7 @@ def test_to_etcd_and_back(tmp_path: Path, seed: int, steps: int) -> None:
         for _ in range(steps):
             for answer in target.send(generator.step()):
                 if answer.response is not None:
-                    generator.heard(answer.response.header.revision)
+                    generator.observe(answer.response.header.revision)
     lease = ctl(node, "lease", "grant", "600").split()[1]
     ctl(node, "put", "leased", "1", "--lease", lease)
     for words in ("role add r", "role grant-permission r readwrite k l", "user add root:x",
@@ -81,10 +81,10 @@ def test_to_etcd_and_back(tmp_path: Path, seed: int, steps: int) -> None:
     node.stop()
 
     # etcdutl and kvnode agree on the snapshot's contents, and etcd can serve it.
-    told = subprocess.run([etcdutl, "snapshot", "status", saved, "-w", "json"],
+    status = subprocess.run([etcdutl, "snapshot", "status", saved, "-w", "json"],
                           check=True, capture_output=True).stdout
     source = Source(saved)
-    assert json.loads(told) == source.summary()
+    assert json.loads(status) == source.summary()
     source.close()
     subprocess.run([etcdutl, "snapshot", "restore", saved, "--data-dir", tmp_path / "etcd"],
                    check=True, capture_output=True)
@@ -103,8 +103,8 @@ def test_to_etcd_and_back(tmp_path: Path, seed: int, steps: int) -> None:
     assert facts(etcd)[:4] == facts(node)[:4]
     with (contextlib.closing(EtcdTarget(etcd.endpoint)) as left,
           contextlib.closing(KvnodeTarget(node.endpoint)) as right):
-        going_on = (generator.step() for _ in range(steps))
-        report = runner.compare(going_on, left, right, generator.heard)
+        more_steps = (generator.step() for _ in range(steps))
+        report = runner.compare(more_steps, left, right, generator.observe)
     assert report.mismatch is None, f"seed {seed}: {report.mismatch}"
     etcd.stop()
     node.stop()

@@ -26,7 +26,7 @@ from tests.support.node import Node
 from tests.support.users import FLAGS, Server, both
 
 
-class Made(Server):
+class AuthNode(Server):
     """A node with authentication enabled. root and `al`, who may access key k, are logged in."""
 
     def __init__(self, node: Node) -> None:
@@ -45,18 +45,18 @@ class Made(Server):
 
 
 @pytest.fixture(scope="module")
-def made(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Made]:
+def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AuthNode]:
     """The node; its directory is verified at the end."""
     with Node(tmp_path_factory.mktemp("users") / "data", *FLAGS) as node:
-        yield Made(node)
+        yield AuthNode(node)
     node.fsck()
 
 
-def ask(made: Made, path: str, body: dict[str, Any], token: str = "") -> tuple[int, Any]:
+def post(server: AuthNode, path: str, body: dict[str, Any], token: str = "") -> tuple[int, Any]:
     """Sends a POST and returns (status, response)."""
     headers = {"Authorization": token} if token else {}
     request = urllib.request.Request(
-        f"http://{made.node.address}{path}", json.dumps(body).encode(), headers)
+        f"http://{server.node.address}{path}", json.dumps(body).encode(), headers)
     try:
         with urllib.request.urlopen(request, timeout=20) as answer:
             return answer.status, json.load(answer)
@@ -64,16 +64,16 @@ def ask(made: Made, path: str, body: dict[str, Any], token: str = "") -> tuple[i
         return error.code, json.load(error)
 
 
-def test_json(made: Made) -> None:
+def test_json(server: AuthNode) -> None:
     key = {"key": b64encode(b"k").decode()}
-    assert ask(made, "/v3/kv/put", key)[1]["message"] == "etcdserver: user name is empty"
-    status, answer = ask(made, "/v3/auth/authenticate", {"name": "al", "password": "pw"})
+    assert post(server, "/v3/kv/put", key)[1]["message"] == "etcdserver: user name is empty"
+    status, answer = post(server, "/v3/auth/authenticate", {"name": "al", "password": "pw"})
     assert status == 200
     for token in (answer["token"], f"Bearer {answer['token']}"):
-        assert ask(made, "/v3/kv/put", key, token)[0] == 200
+        assert post(server, "/v3/kv/put", key, token)[0] == 200
     other = {"key": b64encode(b"x").decode()}
-    assert ask(made, "/v3/kv/range", other, answer["token"])[0] == 403
-    assert ask(made, "/v3/kv/range", key, "x")[0] == 401
+    assert post(server, "/v3/kv/range", other, answer["token"])[0] == 403
+    assert post(server, "/v3/kv/range", key, "x")[0] == 401
 
 
 def refused(code: Code, client: Client, key: str = "k") -> None:
@@ -82,24 +82,24 @@ def refused(code: Code, client: Client, key: str = "k") -> None:
     assert error.value.code == code
 
 
-def test_native_clients_log_in(made: Made) -> None:
-    with made.client() as client:
+def test_native_clients_log_in(server: AuthNode) -> None:
+    with server.client() as client:
         client.put("k", "native")
         assert client.get("k").value == b"native"
         for kind in (Kind.USER_LIST, Kind.DEFRAG):
             with pytest.raises(RequestError) as error:
                 client.call(kind, b"")
             assert error.value.code is Code.PERMISSION_DENIED
-    refused(Code.PERMISSION_DENIED, made.client(), "x")
-    refused(Code.AUTH_FAILED, made.client(password="wrong"))
-    refused(Code.AUTH_FAILED, made.client("eve"))
-    refused(Code.USER_EMPTY, made.client(""))
-    refused(Code.INVALID_AUTH_TOKEN, Client(made.node.endpoint, token="x"))
+    refused(Code.PERMISSION_DENIED, server.client(), "x")
+    refused(Code.AUTH_FAILED, server.client(password="wrong"))
+    refused(Code.AUTH_FAILED, server.client("eve"))
+    refused(Code.USER_EMPTY, server.client(""))
+    refused(Code.INVALID_AUTH_TOKEN, Client(server.node.endpoint, token="x"))
 
 
-def test_a_native_client_renews_its_login(made: Made) -> None:
+def test_a_native_client_renews_its_login(server: AuthNode) -> None:
     """The client logs in again by itself when it reconnects with an invalid token."""
-    with made.client() as client:
+    with server.client() as client:
         client.put("k", "1")
         client._link._token = "over"
         client._link._connection.close()
@@ -108,37 +108,37 @@ def test_a_native_client_renews_its_login(made: Made) -> None:
         assert client.get("k").value == b"2"
 
 
-def test_session_belongs_to_its_user(made: Made) -> None:
+def test_session_belongs_to_its_user(server: AuthNode) -> None:
     """Another user who presents the session's id gets a new session."""
-    made.make_user("eve", role="al")
-    with made.client() as client, made.client("eve") as other:
+    server.make_user("eve", role="al")
+    with server.client() as client, server.client("eve") as other:
         client.put("k", "1")
         other._link._session.number = held = client._link._session.number
         other.put("k", "2")
         assert other._link._session.number not in (0, held)
 
 
-def test_a_lease_expires(made: Made) -> None:
+def test_a_lease_expires(server: AuthNode) -> None:
     """Entries that the node proposes itself have no user and bypass permission checks."""
-    made.done("Lease/LeaseGrant", pb.LeaseGrantRequest(ID=9, TTL=1), "al")
-    assert isinstance(made.put("al", lease=9), Message)
+    server.done("Lease/LeaseGrant", pb.LeaseGrantRequest(ID=9, TTL=1), "al")
+    assert isinstance(server.put("al", lease=9), Message)
     until = time.monotonic() + 60
-    while made.done("KV/Range", pb.RangeRequest(key=b"k"), "al").count:
+    while server.done("KV/Range", pb.RangeRequest(key=b"k"), "al").count:
         assert time.monotonic() < until
         time.sleep(0.05)
 
 
 def test_alarm_is_raised_and_cleared(tmp_path: Path) -> None:
     with Node(tmp_path / "data", *FLAGS, "--quota-backend-bytes=400000") as node:
-        made = Made(node)
+        server = AuthNode(node)
         full = STATUS[Code.NO_SPACE]
         value = pb.PutRequest(key=b"k", value=b"x" * 100_000)
         until = time.monotonic() + 60
-        while made.call("KV/Put", value, "al") != full:
+        while server.call("KV/Put", value, "al") != full:
             assert time.monotonic() < until
-        gone = made.done("KV/DeleteRange", pb.DeleteRangeRequest(key=b"k"), "al")
-        made.done("KV/Compact", pb.CompactionRequest(revision=gone.header.revision))
-        while made.put("al") == full:
+        gone = server.done("KV/DeleteRange", pb.DeleteRangeRequest(key=b"k"), "al")
+        server.done("KV/Compact", pb.CompactionRequest(revision=gone.header.revision))
+        while server.put("al") == full:
             assert time.monotonic() < until
             time.sleep(0.05)
 
@@ -178,39 +178,39 @@ ATTACKS: list[tuple[str, int, str, Message]] = [
     ("/v3/kv/compaction", Kind.COMPACT, "KV/Compact", pb.CompactionRequest(revision=1)),
     ("/v3/auth/user/list", Kind.USER_LIST, "Auth/UserList", pb.AuthUserListRequest()),
 ]
-OF_USERS = {"Cluster/MemberList", "Maintenance/Status"}
+ANY_USER = {"Cluster/MemberList", "Maintenance/Status"}
 """RPCs that any authenticated user may call. The same applies to listing alarms."""
 
 
-def test_known_attacks_fail_over_every_protocol(made: Made) -> None:
-    made.done("Lease/LeaseGrant", pb.LeaseGrantRequest(ID=LEASE, TTL=1000))
-    made.done("KV/Put", pb.PutRequest(key=SECRET, value=b"s", lease=LEASE))
-    made.done("Auth/RoleGrantPermission", pb.AuthRoleGrantPermissionRequest(
+def test_known_attacks_fail_over_every_protocol(server: AuthNode) -> None:
+    server.done("Lease/LeaseGrant", pb.LeaseGrantRequest(ID=LEASE, TTL=1000))
+    server.done("KV/Put", pb.PutRequest(key=SECRET, value=b"s", lease=LEASE))
+    server.done("Auth/RoleGrantPermission", pb.AuthRoleGrantPermissionRequest(
         name="al", perm=authpb.Permission(permType=authpb.Permission.WRITE, key=b"blind")))
     denied, empty = STATUS[Code.PERMISSION_DENIED], STATUS[Code.USER_EMPTY]
-    with made.client(session=False) as al, Client(made.node.endpoint, session=False) as nobody:
+    with server.client(session=False) as al, Client(server.node.endpoint, session=False) as nobody:
         for path, kind, name, request in ATTACKS:
             body = json_format.MessageToDict(request)
             for user, client, refusal in (("al", al, denied), ("", nobody, empty)):
-                if user and (name in OF_USERS or request == pb.AlarmRequest()):
+                if user and (name in ANY_USER or request == pb.AlarmRequest()):
                     continue
-                assert made.call(name, request, user) == refusal, (name, request)
-                status, answer = ask(made, path, body, made.tokens[user])
+                assert server.call(name, request, user) == refusal, (name, request)
+                status, answer = post(server, path, body, server.tokens[user])
                 assert (answer["code"], answer["message"]) == refusal, (path, status)
                 with pytest.raises(RequestError) as error:
                     client.call(kind, request.SerializeToString())
                 assert STATUS[error.value.code] == refusal, kind
 
 
-def test_watch_needs_permission_for_its_whole_range(made: Made) -> None:
+def test_watch_needs_permission_for_its_whole_range(server: AuthNode) -> None:
     """A from-key watch covers all later keys, so permission for the first one is not enough."""
-    native = Binding(made.node.endpoint)
+    native = Binding(server.node.endpoint)
     native.hello(user="al", password="pw")
     native.stream(1, WATCH, watch(b"k"))
     assert pb.WatchResponse.FromString(native.message(1).body).canceled is False
     for key, end in ((b"k", b"\0"), (b"", b"\0"), (b"a", b"z"), (SECRET, b"")):
         create = pb.WatchCreateRequest(key=key, range_end=end)
-        answer = made.call("Watch/Watch", pb.WatchRequest(create_request=create), "al")
+        answer = server.call("Watch/Watch", pb.WatchRequest(create_request=create), "al")
         assert answer.canceled and "permission denied" in answer.cancel_reason
         native.stream(1, WATCH, watch(key, end))
         same = pb.WatchResponse.FromString(native.message(1).body)
@@ -218,7 +218,7 @@ def test_watch_needs_permission_for_its_whole_range(made: Made) -> None:
     native.close()
 
 
-def test_startup_logs_that_authentication_is_enabled(made: Made) -> None:
-    made.node.kill()
-    made.node.start()
-    made.node.wait_line("clients log in as users")
+def test_startup_logs_that_authentication_is_enabled(server: AuthNode) -> None:
+    server.node.kill()
+    server.node.start()
+    server.node.wait_line("clients log in as users")

@@ -32,7 +32,7 @@ ASYNC_TYPES = {
 _END = object()
 
 
-class Door:
+class Target:
     """A running server and the protocol that clients use to reach it.
 
     `kind` is etcd or kvnode (both over the etcd API), or native (kvnode's own protocol).
@@ -50,7 +50,7 @@ class Door:
         self.url = f"{self.scheme}://127.0.0.1:{self.port}"
 
 
-def doors(*quick: str) -> list[Any]:
+def targets(*quick: str) -> list[Any]:
     """Returns a test parameter for each kind of server. Kinds not in `quick` are marked slow."""
     return [kind if kind in quick else pytest.param(kind, marks=pytest.mark.slow(seconds=20))
             for kind in ("etcd", "kvnode", "native")]

@@ -39,7 +39,7 @@ async function until(what, holds) {
 }
 
 // Resolves to the values of the next `count` events from an emitter.
-function heard(emitter, event, count) {
+function received(emitter, event, count) {
   return bounded(
     new Promise((resolve, reject) => {
       const got = [];
@@ -126,8 +126,8 @@ add('stm', async c => {
 
 add('watch', async c => {
   const watcher = await c.watch().prefix('w').create();
-  const puts = heard(watcher, 'put', 5);
-  const deletes = heard(watcher, 'delete', 1);
+  const puts = received(watcher, 'put', 5);
+  const deletes = received(watcher, 'delete', 1);
   for (let i = 0; i < 5; i++) await c.put(`w${i}`).value(`${i}`);
   await c.delete().key('w0');
   assert.deepEqual((await puts).map(kv => kv.value.toString()), ['0', '1', '2', '3', '4']);
@@ -139,7 +139,7 @@ add('watch-from-history', async c => {
   const put = await c.put('a').value('1');
   await c.put('a').value('2');
   const watcher = await c.watch().key('a').startRevision(put.header.revision).create();
-  const got = await heard(watcher, 'put', 2);
+  const got = await received(watcher, 'put', 2);
   assert.deepEqual(got.map(kv => kv.value.toString()), ['1', '2']);
   await watcher.cancel();
 });
@@ -152,7 +152,7 @@ add('watch-options', async c => {
   const [kv, before] = await bounded(got, 'put');
   assert.deepEqual([kv.value.toString(), before.value.toString()], ['2', '1']);
   const deletes = await c.watch().key('a').only('delete').create();
-  const gone = heard(deletes, 'delete', 1);
+  const gone = received(deletes, 'delete', 1);
   await c.put('a').value('3');
   await c.delete().key('a');
   await gone;
@@ -162,7 +162,7 @@ add('watch-options', async c => {
 
 add('watch-many', async c => {
   const watchers = await Promise.all([...Array(50).keys()].map(i => c.watch().key(`k${i}`).create()));
-  const all = watchers.map(watcher => heard(watcher, 'put', 1));
+  const all = watchers.map(watcher => received(watcher, 'put', 1));
   for (let i = 0; i < 50; i++) await c.put(`k${i}`).value('x');
   await Promise.all(all);
   await Promise.all(watchers.map(watcher => watcher.cancel()));
@@ -186,7 +186,7 @@ add('lease-keeps-alive', async c => {
   const lease = client.lease(2);
   await lease.grant();
   await c.put('a').value('1').lease(await lease.grant());
-  await heard(lease, 'keepaliveSucceeded', 4);
+  await received(lease, 'keepaliveSucceeded', 4);
   assert.equal(await c.get('a'), '1');
   lease.release();
   await until('it expires', async () => (await c.get('a')) === null);
@@ -215,11 +215,11 @@ add('lock', async () => {
 add('election', async () => {
   const first = client.election('n-election', 5);
   const one = first.campaign('one');
-  await heard(one, 'elected', 1);
+  await received(one, 'elected', 1);
   assert.equal(await first.leader(), 'one');
   const observer = await client.election('n-election', 5).observe();
   const two = client.election('n-election', 5).campaign('two');
-  const won = heard(two, 'elected', 1);
+  const won = received(two, 'elected', 1);
   await one.proclaim('still one');
   await until('seen', () => observer.leader() === 'still one');
   await one.resign();
@@ -237,7 +237,7 @@ add('namespace', async c => {
   assert.equal((await inside.delete().all()).deleted, '1');
 });
 
-add('upkeep', async () => {
+add('maintenance', async () => {
   const status = await client.maintenance.status();
   assert.match(status.version, /^3\./);
   assert.ok(Number(status.dbSize) > 0 && Number(status.raftIndex) > 0);
@@ -281,7 +281,7 @@ add('users', async c => {
     const own = al.namespace('/node-users/');
     const lease = al.lease(60);
     const watcher = await own.watch().key('a').create();
-    const seen = heard(watcher, 'put', 1);
+    const seen = received(watcher, 'put', 1);
     await own.put('a').value('1').lease(await lease.grant());
     assert.equal((await seen)[0].value.toString(), '1');
     assert.equal(await own.get('a'), '1');

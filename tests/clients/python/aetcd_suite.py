@@ -161,7 +161,7 @@ async def locks(c, p):
 
 
 @case
-async def upkeep(c, p):
+async def maintenance(c, p):
     status = await c.status()
     assert status.version.startswith("3."), status.version
     assert status.db_size > 0 and status.raft_index > 0 and status.raft_term > 0

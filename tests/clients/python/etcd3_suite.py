@@ -103,10 +103,10 @@ def watch_from_history(c, p):
 
 @case
 def watch_callback_and_once(c, p):
-    heard: queue.Queue = queue.Queue()
-    number = c.add_watch_callback(p + "a", heard.put)
+    received: queue.Queue = queue.Queue()
+    number = c.add_watch_callback(p + "a", received.put)
     c.put(p + "a", "1")
-    equal("callback", heard.get(timeout=10).events[0].value, b"1")
+    equal("callback", received.get(timeout=10).events[0].value, b"1")
     c.cancel_watch(number)
     timer = threading.Timer(0.2, lambda: c.put(p + "b", "2"))
     timer.start()
@@ -169,7 +169,7 @@ def locks(c, p):
 
 
 @case
-def upkeep(c, p):
+def maintenance(c, p):
     status = c.status()
     assert status.version.startswith("3."), status.version
     assert status.db_size > 0 and status.raft_index > 0 and status.raft_term > 0

@@ -22,13 +22,13 @@ func init() {
 		t.equal("ttl", left.GrantedTTL, int64(30))
 		must(t.Put(t, t.key("a"), "", clientv3.WithLease(session.Lease())))
 		t.ok(session.Close())
-		take2(t, "done", session.Done())
+		waitClosed(t, "done", session.Done())
 		t.equal("its keys", must(t.Get(t, t.key("a"))).Count, int64(0))
 	})
 	add("session/orphan", func(t *T) {
 		session := t.session(concurrency.WithTTL(2))
 		session.Orphan()
-		take2(t, "done", session.Done())
+		waitClosed(t, "done", session.Done())
 		t.until("its lease ends", func() bool {
 			return must(t.TimeToLive(t, session.Lease())).TTL == -1
 		})
@@ -38,7 +38,7 @@ func init() {
 		session := t.session(concurrency.WithLease(lease), concurrency.WithContext(t))
 		t.equal("lease", session.Lease(), lease)
 		must(t.Revoke(t, lease))
-		take2(t, "done once the lease is gone", session.Done())
+		waitClosed(t, "done once the lease is gone", session.Done())
 	})
 	add("mutex/lock-unlock", func(t *T) {
 		session := t.session()
@@ -129,8 +129,8 @@ func init() {
 	})
 }
 
-// take2 waits until a channel is closed.
-func take2[A any](t *T, what string, channel <-chan A) {
+// waitClosed waits until a channel is closed.
+func waitClosed[A any](t *T, what string, channel <-chan A) {
 	select {
 	case <-channel:
 	case <-t.Done():

@@ -296,16 +296,16 @@ final class Suite {
         var leases = client.getLeaseClient();
         long id = get(leases.grant(2)).getID();
         get(kv.put(key("a"), bytes("1"), PutOption.builder().withLeaseId(id).build()));
-        BlockingQueue<Long> heard = new LinkedBlockingQueue<>();
+        BlockingQueue<Long> received = new LinkedBlockingQueue<>();
         CloseableClient alive = leases.keepAlive(id, new StreamObserver<LeaseKeepAliveResponse>() {
             @Override
             public void onNext(LeaseKeepAliveResponse answer) {
-                heard.add(answer.getTTL());
+                received.add(answer.getTTL());
             }
 
             @Override
             public void onError(Throwable error) {
-                heard.add(-1L);
+                received.add(-1L);
             }
 
             @Override
@@ -313,7 +313,7 @@ final class Suite {
             }
         });
         for (int i = 0; i < 6; i++) {
-            equal("ttl", heard.poll(SECONDS, TimeUnit.SECONDS), 2L);
+            equal("ttl", received.poll(SECONDS, TimeUnit.SECONDS), 2L);
         }
         equal("the key", value("a"), "1");
         alive.close();
@@ -323,7 +323,7 @@ final class Suite {
         }
     }
 
-    private void upkeep() throws Exception {
+    private void maintenance() throws Exception {
         var maintenance = client.getMaintenanceClient();
         var status = get(maintenance.statusMember(url));
         equal("version", status.getVersion().startsWith("3."), true);
@@ -407,7 +407,7 @@ final class Suite {
         cases.put("many-watches", Suite::manyWatches);
         cases.put("leases", Suite::leases);
         cases.put("lease-keeps-alive", Suite::leaseKeepsAlive);
-        cases.put("upkeep", Suite::upkeep);
+        cases.put("maintenance", Suite::maintenance);
         cases.put("refusals", Suite::refusals);
         cases.put("users", Suite::users);
         cases.put("at-once", Suite::atOnce);

@@ -245,7 +245,7 @@ async fn lease_expires(mut t: T) -> Done {
     equal("ttl", t.client.lease_time_to_live(lease, None).await?.ttl(), -1)
 }
 
-async fn upkeep(mut t: T) -> Done {
+async fn maintenance(mut t: T) -> Done {
     let status = t.client.status().await?;
     holds(status.version(), status.version().starts_with("3."))?;
     holds("sizes", status.db_size() > 0 && status.raft_index() > 0 && status.raft_term() > 0)?;
@@ -340,7 +340,7 @@ async fn main() {
     suite.case("watch-filters-and-ids", watch_filters_and_ids).await;
     suite.case("leases", leases).await;
     suite.case("lease-expires", lease_expires).await;
-    suite.case("upkeep", upkeep).await;
+    suite.case("maintenance", maintenance).await;
     suite.case("required-leader", required_leader).await;
     suite.case("refusals", refusals).await;
     suite.case("at-once", at_once).await;

@@ -195,7 +195,7 @@ endpoint status
 """
 
 
-class Done(NamedTuple):
+class Result(NamedTuple):
     """The result of a command. `error` is the line that starts with "Error"."""
 
     status: int
@@ -211,7 +211,7 @@ class Side:
         self._revision = 0
         self._lease = self._member = ""
 
-    def script(self, text: str, *flags: str) -> dict[str, Done]:
+    def script(self, text: str, *flags: str) -> dict[str, Result]:
         """Runs a script and returns the result of each line."""
         header = self._call(["get", "x", "-w", "json"], b"")[1].decode()
         self._revision = int(re.findall(r'"revision":(\d+)', header)[0])
@@ -225,7 +225,7 @@ class Side:
     def _words(self, *words: str) -> list[str]:
         return self._call(list(words), b"")[1].decode().split()
 
-    def line(self, text: str, *flags: str) -> Done:
+    def line(self, text: str, *flags: str) -> Result:
         """Runs one line."""
         if "{member}" in text and not self._member:
             listed = self._call(["member", "list"], b"")[1].decode()
@@ -243,12 +243,12 @@ class Side:
                 break
         errors = [re.sub("rpc error: code = .* desc = ", "", one)
                   for one in err.decode().splitlines() if one.startswith("Error: ")]
-        said = self._masked(out.decode("utf-8", "backslashreplace"))
+        output = self._masked(out.decode("utf-8", "backslashreplace"))
         if command.startswith(("lease", "member")):
-            said = re.sub(r"\b([0-9a-f]{15,16}|\d{17,20})\b", "ID", said)
+            output = re.sub(r"\b([0-9a-f]{15,16}|\d{17,20})\b", "ID", output)
         if command.startswith("member"):    # members are ordered by id, which varies
-            said = " ".join(sorted(re.findall(r"[\w:/.]+", said)))
-        return Done(status, said,
+            output = " ".join(sorted(re.findall(r"[\w:/.]+", output)))
+        return Result(status, output,
                     re.sub(r'\(?(strconv|").*', "", errors[-1]) if errors else "")
 
     def _masked(self, text: str) -> str:
@@ -320,7 +320,7 @@ def test_output(sides: tuple[Side, Side], script: str, form: str) -> None:
     same(ours, theirs)
 
 
-def same(ours: dict[str, Done], theirs: dict[str, Done]) -> None:
+def same(ours: dict[str, Result], theirs: dict[str, Result]) -> None:
     """Asserts that the results are equal, and lists the commands that differ."""
     differ = [f"{line}\n  kvnode:  {ours[line]}\n  etcdctl: {theirs[line]}"
               for line in theirs if ours[line] != theirs[line]]

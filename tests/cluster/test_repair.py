@@ -47,17 +47,18 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
         yield made
 
 
-def healthy(cluster: Cluster, ill: Node) -> list[Node]:
-    return [node for node in cluster.nodes if node is not ill]
+def healthy(cluster: Cluster, victim: Node) -> list[Node]:
+    return [node for node in cluster.nodes if node is not victim]
 
 
-def told(cluster: Cluster, ill: Node) -> None:
+def wait_quarantined(cluster: Cluster, victim: Node) -> None:
     """Waits until requests, health checks and Status all report that the member is corrupt."""
-    wait(lambda: refusal(ill, write=True) == refusal(ill, write=False) == REFUSAL)
-    wait(lambda: page(ill, "/health").startswith('503 {"health":"false","reason":"ALARM CORRUPT"}'))
+    wait(lambda: refusal(victim, write=True) == refusal(victim, write=False) == REFUSAL)
+    alarm = '503 {"health":"false","reason":"ALARM CORRUPT"}'
+    wait(lambda: page(victim, "/health").startswith(alarm))
     failed = "503 [-]data_corruption failed: alarm activated: CORRUPT"
-    wait(lambda: page(ill, "/readyz/data_corruption").startswith(failed))
-    wait(lambda: any(e.startswith("in quarantine: ") for e in cluster.status(ill).errors))
+    wait(lambda: page(victim, "/readyz/data_corruption").startswith(failed))
+    wait(lambda: any(e.startswith("in quarantine: ") for e in cluster.status(victim).errors))
 
 
 def test_flipped_bytes_in_a_follower_and_in_the_leader(cluster: Cluster) -> None:
@@ -65,15 +66,15 @@ def test_flipped_bytes_in_a_follower_and_in_the_leader(cluster: Cluster) -> None
     load(cluster.leader())
     cluster.settle()
     for who in ("follower", "leader"):
-        ill = cluster.leader() if who == "leader" else cluster.followers()[0]
-        ident, before = member_id(cluster, ill), map_file(ill)
-        others = healthy(cluster, ill)
+        victim = cluster.leader() if who == "leader" else cluster.followers()[0]
+        ident, before = member_id(cluster, victim), map_file(victim)
+        others = healthy(cluster, victim)
         with Pulse(others[0]) as one, Pulse(others[1]) as other, Pages(others[1]) as pages:
-            with held(ill):
-                flip(ill, 9)
-                told(cluster, ill)
-            course = follow(cluster, ill, ident, time.monotonic())
-        assert map_file(ill) != before, "the map was not replaced"
+            with held(victim):
+                flip(victim, 9)
+                wait_quarantined(cluster, victim)
+            course = follow(cluster, victim, ident, time.monotonic())
+        assert map_file(victim) != before, "the map was not replaced"
         assert one.served and other.served
         # There is briefly no leader while a corrupt leader transfers leadership.
         assert not [text for text in pages.seen if "CORRUPT" in text], pages.seen
@@ -85,26 +86,26 @@ def test_flipped_bytes_in_a_follower_and_in_the_leader(cluster: Cluster) -> None
 
 def test_diverged_member_is_repaired(cluster: Cluster) -> None:
     """The member's hash differs from the majority's, although all its records are intact."""
-    ill = cluster.nodes[1]
-    ill.env["KVNODE_TEST_APPLY_BUG"] = "seeded-bug-value:seeded-bug-valuf"
+    victim = cluster.nodes[1]
+    victim.env["KVNODE_TEST_APPLY_BUG"] = "seeded-bug-value:seeded-bug-valuf"
     cluster.start()
-    ident = member_id(cluster, ill)
+    ident = member_id(cluster, victim)
     load(cluster.leader())
     cluster.settle()
-    others = healthy(cluster, ill)
-    with Pulse(others[0]) as one, Pulse(others[1]) as other, Look(ill, b"k") as look:
-        with held(ill):
+    others = healthy(cluster, victim)
+    with Pulse(others[0]) as one, Pulse(others[1]) as other, Look(victim, b"k") as look:
+        with held(victim):
             with Client(others[0].endpoint, timeout=60) as client:
                 client.put(b"k", b"seeded-bug-value")
-            told(cluster, ill)
+            wait_quarantined(cluster, victim)
             wait(lambda: REFUSAL in look.seen)
-        course = follow(cluster, ill, ident, time.monotonic())
+        course = follow(cluster, victim, ident, time.monotonic())
         wait(lambda: look.seen[-1] == b"seeded-bug-value")
-    behind = look.seen[look.seen.index(REFUSAL) :]
-    assert b"seeded-bug-valuf" not in behind, behind
+    later = look.seen[look.seen.index(REFUSAL) :]
+    assert b"seeded-bug-valuf" not in later, later
     assert not [r for r in one.refused + other.refused if "corrupt" in r]
-    said = "\n".join("\n".join(node.tail) for node in cluster.nodes)
-    assert "a majority has" in said
+    logs = "\n".join("\n".join(node.tail) for node in cluster.nodes)
+    assert "a majority has" in logs
     print(f"\napply bug: {course}; others served {one.served + other.served} rounds, longest "
           f"outage {max(one.longest, other.longest):.2f} s")
     assert not any(alarmed(cluster.status(node)) for node in cluster.nodes)
@@ -122,15 +123,15 @@ def test_process_crashes_during_the_repair(tmp_path: Path, point: str) -> None:
     cluster = Cluster(tmp_path, 3, *FLAGS)
     marks = tmp_path / "marks"
     marks.mkdir()
-    ill = cluster.nodes[2]
-    ill.env |= {"KVNODE_FAILPOINT": point, "KVNODE_FAILPOINT_DIR": str(marks)}
+    victim = cluster.nodes[2]
+    victim.env |= {"KVNODE_FAILPOINT": point, "KVNODE_FAILPOINT_DIR": str(marks)}
     try:
         cluster.start()
         load(cluster.leader())
         cluster.settle()
-        ident = member_id(cluster, ill)
-        flip(ill, 4)
-        print(f"\n{point}: {follow(cluster, ill, ident, time.monotonic())}")
+        ident = member_id(cluster, victim)
+        flip(victim, 4)
+        print(f"\n{point}: {follow(cluster, victim, ident, time.monotonic())}")
         assert [path.name for path in marks.iterdir()] == [point], "the failpoint was not reached"
         cluster.settle()
         cluster.stop()
@@ -146,29 +147,29 @@ def test_the_node_is_killed_while_it_is_in_quarantine(cluster: Cluster) -> None:
     cluster.start()
     load(cluster.leader())
     cluster.settle()
-    ill = cluster.followers()[0]
-    ident = member_id(cluster, ill)
-    mark = ill.data_dir / "member" / "state" / "QUARANTINE"
-    others = healthy(cluster, ill)
+    victim = cluster.followers()[0]
+    ident = member_id(cluster, victim)
+    mark = victim.data_dir / "member" / "state" / "QUARANTINE"
+    others = healthy(cluster, victim)
     for node in others:
         node.signal_processes(signal.SIGSTOP, "applier")    # so they cannot create a snapshot
-    flip(ill, 4)
+    flip(victim, 4)
     wait(mark.exists)
-    ill.kill()
+    victim.kill()
     for node in others:
         node.signal_processes(signal.SIGCONT, "applier")
     assert mark.exists()
-    before = map_file(ill)
+    before = map_file(victim)
     began = time.monotonic()
-    ill.start()
-    print(f"\nkilled in quarantine: {follow_end(cluster, ill, ident, began)}")
-    assert map_file(ill) != before and not mark.exists()
+    victim.start()
+    print(f"\nkilled in quarantine: {wait_serving(cluster, victim, ident, began)}")
+    assert map_file(victim) != before and not mark.exists()
 
 
-def follow_end(cluster: Cluster, ill: Node, ident: int, began: float) -> str:
+def wait_serving(cluster: Cluster, victim: Node, ident: int, began: float) -> str:
     """Waits until the member serves again. Its alarm may already have been cleared."""
     wait(lambda: not any(ident in alarmed(cluster.status(node)) for node in cluster.nodes))
-    wait(lambda: not refusal(ill, write=True))
+    wait(lambda: not refusal(victim, write=True))
     return f"served again after {time.monotonic() - began:.2f} s"
 
 
@@ -178,38 +179,38 @@ def test_quarantine_marker_cannot_be_written_at_first(cluster: Cluster) -> None:
     cluster.start()
     load(cluster.leader())
     cluster.settle()
-    ill = cluster.followers()[0]
-    ident = member_id(cluster, ill)
-    mark = ill.data_dir / "member" / "state" / "QUARANTINE"
+    victim = cluster.followers()[0]
+    ident = member_id(cluster, victim)
+    mark = victim.data_dir / "member" / "state" / "QUARANTINE"
     obstacle = mark.with_name("QUARANTINE.tmp")
     obstacle.mkdir()
-    key = b"key/%d" % flip(ill, 4)
-    wait(lambda: refusal(ill, write=False) == REFUSAL)
-    with Look(ill, key) as look:
+    key = b"key/%d" % flip(victim, 4)
+    wait(lambda: refusal(victim, write=False) == REFUSAL)
+    with Look(victim, key) as look:
         for _ in range(2):
-            pid = ill.kill_process("applier")
-            wait(lambda: ill.process_ids().get("applier", pid) != pid)  # noqa: B023
+            pid = victim.kill_process("applier")
+            wait(lambda: victim.process_ids().get("applier", pid) != pid)  # noqa: B023
             time.sleep(1)   # long enough for a bug to resume serving
     assert look.seen == [REFUSAL] and not mark.exists()
     began = time.monotonic()
     obstacle.rmdir()
-    print(f"\ndelayed quarantine marker: {follow_end(cluster, ill, ident, began)}")
+    print(f"\ndelayed quarantine marker: {wait_serving(cluster, victim, ident, began)}")
 
 
 @pytest.mark.slow
 def test_repeated_crashes_in_the_map_trigger_a_repair(cluster: Cluster) -> None:
     cluster.start()
     load(cluster.leader())
-    ill = cluster.followers()[0]
-    ident, before = member_id(cluster, ill), map_file(ill)
+    victim = cluster.followers()[0]
+    ident, before = member_id(cluster, victim), map_file(victim)
     for number in range(3):
-        pid = ill.process_ids()["applier"]
+        pid = victim.process_ids()["applier"]
         os.kill(pid, (signal.SIGSEGV, signal.SIGBUS)[number % 2])
-        wait(lambda: ill.process_ids().get("applier", pid) != pid)  # noqa: B023
+        wait(lambda: victim.process_ids().get("applier", pid) != pid)  # noqa: B023
     began = time.monotonic()
-    print(f"\nthree crashes in the map: {follow(cluster, ill, ident, began)}")
-    assert map_file(ill) != before
-    assert "crashed applier repeatedly" in "\n".join(ill.tail)
+    print(f"\nthree crashes in the map: {follow(cluster, victim, ident, began)}")
+    assert map_file(victim) != before
+    assert "crashed applier repeatedly" in "\n".join(victim.tail)
 
 
 @pytest.mark.slow
@@ -220,8 +221,8 @@ def test_applier_reads_a_corrupt_record(tmp_path: Path) -> None:
         cluster.start()
         load(cluster.leader())
         cluster.settle()
-        ill = cluster.followers()[0]
-        ident, key = member_id(cluster, ill), b"key/%d" % flip(ill, 4)
+        victim = cluster.followers()[0]
+        ident, key = member_id(cluster, victim), b"key/%d" % flip(victim, 4)
         began = time.monotonic()
         with Client(cluster.leader().endpoint, timeout=60) as client:
             compare = rpcpb.Compare(
@@ -230,7 +231,7 @@ def test_applier_reads_a_corrupt_record(tmp_path: Path) -> None:
             put = rpcpb.RequestOp(request_put=rpcpb.PutRequest(key=b"behind", value=b"1"))
             txn = rpcpb.TxnRequest(compare=[compare], success=[put])
             client.call(Kind.TXN, txn.SerializeToString())
-        print(f"\ncorrupt record found by the applier: {follow(cluster, ill, ident, began)}")
+        print(f"\ncorrupt record found by the applier: {follow(cluster, victim, ident, began)}")
         cluster.settle()
         cluster.stop()
     finally:

@@ -15,7 +15,7 @@ import pytest
 
 from kvnode.api.service import RPCS
 from kvnode.proto import rpc_pb2 as rpcpb
-from tests.cluster.nemesis import SUMS, Trial, trial
+from tests.cluster.nemesis import TOTALS, Trial, trial
 from tests.faults.cutdisk import CutDisk, available
 from tests.faults.diskfault import Injector, fill, small_disk, why_not
 from tests.support.cluster import Cluster, serving
@@ -27,9 +27,9 @@ MIB = 1 << 20
 
 
 @pytest.fixture(autouse=True, scope="module")
-def figures() -> Iterator[None]:
+def print_totals() -> Iterator[None]:
     yield
-    print(f"\n{SUMS}")
+    print(f"\n{TOTALS}")
 
 
 def skip_for(reason: str) -> None:
@@ -38,19 +38,19 @@ def skip_for(reason: str) -> None:
         pytest.skip(reason)
 
 
-def place(made: Trial, node: Node, leads: bool) -> None:
+def force_role(made: Trial, node: Node, leads: bool) -> None:
     """Kills leaders until `node` is the leader, or is a follower if `leads` is false."""
     for _ in range(30):
         leader = made.cluster.leader()
         if (leader is node) == leads:
             return
         leader.kill()
-        made.after(20)
+        made.wait_ops(20)
         leader.start()
     raise AssertionError("the node did not get the wanted role in 30 elections")
 
 
-def ended(node: Node) -> bool:
+def exited(node: Node) -> bool:
     """Returns whether the node has exited."""
     assert node._process is not None
     return node._process.poll() is not None
@@ -64,20 +64,20 @@ def test_a_member_whose_log_fails(tmp_path: Path, as_leader: bool) -> None:
     name = f"fsync error of the {'leader' if as_leader else 'follower'}"
     with trial(name, lambda: Cluster(tmp_path, 3, *FLAGS)) as made:
         node = made.cluster.nodes[0]
-        place(made, node, as_leader)
+        force_role(made, node, as_leader)
         made.faults += 1
         paths = list((node.data_dir / "member" / "wal").iterdir())
         pid = node.process_ids()["consensus"]
         injector = Injector(pid, paths, "fdatasync", "EIO", tmp_path / "strace.log")
         try:
-            wait_until("the member's exit", lambda: ended(node))
+            wait_until("the member's exit", lambda: exited(node))
         finally:
             injector.close()
         assert "The node must stop: check the disk" in "\n".join(node.tail)
         node.kill()
-        made.after()
+        made.wait_ops()
         node.start()
-        made.after()
+        made.wait_ops()
 
 
 @pytest.mark.slow
@@ -90,19 +90,19 @@ def test_a_member_whose_disk_is_full(tmp_path: Path, as_leader: bool) -> None:
         name, lambda: Cluster(tmp_path, 3, *FLAGS, folders={0: disk / "data"})
     ) as made:
         node = made.cluster.nodes[0]
-        place(made, node, as_leader)
+        force_role(made, node, as_leader)
         made.faults += 1
         filler = fill(disk, 0)
         before = len(made.load.history.writes(OK))
-        made.after(2000)
+        made.wait_ops(2000)
         written = len(made.load.history.writes(OK)) - before
         filler.unlink()
         # 55 % of operations are writes. A full leader that did not step down would reject them all.
         assert written > 300, f"{written} of 2,000 operations were writes that went through"
-        if ended(node):
+        if exited(node):
             node.kill()
             node.start()
-        made.after(200)
+        made.wait_ops(200)
 
 
 @pytest.mark.slow
@@ -117,26 +117,26 @@ def test_leader_whose_disk_hangs_steps_down(tmp_path: Path) -> None:
         ) as made:
             node = made.cluster.nodes[0]
             for _ in range(2):
-                place(made, node, True)
+                force_role(made, node, True)
                 made.faults += 1
                 subprocess.run(["fsfreeze", "-f", str(disk.path)], check=True)
                 try:
                     others = [n for n in made.cluster.nodes if n is not node]
                     wait_until("another leader", lambda: made.leads(others))  # noqa: B023
-                    made.after()
-                    made.last()
+                    made.wait_ops()
+                    made.hold()
                 finally:
                     subprocess.run(["fsfreeze", "-u", str(disk.path)], check=True)
                 # Consensus may have been blocked in a sync until now.
                 wait_until("the leader change", lambda: not made.leads([node]))
-                made.after()
+                made.wait_ops()
     finally:
         disk.close()
 
 
 # --- requests to the affected member --------------------------------------------------------------
 
-PATIENCE_SECONDS = 60.0   # should never be reached: a gateway times out after 7 s
+TIMEOUT_SECONDS = 60.0   # should never be reached: a gateway times out after 7 s
 TIMED_OUT = "etcdserver: request timed out"
 LEASE = 7001
 
@@ -149,9 +149,9 @@ def ask(channel: grpc.Channel, path: str, request: object, stream: bool = False)
     call = make(path, rpc.request.SerializeToString, rpc.response.FromString)
     try:
         if stream:
-            next(call(iter([request]), timeout=PATIENCE_SECONDS))
+            next(call(iter([request]), timeout=TIMEOUT_SECONDS))
         else:
-            call(request, timeout=PATIENCE_SECONDS)
+            call(request, timeout=TIMEOUT_SECONDS)
     except grpc.RpcError as error:
         assert error.code() != grpc.StatusCode.DEADLINE_EXCEEDED, f"{path}: no response"
         return str(error.details())
@@ -161,7 +161,7 @@ def ask(channel: grpc.Channel, path: str, request: object, stream: bool = False)
 def page(url: str) -> str:
     """Returns the HTTP status of a page."""
     try:
-        with urlopen(url, timeout=PATIENCE_SECONDS) as answer:
+        with urlopen(url, timeout=TIMEOUT_SECONDS) as answer:
             return str(answer.status)
     except HTTPError as error:
         return str(error.code)
@@ -197,20 +197,21 @@ def test_a_member_whose_disk_hangs_answers_its_clients(tmp_path: Path, as_leader
                 subprocess.run(["fsfreeze", "-f", str(disk.path)], check=True)
                 try:
                     wait_until("a write by the others", lambda: ask(other, "KV/Put", put) == "ok")
-                    said = ask_all(mine, node.address)
+                    results = ask_all(mine, node.address)
                     assert ask(other, "KV/Put", put) == "ok"
                 finally:
                     subprocess.run(["fsfreeze", "-u", str(disk.path)], check=True)
                 print("\nwith a hung disk: " + "; ".join(
-                    f"{what} {text} ({seconds:.2f} s)" for what, (text, seconds) in said.items()))
+                    f"{what} {text} ({seconds:.2f} s)"
+                    for what, (text, seconds) in results.items()))
                 for what in ("status", "serializable range", "hash", "members", "metrics"):
-                    assert said[what][0] in ("ok", "200"), said
+                    assert results[what][0] in ("ok", "200"), results
                 for what in ("put", "txn", "grant", "revoke", "alarm", "add"):
-                    assert said[what][0] == TIMED_OUT, said
+                    assert results[what][0] == TIMED_OUT, results
                 for what in ("time to live", "leases", "keep-alive"):
-                    assert said[what][0] in ("ok", TIMED_OUT), said
-                assert said["range"][0] in ("ok", TIMED_OUT, "etcdserver: no leader"), said
-                assert said["health"][0] in ("200", "503"), said
+                    assert results[what][0] in ("ok", TIMED_OUT), results
+                assert results["range"][0] in ("ok", TIMED_OUT, "etcdserver: no leader"), results
+                assert results["health"][0] in ("200", "503"), results
                 # Consensus may have been blocked in a sync until now.
                 wait_until(
                     "the leader change", lambda: not as_leader or made.leader() is not node)
