@@ -18,7 +18,7 @@ from kvnode._core.storage.storetxn import TREE_AUTH
 from kvnode.base.codes import STATUS, Code
 from kvnode.client.client import Client
 from kvnode.proto import rpc_pb2 as pb
-from tests.faults.peerproxy import PeerProxy, Way
+from tests.faults.peerproxy import Flow, PeerProxy
 from tests.support.cluster import Cluster, open_map, serving
 from tests.support.node import Node
 from tests.support.users import FLAGS, Server, both
@@ -35,9 +35,9 @@ class Recorder(PeerProxy):
         super().__init__(1, share=0.0)
         self.messages: list[bytes] = []
 
-    def _pass_on(self, way: Way, message: bytes) -> None:
+    def _pass_on(self, flow: Flow, message: bytes) -> None:
         self.messages.append(message)
-        super()._pass_on(way, message)
+        super()._pass_on(flow, message)
 
 
 class Setup(NamedTuple):
