@@ -16,7 +16,7 @@ from xdist.remote import Producer
 from xdist.scheduler import LoadScopeScheduling
 
 from tests.support.node import Node
-from tests.support.process import last_words
+from tests.support.process import recent_output
 
 Node.quick = True
 # A background job inherits an ignored SIGINT, and would pass that on to the commands under test.
@@ -87,5 +87,5 @@ def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.Tes
     """Adds the last lines of each server's log to a failure report."""
     report = yield
     if report.failed:
-        report.sections += last_words()
+        report.sections += recent_output()
     return report

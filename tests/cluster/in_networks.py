@@ -73,13 +73,13 @@ def run_partitions(name: str, net: Net, make: Callable[[], Cluster]) -> None:
             leader = number(made, made.cluster.leader())
             alone = leader if turn in (0, 3) else (leader + turn) % 3
             rest = [m for m in range(3) if m != alone]
-            net.part([alone], rest)
+            net.partition([alone], rest)
             if turn == 3:
                 net.hide(alone)
             wait_until("a leader on the larger side", lambda: leads(made, rest))  # noqa: B023
             made.hold()
             made.wait_ops()
-            net.heal()
+            net.restore()
             made.wait_ops()
         made.faults += net.faults
 
@@ -96,7 +96,7 @@ def test_one_way_partitions(net: Net, tmp_path: Path) -> None:
                     net.cut(*((leader, other) if towards else (other, leader)))
                 made.hold(4)
                 made.wait_ops()
-                net.heal()
+                net.restore()
                 made.wait_ops()
         made.faults += net.faults - before
 
@@ -111,11 +111,11 @@ def test_five_members_are_partitioned(net: Net, tmp_path: Path) -> None:
             leader = number(made, made.cluster.leader())
             few = [leader, (leader + 1) % 5]
             many = [m for m in range(5) if m not in few]
-            net.part(few, many)
+            net.partition(few, many)
             wait_until("a leader on the larger side", lambda: leads(made, many))  # noqa: B023
             made.hold()
             made.wait_ops()
-            net.heal()
+            net.restore()
             made.wait_ops()
         made.faults += net.faults - before
 
@@ -127,7 +127,7 @@ def test_a_third_of_all_packets_is_lost(net: Net, tmp_path: Path) -> None:
         until = time.monotonic() + 12
         while time.monotonic() < until:
             made.wait_ops(20)
-        net.heal()
+        net.restore()
         made.wait_ops()
         made.faults += net.faults - before
 
@@ -140,7 +140,7 @@ def test_a_slow_follower(net: Net, tmp_path: Path) -> None:
         net.slow(slow, 15)
         made.hold(8)
         made.wait_ops(300)
-        net.heal()
+        net.restore()
         made.wait_ops()
         made.faults += net.faults - before
 
@@ -161,7 +161,7 @@ def test_read_leases_expire_during_a_partition(net: Net, tmp_path: Path) -> None
             alone = number(made, leader)
             rest = [m for m in range(3) if m != alone]
             with contextlib.ExitStack() as asleep:
-                net.part([alone], rest)
+                net.partition([alone], rest)
                 if role is not None:
                     asleep.enter_context(made.stopped(leader, role))
                 wait_until("another leader", lambda: leads(made, rest))  # noqa: B023
@@ -170,7 +170,7 @@ def test_read_leases_expire_during_a_partition(net: Net, tmp_path: Path) -> None
             made.hold(1)   # resumed, but still isolated
             reader.ask()
             made.wait_ops(20)
-            net.heal()
+            net.restore()
             reader.close()
             made.wait_ops(60)
         made.faults += net.faults - before
@@ -181,18 +181,18 @@ def test_learner_is_cut_off_during_a_snapshot_transfer(net: Net, tmp_path: Path)
     made = throttled_cluster(tmp_path, net.hosts[:4])
     with joining(made) as (late, ident):
         wait_until("a chunk", next_chunk(late))
-        net.part([3], [0, 1, 2])
+        net.partition([3], [0, 1, 2])
         before = received(late)
         deadline = time.monotonic() + SILENCE_SECONDS + 2
         wait_until("the transfer timeout", lambda: time.monotonic() > deadline)
         assert received(late) - before < STEP and learner(made.leader(), ident)
-        net.heal()
+        net.restore()
         wait_until("a chunk", next_chunk(late))
-        net.part([3], [made.nodes.index(made.leader())])
+        net.partition([3], [made.nodes.index(made.leader())])
         deadline = time.monotonic() + LONG_SECONDS
         wait_until("the end of the partition", lambda: time.monotonic() > deadline)
         assert learner(made.leader(), ident)
-        net.heal()
+        net.restore()
 
 
 def test_leader_without_a_quorum_returns_errors(net: Net, tmp_path: Path) -> None:
@@ -203,7 +203,7 @@ def test_leader_without_a_quorum_returns_errors(net: Net, tmp_path: Path) -> Non
         client.get(b"r/0")
         alone = number(made, leader)
         others = [m for m in range(3) if m != alone]
-        net.part([alone], others)
+        net.partition([alone], others)
         made.faults += 4
         wait_until("a leader on the larger side", lambda: leads(made, others))
         made.wait_ops()
@@ -236,7 +236,7 @@ def test_leader_without_a_quorum_returns_errors(net: Net, tmp_path: Path) -> Non
                 delays.append(time.monotonic() - begun)
         print(f"\na member without a quorum returned errors after {[f'{s:.1f}' for s in delays]} s")
         assert max(delays) < ERROR_SECONDS_MAX
-        net.heal()
+        net.restore()
         made.wait_ops()
 
 
@@ -266,23 +266,23 @@ def cut(made: Trial, net: Net, rng: random.Random) -> Iterator[None]:
     one, other = rng.sample(range(5), 2)
     net.cut(one, other)
     yield
-    net.heal()
+    net.restore()
 
 
 @contextlib.contextmanager
 def parted(made: Trial, net: Net, rng: random.Random) -> Iterator[None]:
     order = rng.sample(range(5), 5)
     few = rng.choice((1, 2))
-    net.part(order[:few], order[few:])
+    net.partition(order[:few], order[few:])
     yield
-    net.heal()
+    net.restore()
 
 
 @contextlib.contextmanager
 def lossy(made: Trial, net: Net, rng: random.Random) -> Iterator[None]:
     net.lose(rng.choice((0.05, 0.3)))
     yield
-    net.heal()
+    net.restore()
 
 
 @contextlib.contextmanager
@@ -295,7 +295,7 @@ def killed(made: Trial, net: Net, rng: random.Random) -> Iterator[None]:
     made.faults += 1
     node.kill()
     yield
-    net.heal()   # the member needs a quorum to become ready
+    net.restore()   # the member needs a quorum to become ready
     node.start()
 
 

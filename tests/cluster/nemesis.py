@@ -131,7 +131,7 @@ class Trial:
                 text += f"; write outages ({name}): " + ", ".join(f"{o:.2f}" for o in outages)
         TOTALS.add(self.faults, verdict, [history.outage(since) for since in kills])
         print(f"\n{text}")
-        assert digest and verdict.sound, "\n".join([text, *verdict.notes])
+        assert digest and verdict.ok, "\n".join([text, *verdict.notes])
 
 
 @contextlib.contextmanager

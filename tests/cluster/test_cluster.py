@@ -110,7 +110,7 @@ def test_failover_is_fast_and_loses_no_acknowledged_write(cluster: Cluster) -> N
     writers.finish()
     leader.start()
     verdict = writers.check()
-    assert verdict.sound, f"{verdict}\n{verdict.notes}"
+    assert verdict.ok, f"{verdict}\n{verdict.notes}"
     assert took < FAILOVER_SECONDS_MAX, f"{took:.2f} s without an acknowledgement"
 
 
@@ -140,7 +140,7 @@ def test_processes_of_every_member_die_under_load(cluster: Cluster) -> None:
     writers.wait_answered(100)
     writers.finish()
     verdict = writers.check()
-    assert verdict.sound, f"{verdict}\n{verdict.notes}"
+    assert verdict.ok, f"{verdict}\n{verdict.notes}"
 
 
 def test_all_members_killed_at_once_and_started_again(cluster: Cluster) -> None:
@@ -153,7 +153,7 @@ def test_all_members_killed_at_once_and_started_again(cluster: Cluster) -> None:
     writers.wait_answered(100)
     writers.finish()
     verdict = writers.check()
-    assert verdict.sound, f"{verdict}\n{verdict.notes}"
+    assert verdict.ok, f"{verdict}\n{verdict.notes}"
 
 
 def test_proposals_stay_pending_without_a_quorum(cluster: Cluster) -> None:

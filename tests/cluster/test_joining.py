@@ -73,7 +73,7 @@ def joining(made: Cluster) -> Iterator[tuple[MemberNode, int]]:
         wait_until(lambda: not left_over(late))
         verdict = writers.check()
         print(f"\n{verdict}")
-        assert verdict.sound, f"{verdict}\n{verdict.notes}"
+        assert verdict.ok, f"{verdict}\n{verdict.notes}"
         made.stop()
     finally:
         made.kill()

@@ -16,8 +16,8 @@ from kvnode.client.client import Client
 from kvnode.proto import rpc_pb2 as rpcpb
 from tests.faults.history import Writers
 from tests.support.cluster import SETTLE_SECONDS, Cluster
+from tests.support.corruption import page
 from tests.support.etcd import find, why_missing
-from tests.support.healing import page
 from tests.support.node import Node
 
 FLAGS = ("--checkpoint-interval", "200ms")
@@ -221,7 +221,7 @@ def test_leadership_moves_on_request_and_changes_pass_through_followers(
     writers.wait_answered(50)
     writers.finish()
     verdict = writers.check()
-    assert verdict.sound, f"{verdict}\n{verdict.notes}"
+    assert verdict.ok, f"{verdict}\n{verdict.notes}"
 
 
 @pytest.mark.slow

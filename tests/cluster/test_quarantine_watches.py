@@ -15,8 +15,8 @@ import pytest
 
 from kvnode.client.client import Client
 from tests.support.cluster import Cluster, checked
+from tests.support.corruption import REFUSAL, flip, follow, load, map_file, member_id, page
 from tests.support.events import Event, Follower
-from tests.support.healing import REFUSAL, flip, follow, load, map_file, member_id, page
 from tests.support.linear import wait_until
 from tests.support.node import Node
 from tests.support.watchstream import Ended, WatchStream, dial

@@ -18,11 +18,11 @@ from kvnode.base.codes import Kind
 from kvnode.client.client import Client
 from kvnode.proto import rpc_pb2 as rpcpb
 from tests.support.cluster import Cluster, checked
-from tests.support.healing import (
+from tests.support.corruption import (
     REFUSAL,
-    Look,
     Pages,
-    Pulse,
+    Probe,
+    Reader,
     alarmed,
     disarm,
     flip,
@@ -69,7 +69,7 @@ def test_flipped_bytes_in_a_follower_and_in_the_leader(cluster: Cluster) -> None
         victim = cluster.leader() if who == "leader" else cluster.followers()[0]
         ident, before = member_id(cluster, victim), map_file(victim)
         others = healthy(cluster, victim)
-        with Pulse(others[0]) as one, Pulse(others[1]) as other, Pages(others[1]) as pages:
+        with Probe(others[0]) as one, Probe(others[1]) as other, Pages(others[1]) as pages:
             with held(victim):
                 flip(victim, 9)
                 wait_quarantined(cluster, victim)
@@ -93,7 +93,7 @@ def test_diverged_member_is_repaired(cluster: Cluster) -> None:
     load(cluster.leader())
     cluster.settle()
     others = healthy(cluster, victim)
-    with Pulse(others[0]) as one, Pulse(others[1]) as other, Look(victim, b"k") as look:
+    with Probe(others[0]) as one, Probe(others[1]) as other, Reader(victim, b"k") as look:
         with held(victim):
             with Client(others[0].endpoint, timeout=60) as client:
                 client.put(b"k", b"seeded-bug-value")
@@ -186,7 +186,7 @@ def test_quarantine_marker_cannot_be_written_at_first(cluster: Cluster) -> None:
     obstacle.mkdir()
     key = b"key/%d" % flip(victim, 4)
     wait(lambda: refusal(victim, write=False) == REFUSAL)
-    with Look(victim, key) as look:
+    with Reader(victim, key) as look:
         for _ in range(2):
             pid = victim.kill_process("applier")
             wait(lambda: victim.process_ids().get("applier", pid) != pid)  # noqa: B023

@@ -112,7 +112,7 @@ def test_snapshot_chunks_are_duplicated_delayed_and_reordered(tmp_path: Path) ->
             wait_until(lambda: not any(left_over(node) for node in made.nodes))
             verdict = writers.check()
             print(f"\n{verdict}\n{proxy}")
-            assert verdict.sound, verdict.notes
+            assert verdict.ok, verdict.notes
             made.stop()
         finally:
             made.kill()

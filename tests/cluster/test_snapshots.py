@@ -112,7 +112,7 @@ def test_follower_that_was_down_too_long_receives_a_snapshot(cluster: Cluster) -
     cluster.settle()
     assert not left_over(follower)
     verdict = writers.check()
-    assert verdict.sound, f"{verdict}\n{verdict.notes}"
+    assert verdict.ok, f"{verdict}\n{verdict.notes}"
 
 
 def test_wiped_member_receives_a_snapshot(cluster: Cluster) -> None:
@@ -160,7 +160,7 @@ def test_processes_crash_at_every_step_of_a_transfer(tmp_path: Path) -> None:
         made.settle()
         wait_until(lambda: not left_over(follower))
         verdict = writers.check()
-        assert verdict.sound, f"{verdict}\n{verdict.notes}"
+        assert verdict.ok, f"{verdict}\n{verdict.notes}"
         made.stop()
     finally:
         made.kill()
@@ -273,7 +273,7 @@ def test_sender_and_receiver_are_killed_at_random(tmp_path: Path) -> None:
         made.settle()
         verdict = writers.check()
         print(f"\nseed {seed}: {RANDOM_ROUNDS} transfers, killed: {dict(kills)}; {verdict}")
-        assert verdict.sound, f"{verdict}\n{verdict.notes}"
+        assert verdict.ok, f"{verdict}\n{verdict.notes}"
         made.stop()
     finally:
         made.kill()

@@ -61,7 +61,7 @@ class Verdict:
             self.notes.append(f"{what}: {text}")
 
     @property
-    def sound(self) -> bool:
+    def ok(self) -> bool:
         return not (self.lost or self.doubled or self.half)
 
     def __str__(self) -> str:

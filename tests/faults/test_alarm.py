@@ -10,7 +10,7 @@ import pytest
 from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import RequestError
 from kvnode.client.client import Client
-from tests.support.healing import wait
+from tests.support.corruption import wait
 from tests.support.node import Node
 from tests.support.wal_entries import first_kinds
 

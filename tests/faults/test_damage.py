@@ -14,7 +14,7 @@ import pytest
 from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import RequestError
 from kvnode.client.client import Client
-from tests.support.healing import disarm
+from tests.support.corruption import disarm
 from tests.support.node import CLI, Node
 
 SCRUB_SECONDS = 2.0

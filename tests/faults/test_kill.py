@@ -175,7 +175,7 @@ def kill_at_points(folder: Path, points: list[tuple[str, int]], seed: int) -> No
     acknowledged = repeated = 0
     for number, (point, nth) in enumerate(points):
         verdict, recovery = kill_at_point(folder / str(number), point, nth, seed + number)
-        assert verdict.sound, f"{point}:{nth}: {verdict}\n" + "\n".join(verdict.notes)
+        assert verdict.ok, f"{point}:{nth}: {verdict}\n" + "\n".join(verdict.notes)
         times.append(recovery)
         acknowledged += verdict.acknowledged
         repeated += verdict.repeated
@@ -188,7 +188,7 @@ def kill_at_points(folder: Path, points: list[tuple[str, int]], seed: int) -> No
 
 def test_ten_kills_at_random_moments(tmp_path: Path) -> None:
     verdict = kill_at_random(tmp_path, 10, seed=1)
-    assert verdict.sound, "\n".join(verdict.notes)
+    assert verdict.ok, "\n".join(verdict.notes)
     assert verdict.unknown == 0 and verdict.refused == 0
 
 
@@ -259,7 +259,7 @@ def test_supervisor_failpoints(tmp_path: Path) -> None:
         verdict = writers.check()
         node.stop()
         node.fsck()
-        assert verdict.sound and verdict.unknown == 0, "\n".join(verdict.notes)
+        assert verdict.ok and verdict.unknown == 0, "\n".join(verdict.notes)
     print(f"\nsupervisor killed at {len(NODE_POINTS)} points: orphans {orphans}, nothing lost")
     assert orphans == 0
 
@@ -286,7 +286,7 @@ def test_check_fails_without_the_window(tmp_path: Path) -> None:
 @pytest.mark.slow(seconds=300)
 def test_hundred_and_forty_kills(tmp_path: Path) -> None:
     verdict = kill_at_random(tmp_path, 140, seed=200)
-    assert verdict.sound, "\n".join(verdict.notes)
+    assert verdict.ok, "\n".join(verdict.notes)
     assert verdict.unknown == 0 and verdict.refused == 0
 
 

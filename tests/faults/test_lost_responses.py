@@ -57,13 +57,13 @@ def cut_connections(folder: Path, answers: int, seed: int, window: bool = True) 
 def test_dropped_inside_the_node(tmp_path: Path, hop: str) -> None:
     verdict = drop_messages(tmp_path, HOPS[hop], answers=1000, seed=5)
     print(f"\n{hop}, every 40th message dropped: {verdict}")
-    assert verdict.sound, "\n".join(verdict.notes)
+    assert verdict.ok, "\n".join(verdict.notes)
     assert verdict.unknown == 0
 
 
 def test_cut_connections(tmp_path: Path) -> None:
     verdict = cut_connections(tmp_path, answers=1500, seed=6)
-    assert verdict.sound, "\n".join(verdict.notes)
+    assert verdict.ok, "\n".join(verdict.notes)
     assert verdict.unknown == 0     # lost responses are replayed from the session's window
 
 
@@ -77,6 +77,6 @@ def test_long(tmp_path: Path) -> None:
     for number, hop in enumerate(HOPS):
         verdict = drop_messages(tmp_path / str(number), HOPS[hop], answers=10_000, seed=50)
         print(f"\n{hop}, every 40th message dropped: {verdict}")
-        assert verdict.sound and verdict.unknown == 0, "\n".join(verdict.notes)
+        assert verdict.ok and verdict.unknown == 0, "\n".join(verdict.notes)
     verdict = cut_connections(tmp_path / "cut", answers=15_000, seed=60)
-    assert verdict.sound and verdict.unknown == 0, "\n".join(verdict.notes)
+    assert verdict.ok and verdict.unknown == 0, "\n".join(verdict.notes)

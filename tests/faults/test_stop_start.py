@@ -57,7 +57,7 @@ def test_sigterm_under_load_leaves_the_clean_mark(tmp_path: Path) -> None:
         f"\nSIGTERM under load: stopped in {took:.2f} s, clean; ready in {clean_start:.2f} s, "
         f"after kill -9 in {killed_start:.2f} s; {verdict}"
     )
-    assert verdict.sound and verdict.unknown == 0, "\n".join(verdict.notes)
+    assert verdict.ok and verdict.unknown == 0, "\n".join(verdict.notes)
 
 
 def test_kill_9_rolls_back_and_loses_nothing(tmp_path: Path) -> None:

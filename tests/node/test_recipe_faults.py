@@ -72,7 +72,7 @@ def test_events_arrive_exactly_once_across_connection_faults(
                 for member in members:
                     member.thaw()
 
-    goodbye = ["say_goodbye"] if server.scheme == "http" else []
+    goodbye = ["send_goaway"] if server.scheme == "http" else []
     with Relay(server.port) as one, Relay(server.port) as other:
         members = one, other
         run(case, style, [f"{server.scheme}://{one.address}" for one in members], clock)

@@ -165,7 +165,7 @@ class Verdict:
     notes: list[str] = field(default_factory=list)
 
     @property
-    def sound(self) -> bool:
+    def ok(self) -> bool:
         return not (self.lost or self.doubled or self.stale or self.events) and (
             self.order == "linearizable" or self.order.startswith("not checked")
         )

@@ -9,7 +9,7 @@ The test and its clients are attached to the bridge. They can reach even a parti
 unless `hide` was called for it.
 
 Invariants:
-  1. All rules are in a dedicated chain in the receiver's namespace, which `heal` flushes.
+  1. All rules are in a dedicated chain in the receiver's namespace, which `restore` flushes.
   2. A cut is one-way: packets from `sender` are dropped before `receiver` sees them.
 """
 
@@ -107,7 +107,7 @@ class Net:
         self.faults += 1
         self._rule(receiver, "-s", self.address(sender), "-j", "DROP")
 
-    def part(self, left: Sequence[int], right: Sequence[int]) -> None:
+    def partition(self, left: Sequence[int], right: Sequence[int]) -> None:
         """Partitions the two groups from each other."""
         for one in left:
             for other in right:
@@ -141,7 +141,7 @@ class Net:
                 )
                 self._rule(member, "-s", self.address(sender), "-j", "DROP")
 
-    def heal(self) -> None:
+    def restore(self) -> None:
         """Removes all faults."""
         for member in range(self.count):
             self._in(member, "iptables", "-w", "-F", CHAIN)

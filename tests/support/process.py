@@ -145,7 +145,7 @@ def memory(pids: Sequence[int]) -> Memory:
 _servers: weakref.WeakSet[Server] = weakref.WeakSet()
 
 
-def last_words(lines: int = 30, width: int = 300) -> Iterator[tuple[str, str]]:
+def recent_output(lines: int = 30, width: int = 300) -> Iterator[tuple[str, str]]:
     """Yields the name and recent output of each known server, for the report of a failed test."""
     for server in sorted(_servers, key=lambda server: server.argv):
         if server.tail:

@@ -52,7 +52,7 @@ class Relay:
             with contextlib.suppress(OSError):
                 one.shutdown(socket.SHUT_RDWR)
 
-    def say_goodbye(self) -> None:
+    def send_goaway(self) -> None:
         """Sends GOAWAY to all clients. The server must be idle, or this could split a frame."""
         for one in list(self._open):
             one.sendall(_GOAWAY)

@@ -25,7 +25,7 @@ from kvnode.server.gateway.gateway import Gateway
 from kvnode.server.process import Founder, Layout, Start
 from tests.ext.memstore import MemStore
 from tests.support.binding import HELLO, HELLO_OK, MALFORMED, PING, PONG, Binding, put
-from tests.support.healing import REFUSAL
+from tests.support.corruption import REFUSAL
 
 RANGE = "/etcdserverpb.KV/Range"
 WATCH, ALIVE = "/etcdserverpb.Watch/Watch", "/etcdserverpb.Lease/LeaseKeepAlive"

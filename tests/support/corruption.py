@@ -146,7 +146,7 @@ class Watcher(threading.Thread):
         self.join()
 
 
-class Look(Watcher):
+class Reader(Watcher):
     """Polls a key with serializable reads and records each change in the result."""
 
     def __init__(self, node: Node, key: bytes) -> None:
@@ -190,7 +190,7 @@ class Pages(Watcher):
             self.seen |= {page(self.node, path) for path in ("/health", "/readyz")}
 
 
-class Pulse(Watcher):
+class Probe(Watcher):
     """Repeatedly sends a put and a linearizable read through one member."""
 
     def __init__(self, node: Node) -> None:
