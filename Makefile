@@ -1,17 +1,18 @@
-# make run        sets up, then starts a node on loopback
-# make test       sets up, then runs the tests
-# make test-slow  the long ones: sanitizers, power cuts, 20,000 differential operations, kills
-# make test-clients the clients of other languages, on kvnode and on etcd alike
-# make bench      the table of speed and memory beside etcd
-# make bench-core the micro-benchmarks of kvnode/_core and of each stage of a put
-# make sim        replays one seed of the simulated cluster: make sim SEED=7
-# make sim-bugs   the table of bugs that the simulator must catch
-# make sim-many   runs seeds for SECONDS (600) and prints what they went through
-# make wheel      packages in dist/ that need no compiler: make wheel PYTHONS="python3.12 python3.13"
-# make lint       the checks of the house; `make test` runs the quick ones of them
+# make run           builds, then starts a node on loopback
+# make test          builds, then runs the tests
+# make test-slow     runs the slow tests: sanitizers, power cuts, kills, long differential runs
+# make test-clients  runs clients in other languages against kvnode and etcd
+# make bench         compares speed and memory with etcd
+# make bench-core    runs micro-benchmarks of kvnode/_core and of each stage of a put
+# make sim           replays one seed of the simulated cluster: make sim SEED=7
+# make sim-bugs      checks that the simulator catches a list of injected bugs
+# make sim-many      runs seeds for SECONDS (600) and prints what they covered
+# make wheel         builds packages in dist/: make wheel PYTHONS="python3.12 python3.13"
+# make lint          runs all style checks; `make test` includes the quick ones
+# make data-rewrite  regenerates expected test outputs and generated tables
 .PHONY: setup run test test-slow test-clients bench bench-core sim sim-many sim-bugs lint wheel data-rewrite clean
 
-# Bytecode is kept, also where a container's environment says otherwise: tests start many processes.
+# Tests start many processes, so cache bytecode even if the environment disables it.
 unexport PYTHONDONTWRITEBYTECODE
 
 VENV := .venv
@@ -38,7 +39,7 @@ test-clients: setup
 bench: setup
 	@$(PY) -m bench.table $(ARGS)
 
-# The codec by pytest-benchmark, then the scripts that print a stage's cost each.
+# pytest-benchmark measures the codec. Each script then prints the cost of one stage.
 bench-core: setup
 	@$(PY) -m pytest bench/core_codec.py --benchmark-only --benchmark-columns=min,median,rounds \
 	  --benchmark-max-time=0.3 $(ARGS)
