@@ -17,7 +17,8 @@ _HINTS = {
     Code.EMPTY_KEY: 'give a key that is not empty; --prefix "" means all keys',
     Code.COMPACTED: "that revision no longer exists; read without --rev, or at a later revision",
     Code.FUTURE_REV: "`kvnode get KEY -w json` shows the current revision in its header",
-    Code.NO_SPACE: "delete keys or run `kvnode compaction REV`; or raise --quota-backend-bytes",
+    Code.NO_SPACE: "if `kvnode alarm list` shows NOSPACE, run `kvnode compaction REV` or raise "
+                   "--quota-backend-bytes; otherwise free up disk space",
     Code.REQUEST_TOO_LARGE: "send less at once, or raise the node's --max-request-bytes",
     Code.TOO_MANY_OPS: "split the transaction, or raise the node's --max-txn-ops",
     Code.DUPLICATE_KEY: "one transaction may change a key only once",
@@ -46,7 +47,9 @@ def hint_for(error: Exception) -> str:
     if isinstance(error, RequestError):
         return _HINTS.get(error.code, "")
     if isinstance(error, UnavailableError):
-        if "sees no leader" in str(error):
+        if "certificate" in str(error):
+            return "check --cacert, --cert and the node's certificate, including their expiry dates"
+        if "no leader" in str(error):
             return ("a majority of the members must be up; "
                     "`kvnode get --consistency s` reads this member's local data")
         return "is the node up? `kvnode serve` starts one; --endpoints selects another"

@@ -68,7 +68,11 @@ def recover(args: Args) -> None:
     )
     if not args.yes:
         sys.stdout.flush()
-        if input("\nContinue? [y/N]: ").strip().lower() not in ("y", "yes"):
+        try:
+            reply = input("\nContinue? [y/N]: ")
+        except EOFError:
+            raise Fault("nothing was changed", EXIT_INTERRUPTED, "pass --yes to confirm") from None
+        if reply.strip().lower() not in ("y", "yes"):
             raise Fault("nothing was changed", EXIT_INTERRUPTED)
     index = recovering.recover(best, others)
     write_line(

@@ -41,6 +41,8 @@ def test_survivor_continues_and_old_members_are_rejected(tmp_path: Path) -> None
         path = str(survivor.data_dir)
         result = recover(cluster, path, answer="n\n")
         assert result.returncode == 5 and "Lost: any writes that they" in result.stdout
+        unattended = recover(cluster, path, answer="")
+        assert unattended.returncode == 5 and "pass --yes" in unattended.stderr
         two = recover(cluster, path, str(first.data_dir), "--yes")
         assert two.returncode == 128 and "a quorum: nothing is lost" in two.stderr
         began = time.monotonic()
