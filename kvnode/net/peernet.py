@@ -307,6 +307,9 @@ class PeerNet(PeerLinks):
             # etcd's words: the scripts of its widely used image wait for them.
             log.info("established TCP streaming connection with remote peer",
                      extra={"fields": {"remote-peer-id": f"{member:x}"}})
+        elif was_reached and not peer.reached:
+            log.warning("lost TCP streaming connection with remote peer",
+                        extra={"fields": {"remote-peer-id": f"{member:x}"}})
 
     def check(self, route: bytes, parts: list[bytes]) -> Header | None:
         """The header of a frame that is to be taken, which was not seen yet."""

@@ -188,6 +188,10 @@ class Consensus:
             self.had_leader = True
         for peer in self.gateways:
             self.send_leader(peer)
+        if leader:
+            log.info("member %x is the leader in term %d", leader, self.node.term)
+        else:
+            log.info("this member has no leader")
 
     def send_leader(self, peer: Peer) -> None:
         self.server.send(peer, Frame.LEADER, PAIR.pack(self.leader, self.node.term))
