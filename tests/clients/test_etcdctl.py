@@ -141,8 +141,8 @@ def ranges(c: Ctl) -> None:
     assert c("get", p, "--prefix", "--sort-by", "VALUE", "--order", "ASCEND", "--limit", "1",
              "--print-value-only") == "5"
     assert c("get", p, "--prefix", "--consistency", "s", "--print-value-only").split()[0] == "9"
-    assert c("del", f"{p}3", "--from-key", "--prev-kv").startswith("2") or True
-    assert c("del", p, "--prefix").isdigit()
+    assert c("del", f"{p}3", f"{p}9", "--prev-kv").split() == ["2", f"{p}3", "6", f"{p}4", "5"]
+    assert c("del", p, "--prefix") == "3"
 
 
 @case

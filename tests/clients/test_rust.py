@@ -20,8 +20,6 @@ LEFT_OUT = {
     "test_move_leader": "needs a second member",
     "test_cluster": "adds members that do not exist",
 }
-# Tests of features that kvnode lacks. A test that passes must be removed from this list.
-LATER = {"test_lock", "test_election", "test_snapshot"}
 _LINE = re.compile(r"^test (\w+) \.\.\. (ok|FAILED|ignored)$", re.MULTILINE)
 
 
@@ -44,13 +42,9 @@ def test_own_tests(server: Target) -> None:
         for name, verdict in _LINE.findall(done.stdout):
             if verdict == "ok":
                 result.ok += 1
-            elif verdict == "FAILED" and server.name == "kvnode" and name in LATER:
-                result.expected.append(name)
             elif verdict == "FAILED":
                 result.failed.append(name)
     result.seconds = time.monotonic() - begun
     add_result(result)
     assert not result.failed, f"{result.line()}\n{text}"
-    assert result.ok + len(result.expected) >= 19, text
-    if server.name == "kvnode":
-        assert set(result.expected) == LATER, "remove the tests that now pass from LATER"
+    assert result.ok >= 19, text

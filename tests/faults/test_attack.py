@@ -94,7 +94,7 @@ def test_bad_requests_are_refused(target: Target) -> None:
     ]  # fmt: skip
     with Raw(target.port) as raw:
         raw.hello()
-        for kind, body in bodies[:5]:
+        for kind, body in bodies:
             raw.message(requests(item(body, kind=kind)))
             answer = raw.read_frame()
             code = next(native.decode_answers(answer, 1).__iter__())[1]

@@ -205,7 +205,7 @@ def checked(made: Cluster) -> Iterator[Cluster]:
 def open_map(node: Node) -> LmdbStore:
     """Opens a member's map read-only. The member may be running."""
     run = run_folder(str(node.data_dir.absolute()))
-    running = node.running and os.path.isdir(run)
+    running = node.running() and os.path.isdir(run)
     return open_for_read(node.data_dir / "member" / "state", run=run if running else None)[0]
 
 

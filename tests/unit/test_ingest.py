@@ -256,9 +256,6 @@ def test_sources(tmp_path: Path) -> None:
     (tmp_path / "b.yaml").write_text("[]")
     changed = digest(found.sources, "", with_times=False)
     assert changed[0] == plain[0] and changed[1] != plain[1]
-    for paths in (["-", "-"], [str(tmp_path / "none")], [str(tmp_path / "LICENSE")],
-                  [str(tmp_path / "a/.hidden/..")]):  # fmt: skip
-        if paths[0].endswith(".."):
-            continue
+    for paths in (["-", "-"], [str(tmp_path / "none")], [str(tmp_path / "LICENSE")]):
         with pytest.raises(IngestError):
             find_sources(paths, None)
