@@ -219,6 +219,16 @@ def test_windows_survive_restarts() -> None:
     assert client.pair.machine.repeated_groups == len(sent)
 
 
+def test_late_and_repeated_sequences_in_a_moving_window() -> None:
+    """Outcomes differ in size, so a search from a stale offset would disagree with the model."""
+    client = Client(Pair(MemStore()))
+    rng = random.Random(5)
+    for lowest in range(1, 600, 2):
+        sequences = [lowest + rng.randrange(30) for _ in range(4)]
+        client.pair.apply([[client.group([Put(b"k")] * (1 + n % 5), n, lowest) for n in sequences]])
+    assert client.pair.machine.repeated_groups > 300
+
+
 def retries(window: bool, seed: int) -> tuple[Pair, dict[bytes, int]]:
     """Sends requests one to four times each, in any order inside the window.
 

@@ -19,6 +19,7 @@ ctypedef struct Session:
     uint64_t last_index           # log index of the last use
     kv_buf outcomes               # encoded as in the stored record
     size_t start                  # outcomes before this offset have been dropped
+    size_t hint                   # the offset at which the last search ended
     uint32_t count                # outcomes from `start` on
 
 # All zeros except per_user_max is a valid empty table.
@@ -50,7 +51,7 @@ cdef int session_close(Sessions *all, uint64_t id, uint32_t user,
 # Returns CODE_OK inside the window, CODE_OUTCOME_UNKNOWN below it, CODE_WINDOW_EXCEEDED above it.
 cdef int session_admits(const Session *s, uint64_t sequence, uint64_t lowest) noexcept nogil
 # Looks up the outcome of `sequence`. It is valid until the next session_keep or flush.
-cdef bint session_outcome(const Session *s, uint64_t sequence, kv_slice *outcome) noexcept nogil
+cdef bint session_outcome(Session *s, uint64_t sequence, kv_slice *outcome) noexcept nogil
 # Records a use of the session and drops the outcomes below `lowest`.
 cdef void session_touch(Sessions *all, Session *s, uint64_t lowest, uint64_t index) noexcept nogil
 # Stores a copy of the outcome. Call session_touch first.

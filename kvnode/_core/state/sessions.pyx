@@ -12,7 +12,8 @@ TREE_SESSIONS: key = session id u64 BE, value:
 
 A group's outcome is the concatenated outcomes of its requests (see requests.pyx). Memory holds them
 in the stored form too. Sequences normally arrive in order, so outcomes are appended at the end and
-dropped from the front. Only a repeated or late sequence needs a search of the window.
+dropped from the front. Only a repeated or late sequence needs a search of the window. The search
+continues where the previous one ended, so a window that is resent in order is scanned only once.
 
 Example: session 7 of user 1, sequence 1 answered with outcome 00 02 02 (a put at revision 2):
 
@@ -163,15 +164,21 @@ cdef inline size_t item_size(const Session *s, size_t at) noexcept nogil:
     return ITEM_HEAD_BYTES + <size_t>kv_load_u32(s.outcomes.p + at + 8)
 
 
-cdef bint find_item(const Session *s, uint64_t sequence, size_t *at) noexcept nogil:
+cdef bint find_item(Session *s, uint64_t sequence, size_t *at) noexcept nogil:
     """Sets *at to the offset where the outcome of `sequence` is (True) or belongs (False)."""
-    at[0] = s.outcomes.n if sequence > s.highest else s.start
+    if sequence > s.highest:
+        at[0] = s.outcomes.n
+        return False
+    at[0] = s.start
+    if s.start < s.hint < s.outcomes.n and kv_load_u64(s.outcomes.p + s.hint) <= sequence:
+        at[0] = s.hint
     while at[0] < s.outcomes.n and kv_load_u64(s.outcomes.p + at[0]) < sequence:
         at[0] += item_size(s, at[0])
+    s.hint = at[0]
     return at[0] < s.outcomes.n and kv_load_u64(s.outcomes.p + at[0]) == sequence
 
 
-cdef bint session_outcome(const Session *s, uint64_t sequence, kv_slice *outcome) noexcept nogil:
+cdef bint session_outcome(Session *s, uint64_t sequence, kv_slice *outcome) noexcept nogil:
     cdef size_t at
     if not find_item(s, sequence, &at):
         return False
@@ -220,8 +227,8 @@ cdef int encode(kv_buf *b, Session *s) except -1 nogil:
     kv_put_u32(b, s.count)
     kv_put_bytes(b, s.outcomes.p + s.start, size)
     check_memory(b.err)
-    if s.start:
-        s.start = 0
+    if s.start > size:          # copy the window only once most of the buffer is unused
+        s.start = s.hint = 0
         kv_buf_trim(&s.outcomes, 4 * size + 4096)
         kv_put_bytes(&s.outcomes, b.p + b.n - size, size)
         check_memory(s.outcomes.err)
