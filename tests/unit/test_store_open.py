@@ -196,6 +196,15 @@ def test_restart_of_a_writer_that_died_while_opening_is_a_node_start(tmp_path: P
     again.close()
 
 
+def test_freeing_a_closed_store_does_not_allow_a_second_open(tmp_path: Path) -> None:
+    store = LmdbStore(tmp_path, 1 << 20)
+    store.close()
+    store = LmdbStore(tmp_path, 1 << 20)    # frees the closed one
+    with pytest.raises(StoreError, match="open already"):
+        LmdbStore(tmp_path, 1 << 20)
+    store.close()
+
+
 def test_a_second_writer_and_a_roll_back_under_readers_are_refused(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -758,6 +758,7 @@ cdef class LmdbStore(Store):
                 mdb_env_close(self.lm.env)
             self.lm.env = NULL
         _open_maps.discard(self.real_path)
+        self.real_path = None       # another store may open the map before __dealloc__ runs
         self.lm.latched = True
         snprintf(self.lm.error, sizeof(self.lm.error), b"lmdb: the store is closed")
 
