@@ -154,7 +154,7 @@ cdef class LeaseClock:
     def renew(self, bytes ids not None, size_t at, int64_t now, bint count=True):
         """Gives each lease its whole TTL from `now`. With `count`, adds them to `renewed`.
 
-        Returns (TTLs, whether `clears` is needed). A missing or expired lease has a TTL of 0.
+        Returns (TTLs, whether `clears` is needed). A lease that is missing or being revoked gets 0.
         """
         cdef const uint8_t *p = slice_of(ids).p + at
         cdef size_t i, n = (len(ids) - at) // 8
@@ -259,7 +259,7 @@ cdef class LeaseClock:
         return found
 
     def all_checkpoints(self, int64_t now):
-        """Returns the same for every lease that has used a second or more. Called at shutdown."""
+        """Returns (id, remaining seconds) for every lease that has used a second or more."""
         cdef int64_t left
         found = []
         for item in self.slots:

@@ -240,5 +240,6 @@ def decode(bytes value not None, unsigned long long main, unsigned int sub=0):
     `kv` is the part of the message in this chunk. Raises only CorruptionError.
     """
     cdef Record rec
-    must(decode_record(slice_of(value), main, sub, &rec))
+    if decode_record(slice_of(value), main, sub, &rec) != REC_OK:
+        raise CorruptionError(f"record ({main}, {sub}) is damaged")
     return rec.flags, rec.depth, rec.prev_main, rec.prev_sub, rec.kv_bytes, bytes_of(rec.kv)
