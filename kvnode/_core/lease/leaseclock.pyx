@@ -62,6 +62,12 @@ cdef int schedule(Heap *heap, int64_t at, const Slot *s) except -1:
     heap.push(Timer(-at, Pair(s.id, s.serial)))
 
 
+cdef inline uint64_t mix(uint64_t id) noexcept nogil:
+    """Scrambles an id, one to one. Clients choose ids, and std::hash leaves integers unchanged."""
+    id = (id ^ (id >> 32)) * <uint64_t>0x9E3779B97F4A7C15u
+    return id ^ (id >> 29)
+
+
 cdef inline int64_t seconds_up(int64_t us) noexcept:
     return (us + US - 1) // US if us > 0 else 0
 
@@ -69,7 +75,7 @@ cdef inline int64_t seconds_up(int64_t us) noexcept:
 cdef class LeaseClock:
     """Leases by id. A lease with more than `checkpoint_seconds` left is checkpointed that often."""
 
-    cdef unordered_map[int64_t, Slot] slots
+    cdef unordered_map[uint64_t, Slot] slots     # by mix(id)
     cdef Heap expiries, points
     cdef uint64_t serial
     cdef int64_t point_us
@@ -85,7 +91,7 @@ cdef class LeaseClock:
         return self.slots.size()
 
     cdef Slot *find(self, int64_t id) noexcept nogil:
-        cdef unordered_map[int64_t, Slot].iterator it = self.slots.find(id)
+        cdef unordered_map[uint64_t, Slot].iterator it = self.slots.find(mix(id))
         return &dereference(it).second if it != self.slots.end() else NULL
 
     cdef int add(self, int64_t id, int64_t ttl, int64_t persisted, int64_t left,
@@ -93,7 +99,7 @@ cdef class LeaseClock:
         """Adds a lease with `left` seconds to live, replacing any with the same id."""
         self.serial += 1
         cdef Slot s = Slot(id, self.serial, now + left * US, ttl, persisted, False, False)
-        self.slots[id] = s
+        self.slots[mix(id)] = s
         schedule(&self.expiries, s.expiry, &s)
         if left * US > self.point_us:
             schedule(&self.points, now + self.point_us, &s)
@@ -140,7 +146,7 @@ cdef class LeaseClock:
                 self.add(e[i].id, e[i].ttl, e[i].remaining, e[i].ttl, now)
                 granted += 1
             elif e[i].what == LEASE_REVOKED:
-                self.slots.erase(<int64_t>e[i].id)
+                self.slots.erase(mix(e[i].id))
                 revoked += 1
             elif e[i].what == LEASE_CHECKPOINTED:
                 s = self.find(e[i].id)
@@ -202,7 +208,7 @@ cdef class LeaseClock:
         cdef vector[Pair] by_expiry
         cdef vector[uint64_t] out
         for item in self.slots:
-            by_expiry.push_back(Pair(item.second.expiry, item.first))
+            by_expiry.push_back(Pair(item.second.expiry, item.second.id))
         sort(by_expiry.begin(), by_expiry.end())
         for lease in by_expiry:
             out.push_back(lease.second)
@@ -265,7 +271,7 @@ cdef class LeaseClock:
         for item in self.slots:
             left = max(seconds_up(item.second.expiry - now), 1)
             if not item.second.revoking and left < (item.second.persisted or item.second.ttl):
-                found.append((item.first, left))
+                found.append((item.second.id, left))
         return found
 
     def check(self):
@@ -280,4 +286,4 @@ cdef class LeaseClock:
                 assert at <= s.expiry
                 seen[s.id] = seen.get(s.id, 0) + 1
         for item in self.slots:
-            assert seen.get(item.first, 0) == (0 if item.second.revoking else 1)
+            assert seen.get(item.second.id, 0) == (0 if item.second.revoking else 1)
