@@ -184,10 +184,11 @@ class Connection(asyncio.Protocol):
         version, target, headers = request.http_version, request.target, list(request.headers)
         if not version.startswith(b"1."):
             raise h11.RemoteProtocolError("unsupported version", 505)
-        size = len(target)
+        size = len(target) + sum(len(name) + len(value) + 4 for name, value in headers)
+        if size > limits.HTTP_HEADER_BYTES_MAX:
+            raise h11.RemoteProtocolError("headers too large", 431)
         fields: dict[bytes, bytes] = {}
         for name, value in headers:
-            size += len(name) + len(value) + 4
             fields[name] = fields[name] + b"," + value if name in fields else value
         http10, chunked = version == b"1.0", b"transfer-encoding" in fields
         if fields.get(b"expect") and b"100-continue" not in _tokens(fields[b"expect"]):
@@ -195,8 +196,6 @@ class Connection(asyncio.Protocol):
         if chunked and http10:
             # Servers disagree on whether the chunks or the Content-Length end such a body.
             raise h11.RemoteProtocolError("chunked HTTP/1.0", 400)
-        if size > limits.HTTP_HEADER_BYTES_MAX:
-            raise h11.RemoteProtocolError("headers too large", 431)
         if not target.startswith(b"/"):
             target = _ORIGIN.sub(b"", target, 1)
             if target[:1] not in (b"", b"/", b"?") and target != b"*":
