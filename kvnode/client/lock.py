@@ -159,7 +159,8 @@ class BaseLock(Resource):
         return await self._link.request(Kind.TXN, body, timeout, repeats=True)
 
     async def _proclaim(self, value: Data) -> None:
-        assert self._lease is not None
+        if self._lease is None:
+            raise LockLostError(self.name)
         write = put(self.key, value, lease=self._lease.id)
         if not (await self._txn([self.condition], [write], self._watches.timeout)).succeeded:
             raise LockLostError(self.name)

@@ -221,6 +221,8 @@ class NativeLink(Link):
         if self._closed:
             return
         now = self.loop.time()
+        if self._resume_at <= now:
+            self._resume_at = 0.0       # a time in the past would make the timer fire continuously
         connection = self._connection
         waiting = self._queue or self._hello_waiters
         try:
@@ -574,7 +576,8 @@ class NativeLink(Link):
         if code == Code.OUTCOME_UNKNOWN or (request.kind not in READS and (
             code in MAYBE or (code in OUTCOME_NOT_CHECKED and request.in_doubt)
         )):
-            self._fail(request, UncertainError(f"{STATUS[Code(code)][1]} {detail}".strip()))
+            text = STATUS[Code(code)][1]
+            self._fail(request, UncertainError(f"{text}: {detail}" if detail else text))
         elif code in set(Code):
             self._fail(request, RequestError(Code(code), detail))
         else:
@@ -600,7 +603,7 @@ class NativeLink(Link):
             self._abandoned[request.id] = request.cost
             if request.kind == Kind.RANGE:
                 self._send(native.encode_cancel(request.id))
-        if not self._session.number:
+        if self._uses_session and not self._session.number:
             # Reads must not wait for a session that nobody needs any more.
             self._needs_session = any(
                 one.kind in WRITES and not one.future.done() for one in self._queue)

@@ -242,6 +242,23 @@ def test_write_without_session_is_sent_once(node: FakeNode) -> None:
         assert client.get("k").value == b"v"  # a read is simply repeated
 
 
+def test_a_timeout_opens_no_session_if_sessions_are_off(node: FakeNode) -> None:
+    with Client(node.endpoint, timeout=2, session=False) as client:
+        client.submit(Kind.STATUS, b"", timeout=0)      # expires while the put is still queued
+        client.wait(client.submit(Kind.PUT, put_body(b"k")))
+    assert len(node.hellos) == 1
+
+
+def test_waiting_after_a_backoff_uses_no_cpu(node: FakeNode, client: Client) -> None:
+    node.refuse_next = [Code.NO_LEADER]
+    client.get("k")
+    node.mute = True
+    started = time.thread_time()
+    with pytest.raises(UnavailableError):
+        client.put("k", timeout=0.9)
+    assert time.thread_time() - started < 0.05
+
+
 def test_deadline_leaves_the_outcome_unknown(node: FakeNode, client: Client) -> None:
     client.put("k")
     node.mute = True
