@@ -29,14 +29,12 @@ class Result:
     ok: int = 0
     failed: list[str] = field(default_factory=list)
     skipped: list[str] = field(default_factory=list)
-    expected: list[str] = field(default_factory=list)
     seconds: float = 0.0
 
     def line(self) -> str:
         """Formats the result on one line."""
         text = f"{self.client} on {self.server}: {self.ok} ok"
-        for name, of in (("failed", self.failed), ("skipped", self.skipped),
-                         ("expected failures", self.expected)):
+        for name, of in (("failed", self.failed), ("skipped", self.skipped)):
             if of:
                 text += f", {len(of)} {name} ({', '.join(entry.split(':')[0] for entry in of)})"
         return f"{text}; {self.seconds:.1f} s"

@@ -33,11 +33,6 @@ LEFT_OUT = {
     },
     "aetcd": {"test_snapshot": "etcdctl 3.7 has no `snapshot status`"},
 }
-# Tests of features that kvnode lacks. A test that passes must be removed from this list.
-LATER = {
-    "etcd3": {},
-    "aetcd": {},
-}
 
 
 @pytest.mark.parametrize("client", sorted(VERSIONS))
@@ -129,11 +124,6 @@ def test_own_tests(
         result = own[client, kind].result(OWN_SECONDS_MAX + 60)
     except programs.Missing as reason:
         pytest.skip(str(reason))
-    later = LATER[client] if kind == "kvnode" else {}
-    names = {entry.partition(":")[0] for entry in result.failed}
-    result.expected = [entry for entry in result.failed if entry.partition(":")[0] in later]
-    result.failed = [entry for entry in result.failed if entry not in result.expected]
     add_result(result)
     assert not result.failed, f"{result.line()}\n" + "\n".join(result.failed)
-    assert not (passing := set(later) - names), f"these pass, remove from LATER: {passing}"
     assert result.ok > 60
