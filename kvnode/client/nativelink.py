@@ -421,8 +421,11 @@ class NativeLink(Link):
 
     def _fail_waiting(self, error: Exception) -> None:
         """Fails the queued requests and streams, because no endpoint would accept them."""
-        for future in [*self._hello_waiters, *(request.future for request in self._queue)]:
-            reject(future, error)
+        for waiter in self._hello_waiters:
+            reject(waiter, error)
+        for request in self._queue:
+            uncertain = request.in_doubt and request.kind not in READS
+            self._fail(request, UncertainError(f"{error}; {IN_DOUBT}") if uncertain else error)
         self._hello_waiters.clear()
         self._queue.clear()
 

@@ -6,6 +6,7 @@ import os
 import threading
 import time
 from collections.abc import Iterator
+from unittest import mock
 
 import pytest
 import zmq
@@ -253,10 +254,19 @@ def test_waiting_after_a_backoff_uses_no_cpu(node: FakeNode, client: Client) -> 
     node.refuse_next = [Code.NO_LEADER]
     client.get("k")
     node.mute = True
-    started = time.thread_time()
-    with pytest.raises(UnavailableError):
+    link = nativelink.NativeLink
+    with (mock.patch.object(link, "_on_timer", autospec=True, side_effect=link._on_timer) as timer,
+          pytest.raises(UnavailableError)):
         client.put("k", timeout=0.9)
-    assert time.thread_time() - started < 0.05
+    assert timer.call_count < 20
+
+
+def test_a_refused_login_leaves_a_sent_write_uncertain(node: FakeNode, client: Client) -> None:
+    client.put("k")
+    node.drop_answers, node.hello_error = 1, (Code.AUTH_FAILED, "the password has changed")
+    with pytest.raises(UncertainError):
+        client.put("k")
+    assert node.store.keys[b"k"].version == 2
 
 
 def test_deadline_leaves_the_outcome_unknown(node: FakeNode, client: Client) -> None:
