@@ -1,1 +1,1 @@
-"""Benchmarks beside real etcd: one script a question; `python -m bench.table` runs all."""
+"""Benchmarks of kvnode. `python -m bench.table` runs the comparisons with etcd."""

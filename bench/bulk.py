@@ -1,8 +1,8 @@
-"""How fast does a file of distinct random keys get in, and what memory does it leave?
+"""Measures the speed of loading distinct random keys, and memory use afterwards.
 
-etcd: Go feeder over clientv3, transactions of 100 puts, best of 10, 50 and 200 clients a round.
-kvnode: (a) batches encoded before the clock starts; (b) `kvnode import` of the same records as
-JSONL, its defaults, process start included. Every run begins with an empty directory.
+etcd is loaded by the Go feeder (clientv3) in transactions of 100 puts. Each round uses the best of
+10, 50 and 200 clients. kvnode is loaded (a) with batches encoded in advance, and (b) from JSONL by
+`kvnode import` with its defaults, including process startup. Every run starts with an empty store.
 """
 
 from __future__ import annotations
@@ -73,7 +73,7 @@ def _import(args: argparse.Namespace, jsonl: Path) -> Sample:
 
 
 def rows(args: argparse.Namespace) -> list[Row]:
-    """Bulk (a) and (b), and memory after each round's load."""
+    """Returns the rows for both loading methods and for memory."""
     [path] = peers.record_files(args, args.keys)
     jsonl = args.dir / f"records-{args.seed}-{args.keys}.jsonl"
     if not jsonl.exists():

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from bench.common import ROOT
 
-BARS = {    # a label, and the first row of that name
+BARS = {    # each bar's label and row name; the first row with that name is used
     "Writes, 1 member, 1,000 in flight": "gRPC Put, h2load 10 x 100",
     "Writes, 3 members, 1,000 in flight": "3 members: gRPC Put, h2load 10 x 100",
     "Writes, 3 members, one at a time": "3 members: gRPC Put, h2load 1 x 1",

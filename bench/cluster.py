@@ -1,21 +1,21 @@
-"""How fast are three members beside three of etcd, and how long is nobody there?
+"""Compares the throughput, failover and catch-up of three-member kvnode and etcd clusters.
 
-Three members of each on this machine, with their defaults and --keys keys; one side idles while the
-other is measured. `--part` runs single rows:
+Both clusters run on this machine with default settings and --keys keys. One is idle while the
+other is measured. `--part` selects rows:
 
     python -m bench.cluster --part put --part range --keys 20000 --rounds 2
     python -m bench.cluster --part failover --kills 5 --only kvnode
     python -m bench.cluster --part put --tls peers
 
-bulk      as bench/bulk.py (a), to the leader, an empty cluster each time
-put       gRPC Put by h2load at the leader: 10 x 100 and 1 x 1
-range     gRPC Range, linearizable, h2load 10 x 100: at the leader, at a follower
-native    packed puts, 1,000 in flight, against h2load's 10 x 100, whose puts have one key
-failover  SIGKILL to all of the leader's node until the first write is acknowledged that was sent
-          afterwards; both survivors are sent one every 5 ms
-catchup   a member's directory is wiped and the member replaced (member remove, member add) in a
-          cluster with 1 GB in values of 1 KiB: from its start until it applied what was committed
-          then, while the leader takes 1,000 puts a second; and their p99 against the same without
+bulk      Method (a) of bench/bulk.py, at the leader of an empty cluster.
+put       gRPC Put from h2load at the leader, with 10 x 100 and 1 x 1 (connections x streams).
+range     Linearizable gRPC Range from h2load 10 x 100, at the leader and at a follower.
+native    Packed puts with 1,000 in flight, compared with h2load 10 x 100, which uses one key.
+failover  The time from killing all of the leader's processes until a new write is acknowledged.
+          Each survivor is sent a write every 5 ms.
+catchup   A member of a cluster with 1 GiB of 1 KiB values is wiped, removed and added again.
+          Measures the time until it reaches the index that the leader had when it started. The
+          leader serves 1,000 puts per second, whose p99 is compared with a run without catch-up.
 """
 
 from __future__ import annotations
@@ -56,25 +56,25 @@ CATCHUP_SECONDS_MAX = 600.0
 
 
 class Target(NamedTuple):
-    """One member as the tools are pointed at it; its CPU is the whole cluster's."""
+    """The member that a load tool connects to."""
 
     cluster: Cluster
     port: int
     endpoint: str
 
     def cpu_seconds(self) -> float:
-        """Of all members."""
+        """Returns the CPU time of the whole cluster."""
         return sum(node.cpu_seconds() for node in self.cluster.nodes)
 
 
 def target_of(cluster: Cluster, node: Any) -> Any:
-    """The tools' view of a member."""
+    """Wraps a member for the load tools."""
     return Target(cluster, node.port, node.endpoint)
 
 
 @contextlib.contextmanager
 def started(args: argparse.Namespace, side: str) -> Iterator[Cluster]:
-    """Three empty members that serve."""
+    """Yields a running, empty cluster of three members."""
     with peers.folder(args) as path:
         made: Cluster
         authority = Authority(path)
@@ -98,13 +98,13 @@ def started(args: argparse.Namespace, side: str) -> Iterator[Cluster]:
 
 def preload(args: argparse.Namespace, cluster: Cluster, count: int,
             value_bytes: int = 256) -> None:
-    """The first `count` records, through the leader."""
+    """Loads the first `count` records through the leader."""
     peers.preload(args, cluster.leader(), count, value_bytes)  # type: ignore[arg-type]
 
 
 def both(args: argparse.Namespace, name: str, clusters: dict[str, Cluster],
          measure: Callable[[str, Cluster, int], Sample]) -> dict[str, list[Sample]]:
-    """Interleaved rounds of one row."""
+    """Measures one row on both clusters in interleaved rounds."""
     common.progress(name)
     return common.interleave(
         args, {side: partial(measure, side, cluster) for side, cluster in clusters.items()}
@@ -115,7 +115,7 @@ def both(args: argparse.Namespace, name: str, clusters: dict[str, Cluster],
 
 
 def bulk_rows(args: argparse.Namespace) -> list[Row]:
-    """Pre-encoded batches into empty clusters."""
+    """Measures loading pre-encoded batches into empty clusters."""
     [path] = peers.record_files(args, args.keys)
     bodies = encode_put_batches(path.read_bytes(), feeding.PUTS_PER_BATCH)
 
@@ -178,7 +178,7 @@ def _native(args: argparse.Namespace, put: Path, keys: int, side: str, cluster: 
 
 
 def load_rows(args: argparse.Namespace, parts: Sequence[str]) -> list[Row]:
-    """Puts and reads against clusters that hold --keys keys."""
+    """Measures puts and reads on clusters that hold --keys keys."""
     with contextlib.ExitStack() as stack:
         clusters = {side: stack.enter_context(started(args, side)) for side in common.sides(args)}
         for cluster in clusters.values():
@@ -216,7 +216,7 @@ def load_rows(args: argparse.Namespace, parts: Sequence[str]) -> list[Row]:
 
 
 class Prober:
-    """Sends each survivor a put every few milliseconds; tells when the first was acknowledged."""
+    """Sends each survivor a put every few milliseconds until one is acknowledged."""
 
     def __init__(self, ports: Sequence[int], body: bytes) -> None:
         self._channels = [grpc.insecure_channel(f"127.0.0.1:{port}") for port in ports]
@@ -234,7 +234,7 @@ class Prober:
             self._acknowledged.set()
 
     def wait(self) -> float:
-        """When the first put was acknowledged of those sent from now on."""
+        """Starts sending puts, and returns the monotonic time of the first acknowledgement."""
         until = time.monotonic() + OUTAGE_SECONDS_MAX
         calls = []
         while not self._acknowledged.is_set():
@@ -249,7 +249,7 @@ class Prober:
         return self._at
 
     def close(self) -> None:
-        """Ends the connections."""
+        """Closes the connections."""
         for channel in self._channels:
             channel.close()
 
@@ -261,7 +261,7 @@ def _failover(args: argparse.Namespace, _: str, cluster: Cluster, number: int) -
     doomed = leader.pids()
     begun = time.monotonic()
     for pid in doomed:
-        os.kill(pid, signal.SIGKILL)   # the supervisor first: it restarts nothing any more
+        os.kill(pid, signal.SIGKILL)   # the supervisor is first, so it can't restart the rest
     try:
         took = prober.wait() - begun
     finally:
@@ -273,7 +273,7 @@ def _failover(args: argparse.Namespace, _: str, cluster: Cluster, number: int) -
 
 
 def _wait_applied(cluster: Cluster, node: Any) -> None:
-    """Until `node` has applied all that the leader has now."""
+    """Waits until `node` reaches the leader's current applied index."""
     target = cluster.status(cluster.leader()).raftAppliedIndex
     until = time.monotonic() + CATCHUP_SECONDS_MAX
     while time.monotonic() < until:
@@ -281,21 +281,21 @@ def _wait_applied(cluster: Cluster, node: Any) -> None:
             if cluster.status(node).raftAppliedIndex >= target:
                 return
         time.sleep(0.02)
-    raise RuntimeError(f"a member does not reach index {target}")
+    raise RuntimeError(f"a member did not reach index {target}")
 
 
 def failover_rows(args: argparse.Namespace) -> list[Row]:
-    """--kills leaders of each side die, in turn."""
+    """Measures failover by killing each cluster's leader --kills times."""
     args = argparse.Namespace(**vars(args) | {"rounds": args.kills})
     with contextlib.ExitStack() as stack:
         clusters = {side: stack.enter_context(started(args, side)) for side in common.sides(args)}
         sides = both(args, "failover", clusters, partial(_failover, args))
     rows = []
     for name, of in (("p50", statistics.median), (f"worst of {args.kills}", max)):
-        told = {side: [Sample(of([s.value for s in samples]))] if samples else []
+        result = {side: [Sample(of([s.value for s in samples]))] if samples else []
                 for side, samples in sides.items()}
         rows.append(Row(f"3 members: kill -9 of the leader to the first write, {name}", "s", 1, 0.5,
-                        False, **told))
+                        False, **result))
     return rows
 
 
@@ -313,7 +313,7 @@ def _ctl(via: Any, *words: str) -> str:
 
 
 def _replace(cluster: Cluster, leader: Any, node: Any) -> float:
-    """Starts a member that was wiped; seconds until it has all that was committed then."""
+    """Starts a wiped member and returns the seconds it takes to catch up."""
     target = cluster.status(leader).raftAppliedIndex
     begun = time.monotonic()
     node.start(CATCHUP_SECONDS_MAX)
@@ -323,11 +323,11 @@ def _replace(cluster: Cluster, leader: Any, node: Any) -> float:
             if cluster.status(node).raftAppliedIndex >= target:
                 return time.monotonic() - begun
         time.sleep(0.02)
-    raise RuntimeError(f"the member does not reach index {target}: " + "\n".join(node.tail))
+    raise RuntimeError(f"the member did not reach index {target}: " + "\n".join(node.tail))
 
 
 def _wipe(cluster: Cluster, leader: Any, node: Any) -> None:
-    """The member leaves the cluster with its directory, and may join again under its name."""
+    """Removes a member, deletes its data and adds it again under the same name."""
     member, name = cluster.status(node).header.member_id, node.data_dir.name
     node.stop()
     _ctl(leader, "member", "remove", f"{member:x}")
@@ -353,7 +353,7 @@ def _catch_up(args: argparse.Namespace, quiet: dict[str, list[Sample]],
 
 
 def catchup_rows(args: argparse.Namespace) -> list[Row]:
-    """A gigabyte comes to a new member."""
+    """Measures how fast a new member catches up, and the put latency during that time."""
     count = args.catchup_bytes // CATCHUP_VALUE_BYTES
     quiet: dict[str, list[Sample]] = {side: [] for side in common.SIDES}
     busy: dict[str, list[Sample]] = {side: [] for side in common.SIDES}
@@ -375,7 +375,7 @@ def catchup_rows(args: argparse.Namespace) -> list[Row]:
 
 
 def rows(args: argparse.Namespace) -> list[Row]:
-    """The cluster's table."""
+    """Returns the rows that --part selects."""
     parts = args.part or PARTS
     out = []
     if "bulk" in parts:
@@ -390,11 +390,11 @@ def rows(args: argparse.Namespace) -> list[Row]:
 
 
 def add_options(parser: argparse.ArgumentParser) -> None:
-    """Options of these rows."""
-    parser.add_argument("--part", action="append", choices=PARTS, help="of the cluster's rows")
+    """Adds the options of the cluster benchmarks."""
+    parser.add_argument("--part", action="append", choices=PARTS, help="cluster benchmark to run")
     parser.add_argument("--tls", choices=("peers", "all"),
                         help="TLS between members, or on h2load's client port as well")
-    parser.add_argument("--kills", type=int, default=20, help="leaders killed a side")
+    parser.add_argument("--kills", type=int, default=20, help="leader kills per cluster")
     parser.add_argument("--catchup-bytes", type=int, default=CATCHUP_BYTES)
 
 

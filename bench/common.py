@@ -1,8 +1,8 @@
-"""What every benchmark script shares: options, rounds, ratios, and how a row is printed.
+"""Options, rounds, ratios and table output for all benchmark scripts.
 
-A measurement is a `Sample`: the figure, CPU seconds of server and of tool, a note. Rounds are
-interleaved (etcd, kvnode, etcd, kvnode, ...) because the machine's speed drifts; a row's ratio is
-the median of the rounds' ratios kvnode / etcd, never the ratio of two medians of different times.
+The two sides, etcd and kvnode, are measured in alternation because the machine's speed drifts. For
+the same reason, a row's ratio is the median of the per-round ratios kvnode / etcd, and not the
+ratio of two medians.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ SIDES = ("etcd", "kvnode")
 
 @dataclass(frozen=True)
 class Sample:
-    """One measurement of one side."""
+    """One measurement of one side, with the CPU seconds of the server and of the load tool."""
 
     value: float
     server_cpu: float = 0.0
@@ -35,7 +35,10 @@ class Sample:
 
 @dataclass
 class Row:
-    """A line of the table. `least` and `aim` bound the ratio from the side `higher` says."""
+    """A row of the table.
+
+    `least` is the required ratio and `aim` is the target. `higher` is true if higher is better.
+    """
 
     name: str
     unit: str
@@ -44,19 +47,19 @@ class Row:
     higher: bool
     etcd: list[Sample] = field(default_factory=list)
     kvnode: list[Sample] = field(default_factory=list)
-    # Rows of kvnode beside itself (p99 under stress against quiet) give their ratios directly.
+    # Set by rows that don't compare with etcd, such as kvnode's p99 with and without other load.
     ratios: list[float] | None = None
     note: str = ""
 
     def ratio(self) -> float | None:
-        """Median of the rounds' ratios; None if a side is missing."""
+        """Returns the median of the per-round ratios, or None if a side is missing."""
         ratios = self.ratios
         if ratios is None:
             ratios = [k.value / e.value for e, k in zip(self.etcd, self.kvnode, strict=False)]
         return statistics.median(ratios) if ratios else None
 
     def verdict(self) -> str:
-        """aim, ok, or BELOW (the least is not reached)."""
+        """Returns "aim" if the target is met, "ok" if the requirement is, and otherwise "BELOW"."""
         ratio = self.ratio()
         if ratio is None:
             return "-"
@@ -67,11 +70,11 @@ class Row:
 
 
 def options(parser: argparse.ArgumentParser) -> argparse.Namespace:
-    """The command line of a script, with its own options and those of all."""
-    parser.add_argument("--keys", type=int, default=1_000_000, help="keys preloaded or fed")
-    parser.add_argument("--large-keys", type=int, default=5_000_000, help="keys of the p99 row")
+    """Adds the common options to a script's parser and parses the command line."""
+    parser.add_argument("--keys", type=int, default=1_000_000, help="number of keys to load")
+    parser.add_argument("--large-keys", type=int, default=5_000_000, help="keys for the p99 row")
     parser.add_argument("--rounds", type=int, default=5)
-    parser.add_argument("--seconds", type=float, default=4.0, help="of each load run")
+    parser.add_argument("--seconds", type=float, default=4.0, help="duration of each load run")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--only", choices=SIDES, help="measure one side only")
     parser.add_argument("--dir", type=Path, default=ROOT / "build" / "bench", help="data files")
@@ -83,14 +86,14 @@ def options(parser: argparse.ArgumentParser) -> argparse.Namespace:
 
 
 def sides(args: argparse.Namespace) -> Sequence[str]:
-    """The sides to measure, in the order of a round."""
+    """Returns the sides to measure, in the order they run in a round."""
     return (args.only,) if args.only else SIDES
 
 
 def interleave(
     args: argparse.Namespace, measures: dict[str, Callable[[int], Sample]]
 ) -> dict[str, list[Sample]]:
-    """Runs the measures of both sides in turn, `--rounds` times."""
+    """Measures the sides in alternation, `--rounds` times."""
     samples: dict[str, list[Sample]] = {side: [] for side in SIDES}
     for number in range(args.rounds):
         for side in sides(args):
@@ -101,12 +104,12 @@ def interleave(
 
 
 def progress(text: str) -> None:
-    """A line on standard error: standard output carries only the table."""
+    """Prints a line to standard error, because standard output is reserved for the table."""
     print(f"{time.strftime('%H:%M:%S')} {text}", file=sys.stderr, flush=True)
 
 
 def machine() -> str:
-    """Processor, cores, memory, kernel and load: one line."""
+    """Describes the processor, memory, kernel and load in one line."""
     info = Path("/proc/cpuinfo").read_text()
     model = next((x.split(":", 1)[1].strip() for x in info.splitlines() if "model name" in x), "?")
     total_kib = int(Path("/proc/meminfo").read_text().split()[1])
@@ -117,7 +120,7 @@ def machine() -> str:
 
 
 def commit() -> str:
-    """The commit measured, with + if the work tree differs from it."""
+    """Returns the current commit, followed by + if there are uncommitted changes."""
     def git(*words: str) -> str:
         return subprocess.run(
             ["git", *words], cwd=ROOT, capture_output=True, text=True
@@ -128,7 +131,7 @@ def commit() -> str:
 
 
 def figure(value: float) -> str:
-    """A number with three or so telling digits."""
+    """Formats a number with about three significant digits."""
     if value >= 1000:
         return f"{value:,.0f}"
     return f"{value:.3g}" if value < 10 else f"{value:.1f}"
@@ -147,16 +150,16 @@ def _side(samples: list[Sample], unit: str) -> tuple[str, str]:
 
 
 def print_header(args: argparse.Namespace) -> None:
-    """Machine, commit, seed, scale; then the table's head."""
+    """Prints the conditions of the run and the table's header."""
     print(f"machine: {machine()}\ncommit: {commit()}   seed: {args.seed}   "
           f"keys: {args.keys:,}   rounds: {args.rounds}   {time.strftime('%Y-%m-%d %H:%M')}\n")
-    print("CPU: seconds of server + tool in a round, medians. Ratio: median of rounds.\n")
+    print("CPU: median seconds per round, server + load tool. Ratio: median over the rounds.\n")
     print("| measure | etcd | CPU | kvnode | CPU | ratio | least | aim | |")
     print("|---|---|---|---|---|---|---|---|---|", flush=True)
 
 
 def print_rows(args: argparse.Namespace, rows: Sequence[Row]) -> None:
-    """The rows, and their samples into --json."""
+    """Prints the rows, and appends their samples to the --json file."""
     for row in rows:
         etcd, etcd_cpu = _side(row.etcd, row.unit)
         kvnode, kvnode_cpu = _side(row.kvnode, row.unit)
@@ -182,7 +185,7 @@ def print_rows(args: argparse.Namespace, rows: Sequence[Row]) -> None:
 
 def script(description: str, rows: Callable[[argparse.Namespace], list[Row]],
            add_options: Callable[[argparse.ArgumentParser], None] | None = None) -> None:
-    """The main of a script that answers one question."""
+    """Runs a benchmark script: parses its options, measures its rows and prints them."""
     parser = argparse.ArgumentParser(
         description=description, formatter_class=argparse.RawDescriptionHelpFormatter
     )

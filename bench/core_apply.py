@@ -1,12 +1,12 @@
-"""How many puts a second does the apply loop make, and what does each stage cost?
+"""Measures how many puts per second the state machine applies.
 
-The state machine alone, over LMDB without sync: no log, no process border, no client. Entries are
-encoded before the clock starts. Prints puts/s by CPU time and by wall clock.
+The state machine runs on LMDB without syncs, and without a log, other processes or a client.
+Entries are encoded in advance. Rates are printed for both CPU time and wall-clock time.
 
     python -m bench.core_apply [--keys N] [--batch N] [--value BYTES] [--shape SHAPE]... [--dir DIR]
 
-Shapes: sequential, random, again (the same random keys a second time), single (one put a group,
---batch groups an entry), txn (transactions of one compare and one put), free (compaction of all).
+Shapes: sequential, random, again (the same random keys a second time), single (one put per group
+and --batch groups per entry), txn (one compare and one put each), free (a full compaction).
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ def chunks(items: list[bytes], size: int) -> Iterator[list[bytes]]:
 
 
 def groups_of(shape: str, keys: list[bytes], value: bytes, sequence: int) -> list[Group]:
-    """The groups of one entry."""
+    """Returns the groups of one entry."""
     if shape == "single":
         return [
             Group([Put(key, value)], session=7, sequence=sequence + i, lowest=sequence, slot=i)
@@ -76,7 +76,7 @@ def run(machine: Machine, store: LmdbStore, shape: str, keys: list[bytes], args:
 
 
 def free(machine: Machine) -> None:
-    """Compacts at the head and frees in slices, as the applier does."""
+    """Compacts at the current revision and frees records in slices, as the applier does."""
     from tests.oracle.requests import Compact
 
     machine.apply(encode(machine.applied_index + 1, [Group([Compact(machine.revision)])]))
@@ -90,7 +90,7 @@ def free(machine: Machine) -> None:
         slices += 1
     spent = time.perf_counter() - start
     print(
-        f"free         {records / spent:12,.0f} records/s looked at, {slices} slices of 500,"
+        f"free         {records / spent:12,.0f} records/s scanned, {slices} slices of 500,"
         f" longest {longest * 1e3:.2f} ms"
     )
 
@@ -106,7 +106,7 @@ def main() -> None:
     keys = [b"key/%028d" % i for i in range(args.keys)]
     with tempfile.TemporaryDirectory(dir=args.dir) as folder:
         for shape in args.shape or [*SHAPES, "free"]:
-            if shape in ("sequential", "random"):  # each begins with an empty store
+            if shape in ("sequential", "random"):  # each starts with an empty store
                 os.mkdir(f"{folder}/{shape}")
                 store = LmdbStore(f"{folder}/{shape}", 64 << 30)
                 machine = Machine(store, 1, 1)

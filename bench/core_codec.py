@@ -1,9 +1,9 @@
-"""What does the codec cost a request? Micro-benchmarks of etcdpb and envelope.
+"""Measures the codec's cost per request, with micro-benchmarks of etcdpb and envelope.
 
     .venv/bin/python -m pytest bench/core_codec.py --benchmark-columns=min,median,rounds
 
-The rounds named `..._x1000` do 1,000 operations inside C: their microseconds are nanoseconds an
-operation. protobuf stands beside them as the measure of what a Python object a request costs.
+Benchmarks named `..._x1000` run 1,000 operations in C, so read their microseconds as nanoseconds
+per operation. The protobuf benchmarks show the cost of creating a Python object per request.
 """
 
 from __future__ import annotations
@@ -64,7 +64,7 @@ def test_put_batch_one_of_1000_check(benchmark: Any) -> None:
     assert benchmark(codecprobe.check, Kind.PUT_BATCH_ONE, PUT_BATCH, times=1) == Code.OK
 
 
-def test_put_answer_x1000(benchmark: Any) -> None:
+def test_put_response_x1000(benchmark: Any) -> None:
     benchmark(codecprobe.repeat_put_answer, HEADER, 1000)
 
 

@@ -1,7 +1,7 @@
-"""What one step of the read side costs: index, records, Range, on LMDB in a temporary folder.
+"""Measures the key index and Range on LMDB in a temporary folder.
 
-Answers: how many nanoseconds are a warm read of one key, a key of a long Range, a key counted,
-an upsert of the index, a put with its record. Prints machine, commit, seed; median of rounds.
+Prints the median nanoseconds for a single-key read, each key of a long Range, each key counted,
+an index upsert, and a put with its record.
 
     .venv/bin/python bench/core_index.py [--keys 1000000] [--rounds 7] [--folder DIR]
 """
@@ -32,7 +32,7 @@ META = 0
 
 
 def median_ns(work: Callable[[], object], units: int, rounds: int) -> float:
-    """Nanoseconds of one of the `units` that work() does, median of rounds, one warm-up."""
+    """Returns the median nanoseconds per unit of work, after one warm-up round."""
     work()
     times = []
     for _ in range(rounds):
@@ -47,7 +47,7 @@ def row(name: str, ns: float, note: str = "") -> None:
 
 
 def fill(store: LmdbStore, names: list[bytes]) -> tuple[float, float]:
-    """Puts every name in transactions of BATCH; nanoseconds a put, and one of a second pass."""
+    """Puts every key twice, BATCH per transaction. Returns nanoseconds per put for each pass."""
     spent = []
     main = 2
     for _ in range(2):
@@ -78,20 +78,20 @@ def read_rows(store: LmdbStore, names: list[bytes], rounds: int, rng: random.Ran
         return lambda: reader.serve_all(Kind.RANGE, bodies)
 
     row("single key, always the same (warm)", median_ns(served(one), len(one), rounds))
-    row("single key, random of all", median_ns(served(spread), len(spread), rounds))
+    row("single key, chosen at random", median_ns(served(spread), len(spread), rounds))
     row("snapshot (refresh)", median_ns(reader.refresh, 1, rounds * 20))
     span = {"key": ordered[1000], "range_end": ordered[2000]}
     for name, more in (
-        ("a key of a 1,000-key Range", {}),
-        ("a key of a 1,000-key Range, keys_only", {"keys_only": True}),
-        ("a key of a 1,000-key Range, sorted by version", {"sort_target": 1, "sort_order": 1}),
-        ("a key of a 1,000-key Range, at an old revision", {"revision": len(names) + 1}),
-        ("a key counted", {"count_only": True}),
+        ("per key of a 1,000-key Range", {}),
+        ("per key of a 1,000-key Range, keys_only", {"keys_only": True}),
+        ("per key of a 1,000-key Range, sorted by version", {"sort_target": 1, "sort_order": 1}),
+        ("per key of a 1,000-key Range, at an old revision", {"revision": len(names) + 1}),
+        ("per key counted", {"count_only": True}),
     ):
         body = request(**span, **more)
         row(name, median_ns(served([body] * 10), 10_000, rounds))
     whole = request(key=b"\0", range_end=b"\0", count_only=True)
-    row("a key counted, all keys", median_ns(served([whole]), len(names), 3))
+    row("per key counted, all keys", median_ns(served([whole]), len(names), 3))
     slices: list[float] = []
     long = LongRange(reader, request(key=b"\0", range_end=b"\0"))
     while not long.done:
@@ -101,7 +101,7 @@ def read_rows(store: LmdbStore, names: list[bytes], rounds: int, rng: random.Ran
         long.take()
     slices.sort()
     row(
-        "a slice of a Range over all (10,000 units, 256 KiB)",
+        "per slice of a full Range (10,000 units, 256 KiB)",
         statistics.median(slices),
         f"p99 {slices[len(slices) * 99 // 100] / 1e6:.2f} ms, worst {slices[-1] / 1e6:.2f} ms",
     )
@@ -121,11 +121,11 @@ def upsert_rows(store: LmdbStore, names: list[bytes], rounds: int, rng: random.R
     known = rng.sample(names, BATCH * 10)
     fresh = [rng.randbytes(32) for _ in range(BATCH * 10)]
     row(
-        "index_upsert, random known key, 10,000 a txn",
+        "index_upsert, random existing key, 10,000 per txn",
         median_ns(lambda: upsert(known), len(known), rounds),
     )
     row(
-        "index_upsert, random new key, 10,000 a txn",
+        "index_upsert, random new key, 10,000 per txn",
         median_ns(lambda: upsert(fresh), len(fresh), rounds),
     )
 
@@ -149,8 +149,8 @@ def main() -> None:
         store = LmdbStore(folder, 64 << 30)
         new, again = fill(store, names)
         print(f"| {'step':<52} | {'ns':>9} |")
-        row("put with record, random new key, 1,000 a txn", new)
-        row("put with record, random known key, 1,000 a txn", again)
+        row("put with record, random new key, 1,000 per txn", new)
+        row("put with record, random existing key, 1,000 per txn", again)
         read_rows(store, names, args.rounds, rng)
         upsert_rows(store, names, args.rounds, rng)
         store.close()

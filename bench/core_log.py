@@ -1,8 +1,8 @@
-"""How fast is the log? Lone record (submit to done), the same by a Python thread, streaming, scan.
+"""Measures the log: the latency of a single record, streaming throughput and the recovery scan.
 
     python bench/core_log.py [folder]      the folder is on the disk to measure
 
-Prints machine, commit and seed, then one line a figure. Rounds of the two threads interleave.
+The C writer thread is compared with a Python thread in interleaved rounds.
 """
 
 from __future__ import annotations
@@ -29,11 +29,11 @@ from kvnode.storage.log.state import LogState
 
 SEED = 1
 ROUNDS = 7
-LONE = 200
+RECORDS = 200
 
 
 class PythonWriter:
-    """The alternative: a Python thread that releases the GIL in pwrite and fdatasync."""
+    """For comparison, a Python writer thread that releases the GIL in pwrite and fdatasync."""
 
     def __init__(self) -> None:
         self.event = os.eventfd(0, os.EFD_NONBLOCK)
@@ -66,15 +66,15 @@ class PythonWriter:
         self.thread.join()
 
 
-def lone(
+def time_records(
     writer: LogWriter | PythonWriter, fd: int, offset: int, poller: select.epoll, busy: bool
 ) -> list[int]:
-    """Microseconds from submit to the completion seen in a poll loop, one after another.
+    """Writes records one at a time and returns the microseconds from submit to completion.
 
-    `busy`: the loop has other Python work meanwhile, about 50 us between two polls.
+    With `busy`, the caller does about 50 us of other Python work between polls.
     """
     data, out = b"r" * 348, []
-    for i in range(LONE):
+    for i in range(RECORDS):
         begin = time.perf_counter_ns()
         ticket = writer.submit(fd, offset + i * 352, data, 48)
         while True:
@@ -89,9 +89,9 @@ def lone(
 
 
 def inline(fd: int, offset: int) -> list[int]:
-    """The floor: write and sync in the caller's thread, which heartbeats may not wait for."""
+    """Measures the lower bound: writing and syncing in the caller's thread, which blocks it."""
     out = []
-    for i in range(LONE):
+    for i in range(RECORDS):
         begin = time.perf_counter_ns()
         os.pwrite(fd, b"r" * 300, offset + i * 304)
         os.fdatasync(fd)
@@ -107,8 +107,8 @@ CASES = (
 )
 
 
-def lone_records(folder: str) -> None:
-    fd = os.open(f"{folder}/lone", os.O_RDWR | os.O_CREAT)
+def single_records(folder: str) -> None:
+    fd = os.open(f"{folder}/single", os.O_RDWR | os.O_CREAT)
     RealDisk().fill_zeros(fd, 16 << 20)
     figures: dict[str, list[np.ndarray]] = {"inline": []}
     offset = 0
@@ -117,18 +117,19 @@ def lone_records(folder: str) -> None:
             writer = kind()
             poller = select.epoll()
             poller.register(writer.fileno(), select.EPOLLIN)
-            times = lone(writer, fd, offset, poller, busy)
+            times = time_records(writer, fd, offset, poller, busy)
             figures.setdefault(name, []).append(np.percentile(times, [50, 99]))
             poller.close()
             writer.close()
-            offset += LONE * 352
+            offset += RECORDS * 352
         figures["inline"].append(np.percentile(inline(fd, offset), [50, 99]))
-        offset += LONE * 352
+        offset += RECORDS * 352
     for name, rounds in figures.items():
         p50, p99 = np.median(rounds, axis=0)
         low, high = np.array(rounds)[:, 0].min(), np.array(rounds)[:, 0].max()
         print(
-            f"lone 300-byte record, {name}: p50 {p50:.0f} us [{low:.0f}-{high:.0f}], p99 {p99:.0f}"
+            f"single 300-byte record, {name}: p50 {p50:.0f} us [{low:.0f}-{high:.0f}], "
+            f"p99 {p99:.0f}"
         )
     os.close(fd)
 
@@ -148,7 +149,7 @@ def through_the_log(folder: str) -> None:
         times.append((time.perf_counter_ns() - begin) // 1000)
     p50, p99 = np.percentile(times, [50, 99])
     print(
-        f"lone 300-byte entry through Log (append, submit, select): p50 {p50:.0f} us, p99 {p99:.0f}"
+        f"single 300-byte entry via Log (append, submit, select): p50 {p50:.0f} us, p99 {p99:.0f}"
     )
     data = Random(SEED).randbytes(256 << 10)
     rates, index = [], 1501
@@ -172,7 +173,7 @@ def through_the_log(folder: str) -> None:
         log.append([(i, 1, 0, b"r" * 300)])
     spent = time.perf_counter() - begin
     wait(log, log.submit())
-    print(f"append of one 300-byte entry a call: {spent / 200_000 * 1e6:.2f} us")
+    print(f"append of one 300-byte entry per call: {spent / 200_000 * 1e6:.2f} us")
     index += 200_000
     batch = [(i, 1, 0, b"r" * 300) for i in range(index, index + 100_000)]
     begin = time.perf_counter()
@@ -182,7 +183,7 @@ def through_the_log(folder: str) -> None:
     print(f"append of 100,000 entries in one call: {spent / 100_000 * 1e6:.2f} us each")
     begin = time.perf_counter()
     got = len(log.entries(index, index + 50_000, 1 << 30))
-    print(f"reading back: {(time.perf_counter() - begin) / got * 1e6:.2f} us an entry")
+    print(f"reading back: {(time.perf_counter() - begin) / got * 1e6:.2f} us per entry")
     log.close()
     begin = time.perf_counter()
     disk = RealDisk()
@@ -201,7 +202,7 @@ def main() -> None:
     print(f"{platform.machine()} {os.cpu_count()} cores, {platform.release()}, "
           f"commit {commit}, seed {SEED}, load {os.getloadavg()[0]:.1f}")  # fmt: skip
     try:
-        lone_records(folder)
+        single_records(folder)
         through_the_log(folder)
     finally:
         shutil.rmtree(folder)

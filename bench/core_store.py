@@ -1,13 +1,13 @@
-"""What does a put cost in LMDB: one 40-byte entry at a random key, one 330-byte record appended?
+"""Measures a put in LMDB: a 40-byte entry at a random key, plus an appended 330-byte record.
 
-The store alone: no state machine, no log. Random 32-byte keys, `--batch` puts a transaction.
-Prints us/put of the stages, puts/s by wall clock, the bytes dirtied a put (which is what the disk
-must take in, since pages of a pinned interval are never reused), and the longest transaction.
+The store runs without a state machine or log, with random 32-byte keys and `--batch` puts per
+transaction. Prints the time per stage, puts per second, the longest transaction and the bytes
+dirtied per put. The disk must write all of those bytes, because pinned pages are never reused.
 
     python -m bench.core_store [--keys N] [--batch N]... [--dir DIR] [--mode MODE]...
 
-Modes: plain, sorted (keys sorted inside the batch), writemap, writemap-sorted; each without
-checkpoints, then (name ends in +cp) with checkpoints and the write budget, the waiting included.
+Modes: plain, sorted (keys are sorted within a batch), writemap and writemap-sorted. The suffix +cp
+adds checkpoints and the write budget, and includes the time spent waiting for them.
 """
 
 from __future__ import annotations
@@ -74,8 +74,8 @@ def measure(loop: ModuleType, folder: str, keys: bytes, batch: int, mode: str) -
     for at in range(0, count, batch):
         n = min(batch, count - at)
         start = time.monotonic()
-        piece = view[at * KEY_BYTES : (at + n) * KEY_BYTES]
-        loop.run(store, piece, n, at + 1, RECORD_BYTES, "sorted" in mode, spent)
+        chunk = view[at * KEY_BYTES : (at + n) * KEY_BYTES]
+        loop.run(store, chunk, n, at + 1, RECORD_BYTES, "sorted" in mode, spent)
         pointer.committed()
         longest = max(longest, time.monotonic() - start)
         taken += pointer.poll()

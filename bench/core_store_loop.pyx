@@ -68,7 +68,10 @@ cdef int batch_puts(Store store, const uint8_t **keys, uint32_t n, uint64_t main
 
 def run(Store store, const unsigned char[::1] keys not None, unsigned int n, unsigned long main,
         unsigned int size, bint ordered, unsigned long[::1] spent not None):
-    """One transaction of n puts; keys are n x 32 bytes. Adds ns to spent: append, keys, commit."""
+    """Puts n 32-byte keys in one transaction.
+
+    Adds the nanoseconds for appending, indexing and committing to the three items of `spent`.
+    """
     cdef const uint8_t **refs = <const uint8_t **>malloc(n * sizeof(void *))
     cdef uint32_t i
     cdef int rc

@@ -1,9 +1,8 @@
-"""What the watch hub costs, without sockets: a store in memory, streams that throw away.
+"""Measures the watch hub with an in-memory store and streams that discard their output.
 
-Answers: events a second fanned out to watchers of one prefix (one put a turn, as when nobody
-waits; and batches), the cost of an event that one of 100,000 single-key watchers wants, of one
-that nobody wants, of a pass that brings 10,000 watchers from as many revisions to the head, and
-of making a watcher. Prints machine, commit, seed; median of rounds.
+It measures fan-out to the watchers of one prefix, with one or many puts per turn. With 100,000
+single-key watchers, it times creating a watcher and events that match one watcher or none. It also
+times the catch-up of 10,000 watchers that each start at a different revision.
 
     .venv/bin/python -m bench.core_watch [--rounds 5]
 """
@@ -33,7 +32,7 @@ META = 0
 
 
 class Bench:
-    """A hub of its own over a store of its own."""
+    """A watch hub with its own store."""
 
     def __init__(self) -> None:
         self.store = MemStore()
@@ -44,7 +43,7 @@ class Bench:
         self.reader = RangeReader(self.store)
 
     def put(self, keys: list[bytes], size: int = 64) -> None:
-        """One revision a key, in one transaction."""
+        """Puts the keys in one transaction, each at its own revision."""
         with self.store.begin_write() as txn:
             keyindex.write_all(txn, self.revision + 1, keys, b"v" * size)
             self.revision += len(keys)
@@ -62,7 +61,7 @@ class Bench:
         self.calls.message(handle, request.SerializeToString())
 
     def many(self, streams: int, each: int) -> None:
-        """Watchers of one prefix."""
+        """Opens `streams` streams with `each` watchers of the same prefix."""
         for _ in range(streams):
             handle = self.calls.open(self.watches)
             for _ in range(each):
@@ -81,7 +80,7 @@ def row(name: str, value: float, unit: str) -> None:
 
 
 def fan_out(rounds: int, streams: int, each: int, batch: int, turns: int) -> float:
-    """Events a second at watchers."""
+    """Returns the median number of events delivered per second."""
     bench = Bench()
     bench.many(streams, each)
     keys = [b"p/%06d" % i for i in range(batch)]
@@ -105,7 +104,7 @@ def main() -> None:
           f"seed {SEED}, median of {rounds} rounds")
     for streams, each in ((1, 100), (1, 1000), (1000, 1)):
         for batch, turns in ((1, 200), (50, 20)):
-            name = f"{streams} x {each} watchers of a prefix, {batch} puts a turn"
+            name = f"{streams} x {each} watchers of a prefix, {batch} puts per turn"
             row(name, fan_out(rounds, streams, each, batch, turns) / 1e6, "M events/s")
 
     bench = Bench()
@@ -114,7 +113,7 @@ def main() -> None:
     handle = bench.calls.open(bench.watches)
     for name in names:
         bench.watch(handle, name)
-    row("making one of 100,000 single-key watchers", seconds(bench.settle) / 1e5 * 1e6, "us")
+    row("creating one of 100,000 single-key watchers", seconds(bench.settle) / 1e5 * 1e6, "us")
     hits, misses = [], []
     for _ in range(rounds):
         bench.put(rng.sample(names, 2000))
@@ -122,15 +121,15 @@ def main() -> None:
         bench.put([b"else/%d" % i for i in range(2000)])
         misses.append(seconds(bench.settle) / 2000)
     assert bench.hub.events_sent == 2000 * rounds
-    row("an event for one of them", statistics.median(hits) * 1e6, "us")
-    row("an event for none", statistics.median(misses) * 1e6, "us")
+    row("an event that matches one watcher", statistics.median(hits) * 1e6, "us")
+    row("an event that matches no watcher", statistics.median(misses) * 1e6, "us")
 
     bench = Bench()
     bench.put([b"p/%06d" % i for i in range(10_000)])
     handle = bench.calls.open(bench.watches)
     for i in range(10_000):
         bench.watch(handle, b"q", start=2 + i)
-    row("10,000 watchers resumed at as many revisions, one pass", seconds(bench.settle) * 1e3, "ms")
+    row("10,000 watchers resumed at distinct revisions", seconds(bench.settle) * 1e3, "ms")
     assert 10_000 <= bench.hub.events_read < 40_000 and bench.hub.slow == 0
 
 

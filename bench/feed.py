@@ -1,11 +1,12 @@
-"""What does a member that is behind all of the log cost, and how soon is it whole again?
+"""Measures how fast a member catches up from a snapshot, and the effect on put latency.
 
-Three members on this machine; one is away while --bytes are put, more than the log keeps, and then
-is fed a snapshot. Puts come to the leader at a fixed rate, timed from the moment they were due.
+One of three local members is down while --bytes are written. That is more than the log retains,
+so the member needs a snapshot. The leader receives puts at a fixed rate, and each is timed from
+the moment it was due.
 
-slow feeding   at --feed bytes a second; put p99 while it is fed, over p99 while it is away: the
-               same two members acknowledge in both. Beside it the p99 of all three at rest.
-catch-up       at full speed; seconds of each stage, from its logs, and p99 meanwhile
+slow       Sends the snapshot at --feed bytes per second. Compares put p99 during the transfer with
+           p99 while the member is down, so that the same two members acknowledge in both cases.
+catch-up   Sends it at full speed. Reports put p99, and the time of each stage from the logs.
 """
 
 from __future__ import annotations
@@ -31,10 +32,10 @@ from tests.support.process import cpu_seconds
 KEPT_BYTES = 64 << 20
 RATE = 1000.0
 SETTLE_SECONDS = 5.0
-LOOK_SECONDS = 0.02
+POLL_SECONDS = 0.02
 WAIT_SECONDS_MAX = 600.0
 STAGES = (
-    ("sending a snapshot to a member", "asked for"),
+    ("sending a snapshot to a member", "requested"),
     ("created a snapshot for lagging members", "copied"),
     ("a snapshot was received, verified and synced", "sent and checked"),
     ("installed a snapshot", "installed"),
@@ -42,18 +43,23 @@ STAGES = (
 
 
 def options() -> argparse.Namespace:
-    """The command line."""
+    """Parses the command line."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("--bytes", type=int, default=1 << 30, help="values put, of 1 KiB")
-    parser.add_argument("--feed", type=int, default=1_000_000, help="slow feeding, bytes a second")
-    parser.add_argument("--skip", choices=("slow", "catch-up"), help="leaves one part out")
-    parser.add_argument("--alone", action="store_true", help="no puts beside a catch-up")
+    parser.add_argument("--bytes", type=int, default=1 << 30, help="total size of the 1 KiB values")
+    parser.add_argument("--feed", type=int, default=1_000_000, help="slow transfer rate in bytes/s")
+    parser.add_argument("--skip", choices=("slow", "catch-up"), help="skip one part")
+    parser.add_argument("--alone", action="store_true", help="send no puts during the catch-up")
     return common.options(parser)
 
 
 @contextmanager
-def behind(args: argparse.Namespace, *more: str) -> Iterator[tuple[Cluster, Node, Node, float]]:
-    """(cluster, leader, the member that is away, p99 of all three) once the bytes are put."""
+def lagging_cluster(
+    args: argparse.Namespace, *more: str
+) -> Iterator[tuple[Cluster, Node, Node, float]]:
+    """Kills a follower and writes --bytes.
+
+    Yields the cluster, the leader, that follower, and the put p99 in ms from before the kill.
+    """
     kept = {"KVNODE_TEST_LOG_KEPT_BYTES": str(KEPT_BYTES)}
     flags = ("--quota-backend-bytes", str(peers.QUOTA_BYTES), *args.node_flag, *more)
     with peers.folder(args) as path:
@@ -62,15 +68,15 @@ def behind(args: argparse.Namespace, *more: str) -> Iterator[tuple[Cluster, Node
             cluster.start()
             leader = cluster.leader()
             rest = puts(args, leader).p99_us / 1000
-            away = cluster.followers()[0]
-            away.kill()
+            lagging = cluster.followers()[0]
+            lagging.kill()
             count = args.bytes // 1024
             for file in peers.record_files(args, count, 1024):
                 with file.open("rb") as records:
                     while block := records.read((8 + gen.KEY_BYTES + 1024) * 100_000):
                         bulk.feed(leader.endpoint, encode_put_batches(block, 1000))
-            time.sleep(SETTLE_SECONDS)   # what the load left to write back is not quiet
-            yield cluster, leader, away, rest
+            time.sleep(SETTLE_SECONDS)   # let write-back finish before measuring the baseline
+            yield cluster, leader, lagging, rest
         except BaseException:
             for node in cluster.nodes:
                 print(*list(node.tail)[-30:], sep="\n", file=sys.stderr)
@@ -81,8 +87,11 @@ def behind(args: argparse.Namespace, *more: str) -> Iterator[tuple[Cluster, Node
 
 def puts(args: argparse.Namespace, leader: Node, until: Callable[[], bool] | None = None
          ) -> native.Result:
-    """Paced puts for --seconds, or in short runs until that is true (the last run's p99 is kept
-    of the run with the highest)."""
+    """Sends puts at a fixed rate for --seconds.
+
+    With `until`, repeats one-second runs until it returns true, and returns the run with the
+    highest p99.
+    """
     with native.driver(leader.endpoint, native.PACED, reads=False, key_space=10_000,
                        seed=args.seed, draw_seed=5) as load:
         if until is None:
@@ -94,50 +103,50 @@ def puts(args: argparse.Namespace, leader: Node, until: Callable[[], bool] | Non
 
 
 def received(node: Node) -> int:
-    """Bytes of a snapshot on its way into a member."""
+    """Returns how many bytes of a snapshot the member has received."""
     state = node.data_dir / "member" / "state"
     return sum(path.stat().st_size for path in state.glob("*.incoming/data.mdb"))
 
 
 def wait(done: Callable[[], bool]) -> None:
-    """Looks often until it is so."""
+    """Polls until `done` returns true."""
     until = time.monotonic() + WAIT_SECONDS_MAX
     while not done():
         if time.monotonic() > until:
-            raise SystemExit("the member is not fed")
-        time.sleep(LOOK_SECONDS)
+            raise SystemExit("timed out waiting for the member to receive the snapshot")
+        time.sleep(POLL_SECONDS)
 
 
 def slow(args: argparse.Namespace) -> Row:
-    """p99 while a member is fed slowly, over p99 while it is away."""
+    """Compares put p99 during a slow snapshot transfer with p99 while the member is down."""
     ratios, samples = [], []
     rate = "--snapshot-send-rate-bytes", str(args.feed)
-    with behind(args, *rate) as (_, leader, away, rest):
+    with lagging_cluster(args, *rate) as (_, leader, lagging, rest):
         for number in range(args.rounds):
             quiet = puts(args, leader)
-            away.begin()
-            before = received(away)
-            wait(lambda: received(away) > max(before, args.feed))  # noqa: B023
+            lagging.begin()
+            before = received(lagging)
+            wait(lambda: received(lagging) > max(before, args.feed))  # noqa: B023
             cpu = leader.cpu_seconds()
             fed = puts(args, leader)
             cpu = leader.cpu_seconds() - cpu
-            here = received(away)
-            away.kill()
+            here = received(lagging)
+            lagging.kill()
             ratios.append(fed.p99_us / quiet.p99_us)
             samples.append(Sample(fed.p99_us / 1000, cpu, fed.cpu_seconds))
             common.progress(
-                f"round {number + 1}: away p50 {quiet.p50_us:.0f} p99 {quiet.p99_us:.0f} us; fed "
-                f"p50 {fed.p50_us:.0f} p99 {fed.p99_us:.0f} us, ratio {ratios[-1]:.2f}; "
-                f"{here >> 20} MiB are there; all three at rest p99 {rest * 1000:.0f} us"
+                f"round {number + 1}: down p50 {quiet.p50_us:.0f} p99 {quiet.p99_us:.0f} us; "
+                f"transfer p50 {fed.p50_us:.0f} p99 {fed.p99_us:.0f} us, ratio {ratios[-1]:.2f}; "
+                f"{here >> 20} MiB received; healthy cluster p99 {rest * 1000:.0f} us"
             )
-    row = Row(f"put p99 at {RATE:.0f}/s, a member fed at {args.feed:,} B/s, against it away",
+    row = Row(f"put p99 at {RATE:.0f}/s, snapshot at {args.feed:,} B/s, against member down",
               "ms", 1.2, 1.1, False, [], samples, ratios)
-    row.note = f"(all three at rest {rest:.2f} ms)"
+    row.note = f"(healthy cluster {rest:.2f} ms)"
     return row
 
 
 def usage(nodes: list[Node]) -> dict[str, float]:
-    """CPU seconds of consensus and applier of nodes, so far."""
+    """Returns the CPU seconds that each node's consensus and applier have used."""
     found = {}
     for node in nodes:
         for role, pid in node.process_ids().items():
@@ -147,7 +156,7 @@ def usage(nodes: list[Node]) -> dict[str, float]:
 
 
 def times_of(nodes: list[Node]) -> dict[str, float]:
-    """When each stage's line was written, by its text."""
+    """Returns the time at which each stage was logged."""
     found = {}
     for node in nodes:
         for line in list(node.tail):
@@ -162,10 +171,10 @@ def times_of(nodes: list[Node]) -> dict[str, float]:
 
 
 def catch_up(args: argparse.Namespace) -> list[Row]:
-    """Seconds until a member is whole again, and put p99 meanwhile."""
+    """Measures how long a member takes to catch up, and the put p99 during that time."""
     whole, ratios, samples = [], [], []
     for number in range(args.rounds):
-        with behind(args) as (cluster, leader, away, rest):
+        with lagging_cluster(args) as (cluster, leader, lagging, rest):
             quiet = puts(args, leader)
             ended = threading.Event()
             found: list[native.Result] = []
@@ -175,47 +184,47 @@ def catch_up(args: argparse.Namespace) -> list[Row]:
             if not args.alone:
                 load.start()
             begun, cpu = time.time(), usage([leader])
-            away.begin()
+            lagging.begin()
             goal = applied(leader)[0]
 
             def caught_up() -> bool:
                 try:
-                    return applied(away)[0] >= goal  # noqa: B023
+                    return applied(lagging)[0] >= goal  # noqa: B023
                 except OSError:
                     return False
 
             wait(caught_up)
             took = time.time() - begun
             used = {name: seconds - cpu.get(name, 0) for name, seconds in
-                    usage([leader, away]).items()}
+                    usage([leader, lagging]).items()}
             ended.set()
             stages, before = [], begun
             for name, at in sorted(times_of(cluster.nodes).items(), key=lambda item: item[1]):
                 stages.append(f"{name} {at - before:.2f}")
                 before = at
             whole.append(Sample(took, sum(used.values())))
-            text = f"round {number + 1}: whole after {took:.2f} s ({', '.join(stages)}); CPU " + (
+            text = f"round {number + 1}: caught up in {took:.2f} s ({', '.join(stages)}); CPU " + (
                 ", ".join(f"{name} {seconds:.2f}" for name, seconds in used.items()))
             if not args.alone:
                 load.join()
                 ratios.append(found[0].p99_us / quiet.p99_us)
                 samples.append(Sample(found[0].p99_us / 1000))
                 text += (
-                    f"; p99 away {quiet.p99_us:.0f} us, meanwhile (worst second) "
-                    f"{found[0].p99_us:.0f} us; all three at rest {rest * 1000:.0f} us")
+                    f"; p99 while down {quiet.p99_us:.0f} us, during catch-up (worst second) "
+                    f"{found[0].p99_us:.0f} us; healthy cluster {rest * 1000:.0f} us")
             common.progress(text)
     speed = args.bytes / statistics.median(sample.value for sample in whole) / (1 << 20)
     first = Row(f"catch-up of {args.bytes >> 20} MiB", "s", 0.7, 0.5, False, [], whole)
     first.note = f"({speed:.0f} MiB/s)"
     if args.alone:
         return [first]
-    second = Row("put p99 meanwhile, its worst second, against the member away", "ms", 1.2, 1.1,
+    second = Row("put p99 during catch-up, worst second, against member down", "ms", 1.2, 1.1,
                  False, [], samples, ratios)
     return [first, second]
 
 
 def rows(args: argparse.Namespace) -> list[Row]:
-    """Both parts."""
+    """Returns the rows of the parts that are not skipped."""
     made = [] if args.skip == "slow" else [slow(args)]
     return made + ([] if args.skip == "catch-up" else catch_up(args))
 

@@ -1,8 +1,7 @@
-"""The data of the benchmarks: distinct random keys and values, from a seed.
+"""Generates distinct random keys and values for the benchmarks from a seed.
 
-Key number i is what the load generator asks for as key number i
-(`_core/loadgen/loadcore.key_text`), so a file of the first N records is a key space of N. Values
-are 256 hexadecimal digits.
+Key number i equals the load generator's key number i (`_core/loadgen/loadcore.key_text`), so the
+first N records fill a key space of size N. Values are 256 hexadecimal digits.
 
     record  0 u32 LE key length (32)   4 u32 LE value length (256)   8 key   40 value
 """
@@ -22,7 +21,7 @@ _DIGITS = np.frombuffer(b"0123456789abcdef", np.uint8)
 
 
 def _mix(seed: int, numbers: np.ndarray) -> np.ndarray:
-    """The given numbers of splitmix64 started at `seed`."""
+    """Returns the outputs of splitmix64 at the given positions, for the given seed."""
     with np.errstate(over="ignore"):
         z = np.uint64(seed) + (numbers + np.uint64(1)) * np.uint64(0x9E3779B97F4A7C15)
         z = (z ^ (z >> np.uint64(30))) * np.uint64(0xBF58476D1CE4E5B9)
@@ -31,7 +30,7 @@ def _mix(seed: int, numbers: np.ndarray) -> np.ndarray:
 
 
 def _hex(numbers: np.ndarray) -> np.ndarray:
-    """Rows of u64 as rows of hexadecimal digits, 16 each."""
+    """Converts rows of u64 to rows of hexadecimal digits, 16 per number."""
     raw = numbers.astype(">u8").view(np.uint8).reshape(len(numbers), -1)
     out = np.empty((raw.shape[0], raw.shape[1] * 2), np.uint8)
     out[:, 0::2] = _DIGITS[raw >> 4]
@@ -40,13 +39,13 @@ def _hex(numbers: np.ndarray) -> np.ndarray:
 
 
 def keys(seed: int, first: int, count: int) -> np.ndarray:
-    """`count` keys from number `first` on, a row each."""
+    """Returns `count` keys starting at number `first`, one per row."""
     numbers = np.arange(2 * first, 2 * (first + count), dtype=np.uint64).reshape(count, 2)
     return _hex(_mix(seed, numbers))
 
 
 def values(seed: int, first: int, count: int, size: int = VALUE_BYTES) -> np.ndarray:
-    """The values beside them; `size` is a multiple of 16."""
+    """Returns the values for the same range of keys. `size` must be a multiple of 16."""
     words = size // 16
     numbers = np.arange(words * first, words * (first + count), dtype=np.uint64)
     return _hex(_mix(seed ^ 0xABCD, numbers.reshape(count, words)))
@@ -54,7 +53,7 @@ def values(seed: int, first: int, count: int, size: int = VALUE_BYTES) -> np.nda
 
 def write_records(path: Path, seed: int, count: int, first: int = 0,
                   value_bytes: int = VALUE_BYTES) -> None:
-    """The file that feeder and `loadgen.bulk` take."""
+    """Writes a record file for the Go feeder and `loadgen.bulk`."""
     head = np.frombuffer(
         KEY_BYTES.to_bytes(4, "little") + value_bytes.to_bytes(4, "little"), np.uint8
     )
@@ -69,7 +68,7 @@ def write_records(path: Path, seed: int, count: int, first: int = 0,
 
 
 def write_jsonl(path: Path, seed: int, count: int, first: int = 0) -> None:
-    """The same records as `kvnode import` takes them: {"key": ..., "value": ...} a line."""
+    """Writes the same records for `kvnode import`, one {"key": ..., "value": ...} per line."""
     parts = [np.frombuffer(text, np.uint8) for text in (b'{"key":"', b'","value":"', b'"}\n')]
     with path.open("wb") as out:
         for at in range(0, count, CHUNK):

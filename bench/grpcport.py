@@ -1,8 +1,8 @@
-"""How fast is gRPC on the client port beside etcd?
+"""Compares the gRPC performance of kvnode and etcd.
 
-h2load (one prepared body), etcd's `benchmark`, `fanout` and `reader` (tests/peers) drive both in
-turn through the same port and protocol. Rows marked 1 M hold --keys keys of 32 bytes with values
-of 256, the others too: both servers are loaded once.
+The load comes from h2load, etcd's `benchmark`, and `fanout` and `reader` in tests/peers. Both
+servers are preloaded once with --keys keys of 32 bytes and values of 256 bytes. The large reads use
+separate servers that hold 1 GB.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ def _children_cpu() -> float:
 
 
 def _run(server: Server, *words: str) -> tuple[str, float, float]:
-    """Output of a peer program against the server, CPU seconds of server and tool."""
+    """Runs a load tool. Returns its output and the CPU seconds of the server and of the tool."""
     program = find(words[0])
     if program is None:
         raise SystemExit(f"{words[0]} is missing: install Go to have it built")
@@ -52,7 +52,7 @@ def _run(server: Server, *words: str) -> tuple[str, float, float]:
 
 
 def _benchmark(server: Server, *words: str, wanted: str = "Requests/sec") -> Sample:
-    """One run of etcd's benchmark: requests a second, total seconds, or a percentile in ms."""
+    """Runs etcd's benchmark. Returns requests per second, total seconds or a percentile in ms."""
     printed, cpu, tool = _run(server, "benchmark", *words)
     if "Error distribution" in printed:
         raise RuntimeError(f"benchmark {words[0]}: {printed[-2000:]}")
@@ -62,7 +62,7 @@ def _benchmark(server: Server, *words: str, wanted: str = "Requests/sec") -> Sam
         found, scale = re.findall(rf"{wanted}:\s+([\d.]+)", printed), 1.0
     if not found:
         raise RuntimeError(f"benchmark {words[0]}: no {wanted} in\n{printed[-2000:]}")
-    # `watch-latency` tells of its puts first, then of what is asked for.
+    # Use the last match, because `watch-latency` reports its puts before its watch events.
     return Sample(float(found[-1]) * scale, cpu, tool)
 
 
@@ -71,16 +71,16 @@ def _fanout(watchers: int, server: Server, number: int) -> Sample:
         server, "fanout", "-watchers", str(watchers), "-puts", str(FANOUT_PUTS[watchers]),
         "-prefix", f"fanout-{watchers}-{number}/",
     )
-    told = json.loads(printed)
-    if told["events"] != watchers * FANOUT_PUTS[watchers]:
+    result = json.loads(printed)
+    if result["events"] != watchers * FANOUT_PUTS[watchers]:
         raise RuntimeError(f"fanout: {printed}")
-    return Sample(told["events"] / told["seconds"], cpu, tool,
-                  f"{told['seconds']:.2f} s, writer {told['writer_seconds']:.2f} s, "
-                  f"{told['responses']} responses")
+    return Sample(result["events"] / result["seconds"], cpu, tool,
+                  f"{result['seconds']:.2f} s, writer {result['writer_seconds']:.2f} s, "
+                  f"{result['responses']} responses")
 
 
 def _native_fanout(seed: int, server: Server, number: int) -> Sample:
-    """The same with each server's own protocol: kvnode's, and etcd's as `fanout` speaks it."""
+    """Measures fan-out over the native protocol for kvnode, and over gRPC for etcd."""
     if not isinstance(server, Node):
         return _fanout(100, server, number)
     cpu = server.cpu_seconds()
@@ -90,15 +90,15 @@ def _native_fanout(seed: int, server: Server, number: int) -> Sample:
     return Sample(100 * result.per_second, server.cpu_seconds() - cpu, result.cpu_seconds)
 
 
-def _whole(mode: str, keys: int, server: Server, _: int) -> Sample:
-    """Seconds of one read of everything; the note tells what it cost in memory."""
+def _read_all(mode: str, keys: int, server: Server, _: int) -> Sample:
+    """Times one read of all keys. The sample's note gives the growth in memory."""
     before = server.memory()
     with server.watch_memory() as peak:
         printed, cpu, tool = _run(server, "reader", "-mode", mode, "-want", str(keys))
-    told = json.loads(printed)
+    result = json.loads(printed)
     grown = max(0, peak.pss_anon - before.pss_anon)
-    return Sample(told["seconds"], cpu, tool, f"Pss_Anon +{grown / (1 << 20):.0f} MiB, first "
-                  f"answer {told['first_seconds']:.2f} s")
+    return Sample(result["seconds"], cpu, tool, f"Pss_Anon +{grown / (1 << 20):.0f} MiB, first "
+                  f"response {result['first_seconds']:.2f} s")
 
 
 def _h2(server: Server, method: str, body: object, clients: int, streams: int,
@@ -156,7 +156,7 @@ def rows(args: argparse.Namespace) -> list[Row]:
                         "--total", str(BENCHMARK_PUTS))),
             *(compare(f"watch, 1 writer, {count:,} watchers on a prefix, events", "/s", 3, 3, True,
                       partial(_fanout, count)) for count in FANOUT_PUTS),
-            compare("native watch, 100 watchers of all keys, events; etcd's by gRPC", "/s", 2, 3,
+            compare("native watch, 100 watchers of all keys, events; etcd over gRPC", "/s", 2, 3,
                     True, partial(_native_fanout, args.seed)),
             compare("benchmark watch-latency, p99", "ms", 1, 0.8, False,
                     lambda s, _: _benchmark(s, "watch-latency", "--put-total", str(LATENCY_PUTS),
@@ -169,7 +169,7 @@ def rows(args: argparse.Namespace) -> list[Row]:
 
 
 def large_rows(args: argparse.Namespace) -> list[Row]:
-    """Reads of everything: a gigabyte in --keys keys."""
+    """Measures reading a whole store that holds 1 GB in --keys keys."""
     value_bytes = RANGE_BYTES // args.keys // 16 * 16
     args = argparse.Namespace(**vars(args) | {"rounds": min(args.rounds, 3)})
     with peers.loaded(args, args.keys, value_bytes) as servers:
@@ -177,7 +177,7 @@ def large_rows(args: argparse.Namespace) -> list[Row]:
         for name, mode in (("Range of 1 GB", "range"), ("RangeStream of 1 GB", "stream"),
                            ("10,000-key pages over 1 GB", "pages")):
             common.progress(name)
-            sides = _both(args, servers, partial(_whole, mode, args.keys))
+            sides = _both(args, servers, partial(_read_all, mode, args.keys))
             note = "; ".join(f"{side}: {samples[-1].note}" for side, samples in sides.items()
                              if samples)
             out.append(Row(name, "s", 0.5, 0.4, False, sides["etcd"], sides["kvnode"], note=note))

@@ -1,8 +1,8 @@
-"""h2load against a gRPC port: etcd's side of the single-request rows, both sides at the door.
+"""Runs h2load against a gRPC port.
 
-h2load sends one prepared body, so all its requests carry one key: etcd's best case. kvnode's native
-load draws keys from the whole space. What h2load can't see, gRPC errors in trailers, is checked
-otherwise: a put run must have moved the store's revision by as many as it sent.
+h2load repeats one prepared body, so all requests use the same key, which is etcd's best case.
+kvnode's native load generator uses the whole key space. h2load can't see gRPC errors in trailers,
+so `run` checks that every write advanced the store's revision.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ WARM_UP_SECONDS = 1
 
 
 class H2Result(NamedTuple):
-    """A run of h2load; CPU seconds of the tool and of the server, warm-up included."""
+    """The result of an h2load run. The CPU seconds include the warm-up."""
 
     requests: int
     per_second: float
@@ -38,24 +38,24 @@ class H2Result(NamedTuple):
 
 
 def body_of(message: object, path: Path) -> Path:
-    """A gRPC request body: no compression, length, message."""
+    """Writes a message to `path` as an uncompressed gRPC request body."""
     raw = message.SerializeToString()  # type: ignore[attr-defined]
     path.write_bytes(b"\0" + struct.pack(">I", len(raw)) + raw)
     return path
 
 
 def put_body(seed: int, path: Path) -> Path:
-    """The body of a Put of one preloaded key."""
+    """Writes the body of a Put of one preloaded key."""
     return body_of(pb.PutRequest(key=key_text(seed, 0), value=VALUE), path / "put.grpc")
 
 
 def range_body(seed: int, path: Path) -> Path:
-    """The body of a linearizable Range of one preloaded key."""
+    """Writes the body of a linearizable Range of one preloaded key."""
     return body_of(pb.RangeRequest(key=key_text(seed, 0)), path / "range.grpc")
 
 
 def txn_body(seed: int, path: Path, puts: int) -> Path:
-    """The body of a Txn that puts the first preloaded keys."""
+    """Writes the body of a Txn that puts the first preloaded keys."""
     ops = [
         pb.RequestOp(request_put=pb.PutRequest(key=key_text(seed, number), value=VALUE))
         for number in range(puts)
@@ -67,7 +67,7 @@ def run(server: Etcd | Node, method: str, body: Path, clients: int, streams: int
         seconds: float = 0.0, requests: int = 0, url: str = "") -> H2Result:
     """Runs load for `seconds`, or sends `requests` and records their latencies.
 
-    url: the server's plain client port by default. Errors: RuntimeError if a request failed.
+    `url` defaults to the server's plaintext client port. Raises RuntimeError if a request fails.
     """
     url = url or f"http://127.0.0.1:{server.port}"
     program = shutil.which("h2load")

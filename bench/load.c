@@ -1,18 +1,21 @@
-/* Load over HTTP/2 with a token and a certificate for each connection, which h2load has not.
+/* An HTTP/2 load generator. Unlike h2load, it gives each connection its own token and certificate.
 
    load -p PORT -m /etcdserverpb.KV/Put -d BODY [-c 100] [-s 10] [-w 1] [-t 4] [-T TOKENS]
         [-C CERTS] [-A CA]
 
-   BODY: a file with one gRPC message and its prefix, sent again and again. -c connections of -s
-   streams each; -w seconds of warm-up, -t seconds of measuring. TOKENS: a token a line. CERTS: two
-   lines a connection, the files of its certificate and of its key. -A: TLS; the authority of the
-   server. Connection n takes the n-th of each, from the first on again after the last.
+   -d      a file with one length-prefixed gRPC message, which every request sends
+   -c, -s  the number of connections, and of streams per connection
+   -w, -t  the seconds of warm-up and of measurement
+   -T      a file with one token per line
+   -C      a file with two lines per connection: the paths of its certificate and its key
+   -A      enables TLS and verifies the server against this CA
+   Tokens and certificates are assigned to the connections round-robin.
 
-   One thread. Prints one object of JSON: answered requests, refused ones (a grpc-status that is not
-   0, or no answer), seconds, percentiles of the time from request to answer in microseconds. Ends
-   with 1 and a line on standard error when a connection breaks.
+   The program uses one thread. It prints a JSON object with the number of successful requests, the
+   number refused (grpc-status is missing or not 0), the duration in seconds, and latency
+   percentiles in microseconds. If a connection breaks, it prints an error and exits with status 1.
 
-   Caller: bench/load.py, which builds it. */
+   bench/load.py builds and runs it. */
 
 #include <errno.h>
 #include <fcntl.h>
@@ -32,22 +35,22 @@
 
 #define WINDOW (1 << 24)
 #define OUT_BYTES (1 << 16)
-#define FRAME_BYTES (9 + 16384)   /* the largest */
+#define FRAME_BYTES (9 + 16384)   /* the largest frame */
 #define SAMPLES_MAX (1 << 25)
 
 typedef struct {
-  int fd, waits;                /* waits: for room to write */
+  int fd, waits;                /* waits: the socket's send buffer is full */
   SSL *ssl;
   nghttp2_session *session;
   const char *token;
-  size_t filled, written;       /* of `out`, which is more than all requests of a turn */
+  size_t filled, written;       /* offsets in `out`, which fits all requests of a turn */
   uint8_t out[OUT_BYTES];
 } connection;
 
 typedef struct {
   uint64_t began_us;
   size_t sent;
-  int fine;                     /* grpc-status: 0 came */
+  int fine;                     /* grpc-status 0 was received */
 } call;
 
 static const char *method = "";
@@ -79,7 +82,7 @@ static char *content(const char *path, size_t *n) {
   return data;
 }
 
-/* The lines of a file, in the order of connections; {NULL} without one. */
+/* Returns the lines of a file, or {NULL} if `path` is NULL. */
 static char **lines(const char *path, size_t *count) {
   size_t n, room = 2;
   char **found = calloc(room, sizeof *found), *text, *line;
@@ -116,7 +119,7 @@ static void ask(connection *c, call *one) {
   nghttp2_data_provider data = {{.ptr = one}, give_body};
   *one = (call){.began_us = now_us()};
   if (nghttp2_submit_request(c->session, NULL, head, c->token ? 7 : 6, &data, one) < 0)
-    fail("a request");
+    fail("submitting a request");
 }
 
 static int on_header(nghttp2_session *session, const nghttp2_frame *frame, const uint8_t *name,
@@ -135,7 +138,7 @@ static int on_close(nghttp2_session *session, int32_t id, uint32_t code, void *u
   return 0;
 }
 
-/* Writes until there is nothing left or no room: many frames at once, as h2load does. */
+/* Writes until all is sent or the socket is full. Like h2load, it batches frames. */
 static void write_out(connection *c) {
   for (c->waits = 0;;) {
     const uint8_t *frame;
@@ -153,7 +156,7 @@ static void write_out(connection *c) {
                : send(c->fd, c->out + c->written, left, MSG_NOSIGNAL);
     if (n <= 0) {
       if (c->ssl ? SSL_get_error(c->ssl, (int)n) != SSL_ERROR_WANT_WRITE : errno != EAGAIN)
-        fail("a connection broke while it was written");
+        fail("a connection broke during a write");
       c->waits = 1;
       return;
     }
@@ -168,9 +171,9 @@ static void read_in(connection *c) {
     if (n <= 0) {
       if (c->ssl ? SSL_get_error(c->ssl, (int)n) == SSL_ERROR_WANT_READ : n < 0 && errno == EAGAIN)
         return;
-      fail("a connection was ended by the server");
+      fail("the server closed a connection");
     }
-    if (nghttp2_session_mem_recv(c->session, data, n) != n) fail("the server's HTTP/2");
+    if (nghttp2_session_mem_recv(c->session, data, n) != n) fail("parsing HTTP/2");
     if (!c->ssl && n < (ssize_t)sizeof data) return;
   }
 }
@@ -189,7 +192,7 @@ static void open_connection(connection *c, int port, SSL_CTX *tls, char *cert, c
                  SSL_use_PrivateKey_file(c->ssl, key, SSL_FILETYPE_PEM) != 1))
       fail(cert);
     SSL_set_fd(c->ssl, c->fd);
-    if (SSL_connect(c->ssl) != 1) fail("a handshake");
+    if (SSL_connect(c->ssl) != 1) fail("TLS handshake");
   }
   fcntl(c->fd, F_SETFL, O_NONBLOCK);
 }

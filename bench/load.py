@@ -1,6 +1,6 @@
-"""The load generator with a token and a certificate for each connection: load.c, built and run.
+"""Builds and runs load.c, a load generator with a token and a certificate per connection.
 
-`check` compares it with h2load on a plain port:
+`check` compares it with h2load on a plaintext port:
 
     python -m bench.load --rounds 5
 """
@@ -23,8 +23,8 @@ SOURCE = Path(__file__).with_suffix(".c")
 PROGRAM = common.ROOT / "build" / "load"
 
 
-class Who(NamedTuple):
-    """Files that say who the connections are (load.c), and the TLS port; none: the plain one."""
+class Identity(NamedTuple):
+    """The credential files for load.c, and the TLS port. Port 0 selects the plaintext port."""
 
     tokens: Path | None = None
     certificates: Path | None = None
@@ -32,11 +32,11 @@ class Who(NamedTuple):
     port: int = 0
 
 
-NOBODY = Who()
+ANONYMOUS = Identity()
 
 
 def program() -> Path:
-    """The generator, built anew if its source has changed."""
+    """Returns the generator's path, and rebuilds it first if its source has changed."""
     if not PROGRAM.exists() or PROGRAM.stat().st_mtime < SOURCE.stat().st_mtime:
         PROGRAM.parent.mkdir(exist_ok=True)
         libraries = ["-lnghttp2", "-lssl", "-lcrypto"]
@@ -52,38 +52,41 @@ def _cpu() -> float:
     return use.ru_utime + use.ru_stime
 
 
-def words(server: Etcd | Node, path: str, body: Path, who: Who, connections: int, streams: int,
-          seconds: float) -> list[str]:
-    """Its command line."""
-    flags = {"-T": who.tokens, "-C": who.certificates, "-A": who.authority}
+def command_line(server: Etcd | Node, path: str, body: Path, identity: Identity,
+                 connections: int, streams: int, seconds: float) -> list[str]:
+    """Returns the generator's command line."""
+    flags = {"-T": identity.tokens, "-C": identity.certificates, "-A": identity.authority}
     given = [word for flag, file in flags.items() if file for word in (flag, str(file))]
     return [
-        str(program()), "-p", str(who.port or server.port), "-m", path, "-d", str(body), "-c",
+        str(program()), "-p", str(identity.port or server.port), "-m", path, "-d", str(body), "-c",
         str(connections), "-s", str(streams), "-t", f"{seconds:g}", *given,
     ]  # fmt: skip
 
 
-def run(server: Etcd | Node, path: str, body: Path, who: Who = NOBODY, connections: int = 100,
-        streams: int = 10, seconds: float = 4.0, wanted: str = "per_second") -> Sample:
-    """One run; its value is `wanted`: requests a second, or a percentile in us as p99_us.
-    RuntimeError if any was refused."""
+def run(server: Etcd | Node, path: str, body: Path, identity: Identity = ANONYMOUS,
+        connections: int = 100, streams: int = 10, seconds: float = 4.0,
+        wanted: str = "per_second") -> Sample:
+    """Runs the generator once. Raises RuntimeError if any request is refused.
+
+    `wanted` selects the sample's value: "per_second", or a percentile such as "p99_us".
+    """
     tool, cpu = _cpu(), server.cpu_seconds()
-    done = subprocess.run(words(server, path, body, who, connections, streams, seconds),
+    done = subprocess.run(command_line(server, path, body, identity, connections, streams, seconds),
                           capture_output=True, text=True)  # fmt: skip
     tool, cpu = _cpu() - tool, server.cpu_seconds() - cpu
     if done.returncode:
         raise RuntimeError(f"load: {done.stderr}")
-    told = json.loads(done.stdout)
-    if told["refused"] or not told["requests"]:
+    result = json.loads(done.stdout)
+    if result["refused"] or not result["requests"]:
         raise RuntimeError(f"load {path}: {done.stdout}")
-    told["per_second"] = told["requests"] / told["seconds"]
+    result["per_second"] = result["requests"] / result["seconds"]
     share = seconds / (seconds + h2.WARM_UP_SECONDS)
-    return Sample(told[wanted], cpu * share, tool * share,
-                  f"p50 {told['p50_us'] / 1000:.1f} ms, p99 {told['p99_us'] / 1000:.1f} ms")
+    return Sample(result[wanted], cpu * share, tool * share,
+                  f"p50 {result['p50_us'] / 1000:.1f} ms, p99 {result['p99_us'] / 1000:.1f} ms")
 
 
 def check(args: argparse.Namespace) -> list[Row]:
-    """The same load from h2load (first column) and from here, on one node without TLS."""
+    """Compares h2load (in the etcd column) with load.c, on one node without TLS."""
     rows = []
     with peers.folder(args) as path, peers.node(args, path) as node:
         for method, body in (("Put", h2.put_body), ("Range", h2.range_body)):

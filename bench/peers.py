@@ -1,7 +1,7 @@
-"""The two servers of a benchmark and what feeds them.
+"""Starts and preloads the etcd and kvnode servers for a benchmark.
 
-etcd runs with its defaults (fsync of every write) and a raised quota; kvnode with its defaults and
-the same quota. Both live in a directory of their own under --dir, removed at the end.
+Both run with their defaults, which sync every write, and with the same raised quota. Each has its
+own directory under --dir, which is removed at the end.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ FEED_BYTES = 1 << 20
 
 
 class Feed(NamedTuple):
-    """What the Go feeder printed."""
+    """The results that the Go feeder prints."""
 
     keys: int
     seconds: float
@@ -47,7 +47,7 @@ class Feed(NamedTuple):
 
 @contextlib.contextmanager
 def folder(args: argparse.Namespace) -> Iterator[Path]:
-    """An empty directory that is gone afterwards."""
+    """Yields an empty directory and removes it afterwards."""
     path = Path(tempfile.mkdtemp(dir=args.dir))
     try:
         yield path
@@ -56,14 +56,14 @@ def folder(args: argparse.Namespace) -> Iterator[Path]:
 
 
 def etcd(path: Path) -> Etcd:
-    """A fresh etcd, not started."""
+    """Returns a new etcd server that is not started yet."""
     if find("etcd") is None:
         raise SystemExit(why_missing())
     return Etcd(path / "etcd")
 
 
 def node(args: argparse.Namespace, path: Path) -> Node:
-    """A fresh node, not started."""
+    """Returns a new kvnode server that is not started yet."""
     return Node(path / "node", "--quota-backend-bytes", str(QUOTA_BYTES), *args.node_flag)
 
 
@@ -81,7 +81,7 @@ def add_tls_port(server: Etcd | Node, certificate: Certificate) -> int:
 
 def record_files(args: argparse.Namespace, count: int,
                  value_bytes: int = gen.VALUE_BYTES) -> list[Path]:
-    """Files that hold the first `count` records of the seed; made once and kept."""
+    """Returns files with the seed's first `count` records. They are cached in --dir."""
     paths = []
     for first in range(0, count, FILE_KEYS_MAX):
         n = min(FILE_KEYS_MAX, count - first)
@@ -96,7 +96,7 @@ def record_files(args: argparse.Namespace, count: int,
 
 
 def feeder(server: Etcd, path: Path, **flags: float) -> Feed:
-    """Runs the Go feeder over a file; flags are its own."""
+    """Runs the Go feeder on a record file, with the given command-line flags."""
     program = find("feeder")
     if program is None:
         raise SystemExit(why_missing())
@@ -134,7 +134,7 @@ def revision(server: Etcd | Node) -> int:
 @contextlib.contextmanager
 def loaded(args: argparse.Namespace, count: int,
            value_bytes: int = gen.VALUE_BYTES) -> Iterator[dict[str, Etcd | Node]]:
-    """The sides to measure, started, with `count` keys each."""
+    """Yields a running server for each side, preloaded with `count` keys."""
     with folder(args) as path, contextlib.ExitStack() as stack:
         servers: dict[str, Etcd | Node] = {}
         for side in (args.only,) if args.only else ("etcd", "kvnode"):

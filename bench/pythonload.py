@@ -1,8 +1,8 @@
-"""Puts through one Python client: `pythonload.py CLIENT PORT FLIGHT SECONDS`; prints JSON.
+"""Measures one Python client and prints JSON: `pythonload.py CLIENT PORT FLIGHT SECONDS`.
 
-CLIENT: aetcd, or kvnode's AsyncClient (grpc) or Client (native); mirror: it reads one. `pythons`
-runs each in a process of its own: aetcd lives in another environment. FLIGHT: how many puts are
-under way at a time.
+CLIENT is aetcd, grpc (kvnode's AsyncClient), native (kvnode's Client), or mirror (reads from a
+mirror instead of puts). FLIGHT is the number of puts in flight. `pythons` runs each client in its
+own process, because aetcd is installed in a separate environment.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ KEYS = 100_000
 
 
 def figures(puts: int, times: list[float], begun: float, cpu: float) -> dict[str, float]:
-    """What is printed."""
+    """Returns the results to print."""
     return {
         "per_second": puts / (time.perf_counter() - begun),
         "p50_us": statistics.median(times) * 1e6,
@@ -29,7 +29,7 @@ def figures(puts: int, times: list[float], begun: float, cpu: float) -> dict[str
 
 
 async def load(put: Callable[[bytes], Awaitable[Any]], flight: int, seconds: float) -> Any:
-    """`flight` coroutines that put, one after the other."""
+    """Runs `flight` coroutines that each send one put at a time."""
     await put(b"warm")
     times: list[float] = []
     begun, cpu = time.perf_counter(), time.process_time()
@@ -47,7 +47,7 @@ async def load(put: Callable[[bytes], Awaitable[Any]], flight: int, seconds: flo
 
 
 async def aetcd(port: int, flight: int, seconds: float) -> Any:
-    """The client of others."""
+    """Measures the third-party client aetcd."""
     import aetcd
 
     async with aetcd.Client(host="127.0.0.1", port=port, timeout=60) as client:
@@ -55,7 +55,7 @@ async def aetcd(port: int, flight: int, seconds: float) -> Any:
 
 
 async def grpc(port: int, flight: int, seconds: float) -> Any:
-    """kvnode's AsyncClient."""
+    """Measures kvnode's AsyncClient."""
     from kvnode import AsyncClient
 
     async with AsyncClient(f"http://127.0.0.1:{port}", timeout=60) as client:
@@ -63,7 +63,7 @@ async def grpc(port: int, flight: int, seconds: float) -> Any:
 
 
 def native(port: int, flight: int, seconds: float) -> Any:
-    """kvnode's Client over its own protocol."""
+    """Measures kvnode's Client over the native protocol."""
     from kvnode import Client
     from kvnode.base.codes import Kind
     from kvnode.client.messages import put_request
@@ -79,7 +79,7 @@ def native(port: int, flight: int, seconds: float) -> Any:
                 client.put(b"key/%d" % (number % KEYS), VALUE)
                 number += 1
             else:
-                # One half is begun while the other is under way.
+                # Submit half of the puts while the other half is in flight.
                 half = [client.submit(Kind.PUT, put_request(b"key/%d" % (one % KEYS), VALUE))
                         for one in range(number, number + flight // 2)]
                 if last is not None:
@@ -93,7 +93,7 @@ def native(port: int, flight: int, seconds: float) -> Any:
 
 
 def mirror(port: int, flight: int, seconds: float) -> Any:
-    """Reads of 1,000 keys that a mirror has."""
+    """Measures reads from a mirror of 1,000 keys."""
     from kvnode import Client
 
     keys = [b"mirror/%d" % number for number in range(1000)]
@@ -109,7 +109,7 @@ def mirror(port: int, flight: int, seconds: float) -> Any:
 
 
 def main(name: str, port: str, flight: str, seconds: str) -> None:
-    """Measures and prints."""
+    """Measures the named client and prints the results."""
     given = int(port), int(flight), float(seconds)
     if name in ("aetcd", "grpc"):
         result = asyncio.run({"aetcd": aetcd, "grpc": grpc}[name](*given))

@@ -1,7 +1,7 @@
-"""How fast are the Python clients beside aetcd, the one that others use with asyncio?
+"""Compares kvnode's Python clients with aetcd, an asyncio client for etcd.
 
-aetcd on etcd against kvnode's AsyncClient on the same etcd, and against its Client over tcp:// on a
-kvnode: puts of 256 bytes. And how many keys of a mirror a program reads in a second.
+The baseline is aetcd sending 256-byte puts to etcd. It is compared with AsyncClient on the same
+etcd, and with Client on kvnode over tcp://. The last row measures reads from a mirror.
 """
 
 from __future__ import annotations
@@ -19,12 +19,12 @@ from tests.clients import programs
 
 FLIGHT = 1000
 SECONDS_MAX = 120
-"""For one client's start, load and end."""
+"""The timeout for one client process, from start to exit."""
 LOAD = Path(__file__).with_name("pythonload.py")
 
 
 def rows(args: argparse.Namespace) -> list[Row]:
-    """Each client with one put at a time, and with many in flight."""
+    """Measures each client with one put at a time, and with many in flight."""
     interpreters = {"aetcd": str(programs.python("aetcd")), "": sys.executable}
     with peers.loaded(args, 0) as servers:
         def measure(side: str, client: str, flight: int) -> Callable[[int], Sample]:
@@ -58,7 +58,7 @@ def rows(args: argparse.Namespace) -> list[Row]:
         }
         reads = [measure("kvnode", "mirror", 1)(number) for number in range(args.rounds)
                  if "kvnode" in servers]
-    # The ratio of times is the inverse of the speed's.
+    # The latency bounds are the inverse of the required speedups.
     return [
         Row("AsyncClient on etcd, against aetcd: one put at a time, p50", "us", 1 / 1.1, 0.8,
             False, **found["grpc", 1]),
@@ -66,7 +66,7 @@ def rows(args: argparse.Namespace) -> list[Row]:
         Row("Client over tcp://, against aetcd on etcd: one put at a time, p50", "us", 1 / 1.5, 0.5,
             False, **found["native", 1]),
         Row("the same, 1,000 in flight", "/s", 15, 25, True, **found["native", FLIGHT]),
-        Row("reading a mirror; the ratio is to a million reads a second", "/s", 2, 3, True,
+        Row("reading a mirror, against a million reads per second", "/s", 2, 3, True,
             kvnode=reads, ratios=[sample.value / 1e6 for sample in reads]),
     ]
 

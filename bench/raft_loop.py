@@ -1,8 +1,8 @@
-"""What does one turn of the Ready loop cost in Python?
+"""Measures one turn of the Ready loop, without any I/O.
 
-A sole voter: propose -> ready -> on_persisted -> ready -> on_applied, with nothing behind it; and
-the leader of three, with its two followers' answers (their own turns are not counted). Prints
-microseconds per turn; a put's share is that divided by the puts in a batch.
+For a sole voter, a turn is propose -> ready -> on_persisted -> ready -> on_applied. For a leader of
+three it also includes handling the followers' responses, but not the followers' own work. Prints
+microseconds per turn. Divide by the batch size to get the cost per put.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from tests.raft.memory import MemoryStorage
 
 
 def sole_leader() -> Node:
-    """A sole voter that leads and has committed its first entry."""
+    """Returns a sole voter that is leader and has committed its first entry."""
     configuration = Configuration((MemberID(1),))
     storage = MemoryStorage(configuration)
     node = Node(
@@ -41,7 +41,7 @@ def sole_leader() -> Node:
 
 
 def measure(turns: int, proposals: int) -> float:
-    """Seconds per turn with `proposals` proposals in it."""
+    """Returns the seconds per turn of a sole voter, with `proposals` proposals per turn."""
     node = sole_leader()
     data = b"x" * 4096
     began = time.perf_counter()
@@ -56,7 +56,7 @@ def measure(turns: int, proposals: int) -> float:
 
 
 def measure_three(turns: int) -> float:
-    """Seconds per turn of a leader with two followers; one proposal a turn."""
+    """Returns the seconds per turn of a leader with two followers, with one proposal per turn."""
     cluster = Cluster(3, 1)
     leader = cluster.members[MemberID(1)]
     cluster.stabilize()
@@ -65,7 +65,7 @@ def measure_three(turns: int) -> float:
     node, data, spent = leader.node, b"x" * 4096, 0.0
     followers = [cluster.members[MemberID(2)].node, cluster.members[MemberID(3)].node]
     for _ in range(turns):
-        answers = []
+        responses = []
         began = time.perf_counter()
         node.propose(data)
         written = node.ready()
@@ -75,11 +75,11 @@ def measure_three(turns: int) -> float:
                 if message.to == follower.id:
                     follower.step(message)
             while (ready := follower.ready()) is not None:
-                answers += ready.messages + ready.messages_after_persist
+                responses += ready.messages + ready.messages_after_persist
                 follower.on_persisted(ready.number)
         began = time.perf_counter()
         node.on_persisted(written.number)
-        for message in answers:
+        for message in responses:
             node.step(message)
         ready = node.ready()
         node.on_applied(ready.committed.last)
@@ -96,12 +96,12 @@ def main() -> None:
     for proposals in (1, 4):
         best = sorted(measure(arguments.turns, proposals) for _ in range(arguments.rounds))
         print(
-            f"{proposals} proposals a turn: median {best[len(best) // 2] * 1e6:.2f} us,"
+            f"{proposals} proposals per turn: median {best[len(best) // 2] * 1e6:.2f} us,"
             f" best {best[0] * 1e6:.2f} us"
         )
     best = sorted(measure_three(arguments.turns // 4) for _ in range(arguments.rounds))
     print(
-        f"leader of three, 1 proposal a turn: median {best[len(best) // 2] * 1e6:.2f} us,"
+        f"leader of three, 1 proposal per turn: median {best[len(best) // 2] * 1e6:.2f} us,"
         f" best {best[0] * 1e6:.2f} us"
     )
 

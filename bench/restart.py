@@ -1,7 +1,7 @@
-"""How long from exec to `ready` with --keys keys, after a clean stop and after kill -9?
+"""Measures the time from exec to `ready` with --keys keys, after a clean stop and after kill -9.
 
-kvnode's whole node is killed, every process of it, so a start recovers as after a power cut.
-Some puts precede each kill, so that there is a log to apply again.
+All of kvnode's processes are killed, so it recovers as it would after a power cut. Some puts
+precede each kill, so that there is a log to replay.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ def _restart(args: argparse.Namespace, server: Etcd | Node, clean: bool) -> Samp
 
 
 def rows(args: argparse.Namespace) -> list[Row]:
-    """Clean and killed."""
+    """Returns one row for a clean stop and one for a kill."""
     with peers.loaded(args, args.keys) as servers:
         found = {}
         for clean in (True, False):

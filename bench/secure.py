@@ -1,9 +1,9 @@
-"""What do users and certificates cost, beside etcd and beside kvnode without them?
+"""Measures the cost of authentication and client certificates.
 
-100 connections of 10 streams each. Each connection has a certificate of its own, and once
-authentication is on, it is a user of its own with a token. Three servers: etcd and kvnode with TLS
-and users, and `open`, a kvnode with neither. All hold one key. HTTP/1.1 has a port of its own: etcd
-is several times slower with TLS where gRPC shares one.
+The load uses 100 connections with 10 streams each. Each connection has its own certificate and,
+once authentication is on, its own user and token. There are three servers, each with one key: etcd
+and kvnode with TLS and users, and `open`, a kvnode with neither. HTTP/1.1 gets its own port,
+because etcd's TLS is several times slower on a shared one.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ import grpc
 
 from bench import common, h2, load, peers
 from bench.common import Row, Sample
-from bench.load import NOBODY, Who
+from bench.load import ANONYMOUS, Identity
 from kvnode.proto import auth_pb2 as authpb
 from kvnode.proto import rpc_pb2 as pb
 from tests.support.authority import Authority
@@ -36,15 +36,15 @@ Measure = Callable[[int], Sample]
 
 
 class World(NamedTuple):
-    """The servers by side, and how connections come to each by TLS."""
+    """The server of each side, and the credentials for its TLS port."""
 
     servers: dict[str, Server]
-    secure: dict[str, Who]
+    secure: dict[str, Identity]
 
 
 @contextlib.contextmanager
 def running(args: argparse.Namespace) -> Iterator[World]:
-    """Started servers. They listen without TLS, too."""
+    """Yields the running servers. Each also has a plaintext port."""
     with peers.folder(args) as path, contextlib.ExitStack() as stack:
         authority = Authority(path)
         own = authority.server()
@@ -61,7 +61,7 @@ def running(args: argparse.Namespace) -> Iterator[World]:
             if side != "open":
                 port = peers.add_tls_port(server, own)
                 server.argv += flags
-                world.secure[side] = Who(None, certificates, authority.root.cert, port)
+                world.secure[side] = Identity(None, certificates, authority.root.cert, port)
             stack.enter_context(server)
             world.servers[side] = server
             with grpc.insecure_channel(f"127.0.0.1:{server.port}") as channel:
@@ -71,15 +71,15 @@ def running(args: argparse.Namespace) -> Iterator[World]:
 
 
 def log_in(server: Server, file: Path) -> Path:
-    """Turns authentication on, makes the users, and writes a token of each into `file`."""
+    """Creates the users, enables authentication, and writes one token per user to `file`."""
     rights = authpb.Permission(permType=authpb.Permission.READWRITE, key=b"\0", range_end=b"\0")
     with grpc.insecure_channel(f"127.0.0.1:{server.port}") as channel:
 
         def call(method: str, **fields: Any) -> bytes:
             name = f"Auth{method.removeprefix('Auth')}Request"
             request = getattr(pb, name)(**fields).SerializeToString()
-            answer = channel.unary_unary(f"/etcdserverpb.Auth/{method}")(request, timeout=60)
-            return bytes(answer)
+            response = channel.unary_unary(f"/etcdserverpb.Auth/{method}")(request, timeout=60)
+            return bytes(response)
 
         call("RoleAdd", name="all")
         call("RoleGrantPermission", name="all", perm=rights)
@@ -100,64 +100,69 @@ def log_in(server: Server, file: Path) -> Path:
 
 
 def rows(args: argparse.Namespace) -> list[Row]:
-    """The table; without users where kvnode has none."""
+    """Returns the rows. Those that need users are omitted if the users can't be created."""
     bodies = {"Put": h2.put_body(args.seed, args.dir), "Range": h2.range_body(args.seed, args.dir)}
     found: list[Row] = []
     with running(args) as world:
         servers, secure = world
 
-        def at(side: str, method: str, who: Who) -> Measure:
+        def at(side: str, method: str, identity: Identity) -> Measure:
             path = f"/etcdserverpb.KV/{method}"
             return lambda _: load.run(
-                servers[side], path, bodies[method], who, seconds=args.seconds
+                servers[side], path, bodies[method], identity, seconds=args.seconds
             )
 
-        def beside_etcd(what: str, leasts: tuple[float, float], whos: dict[str, Who]) -> None:
-            for method, least in zip(bodies, leasts, strict=True):
+        def against_etcd(
+            what: str, minimums: tuple[float, float], identities: dict[str, Identity]
+        ) -> None:
+            for method, least in zip(bodies, minimums, strict=True):
                 common.progress(f"{method}, {what}")
                 samples = common.interleave(
-                    args, {side: at(side, method, who) for side, who in whos.items()}
+                    args,
+                    {side: at(side, method, identity) for side, identity in identities.items()}
                 )
                 found.append(Row(f"gRPC {method}, {what}", "/s", least, least, True, **samples))
 
-        beside_etcd("certificates", (4, 5), secure)
+        against_etcd("certificates", (4, 5), secure)
         plain = {}
         try:
             for side in secure:
-                plain[side] = Who(log_in(servers[side], args.dir / f"tokens-{side}"))
+                plain[side] = Identity(log_in(servers[side], args.dir / f"tokens-{side}"))
         except grpc.RpcError as error:
-            common.progress(f"{side} has no users: {error.details()}")
+            common.progress(f"could not create users on {side}: {error.details()}")
             return found
-        beside_etcd("users", (5, 7), plain)
-        both = {side: who._replace(tokens=plain[side].tokens) for side, who in secure.items()}
-        beside_etcd("users and certificates", (4, 5), both)
+        against_etcd("users", (5, 7), plain)
+        both = {side: identity._replace(tokens=plain[side].tokens)
+                for side, identity in secure.items()}
+        against_etcd("users and certificates", (4, 5), both)
         if "kvnode" in plain:
-            found += _beside_itself(args, servers, plain["kvnode"], at)
+            found += _against_itself(args, servers, plain["kvnode"], at)
     return found
 
 
-def _beside_itself(args: argparse.Namespace, servers: dict[str, Server], who: Who,
-                   at: Callable[[str, str, Who], Measure]) -> list[Row]:
-    """kvnode with users against kvnode without, and while others log in against quiet."""
+def _against_itself(args: argparse.Namespace, servers: dict[str, Server], identity: Identity,
+                    at: Callable[[str, str, Identity], Measure]) -> list[Row]:
+    """Compares kvnode with and without users, and with and without concurrent logins."""
     found = []
     for method in ("Put", "Range"):
-        common.progress(f"{method}, beside kvnode without users")
+        common.progress(f"{method}, against kvnode without users")
         pairs = [
-            (at("open", method, NOBODY)(0), at("kvnode", method, who)(0))
+            (at("open", method, ANONYMOUS)(0), at("kvnode", method, identity)(0))
             for _ in range(args.rounds)
         ]
         ratios = [users.value / free.value for free, users in pairs]
-        found.append(Row(f"gRPC {method}, users, beside kvnode without", "/s", 0.9, 1, True,
+        found.append(Row(f"gRPC {method}, users, against kvnode without users", "/s", 0.9, 1, True,
                          kvnode=[users for _, users in pairs], ratios=ratios))  # fmt: skip
     common.progress("Put, while others log in")
     node, body = servers["kvnode"], h2.put_body(args.seed, args.dir)
     request = pb.AuthenticateRequest(name="u0", password=PASSWORD)
     login = h2.body_of(request, args.dir / "login.grpc")
-    put = partial(load.run, node, "/etcdserverpb.KV/Put", body, who, 10, 1, args.seconds, "p99_us")
+    put = partial(load.run, node, "/etcdserverpb.KV/Put", body, identity, 10, 1,
+                  args.seconds, "p99_us")
     samples, ratios = [], []
     for _ in range(args.rounds):
         quiet = put()
-        words = load.words(node, LOGIN, login, NOBODY, 10, 10, args.seconds + 4)
+        words = load.command_line(node, LOGIN, login, ANONYMOUS, 10, 10, args.seconds + 4)
         with subprocess.Popen(words, stdout=subprocess.DEVNULL) as others:
             samples.append(put())
             others.terminate()

@@ -1,8 +1,8 @@
-"""How many single puts and reads a second, and how long does a lone put take?
+"""Measures the throughput of single-key puts and reads, and the latency of one put at a time.
 
-etcd under h2load (10 connections x 100 streams; 1 x 1 for the lone put), kvnode under its native
-load generator (1 connection x 1,000 packed; 100 x 10 not packed; 1 x 1). Both hold --keys keys.
-The lone put is also timed through the Python client, as a note.
+etcd is driven by h2load, with 10 connections x 100 streams. kvnode is driven by its native load
+generator, with 1 x 1,000 packed or 100 x 10 unpacked requests. Both hold --keys keys and use 1 x 1
+for latency. A note also gives the latency through the Python client.
 """
 
 from __future__ import annotations
@@ -16,13 +16,13 @@ from bench.common import Row, Sample
 from kvnode._core.loadgen.loadcore import key_text
 from kvnode.loadgen import native
 
-ALONE_REQUESTS = 4000
+SINGLE_REQUESTS = 4000
 CLIENT_REQUESTS = 500
 
 
 def _h2(server: object, method: str, body: object, seconds: float) -> Sample:
     result = h2.run(server, method, body, 10, 100, seconds)  # type: ignore[arg-type]
-    # The counters saw the warm-up too: shown for the measured seconds.
+    # The CPU times include the warm-up, so scale them to the measured period.
     share = seconds / (seconds + h2.WARM_UP_SECONDS)
     return Sample(result.per_second, result.server_cpu * share, result.tool_cpu * share)
 
@@ -36,23 +36,23 @@ def _native(args: argparse.Namespace, server: peers.Node, shape: native.Shape, r
         result = load.run(args.seconds)
         cpu = server.cpu_seconds() - cpu
     packing = result.requests / result.messages
-    note = f"p50 {result.p50_us:.0f} us, p99 {result.p99_us:.0f} us, {packing:.0f} a message"
+    note = f"p50 {result.p50_us:.0f} us, p99 {result.p99_us:.0f} us, {packing:.0f} per message"
     return Sample(result.per_second, cpu, result.cpu_seconds, note)
 
 
-def _alone(args: argparse.Namespace, server: peers.Node, number: int) -> Sample:
+def _latency(args: argparse.Namespace, server: peers.Node, number: int) -> Sample:
     with native.driver(server.endpoint, native.ALONE, reads=False, key_space=args.keys,
                        seed=args.seed, draw_seed=number) as load:
         load.run(0.5)
         cpu = server.cpu_seconds()
-        result = load.run(600.0, requests_max=ALONE_REQUESTS)
+        result = load.run(600.0, requests_max=SINGLE_REQUESTS)
         cpu = server.cpu_seconds() - cpu
     note = f"p99 {result.p99_us:.0f} us, Python client p50 {_python_client(args, server):.0f} us"
     return Sample(result.p50_us, cpu, result.cpu_seconds, note)
 
 
 def _python_client(args: argparse.Namespace, server: peers.Node) -> float:
-    """p50 in microseconds of puts through kvnode.client, one at a time."""
+    """Returns the p50 in microseconds of sequential puts through kvnode.client."""
     from kvnode.client.client import Client
 
     client = Client(endpoints=server.endpoint)
@@ -66,7 +66,7 @@ def _python_client(args: argparse.Namespace, server: peers.Node) -> float:
 
 
 def rows(args: argparse.Namespace) -> list[Row]:
-    """Puts packed and not, reads, and the lone put."""
+    """Returns the rows for packed puts, unpacked puts, reads and put latency."""
     with peers.loaded(args, args.keys) as servers:
         etcd, node = servers.get("etcd"), servers.get("kvnode")
         put, read = h2.put_body(args.seed, args.dir), h2.range_body(args.seed, args.dir)
@@ -79,8 +79,8 @@ def rows(args: argparse.Namespace) -> list[Row]:
                 "kvnode": lambda n: _native(args, node, shape, method == "Range", n),
             })
 
-        def etcd_alone(_: int) -> Sample:
-            result = h2.run(etcd, "Put", put, 1, 1, requests=ALONE_REQUESTS)
+        def etcd_latency(_: int) -> Sample:
+            result = h2.run(etcd, "Put", put, 1, 1, requests=SINGLE_REQUESTS)
             return Sample(result.p50_us, result.server_cpu, result.tool_cpu,
                           f"p99 {result.p99_us:.0f} us")
 
@@ -89,7 +89,7 @@ def rows(args: argparse.Namespace) -> list[Row]:
         reads = compare("reads, 1 x 1,000 packed", "Range", native.PACKED)
         common.progress("puts, one at a time")
         alone = common.interleave(
-            args, {"etcd": etcd_alone, "kvnode": lambda n: _alone(args, node, n)}
+            args, {"etcd": etcd_latency, "kvnode": lambda n: _latency(args, node, n)}
         )
     return [
         Row("puts, 1 x 1,000 packed, against h2load 10 x 100", "/s", 2, 5, True, **packed),

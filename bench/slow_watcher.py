@@ -1,8 +1,9 @@
-"""One of 1,000 watchers stops reading during many puts: what do the others pay?
+"""Measures the effect on other clients when one of 1,000 watchers stops reading.
 
-Answers: put p99 with and without it (etcd's `benchmark put`, interleaved rounds), the peak of the
-node's private memory, and whether the watcher, once it reads again, gets every event. The readers
-are raw HTTP/2 connections that throw bytes away, so that the client is not what is measured.
+It reports put p99 with and without the stalled watcher (etcd's `benchmark put`, in interleaved
+rounds) and the node's peak private memory. It also checks that the watcher gets every event once it
+resumes. The other watchers are raw HTTP/2 connections that discard their input, so that they don't
+become the bottleneck.
 
     .venv/bin/python -m bench.slow_watcher [--puts 500000] [--rounds 3] [--watchers 1000]
 """
@@ -33,7 +34,7 @@ from tests.support.watchstream import dial
 
 WINDOW = 1 << 30
 PER_CONNECTION = 111
-# `benchmark put` writes random 8-byte keys of one byte value each: all of them are watched.
+# Watch all keys, because `benchmark put` writes random ones.
 KEY, END = b"\0", b"\0"
 SMALL_WINDOW = (("grpc.http2.bdp_probe", 0), ("grpc.http2.lookahead_bytes", 65536))
 
@@ -44,7 +45,7 @@ def frame(kind: int, flags: int, stream: int, payload: bytes) -> bytes:
 
 
 def literal(name: bytes, value: bytes) -> bytes:
-    """A header field without index and Huffman code (RFC 7541 6.2.2)."""
+    """Encodes a header field without indexing or Huffman coding (RFC 7541 6.2.2)."""
     return bytes([0, len(name)]) + name + bytes([len(value)]) + value
 
 
@@ -54,7 +55,7 @@ def create(key: bytes, end: bytes) -> rpc_pb2.WatchRequest:
 
 
 class Drains:
-    """Watchers that read all the time and look at nothing."""
+    """Watchers that read continuously and discard the data."""
 
     def __init__(self, port: int, watchers: int) -> None:
         self.selector = selectors.DefaultSelector()
@@ -87,12 +88,12 @@ class Drains:
         self.selector.register(sock, selectors.EVENT_READ, [0])
 
     def _run(self) -> None:
-        room = bytearray(1 << 20)
+        buffer = bytearray(1 << 20)
         while not self.ended:
             for key, _ in self.selector.select(0.2):
                 sock = key.fileobj
                 assert isinstance(sock, socket.socket)
-                n = sock.recv_into(room)
+                n = sock.recv_into(buffer)
                 self.bytes += n
                 key.data[0] += n
                 if key.data[0] >= WINDOW // 2:
@@ -109,7 +110,7 @@ class Drains:
 
 
 class Stalled:
-    """A watcher that does not read until `rest` is asked for."""
+    """A watcher that does not read until `read_until` is called."""
 
     def __init__(self, port: int) -> None:
         self.channel = dial(f"127.0.0.1:{port}", *SMALL_WINDOW)
@@ -128,8 +129,8 @@ class Stalled:
         yield create(KEY, END)
         self.wait.wait()
 
-    def rest(self, upto: int) -> int:
-        """Reads until that revision; how many events. They must come without gap or repeat."""
+    def read_until(self, upto: int) -> int:
+        """Reads up to a revision, checks for gaps and duplicates, and returns the event count."""
         count = 0
         for response in self.call:
             for event in response.events:
@@ -148,7 +149,7 @@ class Stalled:
 
 @dataclass
 class Run:
-    """One load of puts."""
+    """The results of one run."""
 
     p99_ms: float
     puts_per_second: float
@@ -159,7 +160,7 @@ class Run:
 
 
 def load(folder: Path, puts: int, watchers: int, stall: bool) -> Run:
-    """A fresh node, `watchers` watchers (one of them stalled), and the puts."""
+    """Sends the puts to a new node with `watchers` watchers. With `stall`, one does not read."""
     program = find("benchmark")
     assert program is not None
     node = Node(folder)
@@ -181,7 +182,7 @@ def load(folder: Path, puts: int, watchers: int, stall: bool) -> Run:
         assert p99 and rate, done.stdout
         caught, begun = 0, time.monotonic()
         if stalled is not None:
-            caught = stalled.rest(stalled.revision + puts)
+            caught = stalled.read_until(stalled.revision + puts)
             stalled.close()
         took = time.monotonic() - begun
         drains.close()
@@ -203,9 +204,9 @@ def main() -> None:
             for stall in ((False, True), (True, False))[number % 2]:
                 run = load(Path(folder) / f"{number}-{stall}", args.puts, args.watchers, stall)
                 runs[stall] = run
-                print(f"round {number}, {'one stalled' if stall else 'all read'}: {run}")
+                print(f"round {number}, {'one stalled' if stall else 'none stalled'}: {run}")
             ratios.append(runs[True].p99_ms / runs[False].p99_ms)
-    print(f"put p99, one stalled / all read: {statistics.median(ratios):.2f} {ratios}")
+    print(f"put p99, one stalled / none stalled: {statistics.median(ratios):.2f} {ratios}")
 
 
 if __name__ == "__main__":

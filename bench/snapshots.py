@@ -1,8 +1,8 @@
-"""How long do a snapshot and a restore of --keys keys of 1 KB take, and what do they cost others?
+"""Measures saving and restoring a snapshot of --keys keys of 1 KB, and the effect on puts.
 
-Each side's own commands: etcdctl and etcdutl, `kvnode snapshot`. The way back ends when a client is
-served. Memory is the command's highest, or by how much that of the process rose which answers it;
-both count pages of mapped files. Puts are timed while one save follows another.
+Each side uses its own tools: etcdctl and etcdutl, or `kvnode snapshot`. A restore is timed until
+the server is ready for clients. Memory is the larger of the command's peak and the growth of the
+serving process, including mapped files. Puts are timed during back-to-back saves.
 """
 
 from __future__ import annotations
@@ -24,13 +24,13 @@ from tests.support.process import cpu_seconds
 
 VALUE_BYTES = 1024
 MEMORY_BYTES = 200_000_000
-LOOK_SECONDS = 0.01
+POLL_SECONDS = 0.01
 MB = 1_000_000
 _PEAK = re.compile(r"VmHWM:\s*(\d+) kB")
 
 
-class Ran(NamedTuple):
-    """What a command took."""
+class Usage(NamedTuple):
+    """The time and memory that a command used."""
 
     seconds: float
     cpu: float
@@ -38,27 +38,27 @@ class Ran(NamedTuple):
 
 
 def _peak(pid: int) -> int:
-    """Highest resident bytes of a process; 0: it has ended."""
+    """Returns the peak resident bytes of a process, or 0 if it has exited."""
     with contextlib.suppress(OSError):
         if found := _PEAK.search(Path(f"/proc/{pid}/status").read_text()):
             return int(found[1]) * 1024
     return 0
 
 
-def _run(*words: str | Path) -> Ran:
+def _run(*words: str | Path) -> Usage:
     begun, cpu, peak = time.monotonic(), 0.0, 0
     with subprocess.Popen(words, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE,
                           env=os.environ | {"PYTHONPATH": str(common.ROOT)}) as process:
         while process.poll() is None:
             cpu, peak = max(cpu, cpu_seconds(process.pid)), max(peak, _peak(process.pid))
-            time.sleep(LOOK_SECONDS)
+            time.sleep(POLL_SECONDS)
         assert process.stderr is not None
         if process.returncode:
             raise RuntimeError(f"{words}: {process.stderr.read().decode()}")
-    return Ran(time.monotonic() - begun, cpu, peak)
+    return Usage(time.monotonic() - begun, cpu, peak)
 
 
-def _save(server: Etcd | Node, path: Path) -> Ran:
+def _save(server: Etcd | Node, path: Path) -> Usage:
     if isinstance(server, Etcd):
         program = find("etcdctl")
         assert program is not None
@@ -67,10 +67,10 @@ def _save(server: Etcd | Node, path: Path) -> Ran:
 
 
 def _measured_save(server: Etcd | Node, path: Path, memory: list[Sample]) -> Sample:
-    # Not the applier: it maps what it scrubs, saves or not.
+    # Ignore the applier, whose scrubbing maps pages whether or not a save is running.
     pid = server.pid if isinstance(server, Etcd) else server.process_ids()["gateway-0"]
     cpu = server.cpu_seconds()
-    Path(f"/proc/{pid}/clear_refs").write_text("5")      # the peak begins anew
+    Path(f"/proc/{pid}/clear_refs").write_text("5")      # resets the peak
     before = _peak(pid)
     ran = _save(server, path)
     rise = _peak(pid) - before
@@ -96,7 +96,7 @@ def _restore(args: argparse.Namespace, side: str, path: Path, memory: list[Sampl
 
 
 def _puts(args: argparse.Namespace, server: Etcd | Node, path: Path) -> Sample:
-    """p99 of puts while saves follow each other."""
+    """Measures put p99 during back-to-back saves."""
     def saves() -> float:
         begun = time.monotonic()
         until = begun + max(args.seconds, tails.SECONDS_MIN) - 2 * tails.FIRE_AFTER_SECONDS
@@ -108,12 +108,12 @@ def _puts(args: argparse.Namespace, server: Etcd | Node, path: Path) -> Sample:
 
 
 def rows(args: argparse.Namespace) -> list[Row]:
-    """Saving, puts meanwhile, and the way back."""
+    """Returns the rows for saving, put latency, restoring and memory."""
     saving: dict[str, list[Sample]] = {side: [] for side in common.SIDES}
     restoring: dict[str, list[Sample]] = {side: [] for side in common.SIDES}
     with peers.folder(args) as where, peers.loaded(args, args.keys, VALUE_BYTES) as servers:
         files = {side: where / f"{side}.db" for side in servers}
-        time.sleep(tails.SETTLE_SECONDS)    # what follows the preload is no part of a save
+        time.sleep(tails.SETTLE_SECONDS)    # let the preload's write-back finish first
         saved = common.interleave(args, {
             side: lambda _, side=side: _measured_save(servers[side], files[side], saving[side])
             for side in servers})

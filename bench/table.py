@@ -1,4 +1,4 @@
-"""All rows of the speed and memory table, beside real etcd. `make bench` runs this.
+"""Prints the table that compares kvnode's speed and memory with etcd's. `make bench` runs this.
 
     python -m bench.table                                  everything, 1 M keys, 5 rounds
     python -m bench.table --row single --keys 100000 --rounds 3
@@ -22,26 +22,26 @@ from bench import (
     tails,
 )
 
-QUESTIONS = {"bulk": bulk.rows, "single": single.rows, "restart": restart.rows,
+BENCHMARKS = {"bulk": bulk.rows, "single": single.rows, "restart": restart.rows,
              "tails": tails.rows, "grpc": grpcport.rows, "large": grpcport.large_rows,
              "secure": secure.rows, "cluster": cluster.rows,
              "pythons": pythons.rows, "snapshots": snapshots.rows}
 
 
 def main() -> None:
-    """Prints the table row by row, so that a broken question costs only itself."""
+    """Prints rows as they are measured. A benchmark that fails does not stop the others."""
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("--row", action="append", choices=QUESTIONS, help="only these questions")
+    parser.add_argument("--row", action="append", choices=BENCHMARKS, help="benchmark to run")
     cluster.add_options(parser)
     tails.add_options(parser)
     args = common.options(parser)
     common.print_header(args)
     failed = []
-    for name in args.row or QUESTIONS:
+    for name in args.row or BENCHMARKS:
         try:
-            common.print_rows(args, QUESTIONS[name](args))
+            common.print_rows(args, BENCHMARKS[name](args))
         except Exception as error:
             common.progress(f"{name}: {type(error).__name__}: {error}")
             failed.append(name)

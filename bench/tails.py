@@ -1,15 +1,15 @@
-"""Does put latency stay flat: with many keys, during checkpoints, compaction and defragmentation?
+"""Measures put p99 with many keys, and during checkpoints, compaction and defragmentation.
 
-Puts come at a fixed rate and are timed from the moment they were due, so a stall counts for every
-put that it delayed. Each ratio is kvnode's p99 under the condition over its p99 in quiet, in
-alternation; etcd's own ratio stands beside it for comparison.
+Puts are sent at a fixed rate and timed from the moment they were due, so a stall counts for every
+put that it delays. Each ratio is kvnode's p99 under a condition divided by its p99 in a quiet run
+just before. A note gives the same ratio for etcd.
 
-quiet        10,000 keys, no other load
-many keys    --large-keys keys
-checkpoint   5,000 new random keys a second beside, in batches of 100: each checkpoint (one a
-             second) then has pages all over the tree to write
-compaction   a million revisions of the small key space, compacted at the head during the run
-defrag       a defragmentation of that during the run
+quiet        The store has 10,000 keys and no other load.
+many keys    The store has --large-keys keys.
+checkpoint   Another client adds 5,000 random keys per second in batches of 100. Each checkpoint
+             (one per second) then has to write pages all over the tree.
+compaction   A million revisions of the 10,000 keys are compacted during the run.
+defrag       The same store is defragmented during the run.
 """
 
 from __future__ import annotations
@@ -33,18 +33,18 @@ from tests.support.node import Node
 SMALL_KEYS = 10_000
 RATE = 1000.0
 FIRE_AFTER_SECONDS = 0.5
-BESIDE_BATCHES = 50
+BATCH_RATE = 50
 SECONDS_MIN = 8.0
 SETTLE_SECONDS = 10
 
 
 def paced(args: argparse.Namespace, server: Etcd | Node, key_space: int,
           during: Callable[[], float] | None = None) -> Sample:
-    """p99 in milliseconds of puts at RATE; `during` runs beside them and says how long it took."""
+    """Measures put p99 in ms at RATE. `during` runs concurrently and returns its own duration."""
     took: list[float] = []
 
     def fire() -> None:
-        time.sleep(FIRE_AFTER_SECONDS)  # the load's, not a test's: it shall be under way
+        time.sleep(FIRE_AFTER_SECONDS)  # let the load start first
         assert during is not None
         took.append(during())
 
@@ -69,7 +69,7 @@ def paced(args: argparse.Namespace, server: Etcd | Node, key_space: int,
     cpu = server.cpu_seconds() - cpu
     note = f"p50 {p50 / 1000:.2f} p99.9 {p999 / 1000:.2f} max {top / 1000:.1f} ms"
     if took:
-        note += f", beside it {took[0]:.2f} s"
+        note += f", background work {took[0]:.2f} s"
     return Sample(p99 / 1000, cpu, tool, note)
 
 
@@ -85,8 +85,8 @@ def _timed(action: Callable[[], object]) -> Callable[[], float]:
 def _revision(server: Etcd | Node) -> int:
     if isinstance(server, Etcd):
         return peers.revision(server)
-    answer = bulk.call(server.endpoint, Kind.RANGE, pb.RangeRequest(key=b"none"))
-    return pb.RangeResponse.FromString(answer).header.revision
+    response = bulk.call(server.endpoint, Kind.RANGE, pb.RangeRequest(key=b"none"))
+    return pb.RangeResponse.FromString(response).header.revision
 
 
 def _compact(server: Etcd | Node) -> None:
@@ -106,7 +106,7 @@ def _defrag(server: Etcd | Node) -> None:
 
 
 def _history(args: argparse.Namespace, server: Etcd | Node) -> None:
-    """--keys revisions over the small key space: the same records, keys taken again and again."""
+    """Creates --keys revisions by writing the small key space repeatedly."""
     [small] = peers.record_files(args, SMALL_KEYS)
     times = max(args.keys // SMALL_KEYS, 1)
     if isinstance(server, Etcd):
@@ -118,14 +118,14 @@ def _history(args: argparse.Namespace, server: Etcd | Node) -> None:
 
 
 def _dirtying(args: argparse.Namespace, server: Etcd | Node, key_space: int) -> Sample:
-    """The paced puts, with new keys beside them that dirty pages all over the tree."""
+    """Measures put p99 while new keys dirty pages all over the tree."""
     count = min(args.keys, peers.FILE_KEYS_MAX)
     path = peers.record_files(args, count)[0]
     seconds = max(args.seconds, SECONDS_MIN)
-    batches = min(int(seconds * BESIDE_BATCHES), count // 100)
+    batches = min(int(seconds * BATCH_RATE), count // 100)
 
     def etcd() -> None:
-        peers.feeder(server, path, clients=4, batch=100, limit=batches * 100, rate=BESIDE_BATCHES)
+        peers.feeder(server, path, clients=4, batch=100, limit=batches * 100, rate=BATCH_RATE)
 
     def kvnode() -> None:
         with path.open("rb") as file:
@@ -134,7 +134,7 @@ def _dirtying(args: argparse.Namespace, server: Etcd | Node, key_space: int) -> 
 
         def evenly() -> Iterator[bytes]:
             for number, body in enumerate(bodies):
-                time.sleep(max(begun + number / BESIDE_BATCHES - time.monotonic(), 0))
+                time.sleep(max(begun + number / BATCH_RATE - time.monotonic(), 0))
                 yield body
 
         bulk.feed(server.endpoint, evenly(), in_flight=4)
@@ -144,14 +144,14 @@ def _dirtying(args: argparse.Namespace, server: Etcd | Node, key_space: int) -> 
 
 @contextlib.contextmanager
 def _side(args: argparse.Namespace, side: str) -> Iterator[tuple[Etcd | Node, Etcd | Node]]:
-    """A small and a large server of one side."""
+    """Yields a small and a large server for one side."""
     with peers.folder(args) as small_at, peers.folder(args) as large_at:
         make = peers.etcd if side == "etcd" else lambda path: peers.node(args, path)
         with make(small_at) as small, make(large_at) as large:
             peers.preload(args, small, SMALL_KEYS)
             if "many keys" in wanted(args):
                 peers.preload(args, large, args.large_keys)
-            time.sleep(SETTLE_SECONDS)  # write-back of the preload must not count as quiet
+            time.sleep(SETTLE_SECONDS)  # let the preload's write-back finish first
             yield small, large
 
 
@@ -159,18 +159,18 @@ CONDITIONS = ("many keys", "checkpoint", "compaction", "defrag")
 
 
 def add_options(parser: argparse.ArgumentParser) -> None:
-    """--condition, for a part of the rows."""
+    """Adds the --condition option."""
     parser.add_argument("--condition", action="append", choices=CONDITIONS,
-                        help="of the p99 rows, only these")
+                        help="measure p99 only under this condition")
 
 
 def wanted(args: argparse.Namespace) -> tuple[str, ...]:
-    """The conditions asked for."""
+    """Returns the selected conditions."""
     return tuple(args.condition or CONDITIONS)
 
 
 def _measure(args: argparse.Namespace, side: str) -> dict[str, list[tuple[Sample, Sample]]]:
-    """For each condition, pairs of (quiet, stressed)."""
+    """Returns pairs of (quiet, stressed) samples for each condition."""
     found: dict[str, list[tuple[Sample, Sample]]] = {name: [] for name in wanted(args)}
     with _side(args, side) as (small, large):
         for number, name in itertools.product(range(args.rounds), wanted(args)):
@@ -181,7 +181,7 @@ def _measure(args: argparse.Namespace, side: str) -> dict[str, list[tuple[Sample
                 stressed = _dirtying(args, small, SMALL_KEYS)
             elif name == "compaction":
                 _history(args, small)
-                time.sleep(SETTLE_SECONDS)  # nor that of the history as its compaction's
+                time.sleep(SETTLE_SECONDS)  # let the history's write-back finish first
                 stressed = paced(args, small, SMALL_KEYS, _timed(lambda: _compact(small)))
             else:
                 stressed = paced(args, small, SMALL_KEYS, _timed(lambda: _defrag(small)))
@@ -194,7 +194,7 @@ def _measure(args: argparse.Namespace, side: str) -> dict[str, list[tuple[Sample
 
 
 def rows(args: argparse.Namespace) -> list[Row]:
-    """A row for each condition."""
+    """Returns one row for each condition."""
     found = {side: _measure(args, side) for side in common.sides(args)}
     made = []
     for name in wanted(args):

@@ -1,7 +1,7 @@
-"""What does the transport of etcd's door cost alone: HTTP/2, gRPC framing, sockets, no store?
+"""Measures the gRPC transport without a store: sockets, HTTP/2 and gRPC framing.
 
-h2load calls a method that sends back its message. Printed: requests a second, CPU of this process
-a request in microseconds, and the memory of an idle connection.
+h2load calls an echo method. Prints requests per second, this process's CPU microseconds per
+request, and the memory per idle connection.
 
     python -m bench.transport [--requests N]
 """
@@ -28,28 +28,28 @@ IDLE = 1000
 
 
 def resident() -> int:
-    """Bytes of this process in memory."""
+    """Returns the resident bytes of this process."""
     with open("/proc/self/statm") as file:
         return int(file.read().split()[1]) * os.sysconf("SC_PAGE_SIZE")
 
 
 def serve() -> tuple[Http2, int]:
-    """A door in a thread of its own; its port."""
+    """Starts an echo server in its own thread, and returns it with its port."""
     loop = uvloop.new_event_loop()
     http2 = Http2()
     http2.on_work = lambda: loop.call_soon(http2.flush)
     http2.route(b"/bench.Echo/Echo", EchoMethods(http2), ECHO)
-    door = ClientListener(loop, http2)
+    listener = ClientListener(loop, http2)
     sock = socket.create_server(("127.0.0.1", 0), backlog=1024)
     port: int = sock.getsockname()[1]
-    loop.run_until_complete(door.listen(sock))
-    door.start()
+    loop.run_until_complete(listener.listen(sock))
+    listener.start()
     threading.Thread(target=loop.run_forever, daemon=True).start()
     return http2, port
 
 
 def main() -> None:
-    """Runs all shapes once."""
+    """Measures each combination of connections and streams once."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--requests", type=int, default=200_000)
     requests = parser.parse_args().requests
@@ -73,14 +73,14 @@ def main() -> None:
             cpu = after.user + after.system - before.user - before.system
             print(
                 f"{connections:4} x {streams:3}   {float(rate[1]):10,.0f} req/s"
-                f"   {cpu * 1e6 / count:6.2f} us of CPU a request"
+                f"   {cpu * 1e6 / count:6.2f} us of CPU per request"
             )
     before_idle = resident()
     held = [socket.create_connection(("127.0.0.1", port)) for _ in range(IDLE)]
     for sock in held:
         sock.sendall(PREFACE + bytes.fromhex("000000040000000000"))
         sock.recv(9)
-    print(f"{(resident() - before_idle) / IDLE / 1024:.1f} KiB an idle connection")
+    print(f"{(resident() - before_idle) / IDLE / 1024:.1f} KiB per idle connection")
     assert http2.connections == IDLE
 
 

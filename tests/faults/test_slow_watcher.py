@@ -42,7 +42,7 @@ def test_late_readers_catch_up_without_another_write(tmp_path: Path) -> None:
             ]
             for put in puts:
                 client.wait(put)
-            assert late.rest(late.revision + 2000) == 2000
+            assert late.read_until(late.revision + 2000) == 2000
             late.close()
 
 
