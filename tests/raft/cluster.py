@@ -1,17 +1,15 @@
-"""A whole cluster in memory, driven step by step from one seed.
+"""An in-memory Raft cluster, driven step by step from one seed.
 
-Faults: messages lost, repeated, reordered and cut off (also one way); Readies become durable late
-and out of step with messages; crashes lose what is not durable, at any point between persist, send
-and apply; configurations change; logs are compacted, so members need snapshots.
+Messages can be lost, duplicated, reordered or blocked in one or both directions. Readies become
+durable late, independently of messages. A crash can happen between any two steps and loses all
+state that is not durable. Configurations change, and log compaction forces snapshots.
 
-Checked after every step, over all members:
- - one leader a term (election safety);
- - what is acknowledged is durable where it is acknowledged;
- - what two members apply at an index is the same (state machine safety);
- - nothing is applied that a quorum's disks could still lose: it is in the durable log of the member
-   that applies it;
- - two logs that agree in the term at an index agree in all before it (log matching);
- - an answered read's index is not below what anybody had applied when it was asked.
+The cluster checks these properties:
+ - Each term has at most one leader (election safety).
+ - An entry is durable on a member before that member acknowledges or applies it.
+ - All members apply the same entry at an index (state machine safety).
+ - Two logs with the same term at an index also agree at all earlier indexes (log matching).
+ - A read's index is at least the highest index that any member had applied when the read started.
 """
 
 from __future__ import annotations
@@ -30,18 +28,18 @@ from tests.raft.memory import MemoryStorage
 
 
 class SafetyError(AssertionError):
-    """A property of Raft does not hold."""
+    """One of Raft's safety properties was violated."""
 
 
 class Member:
-    """One member: node, disk, the Readies being written, and what it applied."""
+    """A Raft node with its storage, its pending writes and its applied index."""
 
     def __init__(self, member: MemberID, configuration: Configuration, **options: object) -> None:
         self.id = member
         self.storage = MemoryStorage(configuration)
         self.options = options
         self.applied = 0              # in memory
-        self.checkpoint = 0           # what a crash leaves of it
+        self.checkpoint = 0           # the applied index that survives a crash
         self.writing: deque[Ready] = deque()
         self.to_apply: deque[object] = deque()
         self.up = False
@@ -69,7 +67,7 @@ class Member:
         self.up = True
 
     def crash(self, durable: int) -> None:
-        """Stop; of the Readies being written the first `durable` got through, unacknowledged."""
+        """Stops the member. The first `durable` pending writes reach the disk unacknowledged."""
         for ready in list(self.writing)[:durable]:
             self.storage.persist(ready)
         self.writing.clear()
@@ -87,7 +85,7 @@ class Cluster:
         self.members: dict[MemberID, Member] = {}
         self.network: list[Message] = []
         self.cut: set[tuple[MemberID, MemberID]] = set()
-        self.history: dict[int, tuple[int, bytes]] = {}    # index: what was applied there
+        self.history: dict[int, tuple[int, bytes]] = {}    # the term and data applied at each index
         self.leaders: dict[int, MemberID] = {}
         self.greatest_applied = 0
         self.reads: dict[object, int] = {}
@@ -102,7 +100,7 @@ class Cluster:
         self.members[member] = Member(member, configuration, **self.options)
         self.members[member].start(self.seed)
 
-    # The outside of a node.
+    # The work that a node leaves to its caller.
 
     def take_ready(self, member: Member) -> bool:
         ready = member.node.ready()
@@ -123,7 +121,7 @@ class Cluster:
             asked_at = self.reads.pop(context)
             self.reads_answered += 1
             if index < asked_at:
-                raise SafetyError(f"read {context}: index {index}, {asked_at} was applied before")
+                raise SafetyError(f"read {context} got index {index} after {asked_at} was applied")
         for wanted in ready.snapshot_requests:
             self.make_snapshot(member, wanted)
         return True
@@ -135,12 +133,12 @@ class Cluster:
             member.node.report_snapshot(wanted, delivered=False)
 
     def persist_one(self, member: Member, acknowledge: bool = True) -> None:
-        """The oldest Ready being written becomes durable."""
+        """Makes the oldest pending Ready durable."""
         ready = member.writing.popleft()
         member.storage.persist(ready)
         if ready.snapshot is not None:
             while isinstance(member.to_apply[0], Span):
-                member.to_apply.popleft()   # the snapshot holds them, the log no more
+                member.to_apply.popleft()   # the snapshot has replaced these entries
         for message in ready.messages_after_persist:
             self.check_acknowledged(member, message)
         self.network.extend(ready.messages_after_persist)
@@ -164,11 +162,11 @@ class Cluster:
         if first != member.applied + 1:
             raise SafetyError(f"{member.id} applies {first} after {member.applied}")
         if last > member.storage.last_index or member.storage.term(Index(last)) != term:
-            raise SafetyError(f"{member.id} applies {last}, not durable in its log")
+            raise SafetyError(f"{member.id} applies {last}, which is not durable in its log")
         for entry in member.storage.entries(Index(first), Index(last + 1), 1 << 60):
             known = self.history.setdefault(entry.index, (entry.term, entry.data))
             if known != (entry.term, entry.data):
-                raise SafetyError(f"{member.id} applies another entry {entry.index} than others")
+                raise SafetyError(f"{member.id} applies a conflicting entry {entry.index}")
         member.applied = last
         self.greatest_applied = max(self.greatest_applied, last)
         member.node.on_applied(Index(last))
@@ -182,7 +180,7 @@ class Cluster:
         self.report(message, delivered=True)
 
     def report(self, message: Message, delivered: bool) -> None:
-        """The transport knows whether a snapshot came to its end, and never forgets to say it."""
+        """Reports whether a snapshot was delivered, as the real transport always does."""
         sender = self.members[message.sender]
         if message.type == SNAPSHOT and sender.up:
             sender.node.report_snapshot(message.to, delivered)
@@ -203,26 +201,26 @@ class Cluster:
     # Checks.
 
     def check_acknowledged(self, member: Member, message: Message) -> None:
-        """What is acknowledged in the member's term is durable now, and is what it believes."""
+        """Checks that an entry acknowledged in the current term is on disk with the right term."""
         node, storage = member.node, member.storage
         if message.type != APPEND_RESPONSE or message.reject or message.term != node.term:
             return
         index = message.index
         if storage.hard_state.term < message.term or storage.last_index < index:
-            raise SafetyError(f"{member.id} acknowledges {index}, not durable")
+            raise SafetyError(f"{member.id} acknowledges {index}, which is not durable")
         known = storage.before[0] < index <= node.log.last_index
         if known and storage.term(index) != node.log.term(index):
-            raise SafetyError(f"{member.id} acknowledges another entry {index} than it has")
+            raise SafetyError(f"{member.id} acknowledges {index}, but stored a different entry")
 
     def check(self) -> None:
         for member in self.members.values():
             if member.up and member.node.role == Role.LEADER:
                 known = self.leaders.setdefault(member.node.term, member.id)
                 if known != member.id:
-                    raise SafetyError(f"term {member.node.term}: {known} and {member.id} lead")
+                    raise SafetyError(f"term {member.node.term} has leaders {known}, {member.id}")
 
     def check_logs(self) -> None:
-        """Log matching, pairwise, over what both logs still hold."""
+        """Checks log matching for each pair of members, on the entries that both still have."""
         logs = [self._log_of(member) for member in self.members.values() if member.up]
         for i, one in enumerate(logs):
             for other in logs[i + 1 :]:
@@ -234,7 +232,7 @@ class Cluster:
                     continue
                 for index in one.keys() & other.keys():
                     if index <= max(common) and one[index] != other[index]:
-                        raise SafetyError(f"logs differ at {index} and agree at {max(common)}")
+                        raise SafetyError(f"logs differ at {index} but agree at {max(common)}")
 
     @staticmethod
     def _log_of(member: Member) -> dict[int, Entry]:
@@ -253,7 +251,7 @@ class Cluster:
     # Running.
 
     def settle(self, member: Member) -> bool:
-        """Do all that one member has to do at once; whether there was anything."""
+        """Does all of a member's pending work, and returns whether there was any."""
         busy = False
         while member.up:
             step = self.take_ready(member)
@@ -269,7 +267,7 @@ class Cluster:
         return busy
 
     def stabilize(self, rounds: int = 2000) -> None:
-        """No faults: deliver, persist and apply until nobody has anything to do."""
+        """Delivers, persists and applies until all members are idle."""
         for _ in range(rounds):
             busy = False
             for member in list(self.members.values()):
@@ -280,10 +278,10 @@ class Cluster:
             self.check()
             if not busy and not messages:
                 return
-        raise SafetyError("the cluster does not come to rest")
+        raise SafetyError("the cluster did not become idle")
 
     def leader(self) -> Member | None:
-        """The leader of the newest term."""
+        """Returns the leader with the highest term, if there is one."""
         leaders = [
             member
             for member in self.members.values()

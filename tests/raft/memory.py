@@ -1,4 +1,4 @@
-"""A log storage in memory, with what a crash leaves of it."""
+"""In-memory log storage, which holds the state that survives a crash."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from kvnode.raft.types import Entry, HardState, Snapshot
 
 
 class MemoryStorage:
-    """`persist` takes what a Ready has to write; everything taken is durable."""
+    """A member's disk. Everything passed to `persist` is durable at once."""
 
     def __init__(self, configuration: Configuration) -> None:
         self.configuration = configuration
@@ -67,13 +67,13 @@ class MemoryStorage:
         self.snapshot_index, self.snapshot_term = snapshot.index, snapshot.term
 
     def copy(self) -> MemoryStorage:
-        """An image of the disk."""
+        """Returns an image of the disk."""
         other = MemoryStorage(self.configuration)
         other.__dict__.update(self.__dict__, list=self.list.copy())
         return other
 
     def compact(self, index: int) -> None:
-        """Drop the entries up to `index`."""
+        """Drops the entries up to `index`."""
         if index > self.before[0]:
             term = self.term(Index(index))
             del self.list[: index - self.before[0]]

@@ -1,30 +1,40 @@
-"""Commands of the datadriven scripts in `testdata/`; `test_scripts` runs them.
+"""The commands of the data-driven scripts in `testdata/`; `test_scripts` runs them.
 
-A script is a list of blocks: a command line (and more lines of it), `----`, the output, an empty
-line. With KVNODE_REWRITE=1 the outputs are written anew and the reviewer reads the diff.
+A script is a list of blocks. Each block has one or more commands, `----`, the expected output and
+an empty line. KVNODE_REWRITE=1 regenerates the outputs; review the diff afterwards.
 
 ```
-cluster 3 [option=value ...]   members 1..3 of a new cluster; options are NodeConfig's
-joiner 4                       a member that knows nothing yet
-campaign 1                     tick 1 [times]          propose 1 text [text ...]
+cluster 3 [option=value ...]   create members 1..3 with these NodeConfig options
+joiner 4                       start a member with empty storage
+campaign 1                     start an election
+tick 1 [times]                 advance a member's clock
+propose 1 text [text ...]      propose one entry per text
 change 1 [joint|explicit] +2 ~3 -4 ^3 =2     add voter, add learner, remove, promote, update
-leave 1                        read 1 name             transfer 1 2
-ready 1                        take one Ready: messages leave, writes queue
-persist 1 [count]              apply 1                 the oldest write, or span, is done
-deliver [1->2] [type] [count]  drop [1->2] [type]      the oldest messages that fit
-copy [1->2] [type]             the network repeats them
-settle                         do everything until nothing is left to do
-settle-one 1                   the same within one member, without delivering messages
-cut 1 2    heal                no messages between these two; all again
-crash 1 [durable writes]       restart 1               compact 1 index
-mute 1    unmute 1             lose 1 index            what a damaged directory lacks
-image 1   old 1                an image of its disk; `old` before `restart` puts it back
-withhold 3    trust 3        offer 1 3               a state that is not to be trusted
-hold 1        tell 1                                 commits wait for the next entries, or not
-gone 1 2                       member 1 hears that 2's process has ended
-reached 1 2 3                  member 1 has started, and 2 and 3 hear it by now
-unreachable 1 2                member 1 hears that messages to 2 were lost
-status [1]    log 1            trace                   settle, and print all that happens
+leave 1                        leave the joint configuration
+read 1 name                    request a read index
+transfer 1 2                   ask member 1 to transfer leadership to 2
+ready 1                        take one Ready, send its messages and queue its write
+persist 1 [count]              complete the oldest writes
+apply 1                        apply the oldest committed span or snapshot
+deliver [1->2] [type] [count]  deliver the oldest matching messages
+drop [1->2] [type]             lose the matching messages
+copy [1->2] [type]             duplicate the matching messages
+settle                         run until all members are idle
+trace                          settle, and print every step
+settle-one 1                   run one member until it is idle, without delivering messages
+cut 1 2, reconnect             block messages between two members, or unblock all
+crash 1 [count], restart 1     crash after `count` pending writes complete, or restart
+compact 1 index                delete the entries up to an index
+lose 1 index                   delete the entries after an index, as disk damage would
+image 1, old 1                 save an image of the disk, or restore it before a restart
+mute 1, unmute 1               stop or resume heartbeats
+withhold 3, trust 3            enter or leave quarantine
+offer 1 3                      make member 1 offer a snapshot to 3
+hold 1, release 1              start or stop holding the commit index for the next entries
+gone 1 2                       notify member 1 that the process of 2 has exited
+reached 1 2 3                  notify member 1, after its start, that it can reach 2 and 3
+unreachable 1 2                notify member 1 that messages to 2 were lost
+status [1], log 1              print the members' state, or a log
 ```
 """
 
@@ -153,7 +163,7 @@ def format_ready(ready: Ready) -> list[str]:
 
 
 class Script(Cluster):
-    """A cluster that does what the commands say and tells what happened."""
+    """A cluster that runs script commands and records their output."""
 
     def __init__(self, members: int = 3, **options: object) -> None:
         self.lines: list[str] = []
@@ -162,18 +172,18 @@ class Script(Cluster):
         self.auto_snapshot = True
         super().__init__(members, 1, **options)
 
-    # What a cluster does, told.
+    # Cluster's methods, with tracing.
 
     def take_ready(self, member: Member) -> bool:
         before = member.node.ready
 
-        def telling() -> Ready | None:
+        def traced_ready() -> Ready | None:
             ready = before()
             if ready is not None and self.tracing:
                 self.lines += [f"{member.id}: {line}" for line in format_ready(ready)]
             return ready
 
-        member.node = Spy(member.node, telling)   # type: ignore[assignment]
+        member.node = Spy(member.node, traced_ready)   # type: ignore[assignment]
         try:
             return super().take_ready(member)
         finally:
@@ -310,7 +320,7 @@ class Script(Cluster):
         a, b = MemberID(int(one)), MemberID(int(other))
         self.cut |= {(a, b), (b, a)}
 
-    def do_heal(self) -> None:
+    def do_reconnect(self) -> None:
         self.cut.clear()
 
     def do_crash(self, member: str, durable: str = "0") -> None:
@@ -362,7 +372,7 @@ class Script(Cluster):
         self.do_hold(member)
         self.of(member).node.entries_held = True
 
-    def do_tell(self, member: str) -> None:
+    def do_release(self, member: str) -> None:
         self.of(member).node.commits_held = False
 
     def do_withhold(self, member: str) -> None:
@@ -378,9 +388,9 @@ class Script(Cluster):
     def do_status(self, member: str = "") -> None:
         for each in self.members.values():
             if member in ("", str(each.id)):
-                self._tell(each)
+                self._print_status(each)
 
-    def _tell(self, member: Member) -> None:
+    def _print_status(self, member: Member) -> None:
         if not member.up:
             self.lines.append(f"{member.id}: down")
             return
@@ -403,7 +413,7 @@ class Script(Cluster):
 
 
 class Spy:
-    """A node whose `ready` is listened to."""
+    """A proxy for a node that intercepts `ready`."""
 
     def __init__(self, node: object, ready: object) -> None:
         self.node = node

@@ -1,4 +1,4 @@
-"""Messages as bytes: golden, there and back, and mutated."""
+"""Tests the message encoding with golden bytes, round trips and mutated input."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ def test_golden_bytes() -> None:
 
 
 @given(message)
-def test_there_and_back(value: Message) -> None:
+def test_round_trip(value: Message) -> None:
     assert decode_message(encode_message(value)) == value
 
 

@@ -1,4 +1,4 @@
-"""Configurations as values, majorities against counting, bytes golden and mutated."""
+"""Tests configuration changes, quorum arithmetic and the encoding of configurations."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ changes = st.builds(
     st.lists(
         st.builds(Change, st.sampled_from(ChangeType), st.integers(1, 6).map(MemberID)), max_size=4
     ).map(tuple),
-    st.sampled_from([t for t in Transition if t != Transition.REPLACE]),   # nobody agreed to it
+    st.sampled_from([t for t in Transition if t != Transition.REPLACE]),   # it bypasses quorums
     st.binary(max_size=9),
 )
 
@@ -77,7 +77,7 @@ def test_joint_change_of_roles() -> None:
     assert apply_change(joint, ConfigurationChange()) == Configuration(ids(1, 2, 4), (), ids(3))
 
 
-def test_the_first_change_makes_the_cluster() -> None:
+def test_the_first_change_creates_the_cluster() -> None:
     wanted = Configuration(ids(1, 2, 3), learners=ids(4))
     assert apply_change(EMPTY, first_change(wanted, b"names")) == wanted
 
@@ -124,7 +124,7 @@ def test_bad_bytes_are_refused(data: bytes) -> None:
             decode(data)
 
 
-def test_mutated_bytes_give_a_value_or_the_own_error() -> None:
+def test_mutated_bytes_decode_or_raise_decode_error() -> None:
     random = Random(5)
     seeds = [
         encode_configuration(Configuration(ids(1, 2, 4), ids(1, 2, 3), (), ids(3), True)),

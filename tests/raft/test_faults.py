@@ -1,7 +1,7 @@
-"""Seeded faults against a cluster of three to five; see `cluster` for what is checked.
+"""Injects random faults into clusters of three or five members. `cluster` lists the checks.
 
-Each seed is a short life: some hundred random steps, then peace, in which the cluster must elect a
-leader, bring everybody to the same log and answer.
+Each seed runs several hundred random steps. Then the faults stop, and the cluster must elect a
+leader, bring all logs up to date and serve a read.
 """
 
 from __future__ import annotations
@@ -28,13 +28,13 @@ def describe(node: Node) -> str:
             f"last {node.log.last_index} {node.configuration} {followers}")
 
 
-class Life:
-    """One seed."""
+class FaultRun:
+    """The cluster and the random steps of one seed."""
 
     def __init__(self, seed: int) -> None:
-        # A storm: time runs faster, disks are slow, more crashes, cuts and changes of members.
+        # A storm has more ticks, slower disks, and more crashes, partitions and membership changes.
         self.storm = seed % 4 == 2
-        # Lease reads assume clocks of one pace, so all members tick together.
+        # Lease reads assume that clocks run at the same rate, so all members tick together.
         self.lease = seed % 5 == 1
         options = {
             "election_ticks": 6,
@@ -120,7 +120,7 @@ class Life:
             self.replace_members()
 
     def replace_members(self) -> None:
-        """Change most of the voters at once, through a joint phase."""
+        """Replaces most of the voters at once, through a joint phase."""
         leader = self.cluster.leader()
         if leader is None:
             return
@@ -212,36 +212,37 @@ class Life:
             if member not in self.cluster.members:
                 self.cluster.add(member, EMPTY)
 
-    def peace(self) -> None:
-        """Heal everything; all members must come to the same state."""
+    def converge(self) -> None:
+        """Clears all faults and checks that all members reach the same state."""
         cluster = self.cluster
         cluster.cut.clear()
         for member in cluster.members.values():
             if not member.up:
                 member.start(cluster.seed)
-        leader = self.wait_rest()
+        leader = self.wait_converged()
         if leader.node.configuration.joint:
             leader.node.propose_configuration(())
-            leader = self.wait_rest()
+            leader = self.wait_converged()
         cluster.check_logs()
         cluster.read(leader, "last")
         cluster.stabilize()
-        assert "last" not in cluster.reads, "a read without an answer"
+        assert "last" not in cluster.reads, "the final read got no response"
 
-    def wait_rest(self) -> Member:
-        """Let time pass until all members have applied the leader's whole log."""
+    def wait_converged(self) -> Member:
+        """Ticks until all members have applied the leader's whole log, and returns the leader."""
         for _ in range(400):
             for member in self.cluster.members.values():
                 member.node.tick()
             self.cluster.stabilize()
             leader = self.cluster.leader()
-            if leader is not None and self.at_rest():
+            if leader is not None and self.has_converged():
                 return leader
         raise AssertionError(
-            f"no rest: {[describe(member.node) for member in self.cluster.members.values()]}"
+            "the cluster did not converge: "
+            f"{[describe(member.node) for member in self.cluster.members.values()]}"
         )
 
-    def at_rest(self) -> bool:
+    def has_converged(self) -> bool:
         leader = self.cluster.leader()
         if leader is None or leader.node.transferee or not leader.node.is_voter():
             return False
@@ -257,16 +258,16 @@ class Life:
 @pytest.mark.parametrize("block", range(5))
 def test_faults(block: int) -> None:
     for seed in range(block * SEEDS // 10, (block + 1) * SEEDS // 10):
-        life = Life(seed)
+        run = FaultRun(seed)
         try:
             for number in range(STEPS):
-                life.step()
+                run.step()
                 if number % 50 == 0:
-                    life.cluster.check_logs()
-            life.peace()
+                    run.cluster.check_logs()
+            run.converge()
         except Exception as error:
             raise AssertionError(f"seed {seed}: {error!r}") from error
-        cluster = life.cluster
+        cluster = run.cluster
         coverage["terms led"] += len(cluster.leaders)
         coverage["crashes"] += cluster.crashes
         coverage["snapshots"] += cluster.snapshots_installed

@@ -1,4 +1,4 @@
-"""Ticks by a clock: a leader that stood still finds out before it answers by a lease."""
+"""Tests tick counting. A leader that was paused must notice before it serves a lease read."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def leader_with_lease(**options: object) -> tuple[Node, Pace]:
     cluster = Cluster(3, 1, read_lease=True, **options)
     cluster.stabilize()
     members = list(cluster.members.values())
-    for _ in range(10):                       # the guard after a start
+    for _ in range(10):                       # members don't vote right after a start
         for member in members:
             member.node.tick()
     members[0].node.campaign()
@@ -38,7 +38,7 @@ def test_a_pause_ends_the_lease_before_reads_are_answered() -> None:
     assert node.role == Role.LEADER and not lease_holds(node)
 
 
-def test_a_late_timer_is_made_up_for() -> None:
+def test_a_leader_compensates_for_a_late_timer() -> None:
     node, pace = leader_with_lease()
     before = node.now
     now = 5_000_000
@@ -49,7 +49,7 @@ def test_a_late_timer_is_made_up_for() -> None:
     assert node.now - before >= (now - 5_000_000) // TICK_US
 
 
-def test_a_follower_counts_a_tick_a_timer() -> None:
+def test_a_follower_counts_one_tick_per_timer_call() -> None:
     cluster = Cluster(3, 1, read_lease=True)
     node = cluster.members[MemberID(2)].node
     pace = Pace(TICK_US, 0)
@@ -57,7 +57,7 @@ def test_a_follower_counts_a_tick_a_timer() -> None:
     assert node.now == 1
 
 
-def test_without_lease_reads_the_timer_is_all() -> None:
+def test_only_timer_calls_count_without_lease_reads() -> None:
     cluster = Cluster(1, 1)
     cluster.stabilize()
     node = cluster.members[MemberID(1)].node
@@ -70,6 +70,6 @@ def test_without_lease_reads_the_timer_is_all() -> None:
 
 
 @pytest.mark.parametrize("ticks", range(5, 101))
-def test_the_margin_is_worth_a_tenth(ticks: int) -> None:
-    """T2's loss of a tick and a tenth of difference in pace fit into it."""
+def test_the_margin_covers_ten_percent_drift(ticks: int) -> None:
+    """The margin covers the tick that T2 can lose, plus a 10% difference in clock rates."""
     assert (ticks - 1) / (ticks - lease_drift_ticks(ticks)) >= 1.1

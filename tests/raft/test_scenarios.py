@@ -1,7 +1,7 @@
-"""Directed scenarios for what random lives seldom hit; `cluster` checks while they are played.
+"""Hand-written scenarios that random faults rarely produce. They run under `cluster`'s checks.
 
-Each is a script (see `scripts`) that ends well only if a rule of Raft is kept: it is built so that
-breaking the rule makes two leaders in a term, two entries at an index, or a stale read.
+Each scenario is a script (see `scripts`) that depends on one rule of Raft. Breaking the rule leads
+to two leaders in a term, two entries at an index, or a stale read.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from tests.raft.scripts import Script
 from tests.raft.test_scripts import play_lines
 
 SCENARIOS: dict[str, str] = {
-    # Member 2 votes for 1, crashes, and is asked by 3 in the same term.
+    # Member 2 votes for 1 and crashes. Then 3 requests its vote in the same term.
     "vote survives a crash": """
         cluster 3 pre_vote=False check_quorum=False
         settle
@@ -23,7 +23,7 @@ SCENARIOS: dict[str, str] = {
         deliver 2->3 / ready 3 / deliver 2->1 / ready 1
     """,
     # The leader sent an entry, one of two followers has it, and the leader's write is lost.
-    "own entry counts when durable": """
+    "the leader's copy counts only when durable": """
         cluster 3
         settle
         campaign 1 / settle
@@ -34,8 +34,8 @@ SCENARIOS: dict[str, str] = {
         tick 3 10 / campaign 3 / settle
         propose 3 b / settle
     """,
-    # A leader with a lease is cut off; the others elect, write and apply.
-    "a lease ends before the followers' promise": """
+    # A leader with a lease is cut off. The others elect a new leader and apply a write.
+    "a lease expires before the followers vote again": """
         cluster 3 read_lease=True
         settle
         tick 1 10 / tick 2 10 / tick 3 10
@@ -45,8 +45,8 @@ SCENARIOS: dict[str, str] = {
         campaign 2 / settle / propose 2 x / settle
         read 1 r / ready 1
     """,
-    # Two of the old voters don't know that a joint phase began; they may still elect one of them.
-    "a joint phase needs both halves": """
+    # Two old voters don't know that a joint phase has started, so they can still elect a leader.
+    "a joint phase needs both quorums": """
         cluster 3
         settle
         campaign 1 / settle
@@ -57,21 +57,21 @@ SCENARIOS: dict[str, str] = {
         settle / tick 1 / settle / propose 1 new / settle
         tick 2 20 / tick 3 11 / campaign 2 / settle / propose 2 old / settle
     """,
-    # A new leader counts copies of an older term's entry, which a third one may still replace.
-    "an older term's entry does not commit by copies": """
+    # A new leader counts replicas of an older term's entry, which a later leader can still replace.
+    "an older term's entry is not committed by counting replicas": """
         cluster 5 pre_vote=False check_quorum=False
         settle
         campaign 1 / settle
         propose 1 a / ready 1 / persist 1 / deliver 1->2 / drop / ready 2 / persist 2 / drop
         crash 1 / crash 2
         campaign 5 / settle
-        cut 5 3 / cut 5 4 / propose 5 b / settle / crash 5 / heal
+        cut 5 3 / cut 5 4 / propose 5 b / settle / crash 5 / reconnect
         restart 1 / restart 2
         campaign 1 / settle
         status
     """,
-    # A member that acknowledged nothing yet crashes with entries that it had only in memory.
-    "a request for votes waits for the vote": """
+    # A candidate crashes while its vote and its newest entries are still only in memory.
+    "vote requests wait until the candidate's vote is durable": """
         cluster 3 pre_vote=False check_quorum=False
         settle
         campaign 1 / settle
@@ -82,17 +82,17 @@ SCENARIOS: dict[str, str] = {
         campaign 3 / ready 3 / persist 3 / deliver 2->3 / ready 3 / persist 3
         deliver / settle
     """,
-    # A disk of some time ago comes back, as long as its leader thinks but with another tail.
-    "a heartbeat commits only what is equal": """
+    # An old disk is restored. Its log has the length that the leader expects, but a different tail.
+    "a heartbeat commits only matching entries": """
         cluster 3
         settle
         campaign 1 / settle
         cut 1 2 / cut 1 3 / propose 1 x / settle-one 1 / image 1
-        tick 2 11 / tick 3 11 / campaign 2 / settle / heal / tick 2 / settle
+        tick 2 11 / tick 3 11 / campaign 2 / settle / reconnect / tick 2 / settle
         crash 1 / old 1 / restart 1 / tick 2 / settle
     """,
-    # An entry is replaced while its write is under way; that write says nothing about the new one.
-    "a replaced entry's write does not vouch for the new one": """
+    # An entry is replaced while it is being written.
+    "a replaced entry's write does not make the new entry durable": """
         cluster 5 pre_vote=False check_quorum=False
         settle
         campaign 1 / settle
@@ -106,7 +106,7 @@ SCENARIOS: dict[str, str] = {
 
 
 def play(text: str) -> None:
-    """Run a scenario; a failed check raises."""
+    """Runs a scenario. A failed check raises an exception."""
     lines = [line for row in text.strip().splitlines() for line in row.split("/")]
     play_lines(Script(), lines)
 

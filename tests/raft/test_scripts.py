@@ -1,4 +1,4 @@
-"""Runs the datadriven scripts; KVNODE_REWRITE=1 writes their outputs anew."""
+"""Runs the data-driven scripts. KVNODE_REWRITE=1 regenerates their expected output."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ SCRIPTS = sorted((Path(__file__).parent / "testdata").glob("*.txt"))
 
 
 def play_lines(script: Script, lines: list[str]) -> tuple[Script, list[str]]:
-    """Run command lines; returns the cluster, maybe a new one, and what was printed."""
+    """Runs commands, and returns the cluster (which may be a new one) and the output."""
     output: list[str] = []
     for line in lines:
         words = line.split()
@@ -31,7 +31,7 @@ def play_lines(script: Script, lines: list[str]) -> tuple[Script, list[str]]:
 
 
 def run(text: str) -> str:
-    """The script with the outputs that it has now."""
+    """Runs a script and returns its text with the actual output filled in."""
     script = Script()
     done = []
     for block in text.strip("\n").split("\n\n"):

@@ -1,8 +1,8 @@
-"""The checks must notice bugs: each of these is put in, and must be caught.
+"""Injects bugs into Raft to show that the checks catch them.
 
-First by the directed scenarios, which play what few seeds would hit, else within some seeds. Caught
-means any failed check: a property of the cluster, a numbered invariant of the code, or no rest at
-the end. `pytest -s` prints a table of bug, scenario or seed, and check.
+Each bug is tried against the hand-written scenarios first, and then against random seeds. Any
+failure counts: a safety property, a numbered invariant, or a cluster that does not converge.
+`pytest -s` prints the scenario or seed that caught each bug, and the check that failed.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from kvnode.raft import election, heartbeats, membership, reads, state
 from kvnode.raft.state import Raft
 from kvnode.raft.types import HardState, Message, Role
 from tests.raft.memory import MemoryStorage
-from tests.raft.test_faults import STEPS, Life
+from tests.raft.test_faults import STEPS, FaultRun
 from tests.raft.test_scenarios import SCENARIOS, play
 
 SEEDS = 100
@@ -30,14 +30,17 @@ SEEDS = 100
 Patch = pytest.MonkeyPatch
 
 
-def put_in(patch: Patch, module: ModuleType, kind: type, **methods: Any) -> None:
-    """`module` makes objects of `kind`, a compiled class, with other methods from now on."""
+def patch_class(patch: Patch, module: ModuleType, kind: type, **methods: Any) -> None:
+    """Replaces the compiled class `kind` in `module` with a subclass that has these methods."""
     patch.setattr(module, kind.__name__, type(kind.__name__, (kind,), methods))
 
 
 def override(patch: Patch, name: str, method: Callable[..., Any]) -> None:
-    """Every `Raft` has another method that compiled code calls. That looks for a method only where
-    a class itself has changed, so the classes built on `Raft` are changed, too."""
+    """Overrides a method of `Raft` that compiled code calls.
+
+    Compiled code looks a method up again only if the object's own class has changed, so this also
+    sets an attribute on every subclass.
+    """
     patch.setattr(Raft, name, method)
     kinds = [Raft]
     for kind in kinds:
@@ -46,38 +49,38 @@ def override(patch: Patch, name: str, method: Callable[..., Any]) -> None:
 
 
 def vote_not_persisted(patch: Patch) -> None:
-    keep = MemoryStorage.persist
+    original = MemoryStorage.persist
 
     def persist(storage: MemoryStorage, ready: Ready) -> None:
         if ready.hard_state is not None:
             old = storage.hard_state
             vote = old.vote if ready.hard_state.term == old.term else MemberID(0)
             ready.hard_state = HardState(ready.hard_state.term, vote, ready.hard_state.commit)
-        keep(storage, ready)
+        original(storage, ready)
 
     patch.setattr(MemoryStorage, "persist", persist)
 
 
 def term_not_persisted(patch: Patch) -> None:
-    keep = MemoryStorage.persist
+    original = MemoryStorage.persist
 
     def persist(storage: MemoryStorage, ready: Ready) -> None:
         old = storage.hard_state
-        keep(storage, ready)
+        original(storage, ready)
         storage.hard_state = HardState(old.term or Term(1), old.vote, storage.hard_state.commit)
 
     patch.setattr(MemoryStorage, "persist", persist)
 
 
-def promises_before_the_sync(patch: Patch) -> None:
+def responses_sent_before_the_sync(patch: Patch) -> None:
     override(patch, "send_after_persist", lambda r, message: r.messages.append(message))
 
 
-def votes_asked_before_the_sync(patch: Patch) -> None:
-    keep = election.campaign
+def votes_requested_before_the_sync(patch: Patch) -> None:
+    original = election.campaign
 
     def campaign(r: Raft, transfer: bool) -> None:
-        keep(r, transfer)
+        original(r, transfer)
         r.messages += r.messages_after_persist
         r.messages_after_persist = []
 
@@ -85,28 +88,28 @@ def votes_asked_before_the_sync(patch: Patch) -> None:
 
 
 def own_write_counted_before_the_sync(patch: Patch) -> None:
-    keep = Raft.maybe_commit
+    original = Raft.maybe_commit
 
     def maybe_commit(r: Raft) -> None:
         durable = r.log.persisted
         r.log.persisted = r.log.handed
-        keep(r)
+        original(r)
         r.log.persisted = durable
 
     override(patch, "maybe_commit", maybe_commit)
 
 
 def applied_before_durable(patch: Patch) -> None:
-    keep = RaftLog.take_appliable
+    original = RaftLog.take_appliable
 
     def take(log: RaftLog) -> object:
         durable = log.persisted
         log.persisted = log.last_index
-        span = keep(log)
+        span = original(log)
         log.persisted = durable
         return span
 
-    put_in(patch, state, RaftLog, take_appliable=take)
+    patch_class(patch, state, RaftLog, take_appliable=take)
 
 
 def old_term_committed(patch: Patch) -> None:
@@ -124,39 +127,39 @@ def old_term_committed(patch: Patch) -> None:
 
 
 def vote_for_an_older_log(patch: Patch) -> None:
-    put_in(patch, state, RaftLog, is_up_to_date=lambda log, index, term: True)
+    patch_class(patch, state, RaftLog, is_up_to_date=lambda log, index, term: True)
 
 
-def two_votes_a_term(patch: Patch) -> None:
-    keep = election.on_vote_request
+def two_votes_per_term(patch: Patch) -> None:
+    original = election.on_vote_request
 
     def on_vote_request(r: Raft, message: object) -> None:
         r.vote = MemberID(0)
         r.leader = MemberID(0) if r.role != Role.LEADER else r.leader
-        keep(r, message)   # type: ignore[arg-type]
+        original(r, message)   # type: ignore[arg-type]
 
     patch.setattr(election, "on_vote_request", on_vote_request)
 
 
 def one_vote_short(patch: Patch) -> None:
-    keep = election._count
+    original = election._count
 
     def count(r: Raft, member: MemberID, granted: bool) -> None:
         for other in r.configuration.voters:
             if other != r.id and len(r.configuration.voters) > 2:
                 r.votes[other] = True
                 break
-        keep(r, member, granted)
+        original(r, member, granted)
 
     patch.setattr(election, "_count", count)
 
 
-def read_by_an_older_round(patch: Patch) -> None:
-    keep = reads.begin_round
+def read_uses_an_older_round(patch: Patch) -> None:
+    original = reads.begin_round
 
     def begin_round(r: Raft) -> None:
         r.reads.number -= 1 if r.reads.number > 1 and r.reads.waiting else 0
-        keep(r)
+        original(r)
 
     patch.setattr(reads, "begin_round", begin_round)
 
@@ -165,7 +168,7 @@ def read_before_the_term_commits(patch: Patch) -> None:
     patch.setattr(Raft, "term_committed", lambda r: True)
 
 
-def lease_never_ends(patch: Patch) -> None:
+def lease_never_expires(patch: Patch) -> None:
     def holds(r: Raft) -> bool:
         return r.config.read_lease and r.reads.lease_until > 0
 
@@ -173,14 +176,14 @@ def lease_never_ends(patch: Patch) -> None:
 
 
 def conflict_not_truncated(patch: Patch) -> None:
-    keep = RaftLog.append_from
+    original = RaftLog.append_from
 
     def append_from(log: RaftLog, entries: object) -> None:
         new = [entry for entry in entries if entry.index > log.last_index]  # type: ignore[attr-defined]
         if new:
-            keep(log, new)
+            original(log, new)
 
-    put_in(patch, state, RaftLog, append_from=append_from)
+    patch_class(patch, state, RaftLog, append_from=append_from)
 
 
 def stale_write_acknowledged(patch: Patch) -> None:
@@ -188,26 +191,26 @@ def stale_write_acknowledged(patch: Patch) -> None:
         log.handed = min(log.handed, last)
         log.persisted = min(log.persisted, last)
 
-    put_in(patch, state, RaftLog, lower_marks=lower)
+    patch_class(patch, state, RaftLog, lower_marks=lower)
 
 
 def configuration_lost_on_restart(patch: Patch) -> None:
-    keep = MemoryStorage.persist
+    original = MemoryStorage.persist
 
     def persist(storage: MemoryStorage, ready: Ready) -> None:
         if ready.configuration is not None and ready.configuration[0] > 1:
             ready.configuration = None
-        keep(storage, ready)
+        original(storage, ready)
 
     patch.setattr(MemoryStorage, "persist", persist)
 
 
 def two_changes_in_flight(patch: Patch) -> None:
-    keep = membership.propose
+    original = membership.propose
 
     def propose(r: Raft, change: object) -> object:
         r.pending_configuration_index = Index(0)
-        return keep(r, change)   # type: ignore[arg-type]
+        return original(r, change)   # type: ignore[arg-type]
 
     patch.setattr(membership, "propose", propose)
 
@@ -219,21 +222,21 @@ def no_joint_quorum(patch: Patch) -> None:
     for module in (reads, election):
         for name in ("joint_value", "joint_votes"):
             if hasattr(module, name):
-                keep = getattr(module, name)
-                patch.setattr(module, name, lambda v, o, x, keep=keep: keep(v, (), x))
+                original = getattr(module, name)
+                patch.setattr(module, name, lambda v, o, x, original=original: original(v, (), x))
 
 
 def lost_append_never_sent_again(patch: Patch) -> None:
-    put_in(patch, state, Progress, maybe_decrease=lambda progress, rejected, probe_at: False)
+    patch_class(patch, state, Progress, maybe_decrease=lambda progress, rejected, probe_at: False)
 
 
 def heartbeat_commits_by_index_alone(patch: Patch) -> None:
-    keep = heartbeats.on_heartbeat
+    original = heartbeats.on_heartbeat
 
     def on_heartbeat(r: Raft, message: Message) -> None:
         if r.log.committed < message.commit <= r.log.last_index:
             r.commit_to(message.commit)
-        keep(r, message)
+        original(r, message)
 
     patch.setattr(heartbeats, "on_heartbeat", on_heartbeat)
 
@@ -241,17 +244,17 @@ def heartbeat_commits_by_index_alone(patch: Patch) -> None:
 BUGS: list[Callable[[Patch], None]] = [
     vote_not_persisted,
     term_not_persisted,
-    promises_before_the_sync,
-    votes_asked_before_the_sync,
+    responses_sent_before_the_sync,
+    votes_requested_before_the_sync,
     own_write_counted_before_the_sync,
     applied_before_durable,
     old_term_committed,
     vote_for_an_older_log,
-    two_votes_a_term,
+    two_votes_per_term,
     one_vote_short,
-    read_by_an_older_round,
+    read_uses_an_older_round,
     read_before_the_term_commits,
-    lease_never_ends,
+    lease_never_expires,
     conflict_not_truncated,
     stale_write_acknowledged,
     configuration_lost_on_restart,
@@ -273,13 +276,13 @@ def test_bug_is_caught(bug: Callable[[Patch], None]) -> None:
                 print(f"\n{bug.__name__}: scenario {name}, {type(error).__name__}: {error}")
                 return
         for seed in range(SEEDS):
-            life = Life(seed)
+            run = FaultRun(seed)
             try:
                 for number in range(STEPS):
-                    life.step()
+                    run.step()
                     if number % 50 == 0:
-                        life.cluster.check_logs()
-                life.peace()
+                        run.cluster.check_logs()
+                run.converge()
             except Exception as error:
                 text = str(error).splitlines()[0] if str(error) else ""
                 print(f"\n{bug.__name__}: seed {seed}, {type(error).__name__}: {text[:70]}")

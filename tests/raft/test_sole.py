@@ -1,4 +1,4 @@
-"""A cluster of one voter: the whole way of a proposal, and starts from what a log held."""
+"""Tests a cluster with one voter: the steps of a proposal, and restarts from a stored log."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def start(storage: MemoryStorage, applied: int = 0, **options: object) -> Node:
 
 
 def drive(node: Node, storage: MemoryStorage) -> list[Ready]:
-    """Take Readies, each durable at once, until there are none."""
+    """Persists and applies Readies until there are no more, and returns them."""
     taken = []
     while (ready := node.ready()) is not None:
         taken.append(ready)
@@ -65,7 +65,7 @@ def leader(**options: object) -> tuple[Node, MemoryStorage]:
     return node, storage
 
 
-def test_campaign_leads_after_its_vote_is_durable() -> None:
+def test_a_candidate_becomes_leader_once_its_vote_is_durable() -> None:
     storage = MemoryStorage(Configuration((ONE,)))
     node = start(storage)
     ready = node.ready()
@@ -94,7 +94,7 @@ def test_campaign_leads_after_its_vote_is_durable() -> None:
     assert not ready.needs_persist
 
 
-def test_nothing_is_appliable_before_it_is_durable_and_one_sync_serves_many() -> None:
+def test_entries_apply_only_when_durable_and_can_share_a_sync() -> None:
     node, _ = leader()
     assert node.propose(b"a") == (3, 2)
     first = node.ready()
@@ -110,7 +110,7 @@ def test_nothing_is_appliable_before_it_is_durable_and_one_sync_serves_many() ->
     node.propose(b"d")
     third = node.ready()
     assert third is not None
-    # The commit index rides with entries; it never costs a sync of its own.
+    # The commit index is written along with entries, so it never needs its own sync.
     assert third.hard_state == HardState(Term(2), ONE, Index(3))
     node.on_persisted(third.number)
     ready = node.ready()
@@ -118,7 +118,7 @@ def test_nothing_is_appliable_before_it_is_durable_and_one_sync_serves_many() ->
     assert not node.log.tail and node.log.tail_bytes == 0
 
 
-def test_restart_goes_on_with_a_new_term() -> None:
+def test_restart_continues_in_a_new_term() -> None:
     node, storage = leader()
     node.propose(b"a")
     drive(node, storage)
@@ -132,7 +132,7 @@ def test_restart_goes_on_with_a_new_term() -> None:
     assert node.propose(b"b") == (5, 3)
 
 
-def test_a_start_commits_at_least_what_is_applied() -> None:
+def test_restart_raises_the_commit_index_to_the_applied_index() -> None:
     node, storage = leader()
     node.propose(b"a")
     node.propose(b"b")
@@ -162,13 +162,13 @@ def test_a_log_shorter_than_its_commit_is_refused() -> None:
         start(storage, applied=4)
 
 
-def test_proposals_need_a_leader_and_room() -> None:
+def test_proposals_need_a_leader_and_capacity() -> None:
     storage = MemoryStorage(Configuration((ONE,)))
     node = start(storage)
     with pytest.raises(NotLeaderError):
         node.propose(b"x")
     node, storage = leader(uncommitted_bytes_max=100)
-    node.propose(b"x" * 1000)   # whatever its size, one goes
+    node.propose(b"x" * 1000)   # the first proposal is accepted whatever its size
     with pytest.raises(OverloadedError):
         node.propose(b"y")
     drive(node, storage)
@@ -215,7 +215,7 @@ def test_election_by_ticks_alone() -> None:
     assert drive(node, storage) == []
 
 
-def test_acknowledging_what_was_not_handed_out_is_a_programmers_error() -> None:
+def test_acknowledging_unissued_work_fails_an_assertion() -> None:
     node, _ = leader()
     with pytest.raises(AssertionError, match="L6"):
         node.on_persisted(99)

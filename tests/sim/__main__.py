@@ -1,7 +1,7 @@
-"""`python -m tests.sim --seed 7 [--trace]` replays one seed; `--seconds 60` runs seeds for a time.
+"""Runs the simulator: `--seed 7 [--trace]` replays one seed, and `--seconds 60` runs many.
 
-Prints seeds run, simulated hours and what they went through; exit code 1 with the first seed that
-violates a check. With `--jobs 2` seeds run in so many processes.
+Prints a summary of what the seeds covered. Exits with status 1 at the first seed that fails a
+check. `--jobs` sets the number of processes.
 """
 
 from __future__ import annotations
@@ -19,8 +19,8 @@ SIMULATED_US_MIN = 60_000_000
 PROGRESS_SEEDS = 25
 
 
-def counts(report: Report) -> bool:
-    """Whether it was a whole run: a minute, its operations, and a fault."""
+def is_full_run(report: Report) -> bool:
+    """Returns whether a run lasted a minute and had enough operations and at least one fault."""
     return (
         report.simulated_us >= SIMULATED_US_MIN
         and report.operations >= OPERATIONS_MIN
@@ -29,8 +29,8 @@ def counts(report: Report) -> bool:
 
 
 def summary(reports: list[Report]) -> str:
-    """One paragraph: coverage of many seeds."""
-    whole = [report for report in reports if counts(report)]
+    """Returns a paragraph that describes what the runs covered."""
+    whole = [report for report in reports if is_full_run(report)]
     few = len(reports) - len(whole)
     reports, n = whole, max(1, len(whole))
     faults: Counter[str] = Counter()
@@ -38,35 +38,35 @@ def summary(reports: list[Report]) -> str:
         faults += report.faults
     total = sum(r.simulated_us for r in reports) / 3.6e9
 
-    def a_seed(name: str) -> str:
+    def mean(name: str) -> str:
         return f"{sum(getattr(r, name) for r in reports) / n:.1f}"
 
     lines = [
-        f"{len(reports)} seeds" + (f" (and {few} that do not count)" if few else "")
+        f"{len(reports)} seeds" + (f" (and {few} with too little activity)" if few else "")
         + f", {total:.1f} simulated hours, {sum(r.operations for r in reports)} operations, "
         f"{sum(r.acknowledged for r in reports)} acknowledged, "
-        f"{sum(r.retries for r in reports)} sent again, "
+        f"{sum(r.retries for r in reports)} retried, "
         f"{sum(r.watch_events for r in reports)} events watched",
-        f"a seed: {a_seed('elections')} elections, {a_seed('snapshots')} snapshots installed, "
-        f"{a_seed('changes')} changes of members, {a_seed('crashes')} crashes, "
+        f"per seed: {mean('elections')} elections, {mean('snapshots')} snapshots installed, "
+        f"{mean('changes')} membership changes, {mean('crashes')} crashes, "
         f"{sum(r.faults.total() for r in reports) / n:.1f} faults, "
-        f"{a_seed('reordered')} messages out of order, {a_seed('watch_streams')} watch streams "
-        f"({a_seed('watch_compacted')} ended by compaction), {a_seed('word_reads')} reads by the "
-        f"sole voter's word, {a_seed('lease_reads')} by a lease",
+        f"{mean('reordered')} messages out of order, {mean('watch_streams')} watch streams "
+        f"({mean('watch_compacted')} ended by compaction), "
+        f"{mean('sole_reads')} sole-voter reads, {mean('lease_reads')} lease reads",
         ", ".join(f"{name} {count}" for name, count in faults.most_common()),
     ]
     lines.append(f"{sum(r.user_changes > 0 for r in reports)} seeds with users, "
-                 f"{sum(r.user_changes for r in reports)} changes of them; "
-                 f"{sum(r.appliers_lost for r in reports)} appliers ended alone, "
-                 f"{sum(r.healed for r in reports)} members healed; old disks: "
-                 f"{sum(r.old_found for r in reports)} found by the member, "
+                 f"{sum(r.user_changes for r in reports)} user changes; "
+                 f"{sum(r.appliers_lost for r in reports)} applier-only exits, "
+                 f"{sum(r.repaired for r in reports)} members repaired; old disks: "
+                 f"{sum(r.old_detected for r in reports)} detected by the member, "
                  f"{sum(r.old_refused for r in reports)} refused by others, "
-                 f"{sum(r.old_unfound for r in reports)} would have voted or acknowledged first")
+                 f"{sum(r.old_undetected for r in reports)} would have voted or acknowledged first")
     return "\n".join(lines)
 
 
 def replay(seed: int, trace: bool) -> int:
-    """One seed, with its steps."""
+    """Runs one seed, prints its trace if requested, and returns the exit status."""
     simulation = Simulation(seed, trace=trace)
     try:
         report = simulation.run()
@@ -84,7 +84,6 @@ def replay(seed: int, trace: bool) -> int:
 
 
 def main() -> int:
-    """Runs seeds."""
     parser = argparse.ArgumentParser(prog="python -m tests.sim", description=__doc__)
     parser.add_argument("--seed", type=int, help="run this seed only")
     parser.add_argument("--first", type=int, default=0)
@@ -103,7 +102,7 @@ def main() -> int:
             return 1
         reports.append(result)
         if len(reports) % PROGRESS_SEEDS == 0:
-            print(f"{len(reports)} seeds, the last was {result.seed}", file=sys.stderr, flush=True)
+            print(f"{len(reports)} seeds done, up to {result.seed}", file=sys.stderr, flush=True)
     print(summary(reports))
     return 0
 

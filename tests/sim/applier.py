@@ -89,7 +89,7 @@ class Outside:
         self.process = process
         self.member = member = process.member
         self.sim = member.sim
-        self.counters = member.words
+        self.counters = member.counters
         self.listen = lambda: process.server
         self.scrubber = partial(maps.Scrubber, member)
         self.builder = lambda opened, rate: maps.GenerationBuilder(process, opened)
@@ -130,7 +130,7 @@ class Outside:
             raise self.sim.violated(f"{member.id} marks index {applied}, but served {served}")
         member.switch(MemStore(), MemStore())    # nothing in the corrupt map may be used again
         member.mark = Mark(member.generation, applied, why, members)
-        self.sim.world.say(f"member {member.id} is in quarantine, at {applied}")
+        self.sim.world.log_step(f"member {member.id} is in quarantine, at {applied}")
 
     def repair(self, index: int, term: int) -> int:
         member = self.member
@@ -143,8 +143,8 @@ class Outside:
         member.switch(store, store.clone())
         member.mark, member.damaged = None, False    # the switch makes the mark obsolete
         self.sim.snapshots += 1
-        self.sim.healed += 1
-        self.sim.world.say(f"member {member.id} is repaired")
+        self.sim.repaired += 1
+        self.sim.world.log_step(f"member {member.id} is repaired")
         failpoint.hit("installed")
         return member.generation
 
@@ -171,7 +171,7 @@ class ApplierProcess:
             self.empty_machine = outside.machine(MemStore())
             self.real = quarantine.Quarantined(self.loop, outside, mark)
         else:
-            self.real = Applier(self.member.how(), self.loop, outside)
+            self.real = Applier(self.member.start_parameters(), self.loop, outside)
         self.real.consensus.connect()
 
     @property

@@ -1,9 +1,10 @@
-"""Bugs put in on purpose: the simulator must catch each. A table says which check caught which.
+"""Deliberate bugs that the simulator must catch.
 
-Where a bug needs a rarer order of events than seeds bring by chance, faults come together in that
-order (`traps`). The directed scenarios of tests/raft catch them, too.
+Some bugs need an order of events that random faults rarely produce. `traps` arranges those orders,
+and the scenarios in tests/raft do the same for Raft alone.
 
-`python -m tests.sim.bugs` prints bug, seeds needed, and the first words of the check.
+`python -m tests.sim.bugs` prints each bug, the number of seeds it took, and the check that failed.
+docs/design/simulator.md has the results.
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ from kvnode.state.members import MemberTable
 from kvnode.storage.log.log import Log
 from tests.ext.memstore import MemStore
 from tests.raft import test_seeded_bugs as raft_bugs
-from tests.raft.test_seeded_bugs import override, put_in
+from tests.raft.test_seeded_bugs import override, patch_class
 from tests.sim import applier as appliers
 from tests.sim import faults, folder, maps, watchers
 from tests.sim.gateway import Gateway, Reply
@@ -57,18 +58,18 @@ SEEDS_MAX = 300
 
 
 def vote_not_persisted(patch: Patch) -> None:
-    keep = Log.save_hard_state
+    original = Log.save_hard_state
 
     def save(log: Log, term: int, vote: int, commit: int) -> None:
-        keep(log, term, log.state.vote if log.state.term == term else 0, commit)
+        original(log, term, log.state.vote if log.state.term == term else 0, commit)
 
     patch.setattr(Log, "save_hard_state", save)
 
 
 def term_not_persisted(patch: Patch) -> None:
-    keep = Log.save_hard_state
+    original = Log.save_hard_state
     patch.setattr(Log, "save_hard_state",
-                  lambda log, term, vote, commit: keep(log, log.state.term or 1, vote, commit))
+                  lambda log, term, vote, commit: original(log, log.state.term or 1, vote, commit))
 
 
 def applied_before_commit(patch: Patch) -> None:
@@ -76,21 +77,21 @@ def applied_before_commit(patch: Patch) -> None:
 
 
 def configuration_lost_on_restart(patch: Patch) -> None:
-    keep = Log.save_configuration
+    original = Log.save_configuration
 
     def save(log: Log, configuration: bytes, index: int) -> None:
         if index <= 1:
-            keep(log, configuration, index)
+            original(log, configuration, index)
 
     patch.setattr(Log, "save_configuration", save)
 
 
 def without(tree: int) -> Callable[[bytes], MemStore]:
-    """`folder.map_of` that leaves out one tree."""
-    keep = folder.map_of
+    """Returns a version of `folder.map_of` that omits one tree."""
+    original = folder.map_of
 
     def bare(data: bytes) -> MemStore:
-        store = keep(data)
+        store = original(data)
         with store.begin_write() as txn:
             for key, _ in list(txn.items(tree)):
                 txn.delete(tree, key)
@@ -105,47 +106,47 @@ def sessions_forgotten_in_a_snapshot(patch: Patch) -> None:
 
 
 def window_switched_off(patch: Patch) -> None:
-    keep = appliers.CheckedMachine
-    patch.setattr(appliers, "CheckedMachine", lambda *args: keep(*args, window=False))
+    original = appliers.CheckedMachine
+    patch.setattr(appliers, "CheckedMachine", lambda *args: original(*args, window=False))
 
 
 def replaced_entry_applied(patch: Patch) -> None:
-    """What went ahead to the applier counts as sent, though other entries replaced it."""
-    keep = ApplyFeed.append
+    """Entries sent early to the applier still count as sent after they have been replaced."""
+    original = ApplyFeed.append
 
     def append(ahead: ApplyFeed, entries: list[Entry], small: bool) -> Sequence[list[Entry]]:
         sent = ahead.sent_index
-        batches = keep(ahead, entries, small)
+        batches = original(ahead, entries, small)
         ahead.sent_index = sent
         return batches
 
-    put_in(patch, consensus, ApplyFeed, append=append)
+    patch_class(patch, consensus, ApplyFeed, append=append)
 
 
-def another_applier_taken_for_the_one_before(patch: Patch) -> None:
-    """Who greets is not sent again what the one before had and did not apply."""
-    keep = ApplyFeed.begin
+def new_applier_treated_as_previous(patch: Patch) -> None:
+    """A new applier does not get the entries that the previous one received but never applied."""
+    original = ApplyFeed.begin
 
     def begin(ahead: ApplyFeed, index: int) -> None:
-        keep(ahead, max(index, ahead.sent_index))
+        original(ahead, max(index, ahead.sent_index))
 
-    put_in(patch, consensus, ApplyFeed, begin=begin)
-
-
-def border_beyond_the_commit(patch: Patch) -> None:
-    """A small entry goes with its border while it is being synced."""
-    keep = ApplyFeed.take
-    put_in(patch, consensus, ApplyFeed, take=lambda ahead, log, committed, room: keep(
-        ahead, log, log.last_index if ahead.fresh else committed, room))
+    patch_class(patch, consensus, ApplyFeed, begin=begin)
 
 
-def withheld_in_name_only(name: str, module: object) -> Callable[[Patch], None]:
+def commit_index_too_high(patch: Patch) -> None:
+    """A small entry is sent to the applier as committed while it is still being synced."""
+    original = ApplyFeed.take
+    patch_class(patch, consensus, ApplyFeed, take=lambda ahead, log, committed, capacity: original(
+        ahead, log, log.last_index if ahead.fresh else committed, capacity))
+
+
+def ignore_quarantine_in(name: str, module: object) -> Callable[[Patch], None]:
     def bug(patch: Patch) -> None:
-        keep = getattr(module, name)
+        original = getattr(module, name)
 
         def trusting(r: Raft, *rest: object) -> object:
             withheld, r.withheld = r.withheld, False
-            result = keep(r, *rest)
+            result = original(r, *rest)
             r.withheld = withheld
             return result
 
@@ -157,38 +158,38 @@ def withheld_in_name_only(name: str, module: object) -> Callable[[Patch], None]:
     return bug
 
 
-quarantined_votes = withheld_in_name_only("on_vote_request", election)
+quarantined_votes = ignore_quarantine_in("on_vote_request", election)
 quarantined_votes.__name__ = "quarantined_votes"
-quarantined_acknowledges = withheld_in_name_only("on_append", Raft)
+quarantined_acknowledges = ignore_quarantine_in("on_append", Raft)
 quarantined_acknowledges.__name__ = "quarantined_acknowledges"
-quarantined_leads = withheld_in_name_only("promotable", Raft)
+quarantined_leads = ignore_quarantine_in("promotable", Raft)
 quarantined_leads.__name__ = "quarantined_leads"
 
 
-def quarantine_forgotten_at_a_start(patch: Patch) -> None:
-    """The stand-in's HELLO is taken for a sound applier's."""
-    keep = Node.withhold
-    patch.setattr(Node, "withhold", lambda node, withheld: keep(
+def quarantine_lost_on_restart(patch: Patch) -> None:
+    """At startup, the HELLO of a quarantined applier is treated as that of a healthy one."""
+    original = Node.withhold
+    patch.setattr(Node, "withhold", lambda node, withheld: original(
         node, withheld and node.now > 0))
 
 
 def older_copy_not_refused(patch: Patch) -> None:
-    """Nobody looks at how often a frame's sender was started."""
+    """The start count of a frame's sender is not checked."""
     patch.setattr(Senders, "banished", lambda known, header: None)
 
 
-def copy_started_as_often_not_refused(patch: Patch) -> None:
-    """Only who was started less often is refused."""
+def equal_start_count_not_refused(patch: Patch) -> None:
+    """A copy is refused only if its start count is lower, not if it is equal."""
     patch.setattr(senders, "is_older_copy", lambda incarnation, known: (
         starts_of(incarnation) < starts_of(known)))
 
 
-def starts_lost_in_the_table(patch: Patch) -> None:
-    """What a member publishes of its starts does not reach the table."""
-    keep = MemberTable.apply
+def start_counts_not_recorded(patch: Patch) -> None:
+    """The start count that a member publishes does not reach the member table."""
+    original = MemberTable.apply
 
     def apply(table: MemberTable, change: ConfigurationChange) -> MemberTable:
-        moved = keep(table, change)
+        moved = original(table, change)
         return MemberTable.of(
             row._replace(starts=table.members[row.id].starts if row.id in table.members else 0)
             for row in moved.members.values())._replace(removed=moved.removed)
@@ -197,12 +198,12 @@ def starts_lost_in_the_table(patch: Patch) -> None:
 
 
 def no_pre_vote_check(patch: Patch) -> None:
-    """Nobody is asked before a term begins."""
+    """A member starts a new term without requesting pre-votes."""
     patch.setattr(election, "_pre_campaign", lambda r: election.campaign(r, transfer=False))
 
 
 def read_joins_an_older_round(patch: Patch) -> None:
-    keep = reads.begin_round
+    original = reads.begin_round
 
     def begin_round(r: Raft) -> None:
         waiting = r.reads
@@ -211,26 +212,26 @@ def read_joins_an_older_round(patch: Patch) -> None:
             waiting.rounds[-1].remote += waiting.remote
             waiting.waiting, waiting.remote = [], []
             return
-        keep(r)
+        original(r)
 
     patch.setattr(reads, "begin_round", begin_round)
 
 
-def word_without_the_commit_index(patch: Patch) -> None:
-    """A sole voter's gateway reads what is applied, not up to what was committed before."""
-    keep = Gateway.read
+def sole_voter_reads_without_waiting(patch: Patch) -> None:
+    """A sole voter's gateway reads without waiting for the commit index to be applied."""
+    original = Gateway.read
 
     def read(
         gateway: Gateway, body: bytes, serializable: bool, reply: Reply, user: int = USER_NODE
     ) -> None:
-        sole = bool(gateway.member.words.get(COMMIT) & SOLE)
-        keep(gateway, body, serializable or sole, reply, user)
+        sole = bool(gateway.member.counters.get(COMMIT) & SOLE)
+        original(gateway, body, serializable or sole, reply, user)
 
     patch.setattr(Gateway, "read", read)
 
 
-def word_cleared_late(patch: Patch) -> None:
-    """The word stays while a change of members is appended, until it is committed."""
+def sole_voter_flag_cleared_late(patch: Patch) -> None:
+    """The sole-voter flag is cleared when a membership change commits, not when it is appended."""
     def sole_voter(node: Node) -> bool:
         return (node.sole and node.role == Role.LEADER
                 and node.log.committed >= node.term_first_index)
@@ -238,13 +239,13 @@ def word_cleared_late(patch: Patch) -> None:
     patch.setattr(Node, "sole_voter", property(sole_voter))
 
 
-def lease_by_the_timer_alone(patch: Patch) -> None:
-    """A process that stood still answers before its timer tells it so."""
+def lease_trusted_after_a_pause(patch: Patch) -> None:
+    """A leader that was stopped serves reads before its timer reveals how much time has passed."""
     patch.setattr(Pace, "before_reads", lambda pace, node, now_us: None)
 
 
-def lease_with_wild_clocks(patch: Patch) -> None:
-    """Clocks that keep no common pace: beyond what lease reads assume."""
+def lease_with_excessive_drift(patch: Patch) -> None:
+    """Clock rates differ by more than lease reads allow."""
     patch.setattr(Simulation, "draw_rate",
                   lambda sim, wild=False: sim.world.random.choice([0.4, 1.0, 2.0]))
 
@@ -257,22 +258,23 @@ def lease_survives_a_transfer(patch: Patch) -> None:
 
 
 def no_guard_after_a_restart(patch: Patch) -> None:
-    """A member forgets with its memory that a leader counts on its silence."""
-    keep = Raft.__init__
+    """A restarted member forgets that a leader's read lease relies on it not voting."""
+    original = Raft.__init__
 
     def init(r: Raft, config: NodeConfig) -> None:
-        keep(r, config)
+        original(r, config)
         r.guard_until = 0
 
     patch.setattr(Raft, "__init__", init)
 
 
-def snapshot_before_its_bytes(patch: Patch) -> None:
-    """A leader's word follows the last piece at once, and is taken while the file still grows."""
-    keep = Sender.take
+def incomplete_snapshot_accepted(patch: Patch) -> None:
+    """The SNAPSHOT message follows the last chunk at once, and is accepted before the file is
+    complete."""
+    original = Sender.take
 
     def take(sender: Sender, now: float) -> Chunk | None:
-        chunk = keep(sender, now)
+        chunk = original(sender, now)
         if chunk is not None and chunk.offset + len(chunk.data) == sender.name.size:
             sender.outcome = Outcome.COMPLETE
         return chunk
@@ -286,32 +288,32 @@ def snapshot_before_its_bytes(patch: Patch) -> None:
     patch.setattr(SnapshotTransfers, "may_step", may_step)
 
 
-def piece_written_where_it_came(patch: Patch) -> None:
-    """A receiver takes pieces in any order."""
-    keep = Receiver.on_chunk
+def chunks_written_in_arrival_order(patch: Patch) -> None:
+    """A receiver writes chunks as they arrive and ignores their offsets."""
+    original = Receiver.on_chunk
 
     def on_chunk(receiver: Receiver, sender: int, chunk: Chunk, now: float) -> list[Response]:
-        return keep(receiver, sender, chunk._replace(offset=receiver._queued), now)
+        return original(receiver, sender, chunk._replace(offset=receiver._queued), now)
 
     patch.setattr(Receiver, "on_chunk", on_chunk)
 
 
 def watch_response_lost(patch: Patch) -> None:
-    keep = watchers.Watcher.on_response
+    original = watchers.Watcher.on_response
 
     def on_response(watcher: watchers.Watcher, response: WatchResponse) -> None:
         if not (response.events and watcher.sim.world.chance(0.002)):
-            keep(watcher, response)
+            original(watcher, response)
 
     patch.setattr(watchers.Watcher, "on_response", on_response)
 
 
 def watch_resumed_one_late(patch: Patch) -> None:
-    keep = watchers.Watcher.request
+    original = watchers.Watcher.request
 
     def request(watcher: watchers.Watcher) -> bytes:
         owed, watcher.next = watcher.next, watcher.next + (watcher.next > 0)
-        body = keep(watcher)
+        body = original(watcher)
         watcher.next = owed
         return body
 
@@ -319,41 +321,41 @@ def watch_resumed_one_late(patch: Patch) -> None:
 
 
 def log_cut_before_the_checkpoint_is_saved(patch: Patch) -> None:
-    keep = maps.Checkpointer.save
+    original = maps.Checkpointer.save
 
     def save(checkpointer: maps.Checkpointer, state: MemStore) -> None:
         if checkpointer.process.sim.world.chance(0.5):
-            keep(checkpointer, state)
+            original(checkpointer, state)
 
     patch.setattr(maps.Checkpointer, "save", save)
 
 
 def commit_index_ahead_of_the_log(patch: Patch) -> None:
-    """A follower believes a heartbeat's commit index beyond what it is known to have."""
-    keep = RaftLog.commit_to
-    put_in(patch, state, RaftLog,
-           commit_to=lambda log, index: keep(log, Index(max(index, log.last_index))))
+    """A follower commits its whole log, including entries not known to match the leader's."""
+    original = RaftLog.commit_to
+    patch_class(patch, state, RaftLog,
+           commit_to=lambda log, index: original(log, Index(max(index, log.last_index))))
 
 
 def acknowledged_before_the_sync(patch: Patch) -> None:
-    """What waits for a Ready's sync is sent when its write begins."""
-    keep = EntryPath.write
+    """Messages that must wait for a Ready's sync are sent when its write starts."""
+    original = EntryPath.write
 
     def write(entries: EntryPath, ready: Ready, small: bool) -> None:
         entries.send(ready.messages_after_persist)
-        keep(entries, ready, small)
+        original(entries, ready, small)
 
-    put_in(patch, consensus, EntryPath, write=write)
+    patch_class(patch, consensus, EntryPath, write=write)
 
 
 def fed_while_a_snapshot_is_saved(patch: Patch) -> None:
-    """The applier gets entries behind a snapshot before it is told to install it."""
-    put_in(patch, consensus, ApplierLink, fed=lambda link: link.peer)
+    """The applier receives the entries after a snapshot before it receives INSTALL."""
+    patch_class(patch, consensus, ApplierLink, fed=lambda link: link.peer)
 
 
 def barrier_without_a_round(patch: Patch) -> None:
-    """Who asks for the commit index is told the one that this member knows."""
-    keep = Consensus.on_message
+    """A read barrier returns the local commit index without confirming it with a quorum."""
+    original = Consensus.on_message
 
     def on_message(asked: Consensus, message: LinkMessage) -> None:
         if message.kind == Frame.READ_BARRIER:
@@ -361,48 +363,48 @@ def barrier_without_a_round(patch: Patch) -> None:
             index = asked.node.log.committed
             asked.server.send(message.peer, Frame.BARRIER_OK, PAIR.pack(number, index))
             return
-        keep(asked, message)
+        original(asked, message)
 
     patch.setattr(Consensus, "on_message", on_message)
 
 
 def installed_before_the_record_is_durable(patch: Patch) -> None:
-    """A snapshot takes the map's place while the log may still forget that it did."""
-    keep = SnapshotTransfers.save
+    """A snapshot replaces the map while a crash could still lose its log record."""
+    original = SnapshotTransfers.save
 
     def save(transfers: SnapshotTransfers, number: int, snapshot: Snapshot) -> None:
-        keep(transfers, number, snapshot)
+        original(transfers, number, snapshot)
         transfers.on_durable(number)
 
     patch.setattr(SnapshotTransfers, "save", save)
-    # Between the two there is a moment only: members end there.
+    # The gap between the two steps is short, so aim all failpoint crashes at it.
     patch.setattr(faults, "POINTS", [])
     patch.setattr(faults, "SNAPSHOT_POINTS", ["installed"])
 
 
 def revoked_role_stays(patch: Patch) -> None:
-    """`user revoke-role` is answered, and the user goes on having the role."""
+    """`user revoke-role` succeeds, but the user keeps the role."""
     patch.setitem(auth.RULES, Kind.USER_REVOKE_ROLE, lambda change, asked: change.commit())
 
 
 def login_survives_a_new_password(patch: Patch) -> None:
-    """The user keeps the number, and so whoever was logged in."""
-    keep = auth.Change.number
+    """A password change keeps the user's number, so existing logins stay valid."""
+    original = auth.Change.number
     patch.setattr(auth.Change, "number", lambda change, account: (
-        None if account.number else keep(change, account)))
+        None if account.number else original(change, account)))
 
 
 def users_forgotten_in_a_snapshot(patch: Patch) -> None:
     patch.setattr(folder, "map_of", without(TREE_AUTH))
 
 
-def read_by_the_rights_of_before(patch: Patch) -> None:
-    """A gateway goes on answering who was once allowed to read."""
-    keep = Users.may_read
+def read_allowed_after_revocation(patch: Patch) -> None:
+    """A gateway keeps allowing a read after the permission has been revoked."""
+    original = Users.may_read
     allowed: set[tuple[Users, int, bytes]] = set()
 
     def may_read(users: Users, user: int, body: bytes) -> int:
-        code = keep(users, user, body)
+        code = original(users, user, body)
         if code == Code.OK:
             allowed.add((users, user, body))
         return Code.OK if (users, user, body) in allowed else code
@@ -422,67 +424,67 @@ BUGS: list[Callable[[Patch], None]] = [
     sessions_forgotten_in_a_snapshot,
     no_pre_vote_check,
     replaced_entry_applied,
-    another_applier_taken_for_the_one_before,
-    border_beyond_the_commit,
+    new_applier_treated_as_previous,
+    commit_index_too_high,
     quarantined_votes,
     quarantined_acknowledges,
     quarantined_leads,
-    quarantine_forgotten_at_a_start,
+    quarantine_lost_on_restart,
     older_copy_not_refused,
-    copy_started_as_often_not_refused,
-    starts_lost_in_the_table,
+    equal_start_count_not_refused,
+    start_counts_not_recorded,
     window_switched_off,
     log_cut_before_the_checkpoint_is_saved,
     commit_index_ahead_of_the_log,
-    piece_written_where_it_came,
+    chunks_written_in_arrival_order,
     watch_response_lost,
     watch_resumed_one_late,
-    raft_bugs.promises_before_the_sync,
+    raft_bugs.responses_sent_before_the_sync,
     raft_bugs.applied_before_durable,
     raft_bugs.old_term_committed,
     raft_bugs.vote_for_an_older_log,
-    raft_bugs.two_votes_a_term,
+    raft_bugs.two_votes_per_term,
     raft_bugs.one_vote_short,
     raft_bugs.read_before_the_term_commits,
     raft_bugs.conflict_not_truncated,
-    word_without_the_commit_index,
+    sole_voter_reads_without_waiting,
     read_joins_an_older_round,
-    snapshot_before_its_bytes,
-    lease_by_the_timer_alone,
-    lease_with_wild_clocks,
+    incomplete_snapshot_accepted,
+    lease_trusted_after_a_pause,
+    lease_with_excessive_drift,
     lease_survives_a_transfer,
     no_guard_after_a_restart,
-    raft_bugs.lease_never_ends,
+    raft_bugs.lease_never_expires,
     raft_bugs.two_changes_in_flight,
     raft_bugs.no_joint_quorum,
     revoked_role_stays,
     login_survives_a_new_password,
     users_forgotten_in_a_snapshot,
-    read_by_the_rights_of_before,
+    read_allowed_after_revocation,
 ]
-# No history shows it, in however many seeds: a configuration takes force at its commit, and the
-# word is stored before the commit index leaves, so until then nobody else can commit.
-HARMLESS: list[Callable[[Patch], None]] = [word_cleared_late]
+# No seed can catch this change. A configuration takes effect when it commits, and the sole-voter
+# flag is stored before that commit index is sent. Until then, no other member can commit.
+HARMLESS: list[Callable[[Patch], None]] = [sole_voter_flag_cleared_late]
 OPTIONS: dict[Callable[[Patch], None], dict[str, Any]] = {
-    watch_response_lost: {"faulty_us": 20 * SECOND},    # found at a run's end
+    watch_response_lost: {"faulty_us": 20 * SECOND},    # caught only at the end of a run
     watch_resumed_one_late: {"faulty_us": 20 * SECOND},
-    word_without_the_commit_index: {"founders": 1},
-    word_cleared_late: {"founders": 1},
+    sole_voter_reads_without_waiting: {"founders": 1},
+    sole_voter_flag_cleared_late: {"founders": 1},
     no_pre_vote_check: {"pre_vote": True},
-    lease_by_the_timer_alone: {"read_lease": True},
-    lease_with_wild_clocks: {"read_lease": True},
+    lease_trusted_after_a_pause: {"read_lease": True},
+    lease_with_excessive_drift: {"read_lease": True},
     lease_survives_a_transfer: {"read_lease": True},
     no_guard_after_a_restart: {"read_lease": True},
-    raft_bugs.lease_never_ends: {"read_lease": True},
+    raft_bugs.lease_never_expires: {"read_lease": True},
     revoked_role_stays: {"users": True, "faulty_us": 20 * SECOND},
     login_survives_a_new_password: {"users": True},
     users_forgotten_in_a_snapshot: {"users": True},
-    read_by_the_rights_of_before: {"users": True},
+    read_allowed_after_revocation: {"users": True},
 }
 
 
-def hunt(bug: Callable[[Patch], None], seeds: int = SEEDS_MAX) -> tuple[int, str] | None:
-    """(seeds run, what the check said) with the bug put in; None if no seed caught it."""
+def catch(bug: Callable[[Patch], None], seeds: int = SEEDS_MAX) -> tuple[int, str] | None:
+    """Injects a bug and returns (seeds run, failure message), or None if no seed caught it."""
     with pytest.MonkeyPatch.context() as patch:
         bug(patch)
         for seed in range(seeds):
@@ -495,17 +497,19 @@ def hunt(bug: Callable[[Patch], None], seeds: int = SEEDS_MAX) -> tuple[int, str
 
 
 def main() -> int:
-    """Prints the table; 1 if a bug got away. Arguments: names of bugs (default: all but
-    HARMLESS), and a number of seeds."""
+    """Prints the table, and returns 1 if a bug was not caught.
+
+    The arguments are bug names (default: all except HARMLESS) and the maximum number of seeds.
+    """
     names = [word for word in sys.argv[1:] if not word.isdigit()]
     seeds_max = max([int(word) for word in sys.argv[1:] if word.isdigit()], default=SEEDS_MAX)
-    away = 0
+    missed = 0
     for bug in [b for b in BUGS + HARMLESS if b.__name__ in names] if names else BUGS:
-        found = hunt(bug, seeds_max)
+        found = catch(bug, seeds_max)
         seeds, text = found or (seeds_max, "NOT CAUGHT")
-        away += found is None
+        missed += found is None
         print(f"| {bug.__name__.replace('_', ' ')} | {seeds} | {text} |", flush=True)
-    return 1 if away else 0
+    return 1 if missed else 0
 
 
 if __name__ == "__main__":

@@ -1,13 +1,16 @@
-"""What must hold in a simulated cluster: at every step, and of the whole history at the end.
+"""The simulator's safety checks.
 
-At every step: one leader a term; a leader has everything that anybody applied; what two members
-apply at an index is the same; equal entries leave equal state hashes; what is acknowledged is
-durable; what is applied is durable on the member; a start finds what was acknowledged.
-At the end: the entries applied are replayed through the slow model (tests/oracle); every answer
-that a client heard must be the model's for that (session, sequence) or, for a read, at that
-revision; and real time must be respected: nothing is older than what was answered before it began.
-With revisions as the order this is linearizability, checked exactly. What watchers were told is
-held against the same history (`watchers`).
+At every step:
+ - Each term has at most one leader, and it has every entry that was applied in an earlier term.
+ - All members apply the same entry at an index, and reach the same state hash.
+ - An entry is durable on a member before that member acknowledges or applies it.
+ - A restart preserves the durable entries, term and vote.
+
+At the end, the applied entries are replayed through the reference model (tests/oracle). A write's
+response must equal the model's for its (session, sequence), and a read's must equal the model's at
+its revision. No response may be older than one that arrived before its request started. With
+revisions as the order, this is an exact check of linearizability. `watchers` compares watch events
+with the same history.
 """
 
 from __future__ import annotations
@@ -55,12 +58,12 @@ RESPONSES: dict[Kind, Any] = {
     Kind.PUT: pb.PutResponse, Kind.RANGE: pb.RangeResponse, Kind.TXN: pb.TxnResponse,
     Kind.DELETE_RANGE: pb.DeleteRangeResponse,
 }
-HEADER_ALONE = pb.CompactionResponse      # as the others have it
+HEADER_ONLY = pb.CompactionResponse      # decodes the header of any other response
 
 
 def plain(kind: Kind, body: bytes) -> Any:
-    """A response without what depends on who answered: member, cluster and term."""
-    message = RESPONSES.get(kind, HEADER_ALONE).FromString(body)
+    """Decodes a response and clears the member ID, cluster ID and term in its header."""
+    message = RESPONSES.get(kind, HEADER_ONLY).FromString(body)
     revision = message.header.revision
     message.header.Clear()
     message.header.revision = revision
@@ -68,28 +71,28 @@ def plain(kind: Kind, body: bytes) -> Any:
 
 
 class Checks:
-    """One run's checks and what they remember."""
+    """The checks of one run, and the state that they track."""
 
     def __init__(self, sim: Simulation) -> None:
         self.sim = sim
         self.leaders: dict[int, int] = {}
         self.entries: dict[int, Entry] = {}
         self.last_applied = 0
-        self.applied_in: dict[int, int] = {}   # term of the member that applied: newest index
+        self.applied_in: dict[int, int] = {}   # the highest index applied in each term
         self.hashes: dict[int, int] = {}
         self.groups: dict[tuple[object, ...], Group] = {}
         self.acknowledged: dict[int, tuple[int, int, int]] = {}
         self.promised: dict[int, dict[int, int]] = defaultdict(dict)
         self.published: dict[int, list[tuple[int, int]]] = defaultdict(list)   # index, starts
-        self.may_say: dict[MemberID, set[bytes]] = {}      # of members in quarantine
+        self.may_send: dict[MemberID, set[bytes]] = {}      # queued before a quarantine
         self.held_upto: dict[MemberID, int] = {}
         self.pre_votes: dict[tuple[MemberID, int], set[MemberID]] = defaultdict(set)
 
     def fail(self, text: str) -> None:
         raise self.sim.violated(text)
 
-    def know(self, group: Group) -> None:
-        """Remembers what a proposal's bytes mean."""
+    def record_group(self, group: Group) -> None:
+        """Records a proposed group, so that the replay can look it up from a log entry."""
         self.groups[self.name(group.session, group.sequence, group.requests[0].encode())] = group
 
     @staticmethod
@@ -104,12 +107,12 @@ class Checks:
             return
         self.sim.elections += 1
         if node.withheld:
-            self.fail(f"{member.id} leads term {node.term} in quarantine")
+            self.fail(f"{member.id} is leader of term {node.term} while quarantined")
         known = self.leaders.setdefault(node.term, member.id)
         if known != member.id:
-            self.fail(f"term {node.term}: {known} and {member.id} lead")
-        # A leader of an older term may learn of its election late, and lack what was committed in
-        # a newer one: only what members of older terms applied must be there.
+            self.fail(f"term {node.term}: both {known} and {member.id} are leader")
+        # A candidate can learn late that it has won, and lack entries committed in a newer term. It
+        # only needs the entries that were applied in earlier terms.
         needed = max((i for term, i in self.applied_in.items() if term < node.term), default=0)
         if needed:
             entry = self.entries[needed]
@@ -117,13 +120,17 @@ class Checks:
                 self.fail(f"leader {member.id} lacks entry {entry.index}, which was applied")
             try:
                 term = node.log.term(entry.index)
-            except Exception:   # below a snapshot: it has it
+            except Exception:   # a snapshot covers the entry
                 return
             if term != entry.term:
-                self.fail(f"leader {member.id} has another entry {entry.index} than was applied")
+                self.fail(f"entry {entry.index} of leader {member.id} differs from the applied one")
 
     def on_ready(self, member: Member, ready: Ready) -> None:
-        """A campaign is judged here: until its vote is durable the configuration may be another."""
+        """Checks role changes and campaigns.
+
+        A campaign is checked here because the configuration can change before its messages are
+        sent.
+        """
         if ready.soft_state is not None:
             self.on_role(member)
         for message in ready.messages_after_persist:
@@ -131,19 +138,19 @@ class Checks:
                 self.check_campaign(member, message)
 
     def on_withheld(self, member: Member) -> None:
-        """What was promised before, durable or not yet, stays true."""
+        """Records the messages and entries from before a quarantine, which remain valid."""
         node = member.node
-        said = [*node.messages, *node.messages_after_persist]
+        queued = [*node.messages, *node.messages_after_persist]
         for writing in member.consensus.entries.in_flight:
-            said += writing.messages
-        self.may_say[member.id] = {encode_message(message) for message in said}
+            queued += writing.messages
+        self.may_send[member.id] = {encode_message(message) for message in queued}
         self.held_upto[member.id] = node.log.last_index
 
     def on_message(self, member: Member, message: Message, raw: bytes) -> None:
-        """A message leaves: it must not promise what is not durable."""
+        """Checks that an outgoing message promises nothing that is not yet durable."""
         if member.older:
-            return   # who knows of it refuses its frames (`on_frame`)
-        if (member.marked or member.node.withheld) and raw not in self.may_say[member.id]:
+            return   # `on_frame` checks that other members refuse an older copy
+        if (member.marked or member.node.withheld) and raw not in self.may_send[member.id]:
             self.check_withheld(member, message)
         self.check_promise(member, message)
 
@@ -160,7 +167,7 @@ class Checks:
                 message.index > member.wal.durable_index
                 and message.index > member.wal.state.snapshot_index
             ):
-                self.fail(f"{member.id} acknowledges {message.index}, durable is "
+                self.fail(f"{member.id} acknowledges {message.index}, but has synced only "
                           f"{member.wal.durable_index}")
         elif kind == VOTE_RESPONSE:
             if member.stale:
@@ -170,7 +177,7 @@ class Checks:
                 self.fail(f"{member.id} votes for {given} and {message.to} in term {term}")
 
     def check_withheld(self, member: Member, message: Message) -> None:
-        """A member in quarantine neither campaigns nor votes nor acknowledges anything new."""
+        """Checks that a quarantined member does not campaign, vote or acknowledge new entries."""
         kind = message.type
         if kind in (VOTE, PRE_VOTE):
             self.fail(f"{member.id} campaigns in quarantine")
@@ -180,27 +187,29 @@ class Checks:
             self.fail(f"{member.id} votes for {message.to} in quarantine")
         upto = max(self.held_upto[member.id], member.wal.state.snapshot_index)
         if kind == APPEND_RESPONSE and message.index > upto:
-            self.fail(f"{member.id} acknowledges {message.index} in quarantine, it had {upto}")
+            self.fail(f"{member.id} acknowledges {message.index} in quarantine, beyond {upto}")
 
     def on_frame(self, member: Member, source: Member, count: int) -> None:
-        """A frame that is taken. An older copy of a directory is refused by whoever has applied
-        that it was started again; who has not can't know, and its operator takes the copy away."""
-        if not source.older or source.counted != count:
+        """Checks a frame that `member` has accepted.
+
+        A member must refuse an older copy of a data directory once it has applied a later start of
+        that directory. Before then it can't detect the copy, so the simulator removes the copy.
+        """
+        if not source.older or source.incarnation != count:
             return
         known = max((n for index, n in self.published[source.id]
                      if index <= member.machine.applied_index), default=0)
         if count != known and starts_of(count) <= starts_of(known):
-            self.fail(f"{member.id} takes a frame of {source.id}, of its start {starts_of(count)}, "
-                      f"though it has applied another start {starts_of(known)}")
-        raise Crashed(lambda: self.sim.on_stale(source, "unfound"))
+            self.fail(f"{member.id} accepts a frame from start {starts_of(count)} of {source.id}, "
+                      f"although it has applied a different start {starts_of(known)}")
+        raise Crashed(lambda: self.sim.on_stale(source, "undetected"))
 
     def stale(self, member: Member) -> None:
-        """What a member with an old disk promises ends it before the promise leaves: nothing that
-        it knows could have told it."""
-        raise Crashed(lambda: self.sim.on_stale(member, "unfound"))
+        """Removes a member with an undetectable old disk before it votes or acknowledges."""
+        raise Crashed(lambda: self.sim.on_stale(member, "undetected"))
 
     def check_campaign(self, member: Member, message: Message) -> None:
-        """With pre-vote a term begins only where a quorum would vote, or a leader asked for it."""
+        """Checks that, with pre-vote, a term starts only after a quorum agrees or on a transfer."""
         node = member.node
         if member.older or not node.config.pre_vote or message.context == CONTEXT_TRANSFER:
             return
@@ -210,12 +219,13 @@ class Checks:
         configuration = node.configuration
         won = joint_votes(configuration.voters, configuration.outgoing, would)
         if won != VoteResult.WON:
-            self.fail(f"{member.id} begins term {message.term} with the pre-votes of "
+            self.fail(f"{member.id} starts term {message.term} with pre-votes from "
                       f"{sorted(would)} only")
 
     def on_apply(self, member: Member, entry: Entry) -> None:
         if entry.index > member.wal.durable_index:
-            self.fail(f"{member.id} applies {entry.index}, durable is {member.wal.durable_index}")
+            self.fail(f"{member.id} applies {entry.index}, but has synced only "
+                      f"{member.wal.durable_index}")
         known = self.entries.get(entry.index)
         if known is None:
             known = self.entries[entry.index] = entry
@@ -223,7 +233,7 @@ class Checks:
                 for row in decode_members(decode_change(entry.data).context):
                     self.published[row.id].append((entry.index, row.starts))
         if known != entry:
-            self.fail(f"{member.id} applies another entry {entry.index} than others did")
+            self.fail(f"{member.id} applies a different entry {entry.index} than other members")
         self.last_applied = max(self.last_applied, entry.index)
         term = member.node.term
         if self.applied_in.get(term, 0) < entry.index:
@@ -233,32 +243,32 @@ class Checks:
         self.sim.revision = max(self.sim.revision, machine.revision)
         known = self.hashes.setdefault(machine.applied_index, machine.state_hash)
         if known != machine.state_hash:
-            self.fail(f"{member.id} has another state at {machine.applied_index} than others")
+            self.fail(f"{member.id} has a different state at {machine.applied_index} than others")
 
     def on_crash(self, member: Member) -> None:
-        """Remembers what this member had promised to hold."""
+        """Records the index, term and vote that the member must still have after a restart."""
         node = member.node
         self.acknowledged[member.id] = (
             member.wal.durable_index, node.durable_term, node.durable_vote)
 
     def on_start(self, member: Member) -> None:
         if member.marked:
-            self.may_say[member.id] = set()
+            self.may_send[member.id] = set()
             self.held_upto[member.id] = member.wal.last_index
         index, term, vote = self.acknowledged.get(member.id, (0, 0, 0))
         if member.stale:
             return
         state = member.wal.state
         if state.term < term:
-            self.fail(f"{member.id} starts in term {state.term}, it was in {term}")
+            self.fail(f"{member.id} starts in term {state.term}, but had reached term {term}")
         if state.term == term and vote and state.vote != vote:
             self.fail(f"{member.id} starts without its vote for {vote} in term {term}")
         if max(member.wal.last_index, member.machine.applied_index) < index:
-            self.fail(f"{member.id} starts with {member.wal.last_index} entries, {index} were "
+            self.fail(f"{member.id} starts with {member.wal.last_index} entries, but {index} were "
                       "durable")
 
     def log_matching(self) -> None:
-        """Two logs that agree in the term at an index agree in all before it."""
+        """Checks that two logs with the same term at an index also agree at all earlier indexes."""
         members = [m for m in self.sim.members.values() if m.up]
         for at, one in enumerate(members):
             for other in members[at + 1 :]:
@@ -268,14 +278,14 @@ class Checks:
                 for index in range(last, first - 1, -1):
                     same = one.wal.term(index) == other.wal.term(index)
                     if agree and not same:
-                        self.fail(f"logs of {one.id} and {other.id} differ at {index} and agree "
-                                  "above")
+                        self.fail(f"logs of {one.id} and {other.id} differ at {index} but agree "
+                                  "at a later index")
                     agree = agree or same
 
     # --- the history ----------------------------------------------------------------------------
 
-    def on_answer(self, operation: Operation, known: dict[bytes, bytes]) -> None:
-        """The answer's revision, and what the client learned of its counters."""
+    def on_response(self, operation: Operation, known: dict[bytes, bytes]) -> None:
+        """Records a response's revision, and updates the counter values that the client knows."""
         if operation.code:
             return
         message = plain(Kind(operation.request.kind), operation.body)
@@ -293,8 +303,10 @@ class Checks:
                     known.pop(key, None)
 
     def real_time(self, history: list[Operation], place: str) -> None:
-        """No answer shows less than what was answered before the question. place: the answers'
-        `revision`, or the `index` where it was decided, which refusals have, too."""
+        """Checks that no response is older than one that arrived before its request started.
+
+        `place` names the attribute to order by: `revision`, or `index`, which errors have too.
+        """
         done = sorted((o for o in history if o.end is not None and getattr(o, place)),
                       key=lambda o: o.end or 0)
         asked = sorted((o for o in done if not o.serializable), key=lambda o: o.start)
@@ -306,21 +318,21 @@ class Checks:
                 at += 1
             if getattr(operation, place) < newest:
                 self.fail(
-                    f"client {operation.client} asked at {operation.start} and got {place} "
+                    f"client {operation.client} started at {operation.start} and got {place} "
                     f"{getattr(operation, place)} from member {operation.member}; {newest} was "
-                    "answered before"
+                    "returned before that"
                 )
 
     def replay(self, history: list[Operation]) -> None:
-        """The model executes the entries; every answer heard must be the model's."""
-        answers: dict[tuple[int, int], Operation] = {}
+        """Executes the log in the model and compares every response with the model's."""
+        writes: dict[tuple[int, int], Operation] = {}
         reads: dict[int, list[Operation]] = defaultdict(list)
-        rights: dict[int, list[Operation]] = defaultdict(list)     # of reads, by index
+        rights: dict[int, list[Operation]] = defaultdict(list)     # reads, by applied index
         for operation in history:
             if operation.end is None:
                 continue
             if operation.sequence:
-                answers[operation.session, operation.sequence] = operation
+                writes[operation.session, operation.sequence] = operation
                 continue
             rights[operation.index].append(operation)
             if not operation.code:
@@ -330,9 +342,9 @@ class Checks:
         for index in range(1, self.last_applied + 1):
             entry = self.entries.get(index)
             if entry is None:
-                self.fail(f"entry {index} was never applied, {self.last_applied} was")
+                self.fail(f"entry {index} was never applied, but {self.last_applied} was")
                 return
-            self.check_rights(model, rights.pop(index - 1, []))
+            self.check_permissions(model, rights.pop(index - 1, []))
             model.applied = index
             model.mvcc.term = entry.term
             if entry.type != ENTRY_NORMAL or not entry.data:
@@ -346,24 +358,24 @@ class Checks:
                 )
                 result = model.group(group)
                 key = (raw["session"], raw["sequence"])
-                if key in answers and key not in executed and result.state == 0:
+                if key in writes and key not in executed and result.state == 0:
                     executed.add(key)
-                    answers[key].index = index
-                    self.check_write(answers[key], result)
+                    writes[key].index = index
+                    self.check_write(writes[key], result)
             if index in self.hashes and self.hashes[index] != model.mvcc.hash:
-                self.fail(f"the members' state at {index} is not the model's")
+                self.fail(f"the members' state at {index} differs from the model's")
         self.check_reads(model, reads.pop(model.mvcc.revision, []))
-        self.check_rights(model, rights.pop(self.last_applied, []))
+        self.check_permissions(model, rights.pop(self.last_applied, []))
         if reads:
-            self.fail(f"reads at revisions that never were: {sorted(reads)}")
+            self.fail(f"reads at revisions that never existed: {sorted(reads)}")
         for watcher in self.sim.watchers:
-            watchers.check(watcher, model.mvcc, model.mvcc.revision if self.sim.rested else 0)
-        missing = set(answers) - executed
+            watchers.check(watcher, model.mvcc, model.mvcc.revision if self.sim.converged else 0)
+        missing = set(writes) - executed
         if missing:
-            self.fail(f"acknowledged and never executed: {sorted(missing)[:5]}")
+            self.fail(f"writes acknowledged but never executed: {sorted(missing)[:5]}")
 
     def group_of(self, raw: dict[str, Any]) -> Group:
-        """A client's, or what a member has proposed of its own."""
+        """Returns the model's form of a group that a client or a member proposed."""
         kind, body = raw["requests"][0]
         if kind == Kind.QUARANTINE:
             asked = pb.AlarmRequest.FromString(body)
@@ -375,18 +387,19 @@ class Checks:
         if operation.code == Code.APPLIED:
             return
         if code != operation.code:
-            self.fail(f"a write of user {operation.user} was answered {Code(operation.code).name}, "
+            self.fail(f"a write by user {operation.user} returned {Code(operation.code).name}, "
                       f"not {Code(code).name}: {operation.request}")
         if code == 0 and plain(Kind(kind), body) != plain(Kind(kind), operation.body):
-            self.fail(f"{operation.request} of client {operation.client} was answered "
+            self.fail(f"{operation.request} of client {operation.client} returned "
                       f"{plain(Kind(kind), operation.body)}, not {plain(Kind(kind), body)}")
 
-    def check_rights(self, model: StateMachine, operations: list[Operation]) -> None:
-        """Whether reads were permitted, or refused, by the users of the snapshot they came from."""
+    def check_permissions(self, model: StateMachine, operations: list[Operation]) -> None:
+        """Checks that each read was allowed or refused according to the permissions at its
+        index."""
         for operation in operations:
             code = model.users.may(operation.user, operation.request)
             if operation.code != code:
-                self.fail(f"a read of user {operation.user} was answered "
+                self.fail(f"a read by user {operation.user} returned "
                           f"{Code(operation.code).name}, not {code.name}: {operation.request}")
 
     def check_reads(self, model: StateMachine, operations: list[Operation]) -> None:
@@ -400,5 +413,5 @@ class Checks:
                 self.fail(f"{request}: refused with {refusal}")
                 return
             if plain(Kind.RANGE, body) != plain(Kind.RANGE, operation.body):
-                self.fail(f"{request} at {revision} of client {operation.client} was answered "
+                self.fail(f"{request} at {revision} of client {operation.client} returned "
                           f"{plain(Kind.RANGE, operation.body)}, not {plain(Kind.RANGE, body)}")

@@ -1,8 +1,8 @@
-"""Clients of a simulated cluster, and the history of what they asked and heard.
+"""Simulated clients, which record their requests and responses in a history.
 
-A client has a session and one operation at a time. A write that is not answered in time is sent
-again to another member, with the same (session, sequence): it must be executed once. A read that
-is not answered is a new read.
+A client has a session and runs one operation at a time. A write that times out is retried at a
+random member with the same (session, sequence), and must be executed only once. A read that times
+out is abandoned.
 """
 
 from __future__ import annotations
@@ -33,16 +33,19 @@ COUNTERS = [b"n/1", b"n/2"]
 CREATE, VALUE, EQUAL = 2, 4, 0   # Compare.target, Compare.result
 TIMEOUT_US = 900 * MS
 REFUSED_AT_THE_GATE = -1
-"""A code: the gateway knows no such user, and has done nothing."""
+"""The response code for a request that the gateway dropped because it did not know the user."""
 
 
 @dataclass
 class Operation:
-    """One operation; `end` None: never answered. `revision` is the answer's header's, `index` the
-    entry that executed a write, or the last one in the snapshot that a read was answered from."""
+    """One operation in the history.
+
+    `end` is None if no response arrived. `revision` comes from the response header. `index` is the
+    log index that executed a write, or the applied index at which a read was served.
+    """
 
     client: int
-    sequence: int                  # 0: a read
+    sequence: int                  # 0 for a read
     request: Request
     serializable: bool
     start: int
@@ -57,7 +60,7 @@ class Operation:
 
 
 def fields_of(group: Group) -> dict[str, object]:
-    """A group as `build_batch` takes it."""
+    """Converts a group to the form that `build_batch` accepts."""
     return {
         "requests": [(request.kind, request.encode()) for request in group.requests],
         "session": group.session, "sequence": group.sequence, "lowest": group.lowest,
@@ -66,7 +69,7 @@ def fields_of(group: Group) -> dict[str, object]:
 
 
 class Client:
-    """One client, closed loop with pauses."""
+    """A closed-loop client that pauses between operations."""
 
     def __init__(self, sim: Simulation, number: int) -> None:
         self.sim = sim
@@ -84,7 +87,7 @@ class Client:
         self.user = 0
 
     def stay(self, member: Member, until: int) -> None:
-        """Only reads for a while, all at one member."""
+        """Makes the client send only reads, all to `member`, until the given time."""
         self.member, self.stays_until = member, until
 
     @property
@@ -92,7 +95,7 @@ class Client:
         return self.sim.world.now < self.stays_until
 
     def begin(self) -> None:
-        """Opens the session, then goes on for ever."""
+        """Starts the next operation. The first one opens the session."""
         if not self.ready:
             self.run(SessionOpen(self.session), sequence=0, opening=True)
             return
@@ -150,9 +153,9 @@ class Client:
         request = operation.request
         write = operation.sequence > 0 or opening
 
-        def answered(code: int, body: bytes) -> None:
+        def respond(code: int, body: bytes) -> None:
             index = member.gateway.reader.applied_index if not write else 0
-            sim.network.send(member.id, name, lambda: self.on_answer(
+            sim.network.send(member.id, name, lambda: self.on_response(
                 operation, attempt, code, body, member.id, opening, index))
 
         if write:
@@ -160,14 +163,14 @@ class Client:
                 [request], session=0 if opening else self.session, sequence=operation.sequence,
                 lowest=operation.sequence, client=not opening,
             )
-            sim.checks.know(group)
+            sim.checks.record_group(group)
             fields, token = fields_of(group), self.token
             sim.network.send(name, member.id, lambda: member.deliver(
-                lambda: member.gateway.request(fields, answered, token)))
+                lambda: member.gateway.request(fields, respond, token)))
         else:
             body, token = request.encode(), self.token
             sim.network.send(name, member.id, lambda: member.deliver(
-                lambda: member.gateway.ask(body, operation.serializable, answered, token)))
+                lambda: member.gateway.ask(body, operation.serializable, respond, token)))
         sim.world.after(TIMEOUT_US, lambda: self.on_timeout(operation, attempt, opening))
 
     def on_timeout(self, operation: Operation, attempt: int, opening: bool) -> None:
@@ -183,14 +186,14 @@ class Client:
             if not self.sim.ended:
                 self.begin()
 
-    def on_answer(self, operation: Operation, attempt: int, code: int, body: bytes,
+    def on_response(self, operation: Operation, attempt: int, code: int, body: bytes,
                   member: int, opening: bool, index: int) -> None:
         if self.current is not operation:
             return
         if code == Code.OUTCOME_UNKNOWN:
             raise self.sim.violated(
-                f"client {self.number}: outcome of {operation.sequence} is unknown though it was "
-                "never given up"
+                f"client {self.number}: the outcome of write {operation.sequence} is unknown, "
+                "although the client never abandoned it"
             )
         if operation.sequence == 0 and attempt != self.attempt:
             return
@@ -200,7 +203,7 @@ class Client:
         if opening:
             self.ready = True
         else:
-            self.sim.checks.on_answer(operation, self.known)
+            self.sim.checks.on_response(operation, self.known)
         random = self.sim.world.random
         pause = random.randrange(1, 250) * MS if random.random() < 0.9 else SECOND // 2
         if not self.sim.ended:

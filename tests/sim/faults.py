@@ -1,4 +1,4 @@
-"""What goes wrong in a run, and what its operator does: each at a pace that the seed draws."""
+"""Injects faults and operator actions. The seed decides how often each kind occurs."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ OLD_DISK_US = 6 * SECOND
 
 
 class Faults:
-    """One run's faults, until `stop`."""
+    """Injects the faults of one run until `stop` is called."""
 
     def __init__(self, sim: Simulation) -> None:
         self.sim = sim
@@ -37,11 +37,11 @@ class Faults:
         self.network = sim.network
         self.ended = False
         self.old_disks = 0
-        # Drawn apart: in other seeds nothing is different.
+        # Exit notifications have their own generator, so they don't affect seeds without them.
         self.alarms = Random(sim.world.seed) if sim.world.seed % 3 == 0 else None
 
     def plan(self) -> None:
-        """Each kind at its own pace; some stay away."""
+        """Picks a random subset of the fault kinds and schedules each at its own rate."""
         traps = Traps(self)
         kinds: list[tuple[Callable[[], None], float]] = [
             (self.kill, 8), (self.power, 10), (self.all_lose_power, 40), (self.crash_at, 6),
@@ -50,35 +50,35 @@ class Faults:
             (self.slow_applier, 14), (self.clock, 14), (self.old_disk, 30),
             (self.change_members, 7), (self.transfer, 20),
             (self.kill_applier, 10), (self.freeze_applier, 14), (self.damage, 25),
-            (traps.lonely_leader, 25), (traps.late_leader, 25), (traps.sleepy_leader, 35),
+            (traps.isolated_leader, 25), (traps.delayed_leader, 25), (traps.frozen_leader, 35),
             (traps.split_joint, 30), (self.defragment, 14),
         ]
         if self.sim.lease:
-            kinds.append((traps.deaf_follower, 6))
+            kinds.append((traps.election_during_lease, 6))
         random = self.world.random
         for kind, seconds in kinds:
             if random.random() < 0.35:
                 continue
-            self.again_and_again(kind, seconds * random.choice([0.7, 1.5, 3]))
+            self.schedule(kind, seconds * random.choice([0.7, 1.5, 3]))
         if self.alarms is not None:
-            self.again_and_again(self.false_alarm, 12)
+            self.schedule(self.false_alarm, 12)
         # A run without a fault would prove nothing.
         self.world.after(random.randrange(5, 50) * SECOND, self.kill)
 
-    def again_and_again(self, kind: Callable[[], None], pace: float) -> None:
-        """Lets a fault happen every `pace` seconds on average."""
+    def schedule(self, kind: Callable[[], None], pace: float) -> None:
+        """Injects a fault every `pace` seconds on average."""
 
         def now() -> None:
             if not self.ended:
-                self.again_and_again(kind, pace)
+                self.schedule(kind, pace)
                 kind()
 
         self.world.after(int(self.world.random.expovariate(1 / pace) * SECOND), now)
 
     def stop(self) -> None:
-        """Nothing fails any more."""
+        """Stops injecting faults and clears the active ones."""
         self.ended = True
-        self.network.heal()
+        self.network.restore()
         for member in self.sim.members.values():
             member.slow_disk = member.slow_applier = False
             member.crash_at = None
@@ -88,13 +88,13 @@ class Faults:
             if member.applier is not None:
                 member.applier.thaw()
 
-    # --- whom and how ---------------------------------------------------------------------------
+    # --- helpers --------------------------------------------------------------------------------
 
     def up(self) -> list[Member]:
         return [m for m in self.sim.members.values() if m.up and not m.gone]
 
     def victim(self) -> Member | None:
-        """A member that is up; the leader more often than others."""
+        """Returns a random running member, with a bias towards the leader."""
         up = self.up()
         leader = self.sim.leader()
         if leader in up and self.world.chance(0.5):
@@ -103,23 +103,23 @@ class Faults:
 
     def count(self, name: str) -> None:
         self.world.faults[name] += 1
-        self.world.say(f"fault {name}")
+        self.world.log_step(f"fault {name}")
 
-    def heal_later(self, call: Callable[[], None]) -> None:
+    def restore_later(self, call: Callable[[], None]) -> None:
         self.world.after(self.world.random.randrange(300, 6000) * MS, call)
 
-    # --- members end ----------------------------------------------------------------------------
+    # --- crashes and data loss ------------------------------------------------------------------
 
     def kill(self) -> None:
         member = self.victim()
         if member is not None:
             self.count("kill")
             member.crash(power=False, alone=not member.frozen and self.world.chance(0.25))
-            self.tell_gone(member)
+            self.notify_exit(member)
             self.sim.restart_later(member, power_lost=False)
 
-    def tell_gone(self, member: Member) -> None:
-        """The others hear that its process has ended: soon, late, or some of them not at all."""
+    def notify_exit(self, member: Member) -> None:
+        """Notifies the others of a member's exit. A notification can be delayed or lost."""
         if self.alarms is None:
             return
         for other in self.up():
@@ -129,15 +129,15 @@ class Faults:
 
     def report_gone(self, other: Member, member: Member) -> None:
         if other.up and not other.frozen and not other.gone and other is not member:
-            self.count("told that one is gone")
+            self.count("exit notification")
             if other.net is not None:
-                other.net.tell_gone(member.id)
+                other.net.notify_exit(member.id)
 
     def false_alarm(self) -> None:
-        """Members hear that their leader has ended, and it has not."""
+        """Reports that the leader has exited although it is still running."""
         leader = self.sim.leader()
         if leader is not None:
-            self.tell_gone(leader)
+            self.notify_exit(leader)
 
     def power(self) -> None:
         member = self.victim()
@@ -147,14 +147,16 @@ class Faults:
             self.sim.restart_later(member, power_lost=True)
 
     def all_lose_power(self) -> None:
-        self.count("power cut of all")
+        self.count("power cut of all members")
         for member in self.up():
             member.crash(power=True)
             self.sim.restart_later(member, power_lost=True)
 
     def crash_at(self) -> None:
-        """A member ends between two steps, the next time that it comes there. Few of them come to a
-        snapshot's steps: whoever does so first."""
+        """Arms a failpoint, so that a member crashes the next time it gets there.
+
+        Snapshot failpoints are rarely reached, so they are armed on all members.
+        """
         random = self.world.random
         point = random.choice(POINTS + SNAPSHOT_POINTS)
         victim = self.victim()
@@ -163,25 +165,25 @@ class Faults:
                 member.crash_at = point, self.world.chance(0.5), self.world.chance(0.3)
 
     def kill_applier(self) -> None:
-        """The applier ends alone, and another greets some time later."""
+        """Kills only the applier. A new one connects some time later."""
         member = self.victim()
         if member is not None and member.link is not None:
             self.count("kill of an applier")
             member.lose_applier()
 
     def freeze_applier(self) -> None:
-        """SIGSTOP of the applier alone."""
+        """Stops only the applier, as SIGSTOP would."""
         member = self.victim()
         if member is not None and member.link is not None:
             self.count("freeze of an applier")
             applier = member.link
             applier.frozen = True
-            self.heal_later(applier.thaw)
+            self.restore_later(applier.thaw)
 
     def damage(self) -> None:
-        """A member's state is found to be damaged: it has to go into quarantine, and be healed."""
+        """Declares a member's map corrupt. The member must enter quarantine and be repaired."""
         leader = self.sim.leader()
-        if leader is None or not self.expendable(leader):
+        if leader is None or not self.can_lose_voter(leader):
             return
         member = self.world.random.choice(
             [self.sim.members[m] for m in leader.node.configuration.members()])
@@ -190,9 +192,9 @@ class Faults:
             member.damaged = True
 
     def old_disk(self) -> None:
-        """A follower comes back with its disk of some seconds ago: a restored image."""
+        """Restarts a follower from an image of its disk that is a few seconds old."""
         leader = self.sim.leader()
-        if leader is None or self.old_disks or not self.expendable(leader):
+        if leader is None or self.old_disks or not self.can_lose_voter(leader):
             return
         followers = [m for m in self.up() if m is not leader and m.id in
                      leader.node.configuration.voters]
@@ -201,9 +203,9 @@ class Faults:
         member = self.world.random.choice(followers)
         self.old_disks += 1
         image = (member.disk.crash(False), member.store.clone())
-        last, counted = member.wal.last_index, member.counted
+        last, incarnation = member.wal.last_index, member.incarnation
         if self.world.chance(0.6):
-            # An older copy: there is a start that it knows nothing of, or two.
+            # Restart the member once or twice, so that the image has an outdated start count.
             for delay in (SECOND // 2, 3 * SECOND)[self.world.chance(0.5) :]:
                 self.world.after(delay, lambda: self.restart(member))
             wait = self.world.between(6 * SECOND, 6 * SECOND + OLD_DISK_US)
@@ -214,22 +216,22 @@ class Faults:
             leader = self.sim.leader()
             if (
                 self.ended or not member.up or member.gone or leader is None or leader is member
-                or not self.expendable(leader)
+                or not self.can_lose_voter(leader)
             ):
                 return
             durable = max(member.wal.durable_index, member.wal.state.snapshot_index)
             if durable <= last:
                 return
-            member.older = counted != member.counted
+            member.older = incarnation != member.incarnation
             self.count("older copy" if member.older else "old disk")
             member.crash(power=False)
             member.disk, member.saved = image
-            member.counted = counted
+            member.incarnation = incarnation
             member.folder.empty()
             member.stale = True
             self.world.after(200 * MS, lambda: member.start(power_lost=True))
             if member.older and self.world.chance(0.7):
-                # A leader that goes on finds the copy out with its first heartbeat.
+                # Restart the leader, or its first heartbeat would expose the copy.
                 leader.crash(power=False)
                 self.sim.restart_later(leader, power_lost=False)
 
@@ -240,8 +242,8 @@ class Faults:
             member.crash(power=False)
             self.sim.restart_later(member, power_lost=False)
 
-    def expendable(self, leader: Member) -> bool:
-        """Whether the cluster keeps its quorum, and room for faults, without one more voter."""
+    def can_lose_voter(self, leader: Member) -> bool:
+        """Returns whether the cluster is healthy enough to lose a voter."""
         if not leader.up:
             return False
         node = leader.node
@@ -250,14 +252,14 @@ class Faults:
         return (
             len(configuration.voters) >= 3 and len(here) == len(configuration.voters)
             and not configuration.joint and not node.log.changes
-            and not any(m.ill or (m.stale and not m.gone)
+            and not any(m.corrupt or (m.stale and not m.gone)
                         for m in self.sim.members.values())
         )
 
     # --- the network ----------------------------------------------------------------------------
 
     def partition(self) -> None:
-        """Some members are cut off from the others, and clients from either side."""
+        """Splits the members into two sides. Each client may be cut off from one side."""
         sim, random = self.sim, self.world.random
         ids: list[object] = list(sim.members)
         random.shuffle(ids)
@@ -269,7 +271,7 @@ class Faults:
         for client in sim.client_names():
             away = random.choice([side, others, []])
             self.network.isolate(client, away, inward=True, outward=True)
-        self.heal_later(self.network.cut.clear)
+        self.restore_later(self.network.cut.clear)
 
     def one_way(self) -> None:
         member = self.victim()
@@ -278,27 +280,27 @@ class Faults:
             inward = self.world.chance(0.5)
             others: list[object] = [i for i in self.sim.members if i != member.id]
             self.network.isolate(member.id, others, inward=inward, outward=not inward)
-            self.heal_later(self.network.cut.clear)
+            self.restore_later(self.network.cut.clear)
 
     def lossy(self) -> None:
-        self.count("loss, repetition, delay")
+        self.count("loss, duplication, delay")
         network = self.network
         network.loss = self.world.random.choice([0.02, 0.1, 0.3])
         network.repeat = self.world.random.choice([0.0, 0.1, 0.3])
         network.delay_us = (100, self.world.random.choice([2, 30, 150]) * MS)
 
-        def heal() -> None:
+        def restore() -> None:
             network.loss = network.repeat = 0.0
             network.delay_us = (100, 2 * MS)
 
-        self.heal_later(heal)
+        self.restore_later(restore)
 
     def slow_member(self) -> None:
         member = self.victim()
         if member is not None:
             self.count("slow network of a member")
             self.network.slow[member.id] = self.world.random.randrange(20, 400) * MS
-            self.heal_later(self.network.slow.clear)
+            self.restore_later(self.network.slow.clear)
 
     # --- disks, processes, clocks ---------------------------------------------------------------
 
@@ -313,10 +315,10 @@ class Faults:
         if member is not None:
             self.count(name)
             setattr(member, attribute, True)
-            self.heal_later(lambda: setattr(member, attribute, False))
+            self.restore_later(lambda: setattr(member, attribute, False))
 
     def disk_error(self) -> None:
-        """The next sync fails: the member must end without a word, and may come back."""
+        """Fails the next write or sync. Consensus must exit without acknowledging it."""
         member = self.victim()
         if member is not None:
             self.count("disk error")
@@ -325,26 +327,26 @@ class Faults:
             self.world.after(2 * SECOND, disk.faults.clear)
 
     def freeze(self) -> None:
-        """SIGSTOP: nothing moves, then everything at once."""
+        """Stops a member for a while, as SIGSTOP would. Its input queues up until it resumes."""
         member = self.victim()
         if member is not None and not member.frozen:
             self.count("freeze")
             member.frozen = True
-            life = member.starts
+            start_count = member.starts
 
-            def heal() -> None:
-                if member.up and member.frozen and member.starts == life:
+            def restore() -> None:
+                if member.up and member.frozen and member.starts == start_count:
                     member.thaw()
 
-            self.heal_later(heal)
+            self.restore_later(restore)
 
     def clock(self) -> None:
-        """A member's clock changes its pace."""
+        """Changes the rate of a member's clock for a while."""
         member = self.victim()
         if member is not None:
-            self.count("clock's pace")
+            self.count("clock rate change")
             member.set_rate(self.sim.draw_rate(wild=True))
-            self.heal_later(lambda: member.set_rate(self.sim.draw_rate()))
+            self.restore_later(lambda: member.set_rate(self.sim.draw_rate()))
 
     # --- the operator ---------------------------------------------------------------------------
 
@@ -366,20 +368,20 @@ class Faults:
                     self.world.random.choice(leader.node.configuration.voters))
             except ProposalRefusedError:
                 return
-            self.count("transfer of leadership")
+            self.count("leadership transfer")
             leader.turn()
 
     def change_members(self) -> None:
-        """One change as an operator would make it, or several; refused ones are part of it."""
+        """Proposes one or several membership changes. The leader may refuse some of them."""
         for _ in range(self.world.random.choice([1, 1, 3])):
             self.change_once()
 
     def change_once(self) -> None:
-        """One change."""
+        """Proposes one membership change."""
         leader = self.sim.leader()
-        # A member in quarantine doesn't vote: until it is healed none of the others may go.
-        ill = any(m.ill for m in self.sim.members.values() if not m.gone)
-        if leader is None or leader.frozen or ill:
+        # A quarantined member doesn't vote, so no other member may leave until it is repaired.
+        corrupt = any(m.corrupt for m in self.sim.members.values() if not m.gone)
+        if leader is None or leader.frozen or corrupt:
             return
         configuration = leader.node.configuration
         transition = Transition.AUTO
@@ -395,9 +397,9 @@ class Faults:
             return
         self.sim.changes += 1
         joint = len(changes) > 1 or transition != Transition.AUTO
-        name = "change of members" if not joint else "joint change of members"
+        name = "membership change" if not joint else "joint membership change"
         self.count(name if changes else "end of a joint phase")
-        self.world.say(f"{leader.id} proposes {changes}")
+        self.world.log_step(f"{leader.id} proposes {changes}")
         for kind, member in changes:
             if kind in (ChangeType.ADD_LEARNER, ChangeType.ADD_VOTER):
                 self.sim.add_member(member)

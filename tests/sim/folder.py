@@ -1,7 +1,7 @@
-"""Snapshots of a simulated member: `storage/snapshotfolder` in memory.
+"""An in-memory replacement for `storage/snapshotfolder`.
 
-A file is the map's records one after another. What has come in survives a crash as far as it was
-durable; what was made for others does not.
+A snapshot file is a sequence of the map's records. The synced part of an incoming file survives a
+power cut. Outgoing files don't survive a restart.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ RECORD = struct.Struct("<BII")
 
 
 def map_bytes(store: MemStore) -> bytes:
-    """All records of a map."""
+    """Serializes all records of a map."""
     parts = []
     with store.begin_read() as txn:
         for tree in range(TREE_COUNT):
@@ -33,7 +33,7 @@ def map_bytes(store: MemStore) -> bytes:
 
 
 def map_of(data: bytes) -> MemStore:
-    """The map that `map_bytes` wrote."""
+    """Rebuilds a map from the output of `map_bytes`."""
     store = MemStore()
     at = 0
     with store.begin_write() as txn:
@@ -47,17 +47,17 @@ def map_of(data: bytes) -> MemStore:
 
 
 class File:
-    """`storage/outgoing.OutgoingFile`: a snapshot made here, which grows for a while."""
+    """Replaces `storage/outgoing.OutgoingFile`. The file takes a while to reach its full size."""
 
     def __init__(self, folder: Folder, name: FileName, data: bytes) -> None:
         self.folder = folder
         self.name = name
         self.data = data
-        self.whole_at = folder.world.now + folder.world.between(0, 50 * MS)
+        self.complete_at = folder.world.now + folder.world.between(0, 50 * MS)
 
     def available(self) -> int:
         size = self.name.size
-        return size if self.folder.world.now >= self.whole_at else size // 2
+        return size if self.folder.world.now >= self.complete_at else size // 2
 
     def read(self, offset: int, size: int) -> bytes:
         return self.data[offset : offset + size]
@@ -67,13 +67,13 @@ class File:
 
 
 class Folder:
-    """One member's, in all its lives."""
+    """A member's snapshot folder, which persists across restarts."""
 
     def __init__(self, member: Member) -> None:
         self.member = member
         self.world = member.sim.world
         self.files: dict[int, File] = {}
-        self.name: FileName | None = None    # of the file that comes in
+        self.name: FileName | None = None    # the incoming file
         self.data = bytearray()
         self.durable = 0
         self.complete = False
@@ -83,7 +83,7 @@ class Folder:
             del self.data[self.durable :]
 
     def empty(self) -> None:
-        """What was on its way in is gone."""
+        """Deletes the incoming file."""
         self.name, self.data, self.durable, self.complete = None, bytearray(), 0, False
 
     def tidy(self, applied: int) -> int:
@@ -104,28 +104,28 @@ class Folder:
         return self.complete and self.name is not None and self.name[:2] == (index, term)
 
     def received(self, index: int, term: int) -> MemStore:
-        """The map of the snapshot that is to be installed."""
-        assert self.is_ready(index, term), f"no snapshot at {index}, term {term} is here"
+        """Returns the map of a fully received snapshot."""
+        assert self.is_ready(index, term), f"no snapshot at {index}, term {term} was received"
         return map_of(bytes(self.data))
 
 
 class Incoming:
-    """`storage/incoming.IncomingThread` of one life."""
+    """Replaces `storage/incoming.IncomingThread` for one run of consensus."""
 
     def __init__(self, folder: Folder) -> None:
         self.folder = folder
-        self.news: list[tuple[object, ...]] = []
+        self.events: list[tuple[object, ...]] = []
         self.jobs: list[Callable[[], None]] = []
 
     def fileno(self) -> int:
         return INCOMING
 
     def poll(self) -> list[tuple[object, ...]]:
-        news, self.news = self.news, []
-        return news
+        events, self.events = self.events, []
+        return events
 
     def _put(self, job: Callable[[], None]) -> None:
-        """One after another, elsewhere."""
+        """Queues a job. Jobs run in order, each after a delay, as if on another thread."""
         self.jobs.append(job)
         if len(self.jobs) == 1:
             self._next()
@@ -136,7 +136,7 @@ class Incoming:
         def done() -> None:
             self.jobs[0]()
             self.jobs.pop(0)
-            if self.news:
+            if self.events:
                 member.loop.ready(INCOMING)
             if self.jobs:
                 self._next()
@@ -149,7 +149,7 @@ class Incoming:
             if name != folder.name:
                 folder.empty()
                 folder.name = name
-            self.news.append(("opened", name, len(folder.data), folder.complete))
+            self.events.append(("opened", name, len(folder.data), folder.complete))
 
         self._put(job)
 
@@ -160,7 +160,7 @@ class Incoming:
             folder.data += data
             if folder.world.chance(0.3):
                 folder.durable = len(folder.data)
-            self.news.append(("written", folder.name, len(folder.data)))
+            self.events.append(("written", folder.name, len(folder.data)))
 
         self._put(job)
 
@@ -169,7 +169,7 @@ class Incoming:
             folder = self.folder
             assert folder.name is not None and len(folder.data) == folder.name.size
             folder.durable, folder.complete = len(folder.data), True
-            self.news.append(("finished", folder.name))
+            self.events.append(("finished", folder.name))
 
         self._put(job)
 

@@ -1,7 +1,7 @@
-"""A gateway of a simulated member: clients' requests to consensus, answers of the applier.
+"""A simulated gateway, which sends requests to consensus and returns the applier's results.
 
-What is open is proposed again when another leader is known, when another map is in use, and after
-a while: sessions' windows make it harmless.
+Pending writes are proposed again after a leader change, a snapshot install or a timeout. The
+session window makes the duplicates harmless.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ Reply = Callable[[int, bytes], None]
 
 
 class Gateway(Party):
-    """It lives as long as its consensus."""
+    """A gateway that starts and exits together with its member's consensus."""
 
     def __init__(self, member: Member) -> None:
         super().__init__("gateway")
@@ -41,9 +41,9 @@ class Gateway(Party):
         self.slots = 0
         self.open: dict[int, tuple[bytes, Reply, int]] = {}
         self.read_count = 0
-        self.reads: dict[int, tuple[bytes, Reply, int]] = {}       # whose index is not known
-        self.waiting: list[tuple[int, bytes, Reply, int]] = []     # for an index to be applied
-        self.looking = False
+        self.reads: dict[int, tuple[bytes, Reply, int]] = {}       # waiting for a read barrier
+        self.waiting: list[tuple[int, bytes, Reply, int]] = []     # waiting for the applier
+        self.poll_scheduled = False
         self.leader_since = self.world.now
         self.open_map()
         self.hub = Hub(member)
@@ -51,7 +51,7 @@ class Gateway(Party):
         member.every(REPEAT_US, self.repeat)
 
     def open_map(self) -> None:
-        """The one that is in use now."""
+        """Opens a reader on the member's current map."""
         self.reader = RangeReader(self.member.store)
 
     def begin(self) -> None:
@@ -75,7 +75,7 @@ class Gateway(Party):
         if kind == Frame.RESULTS:
             self.on_results(payload)
         if kind in (Frame.RESULTS, Frame.HEAD):
-            self.look()
+            self.poll()
         else:
             self.member.later(self.world.between(10, 100), lambda: self.on_frame(kind, payload))
 
@@ -91,25 +91,25 @@ class Gateway(Party):
 
     # --- clients --------------------------------------------------------------------------------
 
-    def admit(self, token: bytes, go_on: Callable[[int], None], reply: Reply) -> None:
-        """Calls `go_on` with the user who has a token."""
+    def admit(self, token: bytes, proceed: Callable[[int], None], reply: Reply) -> None:
+        """Calls `proceed` with the token's user, or refuses the request."""
         if self.users is None:
-            go_on(0)
+            proceed(0)
         else:
-            self.users.admit(token, go_on, lambda: reply(REFUSED_AT_THE_GATE, b""))
+            self.users.admit(token, proceed, lambda: reply(REFUSED_AT_THE_GATE, b""))
 
     def request(self, group: dict[str, object], reply: Reply, token: bytes) -> None:
-        """A write of a client."""
+        """Handles a client's write."""
         self.admit(token, lambda user: self.propose({**group, "user": user}, reply), reply)
 
     def ask(self, body: bytes, serializable: bool, reply: Reply, token: bytes) -> None:
-        """A Range of a client."""
+        """Handles a client's Range request."""
         self.admit(token, lambda user: self.read(body, serializable, reply, user), reply)
 
     # --- writes ---------------------------------------------------------------------------------
 
     def propose(self, group: dict[str, object], reply: Reply) -> None:
-        """Again and again, until it is answered."""
+        """Proposes a group and keeps it for retries until its result arrives."""
         if self.member.marked:
             return
         self.slots += 1
@@ -121,21 +121,21 @@ class Gateway(Party):
         self.send(Frame.PROPOSE, batch)
 
     def propose_again(self) -> None:
-        """A leader may have lost it, or an applier its answer."""
+        """Resends all pending proposals, because they or their results may have been lost."""
         for batch, _, _ in list(self.open.values()):
             self.send(Frame.PROPOSE, batch)
 
     def repeat(self) -> None:
-        """What is open for long."""
+        """Resends overdue proposals and forgets very old ones."""
         now = self.world.now
         for batch, _, since in list(self.open.values()):
             if now - since > REPEAT_US:
                 self.send(Frame.PROPOSE, batch)
         self.open = {s: o for s, o in self.open.items() if now - o[2] < FORGET_US}
-        self.look()     # for progress notifications and slow watchers
+        self.poll()     # for progress notifications and slow watchers
 
     def on_results(self, results: bytes) -> None:
-        """RESULTS of the applier."""
+        """Handles a RESULTS frame from the applier."""
         for result in decode_results(results):
             waiting = self.open.pop(result.slot, None)
             if waiting is not None:
@@ -149,34 +149,34 @@ class Gateway(Party):
     def read(
         self, body: bytes, serializable: bool, reply: Reply, user: int = USER_NODE
     ) -> None:
-        """A Range of a user; with a sole voter the shared word is the barrier."""
+        """Serves a Range. A sole voter uses the shared commit counter instead of a read barrier."""
         if self.member.marked:
             return
         if serializable:
             self.serve(body, reply, user)
             return
-        word = self.member.words.get(COMMIT)
-        if word & SOLE:
-            self.member.sim.word_reads += 1
-            self.wait(word & ~SOLE, body, reply, user)
+        commit = self.member.counters.get(COMMIT)
+        if commit & SOLE:
+            self.member.sim.sole_reads += 1
+            self.wait(commit & ~SOLE, body, reply, user)
             return
         self.read_count += 1
         self.reads[self.read_count] = (body, reply, user)
         self.send(Frame.READ_BARRIER, ONE.pack(self.read_count))
 
     def wait(self, index: int, body: bytes, reply: Reply, user: int) -> None:
-        """Until this member has applied the index."""
+        """Queues a read until this member has applied `index`."""
         self.waiting.append((index, body, reply, user))
-        self.look()
+        self.poll()
 
-    def look(self) -> None:
-        """The map may be further than before."""
-        if not self.looking and (self.waiting or self.hub.streams):
-            self.looking = True
+    def poll(self) -> None:
+        """Schedules `on_head`, because the map may have advanced."""
+        if not self.poll_scheduled and (self.waiting or self.hub.streams):
+            self.poll_scheduled = True
             self.member.later(self.world.between(20, 300), self.on_head)
 
     def on_head(self) -> None:
-        self.looking = False
+        self.poll_scheduled = False
         if self.member.marked:
             return
         applied = self.member.machine.applied_index

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from tests.sim.member import Member
 
 CLUSTER_ID = 77
-SERVER, NET, INCOMING = 1, 2, 3    # descriptors; the log's is -1
+SERVER, NET, INCOMING = 1, 2, 3    # file descriptors; the log uses -1
 
 
 class Party(Peer):
@@ -45,8 +45,8 @@ class Server:
         return False
 
     def receive(self) -> list[Message]:
-        came, self.inbox = self.inbox, []
-        return came
+        received, self.inbox = self.inbox, []
+        return received
 
     def send(self, peer: Peer, kind: int, *parts: bytes | memoryview) -> None:
         assert isinstance(peer, Party)
@@ -56,7 +56,7 @@ class Server:
         pass
 
     def arrive(self, peer: Peer, kind: int, payload: bytes = b"") -> None:
-        """A frame of one of the member's other processes; GONE when that has ended."""
+        """Queues a frame from another process of the member, or GONE if that process has exited."""
         self.inbox.append(Message(peer, kind, payload))
         self.loop.ready(SERVER)
 
@@ -65,7 +65,7 @@ class Server:
 
 
 class Net:
-    """`net/peernet.PeerNet` of one life of consensus."""
+    """Replaces `net/peernet.PeerNet` for one run of consensus."""
 
     def __init__(self, member: Member) -> None:
         self.member = member
@@ -82,7 +82,7 @@ class Net:
         return False
 
     def set_members(self, urls: Mapping[int, Sequence[str]]) -> None:
-        """The network knows all addresses."""
+        """Does nothing, because the simulated network needs no addresses."""
 
     def set_known(self, removed: frozenset[int], starts: Mapping[int, int], format: int) -> None:
         self.senders.removed, self.senders.starts, self.format = removed, starts, format
@@ -97,18 +97,18 @@ class Net:
         if kind == PeerFrame.MESSAGE:
             message = decode_message(payload)
             member.sim.checks.on_message(member, message, payload)
-        self._go(MemberID(to), kind, payload)
+        self._transmit(MemberID(to), kind, payload)
         member.point("send")
         return True
 
     def answer(self, frame: Incoming, kind: int, payload: bytes) -> None:
-        self._go(MemberID(frame.sender), kind, payload)
+        self._transmit(MemberID(frame.sender), kind, payload)
 
-    def _go(self, to: MemberID, kind: int, payload: bytes) -> None:
+    def _transmit(self, to: MemberID, kind: int, payload: bytes) -> None:
         source, target = self.member, self.member.sim.members.get(to)
         if target is None:
             return
-        head = Header(kind, CLUSTER_ID, source.id, to, source.counted).encode(self.format)
+        head = Header(kind, CLUSTER_ID, source.id, to, source.incarnation).encode(self.format)
 
         def arrive() -> None:
             if target.net is not None:
@@ -117,11 +117,11 @@ class Net:
         source.sim.network.send(source.id, to, lambda: target.deliver(arrive))
 
     def arrive(self, source: Member, head: bytes, payload: bytes) -> None:
-        """A frame of another member, which is judged before anybody sees it."""
+        """Checks the sender of a frame from another member, then queues or refuses the frame."""
         verdict = self.senders.judge(head)
         if isinstance(verdict, Refusal):
-            if source.counted == decode_header(head).incarnation:   # else its connection is gone
-                self._go(MemberID(verdict.sender), verdict.kind, verdict.why.encode())
+            if source.incarnation == decode_header(head).incarnation:   # it has not restarted
+                self._transmit(MemberID(verdict.sender), verdict.kind, verdict.why.encode())
             return
         if verdict.kind == PeerFrame.REFUSED:
             raise self.member.sim.violated(f"{source.id} refuses {self.member.id}: {payload!r}")
@@ -130,23 +130,23 @@ class Net:
         self.inbox.append(Incoming(verdict.sender, verdict.kind, payload, b""))
         self.member.loop.ready(NET)
 
-    def tell_gone(self, member: int) -> None:
-        """A member's process has ended, as far as can be seen from here."""
+    def notify_exit(self, member: int) -> None:
+        """Reports that another member's process appears to have exited."""
         self.gone.add(member)
         self.member.loop.ready(NET)
 
     def receive(self) -> list[Incoming]:
-        came, self.inbox = self.inbox, []
-        return came
+        received, self.inbox = self.inbox, []
+        return received
 
     def ping(self) -> None:
-        """Round trips are for metrics."""
+        """Does nothing, because round-trip times are only used for metrics."""
 
     def on_ping(self, frame: Incoming) -> None:
-        """Nobody asks."""
+        """The simulator sends no pings."""
 
     def on_pong(self, frame: Incoming) -> None:
-        """Nobody answers."""
+        """The simulator sends no pongs."""
 
     def close(self) -> None:
         pass

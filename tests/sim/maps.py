@@ -159,7 +159,7 @@ class SnapshotCopy(Worker):
         folder, data = self.process.member.folder, map_bytes(store)
         self.name = FileName(*position(store), file, len(data))
         folder.files[file] = growing = File(folder, self.name, data)
-        self.submit(growing.whole_at - self.world.now)
+        self.submit(growing.complete_at - self.world.now)
         return self.name
 
     def collect(self) -> FileName | None:

@@ -52,22 +52,22 @@ ELECTION_TICKS = 10
 LOG = -1    # the log's descriptor
 
 
-class Dice(Random):
-    """A node's randomness, which knows whose it is."""
+class MemberRandom(Random):
+    """A node's random generator. It also gives `CheckedNode` a reference to its member."""
 
     member: Member
 
 
-class Watched(Node):
-    """A node whose every step is checked."""
+class CheckedNode(Node):
+    """A Raft node that passes every Ready to the simulator's checks."""
 
     __slots__ = ()
 
     @property
     def member(self) -> Member:
-        dice = self.config.random
-        assert isinstance(dice, Dice)
-        return dice.member
+        random = self.config.random
+        assert isinstance(random, MemberRandom)
+        return random.member
 
     def ready(self) -> Ready | None:
         member = self.member
@@ -87,7 +87,7 @@ class Watched(Node):
 
 
 class Space:
-    """A disk with room (`storage/diskspace`)."""
+    """Replaces `storage/diskspace` with a disk that never fills up."""
 
     path = "a disk in memory"
     reserve = 1 << 20
@@ -100,12 +100,12 @@ class Space:
 
 
 class Outside:
-    """`server/consensus/opening.Outside` of a simulated member."""
+    """Replaces `server/consensus/opening.Outside`."""
 
     def __init__(self, member: Member) -> None:
         self.member = member
         self.disk = member.disk
-        self.random = Dice(f"{member.sim.world.seed}/{member.id}/{member.starts}")
+        self.random = MemberRandom(f"{member.sim.world.seed}/{member.id}/{member.starts}")
         self.random.member = member
 
     def space(self) -> Space:
@@ -122,14 +122,16 @@ class Outside:
 
 
 class Member:
-    """One member, up or down. What survives a crash: `disk`, `saved`, `folder`, the start that was
-    `counted`, and that it is in quarantine (`marked`)."""
+    """A member, which may be running or down.
+
+    `disk`, `saved`, `folder`, `incarnation` and the quarantine `mark` survive a crash.
+    """
 
     consensus: Consensus
     loop: Loop
     server: Server
     gateway: Gateway
-    words: SharedCounters
+    counters: SharedCounters
 
     def __init__(self, sim: Simulation, member: MemberID, founders: tuple[MemberID, ...]) -> None:
         self.sim = sim
@@ -140,13 +142,13 @@ class Member:
         self.folder = Folder(self)
         self.store = self.saved.clone()
         self.generation = 1
-        self.words_fd = -1
+        self.counters_fd = -1
         self.waiting = False    # consensus has started and waits for the applier's HELLO
         self.up = self.gone = self.stale = self.older = False
-        self.starts = self.counted = 0
+        self.starts = self.incarnation = 0
         self.damaged = False
         self.mark: Mark | None = None
-        self.applier: ApplierProcess | None = None   # also without a consensus
+        self.applier: ApplierProcess | None = None   # can outlive consensus
         self.net: Net | None = None
         self.slow_disk = self.slow_applier = self.frozen = self.writing = False
         self.frozen_inbox: list[Callable[[], None]] = []
@@ -154,7 +156,7 @@ class Member:
         self.rate = sim.draw_rate()
         self.clock_us = self.clock_read_at = 0
 
-    # --- what the simulator asks for ------------------------------------------------------------
+    # --- properties -----------------------------------------------------------------------------
 
     @property
     def node(self) -> Node:
@@ -171,7 +173,7 @@ class Member:
 
     @property
     def link(self) -> ApplierProcess | None:
-        """The applier, if consensus knows it."""
+        """The applier if it is connected to consensus, otherwise None."""
         applier = self.applier
         known = self.up and applier and self.consensus.applier.peer is applier.connection
         return applier if known else None
@@ -181,13 +183,13 @@ class Member:
         return self.mark is not None
 
     @property
-    def ill(self) -> bool:
+    def corrupt(self) -> bool:
         return self.damaged or self.marked
 
-    # --- life -----------------------------------------------------------------------------------
+    # --- lifecycle ------------------------------------------------------------------------------
 
     def start(self, power_lost: bool = True) -> None:
-        """Recovers as a node does: the map at its checkpoint, the log, then what is missing."""
+        """Starts the member. After a power cut, the map reverts to its last checkpoint."""
         self.starts += 1
         if power_lost:
             self.lose(self.applier)
@@ -196,9 +198,9 @@ class Member:
         self.loop = Loop(self)
         self.server = Server(self.loop)
         if self.applier is None or self.applier.dead:
-            # No two starts have the same number, of whatever copy of the disk.
-            self.counted = incarnation_of(starts_of(self.counted) + 1, self.starts)
-            self.words = self.make_words()
+            # Every start gets a unique incarnation, even across copies of the disk.
+            self.incarnation = incarnation_of(starts_of(self.incarnation) + 1, self.starts)
+            self.counters = self.create_counters()
             self.start_applier()
 
     def start_applier(self) -> None:
@@ -219,13 +221,13 @@ class Member:
             self.gateway.begin()
 
     def begin(self, hello: object) -> None:
-        """Consensus over what is on the disk."""
+        """Creates the gateway, and starts consensus from the contents of the disk."""
         self.gateway = Gateway(self)
         self.consensus = consensus = begin_with(
-            self.how(), self.loop, self.server, hello, Outside(self)   # type: ignore[arg-type]
+            self.start_parameters(), self.loop, self.server, hello, Outside(self)   # type: ignore[arg-type]
         )
         node = consensus.node
-        node.__class__ = Watched
+        node.__class__ = CheckedNode
         node.config = dataclasses.replace(node.config, **self.sim.options)  # type: ignore[arg-type]
         consensus.entries.small_bytes = self.sim.small_bytes
         consensus.applier.ahead.backlog_max = BACKLOG_BYTES
@@ -237,18 +239,18 @@ class Member:
         self.loop.at_end(self.kick_disk)
         self.sim.checks.on_start(self)
 
-    def make_words(self) -> SharedCounters:
+    def create_counters(self) -> SharedCounters:
         self.close()
-        self.words_fd = os.memfd_create("words")
-        return SharedCounters(f"fd:{self.words_fd}", create=True)
+        self.counters_fd = os.memfd_create("counters")
+        return SharedCounters(f"fd:{self.counters_fd}", create=True)
 
     def close(self) -> None:
         """Closes the descriptor of the shared counters."""
-        if self.words_fd >= 0:
-            os.close(self.words_fd)
+        if self.counters_fd >= 0:
+            os.close(self.counters_fd)
 
-    def how(self) -> Start:
-        """What the supervisor would say."""
+    def start_parameters(self) -> Start:
+        """Returns the start parameters that the supervisor would provide."""
         joined = self.id not in self.founders
         known = self.founders or tuple(self.sim.members)
         config = Config(
@@ -259,13 +261,13 @@ class Member:
             initial_election_tick_advance=self.sim.world.chance(0.5),
         )
         return Start(
-            config, Layout("", "", self.words_fd), self.id, CLUSTER_ID,
+            config, Layout("", "", self.counters_fd), self.id, CLUSTER_ID,
             tuple(Founder(m, f"m{m}", (f"http://m{m}:2380",)) for m in known),
-            joined, self.counted, False, 0, -1, {}, {}, {}, {}, ["kvnode"],
+            joined, self.incarnation, False, 0, -1, {}, {}, {}, {}, ["kvnode"],
         )
 
     def own_clock(self) -> int:
-        """This member's monotonic clock, which has its own pace."""
+        """Returns microseconds on this member's monotonic clock, which runs at its own rate."""
         now = self.sim.world.now
         self.clock_us += int((now - self.clock_read_at) * self.rate)
         self.clock_read_at = now
@@ -284,12 +286,12 @@ class Member:
         return self.sim.world.between(0, 60)
 
     def every(self, period: int, call: Callable[[], None]) -> None:
-        """Calls back again and again in this life, but not while the process is stopped."""
-        life = self.starts
+        """Runs `call` periodically until consensus exits, except while it is stopped."""
+        start_count = self.starts
         after = self.sim.world.after
 
         def again() -> None:
-            if self.up and self.starts == life:
+            if self.up and self.starts == start_count:
                 after(period, again)
                 if not self.frozen:
                     call()
@@ -297,17 +299,17 @@ class Member:
         after(self.sim.world.random.randrange(1, period), again)
 
     def later(self, delay: int, call: Callable[[], None]) -> None:
-        """Calls back in this life; not while the process is stopped."""
-        life = self.starts
+        """Delivers `call` after a delay, unless consensus has exited in the meantime."""
+        start_count = self.starts
 
         def now() -> None:
-            if self.up and self.starts == life:
+            if self.up and self.starts == start_count:
                 self.deliver(call)
 
         self.sim.world.after(delay, now)
 
     def deliver(self, call: Callable[[], None]) -> None:
-        """Something comes in; a stopped process finds it when it goes on."""
+        """Runs `call` in this process, or as soon as the process is no longer stopped."""
         if not self.up:
             return
         if self.frozen:
@@ -316,7 +318,7 @@ class Member:
             self.guard(call)
 
     def thaw(self) -> None:
-        """SIGCONT: all that came meanwhile, before any timer."""
+        """Resumes the member, as SIGCONT would. Queued input is delivered before any timer."""
         self.frozen = False
         inbox, self.frozen_inbox = self.frozen_inbox, []
         for call in inbox:
@@ -325,11 +327,11 @@ class Member:
             self.applier.resume()
 
     def turn(self) -> None:
-        """Somebody has spoken to the node."""
+        """Runs a turn of consensus. Use it after calling the Raft node directly."""
         self.guard(self.loop.turn)
 
     def guard(self, call: Callable[[], None]) -> None:
-        """Does something in this member's consensus, whose errors end its process."""
+        """Runs `call` with the failpoint armed, and handles errors that make consensus exit."""
         crash_at = self.crash_at
         if crash_at is not None:
             failpoint.put(crash_at[0], lambda: self.point(crash_at[0]))
@@ -340,7 +342,7 @@ class Member:
         except LogLostError as error:
             if not self.stale:
                 raise self.sim.violated(f"{self.id}: {error}") from error
-            self.sim.on_stale(self, "found")
+            self.sim.on_stale(self, "detected")
         except (CallerError, DiskError, OSError) as error:
             self.fatal(error)
         finally:
@@ -348,7 +350,7 @@ class Member:
                 failpoint.put(crash_at[0], None)
 
     def point(self, name: str) -> bool:
-        """The process may end here."""
+        """Crashes the member if the named failpoint is armed."""
         if self.crash_at is not None and self.crash_at[0] == name:
             _, power, alone = self.crash_at
             power = power and not alone
@@ -363,8 +365,10 @@ class Member:
         return False
 
     def crash(self, power: bool, alone: bool = False) -> None:
-        """Ends at once, `alone` without its applier. Writes on their way to the disk may be there
-        in part."""
+        """Kills the member. Writes in progress may reach the disk in part.
+
+        With `alone`, the applier keeps running.
+        """
         if not self.up:
             return
         if not alone:
@@ -385,7 +389,7 @@ class Member:
         self.crash_at = None
         self.net = None
         self.gateway.hub.close()
-        self.sim.world.say(f"member {self.id} {'loses power' if power else 'is killed'}")
+        self.sim.world.log_step(f"member {self.id} {'loses power' if power else 'is killed'}")
 
     @staticmethod
     def lose(applier: ApplierProcess | None) -> None:
@@ -393,7 +397,7 @@ class Member:
             applier.dead = True
 
     def lose_applier(self) -> None:
-        """The applier ends, alone; the supervisor starts another over the same map."""
+        """Kills only the applier, and later starts a new one on the same map."""
         applier = self.applier
         self.lose(applier)
         self.sim.appliers_lost += 1
@@ -413,21 +417,21 @@ class Member:
         """Restarts consensus after an injected disk error. Any other error is a bug."""
         if "[Errno 5]" not in str(error):
             raise self.sim.violated(f"{self.id} exits without a disk fault: {error}") from error
-        self.sim.world.say(f"member {self.id} ends: {type(error).__name__} {error}")
+        self.sim.world.log_step(f"member {self.id} exits: {type(error).__name__} {error}")
         self.crash(power=False, alone=True)
         self.sim.restart_later(self, power_lost=False)
 
     def on_exit(self, status: object) -> None:
-        """Consensus has ended the node for good."""
+        """Handles a permanent exit: the member was removed, or refused as an older copy."""
         if status == EXIT_REMOVED:
             self.sim.on_removed(self)
         elif self.older:
             self.sim.on_stale(self, "refused")
         else:
-            raise self.sim.violated(f"{self.id} is taken for an older copy")
+            raise self.sim.violated(f"{self.id} is mistaken for an older copy")
 
     def leaderless_us(self) -> int:
-        """For how long this member has known no leader."""
+        """Returns how long this member has been without a known leader."""
         if self.up and self.node.leader:
             self.gateway.leader_since = self.sim.world.now
         return self.sim.world.now - self.gateway.leader_since if self.up else 0
@@ -435,7 +439,7 @@ class Member:
     # --- disk -----------------------------------------------------------------------------------
 
     def kick_disk(self) -> None:
-        """The log's thread: writes and syncs what is queued, after a while."""
+        """Simulates the log's writer thread, which writes and syncs its queue after a delay."""
         writer = self.disk.writers[-1]
         if self.writing or not writer.queue:
             return

@@ -1,4 +1,4 @@
-"""Many seeds, in this process or in others; those find `run_seed` here, not in `__main__`."""
+"""Runs many seeds. This is separate from `__main__` so that worker processes can import it."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tests.sim.world import SafetyError
 
 
 def run_seed(seed: int) -> Report | str:
-    """A report, or what was violated; for other processes."""
+    """Returns the seed's report, or the message of the check that failed."""
     try:
         return Simulation(seed).run()
     except SafetyError as error:
@@ -19,7 +19,7 @@ def run_seed(seed: int) -> Report | str:
 
 
 def run_many(seeds: range, seconds: float, jobs: int) -> Iterator[Report | str]:
-    """Reports of seeds, in order, until the time is over."""
+    """Yields the result of each seed, in order, until the time is up."""
     end = time.monotonic() + seconds
     if jobs <= 1:
         for seed in seeds:

@@ -1,7 +1,7 @@
-"""A run: founders, clients, faults for a minute of virtual time, then peace and the last checks.
+"""One simulation run: a virtual minute of faults, then recovery and the final checks.
 
-`Simulation(seed).run()` gives a Report or raises SafetyError, whose text begins with the seed.
-A seed decides everything: how many members, which faults how often, what clients ask.
+`Simulation(seed).run()` returns a Report, or raises a SafetyError that names the seed. The seed
+decides everything, including the cluster's size, the faults and the clients' requests.
 """
 
 from __future__ import annotations
@@ -25,15 +25,15 @@ from tests.sim.watchers import WATCHERS, Watcher
 from tests.sim.world import MS, SECOND, Network, SafetyError, World
 
 FAULTY_US = 60 * SECOND
-PEACE_US = 40 * SECOND
+CONVERGE_US = 40 * SECOND
 LOG_MATCHING_US = 3 * SECOND
 CLIENTS = 6
-LEASE_DRIFT = 0.05   # of one clock: two of them stay within NodeConfig.lease_drift_ticks
+LEASE_DRIFT = 0.05   # per clock, so that any two stay within NodeConfig.lease_drift_ticks
 
 
 @dataclass
 class Report:
-    """What a run went through."""
+    """The statistics of one run."""
 
     seed: int
     members: int
@@ -48,21 +48,21 @@ class Report:
     watch_events: int
     watch_streams: int
     watch_compacted: int
-    word_reads: int
+    sole_reads: int
     lease_reads: int
     reordered: int
-    old_found: int
-    old_unfound: int
+    old_detected: int
+    old_undetected: int
     old_refused: int
     appliers_lost: int
-    healed: int
+    repaired: int
     user_changes: int
     faults: Counter[str]
     longest_silence_us: int
 
 
 class Simulation:
-    """One seed."""
+    """The cluster, clients and faults of one seed."""
 
     def __init__(
         self, seed: int, trace: bool = False, founders: int = 0, faulty_us: int = FAULTY_US,
@@ -72,7 +72,7 @@ class Simulation:
         self.world = World(seed)
         if trace:
             self.world.trace = []
-        # Not drawn: in other seeds nothing is different.
+        # This choice uses no random number, so it doesn't affect the seeds without users.
         self.accounts = Accounts() if options.pop("users", seed % 6 == 5) else None
         random = self.world.random
         self.lease = bool(options.pop("read_lease", random.random() < 0.25))
@@ -88,15 +88,15 @@ class Simulation:
         self.members: dict[MemberID, Member] = {}
         self.history: list[Operation] = []
         self.ended = False
-        self.rested = False     # with a quorum, to the end
+        self.converged = False     # stays False if the quorum is lost for good
         self.revision = 1
-        self.quiet_until = 0   # clients only read
+        self.quiet_until = 0   # clients only read until this time
         self.refused = self.retries = self.elections = self.snapshots = self.changes = 0
-        self.crashes = self.word_reads = self.lease_reads = self.watch_compacted = 0
+        self.crashes = self.sole_reads = self.lease_reads = self.watch_compacted = 0
         self.watch_events = self.watch_streams = 0
-        self.old_found = self.old_unfound = self.old_refused = 0
-        self.appliers_lost = self.healed = 0
-        self.small_bytes = random.choice([0, 200, 1 << 20])   # an entry up to it is a small one
+        self.old_detected = self.old_undetected = self.old_refused = 0
+        self.appliers_lost = self.repaired = 0
+        self.small_bytes = random.choice([0, 200, 1 << 20])   # the size limit of a small entry
         count = founders or random.choice([1, 3, 3, 3, 3, 3, 5, 5])
         first = Configuration(tuple(MemberID(i + 1) for i in range(count)))
         for member in first.voters:
@@ -114,7 +114,7 @@ class Simulation:
         return SafetyError(f"seed {self.world.seed} at {self.world.now / SECOND:.3f} s: {text}")
 
     def draw_rate(self, wild: bool = False) -> float:
-        """The pace of a member's clock."""
+        """Returns a random rate for a member's clock."""
         drift = self.drift if self.lease or not wild else 0.6
         return 1.0 + self.world.random.uniform(-drift, drift)
 
@@ -122,19 +122,19 @@ class Simulation:
         return [client.name for client in self.clients] + [w.name for w in self.watchers]
 
     def pick(self) -> Member:
-        """Any member of the cluster, up or not."""
+        """Returns a random member, which may be down."""
         here = [m for m in self.members.values() if not m.gone]
         return self.world.random.choice(here)
 
     def leader(self) -> Member | None:
-        """The leader of the newest term."""
+        """Returns the leader with the highest term, if there is one."""
         leaders = [m for m in self.members.values() if m.up and m.node.role == Role.LEADER]
         return max(leaders, key=lambda m: m.node.term, default=None)
 
     # --- the run --------------------------------------------------------------------------------
 
     def run(self) -> Report:
-        """Faults for `faulty_us`, peace until all members are equal, then the history."""
+        """Injects faults for `faulty_us`, waits for convergence, and checks the history."""
         logging.disable()    # the members would log every fault
         try:
             return self._run()
@@ -156,14 +156,14 @@ class Simulation:
             world.run(at)
             self.checks.log_matching()
         world.run(self.faulty_us)
-        self.make_peace()
+        self.converge()
         self.checks.real_time(self.history, "revision")
         self.checks.replay(self.history)
         self.checks.real_time(self.history, "index")
         return self.report()
 
-    def make_peace(self) -> None:
-        """Nothing fails any more: the cluster must come to rest, with all members equal."""
+    def converge(self) -> None:
+        """Stops all faults and waits until all members have the same state."""
         self.faults.stop()
         world = self.world
         for member in list(self.members.values()):
@@ -172,22 +172,24 @@ class Simulation:
                 member.start(power_lost=True)
         world.run(world.now + 5 * SECOND)
         self.ended = True
-        end = world.now + PEACE_US
+        end = world.now + CONVERGE_US
         while world.now < end:
             world.run(world.now + SECOND)
-            if all(c.current is None for c in self.clients) and self.at_rest():
-                self.rested = True
+            if all(c.current is None for c in self.clients) and self.has_converged():
+                self.converged = True
                 return
-        if self.quorum_taken_away():
+        if self.quorum_lost():
             return
         waiting = [c.number for c in self.clients if c.current is not None]
-        raise self.violated(f"the cluster does not come to rest: clients {waiting}, watchers at "
+        raise self.violated(f"the cluster did not converge: clients {waiting}, watchers at "
                             f"{[w.next - 1 for w in self.watchers]} of {self.revision}; "
                             + "; ".join(self.describe(m) for m in self.members.values()))
 
-    def quorum_taken_away(self) -> bool:
-        """Whether a change of members was under way that needs one whose old disk was found out
-        meanwhile: its operator took it away, and with it the quorum."""
+    def quorum_lost(self) -> bool:
+        """Returns whether removing a member with an old disk has cost the cluster its quorum.
+
+        This can happen if a membership change that needs the member was already in progress.
+        """
         up = {m.id: True for m in self.members.values() if m.up and not m.gone}
         if not up:
             return False
@@ -196,24 +198,24 @@ class Simulation:
         return any(self.members[m].stale for m in needed.all_voters() if m not in up) and (
             joint_votes(needed.voters, needed.outgoing, up) != VoteResult.WON)
 
-    def at_rest(self) -> bool:
+    def has_converged(self) -> bool:
         leader = self.leader()
         if leader is None or any(w.next <= self.revision for w in self.watchers):
             return False
         members = [self.members[m] for m in leader.node.configuration.members()]
-        # One with an old disk that was killed before it was found out is not started again.
+        # A member with an old disk is not restarted if it was killed before it was detected.
         here = [m for m in members if not m.gone and (m.up or not m.stale)]
-        if any(m.ill or m.link is None for m in here if m.up):
+        if any(m.corrupt or m.link is None for m in here if m.up):
             return False
         states = {(m.machine.applied_index, m.machine.state_hash) for m in here if m.up}
         if len(states) != 1 or not all(m.up for m in here):
             return False
-        # Who leaves with an explicit joint phase is in the table no more, and votes still.
+        # In an explicit joint phase, a departing member still votes but is no longer in the table.
         table = leader.consensus.membership.table.members
         known = {row.id: row.starts for row in table.values()}
-        # One alone has nobody to tell.
+        # A single member does not publish its start count.
         return leader.node.configuration.joint or len(table) == 1 or all(
-            known.get(m.id, m.counted) == m.counted for m in here)
+            known.get(m.id, m.incarnation) == m.incarnation for m in here)
 
     def describe(self, member: Member) -> str:
         if not member.up:
@@ -225,7 +227,7 @@ class Simulation:
     # --- members --------------------------------------------------------------------------------
 
     def add_member(self, member: MemberID) -> None:
-        """A member that was just proposed starts, and knows nothing."""
+        """Starts a newly proposed member with an empty disk."""
         if member not in self.members:
             self.next_id += 1
             self.members[member] = new = Member(self, member, ())
@@ -241,27 +243,30 @@ class Simulation:
         self.world.after(delay, start)
 
     def on_removed(self, member: Member) -> None:
-        """A member that lost its place has ended for good."""
+        """Permanently stops a member that was removed from the cluster."""
         member.gone = True
         member.crash(power=False)
-        self.world.say(f"member {member.id} is removed")
+        self.world.log_step(f"member {member.id} is removed")
 
     def on_stale(self, member: Member, how: str) -> None:
-        """A member with an old disk: `found` by itself, `refused` by others, or about to do what it
-        may not (`unfound`), which nothing that they know could tell. Its operator takes it away."""
+        """Permanently stops a member with an old disk, as an operator would.
+
+        `how` is "detected" if the member noticed it, "refused" if another member did, or
+        "undetected" if neither could and the member was about to take part in Raft again.
+        """
         if member.gone:
             return
-        if how == "found":
-            self.old_found += 1
+        if how == "detected":
+            self.old_detected += 1
         elif how == "refused":
             self.old_refused += 1
         else:
-            self.old_unfound += 1
+            self.old_undetected += 1
         member.gone = True
         member.crash(power=False)
-        self.world.say(f"member {member.id} has an old disk: {how}")
+        self.world.log_step(f"member {member.id} has an old disk: {how}")
 
-    # --- the end --------------------------------------------------------------------------------
+    # --- reporting ------------------------------------------------------------------------------
 
     def report(self) -> Report:
         done = sorted(o.end for o in self.history if o.end is not None and not o.code)
@@ -269,9 +274,9 @@ class Simulation:
         return Report(
             self.world.seed, len(self.members), self.world.now, len(self.history), len(done),
             self.retries, self.elections, self.snapshots, self.changes, self.crashes,
-            self.watch_events, self.watch_streams, self.watch_compacted, self.word_reads,
-            self.lease_reads, self.network.reordered, self.old_found, self.old_unfound,
-            self.old_refused, self.appliers_lost, self.healed,
+            self.watch_events, self.watch_streams, self.watch_compacted, self.sole_reads,
+            self.lease_reads, self.network.reordered, self.old_detected, self.old_undetected,
+            self.old_refused, self.appliers_lost, self.repaired,
             sum(isinstance(o.request, UserChange) and o.end is not None for o in self.history),
             self.world.faults, silence,
         )

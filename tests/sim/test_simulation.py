@@ -1,4 +1,4 @@
-"""Seeds of the simulated cluster, and the bugs that it must catch. Most seeds are long tests."""
+"""Runs simulator seeds and checks that injected bugs are caught. Most seeds run as slow tests."""
 
 from __future__ import annotations
 
@@ -7,21 +7,21 @@ from collections.abc import Callable
 import pytest
 
 from tests.sim import bugs
-from tests.sim.__main__ import counts, summary
-from tests.sim.bugs import BUGS, SEEDS_MAX, Patch, hunt
+from tests.sim.__main__ import is_full_run, summary
+from tests.sim.bugs import BUGS, SEEDS_MAX, Patch, catch
 from tests.sim.simulation import Simulation
 from tests.sim.world import SECOND
 
-FAST_SEEDS = 1      # it takes some seconds
-SLOW_SEEDS = 1700   # those after them
-COUNTED_MIN = 0.5   # of 5 seeds: one in 22 loses its quorum for so long that little is asked
+FAST_SEEDS = 1      # a seed can take a few seconds
+SLOW_SEEDS = 1700   # these follow the fast seeds
+FULL_RUNS_MIN = 0.5   # about one seed in 22 lacks a quorum for too long to be a full run
 
 
 def run(first: int, count: int) -> None:
-    """Runs seeds. Enough of them must have been whole runs."""
+    """Runs seeds and checks that enough of them were full runs."""
     reports = [Simulation(seed).run() for seed in range(first, first + count)]
     print("\n" + summary(reports))
-    assert sum(map(counts, reports)) >= COUNTED_MIN * count
+    assert sum(map(is_full_run, reports)) >= FULL_RUNS_MIN * count
 
 
 def test_seeds() -> None:
@@ -48,20 +48,20 @@ FAST_BUGS = [
     bugs.acknowledged_before_the_sync, bugs.fed_while_a_snapshot_is_saved,
     bugs.vote_not_persisted, bugs.sessions_forgotten_in_a_snapshot, bugs.no_pre_vote_check,
     bugs.replaced_entry_applied, bugs.watch_response_lost,
-    bugs.piece_written_where_it_came, bugs.revoked_role_stays,
+    bugs.chunks_written_in_arrival_order, bugs.revoked_role_stays,
 ]
 
 
 @pytest.mark.parametrize("bug", FAST_BUGS, ids=lambda bug: bug.__name__)
 def test_bug_is_caught(bug: Callable[[Patch], None]) -> None:
-    found = hunt(bug)
+    found = catch(bug)
     assert found is not None, f"{bug.__name__} was not caught in {SEEDS_MAX} seeds"
     print(f"\n{bug.__name__}: {found[0]} seeds, {found[1]}")
 
 
-@pytest.mark.slow(seconds=200)   # one of them needs 46 seeds
+@pytest.mark.slow(seconds=200)   # some bugs need dozens of seeds
 @pytest.mark.parametrize(
     "bug", [b for b in BUGS if b not in FAST_BUGS], ids=lambda bug: bug.__name__
 )
-def test_further_bug_is_caught(bug: Callable[[Patch], None]) -> None:
+def test_remaining_bug_is_caught(bug: Callable[[Patch], None]) -> None:
     test_bug_is_caught(bug)

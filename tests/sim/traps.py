@@ -1,8 +1,8 @@
-"""Faults that come together in the one order that a rarer bug needs: where a leader's time is over
-and it does not know, and where two quorums could miss each other.
+"""Combines faults in the exact orders that expose rare bugs.
 
-Each is what happens in any cluster, only not by chance; a sound one stands it. Callers: `faults`,
-at a pace of its own for each.
+The traps create leaders that don't know they have been replaced, and quorums that might not
+overlap. Any real cluster can meet these situations and must survive them, but random faults rarely
+produce them. `faults` schedules each trap at its own rate.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ READERS = 2
 
 
 class Traps:
-    """One run's."""
+    """The traps of one run."""
 
     def __init__(self, faults: Faults) -> None:
         self.faults = faults
@@ -34,7 +34,7 @@ class Traps:
         self.network = faults.network
 
     def leader(self) -> Member | None:
-        """A leader that is not alone."""
+        """Returns the leader if it is running and is not the only member."""
         leader = self.sim.leader()
         if leader is None or leader.frozen or leader.gone or len(self.others(leader)) == 0:
             return None
@@ -44,42 +44,42 @@ class Traps:
         return [other for other in self.sim.members if other != member.id]
 
     def cut_off(self, member: Member) -> None:
-        """From the other members, not from clients."""
+        """Cuts a member off from the other members, but not from clients."""
         self.network.isolate(member.id, self.others(member), inward=True, outward=True)
 
-    def watch_over(self, leader: Member, time: int) -> None:
-        """Some clients go on asking it, and only it."""
+    def pin_readers(self, leader: Member, time: int) -> None:
+        """Makes some clients read only from `leader` for `time` microseconds."""
         for client in self.world.random.sample(self.sim.clients, READERS):
             client.stay(leader, self.world.now + time)
 
-    # --- a leader whose time is over ------------------------------------------------------------
+    # --- stale leaders --------------------------------------------------------------------------
 
-    def lonely_leader(self) -> None:
-        """Cut off from the others, while clients go on asking it."""
+    def isolated_leader(self) -> None:
+        """Cuts the leader off from the other members while clients keep reading from it."""
         leader = self.leader()
         if leader is not None:
-            self.faults.count("lonely leader")
+            self.faults.count("isolated leader")
             self.cut_off(leader)
-            self.watch_over(leader, 3 * SECOND)
-            self.faults.heal_later(self.network.cut.clear)
+            self.pin_readers(leader, 3 * SECOND)
+            self.faults.restore_later(self.network.cut.clear)
 
-    def late_leader(self) -> None:
-        """What the others send to it is late, also that another one leads."""
+    def delayed_leader(self) -> None:
+        """Delays all messages to the leader, so that it learns late about a successor."""
         leader = self.leader()
         if leader is None:
             return
-        self.faults.count("late leader")
+        self.faults.count("delayed leader")
         delay = self.world.between(300 * MS, 1500 * MS)
         for other in self.others(leader):
             self.network.late[other, leader.id] = delay
-        self.watch_over(leader, 2 * SECOND)
-        self.faults.heal_later(self.network.late.clear)
+        self.pin_readers(leader, 2 * SECOND)
+        self.faults.restore_later(self.network.late.clear)
         if self.world.chance(0.7):
-            # Questions are under way by then, and the answers to them are.
+            # By then, reads and their heartbeat responses are in flight.
             self.world.after(self.world.between(0, 30 * MS), partial(self.hand_over, leader))
 
     def hand_over(self, leader: Member) -> None:
-        """It asks another member to lead."""
+        """Transfers leadership to a random voter."""
         if not leader.up or leader.frozen or leader.node.role != Role.LEADER:
             return
         voters = [v for v in leader.node.configuration.voters if v != leader.id]
@@ -87,33 +87,36 @@ class Traps:
             with suppress(ProposalRefusedError):
                 leader.node.transfer_leadership(self.world.random.choice(voters))
             leader.turn()
-        # Other clients ask it when the next leader has already answered some.
+        # More clients read from the old leader once the new one has served some requests.
         self.world.after(self.world.between(50 * MS, 300 * MS),
-                         partial(self.watch_over, leader, SECOND))
+                         partial(self.pin_readers, leader, SECOND))
 
-    def sleepy_leader(self) -> None:
-        """Stands still while another is elected; when it wakes nobody tells it, but clients ask."""
+    def frozen_leader(self) -> None:
+        """Stops the leader during an election. It resumes cut off, with client reads waiting."""
         leader = self.leader()
         if leader is None:
             return
-        self.faults.count("sleepy leader")
+        self.faults.count("frozen leader")
         self.cut_off(leader)
         leader.frozen = True
-        life = leader.starts
+        start_count = leader.starts
 
         def wake() -> None:
-            if leader.up and leader.frozen and leader.starts == life:
+            if leader.up and leader.frozen and leader.starts == start_count:
                 leader.thaw()
 
         asleep = self.world.between(1500 * MS, 4 * SECOND)
-        self.watch_over(leader, asleep + SECOND // 2)
+        self.pin_readers(leader, asleep + SECOND // 2)
         self.world.after(asleep, wake)
         self.world.after(asleep + SECOND // 2, self.network.cut.clear)
 
-    def deaf_follower(self) -> None:
-        """A follower that does not hear its leader asks for votes in vain, until another follower
-        comes back and knows of nothing, while the leader is cut off. Nothing is written before, so
-        that all logs are equal."""
+    def election_during_lease(self) -> None:
+        """Tries to elect a new leader while the old leader's read lease is still valid.
+
+        One follower stops receiving from the leader and campaigns without success. Just before its
+        next attempt, the other followers restart and the leader is cut off. Clients don't write
+        beforehand, so all logs are equal.
+        """
         leader = self.leader()
         if leader is None or self.world.now < self.sim.quiet_until:
             return
@@ -123,35 +126,35 @@ class Traps:
                 and v.node.log.last_index + 5 > leader.node.log.last_index]
         if len(voters) < 2 or not near:
             return
-        self.faults.count("deaf follower")
-        deaf = self.world.random.choice(near)
-        forgetful = [v for v in voters if v is not deaf]
+        self.faults.count("election during a read lease")
+        candidate = self.world.random.choice(near)
+        restarting = [v for v in voters if v is not candidate]
         self.sim.quiet_until = self.world.now + 7 * SECOND
         end = self.world.now + 6 * SECOND
 
         def strike() -> None:
-            for member in forgetful:
+            for member in restarting:
                 if member.up:
                     member.crash(power=False)
                     self.world.after(50 * MS, partial(self.start, member))
             self.cut_off(leader)
             self.sim.quiet_until = 0
-            self.watch_over(leader, 2 * SECOND)
+            self.pin_readers(leader, 2 * SECOND)
             self.world.after(2 * SECOND, self.network.cut.clear)
 
-        def look() -> None:
-            up = leader.up and deaf.up and not deaf.frozen
+        def poll() -> None:
+            up = leader.up and candidate.up and not candidate.frozen
             if not up or leader.node.role != Role.LEADER or self.faults.ended:
                 self.sim.quiet_until = 0
                 return
-            self.network.cut.add((leader.id, deaf.id))   # also when another fault's end heals it
-            node = deaf.node
+            self.network.cut.add((leader.id, candidate.id))   # another fault may have restored it
+            node = candidate.node
             if not node.leader and 0 < node.random_election_ticks - node.election_elapsed <= 3:
                 strike()
             elif self.world.now < end:
-                self.world.after(20 * MS, look)
+                self.world.after(20 * MS, poll)
 
-        self.world.after(1200 * MS, look)   # what is under way arrives
+        self.world.after(1200 * MS, poll)   # let messages in flight arrive first
 
     def start(self, member: Member) -> None:
         if not member.up and not member.gone and not member.stale:
@@ -160,9 +163,9 @@ class Traps:
     # --- two quorums ----------------------------------------------------------------------------
 
     def split_joint(self) -> None:
-        """A joint change, and before all know of it the leader is parted from who did without."""
+        """Proposes a joint change, then cuts the leader and new voters off from the old voters."""
         leader = self.leader()
-        if leader is None or not self.faults.expendable(leader):
+        if leader is None or not self.faults.can_lose_voter(leader):
             return
         voters = [v for v in leader.node.configuration.voters if v != leader.id]
         out = self.world.random.sample(voters, len(voters) // 2)
@@ -185,4 +188,4 @@ class Traps:
                     self.network.isolate(name, list(voters), inward=True, outward=True)
 
         self.world.after(self.world.between(1 * MS, 8 * MS), part)
-        self.faults.heal_later(self.network.cut.clear)
+        self.faults.restore_later(self.network.cut.clear)

@@ -1,12 +1,11 @@
-"""Users of a simulated cluster: an administrator who gives and takes rights, clients that log in,
-and what a member's gateway knows of them.
+"""Simulates authentication: clients log in while an administrator changes their permissions.
 
-The gateway's part is production's: `Admission` decides about reads, `SimpleTokens` gives tokens,
-renews and ends them, over the member's map. Only passwords are kept as they are, without bcrypt.
-What a client may do is decided by the state machine, and at the end by the model
-(tests/oracle/users) at the request's place in the log; a request that began after a right was taken
-comes later there (`Checks.real_time`). So once a revocation was answered, no write of that user
-gets in, on any member.
+The gateway uses the real classes on the member's map. `Admission` authorizes reads, and
+`SimpleTokens` issues, renews and expires tokens. Passwords are stored without bcrypt.
+
+The state machine authorizes writes. At the end, the model (tests/oracle/users) decides each request
+again at its position in the log. A request that starts after a revocation was acknowledged must
+come later in the log (`Checks.real_time`), so it can't succeed on any member.
 """
 
 from __future__ import annotations
@@ -42,7 +41,7 @@ ANY_KEY = Range(ALL).encode()
 
 
 class Users:
-    """As `server/gateway/users.Users`, in one life of a gateway."""
+    """Replaces `server/gateway/users.Users` for one run of a gateway."""
 
     def __init__(self, gateway: Gateway) -> None:
         self.gateway = gateway
@@ -59,7 +58,7 @@ class Users:
 
     @property
     def store(self) -> MemStore:
-        """The map in use."""
+        """The member's current map."""
         return self.host.store
 
     def begin_read(self) -> ReadTxn:
@@ -75,7 +74,7 @@ class Users:
     # --- the gateway's own requests -------------------------------------------------------------
 
     def propose(self, kind: Kind, body: bytes, done: Callable[[int, bytes], None]) -> None:
-        """Through the gateway's session, so that it is executed once."""
+        """Proposes a request in the gateway's session, so that it is executed only once."""
         if not self.session:
             self.open_session()
             done(Code.UNAVAILABLE, b"")
@@ -84,12 +83,12 @@ class Users:
         sequence = self.sequence
         self.waiting.add(sequence)
 
-        def answered(code: int, body: bytes) -> None:
+        def respond(code: int, body: bytes) -> None:
             self.waiting.discard(sequence)
             done(code, body)
 
         self.send(Group([UserChange(kind, body)], self.session, sequence, min(self.waiting),
-                        user=USER_NODE), answered)
+                        user=USER_NODE), respond)
 
     def open_session(self) -> None:
         number = 1 << 40 | self.gateway.incarnation << 8 | self.member
@@ -100,13 +99,13 @@ class Users:
         self.send(Group([SessionOpen(number, gateway=True)]), opened)
 
     def send(self, group: Group, reply: Callable[[int, bytes], None]) -> None:
-        self.host.sim.checks.know(group)
+        self.host.sim.checks.record_group(group)
         self.gateway.propose(fields_of(group), reply)
 
-    # --- who is who -----------------------------------------------------------------------------
+    # --- authentication -------------------------------------------------------------------------
 
     def user_of(self, token: bytes) -> int:
-        """As `Admission.identify`."""
+        """Returns the token's user, as `Admission.identify` does."""
         login = self.admission.logins.get(token)
         if login is None:
             user = self.tokens.user_of(token) if token else 0
@@ -116,27 +115,31 @@ class Users:
         login.used = True
         return login.user
 
-    def admit(self, token: bytes, go_on: Callable[[int], None], refuse: Callable[[], None]) -> None:
-        """Calls `go_on` with the user of a token. This member's map may lag: who is nobody in it is
-        looked for again after a read barrier."""
+    def admit(
+        self, token: bytes, proceed: Callable[[int], None], refuse: Callable[[], None]
+    ) -> None:
+        """Calls `proceed` with the token's user, or calls `refuse`.
+
+        This member's map may lag, so an unknown token is looked up again after a read barrier.
+        """
 
         def known() -> bool:
             user = self.user_of(token)
             if self.admission.ask(user, Need.KEYS):
                 return False
-            go_on(user)
+            proceed(user)
             return True
 
         if not known():
             self.gateway.read(ANY_KEY, False, lambda code, _: None if known() else refuse())
 
     def may_read(self, user: int, body: bytes) -> int:
-        """The code for a range that is answered from the gateway's snapshot."""
-        asked = pb.RangeRequest.FromString(body)
-        return self.admission.ask_read(self.gateway.reader, user, asked.key, asked.range_end)
+        """Checks a Range against the permissions in the gateway's snapshot, and returns a code."""
+        request = pb.RangeRequest.FromString(body)
+        return self.admission.ask_read(self.gateway.reader, user, request.key, request.range_end)
 
     def log_in(self, name: str, password: bytes, done: Callable[[int, str, int], None]) -> None:
-        """done(code, token, user)"""
+        """Checks the password after a read barrier, then calls `done(code, token, user)`."""
 
         def caught_up(code: int, _: bytes) -> None:
             found = self.stored.user(name)
@@ -150,7 +153,7 @@ class Users:
 
 
 class Accounts:
-    """What a run's clients know: whether authentication is on, and passwords that may count."""
+    """State that the clients share: whether authentication is on, and recent passwords."""
 
     def __init__(self) -> None:
         self.on = False
@@ -158,8 +161,10 @@ class Accounts:
 
 
 class UserClient(Client):
-    """A client that logs in, again whenever its token is over. With another number it is another
-    user: its session is lost, and what it had asked last is never answered."""
+    """A client that logs in, and does so again whenever its token becomes invalid.
+
+    If its user number has changed, it opens a new session and abandons its pending request.
+    """
 
     def __init__(self, sim: Simulation, number: int, accounts: Accounts, name: str = "") -> None:
         super().__init__(sim, number)
@@ -175,12 +180,12 @@ class UserClient(Client):
             self.log_in()
 
     def log_in(self) -> None:
-        """Until it has worked, at one member after the other."""
+        """Tries to log in at random members until it succeeds."""
         self.attempt += 1
         attempt, member, world = self.attempt, self.member, self.sim.world
         password = world.random.choice(self.accounts.passwords[self.user_name])
 
-        def answered(code: int, token: str, user: int) -> None:
+        def respond(code: int, token: str, user: int) -> None:
             self.sim.network.send(
                 member.id, self.name, lambda: self.on_login(attempt, code, token, user))
 
@@ -191,7 +196,7 @@ class UserClient(Client):
 
         def ask() -> None:
             assert member.gateway.users is not None
-            member.gateway.users.log_in(self.user_name, password, answered)
+            member.gateway.users.log_in(self.user_name, password, respond)
 
         self.sim.network.send(self.name, member.id, lambda: member.deliver(ask))
         world.after(TIMEOUT_US, again)
@@ -211,20 +216,20 @@ class UserClient(Client):
         elif not self.sim.ended:
             self.begin()
 
-    def on_answer(self, operation: Operation, attempt: int, code: int, *rest: object) -> None:
+    def on_response(self, operation: Operation, attempt: int, code: int, *rest: object) -> None:
         if code != REFUSED_AT_THE_GATE:
             if code == Code.INVALID_AUTH_TOKEN:
                 self.token = b""
-            super().on_answer(operation, attempt, code, *rest)      # type: ignore[arg-type]
+            super().on_response(operation, attempt, code, *rest)      # type: ignore[arg-type]
         elif self.current is operation and attempt == self.attempt:
             self.token = b""
             if self.ready and not operation.sequence:
-                self.current = None         # a read is a new one
+                self.current = None         # reads are not retried
             self.log_in()
 
 
-def right(role: str, kind: authpb.Permission.Type.ValueType) -> UserChange:
-    """To read, or to read and write, every key."""
+def grant(role: str, kind: authpb.Permission.Type.ValueType) -> UserChange:
+    """Returns a request that grants a role the given access to all keys."""
     perm = authpb.Permission(permType=kind, key=ALL, range_end=ALL)
     return change(Kind.ROLE_GRANT_PERMISSION, pb.AuthRoleGrantPermissionRequest(
         name=role, perm=perm))
@@ -235,7 +240,7 @@ def change(kind: Kind, message: Message) -> UserChange:
 
 
 class Administrator(UserClient):
-    """Makes the users and switches authentication on; then takes rights, and gives them back."""
+    """Creates users and enables authentication, then keeps revoking and restoring permissions."""
 
     def __init__(self, sim: Simulation, number: int, accounts: Accounts) -> None:
         super().__init__(sim, number, accounts, ROOT)
@@ -246,14 +251,14 @@ class Administrator(UserClient):
         self.script.append(change(Kind.AUTH_ENABLE, pb.AuthEnableRequest()))
 
     def account(self, name: str) -> UserChange:
-        """A new user."""
+        """Returns a request that adds a user, and records the password."""
         self.accounts.passwords[name] = [b"first"]
         return change(Kind.USER_ADD, pb.AuthUserAddRequest(
             name=name, hashedPassword=base64.b64encode(b"first").decode()))
 
     def role(self, name: str) -> list[Request]:
-        """A user's role, with all rights."""
-        return [change(Kind.ROLE_ADD, pb.AuthRoleAddRequest(name=name)), right(name, BOTH),
+        """Returns the requests that give a user a role with full access."""
+        return [change(Kind.ROLE_ADD, pb.AuthRoleAddRequest(name=name)), grant(name, BOTH),
                 change(Kind.USER_GRANT_ROLE, pb.AuthUserGrantRoleRequest(user=name, role=name))]
 
     def begin(self) -> None:
@@ -265,8 +270,8 @@ class Administrator(UserClient):
         else:
             Client.begin(self)
 
-    def on_answer(self, operation: Operation, attempt: int, code: int, *rest: object) -> None:
-        super().on_answer(operation, attempt, code, *rest)
+    def on_response(self, operation: Operation, attempt: int, code: int, *rest: object) -> None:
+        super().on_response(operation, attempt, code, *rest)
         if operation.request.kind == Kind.AUTH_ENABLE and operation.end is not None:
             self.accounts.on = True
 
@@ -280,12 +285,12 @@ class Administrator(UserClient):
             return change(
                 Kind.USER_REVOKE_ROLE, pb.AuthUserRevokeRoleRequest(name=name, role=name))
         if roll < 0.55:
-            self.script = [right(name, BOTH)]
+            self.script = [grant(name, BOTH)]
             return change(Kind.ROLE_REVOKE_PERMISSION, pb.AuthRoleRevokePermissionRequest(
                 role=name, key=ALL, range_end=ALL))
         if roll < 0.7:
-            self.script = [right(name, BOTH)]
-            return right(name, READ)
+            self.script = [grant(name, BOTH)]
+            return grant(name, READ)
         if roll < 0.8:
             self.script = self.role(name)
             return change(Kind.ROLE_DELETE, pb.AuthRoleDeleteRequest(role=name))

@@ -1,10 +1,11 @@
-"""Watchers of a simulated cluster: the production hub on each member, clients that resume.
+"""Simulated watch clients, served by the real watch hub on each member.
 
-A stream is in order and whole, or broken (as TCP): pieces that the network lost end it, and the
-watcher opens another one, at any member, from the revision behind the last one it knows that it
-has all of. What it was told is held against the model's history at the end (`check`): each event
-of its interest once, in order, equal in all fields, whole revisions only, nothing missing below a
-revision that a response named, and nothing at all missing when the cluster has come to rest.
+Like TCP, a stream either delivers everything in order or breaks. After a lost message, the watcher
+opens a new stream at a random member and resumes after its last complete revision.
+
+At the end, `check` compares the events with the model's history. Each matching event must arrive
+exactly once, in order and with the right fields, and no revision may be split. No event may be
+missing up to a response's revision, and none at all once the cluster has converged.
 """
 
 from __future__ import annotations
@@ -27,11 +28,11 @@ if TYPE_CHECKING:
     from tests.sim.simulation import Simulation
 
 WATCHERS = 3
-LOOK_US = 500 * MS
+POLL_US = 500 * MS
 GAP_US = 2 * SECOND
 PROGRESS_US = 3 * SECOND
 STREAM_BYTES = 3000
-WISHES = [
+SPECS = [
     WatchSpec(b"\0", b"\0"),
     WatchSpec(b"\0", b"\0", prev_kv=True),
     WatchSpec(b"p/", b"p0", prev_kv=True),
@@ -44,7 +45,7 @@ WISHES = [
 
 
 class Hub:
-    """A member's side, in one life."""
+    """The server side of the watches, for one run of a gateway."""
 
     def __init__(self, member: Member) -> None:
         self.member = member
@@ -61,7 +62,7 @@ class Hub:
 
     def open(self, watcher: Watcher, stream: int, request: bytes) -> None:
         if watcher.accepted >= stream:
-            return   # the network's copy
+            return   # the network duplicated the request
         watcher.accepted = stream
         handle = self.calls.open(self.watches)
         self.streams[handle] = (watcher, stream)
@@ -77,10 +78,10 @@ class Hub:
                 return
 
     def turn(self) -> None:
-        """Everything that the hub has for its streams; a slow watcher's stream stays full."""
+        """Sends everything that the hub has ready. A slow watcher's stream stays full."""
         member = self.member
         if not self.streams or member.marked:
-            return   # watches stay open, and go on when it is healed
+            return   # watches stay open during a quarantine and resume after the repair
         world = member.sim.world
         more = True
         while more:
@@ -89,7 +90,7 @@ class Hub:
             more |= self.take()
 
     def take(self) -> bool:
-        """What streams hold leaves; whether room was made."""
+        """Sends the buffered responses, and returns whether that freed any space."""
         taken = False
         network = self.member.sim.network
         for handle, (watcher, stream) in list(self.streams.items()):
@@ -104,21 +105,21 @@ class Hub:
                 self.sent[handle] = number + 1
                 network.send(
                     self.member.id, watcher.name,
-                    lambda w=watcher, s=stream, n=number, b=body: w.on_piece(s, n, b),  # type: ignore[misc]
+                    lambda w=watcher, s=stream, n=number, b=body: w.on_message(s, n, b),  # type: ignore[misc]
                 )
                 taken = True
         return taken
 
     def close(self) -> None:
-        """The process ends: its streams break."""
+        """Breaks all streams, because the process has exited."""
         for watcher, stream in self.streams.values():
             watcher.broken(stream)
         self.streams.clear()
 
 
 @dataclass
-class WatchChecker:
-    """One stream: from which revision it is owed, and what came."""
+class StreamRecord:
+    """The start revision of one stream, and the responses received on it."""
 
     first: int
     responses: list[rpc_pb2.WatchResponse] = field(default_factory=list)
@@ -127,32 +128,32 @@ class WatchChecker:
 
 
 class Watcher:
-    """One client that watches for ever."""
+    """A client that keeps one watch going for the whole run."""
 
     def __init__(self, sim: Simulation, number: int) -> None:
         self.sim = sim
         self.name = f"watcher {number}"
-        self.wish = sim.world.random.choice(WISHES)
-        self.next = 0                # 0: from now on
+        self.spec = sim.world.random.choice(SPECS)
+        self.next = 0                # the next revision to receive; 0 means from now on
         self.stream = self.accepted = 0
         self.slow = False
-        self.told: list[WatchChecker] = []
-        self.pieces: dict[int, bytes] = {}
+        self.seen: list[StreamRecord] = []
+        self.buffered: dict[int, bytes] = {}
         self.expected = 0
-        self.heard = 0
+        self.received_at = 0
         self.is_open = False
         self.member: Member | None = None
 
     def begin(self) -> None:
         self.reopen()
-        self.look()
+        self.poll()
 
     def reopen(self) -> None:
-        """Another stream, at some member."""
+        """Opens a new stream at a random member."""
         self.stream += 1
         self.sim.watch_streams += 1
-        self.pieces, self.expected = {}, 0
-        self.heard = self.sim.world.now
+        self.buffered, self.expected = {}, 0
+        self.received_at = self.sim.world.now
         self.is_open = False
         self.member = member = self.sim.pick()
         stream, body = self.stream, self.request()
@@ -160,9 +161,9 @@ class Watcher:
             lambda: member.gateway.hub.open(self, stream, body)))
 
     def request(self) -> bytes:
-        wish = self.wish
-        create = WatchSpec(wish.key, wish.end, self.next, wish.prev_kv, wish.noput, wish.nodelete,
-                      wish.fragment, wish.progress_notify)
+        spec = self.spec
+        create = WatchSpec(spec.key, spec.end, self.next, spec.prev_kv, spec.noput, spec.nodelete,
+                      spec.fragment, spec.progress_notify)
         return create.request().SerializeToString()
 
     def broken(self, stream: int) -> None:
@@ -170,14 +171,14 @@ class Watcher:
             self.sim.world.after(self.sim.world.between(1 * MS, 300 * MS), lambda: (
                 self.reopen() if self.stream == stream else None))
 
-    def look(self) -> None:
-        """Now and then: a gap that stays or silence ends the stream, and progress is asked for."""
+    def poll(self) -> None:
+        """Runs periodically to replace a stalled stream, and sometimes requests progress."""
         sim, world = self.sim, self.sim.world
-        world.after(LOOK_US, self.look)
-        quiet = world.now - self.heard
+        world.after(POLL_US, self.poll)
+        quiet = world.now - self.received_at
         self.slow = not sim.ended and world.chance(0.1)
-        stuck = quiet > (4 * GAP_US if self.is_open and not self.pieces else GAP_US)
-        # As etcd's clients that ask for a leader: a member without one ends their streams.
+        stuck = quiet > (4 * GAP_US if self.is_open and not self.buffered else GAP_US)
+        # As with etcd's require-leader option, a member without a leader ends the stream.
         stuck |= self.member is not None and self.member.leaderless_us() > GAP_US
         if stuck or (not sim.ended and world.chance(0.02)):
             self.reopen()
@@ -188,14 +189,14 @@ class Watcher:
             sim.network.send(self.name, member.id, lambda: member.deliver(
                 lambda: member.gateway.hub.ask(self, stream, body)))
 
-    def on_piece(self, stream: int, number: int, body: bytes) -> None:
-        """In the stream's order; repeated ones count for nothing."""
+    def on_message(self, stream: int, number: int, body: bytes) -> None:
+        """Handles responses in stream order and ignores duplicates."""
         if stream != self.stream or number < self.expected:
             return
-        self.pieces[number] = body
-        while self.expected in self.pieces:
-            self.heard = self.sim.world.now
-            raw = self.pieces.pop(self.expected)
+        self.buffered[number] = body
+        while self.expected in self.buffered:
+            self.received_at = self.sim.world.now
+            raw = self.buffered.pop(self.expected)
             self.expected += 1
             self.on_response(rpc_pb2.WatchResponse.FromString(raw))
             if stream != self.stream:
@@ -208,79 +209,79 @@ class Watcher:
                 raise self.sim.violated(f"{self.name}: its watch was refused: {response}")
             self.is_open = True
             self.next = self.next or revision + 1
-            self.told.append(WatchChecker(self.next))
+            self.seen.append(StreamRecord(self.next))
             return
-        told = self.told[-1]
+        seen = self.seen[-1]
         if response.canceled:
             if not response.compact_revision:
                 raise self.sim.violated(f"{self.name}: its watch was cancelled: {response}")
             if response.compact_revision <= self.next:
                 raise self.sim.violated(
-                    f"{self.name} is owed from {self.next} on and was cancelled, compacted at "
+                    f"{self.name} needs revision {self.next}, but was cancelled by a compaction at "
                     f"{response.compact_revision}"
                 )
-            told.compacted = self.next = response.compact_revision
+            seen.compacted = self.next = response.compact_revision
             self.sim.watch_compacted += 1
             self.reopen()
             return
-        told.responses.append(response)
+        seen.responses.append(response)
         self.sim.watch_events += len(response.events)
         if not response.fragment:
-            if revision < told.upto:
-                raise self.sim.violated(f"{self.name} was at {told.upto}, now at {revision}")
-            told.upto = revision
-            self.next = max(self.next, revision + 1)   # a member may be behind the one before
+            if revision < seen.upto:
+                raise self.sim.violated(f"{self.name} went back from {seen.upto} to {revision}")
+            seen.upto = revision
+            self.next = max(self.next, revision + 1)   # this member may lag the previous one
 
 
 def check(watcher: Watcher, model: Mvcc, final: int) -> None:
-    """All that a watcher was told against the history of the model."""
-    wish, sim = watcher.wish, watcher.sim
-    owed = []
+    """Compares everything that a watcher received with the model's history."""
+    spec, sim = watcher.spec, watcher.sim
+    wanted = []
     for main, sub, key in model.log:
-        if in_range(key, wish.key, wish.end):
+        if in_range(key, spec.key, spec.end):
             version = next(v for v in model.keys[key] if (v.main, v.sub) == (main, sub))
-            if not (wish.nodelete if version.kv is None else wish.noput):
-                owed.append((main, key, version.kv))
-    mains = [main for main, _, _ in owed]
+            if not (spec.nodelete if version.kv is None else spec.noput):
+                wanted.append((main, key, version.kv))
+    mains = [main for main, _, _ in wanted]
 
     def fail(text: str) -> None:
-        raise sim.violated(f"{watcher.name} ({wish}): {text}")
+        raise sim.violated(f"{watcher.name} ({spec}): {text}")
 
-    for told in watcher.told:
-        at = bisect_left(mains, told.first)
-        for response in told.responses:
+    for seen in watcher.seen:
+        at = bisect_left(mains, seen.first)
+        for response in seen.responses:
             for event in response.events:
-                if at >= len(owed):
-                    fail(f"was told of an event that never was: {event}")
-                main, key, kv = owed[at]
+                if at >= len(wanted):
+                    fail(f"received an event that never happened: {event}")
+                main, key, kv = wanted[at]
                 check_event(watcher, model, event, main, key, kv)
                 at += 1
             if response.fragment:
                 continue
             revision = response.header.revision
-            if at < len(owed) and mains[at] <= revision:
-                fail(f"is said to be at {revision}, but {mains[at]} did not come")
+            if at < len(wanted) and mains[at] <= revision:
+                fail(f"reached revision {revision} without receiving {mains[at]}")
             if response.events and at and mains[at - 1] > revision:
-                fail(f"was told of {mains[at - 1]} under revision {revision}")
-            if at and at < len(owed) and mains[at] == mains[at - 1] and mains[at] >= told.first:
-                fail(f"was told of a part of revision {mains[at]}")
+                fail(f"received revision {mains[at - 1]} in a response for revision {revision}")
+            if at and at < len(wanted) and mains[at] == mains[at - 1] and mains[at] >= seen.first:
+                fail(f"received only part of revision {mains[at]}")
     if watcher.next <= final:
-        fail(f"is at {watcher.next - 1} at the end, the cluster at {final}")
+        fail(f"ended at revision {watcher.next - 1}, but the cluster is at {final}")
 
 
 def check_event(
     watcher: Watcher, model: Mvcc, event: kv_pb2.Event, main: int, key: bytes, kv: object
 ) -> None:
-    """One event, all its fields."""
+    """Compares all fields of an event with the model."""
     want = kv_pb2.KeyValue(key=key, mod_revision=main)
     if kv is not None:
         want = kv_pb2.KeyValue.FromString(kv.encode())  # type: ignore[attr-defined]
     deleted = event.type == kv_pb2.Event.DELETE
     if event.kv != want or deleted != (kv is None):
-        raise watcher.sim.violated(f"{watcher.name} was told {event}, owed is {want}")
-    before = model.at(key, main - 1) if watcher.wish.prev_kv else None
+        raise watcher.sim.violated(f"{watcher.name} received {event}, expected {want}")
+    before = model.at(key, main - 1) if watcher.spec.prev_kv else None
     if not event.HasField("prev_kv"):
         if before is not None and main - 1 >= model.compacted:
-            raise watcher.sim.violated(f"{watcher.name}: {event} came without {before}")
+            raise watcher.sim.violated(f"{watcher.name}: {event} lacks prev_kv {before}")
     elif before is None or event.prev_kv != kv_pb2.KeyValue.FromString(before.encode()):
-        raise watcher.sim.violated(f"{watcher.name}: {event}, but before it was {before}")
+        raise watcher.sim.violated(f"{watcher.name}: {event} should have prev_kv {before}")

@@ -1,7 +1,7 @@
-"""Virtual time, the order of everything, and the networks between members and to clients.
+"""Virtual time, the event queue and the simulated network.
 
-All randomness of a run comes from `World.random`; nothing reads a clock. Times are microseconds.
-Events of one moment run in the order in which they were made, so a seed replays exactly.
+All randomness in a run derives from the seed, and nothing reads a real clock. Times are in
+microseconds. Simultaneous events run in the order they were scheduled, so a seed replays exactly.
 """
 
 from __future__ import annotations
@@ -16,11 +16,11 @@ SECOND = 1000 * MS
 
 
 class SafetyError(AssertionError):
-    """A property that must always hold does not."""
+    """A safety property was violated."""
 
 
 class Crashed(Exception):
-    """The member's process ended in the midst of what it did; raised by `Member.point`."""
+    """Unwinds the stack of a process that crashes in mid-step. `World.run` then calls `end`."""
 
     def __init__(self, end: Callable[[], None]) -> None:
         self.end = end
@@ -28,7 +28,7 @@ class Crashed(Exception):
 
 
 class World:
-    """The clock and what is due."""
+    """The virtual clock and the event queue."""
 
     def __init__(self, seed: int) -> None:
         self.seed = seed
@@ -46,7 +46,7 @@ class World:
         heapq.heappush(self._due, (self.now + delay if delay > 0 else self.now, count, call))
 
     def run(self, until: int) -> None:
-        """Lets time pass up to `until`."""
+        """Runs all events up to the time `until`."""
         due, pop = self._due, heapq.heappop
         while due and due[0][0] <= until:
             self.now, _, call = pop(due)
@@ -61,17 +61,17 @@ class World:
         return self.random.random() < probability
 
     def between(self, low: int, high: int) -> int:
-        """A whole number from low to below high; cheaper than `randrange`."""
+        """Returns a random integer in [low, high). This is faster than `randrange`."""
         return low + int(self.random.random() * (high - low))
 
-    def say(self, text: str) -> None:
-        """A line of the trace, when one is kept."""
+    def log_step(self, text: str) -> None:
+        """Adds a line to the trace, if tracing is on."""
         if self.trace is not None:
             self.trace.append(f"{self.now / SECOND:10.4f} {text}")
 
 
 class Network:
-    """Between any two names (members, clients): delay, loss, repetition, order, cuts."""
+    """Connects members and clients. It can delay, lose, duplicate, reorder and block messages."""
 
     def __init__(self, world: World) -> None:
         self.world = world
@@ -79,13 +79,13 @@ class Network:
         self.repeat = 0.0
         self.delay_us = (100, 2 * MS)
         self.slow: dict[object, int] = {}
-        self.late: dict[tuple[object, object], int] = {}   # of one link, beside all the others
+        self.late: dict[tuple[object, object], int] = {}   # extra delay per link
         self.cut: set[tuple[object, object]] = set()
         self.sent = self.delivered = self.lost = self.repeated = self.reordered = 0
         self.newest: dict[tuple[object, object], int] = {}
 
     def send(self, source: object, target: object, arrive: Callable[[], None]) -> None:
-        """Lets `arrive` happen at the target, once, twice or never."""
+        """Schedules `arrive` to run at the target once, twice or never."""
         world = self.world
         if (source, target) in self.cut or (self.loss and world.chance(self.loss)):
             self.lost += 1
@@ -117,15 +117,15 @@ class Network:
             world.after(delay, deliver)
 
     def isolate(self, name: object, others: list[object], inward: bool, outward: bool) -> None:
-        """Cuts a name off from others, in one direction or both."""
+        """Cuts `name` off from `others`, in one direction or both."""
         for other in others:
             if inward:
                 self.cut.add((other, name))
             if outward:
                 self.cut.add((name, other))
 
-    def heal(self) -> None:
-        """No faults any more."""
+    def restore(self) -> None:
+        """Clears all network faults."""
         self.cut.clear()
         self.slow.clear()
         self.late.clear()
