@@ -321,7 +321,7 @@ class PeerNet(PeerLinks):
             self._refuse(route, verdict)
             return None
         if verdict.kind == PeerFrame.REFUSED:
-            self._say(verdict.sender, "member {0} refuses this one: "
+            self._say(verdict.sender, f"member {verdict.sender:x} refuses this one: "
                       + parts[1][:200].decode(errors="replace"))
             return None
         # Anybody may ask who is here, under any name: that takes no room from members.
@@ -331,7 +331,7 @@ class PeerNet(PeerLinks):
 
     def _refuse(self, route: bytes, refusal: Refusal) -> None:
         sender, why, kind = refusal
-        self._say(sender, "a peer that says it is member {0} is refused: " + why)
+        self._say(sender, f"a peer that says it is member {sender:x} is refused: {why}")
         if (sockets := self._peers.get(sender)) is not None:
             sockets.count("receive_failures")
         if route:
@@ -342,7 +342,7 @@ class PeerNet(PeerLinks):
         """Once a member and reason, and not for ever more members than a cluster has."""
         if (member, text) not in self._said and len(self._said) < 100:
             self._said.add((member, text))
-            log.warning(text.format(f"{member:x}"))
+            log.warning(text)
 
     def close(self) -> None:
         """Lets go of everything; what is queued is lost."""

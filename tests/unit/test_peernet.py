@@ -80,6 +80,17 @@ def test_non_member_requests_do_not_fill_the_header_cache(
     assert {header.sender for header in one.good.values()} == {2}
 
 
+def test_a_refusal_with_braces_is_logged_unchanged(
+    pair: tuple[PeerNet, PeerNet, object], caplog: pytest.LogCaptureFixture
+) -> None:
+    one, two, _ = pair
+    send(two, 1, b"before")
+    assert two.send(1, PeerFrame.REFUSED, b"{1} %s {")
+    send(two, 1, b"after")
+    assert [frame.payload for frame in wait(one, 2)] == [b"before", b"after"]
+    assert "{1} %s {" in caplog.text
+
+
 def test_frames_arrive_with_their_sender(pair: tuple[PeerNet, PeerNet, object]) -> None:
     one, two, _ = pair
     send(one, 2, b"bulk" * 100_000)
