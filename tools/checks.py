@@ -32,9 +32,8 @@ OUTSIDE_ALLOWED: dict[str, set[str]] = {
     "base/clock.py": {"time"},
     "base/ports.py": {"socket"},
     "base/processes.py": {"time"},
-    "_core/net/peerlinks.pyx": {"select"},
-    "_core/net/turns.pyx": {"select"},
-    "_core/net/unixlink.pyx": {"select", "socket"},
+    "_core/net/eventloop.pyx": {"select"},
+    "_core/net/unixlink.pyx": {"socket"},
     "_core/loadgen/loadcore.pyx": {"random"},
 }
 # _core may import only _core and base, plus the value types of the packages listed here.

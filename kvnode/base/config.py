@@ -248,8 +248,6 @@ class Config:
     zmq_insecure: bool = _own(
         False, "Let other machines reach --listen-zmq-urls without --zmq-key-file. Any of them "
         "can then read and write everything.")
-    link: str = _own(
-        "unix", "Between the processes of the node: unix sockets or zmq.", one_of("unix", "zmq"))
     gateways: int = _own(1, "Number of gateway processes.", between(1, 64), parse_count)
     force_read_barrier: bool = _own(
         False, "Confirm each batch of reads with consensus, even if this member is the only voter.")

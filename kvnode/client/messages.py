@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 
 from kvnode._core.codec import messages as codec
-from kvnode.base.varint import encode_varint
+from kvnode.base.protowire import encode_fields
 
 Data = bytes | bytearray | memoryview | str
 
@@ -162,14 +162,11 @@ def message(*fields: int | bytes | str | Sequence[str | bytes] | None) -> bytes:
     An int or bool becomes a varint. bytes, str and encoded messages are length-delimited. A
     sequence becomes a repeated field. None, zero and empty values are left out.
     """
-    out = bytearray()
+    items: list[tuple[int, int | bytes | str]] = []
     for number, value in enumerate(fields, 1):
-        if isinstance(value, int):
-            if value:
-                out += encode_varint(number << 3) + encode_varint(value & _UINT64)
-            continue
-        many = [value] if isinstance(value, (bytes, str)) and value else value or ()
-        for one in many:
-            data = as_bytes(one)    # type: ignore[arg-type]
-            out += encode_varint(number << 3 | 2) + encode_varint(len(data)) + data
-    return bytes(out)
+        if value and isinstance(value, int):
+            items.append((number, value & _UINT64))
+        elif value:
+            many = [value] if isinstance(value, (bytes, str)) else value
+            items += [(number, as_bytes(one)) for one in many]
+    return encode_fields(items)

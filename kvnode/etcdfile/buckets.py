@@ -35,7 +35,7 @@ from kvnode._core.storage.storetxn import TREE_AUTH, TREE_META, ReadTxn, WriteTx
 from kvnode.base.errors import CallerError, CorruptionError
 from kvnode.base.limits import NAME_BYTES_MAX
 from kvnode.base.versions import ETCD_CLUSTER_VERSION, ETCD_STORAGE_VERSION
-from kvnode.net.members import Member, decode_members, decode_removed
+from kvnode.net.members import Member, decode_members, decode_table
 from kvnode.proto import rpc_pb2 as rpcpb
 from kvnode.state.members import MemberTable
 
@@ -86,7 +86,7 @@ def small_buckets(txn: ReadTxn, founders: Iterable[Member]) -> dict[bytes, dict[
         b"meta": meta,
         b"cluster": {b"clusterVersion": ETCD_CLUSTER_VERSION.encode()},
         b"members": {f"{member.id:x}".encode(): _member(member) for member in members},
-        b"members_removed": {f"{m:x}".encode(): b"removed" for m in decode_removed(table)},
+        b"members_removed": {f"{m:x}".encode(): b"removed" for m in decode_table(table).removed},
         # An alarm with flags only concerns one member's map, so it is not exported.
         b"alarm": {
             rpcpb.AlarmMember(memberID=member, alarm=alarm).SerializeToString(): b""  # type: ignore[arg-type]

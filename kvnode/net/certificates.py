@@ -1,18 +1,16 @@
-"""What is shown on connections with TLS and who is let in, by the files that etcd's flags name.
+"""Loads the certificate files that etcd's TLS flags name, and decides which clients are accepted.
 
-Role: `Certificates` reads the files, says when they have changed, makes the contexts of OpenSSL,
-and judges clients after their handshake; `PeerCertificates` does so for members, which connect to
-each other, too. `self_signed` is --auto-tls and --peer-auto-tls.
-Callers: the gateway's listeners, net/tlslinks, and the supervisor, so that a file that can't be
-used is said before anything is started.
+`Certificates` serves the gateway's listeners, and `PeerCertificates` serves net/tlslinks. The
+supervisor calls `check` to report unusable files before it starts any process. `self_signed`
+implements --auto-tls and --peer-auto-tls.
 
 Invariants:
-  1. Files that can't be used change nothing: what was read before stays, and the log says so.
-  2. Where certificates are asked for, no session is resumed from a ticket: a ticket would outlive
-     the authority and the list of revoked certificates that its client was let in by.
+  1. If changed files can't be used, the previous certificates stay in use and a warning is logged.
+  2. Session tickets are disabled when client certificates are required. A ticket would outlive the
+     CA and the revocation list under which its client was accepted.
 
-OpenSSL checks signatures, dates and what a certificate may be used for. Revoked certificates are
-looked up here, as etcd does it: by their number, whoever signed the list and however old it is.
+OpenSSL checks signatures, dates and key usage. This module checks revocation as etcd does: by
+serial number, regardless of the list's signer and age.
 """
 
 from __future__ import annotations
@@ -25,6 +23,7 @@ import re
 import ssl
 import time
 from collections.abc import Callable, Iterable
+from pathlib import Path
 from typing import Any, TypeVar
 
 from cryptography import x509
@@ -44,15 +43,15 @@ log = logging.getLogger("tls")
 VERSIONS = {"TLS1.2": ssl.TLSVersion.TLSv1_2, "TLS1.3": ssl.TLSVersion.TLSv1_3}
 WARN_SECONDS = 30 * 86400.0
 WARN_AGAIN_SECONDS = 86400.0
-PATIENCE_SECONDS = 20.0
-AGAIN_SECONDS = 0.5
-NOT_TAKEN = ("CERTIFICATE_VERIFY_FAILED", "PEER_DID_NOT_RETURN_A_CERTIFICATE")
-_LIST = re.compile(b"-----BEGIN X509 CRL-----.+?-----END X509 CRL-----", re.DOTALL)
+LOAD_TIMEOUT_SECONDS = 20.0
+RETRY_SECONDS = 0.5
+CERTIFICATE_ERRORS = ("CERTIFICATE_VERIFY_FAILED", "PEER_DID_NOT_RETURN_A_CERTIFICATE")
+_PEM_CRL = re.compile(b"-----BEGIN X509 CRL-----.+?-----END X509 CRL-----", re.DOTALL)
 
 
 class _Handshake(ssl.SSLObject):
-    """A handshake whose failure its client hears of, and the log if a certificate was the reason
-    (one a second at most, for clients that go on trying)."""
+    """Sends the TLS alert of a failed handshake to the client. Certificate failures are also
+    logged, at most once per second because clients keep retrying."""
 
     failed = False
     logged = 0.0
@@ -67,17 +66,17 @@ class _Handshake(ssl.SSLObject):
                 raise
             self.failed = True
             now = time.monotonic()
-            if error.reason in NOT_TAKEN and now - _Handshake.logged >= 1:
+            if error.reason in CERTIFICATE_ERRORS and now - _Handshake.logged >= 1:
                 _Handshake.logged = now
                 why = getattr(error, "verify_message", None) or "it sent no certificate"
                 log.warning("a client was refused: %s", why)
-            # The loop ends a failed handshake without what OpenSSL has to say about it. While more
-            # is awaited it sends that; the client closes then, or the handshake's time is over.
+            # After an error the loop closes the connection without sending OpenSSL's alert. If we
+            # ask for more input it sends the alert, and the client closes or times out.
             raise ssl.SSLWantReadError from error
 
     def getpeercert(self, binary_form: bool = False) -> Any:
-        """Errors: SSLError also for one that is signed and valid, but has names that are no text:
-        the loop takes any other error for a mistake of ours."""
+        """Raises SSLError for a valid certificate whose names can't be decoded. The loop would
+        treat any other exception as a bug in kvnode."""
         try:
             return super().getpeercert(binary_form)
         except ValueError as error:
@@ -85,7 +84,7 @@ class _Handshake(ssl.SSLObject):
 
 
 def _files(options: TlsOptions) -> dict[str, str]:
-    """The files that are set, by what they are."""
+    """Returns the paths of the configured files by kind."""
     named = {
         "server": options.cert_file, "key": options.key_file, "ca": options.trusted_ca_file,
         "crl": options.crl_file, "client": options.client_cert_file,
@@ -94,50 +93,47 @@ def _files(options: TlsOptions) -> dict[str, str]:
     return {kind: path for kind, path in named.items() if path}
 
 
-def ends_of(options: TlsOptions) -> dict[str, float]:
-    """When the first certificate of each file is over, in seconds since 1970: "server", "ca",
-    "client". Errors: OSError, ConfigError."""
-    ends = {}
+def expiries_of(options: TlsOptions) -> dict[str, float]:
+    """Returns the earliest expiry in the "server", "ca" and "client" files, in seconds since 1970.
+    Errors: OSError, ConfigError."""
+    expiries = {}
     for kind, path in _files(options).items():
         if kind in ("server", "ca", "client"):
-            with open(path, "rb") as file:
-                data = file.read()
             try:
-                found = x509.load_pem_x509_certificates(data)
+                found = x509.load_pem_x509_certificates(Path(path).read_bytes())
             except ValueError as error:
                 raise ConfigError(f"{path}: {error}") from None
-            ends[kind] = min(one.not_valid_after_utc.timestamp() for one in found)
-    return ends
+            expiries[kind] = min(one.not_valid_after_utc.timestamp() for one in found)
+    return expiries
 
 
 class Certificates:
-    """The files of one node's listeners. Errors: ConfigError, if they can't be used at first."""
+    """The certificates of a node's listeners. Errors: ConfigError if the first load fails."""
 
     def __init__(self, options: TlsOptions) -> None:
         self.options = options
-        self.seen = self._look()
+        self.seen = self._file_states()
         self.warned = 0.0
-        """When the log last said that one of them ends soon."""
+        """When `warn` last checked for expiry."""
         self._read()
 
-    def _look(self) -> list[tuple[int, ...]]:
-        """What changes when somebody writes or replaces a file."""
+    def _file_states(self) -> list[tuple[int, ...]]:
+        """Returns a value that changes when a file is written or replaced."""
         return [file_state(path) for path in _files(self.options).values()]
 
     def _read(self) -> None:
         context = self._context(["h2", "http/1.1"])
         http1 = self._context(["http/1.1"])
         revoked = self._revoked()
-        ends = ends_of(self.options)
+        expiries = expiries_of(self.options)
         self.context, self.http1 = context, http1
-        """For listeners with HTTP/2, and for those without."""
+        """The contexts for listeners with and without HTTP/2."""
         self.revoked = revoked
-        self.ends = ends
-        """When the first certificate of a file is over, in seconds since 1970."""
+        self.expiries = expiries
 
     def _context(self, protocols: list[str]) -> ssl.SSLContext:
-        """A client that offers HTTP/1.1 beside HTTP/2 gets HTTP/2, as from etcd: proxies send gRPC
-        on such connections."""
+        """Creates a server context. Like etcd, it prefers HTTP/2 if a client offers both protocols,
+        because proxies send gRPC on such connections."""
         context = self._new(ssl.PROTOCOL_TLS_SERVER, "")
         context.set_alpn_protocols(protocols)
         context.sslobject_class = _Handshake
@@ -148,8 +144,8 @@ class Certificates:
         return context
 
     def _new(self, protocol: int, kind: str) -> ssl.SSLContext:
-        """With the certificate for those who connect, or (kind: "client-") for where this node
-        does."""
+        """Creates a context with the server certificate, or with the client certificate if `kind`
+        is "client-"."""
         options = self.options
         context = ssl.SSLContext(protocol)
         context.minimum_version = VERSIONS[options.min_version]
@@ -171,9 +167,9 @@ class Certificates:
         return context
 
     def _trust(self, context: ssl.SSLContext, purpose: ssl.Purpose) -> None:
-        """Asks for certificates that our authorities have signed."""
+        """Requires a certificate that a trusted CA has signed."""
         context.verify_mode = ssl.CERT_REQUIRED
-        # Whatever stands in the file is trusted, also an authority that another has signed.
+        # Every certificate in the file is trusted, including intermediate CAs.
         context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
         path = self.options.trusted_ca_file
         if not path:
@@ -187,101 +183,96 @@ class Certificates:
             ) from None
 
     def _revoked(self) -> frozenset[int]:
-        """Serial numbers of the revoked certificates."""
+        """Returns the serial numbers of the revoked certificates."""
         path = self.options.crl_file
         if not path:
             return frozenset()
         flag = f"--{self.options.prefix or 'client-'}crl-file"
         try:
-            with open(path, "rb") as file:
-                data = file.read()
-            lists = [x509.load_pem_x509_crl(one) for one in _LIST.findall(data)]
+            data = Path(path).read_bytes()
+            lists = [x509.load_pem_x509_crl(one) for one in _PEM_CRL.findall(data)]
             lists = lists or [x509.load_der_x509_crl(data)]
         except OSError as error:
             raise ConfigError(f"{flag} {path}: {error.strerror}") from None
         except ValueError:
-            raise ConfigError(
-                f"{flag} {path}: is no list of revoked certificates in DER or PEM"
-            ) from None
+            raise ConfigError(f"{flag} {path}: not a revocation list in DER or PEM") from None
         return frozenset(one.serial_number for each in lists for one in each)
 
     def renew(self) -> bool:
-        """Looks at the files; True if they have changed and new connections are to get `context`
-        anew."""
-        seen = self._look()
+        """Reloads the files if they have changed. Returns True if there are new contexts."""
+        seen = self._file_states()
         if seen == self.seen:
             return False
         self.seen = seen
         try:
             self._read()
         except (ConfigError, OSError) as error:
-            # Certificate and key are two files: between them there is a moment like this.
-            log.warning("certificates can't be used yet, those from before stay: %s", error)
+            # This is normal between the replacement of a certificate and that of its key.
+            log.warning("certificates can't be used yet, keeping the previous ones: %s", error)
             return False
         self.warned = 0.0
         log.info("certificates have changed and were read again")
         return True
 
     def warn(self) -> None:
-        """Says once a day which certificates end within 30 days."""
+        """Warns once a day about certificates that expire within 30 days."""
         now = time.time()
         if now - self.warned < WARN_AGAIN_SECONDS:
             return
         self.warned = now
         files = _files(self.options)
-        for kind, end in self.ends.items():
+        for kind, end in self.expiries.items():
             if end - now < WARN_SECONDS:
                 days = int((end - now) // 86400)
-                when = f"ends in {days} days" if end > now else "HAS ENDED"
-                log.warning("the certificate in %s %s: replace the file, it is read again by "
-                            "itself", files[kind], when)
+                when = f"expires in {days} days" if end > now else "HAS EXPIRED"
+                log.warning("the certificate in %s %s: replace the file, and it will be reloaded "
+                            "automatically", files[kind], when)
 
-    def objection(self, tls: Any) -> str:
-        """Why the client of a finished handshake is not let in; "" if it is. tls: its
-        SSLObject."""
+    def rejection(self, tls: Any) -> str:
+        """Returns why the client of an SSLObject is rejected after its handshake, or ""."""
         try:
             certificate = tls.getpeercert()
-            return self.judge(certificate, lambda: _chain_of(tls)) if certificate else ""
+            return self.check_allowed(certificate, lambda: _chain_of(tls)) if certificate else ""
         except ValueError as error:
             return f"its certificate can't be read: {error}"
 
-    def judge(
+    def check_allowed(
         self, certificate: Certificate, chain: Callable[[], Iterable[x509.Certificate]]
     ) -> str:
-        """The same of a verified certificate. chain: gives those that came with it."""
+        """Returns why a verified certificate is rejected, or "". `chain` loads its chain."""
         if self.revoked and any(one.serial_number in self.revoked for one in chain()):
             return "its certificate was revoked"
         options = self.options
         allowed = f"--{options.prefix or 'client-'}cert-allowed"
         if options.allowed_cn and common_name(certificate) not in options.allowed_cn:
-            return f"its certificate has no common name of {allowed}-cn"
+            return f"its certificate's common name is not in {allowed}-cn"
         hosts = options.allowed_hostname
         if hosts and not any(is_for(certificate, host) for host in hosts):
-            return f"its certificate is for no host of {allowed}-hostname"
+            return f"its certificate matches no host in {allowed}-hostname"
         return ""
 
 
 class PeerCertificates(Certificates):
-    """Those of the connections between members."""
+    """The certificates for connections between members."""
 
     def _read(self) -> None:
         options = self.options
-        dialling = self._new(ssl.PROTOCOL_TLS_CLIENT, "client-" if options.client_cert_file else "")
-        dialling.check_hostname = False     # net/tlslinks does it, with the other names
+        outgoing = self._new(ssl.PROTOCOL_TLS_CLIENT, "client-" if options.client_cert_file else "")
+        outgoing.check_hostname = False     # net/tlslinks checks the names
         if options.auto:
-            dialling.verify_mode = ssl.CERT_NONE
+            outgoing.verify_mode = ssl.CERT_NONE
         else:
-            self._trust(dialling, ssl.Purpose.SERVER_AUTH)
+            self._trust(outgoing, ssl.Purpose.SERVER_AUTH)
         super()._read()
-        for context in (dialling, self.context):
-            # Who just closes the connection, as a look whether the port is open, is no failure.
+        for context in (outgoing, self.context):
+            # A peer that just closes the connection, such as a port probe, is not a failure.
             context.options |= ssl.OP_IGNORE_UNEXPECTED_EOF
-        self.dialling = dialling
-        """For connections to other members."""
+        self.outgoing = outgoing
+        """The context for outgoing connections."""
 
 
 def check(kind: type[Certificates], options: TlsOptions) -> None:
-    """ConfigError for files that can't be used; makes them first if that is wanted."""
+    """Raises ConfigError if the files can't be used. With auto TLS, creates them first."""
     if options.auto:
         self_signed(options)
     kind(options)
@@ -291,9 +282,9 @@ Kind = TypeVar("Kind", bound=Certificates)
 
 
 def wait_for(kind: type[Kind], options: TlsOptions) -> Kind:
-    """For a process that is started again while somebody replaces the files. Blocking: up to
-    PATIENCE_SECONDS, then ConfigError."""
-    until = time.monotonic() + PATIENCE_SECONDS
+    """Loads certificates with retries, since a process may restart while they are being replaced.
+    Blocking: up to LOAD_TIMEOUT_SECONDS, then raises ConfigError."""
+    until = time.monotonic() + LOAD_TIMEOUT_SECONDS
     while True:
         try:
             return kind(options)
@@ -301,23 +292,22 @@ def wait_for(kind: type[Kind], options: TlsOptions) -> Kind:
             if time.monotonic() > until:
                 raise
             log.warning("waiting for certificates that can be used: %s", error)
-            time.sleep(AGAIN_SECONDS)
+            time.sleep(RETRY_SECONDS)
 
 
 def _chain_of(tls: Any) -> list[x509.Certificate]:
-    """All certificates that a client has sent."""
+    """Returns all certificates that a client has sent."""
     if hasattr(tls, "get_unverified_chain"):
         chain = tls.get_unverified_chain()
     else:
-        # Python has it since 3.10, under this name since 3.13.
+        # This method is private in Python 3.10 to 3.12.
         chain = [one.public_bytes(2) for one in tls._sslobj.get_unverified_chain() or ()]
-    # A session that goes on has its own alone.
+    # A resumed session has only the client's own certificate.
     return [x509.load_der_x509_certificate(one) for one in chain or [tls.getpeercert(True)]]
 
 
 def self_signed(options: TlsOptions) -> None:
-    """Makes the files of a certificate for the URLs and of its key if there are none, or if the
-    certificate has ended."""
+    """Creates a key and a self-signed certificate for the URLs, unless unexpired ones exist."""
     cert, key = options.cert_file, options.key_file
     now = datetime.datetime.now(datetime.UTC)
     if os.path.exists(cert) and os.path.exists(key):
@@ -330,7 +320,7 @@ def self_signed(options: TlsOptions) -> None:
     secret = ec.generate_private_key(ec.SECP256R1())
     subject = x509.Name([x509.NameAttribute(NameOID.ORGANIZATION_NAME, "kvnode")])
     years = datetime.timedelta(days=365 * options.validity_years)
-    made = (
+    certificate = (
         x509.CertificateBuilder()
         .subject_name(subject)
         .issuer_name(subject)
@@ -343,31 +333,27 @@ def self_signed(options: TlsOptions) -> None:
         .add_extension(x509.SubjectAlternativeName(map(_name_of, sorted(hosts))), critical=False)
         .sign(secret, hashes.SHA256())
     )
-    written = (
-        (key, secret.private_bytes(
-            serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8,
-            serialization.NoEncryption(),
-        )),
-        (cert, made.public_bytes(serialization.Encoding.PEM)),
-    )
-    for path, data_bytes in written:
+    pem = serialization.Encoding.PEM
+    private = secret.private_bytes(
+        pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
+    for path, data in ((key, private), (cert, certificate.public_bytes(pem))):
         with open(path, "wb", opener=lambda p, f: os.open(p, f, 0o600)) as out:
-            out.write(data_bytes)
-    log.warning("a certificate that nobody else has signed was made: %s", cert)
+            out.write(data)
+    log.warning("created a self-signed certificate: %s", cert)
 
 
-def certificate_of(made: x509.Certificate) -> Certificate:
-    """What `ssl` would tell of it, as far as base/peercert looks. Errors: ValueError."""
+def certificate_of(certificate: x509.Certificate) -> Certificate:
+    """Returns the fields of `ssl`'s getpeercert that base/peercert uses. Errors: ValueError."""
     names: list[tuple[str, str]] = []
     try:
-        found = made.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+        found = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
         names += [("DNS", name) for name in found.get_values_for_type(x509.DNSName)]
         names += [("IP Address", str(ip)) for ip in found.get_values_for_type(x509.IPAddress)]
     except x509.ExtensionNotFound:
         pass
     except (x509.DuplicateExtension, x509.UnsupportedGeneralNameType) as error:
         raise ValueError(str(error)) from None
-    common = made.subject.get_attributes_for_oid(NameOID.COMMON_NAME)
+    common = certificate.subject.get_attributes_for_oid(NameOID.COMMON_NAME)
     return {
         "subject": tuple((("commonName", one.value),) for one in common),
         "subjectAltName": tuple(names),

@@ -1,61 +1,59 @@
-"""Frames between the processes of one node.
+"""The kinds and payloads of the frames that a node's processes exchange over `net/link`.
 
-Role: names and layouts of what gateway, consensus and applier say to each other over `net/link`.
-Callers: server/. The link keeps a frame's border and kind; here is what the payloads hold.
+Payloads contain only fixed-size integers and bytes, never serialized objects. Fields are u64 unless
+noted. G is a gateway, C consensus and A the applier.
 
-Payloads:
+    HELLO           any    u8 role, u8 flags (bit 0: quarantined), u8[2] zero, u32 pid,
+                           incarnation, applied index, applied term
+    PROPOSE         G->C   a batch (`_core/codec/envelope`)
+    REFUSED         C->G   code, then the batch that was not proposed
+    READ_BARRIER    G->C   id
+    BARRIER_OK      C->G   id, index
+    LEADER          C->G   member id (0 if unknown), term. Sent after HELLO and on each change.
+                           The gateway then sends its open proposals again.
+    FEED            C->A   commit index and its term, then any number of entries, each with index,
+                           term, u32 type, u32 length, data. The log is committed and durable on
+                           this member up to the commit index; 0 leaves it unchanged. Commit index 0
+                           with a term marks one entry that the applier may execute early, because
+                           the next frame will commit it.
+    RESULTS         A->G   result groups (`_core/codec/envelope`)
+    HEAD            A->G   applied index, revision, compact revision, generation
+    WANTED          G->A   empty. A read is waiting for the map's open transaction to commit.
+    APPLIED         A->C   applied index, used bytes, checkpointed index, state hash,
+                           flags (bit 0: this member's NOSPACE alarm is active)
+    DEFRAG          G->A   id
+    DEFRAGGED       A->G   id, u32 code, text
+    FETCH           A->C   first and last index of the entries that a new generation needs
+    FETCHED         C->A   as many of those entries as fit into one frame
 
-    HELLO         u8 role, u8 flags (bit 0: in quarantine), u8[2] zero, u32 pid,
-                  u64 incarnation, u64 applied index, u64 applied term
-    PROPOSE       a batch (`_core/codec/envelope`)
-    READ_BARRIER  u64 id
-    BARRIER_OK    u64 id, u64 index
-    FEED          the border, u64 index and u64 term: everything up to it is committed and durable
-                  here. Then entries, maybe none: each u64 index, u64 term, u32 type, u32 length,
-                  data. Index 0: the border stays where it was. With index 0 and a term there is one
-                  entry, which may be executed ahead: the next frame is the border that commits it
-    RESULTS       result groups (`_core/codec/envelope`)
-    HEAD          u64 applied index, u64 revision, u64 compact revision, u64 generation
-    APPLIED       u64 applied index, u64 used bytes, u64 checkpointed index, u64 state hash,
-                  u64 flags (bit 0: this member's NOSPACE alarm stands)
-    DEFRAG        u64 id            gateway to applier
-    DEFRAGGED     u64 id, u32 code, text
-    FETCH         u64 first index, u64 last index: applier to consensus, for a new generation
-    FETCHED       entries from the first on, as many as fit one frame
-    REFUSED       u64 code, then the batch that was not proposed
-    LEASES        applier to consensus, before the results: u64 applied index, u64 leases there
-                  (only in the first of a link), rows of what was done to leases
-                  (`_core/lease/leases`)
-    KEEP_ALIVE    u64 token, then u64 ids: gateway to consensus; so are the next two questions
-    KEPT          u64 token, u64 index, then the granted TTL of each, i64; 0: gone, or about to go
-    LEASE_TIMES   u64 token, then u64 ids
-    LEASE_TIMES_OK  u64 token, u64 index, then i64 remaining and i64 granted of each; -1, 0: gone
-    LEASE_IDS     u64 token
-    LEASE_IDS_OK  u64 token, u64 index, then u64 ids, the first to end first. The index of all
-                  three: what was applied when it was answered holds at least that
-    LEADER        u64 member id (0: none known), u64 term: consensus to gateways, first behind its
-                  HELLO, then at each change: what is open is proposed again
-    SNAPSHOT_MAKE  u64 id of the file, u64 bytes a second that it will be sent at (0: no bound):
-                  consensus to applier, a copy for a member that is behind
-    SNAPSHOT_MADE  u64 id of the file, u64 index (0: nothing comes of it), u64 term, u64 size, text:
-                  why. It grows from now on
-    INSTALL       u64 index, u64 term: consensus to applier, the log begins behind this received
-                  snapshot
-    MEMBERS       u64 applied index, the members' table (net/members): applier to consensus, behind
-                  its HELLO and after each change; consensus to gateways, likewise
-    CHANGE_MEMBER  u64 token, u64 what (MemberOp), u64 member id, a table of the member: gateway to
-                  consensus
-    MEMBER_CHANGED  u64 token, u64 code, u64 index, u64 member id: what became of it; the index was
-                  applied by the leader
-    INSTALLED     u64 index, u64 term: it is the map in use; to consensus, and to gateways, which
-                  propose again what is open
-    MARKS         consensus to applier: empty, asks; the answer: u64 count, u64 ids of members whose
-                  alarm CORRUPT is theirs alone, then u64 index, u64 state hash of each index known
-    DAMAGED       text: applier to consensus, its data is damaged, and how
-    QUARANTINE    text: consensus to applier, what it holds is to be replaced, and why
-    WANTED        empty: gateway to applier, it waits for the commit of what was answered
+    LEASES          A->C   applied index, number of leases (only in a link's first such frame), rows
+                           of lease changes (`_core/lease/leases`). Sent before the results.
+    KEEP_ALIVE      G->C   token, lease ids
+    KEPT            C->G   token, index, then each lease's i64 granted TTL (0 if gone or expiring)
+    LEASE_TIMES     G->C   token, lease ids
+    LEASE_TIMES_OK  C->G   token, index, then each lease's i64 remaining and i64 granted TTL
+                           (-1 and 0 if gone)
+    LEASE_IDS       G->C   token
+    LEASE_IDS_OK    C->G   token, index, then lease ids in order of expiry. All three responses
+                           reflect a state that has applied at least their index.
 
-Absent on purpose: object serialization of any kind. Every payload is fixed integers and bytes.
+    SNAPSHOT_MAKE   C->A   file id, sending rate in bytes per second (0 for no limit). Requests a
+                           copy of the map for a lagging member.
+    SNAPSHOT_MADE   A->C   file id, index (0 on failure), term, size, text of the failure. The file
+                           is still being written.
+    INSTALL         C->A   index, term. The log now starts after this received snapshot.
+    INSTALLED       A->CG  index, term. The snapshot is in use. Gateways resend open proposals.
+
+    MEMBERS         A->C   applied index, member table (net/members). Sent after HELLO and on each
+                           change. Consensus sends it to the gateways in the same way.
+    CHANGE_MEMBER   G->C   token, MemberOp, member id, a table with that member
+    MEMBER_CHANGED  C->G   token, code, an index that the leader has applied, member id
+
+    MARKS           C->A   empty. Requests the state hashes.
+    MARKS           A->C   count, ids of the members whose CORRUPT alarm affects only themselves,
+                           then all known (index, state hash) pairs
+    DAMAGED         A->C   text that describes corruption in the applier's data
+    QUARANTINE      C->A   text that explains why the applier's data must be replaced
 """
 
 from __future__ import annotations
@@ -107,20 +105,20 @@ class Frame(IntEnum):
 
 
 class Role(IntEnum):
-    """Who is at the other end."""
+    """The kind of process that sends a HELLO."""
 
     GATEWAY = 1
     CONSENSUS = 2
     APPLIER = 3
 
 
-PAIR = struct.Struct("<QQ")
-QUAD = struct.Struct("<QQQQ")
-THREE = struct.Struct("<QQQ")
-FIVE = struct.Struct("<QQQQQ")
-NOSPACE_STANDS = 1
 ONE = struct.Struct("<Q")
+PAIR = struct.Struct("<QQ")
+THREE = struct.Struct("<QQQ")
+QUAD = struct.Struct("<QQQQ")
+FIVE = struct.Struct("<QQQQQ")
 ENTRY = struct.Struct("<QQII")
+NOSPACE_ACTIVE = 1
 QUARANTINED = 1
 _HELLO = struct.Struct("<BB2xIQQQ")
 
@@ -136,7 +134,7 @@ class Hello(NamedTuple):
     flags: int = 0
 
     def encode(self) -> bytes:
-        """The payload of a HELLO frame."""
+        """Encodes the payload of a HELLO frame."""
         return _HELLO.pack(
             self.role, self.flags, self.pid, self.incarnation, self.applied_index,
             self.applied_term,
@@ -144,7 +142,7 @@ class Hello(NamedTuple):
 
 
 def decode_hello(payload: bytes) -> Hello:
-    """Reads a HELLO payload; DecodeError if it is not one."""
+    """Decodes a HELLO payload. Errors: DecodeError."""
     if len(payload) != _HELLO.size:
         raise DecodeError("HELLO has a wrong length")
     role, flags, pid, incarnation, index, term = _HELLO.unpack(payload)
@@ -152,7 +150,7 @@ def decode_hello(payload: bytes) -> Hello:
 
 
 def encode_marks(quarantined: Sequence[int], marks: Mapping[int, int]) -> bytes:
-    """The payload of an answered MARKS frame."""
+    """Encodes the applier's response to MARKS."""
     numbers = [len(quarantined), *quarantined]
     for index, digest in marks.items():
         numbers += (index, digest)
@@ -160,20 +158,20 @@ def encode_marks(quarantined: Sequence[int], marks: Mapping[int, int]) -> bytes:
 
 
 def decode_marks(payload: bytes) -> tuple[list[int], dict[int, int]]:
-    """Reads what `encode_marks` wrote."""
+    """The inverse of `encode_marks`."""
     numbers = struct.unpack(f"<{len(payload) // 8}Q", payload)
     at = 1 + numbers[0]
     return list(numbers[1:at]), dict(zip(numbers[at::2], numbers[at + 1 :: 2], strict=True))
 
 
 def split_entries(payload: bytes, at: int = 0) -> list[tuple[int, int, memoryview]]:
-    """(index, term, the entry as it stands with its head) of each entry from offset `at` on."""
+    """Returns (index, term, encoded entry with its header) for each entry from offset `at`."""
     out = []
     view = memoryview(payload)
     end = len(payload)
     while at < end:
         if end - at < ENTRY.size:
-            raise DecodeError("a frame ends inside an entry's head")
+            raise DecodeError("a frame ends inside an entry's header")
         index, term, _, size = ENTRY.unpack_from(view, at)
         stop = at + ENTRY.size + size
         if stop > end:

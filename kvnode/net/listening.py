@@ -1,7 +1,4 @@
-"""Listening sockets of URLs, for clients and members alike.
-
-Callers: the supervisor; net/tlslinks.
-"""
+"""Opens the listening sockets for client and peer URLs."""
 
 from __future__ import annotations
 
@@ -16,46 +13,51 @@ from kvnode.base.ports import SCHEMES, Address, parse_url
 
 
 def open_sockets(urls: tuple[str, ...], flag: str) -> dict[str, list[socket.socket]]:
-    """Listening sockets of `flag` by URL: one an address, so two where localhost is both
-    127.0.0.1 and ::1. A port that somebody else has is an error; port 0 becomes a free one."""
+    """Returns the listening sockets for each URL of `flag`, with port 0 replaced by a free port.
+
+    A URL has one socket per address, so localhost may have two. Errors: ConfigError.
+    """
     opened: dict[str, list[socket.socket]] = {}
     for url in urls:
         address = parse_url(url, SCHEMES)
-        socks: list[socket.socket] = []
-        missing = OSError()
         try:
-            for family, kind, proto, _, place in _places(address):
-                try:
-                    socks.append(_listen(family, kind, proto, place))
-                except OSError as error:
-                    # A machine may have only one of IPv4 and IPv6.
-                    if error.errno not in (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT):
-                        raise
-                    missing = error
+            socks = _listen_all(address)
         except OSError as error:
-            missing = error
-            socks = []
-        if not socks:
             raise ConfigError(
-                f"can't listen on {url}: {missing.strerror or missing}; {remedy(missing, flag)}"
-            )
+                f"can't listen on {url}: {error.strerror or error}; {remedy(error, flag)}"
+            ) from None
         opened[real_url(url, address, socks[0])] = socks
     return opened
 
 
-def _places(address: Address) -> list[Any]:
-    """What `address` stands for, in getaddrinfo's form."""
+def _listen_all(address: Address) -> list[socket.socket]:
+    socks, unavailable = [], OSError()
+    for family, kind, proto, _, target in _resolve(address):
+        try:
+            socks.append(_listen(family, kind, proto, target))
+        except OSError as error:
+            # A machine may have only one of IPv4 and IPv6.
+            if error.errno not in (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT):
+                raise
+            unavailable = error
+    if not socks:
+        raise unavailable
+    return socks
+
+
+def _resolve(address: Address) -> list[Any]:
+    """Returns the socket addresses to bind, in getaddrinfo's format."""
     if address.is_unix:
-        _clear(address.host)
+        _remove_stale(address.host)
         return [(socket.AF_UNIX, socket.SOCK_STREAM, 0, "", address.host)]
-    places = socket.getaddrinfo(
+    rows = socket.getaddrinfo(
         address.host, address.port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
     )
-    # Two addresses would get two ports.
-    return list(dict.fromkeys(places)) if address.port else places[:1]
+    # With port 0, two addresses would get two different ports.
+    return list(dict.fromkeys(rows)) if address.port else rows[:1]
 
 
-def _clear(path: str) -> None:
+def _remove_stale(path: str) -> None:
     """Deletes the Unix socket of a process that was killed."""
     if os.path.exists(path) and stat.S_ISSOCK(os.stat(path).st_mode):
         with socket.socket(socket.AF_UNIX) as sock:
@@ -66,29 +68,29 @@ def _clear(path: str) -> None:
 
 
 def real_url(url: str, address: Address, sock: socket.socket) -> str:
-    """`url` with the port that the system chose for port 0."""
+    """Returns `url` with the port that the system chose for port 0."""
     if address.is_unix or address.port:
         return url
     return f"{address.scheme}://{address._replace(port=sock.getsockname()[1]).netloc}"
 
 
 def remedy(error: OSError, flag: str) -> str:
-    """What to do about a listener that can't be opened."""
+    """Returns advice for the user when a listener can't be opened."""
     if error.errno == errno.EADDRINUSE:
         return f"stop what uses it, or set --{flag}"
     if error.errno == errno.EACCES:
-        return f"run as a user who may, or set --{flag} to a port from 1024 on"
+        return f"run as a privileged user, or set --{flag} to a port of 1024 or above"
     return f"set --{flag} to an address of this machine"
 
 
-def _listen(family: int, kind: int, proto: int, place: Any) -> socket.socket:
+def _listen(family: int, kind: int, proto: int, target: Any) -> socket.socket:
     sock = socket.socket(family, kind, proto)
     try:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         if family == socket.AF_INET6:
-            # As Go: [::] takes IPv4 as well, any other address is IPv6 alone.
-            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, int(place[0] != "::"))
-        sock.bind(place)
+            # As in Go, [::] also accepts IPv4, and any other address accepts only IPv6.
+            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, int(target[0] != "::"))
+        sock.bind(target)
         sock.listen(4096)
     except OSError:
         sock.close()

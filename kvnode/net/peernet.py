@@ -1,25 +1,22 @@
-"""The sockets between members: ROUTER for what comes, two DEALERs a peer for what goes.
+"""The sockets between members: one ROUTER for receiving, and two DEALERs per peer for sending.
 
-Role: moves frames (net/peers) to members by their id, and checks who speaks. Caller: server/, with
-`fileno`, `pending` and `receive` as the loop wants them.
-
-A peer's two connections: `urgent` for what is small and must not wait (heartbeats, votes, read
-rounds, answers), `bulk` for entries, proposals and snapshots. A large entry on one never stands
-before a heartbeat on the other.
+`PeerNet` sends frames (net/peers) by member id and checks the sender of each received frame. A
+peer's `urgent` connection carries heartbeats, votes, read rounds and responses. Its `bulk`
+connection carries entries, proposals and snapshots, so a large entry never delays a heartbeat.
 
 Invariants:
-  1. `send` never blocks. A frame that a peer's queue has no room for is dropped and `send` says
-     so; nothing is queued for a peer that is not connected. Losing frames is Raft's daily bread.
-  2. A frame that is not to be taken (net/senders) reaches nobody: its sender is told why, and the
-     log says it once.
-  3. Queues are bounded: QUEUE frames a connection, and of frames from SHARED_BYTES on BULK_BYTES a
-     peer, or the one that is larger than that. libzmq counts messages only; its bytes are known
-     here by which buffers it still holds.
+  1. `send` never blocks. It drops the frame and returns False if the peer's queue is full or the
+     peer is not connected. Raft tolerates lost frames.
+  2. A refused frame (net/senders) is not delivered. The reason goes to its sender and is logged
+     once.
+  3. Queues are bounded. A connection holds QUEUE_URGENT or QUEUE_BULK frames. A peer's large frames
+     total at most BULK_BYTES, unless there is only one. libzmq counts only messages, so this module
+     tracks which buffers it still holds.
 
-`gone` is for the caller to empty: members whose connection ended and whose port then refused the
-next one, as that of a process that has ended does. A machine that vanishes refuses nothing.
+`gone` collects members whose connection closed and whose port then refused the next one, which
+means that the process has exited. The caller empties it. A machine that vanishes is not detected.
 
-Deliberately absent: retries, order between the two connections, encryption (net/ways).
+There are no retries and no ordering between the two connections. For TLS, see net/endpoints.
 """
 
 from __future__ import annotations
@@ -28,7 +25,7 @@ import contextlib
 import logging
 import struct
 from collections import deque
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 
 import zmq
 
@@ -38,68 +35,62 @@ from kvnode._core.shared import meters
 from kvnode.base.clock import monotonic_us
 from kvnode.base.errors import ConfigError, DecodeError
 from kvnode.base.limits import ENTRY_BYTES_MAX, MIB
-from kvnode.net.peers import (
-    Header,
-    Incoming,
-    PeerFrame,
-    decode_header,
-)
+from kvnode.net.endpoints import PeerEndpoints
+from kvnode.net.peers import Header, Incoming, PeerFrame, decode_header
 from kvnode.net.senders import Refusal, Senders
-from kvnode.net.ways import Ways
 from kvnode.net.zmqlib import functions
 
 log = logging.getLogger("peers")
 
 QUEUE_URGENT = 1024
 QUEUE_BULK = 64
-BULK_BYTES = 32 * MIB         # of such payloads, held by libzmq for one peer
+BULK_BYTES = 32 * MIB
 MESSAGE_BYTES_MAX = ENTRY_BYTES_MAX + MIB
-RECEIVE_MAX = 512
 HEARTBEAT_MS = 1000
 DEAD_MS = 4000
 CONNECT_TIMEOUT_MS = 2000
 REFUSED_US = 1_000_000
-GOOD_MAX = 1000
+ACCEPTED_MAX = 1000
 ROUND_TRIP_US_MAX = 600_000_000
 _EVENT = struct.Struct("=H")
 
 
 class _PeerSockets:
-    """The way to one peer."""
+    """The connections to one peer."""
 
-    def __init__(self, context: zmq.Context[zmq.Socket[bytes]], member: int,
-                 urls: tuple[str, ...], ways: Ways, library: dict[str, int]) -> None:
+    def __init__(self, context: zmq.Context[zmq.Socket[bytes]], member: int, urls: tuple[str, ...],
+                 endpoints: PeerEndpoints, library: Callable[[str], int | None]) -> None:
         self.urls = urls
-        self.urgent = self._socket(context, QUEUE_URGENT)
-        self.bulk = self._socket(context, QUEUE_BULK)
-        self.urgent_io = SocketIO(library, self.urgent.underlying)
-        self.bulk_io = SocketIO(library, self.bulk.underlying)
-        self.urgent_io.peer = self.bulk_io.peer = self.counters = meters.peer_slots(member)
-        self.received = self.counters + meters.PEER["received"]
+        self.urgent = SocketIO(library, self._socket(context, QUEUE_URGENT))
+        self.bulk = SocketIO(library, self._socket(context, QUEUE_BULK))
+        self.urgent.counters = self.bulk.counters = self.counters = meters.peer_slots(member)
         self._held: deque[tuple[zmq.MessageTracker, int]] = deque()
         self._held_bytes = 0
-        self.monitor = self.urgent.get_monitor_socket(
-            zmq.EVENT_HANDSHAKE_SUCCEEDED | zmq.EVENT_DISCONNECTED | zmq.EVENT_CLOSED
-        )
-        self.monitor_io = SocketIO(library, self.monitor.underlying)
-        for url in urls:    # behind the monitor, which is to hear of it
-            endpoint = ways.to(url)
-            self.urgent.connect(endpoint)
-            self.bulk.connect(endpoint)
+        events = zmq.EVENT_HANDSHAKE_SUCCEEDED | zmq.EVENT_DISCONNECTED | zmq.EVENT_CLOSED
+        self.monitor = SocketIO(library, self.urgent.socket.get_monitor_socket(events))
+        for url in urls:    # the monitor must exist first, or it would miss these connections
+            endpoint = endpoints.for_connect(url)
+            self.urgent.socket.connect(endpoint)
+            self.bulk.socket.connect(endpoint)
         self._set_reached(False)
-        self.lost_us = 0      # when the connection ended; 0: it stands, or was given up
+        self.lost_us = 0      # when the connection closed; 0 once the next attempt has finished
 
-    def has_room(self, size: int) -> bool:
-        """Whether a large frame may follow those that libzmq still holds."""
-        held = self._held
+    def send_large(self, io: SocketIO, header: bytes, payload: bytes) -> bool:
+        """Sends a frame without copying its payload. Returns False if the queue is full."""
+        held, size = self._held, len(payload)
         while held and held[0][0].done:
             self._held_bytes -= held.popleft()[1]
-        return not held or self._held_bytes + size <= BULK_BYTES
-
-    def holds(self, tracker: zmq.MessageTracker, size: int) -> None:
-        """A large frame was queued."""
-        self._held.append((tracker, size))
-        self._held_bytes += size
+        if not held or self._held_bytes + size <= BULK_BYTES:
+            io.used = True
+            with contextlib.suppress(zmq.Again):
+                sent = io.socket.send_multipart(
+                    (header, payload), zmq.NOBLOCK, copy=False, track=True)
+                held.append((sent, size))
+                self._held_bytes += size
+                self.count("sent", len(header) + size)
+                return True
+        self.count("send_failures")
+        return False
 
     @staticmethod
     def _socket(context: zmq.Context[zmq.Socket[bytes]], queue: int) -> zmq.Socket[bytes]:
@@ -107,18 +98,17 @@ class _PeerSockets:
         _set_common(sock)
         sock.setsockopt(zmq.SNDHWM, queue)
         sock.setsockopt(zmq.IMMEDIATE, 1)
-        sock.setsockopt(zmq.RECONNECT_IVL, 10)   # doubles up to the most
+        sock.setsockopt(zmq.RECONNECT_IVL, 10)   # doubles up to the maximum
         sock.setsockopt(zmq.RECONNECT_IVL_MAX, 500)
         sock.setsockopt(zmq.CONNECT_TIMEOUT, CONNECT_TIMEOUT_MS)
         return sock
 
     def gone(self) -> bool:
-        """Whether the peer's port refused a connection right after the last one had ended."""
-        events: list[list[bytes]] = []
-        self.monitor_io.receive(events, RECEIVE_MAX)
+        """Handles the monitor's events. Returns whether the peer's port refused a connection right
+        after the previous one closed."""
         refused = False
-        for head, *_ in events:
-            (event,) = _EVENT.unpack_from(head)
+        while parts := self.monitor.receive():
+            (event,) = _EVENT.unpack_from(parts[0])
             if event == zmq.EVENT_HANDSHAKE_SUCCEEDED:
                 self.lost_us = 0
                 self._set_reached(True)
@@ -127,13 +117,13 @@ class _PeerSockets:
                 self._set_reached(False)
                 self.lost_us = monotonic_us()
             elif self.lost_us:
-                # An attempt ended. One that nobody answered would take CONNECT_TIMEOUT_MS.
+                # An attempt failed. Without any response it would have taken CONNECT_TIMEOUT_MS.
                 refused = monotonic_us() - self.lost_us < REFUSED_US
                 self.lost_us = 0
         return refused
 
     def _set_reached(self, reached: bool) -> None:
-        self.reached = reached      # the connection stands
+        self.reached = reached      # the urgent connection is established
         meters.put(self.counters + meters.PEER["active"], reached)
 
     def count(self, name: str, n: int = 1) -> None:
@@ -141,10 +131,10 @@ class _PeerSockets:
         meters.add(self.counters + meters.PEER[name], n)
 
     def close(self) -> None:
-        if not self.urgent.closed:
-            self.urgent.disable_monitor()
-        self.urgent.close(0)
-        self.bulk.close(0)
+        if not self.urgent.socket.closed:
+            self.urgent.socket.disable_monitor()
+        self.urgent.socket.close(0)
+        self.bulk.socket.close(0)
 
 
 def _set_common(sock: zmq.Socket[bytes]) -> None:
@@ -158,38 +148,28 @@ def _set_common(sock: zmq.Socket[bytes]) -> None:
     sock.setsockopt(zmq.IPV6, 1)
 
 
-def _send_shared(
-    sock: zmq.Socket[bytes], header: bytes, payload: bytes
-) -> zmq.MessageTracker | None:
-    """Sends a payload that libzmq reads from Python's memory; None: there was no room."""
-    try:
-        return sock.send_multipart((header, payload), zmq.NOBLOCK, copy=False, track=True)
-    except zmq.Again:
-        return None
-
-
 class PeerNet(PeerLinks):
-    """One member's peer port. `cluster` 0: not known yet, frames of any cluster are taken."""
+    """One member's peer port. With `cluster` 0, it accepts frames from any cluster."""
 
     def __init__(
         self, cluster: int, member: int, incarnation: int, urls: Sequence[str],
-        ways: Ways | None = None,
+        endpoints: PeerEndpoints | None = None,
     ) -> None:
-        """urls: where members come to. ways: for URLs with TLS."""
+        """Listens on `urls`. URLs with TLS need `endpoints`. Errors: ConfigError."""
         self.cluster = cluster
         self.member = member
         self.incarnation = incarnation
         self._context: zmq.Context[zmq.Socket[bytes]] = zmq.Context.instance()
         self._peers: dict[int, _PeerSockets] = {}
-        self._said: set[tuple[int, str]] = set()
+        self._logged: set[str] = set()
         self._senders = Senders(cluster, member)
         self._format = 1
         self._router = self._context.socket(zmq.ROUTER)
         _set_common(self._router)
         self._router.setsockopt(zmq.ROUTER_MANDATORY, 1)
         self._router.setsockopt(zmq.SNDHWM, QUEUE_BULK)
-        self._endpoints = ways or Ways()
-        for endpoint, url in {self._endpoints.behind(url): url for url in urls}.items():
+        self._endpoints = endpoints or PeerEndpoints()
+        for endpoint, url in {self._endpoints.for_bind(url): url for url in urls}.items():
             try:
                 self._router.bind(endpoint)
             except zmq.ZMQError as error:
@@ -200,77 +180,56 @@ class PeerNet(PeerLinks):
                     "--listen-peer-urls"
                 ) from None
         self._library = functions()
-        super().__init__(SocketIO(self._library, self._router.underlying), self._router.FD)
+        super().__init__(SocketIO(self._library, self._router))
         self.gone: set[int] = set()
 
-    # --- who is there ---------------------------------------------------------------------------
+    # --- members --------------------------------------------------------------------------------
 
     def set_members(self, urls: Mapping[int, Sequence[str]]) -> None:
-        """Peer URLs by member id, this one's left out or not; connects and lets go."""
+        """Connects to these peer URLs, by member id, and disconnects from all others."""
         wanted = {m: tuple(u) for m, u in urls.items() if m != self.member and u}
         for member in [m for m, s in self._peers.items() if wanted.get(m) != s.urls]:
-            sockets = self._peers.pop(member)
-            for sock in (sockets.urgent, sockets.bulk, sockets.monitor):
-                self.unwatch(sock.FD)
-            sockets.close()
+            self.remove_peer(member)
+            self._peers.pop(member).close()
         meters.set_peers(wanted)
         for member, peer_urls in wanted.items():
             if member not in self._peers:
-                sockets = _PeerSockets(
+                peer = _PeerSockets(
                     self._context, member, peer_urls, self._endpoints, self._library)
-                self._peers[member] = sockets
-                for sock in (sockets.urgent, sockets.bulk, sockets.monitor):
-                    self.watch(sock.FD)
+                self._peers[member] = peer
+                self.add_peer(member, peer.urgent, peer.bulk, peer.monitor)
         self._endpoints.keep(url for urls in wanted.values() for url in urls)
-        peers = self._peers.items()
-        self.ways = {member: (s.urgent_io, s.bulk_io) for member, s in peers}
-        self.monitors = [(s.monitor.FD, s.monitor_io, member) for member, s in peers]
-        self.sources = [(self._router.FD, self.router)]
-        for _, s in peers:
-            self.sources += [(s.urgent.FD, s.urgent_io), (s.bulk.FD, s.bulk_io)]
 
     def set_known(self, removed: frozenset[int], starts: Mapping[int, int], format: int) -> None:
-        """Ids that were members, the last start that is known of each member's directory, and the
-        format that all members read."""
-        self.good.clear()
+        """Sets the ids of removed members, each member's last known incarnation, and the format
+        that all members can read."""
+        self.accepted.clear()
         self.headers.clear()
         self._format = format
         self._senders.removed = removed
         self._senders.starts = starts
 
     def reached(self) -> list[int]:
-        """Members that would get a frame now."""
+        """Returns the members that are connected."""
         return [member for member, sockets in self._peers.items() if sockets.reached]
 
     # --- sending --------------------------------------------------------------------------------
 
-    def send_large(self, member: int, header: bytes, payload: bytes, urgent: bool) -> bool:
-        """One that libzmq reads from Python's memory; False: there is no room."""
-        sockets, size = self._peers[member], len(payload)
-        io = sockets.urgent_io if urgent else sockets.bulk_io
-        tracker = None
-        if sockets.has_room(size):
-            io.used = True
-            tracker = _send_shared(sockets.urgent if urgent else sockets.bulk, header, payload)
-        if tracker is None:
-            sockets.count("send_failures")
-            return False
-        sockets.holds(tracker, size)
-        sockets.count("sent", len(header) + size)
-        return True
+    def send_large(self, member: int, io: SocketIO, header: bytes, payload: bytes) -> bool:
+        """Called by `send` for a payload that is too large to copy."""
+        return self._peers[member].send_large(io, header, payload)
 
     def header_of(self, member: int, kind: int) -> bytes:
-        """The first part of frames of this kind to a member."""
-        return Header(
-            kind, self.cluster, self.member, member, self.incarnation
-        ).encode(self._format)
+        """Returns the encoded header for frames of this kind to a member."""
+        header = Header(kind, self.cluster, self.member, member, self.incarnation)
+        return header.encode(self._format)
 
-    def answer(self, to: Incoming, kind: int, payload: bytes) -> None:
-        """Answers on the connection that a frame came by; lost if that is gone."""
-        header = Header(kind, self.cluster, self.member, to.sender, self.incarnation).encode()
-        self._route(to.route, header, payload)
+    def reply(self, to: Incoming, kind: int, payload: bytes) -> None:
+        """Responds on the connection that a frame arrived on, if that is still open."""
+        self._send_back(to.route, to.sender, kind, payload)
 
-    def _route(self, route: bytes, header: bytes, payload: bytes) -> None:
+    def _send_back(self, route: bytes, member: int, kind: int, payload: bytes) -> None:
+        header = Header(kind, self.cluster, self.member, member, self.incarnation).encode()
         self.router.used = True
         try:
             self._router.send_multipart([route, header, payload], zmq.NOBLOCK)
@@ -280,17 +239,17 @@ class PeerNet(PeerLinks):
     # --- round trips ----------------------------------------------------------------------------
 
     def ping(self) -> None:
-        """Asks each member for an echo of the time: how long it took is for metrics."""
+        """Sends PING to each member, to measure round-trip times for the metrics."""
         now = monotonic_us().to_bytes(8, "little")
         for member in self.reached():
             self.send(member, PeerFrame.PING, now, urgent=True)
 
     def on_ping(self, frame: Incoming) -> None:
-        """PING."""
+        """Echoes a PING."""
         self.send(frame.sender, PeerFrame.PONG, frame.payload, urgent=True)
 
     def on_pong(self, frame: Incoming) -> None:
-        """PONG, of any PING."""
+        """Records a round-trip time."""
         took = monotonic_us() - int.from_bytes(frame.payload, "little")
         if 0 <= took <= ROUND_TRIP_US_MAX:
             meters.observe_peer(frame.sender, "round_trip", took * 1000)
@@ -298,13 +257,13 @@ class PeerNet(PeerLinks):
     # --- receiving ------------------------------------------------------------------------------
 
     def on_monitor(self, member: int) -> None:
-        """A connection to a member began or ended."""
+        """Called by `receive` when a connection to a member may have opened or closed."""
         peer = self._peers[member]
         was_reached = peer.reached
         if peer.gone():
             self.gone.add(member)
         if peer.reached and not was_reached:
-            # etcd's words: the scripts of its widely used image wait for them.
+            # This is etcd's text. The scripts of a widely used etcd image wait for it.
             log.info("established TCP streaming connection with remote peer",
                      extra={"fields": {"remote-peer-id": f"{member:x}"}})
         elif was_reached and not peer.reached:
@@ -312,40 +271,39 @@ class PeerNet(PeerLinks):
                         extra={"fields": {"remote-peer-id": f"{member:x}"}})
 
     def check(self, route: bytes, parts: list[bytes]) -> Header | None:
-        """The header of a frame that is to be taken, which was not seen yet."""
+        """Called by `receive` for a header that is not cached. Returns None to drop the frame."""
         if len(parts) != 2:
-            self._refuse(route, Refusal(0, "a frame has two parts"))
+            self._refuse(route, Refusal(0, "a frame must have two parts"))
             return None
-        verdict = self._senders.judge(parts[0])
-        if isinstance(verdict, Refusal):
-            self._refuse(route, verdict)
+        header = self._senders.check(parts[0])
+        if isinstance(header, Refusal):
+            self._refuse(route, header)
             return None
-        if verdict.kind == PeerFrame.REFUSED:
-            self._say(verdict.sender, f"member {verdict.sender:x} refuses this one: "
-                      + parts[1][:200].decode(errors="replace"))
+        if header.kind == PeerFrame.REFUSED:
+            why = parts[1][:200].decode(errors="replace")
+            self._warn_once(f"member {header.sender:x} refuses this member: {why}")
             return None
-        # Anybody may ask who is here, under any name: that takes no room from members.
-        if verdict.kind != PeerFrame.ASK_CLUSTER and len(self.good) < GOOD_MAX:
-            self.good[parts[0]] = verdict
-        return verdict
+        # Anyone may send CLUSTER_REQUEST under any id, so those headers must not fill the cache.
+        if header.kind != PeerFrame.CLUSTER_REQUEST and len(self.accepted) < ACCEPTED_MAX:
+            self.accepted[parts[0]] = header
+        return header
 
     def _refuse(self, route: bytes, refusal: Refusal) -> None:
         sender, why, kind = refusal
-        self._say(sender, f"a peer that says it is member {sender:x} is refused: {why}")
+        self._warn_once(f"a peer that claims to be member {sender:x} is refused: {why}")
         if (sockets := self._peers.get(sender)) is not None:
             sockets.count("receive_failures")
         if route:
-            header = Header(kind, self.cluster, self.member, sender, self.incarnation).encode()
-            self._route(route, header, why.encode())
+            self._send_back(route, sender, kind, why.encode())
 
-    def _say(self, member: int, text: str) -> None:
-        """Once a member and reason, and not for ever more members than a cluster has."""
-        if (member, text) not in self._said and len(self._said) < 100:
-            self._said.add((member, text))
+    def _warn_once(self, text: str) -> None:
+        """Logs each text once, and at most 100 texts, so that strangers can't flood the log."""
+        if text not in self._logged and len(self._logged) < 100:
+            self._logged.add(text)
             log.warning(text)
 
     def close(self) -> None:
-        """Lets go of everything; what is queued is lost."""
+        """Closes all sockets and discards queued frames."""
         for peer in self._peers.values():
             peer.close()
         self._router.close(0)
@@ -353,25 +311,24 @@ class PeerNet(PeerLinks):
         self.poll.close()
 
 
-def ask_cluster(
-    urls: Sequence[str], seconds: float, ways: Ways | None = None
+def fetch_cluster(
+    urls: Sequence[str], seconds: float, endpoints: PeerEndpoints | None = None
 ) -> tuple[int, bytes] | None:
-    """Cluster id and members' table from the first member that answers; None: nobody did.
+    """Returns the cluster id and member table from the first member that responds, or None.
 
-    ways: for URLs with TLS.
-    Blocking: up to `seconds`. The caller is no member yet. No thread of libzmq is left behind: the
-    caller forks.
+    The caller is not a member yet. It forks later, so no libzmq thread may outlive this call.
+    Blocking: up to `seconds`.
     """
     with (
-        contextlib.closing(ways or Ways()) as endpoints,
+        contextlib.closing(endpoints or PeerEndpoints()) as endpoints,
         zmq.Context() as context, context.socket(zmq.DEALER) as sock,
     ):
         _set_common(sock)
         for url in urls:
-            sock.connect(endpoints.to(url))
-        question = Header(PeerFrame.ASK_CLUSTER, 0, 0, 0, 0).encode()
-        for _ in urls:   # DEALER deals them out, one to each
-            sock.send_multipart((question, b""))
+            sock.connect(endpoints.for_connect(url))
+        request = Header(PeerFrame.CLUSTER_REQUEST, 0, 0, 0, 0).encode()
+        for _ in urls:   # a DEALER sends round-robin, so each URL gets one request
+            sock.send_multipart((request, b""))
         until = monotonic_us() + int(seconds * 1e6)
         while (left := until - monotonic_us()) > 0 and sock.poll(left // 1000 + 1):
             parts = sock.recv_multipart()

@@ -1,11 +1,8 @@
-"""Whose frames a member takes, and what the others are told.
+"""Decides from a frame's header whether a member accepts it. Used by net/peernet and the simulator.
 
-Role: decides over a frame's header (net/peers), without a socket. Callers: net/peernet, and the
-simulator's links.
-
-A frame of another cluster, for another member, or of a newer format reaches nobody: its sender is
-told why (REFUSED). A member that was removed, or that speaks from an older copy of its data
-directory, is told so, and ends.
+A frame is refused if it is from another cluster, for another member, or in a newer format. Its
+sender receives REFUSED with the reason. A member that was removed, or that runs on an older copy of
+its data directory, receives REMOVED or OLD_COPY and exits.
 """
 
 from __future__ import annotations
@@ -14,24 +11,17 @@ from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
 from kvnode.base.errors import DecodeError
-from kvnode.net.peers import (
-    Header,
-    PeerFrame,
-    decode_header,
-    is_older_copy,
-    sender_of,
-    starts_of,
-)
+from kvnode.net.peers import Header, PeerFrame, decode_header, is_older_copy, sender_of, starts_of
 
-LAST_WORDS = (PeerFrame.REMOVED, PeerFrame.OLD_COPY, PeerFrame.MEMBER_ANSWER)
-"""What a removed member may still say: a leader answers who asked for its removal."""
+ALLOWED_AFTER_REMOVAL = (PeerFrame.REMOVED, PeerFrame.OLD_COPY, PeerFrame.MEMBER_RESPONSE)
+"""A leader that has removed itself must still respond to that request."""
 
 WAS_REMOVED = "the member has been permanently removed from the cluster"
-"""etcd's words: scripts look for them in the log, to add the member anew."""
+"""This is etcd's text. Scripts search the log for it and then add the member again."""
 
 
 class Refusal(NamedTuple):
-    """What the sender of a frame is told, and by which kind of frame."""
+    """Why a frame is refused, and the kind of frame that reports this to its sender."""
 
     sender: int
     why: str
@@ -39,35 +29,36 @@ class Refusal(NamedTuple):
 
 
 class Senders:
-    """What one member knows of the others."""
+    """One member's knowledge of the other members."""
 
     def __init__(self, cluster: int, member: int) -> None:
-        """cluster 0: any."""
+        """With `cluster` 0, frames from any cluster are accepted."""
         self.cluster = cluster
         self.member = member
-        self.removed: Collection[int] = frozenset()    # ids that were members
-        self.starts: Mapping[int, int] = {}            # the last that is known of each directory
+        self.removed: Collection[int] = frozenset()    # ids of former members
+        self.starts: Mapping[int, int] = {}            # each member's last known incarnation
 
-    def judge(self, head: bytes) -> Header | Refusal:
-        """The header of a frame that is to be taken, or what its sender is to hear."""
+    def check(self, head: bytes) -> Header | Refusal:
+        """Returns the decoded header if the frame is accepted, or else the refusal."""
         try:
             header = decode_header(head)
         except DecodeError as error:
             return Refusal(sender_of(head), str(error))
-        if header.kind in (PeerFrame.REFUSED, PeerFrame.ASK_CLUSTER):
+        if header.kind in (PeerFrame.REFUSED, PeerFrame.CLUSTER_REQUEST):
             return header
         if self.cluster and header.cluster != self.cluster:
-            # Bitnami's start script searches the log for etcd's words "cluster ID mismatch".
+            # Bitnami's start script searches the log for etcd's text "cluster ID mismatch".
             return Refusal(header.sender, f"cluster ID mismatch: cluster {header.cluster:x} is not "
                                           f"this member's cluster {self.cluster:x}")
         if header.target not in (0, self.member):
             return Refusal(header.sender,
                            f"a frame for member {header.target:x} came to member {self.member:x}")
-        banished = None if header.kind in LAST_WORDS else self.banished(header)
-        return header if banished is None else banished
+        if header.kind in ALLOWED_AFTER_REMOVAL:
+            return header
+        return self.fatal_refusal(header) or header
 
-    def banished(self, header: Header) -> Refusal | None:
-        """What ends the sender: it was removed, or is an older copy."""
+    def fatal_refusal(self, header: Header) -> Refusal | None:
+        """Returns a refusal that makes the sender exit if it was removed or is an older copy."""
         sender = header.sender
         if sender in self.removed:
             return Refusal(sender, WAS_REMOVED, PeerFrame.REMOVED)

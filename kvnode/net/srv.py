@@ -1,7 +1,4 @@
-"""DNS SRV records: where a service is.
-
-Callers: server/discovery for the members of a new cluster.
-"""
+"""Looks up DNS SRV records, from which server/discovery learns the members of a new cluster."""
 
 from __future__ import annotations
 
@@ -9,11 +6,11 @@ from kvnode.base.errors import ConfigError
 
 
 def lookup(service: str, domain: str) -> list[tuple[str, int]]:
-    """(host, port) of each record of _SERVICE._tcp.DOMAIN, sorted; empty: there are none.
+    """Returns the sorted (host, port) records of _SERVICE._tcp.DOMAIN, which may be none.
 
-    Blocking: as long as the system's resolver waits. Errors: ConfigError, no name server answered.
+    Blocking: up to the resolver's timeout. Errors: ConfigError if no name server responds.
     """
-    # 0.1 s or more, and only for who discovers.
+    # These imports take at least 0.1 s, and only discovery needs them.
     from dns.exception import DNSException
     from dns.resolver import NXDOMAIN, NoAnswer, resolve
 

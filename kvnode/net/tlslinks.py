@@ -1,18 +1,17 @@
-"""TLS for the connections between members: who may connect, and where to.
+"""Sets up the TLS connections between members, for net/endpoints.
 
-Role: ZeroMQ speaks to Unix sockets in the node's own folder; `_core/net/tlsrelay` moves the bytes
-between these and the members' sockets. Here, in a thread of its own, names are looked up, members
-are connected to, certificates are judged, and their files are read again when they change.
-Caller: net/ways.
+ZeroMQ uses Unix sockets in the node's private folder, and `_core/net/tlsrelay` relays between these
+and the TLS connections. This module's own thread resolves names, connects to members, checks their
+certificates, and reloads certificate files that have changed.
 
     libzmq's DEALER -- FOLDER/to-N -- relay == TLS == relay -- FOLDER/peers -- libzmq's ROUTER
 
 Invariants:
-  1. A connection that is refused, or that ends, ends for libzmq at once: it tries again by itself,
-     and `PeerNet.gone` sees what it sees without TLS. Any other failure (no answer, a certificate
-     that is not taken) ends after HOLD_SECONDS, which bounds how often it is tried.
-  2. libzmq sees no byte of a member before its certificate was accepted.
-  3. Connections stay when files change; the next ones are judged by the new ones.
+  1. If a connection is refused or closes, libzmq's end closes at once. libzmq then reconnects, and
+     `PeerNet.gone` works as it does without TLS. After any other failure, such as a timeout or a
+     rejected certificate, libzmq's end stays open for HOLD_SECONDS to limit the retry rate.
+  2. libzmq receives no byte from a member before its certificate is accepted.
+  3. Reloaded files apply only to new connections. Established connections stay open.
 """
 
 from __future__ import annotations
@@ -38,7 +37,6 @@ from kvnode.base.ports import Address
 from kvnode.base.tlsoptions import TlsOptions
 from kvnode.net.certificates import PeerCertificates, certificate_of, wait_for
 from kvnode.net.listening import open_sockets
-from kvnode.net.tlslib import functions
 
 log = logging.getLogger("peers")
 
@@ -46,28 +44,28 @@ CONNECT_SECONDS = 2.0
 HOLD_SECONDS = 1.5
 FILES_SECONDS = 1.0
 LOOKUP_SECONDS = 5.0
-AGAIN_SECONDS = 60.0
+LOG_AGAIN_SECONDS = 60.0
 BACKLOG = 64
 
 
 class TlsLinks:
-    """The thread and its relay. Errors: ConfigError, if certificates can't be used."""
+    """Owns the thread and the relay. Errors: ConfigError if the certificates can't be used."""
 
     def __init__(self, options: TlsOptions, folder: str) -> None:
         self.options = options
         self.folder = folder
-        self.home = os.path.join(folder, "peers")
+        self.router_path = os.path.join(folder, "peers")
         self.certificates = wait_for(PeerCertificates, options)
-        self.relay = TlsRelay(functions())
-        self.relay.present(self.certificates.context)
-        self.ways: dict[Address, tuple[str, Future[None]]] = {}
-        """By member: the path for libzmq, and the task that accepts there."""
-        self.made = 0
-        self.shaking: dict[int, asyncio.Future[Report]] = {}
-        self.said: dict[Address, str] = {}
-        """Why a member could not be connected to, as the log has it."""
-        self.refused, self.again = ("", ""), 0.0
-        """Who was refused last and why, and when the log says the same again."""
+        self.relay = TlsRelay()
+        self.relay.set_context(self.certificates.context)
+        self.tunnels: dict[Address, tuple[str, Future[None]]] = {}
+        """For each member, the socket path for libzmq and the task that accepts on it."""
+        self.tunnel_count = 0
+        self.handshakes: dict[int, asyncio.Future[Report]] = {}
+        self.failures: dict[Address, str] = {}
+        """The last logged reason why a connection to each member failed."""
+        self.refused, self.log_again_at = ("", ""), 0.0
+        """The last logged refusal as (host, reason), and when it may be logged again."""
         self.tasks: set[asyncio.Future[None]] = set()
         self.loop = asyncio.new_event_loop()
         self.thread = threading.Thread(target=self._run, name="tls", daemon=True)
@@ -76,37 +74,35 @@ class TlsLinks:
     # --- the caller's thread --------------------------------------------------------------------
 
     def listen(self, url: str) -> str:
-        """Members may come to this URL; where libzmq is to listen for them."""
+        """Accepts members at `url`. Returns the endpoint that libzmq must bind."""
         (socks,) = open_sockets((url,), "listen-peer-urls").values()
         for sock in socks:
             sock.setblocking(False)
             self.relay.listen(sock.detach())
-        return f"ipc://{self.home}"
+        return f"ipc://{self.router_path}"
 
-    def way_to(self, address: Address) -> str:
-        """Where libzmq is to connect to reach a member."""
-        if address not in self.ways:
-            self.made += 1
-            path = os.path.join(self.folder, f"to-{self.made}")
+    def tunnel_to(self, address: Address) -> str:
+        """Returns the endpoint that libzmq must connect to in order to reach a member."""
+        if address not in self.tunnels:
+            self.tunnel_count += 1
+            path = os.path.join(self.folder, f"to-{self.tunnel_count}")
             with contextlib.suppress(FileNotFoundError):
-                os.unlink(path)     # of a process that was killed
-            listener = socket.socket(socket.AF_UNIX)
-            listener.bind(path)
-            listener.listen(BACKLOG)
+                os.unlink(path)     # left over from a killed process
+            listener = socket.create_server(path, family=socket.AF_UNIX, backlog=BACKLOG)
             listener.setblocking(False)
             task = asyncio.run_coroutine_threadsafe(self._serve(listener, address), self.loop)
-            self.ways[address] = path, task
-        return f"ipc://{self.ways[address][0]}"
+            self.tunnels[address] = path, task
+        return f"ipc://{self.tunnels[address][0]}"
 
     def keep(self, addresses: set[Address]) -> None:
-        """Ways to others end; connections that stand do not."""
-        for address in self.ways.keys() - addresses:
-            path, task = self.ways.pop(address)
+        """Removes the tunnels to all other addresses. Established connections stay open."""
+        for address in self.tunnels.keys() - addresses:
+            path, task = self.tunnels.pop(address)
             task.cancel()
             os.unlink(path)
 
     def close(self) -> None:
-        """Ends all connections. Blocking: for some milliseconds."""
+        """Closes all connections. Blocking: a few milliseconds."""
         self.keep(set())
         self.loop.call_soon_threadsafe(self.loop.stop)
         self.thread.join()
@@ -127,7 +123,7 @@ class TlsLinks:
 
     def _start(self, work: Coroutine[Any, Any, None]) -> None:
         task = self.loop.create_task(work)
-        self.tasks.add(task)    # the loop alone would not keep it
+        self.tasks.add(task)    # the loop holds only a weak reference
         task.add_done_callback(self.tasks.discard)
 
     async def _watch_files(self) -> None:
@@ -135,63 +131,63 @@ class TlsLinks:
             self.certificates.warn()
             await asyncio.sleep(FILES_SECONDS)
             if self.certificates.renew():
-                self.relay.present(self.certificates.context)
+                self.relay.set_context(self.certificates.context)
 
     def _on_reports(self) -> None:
         for report in self.relay.reports():
-            waiting = self.shaking.pop(report.link, None)
+            waiting = self.handshakes.pop(report.link, None)
             if waiting is None:
-                self._start(self._welcome(report))
+                self._start(self._on_incoming(report))
             elif not waiting.done():
                 waiting.set_result(report)
 
-    async def _welcome(self, report: Report) -> None:
-        """Somebody has connected: libzmq gets the connection if it is a member's."""
+    async def _on_incoming(self, report: Report) -> None:
+        """Passes an incoming connection to libzmq if its certificate is accepted."""
         host = _host_of(report.address)
-        why = report.error or await self._objection(report, came_from=host)
+        why = report.error or await self._rejection(report, client=host)
         if why:
             now = self.loop.time()
-            if (host, why) != self.refused or now > self.again:     # it goes on trying
+            if (host, why) != self.refused or now > self.log_again_at:     # peers keep retrying
                 log.warning("a peer was refused: %s", why, extra={"fields": {"remote-addr": host}})
-                self.refused, self.again = (host, why), now + AGAIN_SECONDS
-            self.relay.end(report.link)
+                self.refused, self.log_again_at = (host, why), now + LOG_AGAIN_SECONDS
+            self.relay.drop(report.link)
             return
         with socket.socket(socket.AF_UNIX) as local:
             local.setblocking(False)
             try:
-                local.connect(self.home)
-            except OSError:     # libzmq does not listen yet, or any more
-                self.relay.end(report.link)
+                local.connect(self.router_path)
+            except OSError:     # libzmq is not listening
+                self.relay.drop(report.link)
             else:
                 self.relay.open(report.link, local.detach())
 
-    async def _objection(self, report: Report, serves: str = "", came_from: str = "") -> str:
-        """Why a peer's certificate is not accepted; "" if it is. serves: the host that was
-        connected to; came_from: the address of who has connected."""
+    async def _rejection(self, report: Report, server: str = "", client: str = "") -> str:
+        """Returns why a peer's certificate is rejected, or "". Pass the `server` host of an
+        outgoing connection, or the `client` address of an incoming one."""
         if not report.chain:
-            asked = not self.options.auto if serves else self.options.asks_certificates
-            return "it showed no certificate" if asked else ""
+            required = not self.options.auto if server else self.options.asks_certificates
+            return "it sent no certificate" if required else ""
         try:
             chain = [x509.load_der_x509_certificate(one) for one in report.chain]
             certificate = certificate_of(chain[0])
         except ValueError as error:
             return f"its certificate can't be read: {error}"
-        if why := self.certificates.judge(certificate, lambda: chain):
+        if why := self.certificates.check_allowed(certificate, lambda: chain):
             return why
-        if serves and not self.options.auto and not is_for(certificate, serves):
-            return f"its certificate is not for {serves}"
-        if came_from and self.options.checks_addresses:
+        if server and not self.options.auto and not is_for(certificate, server):
+            return f"its certificate is not for {server}"
+        if client and self.options.checks_addresses:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(LOOKUP_SECONDS):
-                    if await self._names(certificate, came_from):
+                    if await self._matches_address(certificate, client):
                         return ""
-            return (f"its certificate is for others than {came_from} "
-                    "(--peer-skip-client-san-verification lets it in)")
+            return (f"its certificate is not for {client} "
+                    "(--peer-skip-client-san-verification turns this check off)")
         return ""
 
-    async def _names(self, certificate: Certificate, host: str) -> bool:
-        """Whether a certificate without names, or with this address, or with a name that the name
-        server has for it: as etcd looks at it."""
+    async def _matches_address(self, certificate: Certificate, host: str) -> bool:
+        """Applies etcd's rule: the certificate must have no alternative names, or list the address
+        `host`, or list a name that DNS associates with that address."""
         names = [name for kind, name in certificate["subjectAltName"] if kind == "DNS"]
         if not certificate["subjectAltName"] or is_for(certificate, host):
             return True
@@ -217,44 +213,44 @@ class TlsLinks:
                 self._start(self._dial(local, address))
 
     async def _dial(self, local: socket.socket, address: Address) -> None:
-        """Connects a socket of libzmq's with a member."""
+        """Connects one of libzmq's sockets to a member, and logs a failure."""
         with local:
             try:
                 why = await self._connect(local, address)
             except (ConnectionRefusedError, ConnectionResetError):
                 return
             except TimeoutError:
-                why = "no answer in time"
+                why = "timed out"
             except OSError as error:
                 why = error.strerror or str(error)
             if why:
-                if self.said.get(address) != why:
+                if self.failures.get(address) != why:
                     log.warning(f"no connection to {address.netloc}: {why}")
-                self.said[address] = why
+                self.failures[address] = why
                 await asyncio.sleep(HOLD_SECONDS)
             else:
-                self.said.pop(address, None)
+                self.failures.pop(address, None)
 
     async def _connect(self, local: socket.socket, address: Address) -> str:
-        """Why there is no connection; "" if there is one, to which `local` then belongs."""
+        """Hands `local` to the relay and returns "", or returns why the handshake failed."""
         host = "localhost" if address.is_unix else address.host
         async with asyncio.timeout(CONNECT_SECONDS):
-            sock = await self._reach(address)
-        link = self.relay.dial(sock.detach(), self.certificates.dialling, _server_name(host))
-        self.shaking[link] = self.loop.create_future()
-        report = await self.shaking[link]
+            sock = await self._open_socket(address)
+        link = self.relay.dial(sock.detach(), self.certificates.outgoing, _server_name(host))
+        self.handshakes[link] = self.loop.create_future()
+        report = await self.handshakes[link]
         if report.error == CLOSED:
             raise ConnectionResetError
-        why = report.error or await self._objection(report, serves=host)
+        why = report.error or await self._rejection(report, server=host)
         if why:
-            self.relay.end(link)
+            self.relay.drop(link)
         else:
             self.relay.open(link, local.detach())
         return why
 
-    async def _reach(self, address: Address) -> socket.socket:
-        """A connected socket. Errors: OSError, of the last address that the name has."""
-        places: list[tuple[int, Any]] = [(socket.AF_UNIX, address.host)]
+    async def _open_socket(self, address: Address) -> socket.socket:
+        """Returns a connected socket, or raises the OSError of the last address tried."""
+        targets: list[tuple[int, Any]] = [(socket.AF_UNIX, address.host)]
         if not address.is_unix:
             wanted = address.host, address.port
             try:
@@ -262,13 +258,13 @@ class TlsLinks:
                     *wanted, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)
             except socket.gaierror:
                 rows = await self.loop.getaddrinfo(*wanted, type=socket.SOCK_STREAM)
-            places = [(row[0], row[4]) for row in rows]
+            targets = [(row[0], row[4]) for row in rows]
         failed = OSError("it has no address")
-        for family, place in places:
+        for family, target in targets:
             sock = socket.socket(family)
             sock.setblocking(False)
             try:
-                await self.loop.sock_connect(sock, place)
+                await self.loop.sock_connect(sock, target)
                 return sock
             except OSError as error:
                 sock.close()
@@ -280,7 +276,7 @@ class TlsLinks:
 
 
 def _server_name(host: str) -> bytes:
-    """What a handshake tells a server of whom it wants: names only, as TLS has it."""
+    """Returns the server name (SNI) for a handshake. TLS does not allow IP addresses there."""
     try:
         ip_address(host)
     except ValueError:
@@ -289,7 +285,7 @@ def _server_name(host: str) -> bytes:
 
 
 def _host_of(address: bytes) -> str:
-    """The IP address in a struct sockaddr; "" of a Unix socket."""
+    """Returns the IP address in a struct sockaddr, or "" for a Unix socket."""
     family = int.from_bytes(address[:2], sys.byteorder)
     if family == socket.AF_INET:
         return str(ip_address(address[4:8]))

@@ -1,7 +1,7 @@
-"""ZMTP 3.0, ZeroMQ's protocol on a TCP connection, as a DEALER without keys speaks it.
+"""ZMTP 3.0, ZeroMQ's wire protocol, for a DEALER without encryption.
 
-Role: the bytes of both sides. Callers: the Python client and the load generator, which do without
-libzmq: its two thread hops a message are most of what a client costs on a machine of two cores.
+The Python client and the load generator use this instead of libzmq. On a two-core machine, libzmq's
+two thread switches per message would be most of a client's cost.
 
     greeting, 64 bytes each way
      0  signature  FF 00 00 00 00 00 00 00 01 7F
@@ -24,19 +24,19 @@ MORE, LONG, COMMAND = 1, 2, 4
 
 
 def frame(size: int, flags: int = 0) -> bytes:
-    """The head of a frame of `size` bytes."""
+    """Returns the header of a frame of `size` bytes."""
     if size > 255:
         return struct.pack(">BQ", flags | LONG, size)
     return bytes((flags, size))
 
 
 OPENING = GREETING + frame(len(READY), COMMAND) + READY
-"""What a client sends at once. Messages have to wait for the server's READY: libzmq ends the
-connection if one comes before."""
+"""A client sends this right after connecting. It must then wait for the server's READY, because
+libzmq closes the connection if a message arrives earlier."""
 
 
 def check_greeting(theirs: bytes | memoryview) -> None:
-    """DecodeError if the other side does not speak this, or asks for keys."""
+    """Raises DecodeError if the server does not use ZMTP 3 or requires encryption keys."""
     if theirs[0] != 0xFF or theirs[9] != 0x7F or theirs[10] < 3:
         raise DecodeError("it does not speak ZeroMQ's protocol")
     mechanism = bytes(theirs[12:32]).rstrip(b"\0")

@@ -29,7 +29,7 @@ from kvnode import __version__
 from kvnode.base.config import Config
 from kvnode.base.errors import ConfigError, DecodeError, DiskError
 from kvnode.base.ports import SCHEMES, parse_url
-from kvnode.net.ways import Ways
+from kvnode.net.endpoints import PeerEndpoints
 from kvnode.server.datadir import place_log
 from kvnode.server.discovery import hash_id, member_id, members_of
 from kvnode.server.process import Founder, Layout
@@ -72,9 +72,9 @@ def found_cluster(config: Config) -> Identity:
 
 def _query(config: Config, layout: Layout, urls: list[str], seconds: float) -> Any:
     """Returns (cluster ID, encoded member table) from any of `urls`, or None after `seconds`."""
-    from kvnode.net.peernet import ask_cluster  # Loads libzmq, which a single node does not need.
+    from kvnode.net.peernet import fetch_cluster  # Loads libzmq, which a single node does not need.
 
-    return ask_cluster(urls, seconds, Ways(config.peer_tls, layout.run))
+    return fetch_cluster(urls, seconds, PeerEndpoints(config.peer_tls, layout.run))
 
 
 def _decode_members(data: bytes) -> MemberTable:

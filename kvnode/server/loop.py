@@ -1,16 +1,14 @@
-"""The poll loop of consensus and applier: descriptors, timers, and work between batches.
+"""The event loop of consensus and the applier: descriptors, timers and idle work.
 
-Role: one `epoll_wait` a turn, callbacks per ready descriptor, then the turn's end, in
-_core/net/turns. It doesn't use asyncio: a single put passes through two of these loops, so
-every wake-up adds to its latency.
-Callers: server/consensus/consensus, server/applier/applier.
+Each turn makes one `epoll_wait`, runs the callbacks of ready descriptors and due timers, and then
+the `at_end` callbacks. _core/net/eventloop implements this. It doesn't use asyncio, because a
+single put passes through two of these loops and every wake-up adds to its latency.
 
 Invariants:
-  1. A callback runs at most once a turn for its descriptor.
-  2. `at_end` callbacks run after all callbacks of the turn: what a turn gathered leaves as one
-     batch.
-  3. A source whose `pending()` is true is called without waiting for its descriptor (ZeroMQ's is
-     edge-triggered).
+  1. A descriptor's callback runs at most once per turn.
+  2. `at_end` callbacks run after the others, so a turn's output is sent as one batch.
+  3. A source whose `pending()` is true is served without waiting for its descriptor, because
+     ZeroMQ's descriptors are edge-triggered.
 """
 
 from __future__ import annotations
@@ -19,16 +17,16 @@ import signal
 import socket
 from collections.abc import Callable
 
-from kvnode._core.net.turns import Turns
+from kvnode._core.net.eventloop import EventLoop
 
 Callback = Callable[[], None]
 
 
-class Loop(Turns):
+class Loop(EventLoop):
     """Runs until `stop`. Times are monotonic seconds."""
 
     def every(self, seconds: float, callback: Callback) -> None:
-        """Calls back again and again, `seconds` apart."""
+        """Calls `callback` repeatedly, `seconds` apart."""
 
         def again() -> None:
             self.after(seconds, again)
@@ -37,7 +35,7 @@ class Loop(Turns):
         self.after(seconds, again)
 
     def on_signal(self, callback: Callback, *signals: int) -> None:
-        """Calls back in the loop when one of the signals came."""
+        """Calls `callback` from the loop when one of the signals arrives."""
         read, write = socket.socketpair()
         read.setblocking(False)
         write.setblocking(False)

@@ -17,15 +17,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
-from kvnode.net.members import (
-    Member,
-    decode_backup,
-    decode_downgrade,
-    decode_format,
-    decode_members,
-    decode_removed,
-    encode_members,
-)
+from kvnode.net.members import Member, decode_table, encode_members
 from kvnode.raft.configuration import ChangeType, ConfigurationChange, Transition
 
 
@@ -47,10 +39,8 @@ class MemberTable(NamedTuple):
     @classmethod
     def decode(cls, data: bytes) -> MemberTable:
         """Inverse of `encode`; raises DecodeError only."""
-        return cls.of(decode_members(data))._replace(
-            removed=decode_removed(data), format=decode_format(data),
-            downgrade=decode_downgrade(data) or "", backup=decode_backup(data),
-        )
+        rows, removed, format, downgrade, backup = decode_table(data)
+        return cls(cls.of(rows).members, removed, format, downgrade or "", backup)
 
     def encode(self) -> bytes:
         """Returns the table in its stored form."""
@@ -59,7 +49,7 @@ class MemberTable(NamedTuple):
 
     def apply(self, change: ConfigurationChange) -> MemberTable:
         """Returns the table after a committed change, whose context describes its members."""
-        rows = decode_members(change.context)
+        rows, _, _, downgrade, _ = decode_table(change.context)
         given = {row.id: row._replace(backup=0) for row in rows}
         members, removed = dict(self.members), set(self.removed)
         if change.transition == Transition.REPLACE:
@@ -82,7 +72,6 @@ class MemberTable(NamedTuple):
                 row = given[number]
                 members[number] = row._replace(learner=known.learner, promote=known.promote)
         read_by_all = min((row.format for row in members.values()), default=0)
-        downgrade = decode_downgrade(change.context)
         return MemberTable(
             dict(sorted(members.items())), frozenset(removed), max(self.format, read_by_all),
             self.downgrade if downgrade is None else downgrade,

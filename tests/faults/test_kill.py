@@ -30,11 +30,11 @@ RECOVERY_SECONDS_MAX = 10.0   # the goal is under 2 s, but a busy machine takes 
 POINTS = (
     "gateway:drain", "gateway:proposed", "gateway:results", "gateway:flushed",
     "consensus:proposed", "consensus:submitted", "consensus:persisted", "consensus:border",
-    "consensus:bordered", "applier:fed", "applier:apply", "applier:committed",
+    "consensus:commit-sent", "applier:fed", "applier:apply", "applier:committed",
     "applier:results", "applier:checkpoint", "applier:checkpointed",
 )  # fmt: skip
 FAST_PATH_POINTS = (
-    ("consensus:submitted", 40), ("consensus:persisted", 41), ("consensus:bordered", 43),
+    ("consensus:submitted", 40), ("consensus:persisted", 41), ("consensus:commit-sent", 43),
     ("applier:fastpath", 3), ("applier:fastpath-responded", 50), ("applier:fastpath-open", 42),
 )
 NODE_POINTS = ("supervisor:started", "supervisor:death", "supervisor:restarted")

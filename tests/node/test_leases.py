@@ -24,7 +24,7 @@ from tests.support.node import Node
 
 SHAPES = {
     "unix": (),
-    "zmq-barrier": ("--link", "zmq", "--force-read-barrier"),
+    "barrier": ("--force-read-barrier",),
     "two-gateways": ("--gateways", "2"),
 }
 LONG = b"L" * 2000

@@ -13,9 +13,7 @@ from tests.support.node import Node
 
 SHAPES = {
     "unix": (),
-    "zmq": ("--link", "zmq"),
     "barrier": ("--force-read-barrier",),
-    "zmq-barrier": ("--link", "zmq", "--force-read-barrier"),
     "two-gateways": ("--gateways", "2"),
 }
 
@@ -60,7 +58,7 @@ def test_pipelined_reads_after_pipelined_writes(node: Node) -> None:
             key = b"p%d" % (number % 50)
             client.submit(Kind.PUT, messages.put_request(key, b"%d" % number))
             if number % 20 == 19:
-                pending.append((number, client.submit(Kind.RANGE, messages.encode_range(key))))
+                pending.append((number, client.submit(Kind.RANGE, messages.range_request(key))))
         client.poll()
         client.drain()
         for number, read in pending:

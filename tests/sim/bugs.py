@@ -10,13 +10,13 @@ docs/design/simulator.md has the results.
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import Any
 
 import pytest
 
 from kvnode._core.auth import users as auth
-from kvnode._core.consensus.applyfeed import ApplierLink, ApplyFeed
+from kvnode._core.consensus.applyfeed import ApplierLink
 from kvnode._core.consensus.entrypath import EntryPath
 from kvnode._core.raft.log import RaftLog
 from kvnode._core.raft.ready import Ready
@@ -36,7 +36,7 @@ from kvnode.raft.configuration import ConfigurationChange
 from kvnode.raft.node import Node
 from kvnode.raft.pace import Pace
 from kvnode.raft.state import Raft
-from kvnode.raft.types import Entry, Message, Role, Snapshot
+from kvnode.raft.types import Message, Role, Snapshot
 from kvnode.server.consensus import consensus
 from kvnode.server.consensus.consensus import Consensus
 from kvnode.server.consensus.snapshots import SnapshotTransfers
@@ -112,32 +112,28 @@ def window_switched_off(patch: Patch) -> None:
 
 def replaced_entry_applied(patch: Patch) -> None:
     """Entries sent early to the applier still count as sent after they have been replaced."""
-    original = ApplyFeed.append
 
-    def append(ahead: ApplyFeed, entries: list[Entry], small: bool) -> Sequence[list[Entry]]:
-        sent = ahead.sent_index
-        batches = original(ahead, entries, small)
-        ahead.sent_index = sent
-        return batches
+    def rewind(link: ApplierLink, first: int) -> None:
+        sent = link.sent_index
+        ApplierLink.rewind(link, first)
+        link.sent_index = sent
 
-    patch_class(patch, consensus, ApplyFeed, append=append)
+    patch_class(patch, consensus, ApplierLink, rewind=rewind)
 
 
 def new_applier_treated_as_previous(patch: Patch) -> None:
     """A new applier does not get the entries that the previous one received but never applied."""
-    original = ApplyFeed.begin
 
-    def begin(ahead: ApplyFeed, index: int) -> None:
-        original(ahead, max(index, ahead.sent_index))
+    def resume_after(link: ApplierLink, index: int) -> None:
+        ApplierLink.resume_after(link, max(index, link.sent_index))
 
-    patch_class(patch, consensus, ApplyFeed, begin=begin)
+    patch_class(patch, consensus, ApplierLink, resume_after=resume_after)
 
 
 def commit_index_too_high(patch: Patch) -> None:
     """A small entry is sent to the applier as committed while it is still being synced."""
-    original = ApplyFeed.take
-    patch_class(patch, consensus, ApplyFeed, take=lambda ahead, log, committed, capacity: original(
-        ahead, log, log.last_index if ahead.fresh else committed, capacity))
+    patch_class(patch, consensus, ApplierLink, feed=lambda link, log, committed: ApplierLink.feed(
+        link, log, log.last_index if link.deferred else committed))
 
 
 def ignore_quarantine_in(name: str, module: object) -> Callable[[Patch], None]:
@@ -175,7 +171,7 @@ def quarantine_lost_on_restart(patch: Patch) -> None:
 
 def older_copy_not_refused(patch: Patch) -> None:
     """The start count of a frame's sender is not checked."""
-    patch.setattr(Senders, "banished", lambda known, header: None)
+    patch.setattr(Senders, "fatal_refusal", lambda known, header: None)
 
 
 def equal_start_count_not_refused(patch: Patch) -> None:
@@ -350,7 +346,7 @@ def acknowledged_before_the_sync(patch: Patch) -> None:
 
 def fed_while_a_snapshot_is_saved(patch: Patch) -> None:
     """The applier receives the entries after a snapshot before it receives INSTALL."""
-    patch_class(patch, consensus, ApplierLink, fed=lambda link: link.peer)
+    patch_class(patch, consensus, ApplierLink, can_feed=lambda link: link.peer is not None)
 
 
 def barrier_without_a_round(patch: Patch) -> None:

@@ -19,7 +19,8 @@ if TYPE_CHECKING:
     from tests.sim.member import Member
     from tests.sim.simulation import Simulation
 
-POINTS = ["send", "proposed", "submitted", "synced", "persisted", "border", "bordered", "fed",
+POINTS = ["send", "proposed", "submitted", "synced", "persisted", "commit-sending",
+          "commit-sent", "fed",
           "committed", "results", "checkpointed"]
 DEFRAG_POINTS = ["defrag-copy", "defrag-copied", "defrag-caught", "defrag-switch",
                  "defrag-switched"]

@@ -101,7 +101,7 @@ class Net:
         member.point("send")
         return True
 
-    def answer(self, frame: Incoming, kind: int, payload: bytes) -> None:
+    def reply(self, frame: Incoming, kind: int, payload: bytes) -> None:
         self._transmit(MemberID(frame.sender), kind, payload)
 
     def _transmit(self, to: MemberID, kind: int, payload: bytes) -> None:
@@ -118,7 +118,7 @@ class Net:
 
     def arrive(self, source: Member, head: bytes, payload: bytes) -> None:
         """Checks the sender of a frame from another member, then queues or refuses the frame."""
-        verdict = self.senders.judge(head)
+        verdict = self.senders.check(head)
         if isinstance(verdict, Refusal):
             if source.incarnation == decode_header(head).incarnation:   # it has not restarted
                 self._transmit(MemberID(verdict.sender), verdict.kind, verdict.why.encode())

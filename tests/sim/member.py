@@ -230,7 +230,7 @@ class Member:
         node.__class__ = CheckedNode
         node.config = dataclasses.replace(node.config, **self.sim.options)  # type: ignore[arg-type]
         consensus.entries.small_bytes = self.sim.small_bytes
-        consensus.applier.ahead.backlog_max = BACKLOG_BYTES
+        consensus.applier.backlog_max = BACKLOG_BYTES
         consensus.snapshots.chunk_bytes = CHUNK_BYTES
         kept = consensus.kept
         kept.tail_bytes = self.sim.world.random.choice([0, LOG_KEPT_BYTES])

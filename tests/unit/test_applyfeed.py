@@ -10,7 +10,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from kvnode._core.consensus.applyfeed import BACKLOG_BYTES, ApplierLink, ApplyFeed
+from kvnode._core.consensus.applyfeed import BACKLOG_BYTES, ApplierLink
 from kvnode.net.frames import PAIR, Frame, split_entries
 from kvnode.raft.types import Entry
 from kvnode.server.applier.pending import Pending
@@ -25,7 +25,7 @@ class Harness:
         self.applied: list[bytes] = []
         self.frames: list[tuple[int, int]] = []   # commit index and entry count of each frame
         self.retries: list[object] = []
-        self.link = ApplierLink(self, SimpleNamespace(turn_within=self.later), ApplyFeed())   # type: ignore[arg-type]
+        self.link = ApplierLink(self, SimpleNamespace(turn_within=self.later))   # type: ignore[arg-type]
         self.peer = self.link.peer = SimpleNamespace(backlog=0)   # type: ignore[assignment]
         self.committed = 0
 
@@ -45,7 +45,9 @@ class Harness:
     def send(self, _: object, kind: int, *parts: bytes) -> None:
         assert kind == Frame.FEED
         data = b"".join(parts)
-        self.frames.append((PAIR.unpack_from(data)[0], len(split_entries(data, PAIR.size))))
+        commit, term = PAIR.unpack_from(data)
+        assert term == (self.term(commit) if commit else 0)
+        self.frames.append((commit, len(split_entries(data, PAIR.size))))
         self.pending.feed(data, len(self.applied))
         batch, _ = self.pending.take(1 << 30)
         self.applied += [bytes(raw[24:]) for _, _, raw in batch]
@@ -55,8 +57,7 @@ class Harness:
         new = [Entry(first + i, term, 0, d) for i, d in enumerate(data)]   # type: ignore[arg-type]
         del self.log[first - 1 :]
         self.log += new
-        link = self.link
-        link.ahead.persist(new, small, link.fed(), link.send_entries)
+        self.link.offer(new, small)
 
     def feed(self) -> None:
         self.link.feed(self, self.committed)   # type: ignore[arg-type]
@@ -134,7 +135,7 @@ def test_a_new_applier_receives_the_entries_it_lacks() -> None:
     harness.committed = 2
     harness.feed()
     harness.pending.clear()
-    harness.link.ahead.begin(2)
+    harness.link.resume_after(2)
     harness.committed = 3
     harness.feed()
     assert harness.applied == [b"one", b"two", b"three"]
@@ -156,7 +157,7 @@ def test_only_the_committed_log_is_applied(seed: int) -> None:
             harness.append(first, term, data, rng.random() < 0.8)
         elif what > 0.97:
             harness.pending.clear()   # a new applier connects
-            harness.link.ahead.begin(len(harness.applied))
+            harness.link.resume_after(len(harness.applied))
         elif what > 0.9:
             harness.peer.backlog = BACKLOG_BYTES - harness.peer.backlog
         elif what < 0.8:

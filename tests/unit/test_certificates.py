@@ -226,9 +226,9 @@ def test_a_restarted_process_waits_for_complete_files(
     complete = server.cert.read_bytes()
     server.cert.unlink()
     monkeypatch.setattr(time, "sleep", lambda _: server.cert.write_bytes(complete))
-    assert tls.wait_for(Certificates, options).ends["server"]
+    assert tls.wait_for(Certificates, options).expiries["server"]
     server.cert.unlink()
-    monkeypatch.setattr(tls, "PATIENCE_SECONDS", -1.0)
+    monkeypatch.setattr(tls, "LOAD_TIMEOUT_SECONDS", -1.0)
     with pytest.raises(ConfigError, match="No such file"):
         tls.wait_for(Certificates, options)
 
@@ -238,22 +238,22 @@ def test_an_expiring_certificate_is_logged_once_a_day(
 ) -> None:
     server = ca.server(days=(-1, 20))
     files = certificates(ca, server)
-    assert files.ends["server"] == server.made.not_valid_after_utc.timestamp()
+    assert files.expiries["server"] == server.made.not_valid_after_utc.timestamp()
     for _ in range(2):
         files.warn()
-    (message,) = [text for text in caplog.messages if "ends in" in text]
-    assert f"{server.cert} ends in 19 days" in message
+    (message,) = [text for text in caplog.messages if "expires in" in text]
+    assert f"{server.cert} expires in 19 days" in message
     now = time.time() + 86400
     monkeypatch.setattr(time, "time", lambda: now)
     files.warn()
-    assert "ends in 18 days" in caplog.text
+    assert "expires in 18 days" in caplog.text
 
 
 @pytest.mark.parametrize(
     ("flag", "content", "message"),
     [
         ("trusted-ca-file", b"", "no certificate"), ("trusted-ca-file", None, "No such file"),
-        ("client-crl-file", b"x", "no list of revoked"), ("client-crl-file", None, "No such file"),
+        ("client-crl-file", b"x", "not a revocation"), ("client-crl-file", None, "No such file"),
     ],
 )
 def test_files_that_cannot_be_used(

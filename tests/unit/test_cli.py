@@ -284,7 +284,7 @@ def test_verify_an_intact_and_a_damaged_state(bare: Run, tmp_path: Path) -> None
         ("verify /proc/self/fd", 128, "is missing: is /proc/self/fd a kvnode data directory?"),
         ("wal dump /nonexistent", 128, "/nonexistent does not exist"),
         ("serve --nam x", 1, "unknown flag --nam; did you mean --name?"),
-        ("config show --link tcp", 1, '--link "tcp": must be unix or zmq'),
+        ("config show --log-level loud", 1, '--log-level "loud": must be debug'),
     ],
 )
 def test_failures(kv: Run, arguments: str, status: int, error: str) -> None:

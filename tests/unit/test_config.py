@@ -40,13 +40,13 @@ def test_precedence() -> None:
 def test_a_config_file_replaces_etcd_variables(tmp_path: Path) -> None:
     """This matches etcd. Debian's unit sets ETCD_NAME even when a config file is used."""
     file = tmp_path / "conf.yaml"
-    file.write_text("name: file\nmax-txn-ops: 7\ngateways: 2\nlink: zmq\n")
+    file.write_text("name: file\nmax-txn-ops: 7\ngateways: 2\ntls-min-version: TLS1.3\n")
     loaded = load(
-        "--link=unix", KVNODE_MAX_TXN_OPS="8", ETCD_CONFIG_FILE=str(file), ETCD_NAME="etcd",
-        ETCD_LOG_LEVEL="warn",
+        "--tls-min-version=TLS1.2", KVNODE_MAX_TXN_OPS="8", ETCD_CONFIG_FILE=str(file),
+        ETCD_NAME="etcd", ETCD_LOG_LEVEL="warn",
     )
     config, origin = loaded.config, loaded.origin
-    assert (config.link, config.max_txn_ops, config.log_level) == ("unix", 8, "info")
+    assert (config.tls_min_version, config.max_txn_ops, config.log_level) == ("TLS1.2", 8, "info")
     assert (config.name, origin["name"]) == ("file", f"file {file}")
     assert (config.gateways, origin["pre-vote"]) == (2, "default")
     assert loaded.warnings == [
@@ -130,7 +130,6 @@ def test_derived_defaults() -> None:
         (["--max-request-bytes=1XB"], "such as 64MiB"),
         (["--checkpoint-interval=1"], "such as 300ms"),
         (["--pre-vote=maybe"], "true or false"),
-        (["--link=tcp"], "must be unix or zmq"),
         (["--log-level=loud"], "must be debug"),
         (["--listen-client-urls=localhost:2379"], "must begin with http://"),
         (["--listen-client-urls=https://localhost:2379"], "set --cert-file and --key-file"),

@@ -103,8 +103,8 @@ class Member:
         assert net is not None
         writable = []
         for peer in net._peers.values():
-            for sock, io in ((peer.urgent, peer.urgent_io), (peer.bulk, peer.bulk_io)):
-                writable.append(sock.poll(0, zmq.POLLOUT))
+            for io in (peer.urgent, peer.bulk):
+                writable.append(io.socket.poll(0, zmq.POLLOUT))
                 io.used = True      # the poll may have consumed an edge-triggered event
         if len(writable) == 4 and all(writable):
             connected.set()

@@ -29,7 +29,7 @@ from kvnode.base.codes import Kind
 from kvnode.base.errors import DiskError
 from kvnode.base.ids import MemberID
 from kvnode.net.frames import Frame
-from kvnode.net.peer import GONE, Peer
+from kvnode.net.link import GONE, Peer
 from kvnode.server.loop import Loop
 
 MEMBER = MemberID(0xA1)
@@ -111,7 +111,7 @@ def test_the_fast_path_matches_the_general_path(tmp_path: Path) -> None:
     machine, general = (Machine(store, MEMBER, 1) for store in stores)
     settled: list[int] = []
     fast = FastPath(
-        links.loop.fileno(), lambda *_: settled.append(fast.entries), 4, links.server, counters,
+        links.loop.fileno(), lambda *_: settled.append(fast.entries), 4, counters,
         lambda: None, never, never,
     )
     gateways = {5: links.applier_peer}
@@ -167,7 +167,7 @@ def test_an_uncommitted_entry_leaves_no_trace(tmp_path: Path, case: str) -> None
                                                        MEMBER, 1)
     reopened: list[Machine] = []
     fast = FastPath(
-        links.loop.fileno(), never, 4, links.server, counters, never, never,
+        links.loop.fileno(), never, 4, counters, never, never,
         lambda why, entries: reopened.append(Machine(store, MEMBER, 1)),
     )
     first, second = (
@@ -212,7 +212,7 @@ def test_a_full_map_leaves_a_usable_machine(tmp_path: Path) -> None:
     machine = Machine(store, MEMBER, 1)
     undone: list[tuple[str, bytes]] = []
     fast = FastPath(
-        links.loop.fileno(), lambda *_: None, 4, links.server, counters, never, never,
+        links.loop.fileno(), lambda *_: None, 4, counters, never, never,
         lambda why, entries: undone.append((why, entries)),
     )
     for index in range(1, 1000):
@@ -252,7 +252,7 @@ class Held:
         self.gateways = {5: self.links.applier_peer}
         self.fast = FastPath(
             self.links.loop.fileno(), lambda *_: self.settled.append(self.fast.entries), 16,
-            self.links.server, self.counters,
+            self.counters,
             never, self.on_unheard, lambda why, entries: self.undone.append(entries),
         )
         self.fast.hold_ms = 1000 * int(SECONDS)

@@ -1,4 +1,4 @@
-"""Both kinds of link deliver complete frames in order and report a dead peer."""
+"""Links deliver complete frames in order and report a dead peer."""
 
 from __future__ import annotations
 
@@ -7,14 +7,12 @@ import select
 import signal
 import subprocess
 import sys
-import time
 from collections.abc import Callable
-from pathlib import Path
 
 import pytest
-import zmq
 
-from kvnode.net.link import GONE, KINDS, Endpoint, Message, Peer
+from kvnode._core.net.unixlink import UnixEndpoint
+from kvnode.net.link import GONE, Endpoint, Message, Peer
 
 
 def wait(endpoint: Endpoint, done: Callable[[list[Message]], bool]) -> list[Message]:
@@ -29,14 +27,13 @@ def wait(endpoint: Endpoint, done: Callable[[list[Message]], bool]) -> list[Mess
     raise AssertionError(f"only {[(m.kind, len(m.payload)) for m in got]}")
 
 
-@pytest.fixture(params=sorted(KINDS))
-def pair(request, tmp_path):  # type: ignore[no-untyped-def]
+@pytest.fixture
+def pair(tmp_path):  # type: ignore[no-untyped-def]
     """Yields a connected (server, server's peer, client, client's peer)."""
-    kind = KINDS[request.param]
     path = str(tmp_path / "s")
-    assert kind.connect(path) is None
-    server = kind.listen(path)
-    made = kind.connect(path)
+    assert UnixEndpoint.connect(path) is None
+    server = UnixEndpoint.listen(path)
+    made = UnixEndpoint.connect(path)
     assert made is not None
     client, to_server = made
     client.send(to_server, 1, b"hello")
@@ -83,14 +80,13 @@ def test_many_small_frames(pair) -> None:  # type: ignore[no-untyped-def]
     assert [int.from_bytes(m.payload[:4], "little") for m in got] == list(range(count))
 
 
-@pytest.mark.parametrize("kind", sorted(KINDS))
-def test_peer_death_is_reported_once(kind: str, tmp_path) -> None:  # type: ignore[no-untyped-def]
+def test_peer_death_is_reported_once(tmp_path) -> None:  # type: ignore[no-untyped-def]
     path = str(tmp_path / "s")
-    server = KINDS[kind].listen(path)
+    server = UnixEndpoint.listen(path)
     code = (
         "import sys, select\n"
-        "from kvnode.net.link import KINDS\n"
-        f"e, p = KINDS[{kind!r}].connect({path!r})\n"
+        "from kvnode._core.net.unixlink import UnixEndpoint\n"
+        f"e, p = UnixEndpoint.connect({path!r})\n"
         "e.send(p, 1, b'hi')\n"
         "while True:\n"
         "    e.receive(); select.select([e.fileno()], [], [], 1)\n"
@@ -111,20 +107,19 @@ def test_peer_death_is_reported_once(kind: str, tmp_path) -> None:  # type: igno
         server.close()
 
 
-@pytest.mark.parametrize("kind", sorted(KINDS))
-def test_death_of_a_listener_that_never_sent_anything(kind: str, tmp_path) -> None:  # type: ignore[no-untyped-def]
+def test_death_of_a_listener_that_never_sent_anything(tmp_path) -> None:  # type: ignore[no-untyped-def]
     path = str(tmp_path / "s")
     code = (
         "import time\n"
-        "from kvnode.net.link import KINDS\n"
-        f"e = KINDS[{kind!r}].listen({path!r})\n"
+        "from kvnode._core.net.unixlink import UnixEndpoint\n"
+        f"e = UnixEndpoint.listen({path!r})\n"
         "print('listens', flush=True)\n"
         "time.sleep(100)\n"
     )
     process = subprocess.Popen([sys.executable, "-c", code], stdout=subprocess.PIPE)
     try:
         assert process.stdout is not None and process.stdout.readline() == b"listens\n"
-        made = KINDS[kind].connect(path)
+        made = UnixEndpoint.connect(path)
         assert made is not None
         client, to_server = made
         client.send(to_server, 1, b"is anybody there?")
@@ -132,56 +127,18 @@ def test_death_of_a_listener_that_never_sent_anything(kind: str, tmp_path) -> No
         process.wait()
         got = wait(client, lambda got: bool(got))
         assert [(m.peer, m.kind) for m in got] == [(to_server, GONE)]
-        assert KINDS[kind].connect(path) is None
+        assert UnixEndpoint.connect(path) is None
         client.close()
     finally:
         process.kill()
         process.wait()
 
 
-def test_a_listener_that_dies_while_zeromq_connects(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """A dying process closes its connections before its listener.
-
-    A gateway that reconnects between the two must not wait forever.
-    """
-    path = str(tmp_path / "s")
-    code = (
-        "import time\n"
-        "from kvnode.net.link import KINDS\n"
-        f"e = KINDS['zmq'].listen({path!r})\n"
-        "print('listens', flush=True)\n"
-        "time.sleep(100)\n"
-    )
-    process = subprocess.Popen([sys.executable, "-c", code], stdout=subprocess.PIPE)
-    connect = zmq.Socket.connect
-
-    def connect_and_kill(sock: zmq.Socket, address: str) -> None:
-        """Kills the listener after it is connected but before the first message."""
-        connect(sock, address)
-        # libzmq connects and disconnects in the background. If these sleeps are too short, the test
-        # can miss the bug but does not fail.
-        time.sleep(0.05)
-        process.kill()
-        process.wait()
-        time.sleep(0.05)
-
-    try:
-        assert process.stdout is not None and process.stdout.readline() == b"listens\n"
-        monkeypatch.setattr(zmq.Socket, "connect", connect_and_kill)
-        assert KINDS["zmq"].connect(path) is None
-    finally:
-        process.kill()
-        process.wait()
-
-
-@pytest.mark.parametrize("kind", ["unix"])
-def test_garbage_disconnects_the_peer(kind: str, tmp_path) -> None:  # type: ignore[no-untyped-def]
+def test_garbage_disconnects_the_peer(tmp_path) -> None:  # type: ignore[no-untyped-def]
     import socket
 
     path = str(tmp_path / "s")
-    server = KINDS[kind].listen(path)
+    server = UnixEndpoint.listen(path)
     sock = socket.socket(socket.AF_UNIX)
     sock.connect(path)
     sock.send(b"\xff" * 64)

@@ -7,7 +7,7 @@ import random
 import pytest
 
 from kvnode.base.errors import DecodeError
-from kvnode.net.members import Member, decode_members, decode_removed, encode_members
+from kvnode.net.members import Member, decode_members, decode_table, encode_members
 from kvnode.proto import rpc_pb2 as rpcpb
 
 TABLE = [
@@ -71,7 +71,7 @@ def test_kvnode_specific_fields_and_removed_members() -> None:
     ]
     data = encode_members(rows, removed={(1 << 63) + 1, 5})
     assert decode_members(data) == rows
-    assert decode_removed(data) == {5, (1 << 63) + 1}
+    assert decode_table(data).removed == {5, (1 << 63) + 1}
     # etcd clients skip unknown fields.
     etcd = rpcpb.MemberListResponse.FromString(
         encode_members(rows[:1]).replace(b"\x0a", b"\x12", 1))

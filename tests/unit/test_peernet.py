@@ -67,17 +67,18 @@ def pair() -> Iterator[tuple[PeerNet, PeerNet, dict[int, list[str]]]]:
 def test_non_member_requests_do_not_fill_the_header_cache(
     pair: tuple[PeerNet, PeerNet, dict[int, list[str]]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A member's header is cached even after many ASK_CLUSTER requests from non-members."""
-    monkeypatch.setattr(peernet, "GOOD_MAX", 4)
+    """A member's header is cached even after many CLUSTER_REQUEST requests from non-members."""
+    monkeypatch.setattr(peernet, "ACCEPTED_MAX", 4)
     one, two, urls = pair
     with zmq.Context() as context, context.socket(zmq.DEALER) as stranger:
         stranger.connect(urls[1][0].replace("http", "tcp"))
         for number in range(10):
-            stranger.send_multipart((Header(PeerFrame.ASK_CLUSTER, 0, number, 0, 0).encode(), b""))
+            stranger.send_multipart(
+                (Header(PeerFrame.CLUSTER_REQUEST, 0, number, 0, 0).encode(), b""))
         wait(one, 10)
     send(two, 1, b"hello")
     wait(one)
-    assert {header.sender for header in one.good.values()} == {2}
+    assert {header.sender for header in one.accepted.values()} == {2}
 
 
 def test_a_refusal_with_braces_is_logged_unchanged(
@@ -168,12 +169,12 @@ def test_wrong_peer_is_rejected_and_logged(
         for _ in range(3):
             send(wrong, meant, b"x")
         end = time.monotonic() + SECONDS_MAX
-        while not any("refuses this one" in m for m in caplog.messages):
+        while not any("refuses this member" in m for m in caplog.messages):
             assert time.monotonic() < end
             select.select([two, wrong], [], [], 0.05)
             assert two.receive() == [] and wrong.receive() == []
     assert sum(words in m and "member 9 is refused" in m for m in caplog.messages) == 1
-    assert sum(words in m and "refuses this one" in m for m in caplog.messages) == 1
+    assert sum(words in m and "refuses this member" in m for m in caplog.messages) == 1
     wrong.close()
 
 
@@ -204,12 +205,12 @@ def test_non_member_can_request_cluster_information(
     joiner = PeerNet(0, 0, 5, [f"http://127.0.0.1:{port}"])
     joiner.set_members({2: urls[2]})
     end = time.monotonic() + SECONDS_MAX
-    while not joiner.send(2, PeerFrame.ASK_CLUSTER, b""):
+    while not joiner.send(2, PeerFrame.CLUSTER_REQUEST, b""):
         assert time.monotonic() < end
         select.select([joiner], [], [], 0.01)
     asked = wait(two)[0]
-    assert (asked.sender, asked.kind) == (0, PeerFrame.ASK_CLUSTER)
-    two.answer(asked, PeerFrame.CLUSTER, b"members")
+    assert (asked.sender, asked.kind) == (0, PeerFrame.CLUSTER_REQUEST)
+    two.reply(asked, PeerFrame.CLUSTER, b"members")
     assert wait(joiner)[0][:3] == (2, PeerFrame.CLUSTER, b"members")
     joiner.close()
 

@@ -10,8 +10,9 @@ from kvnode.api.service import RPCS
 from kvnode.base import protocol
 from kvnode.base.codes import AGAIN, MAYBE, REQUESTS, STATUS, Code, Kind
 from kvnode.base.protocol import BODIES, Body, Field, Opcode, Part, State
+from kvnode.base.protowire import decode_varint
 from kvnode.net import native
-from kvnode.net.native import Answer, Hello, HelloOk, Request
+from kvnode.net.native import Hello, HelloOk, Request
 from kvnode.proto import kv_pb2, rpc_pb2
 from tests.support import tables
 from tests.support.node import ROOT
@@ -99,12 +100,12 @@ EXAMPLES = {
         HelloOk(1, "0.1.0", 7, 8, 9, 4096, 1572864, 67108864, 128, 10000)),
     "put": native.encode_requests(9, 1, [Request(1, Kind.PUT, 1, PUT)]),
     "its answer": native.encode_answers(
-        [Answer(1, 0, 0, rpc_pb2.PutResponse(header=HEAD).SerializeToString())]),
+        [(1, 0, 0, rpc_pb2.PutResponse(header=HEAD).SerializeToString())]),
     "watch": native.encode_stream(2, Kind.WATCH, 1 << 20, WATCH.SerializeToString()),
-    "event": native.encode_answers([Answer(2, 0, State.MORE, EVENT.SerializeToString())]),
+    "event": native.encode_answers([(2, 0, State.MORE, EVENT.SerializeToString())]),
     "TAKEN": native.encode_taken(2, EVENT.ByteSize()),
     "CANCEL": native.encode_cancel(2),
-    "cancelled": native.encode_answers([Answer(2, Code.CANCELLED, 0, b"")]),
+    "cancelled": native.encode_answers([(2, Code.CANCELLED, 0, b"")]),
     "CREDIT": native.encode_credit(67108864),
     "PING": native.encode_message(Opcode.PING),
     "PONG": native.encode_message(Opcode.PONG),
@@ -130,8 +131,8 @@ def protobuf(data: bytes) -> str:
     out, at = [], 0
     while at < len(data):
         begin = at
-        tag, at = native.decode_varint(data, at)
-        size, at = native.decode_varint(data, at)
+        tag, at = decode_varint(data, at)
+        size, at = decode_varint(data, at)
         if tag & 7 == 2:
             at += size
         out.append(data[begin:at].hex())

@@ -11,7 +11,7 @@ import time
 
 import zmq
 
-from kvnode.net.peernet import PeerNet, ask_cluster
+from kvnode.net.peernet import PeerNet, fetch_cluster
 from kvnode.net.peers import PeerFrame, incarnation_of, later_start, starts_of
 from tests.support.process import free_ports
 from tests.unit.test_peernet import CLUSTER, SECONDS_MAX, send, wait
@@ -70,8 +70,8 @@ def test_a_joining_member_gets_the_table_from_the_first_peer_that_responds() -> 
     def serve() -> None:
         while not ended.is_set():
             for frame in one.receive():
-                assert (frame.kind, frame.sender) == (PeerFrame.ASK_CLUSTER, 0)
-                one.answer(frame, PeerFrame.CLUSTER, b"table")
+                assert (frame.kind, frame.sender) == (PeerFrame.CLUSTER_REQUEST, 0)
+                one.reply(frame, PeerFrame.CLUSTER, b"table")
             ended.wait(0.01)
 
     thread = threading.Thread(target=serve)
@@ -81,8 +81,8 @@ def test_a_joining_member_gets_the_table_from_the_first_peer_that_responds() -> 
         (endpoint,) = one._router.getsockopt_string(zmq.LAST_ENDPOINT).split("\n")
         urls = [f"http://127.0.0.1:{unused_port}", endpoint.replace("tcp", "http")]
         threads = os.listdir("/proc/self/task")
-        assert ask_cluster(urls, SECONDS_MAX) == (CLUSTER, b"table")
-        assert ask_cluster(urls[:1], 0.05) is None
+        assert fetch_cluster(urls, SECONDS_MAX) == (CLUSTER, b"table")
+        assert fetch_cluster(urls[:1], 0.05) is None
         assert os.listdir("/proc/self/task") == threads, "no thread may be left: the caller forks"
     finally:
         ended.set()

@@ -16,9 +16,9 @@ import pytest
 
 from kvnode.net import tlslinks
 from kvnode.net.certificates import self_signed
-from kvnode.net.peernet import PeerNet, ask_cluster
+from kvnode.net.endpoints import PeerEndpoints
+from kvnode.net.peernet import PeerNet, fetch_cluster
 from kvnode.net.peers import PeerFrame
-from kvnode.net.ways import Ways
 from tests.support.authority import CLIENT, Authority, Certificate
 from tests.support.etcd import Etcd, find, why_missing
 from tests.support.process import free_ports, memory
@@ -43,17 +43,18 @@ class Nets:
         self.urls = {member: [f"https://127.0.0.1:{port}"] for member, port in ports}
         self.open = ExitStack()
 
-    def ways(self, member: int, *flags: str) -> Ways:
+    def endpoints(self, member: int, *flags: str) -> PeerEndpoints:
         """Returns the member's connection settings, with a separate folder for its sockets."""
         folder = self.folder / f"run{member}"
         folder.mkdir(exist_ok=True)
         config = load(f"--listen-peer-urls={self.urls[member][0]}", *flags,
                       f"--data-dir={folder}").config
-        return Ways(config.peer_tls, str(folder))
+        return PeerEndpoints(config.peer_tls, str(folder))
 
     def start(self, member: int, *flags: str) -> PeerNet:
         """Starts a member that knows the URLs of all members."""
-        net = PeerNet(CLUSTER, member, 10 + member, self.urls[member], self.ways(member, *flags))
+        net = PeerNet(
+            CLUSTER, member, 10 + member, self.urls[member], self.endpoints(member, *flags))
         self.open.callback(net.close)
         net.set_members(self.urls)
         return net
@@ -246,12 +247,12 @@ def test_exited_member_is_reported_and_can_reconnect(ca: Authority, nets: Nets) 
 def test_joining_member_uses_tls(ca: Authority, nets: Nets) -> None:
     flags = ca.peer_flags()
     nets.start(1, *flags)
-    assert ask_cluster(nets.urls[1], 0.05, nets.ways(2, *flags)) is None
+    assert fetch_cluster(nets.urls[1], 0.05, nets.endpoints(2, *flags)) is None
 
 
 def test_self_signed_certificates(nets: Nets) -> None:
     for member in (1, 2):
-        options = nets.ways(member, "--peer-auto-tls").options
+        options = nets.endpoints(member, "--peer-auto-tls").options
         assert options is not None
         self_signed(options)
     one, two = (nets.start(m, "--peer-auto-tls") for m in (1, 2))

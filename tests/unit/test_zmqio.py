@@ -31,7 +31,7 @@ def pair() -> Iterator[Pair]:
 
 
 def io(sock: zmq.Socket[bytes]) -> SocketIO:
-    return SocketIO(functions(), sock.underlying)
+    return SocketIO(functions(), sock)
 
 
 def receive(sock: zmq.Socket[bytes], reader: SocketIO, count: int) -> list[list[bytes]]:
@@ -43,7 +43,8 @@ def receive(sock: zmq.Socket[bytes], reader: SocketIO, count: int) -> list[list[
         while len(out) < count:
             if not reader.pending():
                 assert poll.poll(TIMEOUT_MS / 1000), f"no wakeup after {len(out)} messages"
-            reader.receive(out, 2)
+            if parts := reader.receive():
+                out.append(parts)
     return out
 
 
@@ -64,20 +65,14 @@ def test_multipart_message_boundaries_are_preserved(pair: Pair) -> None:
     assert [parts[1:] for parts in receive(router, io(router), 4)] == sent
 
 
-def test_receive_respects_the_limit_and_reports_reaching_it(
-    pair: Pair,
-) -> None:
+def test_receive_returns_one_message_at_a_time(pair: Pair) -> None:
     dealer, router = pair
     sender, reader = io(dealer), io(router)
     for number in range(3):
         assert sender.send(b"%d" % number, b"")
-    out: list[list[bytes]] = []
-    while len(out) < 3:
-        before = len(out)
-        more = reader.receive(out, 1)
-        assert len(out) - before == more, "receive must return True exactly at the limit"
+    out = receive(router, reader, 3)
     assert [parts[1] for parts in out] == [b"0", b"1", b"2"]
-    assert not reader.receive(out, 1) and not reader.pending()
+    assert reader.receive() is None and not reader.pending()
 
 
 def test_full_queue_rejects_the_whole_message(pair: Pair) -> None:
@@ -119,6 +114,6 @@ def test_closed_socket_raises(pair: Pair) -> None:
     sock.close(0)
     context.term()
     with pytest.raises(OSError):
-        gone.receive([], 1)
+        gone.receive()
     with pytest.raises(OSError):
         gone.send(b"a", b"b")

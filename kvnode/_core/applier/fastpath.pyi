@@ -1,6 +1,5 @@
 from collections.abc import Callable
 
-from kvnode._core.net.unixlink import UnixEndpoint
 from kvnode._core.shared.counters import SharedCounters
 from kvnode._core.state.machine import Machine
 from kvnode.net.link import Endpoint, Peer
@@ -13,14 +12,13 @@ class FastPath:
         poll_fd: int,
         after_commit: Callable[[int, list[int]], object],
         entries_max: int,
-        server: UnixEndpoint,
         counters: SharedCounters,
         on_leases: Callable[[], object],
         send_head: Callable[[], object],
         reload: Callable[[str, bytes], object],
     ) -> None: ...
     def disarm(self) -> None: ...
-    def wait(self, timeout: float) -> list[tuple[int, int]]: ...
+    def wait(self, timeout: float) -> list[int]: ...
     def arm(
         self, endpoint: Endpoint, consensus: Peer, machine: Machine, gateways: dict[int, Peer]
     ) -> None: ...

@@ -51,7 +51,8 @@ from kvnode._core.bytes.buf cimport (
     kv_load_u64, kv_put_bytes,
 )
 from kvnode._core.mvcc.records cimport REC_OK
-from kvnode._core.net.unixlink cimport HEAD_BYTES, Stream, UnixEndpoint, c_epoll_wait, epoll_event
+from kvnode._core.net.sockets cimport EVENTS, epoll_event, epoll_wait
+from kvnode._core.net.unixlink cimport HEAD_BYTES, Stream, UnixEndpoint
 from kvnode._core.shared.codes cimport KIND_DELETE_RANGE, KIND_PUT, KIND_TXN
 from kvnode._core.shared.counters cimport WORD_ANSWERED, WORD_APPLIED, WORD_WANTED, SharedCounters
 from kvnode._core.shared.meters cimport meter_now_ns
@@ -73,7 +74,6 @@ cdef enum:
     ENTRY_BYTES = 24          # an entry's header in FEED
     F_FEED = 5
     F_RESULTS = 7
-    EVENTS = 64
     ENTRY_NORMAL = 0
     KIND_AT = 8 + 80          # the first request's kind, after the batch and group headers
     FRAME_KEEP = 1 << 20
@@ -115,7 +115,6 @@ cdef class FastPath:
     cdef bint must_return            # the loop has follow-up work that can't wait
     cdef bint has_failpoints
     cdef kv_buf frame
-    cdef UnixEndpoint server
     cdef SharedCounters counters
     cdef Machine machine
     cdef dict gateways
@@ -130,13 +129,12 @@ cdef class FastPath:
     cdef list notified               # incarnations of the gateways that know of the last entry
     cdef uint64_t applied_bytes
 
-    def __init__(self, int poll_fd, after_commit, int entries_max, UnixEndpoint server not None,
+    def __init__(self, int poll_fd, after_commit, int entries_max,
                  SharedCounters counters not None, on_leases, send_head, reload):
         self.poll_fd = poll_fd
         self.after_commit = after_commit
         self.entries_max = entries_max
         self.has_failpoints = bool(points())
-        self.server = server
         self.counters = counters
         self.on_leases = on_leases
         self.send_head = send_head
@@ -164,9 +162,9 @@ cdef class FastPath:
         self.armed = False
 
     def wait(self, double timeout) -> list:
-        """Waits like `select.epoll.poll` and returns the ready (descriptor, events) pairs.
+        """Waits up to `timeout` seconds and returns the ready descriptors.
 
-        If entries were applied, the list includes (-1, 0), so the turn does not count as idle.
+        If entries were applied, the list includes -1, so the turn does not count as idle.
         """
         cdef epoll_event events[EVENTS]
         cdef int64_t ms = <int64_t>ceil(timeout * 1000.0) if timeout >= 0 else -1
@@ -178,7 +176,7 @@ cdef class FastPath:
             if held < 0 or 0 <= ms < held:
                 held = ms
             with nogil:
-                n = c_epoll_wait(self.poll_fd, events, EVENTS, <int>held)
+                n = epoll_wait(self.poll_fd, events, EVENTS, <int>held)
             if n < 0:
                 if errno != EINTR:
                     raise OSError(errno, "epoll_wait")
@@ -198,13 +196,13 @@ cdef class FastPath:
                 if ms <= 0:
                     break
         self.commit()
-        found = [(events[i].data.fd, events[i].events) for i in range(n)]
+        found = [events[i].data.fd for i in range(n)]
         if self.entries:
             self.armed = self.must_return = False
             hit("fastpath")
             self.after_commit(self.applied_bytes, self.notified)
             self.entries = 0
-            found.append((-1, 0))
+            found.append(-1)
         return found
 
     cdef bint only_consensus(self, epoll_event *events, int n) noexcept:
@@ -223,15 +221,14 @@ cdef class FastPath:
         cdef const uint8_t *entry
         cdef bint early, ahead
         cdef int rc
-        cdef const uint8_t *p = self.endpoint.peek(
-            self.source, F_FEED, PAIR_BYTES + ENTRY_BYTES + BATCH_BYTES_MAX, &size
-        )
+        cdef const uint8_t *p = self.source.peek(
+            F_FEED, PAIR_BYTES + ENTRY_BYTES + BATCH_BYTES_MAX, &size)
         if p == NULL:
             return 0
         entry = p + PAIR_BYTES
         rest = size - PAIR_BYTES
         if size < PAIR_BYTES + ENTRY_BYTES or kv_load_u32(entry + 20) != rest - ENTRY_BYTES:
-            self.endpoint.give_back(self.source, size)
+            self.source.give_back(size)
             return 0
         commit_index = kv_load_u64(p)
         ahead = commit_index == 0
@@ -241,9 +238,9 @@ cdef class FastPath:
         if (kv_load_u32(entry + 16) != ENTRY_NORMAL
                 or index != machine.loop.applied_index + 1 or term < machine.loop.applied_term
                 or kv_load_u64(p + 8) != term
-                or (not ahead and (commit_index != index or self.source.behind))
+                or (not ahead and (commit_index != index or self.source.trailing))
                 or machine.dead):
-            self.endpoint.give_back(self.source, size)
+            self.source.give_back(size)
             return 0
         kv_put_bytes(&self.kept, entry, rest)
         if self.kept.err:
@@ -252,7 +249,7 @@ cdef class FastPath:
             if not self.more_arrives():
                 self.kept.n = before
                 if not self.commit():
-                    self.endpoint.give_back(self.source, size)
+                    self.source.give_back(size)
                     return 0
                 before = 0
                 kv_put_bytes(&self.kept, entry, rest)
@@ -276,7 +273,7 @@ cdef class FastPath:
             size += HEAD_BYTES + PAIR_BYTES
         if rc != REC_OK:
             self.kept.n = before
-            self.endpoint.give_back(self.source, size)
+            self.source.give_back(size)
             self.refused()
             return 0
         early = (
@@ -313,10 +310,10 @@ cdef class FastPath:
         cdef epoll_event events[2]
         cdef int ms = <int>self.held_ms()
         cdef int n
-        if self.source.behind:
+        if self.source.trailing:
             return True
         with nogil:
-            n = c_epoll_wait(self.poll_fd, events, 2, ms)
+            n = epoll_wait(self.poll_fd, events, 2, ms)
         return self.only_consensus(events, n)
 
     cdef bint commit(self) except -1:
@@ -372,18 +369,18 @@ cdef class FastPath:
             hit("fastpath-open")
         fd.fd = self.source.fd
         fd.events = POLLIN
-        while self.source.behind == 0:
+        while self.source.trailing == 0:
             # The loop handles a signal after this entry.
             with nogil:
                 n = c_poll(&fd, 1, <int>ms)
             if n >= 0 or errno != EINTR:
                 break
             ms = max(0, until - now_ms())
-        p = self.endpoint.peek_behind(self.source, size, F_FEED, PAIR_BYTES)
+        p = self.source.peek_next(size, F_FEED, PAIR_BYTES)
         if p == NULL:
             return False
         if kv_load_u64(p) != index or kv_load_u64(p + 8) != term:
-            self.endpoint.give_back(self.source, size + HEAD_BYTES + PAIR_BYTES)
+            self.source.give_back(size + HEAD_BYTES + PAIR_BYTES)
             return False
         # Waiting for the log's sync does not count as apply time.
         self.machine.loop.started_ns += meter_now_ns() - opened
@@ -415,4 +412,5 @@ cdef class FastPath:
         if f == NULL:
             raise MemoryError
         memcpy(f + HEAD_BYTES, out.buf.p, out.buf.n)
-        return self.server.send_frame(gateway, f, F_RESULTS, out.buf.n)
+        gateway.send_frame(f, F_RESULTS, out.buf.n)
+        return 0

@@ -13,4 +13,3 @@ cdef class AuthTree:
 cdef AuthTree auth_tree(const kv_store *ops, void *txn)
 
 cpdef list fields(bytes message)
-cpdef bytes encode_fields(list items)

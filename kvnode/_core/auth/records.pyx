@@ -31,7 +31,6 @@ from kvnode._core.bytes.slices cimport bytes_of, slice_of
 from kvnode._core.storage.store cimport ST_NOTFOUND, ST_OK, TREE_AUTH
 
 from kvnode.base.errors import CorruptionError, DiskError
-from kvnode.base.varint import encode_varint
 
 USER, ROLE, NUMBER, TOKEN, OLDEST, NEXT = b"u", b"r", b"n", b"t", b"o", b"next"
 
@@ -101,14 +100,3 @@ cpdef list fields(bytes message):
             raise CorruptionError("a protobuf message is truncated")
         out.append((tag >> 3, data[:value] if tag & 7 else <object> value))
     return out
-
-
-cpdef bytes encode_fields(list items):
-    """The inverse of `fields`. Empty and zero fields are written too."""
-    out = bytearray()
-    for field, value in items:
-        if isinstance(value, bytes):
-            out += encode_varint(field << 3 | 2) + encode_varint(len(value)) + value
-        else:
-            out += encode_varint(field << 3) + encode_varint(value)
-    return bytes(out)

@@ -17,13 +17,14 @@ import base64
 import binascii
 import logging
 
-from kvnode._core.auth.records cimport AuthTree, auth_tree, fields, encode_fields
+from kvnode._core.auth.records cimport AuthTree, auth_tree, fields
 from kvnode._core.mvcc.records cimport REC_CORRUPT, REC_FAILED, REC_OK
 from kvnode._core.shared.codes cimport *
 
 from kvnode._core.auth.records import NEXT, NUMBER, OLDEST, ROLE, TOKEN, USER
 from kvnode.base.errors import CorruptionError
 from kvnode.base.limits import NAME_BYTES_MAX, TOKENS_PER_USER_MAX
+from kvnode.base.protowire import encode_fields
 
 ROOT = b"root"
 TOKEN_BYTES = 32

@@ -1,1 +1,1 @@
-"""What consensus does for each entry."""
+"""The work that consensus does for each log entry."""

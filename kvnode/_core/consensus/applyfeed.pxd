@@ -1,27 +1,26 @@
-"""What goes ahead to the applier. See applyfeed.pyx."""
+"""Sends log entries and the commit index to the applier. See applyfeed.pyx."""
 
 from libc.stdint cimport uint64_t
 
-cdef class ApplyFeed:
-    cdef readonly list fresh                # newest entries, not sent: their border is near
-    cdef public uint64_t sent_index, border
-    cdef public size_t backlog_max
-
-    cpdef begin(self, uint64_t index)
-    cpdef list append(self, list entries, bint small)
-    cpdef list take(self, log, uint64_t committed, bint room)
-    cpdef persist(self, list entries, bint small, applier, send)
-    cdef bint early(self, list entries, applier, send) except -1
-    cpdef bint feed(self, log, uint64_t committed, applier, send) except -1
-
 cdef class ApplierLink:
     cdef object server, loop
-    cdef public object peer                 # None while no applier is there
-    cdef public bint quarantined            # a stand-in is there: this member's state is not to be
-    cdef public uint64_t floor              # trusted; what had been applied by then
-    cdef public bint installing             # a snapshot's record is being written: INSTALL is first
+    cdef public object peer                 # None while no applier is connected
+    cdef public bint quarantined            # this member's state can't be trusted
+    cdef public uint64_t floor              # the applied index when the quarantine started
+    cdef public bint installing             # a snapshot is being logged; INSTALL must be sent first
     cdef bint held                          # entries wait for the next batch (see batching)
-    cdef readonly ApplyFeed ahead
-    cdef bint holds_back(self, uint64_t committed)
-    cpdef fed(self)
+    cdef readonly list deferred             # the newest entries, which wait for their commit
+    cdef public uint64_t sent_index, sent_commit
+    cdef uint64_t sent_term                 # of the entry at `sent_index`, or 0 if unknown
+    cdef public size_t backlog_max
+
+    cpdef bint can_feed(self)
+    cdef bint has_space(self) except -1
+    cdef bint holds_back(self, uint64_t committed) noexcept
+    cpdef rewind(self, uint64_t first)
+    cpdef offer(self, list entries, bint small)
+    cdef send_uncommitted(self, list entries)
+    cdef bint send_early(self, list entries) except -1
     cpdef feed(self, log, uint64_t committed)
+    cdef mark_sent(self, entries)
+    cdef send_feed(self, uint64_t commit, uint64_t term, entries)

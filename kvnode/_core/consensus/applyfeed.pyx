@@ -1,166 +1,155 @@
-"""What goes ahead to the applier, and when it is told that it may apply.
+"""Sends log entries and the commit index to the applier, where server/applier/pending queues them.
 
-Role: consensus' end of the link to its applier, as decisions: which entries leave while they are
-still being synced, which wait for their border and leave with it, and when a border is due. What
-the other end makes of the frames is in server/applier/pending. Caller: server/consensus/consensus
-and its helpers, through `ApplierLink`. Of the log they use `last_index`, `term` and `entries`,
-whether durable or not.
+    a Ready's entries are being synced           -> `offer` may send them before they commit
+    a turn ends                                  -> `feed` sends the rest and the commit index
+    an applier connects or installs a snapshot   -> `resume_after`
 
-    Ready's entries -> `persist` (`append`, then `go` for each batch) -> entries that go ahead
-    end of a turn   -> `feed` (`take`, until nothing is due) -> entries, and how far they count
-    the applier greets, or goes on from a snapshot -> `begin`
-
-A small entry that is alone is *fresh*: it waits for its commit, and goes with it in one frame.
-Another one after it lets both go ahead. Entries leave while less than `backlog_max` bytes wait on
-the link.
+A small entry is *deferred*: it waits for its commit, so that one frame carries both. If another
+entry follows first, both are sent uncommitted. Entries are sent while less than `backlog_max` bytes
+are queued on the link. They are read from the log whether they are durable or not.
 
 Invariants:
- A1 entries leave in order without a gap; an index that has left leaves again only when its entry
-    was replaced, or the applier began anew.
- A2 a border is committed, has left, and is told once.
- A3 what is replaced has left before, or never leaves.
+ A1 Entries are sent in order without gaps. An index is sent again only if its entry was replaced or
+    the applier has restarted.
+ A2 Each commit index is sent once, and covers only entries that are committed and have been sent.
+ A3 An entry is never sent after it has been replaced.
 """
 
-from libc.stdint cimport uint64_t
+from libc.stdint cimport uint8_t, uint64_t
+
+from kvnode._core.bytes.buf cimport kv_store_u64
 
 from kvnode._core.raft.codec import encode_entries
-
 from kvnode.base.failpoint import armed, hit
 from kvnode.base.limits import MIB
-from kvnode.net.frames import PAIR, Frame
+from kvnode.net.frames import Frame
 
 SEND_BYTES = 4 * MIB
 BACKLOG_BYTES = 32 * MIB
-AHEAD = PAIR.pack(0, 0)     # the border of a frame that brings no news of it
-NO_ROOM_SECONDS = 0.002
-cdef size_t MOST = SEND_BYTES
+RETRY_SECONDS = 0.002
 cdef int FEED = Frame.FEED
 cdef dict ARMED = armed
 
 
-cdef class ApplyFeed:
-    """How far one applier was sent the log, and how far it was told to apply."""
+cdef inline uint64_t index_of(entry) except? 0:
+    return (<tuple> entry)[0]
 
-    def __init__(self, size_t backlog_max=BACKLOG_BYTES):
-        self.backlog_max = backlog_max
-        self.fresh = []
 
-    cpdef begin(self, uint64_t index):
-        """The applier has what is up to `index`, and nothing after it."""
-        self.sent_index = self.border = index
-
-    cpdef persist(self, list entries, bint small, applier, send):
-        """A Ready's entries are in the log, and are being synced: some go to the applier now.
-        `applier` None: nobody is there who may have them."""
-        for batch in self.append(entries, small):
-            if applier is not None and <size_t> applier.backlog < self.backlog_max \
-                    and <uint64_t> batch[0][0] == self.sent_index + 1:
-                self.sent_index = batch[len(batch) - 1][0]
-                send(AHEAD, encode_entries(batch))
-
-    cdef bint early(self, list entries, applier, send) except -1:
-        """An entry whose border is sure to be the next frame: the term in its own head says so, and
-        lets a compiled applier execute it at once. False: it was not sent."""
-        if applier is None or applier.backlog or len(entries) != 1 \
-                or <uint64_t> entries[0][0] != self.sent_index + 1:
-            return False
-        self.sent_index += 1
-        send(PAIR.pack(0, entries[0][1]), encode_entries(entries))
-        return True
-
-    cpdef bint feed(self, log, uint64_t committed, applier, send) except -1:
-        """Sends what the applier has not got from the log, and the border. True: there is more, and
-        no room for it: call again soon."""
-        cdef bint room = True
-        cdef list parts
-        if applier is None:
-            self.fresh = []     # it leaves from the log later
-            return False
-        while True:
-            room = <size_t> applier.backlog < self.backlog_max
-            parts = self.take(log, committed, room)
-            if not parts:
-                return not room and not self.fresh and self.sent_index < <uint64_t> log.last_index
-            send(*parts)
-
-    cpdef list append(self, list entries, bint small):
-        """A Ready's entries are in the log; which go ahead now, each batch as one frame."""
-        cdef list fresh = self.fresh
-        cdef uint64_t first = entries[0][0]
-        if fresh and first <= <uint64_t> fresh[len(fresh) - 1][0]:
-            fresh = [entry for entry in fresh if entry[0] < first]
-        if first <= self.sent_index:
-            self.sent_index = first - 1    # what went ahead is replaced
-        self.fresh = []
-        if fresh:
-            return [fresh, entries]
-        if small:
-            self.fresh = entries
-            return []
-        return [entries]
-
-    cpdef list take(self, log, uint64_t committed, bint room):
-        """The next FEED that is due, entries only if there is `room`. Empty: none."""
-        cdef list fresh = self.fresh
-        cdef uint64_t end = log.last_index, border
-        cdef bint newest
-        head, entries = AHEAD, None
-        if fresh:
-            newest = <uint64_t> fresh[0][0] == self.sent_index + 1 \
-                and <uint64_t> fresh[len(fresh) - 1][0] == end
-            if newest and committed < <uint64_t> fresh[0][0]:
-                end = self.sent_index       # they wait
-            else:
-                self.fresh = []
-                if newest and committed >= end:
-                    entries = fresh
-        if entries is None and self.sent_index < end and room:
-            entries = log.entries(self.sent_index + 1, end + 1, MOST)
-        if entries is not None:
-            self.sent_index = entries[len(entries) - 1][0]
-        border = min(committed, self.sent_index)
-        if border > self.border:
-            self.border, head = border, PAIR.pack(border, log.term(border))
-        elif entries is None:
-            return []
-        return [head] if entries is None else [head, encode_entries(entries)]
+cdef inline object last_of(entries):
+    return entries[len(entries) - 1]
 
 
 cdef class ApplierLink:
-    """Consensus' end of the link to its applier; the processes at its other end come and go.
+    """Consensus' end of the link to the applier. It outlives restarts of the applier."""
 
-    Knows who is there and whether it may be sent entries, and sends what `ahead` decides.
-    """
-
-    def __init__(self, server, loop, ApplyFeed ahead not None):
+    def __init__(self, server, loop):
         self.server = server
         self.loop = loop
-        self.ahead = ahead
+        self.backlog_max = BACKLOG_BYTES
+        self.deferred = []
 
     def send(self, int kind, *parts):
-        """One frame; False: no applier is there."""
+        """Sends one frame. Returns False if no applier is connected."""
         if self.peer is None:
             return False
         self.server.send(self.peer, kind, *parts)
         return True
 
-    cpdef fed(self):
-        """The applier, if it may be sent entries."""
-        return None if self.installing or self.quarantined or self.held else self.peer
+    def resume_after(self, uint64_t index):
+        """Records that the applier has all entries up to `index` and none after it."""
+        self.sent_index = self.sent_commit = index
+        self.sent_term = 0
 
-    cdef bint holds_back(self, uint64_t committed):
+    cpdef bint can_feed(self):
+        return self.peer is not None and not (self.installing or self.quarantined or self.held)
+
+    cdef bint has_space(self) except -1:
+        return <size_t> self.peer.backlog < self.backlog_max
+
+    cdef bint holds_back(self, uint64_t committed) noexcept:
         """Returns whether committed entries are waiting for the next batch."""
-        return self.held and self.ahead.border < committed
+        return self.held and self.sent_commit < committed
 
-    def send_entries(self, border, entries=b""):
-        """One frame that `ahead` gives out."""
-        if ARMED and border is not AHEAD:
-            hit("border")
-        self.server.send(self.peer, FEED, border, entries)
-        if ARMED and border is not AHEAD:
-            hit("bordered")
+    cpdef rewind(self, uint64_t first):
+        """Forgets the entries from index `first` on, because the log has replaced them."""
+        if self.deferred and first <= index_of(last_of(self.deferred)):
+            self.deferred = [entry for entry in self.deferred if index_of(entry) < first]
+        if first <= self.sent_index:
+            self.sent_index, self.sent_term = first - 1, 0
+
+    cpdef offer(self, list entries, bint small):
+        """Sends or defers entries that were just appended to the log."""
+        self.rewind(index_of(entries[0]))
+        if self.deferred:
+            self.send_uncommitted(self.deferred)
+            self.deferred = []
+            self.send_uncommitted(entries)
+        elif small:
+            self.deferred = entries
+        else:
+            self.send_uncommitted(entries)
+
+    cdef send_uncommitted(self, list entries):
+        """Sends the entries if possible. Otherwise `feed` reads them from the log later."""
+        if self.can_feed() and self.has_space() and index_of(entries[0]) == self.sent_index + 1:
+            self.mark_sent(entries)
+            self.send_feed(0, 0, entries)
+
+    cdef bint send_early(self, list entries) except -1:
+        """Sends a single entry that the next frame is certain to commit, so that the applier's fast
+        path can execute it at once. Returns whether it was sent."""
+        if not self.can_feed() or self.peer.backlog or len(entries) != 1 \
+                or index_of(entries[0]) != self.sent_index + 1:
+            return False
+        self.mark_sent(entries)
+        self.send_feed(0, self.sent_term, entries)
+        return True
 
     cpdef feed(self, log, uint64_t committed):
-        """Sends what the applier has not got from the log, then how far it may apply."""
-        if self.ahead.feed(log, committed, self.fed(), self.send_entries):
-            self.loop.turn_within(NO_ROOM_SECONDS)
+        """Sends the entries that the applier lacks, and the index up to which it may apply."""
+        cdef list deferred = self.deferred
+        cdef uint64_t end, commit, term
+        if not self.can_feed():
+            self.deferred = []      # they will be read from the log
+            return
+        end, entries = log.last_index, None
+        if deferred:
+            is_tail = (index_of(deferred[0]) == self.sent_index + 1
+                       and index_of(last_of(deferred)) == end)
+            if is_tail and committed <= self.sent_index:
+                end = self.sent_index       # they stay deferred
+            else:
+                self.deferred = []
+                if is_tail and committed >= end:
+                    entries = deferred
+        while True:
+            if entries is None and self.sent_index < end and self.has_space():
+                entries = log.entries(self.sent_index + 1, end + 1, SEND_BYTES)
+            if entries is not None:
+                self.mark_sent(entries)
+            commit = min(committed, self.sent_index)
+            if commit > self.sent_commit:
+                self.sent_commit = commit
+                term = self.sent_term if commit == self.sent_index else 0
+                self.send_feed(commit, term or log.term(commit), entries)
+            elif entries is not None:
+                self.send_feed(0, 0, entries)
+            else:
+                break
+            entries = None
+        if self.sent_index < end:
+            self.loop.turn_within(RETRY_SECONDS)
+
+    cdef mark_sent(self, entries):
+        self.sent_index, self.sent_term, _, _ = <tuple> last_of(entries)
+
+    cdef send_feed(self, uint64_t commit, uint64_t term, entries):
+        """Sends one FEED frame. `entries` may be None."""
+        cdef uint8_t header[16]
+        kv_store_u64(header, commit)
+        kv_store_u64(header + 8, term)
+        if ARMED and term:
+            hit("commit-sending")
+        self.server.send(self.peer, FEED, header[:16], encode_entries(entries) if entries else b"")
+        if ARMED and term:
+            hit("commit-sent")

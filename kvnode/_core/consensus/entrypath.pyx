@@ -257,7 +257,7 @@ cdef class EntryPath:
             WORD_COMMIT, node.log.handed_applying | (SOLE_FLAG if node.sole_voter else 0))
         if ready.messages:
             self.send(ready.messages)
-        if ready.committed is not None and ready.entries and applier.ahead.fresh:
+        if ready.committed is not None and ready.entries and applier.deferred:
             # The applier gets the committed entry now, so that it doesn't wait for the next sync.
             applier.feed(self.wal, node.log.handed_applying)
         if ready.needs_persist:
@@ -283,11 +283,11 @@ cdef class EntryPath:
         applier.held &= small
         if self.node.sole and self.quick and small and len(entries) == 1 \
                 and is_lone((<tuple> entries[0])[3], size) and self.wal.is_quiet(size) \
-                and applier.ahead.early(entries, applier.fed(), applier.send_entries):
+                and applier.send_early(entries):
             entries = []    # the applier executes it during the sync
         self.write(ready, small)
         if entries:
-            applier.ahead.persist(entries, small, applier.fed(), applier.send_entries)
+            applier.offer(entries, small)
         if size and self.members.net is not None:
             self.kept.on_appended(ready.entries[0][0], size)
 

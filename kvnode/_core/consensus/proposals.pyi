@@ -2,7 +2,7 @@ import builtins
 from collections.abc import Callable
 from typing import TypeAlias
 
-from kvnode.net.peer import Peer
+from kvnode.net.link import Peer
 
 Proposal: TypeAlias = tuple[Peer | None, bytes]
 

@@ -1,15 +1,13 @@
 """Requests that wait to become an entry of the log.
 
-Role: keeps what gateways, other members and this node itself have proposed since the last entry,
-in order, and counts its bytes. Nobody else does. A proposal is who proposed and a batch of
-codec/envelope; who: a peer, REMOTE, or None for this process itself.
-Callers: `entrypath`, server/consensus/consensus and its helpers.
+Proposals are kept in order of arrival. Each has an origin and a batch (codec/envelope). The origin
+is a gateway's `Peer`, REMOTE, or None for consensus itself.
 """
 
-from kvnode.net.peer import Peer
+from kvnode.net.link import Peer
 
-Proposal = tuple            # (who, batch)
-REMOTE = Peer("remote")     # another member passed it on
+Proposal = tuple            # (origin, batch)
+REMOTE = Peer("remote")     # forwarded by another member
 
 
 cdef class Proposals:
@@ -19,12 +17,12 @@ cdef class Proposals:
         self.waiting = []
 
     cpdef add(self, peer, bytes batch):
-        """One more, at the end."""
+        """Appends a proposal."""
         self.waiting.append((peer, batch))
         self.bytes += <size_t> len(batch)
 
     cdef list first(self, size_t bytes_max):
-        """As many as fit into `bytes_max`, but at least one. They stay here until `drop`."""
+        """Returns the first proposals that fit into `bytes_max`, but at least one."""
         cdef size_t size = 0, at = 0
         for _, batch in self.waiting:
             size += <size_t> len(batch)
@@ -34,14 +32,14 @@ cdef class Proposals:
         return self.waiting[:at]
 
     cdef int drop(self, size_t count) except -1:
-        """Forgets the first `count`."""
-        for _, batch in self.waiting[:count]:
-            self.bytes -= <size_t> len(batch)
+        """Removes the first `count` proposals."""
+        for i in range(count):
+            self.bytes -= <size_t> len(self.waiting[i][1])
         del self.waiting[:count]
         return 0
 
     def keep(self, wanted):
-        """Takes out, and returns, those that are not `wanted(peer, batch)`."""
+        """Removes and returns the proposals for which `wanted(peer, batch)` is false."""
         taken = [proposal for proposal in self.waiting if not wanted(*proposal)]
         for proposal in taken:
             self.waiting.remove(proposal)
@@ -49,5 +47,5 @@ cdef class Proposals:
         return taken
 
     def on_gone(self, peer):
-        """A gateway is gone: nobody waits for what it proposed."""
+        """Removes the proposals of a peer that has disconnected."""
         self.keep(lambda other, _: other is not peer)

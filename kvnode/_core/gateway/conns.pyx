@@ -82,7 +82,7 @@ cdef class Conns(ResponseWriter):
     """`functions` maps the names of libzmq's functions to their addresses. `socket` is the address
     of a bound ROUTER socket (pyzmq's `underlying`)."""
 
-    def __cinit__(self, dict functions, uintptr_t socket):
+    def __cinit__(self, functions, uintptr_t socket):
         zmq_load(&self.z, functions)
         self.sock = <void *> socket
         self.events = []

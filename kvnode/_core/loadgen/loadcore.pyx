@@ -41,29 +41,13 @@ from kvnode._core.codec.native cimport (
     ANSWER_BYTES, ANSWER_MORE, ANSWER_PART, HEADER_BYTES, ITEM_BYTES, OP_ANSWERS, OP_ERROR,
     OP_REQUESTS, AnswerHead, Header, read_header, write_header, write_item,
 )
+from kvnode._core.net.sockets cimport (
+    EPOLL_CTL_ADD, EPOLL_CTL_MOD, EPOLLIN, EPOLLOUT, MSG_DONTWAIT, MSG_NOSIGNAL, epoll_create1,
+    epoll_ctl, epoll_event, epoll_wait, recv, send,
+)
 
 from kvnode._core.codec.messages import encode_put_batch
 from kvnode.base.codes import Kind
-
-cdef extern from "<sys/socket.h>" nogil:
-    ssize_t send(int fd, const void *data, size_t size, int flags)
-    ssize_t recv(int fd, void *data, size_t size, int flags)
-    enum: MSG_NOSIGNAL
-    enum: MSG_DONTWAIT
-
-cdef extern from "<sys/epoll.h>" nogil:
-    ctypedef union epoll_data_t:
-        uint32_t u32
-    struct epoll_event:
-        uint32_t events
-        epoll_data_t data
-    int epoll_create1(int flags)
-    int epoll_ctl(int epoll, int op, int fd, epoll_event *event)
-    int epoll_wait(int epoll, epoll_event *events, int count, int timeout)
-    enum: EPOLLIN
-    enum: EPOLLOUT
-    enum: EPOLL_CTL_ADD
-    enum: EPOLL_CTL_MOD
 
 cdef extern from "<sys/timerfd.h>" nogil:
     int timerfd_create(int clock, int flags)

@@ -21,7 +21,6 @@ This is a C thread because a Python thread must take the GIL between two groups,
 from libc.errno cimport EINTR, EIO, errno
 from libc.stdint cimport int64_t, uint8_t, uint64_t
 from libc.stdio cimport rename
-from posix.signal cimport SIG_SETMASK, sigfillset, sigset_t
 from posix.uio cimport iovec, pwritev
 from posix.unistd cimport fdatasync, fsync, read, write
 
@@ -29,6 +28,7 @@ import os
 from collections import deque
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_buf_clear, kv_buf_free, kv_buf_grow
+from kvnode._core.bytes.threads cimport pthread_join, pthread_t, start_thread
 from kvnode._core.shared.meters cimport (
     H_WAL_FSYNC, H_WAL_WRITE, M_WAL_BYTES, meter_add, meter_now_ns, meter_observe,
 )
@@ -37,15 +37,10 @@ from kvnode.base.errors import DiskError
 
 
 cdef extern from "threads.h" nogil:
-    int pthread_sigmask(int how, const sigset_t *s, sigset_t *old)
-    ctypedef struct pthread_t:
-        pass
     ctypedef struct pthread_mutex_t:
         pass
     ctypedef struct pthread_cond_t:
         pass
-    int pthread_create(pthread_t *t, void *attr, void *(*run)(void *) noexcept nogil, void *arg)
-    int pthread_join(pthread_t t, void **result)
     int pthread_mutex_init(pthread_mutex_t *m, void *attr)
     int pthread_mutex_destroy(pthread_mutex_t *m)
     int pthread_mutex_lock(pthread_mutex_t *m)
@@ -208,12 +203,7 @@ cdef class LogWriter:
         pthread_cond_init(&self.s.wake, NULL)
         self.held = deque()
         self.s.event_fd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
-        # Block all signals in the new thread, so that they reach Python's poll loop.
-        cdef sigset_t all_signals, before
-        sigfillset(&all_signals)
-        pthread_sigmask(SIG_SETMASK, &all_signals, &before)
-        self.running = pthread_create(&self.thread, NULL, run, &self.s) == 0
-        pthread_sigmask(SIG_SETMASK, &before, NULL)
+        self.running = start_thread(&self.thread, run, &self.s) == 0
         if not self.running:
             raise DiskError("can't start the log's writer thread: the thread limit is reached")
 

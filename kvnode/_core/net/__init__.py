@@ -1,1 +1,1 @@
-"""System calls of the links."""
+"""The compiled event loop and the links between processes and members."""

@@ -1,117 +1,117 @@
-"""What each frame between members needs: its way out, and the look at its header when it comes.
+"""The per-frame work of `net/peernet.PeerNet`: choosing the socket and caching headers.
 
-Role: `net/peernet.PeerNet` is built on it, which owns the sockets and has the contract; it has
-`header_of`, `send_large`, `check` and `on_monitor`, which are called here.
+The subclass owns the sockets and documents the invariants. It provides `header_of`, `send_large`,
+`check` and `on_monitor` for the rare cases.
 """
 
-from cpython.bytes cimport PyBytes_GET_SIZE
-
-from kvnode._core.net.unixlink cimport c_epoll_wait, epoll_event
+from kvnode._core.net.eventloop cimport Poller
+from kvnode._core.net.sockets cimport EPOLLIN, EVENTS, epoll_event, epoll_wait
 from kvnode._core.net.zmqio cimport SocketIO
 from kvnode._core.shared.meters cimport P_RECEIVED, meter_add
-
-import select
 
 from kvnode.net.peers import Incoming
 
 cdef enum:
-    SHARED_BYTES = 65536          # payloads from here on are not copied into libzmq
+    LARGE_BYTES = 65536           # payloads of at least this size are not copied into libzmq
     RECEIVE_MAX = 512
-    EVENTS = 64
 
-# A named tuple's own constructor is interpreted.
-cdef object new_tuple = tuple.__new__
+cdef object new_tuple = tuple.__new__       # a named tuple's own constructor is interpreted
 
 
-cdef class PeerLinks:
-    """The sockets of one member's peer port, and of those to the others."""
+cdef class PeerLinks(Poller):
+    """A member's listening socket and its sockets to the other members."""
 
-    def __init__(self, SocketIO router not None, int router_fd):
-        self.poll = select.epoll()
-        self.poll_fd = self.poll.fileno()
+    cdef readonly SocketIO router
+    cdef dict peers                     # (urgent, bulk, monitor) sockets by member
+    cdef dict sockets                   # by descriptor
+    cdef list sources                   # the sockets on which frames can arrive
+    cdef readonly dict headers          # encoded outgoing headers by (member, kind)
+    cdef readonly dict accepted         # decoded incoming headers by their bytes
+    cdef public unsigned long long dropped
+
+    def __init__(self, SocketIO router not None):
         self.router = router
-        self.router_fd = router_fd
-        self.poll.register(router_fd, select.EPOLLIN)
-        self.ways = {}
-        self.sources = [(router_fd, router)]
-        self.monitors = []
+        self.poll.register(router.fd, EPOLLIN)
+        self.peers = {}
+        self.sockets = {router.fd: router}
+        self.sources = [router]
         self.headers = {}
-        self.good = {}
+        self.accepted = {}
 
-    def watch(self, int fd) -> None:
-        """Another socket's descriptor."""
-        self.poll.register(fd, select.EPOLLIN)
+    def add_peer(self, peer, SocketIO urgent, SocketIO bulk, SocketIO monitor) -> None:
+        """Starts to use a member's sockets."""
+        cdef SocketIO io
+        self.peers[peer] = (urgent, bulk, monitor)
+        self.sources += (urgent, bulk)
+        for io in self.peers[peer]:
+            self.sockets[io.fd] = io
+            self.poll.register(io.fd, EPOLLIN)
 
-    def unwatch(self, int fd) -> None:
-        """One that is closed."""
-        self.poll.unregister(fd)
+    def remove_peer(self, peer) -> None:
+        """Stops using a member's sockets. Call this before closing them."""
+        cdef SocketIO io
+        self.sources = [source for source in self.sources if source not in self.peers[peer]]
+        for io in self.peers.pop(peer):
+            del self.sockets[io.fd]
+            self.poll.unregister(io.fd)
 
-    def fileno(self) -> int:
-        """Readable when something may have come."""
-        return self.poll_fd
-
-    def pending(self) -> bool:
-        """ZeroMQ's descriptors are edge-triggered: ask the sockets."""
-        for _, io in self.sources:
+    cdef bint has_pending(self) except -1:
+        for io in self.sources:
             if (<SocketIO> io).pending():
                 return True
         return False
 
-    cpdef bint send(self, member, int kind, bytes payload, bint urgent=False) except -1:
-        """Queues a frame; False: it was dropped (no such peer, not connected, queue full)."""
-        cdef bint taken
-        way = self.ways.get(member)
-        if way is None:
+    def send(self, member, int kind, bytes payload, bint urgent=False) -> bool:
+        """Queues a frame. Returns False if the peer is unknown, disconnected or its queue full."""
+        cdef bint queued
+        cdef tuple peer = self.peers.get(member)
+        if peer is None:
             return False
+        cdef SocketIO io = peer[0 if urgent else 1]
         header = self.headers.get((member, kind))
         if header is None:
             header = self.headers[member, kind] = self.header_of(member, kind)
-        if PyBytes_GET_SIZE(payload) < SHARED_BYTES:
-            taken = (<SocketIO> (<tuple> way)[0 if urgent else 1]).send(header, payload)
+        if len(payload) < LARGE_BYTES:
+            queued = io.send(header, payload)
         else:
-            taken = self.send_large(member, header, payload, urgent)
-        if not taken:
+            queued = self.send_large(member, io, header, payload)
+        if not queued:
             self.dropped += 1
-        return taken
+        return queued
 
     def receive(self) -> list:
-        """Checked frames that came, at most RECEIVE_MAX of a socket. Blocking: never."""
+        """Returns the accepted frames, at most RECEIVE_MAX per socket. Blocking: never."""
         cdef epoll_event events[EVENTS]
-        cdef list out = [], messages, parts, ready
+        cdef list frames = []
         cdef SocketIO io
-        cdef int i, n = c_epoll_wait(self.poll_fd, events, EVENTS, 0)
-        ready = [events[i].data.fd for i in range(n)]
-        for fd, source in self.sources:
-            io = source
-            if not io.used and fd not in ready:
-                continue    # a look into libzmq costs several system calls
-            messages = []
-            io.receive(messages, RECEIVE_MAX)
-            for parts in messages:
-                route = parts.pop(0) if io is self.router else b""
-                header = self.good.get(parts[0]) if len(parts) == 2 else None
-                if header is None:
-                    header = self.check(route, parts)
-                    if header is None:
-                        continue
-                out.append(new_tuple(Incoming, (header.sender, header.kind, parts[1], route)))
-                self.count_received(header.sender, len(parts[0]) + len(parts[1]))
-        for fd, source, member in self.monitors:
-            if (<SocketIO> source).used or fd in ready:
+        cdef int i, _count
+        for i in range(epoll_wait(self.poll_fd, events, EVENTS, 0)):
+            (<SocketIO> self.sockets[events[i].data.fd]).used = True
+        for io in self.sources:
+            for _count in range(RECEIVE_MAX):
+                # Querying an idle socket would cost several system calls.
+                if not io.used or (parts := io.receive()) is None:
+                    break
+                self.accept(parts.pop(0) if io is self.router else b"", parts, frames)
+        for member, (_, _, io) in self.peers.items():
+            if io.used:
                 self.on_monitor(member)
-        return out
+        return frames
 
-    def count_received(self, member, size_t size):
-        """For metrics, of those that frames go to."""
-        way = self.ways.get(member)
-        if way is not None:
-            meter_add((<SocketIO> (<tuple> way)[0]).peer + P_RECEIVED, size)
+    cdef accept(self, route, list parts, list frames):
+        """Appends a message to `frames` unless its header is refused."""
+        header = self.accepted.get(parts[0]) if len(parts) == 2 else None
+        if header is None and (header := self.check(route, parts)) is None:
+            return
+        kind, _, sender, _, _ = <tuple> header
+        frames.append(new_tuple(Incoming, (sender, kind, parts[1], route)))
+        if (peer := self.peers.get(sender)) is not None:
+            meter_add((<SocketIO> peer[0]).counters + P_RECEIVED, len(parts[0]) + len(parts[1]))
 
 
-def deliver(list frames, dict heard, double now, dict handlers):
-    """Each frame to the handler of its kind; `heard` says when each member was heard last."""
+def deliver(list frames, dict last_seen, double now, dict handlers):
+    """Passes each frame to the handler for its kind, and records when its sender was seen."""
     for frame in frames:
-        heard[(<tuple> frame)[0]] = now
-        handler = handlers.get((<tuple> frame)[1])
-        if handler is not None:
+        last_seen[(<tuple> frame)[0]] = now
+        if (handler := handlers.get((<tuple> frame)[1])) is not None:
             handler(frame)

@@ -1,191 +1,198 @@
-"""TLS between members: one thread that moves bytes between a peer's socket and libzmq's.
+# distutils: language = c++
+"""TLS between members: a thread that relays bytes between peers' sockets and libzmq's.
 
-Role: accepts, makes handshakes, encrypts and decrypts, all outside the GIL. libzmq speaks to a Unix
-socket, its peer to TLS. Who may connect, and where to, is decided by the caller, net/tlslinks, when
-a handshake is done: `reports` tells it, `open` or `end` is its answer.
+The thread accepts connections, runs handshakes, encrypts and decrypts, all without the GIL. Its
+caller, net/tlslinks, gets finished handshakes from `reports` and responds with `open` or `drop`.
+The caller also handles files, names, addresses and retries.
 
     libzmq -- Unix socket -- relay == TLS over TCP == relay -- Unix socket -- libzmq
 
 Invariants:
-  1. What one end closes, or refuses, is closed at the other at once, after the bytes that came
-     before.
-  2. A link moves at most SLICE_BYTES before the others have their turn, and one handshake is
-     continued a turn, after all of them: neither a snapshot nor a flood of strangers holds up a
-     heartbeat.
-  3. Memory is bounded: SHAKING_MAX handshakes, of which the oldest gives way, each SHAKE_SECONDS at
-     most; LINKS_MAX links in all, with 2 buffers each from `open` on.
-  4. The thread owns all links. The other side reaches it by orders in a pipe, and hears of it by
-     reports in another one.
-
-Deliberately absent: files, names, addresses, retries.
+  1. When one end of a link closes, the earlier bytes are delivered and the other end is closed.
+  2. Each turn relays about SLICE_BYTES per link and direction, then advances one handshake. So
+     neither a snapshot nor a flood of connections delays a heartbeat.
+  3. Memory is bounded. There are at most LINKS_MAX links, and only open ones have buffers. Above
+     HANDSHAKES_MAX, the oldest incoming handshake is dropped. Each has HANDSHAKE_SECONDS to finish.
+  4. The thread owns all links. It receives commands through one pipe and reports through another.
+  5. A dropped link is freed only when `run` takes it from a queue. Until then, pointers to it in
+     epoll events or in `expire` stay valid.
 """
 
-from cpython.bytes cimport PyBytes_FromStringAndSize
 from libc.errno cimport EAGAIN, EINTR, errno
 from libc.stdint cimport uint8_t, uint32_t, uint64_t, uintptr_t
 from libc.stdlib cimport calloc, free, malloc
 from libc.string cimport memcpy, strncpy
+from libcpp.algorithm cimport find
+from libcpp.deque cimport deque
+from libcpp.vector cimport vector
+from posix.unistd cimport close, read, write
 
-from kvnode._core.net.tlsfn cimport (
-    SSL_CTRL_HOST_NAME_, SSL_CTRL_MODE_, SSL_MODES_, SSL_WANT_READ_, SSL_WANT_WRITE_, Tls, tls_load,
+from kvnode._core.bytes.buf cimport kv_buf, kv_buf_free, kv_buf_grow, kv_load_u32, kv_put_u32
+from kvnode._core.bytes.threads cimport pthread_join, pthread_t, start_thread
+from kvnode._core.net.sockets cimport (
+    EPOLL_CLOEXEC, EPOLL_CTL_ADD, EPOLL_CTL_MOD, EPOLLERR, EPOLLET, EPOLLHUP, EPOLLIN, EPOLLOUT,
+    EPOLLRDHUP, EVENTS, MSG_DONTWAIT, MSG_NOSIGNAL, SOCK_CLOEXEC, SOCK_NONBLOCK, accept4,
+    epoll_create1, epoll_ctl, epoll_event, epoll_wait, recv, send, setsockopt, sockaddr, socklen_t,
 )
 from kvnode._core.shared.meters cimport meter_now_ns
 
+import _ssl
+import ctypes
 import os
 import ssl
 from typing import NamedTuple
 
 from kvnode.base.errors import KvnodeError
 
-cdef extern from "<sys/epoll.h>" nogil:
-    ctypedef union epoll_data_t:
-        uint64_t u64
-    cdef struct epoll_event:
-        uint32_t events
-        epoll_data_t data
-    int epoll_create1(int flags)
-    int epoll_ctl(int epfd, int op, int fd, epoll_event *event)
-    int epoll_wait(int epfd, epoll_event *events, int most, int timeout)
-    uint32_t EPOLLIN, EPOLLOUT, EPOLLRDHUP, EPOLLHUP, EPOLLERR, EPOLLET
-    int EPOLL_CTL_ADD, EPOLL_CTL_MOD, EPOLL_CLOEXEC
-
-cdef extern from "<sys/socket.h>" nogil:
-    ctypedef uint32_t socklen_t
-    cdef struct sockaddr:
-        pass
-    int accept4(int fd, sockaddr *address, socklen_t *size, int flags)
-    int setsockopt(int fd, int level, int name, const void *value, socklen_t size)
-    ssize_t c_recv "recv"(int fd, void *p, size_t n, int flags)
-    ssize_t c_send "send"(int fd, const void *p, size_t n, int flags)
-    int SOCK_NONBLOCK, SOCK_CLOEXEC, MSG_DONTWAIT, MSG_NOSIGNAL
-
-cdef extern from "<netinet/in.h>" nogil:
-    int IPPROTO_TCP
-
 cdef extern from "<netinet/tcp.h>" nogil:
-    int TCP_NODELAY
+    int SOL_TCP, TCP_NODELAY
 
-cdef extern from "<unistd.h>" nogil:
-    ssize_t c_read "read"(int fd, void *p, size_t n)
-    ssize_t c_write "write"(int fd, const void *p, size_t n)
-    int c_close "close"(int fd)
+# --- OpenSSL --------------------------------------------------------------------------------------
 
-cdef extern from "threads.h" nogil:
-    ctypedef struct sigset_t:
-        pass
-    int SIG_SETMASK
-    int sigfillset(sigset_t *s)
-    int pthread_sigmask(int how, const sigset_t *s, sigset_t *old)
-    ctypedef struct pthread_t:
-        pass
-    int pthread_create(pthread_t *t, void *attr, void *(*run)(void *) noexcept nogil, void *arg)
-    int pthread_join(pthread_t t, void **result)
+cdef enum:
+    SSL_ERROR_WANT_READ = 2
+    SSL_ERROR_WANT_WRITE = 3
+    SSL_CTRL_MODE = 33
+    SSL_CTRL_HOST_NAME = 55
+    SSL_MODES = 1 | 2         # allow partial writes, and retries from a buffer that has moved
+
+ctypedef void *(*fn_pointer)(void *) noexcept nogil
+ctypedef void (*fn_void)(void *) noexcept nogil
+ctypedef int (*fn_int)(void *) noexcept nogil
+ctypedef long (*fn_long)(void *) noexcept nogil
+ctypedef int (*fn_with_int)(void *, int) noexcept nogil
+ctypedef long (*fn_ctrl)(void *, int, long, void *) noexcept nogil
+ctypedef int (*fn_io)(void *, void *, int) noexcept nogil
+ctypedef void *(*fn_item)(void *, int) noexcept nogil
+ctypedef int (*fn_encode)(void *, uint8_t **) noexcept nogil
+ctypedef const char *(*fn_text)(long) noexcept nogil
+ctypedef unsigned long (*fn_error)() noexcept nogil
+ctypedef void (*fn_clear)() noexcept nogil
+
+
+cdef uintptr_t openssl(str name) except 0:
+    """Returns a function's address in the OpenSSL that Python's `ssl` creates its contexts with."""
+    library = ctypes.CDLL(getattr(_ssl, "__file__", None))
+    try:
+        return ctypes.cast(library[name], ctypes.c_void_p).value
+    except AttributeError as error:
+        raise KvnodeError(
+            f"TLS between members needs a Python whose OpenSSL is a shared library: {error}"
+        ) from None
+
+
+cdef fn_pointer SSL_new = <fn_pointer> openssl("SSL_new")
+cdef fn_void SSL_free = <fn_void> openssl("SSL_free")
+cdef fn_int SSL_CTX_up_ref = <fn_int> openssl("SSL_CTX_up_ref")
+cdef fn_void SSL_CTX_free = <fn_void> openssl("SSL_CTX_free")
+cdef fn_with_int SSL_set_fd = <fn_with_int> openssl("SSL_set_fd")
+cdef fn_void SSL_set_accept_state = <fn_void> openssl("SSL_set_accept_state")
+cdef fn_void SSL_set_connect_state = <fn_void> openssl("SSL_set_connect_state")
+cdef fn_ctrl SSL_ctrl = <fn_ctrl> openssl("SSL_ctrl")
+cdef fn_with_int SSL_set_read_ahead = <fn_with_int> openssl("SSL_set_read_ahead")
+cdef fn_int SSL_do_handshake = <fn_int> openssl("SSL_do_handshake")
+cdef fn_io SSL_read = <fn_io> openssl("SSL_read")
+cdef fn_io SSL_write = <fn_io> openssl("SSL_write")
+cdef fn_with_int SSL_get_error = <fn_with_int> openssl("SSL_get_error")
+cdef fn_long SSL_get_verify_result = <fn_long> openssl("SSL_get_verify_result")
+cdef fn_pointer SSL_get0_verified_chain = <fn_pointer> openssl("SSL_get0_verified_chain")
+cdef fn_int OPENSSL_sk_num = <fn_int> openssl("OPENSSL_sk_num")
+cdef fn_item OPENSSL_sk_value = <fn_item> openssl("OPENSSL_sk_value")
+cdef fn_encode i2d_X509 = <fn_encode> openssl("i2d_X509")
+cdef fn_text X509_verify_cert_error_string = <fn_text> openssl("X509_verify_cert_error_string")
+cdef fn_error ERR_peek_error = <fn_error> openssl("ERR_peek_error")
+cdef fn_clear ERR_clear_error = <fn_clear> openssl("ERR_clear_error")
+cdef fn_text ERR_reason_error_string = <fn_text> openssl("ERR_reason_error_string")
+
+
+cdef bint would_block(void *tls, int result) noexcept nogil:
+    cdef int error = SSL_get_error(tls, result)
+    return error == SSL_ERROR_WANT_READ or error == SSL_ERROR_WANT_WRITE
+
+
+# --- links ----------------------------------------------------------------------------------------
 
 cdef enum:
     BUFFER_BYTES = 65536
     SLICE_BYTES = 131072
-    SHAKING_MAX = 256
+    HANDSHAKES_MAX = 256
     LINKS_MAX = 1024
-    SHAKE_SECONDS = 10
-    LAST_SECONDS = 5          # for bytes to an end that does not read, after the other has closed
+    HANDSHAKE_SECONDS = 10
+    LINGER_SECONDS = 5        # for delivering the last bytes after one end has closed
     TICK_MS = 500
-    EVENTS = 64
-    ADDRESS_BYTES = 28        # of sockaddr_in6
+    ADDRESS_BYTES = 28        # the size of sockaddr_in6
     ERROR_BYTES = 128
-    ACCEPTED = 1 << 30        # numbers of links that came begin here
+    INCOMING = 1 << 30        # incoming links have numbers above this
 
 cdef enum Stage:
-    LISTENS, SHAKES, WAITS, OPEN, OVER
+    LISTENING, HANDSHAKING, REPORTED, OPEN, DROPPED
 
-cdef enum Order:
-    PRESENT, LISTEN, DIAL, ADMIT, END, STOP
+cdef enum Command:
+    SET_CONTEXT, LISTEN, DIAL, ADMIT, DROP, STOP
 
-cdef struct order_t:
-    uint64_t what
+cdef struct command_t:
+    Command kind
+    int fd
     uint64_t link
-    uint64_t fd
     void *tls
 
 cdef struct buffer_t:
     uint8_t *p
-    size_t at               # what waits to be written
+    size_t at               # the bytes from `at` to `end` are not written yet
     size_t end
 
 cdef struct link_t:
     uint64_t number
     int stage
-    int net                 # the peer's socket
-    int local               # libzmq's
-    bint net_ready          # may have something to read
+    int net                 # the socket to the peer
+    int local               # the socket to libzmq
+    bint net_ready          # the socket may be readable
     bint local_ready
-    bint local_over         # libzmq has closed its end
+    bint local_closed       # libzmq has closed its end
     bint queued
-    uint64_t until_ns       # when it is dropped; 0: never
+    uint64_t until_ns       # when the link times out, or 0
     void *tls
-    buffer_t out            # from libzmq to the peer
-    buffer_t back
+    buffer_t outbound       # from libzmq to the peer
+    buffer_t inbound
     uint8_t address[ADDRESS_BYTES]
-    link_t *before          # in the list of all, oldest first
-    link_t *after
-    link_t *next            # in a queue
 
-cdef struct queue_t:
-    link_t *first
-    link_t *last
-    int count
+ctypedef link_t *link_p
 
 cdef struct report_t:
     uint64_t link
     uint8_t address[ADDRESS_BYTES]
     char error[ERROR_BYTES]
-    size_t size             # of the chain: each certificate after its length, a u32
-    uint8_t *chain
+    kv_buf chain            # u32 length and DER bytes of each certificate
 
-cdef struct relay_t:
-    Tls t
+cdef cppclass relay_t:
     pthread_t thread
     int poll
-    int orders              # the ends of the pipes that are the thread's
+    int commands            # the thread's ends of the two pipes
     int reports
-    void *context           # for peers that connect
-    link_t *first
-    link_t *last
-    queue_t busy            # links that may have bytes to move
-    queue_t shaking         # links whose handshake may go on
+    void *context           # for incoming connections
+    vector[link_p] links    # oldest first
+    deque[link_p] busy      # links that may have bytes to relay
+    deque[link_p] handshaking       # links whose handshake may be able to advance
     uint64_t accepted
-    int links
     int handshakes
-    uint64_t said_ns        # when a stranger's failure was last reported
+    uint64_t reported_ns    # when a failed incoming handshake was last reported
 
 
-# --- links ----------------------------------------------------------------------------------------
+cdef void enqueue(deque[link_p] *queue, link_t *k) noexcept nogil:
+    if not k.queued:
+        queue.push_back(k)
+        k.queued = True
 
 
-cdef void enqueue(queue_t *q, link_t *k) noexcept nogil:
-    if k.queued:
-        return
-    k.queued, k.next = True, NULL
-    if q.last != NULL:
-        q.last.next = k
-    else:
-        q.first = k
-    q.last = k
-    q.count += 1
-
-
-cdef link_t *dequeue(queue_t *q) noexcept nogil:
-    cdef link_t *k = q.first
-    if k != NULL:
-        q.first = k.next
-        if q.first == NULL:
-            q.last = NULL
-        q.count -= 1
-        k.queued = False
+cdef link_t *dequeue(deque[link_p] *queue) noexcept nogil:
+    cdef link_t *k = queue.front()
+    queue.pop_front()
+    k.queued = False
     return k
 
 
 cdef void watch(relay_t *r, link_t *k, int fd, int change, uint32_t more) noexcept nogil:
-    """Edges only: `move` works until there is nothing more to do."""
+    """Watches a socket, edge-triggered. The lowest bit of the event's data marks `local`."""
     cdef epoll_event event
     event.events = EPOLLIN | EPOLLRDHUP | EPOLLET | more
     event.data.u64 = <uint64_t> <uintptr_t> k | (fd == k.local)
@@ -193,72 +200,56 @@ cdef void watch(relay_t *r, link_t *k, int fd, int change, uint32_t more) noexce
 
 
 cdef link_t *new_link(relay_t *r, uint64_t number, int stage, int net, void *tls) noexcept nogil:
-    """Owns its descriptor and its session from here on; NULL without memory."""
+    """Creates a link that takes ownership of `net` and `tls`. Returns NULL if out of memory."""
     cdef link_t *k = <link_t *> calloc(1, sizeof(link_t))
     cdef int on = 1
     if k == NULL:
-        c_close(net)
-        if tls != NULL:
-            r.t.free(tls)
+        close(net)
+        SSL_free(tls)
         return NULL
     k.number, k.stage, k.net, k.local, k.tls = number, stage, net, -1, tls
-    k.before = r.last
-    if r.last != NULL:
-        r.last.after = k
-    else:
-        r.first = k
-    r.last = k
-    r.links += 1
-    if stage == SHAKES:
+    r.links.push_back(k)
+    if stage == HANDSHAKING:
         r.handshakes += 1
-        k.until_ns = meter_now_ns() + <uint64_t> SHAKE_SECONDS * 1000000000
-        setsockopt(net, IPPROTO_TCP, TCP_NODELAY, &on, sizeof(on))
-        r.t.ctrl(tls, SSL_CTRL_MODE_, SSL_MODES_, NULL)
-        r.t.read_ahead(tls, 1)
-        r.t.set_fd(tls, net)
-        enqueue(&r.shaking, k)
+        k.until_ns = meter_now_ns() + <uint64_t> HANDSHAKE_SECONDS * 1000000000
+        setsockopt(net, SOL_TCP, TCP_NODELAY, &on, sizeof(on))
+        SSL_ctrl(tls, SSL_CTRL_MODE, SSL_MODES, NULL)
+        SSL_set_read_ahead(tls, 1)
+        SSL_set_fd(tls, net)
+        enqueue(&r.handshaking, k)
     watch(r, k, net, EPOLL_CTL_ADD, EPOLLOUT)
     return k
 
 
 cdef void drop(relay_t *r, link_t *k) noexcept nogil:
-    """Closes both ends. Its memory is freed when it leaves the queue: events may still name it."""
-    if k.stage == OVER:
+    """Closes both ends, and queues the link to be freed (invariant 5)."""
+    if k.stage == DROPPED:
         return
-    if k.stage == SHAKES:
+    if k.stage == HANDSHAKING:
         r.handshakes -= 1
-    k.stage = OVER
-    if k.tls != NULL:
-        r.t.free(k.tls)
-    c_close(k.net)
+    k.stage = DROPPED
+    SSL_free(k.tls)
+    close(k.net)
     if k.local >= 0:
-        c_close(k.local)
-    free(k.out.p)
-    free(k.back.p)
-    if k.before != NULL:
-        k.before.after = k.after
-    else:
-        r.first = k.after
-    if k.after != NULL:
-        k.after.before = k.before
-    else:
-        r.last = k.before
-    r.links -= 1
+        close(k.local)
+    free(k.outbound.p)
+    free(k.inbound.p)
+    r.links.erase(find(r.links.begin(), r.links.end(), k))
     enqueue(&r.busy, k)
 
 
-cdef link_t *find(relay_t *r, uint64_t number) noexcept nogil:
-    cdef link_t *k = r.first
-    while k != NULL and k.number != number:
-        k = k.after
-    return k
+cdef link_t *find_link(relay_t *r, uint64_t number) noexcept nogil:
+    for k in r.links:
+        if k.number == number:
+            return k
+    return NULL
 
 
 # --- handshakes -----------------------------------------------------------------------------------
 
 
 cdef void accept_all(relay_t *r, link_t *listener) noexcept nogil:
-    """Takes the connections that wait."""
+    """Accepts all waiting connections."""
     cdef uint8_t address[ADDRESS_BYTES]
     cdef socklen_t size
     cdef link_t *k
@@ -270,106 +261,90 @@ cdef void accept_all(relay_t *r, link_t *listener) noexcept nogil:
         if fd < 0:
             if errno == EINTR:
                 continue
-            return      # none is left, or no descriptor: `expire` tries again
-        if r.handshakes >= SHAKING_MAX:
-            k = r.first
-            while k != NULL and (k.stage != SHAKES or k.number < ACCEPTED):
-                k = k.after
-            if k != NULL:
-                drop(r, k)
-        tls = r.t.make(r.context) if r.links < LINKS_MAX else NULL
+            return      # if descriptors have run out, `expire` tries again
+        if r.handshakes >= HANDSHAKES_MAX:
+            for k in r.links:
+                if k.stage == HANDSHAKING and k.number >= INCOMING:
+                    drop(r, k)
+                    break
+        tls = SSL_new(r.context) if r.links.size() < LINKS_MAX else NULL
         if tls == NULL:
-            c_close(fd)
+            close(fd)
             continue
-        r.t.accept_state(tls)
+        SSL_set_accept_state(tls)
         r.accepted += 1
-        k = new_link(r, ACCEPTED + r.accepted, SHAKES, fd, tls)
+        k = new_link(r, INCOMING + r.accepted, HANDSHAKING, fd, tls)
         if k != NULL:
             memcpy(k.address, address, ADDRESS_BYTES)
 
 
-cdef int tell(relay_t *r, link_t *k, const char *error) noexcept nogil:
-    """Reports a handshake that is over. error: NULL if it went well. 0: nobody will hear of it."""
+cdef bint send_report(relay_t *r, link_t *k, const char *error) noexcept nogil:
+    """Reports a finished handshake, with `error` NULL on success. Returns whether it was sent."""
     cdef report_t *report = <report_t *> calloc(1, sizeof(report_t))
-    cdef void *chain = r.t.chain(k.tls) if error == NULL else NULL
-    cdef int i, n = r.t.count(chain) if chain != NULL else 0
+    cdef void *chain = SSL_get0_verified_chain(k.tls) if error == NULL else NULL
     cdef uint8_t *p
-    cdef int size
+    cdef int i, size
     if report == NULL:
-        return 0
+        return False
     report.link = k.number
     memcpy(report.address, k.address, ADDRESS_BYTES)
     if error != NULL:
         strncpy(report.error, error, ERROR_BYTES - 1)
-    for i in range(n):
-        report.size += 4 + r.t.encode(r.t.value(chain, i), NULL)
-    if report.size:
-        report.chain = p = <uint8_t *> malloc(report.size)
-        if p == NULL:
-            free(report)
-            return 0
-        for i in range(n):
-            size = r.t.encode(r.t.value(chain, i), NULL)
-            memcpy(p, &size, 4)
-            p += 4
-            r.t.encode(r.t.value(chain, i), &p)      # moves p to its end
-    if c_write(r.reports, &report, sizeof(report)) != sizeof(report):
-        free(report.chain)
+    for i in range(OPENSSL_sk_num(chain) if chain != NULL else 0):
+        size = i2d_X509(OPENSSL_sk_value(chain, i), NULL)
+        kv_put_u32(&report.chain, size)
+        p = kv_buf_grow(&report.chain, size)
+        if p != NULL:
+            i2d_X509(OPENSSL_sk_value(chain, i), &p)
+    if report.chain.err or write(r.reports, &report, sizeof(report)) != sizeof(report):
+        kv_buf_free(&report.chain)
         free(report)
-        return 0
-    return 1
+        return False
+    return True
 
 
 cdef void fail(relay_t *r, link_t *k, const char *error) noexcept nogil:
-    """A handshake has failed. Of strangers one a second is reported, if it says why."""
+    """Drops a failed handshake. Incoming ones are reported only with a reason, once per second."""
     cdef uint64_t now = meter_now_ns()
-    if k.number < ACCEPTED:
+    if k.number < INCOMING:
         if error == NULL:
             error = b"closed"
-        tell(r, k, error)
-    elif error != NULL and now - r.said_ns > 1000000000:
-        r.said_ns = now
-        tell(r, k, error)
+        send_report(r, k, error)
+    elif error != NULL and now - r.reported_ns > 1000000000:
+        r.reported_ns = now
+        send_report(r, k, error)
     drop(r, k)
 
 
-cdef void shake(relay_t *r, link_t *k) noexcept nogil:
-    """Goes on with a handshake."""
-    cdef int done, why
-    cdef long verdict
-    cdef unsigned long error
-    r.t.clear_errors()
-    done = r.t.handshake(k.tls)
-    if done == 1:
+cdef void advance_handshake(relay_t *r, link_t *k) noexcept nogil:
+    ERR_clear_error()
+    cdef int result = SSL_do_handshake(k.tls)
+    if result == 1:
         r.handshakes -= 1
-        k.stage = WAITS
-        if not tell(r, k, NULL):
+        k.stage = REPORTED
+        if not send_report(r, k, NULL):
             drop(r, k)
-        return
-    why = r.t.error(k.tls, done)
-    if why == SSL_WANT_READ_ or why == SSL_WANT_WRITE_:
-        return
-    verdict, error = r.t.verdict(k.tls), r.t.last_error()
-    if verdict:
-        fail(r, k, r.t.verdict_text(verdict))
-    else:
-        fail(r, k, r.t.error_text(<long> error) if error else NULL)
+    elif not would_block(k.tls, result):
+        verify_error, error = SSL_get_verify_result(k.tls), ERR_peek_error()
+        if verify_error:
+            fail(r, k, X509_verify_cert_error_string(verify_error))
+        else:
+            fail(r, k, ERR_reason_error_string(<long> error) if error else NULL)
 
 
 # --- bytes ----------------------------------------------------------------------------------------
 
 
-cdef int send_out(relay_t *r, link_t *k) noexcept nogil:
-    """From libzmq to the peer. 1: there may be more; 0: not now; -1: an end is closed."""
-    cdef buffer_t *b = &k.out
+cdef int relay_outbound(link_t *k) noexcept nogil:
+    """Relays from libzmq to the peer. Returns 1 if there may be more, 0 to wait, -1 if closed."""
+    cdef buffer_t *b = &k.outbound
     cdef ssize_t n
     cdef size_t moved = 0
-    cdef int why
     while moved < SLICE_BYTES:
         if b.at == b.end:
             if not k.local_ready:
                 return 0
-            n = c_recv(k.local, b.p, BUFFER_BYTES, MSG_DONTWAIT)
+            n = recv(k.local, b.p, BUFFER_BYTES, MSG_DONTWAIT)
             if n < 0 and errno == EINTR:
                 continue
             if n < 0 and errno == EAGAIN:
@@ -377,47 +352,43 @@ cdef int send_out(relay_t *r, link_t *k) noexcept nogil:
                 return 0
             if n <= 0:
                 return -1
-            if n < BUFFER_BYTES and not k.local_over:
-                k.local_ready = False       # it was emptied, and says when more comes
+            if n < BUFFER_BYTES and not k.local_closed:
+                k.local_ready = False       # the socket is empty, and epoll will signal more
             b.at, b.end = 0, n
-        r.t.clear_errors()
-        n = r.t.write(k.tls, b.p + b.at, <int> (b.end - b.at))
+        ERR_clear_error()
+        n = SSL_write(k.tls, b.p + b.at, <int> (b.end - b.at))
         if n <= 0:
-            why = r.t.error(k.tls, <int> n)
-            return 0 if why == SSL_WANT_WRITE_ or why == SSL_WANT_READ_ else -1
+            return 0 if would_block(k.tls, <int> n) else -1
         b.at += n
         moved += n
     return 1
 
 
-cdef int bring_back(relay_t *r, link_t *k) noexcept nogil:
-    """From the peer to libzmq. As `send_out`."""
-    cdef buffer_t *b = &k.back
+cdef int relay_inbound(relay_t *r, link_t *k) noexcept nogil:
+    """Relays from the peer to libzmq. Returns the same values as `relay_outbound`."""
+    cdef buffer_t *b = &k.inbound
     cdef ssize_t n
     cdef size_t moved = 0
-    cdef int why
-    cdef bint over = False
+    cdef bint closed = False
     while moved < SLICE_BYTES:
         if b.at == b.end:
             b.at = b.end = 0
-            while k.net_ready and not over and b.end < BUFFER_BYTES:
-                r.t.clear_errors()
-                n = r.t.read(k.tls, b.p + b.end, <int> (BUFFER_BYTES - b.end))
+            while k.net_ready and not closed and b.end < BUFFER_BYTES:
+                ERR_clear_error()
+                n = SSL_read(k.tls, b.p + b.end, <int> (BUFFER_BYTES - b.end))
                 if n > 0:
                     b.end += n
-                    continue
-                why = r.t.error(k.tls, <int> n)
-                if why == SSL_WANT_READ_ or why == SSL_WANT_WRITE_:
+                elif would_block(k.tls, <int> n):
                     k.net_ready = False
                 else:
-                    over = True
+                    closed = True
             if not b.end:
-                return -1 if over else 0
-        n = c_send(k.local, b.p + b.at, b.end - b.at, MSG_DONTWAIT | MSG_NOSIGNAL)
+                return -1 if closed else 0
+        n = send(k.local, b.p + b.at, b.end - b.at, MSG_DONTWAIT | MSG_NOSIGNAL)
         if n < 0 and errno == EINTR:
             continue
         if n < 0 and errno == EAGAIN:
-            # Asked for only here: a Unix socket tells of room each time that it was read.
+            # Request EPOLLOUT only now, because a Unix socket signals it after every read.
             watch(r, k, k.local, EPOLL_CTL_MOD, EPOLLOUT)
             return 0
         if n < 0:
@@ -427,24 +398,29 @@ cdef int bring_back(relay_t *r, link_t *k) noexcept nogil:
     return 1
 
 
-cdef void move(relay_t *r, link_t *k) noexcept nogil:
-    """A link's turn."""
-    cdef int out = send_out(r, k)
-    cdef int back = bring_back(r, k) if out >= 0 else -1
-    if back < 0:
-        drop(r, k)
-    elif out or back:
-        enqueue(&r.busy, k)
+cdef void serve(relay_t *r, link_t *k) noexcept nogil:
+    """Does one turn's work for a link that was taken from a queue."""
+    if k.stage == DROPPED:
+        free(k)
+    elif k.stage == HANDSHAKING:
+        advance_handshake(r, k)
+    elif k.stage == OPEN:
+        outbound = relay_outbound(k)
+        inbound = relay_inbound(r, k) if outbound >= 0 else -1
+        if inbound < 0:
+            drop(r, k)
+        elif outbound or inbound:
+            enqueue(&r.busy, k)
 
 
 # --- the thread -----------------------------------------------------------------------------------
 
 
 cdef void admit(relay_t *r, link_t *k, int local) noexcept nogil:
-    """libzmq's end is there: bytes may pass."""
+    """Attaches libzmq's socket and starts relaying."""
     k.local, k.until_ns, k.stage = local, 0, OPEN
-    k.out.p, k.back.p = <uint8_t *> malloc(BUFFER_BYTES), <uint8_t *> malloc(BUFFER_BYTES)
-    if k.out.p == NULL or k.back.p == NULL:
+    k.outbound.p, k.inbound.p = <uint8_t *> malloc(BUFFER_BYTES), <uint8_t *> malloc(BUFFER_BYTES)
+    if k.outbound.p == NULL or k.inbound.p == NULL:
         drop(r, k)
         return
     k.local_ready = k.net_ready = True
@@ -452,234 +428,202 @@ cdef void admit(relay_t *r, link_t *k, int local) noexcept nogil:
     enqueue(&r.busy, k)
 
 
-cdef bint obey(relay_t *r) noexcept nogil:
-    """The orders that have come; False: the last one."""
-    cdef order_t o
+cdef bint run_commands(relay_t *r) noexcept nogil:
+    """Executes the waiting commands. Returns False after STOP."""
+    cdef command_t command
     cdef link_t *k
-    while c_read(r.orders, &o, sizeof(o)) == sizeof(o):
-        if o.what == STOP:
+    while read(r.commands, &command, sizeof(command)) == sizeof(command):
+        if command.kind == STOP:
             return False
-        if o.what == PRESENT:
-            if r.context != NULL:
-                r.t.free_context(r.context)
-            r.context = o.tls
-        elif o.what == LISTEN:
-            new_link(r, 0, LISTENS, <int> o.fd, NULL)
-        elif o.what == DIAL:
-            new_link(r, o.link, SHAKES, <int> o.fd, o.tls)
+        if command.kind == SET_CONTEXT:
+            SSL_CTX_free(r.context)
+            r.context = command.tls
+        elif command.kind == LISTEN:
+            new_link(r, 0, LISTENING, command.fd, NULL)
+        elif command.kind == DIAL:
+            new_link(r, command.link, HANDSHAKING, command.fd, command.tls)
         else:
-            k = find(r, o.link)
-            if o.what == ADMIT and k != NULL and k.stage == WAITS:
-                admit(r, k, <int> o.fd)
-            elif o.what == ADMIT:
-                c_close(<int> o.fd)
+            k = find_link(r, command.link)
+            if command.kind == ADMIT and k != NULL and k.stage == REPORTED:
+                admit(r, k, command.fd)
+            elif command.kind == ADMIT:
+                close(command.fd)
             elif k != NULL:
                 drop(r, k)
     return True
 
 
-cdef void notice(relay_t *r, uint64_t data, uint32_t events) noexcept nogil:
-    """What epoll says of a link's socket."""
+cdef void on_event(relay_t *r, uint64_t data, uint32_t events) noexcept nogil:
+    """Handles an epoll event for one of a link's sockets."""
     cdef link_t *k = <link_t *> <uintptr_t> (data & ~<uint64_t> 1)
-    cdef bint over = (events & (EPOLLRDHUP | EPOLLHUP | EPOLLERR)) != 0
-    if k.stage == LISTENS:
+    cdef bint closed = (events & (EPOLLRDHUP | EPOLLHUP | EPOLLERR)) != 0
+    if k.stage == LISTENING:
         accept_all(r, k)
-    elif k.stage == SHAKES:
-        enqueue(&r.shaking, k)
+    elif k.stage == HANDSHAKING:
+        enqueue(&r.handshaking, k)
     elif k.stage == OPEN:
         if data & 1:
-            k.local_ready = k.local_ready or over or (events & EPOLLIN) != 0
-            k.local_over = k.local_over or over
-            if events & EPOLLOUT and not over:
+            k.local_ready = k.local_ready or closed or (events & EPOLLIN) != 0
+            k.local_closed = k.local_closed or closed
+            if events & EPOLLOUT and not closed:
                 watch(r, k, k.local, EPOLL_CTL_MOD, 0)
         else:
-            k.net_ready = k.net_ready or over or (events & EPOLLIN) != 0
-        if over and not k.until_ns:
-            k.until_ns = meter_now_ns() + <uint64_t> LAST_SECONDS * 1000000000
+            k.net_ready = k.net_ready or closed or (events & EPOLLIN) != 0
+        if closed and not k.until_ns:
+            k.until_ns = meter_now_ns() + <uint64_t> LINGER_SECONDS * 1000000000
         enqueue(&r.busy, k)
 
 
 cdef void expire(relay_t *r, uint64_t now) noexcept nogil:
-    """Drops links whose time is over."""
-    cdef link_t *k = r.first
-    cdef link_t *after
-    while k != NULL:
-        after = k.after
-        if k.stage == LISTENS:
+    """Drops the links that have timed out, and retries accepting."""
+    cdef vector[link_p] links = r.links     # a copy, because the loop adds and drops links
+    for k in links:
+        if k.stage == LISTENING:
             accept_all(r, k)
         elif k.until_ns and k.until_ns < now:
-            if k.stage == SHAKES and k.number < ACCEPTED:
-                fail(r, k, b"no answer in time")
+            if k.stage == HANDSHAKING and k.number < INCOMING:
+                fail(r, k, b"timed out")
             else:
                 drop(r, k)
-        k = after
 
 
 cdef void *run(void *relay) noexcept nogil:
     cdef relay_t *r = <relay_t *> relay
     cdef epoll_event events[EVENTS]
     cdef uint64_t ticked = 0, now
-    cdef link_t *k
-    cdef bint on = True
-    cdef int i, n
-    while on:
-        n = epoll_wait(r.poll, events, EVENTS,
-                       0 if r.busy.first != NULL or r.shaking.first != NULL else TICK_MS)
-        for i in range(n):
+    cdef bint running = True
+    cdef int i, timeout
+    while running:
+        timeout = TICK_MS if r.busy.empty() and r.handshaking.empty() else 0
+        for i in range(epoll_wait(r.poll, events, EVENTS, timeout)):
             if events[i].data.u64:
-                notice(r, events[i].data.u64, events[i].events)
+                on_event(r, events[i].data.u64, events[i].events)
             else:
-                on = obey(r)
-        for _ in range(r.busy.count):       # one turn each
-            k = dequeue(&r.busy)
-            if k.stage == OVER:
-                free(k)
-            else:
-                move(r, k)
-        k = dequeue(&r.shaking)
-        if k != NULL:
-            if k.stage == SHAKES:
-                shake(r, k)
-            elif k.stage == OVER:
-                free(k)
+                running = run_commands(r)
+        for _ in range(r.busy.size()):
+            serve(r, dequeue(&r.busy))
+        if not r.handshaking.empty():
+            serve(r, dequeue(&r.handshaking))
         now = meter_now_ns()
         if now - ticked > <uint64_t> TICK_MS * 1000000:
             ticked = now
             expire(r, now)
-    while r.first != NULL:
-        drop(r, r.first)
-    while r.busy.count or r.shaking.count:
-        free(dequeue(&r.busy if r.busy.count else &r.shaking))
+    while not r.links.empty():
+        drop(r, r.links.front())
+    while r.busy.size() or r.handshaking.size():
+        free(dequeue(&r.busy if r.busy.size() else &r.handshaking))
     return NULL
 
 
-# --- the other side -------------------------------------------------------------------------------
+# --- the Python interface -------------------------------------------------------------------------
 
-CLOSED = "closed"       # the error of a peer that ended its connection without a word
+CLOSED = "closed"       # the error if a peer closes its connection without a TLS alert
 
 
 class Report(NamedTuple):
-    """A handshake is over: what came of it."""
+    """The outcome of a handshake."""
 
     link: int
-    address: bytes              # the struct sockaddr of who has connected; zeros if this end did
+    address: bytes              # the peer's struct sockaddr, or zeros for an outgoing link
     chain: tuple[bytes, ...]    # the peer's verified certificates in DER, its own first
-    error: str                  # "": it went well, and the link waits for `open` or `end`
+    error: str                  # "" on success; the link then waits for `open` or `drop`
 
 
 cdef void *context_of(context) except NULL:
-    """OpenSSL's object in an `ssl.SSLContext`: the first thing after Python's own head, in every
-    version that there is."""
+    """Returns the SSL_CTX of an `ssl.SSLContext`. In every CPython version so far, it is the first
+    field after the object header."""
     if not isinstance(context, ssl.SSLContext):
         raise TypeError("not an SSLContext")
     return (<void **> (<char *> <void *> context + <size_t> object.__basicsize__))[0]
 
 
 cdef class TlsRelay:
-    """The thread. `functions`: OpenSSL's addresses (net/tlslib). `dial` and `reports` are for one
-    thread of the caller's."""
+    """Controls the thread. Call `dial` and `reports` from a single thread. The relay takes
+    ownership of every descriptor passed to it, and these must be non-blocking."""
 
     cdef relay_t *r
-    cdef int orders, told
+    cdef int commands, report_fd
     cdef uint64_t dialled
 
-    def __cinit__(self, dict functions not None):
+    def __cinit__(self):
         cdef epoll_event event
-        cdef sigset_t all_signals, before
-        self.r = <relay_t *> calloc(1, sizeof(relay_t))
-        if self.r == NULL:
-            raise MemoryError
-        tls_load(&self.r.t, functions)
-        self.r.orders, self.orders = os.pipe2(os.O_CLOEXEC)
-        self.told, self.r.reports = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK)
-        os.set_blocking(self.r.orders, False)
+        self.r = new relay_t()
+        self.r.context = NULL
+        self.r.accepted = self.r.handshakes = self.r.reported_ns = 0
+        self.r.commands, self.commands = os.pipe2(os.O_CLOEXEC)
+        self.report_fd, self.r.reports = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK)
+        os.set_blocking(self.r.commands, False)
         self.r.poll = epoll_create1(EPOLL_CLOEXEC)
         event.events, event.data.u64 = EPOLLIN, 0
-        epoll_ctl(self.r.poll, EPOLL_CTL_ADD, self.r.orders, &event)
-        # Signals are for the thread that runs Python's handlers.
-        sigfillset(&all_signals)
-        pthread_sigmask(SIG_SETMASK, &all_signals, &before)
-        cdef int bad = pthread_create(&self.r.thread, NULL, run, self.r)
-        pthread_sigmask(SIG_SETMASK, &before, NULL)
-        if bad:
-            raise KvnodeError("can't start the thread for TLS: the limit of threads is reached")
+        epoll_ctl(self.r.poll, EPOLL_CTL_ADD, self.r.commands, &event)
+        if start_thread(&self.r.thread, run, self.r):
+            raise KvnodeError("can't start the thread for TLS: the thread limit is reached")
 
-    cdef int order(self, int what, uint64_t link, int fd, void *tls) except -1:
-        cdef order_t o
-        o.what, o.link, o.fd, o.tls = what, link, <uint64_t> fd, tls
-        cdef ssize_t n
-        with nogil:
-            n = c_write(self.orders, &o, sizeof(o))
-        if n != sizeof(o):
-            raise OSError(errno, os.strerror(errno))
-        return 0
+    cdef submit(self, Command kind, uint64_t link, int fd, void *tls):
+        cdef command_t command = command_t(kind, fd, link, tls)
+        os.write(self.commands, (<char *> &command)[:sizeof(command)])
 
     def fileno(self) -> int:
-        """Readable when there are reports."""
-        return self.told
+        """Returns a descriptor that is readable when there are reports."""
+        return self.report_fd
 
-    def present(self, context) -> None:
-        """Peers that connect from now on get a handshake with this context."""
-        cdef void *found = context_of(context)
-        self.r.t.hold_context(found)
-        self.order(PRESENT, 0, -1, found)
+    def set_context(self, context) -> None:
+        """Sets the context for future incoming connections."""
+        SSL_CTX_up_ref(context_of(context))
+        self.submit(SET_CONTEXT, 0, -1, context_of(context))
 
     def listen(self, int fd) -> None:
-        """Accepts from a listening socket, which is the relay's from now on and doesn't block."""
-        self.order(LISTEN, 0, fd, NULL)
+        """Accepts connections from a listening socket."""
+        self.submit(LISTEN, 0, fd, NULL)
 
     def dial(self, int fd, context, bytes name) -> int:
-        """Makes a handshake on a connected socket, which is the relay's from now on and doesn't
-        block; the link's number. name: the host's, for a server that has several; or empty."""
-        cdef void *tls = self.r.t.make(context_of(context))
+        """Starts a handshake on a connected socket and returns the link's number. `name` is the
+        server name (SNI), or empty."""
+        cdef void *tls = SSL_new(context_of(context))
         if tls == NULL:
             raise MemoryError
         if name:
-            self.r.t.ctrl(tls, SSL_CTRL_HOST_NAME_, 0, <char *> name)
-        self.r.t.connect_state(tls)
+            SSL_ctrl(tls, SSL_CTRL_HOST_NAME, 0, <char *> name)
+        SSL_set_connect_state(tls)
         self.dialled += 1
-        self.order(DIAL, self.dialled, fd, tls)
+        self.submit(DIAL, self.dialled, fd, tls)
         return self.dialled
 
     def open(self, uint64_t link, int fd) -> None:
-        """Lets bytes pass to and from a socket, which is the relay's from now on."""
-        self.order(ADMIT, link, fd, NULL)
+        """Starts relaying between a link and the local socket `fd`."""
+        self.submit(ADMIT, link, fd, NULL)
 
-    def end(self, uint64_t link) -> None:
+    def drop(self, uint64_t link) -> None:
         """Closes a link."""
-        self.order(END, link, -1, NULL)
+        self.submit(DROP, link, -1, NULL)
 
     def reports(self) -> list:
-        """Handshakes that are over since the last call. Blocking: never."""
+        """Returns the handshakes that have finished since the last call. Blocking: never."""
         cdef report_t *report
-        cdef uint32_t size
-        cdef size_t at
+        cdef size_t at, end
         found = []
-        while c_read(self.told, &report, sizeof(report)) == sizeof(report):
+        while read(self.report_fd, &report, sizeof(report)) == sizeof(report):
             chain, at = [], 0
-            while at < report.size:
-                memcpy(&size, report.chain + at, 4)
-                chain.append(PyBytes_FromStringAndSize(<char *> report.chain + at + 4, size))
-                at += 4 + size
-            found.append(Report(
-                report.link, PyBytes_FromStringAndSize(<char *> report.address, ADDRESS_BYTES),
-                tuple(chain), report.error.decode(errors="replace"),
-            ))
-            free(report.chain)
+            while at < report.chain.n:
+                end = at + 4 + kv_load_u32(report.chain.p + at)
+                chain.append(report.chain.p[at + 4:end])
+                at = end
+            error = report.error.decode(errors="replace")
+            found.append(Report(report.link, report.address[:ADDRESS_BYTES], tuple(chain), error))
+            kv_buf_free(&report.chain)
             free(report)
         return found
 
     def close(self) -> None:
-        """Ends all links and the thread. Blocking: while it finishes its turn."""
+        """Closes all links and stops the thread. Blocking: until it has finished its turn."""
         if self.r == NULL:
             return
-        self.order(STOP, 0, -1, NULL)
+        self.submit(STOP, 0, -1, NULL)
         with nogil:
             pthread_join(self.r.thread, NULL)
         self.reports()
-        if self.r.context != NULL:
-            self.r.t.free_context(self.r.context)
-        for fd in (self.r.orders, self.r.reports, self.r.poll, self.orders, self.told):
+        SSL_CTX_free(self.r.context)
+        for fd in (self.r.commands, self.r.reports, self.r.poll, self.commands, self.report_fd):
             os.close(fd)
-        free(self.r)
+        del self.r
         self.r = NULL

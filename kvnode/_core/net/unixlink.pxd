@@ -1,63 +1,44 @@
-"""Unix stream sockets as links. Table of contents of unixlink.pyx, for the fast lanes."""
+"""The C interface of unixlink.pyx, for the applier's fast path."""
 
-from libc.stdint cimport uint8_t, uint32_t
+from libc.stdint cimport uint8_t
 
-cdef extern from "<sys/epoll.h>" nogil:
-    ctypedef union epoll_data_t:
-        int fd
-    cdef struct epoll_event:
-        uint32_t events
-        epoll_data_t data
-    int c_epoll_wait "epoll_wait"(int epfd, epoll_event *events, int most, int timeout)
-    int EPOLLIN
-    int EPOLLOUT
+from kvnode._core.net.eventloop cimport Poller
 
 cdef enum:
     HEAD_BYTES = 8
-    LINK_VERSION = 1
+    RECV_BYTES = 262144
 
 cdef class Stream:
+    cdef UnixEndpoint endpoint
     cdef object sock
     cdef readonly object peer
-    cdef int fd
-    cdef uint8_t *room
+    cdef int fd                # -1 once closed
+    cdef uint8_t *buffer       # RECV_BYTES
     cdef size_t filled
-    cdef bint peeked           # a lane read frames into `room` that it left there
-    cdef size_t behind         # bytes in `room` behind the frame that `peek` gave
-    cdef object big            # bytes under construction, of a frame above RECV_BYTES
+    cdef size_t trailing       # bytes in `buffer` after the frame that `peek` returned
+    cdef bytes big             # the incomplete payload of a frame that doesn't fit into `buffer`
     cdef size_t big_at
     cdef int big_kind
-    cdef list out              # what the socket did not take: bytes-likes, the first from out_at
+    cdef list out              # unsent buffers; the first one has been sent up to `out_at`
     cdef size_t out_at
-    cdef bint writing
-    cdef int read(self, list got) except -1
-    cdef int split(self, list got) except -1
-    cdef const uint8_t *peek(self, int kind, size_t most, size_t *size) noexcept
-    cdef const uint8_t *peek_behind(self, size_t before, int kind, size_t size) noexcept
-    cdef void give_back(self, size_t size) noexcept
-    cdef int no_bytes(self, ssize_t n) noexcept
-    cdef int put(self, int kind, tuple parts) except -1
-    cdef int put_frame(self, uint8_t *frame, int kind, size_t size) except -1
-    cdef int keep(self, object data) except -1
-    cdef int flush(self) except -1
+    cdef bint writing          # EPOLLOUT is requested
 
-cdef class UnixEndpoint:
-    cdef object poll
-    cdef int poll_fd
-    cdef dict streams
+    cdef read(self, list messages)
+    cdef split(self, list messages)
+    cdef const uint8_t *peek(self, int kind, size_t size_max, size_t *size) noexcept
+    cdef const uint8_t *peek_next(self, size_t first_size, int kind, size_t size) noexcept
+    cdef void give_back(self, size_t size) noexcept
+    cdef send_frame(self, uint8_t *frame, int kind, size_t size)
+    cdef enqueue(self, data)
+    cdef flush(self)
+    cdef watch_writable(self)
+    cdef close(self)
+
+cdef class UnixEndpoint(Poller):
+    cdef dict streams          # by descriptor
+    cdef Stream outgoing       # the only stream of an endpoint that has connected
+    cdef Stream peeked         # a stream in whose buffer the fast path has left frames
+    cdef list gone             # GONE messages for the next `receive`
     cdef object listener
     cdef int listener_fd
-    cdef list gone
-    cdef Stream peeked         # the stream with frames that a lane left
     cdef str path
-    cdef object add(self, sock)
-    cdef const uint8_t *peek(self, Stream stream, int kind, size_t most,
-                             size_t *size) noexcept
-    cdef const uint8_t *peek_behind(self, Stream stream, size_t before, int kind,
-                                    size_t size) noexcept
-    cdef void give_back(self, Stream stream, size_t size) noexcept
-    cdef int send_frame(self, Stream stream, uint8_t *frame, int kind, size_t size) except -1
-    cdef int sent(self, Stream stream, int broken) except -1
-    cdef int accept(self) except -1
-    cdef int watch(self, Stream stream) except -1
-    cdef int drop(self, Stream stream) except -1

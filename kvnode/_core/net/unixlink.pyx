@@ -1,12 +1,9 @@
-"""Unix stream sockets as links: the system calls and the framing, without Python between them.
+"""Implements net/link's `Endpoint` with Unix stream sockets. See there for layout and invariants.
 
-Role: `UnixEndpoint` of net/link, which has the interface, the frame's layout and the invariants.
-A lone put crosses four of these endpoints; receive and send in Python cost it about 60 us.
-Callers: server/, through net/link.
+A single put crosses four endpoints, which would cost about 60 us in Python.
 
-An endpoint listens and has peers, or connects and has one. An epoll object of its own makes many
-sockets one descriptor. Reading: one buffer a peer, frames above it get a buffer of their own.
-Writing: what the socket does not take is kept, whole frames' tails, and goes on when it is ready.
+Each stream has one receive buffer. A frame that is too large for it is read directly into its own
+bytes object. Bytes that the socket does not accept are queued until it becomes writable.
 """
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
@@ -15,43 +12,52 @@ from libc.stdint cimport uint8_t, uint32_t
 from libc.stdlib cimport free, malloc
 from libc.string cimport memcpy, memmove
 
-from kvnode._core.bytes.buf cimport kv_load_u16, kv_load_u32, kv_store_u16, kv_store_u32
+from kvnode._core.bytes.buf cimport kv_load_u32, kv_store_u32
+from kvnode._core.net.sockets cimport (
+    EPOLLIN, EPOLLOUT, EVENTS, MSG_DONTWAIT, MSG_NOSIGNAL, epoll_event, epoll_wait, recv, send,
+)
 
 import contextlib
 import os
-import select
 import socket
 
-from kvnode.net.peer import GONE, PAYLOAD_BYTES_MAX, VERSION, Message, Peer
-
-cdef extern from "<sys/socket.h>" nogil:
-    ssize_t c_recv "recv"(int fd, void *p, size_t n, int flags)
-    ssize_t c_send "send"(int fd, const void *p, size_t n, int flags)
-    int MSG_DONTWAIT
-    int MSG_NOSIGNAL
+from kvnode.net.link import GONE, Message, Peer
 
 cdef enum:
-    RECV_BYTES = 262144
-    LONE_BYTES = 16384        # frames up to here are joined with their head on the stack's buffer
-    EVENTS = 64
+    VERSION = 1
+    PAYLOAD_BYTES_MAX = 1 << 30
+    SMALL_BYTES = 16384       # frames up to this size are assembled on the stack and sent at once
 
-assert VERSION == LINK_VERSION
-
-cdef object new_tuple = tuple.__new__
+cdef object new_tuple = tuple.__new__       # a named tuple's own constructor is interpreted
 _SOCKET_BYTES = 4 << 20
 _SNDBUFFORCE, _RCVBUFFORCE = 32, 33
 
 
-cdef class Stream:
-    """One connected socket."""
+cdef inline void put_header(uint8_t *frame, int kind, size_t size) noexcept:
+    kv_store_u32(frame, <uint32_t> size)
+    kv_store_u32(frame + 4, <uint8_t> kind | VERSION << 8)
 
-    def __cinit__(self, sock):
-        self.room = <uint8_t *> malloc(RECV_BYTES)
-        if self.room == NULL:
+
+cdef inline int kind_of(const uint8_t *frame) noexcept:
+    """Returns the frame's kind, or 0 if its version or flags are unknown."""
+    return frame[4] if kv_load_u32(frame + 4) >> 8 == VERSION else 0
+
+
+cdef inline bint is_broken(ssize_t n) noexcept:
+    """Returns whether this result of `send` or `recv` means that the connection is lost."""
+    return n == 0 or (n < 0 and errno != EAGAIN and errno != EINTR)
+
+
+cdef class Stream:
+    """One connected socket. It closes itself on an error, and its endpoint then reports GONE."""
+
+    def __cinit__(self, UnixEndpoint endpoint not None, sock):
+        self.buffer = <uint8_t *> malloc(RECV_BYTES)
+        if self.buffer == NULL:
             raise MemoryError
         sock.setblocking(False)
         for force, plain in ((_SNDBUFFORCE, socket.SO_SNDBUF), (_RCVBUFFORCE, socket.SO_RCVBUF)):
-            # The FORCE options pass the system's limit where that is permitted.
+            # The FORCE options exceed the system's limit, but they need privileges.
             try:
                 sock.setsockopt(socket.SOL_SOCKET, force, _SOCKET_BYTES)
             except OSError:
@@ -61,52 +67,48 @@ cdef class Stream:
         self.fd = sock.fileno()
         self.peer = Peer(self)
         self.out = []
+        self.endpoint = endpoint
+        endpoint.streams[self.fd] = self
+        endpoint.poll.register(self.fd, EPOLLIN)
 
     def __dealloc__(self):
-        free(self.room)
+        free(self.buffer)
 
-    cdef int read(self, list got) except -1:
-        """Appends the messages that are complete; 1: the peer closed or broke the framing."""
-        cdef ssize_t n
-        cdef size_t size
-        cdef bint short
-        cdef char *d
-        if self.peeked and self.split(got):
-            return 1
-        while True:
-            if self.big is not None:
-                d = PyBytes_AS_STRING(self.big)
-                size = <size_t> len(self.big)
-                n = c_recv(self.fd, d + self.big_at, size - self.big_at, MSG_DONTWAIT)
-                if n <= 0:
-                    return self.no_bytes(n)
-                self.big_at += <size_t> n
-                if self.big_at < size:
-                    continue
-                got.append(Message(self.peer, self.big_kind, self.big))
-                self.big = None
-                continue
-            n = c_recv(self.fd, self.room + self.filled, RECV_BYTES - self.filled, MSG_DONTWAIT)
+    cdef read(self, list messages):
+        """Drains the socket and appends the complete frames to `messages`."""
+        cdef uint8_t *target
+        cdef size_t space
+        while self.fd >= 0:
+            if self.big is None:
+                target, space = self.buffer + self.filled, RECV_BYTES - self.filled
+            else:
+                target = <uint8_t *> PyBytes_AS_STRING(self.big) + self.big_at
+                space = len(self.big) - self.big_at
+            n = recv(self.fd, target, space, MSG_DONTWAIT)
+            if is_broken(n):
+                self.close()
             if n <= 0:
-                return self.no_bytes(n)
-            self.filled += <size_t> n
-            short = self.filled < RECV_BYTES
-            if self.split(got):
-                return 1
-            if short and self.big is None:
-                return 0
+                return
+            if self.big is None:
+                self.filled += n
+                self.split(messages)
+                if <size_t> n < space and self.big is None:
+                    return
+            elif <size_t> n < space:
+                self.big_at += n
+            else:
+                messages.append(Message(self.peer, self.big_kind, self.big))
+                self.big = None
 
-    cdef int split(self, list got) except -1:
-        """Appends the frames that are whole in `room`; 1: the framing is broken."""
+    cdef split(self, list messages):
+        """Moves the complete frames from `buffer` to `messages`."""
         cdef size_t size, at = 0, end = self.filled
         cdef uint8_t *p
-        self.peeked = False
         while end - at >= HEAD_BYTES:
-            p = self.room + at
+            p = self.buffer + at
             size = kv_load_u32(p)
-            if p[5] != VERSION or kv_load_u16(p + 6) != 0 or p[4] == 0 \
-                    or size > <size_t> PAYLOAD_BYTES_MAX:
-                return 1
+            if not kind_of(p) or size > PAYLOAD_BYTES_MAX:
+                return self.close()
             if end - at - HEAD_BYTES < size:
                 if HEAD_BYTES + size > RECV_BYTES:
                     self.big = PyBytes_FromStringAndSize(NULL, <Py_ssize_t> size)
@@ -115,296 +117,201 @@ cdef class Stream:
                     memcpy(PyBytes_AS_STRING(self.big), p + HEAD_BYTES, self.big_at)
                     at = end
                 break
-            got.append(new_tuple(Message, (self.peer, p[4], p[HEAD_BYTES:HEAD_BYTES + size])))
+            messages.append(new_tuple(Message, (self.peer, p[4], p[HEAD_BYTES:HEAD_BYTES + size])))
             at += HEAD_BYTES + size
         self.filled = end - at
         if at and self.filled:
-            memmove(self.room, self.room + at, self.filled)
-        return 0
+            memmove(self.buffer, self.buffer + at, self.filled)
 
-    cdef const uint8_t *peek(self, int kind, size_t most, size_t *size) noexcept:
-        """The payload of the first frame that has come, if it is whole and of `kind`, or NULL.
-        Others may have come after it: `peek_behind` or `give_back` must be next.
+    cdef const uint8_t *peek(self, int kind, size_t size_max, size_t *size) noexcept:
+        """Consumes the next frame if it is complete, of `kind` and within `size_max`. Otherwise
+        returns NULL and leaves everything for `receive`.
 
-        Whatever else has come is left for `receive`. The payload is used up: it stands in `room`
-        behind its head until the next call of this stream.
+        The returned payload is valid until the next read. If `trailing` is not 0 afterwards, the
+        caller must call `peek_next` or `give_back`.
         """
-        cdef const uint8_t *p = self.room
-        cdef ssize_t n
         if self.fd < 0 or self.filled or self.big is not None:
             return NULL
-        n = c_recv(self.fd, self.room, RECV_BYTES, MSG_DONTWAIT)
+        cdef ssize_t n = recv(self.fd, self.buffer, RECV_BYTES, MSG_DONTWAIT)
         if n <= 0:
-            # An end is seen again by `receive`.
+            return NULL     # `receive` will notice a closed connection
+        size[0] = kv_load_u32(self.buffer)
+        if <size_t> n < HEAD_BYTES + size[0] or kind_of(self.buffer) != kind or size[0] > size_max:
+            self.filled = n
+            self.endpoint.peeked = self
             return NULL
-        size[0] = kv_load_u32(p)
-        if n < HEAD_BYTES or p[4] != kind or p[5] != LINK_VERSION \
-                or kv_load_u16(p + 6) != 0 or size[0] > most or <size_t> n < HEAD_BYTES + size[0]:
-            self.filled = <size_t> n
-            self.peeked = True
-            return NULL
-        self.behind = <size_t> n - HEAD_BYTES - size[0]
-        return p + HEAD_BYTES
+        self.trailing = n - HEAD_BYTES - size[0]
+        return self.buffer + HEAD_BYTES
 
-    cdef const uint8_t *peek_behind(self, size_t before, int kind, size_t size) noexcept:
-        """The payload, of `size` bytes, of the one frame that has come behind the one of `before`
-        bytes that `peek` gave; NULL: that one and all that came are left for `receive`."""
-        cdef uint8_t *p = self.room + HEAD_BYTES + before
-        cdef ssize_t n = <ssize_t> self.behind
-        self.behind = 0
+    cdef const uint8_t *peek_next(self, size_t first_size, int kind, size_t size) noexcept:
+        """Consumes the frame after the one from `peek`, if it has this kind and size and nothing
+        follows it. Otherwise returns NULL and leaves all frames, even the first, for `receive`."""
+        cdef uint8_t *p = self.buffer + HEAD_BYTES + first_size
+        cdef ssize_t n = self.trailing
+        self.trailing = 0
         if n == 0:
-            n = c_recv(self.fd, p, RECV_BYTES - HEAD_BYTES - before, MSG_DONTWAIT)
-        if n == <ssize_t> (HEAD_BYTES + size) and kv_load_u32(p) == size and p[4] == kind \
-                and p[5] == LINK_VERSION and kv_load_u16(p + 6) == 0:
+            n = recv(self.fd, p, RECV_BYTES - HEAD_BYTES - first_size, MSG_DONTWAIT)
+        if n == <ssize_t> (HEAD_BYTES + size) and kv_load_u32(p) == size and kind_of(p) == kind:
             return p + HEAD_BYTES
-        self.give_back(before + (<size_t> n if n > 0 else 0))
+        self.give_back(first_size + max(n, 0))
         return NULL
 
     cdef void give_back(self, size_t size) noexcept:
-        """The frame that `peek` gave is left for `receive` after all. One that `peek_behind` gave
-        belongs to it: `size` counts it with its head."""
-        self.filled = HEAD_BYTES + size + self.behind
-        self.behind = 0
-        self.peeked = True
+        """Undoes `peek`. To undo `peek_next` too, add its frame with the header to `size`."""
+        self.filled = HEAD_BYTES + size + self.trailing
+        self.trailing = 0
+        self.endpoint.peeked = self
 
-    cdef int put_frame(self, uint8_t *frame, int kind, size_t size) except -1:
-        """Sends a frame whose payload stands behind HEAD_BYTES of room; 1: connection broken."""
-        cdef ssize_t n = 0
-        cdef size_t all = HEAD_BYTES + size
-        kv_store_u32(frame, <uint32_t> size)
-        frame[4] = <uint8_t> kind
-        frame[5] = LINK_VERSION
-        kv_store_u16(frame + 6, 0)
+    cdef send_frame(self, uint8_t *frame, int kind, size_t size):
+        """Sends `frame`, which has HEAD_BYTES of free space and then a payload of `size` bytes."""
+        cdef ssize_t n = 0, total = HEAD_BYTES + size
+        put_header(frame, kind, size)
         if not self.out:
-            n = c_send(self.fd, frame, all, MSG_DONTWAIT | MSG_NOSIGNAL)
-            if n < 0:
-                if errno != EAGAIN and errno != EINTR:
-                    return 1
-                n = 0
-            if <size_t> n == all:
-                return 0
-        self.keep((<char *> frame)[n:all])
-        return 0
+            n = send(self.fd, frame, total, MSG_DONTWAIT | MSG_NOSIGNAL)
+            if is_broken(n):
+                return self.close()
+        if n < total:
+            self.enqueue(frame[max(n, 0):total])
+            self.watch_writable()
 
-    cdef int no_bytes(self, ssize_t n) noexcept:
-        if n < 0 and (errno == EAGAIN or errno == EINTR):
-            return 0
-        return 1
+    cdef enqueue(self, data):
+        if len(data):
+            self.out.append(data)
+            self.peer.backlog += len(data)
 
-    cdef int put(self, int kind, tuple parts) except -1:
-        """Sends a frame or keeps what does not fit; 1: the connection is broken."""
-        cdef uint8_t head[LONE_BYTES + HEAD_BYTES]
+    cdef flush(self):
+        """Sends as much of the queue as the socket accepts."""
         cdef const unsigned char[::1] view
-        cdef size_t size = 0, at = HEAD_BYTES
-        for part in parts:
-            size += <size_t> len(part)
-        if size <= LONE_BYTES:
-            # One buffer, one system call.
-            for part in parts:
-                part = bytes(part) if type(part) is not bytes else part
-                memcpy(head + at, <char*>part, len(part))
-                at += len(part)
-            return self.put_frame(head, kind, size)
-        kv_store_u32(head, <uint32_t> size)
-        head[4] = <uint8_t> kind
-        head[5] = LINK_VERSION
-        kv_store_u16(head + 6, 0)
-        self.keep((<char *> head)[:HEAD_BYTES])
-        for part in parts:
-            if len(part):
-                self.keep(part)
-        return self.flush()
-
-    cdef int keep(self, object data) except -1:
-        self.out.append(data)
-        self.peer.backlog += len(data)
-        return 0
-
-    cdef int flush(self) except -1:
-        """Sends what was kept; 1: the connection is broken."""
-        cdef const unsigned char[::1] view
-        cdef size_t done = 0, count = len(self.out)
-        cdef ssize_t n
-        cdef int broken = 0
-        while done < count:
+        cdef Py_ssize_t done = 0
+        while done < len(self.out):
             view = self.out[done]
-            n = c_send(self.fd, &view[self.out_at], <size_t> view.shape[0] - self.out_at,
-                       MSG_DONTWAIT | MSG_NOSIGNAL)
+            n = send(self.fd, &view[self.out_at], view.shape[0] - self.out_at,
+                     MSG_DONTWAIT | MSG_NOSIGNAL)
+            if is_broken(n):
+                return self.close()
             if n < 0:
-                broken = 0 if errno == EAGAIN or errno == EINTR else 1
                 break
             self.peer.backlog -= n
-            self.out_at += <size_t> n
+            self.out_at += n
             if self.out_at == <size_t> view.shape[0]:
                 self.out_at = 0
                 done += 1
-        if done:
-            del self.out[:done]
-        return broken
+        del self.out[:done]
+        self.watch_writable()
+
+    cdef watch_writable(self):
+        """Requests EPOLLOUT while the queue is not empty."""
+        if self.writing != (len(self.out) > 0):
+            self.writing = not self.writing
+            self.endpoint.poll.modify(self.fd, EPOLLIN | (EPOLLOUT if self.writing else 0))
+
+    cdef close(self):
+        del self.endpoint.streams[self.fd]
+        with contextlib.suppress(OSError):
+            self.endpoint.poll.unregister(self.fd)
+        self.fd = -1
+        self.sock.close()
+        self.out.clear()
+        self.peer.backlog = self.filled = 0
+        self.endpoint.gone.append(Message(self.peer, GONE, b""))
 
 
-cdef class UnixEndpoint:
-    """Unix stream sockets below one private folder; `listen` or `connect` make one."""
+cdef class UnixEndpoint(Poller):
+    """Create one with `listen` or `connect`."""
 
     def __cinit__(self):
-        self.poll = select.epoll()
-        self.poll_fd = self.poll.fileno()
         self.streams = {}
-        self.listener = None
         self.listener_fd = -1
         self.gone = []
-        self.path = ""
 
     @classmethod
     def listen(cls, str path):
-        """Accepts peers at `path`; a left-over socket file is replaced."""
+        """Accepts peers at `path`. Replaces a leftover socket file."""
         cdef UnixEndpoint self = cls()
         with contextlib.suppress(FileNotFoundError):
             os.unlink(path)
-        sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+        self.listener = sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         sock.bind(path)
         os.chmod(path, 0o600)
         sock.listen(64)
         sock.setblocking(False)
-        self.listener = sock
         self.listener_fd = sock.fileno()
         self.path = path
-        self.poll.register(sock.fileno(), EPOLLIN)
+        self.poll.register(self.listener_fd, EPOLLIN)
         return self
 
     @classmethod
     def connect(cls, str path):
-        """Connects to the listener at `path`: (endpoint, peer), or None while nobody listens."""
-        cdef UnixEndpoint self
+        """Returns (endpoint, peer), or None if no process is listening at `path`."""
         sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         try:
             sock.connect(path)
         except (FileNotFoundError, ConnectionRefusedError):
             sock.close()
             return None
-        self = cls()
-        return self, self.add(sock)
+        cdef UnixEndpoint self = cls()
+        self.outgoing = Stream(self, sock)
+        return self, self.outgoing.peer
 
-    cdef object add(self, sock):
-        cdef Stream stream = Stream(sock)
-        self.streams[stream.fd] = stream
-        self.poll.register(stream.fd, EPOLLIN)
-        return stream.peer
-
-    def fileno(self) -> int:
-        """The epoll descriptor over all sockets."""
-        return self.poll.fileno()
-
-    def pending(self) -> bool:
-        """Whether `receive` has what the descriptor does not tell: a peer that broke while
-        sending, frames that a fast lane read and left."""
+    cdef bint has_pending(self) except -1:
         return len(self.gone) > 0 or self.peeked is not None
 
     def receive(self) -> list:
-        """All frames of all peers that were ready."""
+        """Returns the frames that have arrived from all peers."""
         cdef epoll_event events[EVENTS]
-        cdef list got = []
-        cdef int i, n, fd, broken
+        # A lost peer is reported before any later frame, which may come from its replacement.
+        cdef list messages = self.gone
         cdef Stream stream
-        if self.gone:
-            got.extend([Message(peer, GONE, b"") for peer in self.gone])
-            self.gone.clear()
+        cdef int i
         if self.peeked is not None:
-            stream = self.peeked
+            self.peeked.split(messages)
             self.peeked = None
-            if stream.fd >= 0 and stream.peeked and stream.split(got):
-                self.drop(stream)
-                got.append(Message(stream.peer, GONE, b""))
-        n = c_epoll_wait(self.poll_fd, events, EVENTS, 0)
-        for i in range(n):
-            fd = events[i].data.fd
-            if fd == self.listener_fd:
-                self.accept()
-                continue
-            stream = self.streams.get(fd)
-            if stream is None:
-                continue
-            broken = 0
-            if events[i].events & <uint32_t> EPOLLOUT:
-                broken = stream.flush()
-                self.watch(stream)
-            if not broken and events[i].events & ~(<uint32_t> EPOLLOUT):
-                broken = stream.read(got)
-            if broken:
-                self.drop(stream)
-                got.append(Message(stream.peer, GONE, b""))
-        return got
-
-    cdef int accept(self) except -1:
-        while True:
-            try:
-                sock, _ = self.listener.accept()
-            except BlockingIOError:
-                return 0
-            self.add(sock)
+        if self.outgoing is not None:       # there is only one socket, so skip epoll_wait
+            if self.outgoing.out:
+                self.outgoing.flush()
+            self.outgoing.read(messages)
+        else:
+            for i in range(epoll_wait(self.poll_fd, events, EVENTS, 0)):
+                if events[i].data.fd == self.listener_fd:
+                    with contextlib.suppress(BlockingIOError):
+                        while True:
+                            Stream(self, self.listener.accept()[0])
+                elif (stream := self.streams.get(events[i].data.fd)) is not None:
+                    if events[i].events & EPOLLOUT:
+                        stream.flush()
+                    if events[i].events & ~EPOLLOUT:
+                        stream.read(messages)
+        self.gone = []
+        return messages
 
     def send(self, peer, int kind, *parts) -> None:
-        """Queues one frame; a broken peer is reported by the next `receive`."""
+        """Queues one frame. If the connection is broken, the next `receive` reports it."""
         cdef Stream stream = <Stream?> peer.key
-        if stream.fd >= 0:
-            self.sent(stream, stream.put(kind, parts))
-
-    cdef const uint8_t *peek(self, Stream stream, int kind, size_t most,
-                             size_t *size) noexcept:
-        """`Stream.peek`; what it leaves is taken up by `receive`."""
-        cdef const uint8_t *p = stream.peek(kind, most, size)
-        if p == NULL and stream.peeked:
-            self.peeked = stream
-        return p
-
-    cdef const uint8_t *peek_behind(self, Stream stream, size_t before, int kind,
-                                    size_t size) noexcept:
-        """`Stream.peek_behind`; what it leaves is taken up by `receive`."""
-        cdef const uint8_t *p = stream.peek_behind(before, kind, size)
-        if p == NULL:
-            self.peeked = stream
-        return p
-
-    cdef void give_back(self, Stream stream, size_t size) noexcept:
-        """`Stream.give_back`."""
-        stream.give_back(size)
-        self.peeked = stream
-
-    cdef int send_frame(self, Stream stream, uint8_t *frame, int kind, size_t size) except -1:
-        """`send` of a payload of `size` bytes that stands behind HEAD_BYTES of room."""
-        return self.sent(stream, stream.put_frame(frame, kind, size))
-
-    cdef int sent(self, Stream stream, int broken) except -1:
-        if broken:
-            self.drop(stream)
-            self.gone.append(stream.peer)
-        elif stream.out or stream.writing:
-            self.watch(stream)
-        return 0
-
-    cdef int watch(self, Stream stream) except -1:
-        cdef bint want = len(stream.out) > 0
-        if want != stream.writing and stream.fd >= 0:
-            stream.writing = want
-            self.poll.modify(stream.fd, EPOLLIN | (EPOLLOUT if want else 0))
-        return 0
-
-    cdef int drop(self, Stream stream) except -1:
+        cdef uint8_t frame[HEAD_BYTES + SMALL_BYTES]
+        cdef size_t size = 0, at = HEAD_BYTES
+        cdef bytes data
         if stream.fd < 0:
-            return 0
-        self.streams.pop(stream.fd, None)
-        with contextlib.suppress(OSError):
-            self.poll.unregister(stream.fd)
-        stream.fd = -1
-        stream.sock.close()
-        stream.out.clear()
-        stream.peer.backlog = 0
-        return 0
+            return
+        for part in parts:
+            size += len(part)
+        if size <= SMALL_BYTES:
+            for part in parts:
+                data = part if type(part) is bytes else bytes(part)
+                memcpy(frame + at, PyBytes_AS_STRING(data), len(data))
+                at += len(data)
+            stream.send_frame(frame, kind, size)
+        else:
+            put_header(frame, kind, size)
+            stream.enqueue(frame[:HEAD_BYTES])
+            for part in parts:
+                stream.enqueue(part)
+            stream.flush()
 
     def close(self) -> None:
-        """Closes the listener and all peers."""
+        """Closes the listener and all connections."""
         for stream in list(self.streams.values()):
-            self.drop(stream)
+            (<Stream> stream).close()
+        self.gone.clear()
         if self.listener is not None:
             self.listener.close()
             self.listener_fd = -1

@@ -34,11 +34,11 @@ from libc.errno cimport EINTR, ENOMEM, errno
 from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 from libc.string cimport memcpy, memset
 from posix.resource cimport PRIO_PROCESS, setpriority
-from posix.signal cimport SIG_SETMASK, sigfillset, sigset_t
 from posix.unistd cimport usleep, write
 
 from kvnode._core.bytes.buf cimport kv_load_u16, kv_load_u32, kv_load_u64
 from kvnode._core.bytes.crc cimport kv_crc32c, kv_crc_init
+from kvnode._core.bytes.threads cimport pthread_join, pthread_t, start_thread
 from kvnode._core.shared.meters cimport meter_now_ns
 from kvnode._core.storage.lmdbstore cimport (
     MDB_CORRUPTED, MDB_RDONLY, MDB_VERSION_MISMATCH, LmdbStore, MDB_txn, lm_env, mdb_txn_abort,
@@ -61,15 +61,6 @@ cdef extern from *:
     #define full_barrier() __atomic_thread_fence(__ATOMIC_SEQ_CST)
     """
     void full_barrier() noexcept nogil
-
-cdef extern from "threads.h" nogil:
-    int pthread_sigmask(int how, const sigset_t *s, sigset_t *old) noexcept
-    ctypedef struct pthread_t:
-        pass
-    int pthread_create(
-        pthread_t *t, void *attr, void *(*run)(void *) noexcept nogil, void *arg
-    ) noexcept
-    int pthread_join(pthread_t t, void **result) noexcept
 
 cdef enum:
     CHUNK_BYTES = 256 << 10
@@ -375,15 +366,9 @@ cdef void *copy_map(void *arg) noexcept nogil:
 cdef int run_thread(Job *job) noexcept nogil:
     """Runs the copy in a thread with all signals blocked. Returns the result of pthread_create."""
     cdef pthread_t thread
-    cdef sigset_t all_signals
-    cdef sigset_t before
-    cdef int rc
-    sigfillset(&all_signals)
-    pthread_sigmask(SIG_SETMASK, &all_signals, &before)
-    rc = pthread_create(&thread, NULL, copy_map, job)
+    cdef int rc = start_thread(&thread, copy_map, job)
     if rc == 0:
         pthread_join(thread, NULL)
-    pthread_sigmask(SIG_SETMASK, &before, NULL)
     return rc
 
 

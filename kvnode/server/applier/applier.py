@@ -98,7 +98,7 @@ class Applier:
         self.fast_path: FastPath | None = None
         if isinstance(self.server, UnixEndpoint) and points() <= FAST_PATH_POINTS:
             self.fast_path = FastPath(
-                loop.fileno(), self.after_commit, FAST_PATH_ENTRIES, self.server, self.counters,
+                loop.fileno(), self.after_commit, FAST_PATH_ENTRIES, self.counters,
                 self.send_lease_changes, self.send_head, self.reload,
             )
             loop.wait_with(self.fast_path.wait)
@@ -174,7 +174,7 @@ class Applier:
         machine, keep_from = self.state.machine, self.opened.checkpointer.index
         if self.defrag.builder is not None:
             keep_from = min(keep_from, self.defrag.builder.keep_from)
-        flags = frames.NOSPACE_STANDS if (ALARM_NOSPACE, self.member) in machine.alarms else 0
+        flags = frames.NOSPACE_ACTIVE if (ALARM_NOSPACE, self.member) in machine.alarms else 0
         report = machine.applied_index, machine.used_bytes(), keep_from, machine.state_hash, flags
         self.consensus.send(Frame.APPLIED, FIVE.pack(*report))
 

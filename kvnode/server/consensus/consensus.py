@@ -19,9 +19,10 @@ import signal
 import sys
 from typing import cast
 
-from kvnode._core.consensus.applyfeed import ApplierLink, ApplyFeed
+from kvnode._core.consensus.applyfeed import ApplierLink
 from kvnode._core.consensus.entrypath import EntryPath
 from kvnode._core.consensus.proposals import REMOTE, Proposal, Proposals
+from kvnode._core.net.unixlink import UnixEndpoint
 from kvnode._core.raft.codec import encode_entries
 from kvnode._core.shared import meters
 from kvnode._core.shared.counters import COMMIT, PULSE, TERM, SharedCounters
@@ -29,8 +30,8 @@ from kvnode.base.codes import Code
 from kvnode.base.errors import CallerError, DiskError
 from kvnode.base.ids import Index
 from kvnode.base.limits import MIB
-from kvnode.net.frames import FIVE, NOSPACE_STANDS, ONE, PAIR, Frame, Hello, Role, decode_hello
-from kvnode.net.link import GONE, KINDS, Endpoint, Message, Peer
+from kvnode.net.frames import FIVE, NOSPACE_ACTIVE, ONE, PAIR, Frame, Hello, Role, decode_hello
+from kvnode.net.link import GONE, Endpoint, Message, Peer
 from kvnode.net.peers import PeerFrame
 from kvnode.raft.node import Node
 from kvnode.raft.pace import Pace
@@ -76,7 +77,7 @@ class Consensus:
         self.had_leader = False
         self.pace = Pace(config.heartbeat_interval * 1000, loop.clock_us())
         self.space = SpaceWatch(config.quota_backend_bytes, start.member)
-        self.applier = applier = ApplierLink(server, loop, ApplyFeed())
+        self.applier = applier = ApplierLink(server, loop)
         self.members = members = MemberLinks(loop, outside.peers, node.report_gone)
         self.handover = Handover(node, members, loop)
         self.disk = DiskWatch(wal, outside.space(), self.handover.on_full_disk)
@@ -150,7 +151,7 @@ class Consensus:
         self.applier.peer = peer
         self.leases.on_link()
         self.integrity.on_applier(hello)
-        self.applier.ahead.begin(self.snapshots.resume_applier(hello.applied_index))
+        self.applier.resume_after(self.snapshots.resume_applier(hello.applied_index))
 
     def on_gone(self, peer: Peer) -> None:
         """Clean up after a process that has exited. The supervisor restarts it."""
@@ -169,7 +170,7 @@ class Consensus:
         """Record the applier's progress, cut the log below its checkpoint, and check the quota."""
         self.node.on_applied(Index(applied))
         self.kept.cut(checkpoint)
-        if alarm := self.space.on_used(used, bool(flags & NOSPACE_STANDS), self.node.term):
+        if alarm := self.space.on_used(used, bool(flags & NOSPACE_ACTIVE), self.node.term):
             self.proposals.add(None, alarm)
 
     def on_fetch(self, peer: Peer, first: int, last: int) -> None:
@@ -294,7 +295,7 @@ def main(start: Start) -> None:
     """Run the consensus process."""
     begin("consensus", start)
     loop = Loop()
-    server: Endpoint = KINDS[start.config.link].listen(start.layout.consensus_socket)
+    server = UnixEndpoint.listen(start.layout.consensus_socket)
 
     def stop() -> None:
         server.close()

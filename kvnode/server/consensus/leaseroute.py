@@ -51,8 +51,8 @@ class LeaseRequests:
         self.open: list[LeaseRequest] = []
         self.bytes = 0
         self.last_number = 0
-        members.handlers[PeerFrame.LEASE_ASK] = self.on_forwarded
-        members.handlers[PeerFrame.LEASE_ANSWER] = self.on_response
+        members.handlers[PeerFrame.LEASE_REQUEST] = self.on_forwarded
+        members.handlers[PeerFrame.LEASE_RESPONSE] = self.on_response
 
     def add(self, origin: Peer | int, kind: int, payload: bytes, number: int = 0) -> None:
         """Queue a request. If the queue is full, it is dropped and its sender retries."""
@@ -78,7 +78,7 @@ class LeaseRequests:
                     request.number = self.last_number = self.last_number + 1
                 request.sent_to, request.sent_at = leader, now
                 head = HEAD.pack(request.number, request.kind)
-                self.members.send(leader, PeerFrame.LEASE_ASK, head + request.payload)
+                self.members.send(leader, PeerFrame.LEASE_REQUEST, head + request.payload)
 
     def on_forwarded(self, frame: Incoming) -> None:
         """Queue another member's request if this member is the leader."""
@@ -90,7 +90,7 @@ class LeaseRequests:
         """Send a response to the gateway or member that the request came from."""
         if isinstance(request.origin, int):
             head = HEAD.pack(request.number, kind)
-            self.members.send(request.origin, PeerFrame.LEASE_ANSWER, b"".join((head, *parts)))
+            self.members.send(request.origin, PeerFrame.LEASE_RESPONSE, b"".join((head, *parts)))
         else:
             self.server.send(request.origin, kind, *parts)
 

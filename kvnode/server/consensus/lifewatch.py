@@ -43,7 +43,7 @@ class LifeWatch:
             self.starting = not node.report_reached([MemberID(member) for member in net.reached()])
         applied = words.get(APPLIED)
         progress = (applied, words.get(LIFE))
-        idle = applier.peer is not None and applier.ahead.border <= applied
+        idle = applier.peer is not None and applier.sent_commit <= applied
         if idle or progress != self.progress:
             self.progress, self.progress_us = progress, now
         stalled = now - self.progress_us > self.timeout_us

@@ -3,7 +3,7 @@
 This module also keeps the peer sockets in line with the member table, promotes learners that have
 caught up, publishes this member's attributes, and stops the process if this member is removed.
 
-    gateway: CHANGE_MEMBER -> its consensus: MEMBER_ASK -> the leader's consensus -> a configuration
+    gateway: CHANGE_MEMBER -> consensus: MEMBER_REQUEST -> the leader's consensus -> a configuration
     change in the log -> committed, and applied on the leader -> the response
 
 The response names the index that the gateway's member must apply before it replies to the client.
@@ -126,9 +126,9 @@ class Membership:
         self.promote_at = self.publish_at = 0.0
         self.ending = ""
         handlers = members.handlers
-        handlers[PeerFrame.MEMBER_ASK] = self.on_forwarded
-        handlers[PeerFrame.MEMBER_ANSWER] = self.on_response
-        handlers[PeerFrame.ASK_CLUSTER] = self.on_cluster_request
+        handlers[PeerFrame.MEMBER_REQUEST] = self.on_forwarded
+        handlers[PeerFrame.MEMBER_RESPONSE] = self.on_response
+        handlers[PeerFrame.CLUSTER_REQUEST] = self.on_cluster_request
         handlers[PeerFrame.REMOVED] = partial(self.on_rejected, EXIT_REMOVED)
         handlers[PeerFrame.OLD_COPY] = partial(self.on_rejected, EXIT_FATAL)
 
@@ -176,7 +176,7 @@ class Membership:
         """
         net = self.members.net
         if net is not None and (self.table_index or self.node.log.last_index <= FIRST):
-            net.answer(frame, PeerFrame.CLUSTER, self.table.encode())
+            net.reply(frame, PeerFrame.CLUSTER, self.table.encode())
 
     def on_rejected(self, status: int, frame: Incoming) -> None:
         """Stop, because another member reports that this one no longer belongs to the cluster."""
@@ -199,7 +199,7 @@ class Membership:
 
     def on_forwarded(self, frame: Incoming) -> None:
         """Handle another member's request. Only the leader accepts it."""
-        send = partial(self.members.send, frame.sender, PeerFrame.MEMBER_ANSWER, urgent=True)
+        send = partial(self.members.send, frame.sender, PeerFrame.MEMBER_RESPONSE, urgent=True)
         if self.leads():
             self.enqueue(frame.payload, send)
         else:
@@ -268,7 +268,7 @@ class Membership:
         self.numbers += 1
         head = THREE.pack(self.numbers, request.op, request.member)
         rows = encode_members([request.row]) if request.row is not None else b""
-        if not self.members.send(leader, PeerFrame.MEMBER_ASK, head + rows, urgent=True):
+        if not self.members.send(leader, PeerFrame.MEMBER_REQUEST, head + rows, urgent=True):
             return False
         request.sent_to = leader
         self.sent[self.numbers] = request

@@ -91,13 +91,13 @@ class Outside:
 
     def peers(self) -> PeerNet:
         """Create the sockets to other members, and bind the peer port."""
+        from kvnode.net.endpoints import PeerEndpoints
         from kvnode.net.peernet import PeerNet  # load libzmq only if there are peers
-        from kvnode.net.ways import Ways
 
         start = self.start
         return PeerNet(
             start.cluster, start.member, start.incarnation, start.config.listen_peer_urls,
-            Ways(start.config.peer_tls, start.layout.run),
+            PeerEndpoints(start.config.peer_tls, start.layout.run),
         )
 
 

@@ -459,7 +459,7 @@ class SnapshotTransfers:
         self.applier.installing = False
         hit("snapshot-durable")
         self.resume_applier(0)
-        self.applier.ahead.begin(snapshot.index)
+        self.applier.resume_after(snapshot.index)
 
     def resume_applier(self, applied: int) -> int:
         """Send INSTALL if the applier lacks the log's snapshot. Return the index it resumes at."""

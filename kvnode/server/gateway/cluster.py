@@ -5,7 +5,7 @@ from __future__ import annotations
 from kvnode._core.shared.counters import PULSE, SharedCounters
 from kvnode.base.clock import monotonic_us
 from kvnode.net.frames import ONE
-from kvnode.net.members import decode_format, decode_members
+from kvnode.net.members import decode_table
 from kvnode.server.process import Start
 
 TIMEOUT_SECONDS = 5.0   # etcd's request timeout is this plus two election timeouts
@@ -40,9 +40,8 @@ class Cluster:
 
     def on_members(self, payload: bytes) -> None:
         """Handle a MEMBERS frame from consensus."""
-        table = decode_members(payload[ONE.size :])
+        table, _, self.format, _, _ = decode_table(payload[ONE.size :])
         self.several = len(table) > 1
-        self.format = decode_format(payload[ONE.size :])
         own = next((row for row in table if row.id == self.member), None)
         self.is_learner = own is not None and own.learner
         # Until the first entry is applied, the table reflects the flags and not who can vote.

@@ -92,11 +92,11 @@ class Gateway:
 
         hello = Hello(Role.GATEWAY, os.getpid(), self.incarnation).encode()
         self.consensus = consensus = ReconnectingLink(
-            loop, config.link, start.layout.consensus_socket, hello,
+            loop, start.layout.consensus_socket, hello,
             self.on_consensus, self.on_consensus_up, self.on_consensus_down, turns.now,
         )
         self.applier = applier = ReconnectingLink(
-            loop, config.link, start.layout.applier_socket, hello,
+            loop, start.layout.applier_socket, hello,
             self.on_applier, self.on_applier_up, self.on_applier_down, turns.now,
         )
         self.view = view = MapView(

@@ -97,15 +97,15 @@ class HttpSite:
                 keys = txn.entries(TREE_KEYS)
         members = [] if facts.quarantine else [row.id for row in member.members()]
         calls, pending = [self.http2.counters()], self.proposer.own_open_count
-        ends = dict(self.listener.certificates.ends) if self.listener.certificates else {}
+        ends = dict(self.listener.certificates.expiries) if self.listener.certificates else {}
         supervisor, applier, consensus, *gateways = self.regions
 
         def read_files_and_render() -> bytes:
             if self.config.peer_tls.cert_file:
-                from kvnode.net.certificates import ends_of  # OpenSSL is loaded only if needed
+                from kvnode.net.certificates import expiries_of  # OpenSSL is loaded only if needed
 
                 with suppress(ConfigError, OSError):        # consensus logs these errors
-                    for kind, end in ends_of(self.config.peer_tls).items():
+                    for kind, end in expiries_of(self.config.peer_tls).items():
                         ends[f"peer-{kind}"] = end
             for number in set(range(self.config.gateways)) - {self.start.number}:
                 with suppress(FileNotFoundError):

@@ -6,8 +6,9 @@ import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from kvnode._core.net.unixlink import UnixEndpoint
 from kvnode.net.frames import Frame
-from kvnode.net.link import GONE, KINDS, Endpoint, Message, Peer
+from kvnode.net.link import GONE, Endpoint, Message, Peer
 
 RECONNECT_SECONDS = 0.003
 
@@ -17,7 +18,6 @@ class ReconnectingLink:
     """A connection to the socket at `path` that is established again whenever it breaks."""
 
     loop: asyncio.AbstractEventLoop
-    kind: str
     path: str
     hello: bytes
     on_message: Callable[[Message], None]
@@ -29,7 +29,7 @@ class ReconnectingLink:
 
     def connect(self) -> None:
         """Connect, retrying until the other process listens."""
-        connected = KINDS[self.kind].connect(self.path)
+        connected = UnixEndpoint.connect(self.path)
         if connected is None:
             self.loop.call_later(RECONNECT_SECONDS, self.connect)
             return

@@ -75,7 +75,7 @@ class ProtocolSniffer(asyncio.BufferedProtocol):
         self.timer = self.listener.loop.call_later(FIRST_BYTES_SECONDS, transport.abort)
         self.listener.sniffing.add(self)
         tls = self.port.certificates
-        if tls and (why := tls.objection(transport.get_extra_info("ssl_object"))):
+        if tls and (why := tls.rejection(transport.get_extra_info("ssl_object"))):
             peer = transport.get_extra_info("peername")
             log.warning("a client was refused: %s", why, extra={"fields": {"remote-addr": peer}})
             transport.abort()

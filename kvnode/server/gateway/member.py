@@ -112,6 +112,7 @@ class Member:
                 used = txn.used_bytes()
                 alarms = list(_ALARM.iter_unpack(txn.get(TREE_META, b"alarms") or b""))
                 stored = txn.get(TREE_META, b"members") or b""
+        members = table.decode_table(stored)
         flagged = [member for member, alarm, flags in alarms if alarm == ALARM_CORRUPT and flags]
         warnings = []
         if damage := words.get(DAMAGE):
@@ -132,8 +133,8 @@ class Member:
             warnings=tuple(warnings),
             quarantine=quarantine,
             quarantined_peers=frozenset(flagged) - {self.member_id},
-            downgrade=table.decode_downgrade(stored) or "",
-            backup=table.decode_backup(stored),
+            downgrade=members.downgrade or "",
+            backup=members.backup,
         )
 
     def export(self, on_chunk: Callable[[], None]) -> Export | None:

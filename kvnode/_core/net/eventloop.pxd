@@ -1,0 +1,7 @@
+"""The base class of the event loop and its sources. See eventloop.pyx."""
+
+cdef class Poller:
+    cdef readonly object poll           # select.epoll
+    cdef int poll_fd
+
+    cdef bint has_pending(self) except -1

@@ -1,0 +1,166 @@
+"""The compiled base of `server/loop.Loop`, which documents the invariants.
+
+In Python, a turn would cost more than the request that it handles.
+"""
+
+from cpython.exc cimport PyErr_CheckSignals
+from libc.errno cimport EINTR, errno
+from libc.math cimport ceil
+
+from kvnode._core.net.sockets cimport EVENTS, epoll_event, epoll_wait
+from kvnode._core.shared.meters cimport meter_now_ns
+
+import heapq
+import select
+
+
+cdef double seconds_now() noexcept nogil:
+    return <double> meter_now_ns() * 1e-9
+
+
+cdef class Poller:
+    """Combines many descriptors into one epoll descriptor."""
+
+    def __cinit__(self):
+        self.poll = select.epoll()
+        self.poll_fd = self.poll.fileno()
+
+    def fileno(self) -> int:
+        """Returns the epoll descriptor."""
+        return self.poll_fd
+
+    def pending(self) -> bool:
+        """Returns whether there is input that the descriptor does not signal."""
+        return self.has_pending()
+
+    cdef bint has_pending(self) except -1:
+        return False
+
+
+cdef class EventLoop(Poller):
+    """Runs until `stop`. Times are monotonic seconds."""
+
+    cdef dict callbacks                 # by descriptor
+    cdef tuple sources                  # immutable, because callbacks add and remove sources
+    cdef list timers                    # a heap of (time, number, callback)
+    cdef unsigned long long timer_count
+    cdef list end_callbacks, idle_work
+    cdef bint idle_wanted, stopped
+    cdef double turn_by                 # the deadline for the next turn, or 0
+    cdef object custom_wait
+    cdef readonly double now            # when this turn started
+
+    def __init__(self):
+        self.callbacks = {}
+        self.sources = ()
+        self.timers = []
+        self.end_callbacks = []
+        self.idle_work = []
+        self.now = seconds_now()
+
+    def clock_us(self) -> int:
+        """Reads the monotonic clock in microseconds. Unlike `now`, it advances during a turn."""
+        return meter_now_ns() // 1000
+
+    def add(self, int fd, callback) -> None:
+        """Calls `callback` whenever `fd` is readable."""
+        self.callbacks[fd] = callback
+        self.poll.register(fd, select.EPOLLIN)
+
+    def add_source(self, Poller source not None, callback) -> None:
+        """Calls `callback` whenever the source is readable or has pending input."""
+        self.sources += (source,)
+        self.add(source.poll_fd, callback)
+
+    def remove(self, int fd) -> None:
+        """Stops watching a descriptor. Call this before closing it."""
+        del self.callbacks[fd]
+        self.sources = tuple([source for source in self.sources if source.fileno() != fd])
+        self.poll.unregister(fd)
+
+    def wait_with(self, wait) -> None:
+        """Replaces the loop's own `wait`, for _core/applier/fastpath."""
+        self.custom_wait = wait
+
+    def at_end(self, callback) -> None:
+        """Calls `callback` at the end of every turn."""
+        self.end_callbacks.append(callback)
+
+    def on_idle(self, work) -> None:
+        """Calls `work` in turns without a ready descriptor, until it returns False."""
+        self.idle_work.append(work)
+        self.idle_wanted = True
+
+    def want_idle(self) -> None:
+        """Resumes the idle work."""
+        self.idle_wanted = True
+
+    def after(self, double seconds, callback) -> None:
+        """Calls `callback` once, `seconds` from now."""
+        self.timer_count += 1
+        heapq.heappush(self.timers, (seconds_now() + seconds, self.timer_count, callback))
+
+    def turn_within(self, double seconds) -> None:
+        """Starts the next turn within `seconds`. Unlike timers, repeated calls do not add up."""
+        cdef double by = seconds_now() + seconds
+        if not self.turn_by or by < self.turn_by:
+            self.turn_by = by
+
+    def stop(self) -> None:
+        """Makes `run` return. The remaining phases of the turn may be skipped."""
+        self.stopped = True
+
+    cdef double timeout(self) except -2:
+        """Returns how many seconds the next turn may wait, or -1 for no limit."""
+        cdef double until = self.turn_by, first
+        if self.idle_wanted:
+            return 0
+        for source in self.sources:
+            if (<Poller> source).has_pending():
+                return 0
+        if self.timers:
+            first = self.timers[0][0]
+            if not until or first < until:
+                until = first
+        return max(0, until - seconds_now()) if until else -1
+
+    cdef list wait(self, double seconds):
+        """Waits up to `seconds` and returns the ready descriptors."""
+        cdef epoll_event events[EVENTS]
+        cdef int i, n, ms = -1 if seconds < 0 else <int> ceil(seconds * 1000)
+        if self.custom_wait is not None:
+            return self.custom_wait(seconds)
+        with nogil:
+            n = epoll_wait(self.poll_fd, events, EVENTS, ms)
+        if n < 0:
+            if errno != EINTR:
+                raise OSError(errno, "epoll_wait")
+            PyErr_CheckSignals()
+        return [events[i].data.fd for i in range(n)]
+
+    def run(self) -> None:
+        """Runs turns until `stop` is called."""
+        cdef Poller source
+        while not self.stopped:
+            ready = self.wait(self.timeout())
+            self.now = seconds_now()
+            self.turn_by = 0
+            for fd in ready:
+                if (callback := self.callbacks.get(fd)) is not None:
+                    callback()
+            if self.stopped:
+                return
+            for source in self.sources:
+                if source.poll_fd not in ready and source in self.sources and source.has_pending():
+                    self.callbacks[source.poll_fd]()
+            while self.timers and <double> self.timers[0][0] <= self.now:
+                heapq.heappop(self.timers)[2]()
+                if self.stopped:
+                    return
+            for callback in self.end_callbacks:
+                callback()
+            if self.idle_wanted and not ready:
+                self.idle_wanted = False
+                for work in self.idle_work:
+                    if work():
+                        self.idle_wanted = True
