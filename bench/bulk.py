@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import argparse
 import os
-import resource
 import subprocess
 import time
 from pathlib import Path
@@ -60,15 +59,14 @@ def _node(args: argparse.Namespace, bodies: list[bytes], anon: list[Sample],
 
 def _import(args: argparse.Namespace, jsonl: Path) -> Sample:
     with peers.folder(args) as where, peers.node(args, where) as server:
-        cpu, tool = server.cpu_seconds(), resource.getrusage(resource.RUSAGE_CHILDREN)
+        cpu, tool = server.cpu_seconds(), common.children_cpu()
         begun = time.monotonic()
         subprocess.run(
             [*CLI, "--endpoints", server.endpoint, "import", str(jsonl)], check=True,
             stdout=subprocess.DEVNULL, env=os.environ | {"PYTHONPATH": str(common.ROOT)},
         )
         seconds = time.monotonic() - begun
-        use = resource.getrusage(resource.RUSAGE_CHILDREN)
-        tool_cpu = use.ru_utime + use.ru_stime - tool.ru_utime - tool.ru_stime
+        tool_cpu = common.children_cpu() - tool
         return Sample(args.keys / seconds, server.cpu_seconds() - cpu, tool_cpu)
 
 

@@ -146,12 +146,11 @@ def bulk_rows(args: argparse.Namespace) -> list[Row]:
     return [Row(f"3 members: bulk, pre-encoded, {args.keys:,} keys", "keys/s", 1.5, 2, True, **fed)]
 
 
-def _h2(args: argparse.Namespace, method: str, body: Path, follower: bool, _: str,
-        cluster: Cluster, __: int) -> Sample:
+def _grpc(args: argparse.Namespace, method: str, body: Path, follower: bool, _: str,
+          cluster: Cluster, __: int) -> Sample:
     node = cluster.followers()[0] if follower else cluster.leader()
-    result = h2.run(target_of(cluster, node), method, body, 10, 100, args.seconds, url=node.tls_url)
-    share = args.seconds / (args.seconds + h2.WARM_UP_SECONDS)
-    return Sample(result.per_second, result.server_cpu * share, result.tool_cpu * share)
+    target = target_of(cluster, node)
+    return h2.throughput(target, method, body, 10, 100, args.seconds, node.tls_url)
 
 
 def _single(body: Path, _: str, cluster: Cluster, __: int) -> Sample:
@@ -165,7 +164,7 @@ def _single(body: Path, _: str, cluster: Cluster, __: int) -> Sample:
 def _native(args: argparse.Namespace, put: Path, keys: int, side: str, cluster: Cluster,
             number: int) -> Sample:
     if side == "etcd":
-        return _h2(args, "Put", put, False, side, cluster, number)
+        return _grpc(args, "Put", put, False, side, cluster, number)
     leader = target_of(cluster, cluster.leader())
     with native.driver(leader.endpoint, native.PACKED, reads=False, key_space=keys,
                        seed=args.seed, draw_seed=args.seed + 1000 * number) as load:
@@ -194,13 +193,13 @@ def load_rows(args: argparse.Namespace, parts: Sequence[str]) -> list[Row]:
         if "put" in parts:
             many, single = (4, 1.0) if args.tls else (5, 1.2)
             rows += [
-                row("gRPC Put, h2load 10 x 100", many, 7, partial(_h2, args, "Put", put, False)),
+                row("gRPC Put, h2load 10 x 100", many, 7, partial(_grpc, args, "Put", put, False)),
                 row("gRPC Put, h2load 1 x 1", single, 1.5, partial(_single, put)),
             ]
         if "range" in parts:
             rows += [
                 row(f"gRPC Range, h2load 10 x 100, at {name}", 3, 5,
-                    partial(_h2, args, "Range", read, follower))
+                    partial(_grpc, args, "Range", read, follower))
                 for name, follower in (("the leader", False), ("a follower", True))
             ]
         if "native" in parts:

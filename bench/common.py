@@ -11,6 +11,7 @@ import argparse
 import json
 import os
 import platform
+import resource
 import statistics
 import subprocess
 import sys
@@ -194,3 +195,9 @@ def script(description: str, rows: Callable[[argparse.Namespace], list[Row]],
     args = options(parser)
     print_header(args)
     print_rows(args, rows(args))
+
+
+def children_cpu() -> float:
+    """Returns the CPU seconds of all child processes that have been waited for."""
+    use = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return use.ru_utime + use.ru_stime

@@ -10,10 +10,10 @@ from __future__ import annotations
 import argparse
 import json
 import re
-import resource
 import subprocess
 from collections.abc import Callable
 from functools import partial
+from pathlib import Path
 
 from bench import common, h2, peers
 from bench.common import Row, Sample
@@ -31,24 +31,19 @@ LATENCY_PUTS = 1000
 KEEPALIVES = 100_000
 
 
-def _children_cpu() -> float:
-    use = resource.getrusage(resource.RUSAGE_CHILDREN)
-    return use.ru_utime + use.ru_stime
-
-
 def _run(server: Server, *words: str) -> tuple[str, float, float]:
     """Runs a load tool. Returns its output and the CPU seconds of the server and of the tool."""
     program = find(words[0])
     if program is None:
         raise SystemExit(f"{words[0]} is missing: install Go to have it built")
-    tool, cpu = _children_cpu(), server.cpu_seconds()
+    tool, cpu = common.children_cpu(), server.cpu_seconds()
     done = subprocess.run(
         [str(program), *words[1:], "--endpoints", f"127.0.0.1:{server.port}"],
         capture_output=True, text=True,
     )
     if done.returncode:
         raise RuntimeError(f"{' '.join(words)}: {done.stdout[-2000:]}{done.stderr[-2000:]}")
-    return done.stdout, server.cpu_seconds() - cpu, _children_cpu() - tool
+    return done.stdout, server.cpu_seconds() - cpu, common.children_cpu() - tool
 
 
 def _benchmark(server: Server, *words: str, wanted: str = "Requests/sec") -> Sample:
@@ -101,15 +96,8 @@ def _read_all(mode: str, keys: int, server: Server, _: int) -> Sample:
                   f"response {result['first_seconds']:.2f} s")
 
 
-def _h2(server: Server, method: str, body: object, clients: int, streams: int,
-        seconds: float) -> Sample:
-    result = h2.run(server, method, body, clients, streams, seconds)  # type: ignore[arg-type]
-    share = seconds / (seconds + h2.WARM_UP_SECONDS)
-    return Sample(result.per_second, result.server_cpu * share, result.tool_cpu * share)
-
-
-def _h2_single(server: Server, method: str, body: object) -> Sample:
-    result = h2.run(server, method, body, 1, 1, requests=SINGLE_REQUESTS)  # type: ignore[arg-type]
+def _h2_single(server: Server, method: str, body: Path) -> Sample:
+    result = h2.run(server, method, body, 1, 1, requests=SINGLE_REQUESTS)
     return Sample(result.per_second, result.server_cpu, result.tool_cpu,
                   f"p50 {result.p50_us:.0f} us, p99 {result.p99_us:.0f} us")
 
@@ -133,13 +121,13 @@ def rows(args: argparse.Namespace) -> list[Row]:
             sides = _both(args, servers, measure)
             return Row(name, unit, least, aim, higher, sides["etcd"], sides["kvnode"])
 
-        def h2_row(name: str, method: str, body: object, shape: tuple[int, int], least: float,
+        def h2_row(name: str, method: str, body: Path, shape: tuple[int, int], least: float,
                    aim: float) -> Row:
             if shape == (1, 1):
                 return compare(name, "/s", least, aim, True,
                                lambda s, _: _h2_single(s, method, body))
             return compare(name, "/s", least, aim, True,
-                           lambda s, _: _h2(s, method, body, *shape, args.seconds))
+                           lambda s, _: h2.throughput(s, method, body, *shape, args.seconds))
 
         return [
             h2_row("gRPC Put, h2load 10 x 100", "Put", put, (10, 100), 5, 7),

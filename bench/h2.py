@@ -8,7 +8,6 @@ so `run` checks that every write advanced the store's revision.
 from __future__ import annotations
 
 import re
-import resource
 import shutil
 import statistics
 import struct
@@ -16,6 +15,7 @@ import subprocess
 from pathlib import Path
 from typing import NamedTuple
 
+from bench.common import Sample, children_cpu
 from bench.peers import revision
 from kvnode._core.loadgen.loadcore import key_text
 from kvnode.proto import rpc_pb2 as pb
@@ -79,14 +79,14 @@ def run(server: Etcd | Node, method: str, body: Path, clients: int, streams: int
     if requests:
         amount = ["-n", str(requests), f"--log-file={log}"]
     before = revision(server)
-    tool, cpu = _children_cpu(), server.cpu_seconds()
+    tool, cpu = children_cpu(), server.cpu_seconds()
     done = subprocess.run(
         [program, *amount, "-c", str(clients), "-m", str(streams), "-t", "1", "-d", str(body),
          "-H", "content-type: application/grpc", "-H", "te: trailers",
          f"{url}/etcdserverpb.KV/{method}"],
         capture_output=True, text=True, check=True,
     )
-    tool, cpu = _children_cpu() - tool, server.cpu_seconds() - cpu
+    tool, cpu = children_cpu() - tool, server.cpu_seconds() - cpu
     total = re.search(r"requests: (\d+) total.*?(\d+) succeeded, (\d+) failed", done.stdout)
     speed = re.search(r"finished in [^,]+, ([\d.]+) req/s", done.stdout)
     if not total or not speed or int(total[3]) or not int(total[2]):
@@ -104,6 +104,10 @@ def run(server: Etcd | Node, method: str, body: Path, clients: int, streams: int
     )
 
 
-def _children_cpu() -> float:
-    use = resource.getrusage(resource.RUSAGE_CHILDREN)
-    return use.ru_utime + use.ru_stime
+def throughput(server: Etcd | Node, method: str, body: Path, clients: int, streams: int,
+               seconds: float, url: str = "") -> Sample:
+    """Measures requests per second for `seconds`."""
+    result = run(server, method, body, clients, streams, seconds, url=url)
+    # The CPU times include the warm-up, so scale them to the measured period.
+    share = seconds / (seconds + WARM_UP_SECONDS)
+    return Sample(result.per_second, result.server_cpu * share, result.tool_cpu * share)

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import argparse
 import json
-import resource
 import subprocess
 from pathlib import Path
 from typing import NamedTuple
@@ -47,11 +46,6 @@ def program() -> Path:
     return PROGRAM
 
 
-def _cpu() -> float:
-    use = resource.getrusage(resource.RUSAGE_CHILDREN)
-    return use.ru_utime + use.ru_stime
-
-
 def command_line(server: Etcd | Node, path: str, body: Path, identity: Identity,
                  connections: int, streams: int, seconds: float) -> list[str]:
     """Returns the generator's command line."""
@@ -70,10 +64,10 @@ def run(server: Etcd | Node, path: str, body: Path, identity: Identity = ANONYMO
 
     `wanted` selects the sample's value: "per_second", or a percentile such as "p99_us".
     """
-    tool, cpu = _cpu(), server.cpu_seconds()
+    tool, cpu = common.children_cpu(), server.cpu_seconds()
     done = subprocess.run(command_line(server, path, body, identity, connections, streams, seconds),
                           capture_output=True, text=True)  # fmt: skip
-    tool, cpu = _cpu() - tool, server.cpu_seconds() - cpu
+    tool, cpu = common.children_cpu() - tool, server.cpu_seconds() - cpu
     if done.returncode:
         raise RuntimeError(f"load: {done.stderr}")
     result = json.loads(done.stdout)

@@ -20,13 +20,6 @@ SINGLE_REQUESTS = 4000
 CLIENT_REQUESTS = 500
 
 
-def _h2(server: object, method: str, body: object, seconds: float) -> Sample:
-    result = h2.run(server, method, body, 10, 100, seconds)  # type: ignore[arg-type]
-    # The CPU times include the warm-up, so scale them to the measured period.
-    share = seconds / (seconds + h2.WARM_UP_SECONDS)
-    return Sample(result.per_second, result.server_cpu * share, result.tool_cpu * share)
-
-
 def _native(args: argparse.Namespace, server: peers.Node, shape: native.Shape, reads: bool,
             number: int) -> Sample:
     with native.driver(server.endpoint, shape, reads=reads, key_space=args.keys, seed=args.seed,
@@ -41,7 +34,7 @@ def _native(args: argparse.Namespace, server: peers.Node, shape: native.Shape, r
 
 
 def _latency(args: argparse.Namespace, server: peers.Node, number: int) -> Sample:
-    with native.driver(server.endpoint, native.ALONE, reads=False, key_space=args.keys,
+    with native.driver(server.endpoint, native.SINGLE, reads=False, key_space=args.keys,
                        seed=args.seed, draw_seed=number) as load:
         load.run(0.5)
         cpu = server.cpu_seconds()
@@ -75,7 +68,7 @@ def rows(args: argparse.Namespace) -> list[Row]:
             common.progress(name)
             body = read if method == "Range" else put
             return common.interleave(args, {
-                "etcd": lambda _: _h2(etcd, method, body, args.seconds),
+                "etcd": lambda _: h2.throughput(etcd, method, body, 10, 100, args.seconds),
                 "kvnode": lambda n: _native(args, node, shape, method == "Range", n),
             })
 

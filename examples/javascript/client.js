@@ -11,7 +11,7 @@ import protobuf from 'protobufjs';
 import { Dealer } from 'zeromq';
 
 // Message opcodes.
-const HELLO = 1, HELLO_OK = 2, REQUESTS = 3, ANSWERS = 4, PING = 5, PONG = 6, GOODBYE = 7;
+const HELLO = 1, HELLO_OK = 2, REQUESTS = 3, RESPONSES = 4, PING = 5, PONG = 6, GOODBYE = 7;
 const ERROR = 8, CREDIT = 9, CANCEL = 11, TAKEN = 12, LEAVING = 13;
 
 // Request kinds. The protocol has more, so add the ones that you need.
@@ -23,7 +23,7 @@ const KINDS = {
 };
 
 // The state flags of a response.
-const MORE_ANSWERS_FOLLOW = 2, MESSAGE_CONTINUES = 4;
+const MORE_RESPONSES_FOLLOW = 2, MESSAGE_CONTINUES = 4;
 
 // Refusals after which another member may work: TIMEOUT, NO_LEADER, STOPPED, CORRUPT, UNAVAILABLE,
 // UNHEALTHY, NOT_LEADER, NOT_FOR_LEARNER and QUARANTINED.
@@ -185,7 +185,7 @@ export class Client {
     switch (message.readUInt8(4)) { // Other opcodes are ignored.
       case HELLO_OK:
         return this.#onHelloOk(decode('kvnodepb.HelloOk', body));
-      case ANSWERS:
+      case RESPONSES:
         return this.#readResponses(body, message.readUInt32LE(8));
       case CREDIT:
         this.#credit = Number(body.readBigUInt64LE());
@@ -279,7 +279,7 @@ export class Client {
       if (code) this.#refused(request, code, body.toString());
       else this.#answered(request, state, body);
     }
-    if (offset !== responses.length) throw new Error('an ANSWERS message has the wrong length');
+    if (offset !== responses.length) throw new Error('a RESPONSES message has the wrong length');
     // A client that has lost its session connects again for a new one.
     if (!this.#session && this.#openSequences.size === 0) this.#socket.close();
     this.#sendRequests(); // The responses have freed credit.
@@ -290,7 +290,7 @@ export class Client {
     if (state & MESSAGE_CONTINUES) return;
     const whole = Buffer.concat(request.parts);
     request.parts = [];
-    if (!(state & MORE_ANSWERS_FOLLOW)) this.#forget(request);
+    if (!(state & MORE_RESPONSES_FOLLOW)) this.#forget(request);
     request.deliver(decode(`etcdserverpb.${request.kind.response}`, whole), whole.length);
   }
 

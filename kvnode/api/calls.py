@@ -111,8 +111,8 @@ class Reply:
     async def wait_writable(self) -> None:
         """Wait until the client has read enough for the stream to send again."""
         writable = asyncio.Event()
-        self.call.on_room = writable.set
-        while self.open and self.call.room() <= 0:
+        self.call.on_writable = writable.set
+        while self.open and self.call.send_window() <= 0:
             writable.clear()
             await writable.wait()
 

@@ -63,7 +63,7 @@ class Exchange:
             call.end()
             self.changed.set()
             return
-        while call.room() <= 0 and not call.gone:
+        while call.send_window() <= 0 and not call.gone:
             self.changed.clear()
             try:
                 await asyncio.wait_for(self.changed.wait(), HTTP_STALL_SECONDS)

@@ -115,7 +115,7 @@ def snapshot(node: Node, request: Message, reply: Reply) -> None:
 
     def send_chunks() -> None:
         assert export is not None
-        while reply.open and reply.call.room() > 0 and (chunk := export.take()) is not None:
+        while reply.open and reply.call.send_window() > 0 and (chunk := export.take()) is not None:
             if chunk.code != Code.OK:
                 reply.refuse(refusal(chunk.code, "the snapshot was interrupted: take it again"))
             elif not chunk.data:
@@ -127,7 +127,7 @@ def snapshot(node: Node, request: Message, reply: Reply) -> None:
     export = node.export(send_chunks)
     if export is None:
         raise refusal(Code.UNAVAILABLE, "no snapshot can be taken now: try again later")
-    reply.call.on_room = send_chunks
+    reply.call.on_writable = send_chunks
     reply.on_disconnect = export.cancel
 
 

@@ -59,7 +59,7 @@ def take(client: Client, archive: Archive) -> Backup:
             size, heads.version))
 
 
-def tell(client: Client, backup: Backup) -> None:
+def report(client: Client, backup: Backup) -> None:
     """Reports a backup to the cluster, whose /metrics then show its age. Errors: the client's."""
     age = max(0, int(time.time()) - backup.taken)
     try:

@@ -39,7 +39,7 @@ class Request(NamedTuple):
     """It goes through the log unchanged. With a session and sequence it runs exactly once."""
     repeats: bool = False
     """A client may send it again if the response is lost."""
-    makes_room: bool = False
+    frees_space: bool = False
     """It is accepted even when the disk is nearly full."""
     streams: bool = False
     """It gets several responses."""
@@ -64,22 +64,22 @@ class Kind(IntEnum):
     PUT = 1, Request(_ETCD + "KV/Put", Need.KEYS, "Put", writes=True)
     RANGE = 2, Request(_ETCD + "KV/Range", Need.KEYS, "Range", repeats=True)
     DELETE_RANGE = 3, Request(
-        _ETCD + "KV/DeleteRange", Need.KEYS, "DeleteRange", writes=True, makes_room=True)
+        _ETCD + "KV/DeleteRange", Need.KEYS, "DeleteRange", writes=True, frees_space=True)
     TXN = 4, Request(_ETCD + "KV/Txn", Need.KEYS, "Txn", writes=True)
     COMPACT = 5, Request(
-        _ETCD + "KV/Compact", Need.ROOT, "Compaction", writes=True, makes_room=True)
+        _ETCD + "KV/Compact", Need.ROOT, "Compaction", writes=True, frees_space=True)
     PUT_BATCH = 6, Request("/kvnodepb/PutBatch", Need.KEYS, "Put", writes=True)
     PUT_BATCH_ONE = 7, Request("/kvnodepb/PutBatch", Need.KEYS, "Put", writes=True)
     TXN_BATCH = 8, Request("/kvnodepb/TxnBatch", Need.KEYS, "Txn", writes=True)
-    SESSION_OPEN = 16, Request(makes_room=True)
-    SESSION_CLOSE = 17, Request("/kvnodepb/SessionClose", Need.NOTHING, makes_room=True)
-    ALARM = 18, Request(_ETCD + "Maintenance/Alarm", Need.USER, "Alarm", makes_room=True)
+    SESSION_OPEN = 16, Request(frees_space=True)
+    SESSION_CLOSE = 17, Request("/kvnodepb/SessionClose", Need.NOTHING, frees_space=True)
+    ALARM = 18, Request(_ETCD + "Maintenance/Alarm", Need.USER, "Alarm", frees_space=True)
     LEASE_GRANT = 19, Request(_ETCD + "Lease/LeaseGrant", Need.KEYS, "LeaseGrant", writes=True)
     LEASE_REVOKE = 20, Request(
-        _ETCD + "Lease/LeaseRevoke", Need.KEYS, "LeaseRevoke", writes=True, makes_room=True)
+        _ETCD + "Lease/LeaseRevoke", Need.KEYS, "LeaseRevoke", writes=True, frees_space=True)
     LEASE_CHECKPOINT = 21, Request()
     QUARANTINE = 22, Request(operation="Alarm")
-    TOKENS = 23, Request(makes_room=True)
+    TOKENS = 23, Request(frees_space=True)
     STATUS = 32, Request(_ETCD + "Maintenance/Status", Need.USER, repeats=True)
     DEFRAG = 33, Request(_ETCD + "Maintenance/Defragment", Need.ROOT)
     LEASE_KEEP_ALIVE = 34, Request(_ETCD + "Lease/LeaseKeepAlive", Need.KEYS, repeats=True)
@@ -98,20 +98,20 @@ class Kind(IntEnum):
     USER_LIST = 47, Request(_ETCD + "Auth/UserList", Need.ROOT, repeats=True)
     ROLE_GET = 48, Request(_ETCD + "Auth/RoleGet", Need.USER, repeats=True)
     ROLE_LIST = 49, Request(_ETCD + "Auth/RoleList", Need.ROOT, repeats=True)
-    AUTH_ENABLE = 50, Request(_ETCD + "Auth/AuthEnable", Need.ROOT, makes_room=True)
-    AUTH_DISABLE = 51, Request(_ETCD + "Auth/AuthDisable", Need.ROOT, makes_room=True)
-    USER_ADD = 52, Request(_ETCD + "Auth/UserAdd", Need.ROOT, makes_room=True)
-    USER_DELETE = 53, Request(_ETCD + "Auth/UserDelete", Need.ROOT, makes_room=True)
+    AUTH_ENABLE = 50, Request(_ETCD + "Auth/AuthEnable", Need.ROOT, frees_space=True)
+    AUTH_DISABLE = 51, Request(_ETCD + "Auth/AuthDisable", Need.ROOT, frees_space=True)
+    USER_ADD = 52, Request(_ETCD + "Auth/UserAdd", Need.ROOT, frees_space=True)
+    USER_DELETE = 53, Request(_ETCD + "Auth/UserDelete", Need.ROOT, frees_space=True)
     USER_CHANGE_PASSWORD = 54, Request(
-        _ETCD + "Auth/UserChangePassword", Need.ROOT, makes_room=True)
-    USER_GRANT_ROLE = 55, Request(_ETCD + "Auth/UserGrantRole", Need.ROOT, makes_room=True)
-    USER_REVOKE_ROLE = 56, Request(_ETCD + "Auth/UserRevokeRole", Need.ROOT, makes_room=True)
-    ROLE_ADD = 57, Request(_ETCD + "Auth/RoleAdd", Need.ROOT, makes_room=True)
-    ROLE_DELETE = 58, Request(_ETCD + "Auth/RoleDelete", Need.ROOT, makes_room=True)
+        _ETCD + "Auth/UserChangePassword", Need.ROOT, frees_space=True)
+    USER_GRANT_ROLE = 55, Request(_ETCD + "Auth/UserGrantRole", Need.ROOT, frees_space=True)
+    USER_REVOKE_ROLE = 56, Request(_ETCD + "Auth/UserRevokeRole", Need.ROOT, frees_space=True)
+    ROLE_ADD = 57, Request(_ETCD + "Auth/RoleAdd", Need.ROOT, frees_space=True)
+    ROLE_DELETE = 58, Request(_ETCD + "Auth/RoleDelete", Need.ROOT, frees_space=True)
     ROLE_GRANT_PERMISSION = 59, Request(
-        _ETCD + "Auth/RoleGrantPermission", Need.ROOT, makes_room=True)
+        _ETCD + "Auth/RoleGrantPermission", Need.ROOT, frees_space=True)
     ROLE_REVOKE_PERMISSION = 60, Request(
-        _ETCD + "Auth/RoleRevokePermission", Need.ROOT, makes_room=True)
+        _ETCD + "Auth/RoleRevokePermission", Need.ROOT, frees_space=True)
     WATCH = 61, Request(_ETCD + "Watch/Watch", Need.WATCH, streams=True)
     RANGE_STREAM = 62, Request(_ETCD + "KV/RangeStream", Need.KEYS, streams=True)
     SNAPSHOT = 63, Request(_ETCD + "Maintenance/Snapshot", Need.ROOT, streams=True)
@@ -286,7 +286,7 @@ USER_NOBODY = 0
 """The client did not log in."""
 USER_OLD = 0x80000000
 """A flag on a user's number: the signed token predates the last change to users or roles."""
-USER_STRANGERS = 0xF0000000
+USER_UNRESOLVED = 0xF0000000
 """Numbers from here up are not users. Those below USER_UNKNOWN mark calls whose token this member
 does not know yet."""
 USER_UNKNOWN = 0xFFFFFFFD

@@ -37,7 +37,7 @@ HEADER = (
     Field("u8", "opcode", "opcode"),
     Field("u8", "flags", "flags, 0"),
     Field("u16", "", "0"),
-    Field("u32", "count", "count: items that follow in REQUESTS and ANSWERS"),
+    Field("u32", "count", "count: items that follow in REQUESTS and RESPONSES"),
     Field("u32", "", "0"),
     Field("u64", "session", "session, 0 = none (REQUESTS, GOODBYE)"),
     Field("u64", "lowest", "lowest open sequence (REQUESTS)"),
@@ -55,7 +55,7 @@ REQUEST = (
 )
 """An item of REQUESTS; its body follows."""
 
-ANSWER = (
+RESPONSE = (
     Field("u32", "id", "id of the request"),
     Field("u32", "size", "length of the body"),
     Field("u8", "code", "code: 0, or why the request was refused"),
@@ -64,7 +64,7 @@ ANSWER = (
     Field("u16", "", "0"),
     Field("u32", "", "0"),
 )
-"""An item of ANSWERS; its body follows."""
+"""An item of RESPONSES; its body follows."""
 
 
 class State(IntFlag):
@@ -82,7 +82,7 @@ class Opcode(IntEnum):
     HELLO = 1
     HELLO_OK = 2
     REQUESTS = 3
-    ANSWERS = 4
+    RESPONSES = 4
     PING = 5
     PONG = 6
     GOODBYE = 7
@@ -98,7 +98,7 @@ MESSAGES: dict[Opcode, tuple[str, str]] = {
     Opcode.HELLO: ("client", "protobuf `kvnodepb.Hello`"),
     Opcode.HELLO_OK: ("gateway", "protobuf `kvnodepb.HelloOk`"),
     Opcode.REQUESTS: ("client", "`count` items"),
-    Opcode.ANSWERS: ("gateway", "`count` items"),
+    Opcode.RESPONSES: ("gateway", "`count` items"),
     Opcode.PING: ("client", "any bytes, echoed in PONG"),
     Opcode.PONG: ("gateway", "the bytes of the PING"),
     Opcode.GOODBYE: ("client", "nothing; the session's number is in the header"),
@@ -153,7 +153,7 @@ class Body(NamedTuple):
     """The message types of a kind, where they differ from its RPC's, and a note for the docs."""
 
     request: str = ""
-    answer: str = ""
+    response: str = ""
     text: str = ""
 
 

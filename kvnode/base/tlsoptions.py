@@ -43,7 +43,7 @@ class TlsOptions(NamedTuple):
         return any(map(has_tls, self.urls))
 
     @property
-    def asks_certificates(self) -> bool:
+    def requires_certificates(self) -> bool:
         """Whether incoming connections must present a certificate."""
         return self.cert_auth or bool(self.trusted_ca_file)
 

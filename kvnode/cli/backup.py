@@ -76,7 +76,7 @@ def _take(args: Args, archive: Archive) -> None:
         _log(f"backup {backup.name} is verified: revision {backup.revision}, "
              f"{human_bytes(backup.bytes)}, in {took}")
         try:
-            job.tell(client, backup)
+            job.report(client, backup)
         except KvnodeError as error:
             report(f"Warning: the cluster's metrics will not show this backup: {error}")
     if args.keep:

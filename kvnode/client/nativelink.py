@@ -353,8 +353,8 @@ class NativeLink(Link):
         try:
             header = native.decode_header(message)
             opcode = header.opcode
-            if opcode == Opcode.ANSWERS:
-                self._on_responses(native.decode_answers(message, header.items))
+            if opcode == Opcode.RESPONSES:
+                self._on_responses(native.decode_responses(message, header.items))
             elif opcode == Opcode.HELLO_OK:
                 self._on_hello_ok(native.decode_hello_ok(message))
             elif opcode == Opcode.CREDIT:

@@ -52,7 +52,7 @@ def replay(machine: Machine, store: Store, entries: Iterable[Entry]) -> None:
             groups += _groups(store, entry)
         data = build_batch(groups, FORMAT) if groups else b""
         head = _HEAD.pack(entry.position, entry.term, 0, len(data))
-        machine.apply(head + data, answer=False)
+        machine.apply(head + data, respond=False)
         groups = []
 
 

@@ -51,7 +51,7 @@ class Shape(NamedTuple):
 
 PACKED = Shape(1, 1000, True)
 UNPACKED = Shape(100, 10, False)
-ALONE = Shape(1, 1, False)
+SINGLE = Shape(1, 1, False)
 PACED = Shape(4, 8192, False)
 
 WATCH_CONNECTIONS = 10

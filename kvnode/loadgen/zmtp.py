@@ -44,9 +44,9 @@ class Connection:
     def responses(self) -> list[tuple[int, bytes]]:
         """Returns (id, body) for the next responses. Errors: PeerError if one is a refusal."""
         header, message = self._receive()
-        while header.opcode != Opcode.ANSWERS:
+        while header.opcode != Opcode.RESPONSES:
             header, message = self._receive()
-        responses = native.decode_answers(message, header.items)
+        responses = native.decode_responses(message, header.items)
         for number, code, _, _ in responses:
             if code:
                 raise PeerError(f"request {number}: {STATUS[Code(code)][1]}")

@@ -137,7 +137,7 @@ class Certificates:
         context = self._new(ssl.PROTOCOL_TLS_SERVER, "")
         context.set_alpn_protocols(protocols)
         context.sslobject_class = _Handshake
-        if self.options.asks_certificates:
+        if self.options.requires_certificates:
             context.options |= ssl.OP_NO_TICKET
             context.num_tickets = 0
             self._trust(context, ssl.Purpose.CLIENT_AUTH)

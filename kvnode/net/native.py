@@ -33,10 +33,10 @@ __all__ = ["VERSION", "Opcode"]
 
 HEADER = protocol.layout(protocol.HEADER)
 ITEM = protocol.layout(protocol.REQUEST)
-ANSWER = protocol.layout(protocol.ANSWER)
+RESPONSE = protocol.layout(protocol.RESPONSE)
 HEADER_BYTES = HEADER.size
 ITEM_BYTES = ITEM.size
-ANSWER_BYTES = ANSWER.size
+RESPONSE_BYTES = RESPONSE.size
 _U32 = struct.Struct("<I")
 _CREDIT = struct.Struct("<Q")
 _TAKEN = struct.Struct("<II")
@@ -158,35 +158,35 @@ def decode_requests(message: bytes, count: int) -> Iterator[Request]:
         raise DecodeError("bytes after the last request")
 
 
-def encode_answers(answers: Iterable[tuple[int, int, int, bytes]]) -> bytes:
-    """Encodes an ANSWERS message from (id, code, state, body) tuples."""
-    items = [ANSWER.pack(number, len(body), code, state, 0, 0) + body
-             for number, code, state, body in answers]
-    return encode_message(Opcode.ANSWERS, b"".join(items), count=len(items))
+def encode_responses(responses: Iterable[tuple[int, int, int, bytes]]) -> bytes:
+    """Encodes a RESPONSES message from (id, code, state, body) tuples."""
+    items = [RESPONSE.pack(number, len(body), code, state, 0, 0) + body
+             for number, code, state, body in responses]
+    return encode_message(Opcode.RESPONSES, b"".join(items), count=len(items))
 
 
-def decode_answers(message: bytes, count: int) -> list[tuple[int, int, int, bytes]]:
-    """Returns (id, code, state, body) for each of the `count` items of an ANSWERS message.
+def decode_responses(message: bytes, count: int) -> list[tuple[int, int, int, bytes]]:
+    """Returns (id, code, state, body) for each of the `count` items of a RESPONSES message.
 
     The items are plain tuples because this is the client's hot loop (0.4 µs per item).
     """
     at, end = HEADER_BYTES, len(message)
-    if count * ANSWER_BYTES > end - at:
-        raise DecodeError("ANSWERS is shorter than its count")
-    unpack = ANSWER.unpack_from
+    if count * RESPONSE_BYTES > end - at:
+        raise DecodeError("RESPONSES is shorter than its count")
+    unpack = RESPONSE.unpack_from
     out = []
     for _ in range(count):
-        if end - at < ANSWER_BYTES:
-            raise DecodeError("ANSWERS ends inside an item's header")
+        if end - at < RESPONSE_BYTES:
+            raise DecodeError("RESPONSES ends inside an item's header")
         number, size, code, state, _, _ = unpack(message, at)
-        at += ANSWER_BYTES
+        at += RESPONSE_BYTES
         stop = at + size
         if stop > end:
-            raise DecodeError("ANSWERS ends inside a body")
+            raise DecodeError("RESPONSES ends inside a body")
         out.append((number, code, state, message[at:stop]))
         at = stop
     if at != end:
-        raise DecodeError("bytes after the last answer")
+        raise DecodeError("bytes after the last response")
     return out
 
 

@@ -297,7 +297,7 @@ class PeerNet(PeerLinks):
             self._send_back(route, sender, kind, why.encode())
 
     def _warn_once(self, text: str) -> None:
-        """Logs each text once, and at most 100 texts, so that strangers can't flood the log."""
+        """Logs each text once, and at most 100 texts, so that outsiders can't flood the log."""
         if text not in self._logged and len(self._logged) < 100:
             self._logged.add(text)
             log.warning(text)

@@ -86,7 +86,7 @@ class PeerFrame(IntEnum):
 class ChunkState(IntEnum):
     """The state of a snapshot transfer at its receiver."""
 
-    WANTED = 0      # continue at offset `have`
+    WANTED = 0      # continue at offset `received`
     COMPLETE = 1    # received, verified and durable
     UNWANTED = 2    # the receiver does not need this snapshot
 
@@ -184,7 +184,7 @@ class ChunkAck(NamedTuple):
     index: int  # type: ignore[assignment]
     term: int
     file: int
-    have: int
+    received: int
     state: ChunkState
 
     def encode(self) -> bytes:
@@ -244,8 +244,8 @@ def decode_ack(data: bytes) -> ChunkAck:
     """Decodes a CHUNK_ACK's payload."""
     if len(data) != _ACK.size:
         raise DecodeError("CHUNK_ACK has a wrong length")
-    index, term, file, have, state = _ACK.unpack(data)
+    index, term, file, received, state = _ACK.unpack(data)
     try:
-        return ChunkAck(index, term, file, have, ChunkState(state))
+        return ChunkAck(index, term, file, received, ChunkState(state))
     except ValueError:
         raise DecodeError(f"CHUNK_ACK has an unknown state {state}") from None

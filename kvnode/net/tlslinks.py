@@ -165,7 +165,7 @@ class TlsLinks:
         """Returns why a peer's certificate is rejected, or "". Pass the `server` host of an
         outgoing connection, or the `client` address of an incoming one."""
         if not report.chain:
-            required = not self.options.auto if server else self.options.asks_certificates
+            required = not self.options.auto if server else self.options.requires_certificates
             return "it sent no certificate" if required else ""
         try:
             chain = [x509.load_der_x509_certificate(one) for one in report.chain]

@@ -93,7 +93,7 @@ class Node(Raft):
         if self.heartbeat_elapsed >= config.heartbeat_ticks and not self.quiet:
             self.heartbeat_elapsed = 0
             if self.progress:
-                reads.begin_round(self)
+                reads.start_round(self)
 
     def mute(self, muted: bool) -> None:
         """Stop or resume a leader's heartbeats and APPENDs. The others replace a muted leader."""

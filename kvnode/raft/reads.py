@@ -38,12 +38,12 @@ def advance(r: Raft) -> None:
                 reads.waiting = []
                 reads.remote = []
             else:
-                begin_round(r)
+                start_round(r)
     elif r.leader != NO_MEMBER:
         _forward(r)
 
 
-def begin_round(r: Raft) -> None:
+def start_round(r: Raft) -> None:
     """Send heartbeats with a new number and bind the waiting reads to it."""
     reads = r.reads
     reads.number += 1

@@ -61,7 +61,9 @@ def security(config: Config, listeners: list[str], users: bool) -> str:
             return "clients log in as users"
         return f"clients log in as users, but NO TLS on {' '.join(plain)}"
     # These URLs accept clients without any credentials.
-    free = [u for u in keyless + urls if not (config.client_tls.asks_certificates and has_tls(u))]
+    free = [
+        u for u in keyless + urls if not (config.client_tls.requires_certificates and has_tls(u))
+    ]
     if not free:
         return "clients need a certificate or a key"
     if all(map(is_local, [*listeners, *urls])):

@@ -24,7 +24,7 @@ from kvnode.server.logfile import LogFile
 EXIT_FATAL = 78
 """A restart can't help: the configuration is wrong or the data is damaged."""
 
-EXIT_NO_ROOM = 79
+EXIT_NO_SPACE = 79
 """The disk is full. The child is restarted and waits for space."""
 
 EXIT_AGAIN = 80
@@ -41,7 +41,7 @@ logging.addLevelName(logging.CRITICAL, "FATAL")     # as etcd's log calls it
 class Layout:
     """The paths in a node's data directory and run directory, and its shared memory."""
 
-    def __init__(self, data: str, run: str, words_fd: int = -1, tables: tuple[str, ...] = ()):
+    def __init__(self, data: str, run: str, counters_fd: int = -1, tables: tuple[str, ...] = ()):
         self.data = data
         self.run = run
         self.tables = tables
@@ -52,7 +52,7 @@ class Layout:
         """The marker that storage/store creates once this run of the node has opened the map."""
         self.identity = os.path.join(self.member, "identity.json")
         self.lock = os.path.join(data, "lock")
-        self.words = f"fd:{words_fd}" if words_fd >= 0 else os.path.join(run, "words")
+        self.counters = f"fd:{counters_fd}" if counters_fd >= 0 else os.path.join(run, "counters")
         """The shared counters: memory that the children inherit from the supervisor."""
         self.consensus_socket = os.path.join(run, "consensus")
         self.applier_socket = os.path.join(run, "applier")
@@ -166,7 +166,7 @@ def set_up_log(config: Config) -> None:
     root.setLevel({"panic": "FATAL"}.get(config.log_level, config.log_level.upper()))
 
 
-def begin(role: str, start: Start) -> None:
+def set_up_child(role: str, start: Start) -> None:
     """Sets up a child's title, metrics and failpoints. Each child's `main` calls this first.
     Logging is inherited from the supervisor."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
@@ -176,5 +176,5 @@ def begin(role: str, start: Start) -> None:
     regions = {"applier": meters.APPLIER, "consensus": meters.CONSENSUS}
     region = regions.get(role, meters.GATEWAY + start.number)
     meters.forked()
-    meters.attach(start.layout.words, region, time.time_ns() // 1000)
+    meters.attach(start.layout.counters, region, time.time_ns() // 1000)
     failpoint.arm(role)

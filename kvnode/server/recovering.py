@@ -42,13 +42,13 @@ from kvnode.storage.log.log import Log
 from kvnode.storage.store import checkpointed_index
 
 
-def is_alone(wal: Log, member: int) -> bool:
+def is_sole_member(wal: Log, member: int) -> bool:
     """Returns whether the member is already the only one."""
     stored, alone = wal.state.configuration, Configuration((MemberID(member),))
     return bool(stored) and decode_configuration(stored) == alone
 
 
-def make_alone(wal: Log, member: int) -> int:
+def become_sole_member(wal: Log, member: int) -> int:
     """Appends an entry that removes all other members, and returns its index.
 
     Durability: synced on return. Errors: those of the log.
@@ -114,4 +114,4 @@ def recover(best: Survivor, others: Iterable[Survivor]) -> int:
         path = Layout(os.path.abspath(other.path), "").identity
         replace_json(path, json.loads(Path(path).read_text()) | {"fenced": fence})
     with closing(_open(Layout(os.path.abspath(best.path), ""))) as wal:
-        return make_alone(wal, best.member)
+        return become_sole_member(wal, best.member)

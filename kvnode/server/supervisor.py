@@ -56,7 +56,7 @@ from kvnode.server.identity import open_identity
 from kvnode.server.process import (
     EXIT_AGAIN,
     EXIT_FATAL,
-    EXIT_NO_ROOM,
+    EXIT_NO_SPACE,
     EXIT_REMOVED,
     Layout,
     Start,
@@ -65,7 +65,7 @@ from kvnode.server.process import (
 )
 from kvnode.server.servicemanager import ServiceManager
 from kvnode.storage.quarantine import write_mark
-from kvnode.storage.readertables import make_files, names_of
+from kvnode.storage.readertables import create_files, names_of
 
 log = logging.getLogger("supervisor")
 
@@ -132,7 +132,7 @@ def check_certificates(config: Config) -> None:
         if members.cert_file:     # It is also used for outgoing connections.
             certificates.check(certificates.PeerCertificates, members)
     for options in (clients, members):
-        if not options.used and (options.cert_file or options.asks_certificates):
+        if not options.used and (options.cert_file or options.requires_certificates):
             log.warning(f"{' '.join(options.urls)}: none of these URLs begins with https://, so "
                         "certificates are neither presented nor requested there")
 
@@ -150,9 +150,9 @@ class Supervisor:
         private_folder(self.run_folder)
         for leftover in list(os.scandir(self.run_folder)):
             os.unlink(leftover)
-        words = os.memfd_create("kvnode-words", os.MFD_CLOEXEC)
-        self.tables = make_files()
-        self.layout = Layout(self.data, self.run_folder, words, tuple(names_of(self.tables)))
+        counters = os.memfd_create("kvnode-counters", os.MFD_CLOEXEC)
+        self.tables = create_files()
+        self.layout = Layout(self.data, self.run_folder, counters, tuple(names_of(self.tables)))
         for folder in (self.layout.member, self.layout.state):
             private_folder(folder)
         # A marker left by a power cut would suggest that this run has already opened the map. If
@@ -163,9 +163,9 @@ class Supervisor:
         self.identity = open_identity(config, self.layout)
         self.log_lock_fd = lock_log(self.layout)
         self.incarnation = incarnation_of(self.identity.starts, random_u64())
-        self.words = SharedCounters(self.layout.words, create=True)
-        meters.create(self.layout.words, config.gateways)
-        meters.attach(self.layout.words, meters.SUPERVISOR, time.time_ns() // 1000)
+        self.counters = SharedCounters(self.layout.counters, create=True)
+        meters.create(self.layout.counters, config.gateways)
+        meters.attach(self.layout.counters, meters.SUPERVISOR, time.time_ns() // 1000)
         if config.auth_token != "simple":
             from kvnode.server.gateway.signing import Keys, parse_options
 
@@ -305,7 +305,7 @@ class Supervisor:
         """
         if status == EXIT_FATAL:
             return "a process reported that it can't run, see the line above"
-        if status in (-signal.SIGKILL, EXIT_NO_ROOM, EXIT_AGAIN):
+        if status in (-signal.SIGKILL, EXIT_NO_SPACE, EXIT_AGAIN):
             return ""
         now = time.monotonic()
         child.deaths = [t for t in child.deaths if now - t < RESTARTS_SECONDS] + [now]
@@ -325,14 +325,14 @@ class Supervisor:
     def _quarantine(self, child: Child) -> bool:
         """Quarantines a map that crashes its readers. Returns False if no other member could
         replace it, or if it is already quarantined."""
-        others = self.words.get(OTHERS) or len(self.identity.founders) - 1
-        if not others or self.words.get(QUARANTINE):
+        others = self.counters.get(OTHERS) or len(self.identity.founders) - 1
+        if not others or self.counters.get(QUARANTINE):
             return False
         why = f"reading the map crashed {child.title} repeatedly"
         log.error(f"this member goes into quarantine: {why}")
-        self.words.set(QUARANTINE, 1)
+        self.counters.set(QUARANTINE, 1)
         try:
-            write_mark(self.layout.state, self.words.get(APPLIED), why)
+            write_mark(self.layout.state, self.counters.get(APPLIED), why)
         except (DiskError, OSError) as error:
             # The next applier sees the counter without a marker, and writes the marker.
             log.error(f"can't write the quarantine marker: {error}")

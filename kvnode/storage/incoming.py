@@ -6,7 +6,7 @@ Caller: server/consensus/snapshots. One thread does the disk work, so heartbeats
 A second thread syncs, so chunks don't wait for syncs.
 
     state/<index>-<term>.incoming/
-      snapshot       "file size have": the file's id and size, and the bytes that are durable
+      snapshot       "file size received": the file's id and size, and the bytes that are durable
       data.mdb       the bytes received so far
       checkpoint     exists once the file is complete, verified and durable (storage/checkpoint)
 
@@ -14,7 +14,7 @@ The applier installs the folder (storage/generation) only after the log's snapsh
 durable.
 
 Invariants:
-  1. `have` in the file `snapshot` never exceeds what is durable.
+  1. `received` in the file `snapshot` never exceeds what is durable.
   2. A folder with a checkpoint holds a complete map that matches the sender's CRC.
   3. There is at most one folder. Starting another file removes the previous one.
 """
@@ -58,7 +58,7 @@ class IncomingFolder:
         self.cluster = cluster
         self.name = name
         self.path = incoming_folder(root, name.index, name.term)
-        self.have = 0
+        self.received = 0
         self.complete = False
         self._durable = 0
         self._started = time.monotonic_ns()
@@ -80,23 +80,24 @@ class IncomingFolder:
             self._save_progress(0)
             files.fsync_dir(self.root)
         elif (self.path / CHECKPOINT).exists():
-            self.have, self.complete = self.name.size, True
+            self.received, self.complete = self.name.size, True
             return
         self._fd = files.private(self.path / DATA, os.O_RDWR | os.O_CREAT)
-        self.have = self._durable = min(progress[-1] if resume else 0, os.fstat(self._fd).st_size)
-        os.ftruncate(self._fd, self.have)
+        self._durable = min(progress[-1] if resume else 0, os.fstat(self._fd).st_size)
+        self.received = self._durable
+        os.ftruncate(self._fd, self.received)
 
-    def _save_progress(self, have: int) -> None:
-        text = f"{self.name.file} {self.name.size} {have}\n"
+    def _save_progress(self, received: int) -> None:
+        text = f"{self.name.file} {self.name.size} {received}\n"
         files.write_durably(self.path / RECEIVED, text.encode())
-        self._durable = have
+        self._durable = received
 
     def write(self, offset: int, data: bytes | memoryview) -> None:
         """Appends the next chunk, and starts a background sync if one is due."""
-        assert offset == self.have and self._fd >= 0
+        assert offset == self.received and self._fd >= 0
         files.write_at(self._fd, offset, memoryview(data))
-        self.have += len(data)
-        unsynced = self.have - self._durable
+        self.received += len(data)
+        unsynced = self.received - self._durable
         due = unsynced >= SYNC_BYTES or time.monotonic() - self._synced_at >= SYNC_SECONDS
         idle = self._syncing is None or self._syncing.done()
         if (due and idle) or unsynced >= UNSYNCED_BYTES_MAX:
@@ -107,19 +108,19 @@ class IncomingFolder:
         if self._syncing is not None:
             self._syncing.result()
         self._synced_at = time.monotonic()
-        self._syncing = self._syncer.submit(self._sync, self.have)
+        self._syncing = self._syncer.submit(self._sync, self.received)
         return self._syncing
 
-    def _sync(self, have: int) -> None:
+    def _sync(self, received: int) -> None:
         started = time.monotonic_ns()
         os.fdatasync(self._fd)
         meters.observe(meters.HISTOGRAM["received_sync"], time.monotonic_ns() - started)
         hit("snapshot-synced")
-        self._save_progress(have)
+        self._save_progress(received)
 
     def finish(self) -> None:
         """Verifies the complete file, takes its checkpoint and closes it. Durability: on return."""
-        assert self.have == self.name.size
+        assert self.received == self.name.size
         self.start_sync().result()
         hit("snapshot-received")
         tail = self._check()
@@ -140,8 +141,8 @@ class IncomingFolder:
 
     def _check(self) -> Tail:
         """Reads the file back and compares it with its tail."""
-        tail = decode_tail(os.pread(self._fd, TAIL_BYTES, self.have - TAIL_BYTES))
-        expected = (*self.name[:2], self.cluster, self.name.file, self.have - TAIL_BYTES)
+        tail = decode_tail(os.pread(self._fd, TAIL_BYTES, self.received - TAIL_BYTES))
+        expected = (*self.name[:2], self.cluster, self.name.file, self.received - TAIL_BYTES)
         if tail[1:] != expected:
             raise CorruptionError(f"snapshot of {tail[1:]}, not {expected}", str(self.path))
         crc = at = 0
@@ -183,8 +184,8 @@ def remove_obsolete(root: Path, applied: int) -> int:
 class IncomingThread(Worker[Event]):
     """Runs an IncomingFolder in a thread, for the receiver in server/consensus/transfer.
 
-    `fileno` is readable when `poll` has events: ("opened", name, have, complete),
-    ("written", name, have), ("finished", name) or ("broken", name, text).
+    `fileno` is readable when `poll` has events: ("opened", name, received, complete),
+    ("written", name, received), ("finished", name) or ("broken", name, text).
     """
 
     def __init__(self, root: Path, cluster: int) -> None:
@@ -207,7 +208,7 @@ class IncomingThread(Worker[Event]):
 
         def job(folder: IncomingFolder) -> Event:
             folder.open()
-            return "opened", name, folder.have, folder.complete
+            return "opened", name, folder.received, folder.complete
 
         self.submit(lambda: self._use(IncomingFolder(self.root, self.cluster, name)))
         self.submit(lambda: self._on_folder(job))
@@ -217,7 +218,7 @@ class IncomingThread(Worker[Event]):
 
         def job(folder: IncomingFolder) -> Event:
             folder.write(offset, data)
-            return "written", folder.name, folder.have
+            return "written", folder.name, folder.received
 
         self.submit(lambda: self._on_folder(job))
 

@@ -84,7 +84,7 @@ class SnapshotCopy(Worker[FileName]):
         self._file = FileIO(path_of(self.root, name), "w+", opener=private)
         self._copy = MapCopy(store, self._file.fileno(), self.rate, not cached, NICE)
         self.submit(partial(self._write, self._copy, name, store.page_bytes))
-        if not self._copy.wait_begun(START_SECONDS):
+        if not self._copy.wait_started(START_SECONDS):
             raise DiskError(f"the copy did not start: {self.collect() or 'reading the map hangs'}")
         return self._with_size(name, store.page_bytes)
 

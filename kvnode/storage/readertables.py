@@ -34,7 +34,7 @@ COUNT = 16
 _PREFIX, _SUFFIX = "map-", "-lock"
 
 
-def make_files() -> list[int]:
+def create_files() -> list[int]:
     """Creates the empty memory files and returns their descriptors."""
     return [os.memfd_create("kvnode-readers", os.MFD_CLOEXEC) for _ in range(COUNT)]
 

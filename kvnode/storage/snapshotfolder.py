@@ -23,7 +23,7 @@ class SnapshotFolder:
     root: Path
     cluster: int
 
-    def tidy(self, applied: int) -> int:
+    def clean_up(self, applied: int) -> int:
         """Removes obsolete snapshots at startup. `applied` is the map's applied index.
 
         Returns the index of a snapshot that is still being received, or 0.

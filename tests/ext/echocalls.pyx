@@ -99,5 +99,5 @@ cdef class EchoMethods(Methods):
         return 0
 
     cdef int on_space(self, Call call, int method) except -1:
-        self.note("room", call, method)
+        self.note("space", call, method)
         return self.advance(call, method)

@@ -171,7 +171,7 @@ class Writer:
         self.halt()
         assert self.client is not None
         self.client.drain()
-        self.take_answers()
+        self.take_responses()
         if self.open:
             raise Wrong(f"unanswered although the power was not cut: {self.open[0].pending}")
 
@@ -200,7 +200,7 @@ class Writer:
                 self.send(*made)
         while self.open and not self.ending.is_set():
             self.client.poll(0.05)
-            self.take_answers()
+            self.take_responses()
         if self.number == 0 and self.rng.random() < 0.1 and not self.open:
             self.compact()
 
@@ -241,7 +241,7 @@ class Writer:
         key, value = b"s/%07d" % rng.choice(self.span), self.value(rng.choice((64, 64, 3000)))
         return Kind.PUT, put_request(key, value), [(key, value)], True
 
-    def take_answers(self) -> None:
+    def take_responses(self) -> None:
         still = []
         for write in self.open:
             outcome = outcome_of(write.pending)
@@ -281,7 +281,7 @@ class Writer:
             found = there.get(id(write))
             if found and outcome in DEFINITE and (first := first_revision(write)) != found:
                 raise Wrong(f"doubled: {write.pending} returned {first}, but is stored at {found}")
-        self.take_answers()
+        self.take_responses()
         self.model.unknown += len(self.open)
         self.resolve(there)
 

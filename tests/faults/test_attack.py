@@ -97,7 +97,7 @@ def test_bad_requests_are_refused(target: Target) -> None:
         for kind, body in bodies:
             raw.message(requests(item(body, kind=kind)))
             answer = raw.read_frame()
-            code = next(native.decode_answers(answer, 1).__iter__())[1]
+            code = next(native.decode_responses(answer, 1).__iter__())[1]
             assert code, (kind, body)
     target.check("invalid request bodies")
 

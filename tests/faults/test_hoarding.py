@@ -162,7 +162,7 @@ def test_ten_thousand_watches_on_one_connection(small: Node) -> None:
         frames.wait(10_000, 2)
 
 
-ANSWERS = 60  # concurrent responses of VALUE_BYTES each, about twice the limit
+RESPONSES = 60  # concurrent responses of VALUE_BYTES each, about twice the limit
 
 
 def test_burst_above_the_limit_is_served_over_grpc(small: Node) -> None:
@@ -174,8 +174,8 @@ def test_burst_above_the_limit_is_served_over_grpc(small: Node) -> None:
             pb.RangeResponse.FromString)
         run = channel.unary_unary(
             "/etcdserverpb.KV/Txn", pb.TxnRequest.SerializeToString, pb.TxnResponse.FromString)
-        reads = [read.future(ask, timeout=60) for _ in range(ANSWERS)]
-        runs = [run.future(txn, timeout=60) for _ in range(ANSWERS)]
+        reads = [read.future(ask, timeout=60) for _ in range(RESPONSES)]
+        runs = [run.future(txn, timeout=60) for _ in range(RESPONSES)]
         for call in reads:
             assert len(call.result().kvs[0].value) == VALUE_BYTES
         for call in runs:
@@ -185,7 +185,7 @@ def test_burst_above_the_limit_is_served_over_grpc(small: Node) -> None:
 def test_burst_above_the_limit_is_served_over_zeromq(small: Node) -> None:
     ask = range_request(LARGE)
     with Client(small.endpoint, timeout=60) as client:
-        waiting = [client.submit(Kind.RANGE, ask) for _ in range(ANSWERS)]
+        waiting = [client.submit(Kind.RANGE, ask) for _ in range(RESPONSES)]
         for pending in waiting:
             assert len(client.wait(pending)) > VALUE_BYTES
 

@@ -24,14 +24,14 @@ def new_server() -> Http2:
             left = [times]
 
             def go() -> None:
-                while left[0] and call.room() > 0:
+                while left[0] and call.send_window() > 0:
                     call.send(send)
                     left[0] -= 1
                 if not left[0]:
                     call.finish()
 
             call.on_message = lambda data: go()
-            call.on_room = go
+            call.on_writable = go
 
         return handler
 

@@ -48,10 +48,10 @@ def fuzz(data: bytes) -> None:
         results = first.apply(entries)
     except NewerFormatError:
         with contextlib.suppress(NewerFormatError):
-            second.apply(entries, answer=False)
+            second.apply(entries, respond=False)
             raise AssertionError("only one of the machines rejected the format") from None
         return
-    second.apply(entries, answer=False)
+    second.apply(entries, respond=False)
     assert first.state_hash == second.state_hash
     assert first.revision == second.revision
     answers = {incarnation: decode_results(data) for incarnation, data in results}

@@ -17,8 +17,8 @@ def fuzz(data: bytes) -> None:
             requests = list(native.decode_requests(data, header.items))
             again = native.encode_requests(header.session, header.lowest_open, requests)
             assert list(native.decode_requests(again, header.items)) == requests
-        elif header.opcode == Opcode.ANSWERS:
-            native.decode_answers(data, header.items)
+        elif header.opcode == Opcode.RESPONSES:
+            native.decode_responses(data, header.items)
     for decode in (
         native.decode_hello,
         native.decode_hello_ok,

@@ -15,7 +15,6 @@ from kvnode.loadgen import native
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.proto import rpc_pb2 as rpcpb
 from tests.support.binding import (
-    ANSWERS,
     CANCEL,
     GOODBYE,
     LEAVING,
@@ -26,11 +25,12 @@ from tests.support.binding import (
     PUT_BATCH,
     RANGE,
     RANGE_STREAM,
+    RESPONSES,
     TAKEN,
     UNKNOWN,
     WATCH,
-    Answer,
     Binding,
+    Response,
     get,
     put,
     watch,
@@ -88,7 +88,7 @@ def memory(node: Node) -> int:
                if line.startswith("Anonymous"))
 
 
-def decode(answer: Answer) -> Any:
+def decode(answer: Response) -> Any:
     """Decodes a watch response."""
     assert (answer.code, answer.state) == (0, MORE), answer
     return rpcpb.WatchResponse.FromString(answer.body)
@@ -144,7 +144,7 @@ def test_large_event_is_sent_in_parts(binding: Binding) -> None:
     while parts[-1].state == MORE | PART:
         parts.append(binding.answer(1))
     assert max(len(part.body) for part in parts) == 256 << 10
-    whole = Answer(0, parts[-1].state, b"".join(part.body for part in parts))
+    whole = Response(0, parts[-1].state, b"".join(part.body for part in parts))
     assert decode(whole).events[0].kv.value == value
 
 
@@ -252,7 +252,7 @@ def test_gateway_notifies_clients_before_it_exits(
     other.request((1, RANGE, 0, get(b"end")), (2, 1, 0, put(b"end", b"still taken")))
     assert (other.answer(1).code, other.answer(2).code) == (0, 0)
     seen = {binding.receive()[0], binding.receive()[0]}
-    assert seen == {LEAVING, ANSWERS}
+    assert seen == {LEAVING, RESPONSES}
     other.wait_disconnected()
     again = connect()
     assert b"still taken" in again.ask(RANGE, get(b"end")).body

@@ -155,13 +155,13 @@ def one_vote_short(patch: Patch) -> None:
 
 
 def read_uses_an_older_round(patch: Patch) -> None:
-    original = reads.begin_round
+    original = reads.start_round
 
-    def begin_round(r: Raft) -> None:
+    def start_round(r: Raft) -> None:
         r.reads.number -= 1 if r.reads.number > 1 and r.reads.waiting else 0
         original(r)
 
-    patch.setattr(reads, "begin_round", begin_round)
+    patch.setattr(reads, "start_round", start_round)
 
 
 def read_before_the_term_commits(patch: Patch) -> None:

@@ -199,9 +199,9 @@ def no_pre_vote_check(patch: Patch) -> None:
 
 
 def read_joins_an_older_round(patch: Patch) -> None:
-    original = reads.begin_round
+    original = reads.start_round
 
-    def begin_round(r: Raft) -> None:
+    def start_round(r: Raft) -> None:
         waiting = r.reads
         if waiting.rounds and (waiting.waiting or waiting.remote):
             waiting.rounds[-1].contexts += waiting.waiting
@@ -210,7 +210,7 @@ def read_joins_an_older_round(patch: Patch) -> None:
             return
         original(r)
 
-    patch.setattr(reads, "begin_round", begin_round)
+    patch.setattr(reads, "start_round", start_round)
 
 
 def sole_voter_reads_without_waiting(patch: Patch) -> None:

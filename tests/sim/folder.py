@@ -86,7 +86,7 @@ class Folder:
         """Deletes the incoming file."""
         self.name, self.data, self.durable, self.complete = None, bytearray(), 0, False
 
-    def tidy(self, applied: int) -> int:
+    def clean_up(self, applied: int) -> int:
         self.files.clear()
         if self.name is not None and self.name.index <= applied:
             self.empty()

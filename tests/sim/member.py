@@ -27,7 +27,7 @@ from kvnode.raft.errors import LogLostError
 from kvnode.raft.node import Node
 from kvnode.raft.reads import lease_holds
 from kvnode.raft.types import Role
-from kvnode.server.consensus.consensus import Consensus, begin_with
+from kvnode.server.consensus.consensus import Consensus, create_consensus
 from kvnode.server.process import EXIT_REMOVED, Founder, Layout, Start
 from kvnode.storage.log.log import Log
 from kvnode.storage.quarantine import Mark
@@ -223,7 +223,7 @@ class Member:
     def begin(self, hello: object) -> None:
         """Creates the gateway, and starts consensus from the contents of the disk."""
         self.gateway = Gateway(self)
-        self.consensus = consensus = begin_with(
+        self.consensus = consensus = create_consensus(
             self.start_parameters(), self.loop, self.server, hello, Outside(self)   # type: ignore[arg-type]
         )
         node = consensus.node
@@ -234,7 +234,7 @@ class Member:
         consensus.snapshots.chunk_bytes = CHUNK_BYTES
         kept = consensus.kept
         kept.tail_bytes = self.sim.world.random.choice([0, LOG_KEPT_BYTES])
-        kept.behind_bytes = kept.kept_bytes = 2 * LOG_KEPT_BYTES
+        kept.lagging_bytes = kept.kept_bytes = 2 * LOG_KEPT_BYTES
         kept.mark_bytes = LOG_KEPT_BYTES // 8
         self.loop.at_end(self.kick_disk)
         self.sim.checks.on_start(self)

@@ -18,7 +18,7 @@ from google.protobuf.message import Message
 
 from kvnode._core.gateway.admission import Admission, Login
 from kvnode._core.storage.storetxn import ReadTxn
-from kvnode.base.codes import USER_NODE, USER_STRANGERS, Code, Kind, Need
+from kvnode.base.codes import USER_NODE, USER_UNRESOLVED, Code, Kind, Need
 from kvnode.proto import auth_pb2 as authpb
 from kvnode.proto import rpc_pb2 as pb
 from kvnode.server.gateway.storedusers import StoredUsers
@@ -109,7 +109,7 @@ class Users:
         login = self.admission.logins.get(token)
         if login is None:
             user = self.tokens.user_of(token) if token else 0
-            if 0 < user < USER_STRANGERS:
+            if 0 < user < USER_UNRESOLVED:
                 self.admission.logins[token] = Login(user)
             return user
         login.used = True
@@ -125,7 +125,7 @@ class Users:
 
         def known() -> bool:
             user = self.user_of(token)
-            if self.admission.ask(user, Need.KEYS):
+            if self.admission.admit(user, Need.KEYS):
                 return False
             proceed(user)
             return True
@@ -136,7 +136,7 @@ class Users:
     def may_read(self, user: int, body: bytes) -> int:
         """Checks a Range against the permissions in the gateway's snapshot, and returns a code."""
         request = pb.RangeRequest.FromString(body)
-        return self.admission.ask_read(self.gateway.reader, user, request.key, request.range_end)
+        return self.admission.admit_read(self.gateway.reader, user, request.key, request.range_end)
 
     def log_in(self, name: str, password: bytes, done: Callable[[int, str, int], None]) -> None:
         """Checks the password after a read barrier, then calls `done(code, token, user)`."""

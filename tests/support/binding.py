@@ -16,8 +16,8 @@ from kvnode.proto import rpc_pb2 as rpcpb
 
 MESSAGE = struct.Struct("<4sBBHIIQQ")
 REQUEST = struct.Struct("<IIBBHIQ")
-ANSWER = struct.Struct("<IIBBHI")
-HELLO, HELLO_OK, REQUESTS, ANSWERS, PING, PONG, GOODBYE, ERROR = range(1, 9)
+RESPONSE = struct.Struct("<IIBBHI")
+HELLO, HELLO_OK, REQUESTS, RESPONSES, PING, PONG, GOODBYE, ERROR = range(1, 9)
 UNKNOWN, CANCEL, TAKEN, LEAVING = range(10, 14)
 PUT, RANGE, TXN, PUT_BATCH, SESSION_CLOSE = 1, 2, 4, 6, 17
 LEASE_KEEP_ALIVE, MEMBER_ADD, WATCH, RANGE_STREAM = 34, 37, 61, 62
@@ -26,8 +26,8 @@ MORE, PART = 2, 4
 TIMEOUT_MS = 20_000
 
 
-class Answer(NamedTuple):
-    """One item of ANSWERS."""
+class Response(NamedTuple):
+    """One item of RESPONSES."""
 
     code: int
     state: int
@@ -47,7 +47,7 @@ class Binding:
         self.monitor = self.socket.get_monitor_socket(zmq.EVENT_DISCONNECTED)
         self.socket.connect(endpoint)
         self.session = 0
-        self.answers: dict[int, deque[Answer]] = defaultdict(deque)
+        self.answers: dict[int, deque[Response]] = defaultdict(deque)
 
     def close(self) -> None:
         """Closes the socket without sending GOODBYE."""
@@ -94,16 +94,16 @@ class Binding:
         assert opcode == ERROR, (opcode, body)
         return int.from_bytes(body[:4], "little"), body[4:]
 
-    def answer(self, number: int) -> Answer:
+    def answer(self, number: int) -> Response:
         """Waits for the next response to the request with this id."""
         while not self.answers[number]:
             opcode, count, body = self.receive()
-            assert opcode == ANSWERS, (opcode, body)
+            assert opcode == RESPONSES, (opcode, body)
             for _ in range(count):
-                found, size, code, state, _, _ = ANSWER.unpack_from(body)
+                found, size, code, state, _, _ = RESPONSE.unpack_from(body)
                 self.answers[found].append(
-                    Answer(code, state, body[ANSWER.size : ANSWER.size + size]))
-                body = body[ANSWER.size + size :]
+                    Response(code, state, body[RESPONSE.size : RESPONSE.size + size]))
+                body = body[RESPONSE.size + size :]
             assert not body
         return self.answers[number].popleft()
 
@@ -112,14 +112,14 @@ class Binding:
         item = REQUEST.pack(number, len(body), kind, 0, 0, window, 0)
         self.send(REQUESTS, item + body, 1)
 
-    def message(self, number: int) -> Answer:
+    def message(self, number: int) -> Response:
         """Reassembles the next message of a stream. The final response has state 0."""
         parts = [self.answer(number)]
         while parts[-1].state & PART:
             parts.append(self.answer(number))
-        return Answer(parts[-1].code, parts[-1].state, b"".join(part.body for part in parts))
+        return Response(parts[-1].code, parts[-1].state, b"".join(part.body for part in parts))
 
-    def ask(self, kind: int, body: bytes, sequence: int = 0, lowest: int = 1) -> Answer:
+    def ask(self, kind: int, body: bytes, sequence: int = 0, lowest: int = 1) -> Response:
         """Sends one request and returns its response."""
         self.request((1, kind, sequence, body), lowest=lowest)
         return self.answer(1)
@@ -141,7 +141,7 @@ def get(key: bytes, end: bytes = b"") -> bytes:
     return rpcpb.RangeRequest(key=key, range_end=end).SerializeToString()
 
 
-def values(answer: Answer) -> list[bytes]:
+def values(answer: Response) -> list[bytes]:
     """Returns the values in a RANGE response."""
     assert answer.code == 0, answer
     return [kv.value for kv in rpcpb.RangeResponse.FromString(answer.body).kvs]

@@ -15,13 +15,13 @@ class Call:
         self.on_message: Callable[[bytes], None] = lambda data: None
         self.on_half_close: Callable[[], None] = lambda: None
         self.on_gone: Callable[[], None] = lambda: None
-        self.on_room: Callable[[], None] = lambda: None
+        self.on_writable: Callable[[], None] = lambda: None
         self.user = 0
         self.sent: list[bytes] = []
         self.status: int | None = None
         self.text = ""
 
-    def room(self) -> int:
+    def send_window(self) -> int:
         return 1
 
     def send(self, message: bytes) -> None:

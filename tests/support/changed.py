@@ -62,7 +62,7 @@ def lease_checkpoint_seconds(text: str) -> None:
 def log_kept_bytes(text: str) -> None:
     from kvnode.server.consensus import keptlog
 
-    keptlog.TAIL_BYTES = keptlog.BEHIND_BYTES = int(text)
+    keptlog.TAIL_BYTES = keptlog.LAGGING_BYTES = int(text)
 
 
 def map_bytes(text: str) -> None:

@@ -88,7 +88,7 @@ class OneMember:
         opened = kvnodepb.SessionOpen(session=SESSION, gateway=True).SerializeToString()
         self.front.propose(1, Kind.SESSION_OPEN, opened)
         self.write()
-        assert [code for _, code, _ in self.own.take_answers()] == [Code.OK]
+        assert [code for _, code, _ in self.own.take_responses()] == [Code.OK]
         self.front.set_session(SESSION)
 
     def wake(self) -> None:
@@ -112,8 +112,8 @@ class OneMember:
         self.reader.refresh()
         if self.reads.reads_serializable:
             self.reads.serve_serializable(self.reader)
-        if self.reads.reads_gathering:
-            self.reads.begin_barrier()
+        if self.reads.reads_queued:
+            self.reads.start_barrier()
             self.reads.serve_waiting(self.reader)
         if self.reads.long_reads:
             more = self.reads.step_long(self.reader)

@@ -93,7 +93,7 @@ class Pair:
         self.store = store
         self.open()
         for part in regroup(self.entries[self.machine.applied_index :], rng):
-            self.machine.apply(part, answer=rng.random() < 0.5)
+            self.machine.apply(part, respond=rng.random() < 0.5)
         self.compare_heads()
 
     def compare_heads(self) -> None:

@@ -349,7 +349,7 @@ class FakeNode:
         answers = [self._serve(peer, r, header.session) for r in requests]
         if all(request.kind == Kind.STATUS for request in requests):
             # The client's own status requests must not consume faults that the test has set up.
-            self._send(peer, native.encode_answers(answers))
+            self._send(peer, native.encode_responses(answers))
         else:
             self._respond(peer, answers)
 
@@ -366,7 +366,7 @@ class FakeNode:
             self.garbage_next = False
             self._send(peer, b"not a message")
             return
-        self._send(peer, native.encode_answers(answers))
+        self._send(peer, native.encode_responses(answers))
 
     def _serve(
         self, peer: bytes, request: native.Request, session: int

@@ -8,7 +8,7 @@ import pytest
 
 from kvnode._core.gateway.admission import Login
 from kvnode.api.service import RPCS
-from kvnode.base.codes import NEEDS, REQUESTS, STATUS, USER_STRANGERS, Code, Kind, Need
+from kvnode.base.codes import NEEDS, REQUESTS, STATUS, USER_UNRESOLVED, Code, Kind, Need
 from kvnode.proto import auth_pb2 as authpb
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.proto import rpc_pb2 as pb
@@ -61,7 +61,7 @@ def users(gateway: Gateway, applier: Applier, store: MemStore) -> Callable[[Kind
     more(Kind.ROLE_GRANT_PERMISSION, permission(b"k"))
     more(Kind.AUTH_ENABLE, pb.AuthEnableRequest())
     tokens = {b"root": ROOT, b"al": AL}
-    gateway.admission.user_of = lambda token, name: tokens.get(token, USER_STRANGERS)
+    gateway.admission.user_of = lambda token, name: tokens.get(token, USER_UNRESOLVED)
     gateway.reading.serve()
     assert gateway.users.state() == (True, 8)
     Call(gateway, RANGE, pb.RangeRequest(key=b"k").SerializeToString())
@@ -211,7 +211,7 @@ def test_a_token_while_authentication_is_off_waits_once(
     gateway: Gateway, applier: Applier
 ) -> None:
     """Another member may have enabled authentication. Later calls only need a dict lookup."""
-    gateway.admission.user_of = lambda token, name: USER_STRANGERS
+    gateway.admission.user_of = lambda token, name: USER_UNRESOLVED
     parked: list[tuple[int, int]] = []
     on_parked = gateway.http2.on_parked
     gateway.http2.on_parked = lambda *call: (parked.append(call), on_parked(*call))

@@ -16,7 +16,7 @@ from tests.support import tables
 
 TYPES = {"u8": "uint8_t", "u16": "uint16_t", "u32": "uint32_t", "u64": "uint64_t",
          "4s": "uint32_t"}  # fmt: skip
-STRUCTS = {"Header": protocol.HEADER, "Item": protocol.REQUEST, "AnswerHead": protocol.ANSWER}
+STRUCTS = {"Header": protocol.HEADER, "Item": protocol.REQUEST, "ResponseHead": protocol.RESPONSE}
 
 
 def request_of(kind: Kind) -> str:
@@ -46,11 +46,11 @@ def struct(name: str, fields: tuple[Field, ...]) -> Iterator[str]:
 
 def test_the_native_protocol_for_cython() -> None:
     sizes = [f"    {name}_BYTES = {protocol.layout(fields).size}" for name, fields in (
-        ("HEADER", protocol.HEADER), ("ITEM", protocol.REQUEST), ("ANSWER", protocol.ANSWER))]
+        ("HEADER", protocol.HEADER), ("ITEM", protocol.REQUEST), ("RESPONSE", protocol.RESPONSE))]
     magic = int.from_bytes(protocol.MAGIC, "little")
     lines = ["cdef enum:", f"    MAGIC = {magic:#x}", *sizes, ""]
     lines += ["cdef enum:", *enum("OP", protocol.Opcode), ""]
-    lines += ["cdef enum:", *enum("ANSWER", protocol.State.__members__.values()), ""]
+    lines += ["cdef enum:", *enum("RESPONSE", protocol.State.__members__.values()), ""]
     lines += ["cdef enum:"]
     lines += [f"    {limit.name} = {limit.value}" for limit in protocol.Limit]
     for name, fields in STRUCTS.items():

@@ -22,7 +22,7 @@ import zmq
 
 from kvnode._core.codec.envelope import build_batch
 from kvnode._core.net.unixlink import UnixEndpoint
-from kvnode._core.shared.counters import APPLIED, COMMIT, LIFE, SOLE, SharedCounters
+from kvnode._core.shared.counters import APPLIED, APPLIER_LIVENESS, COMMIT, SOLE, SharedCounters
 from kvnode.base.clock import monotonic_us
 from kvnode.base.codes import Kind
 from kvnode.base.config import Config
@@ -31,7 +31,7 @@ from kvnode.net.peers import incarnation_of
 from kvnode.raft.types import Role as RaftRole
 from kvnode.server.applier.pending import Pending
 from kvnode.server.consensus import consensus
-from kvnode.server.consensus.consensus import begin_with
+from kvnode.server.consensus.consensus import create_consensus
 from kvnode.server.consensus.opening import Outside
 from kvnode.server.loop import Loop
 from kvnode.server.process import Founder, Layout, Start
@@ -49,11 +49,11 @@ class Member:
     def __init__(
         self, number: int, founders: tuple[Founder, ...], folder: Path, heartbeat: int
     ) -> None:
-        self.words_fd = os.memfd_create("words")
+        self.counters_fd = os.memfd_create("counters")
         self.status, self.status_out = os.pipe()
-        layout = Layout(str(folder), str(folder), self.words_fd)
+        layout = Layout(str(folder), str(folder), self.counters_fd)
         os.makedirs(layout.wal)
-        self.words = SharedCounters(layout.words, create=True)
+        self.counters = SharedCounters(layout.counters, create=True)
         config = Config(
             heartbeat_interval=heartbeat, election_timeout=20 * heartbeat,
             listen_peer_urls=founders[number].peer_urls,
@@ -66,7 +66,7 @@ class Member:
         self.loop = Loop()
         server = UnixEndpoint.listen(layout.consensus_socket)
         hello = Hello(Role.APPLIER, 1, 1)
-        self.consensus = begin_with(start, self.loop, server, hello, Outside(start))
+        self.consensus = create_consensus(start, self.loop, server, hello, Outside(start))
         self.calls: SimpleQueue[Callable[[], object]] = SimpleQueue()
         self.called, self.caller = os.pipe()
         self.loop.add(self.called, self.on_call)
@@ -125,12 +125,12 @@ class Member:
         self.gateway.receive()
         if self.pending.due:
             # The shared counter is updated before the commit index is sent.
-            assert self.words.get(COMMIT) & ~SOLE >= self.pending.commit_index
+            assert self.counters.get(COMMIT) & ~SOLE >= self.pending.commit_index
             entries, _ = self.pending.take(1 << 30)
             self.applied = entries[-1][0]
             self.tags += [int(tag) for _, _, data in entries for tag in TAG.findall(bytes(data))]
-        self.words.set(APPLIED, self.applied)
-        self.words.set(LIFE, monotonic_us())
+        self.counters.set(APPLIED, self.applied)
+        self.counters.set(APPLIER_LIVENESS, monotonic_us())
 
     def report_applied(self) -> None:
         self.applier.send(self.to_consensus, Frame.APPLIED, FIVE.pack(self.applied, 0, 0, 0, 0))
@@ -140,7 +140,7 @@ class Member:
         self.thread.join(SECONDS_MAX)
         for endpoint in (self.applier, self.gateway):
             endpoint.close()
-        for fd in (self.words_fd, self.status, self.status_out, self.called, self.caller):
+        for fd in (self.counters_fd, self.status, self.status_out, self.called, self.caller):
             os.close(fd)
 
 

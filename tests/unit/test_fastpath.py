@@ -16,8 +16,8 @@ from kvnode._core.codec.envelope import build_batch
 from kvnode._core.net.unixlink import UnixEndpoint
 from kvnode._core.raft.codec import encode_entries
 from kvnode._core.shared.counters import (
+    ACKNOWLEDGED,
     ALWAYS,
-    ANSWERED,
     APPLIED,
     WANTED,
     SharedCounters,
@@ -103,7 +103,7 @@ def send_early_then(
 def test_the_fast_path_matches_the_general_path(tmp_path: Path) -> None:
     """Compares results, state and shared counters with those of `Machine.apply`."""
     links = Links(tmp_path)
-    counters = SharedCounters(str(tmp_path / "words"), create=True)
+    counters = SharedCounters(str(tmp_path / "counters"), create=True)
     stores = []
     for name in ("fast", "long"):
         (tmp_path / name).mkdir()
@@ -148,7 +148,7 @@ def test_the_fast_path_matches_the_general_path(tmp_path: Path) -> None:
         assert (response.kind, response.payload) == (Frame.RESULTS, results)
         assert machine.state_hash == general.state_hash and machine.revision == general.revision
         assert counters.get(APPLIED) == machine.applied_index == index
-        assert counters.get(ANSWERED) == (index if kind == Kind.PUT else index - 1)
+        assert counters.get(ACKNOWLEDGED) == (index if kind == Kind.PUT else index - 1)
     assert counters.wait_applied(29, 1000) and not counters.wait_applied(30, 1000)
 
 
@@ -159,7 +159,7 @@ def test_an_uncommitted_entry_leaves_no_trace(tmp_path: Path, case: str) -> None
     `receive` still returns its frames, so the entry is applied exactly once when it is committed.
     """
     links = Links(tmp_path)
-    counters = SharedCounters(str(tmp_path / "words"), create=True)
+    counters = SharedCounters(str(tmp_path / "counters"), create=True)
     for name in ("fast", "long"):
         (tmp_path / name).mkdir()
     store = LmdbStore(tmp_path / "fast", 1 << 28)
@@ -187,7 +187,7 @@ def test_an_uncommitted_entry_leaves_no_trace(tmp_path: Path, case: str) -> None
 
     fast.arm(links.server, links.gateway_peer, machine, {5: links.applier_peer})
     assert send_early_then(links, fast, second, then)
-    assert (counters.get(ANSWERED), counters.get(APPLIED)) == (0, 0)
+    assert (counters.get(ACKNOWLEDGED), counters.get(APPLIED)) == (0, 0)
     assert links.applier.receive() == []
     left = [(m.kind, m.payload) for m in links.server.receive()]
     end = [other] if other else [(GONE, b"")] if case == "gone" else []
@@ -206,7 +206,7 @@ def test_a_full_map_leaves_a_usable_machine(tmp_path: Path) -> None:
     The retry then fails on the general path, which grows the map.
     """
     links = Links(tmp_path)
-    counters = SharedCounters(str(tmp_path / "words"), create=True)
+    counters = SharedCounters(str(tmp_path / "counters"), create=True)
     (tmp_path / "map").mkdir()
     store = LmdbStore(tmp_path / "map", 1 << 18)
     machine = Machine(store, MEMBER, 1)
@@ -240,7 +240,7 @@ class Held:
 
     def __init__(self, folder: Path, map_bytes: int = 1 << 28) -> None:
         self.links = Links(folder)
-        self.counters = SharedCounters(str(folder / "words"), create=True)
+        self.counters = SharedCounters(str(folder / "counters"), create=True)
         for name in ("fast", "long"):
             (folder / name).mkdir()
         self.store = LmdbStore(folder / "fast", map_bytes)
@@ -309,7 +309,7 @@ def test_entries_join_an_open_transaction(tmp_path: Path, end: str, ahead: bool)
         entry = held.put(index, ahead=ahead)
         ((_, expected),) = held.general.apply(entry)
         assert held.result() == expected
-        assert held.counters.get(ANSWERED) == index
+        assert held.counters.get(ACKNOWLEDGED) == index
         if end not in ("time", "passes"):
             assert held.counters.get(APPLIED) == held.in_map() == 0
     if end == "wanted":
@@ -394,5 +394,5 @@ def test_acknowledged_entries_take_the_general_path_when_the_map_is_full(tmp_pat
         held.links.server.receive()
     (entries,) = held.undone
     again = Machine(held.store, MEMBER, 1)
-    assert again.applied_index == held.counters.get(APPLIED) == held.counters.get(ANSWERED)
+    assert again.applied_index == held.counters.get(APPLIED) == held.counters.get(ACKNOWLEDGED)
     assert entries and b"".join(sent[again.applied_index:]).startswith(entries)

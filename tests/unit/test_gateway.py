@@ -88,30 +88,30 @@ def applier(gateway: Gateway, store: MemStore) -> Applier:
 def gateway(tmp_path: Path, store: MemStore) -> Iterator[Gateway]:
     """Creates the gateway of one of three members, with an in-memory map and no other process."""
     loop = asyncio.new_event_loop()
-    words = os.memfd_create("words")
-    layout = Layout(str(tmp_path), str(tmp_path), words)
+    counters = os.memfd_create("counters")
+    layout = Layout(str(tmp_path), str(tmp_path), counters)
     os.makedirs(layout.state)
-    SharedCounters(layout.words, create=True)
+    SharedCounters(layout.counters, create=True)
     status, told = os.pipe()
     start = Start(
         Config(), layout, 1, 9, FOUNDERS, False, 1, False, 0, told, {}, {}, {}, {}, ["kvnode"],
     )  # fmt: skip
     made = Gateway(start, loop)
     made.view.reader = RangeReader(store)
-    made.words.set(COMMIT, SOLE)
+    made.counters.set(COMMIT, SOLE)
     yield made
     loop.run_until_complete(asyncio.sleep(0))
     if tasks := asyncio.all_tasks(loop):
         loop.run_until_complete(asyncio.wait(tasks, timeout=60))
     made.native.close()
     loop.close()
-    for fd in (words, status, told):
+    for fd in (counters, status, told):
         os.close(fd)
 
 
 def quarantine(gateway: Gateway, on: bool = True) -> None:
     """Sets or clears the quarantine counter, as the applier does."""
-    gateway.words.set(QUARANTINE, int(on))
+    gateway.counters.set(QUARANTINE, int(on))
     gateway.pump()
 
 
@@ -136,10 +136,10 @@ def test_a_hanging_commit_ends_long_reads(gateway: Gateway, applier: Applier) ->
     whole = rpcpb.RangeRequest(key=b"\0", range_end=b"\0").SerializeToString()
     gateway.requests.read(whole, lambda code, _: codes.append(code))
     gateway.pump()
-    assert gateway.reading.queue.long_reads and gateway.words.get(READING)
+    assert gateway.reading.queue.long_reads and gateway.counters.get(READING)
     gateway.view.late_since = gateway.loop.time() - gateway.cluster.timeout - 1
     gateway.reading.tick()
-    assert not gateway.words.get(READING), "a finished read must not block freeing"
+    assert not gateway.counters.get(READING), "a finished read must not block freeing"
     gateway.pump()
     assert codes == [Code.TIMEOUT]
 
@@ -166,7 +166,7 @@ def test_quarantine_ends_calls_in_progress(gateway: Gateway, applier: Applier) -
         Call(gateway, "/etcdserverpb.Lease/LeaseTimeToLive", b"\x08\x07"),
     ]
     gateway.proposals.send_queued()
-    assert gateway.reading.queue.long_reads == 3 and gateway.words.get(READING)
+    assert gateway.reading.queue.long_reads == 3 and gateway.counters.get(READING)
     assert len(gateway.compactions) == 1 and not own
     assert not any(call.ended for call in calls)
     quarantine(gateway)
@@ -175,7 +175,7 @@ def test_quarantine_ends_calls_in_progress(gateway: Gateway, applier: Applier) -
     assert [call.ended and call.ended[0] for call in calls] == (
         [Grpc.INTERNAL] * 2 + [Grpc.UNAVAILABLE] * 5)
     assert own == [Code.QUARANTINED]
-    assert not gateway.reading.queue.long_reads and not gateway.words.get(READING)
+    assert not gateway.reading.queue.long_reads and not gateway.counters.get(READING)
     # The result of the pending proposal arrives after its caller has gone.
     quarantine(gateway, on=False)
     applier.turn()
@@ -188,7 +188,7 @@ def test_ports_open_during_quarantine_and_accept_writes_after_it(
     applier = Applier(gateway, store)
     served = []
     gateway.turns.on_serving.append(lambda: served.append(gateway.gate.session_ready))
-    gateway.words.set(QUARANTINE, 1)
+    gateway.counters.set(QUARANTINE, 1)
     gateway.open_session()
     gateway.pump()
     assert served == [False]

@@ -344,7 +344,7 @@ def test_a_buffered_response_has_a_size_limit() -> None:
         request = rpcpb.RangeRequest(key=b"k", range_end=end).SerializeToString()
         member.front.read(token, request)
     member.run()
-    answers = {token: (code, body) for token, code, body in member.own.take_answers()}
+    answers = {token: (code, body) for token, code, body in member.own.take_responses()}
     assert len(rpcpb.RangeResponse.FromString(answers[1][1]).kvs) == 50
     expected = b"the response is larger than 1048576 bytes: read fewer keys at a time"
     assert answers[2] == (Code.REQUEST_TOO_LARGE, expected)

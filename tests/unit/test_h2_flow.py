@@ -46,7 +46,7 @@ def test_long_message_waits_for_the_window(server: Server) -> None:
     answer = pair.answers[stream]
     assert [len(m) for m in answer.messages] == [5_000_000]
     assert answer.status == 0
-    assert "room" in server.upcalls()
+    assert "space" in server.upcalls()
 
 
 def test_a_paused_transport_gets_no_writes(server: Server) -> None:
@@ -204,7 +204,7 @@ def test_a_stream_that_never_had_a_send_window_resumes(server: Server) -> None:
 def test_an_opened_send_window_has_its_own_notification(server: Server) -> None:
     """It must also work for a flush in the middle of a turn, when `on_work` is ignored."""
     given: list[bool] = []
-    server.http2.on_given = lambda: given.append(True)
+    server.http2.on_unblocked = lambda: given.append(True)
     pair = Pair(server.http2, ack_data=False)
     stream = pair.open("/t.T/Flood")
     pair.client.send_data(stream, message(b"1000"), end_stream=True)

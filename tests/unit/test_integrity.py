@@ -17,10 +17,10 @@ from kvnode.server.consensus.integrity import Integrity
 def test_other_voters_are_counted_even_with_an_empty_configuration(
     tmp_path: Path, voters: tuple[int, ...], others: int
 ) -> None:
-    words = SharedCounters(str(tmp_path / "words"), create=True)
+    counters = SharedCounters(str(tmp_path / "counters"), create=True)
     node = SimpleNamespace(configuration=Configuration(voters=tuple(map(MemberID, voters))))
     nobody = SimpleNamespace(net=None, handlers={})
     loop = SimpleNamespace(clock_us=lambda: 0)
-    integrity = Integrity(1, loop, node, nobody, None, None, None, None, words)  # type: ignore[arg-type]
+    integrity = Integrity(1, loop, node, nobody, None, None, None, None, counters)  # type: ignore[arg-type]
     integrity.on_tick()
-    assert words.get(OTHERS) == others
+    assert counters.get(OTHERS) == others

@@ -74,10 +74,10 @@ class Echo:
             self.requests.append((kind, body))
             at += 24 + size
             answer = self._response(kind, body) if not self.code else b""
-            out.append(protocol.ANSWER.pack(number, len(answer), self.code, 0, 0, 0) + answer)
+            out.append(protocol.RESPONSE.pack(number, len(answer), self.code, 0, 0, 0) + answer)
         assert at == len(message)
         out *= 2 if self.twice else 1
-        answers = head(protocol.MAGIC, protocol.Opcode.ANSWERS, 0, 0, len(out), 0, 0, 0)
+        answers = head(protocol.MAGIC, protocol.Opcode.RESPONSES, 0, 0, len(out), 0, 0, 0)
         return answers + b"".join(out)
 
     def _response(self, kind: int, body: bytes) -> bytes:
@@ -131,7 +131,7 @@ def test_a_bucket_holds_its_value_within_two_percent() -> None:
 @pytest.mark.parametrize(
     "shape",
     [native.PACKED, native.Shape(1, 99, True, 30), native.Shape(7, 3, True),
-     native.Shape(7, 3, False), native.ALONE],
+     native.Shape(7, 3, False), native.SINGLE],
 )
 def test_every_request_is_sent_as_configured_and_completes(
     echo: Echo, shape: native.Shape, reads: bool
@@ -164,13 +164,13 @@ def test_paced_requests_keep_their_rate(echo: Echo) -> None:
 def test_refusals_errors_and_unexpected_responses_end_a_run(echo: Echo) -> None:
     echo.code = Code.NO_SPACE
     with pytest.raises(LoadError, match="database space exceeded"):
-        drive(echo, native.ALONE, 3)
+        drive(echo, native.SINGLE, 3)
     echo.code, echo.twice = Code.OK, True
     with pytest.raises(LoadError, match="not a response to an open request"):
-        drive(echo, native.ALONE, 3)
+        drive(echo, native.SINGLE, 3)
     echo.error = b"credit exceeded"
     with pytest.raises(LoadError, match="credit exceeded"):
-        drive(echo, native.ALONE, 3)
+        drive(echo, native.SINGLE, 3)
 
 
 def test_corrupt_responses_raise_only_load_error(echo: Echo) -> None:
@@ -181,8 +181,8 @@ def test_corrupt_responses_raise_only_load_error(echo: Echo) -> None:
     for _ in range(300):
         ours, theirs = socket.socketpair()
         with ours, theirs:
-            good = protocol.HEADER.pack(protocol.MAGIC, protocol.Opcode.ANSWERS, 0, 0, 1, 0, 0, 0)
-            good += protocol.ANSWER.pack(0, 0, 0, 0, 0, 0)
+            good = protocol.HEADER.pack(protocol.MAGIC, protocol.Opcode.RESPONSES, 0, 0, 1, 0, 0, 0)
+            good += protocol.RESPONSE.pack(0, 0, 0, 0, 0, 0)
             data = bytearray(zmtp.frame(len(good)) + good)
             for _ in range(rng.choice((0, 1, 2, 4))):
                 data[rng.randrange(len(data))] = rng.randrange(256)

@@ -22,7 +22,7 @@ class Retention:
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(keptlog, "TAIL_BYTES", KEPT)
-        monkeypatch.setattr(keptlog, "BEHIND_BYTES", KEPT)
+        monkeypatch.setattr(keptlog, "LAGGING_BYTES", KEPT)
         self.sent_from: int | None = None
         self.node: Any = SimpleNamespace(
             id=MemberID(1), configuration=Configuration((MemberID(1), MemberID(2))),
@@ -41,7 +41,7 @@ class Retention:
             start, loop, self.node, wal, members, unused, unused, unused)
         monkeypatch.setattr(self.snapshots, "keep_from", lambda keep: (
             keep if self.sent_from is None else min(keep, self.sent_from)))
-        self.disk: Any = SimpleNamespace(roomy=True)
+        self.disk: Any = SimpleNamespace(has_ample_space=True)
         self.log = KeptLog(self.node, wal, members, self.snapshots, self.disk)
         self.last = 0
 
@@ -104,9 +104,9 @@ def test_the_limit_grows_with_the_size_of_a_snapshot(
         retention.append(1000)
         retention.kept()
     assert retention.kept() == retention.last - 1
-    retention.disk.roomy = False
+    retention.disk.has_ample_space = False
     assert retention.kept() <= KEPT // 1000 + 300
-    retention.disk.roomy = True
+    retention.disk.has_ample_space = True
     retention.snapshots.transfers.clear()
     assert retention.kept() == retention.last - 1   # the member now catches up from the log
     retention.now += SILENT_SECONDS + 1

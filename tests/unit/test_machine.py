@@ -104,7 +104,7 @@ def test_same_log_same_state(seed: int, tmp_path: Path) -> None:
         rng = random.Random(seed * 10 + number)
         machine = Machine(store, 1 + number, 1)
         for part in regroup(pair.entries, rng):
-            machine.apply(part, answer=rng.random() < 0.5)
+            machine.apply(part, respond=rng.random() < 0.5)
             if rng.random() < 0.3:
                 machine.free_some(rng.randint(1, 60), rng.choice([None, rng.randint(1, 200)]))
             if rng.random() < 0.1:
@@ -178,7 +178,7 @@ def test_only_the_originating_member_responds() -> None:
     assert {inc: [g.slot for g in results] for inc, results in got.items()} == {2: [1, 4], 3: [3]}
     # header: cluster 9, member 5, revision 2, term 7
     assert got[2][0].results == ((0, 1, bytes.fromhex("0a08080910051802 2007")),)
-    assert machine.apply(encode_entry(2, 7, groups), answer=False) == []
+    assert machine.apply(encode_entry(2, 7, groups), respond=False) == []
 
 
 def test_state_of_another_cluster_is_rejected(tmp_path: Path) -> None:

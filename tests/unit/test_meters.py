@@ -38,7 +38,7 @@ def write(path: str, number: int, *actions: str) -> int:
 
 
 def test_a_region_is_read_by_others_and_survives_its_writer(tmp_path: Path) -> None:
-    path = str(tmp_path / "words")
+    path = str(tmp_path / "counters")
     Path(path).write_bytes(b"\7" * 64)
     meters.create(path, 2)
     pid = write(
@@ -65,7 +65,7 @@ def test_a_region_is_read_by_others_and_survives_its_writer(tmp_path: Path) -> N
 
 
 def test_each_peer_has_a_row(tmp_path: Path) -> None:
-    path = str(tmp_path / "words")
+    path = str(tmp_path / "counters")
     Path(path).write_bytes(bytes(8))
     meters.create(path, 1)
     region = Region(path, meters.CONSENSUS)
@@ -91,10 +91,10 @@ def test_each_peer_has_a_row(tmp_path: Path) -> None:
 
 
 def test_meters_in_anonymous_memory(tmp_path: Path) -> None:
-    words = os.memfd_create("words")
-    meters.create(f"fd:{words}", 1)
-    assert Region(f"fd:{words}", 3).process_id == 0
-    os.close(words)
+    counters = os.memfd_create("counters")
+    meters.create(f"fd:{counters}", 1)
+    assert Region(f"fd:{counters}", 3).process_id == 0
+    os.close(counters)
 
 
 def test_slots_do_not_overlap() -> None:
@@ -117,7 +117,7 @@ def test_slots_do_not_overlap() -> None:
 
 def observed(seen: list[tuple[int, int]]) -> tuple[list[int], int]:
     """Records `seen` in a forked child and returns its histogram, including inherited counts."""
-    fd = os.memfd_create("words")
+    fd = os.memfd_create("counters")
     path = f"fd:{fd}"
     meters.create(path, 1)
     child = os.fork()
@@ -150,7 +150,7 @@ def test_buckets(seen: list[tuple[int, int]]) -> None:
 
 
 def test_requests_are_recorded_in_batches(tmp_path: Path) -> None:
-    path = str(tmp_path / "words")
+    path = str(tmp_path / "counters")
     Path(path).write_bytes(bytes(8))
     meters.create(path, 1)
     write(

@@ -36,10 +36,10 @@ GOLDEN = {
         "00000001000000000000000a016b120176",
         native.encode_requests(9, 1, [Request(1, 1, 1, PUT_BODY)]),
     ),
-    "answers": (
+    "responses": (
         "4b564e310400000001000000000000000000000000000000000000000000000001000000080000000000000000"
         "0000000a06080710081802",
-        native.encode_answers([(1, 0, 0, bytes.fromhex("0a06080710081802"))]),
+        native.encode_responses([(1, 0, 0, bytes.fromhex("0a06080710081802"))]),
     ),
     "ping": (
         "4b564e3105000000000000000000000000000000000000000000000000000000",
@@ -92,11 +92,11 @@ def test_unknown_hello_fields_are_skipped() -> None:
 
 
 def test_several_responses() -> None:
-    answers = [(7, 0, 1, b""), (0xFFFFFFFF, 24, 0, b"detail"), (1, 0, 0, b"x")]
-    message = native.encode_answers(answers)
+    responses = [(7, 0, 1, b""), (0xFFFFFFFF, 24, 0, b"detail"), (1, 0, 0, b"x")]
+    message = native.encode_responses(responses)
     header = native.decode_header(message)
-    assert header == (Opcode.ANSWERS, 3, 0, 0)
-    assert native.decode_answers(message, header.items) == answers
+    assert header == (Opcode.RESPONSES, 3, 0, 0)
+    assert native.decode_responses(message, header.items) == responses
 
 
 @given(
@@ -124,27 +124,27 @@ def test_requests_round_trip(session: int, lowest: int, requests: list[Request])
     ("offset", "value"), [(0, 0x4C), (8, 2), (8, 0)]
 )
 def test_changed_header_is_refused(offset: int, value: int) -> None:
-    message = bytearray(native.encode_answers([(1, 0, 0, b"abc")]))
+    message = bytearray(native.encode_responses([(1, 0, 0, b"abc")]))
     message[offset] = value
     with pytest.raises(DecodeError):
-        native.decode_answers(bytes(message), native.decode_header(bytes(message)).items)
+        native.decode_responses(bytes(message), native.decode_header(bytes(message)).items)
 
 
 def test_reserved_bytes_and_unknown_opcodes_are_tolerated() -> None:
-    message = bytearray(native.encode_answers([(1, 0, 0, b"abc")]))
+    message = bytearray(native.encode_responses([(1, 0, 0, b"abc")]))
     for offset in (5, 6, 7, 12, 15, 32 + 10, 32 + 12):
         message[offset] = 0xFF
     assert native.decode_header(bytes(message)).items == 1
-    assert native.decode_answers(bytes(message), 1) == [(1, 0, 0, b"abc")]
+    assert native.decode_responses(bytes(message), 1) == [(1, 0, 0, b"abc")]
     message[4] = 250
     assert native.decode_header(bytes(message)).opcode == 250
 
 
 @pytest.mark.parametrize("cut", range(1, 19))
 def test_truncated_responses_are_rejected(cut: int) -> None:
-    message = native.encode_answers([(1, 0, 0, b"abc")])
+    message = native.encode_responses([(1, 0, 0, b"abc")])
     with pytest.raises(DecodeError):
-        native.decode_answers(message[:-cut], 1)
+        native.decode_responses(message[:-cut], 1)
 
 
 def test_seeded_mutations() -> None:

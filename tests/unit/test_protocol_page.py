@@ -57,13 +57,13 @@ def kinds() -> Iterator[list[str]]:
         row, own = REQUESTS[kind], BODIES.get(kind, Body())
         rpc = RPCS.get(row.rpc)
         request = own.request or (rpc.request.__name__ if rpc else "")
-        answer = own.answer or (rpc.response.__name__ if rpc else "")
+        response = own.response or (rpc.response.__name__ if rpc else "")
         use = "write" if row.writes else "read" if row.repeats else "stream" if row.streams else (
             "send once")
         if kind in (Kind.SESSION_CLOSE, Kind.ALARM, Kind.DEFRAG):
             use = ""
         notes = "; ".join(filter(None, (use, own.text)))
-        yield [f"{kind.value} {kind.name}", request, answer, notes]
+        yield [f"{kind.value} {kind.name}", request, response, notes]
 
 
 def codes() -> Iterator[list[str]]:
@@ -81,7 +81,7 @@ TABLES = {
     "hello": lambda: parts(protocol.HELLO, "Hello"),
     "hello-ok": lambda: parts(protocol.HELLO_OK, "HelloOk"),
     "request": lambda: layout(protocol.REQUEST, "REQUESTS item, 24 bytes, then the body"),
-    "answer": lambda: layout(protocol.ANSWER, "ANSWERS item, 16 bytes, then the body"),
+    "response": lambda: layout(protocol.RESPONSE, "RESPONSES item, 16 bytes, then the body"),
     "kinds": lambda: tables.table("| kind | request body | response body | |", kinds())[:-1],
     "codes": lambda: tables.table("| code | name | gRPC status | text | |", codes())[:-1],
 }
@@ -99,13 +99,13 @@ EXAMPLES = {
     "HELLO_OK": native.encode_hello_ok(
         HelloOk(1, "0.1.0", 7, 8, 9, 4096, 1572864, 67108864, 128, 10000)),
     "put": native.encode_requests(9, 1, [Request(1, Kind.PUT, 1, PUT)]),
-    "its answer": native.encode_answers(
+    "its response": native.encode_responses(
         [(1, 0, 0, rpc_pb2.PutResponse(header=HEAD).SerializeToString())]),
     "watch": native.encode_stream(2, Kind.WATCH, 1 << 20, WATCH.SerializeToString()),
-    "event": native.encode_answers([(2, 0, State.MORE, EVENT.SerializeToString())]),
+    "event": native.encode_responses([(2, 0, State.MORE, EVENT.SerializeToString())]),
     "TAKEN": native.encode_taken(2, EVENT.ByteSize()),
     "CANCEL": native.encode_cancel(2),
-    "cancelled": native.encode_answers([(2, Code.CANCELLED, 0, b"")]),
+    "cancelled": native.encode_responses([(2, Code.CANCELLED, 0, b"")]),
     "CREDIT": native.encode_credit(67108864),
     "PING": native.encode_message(Opcode.PING),
     "PONG": native.encode_message(Opcode.PONG),
@@ -144,7 +144,7 @@ def frame(message: bytes) -> list[str]:
     header, body = native.decode_header(message), message[native.HEADER_BYTES:]
     lines = [spaced(message, protocol.HEADER)]
     if header.items:
-        item = protocol.REQUEST if header.opcode == Opcode.REQUESTS else protocol.ANSWER
+        item = protocol.REQUEST if header.opcode == Opcode.REQUESTS else protocol.RESPONSE
         lines.append(spaced(body, item))
         body = body[protocol.layout(item).size:]
     if body:

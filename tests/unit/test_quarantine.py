@@ -117,7 +117,7 @@ def test_repair_fails_without_a_complete_snapshot(root: Path) -> None:
 @pytest.fixture
 def start(root: Path) -> Iterator[Start]:
     """Yields an applier's Start for `root`, with generation 1 in the shared counters."""
-    fd = os.memfd_create("words")
+    fd = os.memfd_create("counters")
     SharedCounters(f"fd:{fd}", create=True).set(GENERATION, 1)
     data = str(root.parent.parent)
     layout = Layout(data, data, fd)
@@ -142,7 +142,7 @@ enter(Outside(start), "why", b"table")
 @pytest.mark.parametrize("writable", [True, False])
 def test_applier_waits_until_its_mark_is_durable(tmp_path: Path, writable: bool) -> None:
     """Without the mark, the next applier would serve the corrupt map. SIGTERM still stops it."""
-    fd = os.memfd_create("words")
+    fd = os.memfd_create("counters")
     counters = SharedCounters(f"fd:{fd}", create=True)
     state = Path(Layout(str(tmp_path), "").state)
     with subprocess.Popen(
@@ -167,7 +167,7 @@ def test_applier_waits_until_its_mark_is_durable(tmp_path: Path, writable: bool)
 
 def test_quarantine_continues_without_a_mark(root: Path, start: Start) -> None:
     """The applier died before writing the mark, so the corrupt map is still the current one."""
-    counters = SharedCounters(start.layout.words)
+    counters = SharedCounters(start.layout.counters)
     check(Outside(start))
     counters.set(QUARANTINE, 1)
     with pytest.raises(SystemExit):
@@ -188,10 +188,11 @@ def test_supervisor_leaves_the_mark_to_the_applier_if_the_disk_is_full(
 
     monkeypatch.setattr("kvnode.server.supervisor.write_mark", full)
     node = object.__new__(Supervisor)
-    node.layout, node.words, node.children = start.layout, SharedCounters(start.layout.words), []
-    node.words.set(OTHERS, 2)
+    node.layout, node.children = start.layout, []
+    node.counters = SharedCounters(start.layout.counters)
+    node.counters.set(OTHERS, 2)
     assert node._quarantine(Child("gateway"))
-    assert node.words.get(QUARANTINE)
+    assert node.counters.get(QUARANTINE)
 
 
 def test_mark_and_report_frames_round_trip() -> None:

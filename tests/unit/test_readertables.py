@@ -17,7 +17,7 @@ from kvnode.base.errors import DiskError
 from kvnode.proto import rpc_pb2 as rpcpb
 from kvnode.storage.generation import GenerationBuilder
 from kvnode.storage.layout import LOCK
-from kvnode.storage.readertables import COUNT, ReaderTables, make_files, names_of
+from kvnode.storage.readertables import COUNT, ReaderTables, create_files, names_of
 from kvnode.storage.store import open_for_read, open_for_write
 from tests.support.generations import delete
 from tests.support.store_reader import Reader
@@ -26,7 +26,7 @@ from tests.unit.test_store_open import QUIET, apply
 
 @pytest.fixture
 def files() -> Iterator[list[str]]:
-    made = make_files()
+    made = create_files()
     yield names_of(made)
     for fd in made:
         os.close(fd)
@@ -139,23 +139,23 @@ def test_lease_requests_time_out_oldest_first() -> None:
     calls = LeaseCalls(Calls(), lambda: None, cluster=1, member=2)
     results: list[tuple[str, int]] = []
 
-    def ask(name: str, kind: Kind) -> None:
+    def submit(name: str, kind: Kind) -> None:
         body = rpcpb.LeaseTimeToLiveRequest(ID=7).SerializeToString()
-        calls.ask(kind, body if kind != Kind.LEASE_LEASES else b"",
+        calls.submit(kind, body if kind != Kind.LEASE_LEASES else b"",
                   lambda code, _: results.append((name, code)))
 
-    ask("kept", Kind.LEASE_KEEP_ALIVE)
-    ask("times", Kind.LEASE_TIME_TO_LIVE)
-    ask("late", Kind.LEASE_TIME_TO_LIVE)
-    asked = calls.take_questions(None, 1)
+    submit("kept", Kind.LEASE_KEEP_ALIVE)
+    submit("times", Kind.LEASE_TIME_TO_LIVE)
+    submit("late", Kind.LEASE_TIME_TO_LIVE)
+    asked = calls.take_requests(None, 1)
     old = calls.next_token
-    ask("all", Kind.LEASE_LEASES)
-    (young,) = calls.take_questions(None, 1)
-    calls.on_answer(asked[1][1][:8] + (5).to_bytes(8, "little") + bytes(32))
+    submit("all", Kind.LEASE_LEASES)
+    (young,) = calls.take_requests(None, 1)
+    calls.on_response(asked[1][1][:8] + (5).to_bytes(8, "little") + bytes(32))
     assert calls.wants_turn and not results, "the response must wait for index 5"
     calls.give_up(old, Code.TIMEOUT)
     assert sorted(results) == [(name, Code.TIMEOUT) for name in ("kept", "late", "times")]
-    assert calls.open_count == 1 and calls.questions_again() == [young]
-    calls.on_answer(asked[0][1][:8] + bytes(16))   # a late response is ignored
+    assert calls.open_count == 1 and calls.requests_to_resend() == [young]
+    calls.on_response(asked[0][1][:8] + bytes(16))   # a late response is ignored
     calls.give_up(calls.next_token, Code.TIMEOUT)
     assert results[-1] == ("all", Code.TIMEOUT) and calls.open_count == 0

@@ -66,9 +66,9 @@ def create_snapshot(root: Path) -> tuple[OutgoingFile, Content]:
 
 
 def receive(folder: IncomingFolder, file: OutgoingFile, to: int | None = None) -> None:
-    while folder.have < (file.name.size if to is None else to):
-        size = min(CHUNK, file.name.size - folder.have)
-        folder.write(folder.have, file.read(folder.have, size))
+    while folder.received < (file.name.size if to is None else to):
+        size = min(CHUNK, file.name.size - folder.received)
+        folder.write(folder.received, file.read(folder.received, size))
 
 
 def create_lagging_member(root: Path) -> None:
@@ -145,7 +145,7 @@ name = FileName(60, 1, 5, int(size))
 opened = open_for_write(root, mode, **QUIET)
 folder = IncomingFolder(Path(root), CLUSTER, name)
 folder.open()
-print(folder.have, flush=True)
+print(folder.received, flush=True)
 if not folder.complete:
     receive(folder, OutgoingFile(Path(leader), name))
     folder.finish()
@@ -184,7 +184,7 @@ def test_killed_at(
         folder = IncomingFolder(root, CLUSTER, file.name)
         folder.open()
         if point == "snapshot-checked":
-            assert folder.have == file.name.size - TAIL_BYTES
+            assert folder.received == file.name.size - TAIL_BYTES
         if not whole:
             receive(folder, file)
             folder.finish()
@@ -205,13 +205,13 @@ def test_receiving_resumes_from_the_synced_offset(
     folder.close()
     again = IncomingFolder(tmp_path, CLUSTER, file.name)
     again.open()
-    assert again.have in (3 * CHUNK, 6 * CHUNK, 7 * CHUNK), "must resume at a synced offset"
+    assert again.received in (3 * CHUNK, 6 * CHUNK, 7 * CHUNK), "must resume at a synced offset"
     receive(again, file)
     again.finish()
     again.close()
     third = IncomingFolder(tmp_path, CLUSTER, file.name)
     third.open()
-    assert third.complete and third.have == file.name.size
+    assert third.complete and third.received == file.name.size
 
 
 def test_different_file_restarts_the_transfer(
@@ -221,7 +221,7 @@ def test_different_file_restarts_the_transfer(
     for name in (file.name, file.name._replace(file=6), FileName(61, 1, 5, 1000)):
         folder = IncomingFolder(tmp_path, CLUSTER, name)
         folder.open()
-        assert folder.have == 0 and folders(tmp_path) == [folder.path]
+        assert folder.received == 0 and folders(tmp_path) == [folder.path]
         folder.write(0, bytes(100))
         folder.start_sync().result()
         folder.close()
@@ -314,7 +314,7 @@ def test_stopped_or_failed_copy_leaves_no_files(tmp_path: Path) -> None:
     assert list((tmp_path / FOLDER).iterdir()) == []
     assert copy.collect() is None, "a stopped copy is not reported as complete"
     (tmp_path / FOLDER / "1-1-0000000000000001.snap").write_bytes(b"old")
-    SnapshotFolder(tmp_path, CLUSTER).tidy(0)
+    SnapshotFolder(tmp_path, CLUSTER).clean_up(0)
     assert not (tmp_path / FOLDER).exists()
     assert path_of(tmp_path, FileName(1, 1, 1, 5)).parent == tmp_path / FOLDER
     opened.close_clean(100)

@@ -112,7 +112,7 @@ class Net:
         assert sender is not None
         sender.tick(self.now)
         while (chunk := sender.take(self.now)) is not None:
-            assert len(chunk.data) <= CHUNK and chunk.offset - sender.have < 4 * CHUNK
+            assert len(chunk.data) <= CHUNK and chunk.offset - sender.received < 4 * CHUNK
             if self.random.random() < self.loss / 3:
                 sender.not_sent(chunk)
                 break

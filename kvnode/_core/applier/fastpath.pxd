@@ -2,4 +2,4 @@
 
 from libc.stdint cimport uint8_t
 
-cdef bint is_lone(const uint8_t *batch, size_t n) noexcept
+cdef bint is_single_write(const uint8_t *batch, size_t n) noexcept

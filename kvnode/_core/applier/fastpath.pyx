@@ -17,7 +17,7 @@ machine's memory is then ahead of the map, so `reload` replaces it and the gener
 
 The results of a single put, delete or Txn are sent before the map commits, which takes longer than
 everything else because it copies the changed pages to the file. By then the entry is durable and
-committed, so its outcome is certain. The shared counter ANSWERED makes every later read on this
+committed, so its outcome is certain. The shared counter ACKNOWLEDGED makes every later read on this
 node wait until the map has the entry (server/gateway/mapview). If the map's commit fails, the
 general path applies the entry, and gateways ignore the second response.
 
@@ -28,8 +28,8 @@ the open transaction, and sets the shared counter WANTED to keep later ones from
 
 Invariants:
   1. The fast path writes exactly the bytes that the general path would (a test compares them).
-  2. No response is sent before its entry is durable. COMMIT, and ANSWERED for early results, are
-     stored before the frame is sent. APPLIED is stored after the map's commit.
+  2. No response is sent before its entry is durable. COMMIT, and ACKNOWLEDGED for early results,
+     are stored before the frame is sent. APPLIED is stored after the map's commit.
   3. No other code in the process runs between arming and the fast path's work, or between an entry
      and its commit index, except threads that don't use the machine.
   4. After a failure the general path gets the frame, hits the same failure and reports it.
@@ -54,7 +54,9 @@ from kvnode._core.mvcc.records cimport REC_OK
 from kvnode._core.net.sockets cimport EVENTS, epoll_event, epoll_wait
 from kvnode._core.net.unixlink cimport HEAD_BYTES, Stream, UnixEndpoint
 from kvnode._core.shared.codes cimport KIND_DELETE_RANGE, KIND_PUT, KIND_TXN
-from kvnode._core.shared.counters cimport WORD_ANSWERED, WORD_APPLIED, WORD_WANTED, SharedCounters
+from kvnode._core.shared.counters cimport (
+    COUNTER_ACKNOWLEDGED, COUNTER_APPLIED, COUNTER_WANTED, SharedCounters,
+)
 from kvnode._core.shared.meters cimport meter_now_ns
 from kvnode._core.state.machine cimport Machine, Outbox
 
@@ -86,7 +88,7 @@ cdef int64_t now_ms() noexcept nogil:
     return <int64_t> (meter_now_ns() // 1000000)
 
 
-cdef bint is_lone(const uint8_t *batch, size_t n) noexcept:
+cdef bint is_single_write(const uint8_t *batch, size_t n) noexcept:
     """Returns whether the batch is one request that changes only keys and their lease links."""
     cdef uint8_t kind = batch[KIND_AT] if n > KIND_AT else 0
     return (
@@ -278,10 +280,10 @@ cdef class FastPath:
             return 0
         early = (
             machine.loop.x.leases.n == 0 and len(self.gateways) == 1
-            and is_lone(entry + ENTRY_BYTES, rest - ENTRY_BYTES)
+            and is_single_write(entry + ENTRY_BYTES, rest - ENTRY_BYTES)
         )
         if early:
-            self.counters.store(WORD_ANSWERED, index)
+            self.counters.store(COUNTER_ACKNOWLEDGED, index)
             self.respond()
             hit("fastpath-responded")
         if self.joined == 0:
@@ -295,7 +297,7 @@ cdef class FastPath:
                 self.on_leases()
             self.respond()
             self.flush_head()
-        elif self.hold_ms == 0 or meter_now_ns() // 1000 < self.counters.load(WORD_WANTED):
+        elif self.hold_ms == 0 or meter_now_ns() // 1000 < self.counters.load(COUNTER_WANTED):
             if not self.commit():
                 return 0
         else:
@@ -342,9 +344,9 @@ cdef class FastPath:
         return 0
 
     cdef int refused(self) except -1:
-        """Handles a store failure, such as a full disk. Resets ANSWERED so that serializable reads
-        don't wait for disk space. Linearizable reads still wait for COMMIT."""
-        self.counters.store(WORD_ANSWERED, self.counters.load(WORD_APPLIED))
+        """Handles a store failure, such as a full disk. Resets ACKNOWLEDGED so that serializable
+        reads don't wait for disk space. Linearizable reads still wait for COMMIT."""
+        self.counters.store(COUNTER_ACKNOWLEDGED, self.counters.load(COUNTER_APPLIED))
         return self.undo("the store refused it")
 
     cdef int undo(self, str why) except -1:

@@ -33,7 +33,7 @@ cdef struct Grants:
 cdef void grants_init(Grants *g) noexcept nogil
 cdef void grants_free(Grants *g) noexcept nogil
 # Switches to `epoch`, and clears the cache if it differs from the current one.
-cdef void grants_turn(Grants *g, uint64_t epoch) noexcept nogil
+cdef void grants_set_epoch(Grants *g, uint64_t epoch) noexcept nogil
 
 cdef inline bint grants_on(const Grants *g) noexcept nogil:
     return g.epoch & 1

@@ -85,7 +85,7 @@ cdef void grants_free(Grants *g) noexcept nogil:
     kv_buf_free(&g.list)
 
 
-cdef void grants_turn(Grants *g, uint64_t epoch) noexcept nogil:
+cdef void grants_set_epoch(Grants *g, uint64_t epoch) noexcept nogil:
     if epoch != g.epoch:
         clear_cache(g)
         g.epoch = epoch
@@ -167,7 +167,7 @@ cdef inline int identify(Check *c, uint32_t user) noexcept nogil:
         return CODE_USER_EMPTY
     if user == USER_UNKNOWN:
         return CODE_PERMISSION_DENIED
-    if user >= USER_STRANGERS:
+    if user >= USER_UNRESOLVED:
         return CODE_INVALID_AUTH_TOKEN
     if user & user_old():
         return CODE_AUTH_OLD_REVISION
@@ -309,7 +309,7 @@ cdef int grants_need(Grants *g, const kv_store *ops, void *txn, uint32_t user,
     if user == USER_UNKNOWN:
         return CODE_USER_NOT_FOUND if need == NEED_ROOT else CODE_OK
     # As in etcd, an old token may manage users. Otherwise every change would need a new token.
-    cdef int code = identify(&c, user & ~user_old() if user < USER_STRANGERS else user)
+    cdef int code = identify(&c, user & ~user_old() if user < USER_UNRESOLVED else user)
     if code == CODE_OK and need == NEED_ROOT and not c.rights.root:
         return CODE_PERMISSION_DENIED
     return code

@@ -1,4 +1,4 @@
-"""CRC32C for Python callers. The reference implementation is tests/oracle/crc32c.py."""
+"""CRC32C for Python callers. The reference implementation is in tests/oracle/logrec.py."""
 
 from kvnode._core.bytes.crc cimport kv_crc_init, kv_crc32c
 

@@ -12,13 +12,13 @@ cdef enum:
     MAGIC = 0x314e564b
     HEADER_BYTES = 32
     ITEM_BYTES = 24
-    ANSWER_BYTES = 16
+    RESPONSE_BYTES = 16
 
 cdef enum:
     OP_HELLO = 1
     OP_HELLO_OK = 2
     OP_REQUESTS = 3
-    OP_ANSWERS = 4
+    OP_RESPONSES = 4
     OP_PING = 5
     OP_PONG = 6
     OP_GOODBYE = 7
@@ -30,10 +30,10 @@ cdef enum:
     OP_LEAVING = 13
 
 cdef enum:
-    ANSWER_EXECUTED = 0
-    ANSWER_REPEATED = 1
-    ANSWER_MORE = 2
-    ANSWER_PART = 4
+    RESPONSE_EXECUTED = 0
+    RESPONSE_REPEATED = 1
+    RESPONSE_MORE = 2
+    RESPONSE_PART = 4
 
 cdef enum:
     PART_BYTES = 262144
@@ -61,7 +61,7 @@ cdef packed struct Item:
     uint32_t window
     uint64_t sequence
 
-cdef packed struct AnswerHead:
+cdef packed struct ResponseHead:
     uint32_t id
     uint32_t size
     uint8_t code
@@ -97,12 +97,12 @@ cdef inline uint8_t *write_item(uint8_t *d, uint32_t id, int kind, uint32_t size
     return d + ITEM_BYTES
 
 
-cdef inline void write_answer(uint8_t *d, uint32_t id, int code, int state,
-                              size_t size) noexcept nogil:
+cdef inline void write_response(uint8_t *d, uint32_t id, int code, int state,
+                                size_t size) noexcept nogil:
     """Writes the header of a response whose body has `size` bytes."""
-    cdef AnswerHead *answer = <AnswerHead *>d
-    memset(d, 0, ANSWER_BYTES)
-    answer.id = id
-    answer.size = <uint32_t>size
-    answer.code = <uint8_t>code
-    answer.state = <uint8_t>state
+    cdef ResponseHead *response = <ResponseHead *>d
+    memset(d, 0, RESPONSE_BYTES)
+    response.id = id
+    response.size = <uint32_t>size
+    response.code = <uint8_t>code
+    response.state = <uint8_t>state

@@ -29,7 +29,7 @@ class EntryPath:
     in_flight: list[Writing]
     small_bytes: int
     def __init__(
-        self, node: Node, wal: Log, words: SharedCounters, loop: Loop, proposals: Proposals,
+        self, node: Node, wal: Log, counters: SharedCounters, loop: Loop, proposals: Proposals,
         members: MemberLinks, applier: ApplierLink, snapshots: SnapshotTransfers, kept: KeptLog,
         disk: DiskWatch, leases: LeaseKeeper, membership: Membership,
         before: Callable[[], None], on_role: Callable[[SoftState], None],

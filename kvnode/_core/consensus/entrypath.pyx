@@ -22,14 +22,14 @@ Invariants:
 from libc.math cimport INFINITY
 from libc.stdint cimport uint64_t
 
-from kvnode._core.applier.fastpath cimport is_lone
+from kvnode._core.applier.fastpath cimport is_single_write
 from kvnode._core.consensus.applyfeed cimport ApplierLink
 from kvnode._core.consensus.batching cimport Batching
 from kvnode._core.consensus.proposals cimport Proposals
 from kvnode._core.log.logend cimport LogEnd
 from kvnode._core.raft.ready cimport Ready
 from kvnode._core.raft.replication cimport FOLLOWER, LEADER, Replication
-from kvnode._core.shared.counters cimport WORD_COMMIT, WORD_WANTED, SharedCounters
+from kvnode._core.shared.counters cimport COUNTER_COMMIT, COUNTER_WANTED, SharedCounters
 
 import logging
 
@@ -39,7 +39,7 @@ from kvnode._core.consensus.proposals import REMOTE
 from kvnode._core.raft.codec import decode_message, encode_message
 from kvnode.base.errors import DecodeError
 from kvnode.base.failpoint import armed, hit
-from kvnode.base.limits import GATHER_BYTES
+from kvnode.base.limits import GROUP_COMMIT_BYTES
 from kvnode.net.frames import Frame
 from kvnode.net.peers import PeerFrame
 from kvnode.raft.configuration import encode_configuration
@@ -79,7 +79,7 @@ cdef class EntryPath:
 
     cdef readonly Replication node
     cdef readonly LogEnd wal
-    cdef SharedCounters words
+    cdef SharedCounters counters
     cdef ApplierLink applier
     cdef Proposals proposals
     cdef Batching batching
@@ -91,12 +91,12 @@ cdef class EntryPath:
     cdef set unreachable                # members whose bulk connection dropped a message
 
     def __init__(self, Replication node not None, LogEnd wal not None,
-                 SharedCounters words not None, loop, Proposals proposals not None, members,
+                 SharedCounters counters not None, loop, Proposals proposals not None, members,
                  ApplierLink applier not None, snapshots, kept, disk, leases, membership,
                  before, on_role, answer_reads, refuse):
         self.node = node
         self.wal = wal
-        self.words = words
+        self.counters = counters
         self.loop = loop
         self.proposals = proposals
         self.members = members
@@ -135,26 +135,26 @@ cdef class EntryPath:
         cdef Batching batching = self.batching
         cdef double now = self.loop.now, due
         reads = node.reads
-        if reads.waiting or reads.remote or self.leases.asks.open or self.membership.asks:
-            if reads.remote or node.part != LEADER:
+        if reads.waiting or reads.remote or self.leases.requests.open or self.membership.requests:
+            if reads.remote or node.role_number != LEADER:
                 batching.on_follower_request(now)
                 node.entries_held = False
             self.before()
         if self.proposals.waiting:
-            if node.part == LEADER:
-                if not self.in_flight or self.proposals.bytes >= <size_t> GATHER_BYTES:
+            if node.role_number == LEADER:
+                if not self.in_flight or self.proposals.bytes >= <size_t> GROUP_COMMIT_BYTES:
                     self.propose()
             elif node.leader:
                 self.forward()
         node.commits_held = batching.holds_followers(node.log.committed, now)
-        applier.held = (node.part == FOLLOWER and batching.holds_applier(now)
-                        and self.words.load(WORD_WANTED) < now * 1e6)
+        applier.held = (node.role_number == FOLLOWER and batching.holds_applier(now)
+                        and self.counters.load(COUNTER_WANTED) < now * 1e6)
         self.take_readies()
         if self.snapshots.claimed:
             self.snapshots.turn_ended()
         applier.feed(self.wal, node.log.handed_applying)
         due = batching.end_turn(
-            node.commits_untold, applier.holds_back(node.log.handed_applying), node.log.committed,
+            node.followers_lag, applier.holds_back(node.log.handed_applying), node.log.committed,
             now)
         if due < INFINITY:
             self.loop.turn_within(due)
@@ -172,15 +172,15 @@ cdef class EntryPath:
         cdef list taken, batches
         cdef size_t size = 0
         cdef double now = self.loop.now
-        if not self.disk.roomy or proposals.bytes > SMALL_BYTES:
-            self.refuse(self.disk.too_much(proposals))
+        if not self.disk.has_ample_space or proposals.bytes > SMALL_BYTES:
+            self.refuse(self.disk.take_refused(proposals))
         taken = proposals.first(ENTRY_BYTES)
         if not taken or self.node.transferee:
             return   # they wait until the transfer of leadership has ended
         batches = [batch for _, batch in taken]
         for batch in batches:
             size += <size_t> len(batch)
-        if not self.wal.has_room(size):
+        if not self.wal.reserve_space(size):
             proposals.drop(len(taken))
             self.refuse(taken)
             return
@@ -234,7 +234,7 @@ cdef class EntryPath:
             message = decode_message(frame.payload)
             if message.sender != frame.sender:
                 raise DecodeError(f"{frame.sender:x} sent a message as member {message.sender:x}")
-            if message.type == PROPOSE and node.part == LEADER:
+            if message.type == PROPOSE and node.role_number == LEADER:
                 for entry in message.entries:
                     if entry.data:
                         self.proposals.add(REMOTE, entry.data)
@@ -253,8 +253,8 @@ cdef class EntryPath:
         node, applier = self.node, self.applier
         if ready.soft_state is not None:
             self.on_role(ready.soft_state)
-        self.words.store(
-            WORD_COMMIT, node.log.handed_applying | (SOLE_FLAG if node.sole_voter else 0))
+        self.counters.store(
+            COUNTER_COMMIT, node.log.handed_applying | (SOLE_FLAG if node.sole_voter else 0))
         if ready.messages:
             self.send(ready.messages)
         if ready.committed is not None and ready.entries and applier.deferred:
@@ -282,7 +282,7 @@ cdef class EntryPath:
         small = size <= self.small_bytes
         applier.held &= small
         if self.node.sole and self.quick and small and len(entries) == 1 \
-                and is_lone((<tuple> entries[0])[3], size) and self.wal.is_quiet(size) \
+                and is_single_write((<tuple> entries[0])[3], size) and self.wal.is_idle(size) \
                 and applier.send_early(entries):
             entries = []    # the applier executes it during the sync
         self.write(ready, small)

@@ -5,12 +5,12 @@ from libc.stdint cimport int64_t, uint32_t
 from kvnode._core.auth.grants cimport Grants
 from kvnode._core.bytes.buf cimport kv_slice
 from kvnode._core.mvcc.ranges cimport RangeReader
-from kvnode._core.shared.codes cimport USER_STRANGERS, USER_UNKNOWN
+from kvnode._core.shared.codes cimport USER_UNRESOLVED, USER_UNKNOWN
 
 
 cdef inline bint is_unresolved(uint32_t user) noexcept:
     """Whether the credentials are unknown here, possibly because this member's map lags."""
-    return USER_STRANGERS <= user < USER_UNKNOWN
+    return USER_UNRESOLVED <= user < USER_UNKNOWN
 
 
 cdef class Admission:
@@ -23,9 +23,9 @@ cdef class Admission:
     cdef public object on_change
 
     # Bases all further decisions on the reader's snapshot.
-    cpdef int look(self, RangeReader reader) except -1
+    cpdef int use_snapshot(self, RangeReader reader) except -1
     # Returns CODE_OK, or the code that refuses a request which requires `need` (codes.pxd).
-    cpdef int ask(self, uint32_t user, int need) except -1
+    cpdef int admit(self, uint32_t user, int need) except -1
     # The same for reading keys, and for access to a lease's keys, in the current snapshot.
     cdef int read(self, RangeReader reader, uint32_t user, kv_slice key, kv_slice end) noexcept
     cdef int lease(self, RangeReader reader, uint32_t user, int64_t lease, bint write) noexcept

@@ -2,8 +2,8 @@
 
 `http2.streams` calls it for each gRPC, JSON and WebSocket message, `nativerequests` and
 `server/gateway/zmqadmin` for native requests. Permissions on keys are checked where the request is
-executed: for reads, watches and leases in the snapshot that serves them (`look`), and for writes in
-the state machine. Both use the rules in `_core/auth/grants`.
+executed: for reads, watches and leases in the snapshot that serves them (`use_snapshot`), and for
+writes in the state machine. Both use the rules in `_core/auth/grants`.
 
 Python provides three callbacks:
 - `user_of(token, name)` returns the user of a token, or of a verified certificate's common name;
@@ -19,7 +19,7 @@ Invariants:
 """
 
 from kvnode._core.auth.grants cimport (
-    grants_free, grants_init, grants_keys, grants_lease, grants_need, grants_on, grants_turn,
+    grants_free, grants_init, grants_keys, grants_lease, grants_need, grants_on, grants_set_epoch,
 )
 from kvnode._core.auth.users cimport EPOCH_FIRST
 from kvnode._core.bytes.slices cimport slice_of
@@ -48,7 +48,7 @@ cdef class Admission:
 
     def __cinit__(self):
         grants_init(&self.grants)
-        grants_turn(&self.grants, EPOCH_FIRST)
+        grants_set_epoch(&self.grants, EPOCH_FIRST)
         self.logins = {}
         self.names = {}
 
@@ -60,10 +60,10 @@ cdef class Admission:
         """The current snapshot's auth revision << 1, plus 1 if authentication is enabled."""
         return self.grants.epoch
 
-    cpdef int look(self, RangeReader reader) except -1:
+    cpdef int use_snapshot(self, RangeReader reader) except -1:
         assert reader is not None
         if reader.heads.auth_epoch != self.grants.epoch:
-            grants_turn(&self.grants, reader.heads.auth_epoch)
+            grants_set_epoch(&self.grants, reader.heads.auth_epoch)
             self.on = grants_on(&self.grants)
             self.logins = {}
             self.names = {}
@@ -71,12 +71,12 @@ cdef class Admission:
                 self.on_change()
         return 0
 
-    cpdef int ask(self, uint32_t user, int need) except -1:
+    cpdef int admit(self, uint32_t user, int need) except -1:
         cdef RangeReader reader
         if need == NEED_KEYS or need == NEED_WATCH or need == NEED_TOKEN:
             if is_unresolved(user):
                 return CODE_INVALID_AUTH_TOKEN
-            if not self.on or USER_NOBODY < user < USER_STRANGERS \
+            if not self.on or USER_NOBODY < user < USER_UNRESOLVED \
                     or user == USER_UNKNOWN or user == USER_NODE:
                 return CODE_OK
             if need != NEED_KEYS and user == USER_NOBODY or need == NEED_WATCH \
@@ -89,12 +89,12 @@ cdef class Admission:
         if not isinstance(found, RangeReader):
             return CODE_UNAVAILABLE if self.on else CODE_OK
         reader = found
-        self.look(reader)
+        self.use_snapshot(reader)
         return grants_need(&self.grants, &reader.store.ops, reader.txn, user, need)
 
-    def ask_read(self, RangeReader reader, uint32_t user, bytes key not None, bytes end not None):
-        """Calls `look` and then `read`, for the simulator."""
-        self.look(reader)
+    def admit_read(self, RangeReader reader, uint32_t user, bytes key not None, bytes end not None):
+        """Calls `use_snapshot` and then `read`, for the simulator."""
+        self.use_snapshot(reader)
         return self.read(reader, user, slice_of(key), slice_of(end))
 
     cdef int read(self, RangeReader reader, uint32_t user, kv_slice key, kv_slice end) noexcept:
@@ -111,12 +111,12 @@ cdef class Admission:
         cdef Login login = self.logins.get(token)
         if login is None:
             # If authentication seems to be off, a read barrier must confirm that.
-            return <uint32_t> self.user_of(token, b"") if self.on else USER_STRANGERS
+            return <uint32_t> self.user_of(token, b"") if self.on else USER_UNRESOLVED
         login.used = True
         return login.user
 
     cdef uint32_t named(self, bytes name) noexcept:
-        """Returns the user of a certificate, or USER_STRANGERS if none is known here yet."""
+        """Returns the user of a certificate, or USER_UNRESOLVED if none is known here yet."""
         cdef uint32_t user
         found = self.names.get(name)
         if found is not None:
@@ -125,7 +125,7 @@ cdef class Admission:
             self.names = {}
         user = self.user_of(b"", name)
         if user == USER_UNKNOWN:
-            return USER_STRANGERS
+            return USER_UNRESOLVED
         self.names[name] = user
         return user
 

@@ -34,8 +34,8 @@ cdef class CompactionWaiters(ResponseWriter):
         ref.id = self.next_id
         return 0
 
-    cdef int answer(self, const RequestHandle *ref, int code, int state, const uint8_t *p,
-                    size_t n) except -1:
+    cdef int respond(self, const RequestHandle *ref, int code, int state, const uint8_t *p,
+                     size_t n) except -1:
         if ref.id in self.proposed:
             original, revision = self.proposed.pop(ref.id)
             if code != CODE_OK:
@@ -44,7 +44,7 @@ cdef class CompactionWaiters(ResponseWriter):
         return 0
 
     cdef int forward(self, RequestHandle ref, int code, int state, bytes body) except -1:
-        return self.writers.of(&ref).answer(&ref, code, state, body, len(body))
+        return self.writers.of(&ref).respond(&ref, code, state, body, len(body))
 
     cdef int original_writer(self, const RequestHandle *ref) except -1:
         if ref.writer == self.number and ref.id in self.proposed:

@@ -27,14 +27,14 @@ from kvnode._core.bytes.buf cimport (
 )
 from kvnode._core.codec.envelope cimport STATE_EXECUTED, STATE_REPEATED
 from kvnode._core.codec.native cimport (
-    ANSWER_BYTES, ANSWER_EXECUTED, ANSWER_REPEATED, HEADER_BYTES, HELLO_MS,
-    OP_ANSWERS, OP_ERROR, OP_HELLO_OK, OP_LEAVING, SILENT_MS, write_answer, write_header,
+    RESPONSE_BYTES, RESPONSE_EXECUTED, RESPONSE_REPEATED, HEADER_BYTES, HELLO_MS,
+    OP_RESPONSES, OP_ERROR, OP_HELLO_OK, OP_LEAVING, SILENT_MS, write_response, write_header,
 )
 from kvnode._core.net.zmqfn cimport ZMQ_DONTWAIT_, ZMQ_SNDMORE_, ZMQ_SRCFD_, zmq_load
 from kvnode._core.shared.codes cimport CODE_APPLIED, CODE_TIMEOUT
 from kvnode._core.shared.meters cimport M_CLIENTS_ENDED, meter_add
 
-from kvnode.base.limits import ANSWER_BYTES_MAX
+from kvnode.base.limits import RESPONSE_BYTES_MAX
 
 cdef extern from *:
     """
@@ -86,7 +86,7 @@ cdef class Conns(ResponseWriter):
         zmq_load(&self.z, functions)
         self.sock = <void *> socket
         self.events = []
-        self.response_max = ANSWER_BYTES_MAX
+        self.response_max = RESPONSE_BYTES_MAX
 
     def __dealloc__(self):
         cdef Conn *c
@@ -148,18 +148,18 @@ cdef class Conns(ResponseWriter):
         if c.responses == 0:
             c.out.n = 0
             kv_buf_grow(&c.out, HEADER_BYTES)    # filled in by send_responses
-        cdef uint8_t *d = kv_buf_grow(&c.out, ANSWER_BYTES + n)
+        cdef uint8_t *d = kv_buf_grow(&c.out, RESPONSE_BYTES + n)
         if d == NULL:
             raise MemoryError
-        write_answer(d, id, code, state, n)
+        write_response(d, id, code, state, n)
         c.responses += 1
         if not c.active:
             c.active = True
             self.active.push_back(c)
-        return d + ANSWER_BYTES
+        return d + RESPONSE_BYTES
 
-    cdef int answer(self, const RequestHandle *ref, int code, int state, const uint8_t *p,
-                    size_t n) except -1:
+    cdef int respond(self, const RequestHandle *ref, int code, int state, const uint8_t *p,
+                     size_t n) except -1:
         cdef Conn *c = self.find(ref.conn, ref.generation)
         if c == NULL:
             return 0
@@ -168,7 +168,7 @@ cdef class Conns(ResponseWriter):
             code = CODE_APPLIED
             n = 0
         cdef uint8_t *d = self.add_response(
-            c, ref.id, code, ANSWER_REPEATED if state == STATE_REPEATED else ANSWER_EXECUTED, n)
+            c, ref.id, code, RESPONSE_REPEATED if state == STATE_REPEATED else RESPONSE_EXECUTED, n)
         if n:
             memcpy(d, p, n)
         c.inflight -= ref.size
@@ -183,24 +183,24 @@ cdef class Conns(ResponseWriter):
         """Returns the bytes that the connection's streams may send now. If <= 0, they must wait."""
         return STREAMS_BYTES - <int64_t> c.out.n - kv_count(&c.queued, 0)
 
-    def answer_request(self, uint32_t number, uint32_t generation, uint32_t rid, uint32_t size,
-                       int code, bytes body=b"") -> None:
+    def respond_to_request(self, uint32_t number, uint32_t generation, uint32_t rid, uint32_t size,
+                           int code, bytes body=b"") -> None:
         """Answers a request that `take_events` returned."""
         cdef RequestHandle ref = self.handle(number, generation, rid, size, 0, 0)
-        self.answer(&ref, code, STATE_EXECUTED, body, len(body))
+        self.respond(&ref, code, STATE_EXECUTED, body, len(body))
 
     cdef kv_buf *open_response(self, const RequestHandle *ref) except NULL:
         cdef Conn *c = self.conns[ref.conn]
         self.add_response(c, ref.id, 0, 0, 0)
-        self.open_at = c.out.n - ANSWER_BYTES
+        self.open_at = c.out.n - RESPONSE_BYTES
         return &c.out
 
     cdef int close_response(self, const RequestHandle *ref, int code) except -1:
         cdef Conn *c = self.conns[ref.conn]
-        cdef size_t body_at = self.open_at + ANSWER_BYTES
+        cdef size_t body_at = self.open_at + RESPONSE_BYTES
         if code:
             c.out.n = body_at
-        write_answer(c.out.p + self.open_at, ref.id, code, 0, c.out.n - body_at)
+        write_response(c.out.p + self.open_at, ref.id, code, 0, c.out.n - body_at)
         c.inflight -= ref.size
         if c.out.n >= ZERO_COPY_BYTES:
             self.charge(c)
@@ -256,7 +256,7 @@ cdef class Conns(ResponseWriter):
             if self.z.err() != EAGAIN:
                 self.drop(c)
             return False
-        write_header(c.out.p, OP_ANSWERS, c.responses)
+        write_header(c.out.p, OP_RESPONSES, c.responses)
         c.responses = 0
         cdef Sent *sent = <Sent *> malloc(sizeof(Sent)) if c.out.n >= ZERO_COPY_BYTES else NULL
         if sent != NULL:
@@ -282,8 +282,8 @@ cdef class Conns(ResponseWriter):
 
     # --- connections ----------------------------------------------------------------------------
 
-    def greet(self, uint32_t number, uint32_t generation, uint64_t session, uint32_t user,
-              uint64_t credit, bytes body not None) -> None:
+    def accept_hello(self, uint32_t number, uint32_t generation, uint64_t session, uint32_t user,
+                     uint64_t credit, bytes body not None) -> None:
         """Accepts a HELLO and sends HELLO_OK with `body`. `credit` limits the connection's
         unanswered requests, in bytes."""
         cdef Conn *c = self.find(number, generation)

@@ -48,8 +48,8 @@ cdef class GrpcResponseWriter(ResponseWriter):
     cdef bint alive(self, const RequestHandle *ref) noexcept:
         return self.calls.alive(call_of(ref))
 
-    cdef int answer(self, const RequestHandle *ref, int code, int state, const uint8_t *p,
-                    size_t n) except -1:
+    cdef int respond(self, const RequestHandle *ref, int code, int state, const uint8_t *p,
+                     size_t n) except -1:
         if code == CODE_OK and self.alive(ref):
             kv_put_bytes(self.calls.begin_message(call_of(ref)), p, n)
             self.calls.end_message(call_of(ref))

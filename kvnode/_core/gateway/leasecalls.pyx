@@ -140,7 +140,7 @@ cdef class LeaseCalls(Methods):
             self.streams[key_of(call)].pending += 1
         return self.enqueue(Request(call, 0, self.calls.user(call), 0, False), method, p, n)
 
-    def ask(self, int kind, bytes body not None, done, uint32_t user=USER_NODE) -> None:
+    def submit(self, int kind, bytes body not None, done, uint32_t user=USER_NODE) -> None:
         """Queues a request of one of the three kinds. `done(code, body)` is called once."""
         if kind not in KINDS:
             done(CODE_UNKNOWN_KIND, b"")
@@ -183,7 +183,7 @@ cdef class LeaseCalls(Methods):
         """Whether requests are queued or replies are waiting for this member's map."""
         return self.awake or len(self.replied) > 0
 
-    def take_questions(self, RangeReader reader, uint64_t term):
+    def take_requests(self, RangeReader reader, uint64_t term):
         """Returns the queued requests as [(KIND_LEASE_*, payload)] to send to consensus.
 
         `reader` reads this member's map. It is None while there is no map.
@@ -193,7 +193,7 @@ cdef class LeaseCalls(Methods):
         self.awake = False
         self.head.raft_term = term
         if reader is not None and not self.queued[KEEP_ALIVE].empty():
-            self.admission.look(reader)
+            self.admission.use_snapshot(reader)
             if self.admission.on:
                 self.refuse_forbidden(reader)
         out = []
@@ -236,7 +236,7 @@ cdef class LeaseCalls(Methods):
                 self.refuse(r, code)
         return 0
 
-    def questions_again(self):
+    def requests_to_resend(self):
         """Returns all unanswered frames, to be resent after consensus has restarted."""
         cdef Batch batch
         return [(KINDS[batch.method], batch.payload) for batch in self.sent.values()]
@@ -251,7 +251,7 @@ cdef class LeaseCalls(Methods):
                 for r in batch.requests:
                     self.refuse(r, code)
 
-    def on_answer(self, bytes payload not None) -> None:
+    def on_response(self, bytes payload not None) -> None:
         """Handles KEPT, LEASE_TIMES_OK or LEASE_IDS_OK. Raises DecodeError if it is malformed."""
         cdef size_t n = len(payload)
         if n < HEAD_BYTES:
@@ -275,7 +275,7 @@ cdef class LeaseCalls(Methods):
         Raises CorruptionError if an attached key cannot be read.
         """
         cdef Batch batch
-        self.admission.look(reader)
+        self.admission.use_snapshot(reader)
         for token, batch in list(self.replied.items()):
             if kv_load_u64(<const uint8_t *>batch.reply + 8) <= reader.heads.applied_index:
                 self.answer_batch(self.replied.pop(token), reader)

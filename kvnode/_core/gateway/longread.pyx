@@ -4,7 +4,7 @@
 `readqueue` hands over every RangeStream, and every Range that does not finish in its first slice.
 Each slice uses a new snapshot, so that no pages stay pinned. There are three modes:
 
-    LONG_WHOLE    The response is buffered, up to ANSWER_BYTES_MAX (native clients, count_only).
+    LONG_WHOLE    The response is buffered, up to RESPONSE_BYTES_MAX (native clients, count_only).
     LONG_CHUNKED  One message of any size (a unary gRPC Range). The first pass computes its size
                   without reading values. The second sends it in chunks as the client reads them.
     LONG_STREAM   RangeStream: several messages, each in those two passes. As in etcd, the first
@@ -38,7 +38,7 @@ from kvnode._core.mvcc.records cimport REC_CORRUPT, REC_NOMEM, REC_NONE, REC_OK
 from kvnode._core.shared.codes cimport *
 from kvnode._core.shared.meters cimport meter_long_range, meter_now_ns
 
-from kvnode.base.limits import ANSWER_BYTES_MAX
+from kvnode.base.limits import RESPONSE_BYTES_MAX
 
 cdef enum:
     LONG_WHOLE = 0
@@ -131,7 +131,7 @@ cdef class LongReads:
         self.writers = writers
         self.stream_bytes = stream_bytes
         self.message_bytes_max = message_bytes_max
-        self.whole_bytes_max = min(message_bytes_max, ANSWER_BYTES_MAX)
+        self.whole_bytes_max = min(message_bytes_max, RESPONSE_BYTES_MAX)
 
     def __dealloc__(self):
         for r in self.reads:
@@ -285,7 +285,7 @@ cdef class LongReads:
         elif rc == RANGE_MORE:
             return False
         elif rc == REC_OK:
-            writer.answer(&r.ref, CODE_OK, STATE_EXECUTED, r.out.p, r.out.n)
+            writer.respond(&r.ref, CODE_OK, STATE_EXECUTED, r.out.p, r.out.n)
         else:
             writer.refuse(&r.ref, read_code(rc))
         self.drop(r)

@@ -142,7 +142,7 @@ cdef class NativeRequests:
         cdef RequestHandle ref = self.conns.handle(
             c.number, c.generation, item.id, item.size + ITEM_BYTES, c.account.number, c.user)
         # zmqadmin makes stricter checks for administration.
-        cdef int code = self.proposer.admission.ask(
+        cdef int code = self.proposer.admission.admit(
             c.user, NEED_KEYS if item.kind < KIND_STATUS else NEED_WATCH)
         if code:
             return self.conns.refuse(&ref, code)

@@ -9,12 +9,12 @@ Invariants:
   1. A stream sends only while its connection has space (`Conns.stream_space`) and its own window is
      open. Other output waits in its call, where it is bounded and delays no other stream.
   2. A message above PART_BYTES is sent in parts. Parts of different streams may interleave.
-  3. Exactly one response, the last, has neither ANSWER_MORE nor ANSWER_PART.
+  3. Exactly one response, the last, has neither RESPONSE_MORE nor RESPONSE_PART.
 """
 
 from libc.string cimport memcpy
 
-from kvnode._core.codec.native cimport ANSWER_EXECUTED, ANSWER_MORE, ANSWER_PART, PART_BYTES
+from kvnode._core.codec.native cimport RESPONSE_EXECUTED, RESPONSE_MORE, RESPONSE_PART, PART_BYTES
 from kvnode._core.gateway.conns cimport key_of
 from kvnode._core.http2.streams cimport Stream
 from kvnode._core.shared.codes cimport CODE_CANCELLED, KIND_WATCH
@@ -69,7 +69,7 @@ cdef class NativeStream(LocalClient):
             if n == 0 and self.left:
                 break
             d = conns.add_response(self.conn, self.id, 0,
-                                   ANSWER_MORE | (ANSWER_PART if self.left else 0), n)
+                                   RESPONSE_MORE | (RESPONSE_PART if self.left else 0), n)
             self.streams.take_output(s, d, n)
             self.window -= n
         if s.finished:
@@ -80,7 +80,7 @@ cdef class NativeStream(LocalClient):
     cdef int finish(self, int code, bytes detail) except -1:
         """Sends the last response and removes the stream."""
         cdef uint8_t *d = self.table.conns.add_response(
-            self.conn, self.id, code, ANSWER_EXECUTED, len(detail))
+            self.conn, self.id, code, RESPONSE_EXECUTED, len(detail))
         memcpy(d, <char *> detail, len(detail))
         del self.table.open[self.key][self.id]
         self.conn.streams -= 1

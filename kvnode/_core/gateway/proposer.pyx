@@ -37,11 +37,11 @@ from kvnode._core.codec.etcdpb cimport (
 from kvnode._core.codec.leasepb cimport lease_grant_complete
 from kvnode._core.gateway.readqueue cimport READ_SERIALIZABLE
 from kvnode._core.shared.codes cimport *
-from kvnode._core.shared.meters cimport meter_answered, meter_now_ns
+from kvnode._core.shared.meters cimport meter_response, meter_now_ns
 
 from kvnode.base.codes import REQUESTS
 from kvnode.base.errors import DecodeError
-from kvnode.base.limits import ANSWER_BYTES_MAX, PROPOSAL_BYTES_SOFT
+from kvnode.base.limits import RESPONSE_BYTES_MAX, PROPOSAL_BYTES_SOFT
 
 
 cdef enum:
@@ -66,7 +66,7 @@ cdef void count_failed(Slot *s, const Group *g) noexcept nogil:
         return
     env_requests(g, &r, &left)
     while env_next_request(&r, &left, &q) == ENV_ITEM:
-        meter_answered(q.kind, True, took, 1)
+        meter_response(q.kind, True, took, 1)
     s.since_ns = 0
 
 
@@ -90,7 +90,7 @@ cdef class Proposer:
         self.max_batch = max_batch_bytes
         self.max_txn_ops = max_txn_ops
         self.soft_bytes = PROPOSAL_BYTES_SOFT
-        self.response_max = ANSWER_BYTES_MAX
+        self.response_max = RESPONSE_BYTES_MAX
         self.slot_mask = (1 << 16) - 1
         self.slots = <Slot *> calloc(self.slot_mask + 1, sizeof(Slot))
         if self.slots == NULL:
@@ -365,7 +365,7 @@ cdef class Proposer:
         return sealed
 
     @property
-    def gathered_bytes(self) -> int:
+    def queued_bytes(self) -> int:
         """The size of the current, unsealed proposal."""
         return self.batch.n * (self.batch_groups > 0) + self.own_body.n
 
@@ -438,7 +438,7 @@ cdef class Proposer:
                             q.body.p, q.body.n)
                 i += 1
                 if s.since_ns:
-                    meter_answered(q.kind, False, now - s.since_ns, 1)
+                    meter_response(q.kind, False, now - s.since_ns, 1)
             while i < s.count:
                 self.settle(&refs[i], code if g.state == STATE_REFUSED else CODE_UNAVAILABLE,
                             g.state, NULL, 0)
@@ -453,8 +453,8 @@ cdef class Proposer:
         self.accounts.end_write(ref, n)
         if ref.account and (<int64_t> n > self.response_max or self.accounts.above_share(n)):
             # The write was executed, but its response is too large to hold.
-            return self.writers.of(ref).answer(ref, CODE_APPLIED, state, NULL, 0)
-        return self.writers.of(ref).answer(ref, code, state, p, n)
+            return self.writers.of(ref).respond(ref, CODE_APPLIED, state, NULL, 0)
+        return self.writers.of(ref).respond(ref, code, state, p, n)
 
     cdef int end_slot(self, Slot *s) except -1:
         cdef Proposal *proposal

@@ -22,7 +22,7 @@ from kvnode._core.mvcc.ranges cimport (
     RANGE_MORE, RangeState, range_counts, range_free, range_init, reader_serve,
 )
 from kvnode._core.shared.codes cimport *
-from kvnode._core.shared.meters cimport meter_answered, meter_now_ns, meter_range, meter_ranges
+from kvnode._core.shared.meters cimport meter_response, meter_now_ns, meter_range, meter_ranges
 
 
 cdef inline size_t set_bytes(ReadSet *s) noexcept nogil:
@@ -83,7 +83,7 @@ cdef class ReadQueue:
     # --- reads ----------------------------------------------------------------------------------
 
     @property
-    def reads_gathering(self) -> int:
+    def reads_queued(self) -> int:
         """The number of reads that have no barrier yet."""
         return self.arriving.items.size()
 
@@ -97,7 +97,7 @@ cdef class ReadQueue:
         """The number of reads that need no barrier."""
         return self.serial.items.size()
 
-    def begin_barrier(self) -> None:
+    def start_barrier(self) -> None:
         """Assigns the new reads to the next barrier. Request the barrier after this call."""
         assert self.waiting.items.empty()
         swap(self.waiting, self.arriving)
@@ -125,7 +125,7 @@ cdef class ReadQueue:
         for item in s.items:
             self.writers.of(&item.ref).refuse(&item.ref, code)
         if s.items.size():
-            meter_answered(KIND_RANGE, True, meter_now_ns() - s.since_ns, s.items.size())
+            meter_response(KIND_RANGE, True, meter_now_ns() - s.since_ns, s.items.size())
         clear_set(s)
         return 0
 
@@ -139,7 +139,7 @@ cdef class ReadQueue:
         if s.items.empty():
             return 0
         cdef uint64_t started = meter_now_ns()
-        self.admission.look(reader)
+        self.admission.use_snapshot(reader)
         for item in s.items:
             writer = self.writers.of(&item.ref)
             if not writer.alive(&item.ref):

@@ -24,8 +24,8 @@ cdef class ResponseWriter:
     # Whether the client is still waiting for the response.
     cdef bint alive(self, const RequestHandle *ref) noexcept
     # Queues the response. Each request gets exactly one, unless its client is gone.
-    cdef int answer(self, const RequestHandle *ref, int code, int state, const uint8_t *p,
-                    size_t n) except -1
+    cdef int respond(self, const RequestHandle *ref, int code, int state, const uint8_t *p,
+                     size_t n) except -1
     cdef int refuse(self, const RequestHandle *ref, int code, bytes detail=*) except -1
     # Returns a buffer to append the response to. Then call close_response, which discards the body
     # unless `code` is 0, or undo_response to answer later.

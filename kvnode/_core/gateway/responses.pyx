@@ -19,8 +19,8 @@ cdef class ResponseWriter:
     cdef bint alive(self, const RequestHandle *ref) noexcept:
         return False
 
-    cdef int answer(self, const RequestHandle *ref, int code, int state, const uint8_t *p,
-                    size_t n) except -1:
+    cdef int respond(self, const RequestHandle *ref, int code, int state, const uint8_t *p,
+                     size_t n) except -1:
         raise NotImplementedError
 
     cdef kv_buf *open_response(self, const RequestHandle *ref) except NULL:
@@ -33,7 +33,7 @@ cdef class ResponseWriter:
         raise NotImplementedError
 
     cdef int refuse(self, const RequestHandle *ref, int code, bytes detail=b"") except -1:
-        return self.answer(ref, code, STATE_REFUSED, detail, len(detail))
+        return self.respond(ref, code, STATE_REFUSED, detail, len(detail))
 
     cdef bint flush(self) except? True:
         return False
@@ -80,18 +80,18 @@ cdef class OwnResponses(ResponseWriter):
         return &self.body
 
     cdef int close_response(self, const RequestHandle *ref, int code) except -1:
-        return self.answer(ref, code, 0, self.body.p, 0 if code else self.body.n)
+        return self.respond(ref, code, 0, self.body.p, 0 if code else self.body.n)
 
     cdef int undo_response(self, const RequestHandle *ref) except -1:
         kv_buf_trim(&self.body, 1 << 20)
         return 0
 
-    cdef int answer(self, const RequestHandle *ref, int code, int state, const uint8_t *p,
-                    size_t n) except -1:
+    cdef int respond(self, const RequestHandle *ref, int code, int state, const uint8_t *p,
+                     size_t n) except -1:
         self.responses.append((ref.id, code, p[:n]))
         return 0
 
-    def take_answers(self) -> list:
+    def take_responses(self) -> list:
         """Returns [(token, code, body)] for the responses since the last call."""
         responses, self.responses = self.responses, []
         return responses

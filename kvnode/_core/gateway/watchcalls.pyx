@@ -86,7 +86,7 @@ cdef class Watches(Methods):
         cdef int budget = TURN_REQUESTS
         cdef uint32_t number
         self.hub.use(reader, now_us)
-        self.admission.look(reader)
+        self.admission.use_snapshot(reader)
         if self.epoch != self.admission.grants.epoch:
             self.epoch = self.admission.grants.epoch
             if self.admission.on:
@@ -181,7 +181,7 @@ cdef class Watches(Methods):
                 return budget            # on_space marks it ready again
             n = kv_load_u32(s.inbox.p + s.inbox_at)
             decode_watch(s.inbox.p + s.inbox_at + 4, n, &q)
-            self.answer(s, &q)
+            self.respond(s, &q)
             s.inbox_at += 4 + n
             self.calls.charge(s.call, -<int64_t> (n + 4))
             budget -= 1
@@ -192,7 +192,7 @@ cdef class Watches(Methods):
             self.mark_ready(s)
         return budget
 
-    cdef int answer(self, Stream *s, WatchReq *q) except -1:
+    cdef int respond(self, Stream *s, WatchReq *q) except -1:
         cdef WatchHub hub = self.hub
         if q.kind == WATCH_CREATE:
             return self.on_create(s, q)

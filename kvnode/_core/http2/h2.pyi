@@ -10,7 +10,7 @@ class Http2(PyStreams):
     connections: int
     goaways: int
     reading: bool
-    on_given: Any
+    on_unblocked: Any
     def __init__(
         self,
         *,

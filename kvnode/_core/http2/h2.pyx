@@ -281,7 +281,7 @@ cdef class Http2(PyStreams):
     cdef bint draining
     cdef bint holding
     cdef readonly bint reading         # input is being processed, and on_work will follow
-    cdef public object on_given        # called instead of on_work after on_space upcalls
+    cdef public object on_unblocked        # called instead of on_work after on_space upcalls
     cdef uint64_t swept_us
     cdef uint64_t flushes
 
@@ -345,8 +345,8 @@ cdef class Http2(PyStreams):
             kv_buf_trim(&self.scratch, SCRATCH_KEEP)
         # An unblocked method may need another turn. A caller that is in the middle of a turn would
         # assume that on_work refers to the current one.
-        if unblocked and self.on_given is not None:
-            self.on_given()
+        if unblocked and self.on_unblocked is not None:
+            self.on_unblocked()
         elif unblocked:
             self.request_flush()
         if self.touched.size() or self.dirty:

@@ -53,7 +53,7 @@ cdef class PyCall:
     cdef public object on_message
     cdef public object on_half_close
     cdef public object on_gone
-    cdef public object on_room
+    cdef public object on_writable
 
     @property
     def metadata(self) -> dict:
@@ -66,8 +66,8 @@ cdef class PyCall:
         """The calling user (gateway/admission), or 0 for an anonymous call."""
         return self.method.streams.user(self.call)
 
-    def room(self) -> int:
-        """Returns the bytes that the call accepts before it is full. If <= 0, wait for on_room."""
+    def send_window(self) -> int:
+        """Returns the bytes that the call can still accept. If <= 0, wait for on_writable."""
         return self.method.streams.space(self.call)
 
     def send(self, bytes message not None) -> None:
@@ -132,7 +132,7 @@ cdef class PyMethod(Methods):
 
     cdef int on_space(self, Call call, int method) except -1:
         cdef PyCall c = self.calls.get(call.number)
-        return 0 if c is None else c.run(c.on_room)
+        return 0 if c is None else c.run(c.on_writable)
 
 
 cdef class LocalClient:

@@ -418,7 +418,7 @@ cdef class Streams(Calls):
     cdef int hand_over(self, Stream *s, const uint8_t *p, size_t n) except -1:
         """Passes a message to its method if the gate admits it, and parks it otherwise."""
         cdef Route *r = s.route
-        if r.need != NEED_NOTHING and (s.parked or self.admission.ask(s.user, r.need)):
+        if r.need != NEED_NOTHING and (s.parked or self.admission.admit(s.user, r.need)):
             return self.park(s, p[:n])
         return (<Methods> r.methods).on_message(s.call, r.method, p, n)
 
@@ -448,7 +448,7 @@ cdef class Streams(Calls):
             for name, value in metadata_of(s):
                 if is_token(slice_of(name)):
                     s.user = self.admission.resolve(value, b"")
-        code = code or self.admission.ask(s.user, s.route.need)
+        code = code or self.admission.admit(s.user, s.route.need)
         if code:
             status, text = status_of(code)
             self.refuse(s, status, text)

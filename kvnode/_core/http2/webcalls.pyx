@@ -60,7 +60,7 @@ cdef class WebCall:
             fields = [(key.lower(), v) for key, v in headers if key.lower() not in HOP_BY_HOP]
             (<object> s.conn).send_headers(s.id, [(b":status", b"%d" % status), *fields])
 
-    def room(self) -> int:
+    def send_window(self) -> int:
         """Returns how many more bytes the response accepts. If <= 0, wait for on_change."""
         return self.http2.space(self.call)
 

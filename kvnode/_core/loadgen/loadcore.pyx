@@ -38,8 +38,8 @@ from kvnode._core.bytes.buf cimport (
 )
 from kvnode._core.bytes.pbfield cimport bytes_field_size, next_tag, skip_field, write_bytes_field
 from kvnode._core.codec.native cimport (
-    ANSWER_BYTES, ANSWER_MORE, ANSWER_PART, HEADER_BYTES, ITEM_BYTES, OP_ANSWERS, OP_ERROR,
-    OP_REQUESTS, AnswerHead, Header, read_header, write_header, write_item,
+    RESPONSE_BYTES, RESPONSE_MORE, RESPONSE_PART, HEADER_BYTES, ITEM_BYTES, OP_RESPONSES, OP_ERROR,
+    OP_REQUESTS, ResponseHead, Header, read_header, write_header, write_item,
 )
 from kvnode._core.net.sockets cimport (
     EPOLL_CTL_ADD, EPOLL_CTL_MOD, EPOLLIN, EPOLLOUT, MSG_DONTWAIT, MSG_NOSIGNAL, epoll_create1,
@@ -407,7 +407,7 @@ cdef class Load:
 
     cdef int _on_message(self, Conn *conn, const uint8_t *p, size_t size) except -1 nogil:
         cdef const Header *h = read_header(p, size)
-        cdef const AnswerHead *response
+        cdef const ResponseHead *response
         cdef kv_rd r
         cdef uint32_t _i
         cdef uint64_t now = now_ns()
@@ -415,16 +415,16 @@ cdef class Load:
             raise LoadError(UNEXPECTED)
         if h.opcode == OP_ERROR:
             raise error_of(p, size)
-        if h.opcode != OP_ANSWERS:
+        if h.opcode != OP_RESPONSES:
             return 0
         kv_rd_init(&r, p + HEADER_BYTES, size - HEADER_BYTES)
         for _i in range(h.count):
-            response = <const AnswerHead *>kv_get_bytes(&r, ANSWER_BYTES)
+            response = <const ResponseHead *>kv_get_bytes(&r, RESPONSE_BYTES)
             if not r.bad:
                 p = kv_get_bytes(&r, response.size)
             if r.bad:
                 raise LoadError(UNEXPECTED)
-            if response.state & ANSWER_MORE:
+            if response.state & RESPONSE_MORE:
                 self._on_events(conn, response.state, p, response.size)
                 continue
             if response.id >= self.in_flight or conn.started[response.id] == 0:
@@ -441,11 +441,11 @@ cdef class Load:
 
     cdef int _on_events(self, Conn *conn, int state, const uint8_t *p, size_t n) except -1 nogil:
         """Handles a watch message, or a part of one."""
-        if state & ANSWER_PART or conn.parts.n:
+        if state & RESPONSE_PART or conn.parts.n:
             kv_put_bytes(&conn.parts, p, n)
             if conn.parts.err:
                 raise MemoryError
-            if state & ANSWER_PART:
+            if state & RESPONSE_PART:
                 return 0
             p, n = conn.parts.p, conn.parts.n
         self.events += count_events(p, n)

@@ -32,8 +32,8 @@ cdef class LogEnd:
 
     cpdef check(self)
     cpdef lower_durable(self, uint64_t last)
-    cpdef bint has_room(self, size_t size) except -1
+    cpdef bint reserve_space(self, size_t size) except -1
     cdef bint fits(self, size_t size)
-    cdef bint is_quiet(self, size_t size)
+    cdef bint is_idle(self, size_t size)
     cpdef uint64_t submit(self, bint here=*) except? 0
     cpdef uint64_t completed(self) except? 0

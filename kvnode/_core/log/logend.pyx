@@ -50,12 +50,12 @@ cdef class LogEnd:
         """Return whether `size` bytes of records, plus a mark, fit into the open segment."""
         return self.encoder.base + self.encoder.buf.n + size + HEADER_BYTES <= self.segment_bytes
 
-    cpdef bint has_room(self, size_t size) except -1:
+    cpdef bint reserve_space(self, size_t size) except -1:
         """Reserve space for a record of `size` bytes and some state. Return whether it worked."""
         self.check()
         return self.fits(size + STATE_BYTES + 2 * (HEADER_BYTES + 7)) or self.try_reserve(size)
 
-    cdef bint is_quiet(self, size_t size):
+    cdef bint is_idle(self, size_t size):
         """Return whether a record of `size` bytes would be durable when `submit(True)` returns.
 
         No write may be in flight, and the record and a hard state must fit into the open segment.

@@ -14,7 +14,7 @@ cdef class Replication:
     cdef readonly uint64_t id
     cdef public uint64_t term, vote
     cdef readonly uint64_t durable_term, durable_vote, durable_commit
-    cdef int part                       # `role` as a number
+    cdef int role_number                # `role` as a number
     cdef public uint64_t leader         # 0 if unknown
     cdef public uint64_t now            # ticks since the start
     cdef public uint64_t election_elapsed
@@ -30,7 +30,7 @@ cdef class Replication:
     cdef public bint withheld           # this member is in quarantine
     cdef public bint commits_held       # send a new commit index only together with entries
     cdef public bint entries_held       # with commits_held: spare followers get no entries either
-    cdef readonly bint commits_untold   # a commit index or entries are being held back
+    cdef readonly bint followers_lag    # a commit index or entries are being held back
     cdef list uncommitted               # (index, bytes)
     cdef readonly size_t uncommitted_bytes
     cdef readonly object reads
@@ -40,7 +40,7 @@ cdef class Replication:
     # The state as of the last Ready.
     cdef uint64_t ready_number, term_handed, vote_handed, commit_handed, configuration_handed
     cdef uint64_t leader_handed
-    cdef int part_handed
+    cdef int role_handed
     cdef object snapshot_handed
 
     cpdef send(self, message)

@@ -76,11 +76,11 @@ cdef class Replication:
 
     @property
     def role(self):
-        return ROLES[self.part]
+        return ROLES[self.role_number]
 
     @role.setter
-    def role(self, int part):
-        self.part = part
+    def role(self, int role_number):
+        self.role_number = role_number
 
     cpdef bint is_voter(self):
         return self.id in self.configuration.voters or self.id in self.configuration.outgoing
@@ -107,7 +107,7 @@ cdef class Replication:
                 continue
             if self.commits_held and self.entries_held and progress.spare \
                     and progress.state == REPLICATE:
-                self.commits_untold |= progress.next <= last or progress.sent_commit < committed
+                self.followers_lag |= progress.next <= last or progress.sent_commit < committed
                 continue
             while not progress.paused and (progress.next <= last or progress.state == PROBE):
                 if not self.send_append(member, progress):
@@ -115,7 +115,7 @@ cdef class Replication:
             if progress.state == REPLICATE \
                     and progress.sent_commit < min(committed, progress.match):
                 if self.commits_held:
-                    self.commits_untold = True
+                    self.followers_lag = True
                 else:
                     self.send_append(member, progress, CONTEXT_COMMIT)
         return 0
@@ -210,7 +210,7 @@ cdef class Replication:
         """Commit the entries that are durable on a quorum. Repeat if that changes the quorum."""
         cdef RaftLog log = self.log
         cdef uint64_t index
-        while self.part == LEADER:
+        while self.role_number == LEADER:
             index = log.persisted
             if not self.sole:
                 index = min(self.reached(self.configuration.voters),
@@ -227,7 +227,7 @@ cdef class Replication:
         if log.changes and <uint64_t> log.changes[0][0] <= log.committed:
             self.enact_committed()
         self.uncommitted_bytes -= release_up_to(self.uncommitted, index)
-        if self.part == LEADER and self.configuration.auto_leave:
+        if self.role_number == LEADER and self.configuration.auto_leave:
             self.maybe_leave_joint()
 
     def forget_uncommitted(self):
@@ -292,7 +292,7 @@ cdef class Replication:
         ProposalRefusedError means that the data was neither appended nor sent.
         """
         cdef size_t size = <size_t> len(data)
-        if self.part != LEADER:
+        if self.role_number != LEADER:
             return self.forward(data)
         if self.transferee or not (self.sole or self.is_voter()):
             raise TransferringError(f"leadership is going to member {self.transferee}")
@@ -313,10 +313,10 @@ cdef class Replication:
             check_append(m)
         if <uint64_t> m[TERM] != self.term and not self.step_term(message):
             return
-        if kind == APPEND and self.part == FOLLOWER:
+        if kind == APPEND and self.role_number == FOLLOWER:
             self.on_leader_contact(m[SENDER])
             self.on_append(message)
-        elif kind == APPEND_RESPONSE and self.part == LEADER:
+        elif kind == APPEND_RESPONSE and self.role_number == LEADER:
             if m[SENDER] in self.progress:
                 self.on_append_response(message)
                 if not self.is_voter():
@@ -335,7 +335,7 @@ cdef class Replication:
             self.durable_term = mark.term
             self.durable_vote = mark.vote
             self.on_vote_durable()
-        if self.part == LEADER:
+        if self.role_number == LEADER:
             self.maybe_commit()
         self.trim()
 
@@ -367,7 +367,7 @@ cdef class Replication:
         """
         cdef uint64_t committed = self.log.committed
         return (
-            self.sole and self.part == LEADER and committed >= self.term_first_index
+            self.sole and self.role_number == LEADER and committed >= self.term_first_index
             and self.pending_configuration_index <= committed
         )
 
@@ -380,7 +380,7 @@ cdef class Replication:
             self.send_forwarded()
         if reads.waiting or reads.remote or reads.forwarded:
             self.advance_reads()
-        self.commits_untold = False
+        self.followers_lag = False
         if self.progress and not self.quiet:
             self.replicate()
             if log.tail:
@@ -419,8 +419,8 @@ cdef class Replication:
             mark.number, mark.last, mark.commit = self.ready_number, log.handed, self.commit_handed
             mark.term, mark.vote, mark.tick = self.term, self.vote, self.now
             log.in_flight.append(mark)
-        if self.leader != self.leader_handed or self.part != self.part_handed:
-            self.leader_handed, self.part_handed = self.leader, self.part
+        if self.leader != self.leader_handed or self.role_number != self.role_handed:
+            self.leader_handed, self.role_handed = self.leader, self.role_number
             ready.soft_state = SoftState(self.leader, self.role)
         if ready.needs_persist or ready.committed is not None or ready.messages \
                 or ready.soft_state is not None or ready.read_states or ready.snapshot_requests:
@@ -436,7 +436,7 @@ cdef class Replication:
             or self.term != self.term_handed or self.vote != self.vote_handed
             or self.configuration_index != self.configuration_handed
             or log.snapshot is not self.snapshot_handed or len(self.snapshot_requests) > 0
-            or self.leader != self.leader_handed or self.part != self.part_handed
+            or self.leader != self.leader_handed or self.role_number != self.role_handed
             or bool(self.reads.answered)
         )
 

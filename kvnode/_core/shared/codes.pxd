@@ -130,7 +130,7 @@ cdef enum:
 cdef enum:
     # reserved user numbers (see base/codes)
     USER_NOBODY = 0
-    USER_STRANGERS = 0xF0000000
+    USER_UNRESOLVED = 0xF0000000
     USER_UNKNOWN = 0xFFFFFFFD
     USER_INVALID = 0xFFFFFFFE
     USER_NODE = 0xFFFFFFFF

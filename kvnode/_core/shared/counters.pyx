@@ -39,16 +39,27 @@ cdef extern from *:
     void kv_counter_store(uint64_t *p, uint64_t v) noexcept nogil
 
 SOLE = 1 << 63
-COMMIT, APPLIED, LIFE, TERM, GENERATION, DAMAGE, READING = (
-    WORD_COMMIT, WORD_APPLIED, WORD_LIFE, WORD_TERM, WORD_GENERATION, WORD_DAMAGE, WORD_READING,
-)
-ANSWERED, WANTED, ALWAYS = WORD_ANSWERED, WORD_WANTED, (1 << 64) - 1
-BEAT, LEASES = WORD_BEAT, WORD_LEASES
-QUARANTINE, OTHERS, PULSE = WORD_QUARANTINE, WORD_OTHERS, WORD_PULSE
-LEASE_COUNT, LEASES_GRANTED, LEASES_REVOKED, LEASES_RENEWED, LEASES_EXPIRED = (
-    WORD_LEASE_COUNT, WORD_LEASES_GRANTED, WORD_LEASES_REVOKED, WORD_LEASES_RENEWED,
-    WORD_LEASES_EXPIRED,
-)
+ALWAYS = (1 << 64) - 1
+
+COMMIT = COUNTER_COMMIT
+APPLIED = COUNTER_APPLIED
+APPLIER_LIVENESS = COUNTER_APPLIER_LIVENESS
+TERM = COUNTER_TERM
+GENERATION = COUNTER_GENERATION
+ACKNOWLEDGED = COUNTER_ACKNOWLEDGED
+DAMAGE = COUNTER_DAMAGE
+READING = COUNTER_READING
+GATEWAY_LIVENESS = COUNTER_GATEWAY_LIVENESS
+LEASES = COUNTER_LEASES
+LEASE_COUNT = COUNTER_LEASE_COUNT
+LEASES_GRANTED = COUNTER_LEASES_GRANTED
+LEASES_REVOKED = COUNTER_LEASES_REVOKED
+LEASES_RENEWED = COUNTER_LEASES_RENEWED
+LEASES_EXPIRED = COUNTER_LEASES_EXPIRED
+QUARANTINE = COUNTER_QUARANTINE
+OTHERS = COUNTER_OTHERS
+WANTED = COUNTER_WANTED
+CONSENSUS_LIVENESS = COUNTER_CONSENSUS_LIVENESS
 
 
 cdef class SharedCounters:
@@ -63,47 +74,47 @@ cdef class SharedCounters:
         fd = os.dup(int(path[3:])) if path.startswith("fd:") else os.open(path, flags, 0o600)
         try:
             if create:
-                os.ftruncate(fd, WORD_COUNT * 8)
-            self._map = mmap.mmap(fd, WORD_COUNT * 8)
+                os.ftruncate(fd, COUNTER_COUNT * 8)
+            self._map = mmap.mmap(fd, COUNTER_COUNT * 8)
         finally:
             os.close(fd)
         cdef unsigned char[::1] view = self._map
         self._view = view
-        self.words = <uint64_t *> &view[0]
+        self.slots = <uint64_t *> &view[0]
 
     cdef uint64_t load(self, int slot) noexcept nogil:
-        return kv_counter_load(self.words + slot)
+        return kv_counter_load(self.slots + slot)
 
     cdef void store(self, int slot, uint64_t value) noexcept nogil:
-        kv_counter_store(self.words + slot, value)
+        kv_counter_store(self.slots + slot, value)
 
     cdef void store_applied(self, uint64_t index) noexcept nogil:
         """Stores the applied index and wakes the processes that wait for it."""
-        kv_counter_store(self.words + WORD_APPLIED, index)
-        if kv_counter_load(self.words + WORD_WAITING):
-            kv_counter_wake(self.words + WORD_APPLIED)
+        kv_counter_store(self.slots + COUNTER_APPLIED, index)
+        if kv_counter_load(self.slots + COUNTER_WAITING):
+            kv_counter_wake(self.slots + COUNTER_APPLIED)
 
     def wait_applied(self, uint64_t index, long timeout_us) -> bool:
         """Blocks for up to about `timeout_us`, and returns whether `index` has been applied."""
-        cdef uint64_t *applied = self.words + WORD_APPLIED
+        cdef uint64_t *applied = self.slots + COUNTER_APPLIED
         cdef uint64_t seen
         cdef int tries = 0
         with nogil:
-            kv_counter_add(self.words + WORD_WAITING, 1)
+            kv_counter_add(self.slots + COUNTER_WAITING, 1)
             seen = kv_counter_load(applied)
             while seen < index and tries < 4:
                 kv_counter_wait(applied, seen, timeout_us // 4)
                 seen = kv_counter_load(applied)
                 tries += 1
-            kv_counter_add(self.words + WORD_WAITING, -1)
+            kv_counter_add(self.slots + COUNTER_WAITING, -1)
         return seen >= index
 
     def get(self, int slot) -> int:
         """Returns the value in `slot`."""
-        assert 0 <= slot < WORD_COUNT
-        return kv_counter_load(self.words + slot)
+        assert 0 <= slot < COUNTER_COUNT
+        return kv_counter_load(self.slots + slot)
 
     def set(self, int slot, value) -> None:
         """Stores `value` (0 to 2**64 - 1) in `slot`."""
-        assert 0 <= slot < WORD_COUNT
-        kv_counter_store(self.words + slot, <uint64_t> value)
+        assert 0 <= slot < COUNTER_COUNT
+        kv_counter_store(self.slots + slot, <uint64_t> value)

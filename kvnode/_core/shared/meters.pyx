@@ -177,14 +177,14 @@ cdef void meter_range(int code) noexcept nogil:
     ranges[code != CODE_OK] += 1
 
 
-cdef void meter_answered(int kind, bint failed, uint64_t ns, uint64_t times) noexcept nogil:
+cdef void meter_response(int kind, bint failed, uint64_t ns, uint64_t times) noexcept nogil:
     meter_observe(H_REQUEST + 2 * op_of[kind & (KINDS - 1)] + failed, ns, times)
 
 
 cdef void observe_ranges(bint failed, uint64_t ns, uint64_t waited_ns, uint64_t n) noexcept nogil:
     meter_add(M_RANGES, n)
     meter_observe(H_RANGE_FAILED if failed else H_RANGE, ns, n)
-    meter_answered(KIND_RANGE, failed, waited_ns, n)
+    meter_response(KIND_RANGE, failed, waited_ns, n)
 
 
 cdef void meter_ranges(uint64_t ns, uint64_t waited_ns) noexcept nogil:
@@ -339,7 +339,7 @@ def observe(int histogram, unsigned long long ns, unsigned long long times=1):
     meter_observe(histogram, ns, times)
 
 
-def tell_leader(unsigned long long leader, unsigned long long member):
+def record_leader(unsigned long long leader, unsigned long long member):
     """Records the current leader (0 if none). `member` is this member's id."""
     global _leader
     meter_set(M_HAS_LEADER, leader != 0)

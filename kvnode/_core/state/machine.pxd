@@ -27,7 +27,7 @@ ctypedef struct Loop:
     uint64_t applied_term
     bint window               # off only in tests
     uint8_t format            # the newest entry format that it can apply
-    bint answering            # whether to encode results and update metrics
+    bint responding            # whether to encode results and update metrics
     kv_slice members          # the member table to store with the entries; empty if unchanged
     kv_buf outcome            # of the current group
     Outbox *outs

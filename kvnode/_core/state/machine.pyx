@@ -46,7 +46,7 @@ from libc.stdint cimport int64_t, uint32_t
 from libc.stdlib cimport free, realloc
 from libc.string cimport memset, strlen
 
-from kvnode._core.auth.grants cimport grants_turn
+from kvnode._core.auth.grants cimport grants_set_epoch
 from kvnode._core.auth.users cimport EPOCH_FIRST
 from kvnode._core.bytes.buf cimport (
     kv_buf_clear, kv_buf_free, kv_buf_trim, kv_get_bytes, kv_load_u32, kv_load_u64, kv_put_bytes,
@@ -176,7 +176,7 @@ cdef int execute(Loop *m, const Group *g, kv_buf *out) except -1 nogil:
         if out != NULL:
             mark = res_open(out, at, q.kind)
         code = exec_request(&m.x, &q, user, internal, out, &m.outcome)
-        if m.answering:
+        if m.responding:
             meter_request(q.kind, code)
             if q.kind == KIND_LEASE_GRANT and code == CODE_OK:
                 meter_observe(H_LEASE_TTL, granted_ttl(&m.x.leases), 1)
@@ -214,7 +214,7 @@ cdef int execute_once(Loop *m, const Group *g, kv_buf *out) except -1 nogil:
 cdef int apply_group(Loop *m, const Group *g) except -1 nogil:
     cdef kv_buf *out = NULL
     cdef int code = CODE_OK
-    if m.answering and g.member == m.x.head.member_id:
+    if m.responding and g.member == m.x.head.member_id:
         out = out_for(m, g.incarnation)
     if g.session:
         code = execute_once(m, g, out)
@@ -233,7 +233,7 @@ cdef int refuse_entry(Loop *m, const uint8_t *p, size_t n, int code) except -1 n
     cdef uint64_t incarnation
     cdef size_t at = 8
     fold_event(&m.x.w.hash, EVENT_MALFORMED, m.x.index, 0, 0, NULL, 0)
-    while m.answering and n >= at and n - at >= ENV_GROUP_BYTES:
+    while m.responding and n >= at and n - at >= ENV_GROUP_BYTES:
         if kv_load_u64(p + at + 40) == m.x.head.member_id:
             incarnation = kv_load_u64(p + at + 48)
             res_refuse_group(out_for(m, incarnation), kv_load_u32(p + at + 56), incarnation,
@@ -334,7 +334,7 @@ cdef int load_state(Loop *m) except -1:
     m.applied_index = heads.applied_index
     m.applied_term = heads.applied_term
     w.revision = heads.revision
-    grants_turn(&m.x.grants, heads.auth_epoch)
+    grants_set_epoch(&m.x.grants, heads.auth_epoch)
     must(read_numbers(w.ops, w.txn, "hash", &w.hash, 1, 1))
     must(read_numbers(w.ops, w.txn, "compact", compact, 4, 4))
     w.compacted = <int64_t>compact[0]
@@ -418,7 +418,7 @@ cdef void discard_exception() noexcept with gil:
 cdef int commit_entries(Loop *m) noexcept nogil:
     """Commits after apply_entries and updates the metrics. Returns REC_*."""
     cdef int rc = commit(m)
-    if rc == REC_OK and m.answering:
+    if rc == REC_OK and m.responding:
         meter_add(M_PUTS, m.x.w.puts)
         meter_add(M_PUT_BYTES, m.x.w.put_bytes)
         meter_add(M_DELETES, m.x.w.deletes)
@@ -473,11 +473,11 @@ cdef class Machine:
         reason = text.decode("utf-8", "replace") if text else "store failed"
         raise DiskError(f"{doing}: {reason}") from error
 
-    def apply(self, const unsigned char[::1] entries not None, bint answer=True,
+    def apply(self, const unsigned char[::1] entries not None, bint respond=True,
               bytes members=None):
         """Applies committed entries in one transaction and returns [(incarnation, results)].
 
-        Without `answer` no results are encoded, which suits replaying the log at start-up.
+        Without `respond` no results are encoded, which suits replaying the log at start-up.
         `members` is the member table after these entries, and is stored with them.
         Errors: AssertionError for a gap, with nothing applied. After CorruptionError, DiskError,
         MemoryError or NewerFormatError the machine is dead.
@@ -489,7 +489,7 @@ cdef class Machine:
             return []
         if not entries_fit(m, &entries[0], n):
             raise AssertionError(f"entries don't continue applied index {m.applied_index}")
-        m.answering = answer
+        m.responding = respond
         if members is not None:
             m.members = slice_of(members)
         try:
@@ -513,7 +513,7 @@ cdef class Machine:
         if not joins:
             self.index = self.loop.applied_index
             self.term = self.loop.applied_term
-        self.loop.answering = True
+        self.loop.responding = True
         self.fast_resume()
         if (<UncheckedApply><void *>apply_entries)(&self.loop, p, n, joins) != -1:
             return REC_OK

@@ -34,7 +34,7 @@ from libc.stdint cimport int64_t
 from libc.string cimport memcpy, memset
 
 from kvnode._core.auth.grants cimport (
-    grants_free, grants_init, grants_on, grants_request, grants_turn,
+    grants_free, grants_init, grants_on, grants_request, grants_set_epoch,
 )
 from kvnode._core.auth.users cimport EPOCH_FIRST, auth_execute
 from kvnode._core.bytes.buf cimport (
@@ -83,7 +83,7 @@ cdef void exec_init(Exec *x, const kv_store *ops, uint32_t sessions_per_user) no
     memset(x, 0, sizeof(Exec))
     writer_init(&x.w, ops)
     grants_init(&x.grants)
-    grants_turn(&x.grants, EPOCH_FIRST)
+    grants_set_epoch(&x.grants, EPOCH_FIRST)
     x.txn.w = &x.w
     x.sessions.per_user_max = sessions_per_user
 
@@ -344,7 +344,7 @@ cdef int do_auth(Exec *x, int kind, kv_slice body) except -1 nogil:
     cdef int code = CODE_OK
     must(auth_execute(x.w.ops, x.w.txn, kind, body, x.index, &epoch, &code))
     if code == CODE_OK:
-        grants_turn(&x.grants, epoch)
+        grants_set_epoch(&x.grants, epoch)
         fold_event(&x.w.hash, EVENT_AUTH, kind, epoch, 0, body.p, body.n)
     return code
 

@@ -423,7 +423,7 @@ cdef class MapCopy:
         self.store.check(self.job.map_error, "copy")
         return True
 
-    def wait_begun(self, double seconds):
+    def wait_started(self, double seconds):
         """Waits until the first pages are written, which means that the snapshot is chosen.
 
         Returns False on a timeout or if the copy ended before that. Blocking, without the GIL.

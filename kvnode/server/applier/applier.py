@@ -30,7 +30,7 @@ from functools import partial
 from kvnode._core.applier.fastpath import FastPath
 from kvnode._core.net.unixlink import UnixEndpoint
 from kvnode._core.shared import meters
-from kvnode._core.shared.counters import APPLIED, GENERATION, LEASES, LIFE, OTHERS
+from kvnode._core.shared.counters import APPLIED, APPLIER_LIVENESS, GENERATION, LEASES, OTHERS
 from kvnode.base.clock import random_u64
 from kvnode.base.errors import CorruptionError, DiskError, NewerFormatError
 from kvnode.base.failpoint import hit, points
@@ -48,7 +48,7 @@ from kvnode.server.applier.scrubbing import Scrubbing
 from kvnode.server.applier.snapshots import SnapshotCopier
 from kvnode.server.applier.statemap import StateMap
 from kvnode.server.loop import Loop
-from kvnode.server.process import EXIT_FATAL, EXIT_NO_ROOM, Start, begin
+from kvnode.server.process import EXIT_FATAL, EXIT_NO_SPACE, Start, set_up_child
 from kvnode.state.quota import ALARM_NOSPACE
 from kvnode.storage.diskspace import DiskSpace
 
@@ -182,7 +182,7 @@ class Applier:
 
     def turn(self) -> None:
         """Ends a turn: applies one batch, and arms the fast path if nothing else is pending."""
-        self.counters.set(LIFE, self.loop.clock_us())
+        self.counters.set(APPLIER_LIVENESS, self.loop.clock_us())
         self.poll_checkpoint()
         if self.pending.due:
             if self.must_wait():
@@ -345,7 +345,7 @@ def serve(start: Start, loop: Loop, applier: Applier | quarantine.Quarantined) -
 
 def main(start: Start) -> None:
     """Runs the applier process."""
-    begin("applier", start)
+    set_up_child("applier", start)
     loop, outside = Loop(), Outside(start)
     space = DiskSpace(start.layout.state)
     if mark := quarantine.check(outside):
@@ -364,5 +364,5 @@ def main(start: Start) -> None:
         if isinstance(error, CorruptionError | NewerFormatError):
             sys.exit(EXIT_FATAL)
         if space.low():     # LMDB may report a full disk as EIO
-            sys.exit(EXIT_NO_ROOM)
+            sys.exit(EXIT_NO_SPACE)
         sys.exit(1 if applier else EXIT_FATAL)     # a restart won't help if opening failed

@@ -26,7 +26,7 @@ class Outside:
 
     def __init__(self, start: Start) -> None:
         config, layout, root = start.config, start.layout, Path(start.layout.state)
-        self.counters = SharedCounters(layout.words)
+        self.counters = SharedCounters(layout.counters)
         self.listen = lambda: UnixEndpoint.listen(layout.applier_socket)
         self.connect = lambda: UnixEndpoint.connect(layout.consensus_socket)
 

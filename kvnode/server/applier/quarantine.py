@@ -23,7 +23,7 @@ import sys
 import time
 from typing import NoReturn
 
-from kvnode._core.shared.counters import APPLIED, DAMAGE, GENERATION, LIFE, QUARANTINE
+from kvnode._core.shared.counters import APPLIED, APPLIER_LIVENESS, DAMAGE, GENERATION, QUARANTINE
 from kvnode.base.clock import random_u64
 from kvnode.base.codes import Code
 from kvnode.base.errors import CorruptionError, DiskError
@@ -93,7 +93,7 @@ class Quarantined:
         self.server = outside.listen()
         loop.add_source(self.server, self.on_gateways)
         self.consensus = ConsensusLink(loop, outside.connect, self.on_connect, self.on_consensus)
-        loop.every(LIVENESS_SECONDS, lambda: counters.set(LIFE, loop.clock_us()))
+        loop.every(LIVENESS_SECONDS, lambda: counters.set(APPLIER_LIVENESS, loop.clock_us()))
 
     def on_connect(self) -> None:
         """Reports the quarantine and the last known member table to consensus."""

@@ -25,7 +25,7 @@ from kvnode._core.consensus.proposals import REMOTE, Proposal, Proposals
 from kvnode._core.net.unixlink import UnixEndpoint
 from kvnode._core.raft.codec import encode_entries
 from kvnode._core.shared import meters
-from kvnode._core.shared.counters import COMMIT, PULSE, TERM, SharedCounters
+from kvnode._core.shared.counters import COMMIT, CONSENSUS_LIVENESS, TERM, SharedCounters
 from kvnode.base.codes import Code
 from kvnode.base.errors import CallerError, DiskError
 from kvnode.base.ids import Index
@@ -42,13 +42,13 @@ from kvnode.server.consensus.handover import Handover
 from kvnode.server.consensus.integrity import Integrity
 from kvnode.server.consensus.keptlog import KeptLog
 from kvnode.server.consensus.leasing import LEASE_FRAMES, LeaseKeeper
-from kvnode.server.consensus.lifewatch import LifeWatch
+from kvnode.server.consensus.liveness import LivenessWatch
 from kvnode.server.consensus.memberlinks import MemberLinks
 from kvnode.server.consensus.membership import Membership
 from kvnode.server.consensus.opening import Outside, make_node, open_log, wait_for_applier
 from kvnode.server.consensus.snapshots import SnapshotTransfers
 from kvnode.server.loop import Loop
-from kvnode.server.process import EXIT_FATAL, Start, begin
+from kvnode.server.process import EXIT_FATAL, Start, set_up_child
 from kvnode.storage.log.log import Log
 
 log = logging.getLogger("consensus")
@@ -70,7 +70,7 @@ class Consensus:
         self.server = server
         self.wal = wal
         self.node = node
-        self.words = words = SharedCounters(start.layout.words)
+        self.counters = counters = SharedCounters(start.layout.counters)
         self.gateways: list[Peer] = []
         self.proposals = Proposals()
         self.leader = 0
@@ -82,23 +82,23 @@ class Consensus:
         self.handover = Handover(node, members, loop)
         self.disk = DiskWatch(wal, outside.space(), self.handover.on_full_disk)
         self.snapshots = SnapshotTransfers(
-            start, loop, node, wal, members, applier, words, outside.snapshots()
+            start, loop, node, wal, members, applier, counters, outside.snapshots()
         )
-        self.life = LifeWatch(config, loop, node, members)
+        self.liveness = LivenessWatch(config, loop, node, members)
         self.kept = KeptLog(node, wal, members, self.snapshots, self.disk)
         self.leases = LeaseKeeper(
-            start, loop, node, words, server, members, self.proposals, outside.read_map
+            start, loop, node, counters, server, members, self.proposals, outside.read_map
         )
         self.membership = Membership(start, loop, node, server, self.gateways, members, self.exit)
         self.entries = EntryPath(
-            node, wal, words, loop, self.proposals, members, applier, self.snapshots, self.kept,
+            node, wal, counters, loop, self.proposals, members, applier, self.snapshots, self.kept,
             self.disk, self.leases, self.membership, self.before_entries, self.on_role,
             self.answer_reads, self.refuse,
         )
         members.handlers[PeerFrame.MESSAGE] = self.entries.on_message
         self.integrity = Integrity(
             start.member, loop, node, members, applier, self.proposals, self.handover,
-            self.snapshots, words,
+            self.snapshots, counters,
         )
         loop.add_source(server, lambda: self.entries.on_server(server, self.on_message))
         loop.add(wal.fileno(), self.entries.on_log)
@@ -182,7 +182,7 @@ class Consensus:
     def on_leader(self, leader: int) -> None:
         """Notify the gateways of a new leader, or of none. They resend their open proposals."""
         self.leader = leader
-        meters.tell_leader(leader, self.member)
+        meters.record_leader(leader, self.member)
         if leader:
             if self.had_leader:
                 self.proposals.keep(lambda peer, _: peer is None)
@@ -203,9 +203,9 @@ class Consensus:
         """Run the periodic work. Called once per heartbeat interval."""
         now = self.loop.clock_us()
         self.pace.on_timer(self.node, now)
-        self.life.on_tick(self.words, self.applier)
+        self.liveness.on_tick(self.counters, self.applier)
         if not self.node.muted:
-            self.words.set(PULSE, now)
+            self.counters.set(CONSENSUS_LIVENESS, now)
         self.snapshots.on_tick()
         self.membership.on_tick()
         self.integrity.on_tick()
@@ -214,7 +214,7 @@ class Consensus:
 
     def before_entries(self) -> None:
         """Handle pending reads, lease requests and member requests at the end of a turn."""
-        if self.leases.asks.open:
+        if self.leases.requests.open:
             self.leases.turn()
         self.membership.turn()
         if self.node.reads.waiting or self.node.reads.remote:
@@ -233,7 +233,7 @@ class Consensus:
 
     def on_role(self, state: SoftState) -> None:
         """Handle a change of this member's role or of the leader."""
-        self.words.set(TERM, self.node.term)
+        self.counters.set(TERM, self.node.term)
         self.leases.on_role()
         self.membership.on_role()
         if state.leader != self.leader:
@@ -265,14 +265,14 @@ class Consensus:
     def close(self) -> None:
         """Close the log and all sockets, and stop the loop."""
         self.snapshots.close()
-        self.words.set(COMMIT, 0)
+        self.counters.set(COMMIT, 0)
         self.wal.close()
         self.members.close()
         self.server.close()
         self.loop.stop()
 
 
-def begin_with(
+def create_consensus(
     start: Start, loop: Loop, server: Endpoint, hello: Hello, outside: Outside
 ) -> Consensus:
     """Open the log and start Raft, given the applier's `hello`. A sole voter campaigns at once."""
@@ -293,7 +293,7 @@ def begin_with(
 
 def main(start: Start) -> None:
     """Run the consensus process."""
-    begin("consensus", start)
+    set_up_child("consensus", start)
     loop = Loop()
     server = UnixEndpoint.listen(start.layout.consensus_socket)
 
@@ -303,7 +303,7 @@ def main(start: Start) -> None:
 
     def on_connected(hello: Hello, messages: list[Message]) -> None:
         nonlocal stop
-        consensus = begin_with(start, loop, server, hello, Outside(start))
+        consensus = create_consensus(start, loop, server, hello, Outside(start))
         stop = consensus.stop   # type: ignore[assignment]
         start.ready(loop.after)
         for message in messages:

@@ -14,7 +14,7 @@ log = logging.getLogger("consensus")
 
 SLOW_US = 1_000_000
 ESSENTIAL_BYTES = 512
-ESSENTIAL_KINDS = frozenset(kind for kind, row in REQUESTS.items() if row.makes_room)
+ESSENTIAL_KINDS = frozenset(kind for kind, row in REQUESTS.items() if row.frees_space)
 _FIRST_KIND_AT = 88  # after the headers of the batch and of its first group
 
 
@@ -24,13 +24,13 @@ def is_essential(batch: bytes) -> bool:
 
 
 class DiskWatch:
-    """`roomy` means that there is enough free space to accept small proposals without a check."""
+    """`has_ample_space` means that small proposals are accepted without a space check."""
 
     def __init__(self, wal: Log, space: DiskSpace, hand_over: Callable[[], bool]) -> None:
         self.wal = wal
         self.hand_over = hand_over
         self.space = space
-        self.full = self.slow = self.roomy = False
+        self.full = self.slow = self.has_ample_space = False
 
     def clear_full(self) -> None:
         if self.full:
@@ -38,7 +38,7 @@ class DiskWatch:
             log.info("the disk has free space again: writes are accepted")
 
     def on_tick(self) -> None:
-        """Log when writes stall or resume, and update `roomy`."""
+        """Log when writes stall or resume, and update `has_ample_space`."""
         slow = self.wal.writer.in_flight_age_us() > SLOW_US
         if slow and not self.slow:
             log.error(
@@ -48,8 +48,8 @@ class DiskWatch:
         elif self.slow and not slow:
             log.info("the disk is responding again")
         self.slow = slow
-        self.roomy = self.space.free() >= 2 * self.space.reserve
-        if self.roomy:
+        self.has_ample_space = self.space.free() >= 2 * self.space.reserve
+        if self.has_ample_space:
             self.clear_full()
 
     def retry_spares(self) -> None:
@@ -57,7 +57,7 @@ class DiskWatch:
         if self.wal.spares.error is not None and not self.space.low():
             self.wal.spares.retry()
 
-    def too_much(self, proposals: Proposals) -> list[Proposal]:
+    def take_refused(self, proposals: Proposals) -> list[Proposal]:
         """Remove and return the proposals that must be refused for lack of space.
 
         Below the disk's reserve, only essential proposals are accepted. Below half of it, only

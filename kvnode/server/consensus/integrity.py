@@ -57,7 +57,7 @@ class Integrity:
     def __init__(
         self, member: int, loop: Loop, node: Node, members: MemberLinks, applier: ApplierLink,
         proposals: Proposals, handover: Handover, snapshots: SnapshotTransfers,
-        words: SharedCounters,
+        counters: SharedCounters,
     ) -> None:
         self.member = member
         self.loop = loop
@@ -67,7 +67,7 @@ class Integrity:
         self.proposals = proposals
         self.handover = handover
         self.snapshots = snapshots
-        self.words = words
+        self.counters = counters
         self.why = ""                       # the reason for a pending or current quarantine
         self.marks: dict[int, int] = {}
         self.alarms: set[int] = set()       # members with an active CORRUPT alarm, as applied here
@@ -147,7 +147,7 @@ class Integrity:
             return
         self.next_at = self.now + REPORT_SECONDS
         # The configuration of a joining member is still empty.
-        self.words.set(OTHERS, max(0, len(self.node.configuration.members()) - 1))
+        self.counters.set(OTHERS, max(0, len(self.node.configuration.members()) - 1))
         if self.members.net is None:
             return
         if self.why and not self.applier.quarantined:

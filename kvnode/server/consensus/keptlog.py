@@ -16,7 +16,7 @@ from kvnode.server.consensus.snapshots import SnapshotTransfers
 from kvnode.storage.log.log import Log
 
 TAIL_BYTES = 64 * MIB          # always kept in a cluster
-BEHIND_BYTES = 512 * MIB       # the most that a leader keeps for lagging followers
+LAGGING_BYTES = 512 * MIB       # the most that a leader keeps for lagging followers
 MARK_BYTES = 4 * MIB
 
 
@@ -33,8 +33,8 @@ class KeptLog:
         self.snapshots = snapshots
         self.disk = disk
         self.tail_bytes = TAIL_BYTES
-        self.behind_bytes = BEHIND_BYTES
-        self.kept_bytes = self.behind_bytes
+        self.lagging_bytes = LAGGING_BYTES
+        self.kept_bytes = self.lagging_bytes
         self.mark_bytes = min(MARK_BYTES, self.tail_bytes // 8)
         self.marks: deque[tuple[int, int]] = deque()   # (bytes appended before, index)
         self.appended_bytes = 0
@@ -62,8 +62,8 @@ class KeptLog:
         needs: dict[int, int] = {m: progress.keep_from() for m, progress in node.progress.items()}
         needed = min([*needs.values(), self.snapshots.keep_from(keep)])
         near = self._index_before(self.mark_bytes)
-        fed = self.snapshots.log_bytes(needs, near) if self.disk.roomy else 0
-        self.kept_bytes = max(self.behind_bytes, fed)
+        fed = self.snapshots.log_bytes(needs, near) if self.disk.has_ample_space else 0
+        self.kept_bytes = max(self.lagging_bytes, fed)
         return min(keep, max(needed, self._index_before(self.kept_bytes)))
 
     def _index_before(self, size: int) -> int:

@@ -14,7 +14,7 @@ import struct
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from kvnode.base.limits import LEASE_ASKS_BYTES_MAX
+from kvnode.base.limits import LEASE_REQUESTS_BYTES_MAX
 from kvnode.net.frames import Frame
 from kvnode.net.link import Endpoint, Peer
 from kvnode.net.peers import Incoming, PeerFrame
@@ -56,7 +56,7 @@ class LeaseRequests:
 
     def add(self, origin: Peer | int, kind: int, payload: bytes, number: int = 0) -> None:
         """Queue a request. If the queue is full, it is dropped and its sender retries."""
-        if kind in REQUEST_FRAMES and self.bytes + len(payload) <= LEASE_ASKS_BYTES_MAX:
+        if kind in REQUEST_FRAMES and self.bytes + len(payload) <= LEASE_REQUESTS_BYTES_MAX:
             self.open.append(LeaseRequest(origin, kind, payload, number))
             self.bytes += len(payload)
 

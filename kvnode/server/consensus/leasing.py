@@ -27,7 +27,7 @@ from typing import TYPE_CHECKING
 
 from kvnode._core.consensus.proposals import Proposals
 from kvnode._core.shared import counters as slots
-from kvnode._core.shared.counters import APPLIED, BEAT, LEASES, SharedCounters
+from kvnode._core.shared.counters import APPLIED, GATEWAY_LIVENESS, LEASES, SharedCounters
 from kvnode.net.frames import ONE, PAIR, Frame
 from kvnode.net.link import Endpoint, Peer
 from kvnode.raft.node import Node
@@ -53,16 +53,16 @@ class LeaseKeeper:
     """Handles a member's lease requests. Only the leader has a lease table."""
 
     def __init__(
-        self, start: Start, loop: Loop, node: Node, words: SharedCounters, server: Endpoint,
+        self, start: Start, loop: Loop, node: Node, counters: SharedCounters, server: Endpoint,
         members: MemberLinks, proposals: Proposals, read_map: Callable[[], LmdbStore],
     ) -> None:
         self.read_map = read_map
         self.loop = loop
         self.node = node
-        self.words = words
+        self.counters = counters
         self.proposals = proposals
         self.lessor = Lessor(CHECKPOINT_SECONDS)
-        self.asks = LeaseRequests(node, server, members)
+        self.requests = LeaseRequests(node, server, members)
         self.term = 0                      # the term of the table; 0 without a table
         self.received = 0                  # LEASES frames from the current applier
         self.empty = False                 # the applier has reported that there are no leases
@@ -72,14 +72,14 @@ class LeaseKeeper:
         self.snapshot: ReadTxn | None = None
         self.load_at = b""
         self.proposed: dict[int, Work] = {}      # by id of the batch, until it is in the log
-        self.beats = range(BEAT, BEAT + start.config.gateways)
+        self.liveness_slots = range(GATEWAY_LIVENESS, GATEWAY_LIVENESS + start.config.gateways)
 
     # --- frames ---------------------------------------------------------------------------------
 
     def on_frame(self, peer: Peer, kind: int, payload: bytes) -> None:
         """Handle the applier's LEASES frame, or queue a gateway's request."""
         if kind != Frame.LEASES:
-            self.asks.add(peer, kind, payload)
+            self.requests.add(peer, kind, payload)
             return
         index, count = PAIR.unpack_from(payload)
         self.received += 1
@@ -101,11 +101,11 @@ class LeaseKeeper:
 
     def on_gone(self, peer: Peer) -> None:
         """Drop the requests of a gateway that has exited."""
-        self.asks.keep(lambda request: request.origin is not peer)
+        self.requests.keep(lambda request: request.origin is not peer)
 
     def on_round(self, context: int, index: int) -> None:
         """Finish a quorum round. Its requests then wait until the table has reached `index`."""
-        for request in self.asks.open:
+        for request in self.requests.open:
             if request.round == context:
                 request.round = 0
                 request.need = index
@@ -127,7 +127,7 @@ class LeaseKeeper:
         if not leads or not self.received:
             return False
         if not self.term:
-            if self.words.get(APPLIED) < node.term_first_index:
+            if self.counters.get(APPLIED) < node.term_first_index:
                 self.loop.turn_within(POLL_SECONDS)
                 return False
             self._start_loading(node.term)
@@ -182,7 +182,7 @@ class LeaseKeeper:
             # Don't forward revocations to the next leader, which may keep these leases alive.
             self.proposals.keep(lambda _, batch: id(batch) not in self.proposed)
             self.proposed.clear()
-        for request in self.asks.open:
+        for request in self.requests.open:
             request.round = None
 
     # --- turns ----------------------------------------------------------------------------------
@@ -191,10 +191,11 @@ class LeaseKeeper:
         """Propose the revocations and lease checkpoints that are due."""
         now = self.loop.clock_us()
         lessor = self.lessor
-        lessor.tick(now, [beat for slot in self.beats if (beat := self.words.get(slot))])
+        heartbeats = [beat for slot in self.liveness_slots if (beat := self.counters.get(slot))]
+        lessor.tick(now, heartbeats)
         if not self._table_ready():
             return
-        for request in self.asks.open:
+        for request in self.requests.open:
             if request.kind == Frame.KEEP_ALIVE and not request.renewed:
                 lessor.renew(request.payload, ONE.size, now, count=False)
                 request.renewed = True
@@ -206,14 +207,14 @@ class LeaseKeeper:
     def turn(self) -> None:
         """Start a quorum round for new requests, and answer those whose round is done."""
         if not self._table_ready():
-            self.asks.forward(self.loop.now)
+            self.requests.forward(self.loop.now)
             return
-        applied = self.words.get(APPLIED)   # read first, because it is stored after LEASES
-        complete = self.received >= self.words.get(LEASES)
+        applied = self.counters.get(APPLIED)   # read first, because it is stored after LEASES
+        complete = self.received >= self.counters.get(LEASES)
         sole = self.node.sole_voter
         new_round = False
         answered: set[LeaseRequest] = set()
-        for request in self.asks.open:
+        for request in self.requests.open:
             if request.round is None and not sole:
                 request.round = self.next_round
                 new_round = True
@@ -226,7 +227,7 @@ class LeaseKeeper:
             self.node.read_index(self.next_round)
             self.next_round += 1
         if answered:
-            self.asks.keep(lambda request: request not in answered)
+            self.requests.keep(lambda request: request not in answered)
 
     def _answer(self, request: LeaseRequest) -> bool:
         """Answer a request. Return False if it must wait for a lease checkpoint."""
@@ -246,7 +247,7 @@ class LeaseKeeper:
             kind, body = Frame.LEASE_TIMES_OK, lessor.times(payload, ONE.size, now)
         else:
             kind, body = Frame.LEASE_IDS_OK, lessor.clock.ids()
-        self.asks.respond(request, kind, head, body)
+        self.requests.respond(request, kind, head, body)
         return True
 
     def _propose(self, work: Work) -> None:
@@ -265,12 +266,12 @@ class LeaseKeeper:
             self.lessor.not_proposed(work)
 
     def _publish_counts(self) -> None:
-        words, lessor = self.words, self.lessor
-        words.set(slots.LEASE_COUNT, lessor.clock.count)
-        words.set(slots.LEASES_GRANTED, lessor.granted)
-        words.set(slots.LEASES_REVOKED, lessor.revoked)
-        words.set(slots.LEASES_RENEWED, lessor.clock.renewed)
-        words.set(slots.LEASES_EXPIRED, lessor.expired)
+        counters, lessor = self.counters, self.lessor
+        counters.set(slots.LEASE_COUNT, lessor.clock.count)
+        counters.set(slots.LEASES_GRANTED, lessor.granted)
+        counters.set(slots.LEASES_REVOKED, lessor.revoked)
+        counters.set(slots.LEASES_RENEWED, lessor.clock.renewed)
+        counters.set(slots.LEASES_EXPIRED, lessor.expired)
 
     def stop(self) -> int:
         """Propose each lease's remaining time before shutdown. Return the number of batches."""

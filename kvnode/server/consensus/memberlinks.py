@@ -39,10 +39,10 @@ def decoding(decode: Callable[[bytes], T], handle: Callable[[int, T], None]) -> 
 
 class MemberLinks:
     def __init__(
-        self, loop: Loop, make_net: Callable[[], PeerNet], on_gone: Callable[[MemberID], None]
+        self, loop: Loop, create_net: Callable[[], PeerNet], on_gone: Callable[[MemberID], None]
     ) -> None:
         self.loop = loop
-        self.make_net = make_net
+        self.create_net = create_net
         self.on_gone = on_gone
         self.net: PeerNet | None = None
         self.handlers: dict[int, Handler] = {}  # by PeerFrame
@@ -54,7 +54,7 @@ class MemberLinks:
         if self.net is None:
             if len(urls) < 2:
                 return
-            self.net = self.make_net()
+            self.net = self.create_net()
             self.handlers[PeerFrame.PING] = self.net.on_ping
             self.handlers[PeerFrame.PONG] = self.net.on_pong
             self.loop.add_source(self.net, self.receive)

@@ -116,7 +116,7 @@ class Membership:
         self.table_index = 0
         self.checked_index = 0      # the last table_index with this member's current attributes
         self.starts: dict[int, int] = {}            # see `Senders.starts`
-        self.asks: deque[MemberRequest] = deque()
+        self.requests: deque[MemberRequest] = deque()
         self.in_log: dict[int, MemberRequest] = {}  # proposed in this term, by index
         self.term = 0
         self.sent: dict[int, MemberRequest] = {}    # forwarded to the leader, by number
@@ -216,7 +216,7 @@ class Membership:
         request = MemberRequest(op, member, self.loop.now, send=send, token=token)
         try:
             request.row = next(iter(decode_members(payload[THREE.size :])), None)
-            self.asks.append(request)
+            self.requests.append(request)
         except DecodeError:
             request.reply(Code.MALFORMED)
 
@@ -240,8 +240,8 @@ class Membership:
 
     def turn(self) -> None:
         """Process the queued requests in order, until one has to wait."""
-        while self.asks and self.process(self.asks[0]):
-            self.asks.popleft()
+        while self.requests and self.process(self.requests[0]):
+            self.requests.popleft()
 
     def process(self, request: MemberRequest) -> bool:
         """Drop, forward, propose or refuse a request. Return False if it has to wait."""
@@ -411,7 +411,7 @@ class Membership:
         for number in [n for n, a in self.sent.items() if a.lost and now - a.lost > LATE_SECONDS]:
             self.sent.pop(number).reply(Code.LEADER_CHANGED)
         self.publish(now)
-        if self.asks:
+        if self.requests:
             self.loop.turn_within(0)
 
     def promote_caught_up(self) -> None:
@@ -423,11 +423,11 @@ class Membership:
                 row.promote and row.learner and row.name and progress is not None
                 and self.active(row.id)
                 and progress.match + JOINING_LAG_MAX >= node.log.committed
-                and not self.asks and not self.in_log
+                and not self.requests and not self.in_log
             ):
                 log.info("a learner has caught up and becomes a voter",
                          extra={"fields": {"member": f"{row.id:x}", "name": row.name}})
-                self.asks.append(MemberRequest(MemberOp.PROMOTE, row.id, self.loop.now))
+                self.requests.append(MemberRequest(MemberOp.PROMOTE, row.id, self.loop.now))
                 return
 
     def publish(self, now: float) -> None:
@@ -447,4 +447,4 @@ class Membership:
             self.checked_index = self.table_index
             return
         self.publish_at = now + PUBLISH_SECONDS
-        self.asks.append(MemberRequest(MemberOp.PUBLISH, row.id, now, own))
+        self.requests.append(MemberRequest(MemberOp.PUBLISH, row.id, now, own))

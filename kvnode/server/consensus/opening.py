@@ -27,7 +27,7 @@ from kvnode.raft.types import Entry, HardState
 from kvnode.server.consensus.membership import first_table
 from kvnode.server.loop import Loop
 from kvnode.server.process import Start
-from kvnode.server.recovering import is_alone, make_alone
+from kvnode.server.recovering import become_sole_member, is_sole_member
 from kvnode.storage.disk import RealDisk
 from kvnode.storage.diskspace import DiskSpace
 from kvnode.storage.log.disk import Disk
@@ -140,9 +140,9 @@ def open_log(start: Start, applied: int, disk: Disk) -> Log:
         configuration = encode_configuration(Configuration(voters))
         state = LogState(start.cluster, start.member, configuration=configuration)
         wal = Log.create(disk, path, state, segment_bytes=segment_bytes)
-    if start.config.force_new_cluster and not is_alone(wal, start.member):
+    if start.config.force_new_cluster and not is_sole_member(wal, start.member):
         log.warning("--force-new-cluster: this member is now the only one",
-                    extra={"fields": {"index": make_alone(wal, start.member)}})
+                    extra={"fields": {"index": become_sole_member(wal, start.member)}})
     return wal
 
 

@@ -97,14 +97,14 @@ class SnapshotTransfers:
 
     def __init__(
         self, start: Start, loop: Loop, node: Node, wal: Log, members: MemberLinks,
-        applier: ApplierLink, words: SharedCounters, folder: SnapshotFolder,
+        applier: ApplierLink, counters: SharedCounters, folder: SnapshotFolder,
     ) -> None:
         self.loop = loop
         self.node = node
         self.wal = wal
         self.members = members
         self.applier = applier
-        self.words = words
+        self.counters = counters
         self.folder = folder
         self.waiting: set[int] = set()
         self.transfers: dict[int, tuple[Sender, _File]] = {}
@@ -130,7 +130,7 @@ class SnapshotTransfers:
 
     def open(self, applied: int) -> None:
         """Clean up after the previous process. `applied` is the map's index."""
-        self.incoming = self.folder.tidy(applied)
+        self.incoming = self.folder.clean_up(applied)
 
     def close(self) -> None:
         """Stop the receiving thread. A partly received file stays on disk."""
@@ -198,7 +198,7 @@ class SnapshotTransfers:
                 why = str(error)
             else:
                 self.files.append(_File(made, snapshot, self.now))
-                self.tidy()
+                self.clean_up()
                 self.serve()
                 return
         log.warning(f"can't create a snapshot for lagging members: {why}")
@@ -282,7 +282,7 @@ class SnapshotTransfers:
             self.files.remove(file)
             file.file.remove()
 
-    def tidy(self) -> None:
+    def clean_up(self) -> None:
         """Delete unused files when they are old or when there are too many."""
         in_use = {file for _, file in self.transfers.values()}
         for file in list(self.files):
@@ -312,7 +312,7 @@ class SnapshotTransfers:
 
     def on_tick(self) -> None:
         """Check timeouts, and delete the files that are no longer useful."""
-        if self.incoming and self.words.get(APPLIED) >= self.incoming and not (
+        if self.incoming and self.counters.get(APPLIED) >= self.incoming and not (
             self.claimed or self.install_due or self.applier.quarantined
         ):
             self.discard()
@@ -325,7 +325,7 @@ class SnapshotTransfers:
         for member, (sender, _) in list(self.transfers.items()):
             sender.tick(self.now)
             self.pump(member)
-        self.tidy()
+        self.clean_up()
         self.serve()
 
     # --- receiving ------------------------------------------------------------------------------
@@ -357,7 +357,7 @@ class SnapshotTransfers:
 
     def discard(self) -> None:
         """Delete a received or partial snapshot that the applied state has overtaken."""
-        receiver, applied = self.start_receiver(), self.words.get(APPLIED)
+        receiver, applied = self.start_receiver(), self.counters.get(APPLIED)
         assert self.thread is not None
         self.claimed, self.incoming = False, 0
         receiver.release()

@@ -58,7 +58,7 @@ class Sender:
 
     def __post_init__(self) -> None:
         self.outcome = Outcome.RUNNING
-        self.have = 0                # the bytes that the receiver has acknowledged
+        self.received = 0                # the bytes that the receiver has acknowledged
         self.sent_bytes = 0          # including repeated chunks
         self.setbacks = 0
         self._window = self.chunk_bytes * self.chunks_max
@@ -78,16 +78,16 @@ class Sender:
         elif ack.state == ChunkState.UNWANTED:
             self.outcome = Outcome.FAILED
         elif self._probing:
-            if ack.have != self.have:
+            if ack.received != self.received:
                 self._progress_at = now
-            self.setbacks += ack.have < self.have
+            self.setbacks += ack.received < self.received
             if self.setbacks > SETBACKS_MAX:
                 self.outcome = Outcome.FAILED
             self._probing = False
-            self.have = self._at = min(ack.have, self.name.size)
-        elif ack.have > self.have:
-            self.have = min(ack.have, self.name.size)
-            self._at = max(self._at, self.have)
+            self.received = self._at = min(ack.received, self.name.size)
+        elif ack.received > self.received:
+            self.received = min(ack.received, self.name.size)
+            self._at = max(self._at, self.received)
             self._progress_at = self._sent_at = now
 
     def tick(self, now: float) -> None:
@@ -96,7 +96,7 @@ class Sender:
             return
         if now - self._contact_at > SILENCE_SECONDS or now - self._progress_at > STUCK_SECONDS:
             self.outcome = Outcome.FAILED
-        elif (self._at > self.have or self.have == self.name.size or self._grows) and (
+        elif (self._at > self.received or self.received == self.name.size or self._grows) and (
             now - self._sent_at > RETRY_SECONDS
         ):
             self._probing = True
@@ -112,7 +112,7 @@ class Sender:
                 return None
             self._sent_at = now
             return Chunk(index, term, file, size, 0, 0, b"")
-        if self._at >= size or self._at - self.have >= self._window or self.due_in(now) > 0:
+        if self._at >= size or self._at - self.received >= self._window or self.due_in(now) > 0:
             return None
         wanted = min(self.chunk_bytes, size - self._at)
         if self._at + wanted > self._file_size and self.available is not None:
@@ -241,21 +241,21 @@ class Receiver:
 
     # --- results from the disk; those for a file that has been replaced are ignored --------------
 
-    def on_opened(self, name: FileName, have: int, complete: bool) -> list[Response]:
-        """Resume after the `have` bytes that were already on disk."""
+    def on_opened(self, name: FileName, received: int, complete: bool) -> list[Response]:
+        """Resume after the `received` bytes that were already on disk."""
         if name != self.name or self._phase != _Phase.OPENING:
             return []
-        self._queued = self._written = have
+        self._queued = self._written = received
         self._phase = _Phase.COMPLETE if complete else _Phase.RECEIVING
         if not complete:
             self._finish_if_whole()
         return self._ack()
 
-    def on_written(self, name: FileName, have: int) -> list[Response]:
-        """Acknowledge that the first `have` bytes are written."""
+    def on_written(self, name: FileName, received: int) -> list[Response]:
+        """Acknowledge that the first `received` bytes are written."""
         if name != self.name:
             return []
-        self._written = have
+        self._written = received
         return self._ack()
 
     def on_finished(self, name: FileName) -> list[Response]:

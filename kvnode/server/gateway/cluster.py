@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from kvnode._core.shared.counters import PULSE, SharedCounters
+from kvnode._core.shared.counters import CONSENSUS_LIVENESS, SharedCounters
 from kvnode.base.clock import monotonic_us
 from kvnode.net.frames import ONE
 from kvnode.net.members import decode_table
@@ -14,10 +14,10 @@ TIMEOUT_SECONDS = 5.0   # etcd's request timeout is this plus two election timeo
 class Cluster:
     """`timeout` is the number of seconds after which a request fails with an unknown outcome."""
 
-    def __init__(self, start: Start, words: SharedCounters) -> None:
+    def __init__(self, start: Start, counters: SharedCounters) -> None:
         self.id = start.cluster
         self.member = start.member
-        self.words = words
+        self.counters = counters
         self.several = len(start.founders) > 1    # a single member never loses a message
         self.reported_leader = 0                  # 0 if there is none or consensus is down
         self.format = 1
@@ -31,7 +31,9 @@ class Cluster:
     def leader(self) -> int:
         """Return the leader's id, or 0 if there is none. Also return 0 if this member's consensus
         or applier is stalled, so that clients move to another member."""
-        stalled = self.several and monotonic_us() - self.words.get(PULSE) > self.stall_us
+        stalled = self.several and (
+            monotonic_us() - self.counters.get(CONSENSUS_LIVENESS) > self.stall_us
+        )
         return 0 if stalled else self.reported_leader
 
     def leads_elsewhere(self) -> bool:

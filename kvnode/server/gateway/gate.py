@@ -16,7 +16,7 @@ from kvnode.server.gateway.cluster import Cluster
 
 @dataclass
 class Gate:
-    words: SharedCounters
+    counters: SharedCounters
     cluster: Cluster
     proposer: Proposer
     http2: Http2
@@ -26,7 +26,7 @@ class Gate:
     @property
     def closed(self) -> bool:
         """Whether everything except status requests is refused."""
-        return bool(self.words.get(QUARANTINE)) or not self.session_ready
+        return bool(self.counters.get(QUARANTINE)) or not self.session_ready
 
     def update(self) -> None:
         """Apply a change of quarantine, session or role to the requests that arrive from now on."""

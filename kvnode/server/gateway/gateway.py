@@ -59,7 +59,7 @@ from kvnode.server.gateway.watches import Watching
 from kvnode.server.gateway.zmqadmin import ZmqAdmin
 from kvnode.server.gateway.zmqkeys import ZmqKeys
 from kvnode.server.gateway.zmqserver import ZmqServer
-from kvnode.server.process import Start, begin
+from kvnode.server.process import Start, set_up_child
 
 log = logging.getLogger("gateway")
 
@@ -77,7 +77,7 @@ class Gateway:
         self.start = start
         self.loop = loop
         self.incarnation = random_u64()
-        self.words = words = SharedCounters(start.layout.words)
+        self.counters = counters = SharedCounters(start.layout.counters)
         self.session_requested = False
         self.quarantined = False
         self.is_ready = False
@@ -88,7 +88,7 @@ class Gateway:
         self.will_flush = False      # a turn is running and has not flushed HTTP/2 yet
         self.overloaded = False
         self.turns = turns = Turns(loop, self.turn)
-        self.cluster = cluster = Cluster(start, words)
+        self.cluster = cluster = Cluster(start, counters)
 
         hello = Hello(Role.GATEWAY, os.getpid(), self.incarnation).encode()
         self.consensus = consensus = ReconnectingLink(
@@ -100,7 +100,7 @@ class Gateway:
             self.on_applier, self.on_applier_up, self.on_applier_down, turns.now,
         )
         self.view = view = MapView(
-            start.layout, config.quota_backend_bytes, words, start.number,
+            start.layout, config.quota_backend_bytes, counters, start.number,
             lambda: applier.send(Frame.WANTED),
         )
 
@@ -126,33 +126,33 @@ class Gateway:
         )
         self.http2 = http2 = create_http2(config, accounts, admission)
         http2.on_work = self.on_work
-        http2.on_given = turns.soon
+        http2.on_unblocked = turns.soon
         grpc = GrpcResponseWriter(http2)
         writers.add(grpc)
-        self.gate = gate = Gate(words, cluster, proposer, http2)
+        self.gate = gate = Gate(counters, cluster, proposer, http2)
         self.requests = requests = OwnRequests(proposer, own, turns)
         self.proposals = OpenProposals(
             proposer, grpc, consensus, cluster, turns, start.layout.member
         )
         self.reading = Reading(
-            queue, view, words, consensus, cluster, turns, config.force_read_barrier
+            queue, view, counters, consensus, cluster, turns, config.force_read_barrier
         )
         view.reading.append(queue.lowest_reading)
         self.hashes = Hashes(view, turns)
         self.users = users = Users(
-            admission, view, words, cluster, requests, turns, config, start.number
+            admission, view, counters, cluster, requests, turns, config, start.number
         )
         self.member = member = Member(
-            start, words, cluster, gate, view, turns, requests, consensus, applier, self.hashes,
+            start, counters, cluster, gate, view, turns, requests, consensus, applier, self.hashes,
             users,
         )
         http2.on_parked = lambda number, generation: member.barrier(
             lambda code: http2.unpark(number, generation, code))
 
         self.services = Services(config, http2, grpc, proposer, turns, cluster, member)
-        self.keep_alives = KeepAlives(http2, turns, view, words, consensus, cluster, admission)
+        self.keep_alives = KeepAlives(http2, turns, view, counters, consensus, cluster, admission)
         self.watching = Watching(
-            config, http2, turns, view, words, start.cluster, start.member, admission
+            config, http2, turns, view, counters, start.cluster, start.member, admission
         )
         self.native = ZmqServer(
             start.listeners, turns, self.pump, writers, proposer, http2, config.max_request_bytes,
@@ -201,7 +201,7 @@ class Gateway:
             self.gate.update()
             self.serve()
             fields = {"listen-zmq-urls": list(self.start.listeners)}
-            log.info("gateway serves", extra={"fields": fields})
+            log.info("gateway is ready", extra={"fields": fields})
             self.maybe_ready()
 
         request = kvnodepb.SessionOpen(session=session, gateway=True)
@@ -244,7 +244,7 @@ class Gateway:
         while requests.pending and requests.deliver():
             pass
         self.proposals.send_queued()
-        if self.quarantined != bool(self.words.get(QUARANTINE)):
+        if self.quarantined != bool(self.counters.get(QUARANTINE)):
             self.update_quarantine()
         if self.quarantined:
             self.refuse_reads()
@@ -259,7 +259,7 @@ class Gateway:
         blocked = self.writers.flush()
         self.will_flush = False
         self.http2.flush()
-        overloaded = proposer.open_bytes + proposer.gathered_bytes > OPEN_BYTES_MAX
+        overloaded = proposer.open_bytes + proposer.queued_bytes > OPEN_BYTES_MAX
         if overloaded != self.overloaded:
             self.overloaded = overloaded
             self.http2.hold(overloaded)
@@ -294,7 +294,7 @@ class Gateway:
 
     def update_quarantine(self) -> None:
         """Enter or leave quarantine. Proposals stay open and get their results from the new map."""
-        if self.quarantined == bool(self.words.get(QUARANTINE)):
+        if self.quarantined == bool(self.counters.get(QUARANTINE)):
             return
         self.quarantined = not self.quarantined
         self.gate.update()
@@ -344,7 +344,7 @@ class Gateway:
         elif kind == Frame.MEMBER_CHANGED:
             self.member.on_changed(*QUAD.unpack(payload))
         elif kind in LEASE_RESPONSES:
-            self.keep_alives.calls.on_answer(payload)
+            self.keep_alives.calls.on_response(payload)
 
     def on_leader(self, leader: int) -> None:
         """Record the leader, and resend the requests that the previous one may have lost."""
@@ -415,7 +415,7 @@ class Gateway:
         self.proposals.tick(self.gate.session_ready)
         self.reading.tick()
         self.keep_alives.tick()
-        if self.words.get(QUARANTINE) and not self.quarantined:
+        if self.counters.get(QUARANTINE) and not self.quarantined:
             self.turns.soon()     # an applier that can't write its quarantine mark sends no frame
 
     def on_exception(self, loop: asyncio.AbstractEventLoop, context: dict[str, object]) -> None:
@@ -442,7 +442,7 @@ class Gateway:
             if (busy or pending) and self.loop.time() < deadline:
                 self.loop.call_later(0.005, drained)
                 return
-            self.words.set(READING + self.start.number, 0)
+            self.counters.set(READING + self.start.number, 0)
             self.native.stop()
             self.loop.stop()
 
@@ -451,7 +451,7 @@ class Gateway:
 
 def main(start: Start) -> None:
     """Run a gateway process until it stops."""
-    begin("gateway", start)
+    set_up_child("gateway", start)
     loop = uvloop.new_event_loop()
     asyncio.set_event_loop(loop)
     gateway = Gateway(start, loop)

@@ -3,7 +3,7 @@
 HTTP is served on the client port, unless --listen-client-http-urls gives it ports of its own.
 
 Invariants:
-  1. The HTTP application is not imported before the gateway serves.
+  1. The HTTP application is not imported before the gateway is ready.
   2. A scrape sends no request to another process. It reads shared memory and this gateway's map.
      Gateways share their RPC counters through files in the run folder, every SHARE_SECONDS.
 """
@@ -85,7 +85,7 @@ class HttpSite:
     @cached_property
     def regions(self) -> list[meters.Region]:
         count = meters.GATEWAY + self.config.gateways
-        return [meters.Region(self.start.layout.words, number) for number in range(count)]
+        return [meters.Region(self.start.layout.counters, number) for number in range(count)]
 
     async def metrics(self) -> bytes:
         """Return the body of /metrics. The parts that take milliseconds run in a thread."""
@@ -114,7 +114,7 @@ class HttpSite:
             return render(Readings(
                 self.member_id, facts, supervisor, applier, consensus, gateways, calls,
                 read_use(filter(None, pids)), keys, pending, members, ends,
-                member.words.get(LEASES_RENEWED), member.words.get(LEASES_EXPIRED),
+                member.counters.get(LEASES_RENEWED), member.counters.get(LEASES_EXPIRED),
             ))
 
         return await asyncio.to_thread(read_files_and_render)

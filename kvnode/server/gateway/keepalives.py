@@ -4,8 +4,8 @@
 
 Invariants:
   1. Pending requests are sent again when consensus restarts or the leader changes.
-  2. From its first keep-alive on, the gateway writes a heartbeat every BEAT_SECONDS. The lessor
-     pauses its clock while the heartbeat is missing (state/lessor.py).
+  2. From its first keep-alive on, the gateway writes a heartbeat every HEARTBEAT_SECONDS. The
+     lessor pauses its clock while the heartbeat is missing (state/lessor.py).
   3. Without lease requests, a turn only checks a flag.
 """
 
@@ -14,7 +14,7 @@ from __future__ import annotations
 from kvnode._core.gateway.admission import Admission
 from kvnode._core.gateway.leasecalls import METHODS, LeaseCalls
 from kvnode._core.http2.h2 import Http2
-from kvnode._core.shared.counters import BEAT, TERM, SharedCounters
+from kvnode._core.shared.counters import GATEWAY_LIVENESS, TERM, SharedCounters
 from kvnode.base.clock import monotonic_us
 from kvnode.base.codes import Code, Kind
 from kvnode.net.frames import Frame
@@ -23,7 +23,7 @@ from kvnode.server.gateway.links import ReconnectingLink
 from kvnode.server.gateway.mapview import MapView
 from kvnode.server.gateway.turns import Turns
 
-BEAT_SECONDS = 0.2
+HEARTBEAT_SECONDS = 0.2
 FRAME_OF = {
     Kind.LEASE_KEEP_ALIVE: Frame.KEEP_ALIVE,
     Kind.LEASE_TIME_TO_LIVE: Frame.LEASE_TIMES,
@@ -36,12 +36,12 @@ class KeepAlives:
     """The lease RPCs that the lessor serves."""
 
     def __init__(
-        self, http2: Http2, turns: Turns, view: MapView, words: SharedCounters,
+        self, http2: Http2, turns: Turns, view: MapView, counters: SharedCounters,
         consensus: ReconnectingLink, cluster: Cluster, admission: Admission,
     ) -> None:
         self.turns = turns
         self.view = view
-        self.words = words
+        self.counters = counters
         self.consensus = consensus
         self.cluster = cluster
         self.calls = LeaseCalls(
@@ -57,20 +57,20 @@ class KeepAlives:
         calls, view = self.calls, self.view
         if calls.keep_alives and not self.beating:
             self.beating = True
-            slot = BEAT + view.number
-            self.turns.every(BEAT_SECONDS, lambda: self.words.set(slot, monotonic_us()))
+            slot = GATEWAY_LIVENESS + view.number
+            self.turns.every(HEARTBEAT_SECONDS, lambda: self.counters.set(slot, monotonic_us()))
         reader = view.snapshot()
-        for kind, payload in calls.take_questions(reader, self.words.get(TERM)):
+        for kind, payload in calls.take_requests(reader, self.counters.get(TERM)):
             self.consensus.send(FRAME_OF[Kind(kind)], payload)
         if calls.wants_turn:
             calls.serve_late(view.snapshot(newest=True))
 
     def send_again(self) -> None:
-        for kind, payload in self.calls.questions_again():
+        for kind, payload in self.calls.requests_to_resend():
             self.consensus.send(FRAME_OF[Kind(kind)], payload)
 
     def refuse_all(self, code: Code) -> None:
-        self.calls.take_questions(None, 0)     # this assigns tokens to the queued requests
+        self.calls.take_requests(None, 0)     # this assigns tokens to the queued requests
         self.calls.give_up(self.calls.next_token, code)
 
     def tick(self) -> None:

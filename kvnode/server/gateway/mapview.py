@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from kvnode._core.mvcc.ranges import RangeReader
-from kvnode._core.shared.counters import ALWAYS, ANSWERED, READING, WANTED, SharedCounters
+from kvnode._core.shared.counters import ACKNOWLEDGED, ALWAYS, READING, WANTED, SharedCounters
 from kvnode._core.storage.lmdbstore import LmdbStore
 from kvnode._core.storage.storetxn import ReadTxn, StoreError
 from kvnode.base.clock import monotonic_us
@@ -30,13 +30,13 @@ class MapView:
     """`store` and `reader` are None before the applier has started, and during a quarantine."""
 
     def __init__(
-        self, layout: Layout, quota_bytes: int, words: SharedCounters, number: int,
+        self, layout: Layout, quota_bytes: int, counters: SharedCounters, number: int,
         hurry: Callable[[], object],
     ) -> None:
         """`number` identifies this gateway. `hurry` asks the applier to commit now."""
         self.layout = layout
         self.quota_bytes = quota_bytes
-        self.words = words
+        self.counters = counters
         self.number = number
         self.hurry = hurry
         self.store: LmdbStore | None = None
@@ -81,7 +81,7 @@ class MapView:
             except DiskError:
                 self._adopt_growth(self.reader)
             self.is_open = True
-            acknowledged = self.words.get(ANSWERED)
+            acknowledged = self.counters.get(ACKNOWLEDGED)
             self.stale = self.reader.applied_index < acknowledged
             if wait and self.stale:
                 committed = self.wait_commit(acknowledged)
@@ -133,7 +133,7 @@ class MapView:
         """
         self.want_commits()
         self.hurry()
-        return self.words.wait_applied(index, NOT_YET_US)
+        return self.counters.wait_applied(index, NOT_YET_US)
 
     def want_commits(self) -> None:
         """Ask consensus and the applier not to delay any entry for the next WANTED_US."""
@@ -144,9 +144,9 @@ class MapView:
     def set_waiting(self, waiting: bool) -> None:
         """Publish whether reads or watches are waiting. The applier delays no commit if so."""
         self.waiting = waiting
-        self.words.set(WANTED, ALWAYS if waiting else self.wanted_us)
+        self.counters.set(WANTED, ALWAYS if waiting else self.wanted_us)
 
     def publish_reading(self) -> None:
         """Publish the lowest revision that is being read, so that freeing stays below it."""
         lowest = min(filter(None, [reads() for reads in self.reading]), default=0)
-        self.words.set(READING + self.number, lowest)
+        self.counters.set(READING + self.number, lowest)

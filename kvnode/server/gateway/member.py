@@ -52,7 +52,7 @@ _ANY_KEY = rpcpb.RangeRequest(key=b"\0", count_only=True).SerializeToString()
 @dataclass
 class Member:
     start: Start
-    words: SharedCounters
+    counters: SharedCounters
     cluster: Cluster
     gate: Gate
     view: MapView
@@ -85,7 +85,7 @@ class Member:
 
     def header(self) -> rpcpb.ResponseHeader:
         view, revision = self.view, 0
-        if view.reader is not None and not self.words.get(QUARANTINE):
+        if view.reader is not None and not self.counters.get(QUARANTINE):
             with suppress(NotYetError):     # use the older revision if the commit is slow
                 view.snapshot(newest=True)
             revision = view.reader.revision
@@ -94,15 +94,15 @@ class Member:
             cluster_id=self.cluster.id,
             member_id=self.member_id,
             revision=revision,
-            raft_term=self.words.get(TERM),
+            raft_term=self.counters.get(TERM),
         )
 
     def facts(self) -> Facts:
-        view, words = self.view, self.words
+        view, counters = self.view, self.counters
         size = used = 0
         alarms: list[tuple[int, ...]] = []      # (member, alarm, flags)
         stored, quarantine = b"", ""
-        if words.get(QUARANTINE):
+        if counters.get(QUARANTINE):
             alarms = [(self.member_id, ALARM_CORRUPT, 0)]
             mark = read_mark(view.layout.state)
             quarantine = mark.why if mark is not None else "the repair is almost complete"
@@ -115,7 +115,7 @@ class Member:
         members = table.decode_table(stored)
         flagged = [member for member, alarm, flags in alarms if alarm == ALARM_CORRUPT and flags]
         warnings = []
-        if damage := words.get(DAMAGE):
+        if damage := counters.get(DAMAGE):
             warnings.append(f"damaged data was found {damage} times: see the node's log")
         if self.disk.low():
             warnings.append(self.disk.text())
@@ -126,9 +126,9 @@ class Member:
             leader=self.cluster.leader(),
             learner=self.cluster.is_learner,
             auth_revision=self.users.state()[1],
-            committed_index=words.get(COMMIT) & ~SOLE,
-            applied_index=words.get(APPLIED),
-            term=words.get(TERM),
+            committed_index=counters.get(COMMIT) & ~SOLE,
+            applied_index=counters.get(APPLIED),
+            term=counters.get(TERM),
             alarms=tuple((alarm, member) for member, alarm, _ in alarms),
             warnings=tuple(warnings),
             quarantine=quarantine,
@@ -139,7 +139,7 @@ class Member:
 
     def export(self, on_chunk: Callable[[], None]) -> Export | None:
         self.exports = [export for export in self.exports if export.thread.is_alive()]
-        has_map = self.view.store is not None and not self.words.get(QUARANTINE)
+        has_map = self.view.store is not None and not self.counters.get(QUARANTINE)
         if not has_map or len(self.exports) >= EXPORTS_MAX:
             return None
         self.header()     # waits until acknowledged writes are in the map
@@ -151,7 +151,7 @@ class Member:
             self.exports.pop().stop(Code.UNAVAILABLE)
 
     def hash_keys(self, revision: int, whole: bool, done: HashDone) -> None:
-        if self.words.get(QUARANTINE):
+        if self.counters.get(QUARANTINE):
             done(Code.QUARANTINED, None)
         else:
             self.hashes.add(revision, whole, done)
@@ -209,7 +209,7 @@ class Member:
 
     def on_changed(self, token: int, code: int, index: int, member: int) -> None:
         """Handle a MEMBER_CHANGED frame from consensus, once this member has applied `index`."""
-        if token in self.changes and self.words.get(APPLIED) < index:
+        if token in self.changes and self.counters.get(APPLIED) < index:
             self.turns.loop.call_later(APPLIED_SECONDS, self.on_changed, token, code, index, member)
         else:
             self.changes.finish(token, code, member)

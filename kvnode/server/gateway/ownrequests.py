@@ -54,7 +54,7 @@ class OwnRequests:
 
     def deliver(self) -> bool:
         """Pass the responses that have arrived to their callbacks. Return whether any had."""
-        responses = self.responses.take_answers()
+        responses = self.responses.take_responses()
         for token, code, body in responses:
             self.pending.finish(token, code, body)
         return bool(responses)

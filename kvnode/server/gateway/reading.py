@@ -27,7 +27,7 @@ from kvnode.server.gateway.turns import Turns
 class Reading:
     queue: ReadQueue
     view: MapView
-    words: SharedCounters
+    counters: SharedCounters
     consensus: ReconnectingLink
     cluster: Cluster
     turns: Turns
@@ -45,9 +45,9 @@ class Reading:
         queue = self.queue
         if queue.reads_serializable:
             self.view.want_commits()
-            queue.set_term(self.words.get(TERM))
+            queue.set_term(self.counters.get(TERM))
             queue.serve_serializable(self.view.snapshot())
-        if queue.reads_waiting or queue.reads_gathering:
+        if queue.reads_waiting or queue.reads_queued:
             self._advance()
         if queue.long_reads:
             more = queue.step_long(self.view.snapshot())
@@ -58,12 +58,12 @@ class Reading:
     def _advance(self) -> None:
         """Start a barrier for the queued reads, and serve those whose index has been applied."""
         queue = self.queue
-        while queue.reads_waiting or queue.reads_gathering:
+        while queue.reads_waiting or queue.reads_queued:
             if not queue.reads_waiting:
-                queue.begin_barrier()
+                queue.start_barrier()
                 self.since = self.turns.loop.time()
                 self.requested = False
-                commit = self.words.get(COMMIT)
+                commit = self.counters.get(COMMIT)
                 self.index = commit & ~SOLE if commit & SOLE and not self.force_barrier else None
             if self.index is None:
                 if not self.requested:      # also after consensus has restarted
@@ -75,7 +75,7 @@ class Reading:
                 reader = self.view.snapshot(newest=True)
                 if reader.applied_index < self.index:
                     return
-            queue.set_term(self.words.get(TERM))
+            queue.set_term(self.counters.get(TERM))
             queue.serve_waiting(reader)
 
     def on_barrier(self, payload: bytes) -> None:
@@ -98,8 +98,8 @@ class Reading:
         if self.queue.reads_waiting and now - self.since > timeout:
             self.requested = False
             self.queue.refuse_waiting(Code.TIMEOUT)
-            if not self.cluster.leader() and self.queue.reads_gathering:
-                self.queue.begin_barrier()
+            if not self.cluster.leader() and self.queue.reads_queued:
+                self.queue.start_barrier()
                 self.queue.refuse_waiting(Code.NO_LEADER)
             self.turns.soon()
         if self.view.late_since and now - self.view.late_since > timeout:

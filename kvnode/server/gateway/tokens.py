@@ -19,7 +19,7 @@ from collections.abc import Callable, Sequence
 
 from kvnode._core.auth.records import TOKEN
 from kvnode._core.gateway.admission import Admission, Login
-from kvnode.base.codes import USER_STRANGERS, Kind
+from kvnode.base.codes import USER_UNRESOLVED, Kind
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.server.gateway.cluster import Cluster
 from kvnode.server.gateway.ownrequests import OwnRequests
@@ -60,9 +60,9 @@ class SimpleTokens:
         """The stamp and expiry time of every token, while this member leads."""
 
     def user_of(self, token: bytes) -> int:
-        """Return the token's user, or USER_STRANGERS if this member does not know the token."""
+        """Return the token's user, or USER_UNRESOLVED if this member does not know the token."""
         found = self.stored.get(TOKEN + digest(token))
-        return _RECORD.unpack_from(found)[0] if found else USER_STRANGERS
+        return _RECORD.unpack_from(found)[0] if found else USER_UNRESOLVED
 
     def issue(self, user: int, name: str, done: Callable[[int, str], None]) -> None:
         """Call done(code, token) with a new token for an authenticated user."""

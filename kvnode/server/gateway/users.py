@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from kvnode._core.gateway.admission import Admission, Login
 from kvnode._core.mvcc.ranges import RangeReader
 from kvnode._core.shared.counters import QUARANTINE, SharedCounters
-from kvnode.base.codes import USER_NOBODY, USER_STRANGERS, USER_UNKNOWN, Code
+from kvnode.base.codes import USER_NOBODY, USER_UNKNOWN, USER_UNRESOLVED, Code
 from kvnode.base.config import Config
 from kvnode.server.gateway.cluster import Cluster
 from kvnode.server.gateway.mapview import MapView, NotYetError
@@ -30,13 +30,13 @@ class Users(StoredUsers):
     """Implements `api.node.Users`, which documents the methods."""
 
     def __init__(
-        self, admission: Admission, view: MapView, words: SharedCounters, cluster: Cluster,
+        self, admission: Admission, view: MapView, counters: SharedCounters, cluster: Cluster,
         requests: OwnRequests, turns: Turns, config: Config, number: int,
     ) -> None:
         """`number` identifies this gateway."""
         super().__init__(view)
         self.admission = admission
-        self.words = words
+        self.counters = counters
         self.turns = turns
         self.passwords = Passwords(turns.loop, config.bcrypt_cost)
         self.tokens: SimpleTokens | SignedTokens
@@ -56,7 +56,7 @@ class Users(StoredUsers):
 
     def newest(self) -> RangeReader | Code:
         """Return a snapshot with all acknowledged writes, or the reason why there is none."""
-        if self.words.get(QUARANTINE):
+        if self.counters.get(QUARANTINE):
             return Code.QUARANTINED
         if self.view.reader is None:
             return Code.UNAVAILABLE
@@ -70,14 +70,14 @@ class Users(StoredUsers):
     def state(self) -> tuple[bool, int]:
         reader = self.newest()
         if isinstance(reader, RangeReader):
-            self.admission.look(reader)
+            self.admission.use_snapshot(reader)
         return self.admission.on, self.admission.epoch >> 1
 
     def user_of(self, token: bytes, name: bytes) -> int:
         """Return the user of a call's token or, without one, of its certificate's common name."""
         if token:
             user = self.tokens.user_of(token.removeprefix(b"Bearer "))
-            if user < USER_STRANGERS:
+            if user < USER_UNRESOLVED:
                 self.admission.logins[token] = Login(user)
             return user
         if name:

@@ -36,12 +36,12 @@ class Watching:
     """The Watch service of one gateway."""
 
     def __init__(
-        self, config: Config, http2: Http2, turns: Turns, view: MapView, words: SharedCounters,
+        self, config: Config, http2: Http2, turns: Turns, view: MapView, counters: SharedCounters,
         cluster_id: int, member_id: int, admission: Admission,
     ) -> None:
         self.turns = turns
         self.view = view
-        self.words = words
+        self.counters = counters
         self.hub = WatchHub(
             http2,
             seed=random_u64(),
@@ -63,7 +63,7 @@ class Watching:
         if not (self.has_work or watches.wants_turn):
             return
         reader = self.view.snapshot(newest=watches.wants_turn)
-        self.hub.set_term(self.words.get(TERM))
+        self.hub.set_term(self.counters.get(TERM))
         self.has_work = watches.turn(reader, monotonic_us())
         if self.has_work:
             self.turns.soon()

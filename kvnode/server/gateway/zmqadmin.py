@@ -52,7 +52,7 @@ class Handshake:
                                         f"{hello.version_min} to {hello.version_max}")
         elif not hello.user and not hello.token:
             self.find_session(USER_NOBODY)
-        elif self.member.words.get(QUARANTINE):
+        elif self.member.counters.get(QUARANTINE):
             # The client can request the status. For anything else it must log in again later.
             self.find_session(USER_INVALID)
         else:
@@ -136,7 +136,9 @@ class Handshake:
             max_batch_bytes=min(self.batch_bytes_max, Limit.CREDIT_BYTES - ITEM_BYTES),
             token=self.token,
         ).SerializeToString()
-        self.conns.greet(self.conn, self.generation, session, self.user, Limit.CREDIT_BYTES, body)
+        self.conns.accept_hello(
+            self.conn, self.generation, session, self.user, Limit.CREDIT_BYTES, body
+        )
 
 
 @dataclass
@@ -162,7 +164,7 @@ class ZmqAdmin:
         self, conn: int, generation: int, rid: int, size: int, kind: int, body: bytes, user: int
     ) -> None:
         """Execute a request other than a key-value request, if its user is allowed to."""
-        respond = partial(self.conns.answer_request, conn, generation, rid, size)
+        respond = partial(self.conns.respond_to_request, conn, generation, rid, size)
         known = REQUESTS.get(kind)
         need = NEEDS[known.rpc] if known is not None and known.rpc else Need.NOTHING
 
@@ -172,7 +174,7 @@ class ZmqAdmin:
             elif self.member.gate.closed and kind != Kind.STATUS:
                 respond(Code.QUARANTINED, b"")
             elif kind in FRAME_OF:
-                self.leases.ask(kind, body, respond, user)
+                self.leases.submit(kind, body, respond, user)
             elif kind in NATIVE_HANDLERS:
                 serve_native(self.member, kind, body, respond, user)
             elif kind == Kind.SESSION_CLOSE:
@@ -180,8 +182,8 @@ class ZmqAdmin:
             else:
                 respond(Code.UNKNOWN_KIND, b"")
 
-        if self.admission.ask(user, need):
+        if self.admission.admit(user, need):
             # This member's map may be lagging, so check again after a read barrier.
-            self.member.barrier(lambda code: execute(code or self.admission.ask(user, need)))
+            self.member.barrier(lambda code: execute(code or self.admission.admit(user, need)))
         else:
             execute(Code.OK)

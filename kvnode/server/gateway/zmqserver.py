@@ -116,7 +116,7 @@ class ZmqServer:
         self.emptied = -1
         while True:
             if (
-                proposer.open_bytes + proposer.gathered_bytes > OPEN_BYTES_MAX
+                proposer.open_bytes + proposer.queued_bytes > OPEN_BYTES_MAX
                 or proposer.own_open_count > OWN_OPEN_MAX
             ):
                 self.pump()
@@ -133,7 +133,7 @@ class ZmqServer:
                 pumped = True
             else:
                 pumped = False
-                if proposer.gathered_bytes > PROPOSAL_BYTES_SOFT:
+                if proposer.queued_bytes > PROPOSAL_BYTES_SOFT:
                     self.pump()
 
     def sweep(self) -> None:

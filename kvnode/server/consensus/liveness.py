@@ -11,7 +11,7 @@ from __future__ import annotations
 import logging
 
 from kvnode._core.consensus.applyfeed import ApplierLink
-from kvnode._core.shared.counters import APPLIED, LIFE, SharedCounters
+from kvnode._core.shared.counters import APPLIED, APPLIER_LIVENESS, SharedCounters
 from kvnode.base.config import Config
 from kvnode.base.ids import MemberID
 from kvnode.raft.node import Node
@@ -22,7 +22,7 @@ from kvnode.server.loop import Loop
 log = logging.getLogger("consensus")
 
 
-class LifeWatch:
+class LivenessWatch:
     """Does nothing in a cluster of one member."""
 
     def __init__(self, config: Config, loop: Loop, node: Node, members: MemberLinks) -> None:
@@ -34,15 +34,15 @@ class LifeWatch:
         self.progress = (0, 0)
         self.progress_us = 0
 
-    def on_tick(self, words: SharedCounters, applier: ApplierLink) -> None:
+    def on_tick(self, counters: SharedCounters, applier: ApplierLink) -> None:
         now, node, net = self.loop.clock_us(), self.node, self.members.net
         if net is None:
             self.progress_us = now
             return
         if self.starting:
             self.starting = not node.report_reached([MemberID(member) for member in net.reached()])
-        applied = words.get(APPLIED)
-        progress = (applied, words.get(LIFE))
+        applied = counters.get(APPLIED)
+        progress = (applied, counters.get(APPLIER_LIVENESS))
         idle = applier.peer is not None and applier.sent_commit <= applied
         if idle or progress != self.progress:
             self.progress, self.progress_us = progress, now
