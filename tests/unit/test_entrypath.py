@@ -22,7 +22,14 @@ import zmq
 
 from kvnode._core.codec.envelope import build_batch
 from kvnode._core.net.unixlink import UnixEndpoint
-from kvnode._core.shared.counters import APPLIED, APPLIER_LIVENESS, COMMIT, SOLE, SharedCounters
+from kvnode._core.shared.counters import (
+    APPLIED,
+    APPLIER_LIVENESS,
+    COMMIT,
+    CONSENSUS_LIVENESS,
+    SOLE,
+    SharedCounters,
+)
 from kvnode.base.clock import monotonic_us
 from kvnode.base.codes import Kind
 from kvnode.base.config import Config
@@ -265,3 +272,9 @@ def test_a_late_member_learns_of_a_commit_before_the_next_heartbeat(members: Mem
         members.until(lambda: len(second.tags) == tag + 2)  # noqa: B023
         resume.set()
         members.until(lambda: len(late.tags) == tag + 2)  # noqa: B023
+
+
+@pytest.mark.parametrize("members", [60_000], indirect=True)
+def test_consensus_counts_as_alive_before_its_first_tick(members: Members) -> None:
+    """Otherwise a gateway that starts quickly reports that there is no leader."""
+    assert all(member.counters.get(CONSENSUS_LIVENESS) for member in members.all)

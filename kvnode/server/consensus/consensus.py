@@ -105,6 +105,7 @@ class Consensus:
         loop.every(config.heartbeat_interval / 1000, self.on_tick)
         loop.every(SPARES_SECONDS, self.disk.retry_spares)
         loop.at_end(self.entries.turn)
+        self.counters.set(CONSENSUS_LIVENESS, loop.clock_us())
 
     # --- this node's other processes ------------------------------------------------------------
 
