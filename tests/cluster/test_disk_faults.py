@@ -39,15 +39,17 @@ def skip_for(reason: str) -> None:
 
 
 def force_role(made: Trial, node: Node, leads: bool) -> None:
-    """Kills leaders until `node` is the leader, or is a follower if `leads` is false."""
+    """Makes `node` the leader, or a follower if `leads` is false."""
     for _ in range(30):
         leader = made.cluster.leader()
         if (leader is node) == leads:
             return
-        leader.kill()
+        successor = node if leads else made.cluster.followers()[0]
+        move = rpcpb.MoveLeaderRequest(targetID=made.cluster.status(successor).header.member_id)
+        with grpc.insecure_channel(leader.address) as channel:
+            ask(channel, "Maintenance/MoveLeader", move)
         made.wait_ops(20)
-        leader.start()
-    raise AssertionError("the node did not get the wanted role in 30 elections")
+    raise AssertionError("the node did not get the wanted role in 30 transfers")
 
 
 def exited(node: Node) -> bool:
