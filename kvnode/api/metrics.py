@@ -336,6 +336,8 @@ def _gateways(out: Section) -> None:
     counter("kvnode_http_requests_total", "HTTP requests other than gRPC calls.", "http_requests")
     counter("kvnode_clients_ended_total",
             "Clients disconnected for sending without reading their responses.", "clients_ended")
+    counter("kvnode_logins_refused_total",
+            "Logins refused for a wrong user name or password.", "logins_refused")
 
 
 def _grpc(out: Section, readings: Readings) -> None:

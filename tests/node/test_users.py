@@ -24,6 +24,7 @@ from kvnode.proto import rpc_pb2 as pb
 from tests.support.binding import WATCH, Binding, watch
 from tests.support.node import Node
 from tests.support.users import FLAGS, Server, both
+from tests.unit.test_metrics import values
 
 
 class AuthNode(Server):
@@ -95,6 +96,29 @@ def test_native_clients_log_in(server: AuthNode) -> None:
     refused(Code.AUTH_FAILED, server.client("eve"))
     refused(Code.USER_EMPTY, server.client(""))
     refused(Code.INVALID_AUTH_TOKEN, Client(server.node.endpoint, token="x"))
+
+
+def test_refused_logins_are_counted(server: AuthNode) -> None:
+    def count() -> float:
+        with urllib.request.urlopen(f"http://{server.node.address}/metrics", timeout=20) as page:
+            return values(page.read().decode())["kvnode_logins_refused_total", ""]
+
+    options = authpb.UserAddOptions(no_password=True)
+    server.done("Auth/UserAdd", pb.AuthUserAddRequest(name="robot", options=options))
+    before = count()
+    server.log_in("al")
+    refused(Code.INVALID_AUTH_TOKEN, Client(server.node.endpoint, token="x"))
+    assert count() == before
+    for name, code in (
+        ("al", Code.AUTH_FAILED), ("unknown", Code.AUTH_FAILED), ("robot", Code.NO_PASSWORD_USER),
+    ):
+        before, login = count(), {"name": name, "password": "wrong"}
+        assert server.call("Auth/Authenticate", pb.AuthenticateRequest(**login)) == STATUS[code]
+        assert count() == before + 1
+        assert post(server, "/v3/auth/authenticate", login)[1]["message"] == STATUS[code][1]
+        assert count() == before + 2
+        refused(code, server.client(name, "wrong"))
+        assert count() == before + 3
 
 
 def test_a_native_client_renews_its_login(server: AuthNode) -> None:

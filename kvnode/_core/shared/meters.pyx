@@ -232,7 +232,7 @@ SLOT = {
     "events": M_EVENTS, "watchers": M_WATCHERS, "watch_streams": M_WATCH_STREAMS,
     "slow_watchers": M_SLOW_WATCHERS, "pending_events": M_PENDING_EVENTS,
     "grpc_connections": M_GRPC_CONNECTIONS, "http_requests": M_HTTP_REQUESTS,
-    "clients_ended": M_CLIENTS_ENDED,
+    "clients_ended": M_CLIENTS_ENDED, "logins_refused": M_LOGINS_REFUSED,
     "hash_comparisons": M_HASH_COMPARISONS, "hash_mismatches": M_HASH_MISMATCHES,
     "quarantines": M_QUARANTINES,
     "restarts": M_RESTARTS, "dead_cpu_us": M_DEAD_CPU_US,
