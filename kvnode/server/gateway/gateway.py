@@ -359,7 +359,11 @@ class Gateway:
     # --- the applier ----------------------------------------------------------------------------
 
     def on_applier_up(self) -> None:
-        """Open the new applier's map. The applier may not know this gateway yet."""
+        """Open the new applier's map.
+
+        The applier may not know this gateway yet, so proposals are resent later: in `on_applier`,
+        when the first HEAD frame arrives.
+        """
         self.update_quarantine()
         if not self.quarantined:
             self.view.open()

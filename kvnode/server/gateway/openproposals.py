@@ -1,8 +1,14 @@
 """Sends a gateway's proposals to consensus and keeps them until their results arrive.
 
-In a cluster, a proposal can be lost on its way to the leader. It is sent again when the leader
-changes, or after some time without a result. gRPC clients get an error after etcd's request
-timeout, but the proposal stays open until its outcome is known. Caller: server/gateway/gateway.
+A proposal or its result can be lost, so it is sent again when:
+  - the gateway reconnects to consensus (`Gateway.on_consensus_up`);
+  - the leader changes (`Gateway.on_leader`);
+  - an applier sends its first HEAD frame, or has installed a snapshot (`Gateway.on_applier`);
+  - its result is overdue and another member leads (`tick`);
+  - a resent copy is refused because the disk is full (`on_refused`).
+
+In a cluster, gRPC clients get an error after etcd's request timeout, but the proposal stays open
+until its outcome is known. Caller: server/gateway/gateway.
 
 Invariants:
   1. A proposal is kept until all its groups have results, and is resent byte for byte. The
