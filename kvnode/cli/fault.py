@@ -47,6 +47,9 @@ def hint_for(error: Exception) -> str:
     if isinstance(error, RequestError):
         return _HINTS.get(error.code, "")
     if isinstance(error, UnavailableError):
+        if "without CURVE keys" in str(error):
+            return ("if the node has --zmq-key-file, pass --curve-key and --curve-server-key; "
+                    "otherwise check that this is its native port")
         if "certificate" in str(error):
             return "check --cacert, --cert and the node's certificate, including their expiry dates"
         if "no leader" in str(error):

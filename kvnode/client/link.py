@@ -40,7 +40,7 @@ class ConnectionLost(PeerError):
 
 
 class OutageLog:
-    """Logs that no member can be used: after three failed rounds, then less and less often."""
+    """Logs that no endpoint works: after three failed rounds, then less and less often."""
 
     _last = -inf
 
@@ -55,7 +55,7 @@ class OutageLog:
 
             self._next = now + self._pause
             self._pause *= 2
-            getLogger("kvnode.client").warning("no member can be used; last error: %s", reason)
+            getLogger("kvnode.client").warning("still trying to connect: %s", reason)
 
 
 class Stream:

@@ -38,6 +38,7 @@ class NativeConnection(Connection):
         self._unsent = zmtp.OPENING
         self._output: deque[bytes] = deque()
         self._input = bytearray()
+        self._connected = False
         self._got_greeting = False
         self._got_ready = False             # messages must wait for the server's READY
         self._opening = loop.create_task(self._open(endpoint))
@@ -48,6 +49,7 @@ class NativeConnection(Connection):
         except OSError as error:
             self._fail(f"cannot connect: {error.strerror or error}")
             return
+        self._connected = True
         self._loop.add_reader(self._socket.fileno(), self.read)
         self._flush()
 
@@ -107,5 +109,8 @@ class NativeConnection(Connection):
 
     def _fail(self, reason: str) -> None:
         if not self.close_reason:
+            if self._connected and not self._got_ready:
+                # A CURVE port may reset the connection before its greeting names the mechanism.
+                reason += " (the handshake without CURVE keys failed)"
             self.close()
             self._on_lost(ConnectionLost(f"{self.endpoint}: {reason}"))

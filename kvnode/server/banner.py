@@ -48,6 +48,14 @@ def is_local(url: str) -> bool:
     return parse_url(url, (*SCHEMES, "tcp")).is_loopback
 
 
+def native_port_warning(config: Config, listeners: list[str], users: bool) -> str:
+    """Returns a warning if the native port lets clients bypass required certificates, or ""."""
+    if users or config.zmq_key_file or not (listeners and config.client_tls.requires_certificates):
+        return ""
+    return (f"the native port {' '.join(listeners)} accepts clients without a certificate or key: "
+            "set --zmq-key-file and --zmq-allowed-keys-file")
+
+
 def security(config: Config, listeners: list[str], users: bool) -> str:
     """Describes who can access the node, in capitals if it is open to other machines.
 
@@ -66,7 +74,7 @@ def security(config: Config, listeners: list[str], users: bool) -> str:
     ]
     if not free:
         return "clients need a certificate or a key"
-    if all(map(is_local, [*listeners, *urls])):
+    if all(map(is_local, [*listeners, *urls])) and not config.client_tls.requires_certificates:
         return "no authentication: reachable from this machine only"
     if all(map(is_local, free)):
         return f"no authentication on {' '.join(free)}, which only this machine reaches"
@@ -80,6 +88,8 @@ def announce(
     users: bool,
 ) -> None:
     """Prints the banner on standard output, or logs it if the log format is JSON."""
+    if warning := native_port_warning(config, listeners, users):
+        log.warning(warning)
     if config.log_json:
         log.info(READY)
         fields = {

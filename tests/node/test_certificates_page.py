@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import ssl
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -28,15 +29,24 @@ def section(title: str) -> str:
 
 
 def test_members(tmp_path: Path) -> None:
-    """Three members form a cluster, and the metrics show when the peer certificate expires."""
+    """Three members serve clients over TLS, protect their native ports, and survive losing one."""
     text, ports = section("## Certificates between members\n"), free_ports(9)
     for name in "123":
         text = text.replace(f":{name}2379", f":{ports.pop()}").replace(
             f":{name}2380", f":{ports.pop()}")
-    first = re.findall(r"^```sh\n(.*?)^```", section("## Certificates\n"), re.M | re.S)[0]
-    made, common, *members = re.findall(r"^```sh\n(.*?)^```", text, re.MULTILINE | re.DOTALL)
-    subprocess.run(["bash", "-ec", f"shopt -s expand_aliases\n{first}{made}"], check=True,
-                   cwd=tmp_path, stderr=subprocess.DEVNULL, timeout=60)
+    first, keys, *_ = re.findall(r"^```sh\n(.*?)^```", section("## Certificates\n"), re.M | re.S)
+    made, common, *members, use, degraded = re.findall(r"^```sh\n(.*?)^```", text, re.M | re.S)
+
+    def run(script: str, status: int = 0) -> str:
+        done = subprocess.run(
+            ["bash", "-ec", f'kvnode() {{ {sys.executable} -m kvnode "$@"; }}\n{script}'],
+            env={"PATH": os.environ["PATH"], "PYTHONPATH": str(ROOT), "HOME": str(tmp_path)},
+            cwd=tmp_path, capture_output=True, text=True, timeout=60, check=False)
+        assert done.returncode == status, done.stderr
+        return done.stdout + done.stderr
+
+    run(first + keys + made)
+    native = f"tcp://127.0.0.1:{ports[0]}"
     servers = [
         Server(["bash", "-c", f"cd {tmp_path}; {common} exec {sys.executable} -m {member.strip()} "
                               f"--listen-zmq-urls=tcp://127.0.0.1:{ports.pop()}"],
@@ -47,9 +57,18 @@ def test_members(tmp_path: Path) -> None:
         for server in servers:
             stopped.callback(server.stop)
         list(pool.map(Server.start, servers))
-        url = re.search(r"http://\S+", members[0])[0]   # type: ignore[index]
-        page = urlopen(f"{url}/metrics", timeout=20).read().decode()
+        url = re.search(r"https://\S+", members[0])[0]   # type: ignore[index]
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.load_verify_locations(tmp_path / "ca.crt")
+        context.load_cert_chain(tmp_path / "alice.crt", tmp_path / "alice.key")
+        page = urlopen(f"{url}/metrics", timeout=20, context=context).read().decode()
         assert 'kvnode_certificate_end_seconds{certificate="peer-server"}' in page
+        assert "OK\ngreeting\nhello\n" in run(use)
+        assert "--curve-key" in run(f"kvnode --endpoints {native} --command-timeout 1s get a", 1)
+        servers[0].stop()
+        degraded = degraded.replace("endpoint health", "endpoint health --command-timeout 2s")
+        shown = run("".join(re.findall(r"^export .*\n", use, re.M)) + degraded, 1)
+        assert "hello again\n" in shown and shown.count("is healthy") == 2
 
 
 def test_every_command(tmp_path: Path) -> None:
@@ -70,7 +89,7 @@ def test_every_command(tmp_path: Path) -> None:
                "HOME": str(tmp_path)}  # fmt: skip
     folder = tmp_path / "empty"
     folder.mkdir()
-    outputs, before, server = [], "shopt -s expand_aliases\n", None
+    outputs, before, server = [], "", None
     try:
         for language, block in re.findall(r"^```(\w+)\n(.*?)^```", text, re.MULTILINE | re.DOTALL):
             if language == "python":

@@ -120,3 +120,14 @@ def test_security_with_certs_and_keys(flags: dict[str, Any], zmq: str, expected:
 )
 def test_security_with_users(client: str, zmq: str, expected: str) -> None:
     assert banner.security(Config(listen_client_urls=(client,)), [zmq], True) == expected
+
+
+def test_a_native_port_that_bypasses_certificates_is_reported(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    config = Config(listen_client_urls=("https://127.0.0.1:1",), client_cert_auth=True)
+    native = ["tcp://127.0.0.1:4"]
+    banner.announce(config, 0xA, 0xB, "/tmp/data", native, 0.1, False)
+    assert native[0] in caplog.text and "--zmq-key-file" in caplog.text
+    assert native[0] in banner.security(config, native, False)
+    assert not banner.native_port_warning(config, native, True)
