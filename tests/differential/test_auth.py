@@ -180,7 +180,8 @@ def cases() -> list[tuple[str, str, Message]]:
     ]
 
 
-OWN = {"Maintenance/Status", "Maintenance/Hash", "Maintenance/Defragment", "Lease/LeaseTimeToLive"}
+OWN = {"Maintenance/Status", "Maintenance/Snapshot",
+       "Maintenance/Hash", "Maintenance/Defragment", "Lease/LeaseTimeToLive"}
 """These responses are server-specific, so only success or failure is compared."""
 
 
