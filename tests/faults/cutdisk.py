@@ -16,6 +16,8 @@ import subprocess
 import time
 from pathlib import Path
 
+from tests.support.linear import wait_until
+
 EXT4_IOC_SHUTDOWN = 0x8004587D
 NO_LOG_FLUSH = 2
 BUSY_SECONDS = 20.0
@@ -80,6 +82,10 @@ class CutDisk:
         run("mkfs.ext4", "-q", "-F", str(self.image))
 
     def mount(self) -> None:
+        # Another test's mount namespace may still hold the file system that was cut. Mounting would
+        # then reuse that one, which fails every call with EIO.
+        wait_until("the image is released",
+                   lambda: not subprocess.check_output(["losetup", "-j", self.image]))
         run("mount", "-o", "loop", str(self.image), str(self.path))
         self.mounted = True
 

@@ -345,11 +345,12 @@ def test_members_of_a_cluster_stop_and_lose_their_leader(style: str, tmp_path: P
         seen = 0
         async with (
             client.watch("s/", prefix=True) as watch, client.lease(60) as lease,
-            client.lock("l") as lock,
+            client.lock("l", ttl=60) as lock,   # leaving a silent member takes up to 10.5 s
         ):
             for number, stopped in enumerate([*([one] for one in members), members[1:]]):
                 for one in stopped:
                     os.kill(one.pid, signal.SIGSTOP)
+                    os.waitid(os.P_PID, one.pid, os.WSTOPPED)
                 if len(stopped) > 1:
                     with pytest.raises(UnavailableError):       # there is no leader
                         await client.get("s/a", timeout=3)
@@ -364,8 +365,9 @@ def test_members_of_a_cluster_stop_and_lose_their_leader(style: str, tmp_path: P
                     value = event.kv.value
                 for one in stopped:
                     os.kill(one.pid, signal.SIGCONT)
-            while not (lease.alive and lock.held):
-                await asyncio.sleep(0.1)
+            async with asyncio.timeout(60):
+                while not (lease.alive and lock.held):
+                    await asyncio.sleep(0.1)
             await client.put("s/b", "", guard=lock, lease=lease)
             while (await anext(watch)).kv.key != b"s/b":
                 pass
