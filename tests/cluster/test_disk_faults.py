@@ -208,10 +208,12 @@ def test_a_member_whose_disk_hangs_answers_its_clients(tmp_path: Path, as_leader
                     for what, (text, seconds) in results.items()))
                 for what in ("status", "serializable range", "hash", "members", "metrics"):
                     assert results[what][0] in ("ok", "200"), results
-                for what in ("put", "txn", "grant", "revoke", "alarm", "add"):
+                for what in ("put", "txn", "grant", "revoke", "add"):
                     assert results[what][0] == TIMED_OUT, results
                 for what in ("time to live", "leases", "keep-alive"):
                     assert results[what][0] in ("ok", TIMED_OUT), results
+                # These two are reads. A read that is queued after another may get "no leader".
+                assert results["alarm"][0] in (TIMED_OUT, "etcdserver: no leader"), results
                 assert results["range"][0] in ("ok", TIMED_OUT, "etcdserver: no leader"), results
                 assert results["health"][0] in ("200", "503"), results
                 # Consensus may have been blocked in a sync until now.

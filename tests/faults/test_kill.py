@@ -29,7 +29,8 @@ ROLES = ("gateway", "consensus", "applier")
 RECOVERY_SECONDS_MAX = 10.0   # the goal is under 2 s, but a busy machine takes longer
 POINTS = (
     "gateway:drain", "gateway:proposed", "gateway:results", "gateway:flushed",
-    "consensus:proposed", "consensus:submitted", "consensus:persisted", "consensus:border",
+    "consensus:proposed", "consensus:submitted", "consensus:persisted",
+    "consensus:commit-sending",
     "consensus:commit-sent", "applier:fed", "applier:apply", "applier:committed",
     "applier:results", "applier:checkpoint", "applier:checkpointed",
 )  # fmt: skip
