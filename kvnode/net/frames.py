@@ -13,9 +13,7 @@ noted. G is a gateway, C consensus and A the applier.
                            The gateway then sends its open proposals again.
     FEED            C->A   commit index and its term, then any number of entries, each with index,
                            term, u32 type, u32 length, data. The log is committed and durable on
-                           this member up to the commit index; 0 leaves it unchanged. Commit index 0
-                           with a term marks one entry that the applier may execute early, because
-                           the next frame will commit it.
+                           this member up to the commit index; 0 leaves it unchanged.
     RESULTS         A->G   result groups (`_core/codec/envelope`)
     HEAD            A->G   applied index, revision, compact revision, generation
     WANTED          G->A   empty. A read is waiting for the map's open transaction to commit.

@@ -29,14 +29,13 @@ ROLES = ("gateway", "consensus", "applier")
 RECOVERY_SECONDS_MAX = 10.0   # the goal is under 2 s, but a busy machine takes longer
 POINTS = (
     "gateway:drain", "gateway:proposed", "gateway:results", "gateway:flushed",
-    "consensus:proposed", "consensus:submitted", "consensus:persisted",
-    "consensus:commit-sending",
+    "consensus:proposed", "consensus:submitted", "consensus:persisted", "consensus:commit-sending",
     "consensus:commit-sent", "applier:fed", "applier:apply", "applier:committed",
     "applier:results", "applier:checkpoint", "applier:checkpointed",
 )  # fmt: skip
 FAST_PATH_POINTS = (
     ("consensus:submitted", 40), ("consensus:persisted", 41), ("consensus:commit-sent", 43),
-    ("applier:fastpath", 3), ("applier:fastpath-responded", 50), ("applier:fastpath-open", 42),
+    ("applier:fastpath", 3), ("applier:fastpath-responded", 50),
 )
 NODE_POINTS = ("supervisor:started", "supervisor:death", "supervisor:restarted")
 DEFRAG_POINTS = ("applier:defrag-copy", "applier:defrag-switch", "applier:defrag-switched")

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import select
 import struct
-from collections.abc import Callable
-from functools import partial
 from pathlib import Path
 from threading import Thread
 
@@ -29,7 +27,7 @@ from kvnode.base.codes import Kind
 from kvnode.base.errors import DiskError
 from kvnode.base.ids import MemberID
 from kvnode.net.frames import Frame
-from kvnode.net.link import GONE, Peer
+from kvnode.net.link import Peer
 from kvnode.server.loop import Loop
 
 MEMBER = MemberID(0xA1)
@@ -72,32 +70,8 @@ def commit(index: int, term: int = 1) -> bytes:
     return struct.pack("<QQ", index, term)
 
 
-def early(frame: bytes) -> bytes:
-    """Returns a `committed` frame without its commit index, which is sent separately."""
-    return commit(0) + frame[16:]
-
-
 def never(*_: object) -> None:
     raise AssertionError("this callback must not be called")
-
-
-def send_early_then(
-    links: Links, fast: FastPath, frame: bytes, then: Callable[[], None]
-) -> list[tuple[int, int]]:
-    """Sends the frame's entry early, and calls `then` once the fast path has read it."""
-    done: list[list[tuple[int, int]]] = []
-    links.gateway.send(links.to_server, Frame.FEED, early(frame))
-    waiter = Thread(target=lambda: done.append(fast.wait(0.0)))
-    waiter.start()
-    poll = select.poll()
-    poll.register(links.server.fileno(), select.POLLIN)
-    while poll.poll(0) and waiter.is_alive():
-        pass
-    assert not done and links.applier.receive() == [], "nothing may be sent before the commit"
-    then()
-    waiter.join(SECONDS)
-    (found,) = done
-    return found
 
 
 def test_the_fast_path_matches_the_general_path(tmp_path: Path) -> None:
@@ -125,22 +99,13 @@ def test_the_fast_path_matches_the_general_path(tmp_path: Path) -> None:
         assert fast.wait(SECONDS) and not settled
         assert [m.payload for m in links.server.receive()] == [committed(index + 1, batch)]
         fast.arm(links.server, links.gateway_peer, machine, gateways)
-        send_commit = partial(links.gateway.send, links.to_server, Frame.FEED, commit(index))
-        if index % 3 == 0:
-            links.gateway.send(links.to_server, Frame.FEED, committed(index, batch))
-            assert fast.wait(0.0)
-        elif index % 3 == 1:
-            send_early_then(links, fast, committed(index, batch), send_commit)
-        else:
-            # The applier is late, so both frames have already arrived.
-            links.gateway.send(links.to_server, Frame.FEED, early(committed(index + 1, batch)))
-            send_commit()
-            assert fast.wait(0.0) and not settled
-            assert [m.kind for m in links.server.receive()] == [Frame.FEED, Frame.FEED]
-            fast.arm(links.server, links.gateway_peer, machine, gateways)
-            links.gateway.send(links.to_server, Frame.FEED, early(committed(index, batch)))
-            send_commit()
-            assert fast.wait(0.0)
+        # It also leaves a frame that has another one after it.
+        links.gateway.send(links.to_server, Frame.FEED, committed(index, batch))
+        links.gateway.send(links.to_server, Frame.MARKS)
+        assert fast.wait(0.0) and not settled
+        assert [m.kind for m in links.server.receive()] == [Frame.FEED, Frame.MARKS]
+        links.gateway.send(links.to_server, Frame.FEED, committed(index, batch))
+        assert fast.wait(0.0)
         assert settled == [1]
         settled.clear()
         ((_, results),) = general.apply(committed(index, batch)[16:])
@@ -150,54 +115,6 @@ def test_the_fast_path_matches_the_general_path(tmp_path: Path) -> None:
         assert counters.get(APPLIED) == machine.applied_index == index
         assert counters.get(ACKNOWLEDGED) == (index if kind == Kind.PUT else index - 1)
     assert counters.wait_applied(29, 1000) and not counters.wait_applied(30, 1000)
-
-
-@pytest.mark.parametrize("case", ["late", "gone", "another term", "another index", "entries"])
-def test_an_uncommitted_entry_leaves_no_trace(tmp_path: Path, case: str) -> None:
-    """The entry is executed, then undone in the map and in memory, and no result is sent.
-
-    `receive` still returns its frames, so the entry is applied exactly once when it is committed.
-    """
-    links = Links(tmp_path)
-    counters = SharedCounters(str(tmp_path / "counters"), create=True)
-    for name in ("fast", "long"):
-        (tmp_path / name).mkdir()
-    store = LmdbStore(tmp_path / "fast", 1 << 28)
-    machine, general = Machine(store, MEMBER, 1), Machine(LmdbStore(tmp_path / "long", 1 << 28),
-                                                       MEMBER, 1)
-    reopened: list[Machine] = []
-    fast = FastPath(
-        links.loop.fileno(), never, 4, counters, never, never,
-        lambda why, entries: reopened.append(Machine(store, MEMBER, 1)),
-    )
-    first, second = (
-        committed(n, batch_of(Kind.PUT, b"\x0a\x01k\x12\x01%d" % n, n)) for n in (1, 2)
-    )
-    assert machine.apply(first[16:]) == general.apply(first[16:])
-    other = {
-        "another term": (Frame.FEED, commit(2, 2)), "another index": (Frame.FEED, commit(1)),
-        "entries": (Frame.FEED, commit(0, 0) + second[16:]),
-    }.get(case)
-
-    def then() -> None:
-        if other is not None:
-            links.gateway.send(links.to_server, *other)
-        elif case == "gone":
-            links.gateway.close()
-
-    fast.arm(links.server, links.gateway_peer, machine, {5: links.applier_peer})
-    assert send_early_then(links, fast, second, then)
-    assert (counters.get(ACKNOWLEDGED), counters.get(APPLIED)) == (0, 0)
-    assert links.applier.receive() == []
-    left = [(m.kind, m.payload) for m in links.server.receive()]
-    end = [other] if other else [(GONE, b"")] if case == "gone" else []
-    assert left == [(Frame.FEED, early(second)), *end]
-    with pytest.raises(DiskError):
-        machine.apply(second[16:])
-    (again,) = reopened
-    assert (again.applied_index, again.revision) == (1, 2)
-    assert again.apply(second[16:]) == general.apply(second[16:])
-    assert again.state_hash == general.state_hash
 
 
 def test_a_full_map_leaves_a_usable_machine(tmp_path: Path) -> None:
@@ -210,11 +127,8 @@ def test_a_full_map_leaves_a_usable_machine(tmp_path: Path) -> None:
     (tmp_path / "map").mkdir()
     store = LmdbStore(tmp_path / "map", 1 << 18)
     machine = Machine(store, MEMBER, 1)
-    undone: list[tuple[str, bytes]] = []
-    fast = FastPath(
-        links.loop.fileno(), lambda *_: None, 4, counters, never, never,
-        lambda why, entries: undone.append((why, entries)),
-    )
+    undone: list[bytes] = []
+    fast = FastPath(links.loop.fileno(), lambda *_: None, 4, counters, never, never, undone.append)
     for index in range(1, 1000):
         batch = batch_of(Kind.PUT, b"\x0a\x04%04d\x12\xa0\x1f" % index + b"v" * 4000, index)
         links.gateway.send(links.to_server, Frame.FEED, committed(index, batch))
@@ -223,8 +137,8 @@ def test_a_full_map_leaves_a_usable_machine(tmp_path: Path) -> None:
         if undone:
             break
         assert links.applier.receive()
-    ((why, entries),) = undone
-    assert why == "the store refused it" and store.map_full
+    (entries,) = undone
+    assert store.map_full
     # The commit failed after the results were sent. An earlier failure would leave the frame
     # unread.
     assert links.server.receive() == [] and entries == committed(index, batch)[16:]
@@ -252,8 +166,7 @@ class Held:
         self.gateways = {5: self.links.applier_peer}
         self.fast = FastPath(
             self.links.loop.fileno(), lambda *_: self.settled.append(self.fast.entries), 16,
-            self.counters,
-            never, self.on_unheard, lambda why, entries: self.undone.append(entries),
+            self.counters, never, self.on_unheard, self.undone.append,
         )
         self.fast.hold_ms = 1000 * int(SECONDS)
         self.waiter = Thread(target=lambda: self.fast.wait(SECONDS))
@@ -266,16 +179,12 @@ class Held:
         self.fast.arm(links.server, links.gateway_peer, self.machine, self.gateways)
         self.waiter.start()
 
-    def put(self, index: int, value: bytes = b"v", ahead: bool = True) -> bytes:
+    def put(self, index: int, value: bytes = b"v") -> bytes:
         """Sends an entry and its commit index, and returns the entry."""
         links = self.links
         body = b"\x0a\x02k%d\x12" % (index % 10) + bytes([len(value)]) + value
         frame = committed(index, batch_of(Kind.PUT, body, index))
-        if ahead:
-            links.gateway.send(links.to_server, Frame.FEED, early(frame))
-            links.gateway.send(links.to_server, Frame.FEED, commit(index))
-        else:
-            links.gateway.send(links.to_server, Frame.FEED, frame)
+        links.gateway.send(links.to_server, Frame.FEED, frame)
         return frame[16:]
 
     def result(self) -> bytes:
@@ -293,9 +202,8 @@ class Held:
             return int.from_bytes((txn.get(TREE_META, b"applied") or b"")[:8], "little")
 
 
-@pytest.mark.parametrize("ahead", [True, False])
 @pytest.mark.parametrize("end", ["wanted", "time", "passes", "another frame"])
-def test_entries_join_an_open_transaction(tmp_path: Path, end: str, ahead: bool) -> None:
+def test_entries_join_an_open_transaction(tmp_path: Path, end: str) -> None:
     """Results are sent immediately.
 
     The entries reach the map together, at the latest when a reader needs one.
@@ -306,7 +214,7 @@ def test_entries_join_an_open_transaction(tmp_path: Path, end: str, ahead: bool)
         held.fast.hold_ms = 1
     held.start()
     for index in range(1, count + 1):
-        entry = held.put(index, ahead=ahead)
+        entry = held.put(index)
         ((_, expected),) = held.general.apply(entry)
         assert held.result() == expected
         assert held.counters.get(ACKNOWLEDGED) == index
@@ -355,25 +263,22 @@ def test_a_gateway_is_notified_of_entries_proposed_elsewhere(tmp_path: Path, wan
     assert held.counters.get(APPLIED) == 3 and held.heads == (3 if wanted else 1)
 
 
-@pytest.mark.parametrize("what", ["another term", "another index", "entries"])
-def test_held_entries_survive_an_uncommitted_entry(tmp_path: Path, what: str) -> None:
+@pytest.mark.parametrize("header", [(3, 2), (2, 1), (0, 0), (0, 1)])
+def test_an_uncommitted_entry_leaves_no_trace(tmp_path: Path, header: tuple[int, int]) -> None:
+    """The held entries are committed, and the general path gets the frame."""
     held = Held(tmp_path)
     held.start()
     for index in (1, 2):
         held.general.apply(held.put(index))
         held.result()
-    third = early(committed(3, batch_of(Kind.PUT, b"\x0a\x01k\x12\x01v", 3)))
-    other = {
-        "another term": (Frame.FEED, commit(3, 2)), "another index": (Frame.FEED, commit(2)),
-        "entries": (Frame.FEED, commit(0, 0) + third[16:]),
-    }[what]
+    third = commit(*header) + committed(3, batch_of(Kind.PUT, b"\x0a\x01k\x12\x01v", 3))[16:]
     links = held.links
     links.gateway.send(links.to_server, Frame.FEED, third)
-    links.gateway.send(links.to_server, *other)
     held.waiter.join(SECONDS)
     assert not held.undone and held.settled == [2] and held.in_map() == 2
     assert held.machine.state_hash == held.general.state_hash
-    assert [(m.kind, m.payload) for m in links.server.receive()] == [(Frame.FEED, third), other]
+    assert held.counters.get(ACKNOWLEDGED) == held.counters.get(APPLIED) == 2
+    assert [(m.kind, m.payload) for m in links.server.receive()] == [(Frame.FEED, third)]
     assert links.applier.receive() == []
 
 
@@ -387,7 +292,7 @@ def test_acknowledged_entries_take_the_general_path_when_the_map_is_full(tmp_pat
         held.waiter = Thread(target=lambda: held.fast.wait(SECONDS))
         held.start()
         for index in range(held.machine.applied_index + 1, held.machine.applied_index + 4):
-            sent.append(held.put(index, b"v" * 120, ahead=False))
+            sent.append(held.put(index, b"v" * 120))
             held.result()
         held.links.applier.send(held.links.applier_other, Frame.WANTED)
         held.waiter.join(SECONDS)

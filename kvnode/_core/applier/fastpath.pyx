@@ -6,14 +6,7 @@ here, and the one expected frame is handled in a few hundred instructions. Any o
 on the connection for the general path.
 Caller: server/applier/applier. It arms the fast path at the end of a turn if no entry is pending.
 
-There are two cases:
-    FEED with an entry -> execute; FEED with its commit index -> RESULTS -> map commit -> APPLIED
-    FEED with both an entry and its commit index -> the same steps without the wait
-
-In the first case, a sole voter executes the entry while the log is syncing, in a transaction that
-no reader sees. Consensus sends only a single put, delete or Txn ahead like this. If anything other
-than its commit index arrives, or nothing for COMMIT_TIMEOUT_MS, the transaction is aborted. The
-machine's memory is then ahead of the map, so `reload` replaces it and the general path takes over.
+    FEED with one entry and its commit index -> execute -> RESULTS -> map commit -> APPLIED
 
 The results of a single put, delete or Txn are sent before the map commits, which takes longer than
 everything else because it copies the changed pages to the file. By then the entry is durable and
@@ -30,13 +23,12 @@ Invariants:
   1. The fast path writes exactly the bytes that the general path would (a test compares them).
   2. No response is sent before its entry is durable. COMMIT, and ACKNOWLEDGED for early results,
      are stored before the frame is sent. APPLIED is stored after the map's commit.
-  3. No other code in the process runs between arming and the fast path's work, or between an entry
-     and its commit index, except threads that don't use the machine.
+  3. No other code in the process runs between arming and the fast path's work, except threads that
+     don't use the machine.
   4. After a failure the general path gets the frame, hits the same failure and reports it.
   5. The fast path returns to the loop on any other event, on signals, at its timeout, and after
-     `entries_max` entries. Timers and checkpoints are delayed by at most COMMIT_TIMEOUT_MS.
-  6. An uncommitted entry leaves no trace in counters, frames or the map. Only committed entries
-     join an open transaction, so a held transaction can always be committed.
+     `entries_max` entries.
+  6. Only committed entries are executed, so a held transaction can always be committed.
   7. A transaction is held open only inside `wait`. `kept` contains its entries.
 """
 
@@ -60,15 +52,8 @@ from kvnode._core.shared.counters cimport (
 from kvnode._core.shared.meters cimport meter_now_ns
 from kvnode._core.state.machine cimport Machine, Outbox
 
-from kvnode.base.failpoint import hit, points
+from kvnode.base.failpoint import armed, hit
 from kvnode.net.frames import Frame
-
-cdef extern from "<poll.h>" nogil:
-    cdef struct pollfd:
-        int fd
-        short events
-    int POLLIN
-    int c_poll "poll"(pollfd *fds, unsigned long n, int timeout)
 
 cdef enum:
     BATCH_BYTES_MAX = 16384   # a larger batch takes the general path
@@ -79,7 +64,6 @@ cdef enum:
     ENTRY_NORMAL = 0
     KIND_AT = 8 + 80          # the first request's kind, after the batch and group headers
     FRAME_KEEP = 1 << 20
-    COMMIT_TIMEOUT_MS = 1000
     HOLD_MS = 10
 
 assert (Frame.FEED, Frame.RESULTS) == (F_FEED, F_RESULTS)
@@ -103,7 +87,7 @@ cdef class FastPath:
     `after_commit(size, notified)`: before `wait` returns, if entries were applied.
     `on_leases()`: before the results of an entry that changed leases.
     `send_head()`: after committing entries that had no result for the only gateway.
-    `reload(why, entries)`: after an abort. It must replace the machine and queue `entries`, which
+    `reload(entries)`: after an abort. It must replace the machine and queue `entries`, which
     are committed in the log but were rolled back in the map.
     """
 
@@ -115,7 +99,6 @@ cdef class FastPath:
     cdef readonly int entries        # applied during this wait
     cdef int entries_max
     cdef bint must_return            # the loop has follow-up work that can't wait
-    cdef bint has_failpoints
     cdef kv_buf frame
     cdef SharedCounters counters
     cdef Machine machine
@@ -136,7 +119,6 @@ cdef class FastPath:
         self.poll_fd = poll_fd
         self.after_commit = after_commit
         self.entries_max = entries_max
-        self.has_failpoints = bool(points())
         self.counters = counters
         self.on_leases = on_leases
         self.send_head = send_head
@@ -217,11 +199,11 @@ cdef class FastPath:
     cdef bint apply_frame(self) except -1:
         """Applies the frame that has arrived. Returns False if the general path must take over."""
         cdef Machine machine = self.machine
-        cdef size_t size, rest, before = self.kept.n
-        cdef uint64_t index, term, commit_index
+        cdef size_t size, rest
+        cdef uint64_t index, term
         cdef int64_t compacted
         cdef const uint8_t *entry
-        cdef bint early, ahead
+        cdef bint early
         cdef int rc
         cdef const uint8_t *p = self.source.peek(
             F_FEED, PAIR_BYTES + ENTRY_BYTES + BATCH_BYTES_MAX, &size)
@@ -232,49 +214,23 @@ cdef class FastPath:
         if size < PAIR_BYTES + ENTRY_BYTES or kv_load_u32(entry + 20) != rest - ENTRY_BYTES:
             self.source.give_back(size)
             return 0
-        commit_index = kv_load_u64(p)
-        ahead = commit_index == 0
         index = kv_load_u64(entry)
         term = kv_load_u64(entry + 8)
         # Only the general path updates the member table after a configuration change.
         if (kv_load_u32(entry + 16) != ENTRY_NORMAL
                 or index != machine.loop.applied_index + 1 or term < machine.loop.applied_term
-                or kv_load_u64(p + 8) != term
-                or (not ahead and (commit_index != index or self.source.trailing))
-                or machine.dead):
+                or kv_load_u64(p) != index or kv_load_u64(p + 8) != term or machine.dead):
             self.source.give_back(size)
             return 0
         kv_put_bytes(&self.kept, entry, rest)
         if self.kept.err:
             raise MemoryError
-        if ahead and self.joined:
-            if not self.more_arrives():
-                self.kept.n = before
-                if not self.commit():
-                    self.source.give_back(size)
-                    return 0
-                before = 0
-                kv_put_bytes(&self.kept, entry, rest)
-            elif self.wait_committed(index, term, size):
-                ahead = False
-                size += HEAD_BYTES + PAIR_BYTES
-            else:
-                self.kept.n = before
-                return 0
         compacted = machine.loop.x.w.compacted
-        entry = self.kept.p + before
+        entry = self.kept.p + self.kept.n - rest
         with nogil:
             rc = machine.fast_apply(entry, rest, self.joined > 0)
-        if ahead and rc == REC_OK:
-            if not self.wait_committed(index, term, size):
-                with nogil:
-                    machine.fast_abort()
-                self.kept.n = before
-                self.undo("its commit index is late or lost")
-                return 0
-            size += HEAD_BYTES + PAIR_BYTES
         if rc != REC_OK:
-            self.kept.n = before
+            self.kept.n -= rest
             self.source.give_back(size)
             self.refused()
             return 0
@@ -285,7 +241,8 @@ cdef class FastPath:
         if early:
             self.counters.store(COUNTER_ACKNOWLEDGED, index)
             self.respond()
-            hit("fastpath-responded")
+            if armed:
+                hit("fastpath-responded")
         if self.joined == 0:
             self.joined_until = now_ms() + self.hold_ms
         self.joined += 1
@@ -306,17 +263,6 @@ cdef class FastPath:
             self.must_return = True
         self.entries += 1
         return 1
-
-    cdef bint more_arrives(self) except -1:
-        """Returns whether consensus, and nobody else, sends more before the hold time ends."""
-        cdef epoll_event events[2]
-        cdef int ms = <int>self.held_ms()
-        cdef int n
-        if self.source.trailing:
-            return True
-        with nogil:
-            n = epoll_wait(self.poll_fd, events, 2, ms)
-        return self.only_consensus(events, n)
 
     cdef bint commit(self) except -1:
         """Commits the open transaction, if there is one. Returns False if that failed."""
@@ -344,49 +290,15 @@ cdef class FastPath:
         return 0
 
     cdef int refused(self) except -1:
-        """Handles a store failure, such as a full disk. Resets ACKNOWLEDGED so that serializable
-        reads don't wait for disk space. Linearizable reads still wait for COMMIT."""
-        self.counters.store(COUNTER_ACKNOWLEDGED, self.counters.load(COUNTER_APPLIED))
-        return self.undo("the store refused it")
-
-    cdef int undo(self, str why) except -1:
-        """Hands the committed entries of an aborted transaction to the general path."""
+        """Hands the entries of a failed transaction to the general path. Resets ACKNOWLEDGED so
+        that serializable reads don't wait for disk space. Linearizable reads wait for COMMIT."""
         cdef bytes entries = (<const char *>self.kept.p)[:self.kept.n] if self.kept.n else b""
+        self.counters.store(COUNTER_ACKNOWLEDGED, self.counters.load(COUNTER_APPLIED))
         kv_buf_clear(&self.kept)
         self.joined = 0
         self.head_due = self.armed = False
-        self.reload(why, entries)
+        self.reload(entries)
         return 0
-
-    cdef bint wait_committed(self, uint64_t index, uint64_t term, size_t size) except -1:
-        """Waits for the commit index of the entry whose frame had `size` bytes. If something else
-        or nothing arrives, returns False and leaves all frames to the general path."""
-        cdef uint64_t opened = meter_now_ns()
-        cdef int64_t until = now_ms() + COMMIT_TIMEOUT_MS
-        cdef int64_t ms = COMMIT_TIMEOUT_MS
-        cdef const uint8_t *p
-        cdef pollfd fd
-        cdef int n
-        if self.has_failpoints:
-            hit("fastpath-open")
-        fd.fd = self.source.fd
-        fd.events = POLLIN
-        while self.source.trailing == 0:
-            # The loop handles a signal after this entry.
-            with nogil:
-                n = c_poll(&fd, 1, <int>ms)
-            if n >= 0 or errno != EINTR:
-                break
-            ms = max(0, until - now_ms())
-        p = self.source.peek_next(size, F_FEED, PAIR_BYTES)
-        if p == NULL:
-            return False
-        if kv_load_u64(p) != index or kv_load_u64(p + 8) != term:
-            self.source.give_back(size + HEAD_BYTES + PAIR_BYTES)
-            return False
-        # Waiting for the log's sync does not count as apply time.
-        self.machine.loop.started_ns += meter_now_ns() - opened
-        return True
 
     cdef int respond(self) except -1:
         """Sends RESULTS to the gateways that proposed the entry."""

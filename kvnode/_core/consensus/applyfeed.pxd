@@ -20,7 +20,6 @@ cdef class ApplierLink:
     cpdef rewind(self, uint64_t first)
     cpdef offer(self, list entries, bint small)
     cdef send_uncommitted(self, list entries)
-    cdef bint send_early(self, list entries) except -1
     cpdef feed(self, log, uint64_t committed)
     cdef mark_sent(self, entries)
     cdef send_feed(self, uint64_t commit, uint64_t term, entries)

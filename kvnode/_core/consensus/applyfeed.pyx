@@ -95,16 +95,6 @@ cdef class ApplierLink:
             self.mark_sent(entries)
             self.send_feed(0, 0, entries)
 
-    cdef bint send_early(self, list entries) except -1:
-        """Sends a single entry that the next frame is certain to commit, so that the applier's fast
-        path can execute it at once. Returns whether it was sent."""
-        if not self.can_feed() or self.peer.backlog or len(entries) != 1 \
-                or index_of(entries[0]) != self.sent_index + 1:
-            return False
-        self.mark_sent(entries)
-        self.send_feed(0, self.sent_term, entries)
-        return True
-
     cpdef feed(self, log, uint64_t committed):
         """Sends the entries that the applier lacks, and the index up to which it may apply."""
         cdef list deferred = self.deferred

@@ -22,7 +22,6 @@ Invariants:
 from libc.math cimport INFINITY
 from libc.stdint cimport uint64_t
 
-from kvnode._core.applier.fastpath cimport is_single_write
 from kvnode._core.consensus.applyfeed cimport ApplierLink
 from kvnode._core.consensus.batching cimport Batching
 from kvnode._core.consensus.proposals cimport Proposals
@@ -281,10 +280,6 @@ cdef class EntryPath:
             size += <size_t> len((<tuple> entry)[3])
         small = size <= self.small_bytes
         applier.held &= small
-        if self.node.sole and self.quick and small and len(entries) == 1 \
-                and is_single_write((<tuple> entries[0])[3], size) and self.wal.is_idle(size) \
-                and applier.send_early(entries):
-            entries = []    # the applier executes it during the sync
         self.write(ready, small)
         if entries:
             applier.offer(entries, small)

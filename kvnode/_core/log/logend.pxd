@@ -34,6 +34,5 @@ cdef class LogEnd:
     cpdef lower_durable(self, uint64_t last)
     cpdef bint reserve_space(self, size_t size) except -1
     cdef bint fits(self, size_t size)
-    cdef bint is_idle(self, size_t size)
     cpdef uint64_t submit(self, bint here=*) except? 0
     cpdef uint64_t completed(self) except? 0

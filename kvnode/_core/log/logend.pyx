@@ -55,13 +55,6 @@ cdef class LogEnd:
         self.check()
         return self.fits(size + STATE_BYTES + 2 * (HEADER_BYTES + 7)) or self.try_reserve(size)
 
-    cdef bint is_idle(self, size_t size):
-        """Return whether a record of `size` bytes would be durable when `submit(True)` returns.
-
-        No write may be in flight, and the record and a hard state must fit into the open segment.
-        """
-        return not self.in_flight and self.ticket == self.done and self.fits(size + STATE_BYTES)
-
     def append(self, entries):
         """Encode entries (index, term, type, data) with consecutive indexes.
 

@@ -15,7 +15,6 @@ cdef class Stream:
     cdef int fd                # -1 once closed
     cdef uint8_t *buffer       # RECV_BYTES
     cdef size_t filled
-    cdef size_t trailing       # bytes in `buffer` after the frame that `peek` returned
     cdef bytes big             # the incomplete payload of a frame that doesn't fit into `buffer`
     cdef size_t big_at
     cdef int big_kind
@@ -26,7 +25,6 @@ cdef class Stream:
     cdef read(self, list messages)
     cdef split(self, list messages)
     cdef const uint8_t *peek(self, int kind, size_t size_max, size_t *size) noexcept
-    cdef const uint8_t *peek_next(self, size_t first_size, int kind, size_t size) noexcept
     cdef void give_back(self, size_t size) noexcept
     cdef send_frame(self, uint8_t *frame, int kind, size_t size)
     cdef enqueue(self, data)

@@ -124,11 +124,10 @@ cdef class Stream:
             memmove(self.buffer, self.buffer + at, self.filled)
 
     cdef const uint8_t *peek(self, int kind, size_t size_max, size_t *size) noexcept:
-        """Consumes the next frame if it is complete, of `kind` and within `size_max`. Otherwise
-        returns NULL and leaves everything for `receive`.
+        """Consumes the next frame if it is complete, of `kind`, within `size_max`, and nothing
+        follows it. Otherwise returns NULL and leaves everything for `receive`.
 
-        The returned payload is valid until the next read. If `trailing` is not 0 afterwards, the
-        caller must call `peek_next` or `give_back`.
+        The returned payload is valid until the next read.
         """
         if self.fd < 0 or self.filled or self.big is not None:
             return NULL
@@ -136,30 +135,15 @@ cdef class Stream:
         if n <= 0:
             return NULL     # `receive` will notice a closed connection
         size[0] = kv_load_u32(self.buffer)
-        if <size_t> n < HEAD_BYTES + size[0] or kind_of(self.buffer) != kind or size[0] > size_max:
+        if <size_t> n != HEAD_BYTES + size[0] or kind_of(self.buffer) != kind or size[0] > size_max:
             self.filled = n
             self.endpoint.peeked = self
             return NULL
-        self.trailing = n - HEAD_BYTES - size[0]
         return self.buffer + HEAD_BYTES
 
-    cdef const uint8_t *peek_next(self, size_t first_size, int kind, size_t size) noexcept:
-        """Consumes the frame after the one from `peek`, if it has this kind and size and nothing
-        follows it. Otherwise returns NULL and leaves all frames, even the first, for `receive`."""
-        cdef uint8_t *p = self.buffer + HEAD_BYTES + first_size
-        cdef ssize_t n = self.trailing
-        self.trailing = 0
-        if n == 0:
-            n = recv(self.fd, p, RECV_BYTES - HEAD_BYTES - first_size, MSG_DONTWAIT)
-        if n == <ssize_t> (HEAD_BYTES + size) and kv_load_u32(p) == size and kind_of(p) == kind:
-            return p + HEAD_BYTES
-        self.give_back(first_size + max(n, 0))
-        return NULL
-
     cdef void give_back(self, size_t size) noexcept:
-        """Undoes `peek`. To undo `peek_next` too, add its frame with the header to `size`."""
-        self.filled = HEAD_BYTES + size + self.trailing
-        self.trailing = 0
+        """Undoes `peek`."""
+        self.filled = HEAD_BYTES + size
         self.endpoint.peeked = self
 
     cdef send_frame(self, uint8_t *frame, int kind, size_t size):

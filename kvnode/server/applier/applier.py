@@ -59,7 +59,7 @@ REPORT_SECONDS = 0.02       # APPLIED is sent this long after a commit, or after
 REPORT_BYTES = 16 * MIB
 FAST_PATH_ENTRIES = 16
 # Any other armed failpoint turns the fast path off, because the fast path would bypass it.
-FAST_PATH_POINTS = frozenset({"fastpath", "fastpath-open", "fastpath-responded"})
+FAST_PATH_POINTS = frozenset({"fastpath", "fastpath-responded"})
 RESERVE_PART = 4            # the map is opened once a quarter of the disk's reserve is free
 SPACE_POLL_SECONDS = 0.2
 
@@ -238,10 +238,10 @@ class Applier:
             self.report_scheduled = True
             self.loop.after(REPORT_SECONDS, self.send_applied)
 
-    def reload(self, why: str, committed: bytes) -> None:
+    def reload(self, committed: bytes) -> None:
         """Reloads the machine after the fast path aborted, and queues the `committed` entries."""
-        fields = {"applied": self.state.machine.applied_index, "why": why}
-        log.info("rolled back an entry and reloaded the state machine", extra={"fields": fields})
+        fields = {"applied": self.state.machine.applied_index}
+        log.info("a write to the map failed: reloading the state machine", extra={"fields": fields})
         self.state.load()
         if committed:
             index, term, _ = frames.split_entries(committed)[-1]
