@@ -1,7 +1,8 @@
 """Makes a stalled applier visible to the cluster and to clients.
 
 While the applier has work but makes no progress, a leader sends no heartbeats, so that the others
-elect a new one. The gateways stop seeing a leader, so that clients move to another member.
+elect a new one. Consensus also stops updating CONSENSUS_LIVENESS. The gateway's `Cluster.leader`
+then reports no leader, so that clients move to another member.
 
 This module also triggers the early election after startup.
 """

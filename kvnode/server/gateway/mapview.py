@@ -23,7 +23,7 @@ WANTED_US = 100_000
 
 
 class NotYetError(Exception):
-    """An acknowledged write has not been committed to the map yet."""
+    """An acknowledged write is not in the map yet. `Gateway.serve_from_map` tries again."""
 
 
 class MapView:

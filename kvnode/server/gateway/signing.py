@@ -128,7 +128,7 @@ class SignedTokens:
         return found.number | (USER_OLD if revision < self.admission.epoch >> 1 else 0)
 
     def issue(self, user: int, name: str, done: Callable[[int, str], None]) -> None:
-        """Call done(code, token) with a new token for an authenticated user."""
+        """Call done(code, token) for an authenticated user. The token is valid if code is OK."""
         if self.keys.sign is None:
             done(Code.VERIFY_ONLY, "")
             return

@@ -65,7 +65,7 @@ class SimpleTokens:
         return _RECORD.unpack_from(found)[0] if found else USER_UNRESOLVED
 
     def issue(self, user: int, name: str, done: Callable[[int, str], None]) -> None:
-        """Call done(code, token) with a new token for an authenticated user."""
+        """Call done(code, token) for an authenticated user. The token is valid if code is OK."""
         token = self.generate()
         given = kvnodepb.Token(sha256=digest(token.encode()), user=user)
         self.requests.propose(
