@@ -86,10 +86,12 @@ class Chunk:
         if (start, end) == (self.start, self.end):
             return self
         part = slice(bisect_left(self.positions, start), bisect_left(self.positions, end))
+        # A bad record that stopped the reader is at position `self.end`. The last part keeps it.
+        bad_end = end + 1 if end == self.end else end
         return Chunk(
             self.source, start, end, self.keys[part], self.values[part], self.positions[part],
             self.line + start - self.start,
-            [one for one in self.bad if start <= one.position < end],
+            [one for one in self.bad if start <= one.position < bad_end],
         )  # fmt: skip
 
     def bad_record(self, position: int, reason: str, text: str) -> BadRecord:

@@ -50,6 +50,15 @@ def test_jsonl_sample() -> None:
     ]  # fmt: skip
 
 
+@pytest.mark.parametrize("skip_bad", [False, True])
+@pytest.mark.parametrize("before", [0, 3, 4, 6, 10])
+def test_bad_line_is_reported_once_when_its_block_is_split(before: int, skip_bad: bool) -> None:
+    good = b'{"key":"a","value":"b"}\n'
+    chunks = jsonl(good * before + b"broken\n" + good * 2, skip_bad, batch=3)
+    assert [bad.line for bad in bad_records(chunks)] == [before + 1]
+    assert len(pairs(chunks)) == before + (2 if skip_bad else 0)
+
+
 @pytest.mark.parametrize("seed", range(20))
 def test_jsonl_positions(seed: int) -> None:
     """Every line, even a blank or bad one, has one position regardless of block and batch sizes."""
