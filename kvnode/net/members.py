@@ -117,6 +117,7 @@ def _encode_member(member: Member) -> bytes:
 
 def _decode_member(data: bytes) -> Member:
     values: dict[int, Any] = dict(zip(_MEMBER_FIELDS, Member(0, "", ()), strict=True))
+    urls: dict[int, list[str]] = {}
     try:
         for number, value in decode_fields(data):
             match values.get(number), value:
@@ -125,9 +126,10 @@ def _decode_member(data: bytes) -> Member:
                 case str(), bytes() as name:
                     values[number] = name.decode()
                 case tuple(), bytes() as url:
-                    values[number] += (url.decode(),)
+                    urls.setdefault(number, []).append(url.decode())
     except UnicodeDecodeError as error:
         raise DecodeError("members: a name or URL is not UTF-8") from error
+    values |= {number: tuple(found) for number, found in urls.items()}
     member = Member(*values.values())
     if not member.id:
         raise DecodeError("members: a member has no id")
