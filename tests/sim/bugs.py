@@ -73,7 +73,8 @@ def term_not_persisted(patch: Patch) -> None:
 
 
 def applied_before_commit(patch: Patch) -> None:
-    patch.setattr(Node, "released", property(lambda node: node.log.persisted))
+    patch_class(patch, consensus, ApplierLink, feed=lambda link, log, committed: ApplierLink.feed(
+        link, log, log.durable_index))
 
 
 def configuration_lost_on_restart(patch: Patch) -> None:
@@ -380,14 +381,14 @@ def installed_before_the_record_is_durable(patch: Patch) -> None:
 
 def revoked_role_stays(patch: Patch) -> None:
     """`user revoke-role` succeeds, but the user keeps the role."""
-    patch.setitem(auth.RULES, Kind.USER_REVOKE_ROLE, lambda change, asked: change.commit())
+    patch.setitem(auth.RULES, Kind.USER_REVOKE_ROLE, lambda change, _: change.bump_revision())
 
 
 def login_survives_a_new_password(patch: Patch) -> None:
     """A password change keeps the user's number, so existing logins stay valid."""
-    original = auth.Change.number
-    patch.setattr(auth.Change, "number", lambda change, account: (
-        None if account.number else original(change, account)))
+    original = auth.Change.store_renumbered
+    patch.setattr(auth.Change, "store_renumbered", lambda change, account: (
+        change.store(account) if account.number else original(change, account)))
 
 
 def users_forgotten_in_a_snapshot(patch: Patch) -> None:
@@ -486,6 +487,8 @@ def catch(bug: Callable[[Patch], None], seeds: int = SEEDS_MAX) -> tuple[int, st
         for seed in range(seeds):
             try:
                 Simulation(seed, **OPTIONS.get(bug, {})).run()
+            except (AttributeError, NameError, TypeError):
+                raise       # the patch no longer fits the code, which is not a catch
             except Exception as error:
                 text = str(error).splitlines()[0] if str(error) else ""
                 return seed + 1, f"{type(error).__name__}: {text[:110]}"

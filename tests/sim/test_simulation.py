@@ -44,6 +44,11 @@ def test_many_seeds(part: int) -> None:
     run(FAST_SEEDS + part * count, count)
 
 
+def test_every_bug_can_be_injected() -> None:
+    for bug in BUGS + bugs.HARMLESS:
+        catch(bug, seeds=0)
+
+
 FAST_BUGS = [
     bugs.acknowledged_before_the_sync, bugs.fed_while_a_snapshot_is_saved,
     bugs.vote_not_persisted, bugs.sessions_forgotten_in_a_snapshot, bugs.no_pre_vote_check,

@@ -179,6 +179,11 @@ class UserClient(Client):
         else:
             self.log_in()
 
+    def send(self, operation: Operation, opening: bool) -> None:
+        """Sends nothing during a login, like a real client. `on_login` resends the operation."""
+        if self.token or not self.user:
+            super().send(operation, opening)
+
     def log_in(self) -> None:
         """Tries to log in at random members until it succeeds."""
         self.attempt += 1
