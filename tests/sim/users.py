@@ -180,9 +180,11 @@ class UserClient(Client):
             self.log_in()
 
     def send(self, operation: Operation, opening: bool) -> None:
-        """Sends nothing during a login, like a real client. `on_login` resends the operation."""
+        """Without a token, logs in first like a real client. `on_login` resends the operation."""
         if self.token or not self.user:
             super().send(operation, opening)
+        else:
+            self.log_in()
 
     def log_in(self) -> None:
         """Tries to log in at random members until it succeeds."""
