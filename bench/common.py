@@ -168,7 +168,7 @@ def print_rows(args: argparse.Namespace, rows: Sequence[Row]) -> None:
         sign = "≥" if row.higher else "≤"
         print(
             f"| {row.name} | {etcd} | {etcd_cpu} | {kvnode} | {kvnode_cpu} "
-            f"| {'-' if ratio is None else f'{ratio:.2f}'} | {sign} {row.least} | {row.aim} "
+            f"| {'-' if ratio is None else f'{ratio:.2f}'} | {sign} {row.least:.3g} | {row.aim} "
             f"| {row.verdict()}{' ' + row.note if row.note else ''} |", flush=True,
         )
     if args.json:
