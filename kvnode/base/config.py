@@ -239,8 +239,9 @@ class Config:
         0.3, "Log unary calls that take longer than this (0 = never).", fit=within(0.0))
 
     listen_zmq_urls: tuple[str, ...] = _own(
-        (), "tcp://HOST:PORT for the native protocol (default: 127.0.0.1 and the first client "
-        "URL's port + 3).", values.urls_of("tcp"), heading="kvnode")
+        (), "tcp://HOST:PORT for the native protocol, or off. Default: 127.0.0.1 and the first "
+        "client URL's port + 3, but off if every client URL needs a certificate or is a Unix "
+        "socket.", values.check_native_urls, heading="kvnode")
     zmq_key_file: str = _own(
         "", "CURVE secret key from `kvnode zmq-key`. It encrypts the native protocol, and admits "
         "only the clients in --zmq-allowed-keys-file.")
@@ -365,20 +366,31 @@ def complete(settings: Mapping[str, Any]) -> Config:
         raise ConfigError("choose one of --initial-cluster, --discovery-srv, --discovery-endpoints")
     if bool(config.discovery_token) != bool(config.discovery_endpoints):
         raise ConfigError("--discovery-token and --discovery-endpoints must be set together")
-    native = [ports.zmq_endpoint(ports.parse_url(url, ("tcp",))) for url in config.listen_zmq_urls]
     alone = ",".join(f"{config.name}={url}" for url in config.initial_advertise_peer_urls)
     config = dataclasses.replace(
         config,
         data_dir=config.data_dir or f"{config.name}.kvnode",
         advertise_client_urls=config.advertise_client_urls or config.listen_client_urls,
-        listen_zmq_urls=tuple(native) or (ports.default_zmq_url(config.listen_client_urls[0]),),
-        listen_zmq_explicit=bool(native),
+        listen_zmq_urls=_native_urls(config, "listen-zmq-urls" in settings),
+        listen_zmq_explicit="listen-zmq-urls" in settings,
         initial_cluster=config.initial_cluster or alone,
         initial_cluster_token=config.discovery_token or config.initial_cluster_token,
         quota_backend_bytes=config.quota_backend_bytes or limits.QUOTA_BYTES_DEFAULT,
     )
     _check_together(config)
     return config
+
+
+def _native_urls(config: Config, explicit: bool) -> tuple[str, ...]:
+    """Returns the native listeners. The default lets in nobody whom the client URLs keep out."""
+    if explicit:
+        urls = [url for url in config.listen_zmq_urls if url != "off"]
+        return tuple(ports.zmq_endpoint(ports.parse_url(url, ("tcp",))) for url in urls)
+    tcp = [u for u in config.listen_client_urls if not ports.parse_url(u, ports.SCHEMES).is_unix]
+    restricted = config.client_tls.requires_certificates and all(map(ports.has_tls, tcp))
+    if not tcp or (restricted and not config.zmq_key_file):
+        return ()
+    return (ports.default_zmq_url(tcp[0]),)
 
 
 def _check_together(config: Config) -> None:

@@ -97,11 +97,9 @@ def zmq_endpoint(address: Address) -> str:
 
 
 def default_zmq_url(client_url: str) -> str:
-    """Returns the default native listener for a client URL. It is always on loopback, because the
-    native protocol is not encrypted by default."""
+    """Returns the default native listener for a TCP client URL. It is always on loopback, because
+    the native protocol is not encrypted by default."""
     address = parse_url(client_url, SCHEMES)
-    if address.is_unix:
-        return DEFAULT_ENDPOINT
     if not address.is_loopback:
         address = address._replace(host="127.0.0.1")
     port = address.port and address.port + ZMQ_PORT_OFFSET

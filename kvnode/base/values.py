@@ -120,6 +120,12 @@ def urls_of(*schemes: str) -> Callable[[Any], None]:
     return check
 
 
+def check_native_urls(value: tuple[str, ...]) -> None:
+    """Checks that the value is a list of tcp:// URLs, or the word off."""
+    if value != ("off",):
+        urls_of("tcp")(value)
+
+
 def check_name(value: str) -> None:
     """Checks that a member's name can be written in --initial-cluster."""
     if not re.fullmatch(r"[^\s,=]([^,=]*[^\s,=])?", value):

@@ -397,3 +397,21 @@ def test_help_lists_every_option() -> None:
     text = flags_help()
     assert all(f"--{name}" in text for name in OPTIONS)
     assert max(map(len, text.splitlines())) <= 100
+
+
+TLS = "--listen-client-urls=https://127.0.0.1:2379 --cert-file=c --key-file=k"
+
+
+@pytest.mark.parametrize(("flags", "opens"), [
+    (TLS, True),
+    (f"{TLS} --client-cert-auth", False),
+    (f"{TLS} --trusted-ca-file=ca", False),
+    (f"{TLS} --client-cert-auth --listen-metrics-urls=http://127.0.0.1:2381", False),
+    (f"{TLS} --client-cert-auth --listen-zmq-urls=tcp://127.0.0.1:2382", True),
+    (f"{TLS} --client-cert-auth --zmq-key-file=k --zmq-allowed-keys-file=a", True),
+    (TLS.replace("2379", "2379,http://127.0.0.1:9") + " --client-cert-auth", True),
+    ("--listen-client-urls=unix:///run/private/socket", False),
+    ("--listen-zmq-urls=off", False),
+])
+def test_the_native_port_is_no_weaker_than_the_client_urls(flags: str, opens: bool) -> None:
+    assert load(*flags.split()).config.listen_zmq_urls == ("tcp://127.0.0.1:2382",) * opens
