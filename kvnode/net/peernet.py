@@ -36,7 +36,8 @@ from kvnode.base.clock import monotonic_us
 from kvnode.base.errors import ConfigError, DecodeError
 from kvnode.base.limits import ENTRY_BYTES_MAX, MIB
 from kvnode.net.endpoints import PeerEndpoints
-from kvnode.net.peers import Header, Incoming, PeerFrame, decode_header
+from kvnode.net.peers import Header, Incoming, PeerFrame, decode_header, split_reply
+from kvnode.net.router import binding
 from kvnode.net.senders import Refusal, Senders
 from kvnode.net.zmqlib import functions
 
@@ -166,19 +167,19 @@ class PeerNet(PeerLinks):
         self._format = 1
         self._router = self._context.socket(zmq.ROUTER)
         _set_common(self._router)
-        self._router.setsockopt(zmq.ROUTER_MANDATORY, 1)
         self._router.setsockopt(zmq.SNDHWM, QUEUE_BULK)
         self._endpoints = endpoints or PeerEndpoints()
-        for endpoint, url in {self._endpoints.for_bind(url): url for url in urls}.items():
-            try:
-                self._router.bind(endpoint)
-            except zmq.ZMQError as error:
-                self._router.close(0)
-                self._endpoints.close()
-                raise ConfigError(
-                    f"can't listen on {url}: {error.strerror}; stop what uses it, or set "
-                    "--listen-peer-urls"
-                ) from None
+        with binding(self._router):
+            for endpoint, url in {self._endpoints.for_bind(url): url for url in urls}.items():
+                try:
+                    self._router.bind(endpoint)
+                except zmq.ZMQError as error:
+                    self._router.close(0)
+                    self._endpoints.close()
+                    raise ConfigError(
+                        f"can't listen on {url}: {error.strerror}; stop what uses it, or set "
+                        "--listen-peer-urls"
+                    ) from None
         self._library = functions()
         super().__init__(SocketIO(self._library, self._router))
         self.gone: set[int] = set()
@@ -232,7 +233,7 @@ class PeerNet(PeerLinks):
         header = Header(kind, self.cluster, self.member, member, self.incarnation).encode()
         self.router.used = True
         try:
-            self._router.send_multipart([route, header, payload], zmq.NOBLOCK)
+            self._router.send_multipart([route, header + payload], zmq.NOBLOCK)
         except zmq.ZMQError:
             self.dropped += 1
 
@@ -331,11 +332,11 @@ def fetch_cluster(
             sock.send_multipart((request, b""))
         until = monotonic_us() + int(seconds * 1e6)
         while (left := until - monotonic_us()) > 0 and sock.poll(left // 1000 + 1):
-            parts = sock.recv_multipart()
+            parts = split_reply(sock.recv())
             try:
                 header = decode_header(parts[0])
             except DecodeError:
                 continue
-            if header.kind == PeerFrame.CLUSTER and len(parts) == 2:
+            if header.kind == PeerFrame.CLUSTER:
                 return header.cluster, parts[1]
         return None

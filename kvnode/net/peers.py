@@ -1,8 +1,9 @@
 """Frames between the members of a cluster, on the peer port.
 
 net/peernet transports these frames, and server/consensus writes and reads their payloads. A frame
-is a ZeroMQ message of two parts, header and payload. The first 40 bytes of the header are the same
-in every format, so a member can name a sender whose format it can't read.
+is a ZeroMQ message of two parts, header and payload. A reply on the same connection joins them into
+one part. The first 40 bytes of the header are the same in every format, so a member can name a
+sender whose format it can't read.
 
     0  char[4] "KVP1"
     4  u8   the format that the receiver must be able to read (base/versions), at least 1
@@ -203,6 +204,11 @@ def decode_header(data: bytes) -> Header:
     if not format or zero:
         raise DecodeError("a frame with a malformed header")
     return Header(kind, *ids)
+
+
+def split_reply(data: bytes) -> list[bytes]:
+    """Returns the header and the payload of a reply, which a ROUTER sends as one part."""
+    return [data[:HEADER_BYTES], data[HEADER_BYTES:]]
 
 
 def sender_of(data: bytes) -> int:

@@ -21,11 +21,14 @@ def frame(body: bytes, flags: int = 0) -> bytes:
 class Raw:
     """A connection that sends arbitrary bytes. `handshake=False` skips the ZMTP greeting."""
 
-    def __init__(self, port: int, handshake: bool = True, timeout: float = 5.0) -> None:
+    def __init__(
+        self, port: int, handshake: bool = True, timeout: float = 5.0, routing_id: bytes = b""
+    ) -> None:
         self.sock = socket.create_connection(("127.0.0.1", port), timeout=timeout)
         self.rest = b""
         if handshake:
             ready = b"\x05READY" + b"\x0bSocket-Type" + (6).to_bytes(4, "big") + b"DEALER"
+            ready += b"\x08Identity" + len(routing_id).to_bytes(4, "big") + routing_id
             self.sock.sendall(GREETING + frame(ready, COMMAND))
             self._take(64)
             self.read_frame()

@@ -18,7 +18,7 @@ from kvnode.base.errors import ConfigError
 from kvnode.base.versions import FORMAT
 from kvnode.net import peernet
 from kvnode.net.peernet import BULK_BYTES, PeerNet
-from kvnode.net.peers import Header, PeerFrame, decode_header
+from kvnode.net.peers import Header, PeerFrame, decode_header, split_reply
 from kvnode.raft import types
 from tests.support.process import free_ports, memory
 from tests.unit.test_peernet import CLUSTER, SECONDS_MAX, send, wait
@@ -159,7 +159,7 @@ def test_peer_with_a_newer_format_is_rejected_and_logged(
         end = time.monotonic() + SECONDS_MAX
         while not sock.poll(50):
             assert time.monotonic() < end and two.receive() == []
-    reply, why = sock.recv_multipart()
+    reply, why = split_reply(sock.recv())
     assert decode_header(reply).kind == PeerFrame.REFUSED and why.decode() == expected
     assert sum(expected in m and "member abc is refused" in m for m in caplog.messages) == 1
     sock.close(0)

@@ -9,7 +9,7 @@ from kvnode._core.net.sockets cimport EPOLLIN, EVENTS, epoll_event, epoll_wait
 from kvnode._core.net.zmqio cimport SocketIO
 from kvnode._core.shared.meters cimport P_RECEIVED, meter_add
 
-from kvnode.net.peers import Incoming
+from kvnode.net.peers import Incoming, split_reply
 
 cdef enum:
     LARGE_BYTES = 65536           # payloads of at least this size are not copied into libzmq
@@ -92,7 +92,10 @@ cdef class PeerLinks(Poller):
                 # Querying an idle socket would cost several system calls.
                 if not io.used or (parts := io.receive()) is None:
                     break
-                self.accept(parts.pop(0) if io is self.router else b"", parts, frames)
+                if io is self.router:
+                    self.accept(parts.pop(0), parts, frames)
+                else:
+                    self.accept(b"", split_reply(parts[0]), frames)
         for member, (_, _, io) in self.peers.items():
             if io.used:
                 self.on_monitor(member)

@@ -27,6 +27,7 @@ from kvnode.base.clock import monotonic_us
 from kvnode.base.failpoint import armed, hit
 from kvnode.base.limits import ENTRY_BYTES_MAX, PROPOSAL_BYTES_SOFT
 from kvnode.base.protocol import Limit
+from kvnode.net.router import binding
 from kvnode.net.zmqlib import functions
 from kvnode.server.gateway.openproposals import OPEN_BYTES_MAX, OWN_OPEN_MAX
 from kvnode.server.gateway.turns import Turns
@@ -72,11 +73,9 @@ class ZmqServer:
         context: zmq.Context[zmq.Socket[bytes]] = zmq.Context.instance()
         sock = context.socket(zmq.ROUTER)
         sock.setsockopt(zmq.LINGER, 200)
-        sock.setsockopt(zmq.ROUTER_MANDATORY, 1)
         sock.setsockopt(zmq.SNDHWM, 64)
         sock.setsockopt(zmq.RCVHWM, 1024)
         sock.setsockopt(zmq.MAXMSGSIZE, ENTRY_BYTES_MAX)
-        sock.setsockopt(zmq.HANDSHAKE_IVL, 5000)
         sock.setsockopt(zmq.TCP_KEEPALIVE, 1)
         sock.setsockopt(zmq.BACKLOG, 1024)
         sock.setsockopt(zmq.IPV6, 1)
@@ -85,10 +84,11 @@ class ZmqServer:
         )
         if self.keys is not None:
             self.keys.protect(sock, self.loop)
-        for url, fd in listeners.items():
-            # libzmq takes over the supervisor's listening socket.
-            sock.setsockopt(zmq.USE_FD, fd)
-            sock.bind(url)
+        with binding(sock):
+            for url, fd in listeners.items():
+                # libzmq takes over the supervisor's listening socket.
+                sock.setsockopt(zmq.USE_FD, fd)
+                sock.bind(url)
         return sock
 
     def run(self) -> None:
