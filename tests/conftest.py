@@ -15,6 +15,7 @@ import pytest
 from xdist.remote import Producer
 from xdist.scheduler import LoadScopeScheduling
 
+from kvnode._core.shared.connection_errors import rate_limit
 from tests.support.node import Node
 from tests.support.process import recent_output
 
@@ -28,6 +29,12 @@ BUILDS_ETCD = "tests/differential/test_differential.py"   # unless it is already
 NICE = 10
 LONG_SECONDS = 60     # expected duration of a long test, unless its mark gives one
 TIMEOUT_FACTOR = 10         # a test times out after this multiple of its duration
+
+
+@pytest.fixture(autouse=True)
+def fresh_log_limit() -> None:
+    """Keeps the errors of earlier tests from hiding this test's log lines."""
+    rate_limit.counts.clear()
 
 
 def scope(nodeid: str) -> str:

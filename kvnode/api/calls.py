@@ -11,19 +11,17 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Callable, Coroutine
 from typing import Any
 
 from google.protobuf.message import DecodeError, Message
 
 from kvnode._core.http2.pycalls import PyCall, PyStreams
+from kvnode._core.shared import connection_errors
 from kvnode.api.errors import Refused, refusal
 from kvnode.api.node import Node
 from kvnode.api.service import RPCS
 from kvnode.base.codes import Code, Grpc
-
-log = logging.getLogger("api")
 
 Handler = Callable[..., Message | None]
 
@@ -31,11 +29,17 @@ _tasks: set[asyncio.Task[Any]] = set()
 
 
 def spawn(work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
-    """Start a task and keep it alive until it is done. The loop holds only a weak reference."""
+    """Start a task that works for one client. An exception in it does not end the process."""
     task = asyncio.create_task(work)
-    _tasks.add(task)
-    task.add_done_callback(_tasks.discard)
+    _tasks.add(task)        # the loop holds only a weak reference
+    task.add_done_callback(_on_task_done)
     return task
+
+
+def _on_task_done(task: asyncio.Task[Any]) -> None:
+    _tasks.remove(task)
+    if not task.cancelled() and (error := task.exception()) and not isinstance(error, Refused):
+        connection_errors.report(error)
 
 
 class Reply:
@@ -71,8 +75,8 @@ class Reply:
                 self.end(response.SerializeToString())
         except Refused as refused:
             self.refuse(refused)
-        except Exception:
-            log.exception("a handler failed")
+        except Exception as error:
+            connection_errors.report(error)
             self.refuse(Refused(Grpc.INTERNAL, "kvnode: the handler failed, see the node's log"))
 
     def then(self, step: Handler) -> Callable[..., None]:

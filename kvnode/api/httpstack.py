@@ -20,11 +20,12 @@ import re
 from collections.abc import Callable
 from http import HTTPStatus
 from importlib import import_module
+from types import ModuleType
 from typing import Any
 
 import h11
 
-from kvnode._core.shared import meters
+from kvnode._core.shared import connection_errors, meters
 from kvnode.api.asgi import App, Message, Receive, Scope, Send, http_scope, text_response
 from kvnode.api.calls import spawn
 from kvnode.api.jsongateway import body_bytes_max, body_too_large
@@ -221,11 +222,7 @@ class Connection(asyncio.Protocol):
         spawn(self.exchange.run(app))
 
     async def _become_websocket(self, request: h11.Request) -> None:
-        """Hand the transport to the WebSocket protocol, which parses the headers again."""
-
-        async def app(scope: Scope, receive: Receive, send: Send) -> None:
-            await self.app({**scope, "common_name": self.user}, receive, send)
-
+        """Load the WebSocket protocol, and hand the transport over to it."""
         try:
             module = await asyncio.to_thread(import_module, "kvnode.api.websocket")
         except Exception:
@@ -233,7 +230,15 @@ class Connection(asyncio.Protocol):
             self.draining = True
         if self.draining or self.transport.is_closing():
             self.transport.abort()
-            return
+        else:
+            connection_errors.guarded(self._hand_over, self.transport.abort)(module, request)
+
+    def _hand_over(self, module: ModuleType, request: h11.Request) -> None:
+        """Start the WebSocket protocol. It parses the headers again, and resumes reading."""
+
+        async def app(scope: Scope, receive: Receive, send: Send) -> None:
+            await self.app({**scope, "common_name": self.user}, receive, send)
+
         self.connections.discard(self)
         protocol = module.WebSocket(app, self.body_bytes_max, self.connections)
         protocol.connection_made(self.transport)
@@ -241,7 +246,6 @@ class Connection(asyncio.Protocol):
         lines = [b"GET %s HTTP/1.1" % request.target, b"upgrade: websocket"]
         lines += [b"%s: %s" % item for item in request.headers if item[0] != b"upgrade"]
         protocol.data_received(b"\r\n".join([*lines, b"", b""]))
-        self.transport.resume_reading()
 
     def on_responded(self, keep_alive: bool) -> None:
         """Continue with the next request, or close the connection."""
@@ -261,7 +265,8 @@ class Connection(asyncio.Protocol):
         """Replace the connection's timer, or just cancel it if `then` is None."""
         if self.timer is not None:
             self.timer.cancel()
-        self.timer = None if then is None else self.loop.call_later(seconds, then)
+        self.timer = None if then is None else self.loop.call_later(
+            seconds, connection_errors.guarded(then, self.transport.abort))
 
     def refuse(self, status: int) -> None:
         """Send an error for a request that is malformed or can't be completed, and close."""
@@ -327,8 +332,8 @@ class Exchange:
     async def run(self, app: App) -> None:
         try:
             await app(self.scope, self.receive, self.send)
-        except Exception:
-            log.exception("a request over HTTP/1.1 failed")
+        except Exception as error:
+            connection_errors.report(error)
         if not self.responded and not self.disconnected:
             self.connection.refuse(499 if self.connection.eof else 500)
 

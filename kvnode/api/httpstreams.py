@@ -10,14 +10,11 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
-import logging
 
 from kvnode._core.http2.webcalls import WebCall
-from kvnode._core.shared import meters
+from kvnode._core.shared import connection_errors, meters
 from kvnode.api.asgi import App, Message, http_scope, text_response
 from kvnode.base.limits import HTTP_STALL_SECONDS
-
-log = logging.getLogger("gateway")
 
 
 class Exchange:
@@ -78,8 +75,8 @@ async def serve(call: WebCall, app: App) -> None:
     scope = http_scope("https", call.method, call.target, call.headers, call.name.decode())
     try:
         await app(scope, exchange.receive, exchange.send)
-    except Exception:
-        log.exception("a request over HTTP/2 failed")
+    except Exception as error:
+        connection_errors.report(error)
         if not exchange.started:
             response = text_response(500, "Internal Server Error")
             await response(scope, exchange.receive, exchange.send)

@@ -25,6 +25,7 @@ from functools import cached_property
 from typing import Any
 
 from kvnode._core.http2.webcalls import WebCall
+from kvnode._core.shared.connection_errors import guarded
 from kvnode.api import httpstreams
 from kvnode.api.asgi import App
 from kvnode.api.calls import spawn
@@ -70,7 +71,7 @@ class HttpServer:
                 connection.data_received(first)
 
         transport.pause_reading()
-        self.app.add_done_callback(on_loaded)
+        self.app.add_done_callback(guarded(on_loaded, transport.abort))
 
     async def serve_http2(self, call: WebCall) -> None:
         """Respond to a request that arrived over HTTP/2."""
@@ -87,4 +88,4 @@ class HttpServer:
         """Close idle connections now, and the others after their current response."""
         self.closing = True
         for connection in list(self.connections):
-            connection.shutdown()
+            guarded(connection.shutdown, connection.transport.abort)()

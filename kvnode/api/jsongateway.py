@@ -25,13 +25,13 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
-import logging
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import closing, suppress
 
 from google.protobuf.message import Message
 
+from kvnode._core.shared.connection_errors import log
 from kvnode.api import asgi, jsonmap
 from kvnode.api.asgi import JSON, DisconnectedError, Receive, Response, Scope, Send
 from kvnode.api.errors import Refused
@@ -47,8 +47,6 @@ THREAD_BYTES = 64 * limits.KIB
 
 SMALL_LIMIT = 10
 """A Range that is limited to this many keys is not streamed."""
-
-log = logging.getLogger("gateway")
 
 _GROUPS = (
     ("kv", "etcdserverpb.KV", ""),

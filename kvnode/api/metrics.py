@@ -338,6 +338,8 @@ def _gateways(out: Section) -> None:
             "Clients disconnected for sending without reading their responses.", "clients_ended")
     counter("kvnode_logins_refused_total",
             "Logins refused for a wrong user name or password.", "logins_refused")
+    counter("kvnode_connection_errors_total",
+            "Errors that ended a call or a connection of a client or peer.", "connection_errors")
 
 
 def _grpc(out: Section, readings: Readings) -> None:

@@ -6,6 +6,7 @@ long. The node's processes are forked from this one, so they inherit the patches
 | variable | what it changes |
 |---|---|
 | KVNODE_TEST_APPLY_BUG=OLD:NEW | the first entry with OLD in it is applied with NEW instead |
+| KVNODE_TEST_CONNECTION_BUG=TEXT | HTTP/1.1 input or a login name with TEXT in it raises |
 | KVNODE_TEST_LEASE_CHECKPOINT_SECONDS | how often remaining lease TTLs are written to the log |
 | KVNODE_TEST_LOG_KEPT_BYTES | how much of the log is kept for members that are behind |
 | KVNODE_TEST_MAP_BYTES | address space reserved for the map |
@@ -43,6 +44,21 @@ def apply_bug(text: str) -> None:
 
     Pending.take = take     # type: ignore[method-assign]
     applier.points = lambda: frozenset({"apply-bug"})    # disable the fast path, which skips take
+
+
+def connection_bug(text: str) -> None:
+    from kvnode.api.httpstack import Connection
+    from kvnode.server.gateway.users import Users
+
+    def broken(method: Callable[..., None]) -> Callable[..., None]:
+        def run(self: object, *arguments: object) -> None:
+            assert text not in repr(arguments[0]), "an injected bug"
+            method(self, *arguments)
+
+        return run
+
+    Connection.data_received = broken(Connection.data_received)  # type: ignore[method-assign]
+    Users.log_in = broken(Users.log_in)  # type: ignore[method-assign]
 
 
 def format(text: str) -> None:
@@ -86,8 +102,8 @@ def no_window(_: str) -> None:
 CHANGES: dict[str, Callable[[str], None]] = {
     f"KVNODE_TEST_{change.__name__.upper()}": change
     for change in (
-        apply_bug, format, lease_checkpoint_seconds, log_kept_bytes, map_bytes, no_checkpoint_sync,
-        no_window,
+        apply_bug, connection_bug, format, lease_checkpoint_seconds, log_kept_bytes, map_bytes,
+        no_checkpoint_sync, no_window,
     )
 }
 

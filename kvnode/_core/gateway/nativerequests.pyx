@@ -23,6 +23,8 @@ from kvnode._core.net.zmqfn cimport ZMQ_DONTWAIT_, ZMQ_SRCFD_, zmq_msg
 from kvnode._core.shared.codes cimport *
 from kvnode._core.shared.meters cimport M_CLIENTS_ENDED, meter_add
 
+from kvnode._core.shared import connection_errors
+
 
 cdef class NativeRequests:
     """Turns the messages on the socket of `conns` into requests."""
@@ -75,7 +77,11 @@ cdef class NativeRequests:
                 if bad:
                     t.fail(c, CODE_MALFORMED, b"a message must be exactly one frame")
                 else:
-                    self.on_message(c, <const uint8_t *> t.z.data(&body), t.z.size(&body))
+                    try:
+                        self.on_message(c, <const uint8_t *> t.z.data(&body), t.z.size(&body))
+                    except Exception as error:
+                        connection_errors.report(error)
+                        t.disconnect(c)
             t.z.close(&body)
             t.z.close(&ident)
         return most

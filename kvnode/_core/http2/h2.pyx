@@ -44,6 +44,8 @@ from kvnode._core.http2.streams cimport (
 )
 from kvnode._core.shared.meters cimport M_CLIENTS_ENDED, meter_add
 
+from kvnode._core.shared import connection_errors
+
 cdef extern from *:
     """
     #include <nghttp2/nghttp2.h>
@@ -366,7 +368,10 @@ cdef class Http2(PyStreams):
         if self.dirty:
             dirty, self.dirty = self.dirty, []
             for c in dirty:
-                (<Connection> c).write_output()
+                try:
+                    (<Connection> c).write_output()
+                except Exception as error:
+                    (<Connection> c).fail(error)
         return 0
 
     def tick(self) -> None:
@@ -807,6 +812,13 @@ cdef class Connection:
         self.closing = True
         self.close_us = 0
         self.transport.close()
+        return 0
+
+    cdef int fail(self, error) except -1:
+        """Reports an error of this connection and aborts it."""
+        connection_errors.report(error)
+        self.closing = self.write_paused = True
+        self.transport.abort()
         return 0
 
     cdef void send_goaway(self, uint32_t code, bytes reason) noexcept:

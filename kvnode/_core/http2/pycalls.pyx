@@ -11,7 +11,6 @@ Invariants:
 """
 
 import binascii
-import logging
 
 from cpython.bytes cimport PyBytes_FromStringAndSize
 
@@ -20,7 +19,7 @@ from kvnode._core.bytes.slices cimport slice_of
 from kvnode._core.http2.calls cimport GRPC_INTERNAL, PREFIX_BYTES, Methods
 from kvnode._core.http2.streams cimport metadata_of, write_prefix
 
-log = logging.getLogger("gateway")
+from kvnode._core.shared import connection_errors
 
 
 cdef dict decode_metadata(list pairs):
@@ -87,8 +86,8 @@ cdef class PyCall:
         try:
             if callback is not None:
                 callback(*arguments)
-        except Exception:
-            log.exception("a handler failed", extra={"fields": {"method": self.path}})
+        except Exception as error:
+            connection_errors.report(error)
             self.finish(GRPC_INTERNAL, "kvnode: internal error, see the log of this member")
         return 0
 
@@ -255,8 +254,8 @@ cdef class LocalCall(LocalClient):
     def run(self, callback, *arguments):
         try:
             callback(*arguments)
-        except Exception:
-            log.exception("a callback of a local call failed")
+        except Exception as error:
+            connection_errors.report(error)
             self.cancel()
 
 

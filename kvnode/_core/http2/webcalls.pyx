@@ -11,14 +11,12 @@ Invariants:
      stream, so no client mistakes it for a complete one.
 """
 
-import logging
-
 from libc.stdint cimport UINT64_MAX, uint8_t
 
 from kvnode._core.http2.calls cimport GRPC_OK, Call, Methods
 from kvnode._core.http2.streams cimport Route, Stream, Streams, metadata_of
 
-log = logging.getLogger("gateway")
+from kvnode._core.shared import connection_errors
 
 HOP_BY_HOP = frozenset((b"connection", b"keep-alive", b"transfer-encoding", b"upgrade"))
 """Headers that HTTP/2 forbids."""
@@ -118,8 +116,8 @@ cdef class WebCalls(Methods):
         self.open[call.number] = c
         try:
             self.handler(c)
-        except Exception:
-            log.exception("a request failed")
+        except Exception as error:
+            connection_errors.report(error)
             c.abort()
         return 0
 

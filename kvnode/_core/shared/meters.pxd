@@ -49,6 +49,7 @@ cdef enum:
     M_CLIENTS_ENDED = 59
     M_SCRAPES = 60
     M_LOGINS_REFUSED = 61
+    M_CONNECTION_ERRORS = 62      # consensus too
 
     M_RESTARTS = 64               # supervisor
     M_DEAD_CPU_US = 65            # CPU time of children that have exited

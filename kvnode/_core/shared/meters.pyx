@@ -234,7 +234,7 @@ SLOT = {
     "grpc_connections": M_GRPC_CONNECTIONS, "http_requests": M_HTTP_REQUESTS,
     "clients_ended": M_CLIENTS_ENDED, "logins_refused": M_LOGINS_REFUSED,
     "hash_comparisons": M_HASH_COMPARISONS, "hash_mismatches": M_HASH_MISMATCHES,
-    "quarantines": M_QUARANTINES,
+    "quarantines": M_QUARANTINES, "connection_errors": M_CONNECTION_ERRORS,
     "restarts": M_RESTARTS, "dead_cpu_us": M_DEAD_CPU_US,
     "installing": M_INSTALLING, "promoted": M_PROMOTED, "not_promoted": M_NOT_PROMOTED,
     "put_bytes": M_PUT_BYTES, "freed": M_FREED, "freed_at": M_FREED_AT, "scrapes": M_SCRAPES,

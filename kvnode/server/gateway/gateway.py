@@ -21,6 +21,7 @@ import logging
 import os
 import signal
 import sys
+from typing import Any
 
 import uvloop
 
@@ -31,6 +32,7 @@ from kvnode._core.gateway.grpckv import GrpcResponseWriter
 from kvnode._core.gateway.proposer import Proposer
 from kvnode._core.gateway.readqueue import ReadQueue
 from kvnode._core.gateway.responses import OwnResponses, ResponseWriters
+from kvnode._core.shared import connection_errors
 from kvnode._core.shared.counters import QUARANTINE, READING, SharedCounters
 from kvnode.base.clock import random_u64
 from kvnode.base.codes import Code, Kind
@@ -422,11 +424,16 @@ class Gateway:
         if self.counters.get(QUARANTINE) and not self.quarantined:
             self.turns.soon()     # an applier that can't write its quarantine mark sends no frame
 
-    def on_exception(self, loop: asyncio.AbstractEventLoop, context: dict[str, object]) -> None:
-        """Exit after a programming error. The supervisor starts a new gateway."""
-        error = context.get("exception")
-        cause = error if isinstance(error, Exception) else None
-        log.critical("the gateway is exiting after an unexpected error", exc_info=cause)
+    def on_exception(self, loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
+        """Close the connection whose callback has failed. After any other error, shared state may
+        be broken, so the gateway exits and the supervisor starts a new one."""
+        error = context.get("exception") or RuntimeError(context["message"])
+        if "transport" in context:
+            connection_errors.report(error)
+            if context["transport"] is not None:
+                context["transport"].abort()
+            return
+        log.critical("the gateway is exiting after an unexpected error", exc_info=error)
         self.failed = True
         loop.stop()
 

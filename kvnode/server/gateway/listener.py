@@ -17,19 +17,17 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
-import logging
 import socket
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from kvnode._core.http2.h2 import Connection, Http2
+from kvnode._core.shared.connection_errors import log
 from kvnode.base.peercert import named_user
 from kvnode.base.ports import has_tls
 
 if TYPE_CHECKING:
     from kvnode.net.certificates import Certificates
-
-log = logging.getLogger("gateway")
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 WRITE_HIGH = 131072

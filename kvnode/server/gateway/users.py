@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 from kvnode._core.gateway.admission import Admission, Login
 from kvnode._core.mvcc.ranges import RangeReader
 from kvnode._core.shared import meters
+from kvnode._core.shared.connection_errors import guarded
 from kvnode._core.shared.counters import QUARANTINE, SharedCounters
 from kvnode.base.codes import USER_NOBODY, USER_UNKNOWN, USER_UNRESOLVED, Code
 from kvnode.base.config import Config
@@ -112,7 +113,8 @@ class Users(StoredUsers):
                 done(code, token, number)
 
         stored = found.record.password if found is not None else None
-        if not self.passwords.check(password, stored or None, checked):
+        on_checked = guarded(checked, lambda: done(Code.UNAVAILABLE, "", 0))
+        if not self.passwords.check(password, stored or None, on_checked):
             done(Code.TOO_MANY_REQUESTS, "", 0)
 
     def hash_password(self, password: str, done: Callable[[bytes], None]) -> bool:

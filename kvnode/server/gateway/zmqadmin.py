@@ -5,6 +5,7 @@ Caller: server/gateway/zmqserver.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
@@ -16,6 +17,7 @@ from kvnode._core.gateway.admission import Admission
 from kvnode._core.gateway.conns import Conns
 from kvnode._core.gateway.leasecalls import LeaseCalls
 from kvnode._core.gateway.proposer import Proposer
+from kvnode._core.shared.connection_errors import guarded
 from kvnode._core.shared.counters import QUARANTINE
 from kvnode.api.routes import NATIVE_HANDLERS, serve_native
 from kvnode.base.clock import random_u64
@@ -26,6 +28,14 @@ from kvnode.net.native import ITEM_BYTES
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.server.gateway.keepalives import FRAME_OF
 from kvnode.server.gateway.member import Member
+
+
+def _guarded(
+    conns: Conns, conn: int, generation: int, work: Callable[..., None]
+) -> Callable[..., None]:
+    """Return a callback that runs `work`, and closes the connection if that raises."""
+    text = b"internal error, see the log of this member"
+    return guarded(work, partial(conns.reject, conn, generation, Code.UNAVAILABLE, text))
 
 
 @dataclass
@@ -40,6 +50,9 @@ class Handshake:
 
     def reject(self, code: int, detail: str = "") -> None:
         self.conns.reject(self.conn, self.generation, code, detail.encode())
+
+    def guarded(self, step: Callable[..., None]) -> Callable[..., None]:
+        return _guarded(self.conns, self.conn, self.generation, step)
 
     def start(self, body: bytes) -> None:
         try:
@@ -56,7 +69,7 @@ class Handshake:
             # The client can request the status. For anything else it must log in again later.
             self.find_session(USER_INVALID)
         else:
-            self.member.barrier(self.log_in)
+            self.member.barrier(self.guarded(self.log_in))
 
     def log_in(self, code: int) -> None:
         """Identify the user after a read barrier. Without authentication, everyone is anonymous."""
@@ -65,7 +78,7 @@ class Handshake:
         if code:
             self.reject(code, "can't look up the user")
         elif not hello.token:
-            users.log_in(hello.user, hello.password, self.on_login)
+            users.log_in(hello.user, hello.password, self.guarded(self.on_login))
         elif user >= USER_OLD:
             self.reject(Code.INVALID_AUTH_TOKEN)
         else:
@@ -93,7 +106,7 @@ class Handshake:
             # The next steps need a leader. The client can try another member.
             self.reject(Code.NO_LEADER, "this member sees no leader")
         elif hello.session:
-            member.barrier(self.find_session_again)     # this member may be lagging
+            member.barrier(self.guarded(self.find_session_again))     # this member may be lagging
         else:
             self.open_session()
 
@@ -117,7 +130,8 @@ class Handshake:
                 self.accept(session)
 
         body = kvnodepb.SessionOpen(session=session, client_name=self.hello.client_name[:64])
-        self.member.requests.propose(Kind.SESSION_OPEN, body.SerializeToString(), done, self.user)
+        self.member.requests.propose(
+            Kind.SESSION_OPEN, body.SerializeToString(), self.guarded(done), self.user)
 
     def accept(self, session: int) -> None:
         config, cluster = self.member.start.config, self.member.cluster
@@ -156,9 +170,10 @@ class ZmqAdmin:
         for name, conn, generation, *arguments in events:
             if name == "hello":
                 hello = Handshake(self.conns, conn, generation, self.member, self.batch_bytes_max)
-                hello.start(*arguments)
+                hello.guarded(hello.start)(*arguments)
             elif name == "request":
-                self.on_request(conn, generation, *arguments)
+                on_request = _guarded(self.conns, conn, generation, self.on_request)
+                on_request(conn, generation, *arguments)
 
     def on_request(
         self, conn: int, generation: int, rid: int, size: int, kind: int, body: bytes, user: int
@@ -184,6 +199,8 @@ class ZmqAdmin:
 
         if self.admission.admit(user, need):
             # This member's map may be lagging, so check again after a read barrier.
-            self.member.barrier(lambda code: execute(code or self.admission.admit(user, need)))
+            self.member.barrier(_guarded(
+                self.conns, conn, generation,
+                lambda code: execute(code or self.admission.admit(user, need))))
         else:
             execute(Code.OK)

@@ -11,16 +11,14 @@ A response has six: version, id, 200 or 400, reason, user, and metadata.
 from __future__ import annotations
 
 import asyncio
-import logging
 
 import zmq
 from zmq.utils import z85
 
+from kvnode._core.shared.connection_errors import log
 from kvnode.base.curvekeys import read_key, read_keys
 from kvnode.base.errors import ConfigError
 from kvnode.base.filestate import file_state
-
-log = logging.getLogger("gateway")
 
 ZAP_URL = "inproc://zeromq.zap.01"
 DOMAIN = b"kvnode"
