@@ -11,12 +11,15 @@ cleanly, all within STOP_SECONDS.
 
 Invariants:
   1. No child outlives the supervisor (PR_SET_PDEATHSIG in each child).
-  2. A child that dies is restarted at once. The node stops instead if the child has failed
-     RESTARTS_MAX times within RESTARTS_SECONDS, has crashed in the map FAULTS_MAX times and can't
-     be quarantined, or exits with EXIT_FATAL. The node also stops when its member is removed. The
-     exit status is then 0, as in etcd, so that a service manager does not restart it.
+  2. A child that dies is restarted at once. The node stops instead if a child exits with
+     EXIT_FATAL, if consensus or the applier has failed RESTARTS_MAX times within RESTARTS_SECONDS,
+     or if the applier has crashed in the map FAULTS_MAX times and can't be quarantined. The node
+     also stops when its member is removed. The exit status is then 0, as in etcd, so that a service
+     manager does not restart it.
   3. Children first start with `restart=False`: the applier rolls its map back to the last
      checkpoint, unless it was closed cleanly. Later starts have `restart=True`.
+  4. Crashes of a gateway never stop or quarantine the member, because a client may be their cause.
+     A gateway that keeps crashing is restarted after a pause that doubles each time.
 """
 
 from __future__ import annotations
@@ -73,6 +76,10 @@ STOP_SECONDS = 5.0
 RESTARTS_MAX = 6
 RESTARTS_SECONDS = 10.0
 FAULTS_MAX = 3
+PAUSE_SECONDS_MIN = 0.05
+PAUSE_SECONDS_MAX = 5.0
+NO_FAILURES = (-signal.SIGKILL, EXIT_NO_SPACE, EXIT_AGAIN)
+"""SIGKILL comes from an operator or the OOM killer, and a full disk may have space again later."""
 
 
 @dataclass
@@ -87,6 +94,15 @@ class Child:
     alive: bool = False
     deaths: list[float] = field(default_factory=list)
     faults: int = 0
+    start_at: float = 0.0
+    """When the process was started, or will be if there is none."""
+    next_pause_seconds: float = 0.0
+
+    def back_off(self, now: float) -> float:
+        """Returns the seconds to wait after a crash: none if the process had run for long."""
+        pause = self.next_pause_seconds if now - self.start_at < RESTARTS_SECONDS else 0.0
+        self.next_pause_seconds = min(max(2 * pause, PAUSE_SECONDS_MIN), PAUSE_SECONDS_MAX)
+        return pause
 
     @property
     def title(self) -> str:
@@ -222,7 +238,6 @@ class Supervisor:
             alive_seconds=self.manager.watchdog_seconds / 4,
         )
         main = import_module(f"kvnode.server.{child.role}.{child.role}").main
-        child.ready = False
         child.process = Process(partial(main, start), partial(self._release, child, read_fd))
         os.close(write_fd)
         child.status_fd = read_fd
@@ -277,6 +292,7 @@ class Supervisor:
         assert status is not None
         self._close_status(child)
         child.process = None
+        child.ready = False
         if status == EXIT_REMOVED:
             # systemd treats an exit before READY=1 as a failure and would restart the node.
             self.manager.notify("READY=1")
@@ -289,27 +305,34 @@ class Supervisor:
             self.exit_status = 1
             self.stopping = True
             return
-        log.warning("a process died, starting it again", extra={"fields": fields})
+        now = time.monotonic()
+        pause = child.back_off(now) if child.role == "gateway" and status not in NO_FAILURES else 0
+        child.start_at = now + pause
+        log.warning("a process died, starting it again",
+                    extra={"fields": fields | {"pause-seconds": pause}})
         meters.add(meters.SLOT["restarts"])
         used = resource.getrusage(resource.RUSAGE_CHILDREN)
         meters.put(meters.SLOT["dead_cpu_us"], int((used.ru_utime + used.ru_stime) * 1e6))
         failpoint.hit("death")
-        self.start(child, restart=True)
-        failpoint.hit("restarted")
+
+    def restart_due(self) -> float | None:
+        """Restarts the children whose pause is over. Returns the seconds until the next is due."""
+        now = time.monotonic()
+        for child in self.children:
+            if child.process is None and child.start_at <= now:
+                self.start(child, restart=True)
+                failpoint.hit("restarted")
+        return min((c.start_at - now for c in self.children if c.process is None), default=None)
 
     def _reason_to_stop(self, child: Child, status: int) -> str:
-        """Returns why restarting the child can't help, or "" if it can.
-
-        A SIGKILL comes from outside (an operator or the OOM killer), so it does not count as a
-        failure. Neither does a full disk, which may have space again later.
-        """
+        """Returns why restarting the child can't help, or "" if it can."""
         if status == EXIT_FATAL:
             return "a process reported that it can't run, see the line above"
-        if status in (-signal.SIGKILL, EXIT_NO_SPACE, EXIT_AGAIN):
+        if status in NO_FAILURES or child.role == "gateway":
             return ""
         now = time.monotonic()
         child.deaths = [t for t in child.deaths if now - t < RESTARTS_SECONDS] + [now]
-        if status in (-signal.SIGSEGV, -signal.SIGBUS) and child.role != "consensus":
+        if status in (-signal.SIGSEGV, -signal.SIGBUS) and child.role == "applier":
             child.faults += 1
             if child.faults >= FAULTS_MAX and self._quarantine(child):
                 return ""
@@ -339,8 +362,6 @@ class Supervisor:
         for other in self.children:
             other.faults = 0
             other.deaths.clear()
-            if other.role == "applier" and other is not child and other.process is not None:
-                other.process.send(signal.SIGKILL)
         return True
 
     # --- running and stopping -------------------------------------------------------------------
@@ -358,7 +379,9 @@ class Supervisor:
             failpoint.hit("started")
         while not self.stopping:
             # Take one event per turn, because a restarted child reuses descriptor numbers.
-            ((fd, _),) = self.poll.poll(maxevents=1)
+            if not (events := self.poll.poll(self.restart_due(), maxevents=1)):
+                continue
+            ((fd, _),) = events
             self.stopping = fd == wake_read
             for child in self.children:
                 if fd == child.status_fd:

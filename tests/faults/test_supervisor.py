@@ -10,6 +10,9 @@ from pathlib import Path
 import pytest
 
 from kvnode.client.client import Client
+from kvnode.server.supervisor import RESTARTS_MAX, RESTARTS_SECONDS, Child
+from tests.support.cluster import Cluster, serving
+from tests.support.linear import wait_until
 from tests.support.node import Node
 from tests.support.process import descendants
 
@@ -55,3 +58,24 @@ def test_supervisor_runs_as_pid_1(tmp_path: Path) -> None:
         node.kill_process("gateway")
         assert client.get(b"k").value == b"v"
         os.kill(descendants(node.pid)[0], signal.SIGTERM)    # unshare does not forward signals
+
+
+def test_a_member_keeps_voting_while_its_gateway_keeps_crashing(tmp_path: Path) -> None:
+    with serving(Cluster(tmp_path, 2)) as cluster:
+        victim, other = cluster.nodes
+        before, killed = victim.process_ids(), [None]
+        with Client(other.endpoint, timeout=60) as client:
+            for _ in range(RESTARTS_MAX + 1):
+                wait_until("a gateway", lambda: victim.process_ids().get("gateway-0") not in killed)
+                killed.append(victim.process_ids()["gateway-0"])
+                os.kill(killed[-1], signal.SIGSEGV)
+                client.put(b"k", b"v")      # needs both members
+        with Client(victim.endpoint, timeout=60) as client:
+            assert client.get(b"k").version == RESTARTS_MAX + 1
+        assert all(victim.process_ids()[role] == before[role] for role in ("consensus", "applier"))
+
+
+def test_the_pause_doubles_until_a_gateway_has_run_for_long() -> None:
+    child = Child("gateway")
+    assert [child.back_off(1) for _ in range(10)] == [0, 0.05, 0.1, 0.2, 0.4, 0.8, 1.6, 3.2, 5, 5]
+    assert child.back_off(RESTARTS_SECONDS) == 0
