@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import difflib
 from collections.abc import Mapping, Sequence
+from itertools import pairwise
 from typing import Any, NamedTuple
 
 from kvnode.base.config import OPTIONS, Config, complete, parse_flag
@@ -20,6 +21,7 @@ from kvnode.base.foreign import FEATURE_GATES, INERT, OLD_PREFIX, REFUSED, SECTI
 CONFIG_FILE = "config-file"
 PREFIXES = ("KVNODE_", "ETCD_")
 SECRETS = frozenset({"discovery-password", "discovery-user"})   # the user may be NAME:PASSWORD
+HIDDEN = "(hidden)"
 # Prefixes of variables that other code reads.
 _OTHER_VARIABLES = (
     "KVNODE_ENDPOINTS", "KVNODE_TOKEN", "KVNODE_CURVE", "KVNODE_EXT", "KVNODE_SANITIZE",
@@ -44,7 +46,19 @@ class Loaded(NamedTuple):
     def shown(self) -> dict[str, Any]:
         """Returns the value of each flag, with passwords hidden."""
         values = {name: getattr(self.config, name.replace("-", "_")) for name in self.origin}
-        return values | {name: "(hidden)" for name in SECRETS if values[name]}
+        return values | {name: HIDDEN for name in SECRETS if values[name]}
+
+
+def without_secrets(command: Sequence[str]) -> list[str]:
+    """Returns a command line with the values of SECRETS hidden."""
+    shown = []
+    for before, word in pairwise(["", *command]):
+        flag, equals, _ = word.partition("=")
+        if before.lstrip("-") in SECRETS:
+            shown.append(HIDDEN)
+        else:
+            shown.append(f"{flag}={HIDDEN}" if equals and flag.lstrip("-") in SECRETS else word)
+    return shown
 
 
 def load_config(arguments: Sequence[str], environ: Mapping[str, str]) -> Loaded:

@@ -46,6 +46,7 @@ from kvnode._core.shared.counters import APPLIED, OTHERS, QUARANTINE, SharedCoun
 from kvnode.base import failpoint
 from kvnode.base.clock import random_u64
 from kvnode.base.config import Config
+from kvnode.base.configload import without_secrets
 from kvnode.base.curvekeys import read_keys
 from kvnode.base.errors import CallerError, ConfigError, DiskError
 from kvnode.base.ports import parse_url
@@ -233,7 +234,7 @@ class Supervisor:
             client_listeners=_descriptors(self.listeners["client"]),
             http_listeners=_descriptors(self.listeners["http"]),
             metrics_listeners=_descriptors(self.listeners["metrics"]),
-            command=sys.argv,
+            command=without_secrets(sys.argv),
             # Every child then reports at least twice per watchdog period.
             alive_seconds=self.manager.watchdog_seconds / 4,
         )
@@ -427,7 +428,7 @@ def _set_title(config: Config) -> None:
     flags, because scripts and audits look for them."""
     program = os.path.basename(sys.argv[0])
     if program == "etcd":
-        setproctitle.setproctitle(" ".join([program, *sys.argv[1:]]))
+        setproctitle.setproctitle(" ".join([program, *without_secrets(sys.argv[1:])]))
         setproctitle.setthreadtitle(program)
     else:
         data = os.path.abspath(config.data_dir)

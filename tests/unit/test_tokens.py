@@ -74,14 +74,14 @@ def test_each_method_signs_and_verifies(tmp_path: Path, method: str) -> None:
     options = write_keys(tmp_path, method)
     made = tokens(options)
     code, token = given(made)
-    assert (code, made.user_of(token)) == (Code.OK, 5)
-    assert made.user_of(token[:-4] + b"AAAA") == USER_INVALID
+    assert (code, made.login_of(token).user) == (Code.OK, 5)
+    assert made.login_of(token[:-4] + b"AAAA").user == USER_INVALID
     if method[:2] not in ("RS", "PS"):      # generating another RSA key would take a second
         other = tokens(write_keys(tmp_path, method, "other"))
-        assert other.user_of(token) == USER_INVALID
+        assert other.login_of(token).user == USER_INVALID
     if "pub-key" in options:
         only = tokens({name: options[name] for name in ("sign-method", "pub-key")})
-        assert (given(only)[0], only.user_of(token)) == (Code.VERIFY_ONLY, 5)
+        assert (given(only)[0], only.login_of(token).user) == (Code.VERIFY_ONLY, 5)
 
 
 def test_claims(tmp_path: Path) -> None:
@@ -92,13 +92,13 @@ def test_claims(tmp_path: Path) -> None:
 
     def user(method: str = "HS256", **claims: Any) -> int:
         wanted = {name: value for name, value in (good | claims).items() if value is not None}
-        return made.user_of(jwt.encode(wanted, secret, method).encode())
+        return made.login_of(jwt.encode(wanted, secret, method).encode()).user
 
     assert user() == user(exp=None) == user(iat=time.time() + 99) == 5
     assert user(revision=0) == 5 | USER_OLD
     assert user(username="eve") == USER_UNKNOWN
     assert {user(username=None), user(revision=None), user(exp=1), user("HS512"),
-            made.user_of(jwt.encode(good, "", "none").encode())} == {USER_INVALID}
+            made.login_of(jwt.encode(good, "", "none").encode()).user} == {USER_INVALID}
 
 
 def test_changed_key_is_reloaded(tmp_path: Path) -> None:
@@ -110,12 +110,12 @@ def test_changed_key_is_reloaded(tmp_path: Path) -> None:
     assert old in made.admission.logins
     Path(options["priv-key"]).write_text("half a file")
     made.tick(0)
-    assert made.user_of(old) == 5
+    assert made.login_of(old).user == 5
     key_of.cache_clear()
     write_keys(tmp_path, "ES256")
     made.tick(0)
-    assert not made.admission.logins and made.user_of(old) == USER_INVALID
-    assert made.user_of(given(made)[1]) == 5
+    assert not made.admission.logins and made.login_of(old).user == USER_INVALID
+    assert made.login_of(given(made)[1]).user == 5
 
 
 @pytest.mark.parametrize("text", [

@@ -5,7 +5,8 @@ from kvnode._core.mvcc.ranges import RangeReader
 class Login:
     user: int
     used: bool
-    def __init__(self, user: int) -> None: ...
+    def __init__(self, user: int, expires: float = ...) -> None: ...
+    def has_expired(self) -> bool: ...
 
 class Admission:
     on: bool

@@ -18,6 +18,9 @@ Invariants:
 3. A quarantined member cannot identify users. It reports its status to anyone and refuses the rest.
 """
 
+from libc.math cimport INFINITY
+from posix.time cimport CLOCK_REALTIME, clock_gettime, timespec
+
 from kvnode._core.auth.grants cimport (
     grants_free, grants_init, grants_keys, grants_lease, grants_need, grants_on, grants_set_epoch,
 )
@@ -33,14 +36,24 @@ cdef enum:
 
 
 cdef class Login:
-    """The cached user of a token. Each call with that token sets `used`."""
+    """The cached user of a token. Each call with that token sets `used`.
+
+    `expires` is the Unix time from which the token must be checked again.
+    """
 
     cdef readonly uint32_t user
+    cdef double expires
     cdef public bint used
 
-    def __init__(self, uint32_t user):
+    def __init__(self, uint32_t user, double expires=INFINITY):
         self.user = user
+        self.expires = expires
         self.used = True
+
+    cpdef bint has_expired(self):
+        cdef timespec now
+        clock_gettime(CLOCK_REALTIME, &now)
+        return now.tv_sec >= self.expires
 
 
 cdef class Admission:
@@ -109,7 +122,7 @@ cdef class Admission:
         if not token:
             return self.named(name)
         cdef Login login = self.logins.get(token)
-        if login is None:
+        if login is None or login.has_expired():
             # If authentication seems to be off, a read barrier must confirm that.
             return <uint32_t> self.user_of(token, b"") if self.on else USER_UNRESOLVED
         login.used = True

@@ -296,6 +296,8 @@ cdef class Streams(Calls):
         if equals(name, b"hasleader"):
             s.needs_leader = equals(value, b"true")
         if is_token(name):
+            if value.n >= 7 and equals(kv_slice(value.p, 7), b"Bearer "):
+                value = kv_slice(value.p + 7, value.n - 7)      # all later code sees the bare token
             s.has_token = True
             s.user = self.admission.identify(bytes_of(value), b"")
         if s.route.wants_metadata or is_unresolved(s.user):

@@ -10,6 +10,7 @@ changed file can't be read, the old key stays in use.
 from __future__ import annotations
 
 import logging
+import math
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -18,7 +19,7 @@ from typing import Any
 import jwt
 from cryptography.hazmat.primitives import serialization
 
-from kvnode._core.gateway.admission import Admission
+from kvnode._core.gateway.admission import Admission, Login
 from kvnode.base.codes import USER_INVALID, USER_OLD, USER_UNKNOWN, Code
 from kvnode.base.durations import parse_duration
 from kvnode.base.errors import ConfigError
@@ -107,25 +108,25 @@ class SignedTokens:
         self.ttl = parse_duration(options.get("ttl") or "5m") or TTL_DEFAULT
         self.seen = self.file_states()
         self.keys = Keys(options)
-        self.expires: dict[bytes, float] = {}
 
     def file_states(self) -> list[tuple[int, ...]]:
         return [file_state(self.options.get(name, "")) for name in ("priv-key", "pub-key")]
 
-    def user_of(self, token: bytes) -> int:
+    def login_of(self, token: bytes) -> Login:
         """Return the token's user, or USER_INVALID if the token is forged or has expired."""
         try:
             claims = jwt.decode(token, self.keys.check, [self.keys.method], options=CHECKS)
-        except (jwt.PyJWTError, ValueError):
-            return USER_INVALID
+            expires = float(claims.get("exp", math.inf))
+        except (jwt.PyJWTError, ValueError, TypeError, OverflowError, RecursionError):
+            return Login(USER_INVALID)
         name, revision = claims.get("username"), claims.get("revision")
         if not isinstance(name, str) or not isinstance(revision, (int, float)):
-            return USER_INVALID
-        self.expires[token] = claims.get("exp", float("inf"))
+            return Login(USER_INVALID)
         found = self.stored.user(name)
         if found is None:
-            return USER_UNKNOWN
-        return found.number | (USER_OLD if revision < self.admission.epoch >> 1 else 0)
+            return Login(USER_UNKNOWN, expires)
+        old = USER_OLD if revision < self.admission.epoch >> 1 else 0
+        return Login(found.number | old, expires)
 
     def issue(self, user: int, name: str, done: Callable[[int, str], None]) -> None:
         """Call done(code, token) for an authenticated user. The token is valid if code is OK."""
@@ -141,11 +142,8 @@ class SignedTokens:
     def tick(self, now: float) -> None:
         """Forget expired tokens, and reload the keys if their files have changed."""
         logins = self.admission.logins
-        for token, end in list(self.expires.items()):
-            if end <= time.time():
-                logins.pop(token, None)
-            if token not in logins:
-                del self.expires[token]
+        for token in [token for token, login in logins.items() if login.has_expired()]:
+            del logins[token]
         seen = self.file_states()
         if seen != self.seen:
             self.seen = seen

@@ -59,10 +59,10 @@ class SimpleTokens:
         self.deadlines: dict[bytes, tuple[int, float]] = {}
         """The stamp and expiry time of every token, while this member leads."""
 
-    def user_of(self, token: bytes) -> int:
+    def login_of(self, token: bytes) -> Login:
         """Return the token's user, or USER_UNRESOLVED if this member does not know the token."""
         found = self.stored.get(TOKEN + digest(token))
-        return _RECORD.unpack_from(found)[0] if found else USER_UNRESOLVED
+        return Login(_RECORD.unpack_from(found)[0] if found else USER_UNRESOLVED)
 
     def issue(self, user: int, name: str, done: Callable[[int, str], None]) -> None:
         """Call done(code, token) for an authenticated user. The token is valid if code is OK."""

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from kvnode._core.gateway.admission import Admission, Login
+from kvnode._core.gateway.admission import Admission
 from kvnode._core.mvcc.ranges import RangeReader
 from kvnode._core.shared import meters
 from kvnode._core.shared.connection_errors import guarded
@@ -78,10 +78,10 @@ class Users(StoredUsers):
     def user_of(self, token: bytes, name: bytes) -> int:
         """Return the user of a call's token or, without one, of its certificate's common name."""
         if token:
-            user = self.tokens.user_of(token.removeprefix(b"Bearer "))
-            if user < USER_UNRESOLVED:
-                self.admission.logins[token] = Login(user)
-            return user
+            login = self.tokens.login_of(token)
+            if login.user < USER_UNRESOLVED:
+                self.admission.logins[token] = login
+            return login.user
         if name:
             found = self.user(name.decode(errors="replace"))
             return found.number if found is not None else USER_UNKNOWN

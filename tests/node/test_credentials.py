@@ -1,0 +1,67 @@
+"""A token expires however it is spelled, and no secret appears in the log or on a status page."""
+
+from __future__ import annotations
+
+import json
+import time
+import urllib.request
+from pathlib import Path
+
+import jwt
+from websockets.sync.client import connect
+
+from kvnode.base.codes import Grpc
+from kvnode.client.client import Client
+from kvnode.proto import rpc_pb2 as pb
+from tests.support.linear import wait_until
+from tests.support.node import Node
+from tests.support.users import FLAGS, Server
+
+KEY = b"k" * 32
+
+
+def test_a_signed_token_expires_in_every_spelling(tmp_path: Path) -> None:
+    (tmp_path / "key").write_bytes(KEY)
+    flag = f"--auth-token=jwt,sign-method=HS256,priv-key={tmp_path / 'key'}"
+    with Node(tmp_path / "data", *FLAGS, flag) as node:
+        server = Server(node.port)
+        server.start_auth()
+        claims = jwt.decode(server.tokens["root"], KEY, ["HS256"])
+
+        def statuses() -> set[int]:
+            token = jwt.encode(claims, KEY)
+            server.tokens |= {"bare": token, "bearer": f"Bearer {token}"}
+            answers = [server.call("KV/Range", pb.RangeRequest(key=b"k"), spelling)
+                       for spelling in ("bare", "bearer")]
+            return {answer[0] if isinstance(answer, tuple) else Grpc.OK for answer in answers}
+
+        def used_in_time() -> bool:
+            claims["exp"] = int(time.time()) + 1
+            return statuses() == {Grpc.OK}
+
+        wait_until("a valid token", used_in_time)
+        wait_until("its end", lambda: time.time() >= claims["exp"])
+        assert statuses() == {Grpc.UNAUTHENTICATED}
+
+
+def test_no_secret_is_shown(tmp_path: Path) -> None:
+    log = tmp_path / "log"
+    flags = ("--log-level=debug", f"--log-outputs=stderr,{log}", "--log-format=json",
+             "--discovery-password=hunter2", "--discovery-user", "al:hunter2")
+    with Node(tmp_path / "data", *FLAGS, *flags) as node:
+        server = Server(node.port)
+        server.start_auth()
+        server.done("Auth/UserAdd", pb.AuthUserAddRequest(name="al", password="hunter2"))
+        server.log_in("al", "hunter2, mistyped")
+        with Client(node.endpoint, user="al", password="hunter2") as client:
+            client.status()
+        token = server.tokens["root"]
+        with connect(f"ws://{node.address}/v3/auth/authenticate?{token}",
+                     additional_headers={"Authorization": token}) as socket:
+            socket.send(json.dumps({"name": "al", "password": "hunter2"}))
+            issued = json.loads(socket.recv(30))["token"]
+        with urllib.request.urlopen(f"http://{node.address}/debug/vars", timeout=30) as page:
+            shown = page.read().decode()
+    shown += log.read_text()
+    assert "gateway is ready" in shown and "--discovery-user" in shown
+    assert not [secret for secret in ("hunter2", token, issued) if secret in shown]
