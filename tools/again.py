@@ -2,15 +2,13 @@
 
     make test ARGS="-p tools.again"
 
-A test that passes on retry is reported as FLAKY and does not fail the run. The run fails if a retry
-fails or if more than `FLAKY_MAX` tests need one. CI invokes pytest several times, so the flaky
-tests of all invocations are recorded in the file named by FLAKY_TESTS.
+The run fails either way. The retry shows what kind of bug it is: a test that now passes is reported
+as FLAKY, so it depends on chance, timing or other tests.
 """
 
 from __future__ import annotations
 
 import math
-import os
 import subprocess
 import sys
 import time
@@ -19,7 +17,7 @@ from pathlib import Path
 
 import pytest
 
-FLAKY_MAX = 3
+RETRIES_MAX = 3
 
 deadline = math.inf   # monotonic time at which a running retry is treated as failed
 
@@ -36,28 +34,12 @@ def pytest_runtest_logreport(report: pytest.TestReport) -> None:
 def pytest_sessionfinish(session: pytest.Session) -> Iterator[None]:
     """Retries failed tests after pytest has printed its summary and all workers have exited."""
     yield
-    if hasattr(session.config, "workerinput") or not _failed:
+    if hasattr(session.config, "workerinput"):
         return
-    failed = session.exitstatus == pytest.ExitCode.TESTS_FAILED
-    if failed and passes_again(list(_failed), session.config.rootpath):
-        session.exitstatus = pytest.ExitCode.OK
-
-
-def passes_again(names: list[str], folder: Path) -> bool:
-    """Retries each test. Returns whether all passed without exceeding FLAKY_MAX."""
-    counted = Path(os.environ.get("FLAKY_TESTS", os.devnull))
-    flaky = counted.read_text().splitlines()
-    if len(flaky) + len(names) > FLAKY_MAX:
-        print(f"{len(flaky) + len(names)} tests failed so far; at most {FLAKY_MAX} are retried")
-        return False
-    for name in names:
+    for name in list(_failed)[:RETRIES_MAX]:
         print(f"\nretrying on its own: {name}", flush=True)
-        if not passes(name, folder):
-            return False
-        print(f"FLAKY {name}", flush=True)
-        with counted.open("a") as file:
-            file.write(f"{name}\n")
-    return True
+        if passes(name, session.config.rootpath):
+            print(f"FLAKY {name}", flush=True)
 
 
 def passes(name: str, folder: Path) -> bool:

@@ -18,7 +18,7 @@ from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from tests.support.binding import HELLO, HELLO_OK, MESSAGE
 from tests.support.etcd import find, why_missing
 from tests.support.node import ROOT, _is_ready
-from tests.support.process import Server, free_ports
+from tests.support.process import Server, free_ports, move_ports
 
 PAGE = ROOT / "docs" / "security.md"
 
@@ -31,9 +31,8 @@ def section(title: str) -> str:
 def test_members(tmp_path: Path) -> None:
     """Three members serve clients over TLS, protect their native ports, and survive losing one."""
     text, ports = section("## Certificates between members\n"), free_ports(9)
-    for name in "123":
-        text = text.replace(f":{name}2379", f":{ports.pop()}").replace(
-            f":{name}2380", f":{ports.pop()}")
+    usual = (12379, 12380, 22379, 22380, 32379, 32380)
+    text = move_ports(text, {port: ports.pop() for port in usual})
     first, keys, *_ = re.findall(r"^```sh\n(.*?)^```", section("## Certificates\n"), re.M | re.S)
     made, common, *members, use, degraded = re.findall(r"^```sh\n(.*?)^```", text, re.M | re.S)
 
@@ -76,10 +75,10 @@ def test_every_command(tmp_path: Path) -> None:
     if etcdctl is None:
         pytest.skip(why_missing())
     text = section("## Certificates\n")
-    for port, free in zip(("2379", "2382", "2380"), free_ports(3), strict=True):
-        text = text.replace(f":{port}", f":{free}")
+    ports = dict(zip((2379, 2382, 2380), free_ports(3), strict=True))
+    text = move_ports(text, ports)
     native = re.search(r"tcp://\S+:\d+", text)[0]   # type: ignore[index]
-    peers = f"--listen-peer-urls=http://127.0.0.1:{free}"
+    peers = f"--listen-peer-urls=http://127.0.0.1:{ports[2380]}"
     programs = tmp_path / "bin"
     programs.mkdir()
     (programs / "etcdctl").symlink_to(etcdctl)

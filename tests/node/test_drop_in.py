@@ -18,7 +18,7 @@ from tests.support.authority import Authority
 from tests.support.etcd import _is_ready as etcd_is_ready
 from tests.support.manifests import KUBEADM_PKI, Machine, certify, kubeadm
 from tests.support.node import CLI, ROOT, Node
-from tests.support.process import Server, free_ports
+from tests.support.process import Server, free_ports, move_ports
 
 READY = "ready to serve client requests"
 COMPACTED_SECONDS_MAX = 20.0
@@ -33,6 +33,11 @@ class DropIn(Server):
         super().__init__([*CLI, *flags], etcd_is_ready, {"PYTHONPATH": str(ROOT)})
 
 
+def test_a_moved_port_is_not_moved_again() -> None:
+    ports = {2379: 23801, 2380: 2381, 2381: 23790}
+    assert move_ports("a:2379,b:2380 c:2381 d:23800", ports) == "a:23801,b:2381 c:23790 d:23800"
+
+
 def test_kubeadms_command_line(tmp_path: Path) -> None:
     """The first member starts with kubeadm's flags, moved to free ports, and accepts a put."""
     ca = Authority(tmp_path)
@@ -40,8 +45,7 @@ def test_kubeadms_command_line(tmp_path: Path) -> None:
     certify(ca, machine, KUBEADM_PKI, ["ca.crt"], "server", "peer")
     flags = "\n".join(kubeadm(machine, [machine.peer]).flags)
     ports = free_ports(3)
-    for usual, port in zip((2379, 2380, 2381), ports, strict=True):
-        flags = flags.replace(f":{usual}", f":{port}")
+    flags = move_ports(flags, dict(zip((2379, 2380, 2381), ports, strict=True)))
     client = ca.issue("kube-apiserver-etcd-client")
     credentials = grpc.ssl_channel_credentials(
         ca.root.cert.read_bytes(), client.key.read_bytes(), client.cert.read_bytes()

@@ -14,6 +14,7 @@ from __future__ import annotations
 import contextlib
 import os
 import random
+import re
 import signal
 import socket
 import subprocess
@@ -74,6 +75,11 @@ def free_ports(count: int) -> list[int]:
                 found.append(port)
                 _given.append(port)
         return found
+
+
+def move_ports(text: str, ports: Mapping[int, int]) -> str:
+    """Replaces each `:PORT` that is a key of `ports`. Inserted numbers are not replaced again."""
+    return re.sub(r"(?<=:)\d+", lambda found: str(ports.get(int(found[0]), found[0])), text)
 
 
 def free_base_port(count: int) -> int:

@@ -10,7 +10,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from tools import again, slow_slice
+from tools import slow_slice
 
 ROOT = Path(__file__).resolve().parents[2]
 FLAKY = '''
@@ -25,17 +25,12 @@ def test(name):
 '''
 
 
-@pytest.fixture
-def flaky(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """Creates the file that lists flaky tests, with one earlier entry."""
-    file = tmp_path / "flaky"
-    file.write_text("test_before.py::test\n")
-    monkeypatch.setenv("FLAKY_TESTS", str(file))
+@pytest.fixture(autouse=True)
+def environment(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PYTHONPATH", str(ROOT))
     # Plugins take half of the startup time.
     monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
     monkeypatch.setenv("PYTEST_PLUGINS", "xdist.plugin")
-    return file
 
 
 def run(folder: Path, tests: str, *words: str) -> subprocess.CompletedProcess[str]:
@@ -45,19 +40,18 @@ def run(folder: Path, tests: str, *words: str) -> subprocess.CompletedProcess[st
     return subprocess.run(command, cwd=folder, capture_output=True, text=True)
 
 
-def test_a_test_that_passes_on_retry_is_flaky(tmp_path: Path, flaky: Path) -> None:
+def test_a_test_that_passes_on_retry_is_flaky_and_fails_the_run(tmp_path: Path) -> None:
     done = run(tmp_path, FLAKY, "-p", "tools.again", "-n", "1")
-    assert done.returncode == 0, done.stdout
+    assert done.returncode == 1, done.stdout
     named = ["test_it.py::test[a]", "test_it.py::test[b]"]
     assert [f"FLAKY {name}" for name in named] == [
         line for line in done.stdout.splitlines() if line.startswith("FLAKY")]
-    assert flaky.read_text().splitlines()[1:] == named
-    assert not again.passes_again(["test_it.py::test[c]"], tmp_path), "a fourth is too many"
 
 
-def test_a_test_that_fails_twice_fails_the_run(tmp_path: Path, flaky: Path) -> None:
+def test_a_test_that_fails_twice_fails_the_run(tmp_path: Path) -> None:
     done = run(tmp_path, "def test(): assert False", "-p", "tools.again")
     assert done.returncode == 1 and done.stdout.count("1 failed in") == 2, done.stdout
+    assert "FLAKY" not in done.stdout
 
 
 def test_a_slice_ends_in_time(monkeypatch: pytest.MonkeyPatch) -> None:
