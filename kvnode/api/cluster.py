@@ -86,6 +86,8 @@ def member_remove(node: Node, request: rpcpb.MemberRemoveRequest, reply: Reply) 
 def member_update(node: Node, request: rpcpb.MemberUpdateRequest, reply: Reply) -> None:
     """Replace a member's peer URLs."""
     row = Member(request.ID, "", check_urls(request.peerURLs))
+    if not row.id:
+        raise refusal(Code.MEMBER_NOT_FOUND)
     done = reply.then(lambda _: rpcpb.MemberUpdateResponse(**listing(node)))
     node.change_member(MemberOp.UPDATE, row.id, row, done)
 

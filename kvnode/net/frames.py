@@ -1,67 +1,62 @@
 """The kinds and payloads of the frames that a node's processes exchange over `net/link`.
 
-Payloads contain only fixed-size integers and bytes, never serialized objects. Fields are u64 unless
-noted. G is a gateway, C consensus and A the applier.
+Payloads contain only fixed-size integers and bytes, never serialized objects. The table names each
+payload's type. G is a gateway, C consensus and A the applier.
 
-    HELLO           any    u8 role, u8 flags (bit 0: quarantined), u8[2] zero, u32 pid,
-                           incarnation, applied index, applied term
+    HELLO           any    Hello
     PROPOSE         G->C   a batch (`_core/codec/envelope`)
-    REFUSED         C->G   code, then the batch that was not proposed
-    READ_BARRIER    G->C   id
-    BARRIER_OK      C->G   id, index
-    LEADER          C->G   member id (0 if unknown), term. Sent after HELLO and on each change.
-                           The gateway then sends its open proposals again.
-    FEED            C->A   commit index and its term, then any number of entries, each with index,
-                           term, u32 type, u32 length, data. The log is committed and durable on
-                           this member up to the commit index; 0 leaves it unchanged.
+    REFUSED         C->G   Refusal
+    READ_BARRIER    G->C   ReadBarrier
+    BARRIER_OK      C->G   BarrierOk
+    LEADER          C->G   Leader. Sent after HELLO and on each change. The gateway then sends its
+                           open proposals again.
+    FEED            C->A   Feed
     RESULTS         A->G   result groups (`_core/codec/envelope`)
-    HEAD            A->G   applied index, revision, compact revision, generation
+    HEAD            A->G   Head
     WANTED          G->A   empty. A read is waiting for the map's open transaction to commit.
-    APPLIED         A->C   applied index, used bytes, checkpointed index, state hash,
-                           flags (bit 0: this member's NOSPACE alarm is active)
-    DEFRAG          G->A   id
-    DEFRAGGED       A->G   id, u32 code, text
-    FETCH           A->C   first and last index of the entries that a new generation needs
-    FETCHED         C->A   as many of those entries as fit into one frame
+    APPLIED         A->C   Applied
+    DEFRAG          G->A   Defrag
+    DEFRAGGED       A->G   Defragged
+    FETCH           A->C   Fetch
+    FETCHED         C->A   as many of those entries as fit into one frame (`split_entries`)
 
-    LEASES          A->C   applied index, number of leases (only in a link's first such frame), rows
-                           of lease changes (`_core/lease/leases`). Sent before the results.
-    KEEP_ALIVE      G->C   token, lease ids
-    KEPT            C->G   token, index, then each lease's i64 granted TTL (0 if gone or expiring)
-    LEASE_TIMES     G->C   token, lease ids
-    LEASE_TIMES_OK  C->G   token, index, then each lease's i64 remaining and i64 granted TTL
-                           (-1 and 0 if gone)
-    LEASE_IDS       G->C   token
-    LEASE_IDS_OK    C->G   token, index, then lease ids in order of expiry. All three responses
-                           reflect a state that has applied at least their index.
+    LEASES          A->C   LeaseChanges. Sent before the results.
+    KEEP_ALIVE      G->C   LeaseQuery
+    KEPT            C->G   LeaseAnswer: each lease's granted TTL (0 if gone or expiring)
+    LEASE_TIMES     G->C   LeaseQuery
+    LEASE_TIMES_OK  C->G   LeaseAnswer: each lease's remaining and granted TTL (-1 and 0 if gone)
+    LEASE_IDS       G->C   LeaseQuery without ids
+    LEASE_IDS_OK    C->G   LeaseAnswer: the lease ids in order of expiry
 
-    SNAPSHOT_MAKE   C->A   file id, sending rate in bytes per second (0 for no limit). Requests a
-                           copy of the map for a lagging member.
-    SNAPSHOT_MADE   A->C   file id, index (0 on failure), term, size, text of the failure. The file
-                           is still being written.
-    INSTALL         C->A   index, term. The log now starts after this received snapshot.
-    INSTALLED       A->CG  index, term. The snapshot is in use. Gateways resend open proposals.
+    SNAPSHOT_MAKE   C->A   SnapshotMake
+    SNAPSHOT_MADE   A->C   SnapshotMade
+    INSTALL         C->A   Install. The log now starts after this snapshot.
+    INSTALLED       A->CG  Install. The snapshot is in use. Gateways resend open proposals.
 
-    MEMBERS         A->C   applied index, member table (net/members). Sent after HELLO and on each
-                           change. Consensus sends it to the gateways in the same way.
-    CHANGE_MEMBER   G->C   token, MemberOp, member id, a table with that member
-    MEMBER_CHANGED  C->G   token, code, an index that the leader has applied, member id
+    MEMBERS         A->C   Members. Sent after HELLO and on each change. Consensus sends it to the
+                           gateways in the same way.
+    CHANGE_MEMBER   G->C   ChangeMember
+    MEMBER_CHANGED  C->G   MemberChanged
 
     MARKS           C->A   empty. Requests the state hashes.
-    MARKS           A->C   count, ids of the members whose CORRUPT alarm affects only themselves,
-                           then all known (index, state hash) pairs
+    MARKS           A->C   Marks
     DAMAGED         A->C   text that describes corruption in the applier's data
     QUARANTINE      C->A   text that explains why the applier's data must be replaced
 """
 
 from __future__ import annotations
 
+import re
 import struct
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from enum import IntEnum, unique
+from itertools import chain
 from typing import NamedTuple
 
+from kvnode.base.codes import Code
 from kvnode.base.errors import DecodeError
+from kvnode.net.members import Member, MemberOp, decode_members
+from kvnode.net.payload import Payload
 
 
 @unique
@@ -110,63 +105,226 @@ class Role(IntEnum):
     APPLIER = 3
 
 
-ONE = struct.Struct("<Q")
-PAIR = struct.Struct("<QQ")
-THREE = struct.Struct("<QQQ")
-QUAD = struct.Struct("<QQQQ")
-FIVE = struct.Struct("<QQQQQ")
 ENTRY = struct.Struct("<QQII")
 NOSPACE_ACTIVE = 1
 QUARANTINED = 1
-_HELLO = struct.Struct("<BB2xIQQQ")
+_VERSION = re.compile(r"[0-9]{1,9}\.[0-9]{1,9}\.0")
 
 
-class Hello(NamedTuple):
+class Hello(Payload, layout="BIQQQB"):
     """The first frame in both directions."""
 
-    role: Role
+    role: int           # Role
     pid: int
     incarnation: int
     applied_index: int = 0
     applied_term: int = 0
-    flags: int = 0
+    flags: int = 0      # QUARANTINED
+
+    def check(self) -> None:
+        if self.role not in list(Role):
+            raise DecodeError(f"Hello has the unknown role {self.role}")
+
+
+class Refusal(Payload, layout="Q*"):
+    """Why a batch was not proposed."""
+
+    code: int
+    batch: bytes
+
+
+class ReadBarrier(Payload, layout="Q"):
+    """A request for the commit index."""
+
+    number: int
+
+
+class BarrierOk(Payload, layout="QQ"):
+    """The index that the reads of a barrier must wait for."""
+
+    number: int
+    index: int
+
+
+class Leader(Payload, layout="QQ"):
+    """`member` is 0 if no leader is known."""
+
+    member: int
+    term: int
+
+
+class Feed(Payload, layout="QQ*"):
+    """The log is committed and durable on this member up to `commit_index`; 0 changes nothing."""
+
+    commit_index: int
+    commit_term: int
+    entries: bytes      # each has the header ENTRY: index, term, type, length
+
+
+class Head(Payload, layout="QQQQ"):
+    """The position of the map."""
+
+    applied_index: int
+    revision: int
+    compact_revision: int
+    generation: int
+
+
+class Applied(Payload, layout="QQQQQ"):
+    """The applier's progress."""
+
+    index: int
+    used_bytes: int
+    checkpoint_index: int
+    state_hash: int
+    flags: int          # NOSPACE_ACTIVE: this member's alarm is active
+
+
+class Defrag(Payload, layout="Q"):
+    """A request to defragment the map."""
+
+    token: int
+
+
+class Defragged(Payload, layout="QI*"):
+    """The outcome of a defragmentation."""
+
+    token: int
+    code: int
+    text: bytes = b""
+
+
+class Fetch(Payload, layout="QQ"):
+    """The entries that a new generation needs."""
+
+    first_index: int
+    last_index: int
+
+
+class LeaseChanges(Payload, layout="QQ*"):
+    """How a batch changed the leases."""
+
+    applied_index: int
+    count: int          # of all leases; only in a link's first frame
+    rows: bytes         # see _core/lease/leases
+
+
+class LeaseQuery(Payload, layout="Q*"):
+    """A gateway's keep-alives or questions."""
+
+    token: int
+    ids: bytes          # i64 each
+
+    def check(self) -> None:
+        if len(self.ids) % 8:
+            raise DecodeError("LeaseQuery ends inside a lease id")
+
+
+class LeaseAnswer(Payload, layout="QQ*"):
+    """It reflects a state that has applied at least `index`."""
+
+    token: int
+    index: int
+    values: bytes       # i64 each
+
+    def check(self) -> None:
+        if len(self.values) % 8:
+            raise DecodeError("LeaseAnswer ends inside a value")
+
+
+class SnapshotMake(Payload, layout="QQ"):
+    """A request to copy the map for a lagging member."""
+
+    file: int
+    send_rate: int      # bytes per second; 0 for no limit
+
+
+class SnapshotMade(Payload, layout="QQQQ*"):
+    """Names a file that is still being written. After a failure, `index` is 0."""
+
+    file: int
+    index: int = 0
+    term: int = 0
+    size: int = 0
+    failure: bytes = b""
+
+
+class Install(Payload, layout="QQ"):
+    """The last entry in a received snapshot."""
+
+    index: int
+    term: int
+
+
+class Members(Payload, layout="Q*"):
+    """The member table (net/members) at an applied index."""
+
+    applied_index: int
+    table: bytes
+
+
+class ChangeMember(Payload, layout="QQQ*"):
+    """A request to change the member table."""
+
+    token: int
+    op: int             # MemberOp
+    member: int
+    table: bytes        # holds `row`
+
+    @property
+    def row(self) -> Member | None:
+        return next(iter(decode_members(self.table)), None)
+
+    def check(self) -> None:
+        row = self.row
+        if self.op not in list(MemberOp):
+            raise DecodeError(f"ChangeMember has the unknown operation {self.op}")
+        if self.op in (MemberOp.REMOVE, MemberOp.PROMOTE, MemberOp.MOVE_LEADER):
+            return
+        if row is None or row.id != self.member:
+            raise DecodeError("ChangeMember does not describe its member")
+        if self.op == MemberOp.DOWNGRADE and row.name and not _VERSION.fullmatch(row.name):
+            raise DecodeError("ChangeMember has a malformed version")
+
+
+class MemberChanged(Payload, layout="QQQQ"):
+    """The outcome of a ChangeMember."""
+
+    token: int
+    code: int
+    index: int = 0      # the leader has applied it
+    member: int = 0
+
+    def check(self) -> None:
+        if self.code not in list(Code):
+            raise DecodeError(f"MemberChanged has the unknown code {self.code}")
+
+
+class Marks(NamedTuple):
+    """Encoded as u64: the number of members, their ids, then (index, state hash) pairs."""
+
+    quarantined: Sequence[int]      # the members whose CORRUPT alarm affects only themselves
+    hashes: dict[int, int]
 
     def encode(self) -> bytes:
-        """Encodes the payload of a HELLO frame."""
-        return _HELLO.pack(
-            self.role, self.flags, self.pid, self.incarnation, self.applied_index,
-            self.applied_term,
-        )
+        numbers = [len(self.quarantined), *self.quarantined, *chain(*self.hashes.items())]
+        return struct.pack(f"<{len(numbers)}Q", *numbers)
+
+    @classmethod
+    def decode(cls, data: bytes) -> Marks:
+        """Errors: DecodeError."""
+        at = 1 + int.from_bytes(data[:8], "little")
+        if len(data) < 8 * at or (len(data) - 8 * at) % 16:
+            raise DecodeError(f"Marks can't be {len(data)} bytes long")
+        numbers = memoryview(data).cast("Q").tolist()
+        return cls(numbers[1:at], dict(zip(numbers[at::2], numbers[at + 1 :: 2], strict=True)))
 
 
-def decode_hello(payload: bytes) -> Hello:
-    """Decodes a HELLO payload. Errors: DecodeError."""
-    if len(payload) != _HELLO.size:
-        raise DecodeError("HELLO has a wrong length")
-    role, flags, pid, incarnation, index, term = _HELLO.unpack(payload)
-    return Hello(Role(role), pid, incarnation, index, term, flags)
-
-
-def encode_marks(quarantined: Sequence[int], marks: Mapping[int, int]) -> bytes:
-    """Encodes the applier's response to MARKS."""
-    numbers = [len(quarantined), *quarantined]
-    for index, digest in marks.items():
-        numbers += (index, digest)
-    return struct.pack(f"<{len(numbers)}Q", *numbers)
-
-
-def decode_marks(payload: bytes) -> tuple[list[int], dict[int, int]]:
-    """The inverse of `encode_marks`."""
-    numbers = struct.unpack(f"<{len(payload) // 8}Q", payload)
-    at = 1 + numbers[0]
-    return list(numbers[1:at]), dict(zip(numbers[at::2], numbers[at + 1 :: 2], strict=True))
-
-
-def split_entries(payload: bytes, at: int = 0) -> list[tuple[int, int, memoryview]]:
-    """Returns (index, term, encoded entry with its header) for each entry from offset `at`."""
+def split_entries(payload: bytes) -> list[tuple[int, int, memoryview]]:
+    """Returns (index, term, encoded entry with its header) for each entry. Errors: DecodeError."""
     out = []
     view = memoryview(payload)
-    end = len(payload)
+    at, end = 0, len(payload)
     while at < end:
         if end - at < ENTRY.size:
             raise DecodeError("a frame ends inside an entry's header")

@@ -36,7 +36,7 @@ from kvnode.base.clock import monotonic_us
 from kvnode.base.errors import ConfigError, DecodeError
 from kvnode.base.limits import ENTRY_BYTES_MAX, MIB
 from kvnode.net.endpoints import PeerEndpoints
-from kvnode.net.peers import Header, Incoming, PeerFrame, decode_header, split_reply
+from kvnode.net.peers import Header, Incoming, PeerFrame, Ping, decode_header, split_reply
 from kvnode.net.router import binding
 from kvnode.net.senders import Refusal, Senders
 from kvnode.net.zmqlib import functions
@@ -241,17 +241,17 @@ class PeerNet(PeerLinks):
 
     def ping(self) -> None:
         """Sends PING to each member, to measure round-trip times for the metrics."""
-        now = monotonic_us().to_bytes(8, "little")
+        now = Ping(monotonic_us()).encode()
         for member in self.reached():
             self.send(member, PeerFrame.PING, now, urgent=True)
 
     def on_ping(self, frame: Incoming) -> None:
         """Echoes a PING."""
-        self.send(frame.sender, PeerFrame.PONG, frame.payload, urgent=True)
+        self.send(frame.sender, PeerFrame.PONG, Ping.decode(frame.payload).encode(), urgent=True)
 
     def on_pong(self, frame: Incoming) -> None:
         """Records a round-trip time."""
-        took = monotonic_us() - int.from_bytes(frame.payload, "little")
+        took = monotonic_us() - Ping.decode(frame.payload).sent_us
         if 0 <= took <= ROUND_TRIP_US_MAX:
             meters.observe_peer(frame.sender, "round_trip", took * 1000)
 

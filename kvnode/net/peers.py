@@ -15,26 +15,23 @@ sender whose format it can't read.
    32  u64  sender's incarnation. The upper half counts the starts of its data directory, and the
             lower half is a random number chosen at this start.
 
-Payloads, with u64 fields unless noted:
+Payloads:
 
     MESSAGE          a Raft message (_core/raft/codec)
     REFUSED          text that explains why a header was refused
     CLUSTER_REQUEST  empty
     CLUSTER          the member table (net/members)
-    CHUNK            index, term, file id, file size (storage/snapfile), offset, u32 CRC of the
-                     data, data. A chunk without data requests the receiver's progress.
-    CHUNK_ACK        index, term, file id, bytes received without a gap, u8 ChunkState
-    LEASE_REQUEST    request number, frame kind (net/frames, such as KEEP_ALIVE), its payload
-    LEASE_RESPONSE   request number, frame kind, its payload
-    PING             the sender's clock in microseconds
-    PONG             the PING's payload
-    MEMBER_REQUEST   request number, MemberOp, member id, a table with that member
-    MEMBER_RESPONSE  request number, code, index, member id
+    CHUNK            Chunk
+    CHUNK_ACK        ChunkAck
+    LEASE_REQUEST    Forwarded, with a LeaseQuery (net/frames)
+    LEASE_RESPONSE   Forwarded, with a LeaseAnswer
+    PING, PONG       Ping
+    MEMBER_REQUEST   ChangeMember (net/frames)
+    MEMBER_RESPONSE  MemberChanged
     REMOVED          text. The receiver was removed from the cluster.
     OLD_COPY         text. The receiver runs on an older copy of its data directory.
-    REPORT           to the leader: u8 flags (bit 0: quarantined), applied index, then all known
-                     (index, state hash) pairs
-    VERDICT          from the leader: index, the majority's state hash, the receiver's state hash
+    REPORT           Report, to the leader
+    VERDICT          Verdict, from the leader
 
 Worked example, kind 4 without sender or receiver in cluster 1: `4b565031 01 04 0000`, then 1, 0, 0
 and the incarnation as little-endian u64.
@@ -49,15 +46,13 @@ from typing import NamedTuple
 
 from kvnode.base import versions
 from kvnode.base.errors import DecodeError
+from kvnode.net.payload import Payload
 
 MAGIC = b"KVP1"
 _HEADER = struct.Struct("<4sBBHQQQQ")
 HEADER_BYTES = _HEADER.size
-_CHUNK = struct.Struct("<QQQQQI")
-_ACK = struct.Struct("<QQQQB")
 _REPORT = struct.Struct("<BQ")
 _MARK = struct.Struct("<QQ")
-_VERDICT = struct.Struct("<QQQ")
 MARKS_MAX = 1024
 _START_BITS = 32
 
@@ -138,20 +133,48 @@ class Header(NamedTuple):
         return _HEADER.pack(MAGIC, format, self.kind, 0, *self[1:])
 
 
-class Chunk(NamedTuple):
-    """A part of a snapshot file."""
+class Chunk(Payload, layout="QQQQQI*"):
+    """A part of a snapshot file (storage/snapfile). Without data, it asks for the progress."""
 
-    index: int  # type: ignore[assignment]
+    index: int
     term: int
     file: int
     size: int
     offset: int
-    crc: int
-    data: bytes | memoryview
+    crc: int            # of the data; the receiver verifies it
+    data: bytes
 
-    def encode(self) -> bytes:
-        """Encodes the payload of a CHUNK."""
-        return b"".join((_CHUNK.pack(*self[:6]), self.data))
+    def check(self) -> None:
+        if self.offset + len(self.data) > self.size:
+            raise DecodeError("Chunk goes beyond its file")
+
+
+class ChunkAck(Payload, layout="QQQQB"):
+    """Reports how much of a snapshot file has been received."""
+
+    index: int
+    term: int
+    file: int
+    received: int       # bytes without a gap
+    state: int          # ChunkState
+
+    def check(self) -> None:
+        if self.state not in list(ChunkState):
+            raise DecodeError(f"ChunkAck has the unknown state {self.state}")
+
+
+class Forwarded(Payload, layout="QQ*"):
+    """A frame (net/frames) on its way between a follower's gateway and the leader."""
+
+    number: int
+    kind: int
+    payload: bytes
+
+
+class Ping(Payload, layout="Q"):
+    """The sender's clock, which PONG echoes."""
+
+    sent_us: int
 
 
 class Report(NamedTuple):
@@ -162,35 +185,28 @@ class Report(NamedTuple):
     marks: Mapping[int, int]
 
     def encode(self) -> bytes:
-        """Encodes the payload of a REPORT."""
+        """Encodes u8 `quarantined`, u64 `applied`, then u64 (index, state hash) pairs."""
         rows = [_MARK.pack(*row) for row in self.marks.items()]
         return _REPORT.pack(self.quarantined, self.applied) + b"".join(rows)
 
+    @classmethod
+    def decode(cls, data: bytes) -> Report:
+        """Errors: DecodeError."""
+        rows, rest = divmod(len(data) - _REPORT.size, _MARK.size)
+        if rows < 0 or rest or rows > MARKS_MAX:
+            raise DecodeError(f"Report can't be {len(data)} bytes long")
+        flags, applied = _REPORT.unpack_from(data)
+        if flags > 1:
+            raise DecodeError(f"Report has unknown flags {flags}")
+        return cls(bool(flags), applied, dict(_MARK.iter_unpack(data[_REPORT.size :])))
 
-class Verdict(NamedTuple):
+
+class Verdict(Payload, layout="QQQ"):
     """Notifies a member that its state hash differs from the majority's."""
 
     at: int
     majority_hash: int
     reported_hash: int
-
-    def encode(self) -> bytes:
-        """Encodes the payload of a VERDICT."""
-        return _VERDICT.pack(*self)
-
-
-class ChunkAck(NamedTuple):
-    """Reports how much of a snapshot file has been received."""
-
-    index: int  # type: ignore[assignment]
-    term: int
-    file: int
-    received: int
-    state: ChunkState
-
-    def encode(self) -> bytes:
-        """Encodes the payload of a CHUNK_ACK."""
-        return _ACK.pack(*self)
 
 
 def decode_header(data: bytes) -> Header:
@@ -216,42 +232,3 @@ def sender_of(data: bytes) -> int:
     if len(data) < HEADER_BYTES or data[:4] != MAGIC:
         return 0
     return int(_HEADER.unpack_from(data)[5])
-
-
-def decode_chunk(data: bytes | memoryview) -> Chunk:
-    """Decodes a CHUNK's payload. The caller must verify the checksum."""
-    if len(data) < _CHUNK.size:
-        raise DecodeError("CHUNK is truncated")
-    index, term, file, size, offset, crc = _CHUNK.unpack_from(data)
-    if offset + len(data) - _CHUNK.size > size:
-        raise DecodeError("CHUNK goes beyond its file")
-    return Chunk(index, term, file, size, offset, crc, data[_CHUNK.size :])
-
-
-def decode_report(data: bytes) -> Report:
-    """Decodes a REPORT's payload."""
-    rows, rest = divmod(len(data) - _REPORT.size, _MARK.size)
-    if rows < 0 or rest or rows > MARKS_MAX:
-        raise DecodeError("REPORT has a wrong length")
-    flags, applied = _REPORT.unpack_from(data)
-    if flags > 1:
-        raise DecodeError(f"REPORT has unknown flags {flags}")
-    return Report(bool(flags), applied, dict(_MARK.iter_unpack(data[_REPORT.size :])))
-
-
-def decode_verdict(data: bytes) -> Verdict:
-    """Decodes a VERDICT's payload."""
-    if len(data) != _VERDICT.size:
-        raise DecodeError("VERDICT has a wrong length")
-    return Verdict(*_VERDICT.unpack(data))
-
-
-def decode_ack(data: bytes) -> ChunkAck:
-    """Decodes a CHUNK_ACK's payload."""
-    if len(data) != _ACK.size:
-        raise DecodeError("CHUNK_ACK has a wrong length")
-    index, term, file, received, state = _ACK.unpack(data)
-    try:
-        return ChunkAck(index, term, file, received, ChunkState(state))
-    except ValueError:
-        raise DecodeError(f"CHUNK_ACK has an unknown state {state}") from None

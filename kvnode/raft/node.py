@@ -243,8 +243,8 @@ class Node(Raft):
     def step_term(self, message: Message) -> bool:
         """Handle a message from another term. Return whether it should be processed further."""
         kind = message.type
-        if message.term == 0:
-            return True
+        if message.term == 0:       # only requests to the leader are valid in any term
+            return kind in (types.PROPOSE, types.READ_INDEX, types.TRANSFER_LEADER)
         if message.term > self.term:
             transfer = message.context == types.CONTEXT_TRANSFER
             if kind in _VOTE_REQUESTS and not transfer and self.in_lease():

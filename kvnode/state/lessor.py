@@ -124,31 +124,31 @@ class Lessor:
         self.loaded = True
         rows, self._rows = self._rows, []
         for part in rows:
-            self.on_events(part, 0, now)
+            self.on_events(part, now)
 
-    def loading(self, rows: bytes, at: int) -> None:
+    def loading(self, rows: bytes) -> None:
         """Queues events that arrive while the table is being loaded."""
-        self._rows.append(rows[at:])
+        self._rows.append(rows)
 
-    def on_events(self, rows: bytes, at: int, now: int) -> None:
-        """Applies the lease events in rows[at:]."""
-        granted, revoked = self.clock.on_events(rows, at, self.index, self.time(now))
+    def on_events(self, rows: bytes, now: int) -> None:
+        """Applies the lease events in `rows`."""
+        granted, revoked = self.clock.on_events(rows, self.index, self.time(now))
         self.granted += granted
         self.revoked += revoked
 
     # --- requests
 
-    def renew(self, ids: bytes, at: int, now: int, count: bool = True) -> tuple[bytes, bool]:
+    def renew(self, ids: bytes, now: int, count: bool = True) -> tuple[bytes, bool]:
         """See LeaseClock.renew."""
-        return self.clock.renew(ids, at, self.time(now), count)
+        return self.clock.renew(ids, self.time(now), count)
 
-    def times(self, ids: bytes, at: int, now: int) -> bytes:
+    def times(self, ids: bytes, now: int) -> bytes:
         """See LeaseClock.times."""
-        return self.clock.times(ids, at, self.time(now))
+        return self.clock.times(ids, self.time(now))
 
-    def clearing(self, ids: bytes, at: int) -> Work | None:
+    def clearing(self, ids: bytes) -> Work | None:
         """Returns the checkpoint to propose before these keep-alives are answered, if any."""
-        found = self.clock.clears(ids, at)
+        found = self.clock.clears(ids)
         return self._points([(lease, 0) for lease in found]) if found else None
 
     # --- proposals

@@ -25,7 +25,7 @@ from kvnode._core.storage.storetxn import TREE_AUTH, TREE_SESSIONS
 from kvnode.base.codes import USER_NODE, Code, Kind
 from kvnode.base.ids import Index
 from kvnode.net import senders
-from kvnode.net.frames import ONE, PAIR, Frame
+from kvnode.net.frames import BarrierOk, Frame, ReadBarrier
 from kvnode.net.link import Message as LinkMessage
 from kvnode.net.peers import Chunk, starts_of
 from kvnode.net.senders import Senders
@@ -356,9 +356,9 @@ def barrier_without_a_round(patch: Patch) -> None:
 
     def on_message(asked: Consensus, message: LinkMessage) -> None:
         if message.kind == Frame.READ_BARRIER:
-            number = ONE.unpack(message.payload)[0]
+            number = ReadBarrier.decode(message.payload).number
             index = asked.node.log.committed
-            asked.server.send(message.peer, Frame.BARRIER_OK, PAIR.pack(number, index))
+            asked.server.send(message.peer, Frame.BARRIER_OK, BarrierOk(number, index).encode())
             return
         original(asked, message)
 

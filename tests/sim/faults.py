@@ -9,7 +9,7 @@ from random import Random
 from typing import TYPE_CHECKING
 
 from kvnode.base.ids import MemberID
-from kvnode.net.frames import ONE, Frame
+from kvnode.net.frames import Defrag, Frame
 from kvnode.raft.configuration import Change, ChangeType, Configuration, Transition
 from kvnode.raft.errors import ProposalRefusedError
 from tests.sim.traps import Traps
@@ -356,7 +356,7 @@ class Faults:
         member = self.victim()
         if member is not None and member.link is not None:
             self.count("defragmentation")
-            member.link.server.arrive(member.gateway, Frame.DEFRAG, ONE.pack(1))
+            member.link.server.arrive(member.gateway, Frame.DEFRAG, Defrag(1).encode())
             if member.crash_at is None and self.world.chance(0.3):
                 point = self.world.random.choice(DEFRAG_POINTS)
                 member.crash_at = point, self.world.chance(0.5), self.world.chance(0.3)

@@ -7,13 +7,22 @@ session window makes the duplicates harmless.
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import astuple
 from typing import TYPE_CHECKING
 
 from kvnode._core.codec.envelope import build_batch
 from kvnode._core.mvcc.ranges import RangeReader
 from kvnode._core.shared.counters import COMMIT, SOLE
 from kvnode.base.codes import USER_NODE, Kind
-from kvnode.net.frames import ONE, PAIR, Frame, Hello, Role
+from kvnode.net.frames import (
+    BarrierOk,
+    Defragged,
+    Frame,
+    Hello,
+    Leader,
+    ReadBarrier,
+    Role,
+)
 from tests.oracle.requests import decode_results
 from tests.sim.clients import REFUSED_AT_THE_GATE
 from tests.sim.links import Party
@@ -81,12 +90,12 @@ class Gateway(Party):
 
     def on_frame(self, kind: int, payload: bytes) -> None:
         if kind == Frame.BARRIER_OK:
-            number, index = PAIR.unpack(payload)
+            number, index = astuple(BarrierOk.decode(payload))
             if number in self.reads:
                 self.wait(index, *self.reads.pop(number))
-        elif kind == Frame.INSTALLED or (kind == Frame.LEADER and PAIR.unpack(payload)[0]):
+        elif kind == Frame.INSTALLED or (kind == Frame.LEADER and Leader.decode(payload).member):
             self.propose_again()
-        elif kind == Frame.DEFRAGGED and payload[ONE.size :] == bytes(4):
+        elif kind == Frame.DEFRAGGED and not Defragged.decode(payload).code:
             self.world.faults["defragmentation completed"] += 1
 
     # --- clients --------------------------------------------------------------------------------
@@ -162,7 +171,7 @@ class Gateway(Party):
             return
         self.read_count += 1
         self.reads[self.read_count] = (body, reply, user)
-        self.send(Frame.READ_BARRIER, ONE.pack(self.read_count))
+        self.send(Frame.READ_BARRIER, ReadBarrier(self.read_count).encode())
 
     def wait(self, index: int, body: bytes, reply: Reply, user: int) -> None:
         """Queues a read until this member has applied `index`."""

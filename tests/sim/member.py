@@ -21,7 +21,7 @@ from kvnode.base import failpoint
 from kvnode.base.config import Config
 from kvnode.base.errors import CallerError, DiskError
 from kvnode.base.ids import MemberID
-from kvnode.net.frames import decode_hello
+from kvnode.net.frames import Hello
 from kvnode.net.peers import incarnation_of, starts_of
 from kvnode.raft.errors import LogLostError
 from kvnode.raft.node import Node
@@ -215,7 +215,7 @@ class Member:
         self.writing = False
         self.net = None
         self.frozen_inbox.clear()
-        hello = decode_hello(self.server.inbox[0].payload)
+        hello = Hello.decode(self.server.inbox[0].payload)
         self.guard(lambda: self.begin(hello))
         if self.up:
             self.gateway.begin()

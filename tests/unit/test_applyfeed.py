@@ -6,12 +6,13 @@ Even if entries are replaced in the log, only committed ones are applied, once e
 from __future__ import annotations
 
 import random
+from dataclasses import astuple
 from types import SimpleNamespace
 
 import pytest
 
 from kvnode._core.consensus.applyfeed import BACKLOG_BYTES, ApplierLink
-from kvnode.net.frames import PAIR, Frame, split_entries
+from kvnode.net.frames import Feed, Frame, split_entries
 from kvnode.raft.types import Entry
 from kvnode.server.applier.pending import Pending
 
@@ -45,9 +46,9 @@ class Harness:
     def send(self, _: object, kind: int, *parts: bytes) -> None:
         assert kind == Frame.FEED
         data = b"".join(parts)
-        commit, term = PAIR.unpack_from(data)
+        commit, term, entries = astuple(Feed.decode(data))
         assert term == (self.term(commit) if commit else 0)
-        self.frames.append((commit, len(split_entries(data, PAIR.size))))
+        self.frames.append((commit, len(split_entries(entries))))
         self.pending.feed(data, len(self.applied))
         batch, _ = self.pending.take(1 << 30)
         self.applied += [bytes(raw[24:]) for _, _, raw in batch]

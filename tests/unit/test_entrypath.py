@@ -33,7 +33,7 @@ from kvnode._core.shared.counters import (
 from kvnode.base.clock import monotonic_us
 from kvnode.base.codes import Kind
 from kvnode.base.config import Config
-from kvnode.net.frames import FIVE, Frame, Hello, Role
+from kvnode.net.frames import Applied, Frame, Hello, Role
 from kvnode.net.peers import incarnation_of
 from kvnode.raft.types import Role as RaftRole
 from kvnode.server.applier.pending import Pending
@@ -140,7 +140,8 @@ class Member:
         self.counters.set(APPLIER_LIVENESS, monotonic_us())
 
     def report_applied(self) -> None:
-        self.applier.send(self.to_consensus, Frame.APPLIED, FIVE.pack(self.applied, 0, 0, 0, 0))
+        applied = Applied(self.applied, 0, 0, 0, 0)
+        self.applier.send(self.to_consensus, Frame.APPLIED, applied.encode())
 
     def stop(self) -> None:
         self.call(self.consensus.close)

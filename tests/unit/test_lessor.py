@@ -47,13 +47,13 @@ class World:
 
     def grant(self, lease: int, ttl: int) -> None:
         self.index += 1
-        self.lessor.on_events(rows((self.index, lease, ttl, 0, GRANTED)), 0, self.now)
+        self.lessor.on_events(rows((self.index, lease, ttl, 0, GRANTED)), self.now)
         self.ttls[lease] = ttl
         self.promised[lease] = self.now + ttl * SECOND
         self.ended.pop(lease, None)
 
     def keep(self, *leases: int) -> list[int]:
-        kept, _ = self.lessor.renew(ids(*leases), 0, self.now)
+        kept, _ = self.lessor.renew(ids(*leases), self.now)
         answers = list(struct.unpack(f"<{len(leases)}q", kept))
         for lease, ttl in zip(leases, answers, strict=True):
             if ttl:
@@ -74,16 +74,16 @@ class World:
                     assert self.promised[lease] <= self.now, "expired early"
                     event = (self.index, lease, self.ttls[lease], 0, REVOKED)
                     self.ended[lease] = self.now
-                    self.lessor.on_events(rows(event), 0, self.now)
+                    self.lessor.on_events(rows(event), self.now)
                 else:
                     for lease, left in parse_lease(kind, body):
                         event = (self.index, lease, self.ttls[lease], left, CHECKPOINTED)
-                        self.lessor.on_events(rows(event), 0, self.now)
+                        self.lessor.on_events(rows(event), self.now)
         self.lessor.clock.check()
         return gone
 
     def left(self, lease: int) -> tuple[int, int]:
-        return struct.unpack("<qq", self.lessor.times(ids(lease), 0, self.now))
+        return struct.unpack("<qq", self.lessor.times(ids(lease), self.now))
 
 
 def requests(batch: bytes) -> list[tuple[int, bytes]]:
@@ -219,15 +219,15 @@ def test_long_leases_are_checkpointed_and_keep_alives_clear_the_checkpoint() -> 
     for _ in range(3010):
         world.tick()
     assert world.left(7)[0] in (3298, 3299)
-    _, clear = world.lessor.renew(ids(7), 0, world.now)
+    _, clear = world.lessor.renew(ids(7), world.now)
     assert clear, "the checkpoint must be cleared before the response"
-    work = world.lessor.clearing(ids(7), 0)
+    work = world.lessor.clearing(ids(7))
     assert work is not None
     assert parse_lease(Kind.LEASE_CHECKPOINT, requests(work.batch)[0][1]) == [(7, 0)]
-    assert world.lessor.clearing(ids(7), 0) is None, "the proposal is already in flight"
+    assert world.lessor.clearing(ids(7)) is None, "the proposal is already in flight"
     world.index += 1
-    world.lessor.on_events(rows((world.index, 7, 3600, 0, CHECKPOINTED)), 0, world.now)
-    assert world.lessor.renew(ids(7), 0, world.now)[1] is False
+    world.lessor.on_events(rows((world.index, 7, 3600, 0, CHECKPOINTED)), world.now)
+    assert world.lessor.renew(ids(7), world.now)[1] is False
 
 
 def test_a_checkpoint_in_flight_is_cleared_too() -> None:
@@ -237,7 +237,7 @@ def test_a_checkpoint_in_flight_is_cleared_too() -> None:
     world.now += SECOND * 2
     (work,) = world.lessor.work(world.now)
     assert not work.expires
-    assert world.lessor.renew(ids(7), 0, world.now)[1] is True
+    assert world.lessor.renew(ids(7), world.now)[1] is True
 
 
 def test_final_checkpoints_record_the_remaining_time() -> None:
@@ -264,12 +264,12 @@ def test_loading_gives_each_lease_its_persisted_time_from_now() -> None:
         while start is not None:
             start = lessor.load(txn, start, 4, now)
     meanwhile = ((2, 7, 100, 0, REVOKED), (3, 8, 100, 0, REVOKED), (3, 99, 5, 0, GRANTED))
-    lessor.loading(rows(*meanwhile), 0)
+    lessor.loading(rows(*meanwhile))
     lessor.load_done(2, now)
     assert lessor.loaded and lessor.clock.count == 29
-    assert struct.unpack("<qq", lessor.times(ids(7), 0, now)) == (33, 100), "old event ignored"
-    assert struct.unpack("<qq", lessor.times(ids(8), 0, now)) == (-1, 0)
-    assert struct.unpack("<qq", lessor.times(ids(99), 0, now)) == (5, 5)
+    assert struct.unpack("<qq", lessor.times(ids(7), now)) == (33, 100), "old event ignored"
+    assert struct.unpack("<qq", lessor.times(ids(8), now)) == (-1, 0)
+    assert struct.unpack("<qq", lessor.times(ids(99), now)) == (5, 5)
     assert list(struct.unpack("<29q", lessor.clock.ids()))[:3] == [9, 99, 7]
 
 
@@ -294,11 +294,11 @@ def test_granting_and_revoking_many_ids_with_equal_low_bits() -> None:
         if lease == 0:
             continue
         if rng.random() < 0.6:
-            clock.on_events(rows((i + 1, lease, 50, 0, GRANTED)), 0, 0, i)
+            clock.on_events(rows((i + 1, lease, 50, 0, GRANTED)), 0, i)
             live[lease] = 50
         elif live:
             gone = rng.choice(list(live))
-            clock.on_events(rows((i + 1, gone, 50, 0, REVOKED)), 0, 0, i)
+            clock.on_events(rows((i + 1, gone, 50, 0, REVOKED)), 0, i)
             del live[gone]
     assert clock.count == len(live)
     assert sorted(struct.unpack(f"<{len(live)}q", clock.ids())) == sorted(live)

@@ -7,7 +7,7 @@ from typing import Any
 
 from kvnode.base.config import Config
 from kvnode.base.ids import MemberID
-from kvnode.net.frames import ONE
+from kvnode.net.frames import Members
 from kvnode.net.members import Member
 from kvnode.raft.configuration import Configuration
 from kvnode.server.consensus.membership import Membership
@@ -29,7 +29,7 @@ def test_start_count_of_a_leaving_member_is_kept_until_the_joint_change_ends() -
         rows = [Member(member, "", (), starts=10 * member) for member in members]
         removed = frozenset(IDS) - {*members}
         table = MemberTable.of(rows)._replace(removed=removed)
-        membership.on_table(ONE.pack(1) + table.encode())
+        membership.on_table(Members(1, table.encode()).encode())
 
     learn(1, 2, 3)
     node.configuration = Configuration(IDS[:2], outgoing=IDS)

@@ -7,6 +7,7 @@ import select
 import socket
 import time
 from collections.abc import Iterator
+from dataclasses import replace
 
 import pytest
 import zmq
@@ -22,8 +23,6 @@ from kvnode.net.peers import (
     Header,
     Incoming,
     PeerFrame,
-    decode_ack,
-    decode_chunk,
     decode_header,
 )
 from tests.support.process import free_ports
@@ -221,15 +220,15 @@ def test_layouts() -> None:
         f"{n:02x}" + "00" * 7 for n in (1, 2, 3, 4))
     assert decode_header(header.encode()) == header
     chunk = Chunk(1, 2, 7, 9, 3, 5, b"sixbyt")
-    assert decode_chunk(chunk.encode()) == chunk
+    assert Chunk.decode(chunk.encode()) == chunk
     ack = ChunkAck(1, 2, 7, 3, ChunkState.UNWANTED)
-    assert decode_ack(ack.encode()) == ack
-    for broken in (chunk._replace(offset=4).encode(), b"", bytes(35)):
+    assert ChunkAck.decode(ack.encode()) == ack
+    for broken in (replace(chunk, offset=4).encode(), b"", bytes(35)):
         with pytest.raises(DecodeError):
-            decode_chunk(broken)
+            Chunk.decode(broken)
     for broken in (b"", ack.encode()[:-1] + b"\x09", ack.encode() + b"\0"):
         with pytest.raises(DecodeError):
-            decode_ack(broken)
+            ChunkAck.decode(broken)
 
 
 def test_exited_peer_is_reported_as_gone_once(

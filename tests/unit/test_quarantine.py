@@ -197,14 +197,14 @@ def test_supervisor_leaves_the_mark_to_the_applier_if_the_disk_is_full(
 
 def test_mark_and_report_frames_round_trip() -> None:
     marks = {index: index * 77 for index in (1, 32, 1 << 40)}
-    assert frames.decode_marks(frames.encode_marks([5, 6], marks)) == ([5, 6], marks)
-    assert frames.decode_marks(frames.encode_marks([], {})) == ([], {})
+    assert frames.Marks.decode(frames.Marks([5, 6], marks).encode()) == ([5, 6], marks)
+    assert frames.Marks.decode(frames.Marks([], {}).encode()) == ([], {})
     hello = frames.Hello(frames.Role.APPLIER, 1, 2, 3, 4, frames.QUARANTINED)
-    assert frames.decode_hello(hello.encode()) == hello
+    assert frames.Hello.decode(hello.encode()) == hello
     for report in (peers.Report(True, 9, {}), peers.Report(False, 0, marks)):
-        assert peers.decode_report(report.encode()) == report
+        assert peers.Report.decode(report.encode()) == report
     verdict = peers.Verdict(1, 2, 3)
-    assert peers.decode_verdict(verdict.encode()) == verdict
+    assert peers.Verdict.decode(verdict.encode()) == verdict
 
 
 def test_malformed_peer_frames_raise_only_decode_error() -> None:
@@ -214,8 +214,8 @@ def test_malformed_peer_frames_raise_only_decode_error() -> None:
         data = bytearray(whole)
         del data[rng.randrange(len(data)) :]
         data[rng.randrange(len(data) + 1) :] = rng.randbytes(rng.randrange(40))
-        for decode in (peers.decode_report, peers.decode_verdict):
+        for decode in (peers.Report.decode, peers.Verdict.decode):
             with contextlib.suppress(DecodeError):
                 decode(bytes(data))
     with pytest.raises(DecodeError):
-        peers.decode_report(whole + bytes(16 * peers.MARKS_MAX))
+        peers.Report.decode(whole + bytes(16 * peers.MARKS_MAX))

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import random
+from dataclasses import replace
 
 import pytest
 
 from kvnode._core.bytes.crc32c import crc32c
 from kvnode.base.errors import DecodeError
-from kvnode.net.peers import Chunk, ChunkAck, ChunkState, decode_ack, decode_chunk
+from kvnode.net.peers import Chunk, ChunkAck, ChunkState
 from kvnode.server.consensus import transfer
 from kvnode.server.consensus.transfer import Outcome, Receiver, Response, Sender
 from kvnode.storage.snapfile import FileName, Tail, decode_tail
@@ -123,11 +124,11 @@ class Net:
                 at = self.random.randrange(len(self.in_flight))
             kind, raw = self.in_flight.pop(at)
             if kind == "ack":
-                sender.on_ack(decode_ack(raw), self.now)
+                sender.on_ack(ChunkAck.decode(raw), self.now)
             else:
-                received = decode_chunk(raw)
+                received = Chunk.decode(raw)
                 if self.random.random() < self.loss / 3 and received.data:
-                    received = received._replace(data=received.data[:-1] + b"!")
+                    received = replace(received, data=received.data[:-1] + b"!")
                 self.answer(self.receiver.on_chunk(1, received, self.now))
         if self.random.random() < 0.7:
             self.answer(self.disk.step(self.receiver))
@@ -285,7 +286,7 @@ def test_out_of_order_and_corrupt_chunks_are_not_written() -> None:
     receiver.on_chunk(1, chunk_of(name), 0.0)
     disk.step(receiver)
     assert state_of(receiver.on_chunk(1, chunk_of(name, b"b" * 100, 100), 0.0)) == 0
-    bad = chunk_of(name, b"a" * 100)._replace(crc=1)
+    bad = replace(chunk_of(name, b"a" * 100), crc=1)
     assert state_of(receiver.on_chunk(1, bad, 0.0)) == ChunkState.WANTED
     assert disk.jobs == [] and receiver.damaged == 1
 
@@ -295,11 +296,11 @@ def test_out_of_order_and_corrupt_chunks_are_not_written() -> None:
 
 def test_layouts() -> None:
     chunk = Chunk(1, 2, 3, 500, 7, 9, b"abc")
-    assert decode_chunk(chunk.encode()) == chunk
+    assert Chunk.decode(chunk.encode()) == chunk
     with pytest.raises(DecodeError, match="beyond"):
-        decode_chunk(chunk._replace(offset=498).encode())
+        Chunk.decode(replace(chunk, offset=498).encode())
     ack = ChunkAck(1, 2, 3, 4, ChunkState.COMPLETE)
-    assert decode_ack(ack.encode()) == ack
+    assert ChunkAck.decode(ack.encode()) == ack
     tail = Tail(crc32c(bytes(4096)), 5, 2, 1, 3, 4096)
     raw = tail.encode()
     assert raw[:16].hex() == "4b564e534e415031" + "01000000" + raw[12:16].hex()

@@ -56,6 +56,7 @@ cdef struct Check:
     const Rights *rights
 
 cdef Rights UNRESTRICTED = Rights(exists=True, root=True, spans=NULL, reads=0, writes=0)
+cdef Rights NO_USER = Rights(exists=False, root=False, spans=NULL, reads=0, writes=0)
 cdef kv_slice NO_END = kv_slice(NULL, 0)
 cdef int[256] need_of                # by kind
 for _kind in range(256):
@@ -109,7 +110,7 @@ cdef list merged_spans(list permissions, int access):
     return out
 
 
-cdef Rights *new_rights(bint exists, bint root, list permissions) except NULL:
+cdef Rights *new_rights(bint root, list permissions) except NULL:
     """Allocates one block that holds the Rights, then its spans, then their keys."""
     reads, writes = merged_spans(permissions, READ), merged_spans(permissions, WRITE)
     cdef bytes keys = b"".join([begin + end for begin, end in reads + writes])
@@ -117,7 +118,7 @@ cdef Rights *new_rights(bint exists, bint root, list permissions) except NULL:
     cdef Rights *r = <Rights *> malloc(keys_at + len(keys))
     if r == NULL:
         raise MemoryError
-    r[0] = Rights(exists, root, <Span *> (r + 1), len(reads), len(writes))
+    r[0] = Rights(True, root, <Span *> (r + 1), len(reads), len(writes))
     cdef uint8_t *at = <uint8_t *> r + keys_at
     memcpy(at, <const uint8_t *> keys, len(keys))
     for i, (begin, end) in enumerate(reads + writes):
@@ -126,35 +127,37 @@ cdef Rights *new_rights(bint exists, bint root, list permissions) except NULL:
     return r
 
 
-cdef Rights *read_rights(AuthTree tree, uint32_t user) except NULL:
-    record = tree.get(NUMBER + user.to_bytes(4, "big"))
-    if record is None:
-        return new_rights(False, False, [])
-    roles = [role for field, role in fields(tree.get(USER + record[4:])[4:]) if field == 3]
+cdef Rights *read_rights(AuthTree tree, bytes name) except NULL:
+    roles = [role for field, role in fields(tree.get(USER + name)[4:]) if field == 3]
     permissions = []
     for role in roles:
         for field, permission in fields(tree.get(ROLE + role) or b""):
             if field == 2:
                 parts = dict(fields(permission))
                 permissions.append((parts.get(1, READ), parts.get(2, b""), parts.get(3, b"")))
-    return new_rights(True, b"root" in roles, permissions)
+    return new_rights(b"root" in roles, permissions)
 
 
 cdef Rights *load(Check *c, uint32_t user) noexcept with gil:
     """Reads a user's rights into the cache. Returns NULL if that fails."""
     cdef Grants *g = c.g
     cdef size_t n = 2 * <size_t> user + USERS_MIN
-    if user >= g.users_n:
-        grown = <Rights **> realloc(g.users, n * sizeof(Rights *))
-        if grown == NULL:
-            return NULL
-        memset(grown + g.users_n, 0, (n - g.users_n) * sizeof(Rights *))
-        g.users = grown
-        g.users_n = n
     try:
-        g.users[user] = read_rights(auth_tree(c.ops, c.txn), user)
+        tree = auth_tree(c.ops, c.txn)
+        record = tree.get(NUMBER + user.to_bytes(4, "big"))
+        if record is None:
+            return &NO_USER     # not cached, because an invented number would enlarge the cache
+        if user >= g.users_n:
+            grown = <Rights **> realloc(g.users, n * sizeof(Rights *))
+            if grown == NULL:
+                return NULL
+            memset(grown + g.users_n, 0, (n - g.users_n) * sizeof(Rights *))
+            g.users = grown
+            g.users_n = n
+        g.users[user] = read_rights(tree, record[4:])
     except Exception:
         log.exception("cannot read a user's permissions")
+        return NULL
     return g.users[user]
 
 
@@ -204,7 +207,7 @@ cdef int check_keys(const Rights *r, kv_slice key, kv_slice end, bint write) noe
 
 def permits(list permissions, bytes key, bytes end, bint write):
     """Returns whether these (type, key, range_end) permissions allow the access. For tests."""
-    cdef Rights *r = new_rights(True, False, permissions)
+    cdef Rights *r = new_rights(False, permissions)
     cdef int code = check_keys(r, slice_of(key), slice_of(end), write)
     free(r)
     return code == CODE_OK

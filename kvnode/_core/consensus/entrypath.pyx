@@ -20,8 +20,9 @@ Invariants:
 """
 
 from libc.math cimport INFINITY
-from libc.stdint cimport uint64_t
+from libc.stdint cimport uint32_t, uint64_t
 
+from kvnode._core.codec.envelope cimport ENV_ITEM, env_check_batch
 from kvnode._core.consensus.applyfeed cimport ApplierLink
 from kvnode._core.consensus.batching cimport Batching
 from kvnode._core.consensus.proposals cimport Proposals
@@ -30,22 +31,19 @@ from kvnode._core.raft.ready cimport Ready
 from kvnode._core.raft.replication cimport FOLLOWER, LEADER, Replication
 from kvnode._core.shared.counters cimport COUNTER_COMMIT, COUNTER_WANTED, SharedCounters
 
-import logging
-
 from kvnode._core.codec.envelope import merge
 from kvnode._core.consensus.applyfeed import SEND_BYTES
 from kvnode._core.consensus.proposals import REMOTE
 from kvnode._core.raft.codec import decode_message, encode_message
+from kvnode.base import versions
 from kvnode.base.errors import DecodeError
 from kvnode.base.failpoint import armed, hit
-from kvnode.base.limits import GROUP_COMMIT_BYTES
+from kvnode.base.limits import ENTRY_BYTES_MAX, GROUP_COMMIT_BYTES
 from kvnode.net.frames import Frame
 from kvnode.net.peers import PeerFrame
 from kvnode.raft.configuration import encode_configuration
-from kvnode.raft.errors import MessageError, ProposalRefusedError
+from kvnode.raft.errors import ProposalRefusedError
 from kvnode.raft.types import APPEND, PROPOSE, SNAPSHOT
-
-log = logging.getLogger("consensus")
 
 cdef enum:
     QUICK_US = 2000           # after a slower sync, the log's thread does the next one
@@ -57,6 +55,17 @@ cdef uint64_t SOLE_FLAG = <uint64_t> 1 << 63
 cdef int MESSAGE = PeerFrame.MESSAGE
 cdef int PROPOSED = Frame.PROPOSE
 BULK = frozenset({APPEND, PROPOSE, SNAPSHOT})
+
+
+cdef int check_forwarded(bytes batch) except -1:
+    """Raises DecodeError for a proposal that would spoil its entry or stop the appliers."""
+    cdef uint32_t groups
+    cdef uint64_t requests
+    if env_check_batch(batch, len(batch), &groups, &requests) != ENV_ITEM:
+        raise DecodeError("its proposal is malformed")
+    if batch[0] > versions.FORMAT or len(batch) > ENTRY_BYTES_MAX:
+        raise DecodeError("its proposal has a newer format or is too large")
+    return 0
 
 
 cdef class Writing:
@@ -227,23 +236,17 @@ cdef class EntryPath:
                 self.unreachable.add(to)
 
     def on_message(self, frame):
-        """Passes another member's message to Raft. Errors: LogLostError, which is fatal."""
+        """Passes another member's message to Raft. Errors: PeerError; LogLostError is fatal."""
         cdef Replication node = self.node
-        try:
-            message = decode_message(frame.payload)
-            if message.sender != frame.sender:
-                raise DecodeError(f"{frame.sender:x} sent a message as member {message.sender:x}")
-            if message.type == PROPOSE and node.role_number == LEADER:
-                for entry in message.entries:
-                    if entry.data:
-                        self.proposals.add(REMOTE, entry.data)
-            elif message.type != SNAPSHOT or self.snapshots.may_step(message):
-                node.step(message)
-        except (DecodeError, MessageError) as error:
-            log.warning(
-                "ignored an invalid message from a peer",
-                extra={"fields": {"peer": f"{frame.sender:x}", "error": str(error)}},
-            )
+        message = decode_message(frame.payload)
+        if message.sender != frame.sender:
+            raise DecodeError(f"it sent a message as member {message.sender:x}")
+        if message.type == PROPOSE and node.role_number == LEADER:
+            for entry in message.entries:
+                check_forwarded(entry.data)
+                self.proposals.add(REMOTE, entry.data)
+        elif message.type != SNAPSHOT or self.snapshots.may_step(message):
+            node.step(message)
 
     # --- Ready ----------------------------------------------------------------------------------
 

@@ -131,15 +131,15 @@ cdef class LeaseClock:
             if scan_close(&scan) != ST_OK:
                 raise DiskError("the leases could not be read")
 
-    def on_events(self, bytes rows not None, size_t at, uint64_t after_index, int64_t now):
-        """Applies the LeaseEvents in rows[at:] that are newer than `after_index`.
+    def on_events(self, bytes rows not None, uint64_t after_index, int64_t now):
+        """Applies the LeaseEvents in `rows` that are newer than `after_index`.
 
         Returns the numbers of granted and of revoked leases.
         """
-        cdef const LeaseEvent *e = <const LeaseEvent *>(slice_of(rows).p + at)
+        cdef const LeaseEvent *e = <const LeaseEvent *>slice_of(rows).p
         cdef size_t i, granted = 0, revoked = 0
         cdef Slot *s
-        for i in range((len(rows) - at) // sizeof(LeaseEvent)):
+        for i in range(len(rows) // sizeof(LeaseEvent)):
             if e[i].index <= after_index:
                 continue
             if e[i].what == LEASE_GRANTED:
@@ -155,15 +155,15 @@ cdef class LeaseClock:
                     s.clearing = False
         return granted, revoked
 
-    # --- requests; each takes the ids in ids[at:]
+    # --- requests
 
-    def renew(self, bytes ids not None, size_t at, int64_t now, bint count=True):
+    def renew(self, bytes ids not None, int64_t now, bint count=True):
         """Gives each lease its whole TTL from `now`. With `count`, adds them to `renewed`.
 
         Returns (TTLs, whether `clears` is needed). A lease that is missing or being revoked gets 0.
         """
-        cdef const uint8_t *p = slice_of(ids).p + at
-        cdef size_t i, n = (len(ids) - at) // 8
+        cdef const uint8_t *p = slice_of(ids).p
+        cdef size_t i, n = len(ids) // 8
         cdef bytes out = PyBytes_FromStringAndSize(NULL, n * 8)
         cdef uint8_t *d = out
         cdef bint clear = False
@@ -180,25 +180,25 @@ cdef class LeaseClock:
                 kv_store_u64(d + 8 * i, s.ttl)
         return out, clear
 
-    def clears(self, bytes ids not None, size_t at):
+    def clears(self, bytes ids not None):
         """Returns the leases that need a clearing checkpoint, and marks it as proposed."""
         cdef size_t i
         cdef Slot *s
         found = []
-        for i in range((len(ids) - at) // 8):
-            s = self.find(kv_load_u64(slice_of(ids).p + at + 8 * i))
+        for i in range(len(ids) // 8):
+            s = self.find(kv_load_u64(slice_of(ids).p + 8 * i))
             if s != NULL and s.persisted and not s.revoking and not s.clearing:
                 s.clearing = True
                 found.append(s.id)
         return found
 
-    def times(self, bytes ids not None, size_t at, int64_t now):
+    def times(self, bytes ids not None, int64_t now):
         """Returns (remaining, granted) seconds for each lease, or (-1, 0) if it is missing."""
         cdef vector[int64_t] out
         cdef size_t i
         cdef Slot *s
-        for i in range((len(ids) - at) // 8):
-            s = self.find(kv_load_u64(slice_of(ids).p + at + 8 * i))
+        for i in range(len(ids) // 8):
+            s = self.find(kv_load_u64(slice_of(ids).p + 8 * i))
             out.push_back(max(s.expiry - now, 0) // US if s != NULL else -1)
             out.push_back(s.ttl if s != NULL else 0)
         return (<char *>out.data())[:8 * out.size()]

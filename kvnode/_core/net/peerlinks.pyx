@@ -9,6 +9,8 @@ from kvnode._core.net.sockets cimport EPOLLIN, EVENTS, epoll_event, epoll_wait
 from kvnode._core.net.zmqio cimport SocketIO
 from kvnode._core.shared.meters cimport P_RECEIVED, meter_add
 
+from kvnode._core.shared import connection_errors
+from kvnode.base.errors import PeerError
 from kvnode.net.peers import Incoming, split_reply
 
 cdef enum:
@@ -115,6 +117,11 @@ cdef class PeerLinks(Poller):
 def deliver(list frames, dict last_seen, double now, dict handlers):
     """Passes each frame to the handler for its kind, and records when its sender was seen."""
     for frame in frames:
-        last_seen[(<tuple> frame)[0]] = now
+        sender = (<tuple> frame)[0]
+        if sender in last_seen:         # anyone can invent senders
+            last_seen[sender] = now
         if (handler := handlers.get((<tuple> frame)[1])) is not None:
-            handler(frame)
+            try:
+                handler(frame)
+            except PeerError as error:
+                connection_errors.report(PeerError(f"a frame of member {sender:x}: {error}"))

@@ -25,6 +25,7 @@ import signal
 import sys
 import time
 from collections.abc import Collection
+from dataclasses import astuple
 from functools import partial
 
 from kvnode._core.applier.fastpath import FastPath
@@ -36,7 +37,7 @@ from kvnode.base.errors import CorruptionError, DiskError, NewerFormatError
 from kvnode.base.failpoint import hit, points
 from kvnode.base.limits import MIB
 from kvnode.net import frames
-from kvnode.net.frames import FIVE, ONE, PAIR, QUAD, Frame, Hello, Role
+from kvnode.net.frames import Frame, Hello, Role
 from kvnode.net.link import GONE, Peer
 from kvnode.server.applier import quarantine
 from kvnode.server.applier.consensuslink import ConsensusLink
@@ -133,12 +134,13 @@ class Applier:
             self.pending.feed(payload, machine.applied_index)
             hit("fed")
         elif kind == Frame.SNAPSHOT_MAKE:
-            self.copier.start(*PAIR.unpack(payload))
+            request = frames.SnapshotMake.decode(payload)
+            self.copier.start(request.file, request.send_rate)
         elif kind == Frame.INSTALL:
             self.install(payload)
         elif kind == Frame.MARKS:
-            marks = frames.encode_marks(machine.quarantined, machine.hash_marks())
-            self.consensus.send(Frame.MARKS, marks)
+            marks = frames.Marks(machine.quarantined, machine.hash_marks())
+            self.consensus.send(Frame.MARKS, marks.encode())
         elif kind == Frame.QUARANTINE:
             quarantine.enter(self.outside, payload.decode(errors="replace"), self.state.members)
         elif kind == Frame.FETCHED:
@@ -148,8 +150,8 @@ class Applier:
 
     def send_members(self) -> None:
         """Sends the member table that is stored in the map."""
-        applied = ONE.pack(self.state.machine.applied_index)
-        self.consensus.send(Frame.MEMBERS, applied, self.state.members)
+        members = frames.Members(self.state.machine.applied_index, self.state.members)
+        self.consensus.send(Frame.MEMBERS, members.encode())
 
     def send_lease_count(self) -> None:
         """Starts a new series of LEASES frames with the number of leases in the map."""
@@ -162,8 +164,8 @@ class Applier:
             self._send_leases(0, changes)
 
     def _send_leases(self, count: int, changes: bytes) -> None:
-        header = PAIR.pack(self.state.machine.applied_index, count)
-        self.consensus.send(Frame.LEASES, header, changes)
+        report = frames.LeaseChanges(self.state.machine.applied_index, count, changes)
+        self.consensus.send(Frame.LEASES, report.encode())
         self.lease_frames += 1
         self.counters.set(LEASES, self.lease_frames)    # lets consensus see if it has them all
 
@@ -176,7 +178,7 @@ class Applier:
             keep_from = min(keep_from, self.defrag.builder.keep_from)
         flags = frames.NOSPACE_ACTIVE if (ALARM_NOSPACE, self.member) in machine.alarms else 0
         report = machine.applied_index, machine.used_bytes(), keep_from, machine.state_hash, flags
-        self.consensus.send(Frame.APPLIED, FIVE.pack(*report))
+        self.consensus.send(Frame.APPLIED, frames.Applied(*report).encode())
 
     # --- applying -------------------------------------------------------------------------------
 
@@ -245,7 +247,8 @@ class Applier:
         self.state.load()
         if committed:
             index, term, _ = frames.split_entries(committed)[-1]
-            self.pending.feed(PAIR.pack(index, term) + committed, self.state.machine.applied_index)
+            feed = frames.Feed(index, term, committed)
+            self.pending.feed(feed.encode(), self.state.machine.applied_index)
 
     def poll_checkpoint(self) -> None:
         """Starts a checkpoint that is due, or reports one that has finished."""
@@ -261,18 +264,20 @@ class Applier:
             if kind == GONE:
                 self.gateways = {i: p for i, p in self.gateways.items() if p is not peer}
             elif kind == Frame.HELLO:
-                self.gateways[frames.decode_hello(payload).incarnation] = peer
+                self.gateways[frames.Hello.decode(payload).incarnation] = peer
                 self.server.send(peer, Frame.HEAD, self._head())
             elif kind == Frame.DEFRAG:
-                self.defrag.request(partial(self._send_defragged, peer, payload))
+                token = frames.Defrag.decode(payload).token
+                self.defrag.request(partial(self._send_defragged, peer, token))
 
-    def _send_defragged(self, peer: Peer, number: bytes, code: int, text: bytes) -> None:
-        self.server.send(peer, Frame.DEFRAGGED, number, code.to_bytes(4, "little"), text)
+    def _send_defragged(self, peer: Peer, token: int, code: int, text: bytes) -> None:
+        self.server.send(peer, Frame.DEFRAGGED, frames.Defragged(token, code, text).encode())
 
     def _head(self) -> bytes:
         machine = self.state.machine
         compacted = max(0, machine.compact_revision)
-        return QUAD.pack(machine.applied_index, machine.revision, compacted, self.opened.generation)
+        return frames.Head(
+            machine.applied_index, machine.revision, compacted, self.opened.generation).encode()
 
     def send_head(self, notified: Collection[int] = ()) -> None:
         """Sends the map's position to all gateways except those in `notified`."""
@@ -290,7 +295,7 @@ class Applier:
 
     def install(self, position: bytes) -> None:
         """Replaces the map with a received snapshot. Errors: CorruptionError if it is missing."""
-        index, term = PAIR.unpack(position)
+        index, term = astuple(frames.Install.decode(position))
         applied = self.state.machine.applied_index
         if applied >= index:
             self.consensus.send(Frame.INSTALLED, position)

@@ -20,7 +20,7 @@ from kvnode.base.codes import Code
 from kvnode.base.errors import DiskError
 from kvnode.base.failpoint import hit
 from kvnode.base.limits import MIB
-from kvnode.net.frames import PAIR, Frame, split_entries
+from kvnode.net.frames import Fetch, Frame, split_entries
 from kvnode.server.applier.consensuslink import ConsensusLink
 from kvnode.server.applier.statemap import StateMap
 from kvnode.server.loop import Loop
@@ -111,7 +111,7 @@ class Defragmenter:
         if applied == target:
             self._switch(self.new)
         else:
-            self.consensus.send(Frame.FETCH, PAIR.pack(applied + 1, target))
+            self.consensus.send(Frame.FETCH, Fetch(applied + 1, target).encode())
 
     def on_fetched(self, payload: bytes) -> None:
         """Applies a chunk of log entries to the copy."""

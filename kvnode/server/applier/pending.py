@@ -12,7 +12,7 @@ Invariants, all asserted:
 
 from __future__ import annotations
 
-from kvnode.net.frames import PAIR, split_entries
+from kvnode.net.frames import Feed, split_entries
 
 Entry = tuple[int, int, memoryview]
 
@@ -30,16 +30,15 @@ class Pending:
 
     def feed(self, payload: bytes, applied: int) -> None:
         """Accepts a FEED frame. `applied` is the map's applied index."""
-        index, term = PAIR.unpack_from(payload)
-        if len(payload) > PAIR.size:
-            entries = split_entries(payload, PAIR.size)
+        feed = Feed.decode(memoryview(payload))
+        if entries := split_entries(feed.entries):
             first = entries[0][0]
             last = self.entries[-1][0] if self.entries else applied
             assert first > applied, f"H2: entry {first} replaces applied {applied}"
             assert first <= last + 1, f"H1: entry {first} leaves a gap after {last}"
             self.entries[first - applied - 1 :] = entries
-        if index:
-            self.commit_index, self.commit_term = index, term
+        if feed.commit_index:
+            self.commit_index, self.commit_term = feed.commit_index, feed.commit_term
 
     @property
     def due(self) -> bool:

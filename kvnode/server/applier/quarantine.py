@@ -21,13 +21,23 @@ import os
 import signal
 import sys
 import time
+from dataclasses import astuple
 from typing import NoReturn
 
 from kvnode._core.shared.counters import APPLIED, APPLIER_LIVENESS, DAMAGE, GENERATION, QUARANTINE
 from kvnode.base.clock import random_u64
 from kvnode.base.codes import Code
 from kvnode.base.errors import CorruptionError, DiskError
-from kvnode.net.frames import ONE, PAIR, QUARANTINED, Frame, Hello, Role
+from kvnode.net.frames import (
+    QUARANTINED,
+    Defrag,
+    Defragged,
+    Frame,
+    Hello,
+    Install,
+    Members,
+    Role,
+)
 from kvnode.server.applier.consensuslink import ConsensusLink
 from kvnode.server.applier.outside import Outside
 from kvnode.server.loop import Loop
@@ -100,13 +110,14 @@ class Quarantined:
         hello = Hello(Role.APPLIER, os.getpid(), random_u64(), self.mark.applied, 0, QUARANTINED)
         self.consensus.send(Frame.HELLO, hello.encode())
         if self.mark.members:
-            self.consensus.send(Frame.MEMBERS, ONE.pack(self.mark.applied), self.mark.members)
+            members = Members(self.mark.applied, self.mark.members)
+            self.consensus.send(Frame.MEMBERS, members.encode())
 
     def on_consensus(self, kind: int, payload: bytes) -> None:
         """On INSTALL, replaces the map and exits. If that fails, the quarantine continues."""
         if kind != Frame.INSTALL:
             return
-        index, term = PAIR.unpack(payload)
+        index, term = astuple(Install.decode(payload))
         assert index >= self.mark.applied, "the snapshot is older than the served state"
         try:
             fields = {"index": index, "term": term, "instead-of": self.mark.applied}
@@ -118,7 +129,7 @@ class Quarantined:
 
     def on_gateways(self) -> None:
         """Refuses defragmentation requests."""
-        for peer, kind, number in self.server.receive():
+        for peer, kind, payload in self.server.receive():
             if kind == Frame.DEFRAG:
-                code = Code.QUARANTINED.to_bytes(4, "little")
-                self.server.send(peer, Frame.DEFRAGGED, number, code)
+                outcome = Defragged(Defrag.decode(payload).token, Code.QUARANTINED)
+                self.server.send(peer, Frame.DEFRAGGED, outcome.encode())

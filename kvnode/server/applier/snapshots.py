@@ -15,7 +15,7 @@ from functools import partial
 from kvnode._core.shared import meters
 from kvnode.base.errors import DiskError
 from kvnode.base.failpoint import hit
-from kvnode.net.frames import QUAD, Frame
+from kvnode.net.frames import Frame, SnapshotMade
 from kvnode.server.applier.consensuslink import ConsensusLink
 from kvnode.server.loop import Loop
 from kvnode.storage.outgoing import SnapshotCopy
@@ -47,13 +47,15 @@ class SnapshotCopier:
             self.stop(str(error))
             return
         hit("snapshot-copy")
-        self.consensus.send(Frame.SNAPSHOT_MADE, QUAD.pack(file, name.index, name.term, name.size))
+        made = SnapshotMade(file, name.index, name.term, name.size)
+        self.consensus.send(Frame.SNAPSHOT_MADE, made.encode())
 
     def stop(self, why: str = "the map is being resized, replaced or closed") -> None:
         """Cancels a running copy and reports that to consensus."""
         if self.copy is not None:
             self._close(self.copy)
-            self.consensus.send(Frame.SNAPSHOT_MADE, QUAD.pack(self.file, 0, 0, 0), why.encode())
+            failed = SnapshotMade(self.file, failure=why.encode())
+            self.consensus.send(Frame.SNAPSHOT_MADE, failed.encode())
 
     def _on_copied(self, copy: SnapshotCopy, started_us: int) -> None:
         outcome = copy.collect()

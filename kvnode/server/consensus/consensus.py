@@ -30,7 +30,18 @@ from kvnode.base.codes import Code
 from kvnode.base.errors import CallerError, DiskError
 from kvnode.base.ids import Index
 from kvnode.base.limits import MIB
-from kvnode.net.frames import FIVE, NOSPACE_ACTIVE, ONE, PAIR, Frame, Hello, Role, decode_hello
+from kvnode.net.frames import (
+    NOSPACE_ACTIVE,
+    Applied,
+    BarrierOk,
+    Fetch,
+    Frame,
+    Hello,
+    Leader,
+    ReadBarrier,
+    Refusal,
+    Role,
+)
 from kvnode.net.link import GONE, Endpoint, Message, Peer
 from kvnode.net.peers import PeerFrame
 from kvnode.raft.node import Node
@@ -115,12 +126,11 @@ class Consensus:
         if kind == Frame.PROPOSE:
             self.proposals.add(peer, message.payload)
         elif kind == Frame.APPLIED:
-            self.on_applied(*FIVE.unpack(message.payload))
+            self.on_applied(Applied.decode(message.payload))
         elif kind == Frame.FETCH:
-            self.on_fetch(peer, *PAIR.unpack(message.payload))
+            self.on_fetch(peer, Fetch.decode(message.payload))
         elif kind == Frame.READ_BARRIER:
-            (number,) = ONE.unpack(message.payload)
-            self.node.read_index((peer, number))
+            self.node.read_index((peer, ReadBarrier.decode(message.payload).number))
         elif kind == Frame.MEMBERS:
             self.membership.on_table(message.payload)
         elif kind == Frame.CHANGE_MEMBER:
@@ -137,7 +147,7 @@ class Consensus:
         elif kind in LEASE_FRAMES:
             self.leases.on_frame(peer, kind, message.payload)
         elif kind == Frame.HELLO:
-            self.on_hello(peer, decode_hello(message.payload))
+            self.on_hello(peer, Hello.decode(message.payload))
         elif kind == GONE:
             self.on_gone(peer)
 
@@ -165,17 +175,17 @@ class Consensus:
         if peer in self.gateways:
             self.gateways.remove(peer)
 
-    def on_applied(
-        self, applied: int, used: int, checkpoint: int, state_hash: int, flags: int
-    ) -> None:
+    def on_applied(self, applied: Applied) -> None:
         """Record the applier's progress, cut the log below its checkpoint, and check the quota."""
-        self.node.on_applied(Index(applied))
-        self.kept.cut(checkpoint)
-        if alarm := self.space.on_used(used, bool(flags & NOSPACE_ACTIVE), self.node.term):
+        self.node.on_applied(Index(applied.index))
+        self.kept.cut(applied.checkpoint_index)
+        active = bool(applied.flags & NOSPACE_ACTIVE)
+        if alarm := self.space.on_used(applied.used_bytes, active, self.node.term):
             self.proposals.add(None, alarm)
 
-    def on_fetch(self, peer: Peer, first: int, last: int) -> None:
+    def on_fetch(self, peer: Peer, fetch: Fetch) -> None:
         """Send the entries that a new generation of the map needs to catch up."""
+        first, last = fetch.first_index, fetch.last_index
         in_log = self.wal.first_index <= first <= last <= self.wal.last_index
         entries = self.wal.entries(first, last + 1, FETCH_BYTES) if in_log else []
         self.server.send(peer, Frame.FETCHED, encode_entries(entries))
@@ -196,7 +206,7 @@ class Consensus:
             log.info("this member has no leader")
 
     def send_leader(self, peer: Peer) -> None:
-        self.server.send(peer, Frame.LEADER, PAIR.pack(self.leader, self.node.term))
+        self.server.send(peer, Frame.LEADER, Leader(self.leader, self.node.term).encode())
 
     # --- time -----------------------------------------------------------------------------------
 
@@ -230,7 +240,7 @@ class Consensus:
                 self.space.forget()
                 self.leases.refused(batch)
             elif peer is not REMOTE:     # the gateway of another member retries by itself
-                self.server.send(peer, Frame.REFUSED, ONE.pack(Code.NO_SPACE), batch)
+                self.server.send(peer, Frame.REFUSED, Refusal(Code.NO_SPACE, batch).encode())
 
     def on_role(self, state: SoftState) -> None:
         """Handle a change of this member's role or of the leader."""
@@ -247,7 +257,7 @@ class Consensus:
                 self.leases.on_round(context, index)
             else:
                 peer, number = cast("tuple[Peer, int]", context)
-                self.server.send(peer, Frame.BARRIER_OK, PAIR.pack(number, index))
+                self.server.send(peer, Frame.BARRIER_OK, BarrierOk(number, index).encode())
 
     # --- shutdown -------------------------------------------------------------------------------
 

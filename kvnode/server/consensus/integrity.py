@@ -23,6 +23,7 @@ Invariants:
 """
 
 import logging
+from dataclasses import astuple
 
 from kvnode._core.consensus.applyfeed import ApplierLink
 from kvnode._core.consensus.proposals import Proposals
@@ -30,8 +31,8 @@ from kvnode._core.shared import meters
 from kvnode._core.shared.counters import OTHERS, SharedCounters
 from kvnode.base.codes import Kind
 from kvnode.base.ids import MemberID
-from kvnode.net.frames import QUARANTINED, Frame, Hello, decode_marks
-from kvnode.net.peers import PeerFrame, Report, Verdict, decode_report, decode_verdict
+from kvnode.net.frames import QUARANTINED, Frame, Hello, Marks
+from kvnode.net.peers import PeerFrame, Report, Verdict
 from kvnode.raft.node import Node
 from kvnode.raft.types import Role
 from kvnode.server.consensus.agreement import compare
@@ -78,8 +79,8 @@ class Integrity:
         self.alarmed = False                # this process has raised the cluster-wide alarm
         self.next_at = 0.0
         self.warn_at = 0.0
-        members.handlers[PeerFrame.REPORT] = decoding(decode_report, self.on_report)
-        members.handlers[PeerFrame.VERDICT] = decoding(decode_verdict, self.on_verdict)
+        members.handlers[PeerFrame.REPORT] = decoding(Report.decode, self.on_report)
+        members.handlers[PeerFrame.VERDICT] = decoding(Verdict.decode, self.on_verdict)
 
     @property
     def now(self) -> float:
@@ -108,7 +109,7 @@ class Integrity:
 
     def on_marks(self, payload: bytes) -> None:
         """Handle the applier's MARKS frame."""
-        alarms, self.marks = decode_marks(payload)
+        alarms, self.marks = Marks.decode(payload)
         self.alarms = set(alarms)
         self.report()
 
@@ -137,7 +138,7 @@ class Integrity:
 
     def on_verdict(self, sender: int, verdict: Verdict) -> None:
         """Handle the leader's finding that this member differs from the majority."""
-        index, right, own = verdict
+        index, right, own = astuple(verdict)
         if self.marks.get(index) == own != right:
             self.damaged(f"state hash {own:016x} at index {index}, a majority has {right:016x}")
 
@@ -187,7 +188,7 @@ class Integrity:
         found = compare(marks | {self.member: self.marks}, self.node.configuration.voters)
         meters.add(meters.SLOT["hash_comparisons"], found.compared)
         for member, verdict in found.wrong.items():
-            index, right, wrong = verdict
+            index, right, wrong = astuple(verdict)
             meters.add(meters.SLOT["hash_mismatches"])
             log.error("a member's state differs from the majority's",
                       extra={"fields": {"member": f"{member:x}", "index": index,

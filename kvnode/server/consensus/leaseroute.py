@@ -10,28 +10,32 @@ Invariants:
   2. A member that loses leadership drops the requests of other members.
 """
 
-import struct
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from kvnode.base.errors import DecodeError
 from kvnode.base.limits import LEASE_REQUESTS_BYTES_MAX
-from kvnode.net.frames import Frame
+from kvnode.net.frames import Frame, LeaseAnswer, LeaseQuery
 from kvnode.net.link import Endpoint, Peer
-from kvnode.net.peers import Incoming, PeerFrame
+from kvnode.net.peers import Forwarded, Incoming, PeerFrame
 from kvnode.raft.node import Node
 from kvnode.raft.types import Role
 from kvnode.server.consensus.memberlinks import MemberLinks
 
-REQUEST_FRAMES = frozenset({Frame.KEEP_ALIVE, Frame.LEASE_TIMES, Frame.LEASE_IDS})
+ANSWER_FRAMES: dict[int, Frame] = {
+    Frame.KEEP_ALIVE: Frame.KEPT, Frame.LEASE_TIMES: Frame.LEASE_TIMES_OK,
+    Frame.LEASE_IDS: Frame.LEASE_IDS_OK,
+}
+VALUES_PER_ID: dict[int, int] = {Frame.KEEP_ALIVE: 1, Frame.LEASE_TIMES: 2}
+REQUEST_BYTES = 256     # the memory of a request without its ids
 RETRY_SECONDS = 1.0
-HEAD = struct.Struct("<QQ")   # the request's number, the kind of frame
 
 
 @dataclass(slots=True, eq=False)
 class LeaseRequest:
     origin: Peer | int          # a gateway, or the id of the member that forwarded it
     kind: int
-    payload: bytes
+    query: LeaseQuery
     number: int = 0             # assigned by the member that forwards it
     round: int | None = None    # its quorum round: None before it starts, 0 when it is done
     need: int = 0               # the round's read index, which the lease table must reach
@@ -39,6 +43,17 @@ class LeaseRequest:
     waits: bool = False         # it is waiting for a lease checkpoint
     sent_to: int = 0
     sent_at: float = 0.0
+
+    @property
+    def size(self) -> int:
+        return REQUEST_BYTES + len(self.query.ids)
+
+    def check(self, answer: LeaseAnswer) -> None:
+        """Raise DecodeError unless the gateway can use `answer` for this request."""
+        per_id = VALUES_PER_ID.get(self.kind)
+        complete = not per_id or len(answer.values) == per_id * len(self.query.ids)
+        if answer.token != self.query.token or not complete:
+            raise DecodeError("LeaseAnswer does not match its request")
 
 
 class LeaseRequests:
@@ -54,16 +69,17 @@ class LeaseRequests:
         members.handlers[PeerFrame.LEASE_REQUEST] = self.on_forwarded
         members.handlers[PeerFrame.LEASE_RESPONSE] = self.on_response
 
-    def add(self, origin: Peer | int, kind: int, payload: bytes, number: int = 0) -> None:
+    def add(self, origin: Peer | int, kind: int, query: LeaseQuery, number: int = 0) -> None:
         """Queue a request. If the queue is full, it is dropped and its sender retries."""
-        if kind in REQUEST_FRAMES and self.bytes + len(payload) <= LEASE_REQUESTS_BYTES_MAX:
-            self.open.append(LeaseRequest(origin, kind, payload, number))
-            self.bytes += len(payload)
+        request = LeaseRequest(origin, kind, query, number)
+        if self.bytes + request.size <= LEASE_REQUESTS_BYTES_MAX:
+            self.open.append(request)
+            self.bytes += request.size
 
     def keep(self, wanted: Callable[[LeaseRequest], bool]) -> None:
         """Drop the requests that are not `wanted`."""
         self.open = [request for request in self.open if wanted(request)]
-        self.bytes = sum([len(request.payload) for request in self.open])
+        self.bytes = sum([request.size for request in self.open])
 
     def forward(self, now: float) -> None:
         """On a follower, send the requests that this leader has not been sent recently."""
@@ -77,28 +93,30 @@ class LeaseRequests:
                 if not request.number:
                     request.number = self.last_number = self.last_number + 1
                 request.sent_to, request.sent_at = leader, now
-                head = HEAD.pack(request.number, request.kind)
-                self.members.send(leader, PeerFrame.LEASE_REQUEST, head + request.payload)
+                forwarded = Forwarded(request.number, request.kind, request.query.encode())
+                self.members.send(leader, PeerFrame.LEASE_REQUEST, forwarded.encode())
 
     def on_forwarded(self, frame: Incoming) -> None:
         """Queue another member's request if this member is the leader."""
-        if len(frame.payload) >= HEAD.size and self.node.role == Role.LEADER:
-            number, kind = HEAD.unpack_from(frame.payload)
-            self.add(frame.sender, kind, frame.payload[HEAD.size :], number)
+        forwarded = Forwarded.decode(frame.payload)
+        if forwarded.kind in ANSWER_FRAMES and self.node.role == Role.LEADER:
+            query = LeaseQuery.decode(forwarded.payload)
+            self.add(frame.sender, forwarded.kind, query, forwarded.number)
 
-    def respond(self, request: LeaseRequest, kind: int, *parts: bytes) -> None:
+    def respond(self, request: LeaseRequest, answer: LeaseAnswer) -> None:
         """Send a response to the gateway or member that the request came from."""
+        kind = ANSWER_FRAMES[request.kind]
         if isinstance(request.origin, int):
-            head = HEAD.pack(request.number, kind)
-            self.members.send(request.origin, PeerFrame.LEASE_RESPONSE, b"".join((head, *parts)))
+            forwarded = Forwarded(request.number, kind, answer.encode())
+            self.members.send(request.origin, PeerFrame.LEASE_RESPONSE, forwarded.encode())
         else:
-            self.server.send(request.origin, kind, *parts)
+            self.server.send(request.origin, kind, answer.encode())
 
     def on_response(self, frame: Incoming) -> None:
         """Pass the leader's response on to the gateway."""
-        if len(frame.payload) < HEAD.size:
-            return
-        number, kind = HEAD.unpack_from(frame.payload)
+        forwarded = Forwarded.decode(frame.payload)
+        number, answer = forwarded.number, LeaseAnswer.decode(forwarded.payload)
         if answered := next((r for r in self.open if r.sent_to and r.number == number), None):
-            self.respond(answered, kind, frame.payload[HEAD.size :])
+            answered.check(answer)
+            self.respond(answered, answer)
             self.keep(lambda request: request is not answered)

@@ -28,11 +28,11 @@ from typing import TYPE_CHECKING
 from kvnode._core.consensus.proposals import Proposals
 from kvnode._core.shared import counters as slots
 from kvnode._core.shared.counters import APPLIED, GATEWAY_LIVENESS, LEASES, SharedCounters
-from kvnode.net.frames import ONE, PAIR, Frame
+from kvnode.net.frames import Frame, LeaseAnswer, LeaseChanges, LeaseQuery
 from kvnode.net.link import Endpoint, Peer
 from kvnode.raft.node import Node
 from kvnode.raft.types import Role
-from kvnode.server.consensus.leaseroute import REQUEST_FRAMES, LeaseRequest, LeaseRequests
+from kvnode.server.consensus.leaseroute import ANSWER_FRAMES, LeaseRequest, LeaseRequests
 from kvnode.server.consensus.memberlinks import MemberLinks
 from kvnode.server.loop import Loop
 from kvnode.server.process import Start
@@ -44,7 +44,7 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("consensus")
 
-LEASE_FRAMES = REQUEST_FRAMES | {Frame.LEASES}
+LEASE_FRAMES = frozenset({*ANSWER_FRAMES, Frame.LEASES})
 LOAD_COUNT = 20_000        # leases per slice, which takes about 5 ms
 POLL_SECONDS = 0.003       # while waiting for the applier
 
@@ -79,18 +79,18 @@ class LeaseKeeper:
     def on_frame(self, peer: Peer, kind: int, payload: bytes) -> None:
         """Handle the applier's LEASES frame, or queue a gateway's request."""
         if kind != Frame.LEASES:
-            self.requests.add(peer, kind, payload)
+            self.requests.add(peer, kind, LeaseQuery.decode(payload))
             return
-        index, count = PAIR.unpack_from(payload)
+        changes = LeaseChanges.decode(payload)
         self.received += 1
         if self.received == 1:
-            self.empty = count == 0
-            self.table_index = index
+            self.empty = changes.count == 0
+            self.table_index = changes.applied_index
         elif self.lessor.loaded:
-            self.lessor.on_events(payload, PAIR.size, self.loop.clock_us())
+            self.lessor.on_events(changes.rows, self.loop.clock_us())
             self._publish_counts()
         elif self.term:
-            self.lessor.loading(payload, PAIR.size)
+            self.lessor.loading(changes.rows)
         else:
             self.empty = False
 
@@ -147,7 +147,7 @@ class LeaseKeeper:
         self.store = self.read_map()
         self.snapshot = self.store.begin_read()
         head = self.snapshot.get(TREE_META, b"applied")
-        self.table_index = PAIR.unpack(head)[0] if head else 0
+        self.table_index = int.from_bytes(head[:8], "little") if head else 0
         self.load_at = bytes(8)
 
     def _load(self) -> None:
@@ -197,7 +197,7 @@ class LeaseKeeper:
             return
         for request in self.requests.open:
             if request.kind == Frame.KEEP_ALIVE and not request.renewed:
-                lessor.renew(request.payload, ONE.size, now, count=False)
+                lessor.renew(request.query.ids, now, count=False)
                 request.renewed = True
         if lessor.clock.count:
             for work in lessor.work(now):
@@ -232,22 +232,20 @@ class LeaseKeeper:
     def _answer(self, request: LeaseRequest) -> bool:
         """Answer a request. Return False if it must wait for a lease checkpoint."""
         now = self.loop.clock_us()
-        lessor, payload = self.lessor, request.payload
-        head = payload[: ONE.size] + ONE.pack(self.node.released)
+        lessor, ids = self.lessor, request.query.ids
         if request.kind == Frame.KEEP_ALIVE:
-            kept, clear = lessor.renew(payload, ONE.size, now, count=not request.waits)
+            values, clear = lessor.renew(ids, now, count=not request.waits)
             if clear:
                 request.renewed = request.waits = True
-                work = lessor.clearing(payload, ONE.size)
+                work = lessor.clearing(ids)
                 if work is not None:
                     self._propose(work)
                 return False
-            kind, body = Frame.KEPT, kept
         elif request.kind == Frame.LEASE_TIMES:
-            kind, body = Frame.LEASE_TIMES_OK, lessor.times(payload, ONE.size, now)
+            values = lessor.times(ids, now)
         else:
-            kind, body = Frame.LEASE_IDS_OK, lessor.clock.ids()
-        self.requests.respond(request, kind, head, body)
+            values = lessor.clock.ids()
+        self.requests.respond(request, LeaseAnswer(request.query.token, self.node.released, values))
         return True
 
     def _propose(self, work: Work) -> None:

@@ -1,16 +1,17 @@
 """Connections to the other members, and the dispatch of their frames to registered handlers.
 
 The peer sockets (net/peernet) are created only when the cluster gets a second member.
+
+A handler decodes and checks its frame before it changes anything. If it raises PeerError, the frame
+is reported and dropped. Any other exception is a broken invariant, and ends the process.
 """
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, TypeVar
 
 from kvnode._core.net.peerlinks import deliver
-from kvnode.base.errors import DecodeError
 from kvnode.base.ids import MemberID
 from kvnode.net.peers import Incoming, PeerFrame
 from kvnode.server.loop import Loop
@@ -24,17 +25,8 @@ T = TypeVar("T")
 
 
 def decoding(decode: Callable[[bytes], T], handle: Callable[[int, T], None]) -> Handler:
-    """Return a handler that calls `handle(sender, decoded payload)` and logs malformed frames."""
-
-    def handler(frame: Incoming) -> None:
-        try:
-            decoded = decode(frame.payload)
-        except DecodeError as error:
-            logging.getLogger("consensus").warning(str(error))
-        else:
-            handle(frame.sender, decoded)
-
-    return handler
+    """Return a handler that calls `handle(sender, decoded payload)`."""
+    return lambda frame: handle(frame.sender, decode(frame.payload))
 
 
 class MemberLinks:
@@ -60,6 +52,7 @@ class MemberLinks:
             self.loop.add_source(self.net, self.receive)
             self.loop.every(PING_SECONDS, self.ping)
         self.net.set_members(urls)
+        self.last_seen = {member: self.last_seen.get(member, 0.0) for member in urls}
 
     def ping(self) -> None:
         """Measure the round-trip time to each member."""

@@ -30,13 +30,13 @@ from functools import partial
 from kvnode._core.shared import meters
 from kvnode.base import versions
 from kvnode.base.codes import Code
-from kvnode.base.errors import ConfigError, DecodeError, NewerFormatError
+from kvnode.base.errors import ConfigError, NewerFormatError, PeerError
 from kvnode.base.ids import MemberID
 from kvnode.base.limits import LEARNERS_JOINING_MAX
 from kvnode.base.ports import reachable_zmq_urls
-from kvnode.net.frames import ONE, QUAD, THREE, Frame
+from kvnode.net.frames import ChangeMember, Frame, MemberChanged, Members
 from kvnode.net.link import Endpoint, Peer
-from kvnode.net.members import Member, MemberOp, decode_members, encode_members
+from kvnode.net.members import Member, MemberOp, encode_members
 from kvnode.net.peers import Incoming, PeerFrame, later_start
 from kvnode.net.senders import WAS_REMOVED
 from kvnode.raft.configuration import Change, ChangeType, ConfigurationChange, apply_change
@@ -72,7 +72,7 @@ class MemberRequest:
 
     def reply(self, code: int, index: int = 0, member: int = 0) -> None:
         if self.send is not None:
-            self.send(QUAD.pack(self.token, code, index, member))
+            self.send(MemberChanged(self.token, code, index, member).encode())
 
 
 def founders(start: Start) -> MemberTable:
@@ -136,8 +136,9 @@ class Membership:
 
     def on_table(self, payload: bytes) -> None:
         """Handle the applier's MEMBERS frame, and answer the requests that it has applied."""
-        (index,) = ONE.unpack_from(payload)
-        if data := payload[ONE.size :]:
+        members = Members.decode(payload)
+        index = members.applied_index
+        if data := members.table:
             known, self.table = self.table.format, MemberTable.decode(data)
             if self.table.format > versions.FORMAT:
                 raise NewerFormatError("this cluster's data", self.table.format, versions.FORMAT)
@@ -167,7 +168,8 @@ class Membership:
             self.members.net.set_known(self.table.removed - voting, self.starts, self.table.format)
 
     def send_table(self, peer: Peer) -> None:
-        self.server.send(peer, Frame.MEMBERS, ONE.pack(self.table_index) + self.table.encode())
+        members = Members(self.table_index, self.table.encode())
+        self.server.send(peer, Frame.MEMBERS, members.encode())
 
     def on_cluster_request(self, frame: Incoming) -> None:
         """Send the table to a node that wants to join or has an empty data directory.
@@ -180,6 +182,8 @@ class Membership:
 
     def on_rejected(self, status: int, frame: Incoming) -> None:
         """Stop, because another member reports that this one no longer belongs to the cluster."""
+        if frame.route:     # a real refusal returns on the connection that this member opened
+            raise PeerError("it refuses a frame that this member has not sent")
         self.end(frame.payload[:300].decode(errors="replace"), status)
 
     def end(self, why: str, status: int = EXIT_REMOVED) -> None:
@@ -195,30 +199,29 @@ class Membership:
 
     def on_change(self, peer: Peer, payload: bytes) -> None:
         """Handle a gateway's CHANGE_MEMBER frame."""
-        self.enqueue(payload, partial(self.server.send, peer, Frame.MEMBER_CHANGED))
+        send = partial(self.server.send, peer, Frame.MEMBER_CHANGED)
+        self.enqueue(ChangeMember.decode(payload), send)
 
     def on_forwarded(self, frame: Incoming) -> None:
         """Handle another member's request. Only the leader accepts it."""
+        change = ChangeMember.decode(frame.payload)
+        if change.op == MemberOp.PUBLISH and change.member != frame.sender:
+            raise PeerError("a member may publish only its own attributes")
         send = partial(self.members.send, frame.sender, PeerFrame.MEMBER_RESPONSE, urgent=True)
         if self.leads():
-            self.enqueue(frame.payload, send)
+            self.enqueue(change, send)
         else:
-            send(QUAD.pack(*ONE.unpack_from(frame.payload), Code.LEADER_CHANGED, 0, 0))
+            send(MemberChanged(change.token, Code.LEADER_CHANGED).encode())
 
     def on_response(self, frame: Incoming) -> None:
         """Pass on the leader's response to a forwarded request."""
-        number, code, index, member = QUAD.unpack(frame.payload)
-        if request := self.sent.pop(number, None):
-            request.reply(code, index, member)
+        changed = MemberChanged.decode(frame.payload)
+        if request := self.sent.pop(changed.token, None):
+            request.reply(changed.code, changed.index, changed.member)
 
-    def enqueue(self, payload: bytes, send: Callable[[bytes], object]) -> None:
-        token, op, member = THREE.unpack_from(payload)
-        request = MemberRequest(op, member, self.loop.now, send=send, token=token)
-        try:
-            request.row = next(iter(decode_members(payload[THREE.size :])), None)
-            self.requests.append(request)
-        except DecodeError:
-            request.reply(Code.MALFORMED)
+    def enqueue(self, change: ChangeMember, send: Callable[[bytes], object]) -> None:
+        self.requests.append(
+            MemberRequest(change.op, change.member, self.loop.now, change.row, send, change.token))
 
     def leads(self) -> bool:
         return self.node.role == Role.LEADER
@@ -266,9 +269,9 @@ class Membership:
     def forward(self, request: MemberRequest, leader: int) -> bool:
         """Send a request to the leader, and return whether it was sent."""
         self.numbers += 1
-        head = THREE.pack(self.numbers, request.op, request.member)
         rows = encode_members([request.row]) if request.row is not None else b""
-        if not self.members.send(leader, PeerFrame.MEMBER_REQUEST, head + rows, urgent=True):
+        change = ChangeMember(self.numbers, request.op, request.member, rows)
+        if not self.members.send(leader, PeerFrame.MEMBER_REQUEST, change.encode(), urgent=True):
             return False
         request.sent_to = leader
         self.sent[self.numbers] = request

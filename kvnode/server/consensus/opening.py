@@ -16,7 +16,7 @@ from kvnode._core.storage.lmdbstore import LmdbStore
 from kvnode.base.clock import random_u64
 from kvnode.base.errors import CorruptionError
 from kvnode.base.ids import Index, MemberID, Term
-from kvnode.net.frames import QUARANTINED, Frame, Hello, Role, decode_hello
+from kvnode.net.frames import QUARANTINED, Frame, Hello, Role
 from kvnode.net.link import Endpoint, Message
 from kvnode.raft.config import NodeConfig
 from kvnode.raft.configuration import Configuration, decode_configuration, encode_configuration
@@ -111,7 +111,7 @@ def wait_for_applier(
         waiting.extend(server.receive())
         for message in waiting:
             if message.kind == Frame.HELLO:
-                hello = decode_hello(message.payload)
+                hello = Hello.decode(message.payload)
                 if hello.role == Role.APPLIER:
                     loop.remove(server.fileno())
                     on_connected(hello, waiting)

@@ -23,15 +23,15 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, cast
 
 from kvnode._core.consensus.applyfeed import ApplierLink
-from kvnode._core.shared import meters
+from kvnode._core.shared import connection_errors, meters
 from kvnode._core.shared.counters import APPLIED, SharedCounters
 from kvnode.base.clock import random_u64
 from kvnode.base.errors import DiskError
 from kvnode.base.failpoint import hit
 from kvnode.base.ids import Index, MemberID
 from kvnode.base.limits import SNAPSHOT_CHUNK_BYTES, SNAPSHOT_FILES_MAX
-from kvnode.net.frames import PAIR, QUAD, Frame
-from kvnode.net.peers import Chunk, ChunkAck, PeerFrame, decode_ack, decode_chunk
+from kvnode.net.frames import Frame, Install, SnapshotMade, SnapshotMake
+from kvnode.net.peers import Chunk, ChunkAck, PeerFrame
 from kvnode.raft.configuration import encode_configuration
 from kvnode.raft.errors import CompactedError
 from kvnode.raft.node import Node
@@ -125,8 +125,8 @@ class SnapshotTransfers:
         self.offered: Snapshot | None = None    # the metadata of the claimed file
         self.sending = _TransferMeters(SEND_METERS, loop.clock_us)
         self.receiving = _TransferMeters(RECEIVE_METERS, loop.clock_us)
-        members.handlers[PeerFrame.CHUNK] = decoding(decode_chunk, self.on_chunk)
-        members.handlers[PeerFrame.CHUNK_ACK] = decoding(decode_ack, self.on_ack)
+        members.handlers[PeerFrame.CHUNK] = decoding(Chunk.decode, self.on_chunk)
+        members.handlers[PeerFrame.CHUNK_ACK] = decoding(ChunkAck.decode, self.on_ack)
 
     def open(self, applied: int) -> None:
         """Clean up after the previous process. `applied` is the map's index."""
@@ -170,7 +170,7 @@ class SnapshotTransfers:
                 self.pump(member)
         elif not self.making and self.applier.peer is not None and now >= self.not_before:
             self.making = random_u64() or 1
-            self.applier.send(Frame.SNAPSHOT_MAKE, PAIR.pack(self.making, self.rate))
+            self.applier.send(Frame.SNAPSHOT_MAKE, SnapshotMake(self.making, self.rate).encode())
 
     def usable(self, floor: int) -> _File | None:
         """Return the newest file at or above index `floor` that the log can continue from."""
@@ -180,8 +180,8 @@ class SnapshotTransfers:
 
     def on_made(self, payload: bytes) -> None:
         """Handle SNAPSHOT_MADE: the applier has started writing a file, or has failed (index 0)."""
-        file, index, term, size = QUAD.unpack_from(payload)
-        why = bytes(payload[QUAD.size :]).decode(errors="replace")
+        made = SnapshotMade.decode(payload)
+        file, index, why = made.file, made.index, made.failure.decode(errors="replace")
         if file != self.making:
             if not index:
                 for growing in [f for f in self.files if f.file.name.file == file]:
@@ -193,11 +193,11 @@ class SnapshotTransfers:
         if index:
             try:
                 snapshot = self.node.snapshot_at(Index(index))
-                made = self.folder.outgoing(FileName(index, term, file, size))
+                outgoing = self.folder.outgoing(FileName(index, made.term, file, made.size))
             except (CompactedError, OSError) as error:
                 why = str(error)
             else:
-                self.files.append(_File(made, snapshot, self.now))
+                self.files.append(_File(outgoing, snapshot, self.now))
                 self.clean_up()
                 self.serve()
                 return
@@ -375,7 +375,7 @@ class SnapshotTransfers:
                 if not rest[1]:
                     self.receiving.start(self.receiver.sender)
                 acks = self.receiver.on_opened(name, *rest)  # type: ignore[arg-type]
-                log.info(
+                connection_errors.log.info(
                     "receiving a snapshot",
                     extra={"fields": {"index": name.index, "bytes": name.size, "here": rest[0]}},
                 )
@@ -391,7 +391,7 @@ class SnapshotTransfers:
             else:
                 self.receiving.end_all(good=False)
                 acks = self.receiver.on_broken(name)
-                log.error(f"a snapshot could not be received: {rest[0]}")
+                connection_errors.log.error("a snapshot could not be received: %s", rest[0])
             self.send_acks(acks)
 
     def send_acks(self, acks: list[Response]) -> None:
@@ -436,7 +436,7 @@ class SnapshotTransfers:
             return False
         self.install_due = True
         hit("repair-install")
-        applier.send(Frame.INSTALL, PAIR.pack(snapshot.index, snapshot.term))
+        applier.send(Frame.INSTALL, Install(snapshot.index, snapshot.term).encode())
         return True
 
     def save(self, number: int, snapshot: Snapshot) -> None:
@@ -473,15 +473,14 @@ class SnapshotTransfers:
             self.installed()    # the file is gone, so the leader will send another
         elif self.installing is None:
             self.install_due = True
-            if self.applier.send(Frame.INSTALL, PAIR.pack(*position)):
+            if self.applier.send(Frame.INSTALL, Install(*position).encode()):
                 hit("snapshot-install")
         return state.snapshot_index
 
     def on_installed(self, payload: bytes) -> None:
         """Handle INSTALLED: the received snapshot is now the map's current generation."""
-        index, _ = PAIR.unpack(payload)
         self.installed()
-        self.node.on_applied(Index(index))
+        self.node.on_applied(Index(Install.decode(payload).index))
 
     def installed(self) -> None:
         """End the installation, so that another file can be received."""

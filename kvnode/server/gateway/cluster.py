@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from kvnode._core.shared.counters import CONSENSUS_LIVENESS, SharedCounters
 from kvnode.base.clock import monotonic_us
-from kvnode.net.frames import ONE
+from kvnode.net.frames import Members
 from kvnode.net.members import decode_table
 from kvnode.server.process import Start
 
@@ -42,10 +42,10 @@ class Cluster:
 
     def on_members(self, payload: bytes) -> None:
         """Handle a MEMBERS frame from consensus."""
-        table, _, self.format, _, _ = decode_table(payload[ONE.size :])
+        members = Members.decode(payload)
+        table, _, self.format, _, _ = decode_table(members.table)
         self.several = len(table) > 1
         own = next((row for row in table if row.id == self.member), None)
         self.is_learner = own is not None and own.learner
         # Until the first entry is applied, the table reflects the flags and not who can vote.
-        (applied,) = ONE.unpack_from(payload)
-        self.is_joining = not applied or own is None or (own.learner and own.promote)
+        self.is_joining = not members.applied_index or own is None or (own.learner and own.promote)

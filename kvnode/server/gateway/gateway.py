@@ -38,7 +38,7 @@ from kvnode.base.clock import random_u64
 from kvnode.base.codes import Code, Kind
 from kvnode.base.failpoint import armed, hit
 from kvnode.base.limits import ENTRY_BYTES_MAX, MIB
-from kvnode.net.frames import PAIR, QUAD, Frame, Hello, Role
+from kvnode.net.frames import Frame, Head, Hello, Leader, MemberChanged, Role
 from kvnode.net.link import Message
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.server.gateway.cluster import Cluster
@@ -337,14 +337,14 @@ class Gateway:
         elif kind == Frame.REFUSED:
             self.proposals.on_refused(payload)
         elif kind == Frame.LEADER:
-            self.on_leader(PAIR.unpack(payload)[0])
+            self.on_leader(Leader.decode(payload).member)
         elif kind == Frame.MEMBERS:
             self.cluster.on_members(payload)
             self.proposer.write_format(self.cluster.format)
             self.gate.update()
             self.maybe_ready()
         elif kind == Frame.MEMBER_CHANGED:
-            self.member.on_changed(*QUAD.unpack(payload))
+            self.member.on_changed(MemberChanged.decode(payload))
         elif kind in LEASE_RESPONSES:
             self.keep_alives.calls.on_response(payload)
 
@@ -393,9 +393,8 @@ class Gateway:
             if armed:
                 hit("results")
         elif message.kind == Frame.HEAD:
-            _, _, _, generation = QUAD.unpack(message.payload)
             self.on_map_changed()
-            if generation != self.view.generation:
+            if Head.decode(message.payload).generation != self.view.generation:
                 self.view.open()
             if not self.applier_ready:
                 # From now on the applier sends results to this gateway. Resending recovers any

@@ -27,7 +27,7 @@ from kvnode.base.clock import random_u64
 from kvnode.base.codes import Code, Kind
 from kvnode.base.versions import FORMAT_OF_USERS
 from kvnode.net import members as table
-from kvnode.net.frames import ONE, THREE, Frame
+from kvnode.net.frames import ChangeMember, Defrag, Defragged, Frame, MemberChanged
 from kvnode.proto import rpc_pb2 as rpcpb
 from kvnode.server.gateway.cluster import Cluster
 from kvnode.server.gateway.exports import EXPORTS_MAX, Export
@@ -186,13 +186,13 @@ class Member:
 
     def defragment(self, done: Done) -> None:
         token = self.defrags.add(done)
-        if not self.applier.send(Frame.DEFRAG, ONE.pack(token)):
+        if not self.applier.send(Frame.DEFRAG, Defrag(token).encode()):
             self.defrags.finish(token, Code.UNAVAILABLE, b"")
 
     def on_defragmented(self, payload: bytes) -> None:
         """Handle a DEFRAGGED frame from the applier."""
-        token, code = struct.unpack_from("<QI", payload)
-        self.defrags.finish(token, code, bytes(payload[12:]))
+        outcome = Defragged.decode(payload)
+        self.defrags.finish(outcome.token, outcome.code, outcome.text)
 
     def change_member(
         self, op: table.MemberOp, member: int, row: table.Member | None, done: Changed
@@ -202,15 +202,15 @@ class Member:
             row = row._replace(id=member)
         token = self.changes.add(done)
         rows = table.encode_members([row]) if row is not None else b""
-        if self.consensus.send(Frame.CHANGE_MEMBER, THREE.pack(token, op, member) + rows):
+        if self.consensus.send(Frame.CHANGE_MEMBER, ChangeMember(token, op, member, rows).encode()):
             self.turns.loop.call_later(self.cluster.timeout, self._time_out, self.changes, token, 0)
         else:
             self.changes.finish(token, Code.UNAVAILABLE, 0)
 
-    def on_changed(self, token: int, code: int, index: int, member: int) -> None:
-        """Handle a MEMBER_CHANGED frame from consensus, once this member has applied `index`."""
-        if token in self.changes and self.counters.get(APPLIED) < index:
-            self.turns.loop.call_later(APPLIED_SECONDS, self.on_changed, token, code, index, member)
+    def on_changed(self, changed: MemberChanged) -> None:
+        """Handle a MEMBER_CHANGED frame from consensus, once this member has applied it."""
+        if changed.token in self.changes and self.counters.get(APPLIED) < changed.index:
+            self.turns.loop.call_later(APPLIED_SECONDS, self.on_changed, changed)
         else:
-            self.changes.finish(token, code, member)
+            self.changes.finish(changed.token, changed.code, changed.member)
             self.turns.soon()

@@ -28,7 +28,7 @@ from kvnode._core.shared import meters
 from kvnode.base.codes import Code
 from kvnode.base.failpoint import armed, hit
 from kvnode.base.limits import MIB, SESSION_WINDOW
-from kvnode.net.frames import Frame
+from kvnode.net.frames import Frame, Refusal
 from kvnode.server.gateway.cluster import Cluster
 from kvnode.server.gateway.links import ReconnectingLink
 from kvnode.server.gateway.turns import Turns
@@ -107,7 +107,8 @@ class OpenProposals:
         A repeated proposal may already have been executed, so it is resent until it is accepted.
         Otherwise its clients get the error.
         """
-        code, batch = int.from_bytes(payload[:8], "little"), payload[8:]
+        refusal = Refusal.decode(payload)
+        batch = refusal.batch
         number = next((number for number, one in self.open.items() if one.batch == batch), None)
         if number is None:
             return
@@ -115,7 +116,7 @@ class OpenProposals:
             self.turns.loop.call_later(FULL_SECONDS, self._resend, number)
             return
         meters.add(meters.SLOT["proposals_failed"])
-        self.proposer.refuse(batch, code)
+        self.proposer.refuse(batch, refusal.code)
         self.forget_finished()
 
     def give_up(self, code: Code) -> None:

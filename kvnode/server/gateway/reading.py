@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from kvnode._core.gateway.readqueue import ReadQueue
 from kvnode._core.shared.counters import COMMIT, SOLE, TERM, SharedCounters
 from kvnode.base.codes import Code
-from kvnode.net.frames import ONE, PAIR, Frame
+from kvnode.net.frames import BarrierOk, Frame, ReadBarrier
 from kvnode.server.gateway.cluster import Cluster
 from kvnode.server.gateway.links import ReconnectingLink
 from kvnode.server.gateway.mapview import MapView
@@ -68,7 +68,8 @@ class Reading:
             if self.index is None:
                 if not self.requested:      # also after consensus has restarted
                     self.barrier += 1
-                    self.requested = self.consensus.send(Frame.READ_BARRIER, ONE.pack(self.barrier))
+                    request = ReadBarrier(self.barrier).encode()
+                    self.requested = self.consensus.send(Frame.READ_BARRIER, request)
                 return
             reader = self.view.snapshot()
             if reader.applied_index < self.index:
@@ -80,10 +81,10 @@ class Reading:
 
     def on_barrier(self, payload: bytes) -> None:
         """Handle a BARRIER_OK frame from consensus."""
-        number, index = PAIR.unpack(payload)
-        if number == self.barrier and self.requested:
+        barrier = BarrierOk.decode(payload)
+        if barrier.number == self.barrier and self.requested:
             self.requested = False
-            self.index = index
+            self.index = barrier.index
 
     def refuse_all(self, code: Code) -> None:
         """Fail all reads, including those that have been served in part."""

@@ -1,0 +1,31 @@
+"""Each named payload decodes what it encodes, and refuses other bytes with DecodeError."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+
+from kvnode.base.errors import DecodeError
+from kvnode.net import frames, peers
+from kvnode.net.payload import Payload
+
+
+def test_the_documented_example() -> None:
+    assert frames.Defragged(1, 2, b"a").encode() == bytes.fromhex("0100000000000000 02000000 61")
+
+
+@pytest.mark.parametrize("kind", [*Payload.__subclasses__(), frames.Marks, peers.Report])
+def test_any_bytes_are_decoded_or_refused(kind: type[Payload]) -> None:
+    with pytest.raises(DecodeError):
+        kind.decode(b"\1")
+    rng, accepted = random.Random(1), 0
+    for size in [*range(50)] * 30:
+        words = [rng.choice((0, 1, 2, 2**64 - 1)).to_bytes(8, "little") for _ in range(7)]
+        try:
+            payload = kind.decode(b"".join(words)[:size])
+        except DecodeError:
+            continue
+        accepted += 1
+        assert kind.decode(payload.encode()) == payload
+    assert accepted
