@@ -20,7 +20,7 @@ from kvnode.net.members import Member, MemberOp
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.proto import rpc_pb2 as rpcpb
 
-_VERSION = re.compile(r"(\d+)\.(\d+)(\.\d+(-[\w.-]+)?(\+[\w.-]+)?)?", re.ASCII)
+_VERSION = re.compile(r"(\d{1,18})\.(\d{1,18})(\.\d+(-[\w.-]+)?(\+[\w.-]+)?)?", re.ASCII)
 
 
 def alarm_text(alarm: int, member: int) -> str:

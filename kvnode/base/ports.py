@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from contextlib import suppress
 from ipaddress import ip_address
 from typing import NamedTuple
 from urllib.parse import urlsplit
@@ -53,6 +54,15 @@ class Address(NamedTuple):
         except ValueError:
             return False
 
+    @property
+    def needs_dns(self) -> bool:
+        """Whether the host is a name that must be looked up."""
+        try:
+            ip_address(self.host)
+        except ValueError:
+            return not self.is_loopback
+        return False
+
 
 def plain_url(url: str) -> str:
     """Returns `url` with a lower-case scheme, the form in which it is stored and compared."""
@@ -67,7 +77,12 @@ def has_tls(url: str) -> bool:
 
 def parse_url(text: str, schemes: tuple[str, ...]) -> Address:
     """Parses SCHEME://HOST:PORT or unix:PATH. Errors: ConfigError."""
-    split = urlsplit(text)
+    if not text.isprintable():
+        raise ConfigError(f"{text!r} contains a control character")
+    try:
+        split = urlsplit(text)
+    except ValueError as error:
+        raise ConfigError(f'"{text}" is not a URL: {error}') from None
     if split.scheme not in schemes:
         raise ConfigError(f'"{text}" must begin with {" or ".join(s + "://" for s in schemes)}')
     if split.scheme in ("unix", "unixs"):
@@ -86,6 +101,15 @@ def parse_url(text: str, schemes: tuple[str, ...]) -> Address:
     if not split.hostname:
         raise ConfigError(f'"{text}" has no host; to listen on all interfaces write 0.0.0.0')
     return Address(split.scheme, split.hostname, port)
+
+
+def valid_addresses(urls: Iterable[str]) -> list[Address]:
+    """Parses stored URLs, and skips the malformed ones. A migrated etcd may have accepted any."""
+    addresses = []
+    for url in urls:
+        with suppress(ConfigError):
+            addresses.append(parse_url(url, SCHEMES))
+    return addresses
 
 
 def zmq_endpoint(address: Address) -> str:
@@ -118,7 +142,7 @@ def reachable_zmq_urls(
     could receive the address, and would connect to its own machine.
     """
     clients = [parse_url(url, SCHEMES) for url in client_urls]
-    peers = [parse_url(url, SCHEMES) for url in peer_urls]
+    peers = valid_addresses(peer_urls)
     own = [parse_url(url, ("tcp",)) for url in listeners]
     on_one_machine = all(address.is_loopback for address in own + peers + clients)
     found = set()

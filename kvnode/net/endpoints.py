@@ -6,15 +6,20 @@ is started on first use.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from kvnode.base.errors import ConfigError
-from kvnode.base.ports import SCHEMES, has_tls, parse_url, zmq_endpoint
+from kvnode.base.ports import SCHEMES, has_tls, parse_url, valid_addresses, zmq_endpoint
 from kvnode.base.tlsoptions import TlsOptions
 
 if TYPE_CHECKING:
     from kvnode.net.tlslinks import TlsLinks
+
+# libzmq gives other characters a meaning, such as `;` and `*`, and Python's resolver raises
+# UnicodeError for an empty or long label.
+_HOST_NAME = re.compile(r"(?=.{1,254}$)([\w-]{1,63}(\.|$))+", re.ASCII)
 
 
 class PeerEndpoints:
@@ -27,8 +32,10 @@ class PeerEndpoints:
         self.links: TlsLinks | None = None
 
     def for_connect(self, url: str) -> str:
-        """Returns the endpoint that leads to the member at `url`."""
+        """Returns the endpoint that leads to the member at `url`. Errors: ConfigError, OSError."""
         address = parse_url(url, SCHEMES)
+        if address.needs_dns and not _HOST_NAME.fullmatch(address.host):
+            raise ConfigError(f'"{url}" has no valid host name')
         return self._links().tunnel_to(address) if has_tls(url) else zmq_endpoint(address)
 
     def for_bind(self, url: str) -> str:
@@ -40,7 +47,7 @@ class PeerEndpoints:
     def keep(self, urls: Iterable[str]) -> None:
         """Removes the TLS tunnels to all other URLs."""
         if self.links is not None:
-            self.links.keep({parse_url(url, SCHEMES) for url in urls if has_tls(url)})
+            self.links.keep(set(valid_addresses(urls)))
 
     def _links(self) -> TlsLinks:
         if self.links is None:

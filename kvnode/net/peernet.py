@@ -12,6 +12,8 @@ Invariants:
   3. Queues are bounded. A connection holds QUEUE_URGENT or QUEUE_BULK frames. A peer's large frames
      total at most BULK_BYTES, unless there is only one. libzmq counts only messages, so this module
      tracks which buffers it still holds.
+  4. A peer URL comes from the log, so it must never stop this member. A URL that can't be used
+     is logged and skipped, and a slow name lookup delays no other peer.
 
 `gone` collects members whose connection closed and whose port then refused the next one, which
 means that the process has exited. The caller empties it. A machine that vanishes is not detected.
@@ -35,6 +37,7 @@ from kvnode._core.shared import meters
 from kvnode.base.clock import monotonic_us
 from kvnode.base.errors import ConfigError, DecodeError
 from kvnode.base.limits import ENTRY_BYTES_MAX, MIB
+from kvnode.base.ports import valid_addresses
 from kvnode.net.endpoints import PeerEndpoints
 from kvnode.net.peers import Header, Incoming, PeerFrame, Ping, decode_header, split_reply
 from kvnode.net.router import binding
@@ -52,6 +55,8 @@ DEAD_MS = 4000
 CONNECT_TIMEOUT_MS = 2000
 REFUSED_US = 1_000_000
 ACCEPTED_MAX = 1000
+URLS_MAX = 8        # per member; further URLs are not used, because each costs descriptors
+IO_THREADS = 8
 ROUND_TRIP_US_MAX = 600_000_000
 _EVENT = struct.Struct("=H")
 
@@ -60,8 +65,10 @@ class _PeerSockets:
     """The connections to one peer."""
 
     def __init__(self, context: zmq.Context[zmq.Socket[bytes]], member: int, urls: tuple[str, ...],
-                 endpoints: PeerEndpoints, library: Callable[[str], int | None]) -> None:
+                 endpoints: PeerEndpoints, library: Callable[[str], int | None],
+                 thread: int) -> None:
         self.urls = urls
+        self.thread = thread
         self.urgent = SocketIO(library, self._socket(context, QUEUE_URGENT))
         self.bulk = SocketIO(library, self._socket(context, QUEUE_BULK))
         self.urgent.counters = self.bulk.counters = self.counters = meters.peer_slots(member)
@@ -69,10 +76,11 @@ class _PeerSockets:
         self._held_bytes = 0
         events = zmq.EVENT_HANDSHAKE_SUCCEEDED | zmq.EVENT_DISCONNECTED | zmq.EVENT_CLOSED
         self.monitor = SocketIO(library, self.urgent.socket.get_monitor_socket(events))
-        for url in urls:    # the monitor must exist first, or it would miss these connections
-            endpoint = endpoints.for_connect(url)
-            self.urgent.socket.connect(endpoint)
-            self.bulk.socket.connect(endpoint)
+        sockets = self.urgent.socket, self.bulk.socket
+        for sock in sockets:
+            sock.setsockopt(zmq.AFFINITY, 1 << thread)
+        # The monitor must exist first, or it would miss these connections.
+        _connect(sockets, urls[:URLS_MAX], endpoints)
         self._set_reached(False)
         self.lost_us = 0      # when the connection closed; 0 once the next attempt has finished
 
@@ -134,8 +142,26 @@ class _PeerSockets:
     def close(self) -> None:
         if not self.urgent.socket.closed:
             self.urgent.socket.disable_monitor()
+        self.monitor.socket.close(0)
         self.urgent.socket.close(0)
         self.bulk.socket.close(0)
+
+
+def _connect(
+    sockets: Sequence[zmq.Socket[bytes]], urls: Sequence[str], endpoints: PeerEndpoints
+) -> int:
+    """Connects each socket to each usable URL, and returns the number of those (invariant 4)."""
+    usable = 0
+    for url in urls:
+        try:
+            endpoint = endpoints.for_connect(url)
+            for sock in sockets:
+                sock.connect(endpoint)
+            usable += 1
+        except (ConfigError, OSError, zmq.ZMQError) as error:
+            log.warning("the peer URL %.200r can't be used (%.300s): correct it with `kvnode "
+                        "member update`, or remove the member", url, error)
+    return usable
 
 
 def _set_common(sock: zmq.Socket[bytes]) -> None:
@@ -160,7 +186,7 @@ class PeerNet(PeerLinks):
         self.cluster = cluster
         self.member = member
         self.incarnation = incarnation
-        self._context: zmq.Context[zmq.Socket[bytes]] = zmq.Context.instance()
+        self._context: zmq.Context[zmq.Socket[bytes]] = zmq.Context.instance(IO_THREADS)
         self._peers: dict[int, _PeerSockets] = {}
         self._logged: set[str] = set()
         self._senders = Senders(cluster, member)
@@ -168,6 +194,7 @@ class PeerNet(PeerLinks):
         self._router = self._context.socket(zmq.ROUTER)
         _set_common(self._router)
         self._router.setsockopt(zmq.SNDHWM, QUEUE_BULK)
+        self._router.setsockopt(zmq.AFFINITY, 1)
         self._endpoints = endpoints or PeerEndpoints()
         with binding(self._router):
             for endpoint, url in {self._endpoints.for_bind(url): url for url in urls}.items():
@@ -195,11 +222,19 @@ class PeerNet(PeerLinks):
         meters.set_peers(wanted)
         for member, peer_urls in wanted.items():
             if member not in self._peers:
-                peer = _PeerSockets(
-                    self._context, member, peer_urls, self._endpoints, self._library)
+                peer = _PeerSockets(self._context, member, peer_urls, self._endpoints,
+                                    self._library, self._thread_for(peer_urls))
                 self._peers[member] = peer
                 self.add_peer(member, peer.urgent, peer.bulk, peer.monitor)
         self._endpoints.keep(url for urls in wanted.values() for url in urls)
+
+    def _thread_for(self, urls: Sequence[str]) -> int:
+        """Chooses one of libzmq's I/O threads. A thread blocks while it looks up a name, so a peer
+        with a name gets the least used one. All other sockets share thread 0."""
+        if not any(at.scheme == "http" and at.needs_dns for at in valid_addresses(urls)):
+            return 0
+        used = [peer.thread for peer in self._peers.values()]
+        return min(range(1, int(self._context.get(zmq.IO_THREADS))), key=used.count, default=0)
 
     def set_known(self, removed: frozenset[int], starts: Mapping[int, int], format: int) -> None:
         """Sets the ids of removed members, each member's last known incarnation, and the format
@@ -325,10 +360,9 @@ def fetch_cluster(
         zmq.Context() as context, context.socket(zmq.DEALER) as sock,
     ):
         _set_common(sock)
-        for url in urls:
-            sock.connect(endpoints.for_connect(url))
         request = Header(PeerFrame.CLUSTER_REQUEST, 0, 0, 0, 0).encode()
-        for _ in urls:   # a DEALER sends round-robin, so each URL gets one request
+        # A DEALER sends round-robin, so each URL gets one request.
+        for _ in range(_connect([sock], urls, endpoints)):
             sock.send_multipart((request, b""))
         until = monotonic_us() + int(seconds * 1e6)
         while (left := until - monotonic_us()) > 0 and sock.poll(left // 1000 + 1):

@@ -139,7 +139,7 @@ def reachable(url: str) -> bool:
                 sock.connect(address.host)
         else:
             socket.create_connection((address.host, address.port), timeout=CONNECT_SECONDS).close()
-    except OSError:
+    except (OSError, UnicodeError):     # The host name may be malformed.
         return False
     return True
 

@@ -7,6 +7,7 @@ from itertools import takewhile
 from kvnode._core.auth.records import NUMBER, ROLE, USER
 from kvnode._core.storage.storetxn import TREE_AUTH
 from kvnode.api.node import User
+from kvnode.base.limits import NAME_BYTES_MAX
 from kvnode.proto import auth_pb2 as authpb
 from kvnode.server.gateway.mapview import MapView
 
@@ -18,7 +19,7 @@ class StoredUsers:
         self.view = view
 
     def get(self, key: bytes) -> bytes | None:
-        if self.view.store is None:
+        if self.view.store is None or len(key) > 1 + NAME_BYTES_MAX:
             return None
         with self.view.begin_read() as txn:
             return txn.get(TREE_AUTH, key)
