@@ -14,6 +14,7 @@ Invariants:
   2. The parts of an unfinished backup may be copied, but are not removed until they are a day old.
      So concurrent runs don't interfere, and a retry does not upload unchanged parts again.
   3. Only one part and its compressed form are in memory at a time.
+  4. A manifest is input. It counts as damaged unless it names its own folder, and parts in there.
 """
 
 from __future__ import annotations
@@ -41,6 +42,7 @@ PART_BYTES = 8 * MIB
 ABANDONED_SECONDS = 86_400.0
 _MANIFEST = ".json"
 _NAME = re.compile(r"\d{4}-\d\d-\d\dT\d{6}Z-[0-9a-f]{4}")
+_PART = re.compile(r"[0-9]+-[0-9a-f]{64}\.zst")
 
 
 @dataclass(frozen=True)
@@ -64,6 +66,22 @@ class Backup:
     parts: tuple[str, ...] = ()
 
 
+def _decode_manifest(name: str, data: bytes) -> Backup:
+    """Checks invariant 4. Errors: ValueError, TypeError, KeyError, RecursionError."""
+    row = json.loads(data)
+    backup = Backup(**{**row, "parts": tuple(row["parts"])})
+    numbers = backup.taken, backup.revision, backup.compacted, backup.keys, backup.bytes
+    if not (
+        backup.name == name
+        and all(type(number) is int and 0 <= number < 1 << 63 for number in numbers)
+        and all(str.isprintable(text) for text in (backup.cluster, backup.version))
+        and all(_PART.fullmatch(part) and part.startswith(f"{at:05}-")
+                for at, part in enumerate(backup.parts))
+    ):
+        raise ValueError("a field of the manifest is invalid")
+    return backup
+
+
 class Archive:
     """The backups in one storage. Every method may raise the storage's errors."""
 
@@ -80,11 +98,10 @@ class Archive:
             name = file.removesuffix(_MANIFEST)
             if file.endswith(_MANIFEST) and _NAME.fullmatch(name):
                 try:
-                    row = json.loads(self.storage.read(file))
-                    found.append(Backup(**{**row, "parts": tuple(row["parts"])}))
+                    found.append(_decode_manifest(name, self.storage.read(file)))
                 except FileNotFoundError:
                     continue         # removed meanwhile
-                except (ValueError, TypeError, KeyError):
+                except (ValueError, TypeError, KeyError, RecursionError):
                     found.append(Backup(0, "", 0, 0, 0, bytes=-1, version="", name=name))
         return found
 
@@ -123,6 +140,8 @@ class Archive:
 
     def verify(self, backup: Backup) -> None:
         """Reads and checks a whole backup. Errors: CorruptionError."""
+        if not backup.cluster:
+            raise CorruptionError("the manifest is invalid; remove it", backup.name + _MANIFEST)
         if sum(map(len, self.read(backup))) != backup.bytes:
             raise CorruptionError("the backup's size does not match its manifest", backup.name)
 

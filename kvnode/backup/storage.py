@@ -64,13 +64,15 @@ class Folder:
                     path.parent.rmdir()
 
     def listing(self, folder: str = "") -> Listing:
-        """Lists a folder. A missing folder is empty."""
+        """Lists a folder. A missing folder is empty, and so is a link, which may lead anywhere."""
         found = Listing({}, [])
+        if folder and (self.root / folder).is_symlink():
+            return found
         with suppress(FileNotFoundError), os.scandir(self.root / folder) as entries:
             for entry in entries:
                 if entry.is_dir():
                     found.folders.append(entry.name)
-                else:
+                elif entry.is_file():
                     found.files[entry.name] = entry.stat().st_mtime
         return found
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
+from shlex import quote
 from typing import TYPE_CHECKING
 
 from kvnode.base.errors import KvnodeError
@@ -116,7 +117,7 @@ def restore_member(args: Args, what: str, fetch: Callable[[], Source], check: bo
         restore(source, data_dir, identity, args.bump_revision, upto=args.revision, check=check,
                 wal_dir=args.wal_dir)
     write_line(f"Restored {what} into {data_dir}: start it with "
-               f"`kvnode serve --name {identity.name} --data-dir {data_dir}`")
+               f"`kvnode serve --name {quote(identity.name)} --data-dir {quote(data_dir)}`")
 
 
 def member_flags(args: Args) -> dict[str, str]:
@@ -153,9 +154,13 @@ def migrate(args: Args) -> None:
             data_dir, identity = restoring.new_identity(member_flags(args))
         else:
             identity = restoring.same_identity(best, args.name)
+            if not args.data_dir and ("/" in identity.name or not identity.name.isprintable()):
+                raise Fault(f"the member's name {identity.name!r} can't name a directory",
+                            EXIT_ARGS, "choose one with --data-dir")
             data_dir = args.data_dir or f"{identity.name}.kvnode"
         restoring.migrate(best, data_dir, identity, wal_dir=args.wal_dir,
                           keeps_members=not args.initial_cluster)
         entries = len(best.log.entries)
     write_line(f"Migrated {best.path}, including {entries} entries of its log, into {data_dir}: "
-               f"start it with `kvnode serve --name {identity.name} --data-dir {data_dir}`")
+               "start it with "
+               f"`kvnode serve --name {quote(identity.name)} --data-dir {quote(data_dir)}`")

@@ -17,11 +17,13 @@ Callers: server/gateway/exports; server/restoring.
 Invariants:
   1. The same file gives every member that restores it the same state.
   2. A file in a newer or unknown format is refused before anything is written.
+  3. Every value in a file is input. One that a node could not run with is refused.
 """
 
 from __future__ import annotations
 
 import json
+import re
 import struct
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -33,9 +35,10 @@ from kvnode._core.etcdfile.importer import Importer
 from kvnode._core.storage.lmdbstore import LmdbStore
 from kvnode._core.storage.storetxn import TREE_AUTH, TREE_META, ReadTxn, WriteTxn
 from kvnode.base.errors import CallerError, CorruptionError
-from kvnode.base.limits import NAME_BYTES_MAX
+from kvnode.base.limits import NAME_BYTES_MAX, RESTORED_COUNTER_MAX
 from kvnode.base.versions import ETCD_CLUSTER_VERSION, ETCD_STORAGE_VERSION
 from kvnode.net.members import Member, decode_members, decode_table
+from kvnode.proto import auth_pb2 as authpb
 from kvnode.proto import rpc_pb2 as rpcpb
 from kvnode.state.members import MemberTable
 
@@ -43,6 +46,7 @@ _TWO = struct.Struct("<QQ")
 _FOUR = struct.Struct("<QQQQ")
 _ALARM = struct.Struct("<QiI")
 _AT_LIMIT = 1 << 63
+_USER_NUMBER_MAX = 1 << 24      # _core/auth/grants has an array that is indexed by these numbers
 _NEWEST = tuple(map(int, ETCD_STORAGE_VERSION.split(".")[:2]))
 
 
@@ -158,29 +162,35 @@ def read_heads(file: BoltFile) -> Heads:
     scheduled = int.from_bytes(meta.get(b"scheduledCompactRev", b"")[:8], "big")
     finished = int.from_bytes(meta.get(b"finishedCompactRev", b"")[:8], "big")
     compacted = max(scheduled, finished)
-    return Heads(
-        int.from_bytes(meta.get(b"consistent_index", b""), "big"),
-        int.from_bytes(meta.get(b"term", b""), "big"),
-        max(compacted, 1), compacted, finished == compacted, version,
-    )
+    index = int.from_bytes(meta.get(b"consistent_index", b""), "big")
+    term = int.from_bytes(meta.get(b"term", b""), "big")
+    if max(index, term, compacted) > RESTORED_COUNTER_MAX:
+        raise CorruptionError("the index, term or compacted revision is too large", file.path)
+    return Heads(index, term, max(compacted, 1), compacted, finished == compacted, version)
 
 
 def decode_member(data: bytes) -> Member:
     """Decodes a member from etcd's JSON. Errors: CorruptionError."""
     try:
         row = json.loads(data)
-        return Member(
-            int(row["id"]), row.get("name", ""), tuple(row.get("peerURLs") or ()),
-            tuple(row.get("clientURLs") or ()), bool(row.get("isLearner")),
-        )
-    except (ValueError, KeyError, TypeError, AttributeError) as error:
+        # protobuf checks the types, the range of the id, and that the texts are Unicode.
+        member = rpcpb.Member(ID=row["id"], name=row.get("name"), peerURLs=row.get("peerURLs"),
+                              clientURLs=row.get("clientURLs"))
+    except (ValueError, KeyError, TypeError, RecursionError) as error:
         raise CorruptionError(f"a member record is malformed ({error})") from None
+    if not member.ID:
+        raise CorruptionError("a member record has no id")
+    return Member(member.ID, member.name, tuple(member.peerURLs), tuple(member.clientURLs),
+                  bool(row.get("isLearner")))
 
 
 def read_members(file: BoltFile) -> MemberTable:
     """Reads the current and the removed members. Errors: CorruptionError."""
     members = [decode_member(value) for value in file.entries(b"members").values()]
-    removed = frozenset(int(key, 16) for key in file.entries(b"members_removed"))
+    keys = file.entries(b"members_removed")
+    if not all(re.fullmatch(rb"[0-9a-f]{1,16}", key) for key in keys):
+        raise CorruptionError("the id of a removed member is malformed", file.path)
+    removed = frozenset(int(key, 16) for key in keys)
     return MemberTable.of(members)._replace(removed=removed)
 
 
@@ -198,6 +208,9 @@ def fill_store(store: LmdbStore, file: BoltFile, bump: int = 0, upto: int = 0) -
         raise CallerError(f"revision {upto} is not in {file.path}: it holds {heads.revision_min} "
                           f"to {newest}")
     revision = (upto or newest) + bump
+    if revision > RESTORED_COUNTER_MAX:
+        raise CallerError(f"revision {revision} leaves no room for new ones: {file.path} is "
+                          "damaged, or --bump-revision is too large")
     compacted = revision if bump else heads.compacted
     # Unless etcd had finished its compaction, kvnode scans all records again to free them.
     done = heads.compaction_done and not bump
@@ -219,28 +232,49 @@ def _alarms(file: BoltFile) -> bytes:
         found = [rpcpb.AlarmMember.FromString(key) for key in file.entries(b"alarm")]
     except DecodeError:
         raise CorruptionError("an alarm record is malformed", file.path) from None
-    rows = sorted((row.alarm, row.memberID) for row in found)
+    rows = sorted({(row.alarm, row.memberID) for row in found})
     return b"".join(_ALARM.pack(member, alarm, 0) for alarm, member in rows)
+
+
+def check_record(kind: type[authpb.User | authpb.Role], name: bytes, record: bytes) -> None:
+    """Checks the record of a user or a role. Errors: CorruptionError, CallerError."""
+    noun = kind.__name__.lower()
+    try:
+        name.decode()
+        message = kind.FromString(record)
+    except (DecodeError, UnicodeDecodeError):
+        raise CorruptionError(f"the {noun} {name[:80]!r} is malformed or not UTF-8") from None
+    size = message.ByteSize()
+    message.DiscardUnknownFields()      # these include fields of the wrong type
+    if not name or message.name != name or message.ByteSize() != size:
+        raise CorruptionError(f"the {noun} {name[:80]!r} has a wrong name or unknown fields")
+    longest = max(map(len, [name, *map(str.encode, getattr(message, "roles", ()))]))
+    if longest > NAME_BYTES_MAX:
+        raise CallerError(f"a name in a {noun} has {longest} bytes; the limit is {NAME_BYTES_MAX}")
 
 
 def _fill_users(txn: WriteTxn, file: BoltFile) -> int:
     """Imports users and roles. Returns the epoch: auth revision << 1 | authentication enabled."""
     auth, users = file.entries(b"auth"), file.entries(b"authUsers")
     numbers = file.entries(b"kvnode_users")
-    following = int.from_bytes(numbers.get(b"next", b"\1"), "little")
+    following = int.from_bytes(numbers.pop(b"next", b"\1"), "little")
+    valid = {number for number in numbers.values()
+             if len(number) == 4 and 0 < int.from_bytes(number, "little") < following}
+    if len(valid) < len(numbers) or not 0 < following <= _USER_NUMBER_MAX:
+        raise CorruptionError("the numbers of the users are invalid", file.path)
     for name, record in users.items():
-        if len(name) > NAME_BYTES_MAX:
-            raise CallerError(f"a user name has {len(name)} bytes; the limit is {NAME_BYTES_MAX}")
+        check_record(authpb.User, name, record)
         number = numbers.get(b"u" + name)
         if number is None:
             number, following = following.to_bytes(4, "little"), following + 1
         txn.put(TREE_AUTH, b"u" + name, number + record)
         txn.put(TREE_AUTH, b"n" + number[::-1], bytes(4) + name)
     for name, record in file.entries(b"authRoles").items():
-        if len(name) > NAME_BYTES_MAX:
-            raise CallerError(f"a role name has {len(name)} bytes; the limit is {NAME_BYTES_MAX}")
+        check_record(authpb.Role, name, record)
         txn.put(TREE_AUTH, b"r" + name, record)
     if users:
         txn.put(TREE_AUTH, b"next", following.to_bytes(4, "little"))
     revision = int.from_bytes(auth.get(b"authRevision", b"\1"), "big") or 1
+    if revision > RESTORED_COUNTER_MAX:
+        raise CorruptionError("the auth revision is too large", file.path)
     return revision << 1 | (auth.get(b"authEnabled") == b"\1")

@@ -50,6 +50,8 @@ class EtcdMember:
             self._prefer_received(snap)
             received_term = 0 if self.source.path == snap / "db" else self.heads.term
             self.log = read_log(wal, self.heads.index, received_term)
+            if not self.log.cluster:
+                raise CorruptionError("the log does not name its cluster", str(wal))
             self.members = self._read_members()
         except BaseException:
             self.source.close()
@@ -89,6 +91,8 @@ class EtcdMember:
                     f"{self.path}: log entry {entry.position} is a membership change that kvnode "
                     "does not support; start etcd once more, stop it, and try again"
                 )
+        if removed & members.keys():
+            raise CorruptionError("a member is listed both as present and as removed", self.path)
         return MemberTable.of(members.values())._replace(removed=frozenset(removed))
 
     def close(self) -> None:
@@ -107,6 +111,8 @@ def _change(members: dict[int, Member], removed: set[int], entry: Entry) -> None
     if not context:
         raise CorruptionError(f"log entry {entry.position} is a membership change without a member")
     row = decode_member(context)
+    if row.id != number:
+        raise CorruptionError(f"log entry {entry.position} names two different members")
     if known is not None and kind == _UPDATE:
         row = known._replace(peer_urls=row.peer_urls)
     elif known is not None:                      # a learner that was promoted

@@ -12,13 +12,18 @@ import struct
 from collections.abc import Iterable, Mapping
 from typing import Any
 
+from kvnode._core.auth.records import ROLE, USER
 from kvnode._core.codec.envelope import build_batch
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.store import Store
 from kvnode._core.storage.storetxn import TREE_AUTH, TREE_META, ReadTxn
 from kvnode.base.codes import Kind
+from kvnode.base.errors import CorruptionError
+from kvnode.base.limits import RESTORED_COUNTER_MAX
 from kvnode.base.versions import FORMAT
+from kvnode.etcdfile.buckets import check_record
 from kvnode.etcdfile.wal import Entry, split
+from kvnode.proto import auth_pb2 as authpb
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 
 _HEAD = struct.Struct("<QQII")
@@ -48,12 +53,23 @@ def replay(machine: Machine, store: Store, entries: Iterable[Entry]) -> None:
     opening = kvnodepb.SessionOpen(session=_SESSION, gateway=True).SerializeToString()
     groups: list[dict[str, Any]] = [{"requests": [(Kind.SESSION_OPEN, opening)]}]
     for entry in entries:
+        if entry.position != machine.applied_index + 1 or not (
+            machine.applied_term <= entry.term <= RESTORED_COUNTER_MAX
+        ):
+            raise CorruptionError(f"log entry {entry.position} of term {entry.term} does not "
+                                  "follow the previous one")
         if entry.type == 0 and entry.data:
             groups += _groups(store, entry)
         data = build_batch(groups, FORMAT) if groups else b""
         head = _HEAD.pack(entry.position, entry.term, 0, len(data))
         machine.apply(head + data, respond=False)
         groups = []
+    with ReadTxn(store) as txn:     # etcd's log may hold names that no gateway would accept
+        for key, value in txn.items(TREE_AUTH):
+            if key.startswith(USER):
+                check_record(authpb.User, key[1:], value[4:])
+            elif key.startswith(ROLE):
+                check_record(authpb.Role, key[1:], value)
 
 
 def _groups(store: Store, entry: Entry) -> list[dict[str, Any]]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import json
 import os
 import random
 from collections.abc import Callable
@@ -140,3 +141,29 @@ def test_other_json_files_are_not_backups(tmp_path: Path) -> None:
     assert archive.backups() == own
     assert archive.keep(1, own[1]) == own[:1]
     assert (tmp_path / "notes.json").exists()
+
+
+@pytest.mark.parametrize("change", [
+    {"name": "../other"}, {"name": None}, {"parts": ["../../other/file"]}, {"parts": [1]},
+    {"parts": ["\0"]}, {"taken": "x"}, {"bytes": 10**400}, {"revision": None}, {"compacted": []},
+    {"cluster": ["c"]}, {"cluster": "\ud800"}, {"version": 3},
+], ids=lambda change: next(iter(change)))
+def test_a_manifest_is_not_trusted(tmp_path: Path, change: dict[str, object]) -> None:
+    Folder(str(tmp_path)).write("other/file", b"precious")
+    archive = Archive(Folder(str(tmp_path / "backups")))
+    old = add(archive)
+    archive.storage.write(f"{old.name}.json", json.dumps(vars(old) | change).encode())
+    assert archive.keep(1, add(archive, taken=1)) == []
+    assert (tmp_path / "other" / "file").exists()
+    with pytest.raises(CorruptionError, match="the manifest is invalid"):
+        archive.verify(archive.backups()[0])
+
+
+def test_nothing_is_removed_through_a_link(tmp_path: Path) -> None:
+    folder = tmp_path / "backups"
+    archive = Archive(Folder(str(folder)))
+    old = add(archive)
+    (folder / old.name).symlink_to((folder / old.name).rename(tmp_path / "other"))
+    (folder / "dangling").symlink_to("nowhere")
+    assert archive.keep(1, add(archive, taken=1)) == [old]
+    assert len(list((tmp_path / "other").iterdir())) == PARTS

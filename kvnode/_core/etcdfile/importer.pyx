@@ -236,7 +236,7 @@ cdef class Importer:
             return REC_CORRUPT
         main = kv_load_be64(name.p)
         sub = kv_load_be64(name.p + 9)
-        if (tombstone and name.p[17] != c"t") or main >> 63 or sub >> 32:
+        if (tombstone and name.p[17] != c"t") or main == 0 or main >> 63 or sub >> 32:
             return REC_CORRUPT
         self.revision = main
         if main > self.upto:
@@ -253,6 +253,8 @@ cdef class Importer:
             new.flags = META_TOMBSTONE
             kv.value.n = 0
             kv.create_revision = kv.version = kv.lease = 0
+        elif <uint64_t>(kv.create_revision | kv.version) >> 62:
+            return REC_CORRUPT
         else:
             new.create = <uint64_t>kv.create_revision
             new.version = <uint64_t>kv.version
@@ -308,8 +310,11 @@ cdef class Importer:
         while next_field(&f):
             read_int(&f, 2, &lease.ttl)
             read_int(&f, 3, &lease.remaining)
-        if name.n != 8 or f.r.bad:
+        if name.n != 8 or f.r.bad or not kv_load_be64(name.p):
             return REC_CORRUPT
+        if not 0 < lease.ttl <= lease_ttl_max() or lease.remaining < 0:
+            return REC_CORRUPT
+        lease.remaining = min(lease.remaining, lease.ttl)      # etcd extends leases at an election
         return lease_put(&self.w, <int64_t>kv_load_be64(name.p), &lease)
 
     cdef int add_session(self, kv_slice name, kv_slice value) noexcept nogil:

@@ -45,6 +45,7 @@ from kvnode._core.mvcc.writer cimport EVENT_CLOSE, EVENT_EVICT, EVENT_OPEN, fold
 from kvnode._core.shared.codes cimport (
     CODE_MALFORMED, CODE_OK, CODE_OUTCOME_UNKNOWN, CODE_PERMISSION_DENIED, CODE_WINDOW_EXCEEDED,
 )
+from kvnode._core.state.outcomes cimport outcome_requests
 from kvnode._core.storage.store cimport TREE_SESSIONS, Scan, scan_close, scan_next, scan_open
 
 cdef enum:
@@ -275,7 +276,7 @@ cdef bint decode(Session *s, kv_slice record) except -1 nogil:
         sequence = kv_get_u64(&r)
         outcome.n = kv_get_u32(&r)
         outcome.p = kv_get_bytes(&r, outcome.n)
-        if r.bad or session_admits(s, sequence, 0) != CODE_OK:
+        if r.bad or session_admits(s, sequence, 0) != CODE_OK or outcome_requests(outcome) < 0:
             return False
         session_keep(s, sequence, outcome)
     s.highest = max(s.highest, highest)     # set last, so that session_keep need not search

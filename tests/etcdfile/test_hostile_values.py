@@ -1,0 +1,158 @@
+"""A bad value in one of etcd's files gets a sentence, or else yields a node that works."""
+
+from __future__ import annotations
+
+import json
+import random
+import shutil
+import struct
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from kvnode._core.bytes.crc32c import crc32c
+from kvnode._core.etcdfile.boltpages import build
+from kvnode.base.protowire import encode_fields
+from kvnode.cli.main import run
+from kvnode.client.client import Client
+from tests.support.hostile import MALFORMED_URLS, PEER_URLS
+from tests.support.linear import wait_until
+from tests.support.node import Node
+from tests.support.randompb import damage
+
+HUGE = 2**64 - 1
+Buckets = dict[bytes, dict[bytes, bytes]]
+
+
+def message(*values: int | bytes) -> bytes:
+    return encode_fields(enumerate(values, 1))
+
+
+def u64(number: int) -> bytes:
+    return number.to_bytes(8, "big")
+
+
+def revision(main: int) -> bytes:
+    return u64(main) + b"_" + u64(0)
+
+
+def member(**changes: Any) -> bytes:
+    return json.dumps({"id": 1, "name": "default", "peerURLs": ["http://a:1"]} | changes).encode()
+
+
+def intact() -> Buckets:
+    """Returns a database. The pseudo-bucket `log` holds the entries of the log."""
+    return {
+        b"meta": {b"consistent_index": u64(5), b"term": u64(2), b"finishedCompactRev": revision(2)},
+        b"key": {revision(at): message(b"k", 2, at, at - 1, b"v", 7) for at in (2, 3)},
+        b"lease": {u64(7): message(7, 600, 30)},
+        b"members": {b"1": member()},
+        b"members_removed": {b"2": b"removed"},
+        b"auth": {b"authRevision": u64(4)},
+        b"authUsers": {b"al": message(b"al", b"hash", b"root")},
+        b"authRoles": {b"r": message(b"r", message(2, b"k"))},
+        b"kvnode_users": {b"next": b"\2\0\0\0", b"ual": b"\1\0\0\0"},
+        b"log": {b"6": message(0, 2, 6, encode_fields([(4, message(b"k2", b"v"))]))},
+    }
+
+
+def migrate(buckets: Buckets, *flags: str) -> int:
+    """Writes an etcd data directory, migrates it, and returns the exit status."""
+    log, crc = b"", 0
+    for kind, data in [(1, message(1, 9)), *((2, entry) for entry in buckets.pop(b"log").values())]:
+        record = message(kind, crc := crc32c(data, crc), data)
+        log += struct.pack("<Q", len(record)) + record
+    database = build({name: sorted(rows.items()) for name, rows in buckets.items()})
+    for name, data in (("snap/db", database), (f"wal/{0:016}-{0:016}.wal", log)):
+        path = Path("etcd/member") / name
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_bytes(data)
+    return run(["migrate", "--from=etcd", *flags])
+
+
+def use(folder: str) -> None:
+    """Checks that a node works with this data directory."""
+    with Node(Path(folder).absolute()) as node, Client(node.endpoint, timeout=30) as client:
+        before = node.process_ids()
+        client.compact(client.put(b"k", b"new").header.revision)
+        assert client.get(b"k").value == b"new" and list(client.snapshot())
+        wait_until("its own row", lambda: client.member_list().members[0].client_urls)
+        assert node.process_ids() == before
+    node.fsck()
+
+
+@pytest.fixture(autouse=True)
+def empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "here").mkdir()
+    monkeypatch.chdir(tmp_path / "here")
+
+
+@pytest.mark.parametrize(("bucket", "key", "value"), [
+    (b"meta", b"consistent_index", b"\xff" * 9),
+    (b"meta", b"term", u64(HUGE)),
+    (b"meta", b"scheduledCompactRev", revision(HUGE)),
+    (b"key", revision(0), message(b"k")),
+    (b"key", revision(2**63 - 1), message(b"k")),
+    (b"key", revision(4), message(b"k", 2, 4, HUGE)),
+    (b"lease", u64(0), message(0, 5)),
+    (b"lease", u64(7), message(7, HUGE)),
+    (b"lease", u64(7), message(7, 2**62)),
+    (b"lease", u64(7), message(7, 5, HUGE)),
+    (b"alarm", b"\xff", b""),
+    (b"kvnode", b"s" + u64(5), b"\xff"),
+    (b"kvnode", b"s" + u64(5), struct.pack("<BB6xQQQIQIB", 1, 1, 1, 1, 1, 1, 1, 1, 255)),
+    (b"members", b"1", member(name="../outside")),
+    (b"members", b"1", member(name="\0")),
+    (b"members", b"1", member(name="\ud800")),
+    (b"members", b"1", member(name=[])),
+    (b"members", b"1", member(peerURLs=[None])),
+    (b"members", b"3", member(id=0, isLearner=True)),
+    (b"members", b"3", member(id=-1, isLearner=True)),
+    (b"members", b"3", member(id=float("inf"))),
+    (b"members", b"3", b"[" * 100_000),
+    (b"members_removed", b"x", b""),
+    (b"members_removed", b"1", b""),
+    (b"auth", b"authRevision", u64(HUGE)),
+    (b"authUsers", b"al", b"\xff"),
+    (b"authUsers", b"al", message(b"al", b"", 5)),
+    (b"authUsers", b"al", message(b"al", b"", b"r" * 600)),
+    (b"authUsers", b"\xff", message(b"\xff")),
+    (b"authRoles", b"r", message(b"r", message(2, 5))),
+    (b"kvnode_users", b"next", b"\xff" * 4),
+    (b"kvnode_users", b"ual", b"\xff" * 4),
+    (b"kvnode_users", b"ual", b"\1"),
+    (b"log", b"7", message(0, 1, 7)),
+    (b"log", b"7", message(0, HUGE, 7)),
+    (b"log", b"7", message(0, 2, 7, encode_fields([(1200, message(b"\xff"))]))),
+    (b"log", b"7", message(1, 2, 7, message(0, 3, 5, member()))),
+], ids=lambda value: value[:20].decode() if value.isalpha() else "")
+def test_a_bad_value_is_refused_with_a_sentence(
+    tmp_path: Path, capfd: pytest.CaptureFixture[str], bucket: bytes, key: bytes, value: bytes
+) -> None:
+    buckets = intact()
+    buckets.setdefault(bucket, {})[key] = value
+    assert migrate(buckets) != 0
+    assert capfd.readouterr().err.startswith("Error: ")
+    assert not list(tmp_path.rglob("*.kvnode*"))
+
+
+def test_a_node_runs_with_odd_values_that_etcd_accepts() -> None:
+    buckets = intact()
+    buckets[b"members"][b"1"] = member(peerURLs=[*MALFORMED_URLS, *PEER_URLS])
+    buckets[b"lease"][u64(7)] = message(7, 600, 601)
+    assert migrate(buckets) == 0
+    use("default.kvnode")
+
+
+@pytest.mark.slow(seconds=60)
+def test_random_damage_is_refused_or_harmless() -> None:
+    for seed in range(300):
+        print("seed", seed)
+        rng, buckets = random.Random(seed), intact()
+        rows = buckets[rng.choice([b"meta", b"key", b"lease", b"authRoles", b"log"])]
+        key = rng.choice(list(rows))
+        rows[key] = damage(rng, rows[key])
+        if migrate(buckets, f"--data-dir={seed}") == 0:
+            use(str(seed))
+            shutil.rmtree(str(seed))
