@@ -340,7 +340,7 @@ class Exchange:
     async def receive(self) -> Message:
         """Return the next chunk of the body. After the last, wait until the exchange is over."""
         connection = self.connection
-        if self.expects and not self.started:
+        if self.expects and not self.started and not self.disconnected:
             self.expects = False
             connection.transport.write(b"HTTP/1.1 100 Continue\r\n\r\n")
         while not self.disconnected and not self.responded:

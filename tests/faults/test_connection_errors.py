@@ -61,6 +61,12 @@ def test_bad_frames_right_after_a_websocket_upgrade(node: Node, frames: bytes) -
             send_until_closed(node, websocket.upgrade(), frames, gap_seconds=step**2 / 50_000)
 
 
+def test_a_malformed_body_before_100_continue(node: Node) -> None:
+    with surviving(node, errors=0):
+        send_until_closed(node, b"POST /v3/kv/put HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\n"
+                                b"Transfer-Encoding: chunked\r\n\r\nx\r\n")
+
+
 def test_a_bug_closes_only_its_connection(node: Node) -> None:
     with surviving(node, errors=3):
         send_until_closed(node, b"GET /trigger")
