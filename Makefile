@@ -7,10 +7,11 @@
 # make sim           replays one seed of the simulated cluster: make sim SEED=7
 # make sim-bugs      checks that the simulator catches a list of injected bugs
 # make sim-many      runs seeds for SECONDS (600) and prints what they covered
+# make fuzz          attacks every listener of a running cluster for SECONDS (600): ARGS=--help
 # make wheel         builds packages in dist/: make wheel PYTHONS="python3.12 python3.13"
 # make lint          runs all style checks; `make test` includes the quick ones
 # make data-rewrite  regenerates expected test outputs and generated tables
-.PHONY: setup run test test-slow test-clients bench bench-core sim sim-many sim-bugs lint wheel data-rewrite clean
+.PHONY: setup run test test-slow test-clients bench bench-core sim sim-many sim-bugs fuzz lint wheel data-rewrite clean
 
 # Tests start many processes, so cache bytecode even if the environment disables it.
 unexport PYTHONDONTWRITEBYTECODE
@@ -53,6 +54,9 @@ sim-many: setup
 
 sim-bugs: setup
 	@$(PY) -m tests.sim.bugs $(ARGS)
+
+fuzz: setup
+	@$(PY) -m tests.fuzz.cluster --seconds $(or $(SECONDS),600) --seed $(or $(SEED),0) $(ARGS)
 
 wheel: setup
 	@$(PY) tools/wheel.py $(PYTHONS)

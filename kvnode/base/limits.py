@@ -49,5 +49,5 @@ WATCH_SLICE_BYTES = 256 * KIB               # events per slice; the current revi
 SNAPSHOT_CHUNK_BYTES = 512 * KIB            # one chunk of a snapshot sent between members
 SNAPSHOT_CHUNKS_MAX = 16                    # unacknowledged chunks per transfer
 LEARNERS_JOINING_MAX = 16                   # learners awaiting automatic promotion
-RESTORED_COUNTER_MAX = 1 << 62              # a revision, index or term in a file; it must still grow
+RESTORED_COUNTER_MAX = 1 << 62              # a revision, index or term needs room to grow
 SNAPSHOT_FILES_MAX = 2                      # kept for lagging members

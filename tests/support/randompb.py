@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from collections.abc import Callable
 from typing import Any
 
 from google.protobuf.message import Message
@@ -28,7 +29,9 @@ def value_of(rng: random.Random, field: Any, depth: int) -> Any:
     return value % (1 << 64) if field.type == field.TYPE_UINT64 else value
 
 
-def fill(rng: random.Random, message: Message, depth: int = 0) -> None:
+def fill(
+    rng: random.Random, message: Message, depth: int = 0, value_of: Callable[..., Any] = value_of
+) -> None:
     """Sets a random subset of the fields, including members of oneofs."""
     for field in message.DESCRIPTOR.fields:
         if rng.random() < 0.4:
@@ -37,14 +40,14 @@ def fill(rng: random.Random, message: Message, depth: int = 0) -> None:
             many = getattr(message, field.name)
             for _ in range(rng.randrange(3) if depth < DEPTH_MAX else 0):
                 if field.message_type is not None:
-                    fill(rng, many.add(), depth + 1)
+                    fill(rng, many.add(), depth + 1, value_of)
                 else:
                     many.append(value_of(rng, field, depth))
         elif field.message_type is not None:
             if depth < DEPTH_MAX:
                 inner = getattr(message, field.name)
                 inner.SetInParent()
-                fill(rng, inner, depth + 1)
+                fill(rng, inner, depth + 1, value_of)
         else:
             setattr(message, field.name, value_of(rng, field, depth))
 

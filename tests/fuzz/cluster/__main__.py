@@ -1,0 +1,80 @@
+"""Attacks each listener of a running cluster with mutated conversations.
+
+Each attack has its own cluster of three. It fails on a process's death, a traceback, memory past
+the bound, a put that stops working, or a cluster that doesn't restart. A seed and a case number fix
+a case's random choices. Ports, ids, tokens and timing differ between runs.
+"""
+
+from __future__ import annotations
+
+import argparse
+import multiprocessing
+import sys
+import tempfile
+import time
+import traceback
+from concurrent.futures import ProcessPoolExecutor
+from functools import partial
+from pathlib import Path
+from random import Random
+
+from tests.fuzz.cluster import requests, web, zeromq
+from tests.fuzz.cluster.target import MIB, Target
+from tests.support.node import ROOT
+
+ATTACKS = {
+    "http1": web.attack_http1, "http2": web.attack_http2, "websocket": web.attack_websocket,
+    "tls": web.attack_tls, "native": zeromq.attack_native, "peer": zeromq.attack_peer,
+    "admin": requests.attack_admin,
+}
+CASES_PER_PUT = 100
+
+
+def run(options: argparse.Namespace, name: str) -> bool:
+    """Runs one attack, prints its outcome, and returns whether the cluster survived."""
+    case = options.first
+    with tempfile.TemporaryDirectory(prefix="kvnode-fuzz-") as folder:
+        target = Target(Path(folder), options.checkout)
+        try:
+            target.start()
+            end = time.monotonic() + options.seconds
+            while time.monotonic() < end:
+                if case % CASES_PER_PUT == 0:
+                    target.check_puts()
+                ATTACKS[name](Random(f"{options.seed} {name} {case}"), target)
+                target.check_processes()
+                case += 1
+            target.check_restart()
+        except Exception:
+            first = max(0, case - CASES_PER_PUT)
+            print(f"{name}: FAILED at case {case}. Repeat it with: make fuzz SEED={options.seed} "
+                  f"ARGS='{name} --first {first}'",
+                  *target.faults()[:3] or [traceback.format_exc()], sep="\n", flush=True)
+            return False
+        finally:
+            target.close()
+    print(f"{name}: ok, {case - options.first} cases, largest growth of a process "
+          f"{target.growth_bytes // MIB} MiB", flush=True)
+    return True
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser("make fuzz", description=__doc__)
+    parser.add_argument("attacks", nargs="*", help=f"any of {', '.join(ATTACKS)}  [all]")
+    parser.add_argument("--seconds", type=float, default=600, help="of each attack  [600]")
+    parser.add_argument("--seed", type=int, default=0)
+    parser.add_argument("--first", type=int, default=0, help="the number of the first case  [0]")
+    parser.add_argument("--jobs", type=int, help="attacks that run side by side  [all]")
+    parser.add_argument("--checkout", type=Path, default=ROOT,
+                        help="the built checkout of kvnode to attack  [this one]")
+    options = parser.parse_args()
+    names = options.attacks or list(ATTACKS)
+    if unknown := set(names) - ATTACKS.keys():
+        parser.error(f"there is no attack {unknown.pop()}: choose from {', '.join(ATTACKS)}")
+    context = multiprocessing.get_context("fork")
+    with ProcessPoolExecutor(options.jobs or len(names), context) as pool:
+        return 0 if all(list(pool.map(partial(run, options), names))) else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())
