@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -290,7 +291,7 @@ def chunks_written_in_arrival_order(patch: Patch) -> None:
     original = Receiver.on_chunk
 
     def on_chunk(receiver: Receiver, sender: int, chunk: Chunk, now: float) -> list[Response]:
-        return original(receiver, sender, chunk._replace(offset=receiver._queued), now)
+        return original(receiver, sender, replace(chunk, offset=receiver._queued), now)
 
     patch.setattr(Receiver, "on_chunk", on_chunk)
 

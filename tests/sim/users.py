@@ -108,7 +108,7 @@ class Users:
         """Returns the token's user, as `Admission.identify` does."""
         login = self.admission.logins.get(token)
         if login is None:
-            user = self.tokens.user_of(token) if token else 0
+            user = self.tokens.login_of(token).user if token else 0
             if 0 < user < USER_UNRESOLVED:
                 self.admission.logins[token] = Login(user)
             return user

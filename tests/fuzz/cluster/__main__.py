@@ -46,10 +46,11 @@ def run(options: argparse.Namespace, name: str) -> bool:
                 case += 1
             target.check_restart()
         except Exception:
+            target.close()      # this waits for the last lines of the logs
             first = max(0, case - CASES_PER_PUT)
             print(f"{name}: FAILED at case {case}. Repeat it with: make fuzz SEED={options.seed} "
                   f"ARGS='{name} --first {first}'",
-                  *target.faults()[:3] or [traceback.format_exc()], sep="\n", flush=True)
+                  *target.faults()[:1] or [traceback.format_exc()], sep="\n", flush=True)
             return False
         finally:
             target.close()

@@ -85,6 +85,7 @@ def websocket_conversation(rng: Random, target: Target) -> list[bytes]:
         body = json_body(rng, path)
         packets += rng.choice((
             [websocket.frame(body)], [websocket.frame(body, Opcode.BINARY)],
+            [rng.randbytes(2)],     # any header, with or without a mask
             [websocket.frame(body[:5], last=False), websocket.frame(body[5:], Opcode.CONT)],
             [websocket.frame(b"\x03\xe8", rng.choice((Opcode.PING, Opcode.PONG, Opcode.CLOSE)))],
         ))
