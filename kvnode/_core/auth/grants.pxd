@@ -2,7 +2,8 @@
 
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 
-from kvnode._core.bytes.buf cimport kv_arena, kv_buf, kv_slice
+from kvnode._core.bytes.buf cimport kv_arena, kv_slice
+from kvnode._core.codec.txncheck cimport KeySet
 from kvnode._core.storage.store cimport kv_store
 
 cdef inline uint32_t user_old() noexcept nogil:
@@ -27,8 +28,8 @@ cdef struct Grants:
     Rights **users           # a cache, indexed by user number
     size_t users_n
     kv_arena arena           # holds a decoded transaction
-    kv_buf keys              # this and `list` are scratch space for lease_keys
-    kv_buf list
+    KeySet leases            # the ids that the current request is known to have access to
+    kv_arena leases_arena
 
 cdef void grants_init(Grants *g) noexcept nogil
 cdef void grants_free(Grants *g) noexcept nogil
@@ -50,6 +51,6 @@ cdef int grants_keys(Grants *g, const kv_store *ops, void *txn, uint32_t user, k
 # Checks access to all keys that are attached to a lease.
 cdef int grants_lease(Grants *g, const kv_store *ops, void *txn, uint32_t user, int64_t lease,
                       bint write) noexcept nogil
-# Checks a request from the log, or a Range.
+# Checks a request from the log, or a read.
 cdef int grants_request(Grants *g, const kv_store *ops, void *txn, uint32_t user, int kind,
                         kv_slice body) noexcept nogil

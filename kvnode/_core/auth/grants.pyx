@@ -24,8 +24,7 @@ import logging
 
 from kvnode._core.auth.records cimport AuthTree, auth_tree, fields
 from kvnode._core.bytes.buf cimport (
-    kv_arena_free, kv_arena_reset, kv_buf_clear, kv_buf_free, kv_buf_trim, kv_load_u32, kv_slice,
-    kv_slice_cmp,
+    kv_arena_alloc, kv_arena_free, kv_arena_reset, kv_slice, kv_slice_cmp,
 )
 from kvnode._core.bytes.pbfield cimport Fields, decode_status, fields_of, next_repeated
 from kvnode._core.bytes.slices cimport slice_of
@@ -34,7 +33,8 @@ from kvnode._core.codec.etcdpb cimport (
     decode_delete_range, decode_put, decode_range, decode_txn,
 )
 from kvnode._core.codec.leasepb cimport LeaseReq, decode_lease
-from kvnode._core.lease.leases cimport lease_keys
+from kvnode._core.codec.txncheck cimport keyset_add, new_keyset
+from kvnode._core.lease.leases cimport visit_lease_keys
 from kvnode._core.mvcc.records cimport REC_OK
 from kvnode._core.shared.codes cimport *
 
@@ -43,7 +43,6 @@ from kvnode.base.codes import NEEDS, REQUESTS
 
 cdef enum:
     USERS_MIN = 64
-    SCRATCH_KEEP = 1 << 16
     READ = 0                         # authpb.Permission.Type
     WRITE = 1
     READWRITE = 2
@@ -54,6 +53,11 @@ cdef struct Check:
     const kv_store *ops
     void *txn
     const Rights *rights
+
+cdef struct LeaseCheck:
+    const Rights *rights
+    bint write
+    int code
 
 cdef Rights UNRESTRICTED = Rights(exists=True, root=True, spans=NULL, reads=0, writes=0)
 cdef Rights NO_USER = Rights(exists=False, root=False, spans=NULL, reads=0, writes=0)
@@ -82,8 +86,7 @@ cdef void clear_cache(Grants *g) noexcept nogil:
 cdef void grants_free(Grants *g) noexcept nogil:
     clear_cache(g)
     kv_arena_free(&g.arena)
-    kv_buf_free(&g.keys)
-    kv_buf_free(&g.list)
+    kv_arena_free(&g.leases_arena)
 
 
 cdef void grants_set_epoch(Grants *g, uint64_t epoch) noexcept nogil:
@@ -213,29 +216,35 @@ def permits(list permissions, bytes key, bytes end, bint write):
     return code == CODE_OK
 
 
+cdef bint permits_attached(void *context, kv_slice key) noexcept nogil:
+    cdef LeaseCheck *check = <LeaseCheck *> context
+    check.code = check_keys(check.rights, key, NO_END, check.write)
+    return check.code == CODE_OK
+
+
 cdef int check_lease(Check *c, int64_t lease, bint write) noexcept nogil:
-    cdef kv_buf *keys = &c.g.keys
-    cdef kv_slice key
-    cdef uint64_t count, at = 0
-    cdef int code = CODE_OK
+    """Stops at the first forbidden key, so a user without access causes almost no work."""
+    cdef LeaseCheck check = LeaseCheck(c.rights, write, CODE_OK)
     if c.rights.root:
         return CODE_OK
-    kv_buf_clear(keys)
-    if lease_keys(c.ops, c.txn, lease, keys, &c.g.list, &count) != REC_OK:
+    if visit_lease_keys(c.ops, c.txn, lease, permits_attached, &check) != REC_OK:
         return CODE_CORRUPT
-    while at < keys.n and code == CODE_OK:
-        key = kv_slice(keys.p + at + 4, kv_load_u32(keys.p + at))
-        at += 4 + key.n
-        code = check_keys(c.rights, key, NO_END, write)
-    kv_buf_trim(keys, SCRATCH_KEEP)
-    kv_buf_trim(&c.g.list, SCRATCH_KEEP)
-    return code
+    return check.code
+
+
+cdef bint is_new_lease(Grants *g, int64_t lease) noexcept nogil:
+    """Returns whether the request names this lease for the first time, or memory has run out."""
+    cdef int64_t *id = <int64_t *> kv_arena_alloc(&g.leases_arena, sizeof(lease))
+    if id == NULL:
+        return True
+    id[0] = lease
+    return keyset_add(&g.leases, kv_slice(<uint8_t *> id, sizeof(lease))) != CODE_DUPLICATE_KEY
 
 
 cdef int check_put(Check *c, const PutReq *q) noexcept nogil:
     cdef int code = check_keys(c.rights, q.key, NO_END, WRITE)
     # A user who may not revoke the lease must not attach a key to it.
-    if code == CODE_OK and q.lease:
+    if code == CODE_OK and q.lease and is_new_lease(c.g, q.lease):
         code = check_lease(c, q.lease, WRITE)
     return check_keys(c.rights, q.key, NO_END, READ) if code == CODE_OK and q.prev_kv else code
 
@@ -336,4 +345,6 @@ cdef int grants_request(Grants *g, const kv_store *ops, void *txn, uint32_t user
     cdef int need = need_of[kind & 255]
     if need != NEED_KEYS:
         return grants_need(g, ops, txn, user, NEED_ROOT if kind == KIND_ALARM else need)
+    kv_arena_reset(&g.leases_arena)
+    g.leases = new_keyset(&g.leases_arena, 0)
     return identify(&c, user) or check_body(&c, kind, body)

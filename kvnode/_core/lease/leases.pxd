@@ -36,6 +36,11 @@ cdef int lease_put(const Writer *w, int64_t id, const Lease *lease) noexcept nog
 cdef int decode_lease_record(kv_slice key, kv_slice value, int64_t *id,
                              Lease *lease) noexcept nogil
 
+# Calls `visit` for each attached key until it returns False. The keys point into the store.
+ctypedef bint (*KeyVisitor)(void *context, kv_slice key) noexcept nogil
+cdef int visit_lease_keys(const kv_store *ops, void *txn, int64_t id, KeyVisitor visit,
+                          void *context) noexcept nogil
+
 # Appends the attached keys to `keys` in byte order (see push_key), and sets *count. `list` is
 # scratch space. Returns REC_CORRUPT if an entry does not point to a live record.
 cdef int lease_keys(const kv_store *ops, void *txn, int64_t id, kv_buf *keys, kv_buf *list,

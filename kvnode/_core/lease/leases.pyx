@@ -93,38 +93,47 @@ cdef int compare_slices(const void *a, const void *b) noexcept nogil:
     return kv_slice_cmp((<const kv_slice *>a)[0], (<const kv_slice *>b)[0])
 
 
-cdef int add_key(const kv_store *ops, void *txn, kv_slice entry, kv_buf *list) noexcept nogil:
-    """Appends a kv_slice of the entry's key, which points into the store."""
-    cdef kv_slice key
+cdef int key_of_entry(const kv_store *ops, void *txn, kv_slice entry, kv_slice *key) noexcept nogil:
     cdef Record rec
     cdef int rc = (read_head(ops, txn, kv_load_be64(entry.p + 8), kv_load_be32(entry.p + 16), &rec)
-                   or key_of_kv(rec.kv, &key))
-    if rc != REC_OK:
-        return required(rc)
-    kv_put_bytes(list, &key, sizeof(key))
-    return REC_CORRUPT if rec.flags & REC_TOMBSTONE else REC_OK
+                   or key_of_kv(rec.kv, key))
+    return REC_CORRUPT if rc == REC_OK and rec.flags & REC_TOMBSTONE else required(rc)
 
 
-cdef int lease_keys(const kv_store *ops, void *txn, int64_t id, kv_buf *keys, kv_buf *list,
-                    uint64_t *count) noexcept nogil:
+cdef int visit_lease_keys(const kv_store *ops, void *txn, int64_t id, KeyVisitor visit,
+                          void *context) noexcept nogil:
     cdef uint8_t space[LEASE_KEY_BYTES]
     cdef Scan scan = scan_open(ops, txn, TREE_LEASE_KEYS, lease_entry(space, id, 0, 0))
+    cdef kv_slice key
     cdef int rc = REC_OK
-    cdef size_t i
-    kv_buf_clear(list)
     while rc == REC_OK and scan_next(&scan):
         if scan.key.n != LEASE_KEY_BYTES:
             rc = REC_CORRUPT
         elif kv_load_be64(scan.key.p) != <uint64_t>id:
             break
         else:
-            rc = add_key(ops, txn, scan.key, list)
+            rc = key_of_entry(ops, txn, scan.key, &key)
+            if rc == REC_OK and not visit(context, key):
+                break
+    return scan_close(&scan) or rc
+
+
+cdef bint list_key(void *list, kv_slice key) noexcept nogil:
+    kv_put_bytes(<kv_buf *>list, &key, sizeof(key))
+    return True
+
+
+cdef int lease_keys(const kv_store *ops, void *txn, int64_t id, kv_buf *keys, kv_buf *list,
+                    uint64_t *count) noexcept nogil:
+    cdef size_t i
+    kv_buf_clear(list)
+    cdef int rc = visit_lease_keys(ops, txn, id, list_key, list)
     count[0] = list.n // sizeof(kv_slice)
     if count[0] > 1:
         qsort(list.p, count[0], sizeof(kv_slice), compare_slices)
     for i in range(count[0]):
         push_key(keys, (<const kv_slice *>list.p)[i])
-    return scan_close(&scan) or (REC_NOMEM if list.err or keys.err else rc)
+    return REC_NOMEM if list.err or keys.err else rc
 
 
 # --- requests -------------------------------------------------------------------------------------
