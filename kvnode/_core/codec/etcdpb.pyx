@@ -28,7 +28,7 @@ Decoding follows protobuf where clients could tell the difference:
 There are no UTF-8 checks, because keys and values are bytes.
 """
 
-from libc.string cimport memcpy, memmove, memset
+from libc.string cimport memmove, memset
 
 from kvnode._core.bytes.buf cimport (
     kv_arena_alloc, kv_buf_grow, kv_put_bytes, kv_put_u8, kv_put_varint, kv_varint_size,
@@ -158,14 +158,15 @@ cdef int decode_compare(kv_slice body, Compare *out) noexcept nogil:
 
 cdef int copy_message(uint8_t *dst, kv_slice body) noexcept nogil:
     """Copies a message and checks that it consists of complete fields."""
-    cdef Fields f = fields_of(body.p, body.n)
-    memcpy(dst, body.p, body.n)
+    cdef Fields f = fields_of(dst, body.n)
+    memmove(dst, body.p, body.n)
     while next_field(&f):
         pass
     return decode_status(&f)
 
 
-cdef inline int decode_member(kv_slice body, Op *op, int depth, kv_arena *arena) noexcept nogil:
+cdef inline int decode_member(kv_slice body, Op *op, int depth, bint is_copy,
+                              kv_arena *arena) noexcept nogil:
     """Decodes the member of a RequestOp that op.kind selects."""
     if op.kind == OP_NONE:
         return CODE_OK
@@ -178,18 +179,19 @@ cdef inline int decode_member(kv_slice body, Op *op, int depth, kv_arena *arena)
         return decode_range(body.p, body.n, op.body.range_req)
     if op.kind == OP_DELETE_RANGE:
         return decode_delete_range(body.p, body.n, op.body.delete_req)
-    return decode_txn_level(body, op.body.txn_req, depth + 1, arena)
+    return decode_txn_level(body, op.body.txn_req, depth + 1, is_copy, arena)
 
 
-cdef int decode_op(kv_slice body, Op *out, int depth, kv_arena *arena) noexcept nogil:
+cdef int decode_op(kv_slice body, Op *out, int depth, bint is_copy, kv_arena *arena) noexcept nogil:
     """Decodes a RequestOp.
 
     Occurrences of the same member (rule 3) are concatenated and then decoded once. Decoding each
-    of them and merging their lists would take quadratic time.
+    of them and merging their lists would take quadratic time. If `body` is part of such a copy, it
+    is joined in place, so that memory does not grow with the depth.
     """
     cdef Fields f = fields_of(body.p, body.n)
     cdef kv_slice member = kv_slice(NULL, 0)
-    cdef uint8_t *joined = NULL
+    cdef uint8_t *joined = <uint8_t *>body.p if is_copy else NULL
     cdef int kind, code = CODE_OK
     memset(out, 0, sizeof(Op))
     while code == CODE_OK and next_field(&f):
@@ -197,23 +199,26 @@ cdef int decode_op(kv_slice body, Op *out, int depth, kv_arena *arena) noexcept 
         if not OP_RANGE <= kind <= OP_TXN:
             continue
         if kind != out.kind:
-            code = decode_member(member, out, depth, arena)    # only to check the discarded member
+            # This only checks the discarded member.
+            code = decode_member(member, out, depth, is_copy or member.p == joined, arena)
             out.kind = kind
             member.n = 0
         if member.n == 0:
             member = f.data
         elif f.data.n:
-            joined = joined or <uint8_t *>kv_arena_alloc(arena, body.n)
+            joined = joined or <uint8_t *>kv_arena_alloc(arena, member.n + (f.r.end - f.data.p))
             if joined == NULL:
                 return CODE_UNAVAILABLE
             if member.p != joined:
                 code = copy_message(joined, member)
             code = code or copy_message(joined + member.n, f.data)
             member = kv_slice(joined, member.n + f.data.n)
-    return code or decode_status(&f) or decode_member(member, out, depth, arena)
+    return (code or decode_status(&f)
+            or decode_member(member, out, depth, is_copy or member.p == joined, arena))
 
 
-cdef int decode_txn_level(kv_slice body, TxnReq *out, int depth, kv_arena *arena) noexcept nogil:
+cdef int decode_txn_level(kv_slice body, TxnReq *out, int depth, bint is_copy,
+                          kv_arena *arena) noexcept nogil:
     """Counts the items and checks their framing, then fills arrays of exactly that size."""
     cdef Fields f = fields_of(body.p, body.n)
     cdef size_t compares = 0, successes = 0, failures = 0
@@ -238,16 +243,16 @@ cdef int decode_txn_level(kv_slice body, TxnReq *out, int depth, kv_arena *arena
             code = decode_compare(f.data, out.compare + out.compare_n)
             out.compare_n += 1
         elif delimited_number(&f) == 2:
-            code = decode_op(f.data, out.success + out.success_n, depth, arena)
+            code = decode_op(f.data, out.success + out.success_n, depth, is_copy, arena)
             out.success_n += 1
         elif delimited_number(&f) == 3:
-            code = decode_op(f.data, out.failure + out.failure_n, depth, arena)
+            code = decode_op(f.data, out.failure + out.failure_n, depth, is_copy, arena)
             out.failure_n += 1
     return code
 
 
 cdef int decode_txn(const uint8_t *p, size_t n, TxnReq *out, kv_arena *arena) noexcept nogil:
-    return decode_txn_level(kv_slice(p, n), out, 1, arena)
+    return decode_txn_level(kv_slice(p, n), out, 1, False, arena)
 
 
 # --- batches ------------------------------------------------------------------------------------
