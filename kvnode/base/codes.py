@@ -249,6 +249,8 @@ class Code(IntEnum):
         "kvnode: a name of a user or role is longer than 500 bytes")
     VERIFY_ONLY = 64, Grpc.UNKNOWN, "auth: token signing attempted with verify-only key"
     CANCELLED = 65, Grpc.CANCELLED, "context canceled"
+    TOO_MUCH_WORK = 66, Grpc.INVALID_ARGUMENT, (
+        "kvnode: request reads or writes too much data: split it")
 
 
 STATUS = {code: code.status for code in Code}

@@ -20,7 +20,7 @@ from kvnode._core.storage.storetxn import TREE_AUTH, TREE_META, ReadTxn
 from kvnode.base.codes import Kind
 from kvnode.base.errors import CorruptionError
 from kvnode.base.limits import RESTORED_COUNTER_MAX
-from kvnode.base.versions import FORMAT
+from kvnode.base.versions import FORMAT_OF_LONG_KEYS
 from kvnode.etcdfile.buckets import check_record
 from kvnode.etcdfile.wal import Entry, split
 from kvnode.proto import auth_pb2 as authpb
@@ -60,7 +60,8 @@ def replay(machine: Machine, store: Store, entries: Iterable[Entry]) -> None:
                                   "follow the previous one")
         if entry.type == 0 and entry.data:
             groups += _groups(store, entry)
-        data = build_batch(groups, FORMAT) if groups else b""
+        # Later formats bound the work of a request, but etcd has acknowledged these.
+        data = build_batch(groups, FORMAT_OF_LONG_KEYS) if groups else b""
         head = _HEAD.pack(entry.position, entry.term, 0, len(data))
         machine.apply(head + data, respond=False)
         groups = []

@@ -1,6 +1,6 @@
-"""Decides when to raise and when to clear the NOSPACE alarm.
+"""Decides when to raise and clear the NOSPACE alarm, and what may be stored until it is raised.
 
-server/consensus/alarms watches the store's live bytes, calls this pure function, and proposes the
+server/consensus/alarms watches the store's live bytes, calls `wanted_alarm`, and proposes the
 change, so that the alarm enters the state through the log.
 
 The alarm is cleared only once deletes and compaction have brought the live bytes below
@@ -27,3 +27,14 @@ def wanted_alarm(used_bytes: int, quota_bytes: int, raised: bool) -> bool | None
     if raised and used_bytes < quota_bytes * QUOTA_CLEAR_PART:
         return False
     return None
+
+
+def stored_max(stored_bytes: int, used_bytes: int, quota_bytes: int, request_bytes: int) -> int:
+    """Returns how far the state's count of logical bytes, `stored_bytes`, may rise; 0 is no limit.
+
+    Gateways write the result into the log, so that the quota holds inside an entry and before the
+    alarm arrives. It leaves room for two requests above the quota, so that the alarm is raised.
+    """
+    if quota_bytes <= 0:
+        return 0
+    return stored_bytes + max(quota_bytes + 2 * request_bytes - used_bytes, 1)

@@ -49,6 +49,12 @@ class Op(NamedTuple):
 Step = list[Op]
 
 
+def is_read_only_txn(message: object) -> bool:
+    return isinstance(message, pb.TxnRequest) and not any(
+        op.HasField("request_put") or op.HasField("request_delete_range")
+        or not is_read_only_txn(op.request_txn) for op in (*message.success, *message.failure))
+
+
 class Generator:
     """Generates the steps of one run. `revision` is the latest one that the servers reported.
 
@@ -74,7 +80,9 @@ class Generator:
         """The next requests to send together."""
         roll = self.random.random()
         if roll < 0.12:
-            return [self.write() for _ in range(self.random.choice((2, 3, 5, 7, 40, 150)))]
+            ops = [self.write() for _ in range(self.random.choice((2, 3, 5, 7, 40, 150)))]
+            # A read could overtake the writes that are sent with it.
+            return [op for op in ops if not is_read_only_txn(op.message)] or ops
         if roll < 0.20:
             return [self.range() for _ in range(self.random.choice((2, 5, 12)))]
         if roll < 0.44:
@@ -84,7 +92,7 @@ class Generator:
         return [self.write()]
 
     def write(self) -> Op:
-        """A request that goes through the log (or is refused before it)."""
+        """A request of a kind that can write."""
         roll = self.random.random()
         if roll < 0.40:
             return Op(Kind.PUT, self.put())

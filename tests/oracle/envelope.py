@@ -14,6 +14,7 @@ RESULT_GROUP = struct.Struct("<IIQIBBH")
 RESULT = struct.Struct("<BBHI")
 FIELDS = (
     "user", "session", "sequence", "lowest", "member", "incarnation", "slot", "auth_revision",
+    "stored_max",
 )  # fmt: skip
 assert (HEAD.size, GROUP.size, REQUEST.size, RESULT_GROUP.size) == (8, 80, 8, 24)
 
@@ -46,12 +47,12 @@ def build_batch(groups: list[dict[str, Any]]) -> bytes:
     out = HEAD.pack(1, 0, 0, len(groups))
     for g in groups:
         body = b"".join(REQUEST.pack(kind, 0, 0, len(b)) + b for kind, b in g["requests"])
-        user, session, sequence, lowest, member, incarnation, slot, auth = (
+        user, session, sequence, lowest, member, incarnation, slot, auth, stored_max = (
             g.get(name, 0) for name in FIELDS
         )
         out += GROUP.pack(
             1, g.get("flags", 0), 0, len(g["requests"]), len(body), user, session, sequence,
-            lowest, member, incarnation, slot, 0, auth, 0,
+            lowest, member, incarnation, slot, 0, auth, stored_max,
         ) + body  # fmt: skip
     return out
 
@@ -64,10 +65,10 @@ def parse_batch(data: bytes) -> list[dict[str, Any]]:
     for _ in range(count):
         (
             version, flags, zero1, requests, size, user, session, sequence, lowest, member,
-            incarnation, slot, zero2, auth, zero3,
+            incarnation, slot, zero2, auth, stored_max,
         ) = r.unpack(GROUP)  # fmt: skip
-        need(version == 1 and flags & ~1 == 0 and zero1 == zero2 == zero3 == 0, "group")
-        values = (user, session, sequence, lowest, member, incarnation, slot, auth)
+        need(version == 1 and flags & ~1 == 0 and zero1 == zero2 == 0, "group")
+        values = (user, session, sequence, lowest, member, incarnation, slot, auth, stored_max)
         group: dict[str, Any] = {"flags": flags, **dict(zip(FIELDS, values, strict=True))}
         body = Reader(r.take(size))
         group["requests"] = []

@@ -343,6 +343,14 @@ def long_keys(fields: Any) -> bool:
     return False
 
 
+def too_many_ops(txn: dict[str, Any], txn_ops_max: int) -> bool:
+    try:
+        check_txn(txn, txn_ops_max)
+    except Refused as refused:
+        return refused.code == Code.TOO_MANY_OPS
+    return False
+
+
 def check(kind: int, data: bytes, txn_ops_max: int = 128) -> Code:
     """Returns the code that `_core/codec/etcdpb.check_request` must return."""
     code, fields = decode(kind, data)
@@ -359,6 +367,9 @@ def check(kind: int, data: bytes, txn_ops_max: int = 128) -> Code:
             check_txn(fields, txn_ops_max)
             check_intervals(fields["success"])
             check_intervals(fields["failure"])
+        elif kind == Kind.TXN_BATCH:
+            refuse_if(any(too_many_ops(txn, txn_ops_max) for txn in fields), Code.TOO_MANY_OPS)
+            return Code.OK
         elif kind == Kind.PUT_BATCH_ONE:
             seen = set()
             for put in fields:

@@ -12,11 +12,22 @@ whereas etcd misses this case and panics in its apply loop.
 from __future__ import annotations
 
 import struct
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 from kvnode._core.bytes.crc32c import crc32c
 from kvnode.base.codes import Code, Kind
 from kvnode.base.limits import KEY_BYTES_MAX
+from tests.oracle.budget import (
+    Budget,
+    Visit,
+    delete_cost,
+    put_cost,
+    range_cost,
+    read_cost,
+    records_cost,
+    scan_cost,
+)
 from tests.oracle.gosort import go_sorted
 from tests.oracle.requests import (
     MASK64,
@@ -178,6 +189,7 @@ class Mvcc:
     alarms: set[tuple[int, int]] = field(default_factory=set)  # (alarm, member)
     of_one: set[tuple[int, int]] = field(default_factory=set)  # alarms limited to one member
     leases: dict[int, Lease] = field(default_factory=dict)
+    budget: Budget = field(default_factory=Budget)
 
     # --- state hash
 
@@ -291,11 +303,35 @@ class Mvcc:
             rest += b"".join(sub(3, kv.encode()) for kv in found)
         return len(found), rest
 
-    def check_put_state(self, req: Put) -> None:
+    def visits(self, start: bytes, end: bytes, revision: int = 0) -> list[Visit]:
+        keys = sorted(key for key in (self.keys if end else self.keys.keys() & {start})
+                      if in_range(key, start, end))
+        at = revision if revision > 0 else self.revision
+        return [Visit(key, self.keys[key][-1].main, self.at(key, at)) for key in keys
+                if self.latest(key) or self.keys[key][-1].main > self.compacted]
+
+    def charge_work(self, cost: int) -> None:
+        self.budget.costs.append(cost)
+        if self.budget.exhausted:
+            raise Refused(Code.TOO_MUCH_WORK)
+
+    def charge_space(self, size: int) -> None:
+        if size and self.budget.work_max:
+            if 0 < self.budget.stored_max < self.budget.stored + size:
+                raise Refused(Code.NO_SPACE)
+            self.budget.stored += size
+
+    def admit_put(self, req: Put, deletes: Sequence[Delete] = ()) -> int:
+        """Checks a put that follows `deletes`, charges its work and returns its logical bytes."""
         if req.lease and req.lease not in self.leases:
             raise Refused(Code.LEASE_NOT_FOUND)
-        if (req.ignore_value or req.ignore_lease) and self.latest(req.key) is None:
-            raise Refused(Code.KEY_NOT_FOUND)
+        work, size = put_cost(req, self.latest(req.key))
+        if req.ignore_value or req.ignore_lease:
+            if not self.latest(req.key) or any(in_range(req.key, d.key, d.end) for d in deletes):
+                raise Refused(Code.KEY_NOT_FOUND)
+            work += len(deletes)
+        self.charge_work(work)
+        return size
 
     def head(self, revision: int) -> bytes:
         return header(revision, self.cluster, self.member, self.term)
@@ -306,7 +342,7 @@ class Mvcc:
         check_put(req)
         check_lengths(req)
         self.check_alarms(writes=True)
-        self.check_put_state(req)
+        self.charge_space(self.admit_put(req))
         writer = Writer(self.revision + 1)
         rest = self.do_put(writer, req)
         self.revision += 1
@@ -333,8 +369,9 @@ class Mvcc:
     def txn(self, req: Txn) -> tuple[bytes, bytes]:
         check_txn(req, self.max_ops)
         self.check_alarms(writes=has_put(req))
-        path = self.decide(req)
-        self.check_taken(path, [])
+        put_sizes: list[int] = []
+        path = self.prepare(req, put_sizes, [])
+        self.charge_space(sum(put_sizes))
         writer = Writer(self.revision + 1)
         executed = self.execute(writer, path)
         self.revision += writer.sub > 0
@@ -348,6 +385,7 @@ class Mvcc:
         if revision > self.revision:
             raise Refused(Code.FUTURE_REV)
         self.compacted = revision
+        self.budget.stored = 0
         self.fold_event(EVENT_COMPACT, revision)
         return sub(1, self.head(self.revision)), self.outcome(Kind.COMPACT, False)
 
@@ -386,6 +424,7 @@ class Mvcc:
         before, applied, refused = self.revision, 0, []
         for index, item in enumerate(req.items):
             try:
+                self.charge_work(0)
                 self.put(item) if isinstance(item, Put) else self.txn(item)
                 applied += 1
             except Refused as refusal:
@@ -402,8 +441,7 @@ class Mvcc:
                 raise Refused(Code.DUPLICATE_KEY)
             keys.add(item.key)
         self.check_alarms(writes=True)
-        for item in req.items:
-            self.check_put_state(item)
+        self.charge_space(sum(self.admit_put(item) for item in req.items))
         before = self.revision
         writer = Writer(self.revision + 1)
         for item in req.items:
@@ -479,34 +517,36 @@ class Mvcc:
 
     # --- transactions
 
-    def decide(self, req: Txn) -> Taken:
-        """Chooses the branch of every nested transaction from the state before the first write."""
-        succeeded = all(self.compare(c) for c in req.compare)
-        ops = req.success if succeeded else req.failure
-        return Taken(succeeded, [self.decide(op) if isinstance(op, Txn) else op for op in ops])
+    def prepare(self, req: Txn, put_sizes: list[int], deletes: list[Delete]) -> Taken:
+        """Chooses and checks every branch, from the state before the first write."""
+        self.charge_work(16)
+        taken = Taken(all(self.compare(c) for c in req.compare), [])
+        for op in req.success if taken.succeeded else req.failure:
+            taken.ops.append(self.prepare(op, put_sizes, deletes) if isinstance(op, Txn) else op)
+            if isinstance(op, Delete):
+                deletes.append(op)
+                unwritten = len(put_sizes) if op.end else 0
+                self.charge_work(delete_cost(op, self.visits(op.key, op.end)) + unwritten)
+            elif isinstance(op, Put):
+                put_sizes.append(self.admit_put(op, deletes))
+            elif isinstance(op, Range):
+                if op.revision > self.revision:
+                    raise Refused(Code.FUTURE_REV)
+                if op.revision != 0 and op.revision < self.compacted:
+                    raise Refused(Code.COMPACTED)
+                unwritten = (sum if op.end else max)([0, *map(read_cost, put_sizes)])
+                visits = self.visits(op.key, op.end, op.revision)
+                self.charge_work(range_cost(op, visits) + unwritten)
+        return taken
 
     def compare(self, c: Compare) -> bool:
-        kvs = self.select(c.key, c.end)
-        if not kvs:
+        visits = self.visits(c.key, c.end)
+        failed = [i for i, visit in enumerate(visits) if visit.kv and not compare_kv(c, visit.kv)]
+        seen = visits[: failed[0] + 1] if failed else visits
+        self.charge_work(scan_cost(c.end, seen) + (c.target == 3) * records_cost(seen))
+        if not any(visit.kv for visit in visits):
             return c.target != 3 and compare_kv(c, KeyValue(b""))
-        return all(compare_kv(c, kv) for kv in kvs)
-
-    def check_taken(self, taken: Taken, deletes: list[Delete]) -> None:
-        for op in taken.ops:
-            if isinstance(op, Taken):
-                self.check_taken(op, deletes)
-            elif isinstance(op, Delete):
-                deletes.append(op)
-            elif isinstance(op, Put):
-                self.check_put_state(op)
-                if (op.ignore_value or op.ignore_lease) and any(
-                    in_range(op.key, d.key, d.end) for d in deletes
-                ):
-                    raise Refused(Code.KEY_NOT_FOUND)
-            elif op.revision > self.revision:
-                raise Refused(Code.FUTURE_REV)
-            elif op.revision != 0 and op.revision < self.compacted:
-                raise Refused(Code.COMPACTED)
+        return not failed
 
     def execute(self, writer: Writer, taken: Taken) -> Executed:
         """Executes the chosen branch.

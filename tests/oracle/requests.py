@@ -286,6 +286,7 @@ class Group:
     incarnation: int = 1
     slot: int = 0
     auth_revision: int = 0
+    stored_max: int = 0
     flags: int = field(default=0)
 
     def encode(self) -> bytes:
@@ -308,14 +309,14 @@ class Group:
             self.slot,
             0,
             self.auth_revision,
-            0,
+            self.stored_max,
         )
         return head + body
 
 
-def encode_batch(groups: list[Group]) -> bytes:
+def encode_batch(groups: list[Group], format: int = 1) -> bytes:
     """Returns the data of one log entry."""
-    return struct.pack("<BBHI", 1, 0, 0, len(groups)) + b"".join(g.encode() for g in groups)
+    return struct.pack("<BBHI", format, 0, 0, len(groups)) + b"".join(g.encode() for g in groups)
 
 
 @dataclass(frozen=True)

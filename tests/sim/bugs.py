@@ -22,7 +22,7 @@ from kvnode._core.consensus.entrypath import EntryPath
 from kvnode._core.raft.log import RaftLog
 from kvnode._core.raft.ready import Ready
 from kvnode._core.shared.counters import COMMIT, SOLE
-from kvnode._core.storage.storetxn import TREE_AUTH, TREE_SESSIONS
+from kvnode._core.storage.storetxn import TREE_AUTH, TREE_META, TREE_SESSIONS
 from kvnode.base.codes import USER_NODE, Code, Kind
 from kvnode.base.ids import Index
 from kvnode.net import senders
@@ -88,15 +88,16 @@ def configuration_lost_on_restart(patch: Patch) -> None:
     patch.setattr(Log, "save_configuration", save)
 
 
-def without(tree: int) -> Callable[[bytes], MemStore]:
-    """Returns a version of `folder.map_of` that omits one tree."""
+def without(tree: int, prefix: bytes = b"") -> Callable[[bytes], MemStore]:
+    """Returns a version of `folder.map_of` that omits the keys with `prefix` in one tree."""
     original = folder.map_of
 
     def bare(data: bytes) -> MemStore:
         store = original(data)
         with store.begin_write() as txn:
             for key, _ in list(txn.items(tree)):
-                txn.delete(tree, key)
+                if key.startswith(prefix):
+                    txn.delete(tree, key)
             txn.commit()
         return store
 
@@ -105,6 +106,10 @@ def without(tree: int) -> Callable[[bytes], MemStore]:
 
 def sessions_forgotten_in_a_snapshot(patch: Patch) -> None:
     patch.setattr(folder, "map_of", without(TREE_SESSIONS))
+
+
+def stored_bytes_forgotten_in_a_snapshot(patch: Patch) -> None:
+    patch.setattr(folder, "map_of", without(TREE_META, b"stored"))
 
 
 def window_switched_off(patch: Patch) -> None:
@@ -420,6 +425,7 @@ BUGS: list[Callable[[Patch], None]] = [
     applied_before_commit,
     configuration_lost_on_restart,
     sessions_forgotten_in_a_snapshot,
+    stored_bytes_forgotten_in_a_snapshot,
     no_pre_vote_check,
     replaced_entry_applied,
     new_applier_treated_as_previous,

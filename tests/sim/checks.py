@@ -24,6 +24,7 @@ from kvnode._core.raft.ready import Ready
 from kvnode._core.state.machine import Machine
 from kvnode.base.codes import Code, Kind
 from kvnode.base.ids import MemberID
+from kvnode.base.limits import REQUEST_WORK_MAX
 from kvnode.net.members import decode_members
 from kvnode.net.peers import starts_of
 from kvnode.proto import rpc_pb2 as pb
@@ -338,6 +339,7 @@ class Checks:
             if not operation.code:
                 reads[operation.revision].append(operation)
         model = StateMachine()
+        model.mvcc.budget.work_max = REQUEST_WORK_MAX
         executed: set[tuple[int, int]] = set()
         for index in range(1, self.last_applied + 1):
             entry = self.entries.get(index)
@@ -354,7 +356,7 @@ class Checks:
                 group = replace(
                     self.group_of(raw),
                     member=raw["member"], incarnation=raw["incarnation"], slot=raw["slot"],
-                    user=raw["user"],
+                    user=raw["user"], stored_max=raw["stored_max"],
                 )
                 result = model.group(group)
                 key = (raw["session"], raw["sequence"])

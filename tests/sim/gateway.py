@@ -14,6 +14,7 @@ from kvnode._core.codec.envelope import build_batch
 from kvnode._core.mvcc.ranges import RangeReader
 from kvnode._core.shared.counters import COMMIT, SOLE
 from kvnode.base.codes import USER_NODE, Kind
+from kvnode.base.versions import FORMAT
 from kvnode.net.frames import (
     BarrierOk,
     Defragged,
@@ -35,6 +36,8 @@ if TYPE_CHECKING:
 
 REPEAT_US = 700 * MS
 FORGET_US = 20 * SECOND
+NEARLY_FULL_EVERY = 16      # these proposals have a quota that only small puts fit into
+NEARLY_FULL_BYTES = 200
 
 Reply = Callable[[int, bytes], None]
 
@@ -123,9 +126,11 @@ class Gateway(Party):
             return
         self.slots += 1
         slot = self.slots
+        if slot % NEARLY_FULL_EVERY == 0:
+            group = {**group, "stored_max": self.member.machine.stored_bytes + NEARLY_FULL_BYTES}
         batch = build_batch([{
             **group, "member": self.member.id, "incarnation": self.incarnation, "slot": slot,
-        }])
+        }], FORMAT)
         self.open[slot] = (batch, reply, self.world.now)
         self.send(Frame.PROPOSE, batch)
 

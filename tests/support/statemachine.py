@@ -24,6 +24,7 @@ from kvnode._core.storage.storetxn import (
     TREE_SESSIONS,
 )
 from kvnode.base.codes import Kind
+from kvnode.base.versions import FORMAT_OF_BOUNDS
 from tests.oracle.requests import (
     Alarm,
     Compact,
@@ -49,26 +50,31 @@ from tests.oracle.statemachine import StateMachine
 Entry = tuple[int, int, list[Group] | None]
 
 
-def encode_entry(index: int, term: int, groups: list[Group] | None) -> bytes:
-    data = b"\xff\xff" if groups is None else encode_batch(groups)
+def encode_entry(index: int, term: int, groups: list[Group] | None, format: int = 1) -> bytes:
+    data = b"\xff\xff" if groups is None else encode_batch(groups, format)
     return struct.pack("<QQII", index, term, 0, len(data)) + data
 
 
 class Pair:
-    """A Machine and its model, compared after each call."""
+    """A Machine and its model, compared after each call. `work_max` turns the bounds on."""
 
-    def __init__(self, store: Store, *, window: bool = True, sessions_max: int = 4096) -> None:
+    def __init__(
+        self, store: Store, *, window: bool = True, sessions_max: int = 4096, work_max: int = 0
+    ) -> None:
+        self.format = FORMAT_OF_BOUNDS if work_max else 1
         self.store = store
         self.window = window
         self.sessions_max = sessions_max
         self.model = StateMachine(window=window, sessions_max=sessions_max)
+        self.model.mvcc.budget.work_max = work_max
         self.entries: list[Entry] = []
         self.machine = self.open()
 
     def open(self) -> Machine:
         """Opens or reopens the machine on its store. The model is unchanged."""
         self.machine = Machine(
-            self.store, 1, 1, window=self.window, sessions_per_user=self.sessions_max
+            self.store, 1, 1, window=self.window, sessions_per_user=self.sessions_max,
+            work_max=self.model.mvcc.budget.work_max,
         )
         return self.machine
 
@@ -81,7 +87,7 @@ class Pair:
         for entry in entries:
             for result in self.model.apply(*entry):
                 expected.setdefault(result.incarnation, []).append(result)
-        got = self.machine.apply(b"".join(encode_entry(*entry) for entry in entries))
+        got = self.machine.apply(b"".join(encode_entry(*entry, self.format) for entry in entries))
         answers = {incarnation: decode_results(data) for incarnation, data in got}
         if answers != expected:
             explain(entries, expected, answers)
@@ -92,7 +98,7 @@ class Pair:
         """Resumes from the older state in `store` and replays the rest in random batches."""
         self.store = store
         self.open()
-        for part in regroup(self.entries[self.machine.applied_index :], rng):
+        for part in regroup(self.entries[self.machine.applied_index :], rng, self.format):
             self.machine.apply(part, respond=rng.random() < 0.5)
         self.compare_heads()
 
@@ -101,6 +107,7 @@ class Pair:
         assert machine.applied_index == self.model.applied
         assert machine.revision == mvcc.revision
         assert machine.compact_revision == mvcc.compacted
+        assert machine.stored_bytes == mvcc.budget.stored
         assert machine.alarms == sorted(mvcc.alarms)
         of_one = sorted(member for alarm, member in mvcc.of_one if alarm == 2)
         assert machine.quarantined == of_one
@@ -114,12 +121,12 @@ class Pair:
             pass
 
 
-def regroup(entries: Sequence[Entry], rng: random.Random) -> Iterator[bytes]:
+def regroup(entries: Sequence[Entry], rng: random.Random, format: int = 1) -> Iterator[bytes]:
     """Yields the encoded entries in batches of random length."""
     at = 0
     while at < len(entries):
         count = rng.choice([1, 1, 2, 5, 40])
-        yield b"".join(encode_entry(*entry) for entry in entries[at : at + count])
+        yield b"".join(encode_entry(*entry, format) for entry in entries[at : at + count])
         at += count
 
 

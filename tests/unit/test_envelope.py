@@ -21,7 +21,8 @@ from tests.oracle import envelope as oracle
 
 GROUP = {
     "flags": 1, "user": 0, "session": 7, "sequence": 1, "lowest": 1, "member": 9,
-    "incarnation": 3, "slot": 5, "auth_revision": 0, "requests": [(Kind.PUT, b"\x0a\x01a")],
+    "incarnation": 3, "slot": 5, "auth_revision": 0, "stored_max": 0,
+    "requests": [(Kind.PUT, b"\x0a\x01a")],
 }  # fmt: skip
 GOLDEN = bytes.fromhex(
     "01000000 01000000"
@@ -56,6 +57,7 @@ GROUPS = st.lists(
             "incarnation": U64,
             "slot": U32,
             "auth_revision": U64,
+            "stored_max": U64,
             "requests": st.lists(st.tuples(st.integers(0, 255), BODIES), max_size=4),
         }
     ),
@@ -116,8 +118,7 @@ def test_merge_is_concatenation_of_groups(parts: list[list[dict[str, Any]]]):
         (16, 10, "malformed"),
         (16, 12, "malformed"),
         (68, 1, "malformed"),
-        (80, 1, "malformed"),
-        (87, 1, "malformed"),
+        (71, 1, "malformed"),
         (89, 1, "flags"),
         (90, 1, "malformed"),
         (92, 2, "malformed"),

@@ -4,7 +4,7 @@ Callers: the gateway and `state.requests`. Conditions that depend on the state, 
 lease exists, are checked by the state machine.
 """
 
-from kvnode._core.bytes.buf cimport kv_slice
+from kvnode._core.bytes.buf cimport kv_arena_reset, kv_slice
 from kvnode._core.bytes.pbfield cimport Fields, decode_status, fields_of, next_repeated
 from kvnode._core.codec.etcdpb cimport (
     AlarmReq, CompactReq, OP_DELETE_RANGE, OP_PUT, OP_RANGE, OP_TXN, Op, SORT_BY_KEY,
@@ -13,12 +13,7 @@ from kvnode._core.codec.etcdpb cimport (
 )
 from kvnode._core.codec.leasepb cimport check_lease_request
 from kvnode._core.codec.txncheck cimport KeySet, check_intervals, keyset_add, new_keyset
-from kvnode._core.shared.codes cimport (
-    CODE_EMPTY_KEY, CODE_INVALID_SORT, CODE_KEY_NOT_FOUND, CODE_KEY_TOO_LONG, CODE_LEASE_PROVIDED,
-    CODE_OK, CODE_TOO_MANY_OPS, CODE_VALUE_PROVIDED, KIND_ALARM, KIND_COMPACT,
-    KIND_DELETE_RANGE, KIND_PUT, KIND_PUT_BATCH, KIND_PUT_BATCH_ONE, KIND_RANGE, KIND_SESSION_CLOSE,
-    KIND_SESSION_OPEN, KIND_TXN, KIND_TXN_BATCH,
-)
+from kvnode._core.shared.codes cimport *
 
 from kvnode.base.limits import KEY_BYTES_MAX
 from kvnode.base.versions import FORMAT_OF_LONG_KEYS
@@ -106,19 +101,59 @@ cdef int check_txn(const TxnReq *r, int64_t max_ops, kv_arena *arena) noexcept n
             or deferred)
 
 
-cdef int check_batch(int kind, const uint8_t *p, size_t n, kv_arena *arena) noexcept nogil:
+cdef void add_ops(Shape *shape, const Op *ops, size_t n) noexcept nogil:
+    cdef size_t i
+    for i in range(n):
+        if ops[i].kind == OP_PUT:
+            shape.writes += 1
+        elif ops[i].kind == OP_DELETE_RANGE:
+            shape.writes += 1
+            shape.scans += ops[i].body.delete_req.range_end.n != 0
+        elif ops[i].kind == OP_RANGE:
+            shape.scans += ops[i].body.range_req.range_end.n != 0
+            shape.serializable += ops[i].body.range_req.serializable
+            shape.linearizable += not ops[i].body.range_req.serializable
+        elif ops[i].kind == OP_TXN:
+            shape.linearizable += 1
+            add_txn(shape, ops[i].body.txn_req)
+
+
+cdef void add_txn(Shape *shape, const TxnReq *r) noexcept nogil:
+    cdef size_t i
+    for i in range(r.compare_n):
+        shape.scans += r.compare[i].range_end.n != 0
+    add_ops(shape, r.success, r.success_n)
+    add_ops(shape, r.failure, r.failure_n)
+
+
+cdef int check_txn_batch(const uint8_t *p, size_t n, int64_t max_ops, size_t max_bytes,
+                         kv_arena *arena, Shape *shape) noexcept nogil:
+    """Checks the limits that are flags. The applier cannot, because flags differ by member."""
+    cdef Fields f = fields_of(p, n)
+    cdef TxnReq txn
+    cdef int code, deferred, limit_code = CODE_OK
+    while next_repeated(&f, 1):
+        if f.data.n > max_bytes:
+            return CODE_REQUEST_TOO_LARGE
+        kv_arena_reset(arena)
+        code = decode_txn(f.data.p, f.data.n, &txn, arena)
+        if code != CODE_OK:
+            return code
+        if check_level(&txn, max_ops, &deferred) == CODE_TOO_MANY_OPS:
+            limit_code = CODE_TOO_MANY_OPS
+        add_txn(shape, &txn)
+    return decode_status(&f) or limit_code
+
+
+cdef int check_put_batch(int kind, const uint8_t *p, size_t n, kv_arena *arena) noexcept nogil:
     """Decodes every item first, so that a malformed item takes precedence over an invalid put."""
     cdef Fields f = fields_of(p, n)
     cdef PutReq put
-    cdef TxnReq txn
     cdef size_t count = 0
     cdef int code = CODE_OK
     while code == CODE_OK and next_repeated(&f, 1):
         count += 1
-        if kind == KIND_TXN_BATCH:
-            code = decode_txn(f.data.p, f.data.n, &txn, arena)
-        else:
-            code = decode_put(f.data.p, f.data.n, &put)
+        code = decode_put(f.data.p, f.data.n, &put)
     code = code or decode_status(&f)
     if code or kind != KIND_PUT_BATCH_ONE:
         return code
@@ -132,6 +167,13 @@ cdef int check_batch(int kind, const uint8_t *p, size_t n, kv_arena *arena) noex
 
 cdef int check_request(int kind, const uint8_t *p, size_t n, int64_t max_txn_ops,
                        kv_arena *arena) noexcept nogil:
+    cdef Shape unused = Shape(0, 0, 0, 0)
+    return inspect_request(kind, p, n, max_txn_ops, n, arena, &unused)
+
+
+cdef int inspect_request(int kind, const uint8_t *p, size_t n, int64_t max_txn_ops,
+                         size_t max_txn_bytes, kv_arena *arena, Shape *shape) noexcept nogil:
+    cdef int code
     cdef PutReq put
     cdef RangeReq rng
     cdef DeleteReq delete
@@ -144,11 +186,18 @@ cdef int check_request(int kind, const uint8_t *p, size_t n, int64_t max_txn_ops
     if kind == KIND_RANGE:
         return decode_range(p, n, &rng) or check_range(&rng)
     if kind == KIND_DELETE_RANGE:
-        return decode_delete_range(p, n, &delete) or check_delete_range(&delete)
+        code = decode_delete_range(p, n, &delete) or check_delete_range(&delete)
+        shape.scans += delete.range_end.n != 0
+        return code
     if kind == KIND_TXN:
-        return decode_txn(p, n, &txn, arena) or check_txn(&txn, max_txn_ops, arena)
-    if kind in (KIND_PUT_BATCH, KIND_PUT_BATCH_ONE, KIND_TXN_BATCH):
-        return check_batch(kind, p, n, arena)
+        code = decode_txn(p, n, &txn, arena) or check_txn(&txn, max_txn_ops, arena)
+        if code == CODE_OK:
+            add_txn(shape, &txn)
+        return code
+    if kind == KIND_TXN_BATCH:
+        return check_txn_batch(p, n, max_txn_ops, max_txn_bytes, arena, shape)
+    if kind in (KIND_PUT_BATCH, KIND_PUT_BATCH_ONE):
+        return check_put_batch(kind, p, n, arena)
     if kind == KIND_COMPACT:
         return decode_compact(p, n, &compact)
     if kind == KIND_SESSION_OPEN or kind == KIND_SESSION_CLOSE:

@@ -5,6 +5,9 @@ from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libcpp.list cimport list as linked_list
 from libcpp.vector cimport vector
 
+cdef enum:
+    TURN_BYTES_PER_WORK = 32     # a client's turn ends after about six slices
+
 # Identifies a request. It stays safe to use after the client has gone.
 cdef struct RequestHandle:
     uint32_t writer        # the number of its ResponseWriter
@@ -27,7 +30,7 @@ cdef struct Waiting:
     RequestHandle ref
     Origin origin
     int kind
-    int flags
+    int flags              # of a read: READ_*; of a write: its number of scans
     vector[uint8_t] body
 
 # One client: a connection, or a call made inside the process.
@@ -71,10 +74,15 @@ cdef class Accounts:
         a.out_bytes += n
         self.out_bytes += n
         if n > 0:
-            if a.turn != self.turn:
-                a.turn = self.turn
-                a.turn_bytes = 0
-            a.turn_bytes += n
+            self.count_turn(a, n)
+    cdef inline void count_turn(self, Account *a, int64_t n) noexcept nogil:
+        if a.turn != self.turn:
+            a.turn = self.turn
+            a.turn_bytes = 0
+        a.turn_bytes += n
+    # Counts the work of a read, so that reads with small responses also use up a client's turn.
+    cdef inline void count_work(self, Account *a, uint64_t work) noexcept nogil:
+        self.count_turn(a, work * TURN_BYTES_PER_WORK)
     cdef inline void count_shared(self, Account *a, int64_t n) noexcept nogil:
         a.out_bytes += n
         self.shared_bytes += n

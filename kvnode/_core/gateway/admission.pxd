@@ -28,6 +28,7 @@ cdef class Admission:
     cpdef int admit(self, uint32_t user, int need) except -1
     # The same for reading keys, and for access to a lease's keys, in the current snapshot.
     cdef int read(self, RangeReader reader, uint32_t user, kv_slice key, kv_slice end) noexcept
+    cdef int read_txn(self, RangeReader reader, uint32_t user, kv_slice body) noexcept
     cdef int lease(self, RangeReader reader, uint32_t user, int64_t lease, bint write) noexcept
     # Returns the user of a token or, if that is empty, of a certificate's common name.
     cdef uint32_t identify(self, bytes token, bytes name) noexcept

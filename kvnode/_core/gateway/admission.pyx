@@ -22,13 +22,14 @@ from libc.math cimport INFINITY
 from posix.time cimport CLOCK_REALTIME, clock_gettime, timespec
 
 from kvnode._core.auth.grants cimport (
-    grants_free, grants_init, grants_keys, grants_lease, grants_need, grants_on, grants_set_epoch,
+    grants_free, grants_init, grants_keys, grants_lease, grants_need, grants_on, grants_request,
+    grants_set_epoch,
 )
 from kvnode._core.auth.users cimport EPOCH_FIRST
 from kvnode._core.bytes.slices cimport slice_of
 from kvnode._core.shared.codes cimport (
     CODE_INVALID_AUTH_TOKEN, CODE_OK, CODE_QUARANTINED, CODE_UNAVAILABLE, CODE_USER_EMPTY,
-    NEED_KEYS, NEED_TOKEN, NEED_USER, NEED_WATCH, USER_INVALID, USER_NOBODY, USER_NODE,
+    KIND_TXN, NEED_KEYS, NEED_TOKEN, NEED_USER, NEED_WATCH, USER_INVALID, USER_NOBODY, USER_NODE,
 )
 
 cdef enum:
@@ -112,6 +113,9 @@ cdef class Admission:
 
     cdef int read(self, RangeReader reader, uint32_t user, kv_slice key, kv_slice end) noexcept:
         return grants_keys(&self.grants, &reader.store.ops, reader.txn, user, key, end, False)
+
+    cdef int read_txn(self, RangeReader reader, uint32_t user, kv_slice body) noexcept:
+        return grants_request(&self.grants, &reader.store.ops, reader.txn, user, KIND_TXN, body)
 
     cdef int lease(self, RangeReader reader, uint32_t user, int64_t lease, bint write) noexcept:
         return grants_lease(&self.grants, &reader.store.ops, reader.txn, user, lease, write)

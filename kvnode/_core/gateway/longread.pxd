@@ -1,7 +1,8 @@
 # distutils: language = c++
-"""Ranges that take more than one slice. See longread.pyx."""
+"""Reads that take more than one slice. See longread.pyx."""
 
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
+from libcpp.deque cimport deque
 from libcpp.vector cimport vector
 
 from kvnode._core.bytes.buf cimport kv_buf
@@ -9,10 +10,13 @@ from kvnode._core.codec.etcdpb cimport RangeReq, RespHeader
 from kvnode._core.gateway.responses cimport RequestHandle, ResponseWriter, ResponseWriters
 from kvnode._core.http2.calls cimport Calls
 from kvnode._core.mvcc.ranges cimport RangeMark, RangeReader, RangeState
+from kvnode._core.mvcc.read_only_txn cimport ReadOnlyTxn
 
 cdef cppclass LongRead:
     RequestHandle ref
     int mode
+    bint is_txn            # it uses `txn` instead of `req`, `state` and `mark`
+    ReadOnlyTxn txn
     RangeReq req
     RangeState state
     RangeMark mark         # the start of the current message
@@ -26,13 +30,13 @@ cdef cppclass LongRead:
     uint64_t left          # unsent bytes of the current message
     uint64_t started_ns
     int64_t charged        # bytes of `out` charged to the client's account
+    int64_t held           # bytes of the request charged to it
 
 
 cdef class LongReads:
     cdef:
         ResponseWriters writers
-        vector[LongRead *] reads
-        size_t turn
+        deque[LongRead *] reads
         LongRead *large        # the one buffered read that may exceed its client's limit
         int64_t stream_bytes
         uint64_t message_bytes_max
@@ -46,6 +50,8 @@ cdef class LongReads:
                   size_t done_n) except -1
     cdef int start_stream(self, const RequestHandle *ref, const uint8_t *body, size_t body_n,
                           const RespHeader *head, RangeReader reader) except -1
+    cdef int start_txn(self, const RequestHandle *ref, const uint8_t *body, size_t body_n,
+                       const RespHeader *head, RangeReader reader, uint64_t since_ns) except -1
     # Ends a read at its client's request.
     cdef int cancel(self, uint32_t writer, uint32_t conn, uint32_t generation,
                     uint32_t id) except -1
@@ -55,7 +61,11 @@ cdef class LongReads:
     cdef bint may_continue(self, ResponseWriter writer, LongRead *r) noexcept
     cdef void charge(self, LongRead *r) noexcept
     cdef bint step_one(self, RangeReader reader, LongRead *r) except -1
-    cdef bint step_whole(self, ResponseWriter writer, RangeReader reader, LongRead *r) except -1
+    cdef bint step_whole(self, RangeReader reader, LongRead *r) except -1
+    cdef bint step_txn(self, ResponseWriter writer, RangeReader reader, LongRead *r) except -1
+    cdef int txn_slice(self, RangeReader reader, LongRead *r) noexcept
+    cdef bint end_slice(self, LongRead *r, int rc) except -1
+    cdef bint refuse_large(self, LongRead *r, uint64_t size) except -1
     cdef bint start_message(self, Calls calls, LongRead *r) except -1
     cdef int end(self, LongRead *r, int code) except -1
     cdef int drop(self, LongRead *r) except -1

@@ -1,5 +1,5 @@
 # distutils: language = c++
-"""Ranges that take more than one slice. They continue turn by turn at the same revision.
+"""Reads that take more than one slice. They continue turn by turn at the same revision.
 
 `readqueue` hands over every RangeStream, and every Range that does not finish in its first slice.
 Each slice uses a new snapshot, so that no pages stay pinned. There are three modes:
@@ -10,6 +10,8 @@ Each slice uses a new snapshot, so that no pages stay pinned. There are three mo
     LONG_STREAM   RangeStream: several messages, each in those two passes. As in etcd, the first
                   has 10 keys. The number doubles after a message below half of stream_bytes, and
                   halves after one above twice that. The last carries the header, more and count.
+
+Every read-only Txn runs here too (mvcc/read_only_txn). It is chunked for gRPC, and otherwise whole.
 
 Invariants:
   1. A chunked read holds one slice, plus its items if it is sorted, but never the whole response.
@@ -22,9 +24,10 @@ Invariants:
 """
 
 from libc.string cimport memset
+from libcpp.algorithm cimport rotate
 
 from kvnode._core.bytes.buf cimport (
-    kv_buf_clear, kv_buf_free, kv_buf_trim, kv_put_bytes, kv_put_varint, kv_varint_size,
+    kv_buf_clear, kv_buf_free, kv_buf_trim, kv_put_bytes, kv_put_varint, kv_slice, kv_varint_size,
 )
 from kvnode._core.codec.envelope cimport STATE_EXECUTED
 from kvnode._core.codec.etcdpb cimport decode_range, header_size, put_header, range_finish
@@ -34,9 +37,14 @@ from kvnode._core.http2.calls cimport GRPC_RESOURCE_EXHAUSTED
 from kvnode._core.mvcc.ranges cimport (
     RANGE_MORE, range_back, range_free, range_init, range_mark, range_step,
 )
+from kvnode._core.mvcc.read_only_txn cimport (
+    read_txn_bytes, read_txn_free, read_txn_init, read_txn_step,
+)
 from kvnode._core.mvcc.records cimport REC_CORRUPT, REC_NOMEM, REC_NONE, REC_OK
 from kvnode._core.shared.codes cimport *
-from kvnode._core.shared.meters cimport meter_long_range, meter_now_ns
+from kvnode._core.shared.meters cimport (
+    M_TXNS, meter_add, meter_long_range, meter_now_ns, meter_response,
+)
 
 from kvnode.base.limits import RESPONSE_BYTES_MAX
 
@@ -50,6 +58,7 @@ cdef enum:
     SORT_BYTES_MAX = 268435456   # the memory for the items of all sorted reads together
     TURN_SLICES = 2
     FIRST_KEYS = 10
+    LARGE_TXN_BYTES = 65536      # a smaller decoded Txn is never refused for its memory
 
 
 cdef int read_slice(RangeReader reader, RangeState *state, kv_buf *out) noexcept nogil:
@@ -70,6 +79,7 @@ cdef int read_code(int rc) noexcept nogil:
 
 cdef void long_free(LongRead *r) noexcept nogil:
     range_free(&r.state)
+    read_txn_free(&r.txn)
     kv_buf_free(&r.mark.at)
     kv_buf_free(&r.out)
     del r
@@ -91,6 +101,11 @@ cdef int send_slice(Calls calls, RangeReader reader, LongRead *r) except -100:
         if r.last:
             range_finish(&r.out, r.more, r.count)
         rc = REC_OK
+    return send_chunk(calls, r, rc)
+
+
+cdef int send_chunk(Calls calls, LongRead *r, int rc) except -100:
+    """Sends the output of a slice that ended with `rc`. Returns `rc`, or a failure."""
     if rc != REC_OK and rc != RANGE_MORE:
         return rc
     if r.out.err:
@@ -139,16 +154,17 @@ cdef class LongReads:
 
     def lowest(self) -> int:
         """Returns the lowest revision being read, or 0 if there is none."""
-        cdef int64_t lowest = 0
+        cdef int64_t revision, lowest = 0
         for r in self.reads:
-            lowest = min(lowest, r.state.revision) if lowest else r.state.revision
+            revision = r.txn.lowest if r.is_txn else r.state.revision
+            lowest = min(lowest, revision) if lowest else revision
         return lowest
 
     cdef size_t sort_space(self) noexcept nogil:
         """Returns the bytes left for a sorted read: at least 1, because 0 means unlimited."""
         cdef size_t used = 0
         for r in self.reads:
-            used += r.state.items_cap * sizeof(r.state.items[0])
+            used += (r.state.items_cap + r.txn.range.items_cap) * sizeof(r.state.items[0])
         return SORT_BYTES_MAX - used if used < SORT_BYTES_MAX else 1
 
     # --- starting -------------------------------------------------------------------------------
@@ -160,7 +176,6 @@ cdef class LongReads:
         r.ref = ref[0]
         r.head = head[0]
         r.started_ns = meter_now_ns()
-        decode_range(r.body.data(), n, &r.req)
         self.writers.accounts.count_long(ref, 1)
         return r
 
@@ -168,6 +183,7 @@ cdef class LongReads:
                   RangeState *state, int phase, const RespHeader *head, const uint8_t *done,
                   size_t done_n) except -1:
         cdef LongRead *r = self.new_read(ref, body, body_n, head)
+        decode_range(r.body.data(), body_n, &r.req)
         r.state = state[0]
         r.state.req = &r.req
         memset(state, 0, sizeof(RangeState))
@@ -179,13 +195,14 @@ cdef class LongReads:
             r.state.size = done_n
         else:
             kv_put_bytes(&r.out, done, done_n)
-            self.charge(r)
+        self.charge(r)
         self.reads.push_back(r)
         return 0
 
     cdef int start_stream(self, const RequestHandle *ref, const uint8_t *body, size_t body_n,
                           const RespHeader *head, RangeReader reader) except -1:
         cdef LongRead *r = self.new_read(ref, body, body_n, head)
+        decode_range(r.body.data(), body_n, &r.req)
         cdef int code = range_init(&r.state, &r.req, <int64_t> reader.heads.revision,
                                    <int64_t> reader.heads.compacted, NULL, &r.out)
         r.mode = LONG_STREAM
@@ -198,41 +215,55 @@ cdef class LongReads:
             self.reads.push_back(r)
         return 0
 
+    cdef int start_txn(self, const RequestHandle *ref, const uint8_t *body, size_t body_n,
+                       const RespHeader *head, RangeReader reader, uint64_t since_ns) except -1:
+        cdef LongRead *r = self.new_read(ref, body, body_n, head)
+        r.is_txn = True
+        r.started_ns = since_ns
+        r.mode = LONG_WHOLE if self.writers.of(ref).calls is None else LONG_CHUNKED
+        cdef int rc = read_txn_init(&r.txn, reader, kv_slice(r.body.data(), body_n), head)
+        if rc != REC_OK:
+            return self.end(r, read_code(rc))
+        if not self.step_one(reader, r):
+            self.reads.push_back(r)
+        return 0
+
     # --- turns ----------------------------------------------------------------------------------
 
     def step(self, RangeReader reader not None) -> bool:
         """Advances some reads by one slice. Returns True if more work is ready."""
-        cdef vector[LongRead *] todo
-        cdef size_t i, n, first
+        cdef size_t _
         cdef int slices = 0
         cdef LongRead *r
         cdef ResponseWriter writer
         cdef bint ready = False
-        todo.swap(self.reads)
-        n = todo.size()
-        first = self.turn % n if n else 0
-        for i in range(n):
-            r = todo[(first + i) % n]
+        cdef size_t served = 0       # the reads up to the last that got a slice
+        cdef size_t kept = 0
+        # The other reads stay in the list during a slice, because sort_space counts them.
+        for _ in range(self.reads.size()):
+            r = self.reads.front()
+            self.reads.pop_front()
             writer = self.writers.of(&r.ref)
             if not writer.alive(&r.ref):
                 self.drop(r)
                 continue
-            if self.may_continue(writer, r):
-                if slices == TURN_SLICES:
-                    ready = True
-                else:
-                    slices += 1
-                    if self.step_one(reader, r):
-                        continue
-                    ready = ready or self.may_continue(writer, r)
+            if slices < TURN_SLICES and self.may_continue(writer, r):
+                slices += 1
+                if self.step_one(reader, r):
+                    continue
+                served = kept + 1
+            ready = self.may_continue(writer, r) or ready
             self.reads.push_back(r)
+            kept += 1
         # The reads that got a slice come last in the next turn.
-        self.turn = slices if slices < <int> self.reads.size() else 0
+        rotate(self.reads.begin(), self.reads.begin() + served, self.reads.end())
         return ready
 
     cdef bint may_continue(self, ResponseWriter writer, LongRead *r) noexcept:
         """Whether there is space for the output of another slice."""
         cdef Accounts accounts = self.writers.accounts
+        if r.is_txn and not r.txn.measured:
+            return True
         if r.mode != LONG_WHOLE:
             return r.state.sizing or writer.calls.space(call_of(&r.ref)) > 0
         if not accounts.full(accounts.of(&r.ref)):
@@ -245,17 +276,24 @@ cdef class LongReads:
         cdef Accounts accounts = self.writers.accounts
         accounts.count_out(accounts.of(&r.ref), <int64_t> r.out.n - r.charged)
         r.charged = <int64_t> r.out.n
+        cdef int64_t held = r.body.size() + read_txn_bytes(&r.txn)
+        accounts.count_in(accounts.of(&r.ref), held - r.held)
+        r.held = held
 
     cdef bint step_one(self, RangeReader reader, LongRead *r) except -1:
         """Advances a read by one slice. Returns True if it has ended and was freed."""
         cdef ResponseWriter writer = self.writers.of(&r.ref)
         cdef int rc
+        if r.is_txn:
+            return self.step_txn(writer, reader, r)
         if r.mode == LONG_WHOLE:
-            return self.step_whole(writer, reader, r)
+            return self.step_whole(reader, r)
         # Both passes of a small message take less than a slice.
         for _ in range(2):
             if r.state.sizing:
+                r.state.work = 0
                 rc = size_slice(reader, r)
+                self.writers.accounts.count_work(self.writers.accounts.of(&r.ref), r.state.work)
                 if rc == RANGE_MORE:
                     return False
                 if rc != REC_OK:
@@ -276,18 +314,58 @@ cdef class LongReads:
             kv_buf_trim(&r.out, 0)
         return False
 
-    cdef bint step_whole(self, ResponseWriter writer, RangeReader reader, LongRead *r) except -1:
+    cdef bint step_whole(self, RangeReader reader, LongRead *r) except -1:
         cdef int rc = read_slice(reader, &r.state, &r.out)
         self.charge(r)
-        if r.out.n > self.whole_bytes_max:
+        return self.refuse_large(r, r.out.n) or self.end_slice(r, rc)
+
+    cdef bint step_txn(self, ResponseWriter writer, RangeReader reader, LongRead *r) except -1:
+        """Runs a slice of each pass, so that a small Txn is answered at once."""
+        cdef Accounts accounts = self.writers.accounts
+        cdef int rc
+        if not r.txn.measured:
+            rc = self.txn_slice(reader, r)
+            self.charge(r)
+            if r.held > LARGE_TXN_BYTES and accounts.over_limit(accounts.of(&r.ref)):
+                rc = REC_NOMEM
+            if rc != REC_OK or r.txn.code:
+                return self.end_slice(r, rc)
+            r.left = r.txn.whole.size
+            if self.refuse_large(r, r.left):
+                return True
+            if r.mode == LONG_CHUNKED:
+                writer.calls.begin_long(call_of(&r.ref), r.left)
+        rc = self.txn_slice(reader, r)
+        if r.mode == LONG_CHUNKED:
+            rc = send_chunk(writer.calls, r, rc)
+            kv_buf_trim(&r.out, 0)
+        self.charge(r)
+        return self.end_slice(r, rc)
+
+    cdef int txn_slice(self, RangeReader reader, LongRead *r) noexcept:
+        r.txn.sort_bytes_max = self.sort_space()
+        cdef int rc = read_txn_step(&r.txn, reader, SLICE_WORK, SLICE_BYTES, &r.out)
+        self.writers.accounts.count_work(self.writers.accounts.of(&r.ref), r.txn.work)
+        return rc
+
+    cdef bint end_slice(self, LongRead *r, int rc) except -1:
+        """Ends the read unless `rc` is RANGE_MORE. Returns whether it has ended."""
+        if rc != RANGE_MORE:
+            self.end(r, r.txn.code or read_code(rc))
+        return rc != RANGE_MORE
+
+    cdef bint refuse_large(self, LongRead *r, uint64_t size) except -1:
+        """Ends the read if it may not send `size` bytes at once. Returns whether it has ended."""
+        cdef ResponseWriter writer = self.writers.of(&r.ref)
+        if r.mode == LONG_WHOLE and size > self.whole_bytes_max:
             writer.refuse(&r.ref, CODE_REQUEST_TOO_LARGE, b"the response is larger than %d bytes: "
                           b"read fewer keys at a time" % self.whole_bytes_max)
-        elif rc == RANGE_MORE:
-            return False
-        elif rc == REC_OK:
-            writer.respond(&r.ref, CODE_OK, STATE_EXECUTED, r.out.p, r.out.n)
+        elif size > self.message_bytes_max:
+            writer.calls.finish(
+                call_of(&r.ref), GRPC_RESOURCE_EXHAUSTED, b"grpc: trying to send message larger "
+                b"than max (%d vs. %d)" % (size, self.message_bytes_max))
         else:
-            writer.refuse(&r.ref, read_code(rc))
+            return False
         self.drop(r)
         return True
 
@@ -301,10 +379,7 @@ cdef class LongReads:
             kv_put_varint(&r.out, 0x0A)              # RangeStreamResponse.range_response
             kv_put_varint(&r.out, inner)
         r.left = r.out.n + inner
-        if r.left > self.message_bytes_max:
-            calls.finish(call_of(&r.ref), GRPC_RESOURCE_EXHAUSTED, b"grpc: trying to send message "
-                         b"larger than max (%d vs. %d)" % (r.left, self.message_bytes_max))
-            self.drop(r)
+        if self.refuse_large(r, r.left):
             return True
         if r.last or r.mode == LONG_CHUNKED:
             put_header(&r.out, &r.head)
@@ -320,7 +395,7 @@ cdef class LongReads:
 
     def refuse_all(self, int code) -> None:
         """Ends all reads with `code`, even in the middle of a message."""
-        cdef vector[LongRead *] todo
+        cdef deque[LongRead *] todo
         todo.swap(self.reads)
         for r in todo:
             self.end(r, code)
@@ -338,16 +413,24 @@ cdef class LongReads:
         return 0
 
     cdef int end(self, LongRead *r, int code) except -1:
-        if r.mode == LONG_WHOLE:
-            self.writers.of(&r.ref).refuse(&r.ref, code)
+        cdef ResponseWriter writer = self.writers.of(&r.ref)
+        if r.mode != LONG_WHOLE:
+            writer.calls.finish_code(call_of(&r.ref), code)
+        elif code == CODE_OK:
+            writer.respond(&r.ref, CODE_OK, STATE_EXECUTED, r.out.p, r.out.n)
         else:
-            self.writers.of(&r.ref).calls.finish_code(call_of(&r.ref), code)
+            writer.refuse(&r.ref, code)
+        if r.is_txn:
+            meter_add(M_TXNS, code == CODE_OK)
+            meter_response(KIND_TXN, code != CODE_OK, meter_now_ns() - r.started_ns, 1)
+        elif r.mode != LONG_WHOLE:
             meter_long_range(code, meter_now_ns() - r.started_ns)
         return self.drop(r)
 
     cdef int drop(self, LongRead *r) except -1:
         kv_buf_clear(&r.out)
         self.charge(r)
+        self.writers.accounts.count_in(self.writers.accounts.of(&r.ref), -r.held)
         if self.large == r:
             self.large = NULL
         self.writers.accounts.count_long(&r.ref, -1)

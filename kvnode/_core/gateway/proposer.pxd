@@ -12,6 +12,7 @@ from kvnode._core.gateway.admission cimport Admission
 from kvnode._core.gateway.compactionwaiters cimport CompactionWaiters
 from kvnode._core.gateway.readqueue cimport ReadQueue
 from kvnode._core.gateway.responses cimport RequestHandle, ResponseWriter, ResponseWriters
+from kvnode._core.shared.counters cimport SharedCounters
 
 # Whether requests of this kind go into the log unchanged, with an outcome that a session stores.
 cdef bint is_write(int kind) noexcept nogil
@@ -29,6 +30,7 @@ cdef struct Slot:
 cdef struct Proposal:
     uint32_t left          # unanswered groups
     uint64_t size
+    int scans
 
 
 cdef class Proposer:
@@ -39,6 +41,7 @@ cdef class Proposer:
         Admission admission
         ResponseWriter own
         CompactionWaiters freed
+        SharedCounters counters
         Slot *slots
         uint32_t slot_mask
         uint32_t slot_next
@@ -67,6 +70,10 @@ cdef class Proposer:
         uint64_t soft_bytes
         int64_t max_txn_ops
         int64_t response_max
+        int scans_max
+        int open_scans         # in all unanswered writes
+        int batch_scans        # those in the current proposal
+        bint scans_wait        # a write is waiting for open_scans to fall, and none may overtake it
         int closed             # requests are refused with this code, unless it is 0
         bint closed_to_all     # including serializable reads and Python's own
         readonly bint session_ended    # the own session has expired, so nothing is executed
@@ -79,7 +86,7 @@ cdef class Proposer:
     # Returns the size of all unanswered requests: proposed writes, queued writes and reads.
     cdef uint64_t held_bytes(self) noexcept nogil
     cdef bint add_write(self, RequestHandle ref, int kind, const Origin *origin, const uint8_t *p,
-                        size_t n) except -1
+                        size_t n, int scans) except -1
     cdef int settle(self, RequestHandle *ref, int code, int state, const uint8_t *p,
                     size_t n) except -1
     cdef int add_own(self, const RequestHandle *ref, int kind, const uint8_t *p, size_t n) except -1

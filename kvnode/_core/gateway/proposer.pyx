@@ -12,6 +12,8 @@ Invariants:
      group with one sequence number.
   4. A lease grant is completed before it is proposed (`leasepb`), so the log contains its id.
   5. A proposal is sealed once it exceeds PROPOSAL_BYTES_SOFT. Later requests go into the next.
+  6. Unanswered writes contain at most OPEN_SCANS_MAX scans, unless one write has them all. Clients
+     with further scans take turns, so the log never holds a long queue of expensive requests.
 
 envelope.pyx describes the layout of groups and results.
 """
@@ -30,23 +32,30 @@ from kvnode._core.codec.envelope cimport (
     env_open_group, env_read_head, env_requests, env_set_groups, res_next, res_next_group,
     res_results,
 )
-from kvnode._core.codec.checks cimport check_range, check_request, keys_of_format
+from kvnode._core.codec.checks cimport Shape, check_range, inspect_request, keys_of_format
 from kvnode._core.codec.etcdpb cimport (
     CompactReq, PutReq, RangeReq, decode_compact, decode_put, decode_range,
 )
 from kvnode._core.codec.leasepb cimport lease_grant_complete
-from kvnode._core.gateway.readqueue cimport READ_SERIALIZABLE
+from kvnode._core.gateway.readqueue cimport READ_SERIALIZABLE, READ_TXN
 from kvnode._core.shared.codes cimport *
+from kvnode._core.shared.counters cimport COUNTER_STORED_MAX
 from kvnode._core.shared.meters cimport meter_response, meter_now_ns
 
 from kvnode.base.codes import REQUESTS
 from kvnode.base.errors import DecodeError
-from kvnode.base.limits import RESPONSE_BYTES_MAX, PROPOSAL_BYTES_SOFT
+from kvnode.base.limits import (
+    GRPC_OVERHEAD_BYTES, OPEN_SCANS_MAX, PROPOSAL_BYTES_SOFT, RESPONSE_BYTES_MAX,
+)
+from kvnode.base.versions import FORMAT_OF_BOUNDS
 
 
 cdef enum:
     RELEASE_MAX = 100            # waiting requests released per client and turn
+    ARENA_KEEP_REQUEST_BYTES = 65536     # a decoded Txn is up to 36 times its size
 
+cdef size_t overhead_bytes = GRPC_OVERHEAD_BYTES
+cdef uint8_t format_of_bounds = FORMAT_OF_BOUNDS
 cdef bint[256] writes            # by kind
 for _kind, _row in REQUESTS.items():
     writes[<size_t> _kind] = _row.writes
@@ -72,12 +81,15 @@ cdef void count_failed(Slot *s, const Group *g) noexcept nogil:
 
 cdef class Proposer:
     """Sends responses to `writers` and reads to `queue`. Among the writers, `own` receives Python's
-    responses and `freed` delays those of physical compactions."""
+    responses and `freed` delays those of physical compactions. `counters` supplies the quota."""
 
     def __cinit__(self, ResponseWriters writers not None, ResponseWriter own not None,
                   CompactionWaiters freed not None, ReadQueue queue not None,
                   Admission admission not None, *, member,
-                  incarnation, max_request_bytes, max_batch_bytes, max_txn_ops):
+                  incarnation, max_request_bytes, max_batch_bytes, max_txn_ops,
+                  SharedCounters counters=None):
+        self.counters = counters
+        self.scans_max = OPEN_SCANS_MAX
         self.writers = writers
         self.accounts = writers.accounts
         self.own = own
@@ -121,7 +133,8 @@ cdef class Proposer:
         cdef RangeReq rr
         cdef int code
         cdef bint batch = kind in (KIND_PUT_BATCH, KIND_PUT_BATCH_ONE, KIND_TXN_BATCH)
-        cdef bint large = n > (self.max_batch if batch else self.max_request)
+        cdef size_t bytes_max = self.max_batch if batch else self.max_request
+        cdef Shape shape = Shape(0, 0, 0, 0)
         cdef bint own = ref.writer == self.own.number
         if kind == KIND_RANGE:
             code = decode_range(p, n, &rr) or check_range(&rr)
@@ -133,22 +146,35 @@ cdef class Proposer:
             return CODE_OK
         if not is_write(kind):
             return CODE_UNKNOWN_KIND
+        # Like etcd, report an invalid request as invalid even if it is also a little too large.
+        if n > bytes_max + overhead_bytes:
+            return CODE_REQUEST_TOO_LARGE
         kv_arena_reset(&self.arena)
-        # Like etcd, report an invalid request as invalid even if it is also too large.
-        code = check_request(kind, p, n, self.max_txn_ops, &self.arena)
+        code = inspect_request(kind, p, n, self.max_txn_ops, self.max_request, &self.arena, &shape)
         if self.arena.err:
             raise MemoryError
-        if code or large:
-            return code if code else CODE_REQUEST_TOO_LARGE
-        if self.closed:
-            return self.closed
-        if self.accounts.of(ref).waiting.size() or not self.add_write(ref[0], kind, origin, p, n):
-            self.accounts.wait(ref, kind, 0, origin, p, n)
+        if n > ARENA_KEEP_REQUEST_BYTES:
+            kv_arena_free(&self.arena)
+        cdef bint read_only = kind == KIND_TXN and shape.writes == 0
+        if code == CODE_OK and n > bytes_max and not read_only:
+            code = CODE_REQUEST_TOO_LARGE
+        if code or self.closed:
+            return code or self.closed
+        if read_only:
+            stale = shape.serializable != 0 and shape.linearizable == 0
+            self.queue.add_read(ref, READ_TXN | (READ_SERIALIZABLE if stale else 0), p, n)
+            return CODE_OK
+        cdef int scans = min(shape.scans, <size_t> self.scans_max)
+        if kind == KIND_TXN_BATCH and shape.writes == 0:
+            scans = self.scans_max       # it needs no write permission, so it always runs alone
+        if (self.accounts.of(ref).waiting.size()
+                or not self.add_write(ref[0], kind, origin, p, n, scans)):
+            self.accounts.wait(ref, kind, scans, origin, p, n)
         return CODE_OK
 
     cdef bint add_write(self, RequestHandle ref, int kind, const Origin *origin, const uint8_t *p,
-                        size_t n) except -1:
-        """Adds a valid write to the proposal. Returns False if it must wait for its client."""
+                        size_t n, int scans) except -1:
+        """Adds a valid write to the proposal. Returns False if it must wait."""
         cdef CompactReq compact
         cdef PutReq put
         cdef size_t at
@@ -156,8 +182,13 @@ cdef class Proposer:
         if kind == KIND_PUT:
             decode_put(p, n, &put)
             reads = put.prev_kv
+        if scans and (self.scans_wait or self.open_scans + scans > self.scans_max):
+            self.scans_wait = True
+            return False
         if not self.accounts.start_write(&ref, reads):
             return False
+        self.open_scans += scans
+        self.batch_scans += scans
         if kind == KIND_LEASE_GRANT and self.lease_ttl_min:
             self.complete_grant(&p, &n)
         if kind == KIND_COMPACT:
@@ -179,13 +210,15 @@ cdef class Proposer:
         Returns whether any request was started.
         """
         cdef Accounts accounts = self.accounts
-        cdef vector[Account *] todo
+        cdef vector[Account *] todo, served
         cdef Waiting *w
         cdef int _
         cdef bint started = False
         accounts.turn += 1
+        self.scans_wait = False
         todo.swap(accounts.backlogged)
         for a in todo:
+            scans_before = self.open_scans
             for _ in range(<int> RELEASE_MAX):
                 if a.waiting.empty() or accounts.full(a):
                     break
@@ -193,14 +226,19 @@ cdef class Proposer:
                 if self.writers.of(&w.ref).alive(&w.ref):
                     if w.kind == KIND_RANGE:
                         self.queue.enqueue(&w.ref, w.flags, w.body.data(), w.body.size())
-                    elif not self.add_write(w.ref, w.kind, &w.origin, w.body.data(), w.body.size()):
+                    elif not self.add_write(w.ref, w.kind, &w.origin, w.body.data(), w.body.size(),
+                                            w.flags):
                         break
                     started = True
                 accounts.pop_waiting(a)
             if a.waiting.empty():
                 accounts.unref(a)
+            elif self.open_scans > scans_before:
+                served.push_back(a)
             else:
                 accounts.backlogged.push_back(a)
+        for a in served:
+            accounts.backlogged.push_back(a)
         return started
 
     def close(self, int code, bint serializable=True) -> None:
@@ -298,6 +336,8 @@ cdef class Proposer:
         g.incarnation = self.incarnation
         g.slot = s.number
         g.user = refs[0].user
+        if self.counters is not None and self.format >= format_of_bounds:
+            g.stored_max = self.counters.load(COUNTER_STORED_MAX)
         return env_open_group(&self.batch, &g)
 
     cdef int add_own(self, const RequestHandle *ref, int kind, const uint8_t *p,
@@ -348,10 +388,11 @@ cdef class Proposer:
             raise MemoryError
         env_set_groups(&self.batch, 0, self.batch_groups)
         self.sealed.append((self.proposal_next, self.batch.p[:self.batch.n]))
-        self.proposals[self.proposal_next] = Proposal(left=self.batch_groups, size=self.batch.n)
+        self.proposals[self.proposal_next] = Proposal(
+            left=self.batch_groups, size=self.batch.n, scans=self.batch_scans)
         self.open_bytes += self.batch.n
         self.proposal_next += 1
-        self.batch_groups = 0
+        self.batch_groups = self.batch_scans = 0
         return 0
 
     def take_proposals(self) -> list:
@@ -396,6 +437,8 @@ cdef class Proposer:
 
     def write_format(self, uint8_t format) -> None:
         """Switches to a format that all members can read, and allows its features."""
+        if format != self.format:
+            self.seal()
         self.format = format
         keys_of_format(format)
 
@@ -465,6 +508,7 @@ cdef class Proposer:
             proposal.left -= 1
             if proposal.left == 0:
                 self.open_bytes -= proposal.size
+                self.open_scans -= proposal.scans
                 self.finished.append(s.proposal)
                 self.proposals.erase(s.proposal)
         free(s.many)

@@ -15,6 +15,7 @@ from kvnode._core.mvcc.ranges cimport RangeReader
 cdef enum:
     READ_SERIALIZABLE = 1    # needs no barrier
     READ_STREAM = 2          # a RangeStream
+    READ_TXN = 4             # a Txn without writes
 
 cdef struct ReadItem:
     RequestHandle ref
@@ -39,7 +40,7 @@ cdef class ReadQueue:
         LongReads longs
         RespHeader head
 
-    # Queues a valid Range. If its client is full, it waits in the account first.
+    # Queues a valid read. If its client is full, it waits in the account first.
     cdef int add_read(self, const RequestHandle *ref, int flags, const uint8_t *p,
                       size_t n) except -1
     cdef int enqueue(self, const RequestHandle *ref, int flags, const uint8_t *p,
@@ -48,5 +49,7 @@ cdef class ReadQueue:
     cdef size_t bytes(self) noexcept nogil
     cdef int refuse_set(self, ReadSet *s, int code) except -1
     cdef int serve(self, RangeReader reader, ReadSet *s) except -1
+    cdef int serve_txn(self, RangeReader reader, ReadItem *item, const uint8_t *p,
+                       uint64_t since_ns) except -1
     cdef int serve_short(self, RangeReader reader, ResponseWriter writer, ReadItem *item,
                          const RangeReq *req, const uint8_t *p) except -1

@@ -1,8 +1,8 @@
 # distutils: language = c++
 """Queues a gateway's reads for read barriers and answers them from snapshots.
 
-Every valid Range comes here, whatever its protocol. server/gateway/reading requests the barriers
-and supplies the snapshots. This module decides which read is answered when.
+Every valid Range and read-only Txn comes here, whatever its protocol. server/gateway/reading
+requests the barriers and supplies the snapshots. This module decides which read is answered when.
 
 Invariants:
   1. A read is never answered using a barrier that started before the read arrived. Reads in
@@ -14,7 +14,7 @@ Invariants:
 
 from libcpp.algorithm cimport swap
 
-from kvnode._core.bytes.buf cimport kv_buf_free, kv_buf_trim, kv_put_bytes
+from kvnode._core.bytes.buf cimport kv_buf_free, kv_buf_trim, kv_put_bytes, kv_slice
 from kvnode._core.codec.etcdpb cimport decode_range
 from kvnode._core.gateway.accounts cimport Account
 from kvnode._core.gateway.longread cimport read_code, read_slice
@@ -124,8 +124,8 @@ cdef class ReadQueue:
     cdef int refuse_set(self, ReadSet *s, int code) except -1:
         for item in s.items:
             self.writers.of(&item.ref).refuse(&item.ref, code)
-        if s.items.size():
-            meter_response(KIND_RANGE, True, meter_now_ns() - s.since_ns, s.items.size())
+            meter_response(KIND_TXN if item.flags & READ_TXN else KIND_RANGE, True,
+                           meter_now_ns() - s.since_ns, 1)
         clear_set(s)
         return 0
 
@@ -149,6 +149,9 @@ cdef class ReadQueue:
             if self.accounts.full(account) or self.accounts.had_turn(account):
                 self.accounts.wait(&item.ref, KIND_RANGE, item.flags, NULL, p, item.n)
                 continue
+            if item.flags & READ_TXN:
+                self.serve_txn(reader, &item, p, s.since_ns)
+                continue
             code = decode_range(p, item.n, &req)
             if code == CODE_OK and self.admission.on and item.ref.user != USER_NODE:
                 code = self.admission.read(reader, item.ref.user, req.key, req.range_end)
@@ -169,6 +172,14 @@ cdef class ReadQueue:
         clear_set(s)
         return 0
 
+    cdef int serve_txn(self, RangeReader reader, ReadItem *item, const uint8_t *p,
+                       uint64_t since_ns) except -1:
+        cdef int code = self.admission.read_txn(reader, item.ref.user, kv_slice(p, item.n))
+        if code == CODE_OK:
+            return self.longs.start_txn(&item.ref, p, item.n, &self.head, reader, since_ns)
+        meter_response(KIND_TXN, True, meter_now_ns() - since_ns, 1)
+        return self.writers.of(&item.ref).refuse(&item.ref, code)
+
     cdef int serve_short(self, RangeReader reader, ResponseWriter writer, ReadItem *item,
                          const RangeReq *req, const uint8_t *p) except -1:
         """Answers a Range over several keys, or hands it to `longs` after its first slice."""
@@ -186,6 +197,7 @@ cdef class ReadQueue:
             if rc == RANGE_MORE and range_counts(&st):
                 # Sorting ends a slice, so even a short sorted Range needs a second one.
                 rc = read_slice(reader, &st, out)
+            self.accounts.count_work(self.accounts.of(&item.ref), st.work)
             if rc == RANGE_MORE:
                 self.longs.take(&item.ref, p, item.n, &st, phase, &self.head, out.p + base,
                                 out.n - base)

@@ -46,6 +46,7 @@ ctypedef struct RangeState:
     int64_t stop_at           # pause and set `stopped` after this many keys; 0: never
     bint stop_hard            # pause even if there is no further key to emit
     bint stopped
+    uint64_t work             # spent so far, in the units of range_step
 
 # A saved position in a Range, so that the same part can first be measured and then emitted.
 ctypedef struct RangeMark:
@@ -54,6 +55,10 @@ ctypedef struct RangeMark:
     int phase
     int64_t count
     int64_t emitted
+
+cdef inline bint has_filters(const RangeReq *r) noexcept nogil:
+    return (r.min_mod_revision != 0 or r.max_mod_revision != 0
+            or r.min_create_revision != 0 or r.max_create_revision != 0)
 
 # Returns CODE_OK, or CODE_FUTURE_REV or CODE_COMPACTED, after which range_step must not be called.
 # On success, appends the header `h` (unless NULL) with revision = current to `out`.

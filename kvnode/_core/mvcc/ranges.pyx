@@ -83,11 +83,6 @@ ctypedef struct Seen:
 
 # --- the request's meaning ----------------------------------------------------------------------
 
-cdef inline bint has_filters(const RangeReq *r) noexcept nogil:
-    return (r.min_mod_revision != 0 or r.max_mod_revision != 0
-            or r.min_create_revision != 0 or r.max_create_revision != 0)
-
-
 cdef inline bint passes(const RangeReq *r, const Seen *s) noexcept nogil:
     cdef int64_t mod = <int64_t>s.main
     return not ((r.max_mod_revision != 0 and mod > r.max_mod_revision)
@@ -342,8 +337,8 @@ cdef int scan(RangeState *st, const kv_store *ops, void *txn, uint64_t floor, ui
             continue
         if st.phase == PHASE_COLLECT:
             if not st.take or <int64_t>st.items_n < st.take:
-                work += WORK_RECORD
                 rc = collect(st, ops, txn, &seen)
+                work += WORK_RECORD + st.scratch.n // WORK_BYTES
         elif st.limit and st.emitted >= st.limit:
             st.more = True
         elif st.stop_at and st.emitted >= st.stop_at:
@@ -354,6 +349,7 @@ cdef int scan(RangeState *st, const kv_store *ops, void *txn, uint64_t floor, ui
             before = out.n
             rc = emit_or_measure(st, ops, txn, it.key, &seen, out)
             work += WORK_RECORD + (out.n - before) // WORK_BYTES
+    st.work += work
     if rc == RANGE_MORE:
         # The current entry was not processed, so the next slice starts with it.
         kv_buf_clear(&st.at)
@@ -430,7 +426,7 @@ cdef int sort_items(RangeState *st, const kv_store *ops, void *txn) noexcept nog
 cdef int emit_items(RangeState *st, const kv_store *ops, void *txn, uint64_t work_max,
                     size_t bytes_max, kv_buf *out) noexcept nogil:
     cdef size_t base = out.n, before
-    cdef uint64_t work = 0
+    cdef uint64_t work_before = st.work
     cdef Seen seen
     cdef int rc
     while True:
@@ -440,7 +436,7 @@ cdef int emit_items(RangeState *st, const kv_store *ops, void *txn, uint64_t wor
         if st.items_at >= st.items_n or (st.limit and st.emitted >= st.limit):
             break
         st.stopped = st.stop_at and st.emitted >= st.stop_at
-        if (st.stopped or (work_max and work >= work_max)
+        if (st.stopped or (work_max and st.work - work_before >= work_max)
                 or (bytes_max and out.n - base >= bytes_max)):
             return RANGE_MORE
         seen.main = st.items[st.items_at].main
@@ -453,7 +449,7 @@ cdef int emit_items(RangeState *st, const kv_store *ops, void *txn, uint64_t wor
         if rc != REC_OK:
             return rc
         st.items_at += 1
-        work += WORK_RECORD + (out.n - before) // WORK_BYTES
+        st.work += WORK_RECORD + (out.n - before) // WORK_BYTES
     st.more = st.items_at < st.items_n
     return REC_OK
 
@@ -474,6 +470,7 @@ cdef int range_step(RangeState *st, const kv_store *ops, void *txn, int64_t floo
             if rc != REC_OK:
                 return rc
             st.phase = PHASE_EMIT
+            st.work += st.items_n
             if work_max:
                 return RANGE_MORE         # sorting uses up the slice
     if st.phase == PHASE_EMIT:

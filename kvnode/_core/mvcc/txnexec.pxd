@@ -1,12 +1,24 @@
 """Declarations of txnexec.pyx. Failures raise (see records.pxd)."""
 
+from libc.stdint cimport uint64_t
+
 from kvnode._core.bytes.buf cimport kv_buf
 from kvnode._core.codec.etcdpb cimport TxnReq
+from kvnode._core.mvcc.budget cimport Budget
 from kvnode._core.mvcc.writer cimport Writer
+
+# The puts checked so far. They are not in the store yet, but later operations may visit them.
+ctypedef struct PlannedPuts:
+    uint64_t count
+    uint64_t stored           # logical bytes
+    uint64_t read_all         # the work of reading them all
+    uint64_t read_one         # the work of reading the largest
 
 # The machine has one TxnRun and reuses its buffers.
 ctypedef struct TxnRun:
     Writer *w
+    Budget *budget
+    PlannedPuts puts
     kv_buf path               # one byte per transaction, depth first: 1 = success branch
     size_t at                 # the next byte of `path`
     kv_buf deletes            # pointers to the DeleteReqs checked so far

@@ -4,36 +4,36 @@ requests.pyx calls it with a TxnReq that passed check_txn. A transaction runs in
 it can only be refused before its first write:
 
 1. `prepare` evaluates the compares, including nested ones, against the state before the
-   transaction. That selects all branches. It also checks each operation that will run.
+   transaction. That selects all branches. It also checks each operation that will run, and
+   charges it to the budget.
 2. `run_branch` executes the selected branches in order. All writes share one revision. Ranges and
    deletes see earlier writes. The header of an operation's response holds only the revision at that
    point, and the header of a nested transaction is empty.
-
-A compare must hold for every key in its range. If there is no key, zeros are compared, and a value
-compare fails. Only the union member that matches the target is used.
 
 Invariants:
 1. `prepare` never writes, and `run_branch` never refuses.
 2. Both visit the selected branches in the same depth-first order, which `path` relies on.
 """
 
-from libc.stdint cimport int32_t, int64_t
+from libc.stdint cimport int64_t
 from libc.string cimport memset
 
 from kvnode._core.bytes.buf cimport (
     kv_buf_clear, kv_put_bytes, kv_put_u8, kv_put_varint, kv_slice, kv_slice_cmp,
 )
 from kvnode._core.codec.etcdpb cimport (
-    COMPARE_EQUAL, COMPARE_GREATER, COMPARE_LESS, COMPARE_NOT_EQUAL, OP_DELETE_RANGE, OP_PUT,
-    OP_RANGE, OP_TXN, TARGET_CREATE, TARGET_LEASE, TARGET_MOD, TARGET_VALUE, TARGET_VERSION,
-    UNION_VALUE, Compare, DeleteReq, Op, PutReq, RangeReq, RespHeader, op_close, op_open, txn_begin,
+    OP_DELETE_RANGE, OP_PUT, OP_RANGE, OP_TXN, DeleteReq, Op, PutReq, RangeReq, RespHeader,
+    op_close, op_open, txn_begin,
 )
-from kvnode._core.mvcc.keyindex cimport IndexIter, Meta, iter_close, iter_init, iter_next, meta_live
-from kvnode._core.mvcc.records cimport check_memory, exists
-from kvnode._core.mvcc.writer cimport put_prepare, read_range, read_value, write_delete, write_put
+from kvnode._core.mvcc.budget cimport (
+    COST_LOOKUP, PutCost, charge_space, charge_work, delete_cost, measure_put, range_cost,
+    read_cost, start_cost,
+)
+from kvnode._core.mvcc.compares cimport CompareRun, CompareView, check_range_op, compare_step
+from kvnode._core.mvcc.records cimport check_memory, must
+from kvnode._core.mvcc.writer cimport put_prepare, read_range, write_delete, write_put
 from kvnode._core.shared.codes cimport (
-    CODE_COMPACTED, CODE_FUTURE_REV, CODE_KEY_NOT_FOUND, CODE_OK, KIND_DELETE_RANGE, KIND_PUT,
-    KIND_RANGE, KIND_TXN,
+    CODE_KEY_NOT_FOUND, CODE_OK, KIND_DELETE_RANGE, KIND_PUT, KIND_RANGE, KIND_TXN,
 )
 
 
@@ -47,71 +47,6 @@ cdef bint ops_have_put(const Op *ops, size_t n) noexcept nogil:
 
 cdef bint txn_has_put(const TxnReq *r) noexcept nogil:
     return ops_have_put(r.success, r.success_n) or ops_have_put(r.failure, r.failure_n)
-
-
-# --- compares -------------------------------------------------------------------------------------
-
-cdef inline bint satisfies(int32_t result, int sign) noexcept nogil:
-    if result == COMPARE_EQUAL:
-        return sign == 0
-    if result == COMPARE_NOT_EQUAL:
-        return sign != 0
-    if result == COMPARE_GREATER:
-        return sign > 0
-    if result == COMPARE_LESS:
-        return sign < 0
-    return 1
-
-
-cdef bint compare_meta(const Compare *c, const Meta *m) noexcept nogil:
-    """Compares any target except the value. For a missing key, `m` is all zeros."""
-    cdef int64_t ours = 0, theirs = 0
-    if c.target == TARGET_VERSION:
-        ours = <int64_t>m.version
-    elif c.target == TARGET_CREATE:
-        ours = <int64_t>m.create
-    elif c.target == TARGET_MOD:
-        ours = <int64_t>m.mod_main
-    elif c.target == TARGET_LEASE:
-        ours = <int64_t>m.lease
-    else:
-        return satisfies(c.result, 0)
-    if c.union_case == c.target + 4:        # UNION_* has the same order as TARGET_*
-        theirs = c.number
-    return satisfies(c.result, (ours > theirs) - (ours < theirs))
-
-
-cdef bint compare_key(Writer *w, const Compare *c, const Meta *m) except -1 nogil:
-    cdef kv_slice ours, theirs = kv_slice(NULL, 0)
-    if c.target != TARGET_VALUE:
-        return compare_meta(c, m)
-    read_value(w, m, &ours)
-    if c.union_case == UNION_VALUE:
-        theirs = c.value
-    return satisfies(c.result, kv_slice_cmp(ours, theirs))
-
-
-cdef bint compare_range(Writer *w, const Compare *c) except -1 nogil:
-    cdef bint holds = True, any_key = False
-    cdef IndexIter it
-    iter_init(&it, w.ops, w.txn, c.key, c.range_end)
-    while holds and exists(iter_next(&it)):
-        if meta_live(&it.meta):
-            any_key = True
-            holds = compare_key(w, c, &it.meta)
-    iter_close(&it)
-    if any_key:
-        return holds
-    memset(&it.meta, 0, sizeof(Meta))
-    return c.target != TARGET_VALUE and compare_meta(c, &it.meta)
-
-
-cdef bint compares_hold(Writer *w, const TxnReq *r) except -1 nogil:
-    cdef size_t i
-    for i in range(r.compare_n):
-        if not compare_range(w, &r.compare[i]):
-            return False
-    return True
 
 
 # --- checks ---------------------------------------------------------------------------------------
@@ -133,39 +68,69 @@ cdef bint deleted_before(const TxnRun *t, kv_slice key) noexcept nogil:
     return 0
 
 
-cdef int check_put_op(TxnRun *t, const PutReq *r) except -1 nogil:
+cdef int prepare_put(TxnRun *t, const PutReq *r) except -1 nogil:
+    cdef PutCost cost
     cdef int code = put_prepare(t.w, r)
-    if code == CODE_OK and (r.ignore_value or r.ignore_lease) and deleted_before(t, r.key):
-        return CODE_KEY_NOT_FOUND
+    if code != CODE_OK:
+        return code
+    measure_put(t.w, r, &cost)
+    if r.ignore_value or r.ignore_lease:
+        if deleted_before(t, r.key):
+            return CODE_KEY_NOT_FOUND
+        cost.work += t.deletes.n // sizeof(void *)
+    t.puts.count += 1
+    t.puts.stored += cost.stored
+    t.puts.read_all += read_cost(cost.stored)
+    t.puts.read_one = max(t.puts.read_one, read_cost(cost.stored))
+    return charge_work(t.budget, cost.work)
+
+
+cdef int prepare_range(TxnRun *t, const RangeReq *r) except -1 nogil:
+    cdef uint64_t unwritten = t.puts.read_all if r.range_end.n else t.puts.read_one
+    return (check_range_op(r, t.w.revision, t.w.compacted)
+            or charge_work(t.budget, range_cost(t.w, r) + unwritten))
+
+
+cdef int prepare_delete(TxnRun *t, const DeleteReq *r) except -1 nogil:
+    kv_put_bytes(&t.deletes, &r, sizeof(void *))
+    return charge_work(t.budget, delete_cost(t.w, r) + (t.puts.count if r.range_end.n else 0))
+
+
+cdef int decide(TxnRun *t, const TxnReq *r, bint *taken) except -1 nogil:
+    """Sets *taken to whether all compares hold. Returns CODE_*."""
+    cdef Writer *w = t.w
+    cdef CompareView view = CompareView(w.ops, w.txn, w.revision, 0, w.compacted, &w.value)
+    cdef CompareRun run
+    cdef size_t i = 0
+    cdef int code = charge_work(t.budget, COST_LOOKUP)
+    memset(&run, 0, sizeof(CompareRun))
+    taken[0] = True
+    while code == CODE_OK and taken[0] and i < r.compare_n:
+        must(compare_step(&run, &view, &r.compare[i], 0))
+        code = charge_work(t.budget, start_cost(r.compare[i].range_end) + run.work)
+        taken[0] = run.holds
+        i += 1
     return code
-
-
-cdef inline int check_range_op(const Writer *w, const RangeReq *r) noexcept nogil:
-    if r.revision > w.revision:
-        return CODE_FUTURE_REV
-    if r.revision != 0 and r.revision < w.compacted:
-        return CODE_COMPACTED
-    return CODE_OK
 
 
 cdef int prepare(TxnRun *t, const TxnReq *r) except -1 nogil:
     """Appends the selected branches to t.path and checks their operations. Returns CODE_*."""
-    cdef bint taken = compares_hold(t.w, r)
+    cdef bint taken
+    cdef int code = decide(t, r, &taken)
     cdef const Op *ops = r.success if taken else r.failure
     cdef size_t i, n = r.success_n if taken else r.failure_n
-    cdef int code = CODE_OK
     kv_put_u8(&t.path, taken)
     for i in range(n):
-        if ops[i].kind == OP_PUT:
-            code = check_put_op(t, ops[i].body.put_req)
-        elif ops[i].kind == OP_RANGE:
-            code = check_range_op(t.w, ops[i].body.range_req)
-        elif ops[i].kind == OP_DELETE_RANGE:
-            kv_put_bytes(&t.deletes, &ops[i].body.delete_req, sizeof(void *))
-        elif ops[i].kind == OP_TXN:
-            code = prepare(t, ops[i].body.txn_req)
         if code != CODE_OK:
             break
+        if ops[i].kind == OP_PUT:
+            code = prepare_put(t, ops[i].body.put_req)
+        elif ops[i].kind == OP_RANGE:
+            code = prepare_range(t, ops[i].body.range_req)
+        elif ops[i].kind == OP_DELETE_RANGE:
+            code = prepare_delete(t, ops[i].body.delete_req)
+        elif ops[i].kind == OP_TXN:
+            code = prepare(t, ops[i].body.txn_req)
     return code
 
 
@@ -220,7 +185,8 @@ cdef int txn_run(TxnRun *t, const TxnReq *r, kv_buf *out, kv_buf *tail) except -
     t.out_at = out.n if out != NULL else 0
     t.tail = tail
     t.partial = False
-    cdef int code = prepare(t, r)
+    t.puts = PlannedPuts(0, 0, 0, 0)
+    cdef int code = prepare(t, r) or charge_space(t.budget, t.puts.stored)
     check_memory(t.path.err or t.deletes.err)
     if code == CODE_OK:
         run_branch(t, r, NULL)

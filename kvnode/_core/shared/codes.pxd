@@ -124,7 +124,8 @@ cdef enum:
     CODE_NAME_TOO_LONG = 63
     CODE_VERIFY_ONLY = 64
     CODE_CANCELLED = 65
-    CODE_COUNT = 66
+    CODE_TOO_MUCH_WORK = 66
+    CODE_COUNT = 67
 # constants: end
 
 cdef enum:

@@ -27,6 +27,7 @@ cdef enum:
     # value means always
     COUNTER_WANTED = 178
     COUNTER_CONSENSUS_LIVENESS = 179  # monotonic microseconds of consensus' last tick
+    COUNTER_STORED_MAX = 184  # from the applier, for the groups that gateways propose (state/quota)
     COUNTER_COUNT = 256
 
 cdef class SharedCounters:

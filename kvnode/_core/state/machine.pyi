@@ -8,6 +8,7 @@ class Machine:
     revision: Final[int]
     compact_revision: Final[int]
     freed_revision: Final[int]
+    stored_bytes: Final[int]
     state_hash: Final[int]
     session_count: Final[int]
     repeated_groups: Final[int]
@@ -23,6 +24,7 @@ class Machine:
         window: bool = True,
         sessions_per_user: int = ...,
         format: int = ...,
+        work_max: int = ...,
     ) -> None: ...
     def apply(
         self, entries: Any, respond: bool = True, members: bytes | None = None

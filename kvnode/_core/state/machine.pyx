@@ -15,6 +15,7 @@ The state machine keeps these values in TREE_META. Numbers are little-endian u64
     "hash"     state hash
     "compact"  compact revision, cursor main, cursor sub (bit 63: AT_LIMIT), freed. Missing before
                the first compaction. The last three are this member's progress of freeing
+    "stored"   logical bytes put since the last compaction (mvcc/budget); 0 if missing
     "alarms"   16 bytes each: u64 member, i32 alarm, u32 flags (bit 0: only that member);
                sorted by alarm, member
     "members"  the member table that the caller passes with an entry (net/members)
@@ -90,9 +91,9 @@ from kvnode._core.storage.store cimport TREE_LEASES, TREE_META
 from kvnode._core.storage.storetxn cimport ReadTxn
 
 from kvnode.base.errors import ConfigError, CorruptionError, DiskError, NewerFormatError
-from kvnode.base.limits import SESSIONS_PER_USER_MAX
+from kvnode.base.limits import REQUEST_WORK_MAX, SESSIONS_PER_USER_MAX
 from kvnode.base.limits import SESSION_WINDOW as WINDOW_OF_LIMITS
-from kvnode.base.versions import FORMAT
+from kvnode.base.versions import FORMAT, FORMAT_OF_BOUNDS
 
 assert WINDOW_OF_LIMITS == SESSION_WINDOW
 
@@ -106,6 +107,7 @@ cdef enum:
 # A flag in the stored cursor sub. The cursor is in the last revision of its pass, whose tombstones
 # are examined but kept.
 cdef uint64_t AT_LIMIT = <uint64_t>1 << 63
+cdef uint8_t format_of_bounds = FORMAT_OF_BOUNDS
 
 
 # --- results --------------------------------------------------------------------------------------
@@ -169,6 +171,7 @@ cdef int execute(Loop *m, const Group *g, kv_buf *out) except -1 nogil:
     cdef kv_rd r
     cdef int code
     kv_buf_clear(&m.outcome)
+    m.x.budget.stored_max = g.stored_max
     if out != NULL:
         at = res_open_group(out, g.slot, g.incarnation, STATE_EXECUTED, 0)
     env_requests(g, &r, &left)
@@ -254,6 +257,7 @@ cdef int apply_batch(Loop *m, const uint8_t *p, size_t n) except -1 nogil:
     if env_read_head(&r, &left) == ENV_ITEM and p[0] > m.format:
         raise_newer(m, p[0])
     keys_of_format(p[0])
+    m.x.budget.work_max = m.work_max if p[0] >= format_of_bounds else 0
     cdef int rc = env_check_batch(p, n, &groups, &requests)
     if rc != ENV_ITEM:
         return refuse_entry(m, p, n, env_code(rc))
@@ -314,6 +318,9 @@ cdef int store_state(Loop *m) except -1 nogil:
     put_meta(m, "applied", applied, 16)
     put_meta(m, "rev", rev, 8 if m.x.grants.epoch == EPOCH_FIRST else 16)
     put_meta(m, "hash", &m.x.w.hash, 8)
+    if m.saved_stored != m.x.budget.stored:
+        m.saved_stored = m.x.budget.stored
+        put_meta(m, "stored", &m.saved_stored, 8)
     if m.x.compact_dirty:
         store_compact(m)
     if m.members.n:
@@ -336,6 +343,8 @@ cdef int load_state(Loop *m) except -1:
     w.revision = heads.revision
     grants_set_epoch(&m.x.grants, heads.auth_epoch)
     must(read_numbers(w.ops, w.txn, "hash", &w.hash, 1, 1))
+    must(read_numbers(w.ops, w.txn, "stored", &m.saved_stored, 1, 1))
+    m.x.budget.stored = m.saved_stored
     must(read_numbers(w.ops, w.txn, "compact", compact, 4, 4))
     w.compacted = <int64_t>compact[0]
     m.x.cursor_main = compact[1]
@@ -434,13 +443,14 @@ cdef class Machine:
     def __cinit__(self, Store store not None, unsigned long long member_id,
                   unsigned long long cluster_id, *, bint window=True,
                   unsigned int sessions_per_user=SESSIONS_PER_USER_MAX,
-                  unsigned char format=FORMAT):
+                  unsigned char format=FORMAT, uint64_t work_max=REQUEST_WORK_MAX):
         cdef Loop *m = &self.loop
         self.store = store
         exec_init(&m.x, &store.ops, sessions_per_user)
         m.x.head = RespHeader(cluster_id, member_id, 0, 0)
         m.window = window
         m.format = format
+        m.work_max = work_max
         try:
             start(m)
             load_state(m)
@@ -629,6 +639,11 @@ cdef class Machine:
     def freed_revision(self):
         """Reads below this revision may miss records."""
         return self.loop.x.freed
+
+    @property
+    def stored_bytes(self):
+        """The logical bytes put since the last compaction."""
+        return self.loop.x.budget.stored
 
     @property
     def state_hash(self):

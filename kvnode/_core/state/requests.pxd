@@ -6,6 +6,7 @@ from kvnode._core.auth.grants cimport Grants
 from kvnode._core.bytes.buf cimport kv_arena, kv_buf
 from kvnode._core.codec.envelope cimport Request
 from kvnode._core.codec.etcdpb cimport RespHeader
+from kvnode._core.mvcc.budget cimport Budget
 from kvnode._core.mvcc.txnexec cimport TxnRun
 from kvnode._core.mvcc.writer cimport Writer
 from kvnode._core.state.sessions cimport Sessions
@@ -27,6 +28,7 @@ ctypedef struct Alarm:            # as stored, TREE_META "alarms"
 # The state that requests act on. It points into itself, so it must not be copied.
 ctypedef struct Exec:
     Writer w
+    Budget budget
     TxnRun txn
     Sessions sessions
     Grants grants                 # also holds the state's auth epoch

@@ -5,8 +5,8 @@ that received the request encodes the response. Every member stores the same out
 
 Checks run in etcd's order: permissions (_core/auth/grants), the message itself, the CORRUPT alarm,
 the NOSPACE alarm (for puts, transactions with puts, and lease grants), then leases, previous keys
-and revisions. A refused request writes nothing and uses no revision. Each step returns CODE_*, and
-CODE_OK is 0, so `first() or second()` stops at the first refusal.
+and revisions, and the budget (mvcc/budget). A refused request writes nothing and uses no revision.
+Each step returns CODE_*, and CODE_OK is 0, so `first() or second()` stops at the first refusal.
 
 Outcome of one request, all varints:
 
@@ -53,19 +53,14 @@ from kvnode._core.codec.leasepb cimport (
     LeaseReq, check_lease_request, decode_lease, decode_lease_grant,
 )
 from kvnode._core.lease.leases cimport lease_checkpoint, lease_grant, lease_revoke
+from kvnode._core.mvcc.budget cimport PutCost, charge_space, charge_work, exhausted, measure_put
 from kvnode._core.mvcc.records cimport SCRATCH_KEEP, check_memory, must
 from kvnode._core.mvcc.txnexec cimport txn_has_put, txn_run
 from kvnode._core.mvcc.writer cimport (
     EVENT_ALARM_CLEAR, EVENT_ALARM_SET, EVENT_AUTH, EVENT_COMPACT, fold_event, put_prepare,
     read_range, write_delete, write_put, writer_end, writer_free, writer_init, writer_seen,
 )
-from kvnode._core.shared.codes cimport (
-    CODE_COMPACTED, CODE_CORRUPT, CODE_FUTURE_REV, CODE_MALFORMED, CODE_NO_SPACE, CODE_OK,
-    CODE_TOO_MANY_REQUESTS, CODE_UNKNOWN_KIND, KIND_ALARM, KIND_AUTH_ENABLE, KIND_COMPACT,
-    KIND_DELETE_RANGE, KIND_LEASE_CHECKPOINT, KIND_LEASE_GRANT, KIND_LEASE_REVOKE, KIND_PUT,
-    KIND_PUT_BATCH, KIND_PUT_BATCH_ONE, KIND_QUARANTINE, KIND_RANGE, KIND_ROLE_REVOKE_PERMISSION,
-    KIND_SESSION_CLOSE, KIND_SESSION_OPEN, KIND_TOKENS, KIND_TXN, KIND_TXN_BATCH,
-)
+from kvnode._core.shared.codes cimport *
 from kvnode._core.state.outcomes cimport put_response
 from kvnode._core.state.sessions cimport session_close, session_open, sessions_free, splice
 
@@ -75,7 +70,7 @@ cdef enum:
     ACTION_ACTIVATE = 1
     ACTION_DEACTIVATE = 2
 
-# Each gateway enforces its own --max-txn-ops. A transaction that is in the log is always executed.
+# Each gateway enforces its own --max-txn-ops. In the log, only the budget limits a transaction.
 cdef int64_t TXN_OPS_UNBOUNDED = <int64_t>1 << 40
 
 
@@ -85,6 +80,7 @@ cdef void exec_init(Exec *x, const kv_store *ops, uint32_t sessions_per_user) no
     grants_init(&x.grants)
     grants_set_epoch(&x.grants, EPOCH_FIRST)
     x.txn.w = &x.w
+    x.txn.budget = &x.budget
     x.sessions.per_user_max = sessions_per_user
 
 
@@ -114,10 +110,22 @@ cdef inline int alarm_code(const Exec *x, bint writes) noexcept nogil:
 
 # --- keys -----------------------------------------------------------------------------------------
 
+cdef int admit_put(Exec *x, const PutReq *r, uint64_t *stored) except -1 nogil:
+    """Checks a put against the state, charges its work, and adds its logical bytes to *stored."""
+    cdef PutCost cost
+    cdef int code = put_prepare(&x.w, r)
+    if code != CODE_OK:
+        return code
+    measure_put(&x.w, r, &cost)
+    stored[0] += cost.stored
+    return charge_work(&x.budget, cost.work)
+
+
 cdef int do_put(Exec *x, kv_slice body, kv_buf *out) except -1 nogil:
     cdef PutReq r
+    cdef uint64_t stored = 0
     cdef int code = (decode_put(body.p, body.n, &r) or check_put(&r) or alarm_code(x, True)
-                     or put_prepare(&x.w, &r))
+                     or admit_put(x, &r, &stored) or charge_space(&x.budget, stored))
     if code == CODE_OK:
         write_put(&x.w, &r, &x.head, out)
         x.partial = r.prev_kv
@@ -175,6 +183,7 @@ cdef int do_compact(Exec *x, kv_slice body) except -1 nogil:
         return CODE_FUTURE_REV
     x.w.compacted = r.revision
     x.compact_dirty = True
+    x.budget.stored = 0
     fold_event(&x.w.hash, EVENT_COMPACT, r.revision, 0, 0, NULL, 0)
     return CODE_OK
 
@@ -183,14 +192,15 @@ cdef int do_compact(Exec *x, kv_slice body) except -1 nogil:
 
 cdef int prepare_puts(Exec *x, kv_slice body) except -1 nogil:
     """Checks all puts of a PUT_BATCH_ONE in advance, which works because their keys differ."""
+    cdef uint64_t stored = 0
     cdef int code = CODE_OK
     cdef kv_slice item
     cdef BatchIter it
     cdef PutReq r
     batch_iter(&it, body.p, body.n)
     while code == CODE_OK and next_in_batch(&it, &item) == 1:
-        code = decode_put(item.p, item.n, &r) or put_prepare(&x.w, &r)
-    return code
+        code = decode_put(item.p, item.n, &r) or admit_put(x, &r, &stored)
+    return code or charge_space(&x.budget, stored)
 
 
 cdef int do_item(Exec *x, int kind, kv_slice item) except -1 nogil:
@@ -221,7 +231,7 @@ cdef int do_batch(Exec *x, int kind, kv_slice body) except -1 nogil:
         return code
     batch_iter(&it, body.p, body.n)
     while next_in_batch(&it, &item) == 1:
-        code = do_item(x, kind, item)
+        code = CODE_TOO_MUCH_WORK if exhausted(&x.budget) else do_item(x, kind, item)
         if code != CODE_OK:
             kv_put_varint(&x.refused, count)
             kv_put_varint(&x.refused, code)
@@ -398,6 +408,7 @@ cdef int exec_request(Exec *x, const Request *q, uint32_t user, bint internal, k
                       kv_buf *outcome) except -1 nogil:
     cdef size_t at = out.n if out != NULL else 0
     cdef int code = CODE_OK
+    x.budget.work = x.budget.largest = 0
     if grants_on(&x.grants) and not internal:
         code = grants_request(&x.grants, x.w.ops, x.w.txn, user, q.kind, q.body)
     code = code or dispatch(x, q.kind, q.body, user, out)

@@ -31,7 +31,14 @@ from functools import partial
 from kvnode._core.applier.fastpath import FastPath
 from kvnode._core.net.unixlink import UnixEndpoint
 from kvnode._core.shared import meters
-from kvnode._core.shared.counters import APPLIED, APPLIER_LIVENESS, GENERATION, LEASES, OTHERS
+from kvnode._core.shared.counters import (
+    APPLIED,
+    APPLIER_LIVENESS,
+    GENERATION,
+    LEASES,
+    OTHERS,
+    STORED_MAX,
+)
 from kvnode.base.clock import random_u64
 from kvnode.base.errors import CorruptionError, DiskError, NewerFormatError
 from kvnode.base.failpoint import hit, points
@@ -50,7 +57,7 @@ from kvnode.server.applier.snapshots import SnapshotCopier
 from kvnode.server.applier.statemap import StateMap
 from kvnode.server.loop import Loop
 from kvnode.server.process import EXIT_FATAL, EXIT_NO_SPACE, Start, set_up_child
-from kvnode.state.quota import ALARM_NOSPACE
+from kvnode.state.quota import ALARM_NOSPACE, stored_max
 from kvnode.storage.diskspace import DiskSpace
 
 log = logging.getLogger("applier")
@@ -71,7 +78,7 @@ class Applier:
     batch_bytes_max = 8 * MIB
 
     def __init__(self, start: Start, loop: Loop, outside: Outside) -> None:
-        config = start.config
+        self.config = config = start.config
         self.member = start.member
         self.loop = loop
         self.outside = outside
@@ -173,12 +180,20 @@ class Applier:
         """Reports progress, which consensus uses to truncate the log and to enforce the quota."""
         self.report_scheduled = False
         self.unreported_bytes = 0
+        self.publish_quota()
         machine, keep_from = self.state.machine, self.opened.checkpointer.index
         if self.defrag.builder is not None:
             keep_from = min(keep_from, self.defrag.builder.keep_from)
         flags = frames.NOSPACE_ACTIVE if (ALARM_NOSPACE, self.member) in machine.alarms else 0
         report = machine.applied_index, machine.used_bytes(), keep_from, machine.state_hash, flags
         self.consensus.send(Frame.APPLIED, frames.Applied(*report).encode())
+
+    def publish_quota(self) -> None:
+        """Tells the gateways how much their proposals may store."""
+        machine, config = self.state.machine, self.config
+        self.counters.set(STORED_MAX, stored_max(
+            machine.stored_bytes, machine.used_bytes(), config.quota_backend_bytes,
+            config.max_request_bytes))
 
     # --- applying -------------------------------------------------------------------------------
 
@@ -330,6 +345,7 @@ class Applier:
         self.loop.add(self.checkpoint_fd, self.poll_checkpoint)
         self.counters.set(APPLIED, self.state.machine.applied_index)
         self.counters.set(GENERATION, self.opened.generation)
+        self.publish_quota()
 
 
 def wait_for_space(space: DiskSpace) -> None:

@@ -124,7 +124,7 @@ class Gateway:
             writers, own, self.compactions, queue, admission,
             member=start.member, incarnation=self.incarnation,
             max_request_bytes=config.max_request_bytes, max_batch_bytes=batch_max,
-            max_txn_ops=config.max_txn_ops,
+            max_txn_ops=config.max_txn_ops, counters=counters,
         )
         self.http2 = http2 = create_http2(config, accounts, admission)
         http2.on_work = self.on_work

@@ -1,0 +1,62 @@
+"""Declarations of budget.pyx. Failures raise (see records.pxd).
+
+The costs are part of the log format. Changing one needs a new FORMAT (base/versions).
+"""
+
+from libc.stdint cimport int64_t, uint64_t
+
+from kvnode._core.bytes.buf cimport kv_slice
+from kvnode._core.codec.etcdpb cimport DeleteReq, PutReq, RangeReq
+from kvnode._core.mvcc.keyindex cimport SHORT_KEY_MAX, IndexIter, meta_live
+from kvnode._core.mvcc.writer cimport Writer
+
+# One unit of work is one step through the index.
+cdef enum:
+    COST_LOOKUP = 16          # finding one key
+    COST_SCAN = 1024          # starting a scan; high because compacted tombstones are not counted
+    COST_READ = 16            # reading a record, besides its bytes
+    COST_WRITE = 32           # writing a record, besides its bytes
+    COST_HISTORY = 256        # finding an older version of a key
+    READ_BYTES_PER_UNIT = 128
+    WRITE_BYTES_PER_UNIT = 32
+    READS_PER_SORTED_VALUE = 32
+    RECORD_OVERHEAD_BYTES = 64
+
+ctypedef struct Budget:
+    uint64_t work_max         # per request; 0: the entry's format has no bounds
+    uint64_t work             # of the current request
+    uint64_t largest          # the work of its most expensive operation
+    uint64_t stored_max       # from the current group; 0: no quota
+    uint64_t stored           # logical bytes put since the last compaction
+
+ctypedef struct PutCost:
+    uint64_t work
+    uint64_t stored           # logical bytes
+
+cdef inline uint64_t start_cost(kv_slice range_end) noexcept nogil:
+    return COST_SCAN if range_end.n else COST_LOOKUP
+
+cdef inline uint64_t read_cost(uint64_t size) noexcept nogil:
+    return COST_READ + size // READ_BYTES_PER_UNIT
+
+cdef inline uint64_t write_cost(uint64_t size) noexcept nogil:
+    return COST_WRITE + size // WRITE_BYTES_PER_UNIT
+
+cdef inline uint64_t step_cost(const IndexIter *it, int64_t compacted) noexcept nogil:
+    """A compacted tombstone is free, because another member may have removed it already."""
+    if not meta_live(&it.meta) and <int64_t>it.meta.mod_main <= compacted:
+        return 0
+    return read_cost(it.key.n) if it.key.n > SHORT_KEY_MAX else 1
+
+cdef inline bint exhausted(const Budget *b) noexcept nogil:
+    return b.work_max != 0 and b.work - b.largest > b.work_max
+
+# Counts the work of one operation. Returns CODE_OK or CODE_TOO_MUCH_WORK.
+cdef int charge_work(Budget *b, uint64_t work) noexcept nogil
+# Counts logical bytes, or returns CODE_NO_SPACE. This must be the last check before the writes.
+cdef int charge_space(Budget *b, uint64_t size) noexcept nogil
+
+# These measure a checked operation against the current state, without executing it.
+cdef int measure_put(Writer *w, const PutReq *r, PutCost *cost) except -1 nogil
+cdef int64_t delete_cost(Writer *w, const DeleteReq *r) except -1 nogil
+cdef int64_t range_cost(Writer *w, const RangeReq *r) except -1 nogil

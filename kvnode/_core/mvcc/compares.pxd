@@ -1,0 +1,31 @@
+"""Declarations of compares.pyx."""
+
+from libc.stdint cimport int64_t, uint64_t
+
+from kvnode._core.bytes.buf cimport kv_buf
+from kvnode._core.codec.etcdpb cimport Compare, RangeReq
+from kvnode._core.storage.store cimport kv_store
+
+# The state that a compare sees.
+ctypedef struct CompareView:
+    const kv_store *ops
+    void *txn
+    uint64_t revision
+    uint64_t floor            # records up to this revision may have been freed
+    int64_t uncounted         # tombstones up to this revision cost no work
+    kv_buf *scratch           # for chunked values
+
+# A compare in progress. It starts as all zeros, and can be reused once it has finished.
+ctypedef struct CompareRun:
+    kv_buf at                 # the key at which the next slice starts; its owner frees it
+    bint any_key
+    bint holds                # the result
+    uint64_t work             # of the last slice (budget.pxd)
+
+# Compares until about `work_max` is spent; 0 = unbounded. Returns REC_OK when run.holds is known,
+# RANGE_MORE if it must be called again, or a failure (records.pxd).
+cdef int compare_step(CompareRun *run, const CompareView *view, const Compare *c,
+                      uint64_t work_max) noexcept nogil
+
+# Checks the revision of a Range inside a Txn, and returns CODE_*. `compacted` is -1 at first.
+cdef int check_range_op(const RangeReq *r, int64_t current, int64_t compacted) noexcept nogil

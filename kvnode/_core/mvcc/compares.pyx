@@ -1,0 +1,124 @@
+"""Evaluates the conditions of a Txn with etcd 3.7's semantics, at once or in slices.
+
+Callers: txnexec.pyx in the applier, and read_only_txn.pyx in a gateway.
+
+A compare must hold for every key in its range. If there is no key, zeros are compared, and a value
+compare fails. Only the union member that matches the target is used. Keys that have changed since
+the view's revision are read from their history, so slicing does not change the result.
+"""
+
+from libc.stdint cimport int32_t, uint32_t
+from libc.string cimport memset
+
+from kvnode._core.bytes.buf cimport kv_buf_clear, kv_put_bytes, kv_slice, kv_slice_cmp
+from kvnode._core.codec.etcdpb cimport (
+    COMPARE_EQUAL, COMPARE_GREATER, COMPARE_LESS, COMPARE_NOT_EQUAL, TARGET_CREATE, TARGET_LEASE,
+    TARGET_MOD, TARGET_VALUE, TARGET_VERSION, UNION_VALUE, KeyValue, decode_kv,
+)
+from kvnode._core.mvcc.budget cimport COST_READ, read_cost, step_cost
+from kvnode._core.mvcc.keyindex cimport (
+    IndexIter, index_at, iter_close, iter_init, iter_next, meta_live,
+)
+from kvnode._core.mvcc.ranges cimport RANGE_MORE
+from kvnode._core.mvcc.records cimport (
+    REC_CORRUPT, REC_NOMEM, REC_NONE, REC_OK, REC_TOMBSTONE, Record, read_record, required,
+)
+from kvnode._core.shared.codes cimport CODE_COMPACTED, CODE_FUTURE_REV, CODE_OK
+
+
+cdef inline bint satisfies(int32_t result, int sign) noexcept nogil:
+    if result == COMPARE_EQUAL:
+        return sign == 0
+    if result == COMPARE_NOT_EQUAL:
+        return sign != 0
+    if result == COMPARE_GREATER:
+        return sign > 0
+    if result == COMPARE_LESS:
+        return sign < 0
+    return 1
+
+
+cdef inline bint holds_for(const Compare *c, const KeyValue *kv) noexcept nogil:
+    cdef int64_t ours = 0, theirs = 0
+    cdef kv_slice value = kv_slice(NULL, 0)
+    if c.target == TARGET_VALUE:
+        if c.union_case == UNION_VALUE:
+            value = c.value
+        return satisfies(c.result, kv_slice_cmp(kv.value, value))
+    if c.target == TARGET_VERSION:
+        ours = kv.version
+    elif c.target == TARGET_CREATE:
+        ours = kv.create_revision
+    elif c.target == TARGET_MOD:
+        ours = kv.mod_revision
+    elif c.target == TARGET_LEASE:
+        ours = kv.lease
+    else:
+        return satisfies(c.result, 0)
+    if c.union_case == c.target + 4:        # UNION_* has the same order as TARGET_*
+        theirs = c.number
+    return satisfies(c.result, (ours > theirs) - (ours < theirs))
+
+
+cdef inline int load_key(const CompareView *view, const IndexIter *it, bint with_value,
+                         KeyValue *kv, uint64_t *work) noexcept nogil:
+    """Reads the iterator's key as the view sees it. Returns REC_NONE if it does not exist there."""
+    cdef uint64_t main
+    cdef uint32_t sub, steps = 0
+    cdef Record rec
+    if it.meta.mod_main <= view.revision and not with_value:
+        kv[0] = KeyValue(it.key, it.meta.create, it.meta.mod_main, it.meta.version,
+                         kv_slice(NULL, 0), it.meta.lease)
+        return REC_OK if meta_live(&it.meta) else REC_NONE
+    cdef int rc = (
+        index_at(view.ops, view.txn, it.key, &it.meta, view.revision, view.floor, &main, &sub,
+                 &steps)
+        or required(read_record(view.ops, view.txn, main, sub, &rec, view.scratch)))
+    work[0] += steps * COST_READ            # 0 in the applier, which sees the latest revision
+    if rc != REC_OK:
+        return rc
+    work[0] += read_cost(rec.kv.n)
+    return REC_CORRUPT if rec.flags & REC_TOMBSTONE or decode_kv(rec.kv.p, rec.kv.n, kv) else REC_OK
+
+
+cdef int compare_step(CompareRun *run, const CompareView *view, const Compare *c,
+                      uint64_t work_max) noexcept nogil:
+    cdef kv_slice start = kv_slice(run.at.p, run.at.n)
+    cdef IndexIter it
+    cdef KeyValue kv
+    cdef int rc = REC_OK
+    if start.n == 0:
+        start = c.key
+        run.any_key = False
+    run.holds = True
+    run.work = 0
+    iter_init(&it, view.ops, view.txn, start, c.range_end)
+    while run.holds and (rc := iter_next(&it)) == REC_OK:
+        if work_max and run.work >= work_max:
+            rc = RANGE_MORE
+            break
+        run.work += step_cost(&it, view.uncounted)
+        rc = load_key(view, &it, c.target == TARGET_VALUE, &kv, &run.work)
+        if rc == REC_OK:
+            run.any_key = True
+            run.holds = holds_for(c, &kv)
+        elif rc != REC_NONE:
+            break
+    kv_buf_clear(&run.at)
+    if rc == RANGE_MORE:
+        kv_put_bytes(&run.at, it.key.p, it.key.n)
+    iter_close(&it)
+    if not run.any_key:
+        memset(&kv, 0, sizeof(KeyValue))
+        run.holds = c.target != TARGET_VALUE and holds_for(c, &kv)
+    if run.at.err:
+        return REC_NOMEM
+    return REC_OK if rc == REC_NONE else rc
+
+
+cdef int check_range_op(const RangeReq *r, int64_t current, int64_t compacted) noexcept nogil:
+    if r.revision > current:
+        return CODE_FUTURE_REV
+    if r.revision != 0 and r.revision < compacted:
+        return CODE_COMPACTED
+    return CODE_OK

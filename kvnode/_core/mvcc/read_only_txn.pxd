@@ -1,0 +1,49 @@
+"""Declarations of read_only_txn.pyx."""
+
+from libc.stdint cimport int64_t, uint64_t
+
+from kvnode._core.bytes.buf cimport kv_arena, kv_buf, kv_slice
+from kvnode._core.codec.etcdpb cimport Op, RespHeader, TxnReq
+from kvnode._core.mvcc.compares cimport CompareRun
+from kvnode._core.mvcc.ranges cimport RangeReader, RangeState
+
+# An operation of a chosen branch, or the whole Txn. The parts form a list in response order.
+cdef struct TxnPart:
+    Op op
+    TxnPart *next
+    TxnPart *parent
+    bint last                 # of its branch
+    bint succeeded            # for a Txn
+    uint64_t size             # of its response, in bytes
+    int64_t keys              # for a Range: what the first pass found
+    int64_t count
+    bint more
+
+# It starts as all zeros. It points into itself, so it must not be copied.
+ctypedef struct ReadOnlyTxn:
+    kv_arena arena            # the decoded request and the parts
+    TxnReq request
+    RespHeader head           # has the revision that the Txn reads
+    int64_t compacted         # at the start
+    int64_t lowest            # the lowest revision that it may read
+    TxnPart whole
+    TxnPart *part             # the current one
+    size_t compares_done      # of the current part
+    CompareRun compare
+    RangeState range
+    bint in_range             # `range` belongs to the current part
+    bint measured             # the first pass is over, so whole.size is known
+    size_t sort_bytes_max     # for a sorted Range; set it before each slice
+    uint64_t work             # of the last slice
+    int code                  # the CODE_* that refuses the Txn
+
+# Starts a valid Txn without writes at the reader's revision. `body` must outlive it. Returns REC_*.
+cdef int read_txn_init(ReadOnlyTxn *t, RangeReader reader, kv_slice body,
+                       const RespHeader *head) noexcept nogil
+# Runs one slice of the current pass, with the budgets and results of range_step. REC_OK ends the
+# pass. After the first pass, check t.code. The second appends the TxnResponse to `out`.
+cdef int read_txn_step(ReadOnlyTxn *t, RangeReader reader, uint64_t work_max, size_t bytes_max,
+                       kv_buf *out) noexcept nogil
+# Returns the memory of the decoded request and the parts.
+cdef size_t read_txn_bytes(const ReadOnlyTxn *t) noexcept nogil
+cdef void read_txn_free(ReadOnlyTxn *t) noexcept nogil

@@ -1,0 +1,123 @@
+"""The work of a request and the bytes that it stores are bounded, equally on every member."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+import pytest
+
+from kvnode._core.state.machine import Machine
+from kvnode.base.codes import Code, Kind
+from kvnode.base.versions import FORMAT_OF_BOUNDS
+from kvnode.proto.kvnodepb_pb2 import BatchResponse
+from tests.ext.memstore import MemStore
+from tests.oracle.requests import (
+    Compact,
+    Compare,
+    Delete,
+    Group,
+    LeaseGrant,
+    LeaseRevoke,
+    Put,
+    PutBatch,
+    Range,
+    Request,
+    Txn,
+    decode_results,
+)
+from tests.support.statemachine import LogMaker, Pair, encode_entry
+
+KEYS, WORK_MAX, LEASE = 6000, 5000, 7
+ALL_KEYS = Compare(b"a/", target=0, result=3, number=9, end=b"a0")
+MARK = Put(b"mark")
+
+
+def run(machine: Machine, request: Request, stored_max: int = 0,
+        format: int = FORMAT_OF_BOUNDS) -> tuple[int, bytes]:
+    group = Group([request], stored_max=stored_max)
+    ((_, data),) = machine.apply(encode_entry(machine.applied_index + 1, 1, [group], format))
+    code, _, body = decode_results(data)[0].results[0]
+    return code, body
+
+
+@pytest.fixture
+def machine() -> Machine:
+    made = Machine(MemStore(), 1, 1, work_max=WORK_MAX)
+    run(made, LeaseGrant(LEASE, 60))
+    puts = (*(Put(b"a/%04d" % n, lease=LEASE) for n in range(KEYS)), Put(b"big", bytes(100_000)))
+    run(made, PutBatch(puts), format=1)
+    return made
+
+
+@pytest.mark.parametrize("txn", [
+    Txn((ALL_KEYS,) * 2, (MARK,)),
+    Txn((), (MARK, Txn((ALL_KEYS,)), Txn((ALL_KEYS,)))),
+    Txn((), (MARK, *[Range(b"a/", b"a0", count_only=True)] * 2)),
+    Txn((), (MARK, *[Range(b"a/", b"a/0100", revision=1)] * 2)),
+    Txn((), (Delete(b"a/", b"a0"),) * 2),
+    Txn((Compare(b"big", target=3, result=3),) * 10, (MARK,)),
+    Txn((), (MARK, *[Range(b"big")] * 10)),
+    Txn((), (Put(b"new", bytes(100_000)), *[Range(b"new")] * 10)),
+], ids=["compares", "nested", "counts", "history", "deletes", "values", "gets", "own put"])
+def test_too_much_work_is_refused_without_effect(machine: Machine, txn: Txn) -> None:
+    before = machine.revision, machine.state_hash, machine.stored_bytes
+    assert run(machine, txn)[0] == Code.TOO_MUCH_WORK
+    assert (machine.revision, machine.state_hash, machine.stored_bytes) == before
+    assert run(machine, txn, format=FORMAT_OF_BOUNDS - 1)[0] == Code.OK, "old logs must replay"
+
+
+@pytest.mark.parametrize("large", [
+    Delete(b"\0", b"\0", prev_kv=True),
+    Txn((), (MARK, Delete(b"a/", b"a0"))),
+    Txn((ALL_KEYS,), (MARK,)),
+    LeaseRevoke(LEASE),
+])
+def test_one_operation_may_cover_all_keys(machine: Machine, large: Request) -> None:
+    before = machine.revision
+    assert run(machine, large)[0] == Code.OK
+    assert machine.revision == before + 1
+
+
+def test_a_batch_refuses_its_remaining_items(machine: Machine) -> None:
+    heavy, light = Txn((ALL_KEYS,), (MARK,)), Txn((), (MARK,))
+    batch = PutBatch((heavy, light, heavy, light), Kind.TXN_BATCH)
+    response = BatchResponse.FromString(run(machine, batch)[1])
+    assert response.applied == 2
+    assert [(r.index, r.code) for r in response.refused] == [
+        (2, Code.TOO_MUCH_WORK), (3, Code.TOO_MUCH_WORK)]
+
+
+def test_deleted_keys_count_until_they_are_compacted(machine: Machine) -> None:
+    txn = Txn((ALL_KEYS,) * 2, (MARK,))
+    run(machine, Delete(b"a/", b"a0"))
+    assert run(machine, txn)[0] == Code.TOO_MUCH_WORK
+    run(machine, Compact(machine.revision))
+    assert run(machine, txn)[0] == Code.OK
+
+
+def test_the_quota_holds_across_entries_and_spares_deletes(machine: Machine) -> None:
+    copy = Put(b"big", ignore_value=True)
+    requests = copy, Txn((), (copy,)), copy, Txn((), (copy,))
+    assert [run(machine, request, 250_000)[0] for request in requests] == [
+        Code.OK, Code.OK, Code.NO_SPACE, Code.NO_SPACE]
+    assert run(machine, Txn((), (Delete(b"big"),)), 1)[0] == Code.OK
+
+
+@pytest.mark.parametrize("work_max", [60, 150, 400, 1150, 1400, 2500])
+def test_verdicts_do_not_depend_on_freeing_or_replay(work_max: int) -> None:
+    pair, maker = Pair(MemStore(), work_max=work_max), LogMaker(work_max)
+    budget = pair.model.mvcc.budget
+    exhausted: Counter[bool] = Counter()
+    for _ in range(500):
+        room = maker.random.choice([1, 300, 10**6, 10**6])
+        request = maker.txn() if maker.flip(0.4) else maker.request()
+        if request.kind in (Kind.ALARM, Kind.QUARANTINE):
+            continue
+        pair.apply([[Group([request], stored_max=budget.stored + room)]])
+        exhausted[budget.exhausted] += 1
+        maker.saw(pair.machine)
+        if maker.flip(0.1):
+            pair.machine.free_some(maker.random.randint(1, 30))
+            pair.open()
+    assert exhausted[True] and exhausted[False]
+    pair.crash(MemStore(), maker.random)
