@@ -50,6 +50,7 @@ WATCH_SLICE_WORK = 10_000                   # about 1 ms of the watch hub, in un
 WATCH_SLICE_BYTES = 256 * KIB               # events per slice; the current revision is completed
 SNAPSHOT_CHUNK_BYTES = 512 * KIB            # one chunk of a snapshot sent between members
 SNAPSHOT_CHUNKS_MAX = 16                    # unacknowledged chunks per transfer
+MEMBERS_MAX = 64                            # each takes 4 of libzmq's 1,023 sockets
 LEARNERS_JOINING_MAX = 16                   # learners awaiting automatic promotion
 RESTORED_COUNTER_MAX = 1 << 62              # a revision, index or term needs room to grow
 SNAPSHOT_FILES_MAX = 2                      # kept for lagging members

@@ -21,6 +21,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from kvnode.base.errors import CallerError, CorruptionError
+from kvnode.base.limits import MEMBERS_MAX
 from kvnode.etcdfile.buckets import decode_member, read_heads, read_members
 from kvnode.etcdfile.source import Source
 from kvnode.etcdfile.wal import Entry, read_log, split
@@ -91,6 +92,8 @@ class EtcdMember:
                     f"{self.path}: log entry {entry.position} is a membership change that kvnode "
                     "does not support; start etcd once more, stop it, and try again"
                 )
+        if len(members) > MEMBERS_MAX:
+            raise CallerError(f"{self.path} has {len(members)} members; the limit is {MEMBERS_MAX}")
         if removed & members.keys():
             raise CorruptionError("a member is listed both as present and as removed", self.path)
         return MemberTable.of(members.values())._replace(removed=frozenset(removed))

@@ -32,6 +32,7 @@ from typing import Any
 from cryptography import x509
 
 from kvnode._core.net.tlsrelay import CLOSED, Report, TlsRelay
+from kvnode._core.shared import connection_errors
 from kvnode.base.peercert import Certificate, is_for
 from kvnode.base.ports import Address
 from kvnode.base.tlsoptions import TlsOptions
@@ -148,7 +149,8 @@ class TlsLinks:
         if why:
             now = self.loop.time()
             if (host, why) != self.refused or now > self.log_again_at:     # peers keep retrying
-                log.warning("a peer was refused: %s", why, extra={"fields": {"remote-addr": host}})
+                connection_errors.log.warning(
+                    "a peer was refused: %s", why, extra={"fields": {"remote-addr": host}})
                 self.refused, self.log_again_at = (host, why), now + LOG_AGAIN_SECONDS
             self.relay.drop(report.link)
             return
@@ -207,10 +209,20 @@ class TlsLinks:
     # --- connections to members -----------------------------------------------------------------
 
     async def _serve(self, listener: socket.socket, address: Address) -> None:
-        with listener:
-            while True:
-                local, _ = await self.loop.sock_accept(listener)
+        """Accepts until it is cancelled. `sock_accept` fails if a connection arrives just then."""
+
+        def accept() -> None:
+            with contextlib.suppress(OSError):
+                local, _ = listener.accept()
+                local.setblocking(False)
                 self._start(self._dial(local, address))
+
+        with listener:
+            self.loop.add_reader(listener, accept)
+            try:
+                await self.loop.create_future()
+            finally:
+                self.loop.remove_reader(listener)
 
     async def _dial(self, local: socket.socket, address: Address) -> None:
         """Connects one of libzmq's sockets to a member, and logs a failure."""

@@ -18,7 +18,7 @@ from kvnode.raft.configuration import (
     encode_change,
     first_change,
 )
-from kvnode.raft.errors import NotLeaderError, OverloadedError, TransferringError
+from kvnode.raft.errors import MessageError, NotLeaderError, OverloadedError, TransferringError
 from kvnode.raft.state import Raft
 from kvnode.raft.types import NO_MEMBER, Entry, Message, Role, Snapshot
 
@@ -245,6 +245,8 @@ class Node(Raft):
         kind = message.type
         if message.term == 0:       # only requests to the leader are valid in any term
             return kind in (types.PROPOSE, types.READ_INDEX, types.TRANSFER_LEADER)
+        if message.term >> 63:      # it would be stored, and overflow in a later election
+            raise MessageError(f"term {message.term} is too large")
         if message.term > self.term:
             transfer = message.context == types.CONTEXT_TRANSFER
             if kind in _VOTE_REQUESTS and not transfer and self.in_lease():

@@ -26,7 +26,8 @@ def bad_frames(to: int) -> Iterator[tuple[int, bytes]]:
     for op, member, table in [(MemberOp.ADD, 5, b""), (MemberOp.ADD, 0, row), (99, to, row),
                               (MemberOp.PUBLISH, to, row), (MemberOp.DOWNGRADE, to, row)]:
         yield PeerFrame.MEMBER_REQUEST, ChangeMember(1, op, member, table).encode()
-    yield PeerFrame.MESSAGE, encode_message(Message(HEARTBEAT, to, SENDER, 0))
+    for term in (0, 2**64 - 1):
+        yield PeerFrame.MESSAGE, encode_message(Message(HEARTBEAT, to, SENDER, term))
     for batch in (b"x", build_batch([], 255)):
         entries = (Entry(0, 0, 0, batch),) * 2
         yield PeerFrame.MESSAGE, encode_message(Message(PROPOSE, to, SENDER, 0, entries=entries))

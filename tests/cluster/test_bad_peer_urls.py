@@ -9,6 +9,7 @@ import pytest
 
 from kvnode.base.codes import Code
 from kvnode.base.errors import RequestError
+from kvnode.base.limits import MEMBERS_MAX
 from kvnode.client.client import Client
 from tests.support.cluster import Cluster, serving
 from tests.support.hostile import MALFORMED_URLS, PEER_URLS
@@ -60,3 +61,12 @@ def test_a_name_lookup_that_hangs_delays_no_other_member(tmp_path: Path) -> None
         for node in cluster.nodes:
             node.wait_line("the lookup hangs")
         client.put(b"k", b"v")
+
+
+def test_members_cannot_use_up_the_sockets(tmp_path: Path) -> None:
+    cluster = Cluster(tmp_path, 1, "--max-learners=1000")
+    with serving(cluster), Client(cluster.endpoints, timeout=30) as client:
+        with pytest.raises(RequestError, match="too many learner"):
+            for number in range(1000):
+                client.member_add([f"unix:///none/{number}"], learner=True)
+        assert len(client.member_list().members) == MEMBERS_MAX

@@ -32,7 +32,7 @@ from kvnode.base import versions
 from kvnode.base.codes import Code
 from kvnode.base.errors import ConfigError, NewerFormatError, PeerError
 from kvnode.base.ids import MemberID
-from kvnode.base.limits import LEARNERS_JOINING_MAX
+from kvnode.base.limits import LEARNERS_JOINING_MAX, MEMBERS_MAX
 from kvnode.base.ports import reachable_zmq_urls
 from kvnode.net.frames import ChangeMember, Frame, MemberChanged, Members
 from kvnode.net.link import Endpoint, Peer
@@ -331,6 +331,8 @@ class Membership:
             return Code.MEMBER_EXIST
         if table.holder_of(row.peer_urls) is not None:
             return Code.PEER_URL_EXIST
+        if len(table.members) >= MEMBERS_MAX:
+            return Code.TOO_MANY_LEARNERS
         auto_promote = not row.learner and config.auto_promote
         learners = [m for m in table.members.values() if m.learner and m.promote == auto_promote]
         limit = LEARNERS_JOINING_MAX if auto_promote else config.max_learners
