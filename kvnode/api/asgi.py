@@ -1,4 +1,7 @@
-"""ASGI types, and the request and response helpers that all HTTP endpoints share."""
+"""ASGI types, and the request and response helpers that all HTTP endpoints share.
+
+Each scope has a "holder": the `Holder` that is charged for the memory of the request.
+"""
 
 from __future__ import annotations
 
@@ -53,6 +56,11 @@ def http_scope(scheme: str, method: str, target: bytes, headers: Headers, user: 
         "type": "http", "scheme": scheme, "method": method, "headers": headers, "common_name": user,
         "path": unquote(path.decode("latin-1")) or "/", "query_string": query,
     }
+
+
+def request_cost(target: bytes, headers: Headers) -> int:
+    """Estimate the memory that a request's task and parsed headers take, in bytes."""
+    return 8192 + 3 * len(target) + sum(256 + 3 * len(name + value) for name, value in headers)
 
 
 def header(scope: Scope, name: bytes) -> str:

@@ -25,16 +25,27 @@ from typing import Any
 
 import h11
 
+from kvnode._core.gateway.accounts import Holder
 from kvnode._core.shared import connection_errors, meters
-from kvnode.api.asgi import App, Message, Receive, Scope, Send, http_scope, text_response
+from kvnode.api.asgi import (
+    App,
+    Message,
+    Receive,
+    Scope,
+    Send,
+    http_scope,
+    request_cost,
+    text_response,
+)
 from kvnode.api.calls import spawn
 from kvnode.api.jsongateway import body_bytes_max, body_too_large
+from kvnode.api.site import Site
 from kvnode.base import limits
-from kvnode.base.config import Config
 from kvnode.base.peercert import named_user
 
 log = logging.getLogger("gateway")
 
+_BLANK_LINE = re.compile(rb"\n\r?\n")
 _ORIGIN = re.compile(rb"https?://[^/?]*", re.IGNORECASE)
 """The start of an absolute request target, as clients send it to a proxy."""
 
@@ -46,15 +57,19 @@ class Connection(asyncio.Protocol):
     """A connection that has already been established. It is in `connections` while it is open."""
 
     def __init__(
-        self, transport: asyncio.Transport, app: App, config: Config, connections: set[Any]
+        self, transport: asyncio.Transport, app: App, site: Site, connections: set[Any]
     ) -> None:
         self.loop = asyncio.get_running_loop()
         self.transport = transport
         self.app = app
         self.connections = connections
-        self.body_bytes_max = body_bytes_max(config)
+        self.body_bytes_max = body_bytes_max(site.config)
         self.scheme = "https" if transport.get_extra_info("sslcontext") else "http"
-        self.user = named_user(config.client_cert_auth, transport.get_extra_info("peercert"))
+        self.user = named_user(site.config.client_cert_auth, transport.get_extra_info("peercert"))
+        cost = limits.CONNECTION_BYTES if self.scheme == "http" else limits.TLS_CONNECTION_BYTES
+        self.holder = Holder(site.accounts, transport.abort, cost)
+        self.buffered = 0
+        """The bytes that have arrived since the application last took any."""
         self.reader = h11.Connection(h11.SERVER, limits.HTTP_HEADER_BYTES_MAX)
         """Each request gets a new parser."""
         self.exchange: Exchange | None = None
@@ -87,6 +102,7 @@ class Connection(asyncio.Protocol):
     def connection_lost(self, error: Exception | None) -> None:
         self.ended = True
         self.connections.discard(self)
+        self.holder.close()
         self._set_timer()
         self.resume_writing()
         if self.exchange is not None:
@@ -95,13 +111,27 @@ class Connection(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         if self.ended:
             return
+        self.charge(self.buffered + len(data))
+        self.holder.accounts.check()
+        if self.holder.over_limit:
+            self.transport.abort()
+            return
         self._feed(data)
         if self.exchange is not None and self.exchange.complete:
-            self.pipelined += len(data)
-            if self.pipelined > limits.HTTP_AHEAD_BYTES_MAX:
-                self.transport.pause_reading()
+            self._count_pipelined(len(data))
             return
         self._read()
+
+    def _count_pipelined(self, size: int) -> None:
+        self.pipelined += size
+        if self.pipelined > limits.HTTP_AHEAD_BYTES_MAX:
+            self.transport.pause_reading()
+
+    def charge(self, buffered: int) -> None:
+        """Charge the client for its buffered input and output."""
+        self.buffered = buffered
+        if not self.ended:
+            self.holder.set_buffered(buffered + self.transport.get_write_buffer_size())
 
     def eof_received(self) -> bool:
         """The client has disconnected or half-closed. A stream ends, but any other request still
@@ -118,10 +148,12 @@ class Connection(asyncio.Protocol):
         return self.scheme == "http"
 
     def pause_writing(self) -> None:
+        self.charge(self.buffered)
         self.writable.clear()
         self.stall_timer = self.loop.call_later(limits.HTTP_STALL_SECONDS, self.transport.abort)
 
     def resume_writing(self) -> None:
+        self.charge(self.buffered)
         self.writable.set()
         if self.stall_timer is not None:
             self.stall_timer.cancel()
@@ -138,6 +170,8 @@ class Connection(asyncio.Protocol):
                     return
                 continue
             try:
+                if exchange is None:
+                    self._count_header_lines()
                 event = self.reader.next_event()
                 if isinstance(event, h11.Request):
                     self._on_request(event)
@@ -153,6 +187,8 @@ class Connection(asyncio.Protocol):
             elif isinstance(event, h11.EndOfMessage):
                 assert exchange is not None
                 exchange.complete = True
+                if not exchange.responded:
+                    self._count_pipelined(len(self.reader.trailing_data[0]))
                 exchange.changed.set()
             else:
                 if exchange is None and not self.in_headers and self.reader.trailing_data[0]:
@@ -160,11 +196,18 @@ class Connection(asyncio.Protocol):
                     self._set_timer(limits.HTTP_HEADER_SECONDS, lambda: self.refuse(408))
                 return
 
+    def _count_header_lines(self) -> None:
+        """Refuse too many before they are parsed, because each takes hundreds of bytes then."""
+        head = _BLANK_LINE.split(self.reader.trailing_data[0], 1)[0]
+        if head.count(b"\n") > limits.HTTP_HEADER_LINES_MAX:
+            raise h11.RemoteProtocolError("too many headers", 431)
+
     def _next(self) -> bool:
         """Prepare for the next request. Return whether there is more input to parse."""
         self.exchange = None
         pipelined, _ = self.reader.trailing_data
         self.reader = h11.Connection(h11.SERVER, limits.HTTP_HEADER_BYTES_MAX)
+        self.charge(len(pipelined))
         self._feed(pipelined)
         if self.eof:
             self.reader.receive_data(b"")
@@ -218,8 +261,9 @@ class Connection(asyncio.Protocol):
         keep_alive = b"keep-alive" in connection if http10 else b"close" not in connection
         expects = self.reader.they_are_waiting_for_100_continue and (length > 0 or chunked)
         scope = http_scope(self.scheme, request.method.decode(), target, headers, self.user)
+        scope["holder"] = self.holder
         self.exchange = Exchange(self, scope, http10, keep_alive, expects)
-        spawn(self.exchange.run(app))
+        spawn(self.exchange.run(app, request_cost(target, headers)))
 
     async def _become_websocket(self, request: h11.Request) -> None:
         """Load the WebSocket protocol, and hand the transport over to it."""
@@ -237,10 +281,12 @@ class Connection(asyncio.Protocol):
         """Start the WebSocket protocol. It parses the headers again, and resumes reading."""
 
         async def app(scope: Scope, receive: Receive, send: Send) -> None:
-            await self.app({**scope, "common_name": self.user}, receive, send)
+            scope.update(common_name=self.user, holder=self.holder)
+            await self.app(scope, receive, send)
 
         self.connections.discard(self)
-        protocol = module.WebSocket(app, self.body_bytes_max, self.connections)
+        self.holder.add(2 * request_cost(request.target, request.headers))
+        protocol = module.WebSocket(app, self.body_bytes_max, self.connections, self.holder)
         protocol.connection_made(self.transport)
         self.transport.set_protocol(protocol)
         lines = [b"GET %s HTTP/1.1" % request.target, b"upgrade: websocket"]
@@ -329,11 +375,13 @@ class Exchange:
         self.disconnected = True
         self.changed.set()
 
-    async def run(self, app: App) -> None:
+    async def run(self, app: App, cost: int) -> None:
+        self.connection.holder.add(cost)
         try:
             await app(self.scope, self.receive, self.send)
         except Exception as error:
             connection_errors.report(error)
+        self.connection.holder.add(-cost)
         if not self.responded and not self.disconnected:
             self.connection.refuse(499 if self.connection.eof else 500)
 
@@ -347,6 +395,7 @@ class Exchange:
             if self.body or (self.complete and not self.body_delivered):
                 self.body_delivered = self.complete
                 body, self.body = bytes(self.body), bytearray()
+                connection.charge(connection.pipelined)
                 if connection.pipelined <= limits.HTTP_AHEAD_BYTES_MAX:
                     connection.transport.resume_reading()
                 return {"type": "http.request", "body": body, "more_body": not self.complete}

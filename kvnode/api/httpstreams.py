@@ -11,9 +11,10 @@ from __future__ import annotations
 
 import asyncio
 
+from kvnode._core.gateway.accounts import Accounts, Holder
 from kvnode._core.http2.webcalls import WebCall
 from kvnode._core.shared import connection_errors, meters
-from kvnode.api.asgi import App, Message, http_scope, text_response
+from kvnode.api.asgi import App, Message, http_scope, request_cost, text_response
 from kvnode.base.limits import HTTP_STALL_SECONDS
 
 
@@ -28,6 +29,10 @@ class Exchange:
         self.head: Message | None = None
         self.started = False
         self.responded = False
+
+    def abort(self) -> None:
+        self.call.abort()
+        self.changed.set()
 
     async def receive(self) -> Message:
         """Return the next chunk of the body. After the last, wait until the exchange is over."""
@@ -68,11 +73,13 @@ class Exchange:
                 call.abort()
 
 
-async def serve(call: WebCall, app: App) -> None:
+async def serve(call: WebCall, app: App, accounts: Accounts) -> None:
     """Respond to one request. It arrived over TLS, because plain HTTP/2 serves only gRPC."""
     meters.add(meters.SLOT["http_requests"])
     exchange = Exchange(call)
     scope = http_scope("https", call.method, call.target, call.headers, call.name.decode())
+    scope["holder"] = holder = Holder(accounts, exchange.abort)
+    holder.add(request_cost(call.target, call.headers))
     try:
         await app(scope, exchange.receive, exchange.send)
     except Exception as error:
@@ -81,4 +88,5 @@ async def serve(call: WebCall, app: App) -> None:
             response = text_response(500, "Internal Server Error")
             await response(scope, exchange.receive, exchange.send)
     finally:
+        holder.close()
         call.abort()

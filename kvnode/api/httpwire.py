@@ -65,7 +65,7 @@ class HttpServer:
             if self.closing or (app := loaded.result()) is None:
                 transport.abort()
             elif not transport.is_closing():
-                connection = self.protocol(transport, app, self.site.config, self.connections)
+                connection = self.protocol(transport, app, self.site, self.connections)
                 transport.resume_reading()
                 transport.set_protocol(connection)
                 connection.data_received(first)
@@ -76,7 +76,7 @@ class HttpServer:
     async def serve_http2(self, call: WebCall) -> None:
         """Respond to a request that arrived over HTTP/2."""
         if app := await self.app:
-            await httpstreams.serve(call, app)
+            await httpstreams.serve(call, app, self.site.accounts)
         else:
             call.abort()
 

@@ -20,6 +20,7 @@ Invariants:
   4. Responses are encoded in chunks and large bodies are parsed in a thread, so neither blocks the
      loop.
   5. A stream is cancelled when its client disconnects.
+  6. Bodies and responses are charged to the client. A large body waits while memory is short.
 """
 
 from __future__ import annotations
@@ -27,10 +28,12 @@ from __future__ import annotations
 import asyncio
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import closing, suppress
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager, suppress
 
 from google.protobuf.message import Message
 
+from kvnode._core.gateway.accounts import Holder
 from kvnode._core.shared.connection_errors import log
 from kvnode.api import asgi, jsonmap
 from kvnode.api.asgi import JSON, DisconnectedError, Receive, Response, Scope, Send
@@ -47,6 +50,9 @@ THREAD_BYTES = 64 * limits.KIB
 
 SMALL_LIMIT = 10
 """A Range that is limited to this many keys is not streamed."""
+
+_PARSER = ThreadPoolExecutor(1, "json")
+"""One thread, because a body takes many times its size while it is parsed."""
 
 _GROUPS = (
     ("kv", "etcdserverpb.KV", ""),
@@ -132,13 +138,34 @@ def metadata_of(scope: Scope) -> tuple[dict[str, str], float | None]:
     return metadata, timeout
 
 
-async def parse(kind: type[Message], body: bytes) -> bytes:
-    """Convert a JSON body to an encoded message. Raises JsonError."""
+async def parse(kind: type[Message], body: bytes | bytearray) -> bytes:
+    """Convert a JSON body to an encoded message. Raises Refused."""
 
     def convert() -> bytes:
-        return jsonmap.decode(kind, body).SerializeToString()
+        if sum(map(body.count, b",[{")) > limits.HTTP_VALUES_MAX:
+            raise Refused(Grpc.RESOURCE_EXHAUSTED, "the body has too many values")
+        return jsonmap.decode(kind, bytes(body)).SerializeToString()
 
-    return await asyncio.to_thread(convert) if len(body) > THREAD_BYTES else convert()
+    if len(body) <= THREAD_BYTES:
+        return convert()
+    return await asyncio.get_running_loop().run_in_executor(_PARSER, convert)
+
+
+@contextmanager
+def holding(holder: Holder, size: int) -> Iterator[None]:
+    """Charge `size` bytes while the context is open."""
+    holder.add(size)
+    try:
+        yield
+    finally:
+        holder.add(-size)
+
+
+async def wait_for_turn(holder: Holder) -> None:
+    """Wait until the client may go on with a large request."""
+    resumed = asyncio.Event()
+    if holder.must_wait(resumed.set):
+        await resumed.wait()
 
 
 async def parse_stream(kind: type[Message], receive: Receive) -> AsyncIterator[bytes]:
@@ -175,8 +202,6 @@ class JsonGateway:
     def __init__(self, site: Site) -> None:
         self.site = site
         self.bytes_max = body_bytes_max(site.config)
-        self.held = 0
-        """The total size of the bodies of all unary calls in progress."""
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         rpc = RPCS.get(PATHS.get(scope["path"], ""))
@@ -206,22 +231,26 @@ class JsonGateway:
 
     async def read_and_serve(self, call: JsonCall) -> None:
         """Read a unary call's body within the size and time limits, then serve the call."""
-        body = bytearray()
+        holder, body, size = call.holder, bytearray(), 0
         try:
             async with asyncio.timeout(limits.HTTP_BODY_SECONDS):
                 async for chunk in asgi.body_chunks(call.receive):
                     body += chunk
-                    self.held += len(chunk)
-                    if len(body) > self.bytes_max:
+                    size += len(chunk)
+                    holder.add(len(chunk))
+                    if size > self.bytes_max:
                         raise body_too_large(self.bytes_max)
-                    if self.held > limits.HTTP_BODIES_BYTES_MAX:
-                        raise BodyError(503, "too many bodies are being received: try again later")
+                    if size > limits.HTTP_AHEAD_BYTES_MAX:
+                        await wait_for_turn(holder)
         except TimeoutError:
             raise BodyError(408, "the body did not arrive in time") from None
         else:
-            await call.serve_unary(await parse(call.rpc.request, bytes(body)))
+            request = await parse(call.rpc.request, body)
+            body.clear()
+            await call.serve_unary(request)
         finally:
-            self.held -= len(body)
+            holder.add(-size)
+            holder.message_done()
 
 
 class JsonCall:
@@ -231,6 +260,7 @@ class JsonCall:
         self.site = site
         self.rpc = rpc
         self.scope = scope
+        self.holder: Holder = scope["holder"]
         self.receive = receive
         self.send = send
         self.metadata, self.timeout = metadata_of(scope)
@@ -271,7 +301,7 @@ class JsonCall:
             await self.serve_large_range(request)
             return
         raw = await self.invoke(request)
-        with self.site.holding(len(raw)):
+        with holding(self.holder, 2 * len(raw)):
             await self.respond(self.rpc.response.FromString(raw))
 
     async def serve_large_range(self, request: bytes) -> None:
@@ -337,7 +367,11 @@ class JsonCall:
                 await self.relay(parse_stream(rpc.request, self.receive), on_response)
             else:
                 request = await parse(rpc.request, await anext(asgi.body_chunks(self.receive)))
-                await on_response(await self.invoke(request))
+                raw = await self.invoke(request)
+                if len(raw) > self.holder.accounts.one_max // 4:    # one message, in six copies
+                    raise Refused(Grpc.RESOURCE_EXHAUSTED, "the response is too large for a "
+                                  "WebSocket: use POST, or set a limit")
+                await on_response(raw)
         except Refused as refused:
             await emit("error", refusal_json(refused))
         await self.send({"type": "websocket.close", "code": 1000})
@@ -353,7 +387,8 @@ class JsonCall:
             with closing(call):
                 async with asyncio.timeout(self.timeout):
                     while (raw := await call.receive()) is not None:
-                        await on_response(raw)
+                        with holding(self.holder, 2 * len(raw) + call.queued):
+                            await on_response(raw)
             if reader.done():
                 reader.result()
         except TimeoutError:

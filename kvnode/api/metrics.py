@@ -335,7 +335,7 @@ def _gateways(out: Section) -> None:
     gauge("kvnode_grpc_connections", "Open HTTP/2 connections.", "grpc_connections")
     counter("kvnode_http_requests_total", "HTTP requests other than gRPC calls.", "http_requests")
     counter("kvnode_clients_ended_total",
-            "Clients disconnected for sending without reading their responses.", "clients_ended")
+            "Clients disconnected for holding too much memory or ignoring errors.", "clients_ended")
     counter("kvnode_logins_refused_total",
             "Logins refused for a wrong user name or password.", "logins_refused")
     counter("kvnode_connection_errors_total",

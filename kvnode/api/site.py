@@ -9,9 +9,10 @@ import asyncio
 import math
 from collections import deque
 from collections.abc import Callable
-from contextlib import AbstractContextManager, closing
+from contextlib import closing
 from typing import Protocol
 
+from kvnode._core.gateway.accounts import Accounts
 from kvnode._core.http2.pycalls import LocalCall
 from kvnode.api.errors import Refused
 from kvnode.api.node import Done, Facts
@@ -35,6 +36,7 @@ class Site(Caller, Protocol):
     """A gateway process, as the HTTP pages see it."""
 
     config: Config
+    accounts: Accounts
     command: list[str]
     """The node's command line."""
     member_id: int
@@ -46,9 +48,6 @@ class Site(Caller, Protocol):
 
     def read(self, body: bytes, done: Done) -> None:
         """Execute an internal RangeRequest, which no metric counts."""
-
-    def holding(self, size: int) -> AbstractContextManager[None]:
-        """Count `size` bytes against the clients' memory limit while the context is open."""
 
     async def metrics(self) -> bytes:
         """Return the body of /metrics."""

@@ -191,6 +191,8 @@ class Limit(IntEnum):
     HELLO_MS = 5_000
     SILENT_MS = 60_000
     CREDIT_BYTES = 64 << 20
+    HELLO_BYTES = 16 << 10
+    PING_BYTES = 1024
 
 
 LIMITS = {
@@ -199,6 +201,8 @@ LIMITS = {
     Limit.HELLO_MS: "a connection is closed if no HELLO arrives within this time",
     Limit.SILENT_MS: "a connection is closed after this much silence, unless a response is due",
     Limit.CREDIT_BYTES: "the value of credit_bytes in HelloOk",
+    Limit.HELLO_BYTES: "most that a client may send before HELLO_OK, and the largest HELLO",
+    Limit.PING_BYTES: "largest body of a PING",
 }
 
 _FORMATS = {"u8": "B", "u16": "H", "u32": "I", "u64": "Q", "4s": "4s"}

@@ -40,7 +40,7 @@ from tests.support.hoarder import (
 from tests.support.node import Node
 
 ATTACKS = {**GRPC, **HTTP1, **NATIVE}
-ONE, ALL = 32 * MIB, 64 * MIB
+ONE, ALL = 32 * MIB, 128 * MIB
 
 
 def fill(node: Node, count: int) -> None:
@@ -95,9 +95,9 @@ def test_no_attack_fills_the_memory(small: Node) -> None:
     with Client(small.endpoint, timeout=10) as client:
         client.put(b"honest", b"x")
         assert client.get(b"honest") is not None
-    # Without limits the peak exceeds 1 GB. The limits do not cover free lists or the code that
-    # HTTP/1.1 imports.
-    assert peak < 8 * ALL
+    # Without limits the peak exceeds 1 GB. It includes consensus and the applier, which the
+    # limits do not cover.
+    assert peak < 4 * ALL
     for hoarder in hoarders.values():
         hoarder.close()
 

@@ -7,6 +7,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
+import zmq
 
 from kvnode.base.codes import Kind
 from kvnode.net import native
@@ -54,3 +55,11 @@ def test_announcing_the_next_routing_id_ends_no_process(fresh: Node) -> None:
         for announced in (FIRST_ID.to_bytes(5, "big"), b"", b"twice", b"twice"):
             stack.enter_context(Raw(fresh.zmq_port, routing_id=announced)).hello()
     assert fresh.process_ids() == before
+
+
+def test_a_req_socket_is_told_to_use_a_dealer(fresh: Node) -> None:
+    with zmq.Context() as context, context.socket(zmq.REQ) as sock:
+        sock.rcvtimeo, sock.linger = 60_000, 0
+        sock.connect(fresh.endpoint)
+        sock.send(b"hello")
+        assert "use a DEALER socket" in native.decode_error(sock.recv())[1]

@@ -8,11 +8,11 @@ loopback port in the current event loop.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import dataclasses
 from collections.abc import Callable
 from typing import Any, ClassVar
 
+from kvnode._core.gateway.accounts import Accounts
 from kvnode.api.errors import Refused
 from kvnode.api.httpwire import HttpServer
 from kvnode.api.node import Facts
@@ -73,6 +73,7 @@ class FakeSite:
 
     def __init__(self, **flags: Any) -> None:
         self.config = Config(**flags)
+        self.accounts = Accounts()
         self.handlers: dict[str, Any] = {}
         self.calls: list[FakeCall] = []
         self.metadata: list[dict[str, str] | None] = []
@@ -99,9 +100,6 @@ class FakeSite:
         self.calls.append(call)
         self.metadata.append(metadata)
         return call
-
-    def holding(self, size: int) -> contextlib.AbstractContextManager[None]:
-        return contextlib.nullcontext()
 
     def read(self, body: bytes, done: Any) -> None:
         self.reads.append(rpc_pb2.RangeRequest.FromString(body))

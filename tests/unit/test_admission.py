@@ -107,8 +107,7 @@ class Native:
 
     def __init__(self, gateway: Gateway) -> None:
         self.server = gateway.native
-        port = self.server.socket.bind_to_random_port("tcp://127.0.0.1")
-        self.binding = Binding(f"tcp://127.0.0.1:{port}")
+        self.binding = Binding(*gateway.start.listeners)
         self.binding.send(HELLO, kvnodepb.Hello(version_min=1, version_max=1).SerializeToString())
         self.turn()
         assert self.binding.receive()[0] == HELLO_OK

@@ -135,7 +135,7 @@ def test_certificates_are_replaced_under_load(
         thread.join()
     assert not failures
     renewed(ca=new.root.cert)
-    running.wait(lambda: len(running.listener.servers) == 1)
+    running.wait(lambda: len(running.listener.ports) == 1)
     for own, accepted in ((old, False), (new.issue("client"), True)):
         with channel(running.port, new, own) as fresh:
             try:

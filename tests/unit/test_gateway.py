@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import socket
 import struct
 import subprocess
 import sys
@@ -93,8 +94,11 @@ def gateway(tmp_path: Path, store: MemStore) -> Iterator[Gateway]:
     os.makedirs(layout.state)
     SharedCounters(layout.counters, create=True)
     status, told = os.pipe()
+    listener = socket.create_server(("127.0.0.1", 0))
+    url = f"tcp://127.0.0.1:{listener.getsockname()[1]}"
     start = Start(
-        Config(), layout, 1, 9, FOUNDERS, False, 1, False, 0, told, {}, {}, {}, {}, ["kvnode"],
+        Config(), layout, 1, 9, FOUNDERS, False, 1, False, 0, told, {url: listener.detach()},
+        {}, {}, {}, ["kvnode"],
     )  # fmt: skip
     made = Gateway(start, loop)
     made.view.reader = RangeReader(store)
@@ -232,8 +236,7 @@ def test_a_learner_serves_only_internal_reads(gateway: Gateway) -> None:
 @pytest.mark.usefixtures("applier")
 def test_a_silent_native_client_must_repeat_the_handshake(gateway: Gateway) -> None:
     native = gateway.native
-    port = native.socket.bind_to_random_port("tcp://127.0.0.1")
-    binding = Binding(f"tcp://127.0.0.1:{port}")
+    binding = Binding(*gateway.start.listeners)
 
     def turn() -> None:
         assert native.socket.poll(20_000)

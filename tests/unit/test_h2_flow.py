@@ -136,18 +136,30 @@ def test_unread_responses_are_bounded(server: Server) -> None:
 
 
 def test_incomplete_messages_are_bounded(server: Server, pair: Pair) -> None:
-    body = message(b"z" * 1_500_000)[:-1]
-    streams = []
-    for _ in range(60):
-        stream = pair.open("/t.T/Echo")
-        streams.append(stream)
-        for at in range(0, len(body), 16384):
+    """Large messages wait for their windows, while small ones pass. None is refused."""
+    body = message(b"z" * 1_500_000)
+    sent = {pair.open("/t.T/Echo"): 0 for _ in range(60)}
+
+    def send_up_to(stream: int, end: int) -> None:
+        window = pair.client.local_flow_control_window
+        while (n := min(16384, end - sent[stream], window(stream))) > 0:
+            pair.client.send_data(stream, body[sent[stream] : sent[stream] + n])
+            sent[stream] += n
             pair.run()
-            if pair.answers[stream].ended:
-                break
-            pair.client.send_data(stream, body[at : at + 16384])
-        assert server.http2.accounts.in_bytes <= 66 << 20
-    assert pair.answers[streams[-1]].status == 8
+
+    for stream in sent:
+        send_up_to(stream, len(body) - 1)
+    assert server.http2.accounts.in_bytes <= 20 << 20
+    assert pair.call("/t.T/Echo", message(b"x")).messages == [b"x"]
+    *others, last = sent
+    for stream in others:
+        assert not pair.answers[stream].over
+        pair.client.reset_stream(stream)
+    pair.run()
+    send_up_to(last, len(body))
+    pair.client.end_stream(last)
+    pair.run()
+    assert pair.answers[last].messages == [body[5:]]
     assert Pair(server.http2).call("/t.T/Echo", message(b"x")).messages == [b"x"]
     pair.connection.connection_lost(None)
     assert server.http2.accounts.in_bytes == 0
@@ -247,7 +259,9 @@ def test_idle_connections_are_cheap(server: Server) -> None:
 
     class Nothing:
         def write(self, data: bytes) -> None: ...
-        def close(self) -> None: ...
+        def abort(self) -> None: ...
+        def pause_reading(self) -> None: ...
+        def resume_reading(self) -> None: ...
 
     preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + SETTINGS_FRAME
     before = resident()

@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 import websockets
 
+from kvnode._core.gateway.accounts import Holder
 from kvnode.api.errors import Refused
 from kvnode.api.jsongateway import PATHS, may_be_large
 from kvnode.api.service import RPCS
@@ -230,25 +231,20 @@ def test_a_chunked_body_is_refused_at_the_cap() -> None:
     serve(case)
 
 
-def test_bodies_share_a_memory_budget(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("kvnode.base.limits.HTTP_BODIES_BYTES_MAX", 100)
-
+def test_a_large_body_waits_while_memory_is_short() -> None:
     async def case(site: FakeSite, served: Served) -> None:
-        site.handlers[PUT] = lambda request: None
-        first, writer = await served.open()
-        body = b'{"key":"%s"}' % (b"A" * 80)
-        head = b"POST /v3/kv/put HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n" % len(body)
-        writer.write(head + body)
-        while not site.calls:
-            await asyncio.sleep(0.01)
-        got = await served.ask("POST", "/v3/kv/put", body)
-        assert got[0] == 503 and json.loads(got[2])["code"] == 14
-        site.calls[0].reply(b"")
-        site.calls[0].end(0, "")
-        assert b" 200 " in await first.readline()
         site.handlers[PUT] = lambda request: rpcpb.PutResponse()
-        assert (await served.ask("POST", "/v3/kv/put", body))[0] == 200
-        writer.close()
+        other = Holder(site.accounts, lambda: None)
+        other.add(site.accounts.all_max // 2)
+        large = asyncio.create_task(
+            served.ask("POST", "/v3/kv/put", b'{"key":"%s"}' % (b"A" * 1_000_000)))
+        for _ in range(20):
+            assert (await served.ask("POST", "/v3/kv/put", b"{}"))[0] == 200
+        assert len(site.calls) == 20
+        while not large.done():
+            site.accounts.tick()
+            await asyncio.sleep(0)
+        assert large.result()[0] == 200
 
     serve(case)
 

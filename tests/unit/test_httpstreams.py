@@ -24,7 +24,7 @@ class Site:
         self.server = Server()
         self.tasks: list[asyncio.Task[None]] = []
         WebCalls(self.server.http2, lambda call: self.tasks.append(
-            asyncio.ensure_future(httpstreams.serve(call, app))))
+            asyncio.ensure_future(httpstreams.serve(call, app, self.server.http2.accounts))))
 
     def connect(self, **options: Any) -> Pair:
         return Pair(self.server.http2, **{"web": True, **options})

@@ -60,7 +60,21 @@ cdef class Accounts:
     cdef readonly int64_t shared_bytes       # counted once for each recipient
     cdef readonly uint32_t clients
     cdef uint32_t turn
+    cdef readonly int64_t fixed_bytes        # the cost of the open connections themselves
+    cdef readonly int64_t pending_max        # for requests that are being executed
+    cdef public bint overloaded              # they exceed pending_max, so no client is read
+    cdef public bint exhausted               # the measured memory is at its limit
+    cdef public object measure               # updates `exhausted`
+    cdef uint64_t measured_ns
+    cdef readonly set holders
+    cdef object paused                       # how to resume each waiting Holder, oldest first
+    cdef bint progressed                     # a Holder has finished a message since the last tick
 
+    # Calls `measure` unless it has just run. Call it after reading from a client.
+    cpdef int check(self) except -1
+    # Whether large messages are received one after the other.
+    cdef bint congested(self) noexcept nogil
+    cdef int admit_next(self) except -1
     cdef Account *new_account(self) except NULL
     # Drops the waiting requests and the reference of a connection that has closed.
     cdef void close(self, Account *a) noexcept nogil
@@ -105,3 +119,19 @@ cdef class Accounts:
     cdef bint start_write(self, RequestHandle *ref, bint reads) noexcept nogil
     cdef void end_write(self, const RequestHandle *ref, size_t response) noexcept nogil
     cdef void count_long(self, const RequestHandle *ref, int change) noexcept nogil
+
+
+cdef class Holder:
+    cdef readonly Accounts accounts
+    cdef Account *account                    # NULL once it is closed
+    cdef readonly object evict
+    cdef int64_t fixed
+    cdef int64_t added
+    cdef int64_t buffered
+    cdef bint admitted                       # it may finish its message despite congestion
+
+    cpdef void add(self, int64_t n) noexcept
+    cpdef void set_buffered(self, int64_t n) noexcept
+    cpdef bint must_wait(self, resume) except -1
+    cpdef int message_done(self) except -1
+    cpdef int close(self) except -1

@@ -9,6 +9,10 @@ A client that does not read its responses gets no more: above three quarters of 
 requests wait (`full`). When requests and responses together exceed the limit (`over_limit`), the
 server refuses further requests, and disconnects a client that keeps sending them.
 
+Large requests wait too. While the gateway is `congested`, connections with an incomplete message
+are paused, and finish their messages in turn (`Holder.must_wait`). Libraries allocate more than can
+be counted here, so `server/gateway/memory` also measures the process, and evicts Holders.
+
 Invariants:
   1. `in_bytes` and `out_bytes` are 0 once a client is gone and its requests have ended.
   2. A number is reused only when no RequestHandle can be charged to it any more (`refs`).
@@ -19,7 +23,12 @@ the applier too. It is therefore estimated from earlier responses. The first est
 client's first transactions run a few at a time.
 """
 
-from kvnode.base.limits import CLIENT_BYTES_DEFAULT, CLIENTS_BYTES_DEFAULT
+from collections import OrderedDict
+
+from kvnode._core.shared.meters cimport meter_now_ns
+
+from kvnode._core.shared.connection_errors import log
+from kvnode.base.limits import CLIENT_BYTES_DEFAULT, CLIENTS_BYTES_DEFAULT, PENDING_BYTES_MAX
 
 cdef enum:
     SHARED_PART = 8              # shared bytes exist only once, so they count at an eighth
@@ -28,6 +37,9 @@ cdef enum:
     LONGS_MAX = 100              # long reads per client; a turn reads only two slices
     LONG_BYTES = 16384           # the cost of a long read besides its response
     TURN_BYTES = 2097152         # response bytes per client and turn
+    MODEST_BYTES = 65536         # a client that holds no more is served even without free memory
+    MEASURE_NS = 2000000
+    ADMIT_MAX = 16               # paused connections that a tick resumes after congestion
 
 cdef Waiting EMPTY
 
@@ -39,7 +51,10 @@ cdef class Accounts:
                   int64_t all_max=CLIENTS_BYTES_DEFAULT):
         self.one_max = one_max
         self.all_max = all_max
-        self.responses_max = one_max - one_max // 4
+        self.responses_max = min(one_max - one_max // 4, all_max // 4)
+        self.pending_max = min(all_max // 5, PENDING_BYTES_MAX)
+        self.holders = set()
+        self.paused = OrderedDict()
         self.new_account()
         self.clients = 0
 
@@ -76,14 +91,25 @@ cdef class Accounts:
 
     cdef bint crowded(self, int parts) noexcept nogil:
         cdef int64_t held = self.in_bytes + self.out_bytes + self.shared_bytes // SHARED_PART
-        return held > self.all_max // parts
+        return self.exhausted or held + self.fixed_bytes > self.all_max // parts
+
+    cdef bint congested(self) noexcept nogil:
+        return self.overloaded or self.crowded(3)
+
+    cpdef int check(self) except -1:
+        if self.measure is not None and meter_now_ns() - self.measured_ns > MEASURE_NS:
+            self.measure()
+            self.measured_ns = meter_now_ns()
+        return 0
 
     cdef bint above_share(self, int64_t n) noexcept nogil:
         return self.crowded(1) and n > self.all_max // (self.clients + 1)
 
     cdef bint over_limit(self, const Account *a) noexcept nogil:
         cdef int64_t held = a.in_bytes + a.out_bytes
-        return a.number != 0 and (held > self.one_max or self.above_share(held))
+        # A share can be smaller than one request, which waits for its turn and is not refused.
+        return a.number != 0 and (held > self.one_max or self.exhausted and held > MODEST_BYTES
+                                  or held > self.one_max // 4 and self.above_share(held))
 
     cdef bint full(self, const Account *a) noexcept nogil:
         return a.number != 0 and (a.out_bytes > self.responses_max or a.longs >= LONGS_MAX
@@ -91,6 +117,28 @@ cdef class Accounts:
 
     cdef bint had_turn(self, const Account *a) noexcept nogil:
         return a.number != 0 and a.turn == self.turn and a.turn_bytes > TURN_BYTES
+
+    # --- connections that wait ------------------------------------------------------------------
+
+    def can_connect(self) -> bool:
+        """Returns whether there is room for another connection, and warns if not."""
+        if self.fixed_bytes < self.all_max - self.all_max // 4:
+            return True
+        log.warning("there are too many connections: raise --max-all-clients-bytes to accept more")
+        return False
+
+    cdef int admit_next(self) except -1:
+        if self.paused and not self.overloaded:
+            holder, resume = self.paused.popitem(last=False)
+            (<Holder> holder).admitted = True
+            resume()
+        return 0
+
+    def tick(self) -> None:
+        """Resumes paused connections, so that stalled ones can't block them. Call every 10 ms."""
+        for _ in range(not self.progressed if self.congested() else ADMIT_MAX):
+            self.admit_next()
+        self.progressed = False
 
     # --- requests that wait ---------------------------------------------------------------------
 
@@ -150,21 +198,72 @@ cdef class Accounts:
             self.unref(a)
 
 
-cdef class Held:
-    """A context manager that accounts for a response of `n` bytes while Python writes it."""
+cdef class Holder:
+    """A connection or call that owns an account. Its owner must close it.
 
-    cdef Accounts accounts
-    cdef Account *account
-    cdef int64_t n
+    `evict()` must end the owner soon, and may be called more than once. `fixed` is what a
+    connection costs while it is idle, in bytes.
+    """
 
-    def __init__(self, Accounts accounts not None, int64_t n):
+    def __cinit__(self, Accounts accounts not None, evict, int64_t fixed=0):
         self.accounts = accounts
-        self.n = n
+        self.evict = evict
+        self.fixed = fixed
+        self.account = accounts.new_account()
+        accounts.fixed_bytes += fixed
+        accounts.holders.add(self)
 
-    def __enter__(self):
-        self.account = self.accounts.new_account()
-        self.accounts.count_out(self.account, self.n)
+    @property
+    def size(self) -> int:
+        """All bytes that are charged to it."""
+        return self.fixed + self.account.in_bytes + self.account.out_bytes if self.account else 0
 
-    def __exit__(self, *_):
-        self.accounts.count_out(self.account, -self.n)
+    @property
+    def over_limit(self) -> bool:
+        """Whether it may not take more memory."""
+        return self.account != NULL and self.accounts.over_limit(self.account)
+
+    cpdef void add(self, int64_t n) noexcept:
+        """Charges n more bytes, or refunds them if n is negative."""
+        if self.account != NULL:
+            self.added += n
+            self.accounts.count_in(self.account, n)
+
+    cpdef void set_buffered(self, int64_t n) noexcept:
+        """Replaces the estimate of the bytes that a library buffers for it."""
+        self.add(n - self.buffered)
+        self.buffered = n
+
+    cpdef bint must_wait(self, resume) except -1:
+        """Returns whether the rest of a large message must wait. If so, `resume()` follows."""
+        cdef Accounts accounts = self.accounts
+        if self.account == NULL or not (accounts.overloaded if self.admitted
+                                        else accounts.congested()):
+            accounts.paused.pop(self, None)
+            return False
+        accounts.paused[self] = resume
+        if self.admitted:
+            accounts.paused.move_to_end(self, last=False)
+        return True
+
+    cpdef int message_done(self) except -1:
+        """Passes its turn on to the next connection that waits."""
+        if self.admitted:
+            self.admitted = False
+            self.accounts.progressed = True
+            self.accounts.admit_next()
+        return 0
+
+    cpdef int close(self) except -1:
+        """Refunds its charges. Further calls do nothing."""
+        if self.account == NULL:
+            return 0
+        self.add(-self.added)
+        self.accounts.fixed_bytes -= self.fixed
         self.accounts.close(self.account)
+        self.accounts.holders.remove(self)
+        self.account = NULL
+        self.evict = None
+        if resume := self.accounts.paused.pop(self, None):
+            resume()
+        return self.message_done()

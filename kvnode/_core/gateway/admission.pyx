@@ -34,6 +34,7 @@ from kvnode._core.shared.codes cimport (
 
 cdef enum:
     NAMES_MAX = 10000
+    TOKEN_BYTES_MAX = 1024       # of an invalid token that is cached
 
 
 cdef class Login:
@@ -153,7 +154,7 @@ cdef class Admission:
             if not token:
                 self.names[name] = <uint32_t> USER_UNKNOWN
                 return USER_UNKNOWN
-            if not self.on:
+            if not self.on and len(token) <= TOKEN_BYTES_MAX:
                 # Spare later calls the barrier. Anyone can invent tokens, so the cache is bounded.
                 if len(self.logins) >= NAMES_MAX:
                     self.logins = {}

@@ -6,7 +6,8 @@ from libcpp.unordered_map cimport unordered_map
 from libcpp.vector cimport vector
 
 from kvnode._core.bytes.buf cimport kv_buf
-from kvnode._core.gateway.accounts cimport Account, RequestHandle
+from kvnode._core.gateway.accounts cimport Account, Holder, RequestHandle
+from kvnode._core.gateway.native_sockets cimport NativeSocket, NativeSockets
 from kvnode._core.gateway.responses cimport ResponseWriter
 from kvnode._core.net.zmqfn cimport Zmq, zmq_msg
 
@@ -14,7 +15,6 @@ cdef cppclass Conn:
     uint32_t number
     uint32_t generation
     uint32_t rid           # its ZeroMQ routing id
-    int fd                 # of its TCP connection; -1 if unknown
     bint used
     bint accepted          # its HELLO was accepted
     bint blocked           # the socket did not accept its responses; each turn retries
@@ -32,17 +32,15 @@ cdef cppclass Conn:
     uint32_t responses     # in `out`
     kv_buf out
 
-# The traffic of a TCP connection. libzmq buffers an incomplete multipart message without limit.
-# That memory is the difference between the bytes received and the bytes delivered.
-cdef struct Flow:
-    int64_t received       # by the kernel before `watch`
-    int64_t delivered      # by libzmq since then
-    int faults             # messages that were answered with ERROR
-
 
 cdef inline uint64_t key_of(const Conn *c) noexcept:
     """Returns a key that stays unique when the connection's number is reused."""
     return <uint64_t> c.generation << 32 | c.number
+
+
+cdef inline int64_t event_cost(uint32_t size) noexcept:
+    """Returns the memory that Python needs while it handles a request of this size."""
+    return 1024 + 2 * <int64_t> size
 
 
 cdef class Conns(ResponseWriter):
@@ -53,7 +51,9 @@ cdef class Conns(ResponseWriter):
         vector[Conn *] unused
         unordered_map[uint32_t, Conn *] by_rid
         vector[Conn *] active       # connections with responses in `out` or in libzmq
-        unordered_map[int, Flow] flows
+        NativeSockets sockets
+        list socket_of              # the NativeSocket of each connection, by number
+        list holder_of              # likewise its Holder
         uint64_t now_us
         size_t response_max
         readonly uint64_t sends     # send attempts on the socket
@@ -61,7 +61,7 @@ cdef class Conns(ResponseWriter):
         vector[uint64_t] ended      # keys of connections that closed with open streams
         size_t open_at              # where the open response starts in `out`
 
-    cdef Conn *conn_of(self, const uint8_t *p, size_t n) except? NULL
+    cdef Conn *conn_of(self, zmq_msg *ident, zmq_msg *body) except? NULL
     cdef Conn *find(self, uint32_t number, uint32_t generation) noexcept
     cdef bint charge(self, Conn *c) noexcept
     cdef uint8_t *add_response(self, Conn *c, uint32_t id, int code, int state,
@@ -70,9 +70,8 @@ cdef class Conns(ResponseWriter):
     cdef bint send_frame(self, zmq_msg *m, int flags) noexcept
     cdef bint send_ident(self, Conn *c) noexcept
     cdef bint send_responses(self, Conn *c) noexcept
-    cdef void send_plain(self, Conn *c, int op, bytes body) noexcept
+    cdef bint send_plain(self, Conn *c, int op, bytes body) noexcept
     cdef int fail(self, Conn *c, int code, bytes text) except -1
     cdef int drop_with_error(self, Conn *c, int code, bytes text) except -1
     cdef void drop(self, Conn *c) noexcept
     cdef void disconnect(self, Conn *c) noexcept
-    cdef void count_flow(self, zmq_msg *m) noexcept

@@ -11,11 +11,13 @@ Invariants:
   2. A RequestHandle holds the connection's number and generation, and the client's request id.
   3. Unread responses are charged to the client's account, where further requests then wait. A
      client with too many waiting requests is disconnected.
-  4. The memory that libzmq holds for an incomplete message is bounded: `end_hoarders` compares the
-     bytes that the kernel received with the bytes that libzmq delivered.
+  4. A routing id is never reused, and no client can choose one (net/router). So a login belongs to
+     one TCP connection.
 
 docs/protocol.md specifies the messages.
 """
+
+from functools import partial
 
 from libc.errno cimport EAGAIN
 from libc.stdint cimport uintptr_t
@@ -38,25 +40,12 @@ from kvnode.base.limits import RESPONSE_BYTES_MAX
 
 cdef extern from *:
     """
-    #include <netinet/in.h>
-    #include <linux/tcp.h>
-    #include <sys/socket.h>
-    /* Returns the bytes that the kernel has received, or -1 if fd is not a TCP socket. */
-    static inline int64_t kv_tcp_received(int fd) {
-      struct tcp_info info = {};
-      socklen_t n = sizeof(info);
-      if (getsockopt(fd, IPPROTO_TCP, TCP_INFO, &info, &n) < 0) return -1;
-      return (int64_t)info.tcpi_bytes_received;
-    }
-    static inline void kv_tcp_end(int fd) { shutdown(fd, SHUT_RDWR); }
     /* Updates Conn.queued, which libzmq's I/O thread decrements. */
     static inline int64_t kv_count(int64_t *p, int64_t n) {
       return __atomic_add_fetch(p, n, __ATOMIC_RELAXED);
     }
     """
     int64_t kv_count(int64_t *p, int64_t n) noexcept nogil
-    int64_t kv_tcp_received(int fd) noexcept nogil
-    void kv_tcp_end(int fd) noexcept nogil
 
 cdef enum:
     ZERO_COPY_BYTES = 16384
@@ -82,9 +71,12 @@ cdef class Conns(ResponseWriter):
     """`functions` maps the names of libzmq's functions to their addresses. `socket` is the address
     of a bound ROUTER socket (pyzmq's `underlying`)."""
 
-    def __cinit__(self, functions, uintptr_t socket):
+    def __cinit__(self, functions, uintptr_t socket, NativeSockets sockets not None):
         zmq_load(&self.z, functions)
         self.sock = <void *> socket
+        self.sockets = sockets
+        self.socket_of = []
+        self.holder_of = []
         self.events = []
         self.response_max = RESPONSE_BYTES_MAX
 
@@ -94,29 +86,36 @@ cdef class Conns(ResponseWriter):
             kv_buf_free(&c.out)
             del c
 
-    cdef Conn *conn_of(self, const uint8_t *p, size_t n) except? NULL:
-        """Returns the connection with this routing id, creating it if necessary.
+    cdef Conn *conn_of(self, zmq_msg *ident, zmq_msg *body) except? NULL:
+        """Returns the connection of a message, creating it if necessary.
 
-        Returns NULL for an id that the client chose. libzmq's own are a zero and four more bytes.
+        Returns NULL instead of creating one for a client that is gone.
         """
         cdef Conn *c
-        if n != 5 or p[0] != 0:
-            return NULL
-        cdef uint32_t rid = kv_load_u32(p + 1)
+        assert self.z.size(ident) == 5
+        cdef uint32_t rid = kv_load_u32(<const uint8_t *> self.z.data(ident) + 1)
         if self.by_rid.count(rid):
             return self.by_rid[rid]
+        self.sockets.poll()
+        cdef NativeSocket socket = self.sockets.open.get(self.z.get(body, ZMQ_SRCFD_))
+        if socket is None or socket.ended:
+            return NULL
         if self.unused.empty():
             c = new Conn()
             c.number = <uint32_t> self.conns.size()
             self.conns.push_back(c)
+            self.socket_of.append(None)
+            self.holder_of.append(None)
         else:
             c = self.unused.back()
             self.unused.pop_back()
         c.used = True
         c.accepted = False
         c.blocked = False
-        c.fd = -1
-        c.account = self.accounts.new_account()
+        holder = Holder(self.accounts, partial(self.evict, c.number))
+        self.holder_of[c.number] = holder
+        self.socket_of[c.number] = socket
+        c.account = holder.account
         c.charged = 0
         c.rid = rid
         c.generation += 1
@@ -187,6 +186,8 @@ cdef class Conns(ResponseWriter):
                            int code, bytes body=b"") -> None:
         """Answers a request that `take_events` returned."""
         cdef RequestHandle ref = self.handle(number, generation, rid, size, 0, 0)
+        if self.alive(&ref):
+            self.holder_of[number].add(-event_cost(size))
         self.respond(&ref, code, STATE_EXECUTED, body, len(body))
 
     cdef kv_buf *open_response(self, const RequestHandle *ref) except NULL:
@@ -272,13 +273,15 @@ cdef class Conns(ResponseWriter):
             self.drop(c)
         return c.used
 
-    cdef void send_plain(self, Conn *c, int op, bytes body) noexcept:
-        """Sends a message without items at once. It is lost if the socket is full."""
+    cdef bint send_plain(self, Conn *c, int op, bytes body) noexcept:
+        """Sends a message without items at once. It is lost if the socket is full. Returns False
+        if the client is gone."""
         cdef zmq_msg m
-        if self.send_ident(c):
-            self.z.init_size(&m, HEADER_BYTES + len(body))
-            memcpy(write_header(<uint8_t *> self.z.data(&m), op, 0), <char *> body, len(body))
-            self.send_frame(&m, 0)
+        if not self.send_ident(c):
+            return self.z.err() == EAGAIN
+        self.z.init_size(&m, HEADER_BYTES + len(body))
+        memcpy(write_header(<uint8_t *> self.z.data(&m), op, 0), <char *> body, len(body))
+        return self.send_frame(&m, 0)
 
     # --- connections ----------------------------------------------------------------------------
 
@@ -301,20 +304,20 @@ cdef class Conns(ResponseWriter):
             self.fail(c, code, text)
 
     cdef int fail(self, Conn *c, int code, bytes text) except -1:
-        if self.flows.count(c.fd):
-            self.flows[c.fd].faults += 1
-            if self.flows[c.fd].faults > FAULTS_MAX:
-                # libzmq still delivers the messages that it has read. Count the client only once.
-                if self.flows[c.fd].faults == FAULTS_MAX + 1:
-                    meter_add(M_CLIENTS_ENDED, 1)
-                self.disconnect(c)
-                return 0
-        return self.drop_with_error(c, code, text)
+        cdef NativeSocket socket = self.socket_of[c.number]
+        # A closed connection's last messages carry a descriptor that may have a new owner. So a
+        # fault counts only if the ROUTER still knows the sender.
+        socket.faults += self.drop_with_error(c, code, text)
+        if socket.faults > FAULTS_MAX:
+            meter_add(M_CLIENTS_ENDED, 1)
+            socket.end()
+        return 0
 
     cdef int drop_with_error(self, Conn *c, int code, bytes text) except -1:
-        self.send_plain(c, OP_ERROR, int(code).to_bytes(4, "little") + text)
+        """Returns whether the client was still connected."""
+        cdef bint connected = self.send_plain(c, OP_ERROR, int(code).to_bytes(4, "little") + text)
         self.drop(c)
-        return 0
+        return connected
 
     cdef void drop(self, Conn *c) noexcept:
         """Forgets a connection. The client can send a new HELLO over the same TCP connection."""
@@ -328,22 +331,30 @@ cdef class Conns(ResponseWriter):
             c.streams = 0
             self.ended.push_back(key_of(c))
         self.accounts.count_out(c.account, -c.charged)
-        self.accounts.close(c.account)
+        self.holder_of[c.number].close()
+        if kv_count(&c.queued, 0) > STREAMS_BYTES:
+            self.socket_of[c.number].end()       # no account is left to charge for these bytes
 
     cdef void disconnect(self, Conn *c) noexcept:
         """Drops a connection and shuts down its TCP socket, so that libzmq frees its buffers."""
-        if c.used and self.flows.count(c.fd):
-            kv_tcp_end(c.fd)
+        if c.used:
+            self.socket_of[c.number].end()
         self.drop(c)
 
+    def evict(self, uint32_t number) -> None:
+        """Disconnects a client, because the gateway is out of memory."""
+        self.disconnect(self.conns[number])
+
     def expire(self, uint64_t now_us) -> int:
-        """Closes connections that have no HELLO after HELLO_MS, or have been silent or blocked for
-        SILENT_MS. Returns how many."""
+        """Closes connections that have lost their socket, have no HELLO after HELLO_MS, or have
+        been silent or blocked for SILENT_MS. Returns how many."""
         cdef size_t before = self.by_rid.size()
         cdef uint64_t timeout_us
         for c in self.conns:
             timeout_us = 1000 * (SILENT_MS if c.accepted else HELLO_MS)
-            if c.used and c.blocked and now_us > c.blocked_us + 1000 * SILENT_MS:
+            if self.sockets.emptied and (<NativeSocket> self.socket_of[c.number]).fd < 0:
+                self.drop(c)
+            elif c.used and c.blocked and now_us > c.blocked_us + 1000 * SILENT_MS:
                 self.disconnect(c)
             elif c.used and not c.inflight and now_us > c.seen_us + timeout_us:
                 # Without the error, a client that only reads a stream would never notice.
@@ -362,36 +373,7 @@ cdef class Conns(ResponseWriter):
         """The number of open connections."""
         return self.by_rid.size()
 
-    cdef void count_flow(self, zmq_msg *m) noexcept:
-        cdef size_t n = self.z.size(m)
-        cdef int fd = self.z.get(m, ZMQ_SRCFD_)
-        if self.flows.count(fd):
-            # A ZMTP frame has a 2-byte header, or a 9-byte header if it is long.
-            self.flows[fd].delivered += n + (2 if n < 256 else 9)
-
-    def watch(self, int fd) -> None:
-        """Starts tracking the newly accepted TCP connection `fd`."""
-        cdef int64_t received = kv_tcp_received(fd)
-        if received >= 0:
-            self.flows[fd] = Flow(received=received, delivered=0, faults=0)
-
-    def unwatch(self, int fd) -> None:
-        """Stops tracking `fd`, which has been closed."""
-        self.flows.erase(fd)
-
-    def end_hoarders(self, int64_t limit) -> int:
-        """Shuts down TCP connections with more than `limit` undelivered bytes. Returns how many."""
-        cdef vector[int] ended
-        for flow in self.flows:
-            # A socket that was closed before `unwatch` reports -1 and is left alone.
-            if kv_tcp_received(flow.first) - flow.second.received - flow.second.delivered > limit:
-                ended.push_back(flow.first)
-        for fd in ended:
-            kv_tcp_end(fd)
-            self.flows.erase(fd)
-        return ended.size()
-
     def take_events(self) -> list:
-        """Returns and clears the events that Python handles: hello, goodbye and request."""
+        """Returns and clears the events that Python handles: hello and request."""
         events, self.events = self.events, []
-        return events
+        return [event for event in events if not (<NativeSocket> self.socket_of[event[1]]).ended]

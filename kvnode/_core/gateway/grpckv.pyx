@@ -111,6 +111,8 @@ cdef class KvMethods(Methods):
                     &ref, READ_STREAM | (READ_SERIALIZABLE if req.serializable else 0), p, n)
         else:
             code = self.proposer.take(&ref, method, NULL, p, n)
+        if self.proposer.held_bytes() > <uint64_t> self.proposer.accounts.pending_max:
+            self.proposer.accounts.overloaded = True     # stop reading now, not after this turn
         return self.writer.refuse(&ref, code) if code else 0
 
     cdef int on_gone(self, Call call, int method) except -1:

@@ -8,22 +8,36 @@ become events for Python. `conns` sends the responses.
 docs/protocol.md specifies the messages.
 """
 
-from libc.stdint cimport uint8_t, uint32_t, uint64_t
+from libc.errno cimport EINTR
+from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_load_u32
 from kvnode._core.codec.native cimport (
     HEADER_BYTES, ITEM_BYTES, OP_CANCEL, OP_GOODBYE, OP_HELLO, OP_PING, OP_PONG, OP_REQUESTS,
-    OP_TAKEN, OP_UNKNOWN, Header, Item, read_header,
+    HELLO_BYTES, PING_BYTES, OP_ERROR, OP_TAKEN, OP_UNKNOWN, Header, Item, read_header,
+    write_header,
 )
-from kvnode._core.gateway.conns cimport Conn, Conns
+from kvnode._core.gateway.conns cimport Conn, Conns, event_cost
+from kvnode._core.gateway.native_sockets cimport NativeSocket
 from kvnode._core.gateway.nativestreams cimport NativeStreams
 from kvnode._core.gateway.proposer cimport Proposer, Origin, is_write
 from kvnode._core.gateway.responses cimport RequestHandle
-from kvnode._core.net.zmqfn cimport ZMQ_DONTWAIT_, ZMQ_SRCFD_, zmq_msg
+from kvnode._core.net.zmqfn cimport ZMQ_DONTWAIT_, zmq_msg
 from kvnode._core.shared.codes cimport *
 from kvnode._core.shared.meters cimport M_CLIENTS_ENDED, meter_add
 
 from kvnode._core.shared import connection_errors
+
+cdef enum:
+    DRAIN_BYTES = 4194304
+    CHECK_ITEMS = 1024         # memory is checked after this many items of a message
+
+
+cdef bytes error_for_req():
+    cdef uint8_t header[HEADER_BYTES]
+    write_header(header, OP_ERROR, 0)
+    return (header[:HEADER_BYTES] + int(CODE_MALFORMED).to_bytes(4, "little") + b"a message must "
+            b"be exactly one frame: use a DEALER socket, not REQ, and send no empty frame first")
 
 
 cdef class NativeRequests:
@@ -42,49 +56,70 @@ cdef class NativeRequests:
         self.proposer = proposer
         self.max_request = max_request_bytes
 
-    def drain(self, uint64_t now_us, int most=4096) -> int:
-        """Processes up to `most` messages and returns their number.
+    def drain(self, uint64_t now_us, int most=4096, bint discard=False) -> int:
+        """Processes up to `most` messages, or about DRAIN_BYTES, and returns their number.
 
-        Afterwards the requests are in the proposer, the read queue or `conns.take_events()`.
+        Afterwards the requests are in the proposer, the read queue or `conns.take_events()`. With
+        `discard`, their clients are disconnected instead.
         """
         cdef Conns t = self.conns
-        cdef zmq_msg ident, body
-        cdef int count
-        cdef bint bad
+        cdef zmq_msg ident, body, extra
+        cdef int count = 0
+        cdef int64_t size, total = 0
+        cdef bint more
         cdef Conn *c
         t.now_us = now_us
-        for count in range(most):
-            t.z.init(&ident)
+        t.z.init(&ident)
+        t.z.init(&body)
+        t.z.init(&extra)
+        while count < most and total < DRAIN_BYTES:
             if t.z.recv(&ident, t.sock, ZMQ_DONTWAIT_) < 0:
-                t.z.close(&ident)
-                return count
-            t.z.init(&body)
-            bad = not t.z.more(&ident) or t.z.recv(&body, t.sock, ZMQ_DONTWAIT_) < 0
-            while t.z.more(&body):
-                # The protocol allows only one frame. Discard the rest, then close the connection.
-                bad = True
-                t.count_flow(&body)
-                t.z.close(&body)
-                t.z.init(&body)
-                if t.z.recv(&body, t.sock, ZMQ_DONTWAIT_) < 0:
-                    break
-            t.count_flow(&body)
-            c = t.conn_of(<const uint8_t *> t.z.data(&ident), t.z.size(&ident))
-            if c != NULL:
-                c.seen_us = now_us
-                if c.fd < 0:
-                    c.fd = t.z.get(&body, ZMQ_SRCFD_)
-                if bad:
-                    t.fail(c, CODE_MALFORMED, b"a message must be exactly one frame")
-                else:
-                    try:
-                        self.on_message(c, <const uint8_t *> t.z.data(&body), t.z.size(&body))
-                    except Exception as error:
-                        connection_errors.report(error)
-                        t.disconnect(c)
-            t.z.close(&body)
-            t.z.close(&ident)
-        return most
+                t.sockets.emptied = True
+                break
+            size = self.next_frame(&body)
+            more = t.z.more(&body)
+            while more:                          # the protocol allows only one frame
+                size += self.next_frame(&extra)
+                more = t.z.more(&extra)
+            count += 1
+            total += size
+            c = t.conn_of(&ident, &body)
+            if c != NULL and discard:
+                t.disconnect(c)
+            elif c != NULL:
+                try:
+                    self.on_frames(c, &body, size)
+                except Exception as error:
+                    connection_errors.report(error)
+                    t.disconnect(c)
+        t.z.close(&ident)
+        t.z.close(&body)
+        t.z.close(&extra)
+        return count
+
+    cdef int64_t next_frame(self, zmq_msg *frame) except -1:
+        """Receives a further frame of a message. Returns its size with the shortest ZMTP header."""
+        while self.conns.z.recv(frame, self.conns.sock, ZMQ_DONTWAIT_) < 0:
+            assert self.conns.z.err() == EINTR   # libzmq delivers only whole messages
+        return 2 + self.conns.z.size(frame)
+
+    cdef int on_frames(self, Conn *c, zmq_msg *first, int64_t size) except -1:
+        """Handles a message whose frames have `size` bytes together."""
+        cdef Conns t = self.conns
+        cdef NativeSocket socket = t.socket_of[c.number]
+        cdef bint opening = socket.delivered == 0
+        c.seen_us = t.now_us
+        socket.on_message(size)
+        if socket.ended:
+            t.drop(c)
+        elif not t.z.more(first):
+            self.on_message(c, <const uint8_t *> t.z.data(first), t.z.size(first))
+        elif opening and t.z.size(first) == 0 and not t.sockets.encrypted:
+            socket.answer_req(error_for_req())
+            t.drop(c)
+        else:
+            t.fail(c, CODE_MALFORMED, b"a message must be exactly one frame")
+        return 0
 
     cdef int on_message(self, Conn *c, const uint8_t *p, size_t n) except -1:
         cdef Conns t = self.conns
@@ -93,7 +128,11 @@ cdef class NativeRequests:
             return t.fail(c, CODE_MALFORMED, b"not a KVN1 message")
         p += HEADER_BYTES
         n -= HEADER_BYTES
-        if h.opcode == OP_HELLO:
+        if h.opcode == OP_HELLO and n > HELLO_BYTES or h.opcode == OP_PING and n > PING_BYTES:
+            t.fail(c, CODE_MALFORMED, b"a HELLO or PING is too large")
+        elif h.opcode == OP_HELLO and t.accounts.exhausted:
+            t.fail(c, CODE_TOO_MANY_REQUESTS, b"the gateway is out of memory")
+        elif h.opcode == OP_HELLO:
             t.events.append(("hello", c.number, c.generation, p[:n]))
         elif not c.accepted:
             t.fail(c, CODE_MALFORMED, b"the first message must be HELLO")
@@ -102,7 +141,6 @@ cdef class NativeRequests:
         elif h.opcode == OP_PING:
             t.send_plain(c, OP_PONG, p[:n])
         elif h.opcode == OP_GOODBYE:
-            t.events.append(("goodbye", c.number, c.generation, p[:n]))
             t.drop(c)
         elif h.opcode == OP_CANCEL and n < 4 or h.opcode == OP_TAKEN and n < 8:
             t.fail(c, CODE_MALFORMED, b"message is truncated")
@@ -118,11 +156,15 @@ cdef class NativeRequests:
     cdef int on_requests(self, Conn *c, const Header *h, const uint8_t *p, size_t n) except -1:
         cdef Conns t = self.conns
         cdef size_t at = 0
-        cdef uint32_t _
+        cdef uint32_t i
         cdef const Item *item
         if h.session != 0 and h.session != c.session:
             return t.fail(c, CODE_OUTCOME_UNKNOWN, b"not the session of this connection's HELLO")
-        for _ in range(h.count):
+        for i in range(h.count):
+            if i % CHECK_ITEMS == CHECK_ITEMS - 1:
+                t.accounts.check()
+                if t.accounts.exhausted:
+                    return t.fail(c, CODE_TOO_MANY_REQUESTS, b"the gateway is out of memory")
             if n - at < ITEM_BYTES:
                 return t.fail(c, CODE_MALFORMED, b"item header is truncated")
             item = <const Item *> (p + at)
@@ -134,9 +176,9 @@ cdef class NativeRequests:
                 return t.fail(c, CODE_TOO_MANY_REQUESTS, b"credit exceeded")
             self.on_item(c, item, Origin(h.session, item.sequence, h.lowest), p + at)
             if not c.used:
-                return 0                         # its unread responses got it disconnected
+                return 0                         # it was disconnected at its memory limit
             at += item.size
-        if c.account.in_bytes > t.accounts.one_max // 2:
+        if c.account.in_bytes > t.accounts.one_max // 2 and t.accounts.full(c.account):
             # Too many of its requests are waiting for it to read responses.
             meter_add(M_CLIENTS_ENDED, 1)
             t.disconnect(c)
@@ -164,6 +206,11 @@ cdef class NativeRequests:
             return self.streams.take(c, item, p)
         if item.size > self.max_request:
             return self.conns.refuse(&ref, CODE_REQUEST_TOO_LARGE)
+        if self.conns.accounts.over_limit(c.account):
+            meter_add(M_CLIENTS_ENDED, 1)
+            self.conns.disconnect(c)
+            return 0
+        self.conns.holder_of[c.number].add(event_cost(ref.size))
         self.conns.events.append(
             ("request", c.number, c.generation, ref.id, ref.size, item.kind, p[:item.size], c.user))
         return 0

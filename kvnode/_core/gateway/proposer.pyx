@@ -411,6 +411,11 @@ cdef class Proposer:
         return self.batch.n * (self.batch_groups > 0) + self.own_body.n
 
     @property
+    def overloaded(self) -> bool:
+        """Whether so many requests are being executed that no client may be read."""
+        return self.held_bytes() > <uint64_t> self.accounts.pending_max
+
+    @property
     def own_open_count(self) -> int:
         """The used part of the own session's window: all sequences from the lowest open one on."""
         return self.own_sequence - dereference(self.own_open.begin()) if self.own_open.size() else 0
@@ -418,7 +423,9 @@ cdef class Proposer:
     def propose(self, uint32_t token, int kind, const unsigned char[::1] body not None,
                 uint32_t user=USER_NODE) -> None:
         """Proposes a request from Python. `own` receives the response under `token`."""
-        self.propose_for(self.own, 0, 0, token, 0, kind, body, user)
+        cdef RequestHandle ref = self.own.handle(0, 0, token, 0, 0, user)
+        self.accounts.start_write(&ref, False)
+        self.add_own(&ref, kind, &body[0] if body.shape[0] else NULL, body.shape[0])
 
     def read(self, uint32_t token, const unsigned char[::1] body not None) -> None:
         """Queues a valid RangeRequest from Python. `own` receives the response under `token`."""
@@ -426,14 +433,6 @@ cdef class Proposer:
         cdef int code = self.take(&ref, KIND_RANGE, NULL, &body[0], body.shape[0])
         if code:
             self.own.refuse(&ref, code)
-
-    def propose_for(self, ResponseWriter writer not None, uint32_t number, uint32_t generation,
-                    uint32_t rid, uint32_t size, int kind,
-                    const unsigned char[::1] body not None, uint32_t user) -> None:
-        """Proposes a client's request that Python has checked. `writer` receives the response."""
-        cdef RequestHandle ref = writer.handle(number, generation, rid, size, 0, user)
-        self.accounts.start_write(&ref, False)
-        self.add_own(&ref, kind, &body[0] if body.shape[0] else NULL, body.shape[0])
 
     def write_format(self, uint8_t format) -> None:
         """Switches to a format that all members can read, and allows its features."""

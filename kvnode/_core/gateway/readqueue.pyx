@@ -31,6 +31,8 @@ cdef inline size_t set_bytes(ReadSet *s) noexcept nogil:
 
 cdef void clear_set(ReadSet *s) noexcept nogil:
     s.items.clear()
+    if s.items.capacity() * sizeof(ReadItem) > 1 << 20:
+        s.items.shrink_to_fit()
     kv_buf_trim(&s.bodies, 1 << 20)
 
 

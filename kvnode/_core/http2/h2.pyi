@@ -7,6 +7,7 @@ from kvnode._core.http2.pycalls import PyStreams
 
 class Http2(PyStreams):
     buffer: bytearray
+    short_buffer: memoryview
     connections: int
     goaways: int
     reading: bool

@@ -21,10 +21,15 @@ Invariants:
      keeps calling is disconnected.
   4. A client that sends too many resets, pings or useless frames gets GOAWAY with
      ENHANCE_YOUR_CALM. Its transport is closed LINGER_US later, so that it can read the reason.
+  5. A client with many large requests waits. A stream's window covers the rest of a large message
+     only after that is reserved, and a connection reserves up to a quarter of its limit. While
+     streams wait for this, all windows are narrow, so that only small requests pass.
 """
 
+from cython.operator cimport dereference
 from libc.stdint cimport int32_t, int64_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memcpy, strlen
+from libcpp.set cimport set as ordered_set
 from libcpp.vector cimport vector
 
 from kvnode._core.bytes.buf cimport (
@@ -32,19 +37,20 @@ from kvnode._core.bytes.buf cimport (
     kv_slice_cmp,
 )
 from kvnode._core.bytes.slices cimport bytes_of, slice_of
-from kvnode._core.gateway.accounts cimport Account
+from kvnode._core.gateway.accounts cimport Account, Accounts, Holder
 from kvnode._core.http2.calls cimport (
     GRPC_CODES, GRPC_DEADLINE_EXCEEDED, GRPC_INTERNAL, GRPC_INVALID_ARGUMENT,
-    GRPC_RESOURCE_EXHAUSTED, GRPC_UNIMPLEMENTED, GRPC_UNKNOWN,
+    GRPC_UNIMPLEMENTED, GRPC_UNKNOWN,
 )
 from kvnode._core.http2.nghttp2 cimport *
 from kvnode._core.http2.pycalls cimport PyStreams
 from kvnode._core.http2.streams cimport (
-    RESERVE_BYTES, Route, Stream, add_metadata, equals, is_open, metadata_of,
+    RESERVE_BYTES, Route, Stream, add_metadata, equals, is_open, metadata_of, missing_input,
 )
 from kvnode._core.shared.meters cimport M_CLIENTS_ENDED, meter_add
 
 from kvnode._core.shared import connection_errors
+from kvnode.base.limits import CONNECTION_BYTES, TLS_CONNECTION_BYTES
 
 cdef extern from *:
     """
@@ -61,15 +67,18 @@ cdef extern from *:
 
 cdef enum:
     READ_BYTES = 262144
+    SHORT_READ_BYTES = 16384       # for a connection that may have to pause
     WRITE_BYTES = 262144
     SCRATCH_KEEP = 1048576
     STREAM_WINDOW = 1048576
+    NARROW_WINDOW = 2048
     CONN_WINDOW = 8388608
     RESETS_BURST = 2000
     RESETS_PER_SECOND = 200
     USELESS_FRAMES_MAX = 10000
     REFUSALS_MAX = 100
     STRIKES_MAX = 2
+    READ_US = 2000                 # a connection is read for this long, then the others
     LINGER_US = 1000000
     SWEEP_US = 500000
     IDLE_PING_US = 7200000000
@@ -131,6 +140,7 @@ cdef int cb_data(nghttp2_session *session, uint8_t flags, int32_t stream_id, con
                  size_t n, void *user) noexcept:
     cdef Connection c = <Connection> user
     cdef Stream *s = stream_of(session, stream_id)
+    nghttp2_session_consume_connection(session, n)
     if s == NULL or not is_open(s) or c.closing:
         return 0
     try:
@@ -212,6 +222,7 @@ nghttp2_session_callbacks_set_on_stream_close_callback(callbacks, cb_close)
 nghttp2_session_callbacks_set_on_frame_send_callback(callbacks, cb_sent)
 nghttp2_session_callbacks_set_send_data_callback(callbacks, send_data)
 nghttp2_option_set_no_closed_streams(option, 1)
+nghttp2_option_set_no_auto_window_update(option, 1)
 # nghttp2's limit (1,000, then 33 a second) would disconnect clients that cancel often.
 # `Connection.on_reset` has a higher one.
 kv_own_reset_limit(option)
@@ -274,6 +285,7 @@ cdef class Http2(PyStreams):
     cdef list dirty                    # connections that may have output
     cdef kv_buf scratch                # the bytes of the next write
     cdef readonly bytearray buffer     # all connections read into this
+    cdef readonly object short_buffer  # its first SHORT_READ_BYTES
     cdef uint32_t max_streams
     cdef uint32_t header_bytes_max
     cdef uint64_t ping_min_us
@@ -281,7 +293,6 @@ cdef class Http2(PyStreams):
     cdef uint64_t ping_timeout_us
     cdef readonly uint64_t goaways     # clients disconnected for misbehaving
     cdef bint draining
-    cdef bint holding
     cdef readonly bint reading         # input is being processed, and on_work will follow
     cdef public object on_unblocked        # called instead of on_work after on_space upcalls
     cdef uint64_t swept_us
@@ -296,6 +307,7 @@ cdef class Http2(PyStreams):
         self.ping_interval_us = ping_interval_us
         self.ping_timeout_us = ping_timeout_us
         self.buffer = bytearray(READ_BYTES)
+        self.short_buffer = memoryview(self.buffer)[:SHORT_READ_BYTES]
         self.conns = {}
         self.dirty = []
 
@@ -314,7 +326,7 @@ cdef class Http2(PyStreams):
 
     def hold(self, bint on) -> None:
         """Stops or resumes reading from all connections. An overloaded gateway uses this."""
-        self.holding = on
+        self.accounts.overloaded = on
         for c in self.conns:
             (<Connection> c).throttle()
 
@@ -398,6 +410,7 @@ cdef class Connection:
     cdef object transport
     cdef bytes name
     cdef bint web
+    cdef Holder holder
     cdef Account *account
     cdef Stream *streams               # the first of a linked list
     cdef object error                  # raised in a callback
@@ -408,8 +421,13 @@ cdef class Connection:
     cdef bint goaway_sent              # the final GOAWAY of a shutdown
     cdef uint64_t full_flush           # the last flush in which it wrote WRITE_BYTES
     cdef uint64_t read_us              # when input last arrived
+    cdef uint64_t reading_us           # spent on its input since the last flush
     cdef uint64_t ping_sent_us         # when our unanswered ping was sent, or 0
     cdef uint64_t close_us             # when lingering ends, or 0
+    # Flow control (invariant 5).
+    cdef int64_t reserved              # the sum over its streams
+    cdef ordered_set[int32_t] wanting  # the ids of the streams that wait for a reservation
+    cdef bint narrow
     # Flood protection.
     cdef uint64_t ping_received_us
     cdef int ping_strikes
@@ -441,7 +459,9 @@ cdef class Connection:
         self.read_us = self.resets_us = http2.now()
         if nghttp2_session_server_new2(&self.session, callbacks, <void *> self, option):
             raise MemoryError
-        self.account = http2.accounts.new_account()
+        self.holder = Holder(
+            http2.accounts, transport.abort, TLS_CONNECTION_BYTES if web else CONNECTION_BYTES)
+        self.account = self.holder.account
         http2.conns[self] = None
         nghttp2_submit_settings(self.session, NGHTTP2_FLAG_NONE, settings, 3)
         nghttp2_session_set_local_window_size(self.session, NGHTTP2_FLAG_NONE, 0, CONN_WINDOW)
@@ -459,6 +479,8 @@ cdef class Connection:
         """Does nothing: the constructor has received the transport."""
 
     def get_buffer(self, size_hint):
+        if self.http2.accounts.congested() and not self.holder.admitted:
+            return self.http2.short_buffer
         return self.http2.buffer
 
     def buffer_updated(self, size_t n):
@@ -474,10 +496,12 @@ cdef class Connection:
 
     def pause_writing(self):
         self.write_paused = True
+        self.holder.set_buffered(2 * WRITE_BYTES)
 
     def resume_writing(self):
         if self.session != NULL:
             self.write_paused = False
+            self.holder.set_buffered(0)
             self.throttle()
             self.request_write()
 
@@ -487,9 +511,9 @@ cdef class Connection:
         assert not self.http2.busy
         while self.streams != NULL:
             self.close_stream(self.streams)
-        self.http2.accounts.close(self.account)
         nghttp2_session_del(self.session)
         self.session = NULL
+        self.holder.close()
         self.transport = None
         del self.http2.conns[self]
         self.http2.request_flush()
@@ -511,6 +535,8 @@ cdef class Connection:
             # The input is not HTTP/2, or nghttp2 is out of memory. No error can be sent.
             self.close()
             return http2.request_flush()
+        self.reading_us += http2.now() - self.read_us
+        http2.accounts.check()
         self.throttle()
         return self.request_write()
 
@@ -523,9 +549,16 @@ cdef class Connection:
     cdef bint uses_half_of_limit(self) noexcept:
         return self.account.in_bytes + self.account.out_bytes > self.http2.accounts.one_max // 2
 
-    cdef int throttle(self) except -1:
-        """Pauses or resumes reading (invariant 3)."""
-        cdef bint pause = self.http2.holding or self.write_paused and self.uses_half_of_limit()
+    cpdef int throttle(self) except -1:
+        """Pauses or resumes reading (invariants 3 and 5)."""
+        if self.session == NULL:
+            return 0
+        cdef bint pause = (self.http2.accounts.overloaded or self.reading_us > READ_US
+                           or self.write_paused and self.uses_half_of_limit())
+        if self.reserved > SHORT_READ_BYTES:
+            pause = pause or self.holder.must_wait((<object> self).throttle)
+        elif self.wanting.empty():
+            self.holder.message_done()
         if pause and not self.read_paused:
             self.transport.pause_reading()
         elif self.read_paused and not pause:
@@ -535,7 +568,8 @@ cdef class Connection:
 
     cdef int on_headers_begin(self, const nghttp2_frame *frame) except -1:
         self.headers.stream = NULL
-        if frame.hd.type != NGHTTP2_HEADERS or frame.headers.cat != NGHTTP2_HCAT_REQUEST:
+        if (self.closing or frame.hd.type != NGHTTP2_HEADERS
+                or frame.headers.cat != NGHTTP2_HCAT_REQUEST):
             return 0
         cdef Stream *s = self.http2.new_stream(self.account)
         s.id = frame.hd.stream_id
@@ -559,6 +593,7 @@ cdef class Connection:
             nghttp2_session_set_stream_user_data(self.session, s.id, NULL)
             if self.headers.stream == s:
                 self.headers.stream = NULL
+            self.end_reservation(s)
             s.link[0] = s.next
             if s.next != NULL:
                 s.next.link = s.link
@@ -589,6 +624,8 @@ cdef class Connection:
             return self.on_pseudo_header(s, name, value)
         if s.route == NULL:
             add_metadata(s, name, value)         # a web request needs all of its headers
+            if equals(name, b"content-length"):  # nghttp2 has checked that it is a number
+                s.body_end = min(int(bytes_of(value)[-18:]), 2 * self.http2.max_message_bytes)
         if equals(name, b"content-type"):
             headers.is_grpc = starts_with(value, b"application/grpc") and (
                 value.n == 16 or value.p[16] in b"+;")
@@ -624,6 +661,8 @@ cdef class Connection:
             s.reset = True                       # the rest of the request must be ignored too
             return 0
         http2.charge(s.call, headers.size)
+        if http2.accounts.over_limit(self.account):
+            return self.refuse_over_limit(s)
         if self.web and s.route == NULL and not headers.is_grpc:
             s.route = http2.web_route
             return http2.open_call(s)
@@ -641,8 +680,6 @@ cdef class Connection:
         if self.bad_encoding:
             return http2.refuse(s, GRPC_UNIMPLEMENTED, b'grpc: Decompressor is not installed for '
                                 b'grpc-encoding "%s"' % self.bad_encoding)
-        if http2.accounts.over_limit(self.account):
-            return self.refuse_over_limit(s)
         if not self.uses_half_of_limit():
             self.refusals = 0
         if headers.timeout_us > 0:
@@ -667,8 +704,62 @@ cdef class Connection:
             self.finish_shutdown()
         elif kind == NGHTTP2_RST_STREAM:
             self.on_reset()
-        s = stream_of(self.session, frame.hd.stream_id) if last else NULL
-        return self.http2.half_close(s) if s != NULL else 0
+        s = stream_of(self.session, frame.hd.stream_id) if last or kind == NGHTTP2_DATA else NULL
+        if s == NULL:
+            return 0
+        if last:
+            self.end_reservation(s)
+            return self.http2.half_close(s)
+        s.received += frame.hd.length
+        return self.extend_window(s) if is_open(s) and not self.closing else 0
+
+    # --- flow control -----------------------------------------------------------------------------
+
+    cdef int extend_window(self, Stream *s) except -1:
+        """Lets the client continue after a DATA frame, or makes the stream wait."""
+        if s.received < s.granted:
+            return 0                             # inside a reserved message
+        self.end_reservation(s)
+        if missing_input(s) > NARROW_WINDOW:
+            s.wants_window = True
+            self.wanting.insert(s.id)
+            self.reserve()
+        elif s.received - s.granted >= NARROW_WINDOW // 2:
+            self.grant(s, s.received)
+        return 0
+
+    cdef void grant(self, Stream *s, int64_t position) noexcept:
+        nghttp2_submit_window_update(
+            self.session, NGHTTP2_FLAG_NONE, s.id, <int32_t> (position - s.granted))
+        s.granted = position
+
+    cdef void end_reservation(self, Stream *s) noexcept:
+        self.reserved -= s.reserved
+        s.reserved = 0
+        if s.wants_window:
+            s.wants_window = False
+            self.wanting.erase(s.id)
+
+    cdef void reserve(self) noexcept:
+        """Reserves the messages of the oldest waiting streams, and sets the others' windows."""
+        cdef Accounts accounts = self.http2.accounts
+        cdef int64_t most = 0 if accounts.congested() else accounts.one_max // 4
+        cdef bint backlog = (not self.account.waiting.empty()
+                             and self.account.in_bytes > accounts.one_max // 4)
+        cdef nghttp2_settings_entry window
+        cdef Stream *s
+        while not self.wanting.empty() and self.reserved <= most and not backlog:
+            s = stream_of(self.session, dereference(self.wanting.begin()))
+            self.end_reservation(s)
+            if is_open(s):
+                s.reserved = s.input.n + missing_input(s)
+                self.reserved += s.reserved
+                self.grant(s, s.received + missing_input(s))
+        if self.narrow != (backlog or not self.wanting.empty()):
+            self.narrow = not self.narrow
+            window = nghttp2_settings_entry(NGHTTP2_SETTINGS_INITIAL_WINDOW_SIZE,
+                                            NARROW_WINDOW if self.narrow else STREAM_WINDOW)
+            nghttp2_submit_settings(self.session, NGHTTP2_FLAG_NONE, &window, 1)
 
     # --- flood protection -------------------------------------------------------------------------
 
@@ -678,7 +769,7 @@ cdef class Connection:
         if self.refusals > REFUSALS_MAX and not self.closing:
             meter_add(M_CLIENTS_ENDED, 1)
             self.disconnect(b"too many unread responses")
-        return self.http2.refuse(s, GRPC_RESOURCE_EXHAUSTED, b"etcdserver: too many requests")
+        return self.http2.refuse_for_memory(s)
 
     cdef void on_ping(self) noexcept:
         """Applies grpc-go's rule: an early ping is a strike, and output clears the strikes."""
@@ -772,10 +863,14 @@ cdef class Connection:
         cdef const uint8_t *p
         cdef ssize_t n = 0
         self.dirty = False
+        self.reading_us = 0
+        if self.read_paused:
+            self.throttle()
         if self.session == NULL or self.write_paused:
             return 0
         if self.full_flush == self.http2.flushes:
             return self.mark_dirty()
+        self.reserve()
         kv_buf_clear(out)
         while out.n < WRITE_BYTES:
             n = nghttp2_session_mem_send(self.session, &p)
@@ -839,6 +934,8 @@ cdef class Connection:
         return self.mark_dirty()
 
     cdef int check_timers(self, uint64_t now) except -1:
+        if self.narrow:
+            self.mark_dirty()                    # a reservation may have become possible
         if self.close_us and now >= self.close_us:
             self.close_us = 0
             if self.closing:

@@ -16,10 +16,14 @@ from cpython.bytes cimport PyBytes_FromStringAndSize
 
 from kvnode._core.bytes.buf cimport kv_load_be32, kv_put_bytes
 from kvnode._core.bytes.slices cimport slice_of
-from kvnode._core.http2.calls cimport GRPC_INTERNAL, PREFIX_BYTES, Methods
+from kvnode._core.gateway.accounts cimport Holder
+from kvnode._core.http2.calls cimport GRPC_INTERNAL, GRPC_RESOURCE_EXHAUSTED, PREFIX_BYTES, Methods
 from kvnode._core.http2.streams cimport metadata_of, write_prefix
 
 from kvnode._core.shared import connection_errors
+
+cdef enum:
+    HANDLER_BYTES = 4096       # the Python objects of one call
 
 
 cdef dict decode_metadata(list pairs):
@@ -78,9 +82,14 @@ cdef class PyCall:
         """Ends the call after the messages sent so far. No callback follows."""
         cdef bytes encoded = text.encode()
         if not self.done:
-            self.done = True
+            self.end()
             self.method.calls.pop(self.call.number, None)
             self.method.streams.finish(self.call, status, encoded)
+
+    cdef void end(self) noexcept:
+        """Drops the callbacks. They refer back to the call, and the cycle would delay freeing."""
+        self.done = True
+        self.on_message = self.on_half_close = self.on_gone = self.on_writable = None
 
     cdef int run(self, callback, tuple arguments=()) except -1:
         try:
@@ -112,11 +121,19 @@ cdef class PyMethod(Methods):
         c.call = call
         c.path = self.path
         self.calls[call.number] = c
+        self.streams.charge(call, HANDLER_BYTES)
         return c.run(self.handler, (c,))
 
     cdef int on_message(self, Call call, int method, const uint8_t *p, size_t n) except -1:
         cdef PyCall c = self.calls.get(call.number)
-        return 0 if c is None else c.run(c.on_message, (p[:n],))
+        cdef Stream *s = self.streams.find(call)
+        if c is None or s == NULL:
+            return 0
+        if not s.route.client_streams:
+            self.streams.charge(call, 2 * n)     # the handler keeps the decoded request
+        if self.streams.accounts.exhausted:
+            return self.streams.refuse_for_memory(s)
+        return c.run(c.on_message, (p[:n],))
 
     cdef int on_half_close(self, Call call, int method) except -1:
         cdef PyCall c = self.calls.get(call.number)
@@ -126,7 +143,7 @@ cdef class PyMethod(Methods):
         cdef PyCall c = self.calls.pop(call.number, None)
         if c is not None:
             c.run(c.on_gone)
-            c.done = True
+            c.end()
         return 0
 
     cdef int on_space(self, Call call, int method) except -1:
@@ -153,6 +170,8 @@ cdef class LocalClient:
     cdef int feed(self, Stream *s, const uint8_t *p, size_t n) except -1:
         """Sends one request message."""
         cdef uint8_t prefix[PREFIX_BYTES]
+        if self.streams.accounts.over_limit(s.account):
+            return self.streams.refuse_for_memory(s)
         write_prefix(prefix, n)
         self.streams.feed(s, prefix, PREFIX_BYTES)
         return self.streams.feed(s, p, n)
@@ -195,6 +214,7 @@ cdef class LocalCall(LocalClient):
 
     cdef object on_message
     cdef object on_end
+    cdef Holder holder
     cdef list chunks           # of the current response message
     cdef bint paused
     cdef bint draining
@@ -219,6 +239,12 @@ cdef class LocalCall(LocalClient):
             if not self.draining:
                 self.release()
 
+    def evict(self) -> None:
+        """Ends the call at once, because the gateway is out of memory."""
+        if not self.done:
+            self.cancel()
+            self.run(self.on_end, GRPC_RESOURCE_EXHAUSTED, "etcdserver: too many requests")
+
     def pause(self) -> None:
         """Stops delivering messages. They queue up in the stream until it is full."""
         self.paused = True
@@ -230,7 +256,7 @@ cdef class LocalCall(LocalClient):
             self.wake()
 
     cdef int release(self) except -1:
-        self.streams.accounts.close(self.streams.streams[self.call.number].account)
+        self.holder.close()
         self.chunks = []
         return LocalClient.release(self)
 
@@ -241,8 +267,10 @@ cdef class LocalCall(LocalClient):
             chunk = PyBytes_FromStringAndSize(NULL, self.next_chunk(s, s.queued))
             self.streams.take_output(s, chunk, len(chunk))
             self.chunks.append(chunk)
+            self.holder.add(len(chunk))
             if self.left == 0:
                 message, self.chunks = b"".join(self.chunks), []
+                self.holder.add(-len(message))
                 self.run(self.on_message, message)
         if s.finished and not self.done and not self.paused:
             self.done = True
@@ -281,7 +309,8 @@ cdef class PyStreams(Streams):
         c.on_message = on_message
         c.on_end = on_end
         c.chunks = []
-        cdef Stream *s = c.start(self, path.encode(), self.accounts.new_account())
+        c.holder = Holder(self.accounts, c.evict)
+        cdef Stream *s = c.start(self, path.encode(), c.holder.account)
         if s != NULL:
             s.user = user
             for name, value in (metadata or {}).items():

@@ -75,6 +75,12 @@ cdef cppclass CallState:
     size_t message_at          # where begin_message started in `out`
     uint64_t long_left         # bytes that add_long still has to supply
     uint64_t started_us
+    # Flow control (h2.pyx). Positions count the bytes of the request's DATA frames.
+    int64_t received
+    int64_t granted            # the sum of the window updates
+    int64_t body_end           # a web request's Content-Length
+    int64_t reserved           # the size of the large message that it may complete, or 0
+    bint wants_window          # in Connection.wanting
 
 cdef cppclass Stream(CallState):
     Call call
@@ -97,6 +103,7 @@ cdef inline bint equals(kv_slice text, const char *literal) noexcept:
     return text.n == strlen(literal) and memcmp(text.p, literal, text.n) == 0
 
 
+cdef int64_t missing_input(const Stream *s) noexcept
 cdef int write_prefix(uint8_t *d, uint64_t n) except -1
 cdef void add_metadata(Stream *s, kv_slice name, kv_slice value) noexcept
 cdef list metadata_of(Stream *s)
@@ -163,6 +170,7 @@ cdef class Streams(Calls):
     # The end of a call.
     cdef int abandon(self, Stream *s) except -1
     cdef int refuse(self, Stream *s, int status, bytes text) except -1
+    cdef int refuse_for_memory(self, Stream *s) except -1
     cdef int refuse_unknown(self, Stream *s, bytes path) except -1
     cdef int end_call(self, Stream *s, int status, bytes text) except -1
     cdef int count_end(self, Stream *s, int status) except -1

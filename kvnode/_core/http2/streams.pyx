@@ -43,8 +43,9 @@ cdef enum:
     HIGH_BYTES = 524288
     LOW_BYTES = 131072
     KEEP_BYTES = 4096              # an empty buffer up to this size is kept for reuse
-    KEEP_STREAMS = 4096            # at most this many unused streams keep their buffers
+    KEEP_STREAMS = 2048            # at most this many unused streams keep their buffers
     STREAM_BYTES = 2048            # the fixed cost of a call here, in nghttp2 and in its method
+    PARKED_BYTES = 64              # the cost of a parked message besides its bytes
     SLOW_MAX = 64
 
 CODE_NAMES = (
@@ -61,6 +62,13 @@ cdef uint64_t[BUCKETS] BUCKET_MS = [5, 10, 25, 50, 100, 250, 500, 1000, 2500, 50
 cdef inline uint64_t framed_size(const uint8_t *p, size_t n) noexcept:
     """Returns a message's size with its prefix, or the prefix's size while that is incomplete."""
     return PREFIX_BYTES + (<uint64_t> kv_load_be32(p + 1) if n >= PREFIX_BYTES else 0)
+
+
+cdef int64_t missing_input(const Stream *s) noexcept:
+    """Returns the bytes that the current message or body still lacks, or 0 if that is unknown."""
+    if s.route.raw:
+        return max(s.body_end - s.received, 0)
+    return framed_size(s.input.p, s.input.n) - s.input.n if s.input.n >= PREFIX_BYTES else 0
 
 
 cdef int write_prefix(uint8_t *d, uint64_t n) except -1:
@@ -269,6 +277,8 @@ cdef class Streams(Calls):
             else:
                 self.accounts.count_out(s.account, -<int64_t> segment.n)
         self.accounts.count_in(s.account, -s.charged - <int64_t> s.input.n)
+        if s.parked:
+            del self.parked[s.call.number, s.call.generation]
         clear_buffers(s, KEEP_BYTES if self.unused.size() < KEEP_STREAMS else 0)
         memset(<CallState *> s, 0, sizeof(CallState))
         self.deadlines_us[s.call.number] = UINT64_MAX
@@ -403,6 +413,10 @@ cdef class Streams(Calls):
         if not s.gzip:
             return self.refuse(s, GRPC_INTERNAL,
                                b"grpc: compressed flag set with identity or empty encoding")
+        # One read can hold hundreds of messages that each grow a thousandfold.
+        self.accounts.check()
+        if self.accounts.exhausted or self.accounts.over_limit(s.account):
+            return self.refuse_for_memory(s)
         inflate = zlib.decompressobj(wbits=31)
         try:
             message = inflate.decompress(p[PREFIX_BYTES:n], self.max_message_bytes + 1)
@@ -427,7 +441,9 @@ cdef class Streams(Calls):
     cdef int park(self, Stream *s, bytes message) except -1:
         """Holds back a message. `on_parked` starts a read barrier and then calls `unpark`."""
         key = (s.call.number, s.call.generation)
-        self.charge(s.call, len(message or b""))
+        if self.accounts.exhausted:
+            return self.refuse_for_memory(s)
+        self.charge(s.call, PARKED_BYTES + len(message or b""))
         self.parked.setdefault(key, []).append(message)
         if not s.parked:
             s.parked = True
@@ -440,9 +456,9 @@ cdef class Streams(Calls):
         cdef Call call = Call(number, generation)
         cdef Stream *s = self.find(call)
         cdef bytes message
-        messages = self.parked.pop((number, generation))
         if s == NULL:
             return
+        messages = self.parked.pop((number, generation))
         s.parked = False
         if not code and is_unresolved(s.user):
             if not s.has_token:
@@ -460,7 +476,7 @@ cdef class Streams(Calls):
             if message is None:
                 (<Methods> s.route.methods).on_half_close(call, s.route.method)
                 break
-            self.charge(call, -len(message))
+            self.charge(call, -PARKED_BYTES - len(message))
             (<Methods> s.route.methods).on_message(call, s.route.method, message, len(message))
 
     # --- output ---------------------------------------------------------------------------------
@@ -657,6 +673,9 @@ cdef class Streams(Calls):
                 (<Methods> s.route.methods).on_gone(s.call, s.route.method)
         return 0
 
+    cdef int refuse_for_memory(self, Stream *s) except -1:
+        return self.refuse(s, GRPC_RESOURCE_EXHAUSTED, b"etcdserver: too many requests")
+
     cdef int refuse_unknown(self, Stream *s, bytes path) except -1:
         """Refuses a call to a path that has no route, with grpc-go's texts."""
         service, _, method = path.rpartition(b"/")
@@ -683,6 +702,7 @@ cdef class Streams(Calls):
                 kv_put_u8(&s.text, digits[c & 15])
         if s.opened:
             self.count_end(s, status)
+        kv_buf_trim(&s.metadata, KEEP_BYTES)
         if not s.delivering:
             self.drop_input(s)
         return self.touch(s)

@@ -11,7 +11,7 @@ its index (`reading`).
 Invariants:
   1. An incarnation's session is registered before the first write of a client is accepted.
   2. Responses are sent at the end of each turn, after the watch events that precede them.
-  3. No client is read while open and queued proposals exceed OPEN_BYTES_MAX.
+  3. No client is read while the proposer is overloaded.
 """
 
 from __future__ import annotations
@@ -25,7 +25,6 @@ from typing import Any
 
 import uvloop
 
-from kvnode._core.gateway.accounts import Accounts
 from kvnode._core.gateway.admission import Admission
 from kvnode._core.gateway.compactionwaiters import CompactionWaiters
 from kvnode._core.gateway.grpckv import GrpcResponseWriter
@@ -41,6 +40,7 @@ from kvnode.base.limits import ENTRY_BYTES_MAX, MIB
 from kvnode.net.frames import Frame, Head, Hello, Leader, MemberChanged, Role
 from kvnode.net.link import Message
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
+from kvnode.server.gateway import memory
 from kvnode.server.gateway.cluster import Cluster
 from kvnode.server.gateway.compaction import compact_periodically
 from kvnode.server.gateway.gate import Gate
@@ -51,7 +51,7 @@ from kvnode.server.gateway.links import ReconnectingLink
 from kvnode.server.gateway.listener import ClientListener
 from kvnode.server.gateway.mapview import MapView, NotYetError
 from kvnode.server.gateway.member import Member
-from kvnode.server.gateway.openproposals import FULL_SECONDS, OPEN_BYTES_MAX, OpenProposals
+from kvnode.server.gateway.openproposals import FULL_SECONDS, OpenProposals
 from kvnode.server.gateway.ownrequests import OwnRequests
 from kvnode.server.gateway.reading import Reading
 from kvnode.server.gateway.services import Services, create_http2
@@ -88,7 +88,6 @@ class Gateway:
         self.applier_ready = False   # the current applier has sent its first HEAD
         self.leader_known = False    # the current consensus has sent its first LEADER
         self.will_flush = False      # a turn is running and has not flushed HTTP/2 yet
-        self.overloaded = False
         self.turns = turns = Turns(loop, self.turn)
         self.cluster = cluster = Cluster(start, counters)
 
@@ -106,9 +105,7 @@ class Gateway:
             lambda: applier.send(Frame.WANTED),
         )
 
-        one_max = max(config.max_client_bytes, 2 * config.max_request_bytes)
-        all_max = max(config.max_all_clients_bytes // config.gateways, one_max)
-        accounts = Accounts(one_max=one_max, all_max=all_max)
+        self.accounts = accounts = memory.create_accounts(config)
         self.writers = writers = ResponseWriters(accounts)
         own = OwnResponses()
         self.compactions = CompactionWaiters(writers)
@@ -162,7 +159,7 @@ class Gateway:
             if config.zmq_key_file else None,
         )
         self.admin = ZmqAdmin(
-            self.native.conns, member, proposer, self.keep_alives.calls, admission, batch_max
+            self.native.conns, member, self.keep_alives.calls, admission, batch_max
         )
         certificates = None
         if config.client_tls.used:
@@ -173,7 +170,7 @@ class Gateway:
         turns.while_serving(lambda: listener.listen_all(start.client_listeners))
         turns.on_serving += [listener.start, self.services.start]
         turns.on_drain.append(listener.drain)
-        self.http = HttpSite(start, turns, member, proposer, self.watching.hub, listener, accounts)
+        self.http = HttpSite(start, turns, member, proposer, self.watching.hub, listener)
         mode, kept = config.compaction()
         if kept and start.number == 0:
             turns.while_serving(lambda: compact_periodically(mode, kept, member))
@@ -185,6 +182,10 @@ class Gateway:
         self.consensus.connect()
         self.applier.connect()
         self.native.run()
+        limit = memory.memory_limit(self.start.config)
+        guard = memory.MemoryGuard(self.accounts, limit, self.native.recount, self.turns.soon,
+                                   memory.ProcessMemory(spare=limit // 16))
+        self.turns.every(memory.TICK_SECONDS, guard.tick)
         self.turns.every(TICK_SECONDS, self.tick)
 
     def open_session(self) -> None:
@@ -261,10 +262,8 @@ class Gateway:
         blocked = self.writers.flush()
         self.will_flush = False
         self.http2.flush()
-        overloaded = proposer.open_bytes + proposer.queued_bytes > OPEN_BYTES_MAX
-        if overloaded != self.overloaded:
-            self.overloaded = overloaded
-            self.http2.hold(overloaded)
+        if proposer.overloaded != self.accounts.overloaded:
+            self.http2.hold(proposer.overloaded)
         if proposer.release_waiting():
             self.turns.soon()
         elif blocked:

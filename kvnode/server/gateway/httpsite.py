@@ -17,7 +17,6 @@ from contextlib import suppress
 from functools import cached_property, partial
 from pathlib import Path
 
-from kvnode._core.gateway.accounts import Accounts, Held
 from kvnode._core.gateway.proposer import Proposer
 from kvnode._core.http2.webcalls import WebCalls
 from kvnode._core.shared import meters
@@ -40,7 +39,7 @@ SHARE_SECONDS = 5.0
 class HttpSite:
     def __init__(
         self, start: Start, turns: Turns, member: Member, proposer: Proposer, hub: WatchHub,
-        listener: ClientListener, accounts: Accounts,
+        listener: ClientListener,
     ) -> None:
         self.start = start
         self.turns = turns
@@ -58,7 +57,7 @@ class HttpSite:
         self.request_turn = turns.soon
         self.facts = member.facts
         self.read = member.requests.read
-        self.holding = partial(Held, accounts)
+        self.accounts = self.http2.accounts
         self.count_probe = count_probe
 
         self.server = HttpServer(self)

@@ -10,8 +10,9 @@ Invariants:
   3. The output of a turn is sent with one write per connection.
   4. The data queued ahead of a small response is bounded: one turn's write in h2, WRITE_HIGH in the
      transport, and UNSENT_BYTES in the kernel.
-  5. When the certificate files change, each socket gets a new server before the old one closes. No
-     connection is refused, and existing connections stay open.
+  5. A connection is charged from the moment it is accepted. While there is no room for another,
+     new ones wait in the kernel's backlog.
+  6. New certificate files apply to new connections. Existing ones stay open.
 """
 
 from __future__ import annotations
@@ -19,10 +20,14 @@ from __future__ import annotations
 import asyncio
 import socket
 from collections.abc import Callable
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from kvnode._core.gateway.accounts import Holder
 from kvnode._core.http2.h2 import Connection, Http2
 from kvnode._core.shared.connection_errors import log
+from kvnode.api.calls import spawn
+from kvnode.base.limits import CONNECTION_BYTES, TLS_CONNECTION_BYTES
 from kvnode.base.peercert import named_user
 from kvnode.base.ports import has_tls
 
@@ -36,7 +41,8 @@ UNSENT_BYTES = 131072
 TICK_SECONDS = 0.02
 FIRST_BYTES_SECONDS = 20.0
 HANDSHAKE_SECONDS = 10.0
-BACKLOG = 4096
+ACCEPT_MAX = 64
+FULL_SECONDS = 0.1
 TCP_NOTSENT_LOWAT = 25
 KEEPALIVE_SECONDS = 15
 FILES_SECONDS = 1.0
@@ -63,23 +69,42 @@ class Port(NamedTuple):
 class ProtocolSniffer(asyncio.BufferedProtocol):
     """Handles a new connection until its first bytes reveal the protocol."""
 
-    def __init__(self, listener: ClientListener, port: Port) -> None:
+    def __init__(self, listener: ClientListener, port: Port, sock: socket.socket) -> None:
         self.listener = listener
         self.port = port
+        self.sock = sock
         self.first = b""
+        cost = TLS_CONNECTION_BYTES if port.certificates else CONNECTION_BYTES
+        self.holder = Holder(listener.http2.accounts, self.abort, cost)
+        self.timer = listener.loop.call_later(FIRST_BYTES_SECONDS, self.abort)
+        listener.sniffing.add(self)
+
+    async def connect(self) -> None:
+        """Create the transport, after the TLS handshake if the port has one."""
+        tls, context = self.port.certificates, None
+        if tls is not None:
+            context = tls.http1 if self.port.http1_only else tls.context
+        try:
+            await self.listener.loop.connect_accepted_socket(
+                lambda: self, self.sock, ssl=context,
+                ssl_handshake_timeout=HANDSHAKE_SECONDS if context else None)
+        except OSError:
+            self.connection_lost(None)
+
+    def abort(self) -> None:
+        with suppress(OSError):
+            self.sock.shutdown(socket.SHUT_RDWR)
 
     def connection_made(self, transport: Any) -> None:
         self.transport = transport
-        self.timer = self.listener.loop.call_later(FIRST_BYTES_SECONDS, transport.abort)
-        self.listener.sniffing.add(self)
         tls = self.port.certificates
         if tls and (why := tls.rejection(transport.get_extra_info("ssl_object"))):
             peer = transport.get_extra_info("peername")
             log.warning("a client was refused: %s", why, extra={"fields": {"remote-addr": peer}})
             transport.abort()
 
-    def get_buffer(self, sizehint: int) -> bytearray:
-        return self.listener.http2.buffer
+    def get_buffer(self, sizehint: int) -> memoryview:
+        return self.listener.http2.short_buffer
 
     def buffer_updated(self, nbytes: int) -> None:
         listener, port, transport = self.listener, self.port, self.transport
@@ -99,9 +124,9 @@ class ProtocolSniffer(asyncio.BufferedProtocol):
         connection.received(self.first)
 
     def connection_lost(self, error: Exception | None) -> None:
-        if self in self.listener.sniffing:      # it is not if the TLS handshake failed
-            self.listener.sniffing.remove(self)
-            self.timer.cancel()
+        self.listener.sniffing.discard(self)
+        self.timer.cancel()
+        self.holder.close()
 
 
 class ClientListener:
@@ -116,7 +141,7 @@ class ClientListener:
         self.http1 = http1
         self.certificates = certificates
         self.sniffing: set[ProtocolSniffer] = set()
-        self.servers: list[tuple[Port, Any]] = []
+        self.ports: list[Port] = []
         self.files_task: asyncio.Task[None] | None = None
 
     async def listen_all(self, urls: dict[str, list[int]], http1_only: Http1 | None = None) -> None:
@@ -137,33 +162,38 @@ class ClientListener:
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, KEEPALIVE_SECONDS)
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, KEEPALIVE_SECONDS)
         port = Port(sock, self.certificates if tls else None, http1_only)
-        self.servers.append((port, await self._serve(port)))
+        sock.setblocking(False)
+        self.ports.append(port)
+        self._resume(port)
 
-    async def _serve(self, port: Port) -> Any:
-        """Start a server on a duplicate of the socket, so that closing it leaves the port open."""
-        sock, context = port.sock.dup(), None
-        if port.certificates is not None:
-            context = port.certificates.http1 if port.http1_only else port.certificates.context
-        unix = sock.family == socket.AF_UNIX
-        serve = self.loop.create_unix_server if unix else self.loop.create_server
-        return await serve(  # type: ignore[operator]
-            lambda: ProtocolSniffer(self, port),
-            sock=sock,
-            backlog=BACKLOG,
-            ssl=context,
-            ssl_handshake_timeout=HANDSHAKE_SECONDS if context else None,
-        )
+    def _resume(self, port: Port) -> None:
+        if port in self.ports:
+            self.loop.add_reader(port.sock.fileno(), self._accept, port)
+
+    def _pause(self, port: Port) -> None:
+        self.loop.remove_reader(port.sock.fileno())
+        self.loop.call_later(FULL_SECONDS, self._resume, port)
+
+    def _accept(self, port: Port) -> None:
+        accounts = self.http2.accounts
+        for _ in range(ACCEPT_MAX):
+            if accounts.exhausted or not accounts.can_connect():
+                return self._pause(port)
+            try:
+                sock, _ = port.sock.accept()
+            except (BlockingIOError, ConnectionError):
+                return None
+            except OSError as error:
+                log.warning("a connection can't be accepted: %s", error.strerror)
+                return self._pause(port)
+            spawn(ProtocolSniffer(self, port, sock).connect())
 
     async def watch_files(self, certificates: Certificates) -> None:
         """Switch the TLS ports to new certificates whenever the files change."""
         while True:
             certificates.warn()
             await asyncio.sleep(FILES_SECONDS)
-            if certificates.renew():
-                for at, (port, server) in enumerate(self.servers):
-                    if port.certificates is not None:
-                        self.servers[at] = port, await self._serve(port)
-                        server.close()
+            certificates.renew()
 
     def start(self) -> None:
         """Start the timers for deadlines, keep-alive pings and certificate files."""
@@ -179,9 +209,9 @@ class ClientListener:
         """Stop accepting connections. `http2.drain` closes the established ones."""
         if self.files_task is not None:
             self.files_task.cancel()
-        for port, server in self.servers:
-            server.close()
+        for port in self.ports:
+            self.loop.remove_reader(port.sock.fileno())
             port.sock.close()
-        self.servers.clear()
+        self.ports.clear()
         for sniffer in self.sniffing:
-            sniffer.transport.abort()
+            sniffer.abort()

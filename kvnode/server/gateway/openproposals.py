@@ -27,7 +27,7 @@ from kvnode._core.gateway.responses import ResponseWriter
 from kvnode._core.shared import meters
 from kvnode.base.codes import Code
 from kvnode.base.failpoint import armed, hit
-from kvnode.base.limits import MIB, SESSION_WINDOW
+from kvnode.base.limits import SESSION_WINDOW
 from kvnode.net.frames import Frame, Refusal
 from kvnode.server.gateway.cluster import Cluster
 from kvnode.server.gateway.links import ReconnectingLink
@@ -36,7 +36,6 @@ from kvnode.server.gateway.turns import Turns
 log = logging.getLogger("gateway")
 
 OWN_OPEN_MAX = SESSION_WINDOW // 2
-OPEN_BYTES_MAX = 96 * MIB  # clients are not read while open and queued proposals exceed this
 FULL_SECONDS = 0.2
 REPEAT_SECONDS = 2.0
 REPEAT_SECONDS_MAX = 8.0   # once the window is full, a lost proposal blocks all later ones

@@ -25,7 +25,7 @@ from kvnode.server.gateway.turns import Turns
 
 log = logging.getLogger("gateway")
 
-# This is rarely reached, because clients are no longer read above the lower OPEN_BYTES_MAX.
+# This is rarely reached, because clients are no longer read above the lower PENDING_BYTES_MAX.
 HELD_BYTES_MAX = 160 * MIB
 SLOW_SECONDS = 1.0
 LEADER_SECONDS = 0.1

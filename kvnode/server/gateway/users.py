@@ -16,10 +16,11 @@ from kvnode._core.shared.connection_errors import guarded
 from kvnode._core.shared.counters import QUARANTINE, SharedCounters
 from kvnode.base.codes import USER_NOBODY, USER_UNKNOWN, USER_UNRESOLVED, Code
 from kvnode.base.config import Config
+from kvnode.base.limits import NAME_BYTES_MAX
 from kvnode.server.gateway.cluster import Cluster
 from kvnode.server.gateway.mapview import MapView, NotYetError
 from kvnode.server.gateway.ownrequests import OwnRequests
-from kvnode.server.gateway.passwords import Passwords
+from kvnode.server.gateway.passwords import BYTES_MAX, Passwords
 from kvnode.server.gateway.storedusers import StoredUsers
 from kvnode.server.gateway.tokens import SimpleTokens
 from kvnode.server.gateway.turns import Turns
@@ -91,6 +92,8 @@ class Users(StoredUsers):
         if not self.state()[0]:
             done(Code.AUTH_NOT_ENABLED, "", 0)
             return
+        # These wait in the queue. A longer name matches no user, and bcrypt ignores the rest.
+        name, password = name[: NAME_BYTES_MAX + 1], password[:BYTES_MAX]
         found = self.user(name)
 
         def checked(good: bool) -> None:

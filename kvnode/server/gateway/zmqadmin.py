@@ -16,7 +16,6 @@ from kvnode import __version__
 from kvnode._core.gateway.admission import Admission
 from kvnode._core.gateway.conns import Conns
 from kvnode._core.gateway.leasecalls import LeaseCalls
-from kvnode._core.gateway.proposer import Proposer
 from kvnode._core.shared.connection_errors import guarded
 from kvnode._core.shared.counters import QUARANTINE
 from kvnode.api.routes import NATIVE_HANDLERS, serve_native
@@ -161,7 +160,6 @@ class ZmqAdmin:
 
     conns: Conns
     member: Member
-    proposer: Proposer
     leases: LeaseCalls
     admission: Admission
     batch_bytes_max: int
@@ -193,7 +191,7 @@ class ZmqAdmin:
             elif kind in NATIVE_HANDLERS:
                 serve_native(self.member, kind, body, respond, user)
             elif kind == Kind.SESSION_CLOSE:
-                self.proposer.propose_for(self.conns, conn, generation, rid, size, kind, body, user)
+                self.member.requests.propose(kind, body, respond, user)
             else:
                 respond(Code.UNKNOWN_KIND, b"")
 

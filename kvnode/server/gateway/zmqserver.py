@@ -1,23 +1,23 @@
 """The native port of a gateway: the ROUTER socket of --listen-zmq-urls and its connections.
 
-This module decides when the socket is read, how much libzmq may buffer, and when a client is
-disconnected. `_core/gateway/nativerequests` parses the messages, `_core/gateway/conns` sends the
-responses, and `zmqadmin` handles the handshake. Caller: server/gateway/gateway.
+This module decides when the socket is read. In `_core/gateway`, `nativerequests` parses the
+messages, `conns` sends the responses, and `native_sockets` limits what libzmq buffers. `zmqadmin`
+handles the handshake. Caller: server/gateway/gateway.
 
 Invariants:
   1. No client is read before the gateway's session is open, except to be refused in quarantine.
-  2. No client is read while open and queued proposals exceed OPEN_BYTES_MAX.
+  2. No client is read while the proposer is overloaded.
 """
 
 from __future__ import annotations
 
-import logging
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 
 import zmq
 from zmq.utils.monitor import recv_monitor_message
 
 from kvnode._core.gateway.conns import Conns
+from kvnode._core.gateway.native_sockets import NativeSockets
 from kvnode._core.gateway.nativerequests import NativeRequests
 from kvnode._core.gateway.nativestreams import NativeStreams
 from kvnode._core.gateway.proposer import Proposer
@@ -26,18 +26,15 @@ from kvnode._core.http2.h2 import Http2
 from kvnode.base.clock import monotonic_us
 from kvnode.base.failpoint import armed, hit
 from kvnode.base.limits import ENTRY_BYTES_MAX, PROPOSAL_BYTES_SOFT
-from kvnode.base.protocol import Limit
 from kvnode.net.router import binding
 from kvnode.net.zmqlib import functions
-from kvnode.server.gateway.openproposals import OPEN_BYTES_MAX, OWN_OPEN_MAX
+from kvnode.server.gateway.openproposals import OWN_OPEN_MAX
 from kvnode.server.gateway.turns import Turns
 from kvnode.server.gateway.zmqkeys import ZmqKeys
 
-log = logging.getLogger("gateway")
-
-HOARD_BYTES = ENTRY_BYTES_MAX + Limit.CREDIT_BYTES
 SWEEP_SECONDS = 1.0
-HOARD_SECONDS = 0.05
+SILENT_SECONDS = 0.001      # a handshake costs libzmq up to 30 times its size, so look often
+DRAINS_MAX = 8
 LEAVE_SECONDS = 0.1
 
 
@@ -58,7 +55,10 @@ class ZmqServer:
         """`conns.sends` when the socket was last found empty, or -1 if it may have input."""
         self.keys = keys
         self.socket = self._bind(listeners)
-        self.conns = Conns(functions(), self.socket.underlying)
+        self.accounts = http2.accounts
+        self.sockets = NativeSockets(self.accounts, self.socket_events, keys is not None)
+        self.watching_silent = False
+        self.conns = Conns(functions(), self.socket.underlying, self.sockets)
         writers.add(self.conns)
         streams = NativeStreams(http2, self.conns)
         writers.add(streams)
@@ -79,9 +79,7 @@ class ZmqServer:
         sock.setsockopt(zmq.TCP_KEEPALIVE, 1)
         sock.setsockopt(zmq.BACKLOG, 1024)
         sock.setsockopt(zmq.IPV6, 1)
-        self.monitor = sock.get_monitor_socket(
-            zmq.EVENT_ACCEPTED | zmq.EVENT_CLOSED | zmq.EVENT_DISCONNECTED
-        )
+        self.monitor = sock.get_monitor_socket(zmq.EVENT_ACCEPTED | zmq.EVENT_DISCONNECTED)
         if self.keys is not None:
             self.keys.protect(sock, self.loop)
         with binding(sock):
@@ -93,16 +91,18 @@ class ZmqServer:
 
     def run(self) -> None:
         """Start monitoring the connections."""
-        self.turns.every(SWEEP_SECONDS, self.sweep)
-        self.turns.every(HOARD_SECONDS, self.end_hoarders)
         self.loop.add_reader(self.monitor.FD, self.on_monitor)
-        self.on_monitor()       # an edge-triggered descriptor fires only after it was found empty
+        self.turns.every(SWEEP_SECONDS, self.sweep)
 
     def serve(self) -> None:
         """Start reading requests."""
         self.serving = True
         self.loop.add_reader(self.socket.FD, self.on_socket)
         self.on_socket()
+
+    @property
+    def overloaded(self) -> bool:
+        return self.proposer.overloaded or self.proposer.own_open_count > OWN_OPEN_MAX
 
     def on_socket(self, pumped: bool = False) -> None:
         """Read until the socket is empty or too much is pending. `pumped`: a turn has just ended.
@@ -114,13 +114,11 @@ class ZmqServer:
             return
         proposer = self.proposer
         self.emptied = -1
-        while True:
-            if (
-                proposer.open_bytes + proposer.queued_bytes > OPEN_BYTES_MAX
-                or proposer.own_open_count > OWN_OPEN_MAX
-            ):
+        for _ in range(DRAINS_MAX):
+            if self.overloaded:
                 self.pump()
-                return
+                if self.overloaded:     # results will start the next turn
+                    return
             sends = self.conns.sends
             count = self.messages.drain(monotonic_us(), 2048)
             if armed:
@@ -135,27 +133,44 @@ class ZmqServer:
                 pumped = False
                 if proposer.queued_bytes > PROPOSAL_BYTES_SOFT:
                     self.pump()
+            self.accounts.check()
+        self.turns.soon()       # a flood must not keep the loop from its other work
 
     def sweep(self) -> None:
-        """Close connections that never completed the handshake or have gone silent."""
-        self.conns.expire(monotonic_us())
-        if self.emptied != self.conns.sends:
-            self.on_socket(pumped=True)
+        self.recount()
+        self.on_monitor()
 
     def on_monitor(self) -> None:
-        """Track the connections' descriptors, which `end_hoarders` inspects."""
-        while int(self.monitor.EVENTS) & zmq.POLLIN:
-            event = recv_monitor_message(self.monitor, zmq.NOBLOCK)
-            if event["event"] == zmq.EVENT_ACCEPTED:
-                self.conns.watch(event["value"])
-            else:
-                self.conns.unwatch(event["value"])
+        """Follow new connections, and drop those that have closed or gone silent."""
+        self.sockets.poll()
+        self.on_socket(pumped=True)
+        if self.conns.expire(monotonic_us()):
+            self.turns.soon()
 
-    def end_hoarders(self) -> None:
-        """Limit the memory that libzmq spends on messages that never end."""
-        if count := self.conns.end_hoarders(HOARD_BYTES):
-            fields = {"count": count, "why": "they sent an endless message or overran their credit"}
-            log.warning("clients were disconnected", extra={"fields": fields})
+    def socket_events(self) -> Iterator[tuple[int, bool]]:
+        """Yield each descriptor that libzmq has accepted (True) or is closing (False)."""
+        while int(self.monitor.EVENTS) & zmq.POLLIN:
+            event = recv_monitor_message(self.monitor)
+            yield int(event["value"]), event["event"] == zmq.EVENT_ACCEPTED
+            if not self.watching_silent:
+                self.watching_silent = True
+                self.loop.call_soon(self.watch_silent)
+
+    def watch_silent(self) -> None:
+        """Check the connections without a first message, for as long as there are any."""
+        self.sockets.check_silent()
+        count = len(self.sockets.silent)
+        self.watching_silent = count > 0
+        if count:
+            self.loop.call_later(SILENT_SECONDS * (1 + count // 200), self.watch_silent)
+
+    def recount(self) -> None:
+        """Charge the clients for what libzmq holds."""
+        self.sockets.recount()
+        if self.accounts.exhausted and (self.overloaded or not self.serving):
+            # libzmq frees whole messages only when they are read, even if their client is gone.
+            while self.accounts.exhausted and self.messages.drain(monotonic_us(), discard=True):
+                self.accounts.check()
 
     def leave(self) -> None:
         """Announce the shutdown. Requests that are already in transit are still served."""

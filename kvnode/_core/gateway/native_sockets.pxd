@@ -1,0 +1,33 @@
+# distutils: language = c++
+"""The TCP connections of the native port. See native_sockets.pyx."""
+
+from libc.stdint cimport int64_t, uint64_t
+
+from kvnode._core.gateway.accounts cimport Accounts, Holder
+
+
+cdef class NativeSocket:
+    cdef NativeSockets table
+    cdef int fd                # -1 once libzmq has closed it
+    cdef Holder holder
+    cdef uint64_t accepted_ns
+    cdef int64_t read          # bytes that libzmq had read at the last `recount`
+    cdef int64_t delivered     # bytes of the messages that it has delivered
+    cdef int faults            # messages that were answered with ERROR
+    cdef bint ended
+
+    cdef int on_message(self, int64_t size) except -1
+    cdef int recount(self) except -1
+    cpdef int end(self) except -1
+    cdef int answer_req(self, bytes message) except -1
+
+
+cdef class NativeSockets:
+    cdef Accounts accounts
+    cdef object events
+    cdef bint encrypted
+    cdef dict open             # by descriptor
+    cdef readonly set silent   # those without a message so far
+    cdef bint emptied          # the ROUTER was found empty after the last `recount` or close
+
+    cpdef int poll(self) except -1

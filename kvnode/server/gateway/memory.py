@@ -1,0 +1,143 @@
+"""Keeps a gateway's measured memory within --max-all-clients-bytes.
+
+The accounts (`_core/gateway/accounts`) make clients wait long before this limit. But libzmq,
+OpenSSL, h11 and the WebSocket library allocate on their own, and hostile input can cost them many
+times its size. So this module measures the process. At the limit, it disconnects the clients with
+the largest accounts. docs/design/memory.md lists what a client can make the gateway allocate.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import gc
+import os
+import resource
+import time
+from collections.abc import Callable
+
+from kvnode._core.gateway.accounts import Accounts
+from kvnode._core.shared import meters
+from kvnode._core.shared.connection_errors import log
+from kvnode.base.config import Config
+from kvnode.base.limits import KIB, MIB
+
+# Parts of the limit.
+ACCOUNTED = 0.625       # the accounts; a fifth as much again is for requests in execution
+COLLECT_AT = 0.5        # free memory is returned to the system
+EVICT_AT = 0.95
+EVICT_TO = 0.8
+
+TICK_SECONDS = 0.01
+ROUND_SECONDS = 0.02    # evicted clients have this long to free their memory
+GROWTH_BYTES = 4 * MIB
+SMALL_BYTES = 256 * KIB
+PATIENCE_SECONDS = 0.25  # clients below SMALL_BYTES are spared for this long
+GIVE_UP_SECONDS = 10.0
+M_TRIM_THRESHOLD, M_MMAP_THRESHOLD = -1, -3
+
+
+def memory_limit(config: Config) -> int:
+    """Return the bytes that clients may add to one gateway. The largest request always fits."""
+    share = config.max_all_clients_bytes // config.gateways
+    return max(share, config.max_client_bytes, 16 * config.max_request_bytes)
+
+
+def create_accounts(config: Config) -> Accounts:
+    one_max = max(config.max_client_bytes, 4 * config.max_request_bytes)
+    return Accounts(one_max=one_max, all_max=int(ACCOUNTED * memory_limit(config)))
+
+
+class ProcessMemory:
+    """The anonymous memory of this process. Each of malloc's arenas keeps `spare` free bytes."""
+
+    def __init__(self, spare: int) -> None:
+        self.statm = os.open("/proc/self/statm", os.O_RDONLY)
+        libc = ctypes.CDLL(None)
+        self.trim = getattr(libc, "malloc_trim", None)      # only glibc has it
+        if self.trim is not None:
+            # By default, the arena of libzmq's thread keeps up to 64 MiB, even after malloc_trim.
+            libc.mallopt(M_TRIM_THRESHOLD, min(spare, 64 * MIB))
+            libc.mallopt(M_MMAP_THRESHOLD, min(spare, 64 * MIB) // 2)
+
+    def size(self) -> int:
+        _, resident, in_files, _ = os.pread(self.statm, 128, 0).split(maxsplit=3)
+        return (int(resident) - int(in_files)) * resource.getpagesize()
+
+    def collect(self) -> None:
+        """Return unused memory to the system."""
+        gc.collect()
+        if self.trim is not None:
+            self.trim(0)
+
+
+class MemoryGuard:
+    """Evicts clients once the process has grown by `limit` bytes. `recount` updates the accounts
+    that are only polled. `on_evicted` schedules the turn that frees what the clients held."""
+
+    def __init__(
+        self, accounts: Accounts, limit: int, recount: Callable[[], None],
+        on_evicted: Callable[[], None], memory: ProcessMemory,
+        now: Callable[[], float] = time.monotonic,
+    ) -> None:
+        self.accounts = accounts
+        self.limit = limit
+        self.recount = recount
+        self.on_evicted = on_evicted
+        self.memory = memory
+        self.now = now
+        self.base = memory.size()
+        self.used = self.used_at_recount = self.used_at_collect = 0
+        self.fine_at = self.evicted_at = 0.0
+        accounts.measure = self.measure
+
+    def measure(self) -> None:
+        size = self.memory.size()
+        self.base = min(self.base, size)
+        self.used = size - self.base
+        self.used_at_recount = min(self.used_at_recount, self.used)
+        self.used_at_collect = min(self.used_at_collect, self.used)
+        self.accounts.exhausted = self.used > EVICT_AT * self.limit
+
+    def tick(self) -> None:
+        """Call this every TICK_SECONDS."""
+        self.accounts.tick()
+        self.measure()
+        if self.accounts.exhausted or self.used > self.used_at_recount + GROWTH_BYTES:
+            self.used_at_recount = self.used
+            self.recount()
+        if not self.accounts.exhausted:
+            self.fine_at = self.now()
+            if self.used > max(COLLECT_AT * self.limit, self.used_at_collect + self.limit / 16):
+                self.collect()
+        elif self.now() > self.evicted_at + ROUND_SECONDS:
+            if self.evicted_at > self.fine_at:
+                self.collect()      # the last round may have been enough
+            if self.accounts.exhausted:
+                self.evict()
+                self.on_evicted()
+
+    def collect(self) -> None:
+        self.memory.collect()
+        self.measure()
+        self.used_at_collect = self.used
+
+    def evict(self) -> None:
+        """Disconnect the largest clients. Their real cost is taken to be in proportion to their
+        accounts."""
+        self.evicted_at = self.now()
+        lasted = self.evicted_at - self.fine_at
+        least = SMALL_BYTES if lasted < PATIENCE_SECONDS else 0
+        holders = [holder for holder in self.accounts.holders if holder.size >= least]
+        total = sum(holder.size for holder in holders)
+        if lasted > GIVE_UP_SECONDS and total < self.limit / 100:
+            log.error("the gateway keeps %d MiB that no client accounts for", self.used // MIB)
+            self.base += self.used      # otherwise it would never serve anyone again
+            return
+        excess = total * (1 - EVICT_TO * self.limit / self.used)
+        for holder in sorted(holders, key=lambda holder: holder.size, reverse=True):
+            if excess > 0 and holder.evict is not None:
+                excess -= holder.size
+                meters.add(meters.SLOT["clients_ended"])
+                log.warning("a client that held %d KiB was disconnected, because clients have "
+                            "reached --max-all-clients-bytes", holder.size // KIB)
+                holder.evict()

@@ -1,0 +1,109 @@
+"""No crowd of clients takes a gateway past its memory limit, and honest clients wait."""
+
+from __future__ import annotations
+
+import base64
+import json
+import re
+import subprocess
+import urllib.request
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+import grpc
+import pytest
+
+from kvnode.base.limits import CLIENTS_BYTES_DEFAULT, MIB
+from kvnode.proto import rpc_pb2 as pb
+from tests.support import users
+from tests.support.crowd import ETCD_PORT, NATIVE_PORT
+from tests.support.etcd import find, why_missing
+from tests.support.node import Node
+
+ATTACKS = ETCD_PORT | NATIVE_PORT
+
+
+def peak_bytes(pid: int) -> int:
+    return int(re.findall(r"VmHWM:\s+(\d+)", Path(f"/proc/{pid}/status").read_text())[0]) << 10
+
+
+@contextmanager
+def bounded(folder: Path, limit: int = CLIENTS_BYTES_DEFAULT) -> Iterator[Node]:
+    """Runs a node, and checks that its gateway survives and stays within the limit plus 20%."""
+    node = Node(folder / "data", f"--max-all-clients-bytes={limit}", "--bcrypt-cost=8")
+    node.start()
+    try:
+        pids = node.process_ids()
+        before = peak_bytes(pids["gateway-0"])
+        yield node
+        assert node.process_ids() == pids
+        growth = peak_bytes(pids["gateway-0"]) - before
+        print(f"the gateway grew by {growth // MIB} MiB")
+        assert growth <= 1.2 * limit
+    finally:
+        node.stop()
+
+
+def attack(node: Node, name: str, seconds: float) -> None:
+    """Attacks a node that has users. A client that was connected before is still served."""
+    root = users.Server(node.port)
+    root.call("Auth/UserAdd", pb.AuthUserAddRequest(name="root", password="secret"))
+    root.call("Auth/UserGrantRole", pb.AuthUserGrantRoleRequest(user="root", role="root"))
+    root.call("Auth/AuthEnable", pb.AuthEnableRequest())
+    login = pb.AuthenticateRequest(name="root", password="secret")
+    root.tokens["root"] = root.call("Auth/Authenticate", login).token
+    with ExitStack() as stack:
+        ATTACKS[name].attack(node, stack, seconds)
+        for revision in range(2, 7):
+            answer = root.call("KV/Put", pb.PutRequest(key=b"k"), "root")
+            assert isinstance(answer, pb.PutResponse) and answer.header.revision == revision, answer
+
+
+@pytest.mark.parametrize("name", ["gzip logins", "unfinished WebSocket messages", "unread pings"])
+def test_an_attack_stays_within_a_small_limit(tmp_path: Path, name: str) -> None:
+    with bounded(tmp_path, 192 * MIB) as node:
+        attack(node, name, 2)
+
+
+@pytest.mark.slow(seconds=30)
+@pytest.mark.parametrize("name", ATTACKS)
+def test_an_attack_stays_within_the_default_limit(tmp_path: Path, name: str) -> None:
+    with bounded(tmp_path) as node:
+        attack(node, name, 6)
+
+
+def test_large_puts_on_one_connection_wait(tmp_path: Path) -> None:
+    request = pb.PutRequest(key=b"k", value=bytes(1_000_000)).SerializeToString()
+    with bounded(tmp_path) as node, grpc.insecure_channel(node.address) as channel:
+        put = channel.unary_unary("/etcdserverpb.KV/Put", None, pb.PutResponse.FromString)
+        calls = [put.future(request, timeout=300) for _ in range(100)]
+        assert sorted(call.result().header.revision for call in calls) == list(range(2, 102))
+
+
+@pytest.mark.slow(seconds=30)
+@pytest.mark.parametrize(("connections", "clients", "size"), [
+    (1, 200, 1_000_000), (1, 4000, 50_000), (60, 600, 1_000_000), (700, 700, 1_000_000),
+])
+def test_etcds_benchmark_gets_no_errors(
+    tmp_path: Path, connections: int, clients: int, size: int
+) -> None:
+    benchmark = find("benchmark") or pytest.skip(why_missing())
+    with bounded(tmp_path) as node:
+        output = subprocess.check_output([
+            benchmark, f"--endpoints={node.address}", f"--conns={connections}",
+            f"--clients={clients}", "put", f"--total={clients}", f"--val-size={size}",
+        ], text=True, timeout=300, stderr=subprocess.DEVNULL)
+        assert "Requests/sec" in output and "Error distribution" not in output, output
+
+
+@pytest.mark.slow(seconds=30)
+def test_large_json_puts_wait(tmp_path: Path) -> None:
+    body = b'{"key":"aw==","value":"%s"}' % base64.b64encode(bytes(1_000_000))
+    with bounded(tmp_path) as node, ThreadPoolExecutor(400) as threads:
+        def put(_: int) -> int:
+            with urllib.request.urlopen(f"http://{node.address}/v3/kv/put", body, 300) as response:
+                return int(json.load(response)["header"]["revision"])
+
+        assert sorted(threads.map(put, range(400))) == list(range(2, 402))

@@ -1,0 +1,69 @@
+"""Whom the gateway disconnects when its measured memory is at the limit."""
+
+from __future__ import annotations
+
+from kvnode._core.gateway.accounts import Accounts, Holder
+from kvnode.base.limits import KIB, MIB
+from kvnode.server.gateway.memory import MemoryGuard, ProcessMemory
+
+LIMIT = 100 * MIB
+
+
+class Process(ProcessMemory):
+    """A process whose clients cost more than their accounts say."""
+
+    def __init__(self) -> None:
+        self.costs: dict[str, int] = {}
+        self.seconds = 1.0
+        self.accounts = Accounts()
+        self.guard = MemoryGuard(
+            self.accounts, LIMIT, lambda: None, lambda: None, self, lambda: self.seconds)
+        self.run(1)
+
+    def size(self) -> int:
+        return sum(self.costs.values())
+
+    def collect(self) -> None:
+        self.costs.pop("garbage", None)
+
+    def connect(self, name: str, charged: int, cost: int) -> None:
+        holder: Holder = Holder(self.accounts, lambda: (self.costs.pop(name), holder.close()))
+        holder.add(charged)
+        self.costs[name] = cost
+
+    def run(self, ticks: int) -> None:
+        for _ in range(ticks):
+            self.seconds += 0.01
+            self.guard.tick()
+
+
+def test_only_the_largest_clients_are_evicted() -> None:
+    process = Process()
+    for name, charged in (("small", 10 * KIB), ("middle", MIB), ("large", 3 * MIB)):
+        process.connect(name, charged, 30 * charged)
+    process.run(100)
+    assert list(process.costs) == ["small", "middle"]
+    assert not process.accounts.exhausted
+
+
+def test_garbage_costs_no_small_client_its_connection() -> None:
+    process = Process()
+    process.connect("small", KIB, KIB)
+    process.costs["garbage"] = LIMIT
+    process.run(100)
+    assert list(process.costs) == ["small"]
+
+
+def test_many_small_clients_are_evicted_too() -> None:
+    process = Process()
+    for number in range(100):
+        process.connect(str(number), KIB, MIB)
+    process.run(100)
+    assert 75 <= len(process.costs) <= 80
+
+
+def test_a_leak_does_not_lock_clients_out_for_ever() -> None:
+    process = Process()
+    process.costs["leak"] = 2 * LIMIT
+    process.run(2000)
+    assert not process.accounts.exhausted
