@@ -221,3 +221,9 @@ def test_commands(page: Path) -> None:
     wrong += [name for name in re.findall(r"(?:^|[`$] ?)make ([a-z-]+)", text, re.MULTILINE)
               if name not in targets]  # fmt: skip
     assert wrong == []
+
+
+def test_each_security_promise_names_a_test_that_exists() -> None:
+    named = set(re.findall(r"`(test_\w+)`", (ROOT / "SECURITY.md").read_text()))
+    sources = "".join(path.read_text() for path in (ROOT / "tests").rglob("test_*.py"))
+    assert named and not named - set(re.findall(r"def (test_\w+)", sources))
