@@ -5,14 +5,17 @@ from __future__ import annotations
 import json
 import time
 import urllib.request
+from contextlib import closing
 from pathlib import Path
 
 import jwt
 from websockets.sync.client import connect
 
-from kvnode.base.codes import Grpc
+from kvnode.base.codes import Code, Grpc, Kind
 from kvnode.client.client import Client
+from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.proto import rpc_pb2 as pb
+from tests.support.binding import HELLO, HELLO_OK, Binding, put
 from tests.support.linear import wait_until
 from tests.support.node import Node
 from tests.support.users import FLAGS, Server
@@ -42,6 +45,26 @@ def test_a_signed_token_expires_in_every_spelling(tmp_path: Path) -> None:
         wait_until("a valid token", used_in_time)
         wait_until("its end", lambda: time.time() >= claims["exp"])
         assert statuses() == {Grpc.UNAUTHENTICATED}
+
+
+def test_a_signed_token_expires_on_an_open_native_connection(tmp_path: Path) -> None:
+    (tmp_path / "key").write_bytes(KEY)
+    flag = f"--auth-token=jwt,sign-method=HS256,priv-key={tmp_path / 'key'}"
+    with Node(tmp_path / "data", *FLAGS, flag) as node, closing(Binding(node.endpoint)) as binding:
+        server = Server(node.port)
+        server.start_auth()
+        claims = jwt.decode(server.tokens["root"], KEY, ["HS256"])
+
+        def logged_in() -> bool:
+            claims["exp"] = int(time.time()) + 1
+            hello = kvnodepb.Hello(version_min=1, version_max=1, token=jwt.encode(claims, KEY))
+            binding.send(HELLO, hello.SerializeToString())
+            return binding.receive()[0] == HELLO_OK
+
+        wait_until("a valid token", logged_in)
+        wait_until("its end", lambda: time.time() >= claims["exp"])
+        binding.request((1, Kind.PUT, 0, put(b"k", b"v")))
+        assert binding.receive()[-1][8] == Code.INVALID_AUTH_TOKEN
 
 
 def test_no_secret_is_shown(tmp_path: Path) -> None:

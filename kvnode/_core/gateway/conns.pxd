@@ -53,6 +53,7 @@ cdef class Conns(ResponseWriter):
         vector[Conn *] active       # connections with responses in `out` or in libzmq
         NativeSockets sockets
         list socket_of              # the NativeSocket of each connection, by number
+        list login_of               # likewise the Login of its token, or None
         list holder_of              # likewise its Holder
         uint64_t now_us
         size_t response_max

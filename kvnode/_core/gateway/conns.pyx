@@ -77,6 +77,7 @@ cdef class Conns(ResponseWriter):
         self.sockets = sockets
         self.socket_of = []
         self.holder_of = []
+        self.login_of = []
         self.events = []
         self.response_max = RESPONSE_BYTES_MAX
 
@@ -106,6 +107,7 @@ cdef class Conns(ResponseWriter):
             self.conns.push_back(c)
             self.socket_of.append(None)
             self.holder_of.append(None)
+            self.login_of.append(None)
         else:
             c = self.unused.back()
             self.unused.pop_back()
@@ -286,14 +288,15 @@ cdef class Conns(ResponseWriter):
     # --- connections ----------------------------------------------------------------------------
 
     def accept_hello(self, uint32_t number, uint32_t generation, uint64_t session, uint32_t user,
-                     uint64_t credit, bytes body not None) -> None:
+                     login, uint64_t credit, bytes body not None) -> None:
         """Accepts a HELLO and sends HELLO_OK with `body`. `credit` limits the connection's
-        unanswered requests, in bytes."""
+        unanswered requests, in bytes. It acts as `user` until `login`, if it has one, expires."""
         cdef Conn *c = self.find(number, generation)
         if c != NULL:
             c.accepted = True
             c.session = session
             c.user = user
+            self.login_of[number] = login
             c.credit = credit
             self.send_plain(c, OP_HELLO_OK, body)
 

@@ -160,6 +160,8 @@ cdef class NativeRequests:
         cdef const Item *item
         if h.session != 0 and h.session != c.session:
             return t.fail(c, CODE_OUTCOME_UNKNOWN, b"not the session of this connection's HELLO")
+        if (login := t.login_of[c.number]) is not None and login.has_expired():
+            c.user = USER_INVALID
         for i in range(h.count):
             if i % CHECK_ITEMS == CHECK_ITEMS - 1:
                 t.accounts.check()

@@ -13,7 +13,7 @@ from typing import Any
 from google.protobuf.message import DecodeError
 
 from kvnode import __version__
-from kvnode._core.gateway.admission import Admission
+from kvnode._core.gateway.admission import Admission, Login
 from kvnode._core.gateway.conns import Conns
 from kvnode._core.gateway.leasecalls import LeaseCalls
 from kvnode._core.shared.connection_errors import guarded
@@ -46,6 +46,8 @@ class Handshake:
     generation: int
     member: Member
     batch_bytes_max: int
+    login: Login | None = None
+    """Set if the client has shown a token, which may expire."""
 
     def reject(self, code: int, detail: str = "") -> None:
         self.conns.reject(self.conn, self.generation, code, detail.encode())
@@ -81,6 +83,7 @@ class Handshake:
         elif user >= USER_OLD:
             self.reject(Code.INVALID_AUTH_TOKEN)
         else:
+            self.login = users.admission.logins.get(hello.token.encode()) if user else None
             self.find_session(user)
 
     def on_login(self, code: int, token: str, user: int) -> None:
@@ -150,7 +153,7 @@ class Handshake:
             token=self.token,
         ).SerializeToString()
         self.conns.accept_hello(
-            self.conn, self.generation, session, self.user, Limit.CREDIT_BYTES, body
+            self.conn, self.generation, session, self.user, self.login, Limit.CREDIT_BYTES, body
         )
 
 
