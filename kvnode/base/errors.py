@@ -11,6 +11,14 @@ from kvnode.base.codes import STATUS, Code, Grpc, code_of
 class KvnodeError(Exception):
     """Root of all errors that kvnode raises on purpose."""
 
+    def __reduce__(self) -> tuple[object, ...]:
+        # By default, unpickling passes the message to __init__, which subclasses don't expect.
+        return _restore, (type(self), self.args), vars(self)
+
+
+def _restore(kind: type[KvnodeError], args: tuple[object, ...]) -> KvnodeError:
+    return kind.__new__(kind, *args)
+
 
 class CallerError(KvnodeError):
     """The caller requested something that can't be done. The message explains what to do."""
