@@ -11,14 +11,19 @@ The exported names are imported on first use.
 __version__ = "0.1.0"
 
 __all__ = [
-    "AsyncClient", "Client", "CompactedError", "Credentials", "KvnodeError", "LockLostError",
-    "RequestError", "UnavailableError", "UncertainError", "connect", "create_revision", "delete",
+    "AsyncClient", "AsyncElection", "AsyncLeadership", "AsyncLease", "AsyncLock", "AsyncMirror",
+    "AsyncTransaction", "AsyncWatch", "CallerError", "Client", "Code", "CompactedError",
+    "Condition", "Credentials", "Election", "Event", "KeyValue", "KvnodeError", "Leadership",
+    "Lease", "Lock", "LockLostError", "Mirror", "Operation", "RequestError", "Transaction",
+    "UnavailableError", "UncertainError", "Watch", "connect", "create_revision", "delete",
     "discover", "get", "lease", "mod_revision", "put", "txn", "value", "version",
 ]
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from kvnode.base.codes import Code
     from kvnode.base.errors import (
+        CallerError,
         CompactedError,
         KvnodeError,
         LockLostError,
@@ -26,7 +31,9 @@ if TYPE_CHECKING:
         UnavailableError,
         UncertainError,
     )
-    from kvnode.client.client import AsyncClient, Client
+    from kvnode.client.async_client import AsyncClient
+    from kvnode.client.blocking import Election, Leadership, Lease, Lock, Mirror, Transaction, Watch
+    from kvnode.client.client import Client
     from kvnode.client.client import Client as connect
     from kvnode.client.conditions import (
         create_revision,
@@ -41,24 +48,34 @@ if TYPE_CHECKING:
     )
     from kvnode.client.credentials import Credentials
     from kvnode.client.endpoints import discover
+    from kvnode.client.lease import AsyncLease
+    from kvnode.client.lock import AsyncElection, AsyncLeadership, AsyncLock
+    from kvnode.client.messages import Condition, Operation
+    from kvnode.client.mirror import AsyncMirror
+    from kvnode.client.results import Event, KeyValue
+    from kvnode.client.transaction import AsyncTransaction
+    from kvnode.client.watch import AsyncWatch
+
+_MODULES = ("base.errors", "client.credentials", "client.client", "client.conditions",
+            "client.endpoints", "client.blocking")
+"""The modules that are searched for an exported name, in this order."""
 
 
-def __getattr__(name: str) -> object:
-    if name not in __all__:
-        raise AttributeError(f"module 'kvnode' has no attribute {name!r}")
+def _load(name: str) -> object:
     from importlib import import_module
 
     if name == "connect":
-        return __getattr__("Client")
-    if name.endswith("Error"):
-        module = "kvnode.base.errors"
-    elif name.endswith("Client"):
-        module = "kvnode.client.client"
-    elif name == "Credentials":
-        module = "kvnode.client.credentials"
-    elif name == "discover":
-        module = "kvnode.client.endpoints"
-    else:
-        module = "kvnode.client.conditions"
-    found = globals()[name] = getattr(import_module(module), name)
-    return found
+        return _load("Client")
+    for module in _MODULES if name in __all__ else ():
+        if found := getattr(import_module(f"kvnode.{module}"), name, None):
+            globals()[name] = found
+            return found
+    raise AttributeError(f"module 'kvnode' has no attribute {name!r}")
+
+
+def __dir__() -> list[str]:
+    return sorted({*globals(), *__all__})
+
+
+if not TYPE_CHECKING:       # a type checker would accept every misspelled name
+    __getattr__ = _load

@@ -14,6 +14,11 @@ from kvnode.base.errors import ConfigError
 _KEY = re.compile(r"[0-9A-Za-z.\-:+=^!/*?&<>()\[\]{}@%$#]{40}")
 
 
+def is_key(text: str) -> bool:
+    """Returns whether the text has the form of a key."""
+    return _KEY.fullmatch(text) is not None
+
+
 def read_keys(path: str) -> list[str]:
     """Returns the keys in a file. Errors: ConfigError."""
     try:
@@ -26,7 +31,7 @@ def read_keys(path: str) -> list[str]:
         word = (line.split() or [""])[0]
         if word in ("", "#"):
             continue
-        if _KEY.fullmatch(word) is None:
+        if not is_key(word):
             # Do not quote the line: it may be a truncated secret.
             raise ConfigError(f"{path}, line {number}: expected a key of 40 characters (Z85)")
         keys.append(word)

@@ -13,7 +13,7 @@ from kvnode.cli.printing import write_line
 from kvnode.cli.session import client_command, connect
 from kvnode.client.client import Client
 from kvnode.client.conditions import delete, put
-from kvnode.client.messages import prefix_range
+from kvnode.client.messages import Operation, prefix_range
 from kvnode.client.results import Event
 
 _PAGE = 1000
@@ -83,7 +83,7 @@ class _Copy:
         while True:
             page = source.range(key, end, limit=_PAGE, revision=revision)
             revision = revision or page.revision
-            part: list[bytes] = []
+            part: list[Operation] = []
             for kv in page.kvs:
                 if part and sum(map(len, part)) + len(kv.value) > _PART_BYTES:
                     self._write(part)
@@ -105,7 +105,7 @@ class _Copy:
     def _renamed(self, key: bytes) -> bytes:
         return self._new + key.removeprefix(self._old)
 
-    def _write(self, operations: list[bytes]) -> None:
+    def _write(self, operations: list[Operation]) -> None:
         for at in range(0, len(operations), self._operations_max):
             part = operations[at : at + self._operations_max]
             self._target.txn(then=part)

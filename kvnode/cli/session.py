@@ -114,7 +114,7 @@ def parse_seconds(name: str, text: str, positive: bool = False) -> float:
 def command_timeout(args: Args, default: float) -> float:
     """Returns --command-timeout in seconds."""
     text = flag(args, "command_timeout")
-    return default if text is None else parse_seconds("command-timeout", text)
+    return default if text is None else max(0.0, parse_seconds("command-timeout", text))
 
 
 def endpoints(args: Args) -> list[str]:

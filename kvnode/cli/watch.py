@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+from functools import partial
 
 from kvnode.base.errors import RequestError
 from kvnode.cli.fault import EXIT_ARGS, EXIT_INPUT, EXIT_INTERRUPTED, Fault
@@ -18,6 +19,7 @@ from kvnode.cli.output import Output
 from kvnode.cli.printing import report, write_line
 from kvnode.cli.session import client_command, connect, output
 from kvnode.cli.txn import split_words
+from kvnode.client.async_client import AsyncClient
 from kvnode.client.messages import prefix_range
 from kvnode.client.results import Header, WatchResult
 from kvnode.client.watch import AsyncWatch, WatchStream
@@ -49,7 +51,8 @@ def watch(args: Args) -> None:
         return
     span, words = _parts(args)
     with connect(args) as client:
-        client._loop.run(_print(_Printed(client._watches, args, span), out, words))
+        client._background.run(
+            lambda: _print(_Printed(client._async._watches, args, span), out, words))
     raise Fault("watch is canceled by the server", EXIT_INTERRUPTED)
 
 
@@ -84,12 +87,12 @@ class _Printed(AsyncWatch):
         super().__init__(watches, *span, start_revision=args.rev, prev_kv=args.prev_kv)
         self._prints_progress = args.progress_notify
 
-    def on_events(self, response: WatchResult, size: int) -> None:
+    def _on_events(self, response: WatchResult, size: int) -> None:
         self.header = response.header
-        super().on_events(response, size)
+        super()._on_events(response, size)
 
-    def on_progress(self, revision: int) -> None:
-        super().on_progress(revision)
+    def _on_progress(self, revision: int) -> None:
+        super()._on_progress(revision)
         if self._prints_progress:
             _print_progress(revision)
 
@@ -98,6 +101,14 @@ class _Watches(WatchStream):
     """The watches of an interactive session. Prints a notification for each `progress` line."""
 
     progress_requests = 0
+
+    @classmethod
+    async def create(cls, client: AsyncClient) -> _Watches:
+        return cls(client._link, client.timeout)
+
+    async def print_progress(self) -> None:
+        self.progress_requests += 1
+        self.request_progress()
 
     def on_progress(self, revision: int) -> None:
         super().on_progress(revision)
@@ -147,17 +158,16 @@ def _interactive(args: Args, out: Output) -> None:
     """Starts the watches that standard input requests. They print from the client's thread."""
     command = Command(watch.run, "", FLAGS)
     with connect(args) as client:
-        loop, watches = client._loop, _Watches(client._link, client.timeout)
-        loop.hold()
+        run = client._background.run
+        watches = run(partial(_Watches.create, client._async))
         for line in sys.stdin:
             words = split_words(line.rstrip("\n"))
             if words[:1] == ["progress"]:
-                watches.progress_requests += 1
-                loop.call_soon_threadsafe(watches.request_progress)
+                run(watches.print_progress)
             elif words[:1] == ["watch"]:
                 options = command.parse("watch", words[1:])
                 span, words = _parts(options)
-                loop.run(_start(_Printed(watches, options, span), out, words))
+                run(partial(_start, _Printed(watches, options, span), out, words))
             else:
                 report(f"Invalid command {line.rstrip()} (only support watch)")
     raise Fault("error reading watch request line: EOF", EXIT_INPUT)
@@ -166,4 +176,4 @@ def _interactive(args: Args, out: Output) -> None:
 async def _start(watch: _Printed, out: Output, words: list[str]) -> None:
     """Opens a watch, and prints its events in the background."""
     await watch.open()
-    watch._stream.link.loop.create_task(_print(watch, out, words))
+    watch._link.spawn(_print(watch, out, words))

@@ -1,76 +1,100 @@
 """Watches, mirrors, leases, locks, elections and transactions for programs without asyncio.
 
-`Client` creates them. Each class shares its logic with its asynchronous counterpart, and runs that
-logic on the client's own loop.
+`Client` creates them. Each one wraps its asynchronous counterpart, which runs on the client's
+thread. The program's callbacks run on other threads, so they may block and call the client.
 
-In a forked child, watches and mirrors continue over new connections. Leases and locks stay with the
-parent.
+In a forked child, watches and mirrors continue over new connections when they are next used. Leases
+and held locks stay with the parent.
 """
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
-from contextlib import suppress
-from typing import Any, Self, TypeVar, cast
+from collections import deque
+from collections.abc import Awaitable, Callable, Iterator
+from functools import partial
+from typing import Any, Generic, Literal, Self, SupportsInt, TypeVar
 
-from kvnode.client.lease import BaseLease
-from kvnode.client.link import Link
-from kvnode.client.lock import BaseElection, BaseLock
-from kvnode.client.loop import BlockingLoop
-from kvnode.client.messages import Data
-from kvnode.client.mirror import BaseMirror
-from kvnode.client.resource import Resource
+from kvnode._core.client.forks import current_process
+from kvnode.client.arguments import public
+from kvnode.client.background import Background
+from kvnode.client.help_texts import same_help
+from kvnode.client.lease import AsyncLease
+from kvnode.client.lock import AsyncElection, AsyncLeadership, AsyncLock
+from kvnode.client.messages import Condition, Data
+from kvnode.client.mirror import AsyncMirror, MirrorView
+from kvnode.client.resource import AsyncResource, ClientPart
 from kvnode.client.results import Event, KeyValue
-from kvnode.client.transaction import BaseTransaction, Conflict
-from kvnode.client.watch import BaseWatch
+from kvnode.client.threads import job_starter
+from kvnode.client.transaction import AsyncTransaction
+from kvnode.client.watch import AsyncWatch
 
 T = TypeVar("T")
+Part = TypeVar("Part", bound=ClientPart)
+Resource = TypeVar("Resource", bound=AsyncResource)
 
 
-class _OnLoop:
-    """An object whose link runs on a BlockingLoop."""
+class _Forwarded(Generic[T]):
+    """An attribute that is read from the asynchronous counterpart."""
 
-    _link: Link
+    def __init__(self, text: str) -> None:
+        self.__doc__ = text
 
-    @property
-    def _loop(self) -> BlockingLoop:
-        return cast(BlockingLoop, self._link.loop)
+    def __set_name__(self, owner: type, name: str) -> None:
+        self._name = name
 
-
-class _Iterator(Iterator[T]):
-    """Makes an asynchronous iterator blocking. Unlike a generator, it is usable after an error."""
-
-    def __init__(self, loop: BlockingLoop, source: AsyncIterator[T]) -> None:
-        self._loop = loop
-        self._source = source
-
-    def __next__(self) -> T:
-        return _next(self._loop, self._source.__anext__())      # type: ignore[arg-type]
+    def __get__(self, wrapper: Any, owner: type | None = None) -> T:
+        found: Any = self if wrapper is None else getattr(wrapper._inner, self._name)
+        return found  # type: ignore[no-any-return]
 
 
-def _next(loop: BlockingLoop, step: Coroutine[Any, Any, T]) -> T:
-    try:
-        return loop.run(step)
-    except StopAsyncIteration:
-        raise StopIteration from None
+class _Wrapper(Generic[Part]):
+    """Holds the object that `create` returns on the client's thread."""
+
+    def __init__(
+        self, background: Background, create: Callable[..., Part],
+        on_lost: Callable[[Any], object] | None = None,
+    ) -> None:
+        if on_lost is not None:
+            create = partial(create, on_lost=lambda _: job_starter.get()(partial(on_lost, self)))
+        self._background = background
+        self._process = current_process()
+        self._inner = background.run(partial(_call, create))
+
+    def _run(
+        self, work: Callable[[], Awaitable[T]], undo: Callable[[T], Awaitable[object]] | None = None
+    ) -> T:
+        """See `Background.run`."""
+        self._follow_fork()
+        return self._background.run(work, undo)
+
+    def _run_unless_closed(self, work: Callable[[], Awaitable[object]]) -> None:
+        self._follow_fork()
+        self._background.run_unless_closed(work)
+
+    def _follow_fork(self) -> None:
+        if self._process != current_process():
+            self._background.run_unless_closed(self._move)
+            self._process = current_process()
+
+    async def _move(self) -> None:
+        if self._inner._link.inherited:
+            self._inner._move_to(self._inner._client._watches)
 
 
-class _BlockingResource(_OnLoop, Resource):
-    """A resource that `with` closes, and that can keep the loop running in the background."""
+async def _call(function: Callable[..., T], *args: Any) -> T:
+    return function(*args)
 
-    _holds_loop = False
 
-    def _start(self) -> Self:
-        """Prepares it for use. The code that creates it calls this once."""
-        self._loop.at_fork(self._in_child)
-        self._loop.run(self._open())
-        self._hold_loop()
-        return self
+class _Opened(_Wrapper[Resource]):
+    """A resource that is open from the start, and that `with` closes."""
+
+    def __init__(self, *args: Any) -> None:
+        super().__init__(*args)
+        self._run(self._inner.open, undo=lambda opened: opened.close())
 
     def close(self) -> None:
-        """Closes it. Any thread may call this, even after the client is closed. Idempotent."""
-        if not self._loop.closed:
-            self._loop.run(self._close_and_unhold())
+        """Closes it. Any thread may call this, even after the client is closed. Errors: none."""
+        self._run_unless_closed(self._inner.close)
 
     def __enter__(self) -> Self:
         return self
@@ -78,118 +102,170 @@ class _BlockingResource(_OnLoop, Resource):
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def _hold_loop(self) -> None:
-        if not self._holds_loop:
-            self._holds_loop = True
-            self._loop.hold()
 
-    async def _close_and_unhold(self) -> None:
-        # Both happen in one step of the loop, before another thread can acquire the same lock.
-        await self._close()
-        if self._holds_loop:
-            self._holds_loop = False
-            self._loop.unhold()
+class _Iterator(Iterator[T]):
+    """Returns each result of `step`. Unlike a generator, it is usable after an error."""
 
-    def _in_child(self) -> None:
-        self._holds_loop = False
-        self._after_fork()
+    def __init__(self, owner: _Wrapper[Any], step: Callable[[], Awaitable[T]]) -> None:
+        self._owner = owner
+        self._step = step
+        self._ready: deque[T] = deque()     # keeps a result whose reader was interrupted
+
+    def __next__(self) -> T:
+        try:
+            while not self._ready:
+                self._owner._run(self._fetch)
+        except StopAsyncIteration:
+            raise StopIteration from None
+        return self._ready.popleft()
+
+    async def _fetch(self) -> None:
+        if not self._ready:
+            self._ready.append(await self._step())
 
 
-class Watch(BaseWatch, _BlockingResource, Iterator[Event]):
-    """An iterator over the changes of a key or a range. See `BaseWatch`."""
-
-    def _start(self) -> Self:
-        self._loop.run(self._open())    # a watch needs the loop only while it is being read
-        return self
+@public
+@same_help(AsyncWatch)
+class Watch(_Opened[AsyncWatch], Iterator[Event]):
+    revision = _Forwarded[int]("The revision up to which all events have been delivered.")
+    connected = _Forwarded[bool]("Whether a member is serving the watch now.")
 
     def __next__(self) -> Event:
-        return self._events.popleft() if self._events else _next(self._loop, self._next_event())
+        events = self._inner._events
+        while not events:
+            if not self._run(self._inner._wait):
+                raise StopIteration
+        return events.popleft()
 
-    def take(self) -> list[Event]:
-        """Waits for events and returns all that have arrived, in whole revisions; [] if closed."""
-        return self._loop.run(self._take())
+    @same_help(AsyncWatch.take)
+    def take(self, timeout: float | None = None) -> list[Event]:
+        return self._run(partial(self._inner.take, timeout), undo=self._put_back)
 
-
-class Mirror(BaseMirror, _BlockingResource):
-    """A mapping that follows the store in the background. See `BaseMirror`."""
-
-    def changes(self) -> Iterator[Event]:
-        """Returns the events from now on. A slow reader gets only the newest one for each key."""
-        return _Iterator(self._loop, self._changes())
-
-    def _after_fork(self) -> None:
-        if self._task is not None:
-            self._task = self._loop.create_task(self._follow())
-            self._hold_loop()
+    async def _put_back(self, events: list[Event]) -> None:
+        self._inner._events.extendleft(reversed(events))
 
 
-class Lease(BaseLease, _BlockingResource):
-    """A lease that is kept alive in the background until it is closed. See `BaseLease`."""
+@public
+@same_help(AsyncMirror)
+class Mirror(MirrorView, _Opened[AsyncMirror]):
+    @same_help(AsyncMirror.changes)
+    def changes(self, timeout: float | None = None) -> Iterator[Event]:
+        return _Iterator(self, self._run(partial(_call, self._inner.changes, timeout)).__anext__)
+
+    def _source(self) -> AsyncMirror:
+        self._follow_fork()
+        return self._inner
+
+    async def _move(self) -> None:
+        await super()._move()
+        await self._inner._wait_started()
 
 
-class Lock(BaseLock, _BlockingResource):
-    """A lock that one program holds at a time. `with` acquires and releases it. See `BaseLock`."""
+@same_help(AsyncLease)
+class Lease(_Opened[AsyncLease]):
+    id = _Forwarded[int]("The lease's ID.")
+    ttl = _Forwarded[int]("How many seconds the lease lasts without a renewal.")
+    alive = _Forwarded[bool]("Whether the lease is certain to exist now.")
+    lost = _Forwarded[bool]("Whether a member has reported that the lease doesn't exist.")
 
-    def _start(self) -> Self:
-        self._loop.at_fork(self._in_child)      # a lock needs the loop only while it is held
-        return self
+    def __int__(self) -> int:
+        return self.id
+
+
+@public
+@same_help(AsyncLock)
+class Lock(_Wrapper[AsyncLock]):
+    name = _Forwarded[bytes]("The lock's name.")
+    key = _Forwarded[bytes]("The key that stands for this holder in the store.")
+    value = _Forwarded[bytes]("The value of that key.")
+    revision = _Forwarded[int]("The revision that created that key, or 0 if the lock is not held.")
+    held = _Forwarded[bool]("Whether the lock is certain to be held now.")
+    condition = _Forwarded[Condition]("A condition for `txn` that is true while the lock is held.")
+
+    @same_help(AsyncLock.acquire)
+    def acquire(
+        self, blocking: bool | Literal[0, 1] = True, timeout: float | Literal[-1] | None = -1
+    ) -> bool:
+        return self._run(partial(self._inner.acquire, blocking, timeout), undo=self._release_if)
+
+    @same_help(AsyncLock.release)
+    def release(self) -> None:
+        self._run_unless_closed(self._inner.release)
+
+    @same_help(AsyncLock.locked)
+    def locked(self) -> bool:
+        return self._inner.locked()
+
+    def close(self) -> None:
+        """Releases the lock if it was acquired. Errors: none."""
+        self._run_unless_closed(lambda: self._release_if(self.locked()))
 
     def __enter__(self) -> Self:
         self.acquire()
         return self
 
-    def acquire(self, timeout: float | None = None) -> None:
-        """Waits until the lock is held. Errors: TimeoutError, and the errors of a write."""
-        self._loop.run(self._acquire_and_hold(timeout))
+    def __exit__(self, *_: object) -> None:
+        self.release()
 
-    def release(self) -> None:
-        """Releases the lock. If no member responds in time, it is freed when its TTL expires."""
-        self.close()
-
-    async def _acquire_and_hold(self, timeout: float | None) -> None:
-        await self._acquire(timeout)
-        self._hold_loop()
+    async def _release_if(self, acquired: bool) -> None:
+        if acquired:
+            await self._inner.release()
 
 
+@public
+@same_help(AsyncLeadership)
 class Leadership(Lock):
-    """The leadership in an election: a lock with a value that everyone can read."""
+    _inner: AsyncLeadership
 
+    @same_help(AsyncLeadership.proclaim)
     def proclaim(self, value: Data) -> None:
-        """Changes the value. Errors: LockLostError if this program is no longer the leader."""
-        self._loop.run(self._proclaim(value))
+        self._run(partial(self._inner.proclaim, value))
 
 
-class Election(BaseElection, _OnLoop):
-    """An election that a program can observe or run in."""
+@public
+@same_help(AsyncElection)
+class Election(_Wrapper[AsyncElection]):
+    name = _Forwarded[bytes]("The election's name.")
 
+    @same_help(AsyncElection.lead)
     def lead(
         self, value: Data, on_lost: Callable[[Leadership], object] | None = None
     ) -> Leadership:
-        """Returns a leadership to acquire: `with election.lead("node-1"):`."""
-        return Leadership(self._watches, self.name, self._ttl, on_lost, value)._start()
+        self._follow_fork()
+        return Leadership(self._background, partial(self._inner.lead, value), on_lost)
 
+    @same_help(AsyncElection.leader)
     def leader(self) -> KeyValue | None:
-        """Returns the leader's key and value, or None if there is no leader."""
-        return self._loop.run(self._read_leader())[0]
+        return self._run(self._inner.leader)
 
+    @same_help(AsyncElection.observe)
     def observe(self) -> Iterator[KeyValue | None]:
-        """Yields the result of `leader`, now and after each change."""
-        return _Iterator(self._loop, self._observe())
+        known = object()
+
+        async def step() -> KeyValue | None:
+            nonlocal known
+            known = leader = await self._inner._wait_other_leader(known)
+            return leader
+
+        return _Iterator(self, step)
 
 
-class Transaction(BaseTransaction, _OnLoop):
-    """The argument of a transaction function. See `BaseTransaction`."""
+@public
+@same_help(AsyncTransaction)
+class Transaction(_Wrapper[AsyncTransaction]):
+    revision = _Forwarded[int]("The revision that it reads at, or 0 before the first read.")
 
+    @same_help(AsyncTransaction.get)
     def get(self, key: Data) -> bytes | None:
-        """Returns the key's value, or None if the key doesn't exist."""
-        return self._loop.run(self._get(key))
+        return self._run(partial(self._inner.get, key))
 
-    @classmethod
-    def run(cls, link: Link, timeout: float | None, function: Callable[[Self], T]) -> T:
-        """Calls the function until its transaction commits, and returns its last result."""
-        while True:
-            transaction = cls(link, timeout)
-            with suppress(Conflict):
-                result = function(transaction)
-                transaction._loop.run(transaction._commit())
-                return result
+    @same_help(AsyncTransaction.put)
+    def put(self, key: Data, value: Data, lease: SupportsInt = 0) -> None:
+        self._inner.put(key, value, lease)
+
+    @same_help(AsyncTransaction.delete)
+    def delete(self, key: Data) -> None:
+        self._inner.delete(key)
+
+    def _commit(self) -> None:
+        self._run(self._inner._commit)

@@ -1,193 +1,54 @@
-"""`Client` and `AsyncClient`, which have the same methods: blocking ones, and ones for asyncio.
+"""`Client`: the blocking client. It runs an `AsyncClient` on one background thread.
 
     with Client("http://127.0.0.1:2379") as client:
         client.put("greeting", "hello")
         print(client.get("greeting").value)
 
-    async with AsyncClient("http://127.0.0.1:2379") as client:
-        await client.put("greeting", "hello")
-
 Callers: applications, the command line, ingest.
 
-Watches, mirrors, leases, locks and transactions are imported on first use, so that a command that
-reads one key starts quickly.
+`blocking` is imported on first use, so that a command that reads one key starts quickly.
 """
 
 from __future__ import annotations
 
-from functools import wraps
-from math import inf
+from contextlib import suppress
+from functools import partial, wraps
 from typing import TYPE_CHECKING
 
-from kvnode.base.errors import UncertainError
-from kvnode.client.credentials import Credentials, Login
-from kvnode.client.endpoints import parse_endpoints
-from kvnode.client.loop import BlockingLoop, resolve, wait_until
-from kvnode.client.messages import Data, key_range
-from kvnode.client.operations import Operations, Requests
+from kvnode._core.client.forks import current_process
+from kvnode.base.errors import CallerError
+from kvnode.client.arguments import argument_checker, public
+from kvnode.client.async_client import TIMEOUT_SECONDS, AsyncClient
+from kvnode.client.background import Background, Pending
+from kvnode.client.help_texts import same_help
+from kvnode.client.operations import Operations
+from kvnode.client.pipelining import Pipeline, SubmittedCall
+from kvnode.client.threads import in_thread
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator, Sequence
+    from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Sequence
     from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 
     from kvnode.base.codes import Kind
     from kvnode.client.blocking import Election, Lease, Lock, Mirror, Transaction, Watch
-    from kvnode.client.credentials import Token
-    from kvnode.client.lease import AsyncLease
-    from kvnode.client.link import Link
-    from kvnode.client.lock import AsyncElection, AsyncLock
-    from kvnode.client.loop import Future, Loop, Task
-    from kvnode.client.mirror import AsyncMirror
-    from kvnode.client.transaction import AsyncTransaction
-    from kvnode.client.watch import AsyncWatch, WatchStream
+    from kvnode.client.credentials import Credentials, Token
+    from kvnode.client.messages import Data
 
     P = ParamSpec("P")
     T = TypeVar("T")
-
-TIMEOUT_SECONDS = 5.0
-
-
-class _BaseClient(Requests):
-    """The settings of both clients."""
-
-    def __init__(
-        self, endpoints: str | Sequence[str], timeout: float | None = TIMEOUT_SECONDS, *,
-        user: str = "", password: str = "", token: str | Token = "",
-        credentials: Credentials | None = None, session: bool = True, name: str = "python",
-    ) -> None:
-        """Creates a client. It connects on the first call.
-
-        endpoints: the URLs of all members, as a list or separated by commas. The client uses the
-            first member that responds, and the next one after a failure. "http://HOST:2379" and
-            "https://..." use etcd's API, on kvnode or on etcd 3.5 or newer. "tcp://HOST:2382" uses
-            kvnode's native protocol, which adds batches and executes writes exactly once.
-        timeout: how many seconds a call may take, including retries.
-        user, password: the login, if authentication is enabled.
-        token: instead of a login, a token or a function that returns a new one when needed. An
-            AsyncClient also accepts a coroutine function.
-        credentials: certificates or keys, if the endpoints require them.
-        session: for tcp:// only. False sends each write at most once, as over http://.
-        name: for tcp:// only. The name of this client in the node's log.
-        """
-        self.endpoints = parse_endpoints(endpoints)
-        self.timeout = timeout
-        self._login = Login(user, password, token)
-        self._credentials = credentials or Credentials()
-        self._session = session
-        self._name = name
-        self._watch_stream: WatchStream | None = None
-        self._set_up()
-
-    def _set_up(self) -> None:
-        """Completes `__init__` in a subclass."""
-
-    @property
-    def endpoint(self) -> str:
-        """The URL of the connected endpoint, or "" if there is none."""
-        return self._link.endpoint
-
-    @property
-    def _watches(self) -> WatchStream:
-        """The stream that all watches of this client share."""
-        from kvnode.client.watch import WatchStream
-
-        if self._watch_stream is None or self._watch_stream.link is not self._link:
-            self._watch_stream = WatchStream(self._link, self.timeout)
-        return self._watch_stream
-
-    def _create_link(self, loop: Loop) -> Link:
-        if self.endpoints[0].scheme == "tcp":
-            from kvnode.client.nativelink import NativeLink
-
-            return NativeLink(
-                loop, self.endpoints, self._credentials, self._login, session=self._session,
-                name=self._name)
-        from kvnode.client.grpclink import GrpcLink
-
-        return GrpcLink(loop, self.endpoints, self._credentials, self._login)
-
-
-class AsyncClient(_BaseClient, Operations):
-    """A client for programs with asyncio. Use it from one event loop at a time."""
-
-    _own_link: Link | None = None
-
-    def _set_up(self) -> None:
-        from asyncio import get_running_loop
-
-        self._running_loop = get_running_loop
-
-    @property
-    def _link(self) -> Link:    # type: ignore[override]
-        loop = self._running_loop()
-        if self._own_link is None or self._own_link.loop is not loop:
-            self._own_link = self._create_link(loop)
-        return self._own_link
-
-    async def close(self) -> None:
-        """Closes the connections and ends all open calls. Idempotent."""
-        if self._own_link is not None:
-            self._own_link.close()
-
-    async def __aenter__(self) -> Self:
-        return self
-
-    async def __aexit__(self, *_: object) -> None:
-        await self.close()
-
-    def watch(
-        self, key: Data, range_end: Data = b"", *, prefix: bool = False, start_revision: int = 0,
-        puts: bool = True, deletes: bool = True, prev_kv: bool = False,
-    ) -> AsyncWatch:
-        """Like `Client.watch`, but the watch starts when it is awaited, entered or first read."""
-        from kvnode.client.watch import AsyncWatch
-
-        key, range_end = key_range(key, range_end, prefix)
-        return AsyncWatch(self._watches, key, range_end, start_revision, puts, deletes, prev_kv)
-
-    def mirror(self, prefix: Data = b"") -> AsyncMirror:
-        """Like `Client.mirror`. Open the mirror with `await` or `async with`."""
-        from kvnode.client.mirror import AsyncMirror
-
-        return AsyncMirror(self._watches, prefix)
-
-    def lease(
-        self, ttl: int = 60, *, id: int = 0, on_lost: Callable[[AsyncLease], object] | None = None
-    ) -> AsyncLease:
-        """Like `Client.lease`. Open the lease with `await` or `async with`."""
-        from kvnode.client.lease import AsyncLease
-
-        return AsyncLease(self._link, ttl, id, on_lost, self.timeout)
-
-    def lock(
-        self, name: Data, *, ttl: int = 10, on_lost: Callable[[AsyncLock], object] | None = None
-    ) -> AsyncLock:
-        """Like `Client.lock`. Acquire the lock with `async with`."""
-        from kvnode.client.lock import AsyncLock
-
-        return AsyncLock(self._watches, name, ttl, on_lost)
-
-    def election(self, name: Data, *, ttl: int = 10) -> AsyncElection:
-        """Returns an election that is compatible with Go's clientv3 and `etcdctl elect`."""
-        from kvnode.client.lock import AsyncElection
-
-        return AsyncElection(self._watches, name, ttl)
-
-    async def transaction(self, function: Callable[[AsyncTransaction], Awaitable[T]]) -> T:
-        """Like `Client.transaction`, for a coroutine function."""
-        from kvnode.client.transaction import AsyncTransaction
-
-        return await AsyncTransaction.run(self._link, self.timeout, function)
 
 
 def _blocking(
     method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]
 ) -> Callable[Concatenate[Client, P], T]:
     """Turns a coroutine method of Operations into a blocking method of Client."""
+    unchecked = method.__wrapped__  # type: ignore[attr-defined]
+    check = argument_checker(unchecked)
 
     @wraps(method)
     def run(self: Client, /, *args: P.args, **kwargs: P.kwargs) -> T:
-        return self._loop.run(method(self, *args, **kwargs))
+        checked = check((self._async, *args), kwargs)
+        return self._background.run(partial(unchecked, *checked, **kwargs))
 
     return run
 
@@ -197,45 +58,63 @@ def _iterating(
 ) -> Callable[Concatenate[Client, P], Iterator[T]]:
     """Turns an asynchronous generator of Operations into a blocking generator of Client."""
 
+    def read(background: Background, source: AsyncIterator[T]) -> Iterator[T]:
+        # If the reader stops early, asyncio closes the source when it is collected.
+        process = current_process()
+        with suppress(StopAsyncIteration):
+            while process == current_process():
+                yield background.run(source.__anext__)
+            raise CallerError("this stream started before a fork: start it again in the child")
+
     @wraps(method)
     def iterate(self: Client, /, *args: P.args, **kwargs: P.kwargs) -> Iterator[T]:
-        source: Any = method(self, *args, **kwargs)
-        try:
-            while True:
-                yield self._loop.run(source.__anext__())
-        except StopAsyncIteration:
-            pass
-        finally:
-            if not self._loop.closed:       # closing the client has already ended the stream
-                self._loop.run(source.aclose())
+        return read(self._background, method(self._async, *args, **kwargs))
 
     return iterate
 
 
-class Client(_BaseClient):
-    """A client for programs without asyncio. Threads may share it."""
+@public
+class Client:
+    """A client for programs without asyncio. Threads and forked children may share it."""
 
-    def _set_up(self) -> None:
-        self._loop = BlockingLoop()
-        self._link = self._create_link(self._loop)
-        self._loop.at_fork(self._after_fork)
-        self._open: set[Task[bytes]] = set()
-        self._pollers: list[Future[None]] = []
+    _async_class = AsyncClient
 
-    def _after_fork(self) -> None:
-        self._link.after_fork()
-        if self._watch_stream is not None:
-            self._watch_stream.after_fork()
-        for pending in self._open:
-            pending.set_exception(
-                UncertainError("the call started before a fork, so the parent gets its response"))
-        self._open = set()
+    @public
+    @same_help(AsyncClient.__init__)
+    def __init__(
+        self, endpoints: str | Sequence[str], timeout: float | None = TIMEOUT_SECONDS, *,
+        user: str = "", password: str = "", token: str | Token = "",
+        credentials: Credentials | None = None, session: bool = True, name: str = "python",
+    ) -> None:
+        self._async = self._async_class(
+            endpoints, timeout, user=user, password=password,
+            token=partial(in_thread, token) if callable(token) else token,  # type: ignore[arg-type]
+            credentials=credentials, session=session, name=name)
+        self.endpoints = self._async.endpoints
+        self._background = Background(repr(self), self._async.close)
+        self._pipelines: dict[int, Pipeline] = {}       # by process
 
+    def __repr__(self) -> str:
+        return f"<kvnode.Client {','.join(one.url for one in self.endpoints)}>"
+
+    @property
+    def endpoint(self) -> str:
+        """The URL of the connected endpoint, or "" if there is none."""
+        return self._async.endpoint
+
+    @property
+    def timeout(self) -> float | None:
+        """How many seconds a call may take, unless it has its own timeout."""
+        return self._async.timeout
+
+    @timeout.setter
+    @public
+    def timeout(self, timeout: float | None) -> None:
+        self._async.timeout = timeout
+
+    @same_help(AsyncClient.close)
     def close(self) -> None:
-        """Closes the connections and ends all open calls. Idempotent."""
-        if not self._loop.closed:
-            self._loop.call_soon_threadsafe(self._link.close)
-            self._loop.close()
+        self._background.close()
 
     def __enter__(self) -> Self:
         return self
@@ -245,110 +124,100 @@ class Client(_BaseClient):
 
     # --- pipelining -------------------------------------------------------------------------------
 
-    def submit(self, kind: Kind, body: bytes, timeout: float | None = None) -> Task[bytes]:
-        """Starts a call and returns a future with `done()` and `result()`, the encoded response.
+    def submit(self, kind: Kind, body: bytes, timeout: float | None = None) -> Pending[bytes]:
+        """Queues an encoded request. Returns a future, whose result is the encoded response.
 
-        The call makes progress while the program is in `wait`, `drain` or `poll`. Calls that are
-        submitted between two of those are sent together.
+        The queued requests are sent together when the program next waits for this client, for
+        example in `wait`, `drain` or `poll`.
+
+        Errors: CallerError if the client is closed. The future has the errors of `call`.
         """
-        pending = self._link.submit(kind, body, self.timeout if timeout is None else timeout)
-        self._open.add(pending)
-        pending.add_done_callback(self._on_done)
+        seconds = self._async.timeout if timeout is None else timeout
+        thread = self._background.thread()
+        pending: Pending[bytes] = Pending(thread)
+        thread.inbox.append(SubmittedCall(self._pipeline(), pending, kind, body, seconds))
         return pending
 
-    def wait(self, pending: Task[bytes]) -> bytes:
-        """Waits for a submitted call and returns its encoded response. Errors: as for `call`."""
-        return self._loop.run(wait_until(self._loop, pending, None))
+    def wait(self, pending: Pending[bytes]) -> bytes:
+        """Waits for a submitted call and returns its encoded response.
+
+        pending: the future that `submit` returned.
+        """
+        return pending._result()
 
     def drain(self) -> None:
-        """Waits until every submitted call has completed or timed out."""
-        self._loop.run(self._drain())
+        """Waits until every submitted call has completed or timed out.
+
+        Errors: CallerError if the client is closed. Each future keeps its own error.
+        """
+        self._background.run(self._pipeline().drain)
 
     def poll(self, seconds: float = 0.0) -> None:
-        """Sends and receives for `seconds`, or until a submitted call completes."""
-        self._loop.run(self._poll(seconds))
+        """Sends the submitted calls, and waits until one has completed since the last `poll`.
 
-    async def _drain(self) -> None:
-        while self._open:
-            await self._poll(inf)
+        seconds: the longest wait, in seconds.
 
-    async def _poll(self, seconds: float) -> None:
-        done = self._loop.create_future()
-        self._pollers.append(done)
-        try:
-            await wait_until(self._loop, done, self._loop.time() + seconds)
-        finally:
-            self._pollers.remove(done)
+        Errors: CallerError if the client is closed. Each future keeps its own error.
+        """
+        self._background.run(partial(self._pipeline().poll, seconds))
 
-    def _on_done(self, pending: Task[bytes]) -> None:
-        self._open.discard(pending)
-        for poller in self._pollers:
-            resolve(poller)
+    def _pipeline(self) -> Pipeline:
+        process, known = current_process(), self._pipelines
+        return known.get(process) or known.setdefault(process, Pipeline(self._async))
 
     # --- watches, mirrors, leases, locks, elections, transactions ---------------------------------
 
+    @same_help(AsyncClient.watch)
     def watch(
         self, key: Data, range_end: Data = b"", *, prefix: bool = False, start_revision: int = 0,
         puts: bool = True, deletes: bool = True, prev_kv: bool = False,
+        timeout: float | None = None,
     ) -> Watch:
-        """Watches a key, the range [key, range_end), or a prefix, from now or `start_revision`.
-
-        Each event is delivered once, even if connections break.
-
-        puts, deletes: False leaves out those events.
-        prev_kv: events also include the key as it was before.
-        """
         from kvnode.client.blocking import Watch
 
-        key, range_end = key_range(key, range_end, prefix)
-        return Watch(self._watches, key, range_end, start_revision, puts, deletes, prev_kv)._start()
+        return Watch(self._background, partial(
+            self._async.watch, key, range_end, prefix=prefix, start_revision=start_revision,
+            puts=puts, deletes=deletes, prev_kv=prev_kv, timeout=timeout))
 
+    @same_help(AsyncClient.mirror)
     def mirror(self, prefix: Data = b"") -> Mirror:
-        """Returns a mapping of all keys with a prefix, which follows changes in the store."""
         from kvnode.client.blocking import Mirror
 
-        return Mirror(self._watches, prefix)._start()
+        return Mirror(self._background, partial(self._async.mirror, prefix))
 
+    @same_help(AsyncClient.lease)
     def lease(
         self, ttl: int = 60, *, id: int = 0, on_lost: Callable[[Lease], object] | None = None
     ) -> Lease:
-        """Keeps a lease alive: a new one of `ttl` seconds, or the existing lease `id`.
-
-        on_lost: called with the lease when it may have expired (`alive` is False), and again when
-            it certainly has (`lost` is True).
-        """
         from kvnode.client.blocking import Lease
 
-        return Lease(self._link, ttl, id, on_lost, self.timeout)._start()
+        return Lease(self._background, partial(self._async.lease, ttl, id=id), on_lost)
 
+    @same_help(AsyncClient.lock)
     def lock(
         self, name: Data, *, ttl: int = 10, on_lost: Callable[[Lock], object] | None = None
     ) -> Lock:
-        """Returns a lock that is compatible with Go's clientv3 and `etcdctl lock`.
-
-        Acquire it with `with`. Writes with `guard=lock` are executed only while it is held.
-
-        ttl: the lock is freed this many seconds after its holder dies.
-        on_lost: called with the lock when it may no longer be held.
-        """
         from kvnode.client.blocking import Lock
 
-        return Lock(self._watches, name, ttl, on_lost)._start()
+        return Lock(self._background, partial(self._async.lock, name, ttl=ttl), on_lost)
 
+    @same_help(AsyncClient.election)
     def election(self, name: Data, *, ttl: int = 10) -> Election:
-        """Returns an election that is compatible with Go's clientv3 and `etcdctl elect`."""
         from kvnode.client.blocking import Election
 
-        return Election(self._watches, name, ttl)
+        return Election(self._background, partial(self._async.election, name, ttl=ttl))
 
+    @same_help(AsyncClient.transaction)
     def transaction(self, function: Callable[[Transaction], T]) -> T:
-        """Runs a function whose reads and writes are one atomic step, and returns its result.
-
-        The function runs again if another client changes a key that it has read.
-        """
         from kvnode.client.blocking import Transaction
+        from kvnode.client.transaction import Conflict
 
-        return Transaction.run(self._link, self.timeout, function)
+        while True:
+            transaction = Transaction(self._background, self._async._new_transaction)
+            with suppress(Conflict):
+                result = function(transaction)
+                transaction._commit()
+                return result
 
     # --- single requests: see Operations ----------------------------------------------------------
 

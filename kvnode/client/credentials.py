@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
+from os import PathLike, fspath
 from typing import TYPE_CHECKING, NamedTuple
 
 from kvnode.base.codes import Code
 from kvnode.base.errors import CallerError
+from kvnode.client.messages import wrong_type
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
     from ssl import SSLContext
 
-    Token = Callable[[], str | Awaitable[str]]
+Token = Callable[[], str | Awaitable[str]]
 
 
 class Credentials(NamedTuple):
@@ -30,6 +32,28 @@ class Credentials(NamedTuple):
     curve_key: str = ""
     curve_server_key: str = ""
     insecure: bool = False
+
+    def checked(self) -> Credentials:
+        """Returns a copy whose paths are strings. Errors: TypeError for a field of a wrong type."""
+        fields = {}
+        for name, value in self._asdict().items():
+            fields[name] = fspath(value) if isinstance(value, PathLike) else value
+            kind = type(self._field_defaults[name])
+            if not isinstance(fields[name], kind):
+                raise wrong_type(f"given a {kind.__name__} as {name}", value)
+        return Credentials(**fields)
+
+    def curve_keys(self) -> tuple[str, str] | None:
+        """Returns the client's secret key and the server's key, if any. Errors: CallerError."""
+        if not self.curve_key:
+            return None
+        from kvnode.base.curvekeys import is_key, read_key
+
+        secret = read_key(self.curve_key)
+        if not is_key(self.curve_server_key):
+            raise CallerError("a CURVE key needs the server's public key too: pass its 40 "
+                              "characters as curve_server_key (--curve-server-key)")
+        return secret, self.curve_server_key
 
     def context(self) -> SSLContext:
         """Creates the TLS context for https:// endpoints. Errors: CallerError."""
@@ -65,4 +89,8 @@ class Login:
     async def fetch_token(self) -> str:
         """Returns the fixed token, or the result of the token function."""
         token = self.token() if callable(self.token) else self.token
-        return token if isinstance(token, str) else await token
+        if isinstance(token, Awaitable):
+            token = await token
+        if not isinstance(token, str):
+            raise TypeError(f"the token function must return a str, not {type(token).__name__}")
+        return token

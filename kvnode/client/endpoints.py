@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
+import re
+import socket
 from collections.abc import Sequence
+from functools import partial
 from typing import NamedTuple
 
 from kvnode.base.errors import CallerError
+from kvnode.client.arguments import public
+from kvnode.client.threads import in_thread
 
 SCHEMES = "tcp", "http", "https"
 
@@ -54,13 +59,28 @@ def _parse(text: str) -> Endpoint:
     return Endpoint(scheme, host, int(port))
 
 
+async def look_up(endpoint: Endpoint) -> list[Endpoint]:
+    """Returns an endpoint for each IP address of the host. Errors: OSError."""
+    find = partial(socket.getaddrinfo, endpoint.host, endpoint.port, type=socket.SOCK_STREAM)
+    if ":" in endpoint.host or re.fullmatch(r"(\d+\.){3}\d+", endpoint.host):
+        return [endpoint]
+    try:
+        return [endpoint._replace(host=str(found[4][0])) for found in await in_thread(find)]
+    except UnicodeError as error:
+        raise socket.gaierror(socket.EAI_NONAME, "the host name is not valid") from error
+
+
+@public
 def discover(domain: str, name: str = "", *, insecure: bool = True) -> list[str]:
     """Returns the endpoints in a domain's SRV records. Requires the package dnspython.
 
-    It looks up _etcd-client-ssl._tcp and, if `insecure` is set, _etcd-client._tcp. With `name`, the
-    services are _etcd-client-ssl-NAME._tcp and _etcd-client-NAME._tcp.
+    It blocks until the system's resolver answers or times out.
 
-    Blocking: until the system's resolver times out. Errors: CallerError if there are no records.
+    domain: the domain whose service _etcd-client-ssl._tcp is looked up.
+    name: a suffix of the services, as in _etcd-client-ssl-NAME._tcp.
+    insecure: True also looks up _etcd-client._tcp, the endpoints without TLS.
+
+    Errors: CallerError if there are no records.
     """
     from kvnode.net.srv import lookup
 

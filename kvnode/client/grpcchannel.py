@@ -1,6 +1,6 @@
 """A client's connection to etcd's gRPC API, with TLS and keepalive pings.
 
-It moves bytes between a socket and `_core/client/grpccalls`, and delivers each call's responses.
+It moves bytes between an asyncio transport and `_core/client/grpccalls`.
 Caller: grpclink, which opens a new channel when this one is lost.
 
 Invariants:
@@ -13,19 +13,22 @@ Invariants:
 
 from __future__ import annotations
 
+import asyncio
+import os
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from socket import gaierror
+from ssl import SSLContext, SSLError
+from typing import Any
 
 from kvnode._core.client.grpccalls import MESSAGE, UNPROCESSED, Call, GrpcCalls
-from kvnode.client.connection import Connection, dial, wait_ready
-from kvnode.client.endpoints import Endpoint
+from kvnode.client.endpoints import Endpoint, look_up
+from kvnode.client.futures import wait_next
 from kvnode.client.link import ConnectionLost, Stream
-from kvnode.client.loop import Event, Loop
 
-if TYPE_CHECKING:
-    from ssl import SSLContext
-
+READ_BYTES = 256 << 10
+FRESH_SECONDS = 0.01
+"""After a longer pause the program may have blocked its loop, and missed a disconnection."""
 QUIET_SECONDS = 1.0
 PING_SECONDS = 5.5
 PING_TIMEOUT_SECONDS = 5.0
@@ -37,17 +40,23 @@ Classify = Callable[[int, bytes], Exception]
 """Returns the error for the status and payload of a failed stream."""
 
 
-class GrpcChannel(Connection):
+class GrpcChannel(asyncio.BufferedProtocol):
     """A connection to an http:// or https:// endpoint. Call `open` once before using it."""
 
-    def __init__(self, loop: Loop, endpoint: Endpoint) -> None:
-        super().__init__(loop, endpoint)
+    def __init__(self, endpoint: Endpoint) -> None:
+        self.endpoint = endpoint.url
+        self.close_reason = ""      # empty until the connection is closed
+        self._loop = asyncio.get_running_loop()
+        self.last_received = self._loop.time()
+        self._transport: Any = None
+        self._buffer = memoryview(bytearray(READ_BYTES))
+        self._writable = False
         self._address = endpoint
         self._calls = GrpcCalls(endpoint.scheme.encode(), endpoint.authority.encode())
         self._flush_scheduled = False
         self._retiring = False
         self._pinged_at = 0.0
-        self._answered = Event(loop)    # set if anything has arrived since the last ping
+        self._answered = asyncio.Event()    # set if anything has arrived since the last ping
         self._answered.set()
         self._keepalive: Any = None
 
@@ -56,45 +65,37 @@ class GrpcChannel(Connection):
     async def open(self, context: SSLContext | None) -> None:
         """Connects, and waits for the server's first frame. Errors: ConnectionLost."""
         try:
-            self._socket = await dial(self._loop, self._address)
-            if context is not None:
-                await self._tls_handshake(context)
+            await self._connect(context)
+            while not self._calls.got_settings and not self.close_reason:
+                await wait_next(self._answered)
         except OSError as error:
-            self.close()
-            raise ConnectionLost(f"{self.endpoint}: {error.strerror or error}") from error
+            self._fail(_describe(error))
         except BaseException:
             self.close()
             raise
-        self._flush()
-        while not self._calls.got_settings and not self.close_reason:
-            await wait_ready(self._loop, self._socket)
-            self.read()
         if self.close_reason:
             raise ConnectionLost(self.close_reason)
-        self._loop.add_reader(self._socket.fileno(), self.read)
 
-    async def _tls_handshake(self, context: SSLContext) -> None:
-        from ssl import SSLWantReadError, SSLWantWriteError
-
-        assert self._socket is not None
-        self._would_block = BlockingIOError, SSLWantReadError, SSLWantWriteError
-        wrapped = context.wrap_socket(
-            self._socket, server_hostname=self._address.host, do_handshake_on_connect=False)
-        self._socket = wrapped
-        while True:
+    async def _connect(self, context: SSLContext | None) -> None:
+        """Tries each address of the host. Errors: OSError."""
+        addresses = await look_up(self._address)
+        for address in addresses:
             try:
-                wrapped.do_handshake()
+                await self._loop.create_connection(
+                    lambda: self, address.host, address.port, ssl=context,
+                    server_hostname=self._address.host if context else None)
                 return
-            except SSLWantReadError:
-                await wait_ready(self._loop, wrapped)
-            except SSLWantWriteError:
-                await wait_ready(self._loop, wrapped, writing=True)
+            except OSError as error:
+                if address is addresses[-1] or isinstance(error, SSLError):
+                    raise
 
     def close(self, reason: str = "the client was closed") -> None:
         """Closes the connection and fails its open calls."""
         if self.close_reason:
             return
-        self._close_socket(reason)
+        self.close_reason = reason
+        if self._transport is not None:
+            self._transport.abort()
         self._answered.set()
         if self._keepalive is not None:
             self._keepalive.cancel()
@@ -115,8 +116,7 @@ class GrpcChannel(Connection):
         """Whether a call can start without `check`."""
         if len(self._calls):
             return self.usable
-        self.read()     # the server may have disconnected while no thread ran the loop
-        return self.usable and self._loop.time() < self.last_received + PING_SECONDS
+        return self.usable and self._loop.time() < self.last_received + FRESH_SECONDS
 
     def retire(self) -> None:
         """Closes the channel as soon as it has no open calls."""
@@ -134,13 +134,13 @@ class GrpcChannel(Connection):
         self, path: bytes, metadata: tuple[bytes, ...], one_request: bool, classify: Classify
     ) -> GrpcStream:
         """Starts a call with many responses, and with many requests unless `one_request` is set."""
-        stream = GrpcStream(self._loop, self.flush_soon, one_request, classify)
+        stream = GrpcStream(self.flush_soon, one_request, classify)
         stream.call = self._start(path, stream.on_event, None, metadata)
         return stream
 
     async def check(self) -> None:
         """Pings after an idle period, so that a dead connection does not leave a write in doubt."""
-        if self.fresh() or not self.usable:
+        if self.fresh() or not self.usable or self._loop.time() < self.last_received + PING_SECONDS:
             return
         self._ping()
         timer = self._loop.call_later(QUIET_SECONDS, self._fail, "no response to a ping")
@@ -152,9 +152,10 @@ class GrpcChannel(Connection):
     def _start(
         self, path: bytes, waiter: Any, body: bytes | None, metadata: tuple[bytes, ...]
     ) -> Call | None:
-        call = self._calls.start(path, waiter, body, metadata)
+        call = self._calls.start(path, waiter, body, metadata) if self.usable else None
         if call is None:
             waiter(UNPROCESSED, b"the connection accepts no more calls")
+            return None
         if self._keepalive is None:
             self.last_received = max(self.last_received, self._loop.time())
             self._keepalive = self._loop.call_later(QUIET_SECONDS, self._check_liveness)
@@ -176,12 +177,35 @@ class GrpcChannel(Connection):
         self._flush_scheduled = False
         self._flush()
 
-    def _next_output(self) -> bytes:
-        return self._calls.next_output()
+    def _flush(self) -> None:
+        while self._writable and not self.close_reason and not self._transport.is_closing():
+            if not (data := self._calls.next_output()):
+                return
+            self._transport.write(data)
 
-    def _on_data(self, data: memoryview) -> None:
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = transport
+        self.resume_writing()
+
+    def pause_writing(self) -> None:
+        self._writable = False
+
+    def resume_writing(self) -> None:
+        self._writable = True
+        self.flush_soon()
+
+    def connection_lost(self, error: Exception | None) -> None:
+        if self._transport is not None:
+            self._writable, self._transport = False, None
+            self._fail(_describe(error))
+
+    def get_buffer(self, size_hint: int) -> memoryview:
+        return self._buffer
+
+    def buffer_updated(self, size: int) -> None:
+        self.last_received = self._loop.time()
         try:
-            events = self._calls.receive(data)
+            events = self._calls.receive(self._buffer[:size])
         except ValueError as error:
             self._fail(f"{error}; does this port serve etcd's API?")
             return
@@ -217,6 +241,14 @@ class GrpcChannel(Connection):
         self._flush()
 
 
+def _describe(error: Exception | None) -> str:
+    """Says why a connection failed. asyncio's own text leaves out the system's reason."""
+    if isinstance(error, OSError) and error.errno:
+        from_system = not isinstance(error, (SSLError, gaierror))
+        return os.strerror(error.errno) if from_system else str(error.strerror)
+    return str(error or "") or "connection closed by the server"
+
+
 def _complete(future: Any, status: int, payload: bytes) -> None:
     if not future.done():
         future.set_result((status, payload))
@@ -225,10 +257,8 @@ def _complete(future: Any, status: int, payload: bytes) -> None:
 class GrpcStream(Stream):
     """A streaming gRPC call."""
 
-    def __init__(
-        self, loop: Loop, flush: Callable[[], None], one_request: bool, classify: Classify
-    ) -> None:
-        super().__init__(loop)
+    def __init__(self, flush: Callable[[], None], one_request: bool, classify: Classify) -> None:
+        super().__init__()
         self.call: Call | None = None
         self._flush = flush
         self._one_request = one_request
@@ -247,7 +277,7 @@ class GrpcStream(Stream):
             self._status, self._reason = status, payload
         self._changed.set()
 
-    async def send(self, body: bytes) -> None:
+    def send(self, body: bytes) -> None:
         if not self._ended and self.call is not None:
             self.call.send(body, self._one_request)
             self._flush()

@@ -9,24 +9,26 @@ Invariants:
   2. Wherever a call waits, its deadline ends the wait.
   3. Endpoints are tried in turn. The pause doubles after each failed round, up to
      PAUSE_SECONDS_MAX. Nothing is tried while no call is waiting.
+  4. A member that misses one renewal of a lease is left. Pings would take longer than a lease has.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+import asyncio
+from collections.abc import Sequence
+from ssl import SSLContext
+from typing import Any
 
 from kvnode._core.client.grpccalls import LOST, UNPROCESSED
 from kvnode.base.codes import AGAIN, MAYBE, REQUESTS, Code, Kind
-from kvnode.base.errors import RequestError, UncertainError
+from kvnode.base.errors import CallerError, RequestError, UncertainError
 from kvnode.client import messages
-from kvnode.client.credentials import TOKEN_REFUSED
+from kvnode.client.credentials import TOKEN_REFUSED, Credentials, Login
+from kvnode.client.endpoints import Endpoint
+from kvnode.client.futures import Deadlines, resolve
 from kvnode.client.grpcchannel import GrpcChannel, GrpcStream
-from kvnode.client.link import FAILURES_RESET_SECONDS, IN_DOUBT, ConnectionLost, Link
-from kvnode.client.loop import Deadlines, resolve, sleep, wait_for, wait_until
+from kvnode.client.link import CLOSED, FAILURES_RESET_SECONDS, IN_DOUBT, ConnectionLost, Link
 from kvnode.client.results import AuthenticateResult
-
-if TYPE_CHECKING:
-    from ssl import SSLContext
 
 PAUSE_SECONDS = 0.05
 PAUSE_SECONDS_MAX = 1.0
@@ -51,12 +53,14 @@ RPCS = {
 class GrpcLink(Link):
     """A link to http:// and https:// endpoints."""
 
-    _context: SSLContext | None = None
-    _logged_in = False
-    _token: tuple[bytes, ...] = ()      # as metadata
-    _failed_at = 0.0
-
-    def _reset(self) -> None:
+    def __init__(
+        self, endpoints: Sequence[Endpoint], credentials: Credentials, login: Login
+    ) -> None:
+        super().__init__(endpoints, credentials, login)
+        self._context: SSLContext | None = None
+        self._logged_in = False
+        self._token: tuple[bytes, ...] = ()         # as metadata
+        self._failed_at = 0.0
         self._channel: GrpcChannel | None = None
         self._channels: list[GrpcChannel] = []      # includes retired channels with open calls
         self._deadlines = Deadlines(self.loop, (TIMED_OUT, b""))
@@ -82,10 +86,11 @@ class GrpcLink(Link):
             if channel is None or not self._logged_in or not channel.fresh():
                 channel = await self._wait_channel(deadline)
                 if channel is None:
-                    raise self._timeout_error(False)
+                    raise self.timeout_error(False)
             token = self._token
             response = loop.create_future()
             call = channel.call(path, body, token + _LEADER if wants_leader else token, response)
+            heard_at = channel.last_received
             if deadline is not None:
                 self._deadlines.add(deadline, response)
             try:
@@ -100,7 +105,9 @@ class GrpcLink(Link):
             if status == 0:
                 return payload  # type: ignore[no-any-return]
             if status == TIMED_OUT:
-                raise self._timeout_error(not safe)
+                if kind == Kind.LEASE_KEEP_ALIVE:
+                    self._leave(channel, silent=channel.last_received == heard_at)
+                raise self.timeout_error(not safe)
             error = self._classify(channel, status, payload, token, refused_by)
             if isinstance(error, RequestError):
                 raise error
@@ -124,14 +131,11 @@ class GrpcLink(Link):
             self._logged_in = False
 
     def close(self) -> None:
-        self._closed = True
+        super().close()
+        for ready in self._waiting:
+            resolve(ready, CallerError(CLOSED))
         for channel in self._channels:
             channel.close()
-
-    def after_fork(self) -> None:
-        for channel in self._channels:
-            channel.after_fork()
-        self._reset()
 
     # --- failures ---------------------------------------------------------------------------------
 
@@ -176,6 +180,13 @@ class GrpcLink(Link):
             self._count_failure(reason)
         channel.retire()
 
+    def _leave(self, channel: GrpcChannel, silent: bool) -> None:
+        """Leaves a member that missed a renewal. If it is silent, watches and calls leave too."""
+        reason = f"{channel.endpoint}: a lease was not renewed in time"
+        self._fail_over(channel, reason)
+        if silent and len(self._endpoints) > 1:
+            channel.close(reason)
+
     def _count_failure(self, reason: str) -> None:
         now = self.loop.time()
         if now > self._failed_at + FAILURES_RESET_SECONDS:
@@ -195,12 +206,16 @@ class GrpcLink(Link):
 
         Errors: RequestError if the login is refused.
         """
-        self._check_open()
+        self.check_open()
         ready = self.loop.create_future()
         self._waiting.append(ready)
-        if self._preparing is None:
-            self._preparing = self.loop.create_task(self._prepare())
-        outcome = await wait_until(self.loop, ready, deadline)
+        if self._preparing is None or self._preparing.done():
+            self._preparing = self.spawn(self._prepare())
+        try:
+            async with asyncio.timeout_at(deadline):
+                outcome = await ready
+        except TimeoutError:
+            return None
         if isinstance(outcome, Exception):
             raise outcome
         return outcome  # type: ignore[no-any-return]
@@ -212,7 +227,7 @@ class GrpcLink(Link):
             try:
                 pause = self._resume_at - self.loop.time()
                 if pause > 0:
-                    await sleep(self.loop, pause)
+                    await asyncio.sleep(pause)
                 channel = self._channel
                 if channel is not None:
                     await channel.check()
@@ -232,20 +247,20 @@ class GrpcLink(Link):
                     self._count_failure(str(error))
             except Exception as error:
                 outcome = error
-        self._preparing = None
         waiting, self._waiting = self._waiting, []
         for ready in waiting:
             resolve(ready, outcome)
 
     async def _open(self) -> GrpcChannel:
         endpoint = self._endpoints[0]
-        channel = GrpcChannel(self.loop, endpoint)
+        channel = GrpcChannel(endpoint)
         context = None
         if endpoint.scheme == "https":
             context = self._context = self._context or self._credentials.context()
         timeout = self._connect_timeout()
         try:
-            await wait_for(self.loop, channel.open(context), timeout)
+            async with asyncio.timeout(timeout):
+                await channel.open(context)
         except TimeoutError:
             raise ConnectionLost(f"{endpoint.url}: cannot connect in {timeout:g} s") from None
         self._channels = [one for one in self._channels if not one.close_reason]

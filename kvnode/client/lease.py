@@ -10,33 +10,34 @@ is *lost* once a member has reported that it doesn't exist.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any
+from typing import Any, Self
 
 from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import CallerError, PeerError, RequestError
+from kvnode.client.arguments import public
 from kvnode.client.link import Link
-from kvnode.client.loop import sleep
 from kvnode.client.messages import message
-from kvnode.client.resource import AsyncResource, Resource
+from kvnode.client.resource import AsyncResource
 
 RENEWALS = 3
 """Renewals per TTL, so that two of them may fail."""
 PAUSE_SECONDS_MAX = 1.0
-"""The longest pause before a failed renewal is retried."""
+"""A failed renewal is retried at most this long after it started."""
 
 
-class BaseLease(Resource):
+@public
+class AsyncLease(AsyncResource):
     """A lease that is kept alive until it is closed.
 
     Closing revokes a lease that this object created, which deletes its keys. If the object was
     given an `id`, closing only stops the renewals, and opening may fail with LEASE_NOT_FOUND.
 
+    id: the lease's ID.
     ttl: how many seconds the lease lasts without a renewal.
-    on_lost: the client's loop calls it with the lease when `alive` becomes False, and again when
-        `lost` becomes True.
-    timeout: how many seconds opening and closing may take.
+    lost: whether a member has reported that the lease doesn't exist.
     """
 
     def __init__(
@@ -56,16 +57,20 @@ class BaseLease(Resource):
 
     def __int__(self) -> int:
         """Returns the ID, so that the lease itself can be passed to `put`."""
+        if not self.id:
+            raise CallerError("the lease is not open yet: use `await` or `async with` on it")
         return self.id
 
     @property
     def alive(self) -> bool:
         """Whether the lease is certain to exist now."""
-        return not self.lost and self._link.loop.time() < self._alive_until
+        link = self._link
+        return not (self.lost or link.inherited) and link.loop.time() < self._alive_until
 
-    async def _open(self) -> None:
+    async def open(self) -> Self:
+        """Grants or renews the lease, and starts to keep it alive. Idempotent."""
         if self._task is not None:
-            return
+            return self
         started = self._link.loop.time()
         if self.id:
             await self._renew(self._timeout)
@@ -77,9 +82,16 @@ class BaseLease(Resource):
                 Kind.LEASE_GRANT, message(self.ttl), self._timeout, repeats=True)
             self.id = granted.id
             self._renewed(started, granted.ttl)
-        self._task = self._link.loop.create_task(self._keep_alive())
+        self._task = self._link.spawn(self._keep_alive())
+        return self
 
-    async def _close(self) -> None:
+    async def close(self) -> None:
+        """Stops the renewals, and revokes the lease if this object created it. Idempotent.
+
+        Errors: none. If no member responds in time, the lease expires by itself.
+        """
+        if self._link.inherited:
+            return
         if self._timer is not None:
             self._timer.cancel()
         if self._task is not None:
@@ -87,26 +99,24 @@ class BaseLease(Resource):
         self._alive_until = float("-inf")
         if self._owned and self.id and not self.lost:
             self._owned = False
-            # If the request fails, the lease expires by itself.
-            with suppress(PeerError, RequestError):
-                await self._link.call(
-                    Kind.LEASE_REVOKE, message(self.id), self._timeout, repeats=True)
+            # The request continues even if the caller is cancelled.
+            await asyncio.wait([self._link.spawn(self._revoke())])
 
-    def _after_fork(self) -> None:
-        self._timer = self._task = None
-        self._alive_until = float("-inf")
-        self._owned = False
+    async def _revoke(self) -> None:
+        with suppress(PeerError, CallerError):
+            await self._link.call(Kind.LEASE_REVOKE, message(self.id), self._timeout, repeats=True)
 
     async def _keep_alive(self) -> None:
         loop = self._link.loop
+        due = self._renewed_at + self.ttl / RENEWALS
         while not self.lost:
-            await sleep(loop, self._renewed_at + self.ttl / RENEWALS - loop.time())
+            await asyncio.sleep(due - loop.time())
+            started = loop.time()
             try:
                 await self._renew(self.ttl / RENEWALS)
-            except (PeerError, RequestError):
-                await sleep(loop, min(self.ttl / RENEWALS, PAUSE_SECONDS_MAX))
-            except CallerError:
-                return      # the client is closed
+                due = started + self.ttl / RENEWALS
+            except Exception:       # this includes the errors of a token function
+                due = started + min(self.ttl / RENEWALS, PAUSE_SECONDS_MAX)
 
     async def _renew(self, timeout: float | None) -> None:
         started = self._link.loop.time()
@@ -129,7 +139,3 @@ class BaseLease(Resource):
             self._timer.cancel()
         if self._on_lost is not None and self._task is not None:
             self._link.loop.call_soon(self._on_lost, self)      # the loop logs its exceptions
-
-
-class AsyncLease(BaseLease, AsyncResource):
-    """A lease that is kept alive until it is closed, for asyncio. See `BaseLease`."""

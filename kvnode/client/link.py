@@ -7,16 +7,20 @@ logs in. Bodies are encoded protobuf messages: `messages` encodes them and `resu
 
 from __future__ import annotations
 
+import asyncio
+import logging
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Coroutine, Sequence
+from contextlib import suppress
 from math import inf
-from typing import Any
+from typing import Any, Protocol
 
+from kvnode._core.client.forks import current_process
 from kvnode.base.codes import Kind
 from kvnode.base.errors import CallerError, PeerError, UnavailableError, UncertainError
 from kvnode.client.credentials import Credentials, Login
 from kvnode.client.endpoints import Endpoint
-from kvnode.client.loop import Event, Loop
+from kvnode.client.futures import wait_next
 from kvnode.client.results import decode
 
 CONNECT_SECONDS = 2.0
@@ -25,6 +29,7 @@ CONNECT_SECONDS_FIRST = 1.0
 FAILURES_RESET_SECONDS = 10.0
 """After this long without a failure, the next failure counts as the first."""
 IN_DOUBT = "the request may have been executed"
+CLOSED = "the client is closed"
 
 
 class ConnectionLost(PeerError):
@@ -39,6 +44,14 @@ class ConnectionLost(PeerError):
         super().__init__(text)
 
 
+class Receiver(Protocol):
+    """Takes the outcome of a call, as a future does."""
+
+    def done(self) -> bool: ...
+    def set_result(self, result: bytes, /) -> None: ...
+    def set_exception(self, error: BaseException, /) -> None: ...
+
+
 class OutageLog:
     """Logs that no endpoint works: after three failed rounds, then less and less often."""
 
@@ -51,22 +64,20 @@ class OutageLog:
         self._last = now
         self._rounds += 1
         if self._rounds > 2 and now >= self._next:
-            from logging import getLogger
-
             self._next = now + self._pause
             self._pause *= 2
-            getLogger("kvnode.client").warning("still trying to connect: %s", reason)
+            logging.getLogger("kvnode.client").warning("still trying to connect: %s", reason)
 
 
 class Stream:
     """A stream of messages to and from one member."""
 
-    def __init__(self, loop: Loop) -> None:
+    def __init__(self) -> None:
         self._messages: deque[bytes] = deque()
         self._ended = False
-        self._changed = Event(loop)
+        self._changed = asyncio.Event()
 
-    async def send(self, body: bytes) -> None:
+    def send(self, body: bytes) -> None:
         """Queues a message. A SNAPSHOT or RANGE_STREAM sends only one: its request."""
 
     async def receive(self) -> bytes | None:
@@ -79,7 +90,7 @@ class Stream:
             if self._ended:
                 self._raise_if_failed()
                 return None
-            await self._changed.wait_next()
+            await wait_next(self._changed)
         message = self._messages.popleft()
         self._on_consumed(len(message))
         return message
@@ -98,9 +109,11 @@ class Link:
     """Sends requests and opens streams to a cluster. Each protocol has a subclass."""
 
     def __init__(
-        self, loop: Loop, endpoints: Sequence[Endpoint], credentials: Credentials, login: Login
+        self, endpoints: Sequence[Endpoint], credentials: Credentials, login: Login
     ) -> None:
-        self.loop = loop
+        self.loop = asyncio.get_running_loop()
+        self.process = current_process()
+        self.tasks: set[asyncio.Task[Any]] = set()
         self._endpoints = deque(endpoints)      # the first is in use or is tried next
         self._credentials = credentials
         self._login = login
@@ -109,7 +122,11 @@ class Link:
         self._last_error = ""
         self._resume_at = 0.0                   # when the current backoff ends
         self._outage = OutageLog()
-        self._reset()
+
+    @property
+    def inherited(self) -> bool:
+        """Whether this process is a forked child, which must not touch the link."""
+        return self.process != current_process()
 
     @property
     def endpoint(self) -> str:
@@ -134,11 +151,19 @@ class Link:
         self, kind: Kind, body: bytes, timeout: float | None = None, repeats: bool = False
     ) -> Any:
         """Like `call`, but decodes the response into its class in `results`."""
+        self.check_open()
         return decode(kind, await self.call(kind, body, timeout, repeats))
 
-    def submit(self, kind: Kind, body: bytes, timeout: float | None = None) -> Any:
-        """Like `call`, but returns a future, so that many requests can be in flight."""
-        return self.loop.create_task(self.call(kind, body, timeout))
+    def submit(self, kind: Kind, body: bytes, timeout: float | None, receiver: Receiver) -> None:
+        """Like `call`, but passes the response or the error to `receiver`."""
+        async def call() -> None:
+            try:
+                receiver.set_result(await self.call(kind, body, timeout))
+            except Exception as error:
+                receiver.set_exception(error)
+
+        # Closing must not cancel it, because only the call knows whether its write is in doubt.
+        self.loop.create_task(call())
 
     async def stream(self, kind: Kind) -> Stream:
         """Opens a WATCH, SNAPSHOT or RANGE_STREAM, retrying with backoff until a member is there.
@@ -150,24 +175,37 @@ class Link:
     def forget_token(self) -> None:
         """Makes the next call or stream log in first."""
 
+    def spawn(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
+        """Starts background work, which is cancelled when the link is closed."""
+        task = self.loop.create_task(work)
+        self.tasks.add(task)
+        task.add_done_callback(self.tasks.discard)
+        return task
+
+    def call_from_any_thread(self, function: Callable[..., object], *args: object) -> None:
+        """Schedules a call on the link's loop, unless that is closed or in another process."""
+        if not self.inherited:
+            with suppress(RuntimeError):
+                self.loop.call_soon_threadsafe(function, *args)
+
     def close(self) -> None:
-        """Ends all open calls and streams."""
+        """Ends all open calls, streams and background work."""
+        self._closed = True
+        for task in self.tasks:
+            task.cancel()
 
-    def after_fork(self) -> None:
-        """In a forked child, drops the connections and calls, which belong to the parent."""
-
-    def _reset(self) -> None:
-        """Initializes the state that a forked child does not inherit."""
-
-    def _check_open(self) -> None:
+    def check_open(self) -> None:
+        """Raises CallerError if the link can't be used any more."""
         if self._closed:
-            raise CallerError("the client is closed")
+            raise CallerError(CLOSED)
+        if self.process != current_process():
+            raise CallerError("this object was opened before a fork: open it again in the child")
 
     def _connect_timeout(self) -> float:
         untried = len(self._endpoints) > 1 and self._failures < len(self._endpoints)
         return CONNECT_SECONDS_FIRST if untried else CONNECT_SECONDS
 
-    def _timeout_error(self, in_doubt: bool) -> UnavailableError:
+    def timeout_error(self, in_doubt: bool) -> UnavailableError:
         """Returns the error for a call that timed out. in_doubt: it is a write and was sent."""
         text = f"no response from {', '.join(sorted(one.url for one in self._endpoints))} in time; "
         reason = f": {self._last_error}" if self._last_error else ""

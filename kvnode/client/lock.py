@@ -14,30 +14,44 @@ Invariants:
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncGenerator, Callable
 from contextlib import suppress
-from typing import Any, Self
+from typing import Any, Literal, Self
 
 from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import CompactedError, LockLostError, RequestError
+from kvnode.client.arguments import public
 from kvnode.client.conditions import create_revision, put
 from kvnode.client.lease import AsyncLease
-from kvnode.client.loop import Event as Flag
-from kvnode.client.loop import wait_for
-from kvnode.client.messages import Data, as_bytes, op_range, prefix_end, range_request, txn_request
-from kvnode.client.resource import Resource
+from kvnode.client.messages import (
+    Condition,
+    Data,
+    as_bytes,
+    op_range,
+    prefix_end,
+    range_request,
+    txn_request,
+)
+from kvnode.client.resource import ClientPart
 from kvnode.client.results import KeyValue, RangeResult, TxnResult
 from kvnode.client.watch import AsyncWatch, WatchStream
 
+ATTEMPT_SECONDS_MIN = 1.0
+"""The time for finding out whether a lock is free, even if the caller's timeout is shorter."""
 
-class BaseLock(Resource):
+
+@public
+class AsyncLock(ClientPart):
     """A lock that one program holds at a time.
 
     Tasks or threads that share this object also exclude each other. Pass it as `guard` to writes
     that must be executed only while it is held.
 
-    ttl: the lock is freed this many seconds after its holder dies.
-    on_lost: called with the lock when it may no longer be held.
+    name: the lock's name.
+    key: the key that stands for this holder in the store.
+    revision: the revision that created that key, or 0 if the lock is not held. Each new holder has
+        a higher one.
     """
 
     def __init__(
@@ -47,7 +61,6 @@ class BaseLock(Resource):
         self.name = as_bytes(name)
         self.key = b""
         self.revision = 0
-        """The revision that created the key, or 0 if the lock is not held."""
         self.value = as_bytes(value)
         self._watches = watches
         self._link = watches.link
@@ -55,8 +68,8 @@ class BaseLock(Resource):
         self._on_lost = on_lost
         self._lease: AsyncLease | None = None
         self._waits_for: AsyncWatch | None = None
-        self._owner: object = None       # the `acquire` call that holds or is acquiring the lock
-        self._free = Flag(watches.link.loop)
+        self._turn = asyncio.Lock()     # held by the task that holds or is acquiring the lock
+        self._held_by_parent = False
 
     @property
     def held(self) -> bool:
@@ -64,47 +77,101 @@ class BaseLock(Resource):
         return self.revision != 0 and self._lease is not None and self._lease.alive
 
     @property
-    def condition(self) -> bytes:
+    def condition(self) -> Condition:
         """A transaction condition that is true while the lock is held. Errors: LockLostError."""
-        if not self.revision:
+        if not self.locked():
             raise LockLostError(self.name)
         return create_revision(self.key) == self.revision
 
-    async def _acquire(self, timeout: float | None) -> None:
-        me = object()
-        try:
-            await wait_for(self._link.loop, self._compete(me), timeout)
-        except BaseException:
-            if self._owner is me:
-                await self._close()
-            raise
+    def locked(self) -> bool:
+        """Returns whether this object was acquired and not yet released. See `held` too.
 
-    async def _close(self) -> None:
-        await self._drop()
-        self._owner = None
-        self._free.set()
+        Errors: none.
+        """
+        return self.revision != 0 and not self._link.inherited
+
+    async def acquire(
+        self, blocking: bool | Literal[0, 1] = True, timeout: float | Literal[-1] | None = -1
+    ) -> bool:
+        """Acquires the lock and returns whether that succeeded, like `threading.Lock.acquire`.
+
+        A wait that ends without the lock, for whatever reason, gives up its place in the queue.
+
+        blocking: False does not wait for another holder.
+        timeout: how many seconds to wait for other holders. -1 and None wait without a limit.
+
+        Errors: RequestError if the server refuses. UnavailableError if no member responds within
+        the client's timeout.
+        """
+        if timeout == -1:
+            timeout = None
+        if not blocking:
+            if timeout is not None:
+                raise ValueError("can't specify a timeout for a non-blocking call")
+            timeout = 0
+        deadline = None if timeout is None else self._link.loop.time() + timeout
+        try:
+            async with asyncio.timeout_at(deadline):
+                await self._turn.acquire()
+        except TimeoutError:
+            return False
+        try:
+            async with asyncio.timeout(max(timeout, ATTEMPT_SECONDS_MIN) if timeout else None):
+                await self._compete(deadline)
+        except BaseException as error:
+            await self._give_up()
+            if timeout is None or not isinstance(error, TimeoutError):
+                raise
+            return False
+        return True
+
+    async def release(self) -> None:
+        """Releases the lock. If no member responds in time, it is freed when its TTL expires.
+
+        Errors: RuntimeError if it was not acquired. Releasing a lock that was lost is no error.
+        """
+        if self.revision:
+            await self._give_up()
+        elif not self._held_by_parent:
+            raise RuntimeError("release unlocked lock")
+        self._held_by_parent = False
+
+    async def __aenter__(self) -> Self:
+        await self.acquire()
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.release()
+
+    async def _give_up(self) -> None:
+        try:
+            await self._drop()
+        finally:
+            self._turn.release()
 
     async def _drop(self) -> None:
         self.revision = 0
-        lease, self._lease = self._lease, None
+        lease, self._lease, self._waits_for = self._lease, None, None
         if lease is not None:
             await lease.close()     # this deletes the key
 
-    def _after_fork(self) -> None:
+    def _move_to(self, watches: WatchStream) -> None:
+        """Starts again in a forked child, without the lock."""
+        self._held_by_parent = self.revision != 0
         self.revision = 0
-        self._lease = self._waits_for = self._owner = None
-        self._free = Flag(self._link.loop)
+        self._lease = self._waits_for = None
+        self._turn = asyncio.Lock()
+        self._watches, self._link = watches, watches.link
 
-    async def _compete(self, owner: object) -> None:
-        while self._owner is not None:
-            await self._free.wait_next()
-        self._owner = owner
+    async def _compete(self, deadline: float | None) -> None:
+        """Returns when the lock is held. Errors: TimeoutError if others hold it at `deadline`."""
         while not self.held:
             await self._drop()
             try:
                 created, first = await self._enqueue()
-                if first or await self._wait_until_oldest(created):
-                    self.revision = created
+                async with asyncio.timeout_at(deadline):
+                    if first or await self._wait_until_oldest(created):
+                        self.revision = created
             except RequestError as error:
                 if error.code is not Code.LEASE_NOT_FOUND:
                     raise
@@ -147,7 +214,7 @@ class BaseLock(Resource):
 
     def _on_lease_lost(self, lease: AsyncLease) -> None:
         if self._waits_for is not None:
-            self._waits_for.end()
+            self._waits_for._end()
         elif self.revision and self._on_lost is not None:
             self._on_lost(self)
 
@@ -158,7 +225,17 @@ class BaseLock(Resource):
         body = txn_request(conditions, operations)
         return await self._link.request(Kind.TXN, body, timeout, repeats=True)
 
-    async def _proclaim(self, value: Data) -> None:
+
+@public
+class AsyncLeadership(AsyncLock):
+    """The leadership in an election: a lock with a value that everyone can read."""
+
+    async def proclaim(self, value: Data) -> None:
+        """Changes the leader's value.
+
+        Errors: LockLostError if this program is no longer the leader. UnavailableError if no member
+        responds in time.
+        """
         if self._lease is None:
             raise LockLostError(self.name)
         write = put(self.key, value, lease=self._lease.id)
@@ -180,8 +257,9 @@ def oldest_request(name: bytes) -> bytes:
         name + b"/", prefix_end(name + b"/"), limit=1, sort_order="ASCEND", sort_target="CREATE")
 
 
-class BaseElection:
-    """Reads and observes the leader of an election."""
+@public
+class AsyncElection(ClientPart):
+    """An election that a program can observe or run in."""
 
     def __init__(self, watches: WatchStream, name: Data, ttl: int) -> None:
         self.name = as_bytes(name)
@@ -189,64 +267,43 @@ class BaseElection:
         self._link = watches.link
         self._ttl = ttl
 
-    async def _observe(self) -> AsyncGenerator[KeyValue | None, None]:
-        prefix = self.name + b"/"
-        leader, revision = await self._read_leader()
+    def lead(
+        self, value: Data, on_lost: Callable[[AsyncLeadership], object] | None = None
+    ) -> AsyncLeadership:
+        """Returns a leadership, which is acquired and released like a lock.
+
+        value: what observers see while this program leads, as bytes or str.
+        on_lost: called with the leadership when it may no longer be held.
+
+        Errors: TypeError for a bad argument.
+        """
+        leadership = AsyncLeadership(self._watches, self.name, self._ttl, on_lost, value)
+        return leadership._owned_by(self._client)
+
+    async def leader(self) -> KeyValue | None:
+        """Returns the leader's key and value, or None if there is no leader."""
+        return (await self._read_leader())[0]
+
+    async def observe(self) -> AsyncGenerator[KeyValue | None, None]:
+        """Yields the result of `leader`, now and after each change."""
+        leader = await self.leader()
         while True:
             yield leader
-            reported = leader
-            while leader == reported:
-                watch = AsyncWatch(self._watches, prefix, prefix_end(prefix), revision + 1)
-                await wait_change(watch)
-                leader, revision = await self._read_leader()
+            leader = await self._wait_other_leader(leader)
+
+    async def _wait_other_leader(self, known: object) -> KeyValue | None:
+        prefix = self.name + b"/"
+        while True:
+            leader, revision = await self._read_leader()
+            if leader != known:
+                return leader
+            await wait_change(AsyncWatch(self._watches, prefix, prefix_end(prefix), revision + 1))
+
+    def _move_to(self, watches: WatchStream) -> None:
+        self._watches, self._link = watches, watches.link
 
     async def _read_leader(self) -> tuple[KeyValue | None, int]:
         """Returns the leader's key and the revision at which it was read."""
         response = await self._link.request(
             Kind.RANGE, oldest_request(self.name), self._watches.timeout)
         return response.kvs[0] if response.kvs else None, response.revision
-
-
-class AsyncLock(BaseLock):
-    """A lock that `async with` acquires and releases. See `BaseLock`."""
-
-    async def acquire(self, timeout: float | None = None) -> None:
-        """Waits until the lock is held. Errors: TimeoutError, and the errors of a write."""
-        await self._acquire(timeout)
-
-    async def release(self) -> None:
-        """Releases the lock. If no member responds in time, it is freed when its TTL expires."""
-        await self._close()
-
-    async def __aenter__(self) -> Self:
-        await self.acquire()
-        return self
-
-    async def __aexit__(self, *_: object) -> None:
-        await self.release()
-
-
-class AsyncLeadership(AsyncLock):
-    """The leadership in an election: a lock with a value that everyone can read."""
-
-    async def proclaim(self, value: Data) -> None:
-        """Changes the value. Errors: LockLostError if this program is no longer the leader."""
-        await self._proclaim(value)
-
-
-class AsyncElection(BaseElection):
-    """An election that a program can observe or run in."""
-
-    def lead(
-        self, value: Data, on_lost: Callable[[AsyncLeadership], object] | None = None
-    ) -> AsyncLeadership:
-        """Returns a leadership to acquire: `async with election.lead("node-1"):`."""
-        return AsyncLeadership(self._watches, self.name, self._ttl, on_lost, value)
-
-    async def leader(self) -> KeyValue | None:
-        """Returns the leader's key and value, or None if there is no leader."""
-        return (await self._read_leader())[0]
-
-    def observe(self) -> AsyncGenerator[KeyValue | None, None]:
-        """Yields the result of `leader`, now and after each change."""
-        return self._observe()

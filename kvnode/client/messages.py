@@ -24,11 +24,44 @@ _UINT64 = (1 << 64) - 1
 _OP_RANGE, _OP_PUT, _OP_DELETE_RANGE, _OP_TXN = 1, 2, 3, 4
 
 
+class Condition(bytes):
+    """An encoded comparison, which the server evaluates in a transaction."""
+
+    def __bool__(self) -> bool:
+        # Otherwise `a and b` would silently drop the condition `a`.
+        raise TypeError("only the server can evaluate a condition: pass each one to txn() as an "
+                        "argument of its own, without `and`, `or`, `not` or `if`")
+
+
+class Operation(bytes):
+    """An encoded request inside a transaction."""
+
+
+class WrongTypeError(TypeError):
+    """An argument has the wrong type. `arguments.public` puts its name before the message."""
+
+
+def wrong_type(expected: str, value: object) -> TypeError:
+    """Returns the error for an argument. It leaves out the value, which may be a secret."""
+    return WrongTypeError(f"must be {expected}, not {type(value).__name__}")
+
+
+def choose(name: str, word: str, numbers: dict[str, int]) -> int:
+    """Returns the number of the word that was passed as argument `name`. Errors: ValueError."""
+    if word not in numbers:
+        raise ValueError(f"{name} must be one of {', '.join(numbers)}, not {word!r}")
+    return numbers[word]
+
+
 def as_bytes(data: Data) -> bytes:
-    """Converts to bytes. A str is encoded as UTF-8."""
+    """Converts to bytes. A str is encoded as UTF-8. Errors: TypeError."""
     if type(data) is bytes:
         return data
-    return data.encode() if isinstance(data, str) else bytes(data)
+    if isinstance(data, str):
+        return data.encode()
+    if isinstance(data, (bytes, bytearray, memoryview)):
+        return bytes(data)
+    raise wrong_type("bytes or a str", data)
 
 
 def prefix_end(prefix: bytes) -> bytes:
@@ -48,6 +81,8 @@ def prefix_range(prefix: Data) -> tuple[bytes, bytes]:
 
 def key_range(key: Data, range_end: Data, prefix: bool) -> tuple[bytes, bytes]:
     """Returns (key, range_end) for the range arguments of a client method."""
+    if prefix and range_end:
+        raise ValueError("range_end and prefix=True exclude each other: pass only one")
     return prefix_range(key) if prefix else (as_bytes(key), as_bytes(range_end))
 
 
@@ -87,8 +122,8 @@ def range_request(
         as_bytes(range_end),
         limit,
         revision,
-        ORDERS[sort_order],
-        SORT_TARGETS[sort_target],
+        choose("sort_order", sort_order, ORDERS),
+        choose("sort_target", sort_target, SORT_TARGETS),
         serializable,
         keys_only,
         count_only,
@@ -106,39 +141,42 @@ def delete_range_request(key: Data, range_end: Data = b"", *, prev_kv: bool = Fa
 
 def compare(
     key: Data, target: str, comparison: str, value: Data | int, *, range_end: Data = b""
-) -> bytes:
+) -> Condition:
     """Encodes an etcdserverpb.Compare. COMPARE_TARGETS and COMPARISONS list the options."""
-    return codec.encode_compare(
+    return Condition(codec.encode_compare(
         as_bytes(key),
         COMPARISONS[comparison],
         COMPARE_TARGETS[target],
         value if isinstance(value, int) else as_bytes(value),
         as_bytes(range_end),
-    )
+    ))
 
 
-def op_range(body: bytes) -> bytes:
+def op_range(body: bytes) -> Operation:
     """Wraps a RangeRequest in an etcdserverpb.RequestOp."""
-    return codec.encode_op(_OP_RANGE, body)
+    return Operation(codec.encode_op(_OP_RANGE, body))
 
 
-def op_put(body: bytes) -> bytes:
+def op_put(body: bytes) -> Operation:
     """Wraps a PutRequest in an etcdserverpb.RequestOp."""
-    return codec.encode_op(_OP_PUT, body)
+    return Operation(codec.encode_op(_OP_PUT, body))
 
 
-def op_delete_range(body: bytes) -> bytes:
+def op_delete_range(body: bytes) -> Operation:
     """Wraps a DeleteRangeRequest in an etcdserverpb.RequestOp."""
-    return codec.encode_op(_OP_DELETE_RANGE, body)
+    return Operation(codec.encode_op(_OP_DELETE_RANGE, body))
 
 
-def op_txn(body: bytes) -> bytes:
+def op_txn(body: bytes) -> Operation:
     """Wraps a TxnRequest in an etcdserverpb.RequestOp."""
-    return codec.encode_op(_OP_TXN, body)
+    return Operation(codec.encode_op(_OP_TXN, body))
 
 
-txn_request = codec.encode_txn
-"""Encodes an etcdserverpb.TxnRequest from results of `compare` and two lists of operations."""
+def txn_request(
+    compare: Iterable[bytes] = (), success: Iterable[bytes] = (), failure: Iterable[bytes] = ()
+) -> bytes:
+    """Encodes an etcdserverpb.TxnRequest from results of `compare` and two lists of operations."""
+    return codec.encode_txn(map(as_bytes, compare), map(as_bytes, success), map(as_bytes, failure))
 
 
 def put_batch(pairs: Iterable[tuple[Data, Data]]) -> bytes:

@@ -4,27 +4,29 @@ A mirror reads a range once and then applies the events of a watch.
 
 Invariants:
   1. No thread sees half of a revision, because one call of dict.update applies it. That call sets
-     deleted keys to None, and they are removed afterwards. So reading one key needs no lock, while
-     reading many keys takes it.
+     deleted keys to None, and they are removed afterwards. Readers take no lock, which a fork or
+     a signal handler could find held.
   2. If the history that a mirror needs was compacted, it reads the range again and reports the
      differences as events.
 """
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterator, Mapping
-from threading import Lock
-from typing import Any, TypeVar, overload
+import asyncio
+import logging
+from collections.abc import AsyncIterator, ItemsView, Iterator, Mapping, ValuesView
+from contextlib import suppress
+from typing import Any, Self, TypeVar, overload
 from weakref import WeakSet
 
 from kvnode.base.codes import Kind
-from kvnode.base.errors import CallerError, CompactedError, PeerError, RequestError
-from kvnode.client.loop import Event as Flag
-from kvnode.client.loop import Loop, sleep
+from kvnode.base.errors import CompactedError
+from kvnode.client.arguments import public
+from kvnode.client.futures import wait_next
 from kvnode.client.messages import Data, as_bytes, prefix_range, range_request
-from kvnode.client.resource import AsyncResource, Resource
+from kvnode.client.resource import AsyncResource
 from kvnode.client.results import Event, KeyValue
-from kvnode.client.watch import AsyncWatch, WatchStream
+from kvnode.client.watch import AsyncWatch, WatchStream, event_timeout
 
 PAGE_KEYS = 1000
 """Keys per request while reading the range."""
@@ -34,32 +36,25 @@ PAUSE_SECONDS = 5.0
 T = TypeVar("T")
 
 
-class BaseMirror(Mapping[Data, bytes], Resource):
-    """Maps the keys with a prefix to their current values.
+class MirrorView(Mapping[Data, bytes]):
+    """The methods that read a mirror. They are the same with and without asyncio."""
 
-    Keys include the prefix and may be str or bytes. Reading never waits for the network and is safe
-    from any thread. A closed mirror keeps its contents, and its `changes` iterators end.
-    """
+    def _source(self) -> AsyncMirror:
+        raise NotImplementedError
 
-    def __init__(self, watches: WatchStream, prefix: Data) -> None:
-        self.revision = 0
+    @property
+    def revision(self) -> int:
         """The revision of the last change that was applied."""
-        self._kvs: dict[bytes, KeyValue | None] = {}     # None marks a key that is being deleted
-        self._lock = Lock()
-        self._readers: WeakSet[AsyncChanges] = WeakSet()
-        self._link = watches.link
-        self._watches = watches
-        self._key, self._range_end = prefix_range(prefix)
-        self._watch: AsyncWatch | None = None
-        self._task: Any = None
+        return self._source()._revision
 
     @property
     def connected(self) -> bool:
         """Whether changes are arriving. If not, the contents may be stale until it reconnects."""
-        return self._watch is not None and self._watch.connected
+        watch = self._source()._watch
+        return watch is not None and watch.connected
 
     def __getitem__(self, key: Data) -> bytes:
-        kv = self._kvs[key.encode() if type(key) is str else key]   # type: ignore[index]
+        kv = self._source()._kvs.get(as_bytes(key))
         if kv is None:
             raise KeyError(key)
         return kv.value
@@ -69,75 +64,147 @@ class BaseMirror(Mapping[Data, bytes], Resource):
     @overload
     def get(self, key: Data, default: T) -> bytes | T: ...
     def get(self, key: Data, default: Any = None) -> Any:
-        """Returns the key's value, or the default."""
-        kv = self._kvs.get(key.encode() if type(key) is str else key)   # type: ignore[arg-type]
+        """Returns the key's value.
+
+        key: the whole key, including the prefix, as bytes or str.
+        default: the result if the key doesn't exist.
+
+        Errors: TypeError for a key of another type.
+        """
+        kv = self._source()._kvs.get(as_bytes(key))
         return default if kv is None else kv.value
 
+    @public
     def key_value(self, key: Data) -> KeyValue | None:
-        """Returns the key with its value, revisions and lease."""
-        return self._kvs.get(as_bytes(key))
+        """Returns the key with its value, revisions and lease, or None if it doesn't exist.
 
-    def __contains__(self, key: object) -> bool:
-        return self.get(key) is not None    # type: ignore[call-overload]
+        Errors: TypeError for a key of another type.
+        """
+        return self._source()._kvs.get(as_bytes(key))
 
     def __iter__(self) -> Iterator[bytes]:
         return iter(self.copy())
 
     def __len__(self) -> int:
-        with self._lock:
-            return len(self._kvs)
+        return self._source()._count
 
     def copy(self) -> dict[bytes, bytes]:
-        """Returns all keys and values as of one revision."""
-        with self._lock:
-            return {key: kv.value for key, kv in self._kvs.items() if kv is not None}
+        """Returns all keys and values as of one revision. Errors: none."""
+        return {key: kv.value for key, kv in self._source()._kvs.copy().items() if kv is not None}
+
+    def items(self) -> ItemsView[bytes, bytes]:
+        """Returns all (key, value) pairs as of one revision. Errors: none."""
+        return self.copy().items()
+
+    def values(self) -> ValuesView[bytes]:
+        """Returns all values as of one revision. Errors: none."""
+        return self.copy().values()
+
+
+@public
+class AsyncMirror(MirrorView, AsyncResource):
+    """Maps the keys with a prefix to their current values.
+
+    Keys include the prefix and may be str or bytes. Reading sends no request and is safe from any
+    thread. A closed mirror keeps its contents, and its `changes` iterators end.
+    """
+
+    def __init__(self, watches: WatchStream, prefix: Data) -> None:
+        self._revision = 0
+        self._kvs: dict[bytes, KeyValue | None] = {}     # None marks a key that is being deleted
+        self._count = 0
+        self._readers: WeakSet[AsyncChanges] = WeakSet()
+        self._link = watches.link
+        self._watches = watches
+        self._key, self._range_end = prefix_range(prefix)
+        self._watch: AsyncWatch | None = None
+        self._task: asyncio.Task[None] | None = None
+        self._started = asyncio.Event()     # the first attempt to follow the store has ended
+
+    def _source(self) -> AsyncMirror:
+        return self
+
+    async def open(self) -> Self:
+        """Reads the keys, and starts to follow their changes. Idempotent."""
+        if self._task is None or self._task.done():
+            await self._load(self._watches.timeout)
+            self._start(current=True)
+            try:
+                await self._wait_started()
+            except BaseException:
+                await self.close()
+                raise
+        return self
+
+    async def close(self) -> None:
+        """Stops following the store. Idempotent. Errors: none."""
+        if self._task is not None and not self._task.done() and not self._link.inherited:
+            self._task.cancel()
+            await asyncio.wait([self._task])
+
+    def changes(self, timeout: float | None = None) -> AsyncChanges:
+        """Returns the events from now on. A slow reader gets only the newest one for each key.
+
+        timeout: how many seconds each read waits for an event. None waits without a limit.
+
+        Errors: a read raises TimeoutError if no event arrives in time. The next read continues.
+        """
+        reader = AsyncChanges(timeout)
+        self._readers.add(reader)
+        if self._task is not None and self._task.done():
+            reader._end()
+        return reader
 
     # --- following the store ----------------------------------------------------------------------
 
-    def _changes(self) -> AsyncChanges:
-        reader = AsyncChanges(self._link.loop)
-        self._readers.add(reader)
-        return reader
+    def _start(self, current: bool) -> None:
+        self._started = asyncio.Event()
+        self._task = self._link.spawn(self._follow(current))
+        self._task.add_done_callback(self._on_stopped)
 
-    async def _open(self) -> None:
-        if self._task is None:
-            await self._load(self._watches.timeout)
-            self._task = self._link.loop.create_task(self._follow())
+    async def _wait_started(self) -> None:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(self._watches.timeout):
+                await self._started.wait()
 
-    async def _close(self) -> None:
-        if self._task is not None:
-            self._task.cancel()
-            self._task = None
+    def _on_stopped(self, _: object) -> None:
+        self._started.set()
         for reader in list(self._readers):
-            reader.end()
+            reader._end()
 
-    async def _follow(self) -> None:
-        current = True
+    def _move_to(self, watches: WatchStream) -> None:
+        """Reads the range again in a forked child, whose copy may be hours old."""
+        self._watches, self._link = watches, watches.link
+        self._kvs = {key: kv for key, kv in self._kvs.items() if kv is not None}
+        for reader in self._readers:
+            reader._changed = asyncio.Event()
+        if self._task is not None and not self._task.done():
+            self._start(current=False)
+
+    async def _follow(self, current: bool) -> None:
         logged = ""
         while True:
             try:
                 if not current:
                     await self._load()
-                    current = True
                 self._watch = AsyncWatch(
-                    self._watches, self._key, self._range_end, self.revision + 1)
+                    self._watches, self._key, self._range_end, self._revision + 1)
                 async with self._watch:
+                    await self._watch._wait_connected()
+                    self._started.set()
                     while True:
                         events = await self._watch.take()
                         self._apply(events, events[-1].kv.mod_revision)
             except CompactedError:
-                current = False
-            except (PeerError, RequestError) as error:
-                current = False
+                pass
+            except Exception as error:      # this includes the errors of a token function
+                self._started.set()
                 if logged != str(error):
-                    import logging
-
                     logged = str(error)
                     logging.getLogger("kvnode").warning(
                         "the mirror of %r is not current: %s", self._key, error)
-                await sleep(self._link.loop, PAUSE_SECONDS)
-            except CallerError:
-                return      # the client is closed
+                await asyncio.sleep(PAUSE_SECONDS)
+            current = False
 
     async def _load(self, timeout: float | None = None) -> None:
         """Reads the whole range as of one revision and applies the differences."""
@@ -168,14 +235,13 @@ class BaseMirror(Mapping[Data, bytes], Resource):
             key = event.kv.key
             event.prev_kv = changed[key] if key in changed else self._kvs.get(key)
             changed[key] = event.kv if event.type == "PUT" else None
-        with self._lock:
-            self._kvs.update(changed)
-            for key, kv in changed.items():
-                if kv is None:
-                    self._kvs.pop(key, None)
-            self.revision = revision
+        self._kvs.update(changed)
+        for key, kv in changed.items():
+            if kv is None:
+                del self._kvs[key]
+        self._count, self._revision = len(self._kvs), revision
         for reader in list(self._readers):
-            reader.add(events)
+            reader._add(events)
 
 
 class AsyncChanges(AsyncIterator[Event]):
@@ -185,19 +251,21 @@ class AsyncChanges(AsyncIterator[Event]):
     last. So a slow reader costs at most one event per key.
     """
 
-    def __init__(self, loop: Loop) -> None:
+    def __init__(self, timeout: float | None) -> None:
+        self._timeout = timeout
         self._waiting: dict[bytes, Event] = {}
-        self._changed = Flag(loop)
+        self._changed = asyncio.Event()
         self._ended = False
 
     async def __anext__(self) -> Event:
-        while not self._waiting:
-            if self._ended:
-                raise StopAsyncIteration
-            await self._changed.wait_next()
+        async with event_timeout(self._timeout):
+            while not self._waiting and not self._ended:
+                await wait_next(self._changed)
+        if not self._waiting:
+            raise StopAsyncIteration
         return self._waiting.pop(next(iter(self._waiting)))
 
-    def add(self, events: list[Event]) -> None:
+    def _add(self, events: list[Event]) -> None:
         """Queues events that the mirror has just applied."""
         for event in events:
             before = self._waiting.pop(event.kv.key, None)
@@ -205,15 +273,7 @@ class AsyncChanges(AsyncIterator[Event]):
             self._waiting[event.kv.key] = Event(type=event.type, kv=event.kv, prev_kv=known)
         self._changed.set()
 
-    def end(self) -> None:
+    def _end(self) -> None:
         """Ends the iteration after the queued events."""
         self._ended = True
         self._changed.set()
-
-
-class AsyncMirror(BaseMirror, AsyncResource):
-    """A mapping that follows the store, for asyncio. See `BaseMirror`."""
-
-    def changes(self) -> AsyncChanges:
-        """Returns the events from now on. A slow reader gets only the newest one for each key."""
-        return self._changes()

@@ -1,116 +1,169 @@
-"""A native-protocol connection to one endpoint.
+"""A native-protocol connection to one endpoint: a ZeroMQ DEALER, with or without CURVE keys.
 
 It sends and delivers whole messages and detects a lost connection. It knows nothing about requests.
 Caller: `nativelink`, which opens a new connection after any failure.
 
-This module speaks ZMTP itself, because a single put takes a quarter less time without libzmq's I/O
-thread. For ports that require CURVE keys, `curveconnection` offers the same interface over libzmq.
-
 Invariants:
-  1. A message is one frame. Messages are delivered whole and in order.
-  2. Nothing is delivered after `on_lost`.
+  1. libzmq never reconnects by itself. The gateway would see a new client that has not sent HELLO.
+  2. libzmq's descriptors are edge-triggered: they signal only after a check of the socket has found
+     nothing. So we check once after connecting, and after each send, which may consume an edge.
+  3. Nothing is delivered after `on_lost`.
+  4. Each connection has its own context. Ending it delivers the last messages and leaves no thread
+     behind. The program's own use of ZeroMQ is not affected.
 """
 
 from __future__ import annotations
 
-from collections import deque
+import asyncio
+import weakref
 from collections.abc import Callable
+from contextlib import suppress
 
-from kvnode.base.errors import DecodeError
-from kvnode.client.connection import Connection, dial
-from kvnode.client.endpoints import Endpoint
+import zmq
+from zmq.utils.monitor import parse_monitor_message
+
+from kvnode.client.endpoints import Endpoint, look_up
 from kvnode.client.link import ConnectionLost
-from kvnode.client.loop import Loop
-from kvnode.net import zmtp
+
+READ_MESSAGES_MAX = 64
+"""The limit for one turn of the loop, so that other callbacks get to run."""
+
+_CLOSE_LINGER_MS = 200
+_NEVER_MS = 1 << 29
+"""The reconnect interval. With -1, libzmq discards the unread messages of a lost connection."""
+_EVENTS, _IN = int(zmq.EVENTS), int(zmq.POLLIN)    # pyzmq's enums cost as much as the check itself
+_FAILURES: dict[int, str] = {
+    zmq.EVENT_DISCONNECTED: "connection closed by the server",
+    zmq.EVENT_CONNECT_RETRIED: "cannot connect",
+    zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL: "cannot connect",
+    zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL: "the keys of the connection were refused",
+    zmq.EVENT_HANDSHAKE_FAILED_AUTH: "the keys of the connection were refused",
+}
 
 
-class NativeConnection(Connection):
-    """Calls `on_message` for each message, and `on_lost` at most once."""
+class NativeConnection:
+    """Calls `on_message` for each message, and `on_lost` at most once.
+
+    curve_keys: the client's secret key and the server's public key, or None for no encryption.
+    Errors: ConnectionLost if the process has no descriptors left.
+    """
 
     def __init__(
-        self, loop: Loop, endpoint: Endpoint,
+        self, endpoint: Endpoint, curve_keys: tuple[str, str] | None,
         on_message: Callable[[bytes], None], on_lost: Callable[[ConnectionLost], None],
     ) -> None:
-        super().__init__(loop, endpoint)
-        self.last_sent = loop.time()
+        self.endpoint = endpoint.url
+        self._loop = loop = asyncio.get_running_loop()
+        self.last_sent = self.last_received = loop.time()
+        self._encrypted = curve_keys is not None
         self._on_message = on_message
         self._on_lost = on_lost
-        self._unsent = zmtp.OPENING
-        self._output: deque[bytes] = deque()
-        self._input = bytearray()
+        self._closed = False
         self._connected = False
-        self._got_greeting = False
-        self._got_ready = False             # messages must wait for the server's READY
+        self._early: list[bytes] = []       # messages that wait for ZeroMQ's handshake
+        self._addresses: list[str] = []     # the first is in use
+        try:
+            self._socket = _new_dealer(curve_keys)
+            self._monitor = self._socket.get_monitor_socket(
+                sum(_FAILURES) | zmq.EVENT_HANDSHAKE_SUCCEEDED)     # each event is one bit
+        except zmq.ZMQError as error:
+            raise ConnectionLost(f"{self.endpoint}: {error}") from error
+        # If the loop ends first, the collector might end the context before its sockets, and hang.
+        self._finalizer = weakref.finalize(self, _destroy, self._socket, 0)
+        self._finalizer.atexit = False
+        loop.add_reader(self._socket.fileno(), self.read)
+        loop.add_reader(self._monitor.fileno(), self._read_events)
         self._opening = loop.create_task(self._open(endpoint))
 
     async def _open(self, endpoint: Endpoint) -> None:
         try:
-            self._socket = await dial(self._loop, endpoint)
-        except OSError as error:
-            self._fail(f"cannot connect: {error.strerror or error}")
-            return
-        self._connected = True
-        self._loop.add_reader(self._socket.fileno(), self.read)
-        self._flush()
+            # libzmq would try only the first address of a name.
+            self._addresses = [address.url for address in await look_up(endpoint)]
+            self._socket.connect(self._addresses[0])
+        except (OSError, zmq.ZMQError) as error:
+            self._fail(f"cannot connect: {error.strerror}")
+        self._read_events()
 
-    def send(self, message: bytes) -> bool:
-        """Sends or queues a message. Unlike a CurveConnection, it always returns True."""
+    def send(self, message: bytes) -> None:
+        """Queues a message without blocking."""
         self.last_sent = self._loop.time()
-        self._output.append(zmtp.frame(len(message)) + message)
-        self._flush()
-        return True
+        if not self._connected:
+            self._early.append(message)
+            return
+        with suppress(zmq.Again):       # the connection is gone, which the monitor reports
+            self._socket.send(message, zmq.DONTWAIT)
+        if _readable(self._socket):
+            self._loop.call_soon(self.read)
+
+    def read(self) -> None:
+        """Delivers the messages that have arrived."""
+        for _ in range(READ_MESSAGES_MAX):
+            if self._closed or not _readable(self._socket):
+                return
+            # A message is one frame. The decoder rejects the parts of a multi-frame message.
+            message = self._socket.recv()
+            self.last_received = self._loop.time()
+            self._on_message(message)
+        self._loop.call_soon(self.read)
 
     def close(self, goodbye: bytes = b"") -> None:
-        """Sends `goodbye` if the socket accepts it at once, then closes. Idempotent."""
+        """Closes the socket. Blocking: up to 0.2 s, if the network does not accept `goodbye`."""
+        if self._closed:
+            return
         if goodbye:
             self.send(goodbye)
+        self._closed, self._connected = True, False
         self._opening.cancel()
-        self._close_socket("closed")
+        self._loop.remove_reader(self._socket.fileno())
+        self._loop.remove_reader(self._monitor.fileno())
+        self._finalizer.detach()
+        _destroy(self._socket, _CLOSE_LINGER_MS if goodbye else 0)
 
-    def _next_output(self) -> bytes:
-        return self._output.popleft() if self._output and self._got_ready else b""
-
-    def _on_data(self, data: memoryview) -> None:
-        self._input += data
-        try:
-            self._deliver_frames(self._input)
-        except DecodeError as error:
-            self._fail(str(error))
-
-    def _deliver_frames(self, data: bytearray) -> None:
-        """Removes and handles the complete frames at the start of `data`. Errors: DecodeError."""
-        if not self._got_greeting:
-            if len(data) < len(zmtp.GREETING):
-                return
-            zmtp.check_greeting(bytes(data))
-            self._got_greeting = True
-            del data[: len(zmtp.GREETING)]
-        while len(data) >= 2 and not self.close_reason:
-            flags, start, end = data[0], 2, 2 + data[1]
-            if flags & zmtp.LONG:
-                start, end = 9, 9 + int.from_bytes(data[1:9], "big")
-            if len(data) < end:     # also true if the length itself is incomplete
-                return
-            body = memoryview(data)[start:end].tobytes()
-            del data[:end]
-            if flags & zmtp.COMMAND:
-                if not body.startswith(b"\x05READY"):
-                    raise DecodeError("the connection was refused")
-                self._got_ready = True
-                self._flush()
-            elif flags & zmtp.MORE:
-                raise DecodeError("the native protocol does not allow messages of several frames")
+    def _read_events(self) -> None:
+        while not self._closed and _readable(self._monitor):
+            event = parse_monitor_message(self._monitor.recv_multipart())["event"]
+            if event == zmq.EVENT_HANDSHAKE_SUCCEEDED:
+                self._connected = True
+                while self._early:
+                    self.send(self._early.pop(0))
+            elif event == zmq.EVENT_CONNECT_RETRIED and len(self._addresses) > 1:
+                self._socket.disconnect(self._addresses.pop(0))
+                self._socket.connect(self._addresses[0])
+            elif event == zmq.EVENT_CONNECT_RETRIED or self._connected or self._encrypted:
+                self._fail(_FAILURES[event])
             else:
-                self._on_message(body)
-
-    def _on_write_error(self, reason: str) -> None:
-        # The caller of `send` does not expect `on_lost` before `send` returns.
-        self._loop.call_soon(self._fail, reason)
+                self._fail("the handshake without CURVE keys failed")
 
     def _fail(self, reason: str) -> None:
-        if not self.close_reason:
-            if self._connected and not self._got_ready:
-                # A CURVE port may reset the connection before its greeting names the mechanism.
-                reason += " (the handshake without CURVE keys failed)"
+        while not self._closed and _readable(self._socket):
+            self.read()     # messages that arrived before the failure
+        if not self._closed:
             self.close()
             self._on_lost(ConnectionLost(f"{self.endpoint}: {reason}"))
+
+
+def _new_dealer(curve_keys: tuple[str, str] | None) -> zmq.Socket[bytes]:
+    socket: zmq.Socket[bytes] = zmq.Context().socket(zmq.DEALER)
+    socket.setsockopt(zmq.LINGER, 0)
+    # The protocol's credit and stream windows bound both queues in bytes.
+    socket.setsockopt(zmq.SNDHWM, 0)
+    socket.setsockopt(zmq.RCVHWM, 0)
+    socket.setsockopt(zmq.RECONNECT_IVL, _NEVER_MS)
+    socket.setsockopt(zmq.IPV6, 1)
+    if curve_keys is not None:
+        secret, server = (key.encode() for key in curve_keys)
+        socket.setsockopt(zmq.CURVE_SECRETKEY, secret)
+        socket.setsockopt(zmq.CURVE_PUBLICKEY, zmq.curve_public(secret))
+        socket.setsockopt(zmq.CURVE_SERVERKEY, server)
+    return socket
+
+
+def _destroy(socket: zmq.Socket[bytes], linger_ms: int) -> None:
+    """Closes the socket, its monitor and its context."""
+    with socket.get_monitor_socket():
+        socket.disable_monitor()
+    socket.context.destroy(linger_ms)
+
+
+def _readable(socket: zmq.Socket[bytes]) -> int:
+    return socket.getsockopt(_EVENTS) & _IN  # type: ignore[operator]

@@ -22,29 +22,29 @@ Invariants:
 
 from __future__ import annotations
 
+import asyncio
 from collections import deque
-from collections.abc import Callable, Sequence
-from functools import partial
-from typing import TYPE_CHECKING, Any
+from collections.abc import Sequence
+from typing import Any
 
 from kvnode.base.codes import AGAIN, MAYBE, STATUS, Code, Kind
-from kvnode.base.curvekeys import read_key
-from kvnode.base.errors import DecodeError, RequestError, UnavailableError, UncertainError
+from kvnode.base.errors import (
+    CallerError,
+    DecodeError,
+    RequestError,
+    UnavailableError,
+    UncertainError,
+)
 from kvnode.base.protocol import VERSION, Opcode, State
 from kvnode.client.credentials import TOKEN_REFUSED, Credentials, Login
 from kvnode.client.endpoints import Endpoint
-from kvnode.client.link import IN_DOUBT, ConnectionLost, Link
-from kvnode.client.loop import Loop, reject, resolve
+from kvnode.client.futures import reject, resolve
+from kvnode.client.link import CLOSED, IN_DOUBT, ConnectionLost, Link, Receiver
 from kvnode.client.messages import message
 from kvnode.client.nativeconnection import NativeConnection
 from kvnode.client.nativestream import NativeStream
 from kvnode.client.sequences import NEVER, READS, WRITES, Request, Session
 from kvnode.net import native
-
-if TYPE_CHECKING:
-    from kvnode.client.curveconnection import CurveConnection
-
-    Connection = NativeConnection | CurveConnection
 
 MESSAGE_BYTES = 256 << 10
 """The target size of a message: large enough to amortize its cost, small enough to pipeline."""
@@ -67,7 +67,8 @@ MEMBER_SPECIFIC = frozenset({Code.NOT_FOR_LEARNER, Code.CORRUPT})
 LOGIN_REFUSED = frozenset({Code.USER_EMPTY, Code.AUTH_FAILED, Code.NO_PASSWORD_USER,
                            Code.INVALID_AUTH_TOKEN})  # fmt: skip
 """Refusals of the user, which are the same at every endpoint."""
-OUTCOME_NOT_CHECKED = MEMBER_SPECIFIC | {Code.NO_SPACE, Code.TOO_MANY_REQUESTS}
+OUTCOME_NOT_CHECKED = MEMBER_SPECIFIC | TOKEN_REFUSED | {
+    Code.NO_SPACE, Code.TOO_MANY_REQUESTS, Code.PERMISSION_DENIED}
 """Refusals that the node sends without checking whether an earlier attempt was executed."""
 
 
@@ -75,21 +76,15 @@ class NativeLink(Link):
     """Uses the first endpoint that responds. With session=False, writes are sent at most once."""
 
     def __init__(
-        self, loop: Loop, endpoints: Sequence[Endpoint], credentials: Credentials,
+        self, endpoints: Sequence[Endpoint], credentials: Credentials,
         login: Login, *, name: str = "python", session: bool = True,
     ) -> None:
-        super().__init__(loop, endpoints, credentials, login)
-        self._new_connection: Callable[..., Connection] = NativeConnection
-        if credentials.curve_key:
-            from kvnode.client.curveconnection import CurveConnection  # loads libzmq
-            self._new_connection = partial(
-                CurveConnection, read_key(credentials.curve_key), credentials.curve_server_key)
+        super().__init__(endpoints, credentials, login)
+        self._curve_keys = credentials.curve_keys()
         self._token = login.token if isinstance(login.token, str) else ""
         self._name = name
         self._uses_session = session
-
-    def _reset(self) -> None:
-        self._connection: Connection | None = None
+        self._connection: NativeConnection | None = None
         self._refusing: set[str] = set()    # endpoints that sent a MEMBER_SPECIFIC refusal
         self._handshaken = False            # the last HELLO was answered
         self._late = False                  # we left the last connection because it was too slow
@@ -123,22 +118,22 @@ class NativeLink(Link):
     async def call(
         self, kind: int, body: bytes, timeout: float | None = None, repeats: bool = False
     ) -> bytes:
-        request = self._enqueue(kind, body, timeout, repeats)
+        request = self._enqueue(kind, body, timeout, repeats, asyncio.Future(loop=self.loop))
         try:
             return await request.future  # type: ignore[no-any-return]
         except BaseException:
             self._abandon(request)
             raise
 
-    def submit(self, kind: int, body: bytes, timeout: float | None = None) -> Any:
-        # This costs a third less than a task that runs `call`.
-        return self._enqueue(kind, body, timeout, False).future
+    def submit(self, kind: int, body: bytes, timeout: float | None, receiver: Receiver) -> None:
+        self._enqueue(kind, body, timeout, False, receiver)
 
-    def _enqueue(self, kind: int, body: bytes, timeout: float | None, repeats: bool) -> Request:
-        self._check_open()
-        loop = self.loop
-        deadline = NEVER if timeout is None else loop.time() + timeout
-        request = Request(kind, body, loop.create_future(), deadline)
+    def _enqueue(
+        self, kind: int, body: bytes, timeout: float | None, repeats: bool, receiver: Receiver
+    ) -> Request:
+        self.check_open()
+        deadline = NEVER if timeout is None else self.loop.time() + timeout
+        request = Request(kind, body, receiver, deadline)
         request.repeats = repeats or kind in READS
         if kind in WRITES and self._uses_session:
             self._needs_session = True
@@ -149,23 +144,24 @@ class NativeLink(Link):
         return request
 
     async def stream(self, kind: int) -> NativeStream:
-        self._check_open()
+        self.check_open()
         while not self._handshaken or self._draining or self._switching:
             await self._wait_hello()
-        stream = NativeStream(self.loop, self._new_id(), kind, self._send, self._cancel_stream)
+        stream = NativeStream(self._new_id(), kind, self._send, self._cancel_stream)
         self._streams[stream.number] = stream
         self._schedule()
         return stream
 
     async def open_session(self) -> int:
         """Opens the session without waiting for the first write, and returns its number."""
-        self._check_open()
+        self.check_open()
         self._needs_session = True
         while not self._session.number:
             await self._wait_hello()
         return self._session.number
 
     async def _wait_hello(self) -> None:
+        self.check_open()
         waiter = self.loop.create_future()
         self._hello_waiters.append(waiter)
         self._schedule()
@@ -181,7 +177,9 @@ class NativeLink(Link):
         """Fails the open requests, closes the session and sends GOODBYE."""
         if self._closed:
             return
-        self._closed = True
+        super().close()
+        for waiter in self._hello_waiters:
+            reject(waiter, CallerError(CLOSED))
         if self._timer is not None:
             self._timer.cancel()
         self._last_error = "the client was closed"
@@ -195,14 +193,9 @@ class NativeLink(Link):
                 connection.send(native.encode_requests(0, 0, [item]))
             connection.close(native.encode_message(Opcode.GOODBYE, session=session))
 
-    def after_fork(self) -> None:
+    def _send(self, message: bytes) -> None:
         if self._connection is not None:
-            self._connection.after_fork()
-        self._reset()
-
-    def _send(self, message: bytes) -> bool:
-        """Sends a message if there is a connection. Returns False if the connection is full."""
-        return self._connection is None or self._connection.send(message)
+            self._connection.send(message)
 
     def _cancel_stream(self, number: int) -> None:
         if self._streams.pop(number, None) is not None:
@@ -272,7 +265,7 @@ class NativeLink(Link):
     def _on_timer(self) -> None:
         self._timer, self._timer_at = None, NEVER
         if self._connection is not None:
-            self._connection.read()     # responses may have arrived while no thread ran the loop
+            self._connection.read()     # responses may have arrived while the loop was blocked
         now = self.loop.time()
         try:
             if self._next_due <= now:
@@ -288,6 +281,8 @@ class NativeLink(Link):
         self._next_due = NEVER
         for request in [*self._sent.values(), *self._queue]:
             if request.deadline <= now:
+                # After one missed renewal, a lease has time for only one more.
+                late |= request.kind == Kind.LEASE_KEEP_ALIVE and request.id in self._sent
                 self._give_up(request)
                 continue
             self._next_due = min(self._next_due, request.deadline)
@@ -299,7 +294,7 @@ class NativeLink(Link):
             self._late = True
             raise ConnectionLost(f"{self._connection.endpoint}: a request was not answered in time")
 
-    def _check_liveness(self, connection: Connection, now: float) -> None:
+    def _check_liveness(self, connection: NativeConnection, now: float) -> None:
         """Pings a quiet gateway, and gives up on a silent one within one heartbeat interval."""
         if not self._handshaken:
             if now >= self._hello_deadline:
@@ -316,8 +311,8 @@ class NativeLink(Link):
     # --- connections ------------------------------------------------------------------------------
 
     def _connect(self) -> None:
-        self._connection = self._new_connection(
-            self.loop, self._endpoints[0], self._on_message, self._fail_over)
+        self._connection = NativeConnection(
+            self._endpoints[0], self._curve_keys, self._on_message, self._fail_over)
         self._inflight_bytes = 0
         self._abandoned.clear()
         self._switching = self._draining = False
@@ -330,17 +325,17 @@ class NativeLink(Link):
         self._handshaken = False
         self._hello_deadline = self.loop.time() + self._connect_timeout()
         if callable(self._login.token) and not self._token:
-            self.loop.create_task(self._fetch_token(self._connection))
+            self.spawn(self._fetch_token(self._connection))
         else:
             self._send_hello(self._connection)
 
-    def _send_hello(self, connection: Connection) -> None:
+    def _send_hello(self, connection: NativeConnection) -> None:
         connection.send(native.encode_hello(native.Hello(
             VERSION, VERSION, self._name, self._token, self._session.number, self._needs_session,
             *(("", "") if self._token else (self._login.user, self._login.password)),
         )))
 
-    async def _fetch_token(self, connection: Connection) -> None:
+    async def _fetch_token(self, connection: NativeConnection) -> None:
         try:
             self._token = await self._login.fetch_token()
         except Exception as error:
@@ -453,19 +448,18 @@ class NativeLink(Link):
 
     def _renew_session(self) -> None:
         """Replaces a session that the cluster has ended. Its writes can no longer be executed."""
-        for request in list(self._queue):
-            if request.sequence and request.attempts:
-                self._queue.remove(request)
+        self._queue = deque(sorted(self._queue, key=lambda r: (r.sequence == 0, r.sequence)))
+        for request in [*self._sent.values(), *self._queue]:
+            if request.sequence and request.in_doubt:
                 self._fail(request, UncertainError(f"the session has ended; {IN_DOUBT}"))
-            elif request.sequence:
-                request.sequence = 0
-                request.repeats = False
+            if request.sequence:
+                request.sequence, request.repeats, request.resend_at = 0, False, NEVER
         self._session = Session()
         self._session_lost = False
 
     # --- sending ----------------------------------------------------------------------------------
 
-    def _send_queue(self, connection: Connection, now: float) -> None:
+    def _send_queue(self, connection: NativeConnection, now: float) -> None:
         """Packs and sends as many requests as the credit and the session's window allow."""
         queue, session = self._queue, self._session
         while queue and not self._session_lost:
@@ -494,10 +488,7 @@ class NativeLink(Link):
             if not batch:
                 return
             items = [(r.id, r.kind, r.sequence, r.body) for r in batch]
-            message = native.encode_requests(session.number, session.advance(), items)
-            if not connection.send(message):
-                queue.extendleft(reversed(batch))
-                return
+            connection.send(native.encode_requests(session.number, session.advance(), items))
             self._inflight_bytes += size
             base = now + self._inflight_bytes / ATTEMPT_BYTES_PER_SECOND
             for request in batch:
@@ -594,7 +585,7 @@ class NativeLink(Link):
 
     def _give_up(self, request: Request) -> None:
         """Fails a request whose deadline has passed or whose client was closed."""
-        self._fail(request, self._timeout_error(request.attempts > 0 and request.kind not in READS))
+        self._fail(request, self.timeout_error(request.attempts > 0 and request.kind not in READS))
         self._abandon(request)
 
     def _abandon(self, request: Request) -> None:

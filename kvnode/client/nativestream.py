@@ -11,27 +11,23 @@ from kvnode.base.codes import AGAIN, STATUS, Code
 from kvnode.base.errors import RequestError
 from kvnode.base.protocol import State
 from kvnode.client.link import ConnectionLost, Stream
-from kvnode.client.loop import Loop, sleep
 from kvnode.net import native
 
 WINDOW_BYTES = 4 << 20
 """The client buffers this many unread bytes of a stream. The gateway holds back the rest."""
-SEND_RETRY_SECONDS = 0.01
 
 
 class NativeStream(Stream):
-    """`send` passes a message to the connection, or returns False if the connection is full.
+    """`send` passes a message to the connection.
 
     `cancel` is called with the stream's number when the reader closes it.
     """
 
     def __init__(
-        self, loop: Loop, number: int, kind: int, send: Callable[[bytes], bool],
-        cancel: Callable[[int], None],
+        self, number: int, kind: int, send: Callable[[bytes], None], cancel: Callable[[int], None]
     ) -> None:
-        super().__init__(loop)
+        super().__init__()
         self.number = number
-        self._loop = loop
         self._kind = kind
         self._send = send
         self._cancel = cancel
@@ -39,14 +35,9 @@ class NativeStream(Stream):
         self._consumed = 0      # bytes that were read but not yet reported to the gateway
         self._error: Exception | None = None
 
-    async def send(self, body: bytes) -> None:
-        """Queues a message, waiting while the connection is full. Errors: ConnectionLost."""
-        message = native.encode_stream(self.number, self._kind, WINDOW_BYTES, body)
-        while not self._ended:
-            if self._send(message):
-                return
-            await sleep(self._loop, SEND_RETRY_SECONDS)
-        raise self._error or ConnectionLost("the stream has ended")
+    def send(self, body: bytes) -> None:
+        if not self._ended:
+            self._send(native.encode_stream(self.number, self._kind, WINDOW_BYTES, body))
 
     def close(self) -> None:
         if not self._ended:

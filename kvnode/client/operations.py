@@ -1,27 +1,29 @@
 """A client method for each request of etcd's API, written as coroutines over a Link.
 
-`AsyncClient` inherits these methods, and `Client` has blocking versions of them. For all of them:
-
-- Keys and values are bytes or str. A str is sent as UTF-8.
-- A range is `key` alone, or [key, range_end). With range_end b"\\0", it is all keys from `key` on.
-  With `prefix`, it is all keys that start with `key`, which may be empty.
-- `timeout` is in seconds and overrides the client's timeout.
-- `guard` is a lock. If it is no longer held, nothing is executed and LockLostError is raised.
-- RequestError means that the node refused. UnavailableError means that no response arrived in time.
-  Its subclass UncertainError means that a write may have been executed.
+`AsyncClient` inherits these methods, and `Client` has blocking versions of them.
+`@public` checks the arguments, and adds the shared texts in `help_texts` to each docstring.
 """
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator, Coroutine, Iterable, Sequence
 from typing import Any, Protocol, SupportsInt
 
 from kvnode.base.codes import Kind
 from kvnode.base.errors import LockLostError
 from kvnode.client import messages, results
+from kvnode.client.arguments import public
 from kvnode.client.link import Link
-from kvnode.client.messages import Data, key_range, message
-from kvnode.client.results import AuthResult, KeyValue, MembersResult, PutResult, RangeResult
+from kvnode.client.messages import Condition, Data, Operation, choose, key_range, message
+from kvnode.client.results import (
+    AuthResult,
+    KeyValue,
+    MembersResult,
+    PutResult,
+    RangeResult,
+    Unsigned,
+)
 
 ALARMS = {"NONE": 0, "NOSPACE": 1, "CORRUPT": 2}
 ALARM_ACTIONS = {"GET": 0, "ACTIVATE": 1, "DEACTIVATE": 2}
@@ -32,14 +34,16 @@ PERMISSIONS = {"READ": 0, "WRITE": 1, "READWRITE": 2}
 class Guard(Protocol):
     """A lock, or the leadership in an election."""
 
-    name: bytes
+    @property
+    def name(self) -> bytes: ...
 
     @property
     def condition(self) -> bytes: ...
 
 
-class Requests:
-    """The helpers that the methods of Operations call, on both kinds of client."""
+@public
+class Operations:
+    """The requests of etcd's API."""
 
     timeout: float | None
     _link: Link
@@ -53,9 +57,13 @@ class Requests:
         return results.decode(kind, await self._call(kind, body, timeout))
 
     async def _stream(self, kind: Kind, body: bytes) -> AsyncIterator[bytes]:
-        stream = await self._link.stream(kind)
         try:
-            await stream.send(body)
+            async with asyncio.timeout(self.timeout):
+                stream = await self._link.stream(kind)
+        except TimeoutError:
+            raise self._link.timeout_error(in_doubt=False) from None
+        try:
+            stream.send(body)
             while (part := await stream.receive()) is not None:
                 yield part
         finally:
@@ -69,10 +77,6 @@ class Requests:
             raise LockLostError(guard.name)
         response.responses[0].header = response.header
         return response.responses[0]
-
-
-class Operations(Requests):
-    """The requests of etcd's API."""
 
     async def call(
         self, kind: Kind, body: bytes, timeout: float | None = None, repeats: bool = False
@@ -92,8 +96,6 @@ class Operations(Requests):
     ) -> PutResult:
         """Writes a key.
 
-        prev_kv: the result includes the key as it was before.
-        ignore_value, ignore_lease: keep the key's current value or lease.
         Durability: when this returns, the write is on disk on a quorum, and later reads see it.
         """
         body = messages.put_request(
@@ -107,10 +109,7 @@ class Operations(Requests):
         self, key: Data, *, revision: int = 0, serializable: bool = False,
         timeout: float | None = None,
     ) -> KeyValue | None:
-        """Reads a key, now or at `revision`. Returns None if the key doesn't exist.
-
-        serializable: read the member's local state, which may be stale but needs no leader.
-        """
+        """Reads a key, now or at `revision`. Returns None if the key doesn't exist."""
         body = messages.range_request(key, revision=revision, serializable=serializable)
         kvs = RangeResult.decode(await self._call(Kind.RANGE, body, timeout)).kvs
         return kvs[0] if kvs else None
@@ -122,9 +121,15 @@ class Operations(Requests):
         min_mod_revision: int = 0, max_mod_revision: int = 0, min_create_revision: int = 0,
         max_create_revision: int = 0, timeout: float | None = None,
     ) -> RangeResult:
-        """Reads a range.
+        """Reads a key or a range.
 
-        sort_order: NONE, ASCEND or DESCEND. sort_target: KEY, VERSION, CREATE, MODIFY or VALUE.
+        sort_order: NONE, ASCEND or DESCEND.
+        sort_target: KEY, VERSION, CREATE, MODIFY or VALUE.
+        count_only: True returns only the number of keys.
+        min_mod_revision: leaves out keys that were last changed before this revision.
+        max_mod_revision: leaves out keys that were changed after this revision, unless it is 0.
+        min_create_revision: leaves out keys that were created before this revision.
+        max_create_revision: leaves out keys that were created after this revision, unless it is 0.
         """
         key, range_end = key_range(key, range_end, prefix)
         body = messages.range_request(
@@ -141,7 +146,8 @@ class Operations(Requests):
     ) -> AsyncIterator[RangeResult]:
         """Reads a large range in parts, sorted by key. Needs kvnode, or etcd 3.7 or newer.
 
-        Errors: ConnectionLost if the stream breaks. The parts received until then are valid.
+        Errors: RequestError if the server refuses. UnavailableError if no member responds within
+        the client's timeout. ConnectionLost if the stream breaks; the parts until then are valid.
         """
         key, range_end = key_range(key, range_end, prefix)
         body = messages.range_request(
@@ -154,7 +160,7 @@ class Operations(Requests):
         self, key: Data, range_end: Data = b"", *, prefix: bool = False, prev_kv: bool = False,
         guard: Guard | None = None, timeout: float | None = None,
     ) -> results.DeleteResult:
-        """Deletes a range. With `prev_kv`, the result includes the deleted keys and values."""
+        """Deletes a key or a range."""
         key, range_end = key_range(key, range_end, prefix)
         body = messages.delete_range_request(key, range_end, prev_kv=prev_kv)
         if guard is not None:
@@ -162,8 +168,9 @@ class Operations(Requests):
         return await self._request(Kind.DELETE_RANGE, body, timeout)
 
     async def txn(
-        self, *conditions: bytes, then: Sequence[bytes] = (), otherwise: Sequence[bytes] = (),
-        guard: Guard | None = None, timeout: float | None = None,
+        self, *conditions: Condition, then: Sequence[Operation] = (),
+        otherwise: Sequence[Operation] = (), guard: Guard | None = None,
+        timeout: float | None = None,
     ) -> results.TxnResult:
         """Executes `then` if all conditions hold, else `otherwise`, in one revision.
 
@@ -179,7 +186,11 @@ class Operations(Requests):
     async def compact(
         self, revision: int, *, physical: bool = False, timeout: float | None = None
     ) -> results.CompactResult:
-        """Discards history before `revision`. With `physical`, waits until the space is free."""
+        """Discards old history.
+
+        revision: the oldest revision that stays readable.
+        physical: True waits until the space is free.
+        """
         return await self._request(Kind.COMPACT, message(revision, physical), timeout)
 
     async def put_batch(
@@ -189,6 +200,8 @@ class Operations(Requests):
         """Writes many keys in one request and one log entry. Needs a tcp:// endpoint.
 
         Each put gets its own revision. Refused puts are listed in `refused`; the rest are applied.
+
+        pairs: (key, value) tuples, such as `mapping.items()`.
         one_revision: write all keys in one revision, or none of them. The keys must be unique.
         """
         kind = Kind.PUT_BATCH_ONE if one_revision else Kind.PUT_BATCH
@@ -197,7 +210,10 @@ class Operations(Requests):
     async def txn_batch(
         self, txns: Iterable[bytes], *, timeout: float | None = None
     ) -> results.BatchResult:
-        """Executes many encoded TxnRequests, each in its own revision. Needs a tcp:// endpoint."""
+        """Executes many transactions, each in its own revision. Needs a tcp:// endpoint.
+
+        txns: encoded TxnRequests, as `kvnode.client.messages.txn_request` returns them.
+        """
         return await self._request(Kind.TXN_BATCH, messages.batch(txns), timeout)
 
     # --- leases -----------------------------------------------------------------------------------
@@ -205,26 +221,32 @@ class Operations(Requests):
     async def grant(
         self, ttl: int, id: int = 0, *, timeout: float | None = None
     ) -> results.GrantResult:
-        """Creates a lease of at least `ttl` seconds. Unlike `lease`, this does not keep it alive.
+        """Creates a lease. Unlike `lease`, this does not keep it alive.
 
-        id: the lease's ID, or 0 to let the node choose. Attach keys with `put(lease=...)`.
+        ttl: the lease lasts at least this many seconds without a renewal.
+        id: the lease's ID, or 0 to let the node choose.
         """
         return await self._request(Kind.LEASE_GRANT, message(ttl, id), timeout)
 
-    async def revoke(self, lease: int, *, timeout: float | None = None) -> results.RevokeResult:
+    async def revoke(
+        self, lease: SupportsInt, *, timeout: float | None = None
+    ) -> results.RevokeResult:
         """Revokes a lease and deletes its keys in one revision."""
         return await self._request(Kind.LEASE_REVOKE, message(int(lease)), timeout)
 
     async def keep_alive(
-        self, lease: int, *, timeout: float | None = None
+        self, lease: SupportsInt, *, timeout: float | None = None
     ) -> results.KeepAliveResult:
         """Renews a lease once. The result's `ttl` is 0 if the lease is gone."""
         return await self._request(Kind.LEASE_KEEP_ALIVE, message(int(lease)), timeout)
 
     async def time_to_live(
-        self, lease: int, *, keys: bool = False, timeout: float | None = None
+        self, lease: SupportsInt, *, keys: bool = False, timeout: float | None = None
     ) -> results.TimeToLiveResult:
-        """Returns the seconds that a lease has left and, with `keys`, its keys in sorted order."""
+        """Returns the seconds that a lease has left.
+
+        keys: True also returns the lease's keys, in sorted order.
+        """
         return await self._request(Kind.LEASE_TIME_TO_LIVE, message(int(lease), keys), timeout)
 
     async def leases(self, *, timeout: float | None = None) -> results.LeasesResult:
@@ -236,27 +258,39 @@ class Operations(Requests):
     async def member_list(
         self, *, serializable: bool = False, timeout: float | None = None
     ) -> MembersResult:
-        """Lists all members. With `serializable`, it reads the member's local state."""
+        """Lists all members."""
         return await self._request(Kind.MEMBER_LIST, message(not serializable), timeout)
 
     async def member_add(
         self, peer_urls: Sequence[str], *, learner: bool = False, timeout: float | None = None
     ) -> results.MemberAddResult:
-        """Adds a member with these peer URLs. A `learner` does not vote until it is promoted."""
+        """Adds a member.
+
+        learner: True adds a member that does not vote until it is promoted.
+        """
         return await self._request(Kind.MEMBER_ADD, message(peer_urls, learner), timeout)
 
-    async def member_remove(self, id: int, *, timeout: float | None = None) -> MembersResult:
-        """Removes a member."""
+    async def member_remove(self, id: Unsigned, *, timeout: float | None = None) -> MembersResult:
+        """Removes a member.
+
+        id: the member's ID, as `member_list` returns it.
+        """
         return await self._request(Kind.MEMBER_REMOVE, message(id), timeout)
 
     async def member_update(
-        self, id: int, peer_urls: Sequence[str], *, timeout: float | None = None
+        self, id: Unsigned, peer_urls: Sequence[str], *, timeout: float | None = None
     ) -> MembersResult:
-        """Changes a member's peer URLs."""
+        """Changes a member's peer URLs.
+
+        id: the member's ID, as `member_list` returns it.
+        """
         return await self._request(Kind.MEMBER_UPDATE, message(id, peer_urls), timeout)
 
-    async def member_promote(self, id: int, *, timeout: float | None = None) -> MembersResult:
-        """Promotes a learner that has caught up to a voter."""
+    async def member_promote(self, id: Unsigned, *, timeout: float | None = None) -> MembersResult:
+        """Promotes a learner that has caught up to a voter.
+
+        id: the member's ID, as `member_list` returns it.
+        """
         return await self._request(Kind.MEMBER_PROMOTE, message(id), timeout)
 
     # --- maintenance of the connected member ------------------------------------------------------
@@ -276,36 +310,53 @@ class Operations(Requests):
     async def hash_kv(
         self, revision: int = 0, *, timeout: float | None = None
     ) -> results.HashKVResult:
-        """Hashes the member's history up to `revision`, or all of it if that is 0."""
+        """Hashes the member's history.
+
+        revision: the last revision to include. 0 includes all.
+        """
         return await self._request(Kind.HASH_KV, message(revision), timeout)
 
     async def snapshot(self) -> AsyncIterator[results.SnapshotPart]:
-        """Streams a snapshot of the member's whole storage."""
+        """Streams a snapshot of the member's whole storage.
+
+        Errors: RequestError if the server refuses. UnavailableError if no member responds within
+        the client's timeout. ConnectionLost if the stream breaks; the parts until then are valid.
+        """
         async for part in self._stream(Kind.SNAPSHOT, b""):
             yield results.SnapshotPart.decode(part)
 
     async def move_leader(
-        self, id: int, *, timeout: float | None = None
+        self, id: Unsigned, *, timeout: float | None = None
     ) -> results.MoveLeaderResult:
-        """Transfers the leadership to the member `id`."""
+        """Transfers the leadership to the member `id`.
+
+        id: the member's ID, as `member_list` returns it.
+        """
         return await self._request(Kind.MOVE_LEADER, message(id), timeout)
 
     async def alarms(
-        self, action: str = "GET", alarm: str = "NONE", member: int = 0, *,
+        self, action: str = "GET", alarm: str = "NONE", member: Unsigned = 0, *,
         timeout: float | None = None,
     ) -> results.AlarmResult:
-        """Lists the active alarms, or changes one if `action` is ACTIVATE or DEACTIVATE.
+        """Lists the active alarms, or changes one.
 
-        alarm: NOSPACE or CORRUPT. member: a member's ID, or 0 for all members.
+        action: GET, ACTIVATE or DEACTIVATE.
+        alarm: NOSPACE or CORRUPT. With GET, NONE lists both kinds.
+        member: a member's ID, or 0 for all members.
         """
-        body = message(ALARM_ACTIONS[action], member, ALARMS[alarm])
+        body = message(
+            choose("action", action, ALARM_ACTIONS), member, choose("alarm", alarm, ALARMS))
         return await self._request(Kind.ALARM, body, timeout)
 
     async def downgrade(
         self, action: str, version: str = "", *, timeout: float | None = None
     ) -> results.DowngradeResult:
-        """Prepares the cluster for an older version. action: VALIDATE, ENABLE or CANCEL."""
-        body = message(DOWNGRADE_ACTIONS[action], version)
+        """Prepares the cluster for an older version.
+
+        action: VALIDATE, ENABLE or CANCEL.
+        version: the older version, such as "3.6". CANCEL needs none.
+        """
+        body = message(choose("action", action, DOWNGRADE_ACTIONS), version)
         return await self._request(Kind.DOWNGRADE, body, timeout)
 
     # --- users ------------------------------------------------------------------------------------
@@ -325,7 +376,10 @@ class Operations(Requests):
     async def authenticate(
         self, name: str, password: str, *, timeout: float | None = None
     ) -> results.AuthenticateResult:
-        """Returns a token for another client. This client logs in with `user` and `password`."""
+        """Returns a token for another client. This client logs in with `user` and `password`.
+
+        name: the user's name.
+        """
         return await self._request(Kind.AUTHENTICATE, message(name, password), timeout)
 
     async def user_list(self, *, timeout: float | None = None) -> results.UsersResult:
@@ -333,37 +387,55 @@ class Operations(Requests):
         return await self._request(Kind.USER_LIST, b"", timeout)
 
     async def user_get(self, name: str, *, timeout: float | None = None) -> results.UserResult:
-        """Returns a user's roles."""
+        """Returns a user's roles.
+
+        name: the user's name.
+        """
         return await self._request(Kind.USER_GET, message(name), timeout)
 
     async def user_add(
         self, name: str, password: str = "", *, timeout: float | None = None
     ) -> AuthResult:
-        """Adds a user. A user without a password authenticates with a certificate."""
+        """Adds a user. A user without a password authenticates with a certificate.
+
+        name: the user's name.
+        """
         no_password = None if password else message(True)
         body = message(name, password, no_password)
         return await self._request(Kind.USER_ADD, body, timeout)
 
     async def user_delete(self, name: str, *, timeout: float | None = None) -> AuthResult:
-        """Deletes a user."""
+        """Deletes a user.
+
+        name: the user's name.
+        """
         return await self._request(Kind.USER_DELETE, message(name), timeout)
 
     async def user_change_password(
         self, name: str, password: str, *, timeout: float | None = None
     ) -> AuthResult:
-        """Changes a user's password."""
+        """Changes a user's password.
+
+        name: the user's name.
+        """
         return await self._request(Kind.USER_CHANGE_PASSWORD, message(name, password), timeout)
 
     async def user_grant_role(
         self, name: str, role: str, *, timeout: float | None = None
     ) -> AuthResult:
-        """Grants a role to a user."""
+        """Grants a role to a user.
+
+        name: the user's name.
+        """
         return await self._request(Kind.USER_GRANT_ROLE, message(name, role), timeout)
 
     async def user_revoke_role(
         self, name: str, role: str, *, timeout: float | None = None
     ) -> AuthResult:
-        """Revokes a role from a user."""
+        """Revokes a role from a user.
+
+        name: the user's name.
+        """
         return await self._request(Kind.USER_REVOKE_ROLE, message(name, role), timeout)
 
     async def role_list(self, *, timeout: float | None = None) -> results.RolesResult:
@@ -371,29 +443,46 @@ class Operations(Requests):
         return await self._request(Kind.ROLE_LIST, b"", timeout)
 
     async def role_get(self, name: str, *, timeout: float | None = None) -> results.RoleResult:
-        """Returns a role's permissions."""
+        """Returns a role's permissions.
+
+        name: the role's name.
+        """
         return await self._request(Kind.ROLE_GET, message(name), timeout)
 
     async def role_add(self, name: str, *, timeout: float | None = None) -> AuthResult:
-        """Adds a role without any permissions."""
+        """Adds a role without any permissions.
+
+        name: the role's name.
+        """
         return await self._request(Kind.ROLE_ADD, message(name), timeout)
 
     async def role_delete(self, name: str, *, timeout: float | None = None) -> AuthResult:
-        """Deletes a role."""
+        """Deletes a role.
+
+        name: the role's name.
+        """
         return await self._request(Kind.ROLE_DELETE, message(name), timeout)
 
     async def role_grant_permission(
         self, name: str, permission: str, key: Data, range_end: Data = b"", *,
         prefix: bool = False, timeout: float | None = None,
     ) -> AuthResult:
-        """Lets a role READ, WRITE or READWRITE a range."""
-        permitted = message(PERMISSIONS[permission], *key_range(key, range_end, prefix))
+        """Gives a role access to a key or a range.
+
+        name: the role's name.
+        permission: READ, WRITE or READWRITE.
+        """
+        permitted = message(
+            choose("permission", permission, PERMISSIONS), *key_range(key, range_end, prefix))
         return await self._request(Kind.ROLE_GRANT_PERMISSION, message(name, permitted), timeout)
 
     async def role_revoke_permission(
         self, name: str, key: Data, range_end: Data = b"", *, prefix: bool = False,
         timeout: float | None = None,
     ) -> AuthResult:
-        """Revokes a role's permission on exactly this range."""
+        """Revokes a role's permission on exactly this range.
+
+        name: the role's name.
+        """
         body = message(name, *key_range(key, range_end, prefix))
         return await self._request(Kind.ROLE_REVOKE_PERMISSION, body, timeout)

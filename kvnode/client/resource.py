@@ -1,35 +1,38 @@
-"""Base classes for the objects that a client opens and closes: watches, mirrors, leases, locks."""
+"""Base classes for what an `AsyncClient` creates: watches, mirrors, leases, locks, elections."""
 
 from __future__ import annotations
 
 from collections.abc import Generator
 from typing import Any, Self
 
-
-class Resource:
-    """The logic of such an object. AsyncResource or a class in `blocking` adds the public API."""
-
-    async def _open(self) -> None:
-        """Prepares it for use. Idempotent."""
-
-    async def _close(self) -> None:
-        """Stops its background work and releases what it holds. Idempotent."""
-
-    def _after_fork(self) -> None:
-        """In a forked child, drops the state that belongs to the parent."""
+from kvnode.client.link import Link
 
 
-class AsyncResource(Resource):
+class ClientPart:
+    """An object that works through a client's link."""
+
+    _link: Link
+    _client: Any = None
+
+    def _owned_by(self, client: object) -> Self:
+        """Keeps the client from being collected, and so closed, while this object exists."""
+        self._client = client
+        return self
+
+    def _move_to(self, watches: Any) -> None:
+        """Continues on the WatchStream of a forked child. By default it stays with the parent."""
+
+
+class AsyncResource(ClientPart):
     """`await` opens it. `async with` opens it and closes it at the end of the block."""
 
     async def open(self) -> Self:
         """Prepares it for use. Idempotent."""
-        await self._open()
-        return self
+        raise NotImplementedError
 
     async def close(self) -> None:
-        """Closes it. Idempotent."""
-        await self._close()
+        """Stops its background work and releases what it holds. Idempotent."""
+        raise NotImplementedError
 
     def __await__(self) -> Generator[Any, None, Self]:
         return self.open().__await__()

@@ -49,7 +49,13 @@ class Result(metaclass=_Slots):
     @classmethod
     def decode(cls, data: bytes) -> Self:
         """Decodes the wire format. Errors: DecodeError."""
-        return _shape_of(cls).decode(data)  # type: ignore[no-any-return]
+        shapes: dict[type[Result], Shape] = {}
+        shape = _shape_of(cls, shapes)
+        # Other threads see only finished shapes. Later calls go straight to the compiled decoder.
+        for one, finished in shapes.items():
+            one._shape = finished
+            one.decode = finished.decode   # type: ignore[method-assign]
+        return shape.decode(data)  # type: ignore[no-any-return]
 
     def __eq__(self, other: object) -> bool:
         if type(other) is not type(self):
@@ -57,6 +63,9 @@ class Result(metaclass=_Slots):
         return all(getattr(self, name) == getattr(other, name) for name in self._types)
 
     __hash__ = None  # type: ignore[assignment]
+
+    def __getstate__(self) -> object:
+        return super().__getstate__()   # the oldest pickle protocols refuse the inherited method
 
     def __repr__(self) -> str:
         fields = ", ".join(f"{name}={getattr(self, name)!r}" for name in self._types)
@@ -403,29 +412,26 @@ def decode(kind: int, response: bytes) -> Any:
 # --- the decoder's table --------------------------------------------------------------------------
 
 
-def _shape_of(cls: type[Result]) -> Shape:
-    """Returns the class's shape, creating it on first use."""
-    shape = cls.__dict__.get("_shape")
+def _shape_of(cls: type[Result], unfinished: dict[type[Result], Shape]) -> Shape:
+    """Returns the class's shape. New shapes are added to `unfinished`."""
+    shape = cls.__dict__.get("_shape") or unfinished.get(cls)
     if shape is None:
-        shape = Shape(cls)
-        cls._shape = shape      # set before adding fields, because a TxnResult can hold another
-        # Later calls go straight to the compiled decoder.
-        cls.decode = shape.decode   # type: ignore[method-assign]
+        shape = unfinished[cls] = Shape(cls)    # before its fields: a TxnResult can hold another
         for number, (name, text) in zip(cls._numbers, cls._types.items(), strict=True):
             many = text.startswith("list[")
             text = text.removeprefix("list[").removesuffix("]" if many else "")
             optional = text.endswith(" | None")
-            kind, detail = _kind_of(text.removesuffix(" | None"))
+            kind, detail = _kind_of(text.removesuffix(" | None"), unfinished)
             shape.add(name, number, kind, detail, many, optional)
     return shape
 
 
-def _kind_of(text: str) -> tuple[int, Any]:
+def _kind_of(text: str, unfinished: dict[type[Result], Shape]) -> tuple[int, Any]:
     if text in KINDS:
         return KINDS[text], None
     if text.startswith("Literal"):
         return KINDS["choice"], tuple(text.split("'")[1::2])    # Python stores single quotes
     found = globals()[text]
     if isinstance(found, type):
-        return KINDS["message"], _shape_of(found)
-    return KINDS["one of"], tuple(_shape_of(one) for one in found.__args__)
+        return KINDS["message"], _shape_of(found, unfinished)
+    return KINDS["one of"], tuple(_shape_of(one, unfinished) for one in found.__args__)

@@ -9,26 +9,25 @@ Callers: AsyncClient, Client.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
-from contextlib import suppress
-from typing import Self, SupportsInt, TypeVar
+from typing import SupportsInt
 
 from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import RequestError
 from kvnode.client import conditions
+from kvnode.client.arguments import public
 from kvnode.client.link import Link
 from kvnode.client.messages import Data, as_bytes, range_request, txn_request
+from kvnode.client.resource import ClientPart
 from kvnode.client.results import KeyValue
-
-T = TypeVar("T")
 
 
 class Conflict(Exception):
     """A key that was read has changed, so the function must run again."""
 
 
-class BaseTransaction:
-    """Sees the store at one revision, plus its own writes."""
+@public
+class AsyncTransaction(ClientPart):
+    """The argument of a transaction function. It sees one revision, plus its own writes."""
 
     def __init__(self, link: Link, timeout: float | None) -> None:
         self.revision = 0
@@ -38,7 +37,8 @@ class BaseTransaction:
         self._read: dict[bytes, KeyValue | None] = {}
         self._written: dict[bytes, tuple[bytes | None, int]] = {}
 
-    async def _get(self, key: Data) -> bytes | None:
+    async def get(self, key: Data) -> bytes | None:
+        """Returns the key's value, or None if the key doesn't exist."""
         key = as_bytes(key)
         if key in self._written:
             return self._written[key][0]
@@ -56,11 +56,11 @@ class BaseTransaction:
         return None if found is None else found.value
 
     def put(self, key: Data, value: Data, lease: SupportsInt = 0) -> None:
-        """Writes a key when the transaction commits."""
+        """Writes a key when the transaction commits. Errors: TypeError for a bad argument."""
         self._written[as_bytes(key)] = as_bytes(value), int(lease)
 
     def delete(self, key: Data) -> None:
-        """Deletes a key when the transaction commits."""
+        """Deletes a key when the transaction commits. Errors: TypeError for a bad argument."""
         self._written[as_bytes(key)] = None, 0
 
     async def _commit(self) -> None:
@@ -78,23 +78,3 @@ class BaseTransaction:
         response = await self._link.request(Kind.TXN, txn_request(unchanged, writes), self._timeout)
         if not response.succeeded:
             raise Conflict
-
-
-class AsyncTransaction(BaseTransaction):
-    """The argument of an asynchronous transaction function. See `BaseTransaction`."""
-
-    async def get(self, key: Data) -> bytes | None:
-        """Returns the key's value, or None if the key doesn't exist."""
-        return await self._get(key)
-
-    @classmethod
-    async def run(
-        cls, link: Link, timeout: float | None, function: Callable[[Self], Awaitable[T]]
-    ) -> T:
-        """Calls the function until its transaction commits, and returns its last result."""
-        while True:
-            transaction = cls(link, timeout)
-            with suppress(Conflict):
-                result = await function(transaction)
-                await transaction._commit()
-                return result

@@ -13,19 +13,21 @@ Invariants:
 
 from __future__ import annotations
 
+import asyncio
+from bisect import bisect_left
 from collections import deque
 from collections.abc import AsyncIterator
-from contextlib import suppress
-from typing import Any
+from contextlib import asynccontextmanager, suppress
+from typing import Any, Self
 from weakref import WeakValueDictionary
 
 from kvnode.base.codes import STATUS, Code, Kind
 from kvnode.base.errors import CallerError, CompactedError, PeerError, RequestError
-from kvnode.client.link import ConnectionLost, Link, Stream
-from kvnode.client.loop import Event as Flag
-from kvnode.client.loop import sleep
+from kvnode.client.arguments import public
+from kvnode.client.futures import wait_next
+from kvnode.client.link import CLOSED, ConnectionLost, Link, Stream
 from kvnode.client.messages import message, range_request
-from kvnode.client.resource import AsyncResource, Resource
+from kvnode.client.resource import AsyncResource
 from kvnode.client.results import Event, WatchResult
 
 WAITING_BYTES_MAX = 64 << 20
@@ -50,19 +52,20 @@ class WatchStream:
     def __init__(self, link: Link, timeout: float | None = None) -> None:
         self.link = link
         self.timeout = timeout
-        self._watches: WeakValueDictionary[int, BaseWatch] = WeakValueDictionary()
+        self._watches: WeakValueDictionary[int, AsyncWatch] = WeakValueDictionary()
         self._creating: deque[int] = deque()   # IDs of unanswered create requests, in order
         self._last_id = 0
         self._refusals = 0      # since the last successful creation
         self._stream: Stream | None = None
         self._task: Any = None
 
-    def add(self, watch: BaseWatch) -> None:
+    def add(self, watch: AsyncWatch) -> None:
         """Creates the watch on the stream."""
         self._last_id = watch.id = self._last_id + 1
         self._watches[watch.id] = watch
         if self._task is None:
-            self._task = self.link.loop.create_task(self._run())
+            self._task = self.link.spawn(self._run())
+            self._task.add_done_callback(self._on_stopped)
         elif self._stream is not None:
             self._create(watch, self._stream)
 
@@ -73,42 +76,38 @@ class WatchStream:
             self._task.cancel()
             self._task = self._stream = None
         elif self._stream is not None:
-            self._send(message(None, message(id)), self._stream)
+            self._stream.send(message(None, message(id)))
 
     def request_progress(self) -> None:
         """Requests a progress notification, which all watches receive through `on_progress`."""
         if self._stream is not None:
-            self._send(_PROGRESS_REQUEST, self._stream)
+            self._stream.send(_PROGRESS_REQUEST)
 
     def on_progress(self, revision: int) -> None:
         """Advances the watches that existed on the member when it sent this notification."""
         for watch in list(self._watches.values()):
             # A watch certainly existed if the store has changed since it was created.
             if 0 < watch.created_at < revision:
-                watch.on_progress(revision)
+                watch._on_progress(revision)
 
-    def after_fork(self) -> None:
-        """In a forked child, drops the parent's stream. A watch rejoins when it is next read."""
-        for watch in list(self._watches.values()):
-            watch._after_fork()
-        self._watches.clear()
-        self._stream = self._task = None
+    def _on_stopped(self, task: asyncio.Task[None]) -> None:
+        """Ends the watches if the stream was refused or the client was closed."""
+        error = CallerError(CLOSED) if task.cancelled() else task.exception()
+        if task is self._task:
+            self._task = None
+            for watch in list(self._watches.values()):
+                watch._end(error)
 
     async def _run(self) -> None:
         loop = self.link.loop
         pause = 0.0
         while True:
             started = loop.time()
-            try:
+            with suppress(PeerError):
                 await self._follow(await self.link.stream(Kind.WATCH))
-            except CallerError as error:        # refused, or the client is closed
-                for watch in list(self._watches.values()):
-                    watch.end(error)
-            except PeerError:
-                pass
             if loop.time() - started > 1:
                 pause = 0.0
-            await sleep(loop, pause)
+            await asyncio.sleep(pause)
             pause = min(max(PAUSE_SECONDS[0], 2 * pause), PAUSE_SECONDS[1])
 
     async def _follow(self, stream: Stream) -> None:
@@ -136,16 +135,9 @@ class WatchStream:
                     watch.created_at = 0
             stream.close()
 
-    def _create(self, watch: BaseWatch, stream: Stream) -> None:
+    def _create(self, watch: AsyncWatch, stream: Stream) -> None:
         self._creating.append(watch.id)
-        self._send(watch.request(), stream)
-
-    def _send(self, body: bytes, stream: Stream) -> None:
-        async def send() -> None:
-            with suppress(PeerError, RequestError):     # `receive` reports the same error
-                await stream.send(body)
-
-        self.link.loop.create_task(send())
+        stream.send(watch._request())
 
     def _on_response(self, response: WatchResult, size: int) -> None:
         if response.created:
@@ -164,12 +156,23 @@ class WatchStream:
             if error.code in _OLD_TOKEN and self._refusals < TOKENS_MAX:
                 self.link.forget_token()
                 raise ConnectionLost(error.text)    # all watches resume on a new stream
-            watch.end(error)
+            watch._end(error)
         elif response.created:
             watch.created_at = response.revision
+            watch._changed.set()
             self._refusals = 0
         else:
-            watch.on_events(response, size)
+            watch._on_events(response, size)
+
+
+@asynccontextmanager
+async def event_timeout(seconds: float | None) -> AsyncIterator[None]:
+    """Like `asyncio.timeout`, with a message for the reader of a watch."""
+    try:
+        async with asyncio.timeout(seconds):
+            yield
+    except TimeoutError:
+        raise TimeoutError(f"no event arrived within {seconds} s") from None
 
 
 def refusal(response: WatchResult) -> RequestError:
@@ -182,19 +185,21 @@ def refusal(response: WatchResult) -> RequestError:
     return RequestError(Code.UNAVAILABLE, response.cancel_reason)
 
 
-class BaseWatch(Resource):
+@public
+class AsyncWatch(AsyncResource, AsyncIterator[Event]):
     """The changes of a key or a range, as `Event` objects.
 
     Each event is delivered once and in revision order, even if connections break. No event is
     missed after the watch is opened. Closing it ends the iteration, also for a waiting reader.
 
     Errors while reading: CompactedError if the history that it needs is gone, and RequestError if
-    the node refuses the watch.
+    the node refuses the watch. After a TimeoutError, the watch can be read again.
     """
 
     def __init__(
         self, stream: WatchStream, key: bytes, range_end: bytes = b"", start_revision: int = 0,
         puts: bool = True, deletes: bool = True, prev_kv: bool = False,
+        timeout: float | None = None,
     ) -> None:
         self.id = 0             # its ID on the stream, or 0 if it is not on the stream
         self.created_at = 0     # the store's revision when the member created it, or 0
@@ -202,12 +207,13 @@ class BaseWatch(Resource):
         self._link = stream.link
         self._key, self._range_end = key, range_end
         self._options = puts, deletes, prev_kv
+        self._timeout = timeout
         self._next = start_revision
         self._events: deque[Event] = deque()
         self._partial: list[Event] = []     # events of a revision that the next fragment continues
         self._waiting_bytes = 0
-        self._changed = Flag(stream.link.loop)
-        self._error: CallerError | None = None
+        self._changed = asyncio.Event()
+        self._error: BaseException | None = None
         self._closed = False
 
     @property
@@ -218,61 +224,79 @@ class BaseWatch(Resource):
     @property
     def connected(self) -> bool:
         """Whether a member is serving the watch now."""
-        return self.created_at != 0
+        return self.created_at != 0 and not self._link.inherited
 
-    async def _open(self) -> None:
+    async def open(self) -> Self:
+        """Fixes the revision at which the watch starts. Idempotent."""
         if not self._next:
             response = await self._link.request(
                 Kind.RANGE, range_request(self._key, count_only=True), self._stream.timeout)
             self._next = self._next or response.revision + 1
+        return self
 
-    async def _close(self) -> None:
-        self.end()
+    async def close(self) -> None:
+        """Ends the watch, also for a waiting reader. Idempotent. Errors: none."""
+        self._end()
 
-    async def _next_event(self) -> Event:
-        while not self._events:
-            await self._wait()
-            if self._closed:
-                raise StopAsyncIteration
+    async def __anext__(self) -> Event:
+        if not self._events and not await self._wait():
+            raise StopAsyncIteration
         return self._events.popleft()
 
-    async def _take(self) -> list[Event]:
-        await self._wait()
+    async def take(self, timeout: float | None = None) -> list[Event]:
+        """Waits for events and returns all that have arrived, in whole revisions; [] if closed.
+
+        timeout: how many seconds to wait. None uses the watch's timeout.
+
+        Errors: TimeoutError if no event arrives in time; the watch stays open. CompactedError if
+        the history that it needs is gone. RequestError if the server refuses the watch.
+        """
+        await self._wait(timeout)
         events = list(self._events)
         self._events.clear()
         return events
 
-    def end(self, error: CallerError | None = None) -> None:
+    def _end(self, error: BaseException | None = None) -> None:
         """Closes the watch, or makes it raise `error` after the buffered events."""
         self._error = error
         self._closed = error is None
         self._leave()
         self._changed.set()
 
-    async def _wait(self) -> None:
-        """Waits until there are events or the watch is closed."""
-        await self._open()
-        while not self._events and not self._closed:
-            if self._error is not None:
-                raise self._error
-            self._waiting_bytes = 0
-            if not self.id:
-                self._stream.add(self)
-            await self._changed.wait_next()
+    async def _wait(self, timeout: float | None = None) -> bool:
+        """Waits until there are events. Returns False if the watch is closed instead."""
+        await self.open()
+        async with event_timeout(self._timeout if timeout is None else timeout):
+            while not self._events and not self._closed:
+                await self._wait_news()
+        return bool(self._events)
+
+    async def _wait_connected(self) -> None:
+        while not (self.connected or self._events or self._closed):
+            await self._wait_news()
+
+    async def _wait_news(self) -> None:
+        """Joins the stream if necessary, and waits until the state of the watch changes."""
+        if self._error is not None:
+            raise self._error
+        self._link.check_open()
+        self._waiting_bytes = 0
+        if not self.id:
+            self._stream.add(self)
+        await wait_next(self._changed)
 
     def _leave(self) -> None:
         id, self.id, self.created_at = self.id, 0, 0
-        if id:
+        if id and not self._link.inherited:
             self._stream.drop(id)
 
     def __del__(self) -> None:
         if self.id:
-            with suppress(RuntimeError):    # the loop is closed
-                self._link.loop.call_soon_threadsafe(self._stream.drop, self.id)
+            self._link.call_from_any_thread(self._stream.drop, self.id)
 
     # --- called by the stream ---------------------------------------------------------------------
 
-    def request(self) -> bytes:
+    def _request(self) -> bytes:
         """Returns the WatchRequest that creates the watch at its next revision."""
         self.created_at = 0
         self._partial = []
@@ -281,42 +305,36 @@ class BaseWatch(Resource):
         return message(message(
             self._key, self._range_end, self._next, True, filters, prev_kv, self.id, True))
 
-    def on_events(self, response: WatchResult, size: int) -> None:
+    def _on_events(self, response: WatchResult, size: int) -> None:
         """Handles events, a fragment of events, or a progress notification."""
         if not response.events:
-            self.on_progress(response.revision)
+            self._on_progress(response.revision)
             return
-        events = self._partial + response.events
+        self._waiting_bytes += size
+        events = self._partial
+        events += response.events
         whole = len(events)
         if response.fragment:
             last = events[-1].kv.mod_revision
-            while whole and events[whole - 1].kv.mod_revision == last:
-                whole -= 1
+            whole = bisect_left(events, last, key=lambda event: event.kv.mod_revision)
         self._partial = events[whole:]
         del events[whole:]
         if not events:
             return
         self._events.extend(events)
         self._next = events[-1].kv.mod_revision + 1
-        self._waiting_bytes += size
         if self._waiting_bytes > WAITING_BYTES_MAX:
             self._leave()
         self._changed.set()
 
-    def on_progress(self, revision: int) -> None:
+    def _on_progress(self, revision: int) -> None:
         """Records that all events up to `revision` have arrived."""
         self._next = max(self._next, revision + 1)
 
-    def _after_fork(self) -> None:
+    def _move_to(self, stream: WatchStream) -> None:
+        """Continues on the stream of a forked child."""
         self.id = self.created_at = 0
-        self._changed = Flag(self._link.loop)
-
-
-class AsyncWatch(BaseWatch, AsyncResource, AsyncIterator[Event]):
-    """An asynchronous iterator over the changes of a key or a range. See `BaseWatch`."""
-
-    __anext__ = BaseWatch._next_event
-
-    async def take(self) -> list[Event]:
-        """Waits for events and returns all that have arrived, in whole revisions; [] if closed."""
-        return await self._take()
+        self._changed = asyncio.Event()
+        if self._events:        # the fork may have interrupted `_on_events`
+            self._on_progress(self._events[-1].kv.mod_revision)
+        self._stream, self._link = stream, stream.link

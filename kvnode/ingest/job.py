@@ -31,14 +31,15 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from typing import cast
 
 import msgspec
 
 from kvnode.base.codes import Kind
 from kvnode.base.errors import UnavailableError
+from kvnode.client.async_client import AsyncClient
 from kvnode.client.client import Client
 from kvnode.client.conditions import delete, mod_revision, put
-from kvnode.client.loop import Loop
 from kvnode.client.messages import message
 from kvnode.client.nativelink import NativeLink
 from kvnode.ingest.records import IngestError
@@ -60,18 +61,19 @@ class _OneSession(NativeLink):
         self.close()
 
 
+class _AsyncFenced(AsyncClient):
+    def _create_link(self) -> NativeLink:
+        return _OneSession(self.endpoints, self._credentials, self._login, name="kvnode-import")
+
+
 class Fenced(Client):
     """A client whose writes all belong to its first session."""
 
-    _link: NativeLink
-
-    def _create_link(self, loop: Loop) -> NativeLink:
-        return _OneSession(
-            loop, self.endpoints, self._credentials, self._login, name="kvnode-import")
+    _async_class = _AsyncFenced
 
     def open_session(self) -> int:
         """Opens the session without waiting for the first write, and returns its number."""
-        return self._loop.run(self._link.open_session())
+        return self._background.run(lambda: cast(NativeLink, self._async._link).open_session())
 
 
 class Base(msgspec.Struct):

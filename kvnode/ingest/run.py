@@ -29,8 +29,8 @@ from typing import IO
 from kvnode._core.codec.messages import encode_put_batch
 from kvnode.base.codes import STATUS, Code, Kind
 from kvnode.base.errors import RequestError, UnavailableError
+from kvnode.client.background import Pending
 from kvnode.client.client import Client
-from kvnode.client.loop import Task
 from kvnode.client.messages import range_request
 from kvnode.client.results import BatchResult, RangeResult, Refusal
 from kvnode.ingest.job import Checkpoint, Job, State
@@ -138,7 +138,7 @@ class Importer:
     def __post_init__(self) -> None:
         earlier = self.state.below + sum(records for _, _, records in self.state.holes)
         self.summary = Summary(records_before=earlier, unchanged=0 if self.job.compares else None)
-        self._in_flight: deque[tuple[Batch, Task[bytes]]] = deque()
+        self._in_flight: deque[tuple[Batch, Pending[bytes]]] = deque()
         self._submitted = 0
 
     def run(self) -> Summary:
@@ -283,7 +283,7 @@ class Importer:
         while self._in_flight and self._in_flight[0][1].done():
             self._on_response(*self._in_flight.popleft())
 
-    def _on_response(self, batch: Batch, pending: Task[bytes]) -> None:
+    def _on_response(self, batch: Batch, pending: Pending[bytes]) -> None:
         refused: list[Refusal] = []
         try:
             response = BatchResult.decode(pending.result())

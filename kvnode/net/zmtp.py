@@ -1,6 +1,6 @@
 """ZMTP 3.0, ZeroMQ's wire protocol, for a DEALER without encryption.
 
-The Python client and the load generator use this instead of libzmq. On a two-core machine, libzmq's
+The load generator uses this instead of libzmq. On a two-core machine, libzmq's
 two thread switches per message would be most of a client's cost.
 
     greeting, 64 bytes each way

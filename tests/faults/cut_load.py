@@ -141,6 +141,7 @@ class Writer:
         self.serial = 0
         self.error: BaseException | None = None
         self.ending = threading.Event()
+        self.resumed = threading.Event()
 
     def begin(self) -> None:
         assert not self.open
@@ -148,6 +149,7 @@ class Writer:
         self.ending.clear()
         if self.client is None:
             self.client = Client(self.endpoint, timeout=60, name=name)
+        self.resumed.set()
         self.thread = threading.Thread(target=self.run, name=name, daemon=True)
         self.thread.start()
 
@@ -165,11 +167,16 @@ class Writer:
             self.thread = None
         if self.error is not None:
             raise self.error
+        if self.client is not None:
+            # Block the client's thread, or it would resend its writes while the checker reads.
+            self.resumed.clear()
+            self.client._background.thread().post(self.resumed.wait)
 
     def finish(self) -> None:
         """Stops the thread and waits for all responses."""
         self.halt()
         assert self.client is not None
+        self.resumed.set()
         self.client.drain()
         self.take_responses()
         if self.open:
@@ -178,6 +185,7 @@ class Writer:
     def drop(self) -> None:
         """Abandons the client and its session. Open requests will never be answered."""
         if self.client is not None:
+            self.resumed.set()
             self.client.close()
             self.client = None
         self.model.unknown += len(self.open)
@@ -275,6 +283,7 @@ class Writer:
         `there` maps the id of each open write that was found in the store to its first revision.
         """
         assert self.client is not None
+        self.resumed.set()
         self.client.drain()
         for write in list(self.open):
             outcome = outcome_of(write.pending)

@@ -224,8 +224,7 @@ def test_a_lock(play: Callable[[Case], None], server: Target) -> None:
             async with client.watch("jobs/", prefix=True, start_revision=lock.revision) as keys:
                 assert (await anext(keys)).kv.key == lock.key
                 await anext(keys)       # etcdctl is now waiting
-            with pytest.raises(TimeoutError):
-                await client.lock("jobs").acquire(timeout=0.05)
+            assert await client.lock("jobs").acquire(timeout=0.05) is False
             assert (await client.put("guarded", "1", guard=lock)).revision > lock.revision
             done = await client.txn(
                 version("guarded") == 0, otherwise=[conditions.get("guarded")], guard=lock)
@@ -261,8 +260,7 @@ def test_tasks_that_share_a_lock_exclude_each_other(play: Callable[[Case], None]
 
         await asyncio.gather(*(work(number) for number in range(4)))
         async with lock:
-            with pytest.raises(TimeoutError):
-                await lock.acquire(timeout=0.05)
+            assert await lock.acquire(timeout=0.05) is False
             assert lock.held
         assert (await client.range("shared/", prefix=True)).count == 0
 

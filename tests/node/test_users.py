@@ -125,9 +125,9 @@ def test_a_native_client_renews_its_login(server: AuthNode) -> None:
     """The client logs in again by itself when it reconnects with an invalid token."""
     with server.client() as client:
         client.put("k", "1")
-        client._link._token = "over"
-        client._link._connection.close()
-        client._link._fail_over(ConnectionLost("a test cut it"))
+        link = client._async._own_link
+        link._token = "over"
+        link.call_from_any_thread(link._fail_over, ConnectionLost("a test cut it"))
         client.put("k", "2")
         assert client.get("k").value == b"2"
 
@@ -137,9 +137,11 @@ def test_session_belongs_to_its_user(server: AuthNode) -> None:
     server.make_user("eve", role="al")
     with server.client() as client, server.client("eve") as other:
         client.put("k", "1")
-        other._link._session.number = held = client._link._session.number
+        other.lock("unused")    # creates its link without connecting
+        link = other._async._own_link
+        link._session.number = held = client._async._own_link._session.number
         other.put("k", "2")
-        assert other._link._session.number not in (0, held)
+        assert link._session.number not in (0, held)
 
 
 def test_a_lease_expires(server: AuthNode) -> None:

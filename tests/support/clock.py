@@ -8,7 +8,7 @@ from time import monotonic
 from typing import Any
 from unittest import mock
 
-from kvnode.client import loop
+from kvnode.client import background
 
 
 class Clock:
@@ -43,7 +43,4 @@ class Clock:
 
     def blocking_loops(self) -> Any:
         """Returns a context manager in which a Client's event loop follows this clock."""
-        return mock.patch.multiple(
-            loop, monotonic=self, selectors=mock.Mock(
-                DefaultSelector=self.selector, EVENT_READ=selectors.EVENT_READ,
-                EVENT_WRITE=selectors.EVENT_WRITE))
+        return mock.patch.object(background, "new_loop", self.asyncio_loop)

@@ -6,9 +6,9 @@ from enum import Enum, auto
 
 from kvnode.base.codes import Code
 from kvnode.base.errors import RequestError, UnavailableError, UncertainError
-from kvnode.client.loop import Task
+from kvnode.client import background
 
-Pending = Task[bytes]
+Pending = background.Pending[bytes]
 
 
 class Outcome(Enum):

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import functools
 import inspect
+import threading
 from collections.abc import Awaitable, Callable, Generator
 from pathlib import Path
 from typing import Any
@@ -62,19 +63,21 @@ class Awaited:
     def __init__(self, make: Callable[[], Any]) -> None:
         self._make = make
         self._made: Any = None
+        self._making = threading.Lock()
 
     @property
     def made(self) -> Any:
         """The wrapped blocking object."""
-        if self._made is None:
-            self._made = self._make()
+        with self._making:
+            if self._made is None:
+                self._made = self._make()
         return self._made
 
     def __getattr__(self, name: str) -> Any:
         found = getattr(self.made, name)
         counterpart = getattr(ASYNC_TYPES.get(type(self.made)), name, None)
         if inspect.iscoroutinefunction(counterpart):
-            return functools.partial(asyncio.to_thread, found)
+            return functools.partial(_in_thread, found)
         if not callable(found):
             return found
         if type(self.made) is Client:       # creating a watch, a lock and so on may block
@@ -97,9 +100,6 @@ class Awaited:
     def __len__(self) -> int:
         return len(self.made)
 
-    def __int__(self) -> int:
-        return int(self.made)
-
     def __await__(self) -> Generator[Any, None, Awaited]:
         yield from asyncio.to_thread(lambda: self.made).__await__()
         return self
@@ -119,6 +119,15 @@ class Awaited:
         if found is _END:
             raise StopAsyncIteration
         return found
+
+
+async def _in_thread(method: Callable[..., Any], *args: Any, **options: Any) -> Any:
+    """Calls a blocking method with the blocking objects behind its arguments."""
+    def unwrap(one: Any) -> Any:
+        return one.made if isinstance(one, Awaited) else one
+
+    return await asyncio.to_thread(
+        method, *map(unwrap, args), **{name: unwrap(one) for name, one in options.items()})
 
 
 def _made(one: Any) -> Awaited:

@@ -45,7 +45,7 @@ def put_body(key: bytes, value: bytes = b"v") -> bytes:
 
 def session_of(client: Client) -> int:
     """Returns the client's session number, or 0 if it has no session."""
-    return client._link._session.number     # type: ignore[attr-defined]
+    return client._async._own_link._session.number     # type: ignore[attr-defined]
 
 
 def executed_once(node: FakeNode) -> bool:
@@ -420,7 +420,8 @@ def test_the_client_fails_over_from_a_learner_or_a_corrupt_member(code: Code) ->
     assert store.keys[b"k"].version == 1
 
 
-@pytest.mark.parametrize("code", [Code.NOT_FOR_LEARNER, Code.CORRUPT, Code.NO_SPACE])
+@pytest.mark.parametrize("code", [
+    Code.NOT_FOR_LEARNER, Code.CORRUPT, Code.NO_SPACE, Code.PERMISSION_DENIED, Code.USER_EMPTY])
 def test_a_retry_refused_before_deduplication_leaves_the_outcome_unknown(code: Code) -> None:
     with FakeNode() as node, Client(node.endpoint) as client:
         client.put("k", "1")
@@ -640,10 +641,3 @@ def test_bad_endpoints(text: str) -> None:
 def test_endpoints() -> None:
     assert [one.url for one in parse_endpoints("tcp://a:1, tcp://[::1]:2,")] == [
         "tcp://a:1", "tcp://[::1]:2"]
-
-
-def test_no_thread_is_started(node: FakeNode) -> None:
-    before = set(threading.enumerate())
-    with Client(node.endpoint) as client:
-        client.put("k", "1")
-        assert set(threading.enumerate()) <= before

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import selectors
 import subprocess
 import sys
 import time
@@ -12,8 +14,7 @@ import pytest
 
 from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import RequestError, UnavailableError, UncertainError
-from kvnode.client import grpcchannel
-from kvnode.client import loop as looping
+from kvnode.client import background, grpcchannel
 from kvnode.client.client import Client
 from kvnode.client.grpclink import GrpcLink
 from kvnode.client.link import ConnectionLost
@@ -119,6 +120,23 @@ def test_deadline(stub: Callable[[Answer], GrpcStub]) -> None:
         assert not isinstance(caught.value, UncertainError)
 
 
+def test_a_short_deadline_after_a_long_one(stub: Callable[[Answer], GrpcStub]) -> None:
+    with Client(stub(script(b"", None)).endpoint) as client:
+        client.get("k", timeout=3600)
+        with pytest.raises(UnavailableError):
+            client.get("k", timeout=0.01)
+
+
+def test_a_member_is_left_after_one_missed_renewal(stub: Callable[[Answer], GrpcStub]) -> None:
+    first, second = stub(script(b"", None)), stub(script())
+    with Client([first.endpoint, second.endpoint]) as client:
+        client.keep_alive(7)
+        with pytest.raises(UnavailableError):
+            client.keep_alive(7, timeout=0.3)
+        client.keep_alive(7)
+        assert client.endpoint == second.endpoint
+
+
 def test_members_are_down_for_ten_minutes(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -129,14 +147,18 @@ def test_members_are_down_for_ten_minutes(
     now = 0.0
     tried: list[float] = []
 
-    class Selector:
-        def select(self, wait: float) -> list[object]:
+    class Selector(selectors.DefaultSelector):
+        def select(self, timeout: float | None = None) -> Any:
             nonlocal now
-            now += wait
-            return []
+            now += timeout or 0
+            return super().select(timeout and 0)
+
+    class Loop(asyncio.SelectorEventLoop):
+        def time(self) -> float:
+            return now
 
     class Channel:
-        endpoint, lost, usable = "http://a:1", "", True
+        endpoint, last_received, usable = "http://a:1", 0, True
 
         def call(self, path: bytes, body: bytes, metadata: object, answer: Any) -> None:
             answer.set_result((0, b""))
@@ -150,11 +172,10 @@ def test_members_are_down_for_ten_minutes(
             raise ConnectionLost("refused")
         return Channel()
 
-    monkeypatch.setattr(looping, "monotonic", lambda: now)
+    monkeypatch.setattr(background, "new_loop", lambda: Loop(Selector()))
     monkeypatch.setattr(GrpcLink, "_open", open_channel)
-    client = Client("http://a:1,http://b:1", timeout=None)
-    monkeypatch.setattr(client._loop, "_selector", Selector())
-    client.put("k", "v")
+    with Client("http://a:1,http://b:1", timeout=None) as client:
+        client.put("k", "v")
     assert 600 <= now < 601.1
     assert len(tried) < 1300 and len([at for at in tried if at < 1]) > 6
     assert 1 <= len(caplog.records) <= 5
@@ -208,8 +229,7 @@ def test_tokens(stub: Callable[[Answer], GrpcStub]) -> None:
 def test_the_client_avoids_heavy_imports(stub: Callable[[Answer], GrpcStub]) -> None:
     """`import kvnode` loads no other module.
 
-    The blocking client imports no slow modules, and no packages that an application may need in a
-    different version.
+    The blocking client imports no packages that an application may need in a different version.
     """
     server = stub(script())
     program = f"""
@@ -219,7 +239,7 @@ import kvnode
 print(*(set(sys.modules) - before))
 with kvnode.connect("{server.endpoint}") as client:
     client.get("k")
-print(*({{"asyncio", "google", "grpc", "numpy", "zmq", "ssl", "logging"}} & set(sys.modules)))
+print(*({{"google", "grpc", "numpy", "zmq"}} & set(sys.modules)))
 """
     done = subprocess.run([sys.executable, "-c", program], check=True, capture_output=True)
     assert done.stdout.decode().split("\n") == ["kvnode", "", ""]

@@ -9,13 +9,13 @@ from __future__ import annotations
 import itertools
 import random
 from collections.abc import Iterator
+from concurrent.futures import Future
 from typing import Any
 
 import msgspec
 import pytest
 
 from kvnode.base.codes import Kind
-from kvnode.client.loop import BlockingLoop, Future
 from kvnode.client.results import RangeResult, TxnResult
 from kvnode.ingest.job import Base, Checkpoint, Job, State, merge
 from kvnode.ingest.records import Chunk, IngestError
@@ -24,7 +24,6 @@ from kvnode.proto import kvnodepb_pb2, rpc_pb2
 from tests.ext.codecprobe import decode as decode_request
 
 IMMORTAL = 1 << 30
-LOOP = BlockingLoop()
 
 
 class Died(BaseException):
@@ -125,7 +124,7 @@ class ToyClient:
         ).SerializeToString())
 
     def submit(self, kind: int, body: bytes) -> Future[bytes]:
-        pending: Future[bytes] = Future(LOOP)
+        pending: Future[bytes] = Future()
         if kind == Kind.RANGE:
             key = rpc_pb2.RangeRequest.FromString(body).key
             pending.set_result(self._read(key).SerializeToString())

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import Iterator
-from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -14,9 +13,8 @@ import zmq
 
 from kvnode.base.curvekeys import read_key, read_keys
 from kvnode.base.errors import ConfigError
-from kvnode.client.curveconnection import CurveConnection
 from kvnode.client.endpoints import parse_endpoints
-from kvnode.client.loop import BlockingLoop, resolve, wait_for
+from kvnode.client.futures import resolve
 from kvnode.client.nativeconnection import NativeConnection
 from kvnode.server.gateway.zmqkeys import ZmqKeys
 
@@ -56,28 +54,24 @@ class Port:
 
     def accepts(self, *keys: str) -> bool:
         """Returns whether a client can send. `keys` is (client secret, server key) or empty."""
-        new = partial(CurveConnection, *keys) if keys else NativeConnection
-        loop = BlockingLoop()
+        return asyncio.run(self._accepts(keys or None))
+
+    async def _accepts(self, keys: Any) -> bool:
+        loop = asyncio.get_running_loop()
         ended = loop.create_future()
-        client = new(
-            loop, *parse_endpoints(self.endpoint), lambda message: None,
+        client = NativeConnection(
+            *parse_endpoints(self.endpoint), keys, lambda message: None,
             lambda error: resolve(ended, False))
         loop.add_reader(int(self.socket.FD), self._look, ended)
         try:
             client.send(b"x")
-            return loop.run(wait_for(loop, waited(ended), 20.0))
+            return await asyncio.wait_for(ended, 20.0)
         finally:
             client.close()
-            loop.close()
 
     def _look(self, ended: Any) -> None:
         if self.socket.getsockopt(zmq.EVENTS) & zmq.POLLIN:     # type: ignore[operator]
             resolve(ended, self.socket.recv_multipart()[1] == b"x")
-
-
-async def waited(future: Any) -> bool:
-    """Wraps a future in a coroutine."""
-    return await future     # type: ignore[no-any-return]
 
 
 @pytest.fixture

@@ -1,0 +1,205 @@
+"""`@public`: checks the arguments of the client's public functions, and completes their help.
+
+The annotation of a parameter selects its check in CHECKS. A wrong type raises TypeError, and a bad
+value raises ValueError, before anything is sent. A function with an unknown annotation fails on
+import, so no parameter can go unchecked.
+
+Type-checking libraries take longer to import than a whole `kvnode get`, and accept a str as a
+sequence of strings.
+"""
+
+from __future__ import annotations
+
+import operator
+from collections.abc import Callable, Iterable, Mapping
+from functools import lru_cache, partial, wraps
+from inspect import CO_VARARGS, iscoroutinefunction
+from types import FunctionType
+from typing import Any, TypeVar
+
+from kvnode.client.credentials import Credentials
+from kvnode.client.help_texts import complete_help
+from kvnode.client.messages import Condition, Operation, WrongTypeError, as_bytes, wrong_type
+
+T = TypeVar("T")
+Check = Callable[[Any], Any]
+"""Returns the value to use in place of an argument. Errors: TypeError, ValueError."""
+
+
+class OutOfRangeError(ValueError):
+    """A number is too large or too small. `public` puts the argument's name before the message."""
+
+
+def _instance(kind: type, expected: str) -> Check:
+    def check(value: Any) -> Any:
+        if not isinstance(value, kind):
+            raise wrong_type(expected, value)
+        return value
+
+    return check
+
+
+def integer(value: Any, least: int = -1 << 63, most: int = (1 << 63) - 1) -> int:
+    """Checks a whole number, by default one of 64 bits with a sign."""
+    if isinstance(value, bool) or not hasattr(value, "__index__"):
+        raise wrong_type("an int", value)
+    number = operator.index(value)
+    if not least <= number <= most:
+        raise OutOfRangeError(f"must be between {least} and {most}, not {number}")
+    return number
+
+
+def lease_id(value: Any) -> int:
+    """Checks a lease or its ID, and returns the ID."""
+    return integer(int(value) if hasattr(type(value), "alive") else value)
+
+
+def _seconds(value: Any) -> float:
+    if isinstance(value, bool) or not isinstance(value, (int, float)):
+        raise wrong_type("a number of seconds", value)
+    if not value >= 0:
+        raise OutOfRangeError(f"must be 0 seconds or more, not {value}")
+    return value
+
+
+def _function(value: Any) -> Any:
+    if not callable(value):
+        raise wrong_type("a function", value)
+    return value
+
+
+def _plain_function(value: Any) -> Any:
+    if iscoroutinefunction(value):
+        raise WrongTypeError("must be a plain function, because it is not awaited")
+    return _function(value)
+
+
+def _offering(attribute: str, expected: str) -> Check:
+    def check(value: Any) -> Any:
+        if not hasattr(type(value), attribute):
+            raise wrong_type(expected, value)
+        return value
+
+    return check
+
+
+def _list_of(check_item: Check) -> Check:
+    """The check consumes an iterator, so that the caller's generator runs in its own thread."""
+
+    def check(value: Any) -> list[Any]:
+        if isinstance(value, (str, bytes, bytearray, Mapping)) or not isinstance(value, Iterable):
+            raise wrong_type("a list or another iterable of items", value)
+        items = list(value)
+        try:
+            return list(map(check_item, items))
+        except WrongTypeError as error:
+            raise WrongTypeError(f"has an item that {error}") from None
+
+    return check
+
+
+def _pair(value: Any) -> tuple[bytes, bytes]:
+    if not isinstance(value, (tuple, list)) or len(value) != 2:
+        raise wrong_type("a (key, value) pair", value)
+    return as_bytes(value[0]), as_bytes(value[1])
+
+
+def _credentials(value: Any) -> Credentials:
+    if not isinstance(value, Credentials):
+        raise wrong_type("a kvnode.Credentials", value)
+    return value.checked()
+
+
+_bool = _instance(bool, "True or False")
+_str = _instance(str, "a str")
+_strings = _list_of(_str)
+_bytes = _instance(bytes, "bytes")
+_kind = _instance(int, "a kvnode.base.codes.Kind")
+
+CHECKS: dict[str, Check] = {
+    "bool": _bool,
+    "bool | Literal[0, 1]": lambda value: bool(value) if value in (0, 1) else _bool(value),
+    "int": integer,
+    "Unsigned": partial(integer, least=0, most=(1 << 64) - 1),
+    "float": _seconds,
+    "float | Literal[-1]": lambda value: value if value == -1 else _seconds(value),
+    "str": _str,
+    "bytes": _bytes,
+    "Data": as_bytes,
+    "Kind": _kind,
+    "SupportsInt": lease_id,
+    "Guard": _offering("condition", "a lock or a leadership"),
+    "Pending[bytes]": _offering("_outcome", "a result of submit()"),
+    "Credentials": _credentials,
+    "Condition": _instance(Condition, 'a condition, such as kvnode.version("a") == 0'),
+    "Sequence[Operation]": _list_of(_instance(Operation, 'an operation, such as kvnode.get("a")')),
+    "Sequence[str]": _strings,
+    "Iterable[bytes]": _list_of(_bytes),
+    "Iterable[tuple[Data, Data]]": _list_of(_pair),
+    "str | Sequence[str]": lambda value: value if isinstance(value, str) else _strings(value),
+    "str | Token": lambda value: value if callable(value) else _str(value),
+}
+
+
+def _check_for(annotation: str) -> Check:
+    if annotation.endswith(" | None"):
+        check = _check_for(annotation.removesuffix(" | None"))
+        return lambda value: None if value is None else check(value)
+    if annotation.startswith("Callable"):
+        return _function if "Awaitable" in annotation else _plain_function
+    return CHECKS[annotation]
+
+
+def argument_checker(function: Any) -> Callable[[tuple[Any, ...], dict[str, Any]], list[Any]]:
+    """Returns `check(args, kwargs)`, which returns the new args and updates kwargs in place."""
+    code = function.__code__
+    checks = {name: _check_for(annotation)
+              for name, annotation in function.__annotations__.items() if name != "return"}
+    count = code.co_argcount
+    positional = code.co_varnames[:count]
+    rest = code.co_varnames[count + code.co_kwonlyargcount] if code.co_flags & CO_VARARGS else ""
+
+    @lru_cache
+    def steps(given: int) -> list[tuple[int, str, Check]]:
+        # Python itself reports unknown and surplus arguments.
+        names = [*positional, *[rest] * given][:given]
+        return [(index, name, checks[name]) for index, name in enumerate(names) if name in checks]
+
+    def check(args: tuple[Any, ...], kwargs: dict[str, Any]) -> list[Any]:
+        checked = [*args]
+        try:
+            for index, name, check_one in steps(len(args)):  # noqa: B007
+                checked[index] = check_one(args[index])
+            for name in kwargs:
+                if name in checks:
+                    kwargs[name] = checks[name](kwargs[name])
+        except (WrongTypeError, OutOfRangeError) as error:
+            # Other errors come from the caller's iterator or signal handler, and pass unchanged.
+            kind = TypeError if isinstance(error, TypeError) else ValueError
+            raise kind(f"{function.__name__}() argument '{name}' {error}") from None
+        return checked
+
+    return check
+
+
+def public(target: T) -> T:
+    """Decorates a function, or each public method of a class. See the module's docstring."""
+    if isinstance(target, type):
+        for name, method in list(vars(target).items()):
+            if isinstance(method, FunctionType) and not (
+                name.startswith("_") or hasattr(method, "__wrapped__")
+            ):
+                setattr(target, name, public(method))
+        return target
+    function: Any = target
+    function.__doc__ = complete_help(function.__doc__ or "", function.__annotations__)
+    check = argument_checker(function)
+
+    def call(*args: Any, **kwargs: Any) -> Any:
+        return function(*check(args, kwargs), **kwargs)
+
+    async def call_async(*args: Any, **kwargs: Any) -> Any:
+        return await function(*check(args, kwargs), **kwargs)
+
+    wrapper: Any = wraps(function)(call_async if iscoroutinefunction(function) else call)
+    return wrapper  # type: ignore[no-any-return]

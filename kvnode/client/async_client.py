@@ -1,0 +1,263 @@
+"""`AsyncClient`: the client for programs with asyncio. The blocking `Client` runs it too.
+
+    async with AsyncClient("http://127.0.0.1:2379") as client:
+        await client.put("greeting", "hello")
+
+Watches, mirrors, leases, locks, transactions and each protocol are imported on first use, so that a
+command that reads one key starts quickly.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import warnings
+import weakref
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from kvnode.client.arguments import public
+from kvnode.client.credentials import Credentials, Login, Token
+from kvnode.client.endpoints import parse_endpoints
+from kvnode.client.link import Link
+from kvnode.client.messages import Data, key_range
+from kvnode.client.operations import Operations
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Sequence
+    from typing import Any, Self, TypeVar
+
+    from kvnode.client.lease import AsyncLease
+    from kvnode.client.lock import AsyncElection, AsyncLock
+    from kvnode.client.mirror import AsyncMirror
+    from kvnode.client.transaction import AsyncTransaction
+    from kvnode.client.watch import AsyncWatch, WatchStream
+
+    T = TypeVar("T")
+
+TIMEOUT_SECONDS = 5.0
+
+_inherited_links: list[Link] = []
+"""The parent's links in a forked child. Collecting them would run their cleanup on its sockets."""
+
+
+@public
+class AsyncClient(Operations):
+    """A client for programs with asyncio. Use it from one event loop at a time."""
+
+    @public
+    def __init__(
+        self, endpoints: str | Sequence[str], timeout: float | None = TIMEOUT_SECONDS, *,
+        user: str = "", password: str = "", token: str | Token = "",
+        credentials: Credentials | None = None, session: bool = True, name: str = "python",
+    ) -> None:
+        """Creates a client. It connects on the first call.
+
+        endpoints: the URLs of all members, as a list or separated by commas. The client uses the
+            first member that responds, and the next one after a failure. "http://HOST:2379" and
+            "https://..." use etcd's API, on kvnode or on etcd 3.5 or newer. "tcp://HOST:2382" uses
+            kvnode's native protocol, which adds batches and executes writes exactly once.
+        timeout: how many seconds a call may take, including retries. None means no limit.
+        user: the user to log in as, if authentication is enabled.
+        password: that user's password.
+        token: instead of a login, a token or a function that returns a new one when needed. An
+            AsyncClient also accepts a coroutine function.
+        credentials: certificates or keys, if the endpoints require them.
+        session: for tcp:// only. False sends each write at most once, as over http://.
+        name: for tcp:// only. The name of this client in the node's log.
+
+        Errors: CallerError if an endpoint or a CURVE key is not usable.
+        """
+        self.endpoints = parse_endpoints(endpoints)
+        self.timeout = timeout
+        self._login = Login(user, password, token)
+        self._credentials = credentials or Credentials()
+        if self.endpoints[0].scheme == "tcp":
+            self._credentials.curve_keys()      # reports a bad key early
+        self._session = session
+        self._name = name
+        self._own_link: Link | None = None
+        self._finalizer: Any = None
+        self._watch_stream: WatchStream | None = None
+
+    def __repr__(self) -> str:
+        return f"<kvnode.AsyncClient {','.join(one.url for one in self.endpoints)}>"
+
+    @property
+    def endpoint(self) -> str:
+        """The URL of the connected endpoint, or "" if there is none."""
+        link = self._own_link
+        return "" if link is None or link.inherited else link.endpoint
+
+    @property
+    def _link(self) -> Link:    # type: ignore[override]
+        """The link for the running loop in this process."""
+        link = self._own_link
+        if link is None or link.loop is not asyncio.get_running_loop() or link.inherited:
+            if link is not None:
+                self._finalizer.detach()
+                _discard(link)
+            link = self._own_link = self._create_link()
+            self._finalizer = weakref.finalize(self, _discard_forgotten, link, repr(self))
+            self._finalizer.atexit = False
+        return link
+
+    @property
+    def _watches(self) -> WatchStream:
+        """The stream that all watches of this client share."""
+        from kvnode.client.watch import WatchStream
+
+        if self._watch_stream is None or self._watch_stream.link is not self._link:
+            self._watch_stream = WatchStream(self._link, self.timeout)
+        return self._watch_stream
+
+    def _create_link(self) -> Link:
+        if self.endpoints[0].scheme == "tcp":
+            from kvnode.client.nativelink import NativeLink
+
+            return NativeLink(
+                self.endpoints, self._credentials, self._login, session=self._session,
+                name=self._name)
+        from kvnode.client.grpclink import GrpcLink
+
+        return GrpcLink(self.endpoints, self._credentials, self._login)
+
+    async def close(self) -> None:
+        """Closes the connections, and ends all open calls, watches and mirrors. Idempotent.
+
+        Leases and locks that are still open are no longer renewed, so they expire.
+
+        Errors: none. Later calls raise CallerError.
+        """
+        link = self._link
+        self._finalizer.detach()
+        link.close()
+        await asyncio.gather(*link.tasks, return_exceptions=True)
+        await asyncio.sleep(0)      # a transport closes its socket in the next turn
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+    def watch(
+        self, key: Data, range_end: Data = b"", *, prefix: bool = False, start_revision: int = 0,
+        puts: bool = True, deletes: bool = True, prev_kv: bool = False,
+        timeout: float | None = None,
+    ) -> AsyncWatch:
+        """Returns an iterator over the changes of a key or a range.
+
+        Each event is delivered once, even if connections break. An AsyncClient's watch starts when
+        it is awaited, entered or first read.
+
+        start_revision: the revision of the first event. 0 means from now on.
+        puts: False leaves out the events of puts.
+        deletes: False leaves out the events of deletions.
+        timeout: how many seconds each read waits for an event. None waits without a limit.
+
+        Errors: UnavailableError if no member responds at the start. RequestError if the server
+        refuses. A read raises CompactedError if the history that it needs is gone, and TimeoutError
+        if no event arrives in time. After a TimeoutError, the next read continues without a gap.
+        """
+        from kvnode.client.watch import AsyncWatch
+
+        key, range_end = key_range(key, range_end, prefix)
+        return AsyncWatch(
+            self._watches, key, range_end, start_revision, puts, deletes, prev_kv, timeout
+        )._owned_by(self)
+
+    def mirror(self, prefix: Data = b"") -> AsyncMirror:
+        """Returns a mapping of keys to values that follows the changes in the store.
+
+        Open an AsyncClient's mirror with `await` or `async with`.
+
+        prefix: the mirror holds the keys that start with these bytes or this str.
+        """
+        from kvnode.client.mirror import AsyncMirror
+
+        return AsyncMirror(self._watches, prefix)._owned_by(self)
+
+    def lease(
+        self, ttl: int = 60, *, id: int = 0, on_lost: Callable[[AsyncLease], object] | None = None
+    ) -> AsyncLease:
+        """Returns a lease that is kept alive until it is closed.
+
+        Open an AsyncClient's lease with `await` or `async with`.
+
+        ttl: how many seconds a new lease lasts without a renewal.
+        id: the ID of an existing lease to keep alive. 0 grants a new lease.
+        on_lost: called with the lease when it may have expired (`alive` is False), and again when
+            it certainly has (`lost` is True).
+        """
+        from kvnode.client.lease import AsyncLease
+
+        return AsyncLease(self._link, ttl, id, on_lost, self.timeout)._owned_by(self)
+
+    def lock(
+        self, name: Data, *, ttl: int = 10, on_lost: Callable[[AsyncLock], object] | None = None
+    ) -> AsyncLock:
+        """Returns a lock that is compatible with Go's clientv3 and `etcdctl lock`.
+
+        Acquire it with `with` (`async with` for an AsyncClient) or with `acquire`. Writes with
+        `guard=lock` are executed only while it is held.
+
+        name: the lock's name, as bytes or str. Its keys start with NAME/.
+        ttl: the lock is freed this many seconds after its holder dies.
+        on_lost: called with the lock when it may no longer be held.
+
+        Errors: TypeError or ValueError for a bad argument.
+        """
+        from kvnode.client.lock import AsyncLock
+
+        return AsyncLock(self._watches, name, ttl, on_lost)._owned_by(self)
+
+    def election(self, name: Data, *, ttl: int = 10) -> AsyncElection:
+        """Returns an election that is compatible with Go's clientv3 and `etcdctl elect`.
+
+        name: the election's name, as bytes or str. Its keys start with NAME/.
+        ttl: a leader is replaced this many seconds after it dies.
+
+        Errors: TypeError or ValueError for a bad argument.
+        """
+        from kvnode.client.lock import AsyncElection
+
+        return AsyncElection(self._watches, name, ttl)._owned_by(self)
+
+    async def transaction(self, function: Callable[[AsyncTransaction], Awaitable[T]]) -> T:
+        """Runs a function whose reads and writes are one atomic step, and returns its result.
+
+        function: it gets an object with `get`, `put` and `delete`. It runs again if another client
+            changes a key that it has read. If it raises, nothing is written. An AsyncClient needs
+            a coroutine function.
+        """
+        from kvnode.client.transaction import Conflict
+
+        while True:
+            transaction = self._new_transaction()
+            with suppress(Conflict):
+                result = await function(transaction)
+                await transaction._commit()
+                return result
+
+    def _new_transaction(self) -> AsyncTransaction:
+        from kvnode.client.transaction import AsyncTransaction
+
+        return AsyncTransaction(self._link, self.timeout)._owned_by(self)
+
+
+def _discard(link: Link) -> None:
+    """Lets go of a link from any thread."""
+    if link.inherited:
+        _inherited_links.append(link)
+    elif link.loop.is_closed():
+        with suppress(RuntimeError):    # asyncio then closes the transport when it is collected
+            link.close()
+    else:
+        link.call_from_any_thread(link.close)
+
+
+def _discard_forgotten(link: Link, name: str) -> None:
+    _discard(link)
+    if not link.inherited:
+        warnings.warn(
+            f"unclosed {name}: await close() or use `async with`", ResourceWarning, stacklevel=3)

@@ -1,0 +1,65 @@
+"""Helpers for the futures of calls, which their callers may cancel at any time."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from typing import Any
+
+
+class Deadlines:
+    """Completes futures with a fixed result if they are still pending at their deadlines.
+
+    The deadlines of calls mostly arrive in order, so they share one timer. A timer for each call
+    would cost a fifth of the client's work for that call.
+    """
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, result: Any) -> None:
+        self._loop = loop
+        self._result = result
+        self._queue: deque[tuple[float, Any]] = deque()
+        self._timer_at: float | None = None
+
+    def add(self, deadline: float, future: Any) -> None:
+        """Adds a future. `deadline` is on the loop's clock."""
+        queue = self._queue
+        while queue and queue[0][1].done():
+            queue.popleft()
+        if self._timer_at is None:
+            self._set_timer(deadline)
+        elif deadline < (queue[-1][0] if queue else self._timer_at):
+            # The shared timer would fire too late for this deadline.
+            timer = self._loop.call_at(deadline, resolve, future, self._result)
+            future.add_done_callback(lambda _: timer.cancel())
+            return
+        queue.append((deadline, future))
+
+    def _set_timer(self, when: float) -> None:
+        self._timer_at = when
+        self._loop.call_at(when, self._expire)
+
+    def _expire(self) -> None:
+        self._timer_at = None
+        now, queue = self._loop.time(), self._queue
+        while queue and (queue[0][0] <= now or queue[0][1].done()):
+            resolve(queue.popleft()[1], self._result)
+        if queue:
+            self._set_timer(queue[0][0])
+
+
+def resolve(future: Any, result: Any = None) -> None:
+    """Completes a future with a result, unless it is already done."""
+    if not future.done():
+        future.set_result(result)
+
+
+def reject(future: Any, error: Exception) -> None:
+    """Completes a future with an error, unless it is already done."""
+    if not future.done():
+        future.set_exception(error)
+
+
+async def wait_next(event: asyncio.Event) -> None:
+    """Waits for the next call of `event.set`, even if the event is set now."""
+    event.clear()
+    await event.wait()
