@@ -1,6 +1,7 @@
 """Builds kvnode's Cython extensions.
 
 KVNODE_EXT=crc32c,logrec   builds only these modules (named without their package)
+KVNODE_CLIENT_ONLY=1       builds only what clients need, as on every system but Linux
 KVNODE_SANITIZE=1          AddressSanitizer and UndefinedBehaviorSanitizer
 KVNODE_COVERAGE=1          line tracing
 """
@@ -16,7 +17,14 @@ from setuptools import Extension, setup
 SANITIZE = os.environ.get("KVNODE_SANITIZE") == "1"
 COVERAGE = os.environ.get("KVNODE_COVERAGE") == "1"
 ONLY = set(filter(None, os.environ.get("KVNODE_EXT", "").split(",")))
+CLIENT_ONLY = sys.platform != "linux" or os.environ.get("KVNODE_CLIENT_ONLY") == "1"
 
+CLIENT_SOURCES = [
+    "kvnode/_core/client/forks.pyx",
+    "kvnode/_core/client/grpccalls.pyx",
+    "kvnode/_core/codec/messages.pyx",
+    "kvnode/_core/codec/results.pyx",
+]
 LIBRARIES = {
     "grpccalls": ["nghttp2"],
     "h2": ["nghttp2"],
@@ -36,7 +44,9 @@ if SANITIZE:
     links = ["-fsanitize=address,undefined"]
 
 sources = glob.glob("kvnode/**/*.pyx", recursive=True)
-if "--inplace" in sys.argv:
+if CLIENT_ONLY:
+    sources = CLIENT_SOURCES
+elif "--inplace" in sys.argv:
     sources += glob.glob("tests/ext/*.pyx")    # test extensions are never installed
 
 extensions = []

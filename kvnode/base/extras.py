@@ -19,3 +19,11 @@ def need(extra: str, package: str, what: str) -> None:
     """Raises MissingExtraError unless `package`, which belongs to `extra`, is installed."""
     if find_spec(package) is None:
         raise MissingExtraError(f"{what} needs extra packages: pip install 'kvnode[{extra}]'")
+
+
+def need_node_extensions() -> None:
+    """Raises MissingExtraError if this is a build for clients only (see setup.py)."""
+    if find_spec("kvnode._core.storage.lmdbstore") is None:
+        raise MissingExtraError(
+            "this installation has only the client: a node, and the commands that read its files, "
+            "run only on Linux")

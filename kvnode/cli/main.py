@@ -85,7 +85,14 @@ def load(name: str) -> Command | dict[str, Command]:
 def run(arguments: Sequence[str]) -> int:
     """Runs a command line and returns the exit status. A user's mistake prints no traceback."""
     try:
-        status = _run(list(arguments))
+        try:
+            status = _run(list(arguments))
+        except ImportError as error:
+            if (error.name or "").startswith("kvnode._core"):
+                from kvnode.base.extras import need_node_extensions
+
+                need_node_extensions()
+            raise
         sys.stdout.flush()
         return status
     except Fault as error:
