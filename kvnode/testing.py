@@ -1,0 +1,114 @@
+"""A pytest plugin that gives an application's tests a node of their own.
+
+    def test_greeting(kvnode_client):
+        kvnode_client.put("greeting", "hello")
+
+pytest loads it when kvnode is installed. Starting a node needs Linux and `kvnode[server]`.
+"""
+
+from __future__ import annotations
+
+import socket
+import subprocess
+import sys
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from os import getpid
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import NamedTuple
+
+import pytest
+
+import kvnode
+
+START_SECONDS = 60.0
+STOP_SECONDS = 20.0
+STARTS_MAX = 3
+"""Another program may take a free port before the node binds it."""
+
+
+class Node(NamedTuple):
+    """The endpoints of a running node: `url` serves etcd's API, and `native_url` is tcp://."""
+
+    url: str
+    native_url: str
+
+
+@pytest.fixture
+def kvnode_node() -> Iterator[Node]:
+    """An empty kvnode node for one test. Its endpoints are `url` and `native_url`."""
+    with temporary_node() as node:
+        yield node
+
+
+@pytest.fixture
+def kvnode_client(kvnode_node: Node) -> Iterator[kvnode.Client]:
+    """A `kvnode.Client` that is connected to `kvnode_node`, over tcp://."""
+    with kvnode.connect(kvnode_node.native_url) as client:
+        client.status()
+        yield client
+
+
+@contextmanager
+def temporary_node(*flags: str) -> Iterator[Node]:
+    """Runs a node on free loopback ports, and removes it with its data at the end of the block.
+
+    The node ignores KVNODE_* and ETCD_* variables, and never outlives the calling thread.
+
+    flags: more flags of `kvnode serve`.
+
+    Errors: RuntimeError, with the node's log, if it does not start.
+    """
+    for _ in range(STARTS_MAX):
+        with TemporaryDirectory(prefix="kvnode-") as folder:
+            log = Path(folder, "log")
+            client, native, peer = _free_addresses(3)
+            node = Node(f"http://{client}", f"tcp://{native}")
+            with _process(
+                log, "--data-dir", f"{folder}/data", "--wal-segment-bytes", "4MiB",
+                "--listen-client-urls", node.url, "--advertise-client-urls", node.url,
+                "--listen-zmq-urls", node.native_url, "--listen-peer-urls", f"http://{peer}",
+                "--initial-advertise-peer-urls", f"http://{peer}", *flags,
+                "--log-level", "info",
+            ) as process:
+                if _wait_ready(process, log):
+                    yield node
+                    return
+            said = log.read_text(errors="replace")
+        if "in use" not in said:
+            break
+    raise RuntimeError(f"the kvnode node did not start:\n{said}")
+
+
+def _free_addresses(count: int) -> list[str]:
+    with ExitStack() as stack:
+        held = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)]
+        return [f"127.0.0.1:{one.getsockname()[1]}" for one in held]
+
+
+@contextmanager
+def _process(log: Path, *flags: str) -> Iterator[subprocess.Popen[bytes]]:
+    with log.open("wb") as output:
+        process = subprocess.Popen(
+            [sys.executable, "-P", "-m", "kvnode.server.dev", str(getpid()), *flags],
+            stdin=subprocess.DEVNULL, stdout=output, stderr=output, start_new_session=True)
+    try:
+        yield process
+    finally:
+        process.terminate()
+        try:
+            process.wait(STOP_SECONDS)
+        finally:
+            process.kill()
+
+
+def _wait_ready(process: subprocess.Popen[bytes], log: Path) -> bool:
+    """Reads the log, because a response could come from another program that took the port."""
+    deadline = time.monotonic() + START_SECONDS
+    while process.poll() is None and time.monotonic() < deadline:
+        if b"ready to serve client requests" in log.read_bytes():
+            return True
+        time.sleep(0.01)
+    return False
