@@ -23,7 +23,8 @@ Node.quick = True
 # A background job inherits an ignored SIGINT, and would pass that on to the commands under test.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 
-PROCESSES = {"cluster": "clusters", "node": "nodes", "faults": "faults"}   # folder: unit of work
+PROCESSES = {      # folder: unit of work
+    "cluster": "clusters", "node": "nodes", "faults": "faults", "python_client": "faults"}
 HEAVY = frozenset({"tests/unit/test_lint.py", "tests/sim/test_simulation.py"})
 BUILDS_ETCD = "tests/differential/test_differential.py"   # unless it is already built
 NICE = 10

@@ -1,0 +1,124 @@
+"""Locks, watches, futures and callbacks behave as their names promise."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import queue
+import socket
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+import pytest
+import uvloop
+
+from kvnode import AsyncClient, CallerError, Client, KvnodeError, UnavailableError
+from kvnode.base.codes import Kind
+from tests.support.styles import STYLES, run
+
+
+@pytest.mark.parametrize("style", STYLES)
+def test_a_lock_has_the_contract_of_threading_lock(url: str, style: str) -> None:
+    async def case(client: Any) -> None:
+        lock, other = client.lock("contract"), client.lock("contract")
+        for options in ({}, {"timeout": 60}, {"timeout": -1}, {"timeout": 0}, {"blocking": False}):
+            assert await lock.acquire(**options) is True
+            assert lock.locked() and not other.locked()
+            for contender in (lock, other):
+                assert await contender.acquire(False) is False
+                assert await contender.acquire(timeout=0.01) is False
+            assert (await client.range("contract/", prefix=True)).count == 1
+            await lock.release()
+            assert not lock.locked()
+        with pytest.raises(RuntimeError):
+            await lock.release()
+
+    run(case, style, url, timeout=60)
+
+
+@pytest.mark.parametrize("style", STYLES)
+def test_reading_continues_after_a_timeout(url: str, style: str) -> None:
+    async def case(client: Any) -> None:
+        async with client.watch("t", timeout=0.01) as watch, client.mirror("t") as mirror:
+            for read in (anext(watch), watch.take(), watch.take(0), anext(mirror.changes(0.01))):
+                with pytest.raises(TimeoutError, match="no event arrived"):
+                    await read
+            written = await client.put("t", "1")
+            assert [one.kv.mod_revision for one in await watch.take(60)] == [written.revision]
+
+    run(case, style, url, timeout=60)
+
+
+def test_on_lost_may_call_the_client(client: Client) -> None:
+    seen: queue.Queue[Any] = queue.Queue()
+    with client.lease(2, on_lost=lambda lost: seen.put((lost, client.get("a")))) as lease:
+        client.revoke(lease)
+        assert seen.get(timeout=60) == (lease, None)
+
+
+def test_a_mirror_keeps_its_client_open(url: str, client: Client) -> None:
+    changes = Client(url, timeout=60).mirror().changes()
+    gc.collect()
+    client.put("a", "1")
+    assert next(changes).kv.value == b"1"
+    with pytest.warns(ResourceWarning, match="unclosed <kvnode.Client"):
+        del changes
+
+
+def test_threads_share_one_background_thread(url: str) -> None:
+    def started() -> list[threading.Thread]:
+        return [one for one in set(threading.enumerate()) - before if "kvnode" in one.name]
+
+    before = set(threading.enumerate())
+    with Client(url, timeout=60) as client, ThreadPoolExecutor(8) as pool:
+        assert len({one.revision for one in pool.map(client.put, "abcdefgh")}) == 8
+        assert len(started()) == 1
+    assert not started()
+
+
+def test_a_futures_callback_cannot_block_the_loop(
+    client: Client, caplog: pytest.LogCaptureFixture
+) -> None:
+    pending = client.submit(Kind.STATUS, b"")
+    pending.add_done_callback(lambda _: client.get("a"))
+    client.drain()
+    assert pending.result() and pending.exception() is None
+    assert "would wait for ever" in caplog.text
+
+
+@pytest.mark.parametrize("scheme", ["http", "tcp"])
+def test_closing_ends_calls_that_wait_for_a_member(scheme: str) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as silent, ThreadPoolExecutor() as pool:
+        client = Client(f"{scheme}://127.0.0.1:{silent.getsockname()[1]}", timeout=None)
+        calls = [pool.submit(client.get, "a"), pool.submit(client.lock("a").acquire),
+                 pool.submit(next, client.watch("a", start_revision=1)),
+                 pool.submit(next, client.snapshot())]
+        with silent.accept()[0]:
+            client.close()
+        assert all(isinstance(call.exception(), KvnodeError) for call in calls)
+    with pytest.raises(CallerError, match="closed"):
+        client.get("a")
+
+
+def test_each_address_of_a_name_is_tried(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    found = [(0, 0, 0, "", (host, 0)) for host in ("::1", "127.0.0.2", "127.0.0.1")]
+    monkeypatch.setattr(socket, "getaddrinfo", lambda *args, **options: found)
+    with Client(url.replace("127.0.0.1", "member"), timeout=60) as client:
+        assert client.status().leader
+
+
+def test_the_wrong_port_is_reported(url: str) -> None:
+    swapped = url.replace("tcp:", "http:") if "tcp:" in url else url.replace("http:", "tcp:")
+    with Client(swapped, timeout=0.2) as client, pytest.raises(UnavailableError):
+        client.get("a")
+
+
+def test_an_async_client_moves_between_loops(url: str) -> None:
+    async def use() -> None:
+        async with client, client.lock("loops") as lock:
+            await client.put("a", "1", guard=lock)
+
+    client = AsyncClient(url, timeout=60)
+    asyncio.run(use())
+    uvloop.run(use())
