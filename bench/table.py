@@ -8,13 +8,15 @@
 from __future__ import annotations
 
 import argparse
+from pathlib import Path
+from tempfile import TemporaryDirectory
 
 from bench import (
     bulk,
     cluster,
     common,
     grpcport,
-    pythons,
+    python_clients,
     restart,
     secure,
     single,
@@ -22,10 +24,21 @@ from bench import (
     tails,
 )
 
+
+def python_rows(args: argparse.Namespace) -> list[common.Row]:
+    """Measures the Python clients."""
+    with TemporaryDirectory(dir=args.dir) as folder:
+        options = argparse.Namespace(folder=Path(folder), rounds=args.rounds, seconds=args.seconds)
+        return [
+            common.Row(row["name"], row["unit"], row["goal"], row["goal"], row["higher"], *(
+                [common.Sample(value) for value in row[side]] for side in ("baseline", "kvnode")))
+            for row in python_clients.rows(options)]
+
+
 BENCHMARKS = {"bulk": bulk.rows, "single": single.rows, "restart": restart.rows,
              "tails": tails.rows, "grpc": grpcport.rows, "large": grpcport.large_rows,
              "secure": secure.rows, "cluster": cluster.rows,
-             "pythons": pythons.rows, "snapshots": snapshots.rows}
+             "python_clients": python_rows, "snapshots": snapshots.rows}
 
 
 def main() -> None:
