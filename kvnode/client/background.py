@@ -106,7 +106,7 @@ class LoopThread:
         with ExitStack() as pipe:
             try:
                 reader, writer = os.pipe()
-                pipe.callback(os.close, reader)
+                pipe.enter_context(open(reader, "rb"))      # gevent would postpone an os.close
                 os.set_blocking(writer, False)
                 self._writer = pipe.enter_context(open(writer, "wb", buffering=0))
                 self.wake()
