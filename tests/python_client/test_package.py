@@ -53,6 +53,7 @@ def test_each_test_of_an_application_gets_an_empty_node(tmp_path: Path) -> None:
     assert not list(tmp_path.glob("kvnode-*"))
 
 
+@pytest.mark.slow(seconds=10)
 def test_a_node_that_does_not_start_says_why() -> None:
     with pytest.raises(RuntimeError, match="no-such"), testing.temporary_node("--no-such-flag"):
         pass
@@ -68,6 +69,7 @@ def test_a_port_that_was_taken_is_replaced(monkeypatch: pytest.MonkeyPatch) -> N
             assert node.url == f"http://{free[0]}"
 
 
+@pytest.mark.slow(seconds=10)
 def test_the_example_runs(node: Node, tmp_path: Path) -> None:
     assert output(tmp_path, sys.executable, EXAMPLE, node.endpoint) == (
         "instances: 1\nrun 1\nPUT /service/result = hello\n")

@@ -34,7 +34,8 @@ def run(url: str, program: str) -> str:
     return done.stdout
 
 
-@pytest.mark.parametrize("fork", ["os.fork", "ctypes.PyDLL(None).fork"])
+@pytest.mark.parametrize("fork", [
+    "ctypes.PyDLL(None).fork", pytest.param("os.fork", marks=pytest.mark.slow(seconds=10))])
 def test_children_get_their_own_responses(url: str, fork: str) -> None:
     run(url, f"""
         import ctypes
@@ -66,6 +67,7 @@ def test_children_get_their_own_responses(url: str, fork: str) -> None:
     """)
 
 
+@pytest.mark.slow(seconds=10)
 def test_a_pool_returns_errors_and_results(url: str) -> None:
     assert run(url, """
         import multiprocessing
@@ -148,6 +150,7 @@ def test_ctrl_c_takes_a_waiter_out_of_the_queue(url: str, client: Client) -> Non
     assert client.lock("jobs").acquire(blocking=False)
 
 
+@pytest.mark.slow(seconds=10)
 def test_signal_and_exit_handlers_may_use_the_client(url: str) -> None:
     assert run(url.replace("127.0.0.1", "localhost"), """
         import atexit
@@ -184,6 +187,7 @@ def test_forgotten_clients_warn_and_leak_nothing(url: str) -> None:
     """)
 
 
+@pytest.mark.slow(seconds=10)
 def test_an_async_client_that_outlives_its_loops_leaks_nothing(url: str) -> None:
     run(url, """
         before = len(os.listdir("/dev/fd"))
