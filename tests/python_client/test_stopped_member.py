@@ -14,7 +14,8 @@ from kvnode import Client
 from tests.support.cluster import Cluster, serving
 from tests.support.process import descendants
 
-TTL = 10
+TTL = 6
+"""Too short for pings to notice the stopped member."""
 
 
 @pytest.mark.slow(seconds=40)
