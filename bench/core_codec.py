@@ -61,7 +61,7 @@ def test_put_batch_of_1000_check(benchmark: Any) -> None:
 
 
 def test_put_batch_one_of_1000_check(benchmark: Any) -> None:
-    assert benchmark(codecprobe.check, Kind.PUT_BATCH_ONE, PUT_BATCH, times=1) == Code.OK
+    assert benchmark(codecprobe.check, Kind.PUBLISH, PUT_BATCH, times=1) == Code.OK
 
 
 def test_put_response_x1000(benchmark: Any) -> None:

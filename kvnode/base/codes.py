@@ -69,7 +69,7 @@ class Kind(IntEnum):
     COMPACT = 5, Request(
         _ETCD + "KV/Compact", Need.ROOT, "Compaction", writes=True, frees_space=True)
     PUT_BATCH = 6, Request("/kvnodepb/PutBatch", Need.KEYS, "Put", writes=True)
-    PUT_BATCH_ONE = 7, Request("/kvnodepb/PutBatch", Need.KEYS, "Put", writes=True)
+    PUBLISH = 7, Request("/kvnodepb.Publisher/Publish", Need.KEYS, "Txn", writes=True)
     TXN_BATCH = 8, Request("/kvnodepb/TxnBatch", Need.KEYS, "Txn", writes=True)
     SESSION_OPEN = 16, Request(frees_space=True)
     SESSION_CLOSE = 17, Request("/kvnodepb/SessionClose", Need.NOTHING, frees_space=True)
@@ -251,6 +251,7 @@ class Code(IntEnum):
     CANCELLED = 65, Grpc.CANCELLED, "context canceled"
     TOO_MUCH_WORK = 66, Grpc.INVALID_ARGUMENT, (
         "kvnode: request reads or writes too much data: split it")
+    CONFLICT = 67, Grpc.ABORTED, "kvnode: the compared keys have changed: compare again"
 
 
 STATUS = {code: code.status for code in Code}

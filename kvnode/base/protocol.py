@@ -144,7 +144,7 @@ HELLO_OK = (
     Part(9, "uint32", "max_txn_ops", "maximum operations in a transaction"),
     Part(10, "uint32", "heartbeat_ms", "see Heartbeats"),
     Part(11, "uint64", "leader", "member id of the leader that this member sees; 0: none"),
-    Part(12, "uint64", "max_batch_bytes", "largest body of kinds 6, 7 and 8"),
+    Part(12, "uint64", "max_batch_bytes", "largest body of kinds 6 and 8"),
     Part(13, "string", "token", "for the next HELLO, after a login with a password"),
 )
 
@@ -160,8 +160,8 @@ class Body(NamedTuple):
 BODIES: dict[Kind, Body] = {
     Kind.PUT_BATCH: Body("kvnodepb.PutBatch", "kvnodepb.BatchResponse",
                          "each put has its own revision"),
-    Kind.PUT_BATCH_ONE: Body("kvnodepb.PutBatch", "kvnodepb.BatchResponse",
-                             "one revision, unique keys"),
+    Kind.PUBLISH: Body("kvnodepb.PublishRequest", "kvnodepb.BatchResponse",
+                       "puts and deletes at one revision"),
     Kind.TXN_BATCH: Body("kvnodepb.TxnBatch", "kvnodepb.BatchResponse",
                          "each has its own revision"),
     Kind.SESSION_OPEN: Body("kvnodepb.SessionOpen"),

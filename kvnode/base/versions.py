@@ -28,6 +28,9 @@ FORMAT_OF_LONG_KEYS = 3
 FORMAT_OF_BOUNDS = 4
 """The first format that bounds the work of a request, and in which groups carry the quota."""
 
-FORMAT = 4
+FORMAT_OF_PUBLISH = 5
+"""The first format in which PUBLISH has deletes, guards and limits."""
+
+FORMAT = 5
 """The newest format of log entries, and of frames between members, that this kvnode reads. It reads
 all older ones, too. It writes the format that every member reads (`state/members`)."""

@@ -204,7 +204,7 @@ class Operations:
         pairs: (key, value) tuples, such as `mapping.items()`.
         one_revision: write all keys in one revision, or none of them. The keys must be unique.
         """
-        kind = Kind.PUT_BATCH_ONE if one_revision else Kind.PUT_BATCH
+        kind = Kind.PUBLISH if one_revision else Kind.PUT_BATCH
         return await self._request(kind, messages.put_batch(pairs), timeout)
 
     async def txn_batch(

@@ -384,7 +384,7 @@ class RolesResult(Response):
 RESULTS: dict[int, type[Response]] = {
     Kind.PUT: PutResult, Kind.RANGE: RangeResult, Kind.DELETE_RANGE: DeleteResult,
     Kind.TXN: TxnResult, Kind.COMPACT: CompactResult, Kind.PUT_BATCH: BatchResult,
-    Kind.PUT_BATCH_ONE: BatchResult, Kind.TXN_BATCH: BatchResult, Kind.WATCH: WatchResult,
+    Kind.PUBLISH: BatchResult, Kind.TXN_BATCH: BatchResult, Kind.WATCH: WatchResult,
     Kind.LEASE_GRANT: GrantResult, Kind.LEASE_REVOKE: RevokeResult,
     Kind.LEASE_KEEP_ALIVE: KeepAliveResult, Kind.LEASE_TIME_TO_LIVE: TimeToLiveResult,
     Kind.LEASE_LEASES: LeasesResult, Kind.MEMBER_ADD: MemberAddResult,

@@ -12,7 +12,7 @@ from kvnode._core.bytes.buf cimport (
 from kvnode._core.bytes.pbfield cimport Fields, fields_of, next_field
 from kvnode._core.bytes.slices cimport bytes_of, empty_buf, slice_of, take_bytes
 from kvnode._core.codec cimport envelope as env, leasepb, watchpb
-from kvnode._core.codec.checks cimport check_request, keys_of_format
+from kvnode._core.codec.checks cimport check_request, rules_of_format
 from kvnode._core.codec.etcdpb cimport *
 from kvnode._core.codec.watchpb cimport WatchHead
 from kvnode._core.shared.codes cimport *
@@ -40,7 +40,7 @@ def check(int kind, bytes body not None, int64_t max_txn_ops=128, Py_ssize_t tim
     """Returns the code of check_request. Benchmarks repeat it `times` times."""
     cdef Arena arena = Arena()
     cdef int code = CODE_OK
-    keys_of_format(env.ENV_FORMAT_FIRST)     # the limit is global, and other tests change it
+    rules_of_format(env.ENV_FORMAT_FIRST)     # the limit is global, and other tests change it
     for _ in range(times):
         kv_arena_reset(&arena.a)
         code = check_request(kind, body, len(body), max_txn_ops, &arena.a)
@@ -180,7 +180,7 @@ def decode(int kind, bytes body not None):
         code = decode_alarm(s.p, s.n, &alarm)
         return code, None if code else {"action": alarm.action, "memberID": alarm.member_id,
                                         "alarm": alarm.alarm}
-    if kind in (KIND_PUT_BATCH, KIND_PUT_BATCH_ONE, KIND_TXN_BATCH):
+    if kind in (KIND_PUT_BATCH, KIND_PUBLISH, KIND_TXN_BATCH):
         return decode_batch(KIND_TXN if kind == KIND_TXN_BATCH else KIND_PUT, body)
     code = leasepb.check_lease_request(kind, s.p, s.n)
     return code, None if code else lease_view(kind, parse_lease(kind, body))

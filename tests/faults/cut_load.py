@@ -239,7 +239,7 @@ class Writer:
             numbers = rng.sample(self.span, BATCH)
             pairs = [(b"s/%07d" % n, self.value(64)) for n in numbers]
             one = rng.random() < 0.5
-            kind = Kind.PUT_BATCH_ONE if one else Kind.PUT_BATCH
+            kind = Kind.PUBLISH if one else Kind.PUT_BATCH
             return kind, put_batch(pairs), list(pairs), one
         if chance < 0.45:
             first = rng.randrange(self.span.start, self.span.stop - SPAN)

@@ -133,7 +133,7 @@ class Writer(threading.Thread):
             group = len(self.batches)
             pairs = [(b"b/%d/%d/%d" % (self.number, group, i), b"v") for i in range(BATCH)]
             one = group % 2 == 0
-            kind = Kind.PUT_BATCH_ONE if one else Kind.PUT_BATCH
+            kind = Kind.PUBLISH if one else Kind.PUT_BATCH
             sent.append(client.submit(kind, put_batch(pairs)))
             self.batches.append((group, one, sent[-1]))
         client.drain()

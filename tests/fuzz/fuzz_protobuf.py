@@ -25,7 +25,7 @@ MESSAGES: dict[Kind, type[Message]] = {
     Kind.TXN: pb.TxnRequest,
     Kind.COMPACT: pb.CompactionRequest,
     Kind.PUT_BATCH: kvnodepb_pb2.PutBatch,
-    Kind.PUT_BATCH_ONE: kvnodepb_pb2.PutBatch,
+    Kind.PUBLISH: kvnodepb_pb2.PutBatch,
     Kind.TXN_BATCH: kvnodepb_pb2.TxnBatch,
     Kind.ALARM: pb.AlarmRequest,
     Kind.LEASE_GRANT: pb.LeaseGrantRequest,
@@ -52,7 +52,7 @@ def fields_of(message: Message) -> dict[str, Any]:
 def comparable(kind: Kind, message: Message, fields: Any) -> tuple[Any, Any]:
     """Returns our fields and protobuf's in the same form."""
     theirs = fields_of(message)
-    if kind in (Kind.PUT_BATCH, Kind.PUT_BATCH_ONE, Kind.TXN_BATCH):
+    if kind in (Kind.PUT_BATCH, Kind.PUBLISH, Kind.TXN_BATCH):
         return fields, theirs.get("puts", theirs.get("txns"))
     if kind == Kind.LEASE_REVOKE:
         # All messages that start with a lease ID share one decoder.

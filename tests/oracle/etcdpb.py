@@ -100,7 +100,7 @@ MESSAGE_OF_KIND = {
     Kind.TXN: "Txn",
     Kind.COMPACT: "Compact",
     Kind.PUT_BATCH: "PutBatch",
-    Kind.PUT_BATCH_ONE: "PutBatch",
+    Kind.PUBLISH: "PutBatch",
     Kind.TXN_BATCH: "TxnBatch",
     Kind.SESSION_OPEN: "Session",
     Kind.SESSION_CLOSE: "Session",
@@ -370,7 +370,7 @@ def check(kind: int, data: bytes, txn_ops_max: int = 128) -> Code:
         elif kind == Kind.TXN_BATCH:
             refuse_if(any(too_many_ops(txn, txn_ops_max) for txn in fields), Code.TOO_MANY_OPS)
             return Code.OK
-        elif kind == Kind.PUT_BATCH_ONE:
+        elif kind == Kind.PUBLISH:
             seen = set()
             for put in fields:
                 check_put(put)

@@ -174,13 +174,43 @@ class Compact:
 
 @dataclass(frozen=True)
 class PutBatch:
-    """One of the three batches: `kind` is PUT_BATCH, PUT_BATCH_ONE or TXN_BATCH."""
+    """A PUT_BATCH, a TXN_BATCH, or a PUBLISH from before FORMAT_OF_PUBLISH."""
 
     items: tuple[Put | Txn, ...]
     kind: Kind = Kind.PUT_BATCH
 
     def encode(self) -> bytes:
         return b"".join(sub(1, item.encode()) for item in self.items)
+
+
+@dataclass(frozen=True)
+class Guard:
+    key: bytes
+    end: bytes = b""
+    count: int = 0
+    allow_new: bool = False
+
+    def encode(self) -> bytes:
+        return raw(1, self.key) + raw(2, self.end) + num(3, self.count) + num(4, self.allow_new)
+
+
+@dataclass(frozen=True)
+class Publish:
+    puts: tuple[Put, ...] = ()
+    deletes: tuple[bytes, ...] = ()
+    revision: int = 0
+    guards: tuple[Guard, ...] = ()
+    excluded: tuple[bytes, ...] = ()    # with * between the parts
+    kind = Kind.PUBLISH
+
+    def encode(self) -> bytes:
+        return b"".join([
+            *(sub(1, put.encode()) for put in self.puts),
+            *(sub(2, key) for key in self.deletes),
+            num(3, self.revision),
+            *(sub(4, guard.encode()) for guard in self.guards),
+            *(sub(5, b"".join(sub(1, part) for part in p.split(b"*"))) for p in self.excluded),
+        ])
 
 
 @dataclass(frozen=True)
@@ -264,7 +294,8 @@ class Poison:
 
 
 Request = (
-    Put | Range | Delete | Txn | Compact | PutBatch | SessionOpen | SessionClose | Alarm | Poison
+    Put | Range | Delete | Txn | Compact | PutBatch
+    | Publish | SessionOpen | SessionClose | Alarm | Poison
     | LeaseGrant | LeaseRevoke | LeaseCheckpoint | UserChange
 )
 

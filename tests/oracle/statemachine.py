@@ -22,6 +22,7 @@ from tests.oracle.mvcc import (
     Mvcc,
     Refused,
 )
+from tests.oracle.publish import publish
 from tests.oracle.requests import (
     Alarm,
     Compact,
@@ -32,6 +33,7 @@ from tests.oracle.requests import (
     LeaseGrant,
     LeaseRevoke,
     Poison,
+    Publish,
     Put,
     PutBatch,
     Range,
@@ -174,8 +176,10 @@ class StateMachine:
             return mvcc.txn(request)
         if isinstance(request, Compact):
             return mvcc.compact(request.revision)
+        if isinstance(request, Publish):
+            return publish(mvcc, request)
         if isinstance(request, PutBatch):
-            one = request.kind == Kind.PUT_BATCH_ONE
+            one = request.kind == Kind.PUBLISH
             return mvcc.batch_one(request) if one else mvcc.batch(request)
         if isinstance(request, Alarm):
             return mvcc.alarm(request.action, request.member, request.alarm, request.kind)
@@ -251,7 +255,7 @@ class StateMachine:
         if kind == Kind.TXN:
             changed = txn_changes(Reader(outcome[read.at :]))
             return 0, kind, head + txn_body(read, [revision - changed, revision])
-        if kind in (Kind.PUT_BATCH, Kind.PUT_BATCH_ONE, Kind.TXN_BATCH):
+        if kind in (Kind.PUT_BATCH, Kind.PUBLISH, Kind.TXN_BATCH):
             first, applied, refused = read(), read(), read()
             body = head
             for _ in range(refused):

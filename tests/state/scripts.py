@@ -53,12 +53,12 @@ RESPONSES = {
     Kind.TXN: rpc_pb2.TxnResponse,
     Kind.ALARM: rpc_pb2.AlarmResponse,
     Kind.PUT_BATCH: kvnodepb_pb2.BatchResponse,
-    Kind.PUT_BATCH_ONE: kvnodepb_pb2.BatchResponse,
+    Kind.PUBLISH: kvnodepb_pb2.BatchResponse,
     Kind.TXN_BATCH: kvnodepb_pb2.BatchResponse,
 }
 COMPARE = re.compile(r"(\w+)\(([^,)]+)(?:,([^)]+))?\)(=|!=|<|>)(.*)")
 RESULTS = {"=": 0, ">": 1, "<": 2, "!=": 3}
-BATCHES = {"batch": Kind.PUT_BATCH, "one": Kind.PUT_BATCH_ONE, "txns": Kind.TXN_BATCH}
+BATCHES = {"batch": Kind.PUT_BATCH, "one": Kind.PUBLISH, "txns": Kind.TXN_BATCH}
 ALARMS = {"NOSPACE": 1, "CORRUPT": 2}
 STATES = ("", "repeated", "refused")
 

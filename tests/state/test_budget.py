@@ -23,21 +23,12 @@ from tests.oracle.requests import (
     Range,
     Request,
     Txn,
-    decode_results,
 )
-from tests.support.statemachine import LogMaker, Pair, encode_entry
+from tests.support.statemachine import LogMaker, Pair, run
 
 KEYS, WORK_MAX, LEASE = 6000, 5000, 7
 ALL_KEYS = Compare(b"a/", target=0, result=3, number=9, end=b"a0")
 MARK = Put(b"mark")
-
-
-def run(machine: Machine, request: Request, stored_max: int = 0,
-        format: int = FORMAT_OF_BOUNDS) -> tuple[int, bytes]:
-    group = Group([request], stored_max=stored_max)
-    ((_, data),) = machine.apply(encode_entry(machine.applied_index + 1, 1, [group], format))
-    code, _, body = decode_results(data)[0].results[0]
-    return code, body
 
 
 @pytest.fixture

@@ -24,7 +24,7 @@ from kvnode._core.storage.storetxn import (
     TREE_SESSIONS,
 )
 from kvnode.base.codes import Kind
-from kvnode.base.versions import FORMAT_OF_BOUNDS
+from kvnode.base.versions import FORMAT, FORMAT_OF_BOUNDS
 from tests.oracle.requests import (
     Alarm,
     Compact,
@@ -53,6 +53,15 @@ Entry = tuple[int, int, list[Group] | None]
 def encode_entry(index: int, term: int, groups: list[Group] | None, format: int = 1) -> bytes:
     data = b"\xff\xff" if groups is None else encode_batch(groups, format)
     return struct.pack("<QQII", index, term, 0, len(data)) + data
+
+
+def run(machine: Machine, request: Request, stored_max: int = 0,
+        format: int = FORMAT) -> tuple[int, bytes]:
+    """Applies one request, and returns its code and response."""
+    group = Group([request], stored_max=stored_max)
+    ((_, data),) = machine.apply(encode_entry(machine.applied_index + 1, 1, [group], format))
+    code, _, body = decode_results(data)[0].results[0]
+    return code, body
 
 
 class Pair:
@@ -301,7 +310,7 @@ class LogMaker:
         )
 
     def batch(self) -> PutBatch:
-        kind = self.random.choice([Kind.PUT_BATCH, Kind.PUT_BATCH_ONE, Kind.TXN_BATCH])
+        kind = self.random.choice([Kind.PUT_BATCH, Kind.PUBLISH, Kind.TXN_BATCH])
         make = self.txn if kind == Kind.TXN_BATCH else self.put
         return PutBatch(tuple(make() for _ in range(self.random.randint(0, 5))), kind)
 

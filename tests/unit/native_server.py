@@ -156,7 +156,7 @@ class Store:
                 raise Refused(Code.FUTURE_REV)
             self.compacted = revision
             response = rpc_pb2.CompactionResponse()
-        elif kind in (Kind.PUT_BATCH, Kind.PUT_BATCH_ONE, Kind.TXN_BATCH):
+        elif kind in (Kind.PUT_BATCH, Kind.PUBLISH, Kind.TXN_BATCH):
             response = self.batch(kind, body)
         elif kind == Kind.STATUS:
             response = rpc_pb2.StatusResponse(
@@ -210,7 +210,7 @@ class Store:
             items = kvnodepb_pb2.PutBatch.FromString(body).puts
         one = self.revision + 1
         for index, item in enumerate(items):
-            revision = one if kind == Kind.PUT_BATCH_ONE else self.revision + 1
+            revision = one if kind == Kind.PUBLISH else self.revision + 1
             try:
                 self.txn(item, revision) if kind == Kind.TXN_BATCH else self.put(item, revision)
             except Refused as refused:

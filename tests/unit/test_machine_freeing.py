@@ -51,7 +51,7 @@ def test_resumes_at_every_record(budget: int) -> None:
     pair = Pair(MemStore())
     for _ in range(60):
         keys = rng.sample(KEYS, 3)
-        pair.apply([[Group([PutBatch(tuple(Put(k, b"v") for k in keys), Kind.PUT_BATCH_ONE)])]])
+        pair.apply([[Group([PutBatch(tuple(Put(k, b"v") for k in keys), Kind.PUBLISH)])]])
         pair.apply([[Group([Delete(rng.choice(KEYS), rng.choice([b"", b"c", b"\0"]))])]])
         if rng.random() < 0.3:
             low, high = max(1, pair.model.mvcc.compacted), pair.model.mvcc.revision

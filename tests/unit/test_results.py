@@ -16,7 +16,7 @@ from kvnode.proto import kvnodepb_pb2, rpc_pb2
 from tests.support.randompb import damage, fill
 
 NATIVE = {
-    Kind.PUT_BATCH: kvnodepb_pb2.BatchResponse, Kind.PUT_BATCH_ONE: kvnodepb_pb2.BatchResponse,
+    Kind.PUT_BATCH: kvnodepb_pb2.BatchResponse, Kind.PUBLISH: kvnodepb_pb2.BatchResponse,
     Kind.TXN_BATCH: kvnodepb_pb2.BatchResponse, Kind.MEMBER_LIST: kvnodepb_pb2.MemberListResponse,
 }
 PAIRS = {

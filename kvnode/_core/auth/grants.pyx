@@ -33,6 +33,9 @@ from kvnode._core.codec.etcdpb cimport (
     decode_delete_range, decode_put, decode_range, decode_txn,
 )
 from kvnode._core.codec.leasepb cimport LeaseReq, decode_lease
+from kvnode._core.codec.publication cimport (
+    Guard, Publication, decode_publication, next_delete, next_guard, next_put,
+)
 from kvnode._core.codec.txncheck cimport keyset_add, new_keyset
 from kvnode._core.lease.leases cimport visit_lease_keys
 from kvnode._core.mvcc.records cimport REC_OK
@@ -285,6 +288,25 @@ cdef int check_batch(Check *c, int item_kind, kv_slice body) noexcept nogil:
     return code or decode_status(&f)
 
 
+cdef int check_publication(Check *c, kv_slice body) noexcept nogil:
+    """A conflict tells something about a key, so a conditional change also needs read access."""
+    cdef Publication p
+    cdef PutReq put
+    cdef Guard guard
+    cdef int code = decode_publication(body, &p)
+    if p.legacy:
+        return check_batch(c, KIND_PUT, body)
+    cdef DeleteReq delete = DeleteReq(NO_END, NO_END, p.revision != 0)
+    while code == CODE_OK and next_put(&p.puts, &put):
+        put.prev_kv |= p.revision != 0
+        code = check_put(c, &put)
+    while code == CODE_OK and next_delete(&p.deletes, &delete.key):
+        code = check_delete(c, &delete)
+    while code == CODE_OK and next_guard(&p.guards, &guard):
+        code = check_keys(c.rights, guard.key, guard.range_end, READ)
+    return code
+
+
 cdef int check_body(Check *c, int kind, kv_slice body) noexcept nogil:
     cdef RangeReq read
     cdef PutReq put
@@ -305,7 +327,9 @@ cdef int check_body(Check *c, int kind, kv_slice body) noexcept nogil:
         return decode_delete_range(body.p, body.n, &delete) or check_delete(c, &delete)
     if kind == KIND_LEASE_REVOKE:
         return decode_lease(body.p, body.n, &lease) or check_lease(c, lease.id, WRITE)
-    if kind in (KIND_PUT_BATCH, KIND_PUT_BATCH_ONE, KIND_TXN_BATCH):
+    if kind == KIND_PUBLISH:
+        return check_publication(c, body)
+    if kind in (KIND_PUT_BATCH, KIND_TXN_BATCH):
         return check_batch(c, KIND_TXN if kind == KIND_TXN_BATCH else KIND_PUT, body)
     return CODE_PERMISSION_DENIED
 

@@ -7,26 +7,27 @@ from libc.stdint cimport int64_t, uint8_t
 
 from kvnode._core.bytes.buf cimport kv_arena
 from kvnode._core.codec.etcdpb cimport DeleteReq, PutReq, RangeReq, TxnReq
+from kvnode._core.codec.publication cimport Publication
 
 # What a request could do, in any of its branches. A gateway schedules the request by it.
 ctypedef struct Shape:
-    size_t writes             # puts and deletes inside transactions
-    size_t scans              # compares, Ranges and deletes with a range_end
+    size_t writes             # puts and deletes inside transactions and publications
+    size_t scans              # compares, Ranges and deletes with a range_end; guards
     size_t serializable       # Ranges inside transactions that allow stale data
     size_t linearizable       # all other Ranges there, and nested transactions
 
-# Selects the key length limit of an entry format. All members must apply the same limit.
-cdef void keys_of_format(uint8_t format) noexcept nogil
+# Selects the rules of an entry format: the length of keys, and the fields of a publication.
+cdef void rules_of_format(uint8_t format) noexcept nogil
 
 cdef int check_put(const PutReq *r) noexcept nogil
 cdef int check_range(const RangeReq *r) noexcept nogil
 cdef int check_delete_range(const DeleteReq *r) noexcept nogil
 # max_ops is --max-txn-ops. The duplicate-key check allocates from the arena.
 cdef int check_txn(const TxnReq *r, int64_t max_ops, kv_arena *arena) noexcept nogil
+cdef int check_publication(const Publication *p, kv_arena *arena) noexcept nogil
 # Decodes and checks a body of any KIND_* that goes into the log or is a Range.
 # The items of PUT_BATCH and TXN_BATCH only have to decode, because the applier refuses them one by
-# one. In PUT_BATCH_ONE, an invalid put or a duplicate key refuses the whole batch. So does a
-# transaction with more than max_txn_ops. The arena is reset for each transaction of a batch.
+# one. But a transaction above max_txn_ops refuses its whole batch. Each one resets the arena.
 cdef int check_request(int kind, const uint8_t *p, size_t n, int64_t max_txn_ops,
                        kv_arena *arena) noexcept nogil
 # check_request for a gateway. It also limits the size of each transaction in a batch, and adds to

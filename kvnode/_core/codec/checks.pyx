@@ -4,7 +4,7 @@ Callers: the gateway and `state.requests`. Conditions that depend on the state, 
 lease exists, are checked by the state machine.
 """
 
-from kvnode._core.bytes.buf cimport kv_arena_reset, kv_slice
+from kvnode._core.bytes.buf cimport kv_arena_reset, kv_slice, kv_slice_cmp
 from kvnode._core.bytes.pbfield cimport Fields, decode_status, fields_of, next_repeated
 from kvnode._core.codec.etcdpb cimport (
     AlarmReq, CompactReq, OP_DELETE_RANGE, OP_PUT, OP_RANGE, OP_TXN, Op, SORT_BY_KEY,
@@ -12,20 +12,25 @@ from kvnode._core.codec.etcdpb cimport (
     decode_delete_range, decode_put, decode_range, decode_session, decode_txn,
 )
 from kvnode._core.codec.leasepb cimport check_lease_request
+from kvnode._core.codec.publication cimport (
+    Guard, Items, decode_publication, next_delete, next_guard, next_put, publications_of_format,
+)
 from kvnode._core.codec.txncheck cimport KeySet, check_intervals, keyset_add, new_keyset
 from kvnode._core.shared.codes cimport *
 
-from kvnode.base.limits import KEY_BYTES_MAX
+from kvnode.base.limits import KEY_BYTES_MAX, PUBLISH_CHANGES_MAX
 from kvnode.base.versions import FORMAT_OF_LONG_KEYS
 
+cdef size_t changes_max = PUBLISH_CHANGES_MAX
 cdef size_t short_key_max = KEY_BYTES_MAX
 cdef uint8_t long_keys = FORMAT_OF_LONG_KEYS
 cdef size_t key_bytes_max = short_key_max
 
 
-cdef void keys_of_format(uint8_t format) noexcept nogil:
+cdef void rules_of_format(uint8_t format) noexcept nogil:
     global key_bytes_max
     key_bytes_max = ~<size_t>0 if format >= long_keys else short_key_max
+    publications_of_format(format)
 
 
 cdef inline int check_keys(kv_slice key, kv_slice range_end) noexcept nogil:
@@ -145,23 +150,56 @@ cdef int check_txn_batch(const uint8_t *p, size_t n, int64_t max_ops, size_t max
     return decode_status(&f) or limit_code
 
 
-cdef int check_put_batch(int kind, const uint8_t *p, size_t n, kv_arena *arena) noexcept nogil:
-    """Decodes every item first, so that a malformed item takes precedence over an invalid put."""
+cdef int check_put_batch(const uint8_t *p, size_t n) noexcept nogil:
     cdef Fields f = fields_of(p, n)
     cdef PutReq put
-    cdef size_t count = 0
     cdef int code = CODE_OK
     while code == CODE_OK and next_repeated(&f, 1):
-        count += 1
         code = decode_put(f.data.p, f.data.n, &put)
-    code = code or decode_status(&f)
-    if code or kind != KIND_PUT_BATCH_ONE:
-        return code
-    cdef KeySet keys = new_keyset(arena, count)
-    f = fields_of(p, n)
-    while code == CODE_OK and next_repeated(&f, 1):
-        decode_put(f.data.p, f.data.n, &put)
+    return code or decode_status(&f)
+
+
+cdef int check_guards(Items guards) noexcept nogil:
+    """Ranges must be ascending, and must neither be empty nor overlap."""
+    cdef kv_slice end = kv_slice(NULL, 0)
+    cdef bint endless = False
+    cdef Guard guard
+    while next_guard(&guards, &guard):
+        if guard.key.n == 0:
+            return CODE_EMPTY_KEY
+        if guard.range_end.n == 0:
+            continue
+        if endless or kv_slice_cmp(guard.key, end) < 0:
+            return CODE_MALFORMED
+        end = guard.range_end
+        endless = end.n == 1 and end.p[0] == 0
+        if not endless and kv_slice_cmp(guard.key, end) >= 0:
+            return CODE_MALFORMED
+    return CODE_OK
+
+
+cdef int check_publication(const Publication *p, kv_arena *arena) noexcept nogil:
+    cdef Items puts = p.puts, deletes = p.deletes
+    cdef PutReq put
+    cdef kv_slice key
+    cdef int code = CODE_OK
+    if puts.count + deletes.count > changes_max and not p.legacy:
+        return CODE_TOO_MANY_OPS
+    if p.revision < 0 or (p.revision == 0 and p.guards.count):
+        return CODE_MALFORMED
+    cdef KeySet keys = new_keyset(arena, puts.count + deletes.count)
+    while code == CODE_OK and next_put(&puts, &put):
         code = check_put(&put) or keyset_add(&keys, put.key)
+    while code == CODE_OK and next_delete(&deletes, &key):
+        code = keyset_add(&keys, key) if key.n else CODE_EMPTY_KEY
+    return code or check_guards(p.guards)
+
+
+cdef int inspect_publication(kv_slice body, kv_arena *arena, Shape *shape) noexcept nogil:
+    cdef Publication p
+    cdef int code = decode_publication(body, &p) or check_publication(&p, arena)
+    shape.writes += p.puts.count + p.deletes.count
+    shape.scans += p.guards.count
     return code
 
 
@@ -196,8 +234,10 @@ cdef int inspect_request(int kind, const uint8_t *p, size_t n, int64_t max_txn_o
         return code
     if kind == KIND_TXN_BATCH:
         return check_txn_batch(p, n, max_txn_ops, max_txn_bytes, arena, shape)
-    if kind in (KIND_PUT_BATCH, KIND_PUT_BATCH_ONE):
-        return check_put_batch(kind, p, n, arena)
+    if kind == KIND_PUT_BATCH:
+        return check_put_batch(p, n)
+    if kind == KIND_PUBLISH:
+        return inspect_publication(kv_slice(p, n), arena, shape)
     if kind == KIND_COMPACT:
         return decode_compact(p, n, &compact)
     if kind == KIND_SESSION_OPEN or kind == KIND_SESSION_CLOSE:

@@ -1,5 +1,5 @@
 # distutils: language = c++
-"""etcd's KV service, LeaseGrant and LeaseRevoke over gRPC.
+"""etcd's KV service, LeaseGrant and LeaseRevoke, and kvnode's Publish, over gRPC.
 
 Each message becomes a request to the proposer or the read queue, and its response is written
 directly into the stream. No Python object is created per request. `server/gateway/services` routes
@@ -33,6 +33,7 @@ METHODS = (
     (b"/etcdserverpb.KV/Compact", KIND_COMPACT, False),
     (b"/etcdserverpb.Lease/LeaseGrant", KIND_LEASE_GRANT, False),
     (b"/etcdserverpb.Lease/LeaseRevoke", KIND_LEASE_REVOKE, False),
+    (b"/kvnodepb.Publisher/Publish", KIND_PUBLISH, False),
 )
 """(path, number, whether the server streams)."""
 

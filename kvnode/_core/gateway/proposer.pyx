@@ -24,7 +24,7 @@ from libc.string cimport memcpy, memset
 
 from kvnode._core.bytes.buf cimport (
     kv_arena_free, kv_arena_init, kv_arena_reset, kv_buf_clear, kv_buf_free, kv_buf_grow,
-    kv_buf_trim, kv_put_bytes, kv_rd, kv_rd_init, kv_store_u16, kv_store_u32,
+    kv_buf_trim, kv_put_bytes, kv_rd, kv_rd_init, kv_slice, kv_store_u16, kv_store_u32,
 )
 from kvnode._core.codec.envelope cimport (
     ENV_FORMAT_FIRST, ENV_ITEM, FLAG_CLIENT_SESSION, STATE_REFUSED, Group, Request, Result,
@@ -32,11 +32,12 @@ from kvnode._core.codec.envelope cimport (
     env_open_group, env_read_head, env_requests, env_set_groups, res_next, res_next_group,
     res_results,
 )
-from kvnode._core.codec.checks cimport Shape, check_range, inspect_request, keys_of_format
+from kvnode._core.codec.checks cimport Shape, check_range, inspect_request, rules_of_format
 from kvnode._core.codec.etcdpb cimport (
     CompactReq, PutReq, RangeReq, decode_compact, decode_put, decode_range,
 )
 from kvnode._core.codec.leasepb cimport lease_grant_complete
+from kvnode._core.codec.publication cimport fits_format
 from kvnode._core.gateway.readqueue cimport READ_SERIALIZABLE, READ_TXN
 from kvnode._core.shared.codes cimport *
 from kvnode._core.shared.counters cimport COUNTER_STORED_MAX
@@ -45,7 +46,8 @@ from kvnode._core.shared.meters cimport meter_response, meter_now_ns
 from kvnode.base.codes import REQUESTS
 from kvnode.base.errors import DecodeError
 from kvnode.base.limits import (
-    GRPC_OVERHEAD_BYTES, OPEN_SCANS_MAX, PROPOSAL_BYTES_SOFT, RESPONSE_BYTES_MAX,
+    GRPC_OVERHEAD_BYTES, OPEN_SCANS_MAX, PROPOSAL_BYTES_SOFT, PUBLISH_MESSAGE_BYTES_MAX,
+    RESPONSE_BYTES_MAX,
 )
 from kvnode.base.versions import FORMAT_OF_BOUNDS
 
@@ -132,7 +134,7 @@ cdef class Proposer:
                   size_t n) except -1:
         cdef RangeReq rr
         cdef int code
-        cdef bint batch = kind in (KIND_PUT_BATCH, KIND_PUT_BATCH_ONE, KIND_TXN_BATCH)
+        cdef bint batch = kind in (KIND_PUT_BATCH, KIND_TXN_BATCH)
         cdef size_t bytes_max = self.max_batch if batch else self.max_request
         cdef Shape shape = Shape(0, 0, 0, 0)
         cdef bint own = ref.writer == self.own.number
@@ -146,6 +148,11 @@ cdef class Proposer:
             return CODE_OK
         if not is_write(kind):
             return CODE_UNKNOWN_KIND
+        if kind == KIND_PUBLISH:
+            if not fits_format(kv_slice(p, n)):
+                self.writers.of(ref).refuse(ref, CODE_UNKNOWN_KIND)
+                return CODE_OK           # returning the code would pass the request on
+            bytes_max = PUBLISH_MESSAGE_BYTES_MAX
         # Like etcd, report an invalid request as invalid even if it is also a little too large.
         if n > bytes_max + overhead_bytes:
             return CODE_REQUEST_TOO_LARGE
@@ -165,7 +172,7 @@ cdef class Proposer:
             self.queue.add_read(ref, READ_TXN | (READ_SERIALIZABLE if stale else 0), p, n)
             return CODE_OK
         cdef int scans = min(shape.scans, <size_t> self.scans_max)
-        if kind == KIND_TXN_BATCH and shape.writes == 0:
+        if kind in (KIND_TXN_BATCH, KIND_PUBLISH) and shape.writes == 0:
             scans = self.scans_max       # it needs no write permission, so it always runs alone
         if (self.accounts.of(ref).waiting.size()
                 or not self.add_write(ref[0], kind, origin, p, n, scans)):
@@ -439,7 +446,7 @@ cdef class Proposer:
         if format != self.format:
             self.seal()
         self.format = format
-        keys_of_format(format)
+        rules_of_format(format)
 
     def set_session(self, uint64_t session) -> None:
         """Sets the gateway's own session once it is registered. Its sequences start at 1."""

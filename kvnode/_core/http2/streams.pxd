@@ -42,6 +42,7 @@ cdef struct Route:
     int need                   # the permission that it requires: NEED_* of codes.pxd
     bint raw                   # for web requests, whose bodies are not gRPC messages
     Counts counts
+    uint64_t large_bytes       # the size that its messages may have despite max_message_bytes
 
 # The part of a stream that is zeroed between calls.
 cdef cppclass CallState:

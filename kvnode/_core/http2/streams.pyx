@@ -227,6 +227,10 @@ cdef class Streams(Calls):
         for path in paths:
             self.routes[<size_t> self.route_indexes[path.encode()]].always_open = True
 
+    def allow_large(self, str path not None, uint64_t message_bytes) -> None:
+        """Raises the limit on the size of a path's messages, unless they are compressed."""
+        self.routes[<size_t> self.route_indexes[path.encode()]].large_bytes = message_bytes
+
     def close_calls(self, int status, str text="") -> None:
         """Refuses new calls and ends open streams with this status. 0 accepts calls again."""
         self.closed_status = status
@@ -364,10 +368,11 @@ cdef class Streams(Calls):
 
     cdef bint check_size(self, Stream *s, uint64_t size) except -1:
         """Returns whether a message of this framed size is allowed. If not, refuses the call."""
-        if size - PREFIX_BYTES <= self.max_message_bytes:
+        cdef uint64_t most = max(self.max_message_bytes, s.route.large_bytes)
+        if size - PREFIX_BYTES <= most:
             return True
         self.refuse(s, GRPC_RESOURCE_EXHAUSTED, b"grpc: received message larger than max "
-                    b"(%d vs. %d)" % (size - PREFIX_BYTES, self.max_message_bytes))
+                    b"(%d vs. %d)" % (size - PREFIX_BYTES, most))
         return False
 
     cdef int half_close(self, Stream *s) except -1:

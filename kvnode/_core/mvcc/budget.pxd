@@ -55,6 +55,8 @@ cdef inline bint exhausted(const Budget *b) noexcept nogil:
 cdef int charge_work(Budget *b, uint64_t work) noexcept nogil
 # Counts logical bytes, or returns CODE_NO_SPACE. This must be the last check before the writes.
 cdef int charge_space(Budget *b, uint64_t size) noexcept nogil
+# Checks a put against the state, charges its work, and adds its logical bytes to *stored.
+cdef int admit_put(Writer *w, Budget *b, const PutReq *r, uint64_t *stored) except -1 nogil
 
 # These measure a checked operation against the current state, without executing it.
 cdef int measure_put(Writer *w, const PutReq *r, PutCost *cost) except -1 nogil

@@ -18,6 +18,7 @@ from kvnode._core.mvcc.keyindex cimport (
 )
 from kvnode._core.mvcc.ranges cimport has_filters
 from kvnode._core.mvcc.records cimport Record, exists, must, read_head
+from kvnode._core.mvcc.writer cimport put_prepare
 from kvnode._core.shared.codes cimport CODE_NO_SPACE, CODE_OK, CODE_TOO_MUCH_WORK
 
 
@@ -61,6 +62,16 @@ cdef int measure_put(Writer *w, const PutReq *r, PutCost *cost) except -1 nogil:
     cdef uint64_t size = old if r.ignore_value else r.key.n + r.value.n
     cost.work += write_cost(size)
     cost.stored = RECORD_OVERHEAD_BYTES + size
+
+
+cdef int admit_put(Writer *w, Budget *b, const PutReq *r, uint64_t *stored) except -1 nogil:
+    cdef PutCost cost
+    cdef int code = put_prepare(w, r)
+    if code != CODE_OK:
+        return code
+    measure_put(w, r, &cost)
+    stored[0] += cost.stored
+    return charge_work(b, cost.work)
 
 
 cdef int64_t delete_cost(Writer *w, const DeleteReq *r) except -1 nogil:

@@ -11,7 +11,7 @@ cdef enum:
     KIND_TXN = 4                      # etcdserverpb.TxnRequest
     KIND_COMPACT = 5                  # etcdserverpb.CompactionRequest
     KIND_PUT_BATCH = 6                # kvnodepb.PutBatch
-    KIND_PUT_BATCH_ONE = 7            # kvnodepb.PutBatch
+    KIND_PUBLISH = 7                  # kvnodepb.PublishRequest
     KIND_TXN_BATCH = 8                # kvnodepb.TxnBatch
     KIND_SESSION_OPEN = 16            # kvnodepb.SessionOpen
     KIND_SESSION_CLOSE = 17           # kvnodepb.SessionClose
@@ -125,7 +125,8 @@ cdef enum:
     CODE_VERIFY_ONLY = 64
     CODE_CANCELLED = 65
     CODE_TOO_MUCH_WORK = 66
-    CODE_COUNT = 67
+    CODE_CONFLICT = 67
+    CODE_COUNT = 68
 # constants: end
 
 cdef enum:

@@ -54,7 +54,7 @@ from kvnode._core.bytes.buf cimport (
     kv_rd, kv_rd_init,
 )
 from kvnode._core.bytes.slices cimport slice_of
-from kvnode._core.codec.checks cimport keys_of_format
+from kvnode._core.codec.checks cimport rules_of_format
 from kvnode._core.codec.envelope cimport (
     ENV_GROUP_BYTES, ENV_ITEM, FLAG_CLIENT_SESSION, RES_REQUEST_BYTES, STATE_EXECUTED,
     STATE_REPEATED, Group, Request, env_check_batch, env_code, env_next_group, env_next_request,
@@ -256,7 +256,7 @@ cdef int apply_batch(Loop *m, const uint8_t *p, size_t n) except -1 nogil:
     kv_rd_init(&r, p, n)
     if env_read_head(&r, &left) == ENV_ITEM and p[0] > m.format:
         raise_newer(m, p[0])
-    keys_of_format(p[0])
+    rules_of_format(p[0])
     m.x.budget.work_max = m.work_max if p[0] >= format_of_bounds else 0
     cdef int rc = env_check_batch(p, n, &groups, &requests)
     if rc != ENV_ITEM:

@@ -19,7 +19,7 @@ from kvnode._core.codec.etcdpb cimport (
 from kvnode._core.codec.leasepb cimport put_lease_response
 from kvnode._core.shared.codes cimport (
     CODE_APPLIED, CODE_OK, KIND_DELETE_RANGE, KIND_LEASE_GRANT, KIND_PUT, KIND_PUT_BATCH,
-    KIND_PUT_BATCH_ONE, KIND_TXN, KIND_TXN_BATCH,
+    KIND_PUBLISH, KIND_TXN, KIND_TXN_BATCH,
 )
 
 cdef enum:
@@ -27,7 +27,7 @@ cdef enum:
 
 
 cdef inline bint is_batch(uint64_t kind) noexcept nogil:
-    return kind == KIND_PUT_BATCH or kind == KIND_PUT_BATCH_ONE or kind == KIND_TXN_BATCH
+    return kind == KIND_PUT_BATCH or kind == KIND_PUBLISH or kind == KIND_TXN_BATCH
 
 
 # --- validation -----------------------------------------------------------------------------------

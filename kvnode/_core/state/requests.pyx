@@ -15,7 +15,7 @@ Outcome of one request, all varints:
     LEASE_GRANT     id, TTL
     TXN             succeeded, n, then n times the kind of the operation followed by
                     DELETE_RANGE: deleted; TXN: succeeded, n, ... again
-    the batches     first revision (0 if nothing changed), applied, n, then n times index, code
+    PUBLISH, batch  first revision (0 if nothing changed), applied, n, then n times index, code
 
 `partial` means that the response cannot be rebuilt from the outcome. This applies to ranges,
 prev_kv, lists of alarms, and anything above OUTCOME_BYTES_MAX.
@@ -42,7 +42,7 @@ from kvnode._core.bytes.buf cimport (
     kv_rd_init, kv_slice,
 )
 from kvnode._core.codec.checks cimport (
-    check_delete_range, check_put, check_range, check_request, check_txn,
+    check_delete_range, check_publication, check_put, check_range, check_request, check_txn,
 )
 from kvnode._core.codec.etcdpb cimport (
     AlarmReq, BatchIter, CompactReq, DeleteReq, PutReq, RangeReq, SessionReq, TxnReq, alarm_add,
@@ -52,12 +52,14 @@ from kvnode._core.codec.etcdpb cimport (
 from kvnode._core.codec.leasepb cimport (
     LeaseReq, check_lease_request, decode_lease, decode_lease_grant,
 )
+from kvnode._core.codec.publication cimport Publication, decode_publication
 from kvnode._core.lease.leases cimport lease_checkpoint, lease_grant, lease_revoke
-from kvnode._core.mvcc.budget cimport PutCost, charge_space, charge_work, exhausted, measure_put
+from kvnode._core.mvcc.budget cimport admit_put, charge_space, exhausted
+from kvnode._core.mvcc.publish cimport publish
 from kvnode._core.mvcc.records cimport SCRATCH_KEEP, check_memory, must
 from kvnode._core.mvcc.txnexec cimport txn_has_put, txn_run
 from kvnode._core.mvcc.writer cimport (
-    EVENT_ALARM_CLEAR, EVENT_ALARM_SET, EVENT_AUTH, EVENT_COMPACT, fold_event, put_prepare,
+    EVENT_ALARM_CLEAR, EVENT_ALARM_SET, EVENT_AUTH, EVENT_COMPACT, fold_event,
     read_range, write_delete, write_put, writer_end, writer_free, writer_init, writer_seen,
 )
 from kvnode._core.shared.codes cimport *
@@ -110,22 +112,11 @@ cdef inline int alarm_code(const Exec *x, bint writes) noexcept nogil:
 
 # --- keys -----------------------------------------------------------------------------------------
 
-cdef int admit_put(Exec *x, const PutReq *r, uint64_t *stored) except -1 nogil:
-    """Checks a put against the state, charges its work, and adds its logical bytes to *stored."""
-    cdef PutCost cost
-    cdef int code = put_prepare(&x.w, r)
-    if code != CODE_OK:
-        return code
-    measure_put(&x.w, r, &cost)
-    stored[0] += cost.stored
-    return charge_work(&x.budget, cost.work)
-
-
 cdef int do_put(Exec *x, kv_slice body, kv_buf *out) except -1 nogil:
     cdef PutReq r
     cdef uint64_t stored = 0
     cdef int code = (decode_put(body.p, body.n, &r) or check_put(&r) or alarm_code(x, True)
-                     or admit_put(x, &r, &stored) or charge_space(&x.budget, stored))
+                     or admit_put(&x.w, &x.budget, &r, &stored) or charge_space(&x.budget, stored))
     if code == CODE_OK:
         write_put(&x.w, &r, &x.head, out)
         x.partial = r.prev_kv
@@ -190,26 +181,25 @@ cdef int do_compact(Exec *x, kv_slice body) except -1 nogil:
 
 # --- batches --------------------------------------------------------------------------------------
 
-cdef int prepare_puts(Exec *x, kv_slice body) except -1 nogil:
-    """Checks all puts of a PUT_BATCH_ONE in advance, which works because their keys differ."""
-    cdef uint64_t stored = 0
-    cdef int code = CODE_OK
-    cdef kv_slice item
-    cdef BatchIter it
-    cdef PutReq r
-    batch_iter(&it, body.p, body.n)
-    while code == CODE_OK and next_in_batch(&it, &item) == 1:
-        code = decode_put(item.p, item.n, &r) or admit_put(x, &r, &stored)
-    return code or charge_space(&x.budget, stored)
+cdef void put_batch_outcome(Exec *x, int64_t before, uint64_t applied,
+                            uint64_t refused) noexcept nogil:
+    kv_put_varint(&x.tail, before + 1 if writer_seen(&x.w) > before else 0)
+    kv_put_varint(&x.tail, applied)
+    kv_put_varint(&x.tail, refused)
+
+
+cdef int do_publish(Exec *x, kv_slice body) except -1 nogil:
+    cdef Publication p
+    cdef int code = decode_publication(body, &p) or check_publication(&p, &x.arena)
+    check_memory(x.arena.err)
+    code = code or alarm_code(x, p.legacy or p.puts.count != 0) or publish(&x.w, &x.budget, &p)
+    if code == CODE_OK:
+        put_batch_outcome(x, x.w.revision, p.puts.count + p.deletes.count, 0)
+    return code
 
 
 cdef int do_item(Exec *x, int kind, kv_slice item) except -1 nogil:
     """Executes one item of a batch. Only its code is reported."""
-    cdef PutReq r
-    if kind == KIND_PUT_BATCH_ONE:
-        decode_put(item.p, item.n, &r)
-        write_put(&x.w, &r, NULL, NULL)
-        return CODE_OK
     cdef int code = do_put(x, item, NULL) if kind == KIND_PUT_BATCH else do_txn(x, item, NULL)
     writer_end(&x.w)
     reset_request(x)
@@ -217,7 +207,7 @@ cdef int do_item(Exec *x, int kind, kv_slice item) except -1 nogil:
 
 
 cdef int do_batch(Exec *x, int kind, kv_slice body) except -1 nogil:
-    """PUT_BATCH_ONE is atomic and uses one revision. The items of other batches are independent."""
+    """The items are independent, but share one budget."""
     cdef int64_t before = x.w.revision
     cdef uint64_t count = 0, refused = 0
     cdef kv_slice item
@@ -225,8 +215,6 @@ cdef int do_batch(Exec *x, int kind, kv_slice body) except -1 nogil:
     cdef int code = check_request(kind, body.p, body.n, TXN_OPS_UNBOUNDED, &x.arena)
     check_memory(x.arena.err)
     code = code or alarm_code(x, kind != KIND_TXN_BATCH)
-    if code == CODE_OK and kind == KIND_PUT_BATCH_ONE:
-        code = prepare_puts(x, body)
     if code != CODE_OK:
         return code
     batch_iter(&it, body.p, body.n)
@@ -238,9 +226,7 @@ cdef int do_batch(Exec *x, int kind, kv_slice body) except -1 nogil:
             refused += 1
         count += 1
     check_memory(x.refused.err)
-    kv_put_varint(&x.tail, before + 1 if writer_seen(&x.w) > before else 0)
-    kv_put_varint(&x.tail, count - refused)
-    kv_put_varint(&x.tail, refused)
+    put_batch_outcome(x, before, count - refused, refused)
     kv_put_bytes(&x.tail, x.refused.p, x.refused.n)
     kv_buf_trim(&x.refused, SCRATCH_KEEP)
     return CODE_OK
@@ -376,8 +362,10 @@ cdef int dispatch(Exec *x, int kind, kv_slice body, uint32_t user, kv_buf *out) 
         return do_alarm(x, body, ALARM_ONE_MEMBER if kind == KIND_QUARANTINE else 0, out)
 
     # For the other kinds, the response is built from the outcome.
-    if kind in (KIND_PUT_BATCH, KIND_PUT_BATCH_ONE, KIND_TXN_BATCH):
+    if kind in (KIND_PUT_BATCH, KIND_TXN_BATCH):
         code = do_batch(x, kind, body)
+    elif kind == KIND_PUBLISH:
+        code = do_publish(x, body)
     elif kind == KIND_COMPACT:
         code = do_compact(x, body)
     elif kind in (KIND_SESSION_OPEN, KIND_SESSION_CLOSE):

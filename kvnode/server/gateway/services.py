@@ -17,9 +17,9 @@ from kvnode._core.http2.h2 import Http2
 from kvnode.api.node import Node
 from kvnode.api.routes import ALWAYS_SERVED, attach
 from kvnode.base.clock import random_u64
-from kvnode.base.codes import STATUS, Code, Grpc
+from kvnode.base.codes import STATUS, Code, Grpc, Kind
 from kvnode.base.config import Config
-from kvnode.base.limits import GRPC_OVERHEAD_BYTES, MIB
+from kvnode.base.limits import GRPC_OVERHEAD_BYTES, MIB, PUBLISH_MESSAGE_BYTES_MAX
 from kvnode.server.gateway.cluster import Cluster
 from kvnode.server.gateway.turns import Turns
 
@@ -71,6 +71,7 @@ class Services:
         proposer.complete_grants(random_u64(), lease_ttl_min(config))
         for path, number, streams in METHODS:
             http2.route(path, self.kv, number, False, streams)
+        http2.allow_large(Kind.PUBLISH.request.rpc, PUBLISH_MESSAGE_BYTES_MAX)
         health = attach(http2, node, self)
         http2.keep_open(ALWAYS_SERVED)
         turns.on_drain += [health.drain, self.drain]

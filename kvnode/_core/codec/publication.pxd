@@ -1,0 +1,45 @@
+"""Declarations of publication.pyx. Slices point into the body. Decoders return CODE_*."""
+
+from libc.stdint cimport int64_t, uint8_t
+
+from kvnode._core.bytes.buf cimport kv_slice
+from kvnode._core.codec.etcdpb cimport PutReq
+
+cdef enum:
+    PATTERNS_MAX = 128
+    PATTERN_PARTS_MAX = 16
+
+cdef struct Guard:
+    kv_slice key
+    kv_slice range_end
+    int64_t count
+    bint allow_new
+
+cdef struct KeyPattern:
+    size_t parts_n
+    kv_slice parts[PATTERN_PARTS_MAX]
+
+# A list that is decoded while it is read. Reading uses it up, so read a copy.
+cdef struct Items:
+    kv_slice rest
+    size_t count
+
+cdef struct Publication:
+    bint legacy               # from before FORMAT_OF_PUBLISH: it has only puts, and no limits
+    int64_t revision
+    Items puts
+    Items deletes
+    Items guards
+    size_t excluded_n
+    KeyPattern excluded[PATTERNS_MAX]
+
+# Selects the meaning of a publication in an entry format.
+cdef void publications_of_format(uint8_t format) noexcept nogil
+# Whether this body can be proposed in that format without losing a part of its meaning.
+cdef bint fits_format(kv_slice body) noexcept nogil
+
+cdef int decode_publication(kv_slice body, Publication *out) noexcept nogil
+# These return False at the end of the list.
+cdef bint next_put(Items *puts, PutReq *out) noexcept nogil
+cdef bint next_delete(Items *deletes, kv_slice *key) noexcept nogil
+cdef bint next_guard(Items *guards, Guard *out) noexcept nogil

@@ -1,0 +1,118 @@
+"""Decodes a kvnodepb.PublishRequest without allocating memory.
+
+Callers: checks.pyx, auth/grants.pyx and mvcc/publish.pyx. The rules of etcdpb.pyx apply.
+
+Invariant: decode_publication checks every item, so reading the lists afterwards cannot fail.
+"""
+
+from libc.stdint cimport uint32_t
+from libc.string cimport memset
+
+from kvnode._core.bytes.pbfield cimport (
+    Fields, decode_status, delimited_number, fields_of, next_field, next_repeated, read_bool,
+    read_bytes, read_int,
+)
+from kvnode._core.codec.etcdpb cimport decode_put
+from kvnode._core.shared.codes cimport CODE_OK, CODE_TOO_MANY_OPS
+
+from kvnode.base.versions import FORMAT_OF_PUBLISH
+
+cdef enum:
+    FIELD_PUTS = 1
+    FIELD_DELETES = 2
+    FIELD_REVISION = 3
+    FIELD_GUARDS = 4
+    FIELD_EXCLUDED = 5
+
+cdef uint8_t format_of_publish = FORMAT_OF_PUBLISH
+cdef bint legacy = True
+
+
+cdef void publications_of_format(uint8_t format) noexcept nogil:
+    global legacy
+    legacy = format < format_of_publish
+
+
+cdef bint fits_format(kv_slice body) noexcept nogil:
+    cdef Fields f = fields_of(body.p, body.n)
+    if not legacy:
+        return True
+    while next_field(&f):
+        if delimited_number(&f) != FIELD_PUTS:
+            return False
+    return body.n != 0        # clients send an empty request to ask whether all fields work
+
+
+cdef int decode_guard(kv_slice body, Guard *out) noexcept nogil:
+    cdef Fields f = fields_of(body.p, body.n)
+    memset(out, 0, sizeof(Guard))
+    while next_field(&f):
+        read_bytes(&f, 1, &out.key)
+        read_bytes(&f, 2, &out.range_end)
+        read_int(&f, 3, &out.count)
+        read_bool(&f, 4, &out.allow_new)
+    return decode_status(&f)
+
+
+cdef int add_pattern(kv_slice body, Publication *out) noexcept nogil:
+    cdef Fields f = fields_of(body.p, body.n)
+    if out.excluded_n == PATTERNS_MAX:
+        return CODE_TOO_MANY_OPS
+    cdef KeyPattern *pattern = &out.excluded[out.excluded_n]
+    pattern.parts_n = 0
+    while next_repeated(&f, 1):
+        if pattern.parts_n == PATTERN_PARTS_MAX:
+            return CODE_TOO_MANY_OPS
+        pattern.parts[pattern.parts_n] = f.data
+        pattern.parts_n += 1
+    out.excluded_n += pattern.parts_n != 0       # without parts it matches no key
+    return decode_status(&f)
+
+
+cdef int decode_publication(kv_slice body, Publication *out) noexcept nogil:
+    cdef Fields f = fields_of(body.p, body.n)
+    cdef PutReq put
+    cdef Guard guard
+    cdef int code = CODE_OK
+    out.legacy = legacy
+    out.revision = out.excluded_n = 0
+    out.puts = out.deletes = out.guards = Items(body, 0)
+    while code == CODE_OK and next_field(&f):
+        if delimited_number(&f) == FIELD_PUTS:
+            out.puts.count += 1
+            code = decode_put(f.data.p, f.data.n, &put)
+        elif legacy:
+            continue
+        elif delimited_number(&f) == FIELD_DELETES:
+            out.deletes.count += 1
+        elif delimited_number(&f) == FIELD_GUARDS:
+            out.guards.count += 1
+            code = decode_guard(f.data, &guard)
+        elif delimited_number(&f) == FIELD_EXCLUDED:
+            code = add_pattern(f.data, out)
+        else:
+            read_int(&f, FIELD_REVISION, &out.revision)
+    return code or decode_status(&f)
+
+
+cdef bint next_item(Items *items, uint32_t field, kv_slice *item) noexcept nogil:
+    cdef Fields f = fields_of(items.rest.p, items.rest.n)
+    if items.count == 0 or not next_repeated(&f, field):
+        return False
+    items[0] = Items(kv_slice(f.r.p, f.r.end - f.r.p), items.count - 1)
+    item[0] = f.data
+    return True
+
+
+cdef bint next_put(Items *puts, PutReq *out) noexcept nogil:
+    cdef kv_slice item
+    return next_item(puts, FIELD_PUTS, &item) and decode_put(item.p, item.n, out) == CODE_OK
+
+
+cdef bint next_delete(Items *deletes, kv_slice *key) noexcept nogil:
+    return next_item(deletes, FIELD_DELETES, key)
+
+
+cdef bint next_guard(Items *guards, Guard *out) noexcept nogil:
+    cdef kv_slice item
+    return next_item(guards, FIELD_GUARDS, &item) and decode_guard(item, out) == CODE_OK

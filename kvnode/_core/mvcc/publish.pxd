@@ -1,0 +1,9 @@
+"""Declarations of publish.pyx. Failures raise (see records.pxd)."""
+
+from kvnode._core.codec.publication cimport Publication
+from kvnode._core.mvcc.budget cimport Budget
+from kvnode._core.mvcc.writer cimport Writer
+
+# Executes a publication and returns CODE_OK, or refuses it without writing. The caller ends the
+# request (writer_end).
+cdef int publish(Writer *w, Budget *budget, const Publication *p) except -1 nogil

@@ -1,0 +1,160 @@
+"""Executes a publication: many puts and deletes at one revision, if the compared keys are the same.
+
+requests.pyx calls it after check_publication. docs/protocol.md specifies the request.
+
+A guard needs no history. A put leaves a newer mod revision, and a delete lowers the count. No other
+key can make up for the deleted one, because it would have a newer mod revision.
+
+Invariants:
+1. All checks precede the first write. The keys differ, so no write affects another's check.
+2. Ranges of guards don't overlap, so together they are one scan, which the budget does not count.
+"""
+
+from libc.stdint cimport int64_t, uint8_t, uint64_t
+from libc.string cimport memcmp
+
+from kvnode._core.bytes.buf cimport kv_slice, kv_slice_cmp
+from kvnode._core.codec.etcdpb cimport DeleteReq, PutReq
+from kvnode._core.codec.publication cimport (
+    Guard, Items, KeyPattern, next_delete, next_guard, next_put,
+)
+from kvnode._core.mvcc.budget cimport (
+    COST_LOOKUP, READ_BYTES_PER_UNIT, admit_put, charge_space, charge_work, write_cost,
+)
+from kvnode._core.mvcc.keyindex cimport (
+    IndexIter, Meta, index_get, iter_close, iter_init, iter_next, meta_live,
+)
+from kvnode._core.mvcc.records cimport exists
+from kvnode._core.mvcc.writer cimport read_value, write_delete, write_put
+from kvnode._core.shared.codes cimport (
+    CODE_CONFLICT, CODE_FUTURE_REV, CODE_OK, CODE_REQUEST_TOO_LARGE,
+)
+
+from kvnode.base.limits import PUBLISH_BYTES_MAX
+
+cdef extern from "<string.h>":
+    void *memmem(const void *text, size_t text_n, const void *part, size_t part_n) noexcept nogil
+
+# The work of matching one key against the patterns. These are part of the log format.
+cdef enum:
+    FREE_PARTS = 64
+    PARTS_PER_UNIT = 8
+
+cdef uint64_t bytes_max = PUBLISH_BYTES_MAX
+
+
+# --- guards ---------------------------------------------------------------------------------------
+
+cdef bint matches(const KeyPattern *pattern, kv_slice key) noexcept nogil:
+    """The earliest place of a part leaves most room for the rest, so there is no backtracking."""
+    cdef kv_slice first = pattern.parts[0], last = pattern.parts[pattern.parts_n - 1]
+    cdef size_t i
+    if pattern.parts_n == 1:
+        return kv_slice_cmp(first, key) == 0
+    if key.n < first.n + last.n:
+        return False
+    cdef const uint8_t *at = key.p + first.n
+    cdef const uint8_t *end = key.p + key.n - last.n
+    if memcmp(key.p, first.p, first.n) or memcmp(end, last.p, last.n):
+        return False
+    for i in range(1, pattern.parts_n - 1):
+        at = <const uint8_t *>memmem(at, end - at, pattern.parts[i].p, pattern.parts[i].n)
+        if at == NULL:
+            return False
+        at += pattern.parts[i].n
+    return True
+
+
+cdef bint covers(const Publication *p, const Guard *guard, const IndexIter *it) noexcept nogil:
+    """Returns whether the guard applies to this live key."""
+    cdef size_t i
+    if guard.range_end.n == 0:
+        return True
+    if it.meta.lease or (guard.allow_new and <int64_t>it.meta.create > p.revision):
+        return False
+    for i in range(p.excluded_n):
+        if matches(&p.excluded[i], it.key):
+            return False
+    return True
+
+
+cdef int check_guard(Writer *w, Budget *budget, const Publication *p, const Guard *guard,
+                     uint64_t match_cost) except -1 nogil:
+    cdef int64_t count = 0
+    cdef int code = charge_work(budget, COST_LOOKUP)
+    cdef IndexIter it
+    iter_init(&it, w.ops, w.txn, guard.key, guard.range_end)
+    while code == CODE_OK and exists(iter_next(&it)):
+        if not meta_live(&it.meta):
+            continue
+        code = charge_work(budget, match_cost * (1 + it.key.n // READ_BYTES_PER_UNIT))
+        if code == CODE_OK and covers(p, guard, &it):
+            count += 1
+            if <int64_t>it.meta.mod_main > p.revision:
+                code = CODE_CONFLICT
+    iter_close(&it)
+    return code or (CODE_OK if count == guard.count else CODE_CONFLICT)
+
+
+cdef int check_guards(Writer *w, Budget *budget, const Publication *p) except -1 nogil:
+    cdef Items guards = p.guards
+    cdef Guard guard
+    cdef size_t i, parts = 0
+    cdef int code = CODE_OK
+    for i in range(p.excluded_n):
+        parts += p.excluded[i].parts_n
+    cdef uint64_t match_cost = (parts - FREE_PARTS) // PARTS_PER_UNIT if parts > FREE_PARTS else 0
+    while code == CODE_OK and next_guard(&guards, &guard):
+        code = check_guard(w, budget, p, &guard, match_cost)
+    return code
+
+
+# --- changes --------------------------------------------------------------------------------------
+
+cdef int check_change(Writer *w, const Publication *p, kv_slice key, const PutReq *put,
+                      uint64_t *size) except -1 nogil:
+    """Checks a put or, if `put` is NULL, a delete. Adds its key and both values to *size."""
+    cdef kv_slice old = kv_slice(NULL, 0)
+    cdef Meta meta
+    if exists(index_get(w.ops, w.txn, key, &meta)) and meta_live(&meta):
+        if 0 < p.revision < <int64_t>meta.mod_main:
+            return CODE_CONFLICT
+        if meta.value_mark:
+            old.n = meta.value_mark - 1
+        else:
+            read_value(w, &meta, &old)
+    elif put == NULL and p.revision:
+        return CODE_CONFLICT
+    size[0] += key.n + old.n
+    if put != NULL:
+        size[0] += old.n if put.ignore_value else put.value.n
+    return CODE_REQUEST_TOO_LARGE if size[0] > bytes_max and not p.legacy else CODE_OK
+
+
+cdef int check_changes(Writer *w, Budget *budget, const Publication *p) except -1 nogil:
+    cdef Items puts = p.puts, deletes = p.deletes
+    cdef uint64_t size = 0, stored = 0
+    cdef PutReq put
+    cdef kv_slice key
+    cdef int code = CODE_OK
+    while code == CODE_OK and next_put(&puts, &put):
+        code = check_change(w, p, put.key, &put, &size) or admit_put(w, budget, &put, &stored)
+    while code == CODE_OK and next_delete(&deletes, &key):
+        code = check_change(w, p, key, NULL, &size) or charge_work(budget, write_cost(key.n))
+    return code or charge_space(budget, stored)
+
+
+cdef int publish(Writer *w, Budget *budget, const Publication *p) except -1 nogil:
+    cdef Items puts = p.puts, deletes = p.deletes
+    cdef DeleteReq delete = DeleteReq(kv_slice(NULL, 0), kv_slice(NULL, 0), False)
+    cdef PutReq put
+    if p.revision > w.revision:
+        return CODE_FUTURE_REV
+    cdef int code = check_guards(w, budget, p) or check_changes(w, budget, p)
+    if code != CODE_OK:
+        return code
+    while next_put(&puts, &put):
+        write_put(w, &put, NULL, NULL)
+    while next_delete(&deletes, &delete.key):
+        write_delete(w, &delete, NULL, NULL)
+    return CODE_OK

@@ -1,0 +1,46 @@
+"""Reference implementation of kvnode/_core/mvcc/publish, for valid requests within the limits.
+
+It does not count keys. It compares the covered keys with their history, which is what a guard's
+count stands for.
+"""
+
+from __future__ import annotations
+
+import re
+
+from kvnode.base.codes import Code
+from tests.oracle.mvcc import Mvcc, Refused, Writer
+from tests.oracle.requests import Delete, Guard, KeyValue, Publish
+
+
+def covered(mvcc: Mvcc, req: Publish, guard: Guard, revision: int) -> list[KeyValue]:
+    patterns = [b".*".join(map(re.escape, pattern.split(b"*"))) for pattern in req.excluded]
+    return [
+        kv for kv in mvcc.select(guard.key, guard.end, revision)
+        if not guard.end or not (
+            kv.lease or (guard.allow_new and kv.create > req.revision)
+            or any(re.fullmatch(pattern, kv.key, re.DOTALL) for pattern in patterns))
+    ]
+
+
+def conflicts(mvcc: Mvcc, req: Publish) -> bool:
+    changed = [mvcc.latest(key) for key in (*(put.key for put in req.puts), *req.deletes)]
+    return (
+        any(kv and kv.mod > req.revision for kv in changed)
+        or not all(map(mvcc.latest, req.deletes))
+        or any(covered(mvcc, req, guard, req.revision) != covered(mvcc, req, guard, mvcc.revision)
+               for guard in req.guards))
+
+
+def publish(mvcc: Mvcc, req: Publish) -> tuple[bytes, bytes]:
+    mvcc.check_alarms(writes=bool(req.puts))
+    if req.revision and conflicts(mvcc, req):
+        raise Refused(Code.CONFLICT)
+    mvcc.charge_space(sum(map(mvcc.admit_put, req.puts)))
+    before, writer = mvcc.revision, Writer(mvcc.revision + 1)
+    for put in req.puts:
+        mvcc.do_put(writer, put)
+    for key in req.deletes:
+        mvcc.do_delete(writer, Delete(key))
+    mvcc.revision = writer.seen()
+    return mvcc.batch_answer(req.kind, before, len(req.puts) + len(req.deletes), [])
