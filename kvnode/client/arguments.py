@@ -19,7 +19,14 @@ from typing import Any, TypeVar
 
 from kvnode.client.credentials import Credentials
 from kvnode.client.help_texts import complete_help
-from kvnode.client.messages import Condition, Operation, WrongTypeError, as_bytes, wrong_type
+from kvnode.client.messages import (
+    Condition,
+    Operation,
+    RangeGuard,
+    WrongTypeError,
+    as_bytes,
+    wrong_type,
+)
 
 T = TypeVar("T")
 Check = Callable[[Any], Any]
@@ -104,6 +111,17 @@ def _pair(value: Any) -> tuple[bytes, bytes]:
     return as_bytes(value[0]), as_bytes(value[1])
 
 
+def _mapping(value: Any) -> dict[bytes, bytes]:
+    if not isinstance(value, Mapping):
+        raise wrong_type("a mapping of keys to values", value)
+    return {as_bytes(key): as_bytes(item) for key, item in value.items()}
+
+
+def _range_guard(value: Any) -> RangeGuard:
+    key, range_end, key_count, allow_new = _instance(RangeGuard, "a RangeGuard")(value)
+    return RangeGuard(as_bytes(key), as_bytes(range_end), integer(key_count, 0), _bool(allow_new))
+
+
 def _credentials(value: Any) -> Credentials:
     if not isinstance(value, Credentials):
         raise wrong_type("a kvnode.Credentials", value)
@@ -135,6 +153,10 @@ CHECKS: dict[str, Check] = {
     "Sequence[Operation]": _list_of(_instance(Operation, 'an operation, such as kvnode.get("a")')),
     "Sequence[str]": _strings,
     "Iterable[bytes]": _list_of(_bytes),
+    "Iterable[Data]": _list_of(as_bytes),
+    "Iterable[Sequence[Data]]": _list_of(_list_of(as_bytes)),
+    "Iterable[RangeGuard]": _list_of(_range_guard),
+    "Mapping[Any, Any]": _mapping,
     "Iterable[tuple[Data, Data]]": _list_of(_pair),
     "str | Sequence[str]": lambda value: value if isinstance(value, str) else _strings(value),
     "str | Token": lambda value: value if callable(value) else _str(value),

@@ -4,7 +4,7 @@
         client.put("greeting", "hello")
         print(client.get("greeting").value)
 
-Callers: applications, the command line, ingest.
+Callers: applications, the command line, pipeline.
 
 `blocking` is imported on first use, so that a command that reads one key starts quickly.
 """
@@ -231,6 +231,8 @@ class Client:
     compact = _blocking(Operations.compact)
     put_batch = _blocking(Operations.put_batch)
     txn_batch = _blocking(Operations.txn_batch)
+    publish = _blocking(Operations.publish)
+    past_events = _iterating(Operations.past_events)
     grant = _blocking(Operations.grant)
     revoke = _blocking(Operations.revoke)
     keep_alive = _blocking(Operations.keep_alive)

@@ -9,7 +9,8 @@ Keys and values are bytes or str (sent as UTF-8).
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
+from typing import NamedTuple
 
 from kvnode._core.codec import messages as codec
 from kvnode.base.protowire import encode_fields
@@ -35,6 +36,19 @@ class Condition(bytes):
 
 class Operation(bytes):
     """An encoded request inside a transaction."""
+
+
+class RangeGuard(NamedTuple):
+    """A condition of `publish`: the range still has exactly `key_count` keys, and none has changed.
+
+    Leased and excluded keys don't count. With `allow_new`, neither do keys created since the
+    comparison. Without a `range_end`, the guard is for one key, which always counts.
+    """
+
+    key: Data
+    range_end: Data
+    key_count: int
+    allow_new: bool = False
 
 
 class WrongTypeError(TypeError):
@@ -187,6 +201,17 @@ def put_batch(pairs: Iterable[tuple[Data, Data]]) -> bytes:
         keys.append(as_bytes(key))
         values.append(as_bytes(value))
     return codec.encode_put_batch(keys, values)
+
+
+def publish_request(
+    puts: Mapping[bytes, bytes], deletes: Iterable[Data], revision: int,
+    guards: Iterable[RangeGuard], excluded: Iterable[Sequence[Data]],
+) -> bytes:
+    """Encodes a kvnodepb.PublishRequest. Its first field is that of a PutBatch."""
+    return codec.encode_put_batch(list(puts), list(puts.values())) + message(
+        None, [*map(as_bytes, deletes)], revision,
+        [message(as_bytes(key), as_bytes(end), count, new) for key, end, count, new in guards],
+        [message([*map(as_bytes, parts)]) for parts in excluded])
 
 
 def batch(bodies: Iterable[bytes]) -> bytes:

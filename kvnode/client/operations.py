@@ -7,7 +7,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Coroutine, Iterable, Sequence
+from collections.abc import AsyncIterator, Coroutine, Iterable, Mapping, Sequence
 from typing import Any, Protocol, SupportsInt
 
 from kvnode.base.codes import Kind
@@ -15,7 +15,15 @@ from kvnode.base.errors import LockLostError
 from kvnode.client import messages, results
 from kvnode.client.arguments import public
 from kvnode.client.link import Link
-from kvnode.client.messages import Condition, Data, Operation, choose, key_range, message
+from kvnode.client.messages import (
+    Condition,
+    Data,
+    Operation,
+    RangeGuard,
+    choose,
+    key_range,
+    message,
+)
 from kvnode.client.results import (
     AuthResult,
     KeyValue,
@@ -215,6 +223,43 @@ class Operations:
         txns: encoded TxnRequests, as `kvnode.client.messages.txn_request` returns them.
         """
         return await self._request(Kind.TXN_BATCH, messages.batch(txns), timeout)
+
+    async def publish(
+        self, puts: Mapping[Any, Any], deletes: Iterable[Data] = (), *, compared_at: int = 0,
+        guards: Iterable[RangeGuard] = (), excluded: Iterable[Sequence[Data]] = (),
+        timeout: float | None = None,
+    ) -> results.BatchResult:
+        """Makes up to 100,000 changes or 32 MiB in one revision, or none of them. Needs kvnode.
+
+        `kvnode.pipeline` computes the arguments from a source, and also works on etcd.
+
+        puts: the keys to write and their values, as bytes or str.
+        deletes: the keys to delete.
+        compared_at: the revision at which the caller read the keys. If one has changed since, or a
+            guard fails, the request is refused with the code CONFLICT. 0 writes unconditionally.
+        guards: further keys that must not have changed, as `kvnode.client.messages.RangeGuard`.
+        excluded: patterns of keys that guards ignore, each like `"/app/*.lock".split("*")`.
+        """
+        body = messages.publish_request(puts, deletes, compared_at, guards, excluded)
+        return await self._request(Kind.PUBLISH, body, timeout)
+
+    async def past_events(
+        self, key: Data, range_end: Data = b"", *, prefix: bool = False, start_revision: int = 1
+    ) -> AsyncIterator[list[results.Event]]:
+        """Yields the stored changes of a key or a range up to now, in lists of whole revisions.
+
+        Unlike a watch, it ends. Needs kvnode, or etcd 3.5.13 or newer.
+
+        start_revision: the revision of the first event.
+
+        Errors: CompactedError if that revision is gone. RequestError if the server refuses.
+        UnavailableError if no member responds in time.
+        """
+        from kvnode.client.replay import replay
+
+        key, range_end = key_range(key, range_end, prefix)
+        async for events in replay(self._link, key, range_end, start_revision or 1, self.timeout):
+            yield events
 
     # --- leases -----------------------------------------------------------------------------------
 

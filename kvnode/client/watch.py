@@ -47,9 +47,11 @@ class WatchStream:
     """The stream that carries all watches of a client. It is open only while a watch needs it.
 
     timeout: how many seconds a watch may take to start. With None, it waits for a member.
+    shared: False for a stream that carries only one watch.
     """
 
-    def __init__(self, link: Link, timeout: float | None = None) -> None:
+    def __init__(self, link: Link, timeout: float | None = None, shared: bool = True) -> None:
+        self._shared = shared
         self.link = link
         self.timeout = timeout
         self._watches: WeakValueDictionary[int, AsyncWatch] = WeakValueDictionary()
@@ -86,8 +88,9 @@ class WatchStream:
     def on_progress(self, revision: int) -> None:
         """Advances the watches that existed on the member when it sent this notification."""
         for watch in list(self._watches.values()):
-            # A watch certainly existed if the store has changed since it was created.
-            if 0 < watch.created_at < revision:
+            # A watch certainly existed if the store has changed since it was created, or if it is
+            # the only one that can have asked.
+            if watch.created_at and (watch.created_at < revision or not self._shared):
                 watch._on_progress(revision)
 
     def _on_stopped(self, task: asyncio.Task[None]) -> None:

@@ -1,0 +1,37 @@
+"""Reads the stored events of a range up to now, through a watch that ends. Caller: operations.
+
+Only a progress notification can tell that no further event is stored, so the watch asks for them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+
+from kvnode.base.codes import Kind
+from kvnode.client.link import Link
+from kvnode.client.messages import range_request
+from kvnode.client.results import Event
+from kvnode.client.watch import AsyncWatch, WatchStream
+
+_QUIET_SECONDS = 0.05
+
+
+async def replay(
+    link: Link, key: bytes, range_end: bytes, start_revision: int, timeout: float | None
+) -> AsyncIterator[list[Event]]:
+    """Yields events in whole revisions, up to the revision that is current when it starts."""
+    probe = range_request(key, count_only=True)
+    last = (await link.request(Kind.RANGE, probe, timeout)).revision
+    stream = WatchStream(link, timeout, shared=False)
+    async with AsyncWatch(stream, key, range_end, start_revision) as watch:
+        while watch.revision < last:
+            try:
+                events = await watch.take(_QUIET_SECONDS)
+            except TimeoutError:
+                if watch.connected:
+                    stream.request_progress()
+                # A watch would wait for ever if the cluster is down. This read fails instead.
+                await link.request(Kind.RANGE, probe, timeout)
+            else:
+                if events := [event for event in events if event.kv.mod_revision <= last]:
+                    yield events
