@@ -1,6 +1,6 @@
 """Prints this machine's Debian package index as JSONL for `kvnode import`.
 
-    python examples/apt_index.py | kvnode import - --job-id apt
+    python examples/apt_index.py | kvnode import - --prefix /debian/ --no-atomic
 
 Each key is /debian/package/NAME/VERSION/ARCHITECTURE/ORIGIN, and its value is the package's fields
 as JSON. ORIGIN names the package list, because two lists may contain the same version.

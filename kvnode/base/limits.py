@@ -62,3 +62,11 @@ MEMBERS_MAX = 64                            # each takes 4 of libzmq's 1,023 soc
 LEARNERS_JOINING_MAX = 16                   # learners awaiting automatic promotion
 RESTORED_COUNTER_MAX = 1 << 62              # a revision, index or term needs room to grow
 SNAPSHOT_FILES_MAX = 2                      # kept for lagging members
+
+PIPELINE_RUN_BYTES = 16 * MIB               # records of a source that are sorted in memory at once
+PIPELINE_SPOOL_BYTES = 8 * MIB              # a larger spool moves to a temporary file
+PIPELINE_PAGE_BYTES = 512 * KIB             # one page of a spool, and one write of --no-atomic
+PIPELINE_READ_BYTES = 8 * MIB               # what one read of a store aims for
+PIPELINE_READ_KEYS_MAX = 20_000
+PIPELINE_REQUESTS_MAX = 4                   # reads or writes in flight
+PIPELINE_GUARD_BYTES = 4 * MIB              # further guards of a publication are merged

@@ -7,6 +7,7 @@ from kvnode.base.errors import RequestError, UnavailableError
 
 EXIT_ERROR = 1
 EXIT_CONNECTION = 2
+EXIT_DIFF_FAILED = 2
 EXIT_INPUT = 3
 EXIT_FEATURE = 4
 EXIT_INTERRUPTED = 5

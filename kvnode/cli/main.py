@@ -10,6 +10,8 @@ standard output. Errors go to standard error, with the cause and the next step.
 
     0 done   1 refused or no response   2 a lease request failed   3 bad txn or watch input
     4 unsupported value of a flag   5 interrupted   6 input or output failed   128 wrong arguments
+
+`diff` follows diff(1) instead: 1 means different, so every error is 2.
 """
 
 from __future__ import annotations
@@ -20,7 +22,14 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 
 from kvnode.base.errors import KvnodeError
-from kvnode.cli.fault import EXIT_ERROR, EXIT_INTERRUPTED, EXIT_IO, Fault, hint_for
+from kvnode.cli.fault import (
+    EXIT_DIFF_FAILED,
+    EXIT_ERROR,
+    EXIT_INTERRUPTED,
+    EXIT_IO,
+    Fault,
+    hint_for,
+)
 from kvnode.cli.flags import Command, by_spelling, columns
 from kvnode.cli.printing import report
 from kvnode.cli.session import GLOBAL
@@ -33,7 +42,11 @@ COMMANDS = {
     "watch": ("Key-value", "watch", "watch", "Prints changes of keys or prefixes as they happen"),
     "compaction": ("Key-value", "kv", "compaction", "Compacts the event history"),
     "lease": ("Key-value", "lease", "lease", "Grants, revokes, lists and renews leases"),
-    "import": ("Key-value", "ingest", "import_command", "Imports JSONL or Kubernetes manifests"),
+    "diff": ("Pipelines", "pipeline", "diff", "Compares files or another store with a prefix"),
+    "import": ("Pipelines", "pipeline", "import_command", "Publishes that difference atomically"),
+    "history": ("Pipelines", "pipeline", "history", "Lists the revisions that changed a prefix"),
+    "rollback": ("Pipelines", "pipeline", "rollback", "Returns a prefix to an earlier revision"),
+    "export": ("Pipelines", "pipeline", "export", "Writes a prefix as JSONL, YAML, JSON or files"),
     "lock": ("Concurrency", "lock", "lock", "Acquires a named lock"),
     "elect": ("Concurrency", "lock", "elect", "Observes and participates in leader election"),
     "member": ("Cluster", "member", "member", "Lists, adds, removes, promotes, updates members"),
@@ -84,9 +97,11 @@ def load(name: str) -> Command | dict[str, Command]:
 
 def run(arguments: Sequence[str]) -> int:
     """Runs a command line and returns the exit status. A user's mistake prints no traceback."""
+    name, words = split(list(arguments))
     try:
+        name = name if name in _HELP else _pick(name, COMMANDS, "kvnode")
         try:
-            status = _run(list(arguments))
+            status = _run(name, words)
         except ImportError as error:
             if (error.name or "").startswith("kvnode._core"):
                 from kvnode.base.extras import need_node_extensions
@@ -96,28 +111,31 @@ def run(arguments: Sequence[str]) -> int:
         sys.stdout.flush()
         return status
     except Fault as error:
-        return _fail(str(error), error.hint, error.status)
+        status = _fail(str(error), error.hint, error.status)
     except KeyboardInterrupt:
-        return _fail("interrupted", "", EXIT_INTERRUPTED)
+        status = _fail("interrupted", "", EXIT_INTERRUPTED)
     except BrokenPipeError:
         # The reader has closed the pipe. Discard the remaining output.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
-        return EXIT_IO
+        status = EXIT_IO
     except OSError as error:
         what = f"{error.filename}: {error.strerror}" if error.filename else str(error)
-        return _fail(what, "", EXIT_IO)
+        status = _fail(what, "", EXIT_IO)
     except KvnodeError as error:
-        return _fail(str(error), hint_for(error), EXIT_ERROR)
+        status = _fail(str(error), hint_for(error), EXIT_ERROR)
+    except Exception:
+        if name != "diff":
+            raise
+        sys.excepthook(*sys.exc_info())     # Python would exit with 1
+    return EXIT_DIFF_FAILED if name == "diff" else status
 
 
-def _run(words: list[str]) -> int:
-    name, words = split(words)
+def _run(name: str, words: list[str]) -> int:
     if name in _HELP:
         if not words:
             sys.stdout.write(_overview())
             return 0
-        name, words = words[0], [*words[1:], "--help"]
-    name = _pick(name, COMMANDS, "kvnode")
+        name, words = _pick(words[0], COMMANDS, "kvnode"), [*words[1:], "--help"]
     found = load(name)
     if isinstance(found, Command):
         return found(name, words)

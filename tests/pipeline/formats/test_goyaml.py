@@ -12,8 +12,8 @@ from typing import Any
 
 import pytest
 
-from kvnode.ingest import goyaml
-from kvnode.ingest.goyaml import YamlError, documents
+from kvnode.pipeline.formats import goyaml
+from kvnode.pipeline.formats.goyaml import YamlError, documents
 
 SCALARS: dict[str, Any] = {
     # booleans
@@ -87,7 +87,7 @@ REFUSED_DOCUMENTS = [
 
 
 def ignore(line: int, text: str) -> None:
-    """Discards warnings, which test_ingest.py checks."""
+    """Discards warnings, which test_manifests.py checks."""
 
 
 def one(text: str) -> Any:

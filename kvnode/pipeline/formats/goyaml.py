@@ -118,7 +118,7 @@ def scalar(text: str, tag: str | None, plain: bool) -> Any:
     if short == "float" and got == "int":
         return float(value)
     if got != short and not (short == "timestamp" and got == "str" and _TIMESTAMP.match(text)):
-        raise ValueError(f"cannot read !!{got} `{text}` as !!{short}")
+        raise ValueError(f"cannot read !!{got} as !!{short}")
     return value
 
 
@@ -200,7 +200,7 @@ class _Reader:
 
     def alias(self, name: str, line: int) -> Any:
         if name not in self.anchors:
-            raise YamlError(f"unknown anchor '{name}' referenced", line)
+            raise YamlError("unknown anchor; put a value that starts with * in quotes", line)
         result, size = self.anchors[name]
         if size < 0:
             raise YamlError(f"anchor '{name}' value contains itself", line)

@@ -1,7 +1,5 @@
 """Reads Kubernetes manifests in YAML or JSON into records with the API server's keys.
 
-Each object becomes one chunk. Caller: sources.
-
     key    /registry/{resource}/{namespace}/{name}. Cluster-wide kinds have no namespace, and the
            namespace defaults to `default`. resources.py maps kinds to resources.
     value  the unchanged object as compact JSON with sorted keys
@@ -15,14 +13,19 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Generator, Iterator
 from typing import Any
 
-from kvnode.ingest.goyaml import Warn, YamlError, documents, duplicate_warning, json_number
-from kvnode.ingest.records import BadRecord, Chunk, Limits, excerpt
-from kvnode.ingest.resources import Resources
+from kvnode.pipeline.collector import Collector
+from kvnode.pipeline.formats.goyaml import (
+    Warn,
+    YamlError,
+    documents,
+    duplicate_warning,
+    json_number,
+)
+from kvnode.pipeline.formats.resources import Resources
 
-_BOM = b"\xef\xbb\xbf"
 _SEPARATOR = re.compile(rb"^---[ \t\r]*(#.*)?(\n|\Z)", re.MULTILINE)
 _JSON_SPACES = re.compile(r"[ \t\r\n]*")
 _JSON_TOKEN = re.compile(r'([{}])|("[^"\\]*(?:\\.[^"\\]*)*")\s*(:?)')
@@ -37,34 +40,17 @@ def canonical(value: Any) -> bytes:
     ).encode()
 
 
-def read_manifests(
-    data: bytes, source: str, start: int, resources: Resources, limits: Limits, skip_bad: bool,
-    warn: Callable[[str], None],
-) -> Iterator[Chunk]:  # fmt: skip
-    """Yields a chunk for each object. The first object has position `start`.
-
-    A bad object is listed in its chunk's `bad`, and reading stops there unless `skip_bad` is set.
-    `warn` receives warnings about input that was accepted.
-    """
-    position = start
-    for line, value in _documents(data, lambda line, text: warn(f"{source}:{line}: {text}")):
+def read_manifests(data: bytes, resources: Resources, out: Collector) -> None:
+    """Reads a record from each object. `resources` learns the kinds that the objects define."""
+    for line, value in _documents(data, out.warn):
         if isinstance(value, _Fault):
-            records: list[tuple[bytes, bytes] | str] = [value]
-            text = _line_text(data, line)
-        else:
-            records = list(_records(value, resources, limits, 0))
-            text = b"" if all(isinstance(one, tuple) for one in records) else canonical(value)
-        for record in records:
+            out.reject(line, str(value), _line_text(data, line))
+            continue
+        for record in _records(value, resources, 0):
             if isinstance(record, tuple):
-                key, body = record
-                yield Chunk(source, position, position + 1, [key], [body], [position], line)
+                out.add(*record, line)
             else:
-                bad = BadRecord(source, line, record, excerpt(text), position)
-                end = position + 1 if skip_bad else position
-                yield Chunk(source, position, end, bad=[bad])
-                if not skip_bad:
-                    return
-            position += 1
+                out.reject(line, record, json.dumps(value).encode())
 
 
 def _line_text(data: bytes, line: int) -> bytes:
@@ -81,10 +67,6 @@ class _Fault(str):
 
 
 def _documents(data: bytes, warn: Warn) -> Iterator[tuple[int, Any]]:
-    if data[:2] in (b"\xff\xfe", b"\xfe\xff"):
-        yield 1, _Fault("not UTF-8 text: save the file as UTF-8")
-        return
-    data = data.removeprefix(_BOM)
     before, fault = 0, None
     if data.lstrip().startswith(b"{"):
         data, before, fault = yield from _json_objects(data, warn)
@@ -189,9 +171,7 @@ def _json_int(text: str) -> int | float:
 # --- objects --------------------------------------------------------------------------------------
 
 
-def _records(
-    value: Any, resources: Resources, limits: Limits, depth: int
-) -> Iterator[tuple[bytes, bytes] | str]:
+def _records(value: Any, resources: Resources, depth: int) -> Iterator[tuple[bytes, bytes] | str]:
     """Yields (key, value) or an error text for the object, or for each item if it is a list."""
     if not isinstance(value, dict):
         yield f"not a manifest: expected an object, but this is {_type_name(value)}"
@@ -201,7 +181,7 @@ def _records(
         hint = "; for records of `key` and `value`, use --format jsonl" if "key" in value else ""
         yield f"a manifest needs a `kind`{hint}"
     elif "items" not in value:
-        yield _record(value, kind, version, resources, limits)
+        yield _record(value, kind, version, resources)
     elif not isinstance(value["items"], list | None):
         yield f"{kind}: `items` must be a list, but this is {_type_name(value['items'])}"
     elif depth >= _LIST_DEPTH_MAX:
@@ -210,11 +190,11 @@ def _records(
         for item in value["items"] or ():
             if isinstance(item, dict) and kind != "List":
                 item = {"kind": kind.removesuffix("List"), "apiVersion": version} | item
-            yield from _records(item, resources, limits, depth + 1)
+            yield from _records(item, resources, depth + 1)
 
 
 def _record(
-    value: dict[str, Any], kind: str, version: Any, resources: Resources, limits: Limits
+    value: dict[str, Any], kind: str, version: Any, resources: Resources
 ) -> tuple[bytes, bytes] | str:
     if not isinstance(version, str) or not version:
         return f"{kind}: a manifest needs an `apiVersion`"
@@ -235,12 +215,9 @@ def _record(
     resource = resources.find(version, kind)
     middle = f"{namespace or 'default'}/" if resource.namespaced else ""
     try:
-        key = limits.prefix + f"/registry/{resource.path}/{middle}{name}".encode()
-        body = canonical(value)
+        return f"/registry/{resource.path}/{middle}{name}".encode(), canonical(value)
     except (UnicodeError, ValueError, RecursionError) as error:
         return f"{kind} {name}: cannot be represented in JSON: {error}"
-    fault = limits.fault(key, body)
-    return f"{kind} {name}: {fault}" if fault else (key, body)
 
 
 def _name_fault(text: Any) -> str:
@@ -257,4 +234,4 @@ def _name_fault(text: Any) -> str:
 def _type_name(value: Any) -> str:
     names = {dict: "an object", list: "a list", str: "a string", bool: "a boolean",
              type(None): "null"}  # fmt: skip
-    return names.get(type(value), f"the number {value}" if isinstance(value, int | float) else "?")
+    return names.get(type(value), "a number")

@@ -1,0 +1,259 @@
+"""The commands `diff`, `import`, `history`, `rollback` and `export`, over `kvnode.pipeline`.
+
+That package is imported only when a command runs, because it needs the `import` extra.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import shlex
+import sys
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from typing import TYPE_CHECKING
+
+from kvnode.base.limits import REQUEST_BYTES_CEILING, REQUEST_BYTES_DEFAULT
+from kvnode.cli.fault import EXIT_ARGS, EXIT_INPUT, EXIT_IO, Fault
+from kvnode.cli.flags import Args, Flag, choice, number, positional, switch
+from kvnode.cli.printing import report
+from kvnode.cli.session import GLOBAL, client_command, connect, output
+
+if TYPE_CHECKING:
+    from kvnode.cli.pipeline_output import Display
+    from kvnode.client.client import Client
+    from kvnode.pipeline import Plan, Result
+
+_CALL_SECONDS = 30.0
+_NOT_IN_UNDO = ("password", "auth_jwt_token", "write_out")
+
+_TARGET_FLAGS = (
+    Flag("prefix", "The folder of keys to work on, such as /shop/", parse=os.fsencode),
+    Flag("exclude", "Keys below the prefix that belong to others, such as 'team/**'; "
+         "comma-separated or repeated", None, "PATTERNS", repeats=True),
+    switch("progress", "Show a progress bar  [on a terminal]", None),
+    switch("no-progress", "Do not show a progress bar"),
+)
+_SOURCE_FLAGS = (
+    switch("prune", "Delete the keys that the source lacks, unless they are leased or excluded"),
+    switch("skip-existing", "Keep the value of each key that exists"),
+    Flag("format", "jsonl, yaml, json, toml, env, properties, manifests, files, consul or etcdctl"
+         "  [by extension and content]", None, "WORD"),
+    switch("strip-newline", "With --format files, drop the newline at the end of each file"),
+    switch("override", "If a key is given twice, let the later value win"),
+    choice("on-error", "What to do with an invalid record: fail or skip  [fail]", ("fail", "skip")),
+    number("max-record-bytes", f"Maximum size of a key plus its value  [{REQUEST_BYTES_DEFAULT}]",
+           REQUEST_BYTES_DEFAULT, 1, REQUEST_BYTES_CEILING),
+    Flag("from", "Read from the store at these endpoints instead of from files", None, "URLS"),
+    Flag("from-prefix", "Where the keys are in that store  [--prefix]", None, parse=os.fsencode),
+    Flag("from-user", "User for that store", "", "NAME[:PASSWORD]"),
+    Flag("from-cacert", "CA certificates for verifying that store", "", "FILE"),
+    Flag("from-cert", "Client certificate for that store", "", "FILE"),
+    Flag("from-key", "Private key for --from-cert", "", "FILE"),
+)
+_SHOW_VALUES = switch("show-values", "Show old and new values in a diff; they may be secret")
+_WRITE_FLAGS = (
+    switch("dry-run", "Print the diff and check the safeguards, but write nothing"),
+    _SHOW_VALUES,
+    switch("yes y", "Allow deleting more than a fifth of the keys, or pruning from a pipe"),
+    number("if-revision", "Write only if the keys are as they were at this revision", None, 1),
+    switch("no-atomic", "Write in several revisions, which allows changes of any size"),
+    number("max-rate", "With --no-atomic, the maximum changes per second", None, 1),
+    Flag("save-previous", "Export the prefix to this file before the first write", None, "FILE"),
+)
+
+
+@client_command("[PATH|-]...", *_TARGET_FLAGS, *_SOURCE_FLAGS, _SHOW_VALUES)
+def diff(args: Args) -> int:
+    """Lists the keys that `kvnode import` would add (+), change (~) and delete (-).
+
+    kvnode diff config/ --prefix /shop/ --prune
+    kvnode diff --from http://staging:2379 --prefix /shop/ --show-values
+
+    It needs only read permission. Pass the revision that it prints to `import --if-revision`.
+
+    Exit status: 0 no difference; 1 different; 2 an error, or records were skipped.
+    """
+    with _session(args) as (client, display):
+        plan = _plan_import(args, client, display)
+        display.diff(plan, args.show_values)
+    if plan.skipped:
+        raise Fault("the diff is incomplete, because invalid records were skipped")
+    return 1 if plan.summary.total else 0
+
+
+@client_command(
+    "[PATH|-]...", *_TARGET_FLAGS, *_SOURCE_FLAGS, *_WRITE_FLAGS,
+    Flag("rejects", "File for skipped records  [rejects.jsonl]", "rejects.jsonl", "FILE"),
+)
+def import_command(args: Args) -> int:
+    """Publishes files, folders, standard input (-) or another store under a prefix.
+
+    kvnode import config/ --prefix /shop/ --prune
+    kvnode import defaults.yml production.yml --prefix /shop/ --override
+    consul kv export | kvnode import - --format consul --prefix /consul/
+
+    It reads the whole source, and then writes the keys that differ in one revision. After any
+    failure, run the same command again.
+
+    Exit status: 0 done; 1 refused, or no response; 3 invalid or skipped records; 5 interrupted;
+    6 a file can't be read.
+    """
+    with _session(args) as (client, display):
+        plan = _plan_import(args, client, display)
+        if plan.skipped and not args.dry_run:
+            _write_rejects(plan, args.rejects)
+        _apply(args, plan, display)
+    return EXIT_INPUT if plan.skipped else 0
+
+
+@client_command("", number("to", "The revision to return to"), *_TARGET_FLAGS, *_WRITE_FLAGS)
+def rollback(args: Args) -> None:
+    """Returns a prefix to an earlier revision, by writing a new one.
+
+    kvnode rollback --prefix /shop/ --to 41 --dry-run
+
+    Keys that were created since are deleted, unless they are leased or excluded.
+    """
+    from kvnode import pipeline
+
+    positional(args, 0, "rollback takes no arguments", "use --prefix and --to")
+    with _session(args) as (client, display):
+        plan = pipeline.plan_rollback(client, prefix=args.prefix, to=args.to,
+                                      exclude=_patterns(args), progress=display.progress)
+        display.remarks(plan)
+        _apply(args, plan, display)
+
+
+@client_command("", *_TARGET_FLAGS, number("limit", "List only the newest revisions", 0, 0))
+def history(args: Args) -> None:
+    """Lists the revisions that changed a prefix, the newest first.
+
+    kvnode history --prefix /shop/ --limit 10
+    """
+    from kvnode import pipeline
+
+    positional(args, 0, "history takes no arguments", "use --prefix")
+    with _session(args) as (client, display):
+        display.history(pipeline.history(client, prefix=args.prefix, exclude=_patterns(args),
+                                         limit=args.limit or None, progress=display.progress))
+
+
+@client_command(
+    "", *_TARGET_FLAGS,
+    Flag("format", "jsonl, yaml, json or files  [by extension, or jsonl]", None, "WORD"),
+    Flag("output o", "File to write, or a new folder for --format files  [-]", "-", "PATH"),
+    number("rev", "The revision to export  [the current one]", 0, 0),
+)
+def export(args: Args) -> None:
+    """Writes the keys under a prefix as they are at one revision, except leased keys.
+
+    kvnode export --prefix /shop/ > shop.jsonl
+    kvnode export --prefix /shop/ --format files --output shop/
+
+    Names are relative to the prefix, so give --prefix again when you import them.
+    """
+    from kvnode import pipeline
+
+    positional(args, 0, "export takes no arguments", "use --prefix and --output")
+    args.no_progress |= args.output == "-" and sys.stdout.isatty()  # a bar would mix with the data
+    with _session(args) as (client, display):
+        display.exported(pipeline.export(
+            client, sys.stdout.buffer if args.output == "-" else args.output, prefix=args.prefix,
+            format=args.format, revision=args.rev, exclude=_patterns(args),
+            progress=display.progress))
+
+
+@contextmanager
+def _session(args: Args) -> Iterator[tuple[Client, Display]]:
+    from kvnode.cli.pipeline_output import Display
+
+    as_json = output(args, "fields", "protobuf", "table").name == "json"
+    with_bar = sys.stderr.isatty() if args.progress is None else args.progress
+    display = Display(as_json, with_bar and not args.no_progress)
+    try:
+        with connect(args, timeout=_CALL_SECONDS) as client:
+            yield client, display
+    finally:
+        display.remove_bar()
+
+
+def _patterns(args: Args) -> list[bytes]:
+    return [] if args.exclude is None else os.fsencode(args.exclude).split(b",")
+
+
+def _plan_import(args: Args, client: Client, display: Display) -> Plan:
+    from kvnode import pipeline
+
+    source: pipeline.Files | pipeline.Store
+    with ExitStack() as stack:
+        if getattr(args, "from") is not None:
+            positional(args, 0, "give either files or --from, not both")
+            source = pipeline.Store(stack.enter_context(_connect_source(args)), args.from_prefix)
+        elif args.from_prefix is not None:
+            raise Fault("--from-prefix needs --from", EXIT_ARGS)
+        elif not args.positional and sys.stdin.isatty():
+            raise Fault("no source is given", EXIT_ARGS, "name a file or a folder, or use --from")
+        else:
+            source = pipeline.Files(*args.positional or ["-"], format=args.format,
+                                    strip_newline=args.strip_newline)
+        try:
+            plan = pipeline.plan(
+                client, source, prefix=args.prefix, prune=args.prune, exclude=_patterns(args),
+                skip_existing=args.skip_existing, override=args.override,
+                skip_invalid=args.on_error == "skip", max_record_bytes=args.max_record_bytes,
+                progress=display.progress)
+        except pipeline.SourceError as error:
+            unreadable = any(problem.unreadable for problem in error.problems)
+            raise Fault(str(error), EXIT_IO if unreadable else EXIT_INPUT) from None
+    display.remarks(plan)
+    return plan
+
+
+def _connect_source(args: Args) -> Client:
+    """Connects to --from. It gets none of the target's credentials, not even from a variable."""
+    flags = {flag.name: getattr(args, f"from_{flag.name}", "") for flag in GLOBAL}
+    flags.update(endpoints=getattr(args, "from"), command_timeout=args.command_timeout,
+                 insecure_transport=True)
+    return connect(Args(**flags), timeout=_CALL_SECONDS)
+
+
+def _write_rejects(plan: Plan, path: str) -> None:
+    from kvnode.pipeline.exports import private_file
+
+    with private_file(path) as file:
+        for problem in plan.skipped:
+            row = {name: getattr(problem, name) for name in ("source", "line", "reason", "record")}
+            file.write(json.dumps(row).encode() + b"\n")
+    report(f"Note: {len(plan.skipped):,} skipped, and listed in {path}")
+
+
+def _apply(args: Args, plan: Plan, display: Display) -> None:
+    safeguards = {"atomic": not args.no_atomic, "yes": args.yes, "if_revision": args.if_revision}
+    if args.dry_run:
+        display.diff(plan, args.show_values)
+        plan.check(**safeguards)
+    else:
+        result = plan.apply(**safeguards, max_rate=args.max_rate, save_previous=args.save_previous)
+        display.result(result, _undo_command(args, result))
+
+
+def _undo_command(args: Args, result: Result) -> str | None:
+    """Returns the rollback for a result, with the same connection flags but without secrets."""
+    from kvnode.pipeline.plans import is_mass_deletion
+
+    if not result.total or not result.prefix:
+        return None
+    words = ["kvnode", "rollback", "--prefix", os.fsdecode(result.prefix),
+             "--to", str(result.previous_revision), "--if-revision", str(result.revision)]
+    for pattern in _patterns(args):
+        words += ["--exclude", os.fsdecode(pattern)]
+    if args.no_atomic:
+        words.append("--no-atomic")
+    if is_mass_deletion(result.added, result.added + result.changed + result.unchanged):
+        words.append("--yes")
+    for flag in GLOBAL:
+        if (value := getattr(args, flag.name)) is not None and flag.name not in _NOT_IN_UNDO:
+            shown = value.partition(":")[0] if flag.name == "user" else value
+            words.append(f"{flag.spellings[-1]}={shown}")
+    return shlex.join(words)

@@ -1,0 +1,176 @@
+"""Prints what the pipeline commands found or did, as text or JSON, and draws their progress bar."""
+
+from __future__ import annotations
+
+import base64
+import json
+import os
+import sys
+from collections.abc import Iterator
+from difflib import unified_diff
+from itertools import islice
+from typing import Any
+
+from kvnode.cli.printing import report, write_line
+from kvnode.pipeline import Change, Exported, History, Plan, Result, Summary
+from kvnode.pipeline.keys import printable
+
+_SIGNS = {"added": "+", "changed": "~", "deleted": "-"}
+_COLOURS = {"+": 32, "~": 33, "-": 31}
+_HISTORY_KEYS = 3
+
+
+class Display:
+    """The output of one command. The bar is on standard error, and goes before any other text."""
+
+    def __init__(self, as_json: bool, with_bar: bool) -> None:
+        self._as_json = as_json
+        self._with_bar = with_bar
+        self._with_colour = (
+            sys.stdout.isatty() and not os.getenv("NO_COLOR") and os.getenv("TERM") != "dumb")
+        self._bar: Any = None
+
+    def progress(self, stage: str, done: int, total: int | None) -> None:
+        """Updates the bar. Each stage gets a new one."""
+        if not self._with_bar:
+            return
+        from rich.console import Console
+        from rich.progress import Progress
+
+        if self._bar is None or self._bar.tasks[0].description != stage:
+            self.remove_bar()
+            self._bar = Progress(
+                *Progress.get_default_columns(), "{task.completed:,} keys", transient=True,
+                console=Console(stderr=True, force_terminal=True), redirect_stdout=False)
+            self._bar.add_task(stage, total=total)
+            self._bar.start()
+        self._bar.update(self._bar.task_ids[0], completed=done, total=total)
+
+    def remove_bar(self) -> None:
+        """Removes the bar until the next progress."""
+        if self._bar is not None:
+            self._bar.stop()
+            self._bar = None
+
+    def remarks(self, plan: Plan) -> None:
+        """Reports what was left out of the source."""
+        self.remove_bar()
+        for warning in plan.warnings:
+            report(f"Warning: {warning}")
+        for problem in plan.skipped:
+            report(f"Skipped: {problem}")
+        _report_leased(plan.leased)
+
+    def diff(self, plan: Plan, show_values: bool) -> None:
+        """Prints all changes of a plan."""
+        if self._as_json:
+            _write_json_diff(plan, show_values)
+            return
+        for change in plan.changes():
+            self._write_signed(_SIGNS[change.action], printable(change.key))
+            for sign, text in _value_lines(change) if show_values else ():
+                self._write_signed(sign, text, indent="    ")
+        summary = plan.summary
+        write_line(f"{summary.added:,} to add, {summary.changed:,} to change, {summary.deleted:,} "
+                   f"to delete, {plan.unchanged:,} unchanged; compared at revision {plan.revision}")
+
+    def result(self, result: Result, undo_command: str | None) -> None:
+        """Prints what an import or a rollback did."""
+        self.remove_bar()
+        if self._as_json:
+            write_line(json.dumps({
+                "revision": result.revision, "previous_revision": result.previous_revision,
+                **_counts(result), "unchanged": result.unchanged, "undo": undo_command,
+                "first_keys": _first_keys(result)}))
+            return
+        self._write_keys(result, len(result.first_keys))
+        write_line(f"{_counts_text(result)}, {result.unchanged:,} unchanged; "
+                   f"revision {result.revision}")
+        if undo_command:
+            write_line(f"To undo: {undo_command}")
+        elif result.total:
+            write_line("These keys share no prefix. To undo, roll back each of their prefixes "
+                       f"to revision {result.previous_revision}.")
+
+    def history(self, history: History) -> None:
+        """Prints each revision with its first keys."""
+        self.remove_bar()
+        if self._as_json:
+            write_line(json.dumps({"compacted": history.compacted, "revisions": [
+                {"revision": one.revision, **_counts(one), "first_keys": _first_keys(one)}
+                for one in history.revisions]}))
+            return
+        for one in history.revisions:
+            write_line(f"revision {one.revision}: {_counts_text(one)}")
+            self._write_keys(one, _HISTORY_KEYS, indent="  ")
+        if history.compacted:
+            report(f"Note: the history before revision {history.compacted} has been compacted")
+        elif not history.revisions:
+            report("Note: no revision has changed a key under this prefix")
+
+    def exported(self, exported: Exported) -> None:
+        """Reports an export on standard error, because standard output may hold its data."""
+        self.remove_bar()
+        _report_leased(exported.leased)
+        report(f"{exported.keys:,} exported; revision {exported.revision}")
+
+    def _write_keys(self, summary: Summary, count: int, indent: str = "") -> None:
+        for action, key in summary.first_keys[:count]:
+            self._write_signed(_SIGNS[action], printable(key), indent)
+        if summary.total > count:
+            write_line(f"{indent}... and {summary.total - count:,} more")
+
+    def _write_signed(self, sign: str, text: str, indent: str = "") -> None:
+        line = f"{indent}{sign} {text}"
+        coloured = self._with_colour and sign in _COLOURS
+        write_line(f"\x1b[{_COLOURS[sign]}m{line}\x1b[0m" if coloured else line)
+
+
+def _report_leased(count: int) -> None:
+    if count:
+        report(f"Note: {count:,} left out because of a lease")
+
+
+def _value_lines(change: Change) -> Iterator[tuple[str, str]]:
+    """Yields (sign, text) for the lines that differ. Quotes and escapes reveal white space."""
+    def quoted_lines(value: bytes | None) -> list[str]:
+        lines = [] if value is None else value.splitlines(keepends=True) or [b""]
+        return [f'"{printable(line)}"' for line in lines]
+
+    lines = unified_diff(quoted_lines(change.previous), quoted_lines(change.value))
+    for line in islice(lines, 3, None):     # after the file names and the first position
+        yield (" ", "...") if line.startswith("@") else (line[0], line[1:])
+
+
+def _write_json_diff(plan: Plan, show_values: bool) -> None:
+    """Prints one JSON object with a line for each change, so that it is never all in memory."""
+    head = {"revision": plan.revision, **_counts(plan.summary), "unchanged": plan.unchanged}
+    write_line(json.dumps(head).removesuffix("}") + ', "changes": [')
+    for number, change in enumerate(plan.changes(), 1):
+        row = {"action": change.action, **_field("key", change.key)}
+        if show_values:
+            row |= _field("previous", change.previous) | _field("value", change.value)
+        write_line(json.dumps(row) + ("," if number < plan.summary.total else ""))
+    write_line("]}")
+
+
+def _field(name: str, data: bytes | None) -> dict[str, str]:
+    """Returns bytes as a JSON field: text if they are UTF-8, or else NAME_b64, as in JSONL."""
+    if data is None:
+        return {}
+    try:
+        return {name: data.decode()}
+    except UnicodeDecodeError:
+        return {f"{name}_b64": base64.b64encode(data).decode()}
+
+
+def _first_keys(summary: Summary) -> list[dict[str, str]]:
+    return [{"action": action, **_field("key", key)} for action, key in summary.first_keys]
+
+
+def _counts(summary: Summary) -> dict[str, int]:
+    return {"added": summary.added, "changed": summary.changed, "deleted": summary.deleted}
+
+
+def _counts_text(summary: Summary) -> str:
+    return ", ".join(f"{count:,} {action}" for action, count in _counts(summary).items())

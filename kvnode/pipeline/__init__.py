@@ -1,0 +1,34 @@
+"""Configuration pipelines: compare a source with a prefix of a store, and publish the difference.
+
+    plan = pipeline.plan(client, "config/", prefix="/shop/", prune=True)
+    result = plan.apply()
+
+It is an ordinary client of kvnode or etcd, and keeps no state. See docs/pipelines.md.
+
+The data flows through these modules:
+
+    sources, files, formats/   read and parse the source
+    collector, spool           check and sort its records, in bounded memory
+    store_reader, comparison   read the store at one revision, and find the changes
+    plans, writer              check the safeguards, and write the changes
+"""
+
+from kvnode.base.extras import need
+
+for _package in ("msgspec", "yaml", "dotenv", "javaproperties"):
+    need("import", _package, "a configuration pipeline")
+
+# ruff: noqa: E402
+from kvnode.pipeline.changes import Change, Summary
+from kvnode.pipeline.errors import ConflictError, PipelineError, Problem, SourceError
+from kvnode.pipeline.exports import Exported, export
+from kvnode.pipeline.files import Files
+from kvnode.pipeline.plans import Plan, Result, plan, plan_rollback
+from kvnode.pipeline.revisions import History, Revision, history
+from kvnode.pipeline.sources import Store
+
+__all__ = [
+    "Change", "ConflictError", "Exported", "Files", "History", "PipelineError", "Plan", "Problem",
+    "Result", "Revision", "SourceError", "Store", "Summary", "export", "history", "plan",
+    "plan_rollback",
+]

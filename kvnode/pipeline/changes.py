@@ -1,0 +1,58 @@
+"""A change of one key, and a summary of many."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import Literal
+
+import msgspec
+
+from kvnode.pipeline.keys import printable
+
+Action = Literal["added", "changed", "deleted"]
+FIRST_KEYS_MAX = 100
+
+
+class Change(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """A key whose value differs. `value` is None to delete it. `previous` is None if it is new."""
+
+    key: bytes
+    value: bytes | None
+    previous: bytes | None = None
+    mod_revision: int = 0
+    """The revision that wrote `previous`, or 0."""
+
+    @property
+    def action(self) -> Action:
+        """What happens to the key."""
+        return "deleted" if self.value is None else "added" if self.previous is None else "changed"
+
+    def __repr__(self) -> str:
+        return f"<Change: {printable(self.key)} {self.action}>"     # values stay out of logs
+
+
+@dataclass(kw_only=True)
+class Summary:
+    """The numbers of keys that are added, changed and deleted."""
+
+    added: int = 0
+    changed: int = 0
+    deleted: int = 0
+    first_keys: list[tuple[Action, bytes]] = field(default_factory=list, repr=False)
+    """The first 100 of these keys."""
+
+    @property
+    def total(self) -> int:
+        """The number of all changes."""
+        return self.added + self.changed + self.deleted
+
+
+def count_changes(summary: Summary, changes: list[Change]) -> None:
+    """Adds changes to a summary."""
+    replaced = [change for change in changes if change.previous is not None]
+    deleted = sum(change.value is None for change in replaced)
+    summary.added += len(changes) - len(replaced)
+    summary.changed += len(replaced) - deleted
+    summary.deleted += deleted
+    room = FIRST_KEYS_MAX - len(summary.first_keys)
+    summary.first_keys += [(change.action, change.key) for change in changes[:room]]

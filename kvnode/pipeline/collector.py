@@ -1,0 +1,159 @@
+"""Collects the records that the readers find, checks them, and sorts them by key.
+
+Memory is bounded by an external merge sort: records are sorted in runs, which wait in a spool.
+Records with the same key keep the order in which they were read.
+"""
+
+from __future__ import annotations
+
+import sys
+from bisect import bisect_right
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from operator import attrgetter
+
+import msgspec
+
+from kvnode.base.limits import PIPELINE_RUN_BYTES
+from kvnode.pipeline.errors import Problem, SourceError, place
+from kvnode.pipeline.keys import key_below, printable
+from kvnode.pipeline.progress import Progress, no_progress
+from kvnode.pipeline.spool import Spool
+
+_RECORD_OVERHEAD_BYTES = 170    # of a record's Python objects
+_EXCERPT_BYTES = 64 << 10
+
+key_of = attrgetter("key")
+
+
+class Record(msgspec.Struct, array_like=True, gc=False):
+    """A whole key, its value, and where the source gave them. `file` numbers the files."""
+
+    key: bytes
+    value: bytes
+    file: int
+    line: int
+    column: int
+
+
+@dataclass
+class Contents:
+    """A source that was read completely. Its records are sorted, and their keys are unique."""
+
+    records: Spool[Record] = field(default_factory=lambda: Spool(list[Record]))
+    problems: list[Problem] = field(default_factory=list)
+    warnings: list[str] = field(default_factory=list)
+    leased: int = 0
+    """The number of keys that were left out because they have a lease."""
+    piped: bool = False
+    """Whether a part came from a pipe, whose writer may have failed unnoticed."""
+
+
+class Collector:
+    """Receives records, problems and warnings, one file after the other."""
+
+    def __init__(
+        self, prefix: bytes, progress: Progress = no_progress, *, override: bool = False,
+        skip_invalid: bool = False, record_bytes_max: int = sys.maxsize,
+    ) -> None:
+        self.prefix = prefix
+        self.override = override
+        self.contents = Contents()
+        self._progress = progress
+        self._skip_invalid = skip_invalid
+        self._record_bytes_max = record_bytes_max
+        self._file_names: list[str] = []
+        self._file = -1
+        self._run: list[Record] = []
+        self._run_bytes = 0
+        self._spool = Spool(list[Record])
+        self._runs: list[slice] = []
+
+    def begin(self, file_name: str) -> None:
+        """Starts the next file."""
+        self._file_names.append(file_name)
+        self._file += 1
+        self._progress("reading", self._spool.item_count + len(self._run), None)
+
+    def add(self, name: bytes, value: bytes, line: int = 0, column: int = 0) -> None:
+        """Adds a record by its name below the prefix."""
+        self.add_key(name and key_below(self.prefix, name), value, line, column)
+
+    def add_key(self, key: bytes, value: bytes, line: int = 0, column: int = 0) -> None:
+        """Adds a record by its whole key."""
+        size = len(key) + len(value)
+        if not key:
+            self.reject(line, "the key is empty", value)
+        elif size > self._record_bytes_max:
+            self.reject(line, f"key and value have {size} bytes; at most {self._record_bytes_max} "
+                        "are allowed (--max-record-bytes, and the node's --max-request-bytes)")
+        else:
+            self._run.append(Record(key, value, self._file, line, column))
+            self._run_bytes += size + _RECORD_OVERHEAD_BYTES
+            if self._run_bytes > PIPELINE_RUN_BYTES:
+                self._end_run()
+
+    def reject(self, line: int, reason: str, text: bytes = b"") -> None:
+        """Reports an invalid record. `reason` must not show its value."""
+        kept = text[:_EXCERPT_BYTES].decode(errors="replace").strip() if self._skip_invalid else ""
+        self.contents.problems.append(Problem(self._file_names[-1], line, reason, kept))
+
+    def unreadable(self, path: str, reason: str) -> None:
+        """Reports a file or folder that cannot be read."""
+        self.contents.problems.append(Problem(path, 0, reason, unreadable=True))
+
+    def warn(self, line: int, text: str) -> None:
+        """Reports something about input that is accepted."""
+        self.contents.warnings.append(f"{place(self._file_names[-1], line)}: {text}")
+
+    def finish(self) -> Contents:
+        """Returns all that was collected. Errors: SourceError."""
+        self._end_run()
+        records, problems = self.contents.records, self.contents.problems
+        for batch in _batches([self._spool.pages(run) for run in self._runs]):
+            records.extend(self._sorted_unique(batch))
+            self._progress("sorting", records.item_count, self._spool.item_count)
+        if any(problem.unreadable or not self._skip_invalid for problem in problems):
+            raise SourceError(problems)
+        return self.contents
+
+    def _end_run(self) -> None:
+        self._runs.append(self._spool.extend(self._sorted_unique(self._run)))
+        self._run, self._run_bytes = [], 0
+        self._progress("reading", self._spool.item_count, None)
+
+    def _sorted_unique(self, records: list[Record]) -> list[Record]:
+        # Not sorted in place: records are visited and freed faster in the order of their creation.
+        ordered = sorted(records, key=key_of)
+        if len({record.key for record in records}) == len(records):
+            return ordered
+        unique = ordered[:1]
+        for record in ordered[1:]:
+            if record.key != unique[-1].key:
+                unique.append(record)
+            elif self.override:
+                unique[-1] = record
+            else:
+                places = (place(self._file_names[one.file], one.line, one.column)
+                          for one in (unique[-1], record))
+                self.contents.problems.append(Problem(
+                    self._file_names[record.file], record.line,
+                    f"the key {printable(record.key)} is given twice, at {' and '.join(places)}; "
+                    "remove one, or let the later one win with --override"))
+        return unique
+
+
+def _batches(runs: list[Iterator[list[Record]]]) -> Iterator[list[Record]]:
+    """Cuts sorted runs of unique keys into batches. A batch has smaller keys than the next one.
+
+    Unlike heapq.merge, it moves slices, so that no Python code runs for each record.
+    """
+    pages = [next(run, []) for run in runs]
+    while any(pages):
+        last_key = min(page[-1].key for page in pages if page)
+        batch: list[Record] = []
+        for number, page in enumerate(pages):
+            cut = bisect_right(page, last_key, key=key_of)
+            batch += page[:cut]
+            pages[number] = page[cut:] or next(runs[number], [])
+        yield batch

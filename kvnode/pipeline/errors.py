@@ -1,0 +1,50 @@
+"""The errors of a pipeline. Their messages never show a value, because CI logs are often public."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+from kvnode.base.errors import CallerError
+
+
+class PipelineError(CallerError):
+    """A pipeline refused to continue. The message says why, and what to do."""
+
+
+class ConflictError(PipelineError):
+    """Someone else changed the compared keys."""
+
+
+@dataclass(frozen=True, slots=True)
+class Problem:
+    """A fault in a source."""
+
+    source: str
+    """The file's name."""
+    line: int
+    """It counts from 1. It is 0 for a fault of the whole file."""
+    reason: str
+    record: str = field(default="", repr=False)
+    """The text of a skipped record, if it is known. It may contain secrets."""
+    unreadable: bool = False
+    """Whether the file or folder could not be read at all. That is never skipped."""
+
+    def __str__(self) -> str:
+        return f"{place(self.source, self.line)}: {self.reason}"
+
+
+class SourceError(PipelineError):
+    """The source is not valid, and nothing was written. `problems` lists all its faults."""
+
+    def __init__(self, problems: list[Problem]) -> None:
+        super().__init__(problems)
+        self.problems = problems
+
+    def __str__(self) -> str:
+        lines = ["the source is not valid, so nothing was written", *map(str, self.problems)]
+        return "\n".join(lines)
+
+
+def place(source: str, line: int, column: int = 0) -> str:
+    """Returns FILE:LINE:COLUMN, without the numbers that are 0."""
+    return ":".join(str(part) for part in (source, line, column) if part)

@@ -1,0 +1,175 @@
+"""Writes one revision of a prefix as JSONL, YAML, JSON or a folder of files.
+
+Names are relative to the prefix. Importing the output with the same prefix gives the same keys and
+values. If a format cannot promise that, the export fails before it writes anything.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import AbstractContextManager, nullcontext
+from dataclasses import dataclass
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any, BinaryIO
+
+import yaml
+
+from kvnode.client.client import Client
+from kvnode.client.messages import Data
+from kvnode.pipeline.collector import Collector, Record
+from kvnode.pipeline.errors import PipelineError
+from kvnode.pipeline.files import PathName, is_bookkeeping
+from kvnode.pipeline.formats import detection
+from kvnode.pipeline.formats.jsonl import encode_line
+from kvnode.pipeline.keys import Exclusions, as_folder, key_below, printable
+from kvnode.pipeline.progress import Progress, no_progress
+from kvnode.pipeline.sources import Store, read_store
+from kvnode.pipeline.spool import Spool
+from kvnode.storage.files import private
+from kvnode.storage.wholefile import whole_file
+
+FORMATS = ("jsonl", "yaml", "json", "files")
+_DEPTH_MAX = 100
+_FAULTS_MAX = 20
+_FILE_NAME_BYTES_MAX = 255
+
+
+@dataclass(frozen=True)
+class Exported:
+    """`keys` were written as they were at `revision`. `leased` keys were left out."""
+
+    revision: int
+    keys: int
+    leased: int
+
+
+def export(
+    client: Client, output: PathName | BinaryIO, *, prefix: Data = "", format: str | None = None,
+    revision: int = 0, exclude: Data | Iterable[Data] = (), progress: Progress = no_progress,
+) -> Exported:
+    """Writes the keys under a prefix, except those with a lease.
+
+    output: a binary file or a path. A path appears only when it is complete, and only its owner can
+        read it. For the format `files` it is a folder, which must be new or empty.
+    format: jsonl, yaml, json or files. The default follows the path's extension, or is jsonl.
+    revision: the revision to export, or 0 for the current one.
+    exclude, progress: as for `plan`.
+
+    Errors: PipelineError if the format cannot hold a key; OSError; the client's errors.
+    """
+    path = os.fspath(output) if isinstance(output, str | os.PathLike) else ""
+    format = format or detection.by_name(path) or "jsonl"
+    if format not in FORMATS:
+        raise PipelineError(f"cannot export as {format}; use --format {', '.join(FORMATS)}")
+    if format == "files" and (not path or (os.path.exists(path) and os.listdir(path))):
+        raise PipelineError("--format files needs a new or empty folder as its --output")
+    prefix = as_folder(prefix)
+    collector = Collector(prefix, progress)
+    revision = read_store(Store(client, revision=revision), Exclusions(prefix, exclude), collector)
+    contents = collector.finish()
+    if format != "jsonl":
+        _check_tree(contents.records, prefix, _file_fault if format == "files" else _text_fault)
+    records = _with_progress(contents.records, progress)
+    if format == "files":
+        _write_folder(records, prefix, Path(path).resolve())
+    else:
+        with (private_file(output) if isinstance(output, str | os.PathLike)
+              else nullcontext(output)) as file:
+            if format == "jsonl":
+                file.writelines(encode_line(prefix, one.key, one.value) for one in records)
+            else:
+                file.write(_encode_document(records, prefix, format))
+    return Exported(revision, contents.records.item_count, contents.leased)
+
+
+def private_file(path: PathName) -> AbstractContextManager[BinaryIO]:
+    """Opens a file that replaces `path` when it is complete, with mode 0600."""
+    real_path = Path(path).resolve()
+    if (os.path.exists(path) or real_path.exists()) and not real_path.is_file():
+        return open(path, "wb")     # a device or a pipe must not be replaced
+    return whole_file(real_path)
+
+
+def _with_progress(records: Spool[Record], progress: Progress) -> Iterator[Record]:
+    done = 0
+    for page in records.pages():
+        yield from page
+        done += len(page)
+        progress("exporting", done, records.item_count)
+
+
+def _check_tree(
+    records: Iterable[Record], prefix: bytes, fault_of: Callable[[bytes, bytes], str]
+) -> None:
+    """Raises PipelineError if a tree of names cannot hold these sorted records."""
+    faults: list[str] = []
+    shorter: list[bytes] = []       # the earlier keys that the current key starts with
+    for record in records:
+        key, name = record.key, record.key.removeprefix(prefix)
+        shorter = [other for other in shorter if key.startswith(other)]
+        if parents := [other for other in shorter if key.startswith(other + b"/")]:
+            fault = f"{printable(parents[0])} has a value, so it cannot also be a folder"
+        elif not name or key_below(prefix, name) != key:
+            fault = "the name after the prefix is empty"
+        elif name.count(b"/") > _DEPTH_MAX:
+            fault = f"it is nested deeper than {_DEPTH_MAX}"
+        else:
+            fault = fault_of(name, record.value)
+        if fault and len(faults) == _FAULTS_MAX:
+            faults.append("... and more")
+            break
+        if fault:
+            faults.append(f"{printable(key)}: {fault}")
+        shorter.append(key)
+    if faults:
+        raise PipelineError("\n".join(
+            ["this format cannot hold these keys; export JSONL, or --exclude them", *faults]))
+
+
+def _text_fault(name: bytes, value: bytes) -> str:
+    try:
+        name.decode(), value.decode()
+    except UnicodeDecodeError:
+        return "the key or its value is not UTF-8"
+    return ""
+
+
+def _file_fault(name: bytes, value: bytes) -> str:
+    if name.startswith(b"/"):
+        return "a path in a folder cannot start with a slash; give --prefix /"
+    for part in name.split(b"/"):
+        if (part in (b"", b".") or is_bookkeeping(os.fsdecode(part).lower()) or b"\0" in part
+                or os.path.basename(part) != part or len(part) > _FILE_NAME_BYTES_MAX):
+            return f'"{printable(part)}" cannot be the name of a file'
+    return ""
+
+
+def _encode_document(records: Iterable[Record], prefix: bytes, format: str) -> bytes:
+    root: dict[str, Any] = {}
+    for record in records:
+        *folders, name = record.key.removeprefix(prefix).decode().split("/")
+        parent = root
+        for folder in folders:
+            parent = parent.setdefault(folder, {})
+        parent[name] = record.value.decode()
+    if format == "json":
+        return json.dumps(root, ensure_ascii=False, indent=2).encode() + b"\n"
+    return yaml.dump(root, Dumper=yaml.CSafeDumper, allow_unicode=True, encoding="utf-8")
+
+
+def _write_folder(records: Iterable[Record], prefix: bytes, folder: Path) -> None:
+    """Builds the folder under a name that imports skip, and then moves it into place."""
+    exists = folder.exists()    # then it must stay: it may be a mount point or the current folder
+    with TemporaryDirectory(dir=folder if exists else folder.parent, prefix="..") as temporary:
+        unfinished = Path(temporary, folder.name)
+        unfinished.mkdir(0o700)
+        for record in records:
+            path = unfinished / os.fsdecode(record.key.removeprefix(prefix))
+            path.parent.mkdir(parents=True, exist_ok=True)
+            with open(path, "xb", opener=private) as file:
+                file.write(record.value)
+        for path in list(unfinished.iterdir()) if exists else [unfinished]:
+            path.rename(folder / path.relative_to(unfinished))

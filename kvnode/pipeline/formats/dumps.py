@@ -1,0 +1,80 @@
+"""Reads the output of `consul kv export` and of `etcdctl get -w json`."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from typing import TypeVar
+
+import msgspec
+
+from kvnode.pipeline.collector import Collector
+from kvnode.pipeline.keys import printable
+
+T = TypeVar("T")
+
+
+class _ConsulEntry(msgspec.Struct):
+    key: str
+    value: bytes | None
+    flags: int = 0
+
+
+class _EtcdResponse(msgspec.Struct, forbid_unknown_fields=True):
+    header: object = None
+    kvs: list[msgspec.Raw] = []
+    more: bool = False
+    count: int = 0
+
+
+class _EtcdEntry(msgspec.Struct):
+    key: bytes
+    value: bytes = b""
+    lease: int = 0
+
+
+def read_consul(data: bytes, out: Collector) -> None:
+    """Reads Consul's export."""
+    items = _decode(data, list[msgspec.Raw], "an export of Consul", 1, out)
+    for line, entry in _entries(data, items or [], _ConsulEntry, out):
+        name = entry.key.encode()
+        if entry.flags:
+            out.warn(line, f"the flags of {printable(name)} are dropped, because keys have none")
+        out.add(name, entry.value or b"", line)
+
+
+def read_etcdctl(data: bytes, out: Collector) -> None:
+    """Reads etcdctl's response. Keys with a lease are left out."""
+    response = _decode(data, _EtcdResponse, "the output of `etcdctl get -w json`", 1, out)
+    if response is None:
+        return
+    if response.more or response.count > len(response.kvs):
+        out.reject(1, "the export lacks keys of its range; repeat it without --limit or filters")
+    for line, entry in _entries(data, response.kvs, _EtcdEntry, out):
+        if entry.lease:
+            out.contents.leased += 1
+        else:
+            out.add(entry.key, entry.value, line)
+
+
+def _entries(
+    data: bytes, items: list[msgspec.Raw], kind: type[T], out: Collector
+) -> Iterator[tuple[int, T]]:
+    """Decodes the items of a list in `data`, and yields each valid one with its line."""
+    start, end, line = 0, 0, 1
+    for text in map(bytes, items):
+        previous, start = start, data.index(text, end)
+        end = start + len(text)
+        line += data.count(b"\n", previous, start)
+        if (entry := _decode(text, kind, "a key and value", line, out)) is not None:
+            yield line, entry
+
+
+def _decode(text: bytes, kind: type[T], expected: str, line: int, out: Collector) -> T | None:
+    try:
+        return msgspec.json.decode(text, type=kind, strict=False)
+    except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
+        if offset := re.search(r"\(byte (\d+)\)", str(error)):
+            line += text.count(b"\n", 0, int(offset[1]))
+        out.reject(line, f"not {expected}: {error}", text)
+        return None

@@ -1,0 +1,82 @@
+"""Reads and writes JSONL. Each line is {"key": ..., "value": ...}.
+
+`key_b64` and `value_b64` carry any bytes in base64. The bytes of `key_b64` follow the prefix
+exactly, even if they are empty or start with a slash.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Any
+
+import msgspec
+from msgspec import UNSET, UnsetType
+
+from kvnode.pipeline.collector import Collector
+from kvnode.pipeline.keys import key_below
+
+
+class _Line(msgspec.Struct, forbid_unknown_fields=True, gc=False):
+    key: str | UnsetType = UNSET
+    key_b64: bytes | UnsetType = UNSET
+    value: str | UnsetType = UNSET
+    value_b64: bytes | UnsetType = UNSET
+
+
+_decode: Callable[[bytes], Any] = msgspec.json.Decoder(_Line).decode
+
+
+def read_jsonl(lines: Iterable[bytes], out: Collector) -> None:
+    """Reads one record from each line that is not blank."""
+    prefix, add_key = out.prefix, out.add_key
+    for number, text in enumerate(lines, 1):
+        try:
+            line = _decode(text)
+        except (msgspec.DecodeError, UnicodeError) as error:
+            if text.strip():
+                out.reject(number, _syntax_fault(text, error), text)
+            continue
+        key, value = line.key_b64, line.value_b64
+        if (key is UNSET) is (line.key is UNSET):
+            out.reject(number, _field_fault("key", key is UNSET), text)
+        elif (value is UNSET) is (line.value is UNSET):
+            out.reject(number, _field_fault("value", value is UNSET), text)
+        elif line.key == "":
+            out.reject(number, "the key is empty", text)
+        else:
+            add_key(key_below(prefix, line.key.encode()) if key is UNSET else prefix + key,
+                    line.value.encode() if value is UNSET else value, number)
+
+
+def _syntax_fault(text: bytes, error: Exception) -> str:
+    if b"\0" in text:
+        return "binary data: a line of JSONL must be text"
+    if isinstance(error, msgspec.ValidationError):
+        return f"not a record: {error} (known fields: {', '.join(_Line.__struct_fields__)})"
+    return f"not JSON: {error}"
+
+
+def _field_fault(name: str, missing: bool) -> str:
+    if missing:
+        return f"the record has neither `{name}` nor `{name}_b64`"
+    return f"the record has both `{name}` and `{name}_b64`; remove one"
+
+
+def encode_line(prefix: bytes, key: bytes, value: bytes) -> bytes:
+    """Returns the line that gives this key and value when it is read with the same prefix."""
+    name = key.removeprefix(prefix)
+    line = _Line(value=_text(value))
+    if name and key_below(prefix, name) == key:
+        line.key = _text(name)
+    if line.key is UNSET:
+        line.key_b64 = name
+    if line.value is UNSET:
+        line.value_b64 = value
+    return msgspec.json.encode(line) + b"\n"
+
+
+def _text(data: bytes) -> str | UnsetType:
+    try:
+        return data.decode()
+    except UnicodeDecodeError:
+        return UNSET

@@ -1,0 +1,68 @@
+"""The rules for keys: which ones belong to a target, and how they are printed."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+
+from kvnode.client.messages import Data, as_bytes
+from kvnode.pipeline.errors import PipelineError
+
+
+def as_folder(prefix: Data) -> bytes:
+    """Adds the final slash that a prefix lacks, so that /app never includes /app2/x."""
+    prefix = as_bytes(prefix)
+    return prefix + b"/" if prefix and not prefix.endswith(b"/") else prefix
+
+
+def key_below(prefix: bytes, name: bytes) -> bytes:
+    """Returns the key for a name in a source. `prefix` is empty or ends with a slash.
+
+    Below /a/, the names b, /b and /a/b all mean /a/b.
+    """
+    if not prefix or name[:1] != b"/":
+        return prefix + name
+    return name if name.startswith(prefix) else prefix + name[1:]
+
+
+def printable(data: bytes) -> str:
+    """Returns bytes as one line of text. It escapes whatever a terminal would hide or obey."""
+    text = data.replace(b"\\", b"\\\\").decode(errors="backslashreplace")
+    if text.isprintable():
+        return text
+    return "".join(char if char.isprintable() else ascii(char)[1:-1] for char in text)
+
+
+class Exclusions:
+    """The keys that the patterns of --exclude match: `key in exclusions`.
+
+    A pattern is a name below the prefix. `*` and `**` match any text, including slashes. A pattern
+    also matches everything below the folder that it names.
+    """
+
+    def __init__(self, prefix: bytes, patterns: Data | Iterable[Data]) -> None:
+        self.as_given = [*map(as_bytes, [patterns] if isinstance(patterns, Data) else patterns)]
+        self.patterns: list[list[bytes]] = []
+        """Patterns for whole keys, each as the literal parts between its wildcards."""
+        for pattern in self.as_given:
+            if not pattern or re.search(rb"[?\[{]", pattern):
+                raise PipelineError(f'cannot exclude "{printable(pattern)}": a pattern must not be '
+                                    "empty, and * is its only wildcard")
+            for name in _spellings(key_below(prefix, pattern).removeprefix(prefix)):
+                first, *rest = re.split(rb"\*+", name)
+                self.patterns.append([prefix + first, *rest])
+        choices = (b".*".join(map(re.escape, parts)) for parts in self.patterns)
+        self._match = re.compile(b"|".join(choices), re.DOTALL).fullmatch
+
+    def __contains__(self, key: bytes) -> bool:
+        return self._match(key) is not None
+
+
+def _spellings(pattern: bytes) -> list[bytes]:
+    """Expands the folder rules of a pattern into patterns with plain wildcards."""
+    before, any_folders, after = pattern.partition(b"**/")
+    if any_folders:     # as in git, this also matches no folder at all
+        return [before + middle + rest for middle in (b"", b"*/") for rest in _spellings(after)]
+    if not pattern or pattern.endswith((b"/", b"*")):
+        return [pattern + b"*"]
+    return [pattern, pattern + b"/*"]

@@ -1,0 +1,260 @@
+"""Plans an import or a rollback, checks its safeguards, and applies it."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+from itertools import count
+
+from kvnode.base.limits import REQUEST_BYTES_DEFAULT
+from kvnode.client.client import Client
+from kvnode.client.messages import Data
+from kvnode.pipeline.changes import Change, Summary
+from kvnode.pipeline.collector import Collector, Contents
+from kvnode.pipeline.comparison import Comparison, Target
+from kvnode.pipeline.errors import ConflictError, PipelineError
+from kvnode.pipeline.exports import export, private_file
+from kvnode.pipeline.files import PathName
+from kvnode.pipeline.formats import detection
+from kvnode.pipeline.formats.jsonl import encode_line
+from kvnode.pipeline.keys import Exclusions, as_folder, printable
+from kvnode.pipeline.progress import Progress, no_progress
+from kvnode.pipeline.sources import Source, Store, read_source
+from kvnode.pipeline.store_reader import StoreReader
+from kvnode.pipeline.writer import Writer, check_atomic_size
+
+RETRIES_MAX = 5
+
+
+@dataclass(kw_only=True)
+class Result(Summary):
+    """What `Plan.apply` did."""
+
+    unchanged: int
+    """The number of keys in the source that were not written."""
+    revision: int
+    """The revision that has all the changes."""
+    previous_revision: int
+    """The revision to roll back to. It equals `revision` if nothing was written."""
+    prefix: bytes
+    """The prefix to roll back: the plan's, or else the folder that holds all changes, if any."""
+
+
+def plan(
+    client: Client, source: Source, *, prefix: Data = "", prune: bool = False,
+    exclude: Data | Iterable[Data] = (), skip_existing: bool = False, override: bool = False,
+    skip_invalid: bool = False, max_record_bytes: int = REQUEST_BYTES_DEFAULT, revision: int = 0,
+    progress: Progress = no_progress,
+) -> Plan:
+    """Reads a whole source, and compares it with a prefix of the store. It writes nothing.
+
+    source: a path, several paths, `Files`, `Store`, a mapping, or an iterable of (key, value).
+        Keys and values are str or bytes.
+    prefix: the folder that the keys go to. A missing final slash is added.
+    prune: delete the keys under the prefix that the source lacks, except leased keys.
+    exclude: patterns of keys that prune leaves alone, such as "team/**".
+    skip_existing: keep the value of each key that exists.
+    override: if the source gives a key twice, the later value wins.
+    skip_invalid: leave out invalid records, and list them in `Plan.skipped`.
+    max_record_bytes: a larger key plus value is invalid, unless it comes from a store.
+    revision: compare with this revision instead of the current one.
+    progress: called with a stage's name, the keys done, and their total or None.
+
+    Errors: SourceError with all faults of the source, PipelineError, and the client's errors.
+    """
+    _check_switches(prune=prune, skip_existing=skip_existing, override=override,
+                    skip_invalid=skip_invalid)
+    prefix = as_folder(prefix)
+    if prune and not prefix:
+        raise PipelineError("--prune needs a --prefix, or it could delete any key of the store")
+    if prune and skip_invalid:
+        raise PipelineError("--prune would delete the keys of skipped records, so it cannot be "
+                            "used with --on-error skip")
+    target = Target(prefix, Exclusions(prefix, exclude), prune, skip_existing)
+    collector = Collector(
+        prefix, progress, override=override, skip_invalid=skip_invalid,
+        record_bytes_max=sys.maxsize if isinstance(source, Store) else max_record_bytes)
+    read_source(source, target.exclusions, collector)
+    contents = collector.finish()
+    del collector       # frees its temporary file
+    return Plan(client, contents, target, revision, progress)
+
+
+def plan_rollback(
+    client: Client, *, prefix: Data, to: int, exclude: Data | Iterable[Data] = (),
+    progress: Progress = no_progress,
+) -> Plan:
+    """Plans to return a prefix to the revision `to`. Keys that were created since are pruned.
+
+    The other parameters are those of `plan`. Excluded keys are neither restored nor deleted.
+    Errors: PipelineError, also if the revision is compacted, and the client's errors.
+    """
+    if not as_folder(prefix) or to < 1:
+        raise PipelineError("a rollback needs a --prefix, and a revision for --to; "
+                            "`kvnode history` lists the revisions")
+    return plan(client, Store(client, revision=to), prefix=prefix, prune=True, exclude=exclude,
+                progress=progress)
+
+
+class Plan:
+    """The difference between a source and its target. `plan` and `plan_rollback` create it.
+
+    prefix: the target's prefix.
+    revision: the revision that was compared.
+    summary: how many keys would be added, changed and deleted.
+    unchanged: how many keys of the source would not be written.
+    leased: how many keys were left out of the source because they have a lease.
+    skipped: the invalid records that were left out.
+    warnings: remarks on input that was accepted.
+    """
+
+    def __init__(
+        self, client: Client, contents: Contents, target: Target, revision: int, progress: Progress
+    ) -> None:
+        self._client = client
+        self._contents = contents
+        self._target = target
+        self._progress = progress
+        self._comparison = self._compare(revision)
+        self.prefix = target.prefix
+        self.revision = self._comparison.revision
+        self.summary = self._comparison.summary
+        self.unchanged = self._unchanged(self.summary)
+        self.leased = contents.leased
+        self.skipped = contents.problems
+        self.warnings = contents.warnings
+
+    def __repr__(self) -> str:
+        return f"<Plan for {printable(self.prefix)} at revision {self.revision}: {self.summary}>"
+
+    def changes(self) -> Iterator[Change]:
+        """Yields all changes, sorted by key."""
+        return iter(self._comparison.changes)
+
+    def check(
+        self, *, atomic: bool = True, yes: bool = False, if_revision: int | None = None
+    ) -> None:
+        """Raises the error of a safeguard that would stop `apply`. It writes nothing."""
+        self._check(self._comparison, atomic, yes, if_revision)
+
+    def apply(
+        self, *, atomic: bool = True, yes: bool = False, if_revision: int | None = None,
+        max_rate: float | None = None, save_previous: PathName | None = None,
+    ) -> Result:
+        """Writes the changes. If compared keys have changed, it compares again, up to five times.
+
+        atomic: all changes become visible at one revision. False allows any size.
+        yes: allow pruning more than a fifth of the keys, or pruning from a pipe.
+        if_revision: write only if the compared keys are as they were at this revision. Pass
+            `plan.revision` to write exactly the changes of this plan, or none.
+        max_rate: the most changes per second. It needs atomic=False.
+        save_previous: before the first write, export the prefix to this JSONL file, with mode 0600.
+            Without a prefix, the file gets the values that are replaced.
+
+        Errors: ConflictError; PipelineError if a safeguard refuses; OSError; the client's errors.
+        After an error, planning and applying again completes the import.
+        """
+        if max_rate is not None and (atomic or max_rate <= 0):
+            raise PipelineError("--max-rate must be more than 0. It needs --no-atomic, because an "
+                                "atomic import is a single write")
+        comparison = self._comparison
+        writer = Writer(self._client, self._target.exclusions, self._progress)
+        for retry in range(RETRIES_MAX + 1):
+            if retry:
+                comparison = self._compare()
+            self._check(comparison, atomic, yes, if_revision)
+            if save_previous is not None and not writer.written.total:
+                self._save_previous(comparison, os.fspath(save_previous), atomic)
+            try:
+                if not atomic:
+                    writer.write_in_batches(comparison, max_rate)
+                elif comparison.summary.total:
+                    writer.write_atomically(comparison)
+            except ConflictError:
+                continue
+            return Result(**vars(writer.written), unchanged=self._unchanged(writer.written),
+                          revision=writer.revision or comparison.revision,
+                          previous_revision=writer.revision_before or comparison.revision,
+                          prefix=self.prefix or writer.common_folder())
+        raise ConflictError(
+            f"someone else changed the compared keys during each of {RETRIES_MAX + 1} attempts, "
+            f"and {writer.written.total:,} changes were written; try again, or use --exclude")
+
+    def _compare(self, revision: int = 0) -> Comparison:
+        reader = StoreReader(self._client, revision)
+        return Comparison(self._contents.records, self._target, reader, self._progress)
+
+    def _unchanged(self, summary: Summary) -> int:
+        return max(0, self._contents.records.item_count - summary.added - summary.changed)
+
+    def _check(
+        self, comparison: Comparison, atomic: bool, yes: bool, if_revision: int | None
+    ) -> None:
+        _check_switches(atomic=atomic, yes=yes)
+        if if_revision is not None:
+            self._check_review(comparison, atomic, if_revision)
+        if self._target.prune and not yes:
+            self._check_prune(comparison)
+        if atomic:
+            check_atomic_size(comparison)
+
+    def _check_prune(self, comparison: Comparison) -> None:
+        deleted = comparison.summary.deleted
+        if self._contents.piped:
+            reason = "a pipe that breaks looks like a shorter source, so pruning from it is risky"
+        elif deleted and not self._contents.records.item_count:
+            reason = f"the source is empty, so all {deleted:,} keys would be deleted"
+        elif is_mass_deletion(deleted, comparison.prunable):
+            reason = (f"{deleted:,} of {comparison.prunable:,} keys would be deleted, "
+                      "which is more than a fifth")
+        else:
+            return
+        raise PipelineError(f"{reason}; if that is intended, add --yes")
+
+    def _check_review(self, comparison: Comparison, atomic: bool, revision: int) -> None:
+        if revision < 1:
+            raise PipelineError("--if-revision needs the revision that `kvnode diff` printed")
+        if revision == comparison.revision or not comparison.summary.total:
+            return
+        reviewed = self._comparison if revision == self.revision else self._compare(revision)
+        remaining = iter(reviewed.changes)      # both are sorted, so one pass is enough
+        same = all(change in remaining for change in comparison.changes)
+        if atomic:      # otherwise an interrupted run may have made some of the changes
+            same &= comparison.summary == reviewed.summary and comparison.last_modified <= revision
+        if not same:
+            raise ConflictError(f"the target has changed since revision {revision}; "
+                                "review a new `kvnode diff`, and use its revision")
+
+    def _save_previous(self, comparison: Comparison, path: str, atomic: bool) -> None:
+        """A repeated run must not destroy the copy from before the first one."""
+        if detection.by_name(path) not in (None, "jsonl"):
+            raise PipelineError(f"--save-previous writes JSONL, but {path} would be read back as "
+                                "another format; let its name end in .jsonl")
+        if os.path.isfile(path):
+            if not comparison.summary.total:
+                return
+            if not atomic:      # the store may hold half of an interrupted run
+                backups = (f"{path}.~{number}~" for number in count(1))
+                os.rename(path, next(name for name in backups if not os.path.exists(name)))
+        if self.prefix:
+            export(self._client, path, prefix=self.prefix, format="jsonl",
+                   revision=comparison.revision, exclude=self._target.exclusions.as_given,
+                   progress=self._progress)
+            return
+        with private_file(path) as file:
+            file.writelines(encode_line(b"", change.key, change.previous)
+                            for change in comparison.changes if change.previous is not None)
+
+
+def _check_switches(**switches: object) -> None:
+    """A template or a variable gives text, and the text "False" would count as true."""
+    for name, value in switches.items():
+        if not isinstance(value, bool):
+            raise TypeError(f"{name} must be True or False, not {type(value).__name__}")
+
+
+def is_mass_deletion(deleted: int, existing: int) -> bool:
+    """Returns whether deleting so many of the existing keys needs --yes."""
+    return 5 * deleted > existing

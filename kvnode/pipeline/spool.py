@@ -1,0 +1,56 @@
+"""A list of pages that moves to a temporary file when it grows.
+
+The file has no name and mode 0600, so secrets stay private and kill -9 leaves nothing behind.
+"""
+
+from __future__ import annotations
+
+import os
+import weakref
+from collections.abc import Iterator
+from tempfile import SpooledTemporaryFile
+from typing import Generic, TypeVar
+
+import msgspec
+
+from kvnode.base.limits import PIPELINE_PAGE_BYTES, PIPELINE_SPOOL_BYTES
+
+T = TypeVar("T")
+
+
+class Spool(Generic[T]):
+    """Items in order, stored in pages of bounded size. It can be read many times."""
+
+    def __init__(self, page_type: type[list[T]]) -> None:
+        self.item_count = 0
+        self._pages: list[tuple[int, int]] = []     # offset and size
+        self._decode = msgspec.msgpack.Decoder(page_type).decode
+        self._file = SpooledTemporaryFile(PIPELINE_SPOOL_BYTES)  # noqa: SIM115
+        self._page_items = 1000     # follows the sizes that were seen last
+        weakref.finalize(self, self._file.close)
+
+    def extend(self, items: list[T]) -> slice:
+        """Appends items, and returns which pages hold them."""
+        first, start = len(self._pages), 0
+        while rest := len(items) - start:
+            # A short rest joins the last page, because each page later costs a request.
+            size = rest if rest < 1.5 * self._page_items else self._page_items
+            page = items[start : start + size]
+            data = msgspec.msgpack.encode(page)
+            self._page_items = max(1, len(page) * PIPELINE_PAGE_BYTES // len(data))
+            if len(data) <= 2 * PIPELINE_PAGE_BYTES or len(page) == 1:
+                self._pages.append((self._file.seek(0, os.SEEK_END), len(data)))
+                self._file.write(data)
+                start += len(page)
+        self.item_count += len(items)
+        return slice(first, len(self._pages))
+
+    def pages(self, which: slice = slice(None)) -> Iterator[list[T]]:
+        """Yields the pages. No page is empty."""
+        for offset, size in self._pages[which]:
+            self._file.seek(offset)
+            yield self._decode(self._file.read(size))
+
+    def __iter__(self) -> Iterator[T]:
+        for page in self.pages():
+            yield from page

@@ -1,0 +1,81 @@
+"""Reads a store at one revision, in pages of bounded size."""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Iterator
+
+from kvnode.base.codes import Code, Grpc
+from kvnode.base.errors import RequestError
+from kvnode.base.limits import PIPELINE_READ_BYTES, PIPELINE_READ_KEYS_MAX
+from kvnode.client.client import Client
+from kvnode.client.results import KeyValue, RangeResult
+from kvnode.pipeline.errors import PipelineError
+
+_FIRST_LIMIT = 32
+
+
+class StoreReader:
+    """All its reads see `revision`. If that is 0, the first read sets it.
+
+    After the first read, threads may share it.
+    """
+
+    def __init__(self, client: Client, revision: int = 0) -> None:
+        if not isinstance(client, Client):
+            raise TypeError(f"expected a client from kvnode.connect, not {type(client).__name__}")
+        if revision < 0:
+            raise PipelineError(f"there is no revision {revision}: revisions start at 1")
+        self.revision = revision
+        self._client = client
+        self._limit = _FIRST_LIMIT
+
+    def pages(self, start: bytes, end: bytes) -> Iterator[list[KeyValue]]:
+        """Yields all keys in [start, end), in at least one page."""
+        while True:
+            page = self._read(start, end)
+            yield page.kvs
+            if not page.more:
+                return
+            start = page.kvs[-1].key + b"\0"
+
+    def pages_around(self, keys: list[bytes]) -> Iterator[list[KeyValue]]:
+        """Yields pages that contain those of the sorted `keys` that exist.
+
+        A page is a whole range, so it may also contain other keys. Only `keys` must be readable.
+        """
+        while keys:
+            try:
+                page = self._read(keys[0], keys[-1] + b"\0" if len(keys) > 1 else b"")
+            except RequestError as error:
+                if error.code != Code.PERMISSION_DENIED or len(keys) == 1:
+                    raise
+                yield from self.pages_around(keys[: len(keys) // 2])
+                keys = keys[len(keys) // 2 :]
+                continue
+            yield page.kvs
+            keys = keys[bisect_right(keys, page.kvs[-1].key) :] if page.more else []
+
+    def _read(self, start: bytes, end: bytes) -> RangeResult:
+        """Reads one page. A limit counts keys, so it follows the sizes that were seen last."""
+        limit = self._limit
+        try:
+            page = self._client.range(start, end, limit=limit, revision=self.revision)
+        except RequestError as error:
+            if error.grpc == Grpc.RESOURCE_EXHAUSTED and limit > _FIRST_LIMIT:
+                self._limit = _FIRST_LIMIT
+                return self._read(start, end)
+            if error.code == Code.COMPACTED:
+                raise PipelineError(
+                    f"revision {self.revision} has been compacted, so it can no longer be read; "
+                    "use a later one, or import a copy that --save-previous made") from error
+            if error.code == Code.FUTURE_REV:
+                raise PipelineError(f"revision {self.revision} does not exist yet; "
+                                    "`kvnode history` lists the revisions") from error
+            raise
+        self.revision = self.revision or page.revision
+        if page.more:
+            size = sum([len(stored.key) + len(stored.value) for stored in page.kvs])
+            fitting = limit * PIPELINE_READ_BYTES // size + 1
+            self._limit = min(fitting, 2 * limit, PIPELINE_READ_KEYS_MAX)
+        return page

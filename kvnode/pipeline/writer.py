@@ -1,0 +1,176 @@
+"""Writes the changes of a comparison: in one request, or in many.
+
+A request is a Publish on kvnode, and a Txn on etcd. Either one is refused if a key that it changes
+has changed since the comparison. So sending it twice is harmless.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+from collections import deque
+from collections.abc import Iterator, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor
+from threading import Lock
+
+from kvnode.base import limits
+from kvnode.base.codes import Code
+from kvnode.base.errors import RequestError, UncertainError
+from kvnode.client.client import Client
+from kvnode.client.conditions import delete, mod_revision, put
+from kvnode.client.messages import RangeGuard
+from kvnode.pipeline.changes import Change, Summary, count_changes
+from kvnode.pipeline.comparison import Comparison
+from kvnode.pipeline.errors import ConflictError, PipelineError
+from kvnode.pipeline.keys import Exclusions
+from kvnode.pipeline.progress import Progress
+from kvnode.pipeline.store_reader import StoreReader
+
+_SENDS_MAX = 5
+_PACED_BATCH_SECONDS = 0.1
+_NO_ATOMIC = "Nothing was written. With --no-atomic it is written in several revisions"
+
+
+def check_atomic_size(comparison: Comparison) -> None:
+    """Raises PipelineError if the changes exceed what kvnode publishes in one revision."""
+    count = comparison.summary.total
+    size = sum(len(change.key) + len(change.value or b"") + len(change.previous or b"")
+               for change in comparison.changes)
+    if count > limits.PUBLISH_CHANGES_MAX or size > limits.PUBLISH_BYTES_MAX:
+        raise PipelineError(
+            f"the change is too large to be atomic: it has {count:,} keys and "
+            f"{size / limits.MIB:,.1f} MiB of old and new data, and the limits are "
+            f"{limits.PUBLISH_CHANGES_MAX:,} and {limits.PUBLISH_BYTES_MAX // limits.MIB} MiB. "
+            f"{_NO_ATOMIC}")
+
+
+class Writer:
+    """Writes changes, and keeps count of them. Its methods raise ConflictError."""
+
+    def __init__(self, client: Client, exclusions: Exclusions, progress: Progress) -> None:
+        self.written = Summary()
+        self.revision_before = 0    # a revision that has none of the writes
+        self.revision = 0           # a revision that has all of them
+        self._outer_keys: list[bytes] = []      # the first and last of each request
+        self._client = client
+        self._exclusions = exclusions
+        self._progress = progress
+        self._can_publish = True    # until the server says otherwise
+        self._lock = Lock()
+
+    def common_folder(self) -> bytes:
+        """Returns the deepest folder that holds all written keys, or b"" if there is none."""
+        start = os.path.commonprefix(self._outer_keys) or b""  # noqa: RUF071
+        return start[: start.rfind(b"/") + 1]
+
+    def write_atomically(self, comparison: Comparison) -> None:
+        """Writes all changes in one revision."""
+        self._progress("writing", 0, comparison.summary.total)
+        try:
+            self._write(list(comparison.changes), comparison.revision, comparison.guards)
+        except RequestError as error:
+            if not _is_too_large(error):
+                raise
+            raise PipelineError(f"the change of {comparison.summary.total:,} keys is too large to "
+                                f"be atomic on this server ({error}). {_NO_ATOMIC}") from error
+
+    def write_in_batches(self, comparison: Comparison, max_rate: float | None) -> None:
+        """Writes at most `max_rate` changes per second.
+
+        Deletions come after all puts, so that a renamed key always has one of its names.
+        """
+        summary, total = comparison.summary, self.written.total + comparison.summary.total
+        due = time.monotonic()
+        pending: deque[Future[None]] = deque()
+        with ThreadPoolExecutor(limits.PIPELINE_REQUESTS_MAX) as pool:
+            for deleting in (False, True) if summary.deleted else (False,):
+                for batch in self._batches(comparison, deleting, max_rate):
+                    if max_rate:
+                        due = max(due + len(batch) / max_rate, time.monotonic())
+                        time.sleep(max(0.0, due - time.monotonic()))
+                    if len(pending) == limits.PIPELINE_REQUESTS_MAX:
+                        pending.popleft().result()
+                    pending.append(pool.submit(self._write_or_split, batch, comparison.revision))
+                    self._progress("writing", self.written.total, total)
+                while pending:
+                    pending.popleft().result()
+
+    def _batches(
+        self, comparison: Comparison, deleting: bool, max_rate: float | None
+    ) -> Iterator[list[Change]]:
+        for page in comparison.changes.pages():
+            size = len(page) if self._can_publish else limits.TXN_OPS_DEFAULT
+            if max_rate:
+                size = max(1, int(min(size, max_rate * _PACED_BATCH_SECONDS)))
+            changes = [change for change in page if (change.value is None) is deleting]
+            yield from (changes[at : at + size] for at in range(0, len(changes), size))
+
+    def _write_or_split(self, changes: list[Change], compared_at: int) -> None:
+        """A server does not tell its limits, so a batch that it refuses is cut in half."""
+        try:
+            self._write(changes, compared_at)
+        except RequestError as error:
+            if len(changes) == 1 or not _is_too_large(error):
+                raise
+            self._write_or_split(changes[: len(changes) // 2], compared_at)
+            self._write_or_split(changes[len(changes) // 2 :], compared_at)
+
+    def _write(
+        self, changes: list[Change], compared_at: int, guards: Sequence[RangeGuard] = ()
+    ) -> None:
+        """Writes changes in one revision. After a lost response, it checks before it resends."""
+        lost: list[UncertainError] = []
+        while len(lost) < _SENDS_MAX:
+            refused = False
+            try:
+                if revision := self._send(changes, compared_at, guards):
+                    return self._record(changes, revision - 1, revision)
+                refused = True      # perhaps because an earlier copy has arrived meanwhile
+            except UncertainError as error:
+                lost.append(error)
+            if lost and (revision := self._revision_with(changes)):
+                return self._record(changes, compared_at, revision)
+            if refused:
+                raise ConflictError("someone else has changed the compared keys")
+        raise lost[-1]
+
+    def _record(self, changes: list[Change], before: int, revision: int) -> None:
+        with self._lock:
+            count_changes(self.written, changes)
+            self.revision_before = min(self.revision_before or before, before)
+            self.revision = max(self.revision, revision)
+            self._outer_keys += changes[0].key, changes[-1].key
+
+    def _send(self, changes: list[Change], compared_at: int, guards: Sequence[RangeGuard]) -> int:
+        """Sends one request. Returns the new revision, or 0 for a conflict."""
+        puts = {change.key: change.value for change in changes if change.value is not None}
+        deletes = [change.key for change in changes if change.value is None]
+        if self._can_publish:
+            try:
+                return self._client.publish(
+                    puts, deletes, compared_at=compared_at, guards=guards,
+                    excluded=self._exclusions.patterns if guards else ()).last_revision
+            except RequestError as error:
+                if error.code == Code.CONFLICT:
+                    return 0
+                if error.code != Code.UNKNOWN_KIND:
+                    raise
+                self._can_publish = False
+        result = self._client.txn(
+            *(mod_revision(change.key) == change.mod_revision for change in changes),
+            then=[*map(put, puts, puts.values()), *map(delete, deletes)])
+        return result.revision if result.succeeded else 0
+
+    def _revision_with(self, changes: list[Change]) -> int:
+        """Returns the current revision if the store has all these changes, or else 0."""
+        wanted = {change.key: change.value for change in changes}
+        found: dict[bytes, bytes | None] = dict.fromkeys(wanted)
+        reader = StoreReader(self._client)
+        for page in reader.pages_around(list(wanted)):
+            found.update((stored.key, stored.value) for stored in page if stored.key in wanted)
+        return reader.revision if found == wanted else 0
+
+
+def _is_too_large(error: RequestError) -> bool:
+    return (error.code in (Code.TOO_MANY_OPS, Code.REQUEST_TOO_LARGE, Code.TOO_MUCH_WORK)
+            or "larger than max" in error.text)     # gRPC's own limit has no code

@@ -1,1 +1,0 @@
-"""`kvnode import` against real nodes."""

@@ -1,0 +1,279 @@
+"""The pipeline commands, on kvnode and on etcd."""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+import kvnode
+from tests.pipeline.reading import write_files
+from tests.pipeline.store import StoreUnderTest, on_etcd, on_one_store
+from tests.support.etcd import Etcd
+
+
+def env(count: int, value: str = "1") -> str:
+    return "".join(f"k{number}={value}\n" for number in range(count))
+
+
+def mode(path: str) -> int:
+    return os.stat(path).st_mode & 0o777
+
+
+def test_diff_import_and_undo(store: StoreUnderTest) -> None:
+    before = {"/app": "x", "/app2/x": "x", "/app/gone": "1", "/app/password": "old-secret"}
+    store.put(before)
+    start = store.revision
+    write_files(".", {"a.yml": "password: new-secret\nport: 80"})
+    keys = "- /app/gone\n~ /app/password\n+ /app/port\n"
+    diff = f"{keys}1 to add, 1 to change, 1 to delete, 0 unchanged; compared at revision {start}\n"
+    assert store.run("diff a.yml --prefix /app --prune", 1) == diff
+    assert store.run("import a.yml --prefix /app --prune --yes --dry-run") == diff
+    printed = store.run("import a.yml --prefix /app --prune --yes")
+    assert printed.startswith(
+        f"{keys}1 added, 1 changed, 1 deleted, 0 unchanged; revision {start + 1}\n")
+    store.run("diff a.yml --prefix /app --prune")
+    assert store.run("export --prefix /app").count('"key"') == 2
+    store.put({"/app2/x": "newer"})
+    store.undo(printed)
+    assert store.contents() == before | {"/app2/x": "newer"}
+
+
+def test_the_same_data_from_elsewhere_is_not_written(store: StoreUnderTest) -> None:
+    write_files(".", {"one/a.yml": "b: 1", "two/a.toml": "b = 1"})
+    store.run("import one --prefix /p/")
+    revision = store.revision
+    assert "1 unchanged" in store.run("import two --prefix /p/")
+    assert "undo" not in store.run("import - --prefix /p/", stdin='{"key":"a/b","value":"1"}')
+    assert store.revision == revision and store.contents() == {"/p/a/b": "1"}
+
+
+@on_one_store
+def test_an_invalid_source_writes_nothing_and_leaves_no_state(store: StoreUnderTest) -> None:
+    write_files("c", {"a.env": env(3) + "typo", "b.jsonl": '{\n{"key":"x","value":"1"}\n}'})
+    printed = store.refused("import c --prefix /p/", 3)
+    assert [line.split(": ")[0] for line in printed.splitlines()[1:]] == [
+        "c/a.env:4", "c/b.jsonl:1", "c/b.jsonl:3"]
+    store.run("import c --prefix /q/ --on-error skip", 3)
+    assert list(store.contents()) == ["/q/a/k0", "/q/a/k1", "/q/a/k2", "/q/x"]
+    rows = [json.loads(line) for line in Path("rejects.jsonl").read_text().splitlines()]
+    assert [row["record"] for row in rows] == ["typo", "{", "}"] and mode("rejects.jsonl") == 0o600
+    store.run("diff c --prefix /q/ --on-error skip", 2)
+
+
+@on_one_store
+@pytest.mark.parametrize(("command", "status", "text"), [
+    ("import 8.env --prefix '' --prune --yes", 1, "needs a --prefix"),
+    ("import 8.env --prefix /p/ --prune --on-error skip", 1, "skipped records"),
+    ("import 7.env --prefix /p/ --prune", 1, "3 of 10 keys"),
+    ("import 7.env --prefix /p/ --prune --dry-run", 1, "--yes"),
+    ("import 0.env --prefix /p/ --prune", 1, "the source is empty"),
+    ("import - --format env --prefix /p/ --prune", 1, "pipe"),
+    ("import - --prefix /p/", 6, "--format"),
+    ("import 8.env typo --prefix /p/ --prune --yes", 6, "typo: no such file"),
+    ("import --from 127.0.0.1:1 --command-timeout 50ms --prefix /p/ --prune -y", 1, "127.0.0.1:1"),
+    ("import 8.env --format csv", 1, "unknown format"),
+    ("import 8.env --max-rate 5", 1, "--no-atomic"),
+    ("import 8.env --save-previous typo/copy", 6, "typo"),
+    ("import 8.env --save-previous copy.json", 1, ".jsonl"),
+    ("export --prefix /p/ --format files -o .", 1, "new or empty folder"),
+    ("rollback --to 1", 1, "needs a --prefix"),
+    ("rollback --prefix /p/", 1, "--to"),
+    ("rollback --prefix /p/ --to 999999", 1, "does not exist yet"),
+    ("diff typo", 2, "no such file"),
+    ("diff 8.env --typo", 2, "unknown flag"),
+    ("diff 8.env --endpoints 127.0.0.1:1 --command-timeout 50ms", 2, "is the node up"),
+])
+def test_refusals(store: StoreUnderTest, command: str, status: int, text: str) -> None:
+    write_files(".", {f"{count}.env": env(count) for count in (0, 7, 8, 10)})
+    store.run("import 10.env --prefix /p/")
+    assert text in store.refused(command, status, stdin=env(9))
+    assert "2 deleted" in store.run("import 8.env --prefix /p/ --prune")
+    assert "8 deleted" in store.run("import 0.env --prefix /p/ --prune --yes")
+
+
+@on_one_store
+def test_a_crash_of_diff_is_not_a_difference(
+    store: StoreUnderTest, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("kvnode.pipeline.plan", None)
+    assert "Traceback" in store.run("diff -", 2)
+
+
+def test_prune_and_undo_leave_the_keys_of_others(store: StoreUnderTest) -> None:
+    lease = store.client.grant(600).id
+    store.client.put("/app/worker", "1", lease=lease)
+    store.put({"/app/team/a": "1", "/app/old": "1"})
+    write_files(".", {"a.env": "new=1"})
+    printed = store.run("import a.env --prefix /app/ --prune --exclude 'team/**' --yes")
+    assert list(store.contents()) == ["/app/new", "/app/team/a", "/app/worker"]
+    store.put({"/app/team/a": "2", "/app/team/b": "2"})
+    store.client.revoke(lease)
+    store.undo(printed)
+    assert store.contents() == {"/app/old": "1", "/app/team/a": "2", "/app/team/b": "2"}
+
+
+def test_undo_is_refused_after_a_later_change(store: StoreUnderTest) -> None:
+    printed = store.run("import -", stdin='{"key":"/a/b/c","value":"1"}')
+    assert "--prefix /a/b/ " in printed
+    store.put({"/a/b/d": "1"})
+    assert "has changed since revision" in store.undo(printed, 1)
+
+
+def test_skip_existing_keeps_an_operators_value(store: StoreUnderTest) -> None:
+    store.put({"k0": "tuned"})
+    store.run("import - --format env --skip-existing", stdin=env(2))
+    assert store.contents() == {"k0": "tuned", "k1": "1"}
+
+
+@on_one_store
+def test_values_are_shown_only_on_request(store: StoreUnderTest) -> None:
+    store.put({"port": "80"})
+    write_files(".", {"a.yml": "port: '80 '"})
+    assert '~ port\n    - "80"\n    + "80 "\n' in store.run("diff a.yml --show-values", 1)
+    assert json.loads(store.run("diff a.yml -w json", 1)) == {
+        "revision": store.revision, "added": 0, "changed": 1, "deleted": 0, "unchanged": 0,
+        "changes": [{"action": "changed", "key": "port"}]}
+    [change] = json.loads(store.run("diff a.yml -w json --show-values", 1))["changes"]
+    assert (change["previous"], change["value"]) == ("80", "80 ")
+
+
+@on_one_store
+def test_a_terminal_gets_colour_and_a_bar(
+    store: StoreUnderTest, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("TERM", "xterm")
+    monkeypatch.delenv("NO_COLOR", raising=False)
+    monkeypatch.setattr(type(sys.stdout), "isatty", lambda _: True)
+    printed = store.run("diff - --format env", 1, stdin="a=1")
+    assert "\x1b[32m+ a\x1b[0m\n" in printed and "comparing" in printed
+
+
+def test_history_rollback_and_compaction(store: StoreUnderTest) -> None:
+    store.put({"/other": "1"})
+    start = store.revision
+    store.client.compact(start)
+    write_files(".", {"1.env": env(5), "2.env": env(7, "2")})
+    store.run("import 1.env --prefix /h/")
+    first = store.contents()
+    for _ in range(2):      # the second run must keep the copy
+        store.run("import 2.env --prefix /h/ --save-previous copy.jsonl")
+    assert "--yes" in store.refused(f"rollback --prefix /h/ --to {start + 1}")
+    store.client.delete("/h/k0")
+    store.put({"/h2": "1"})
+    listed = json.loads(store.run("history --prefix /h -w json"))["revisions"]
+    assert [(one["revision"] - start, one["added"], one["changed"], one["deleted"])
+            for one in listed] == [(3, 0, 0, 1), (2, 2, 5, 0), (1, 5, 0, 0)]
+    assert store.run("history --prefix /h/ --limit 1") == (
+        f"Note: the history before revision {start} has been compacted\n"
+        f"revision {start + 3}: 0 added, 0 changed, 1 deleted\n  - /h/k0\n")
+    store.client.compact(store.revision)
+    assert "has been compacted" in store.refused(f"rollback --prefix /h/ --to {start + 1}")
+    store.run("import copy.jsonl --prefix /h/ --prune --yes")
+    assert store.contents() == first | {"/h2": "1"} and mode("copy.jsonl") == 0o600
+
+
+@on_etcd
+def test_a_change_beyond_etcds_limits_needs_no_atomic(store: StoreUnderTest) -> None:
+    write_files(".", {"many.env": env(129), "large.env": env(3, "v" * 900_000)})
+    for name in ("many.env", "large.env"):
+        assert "--no-atomic" in store.refused(f"import {name} --prefix /p/")
+        printed = store.run(f"import {name} --prefix /p/ --no-atomic")
+        store.run(f"diff {name} --prefix /p/ --prune")
+        store.undo(printed)
+        assert store.contents() == {}
+
+
+@pytest.fixture
+def with_users(store: StoreUnderTest) -> Iterator[None]:
+    """`writer` and `reader` may use /a/, /c/ and the key /d, but not the key /b/x between them."""
+    client = store.client
+    client.put("/b/x", "1")
+    for name, permission in {"root": "READ", "writer": "READWRITE", "reader": "READ"}.items():
+        client.user_add(name, "secret")
+        client.role_add(name)
+        client.user_grant_role(name, name)
+        for key in ("/a/", "/c/", "/d"):
+            client.role_grant_permission(name, permission, key, prefix=key.endswith("/"))
+    client.auth_enable()
+    yield
+    with kvnode.connect(store.url, user="root", password="secret") as root:
+        root.auth_disable()
+    for name in ("root", "writer", "reader"):
+        client.user_delete(name)
+        client.role_delete(name)
+
+
+@pytest.mark.usefixtures("with_users")
+def test_permission_on_the_imported_keys_is_enough(store: StoreUnderTest) -> None:
+    for value in "12":
+        write_files(".", {"a.yml": f"a: {{x: 1, y: {value}}}\nc: {{x: 1, y: 1}}\nd: {value}"})
+        store.run("diff a.yml --prefix / --user reader:secret", 1)
+        assert "permission denied" in store.run("import a.yml --prefix / --user reader:secret", 1)
+        store.run("import a.yml --prefix / --user writer:secret")
+        store.run("diff a.yml --prefix / --user reader:secret")
+    printed = store.run("import a.yml --prefix /a/ --prune --yes --user writer:secret")
+    assert "secret" not in printed
+    store.undo(printed + " --password secret")
+    assert "2 added" in store.run("history --prefix /c/ --user reader:secret")
+    assert "permission denied" in store.run("history --prefix /b/ --user reader:secret", 1)
+
+
+@on_one_store
+def test_copy_from_etcd(store: StoreUnderTest, etcd: Etcd) -> None:
+    with kvnode.connect(f"http://{etcd.address}") as source:
+        source.put("/old/a", b"\xff")
+        source.put("/old/leased", "1", lease=source.grant(600).id)
+    assert "1 left out" in store.run(f"import --from {etcd.address} --prefix /old/")
+    store.run(f"import --from {etcd.address} --from-prefix /old --prefix /new/")
+    assert store.raw() == {b"/old/a": b"\xff", b"/new/a": b"\xff"}
+    write_files(".", {"dump.json": etcd.ctl("get", "--prefix", "/old/", "-w", "json")})
+    store.run("diff dump.json --prefix /old/ --prune")
+
+
+@pytest.mark.parametrize("format", ["jsonl", "yaml", "json", "files"])
+def test_an_export_reads_back(store: StoreUnderTest, format: str) -> None:
+    store.put({"/e/a/b": "0123", "/e/a.b": "", "/e/on": " ä\r\n\0\x85", "/e/<</.x": "{}"})
+    if format == "jsonl":
+        store.put({"/e/": "1", "/e//e/a": "2", "/e/a": "3"})
+    if format in ("jsonl", "files"):
+        store.put({b"/e/\xff": b"\xfe"})
+    expected = store.raw()
+    revision = store.client.put("/e/leased", "1", lease=store.client.grant(600).id).revision
+    store.client.delete("/e/", prefix=True)
+    assert "1 left out" in store.run(f"export --prefix /e/ --format {format} --rev {revision} -o x")
+    store.run(f"import x --prefix /e/ --format {format}")
+    assert store.raw() == expected and not mode("x") & 0o077
+
+
+@on_one_store
+def test_export_into_the_current_folder(store: StoreUnderTest) -> None:
+    store.put({"/e/a/b": "1"})
+    store.run("export --prefix /e/ --format files -o .")
+    assert os.listdir() == ["a"] and Path("a/b").read_text() == "1"
+
+
+@on_one_store
+def test_without_a_prefix_the_replaced_values_are_saved(store: StoreUnderTest) -> None:
+    store.put({"k0": "old", "other": "1"})
+    store.run("import - --format env --save-previous copy", stdin=env(2))
+    assert Path("copy").read_text() == '{"key":"k0","value":"old"}\n' and mode("copy") == 0o600
+
+
+@on_one_store
+@pytest.mark.parametrize(("format", "name", "text"), [
+    ("files", b"a/b", "/e/a has a value"), ("yaml", b"a/b", "/e/a has a value"),
+    ("files", b"../x", "cannot be the name"), ("files", b".git/config", "cannot be the name"),
+    ("files", b"d/", "cannot be the name"), ("files", b"/tmp/x", "is empty"),
+    ("json", b"\xff", "not UTF-8"),
+])
+def test_an_impossible_export_writes_nothing(
+    store: StoreUnderTest, format: str, name: bytes, text: str
+) -> None:
+    store.put({"/e/a": "1", "/e/a.b": "1", b"/e/" + name: "2"})
+    assert text in store.run(f"export --prefix /e/ --format {format} -o out", 1)
+    assert os.listdir() == []
