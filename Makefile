@@ -3,6 +3,7 @@
 # make test-slow     runs the slow tests: sanitizers, power cuts, kills, long differential runs
 # make test-clients  runs clients in other languages against kvnode and etcd
 # make bench         compares speed and memory with etcd
+# make bench-large   measures the configuration pipelines with 1 M keys
 # make bench-core    runs micro-benchmarks of kvnode/_core and of each stage of a put
 # make sim           replays one seed of the simulated cluster: make sim SEED=7
 # make sim-bugs      checks that the simulator catches a list of injected bugs
@@ -11,7 +12,7 @@
 # make wheel         builds packages in dist/: make wheel PYTHONS="python3.12 python3.13"
 # make lint          runs all style checks; `make test` includes the quick ones
 # make data-rewrite  regenerates expected test outputs and generated tables
-.PHONY: setup run test test-slow test-clients bench bench-core sim sim-many sim-bugs fuzz lint wheel data-rewrite clean
+.PHONY: setup run test test-slow test-clients bench bench-large bench-core sim sim-many sim-bugs fuzz lint wheel data-rewrite clean
 
 # Tests start many processes, so cache bytecode even if the environment disables it.
 unexport PYTHONDONTWRITEBYTECODE
@@ -39,6 +40,9 @@ test-clients: setup
 
 bench: setup
 	@$(PY) -m bench.table $(ARGS)
+
+bench-large: setup
+	@$(PY) -m bench.table --row pipelines $(ARGS)
 
 # pytest-benchmark measures the codec. Each script then prints the cost of one stage.
 bench-core: setup

@@ -2,7 +2,7 @@
 
 etcd is loaded by the Go feeder (clientv3) in transactions of 100 puts. Each round uses the best of
 10, 50 and 200 clients. kvnode is loaded (a) with batches encoded in advance, and (b) from JSONL by
-`kvnode import` with its defaults, including process startup. Every run starts with an empty store.
+`kvnode import --no-atomic`, including process startup. Every run starts with an empty store.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ def _import(args: argparse.Namespace, jsonl: Path) -> Sample:
         cpu, tool = server.cpu_seconds(), common.children_cpu()
         begun = time.monotonic()
         subprocess.run(
-            [*CLI, "--endpoints", server.endpoint, "import", str(jsonl)], check=True,
+            [*CLI, "--endpoints", server.endpoint, "import", str(jsonl), "--no-atomic"], check=True,
             stdout=subprocess.DEVNULL, env=os.environ | {"PYTHONPATH": str(common.ROOT)},
         )
         seconds = time.monotonic() - begun

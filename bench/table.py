@@ -8,14 +8,17 @@
 from __future__ import annotations
 
 import argparse
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from types import ModuleType
 
 from bench import (
     bulk,
     cluster,
     common,
     grpcport,
+    pipelines,
     python_clients,
     restart,
     secure,
@@ -25,20 +28,22 @@ from bench import (
 )
 
 
-def python_rows(args: argparse.Namespace) -> list[common.Row]:
-    """Measures the Python clients."""
+def rows_of(module: ModuleType, args: argparse.Namespace) -> list[common.Row]:
+    """Runs a module that starts its own servers. Without a baseline, a goal bounds the value."""
     with TemporaryDirectory(dir=args.dir) as folder:
-        options = argparse.Namespace(folder=Path(folder), rounds=args.rounds, seconds=args.seconds)
+        options = argparse.Namespace(folder=Path(folder), **vars(args))
         return [
             common.Row(row["name"], row["unit"], row["goal"], row["goal"], row["higher"], *(
-                [common.Sample(value) for value in row[side]] for side in ("baseline", "kvnode")))
-            for row in python_clients.rows(options)]
+                [common.Sample(value) for value in row[side]] for side in ("baseline", "kvnode")),
+                ratios=None if row["baseline"] else row["kvnode"])
+            for row in module.rows(options)]
 
 
 BENCHMARKS = {"bulk": bulk.rows, "single": single.rows, "restart": restart.rows,
              "tails": tails.rows, "grpc": grpcport.rows, "large": grpcport.large_rows,
              "secure": secure.rows, "cluster": cluster.rows,
-             "python_clients": python_rows, "snapshots": snapshots.rows}
+             "python_clients": partial(rows_of, python_clients), "snapshots": snapshots.rows,
+             "pipelines": partial(rows_of, pipelines)}
 
 
 def main() -> None:
