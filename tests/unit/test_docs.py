@@ -29,7 +29,7 @@ ETCD_PAGE = ROOT / "docs" / "etcd.md"
 PAGES = [ROOT / name for name in (
     "README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "CHANGELOG.md", "SECURITY.md",
     "docs/protocol.md", "docs/etcd.md", "docs/operations.md", "docs/security.md",
-    "docs/snapshots.md", "docs/tour.md")]  # fmt: skip
+    "docs/pipelines.md", "docs/snapshots.md", "docs/tour.md")]  # fmt: skip
 PAGES += sorted((ROOT / "docs" / "design").glob("*.md"))
 DURATIONS = (("h", 3600), ("m", 60), ("s", 1))
 

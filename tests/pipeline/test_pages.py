@@ -1,0 +1,42 @@
+"""Runs the pipeline examples of docs/pipelines.md and the README, and checks their output."""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.support.node import ROOT, Node
+
+CONSOLE = re.compile(r"^```console\n(.*?)^```", re.S | re.M)
+PYTHON = re.compile(r"^```python\n(.*?)^```\n\n```text\n(.*?)^```", re.S | re.M)
+
+
+@pytest.mark.parametrize("page", ["docs/pipelines.md", "README.md"])
+def test_examples_print_the_documented_output(page: str, tmp_path: Path) -> None:
+    text = (ROOT / page).read_text()
+    blocks = CONSOLE.findall(text)
+    last = max(number for number, block in enumerate(blocks) if "kvnode import" in block)
+    steps = re.split(r"^\$ ", "".join(blocks[: last + 1]), flags=re.M)[1:]
+    (tmp_path / "examples").symlink_to(ROOT / "examples")
+    (tmp_path / ".venv").symlink_to(sys.prefix)
+    with Node(tmp_path / "data") as node:
+        variables = {"KVNODE_ENDPOINTS": node.address,
+                     "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
+
+        def run(*words: str) -> subprocess.CompletedProcess[str]:
+            return subprocess.run(words, cwd=tmp_path, env=os.environ | variables, text=True,
+                                  stdout=subprocess.PIPE, stderr=subprocess.STDOUT, timeout=120)
+
+        for step in steps:
+            command, _, printed = step.partition("\n")
+            done = run("bash", "-c", command)
+            different = command.startswith("kvnode diff") and "||" not in command
+            assert (done.stdout, done.returncode) == (printed, different), command
+        for code, printed in PYTHON.findall(text):
+            code = code.replace("127.0.0.1:2379", node.address)
+            assert run(sys.executable, "-c", code).stdout == printed
