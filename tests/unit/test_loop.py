@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import socket
+
 from kvnode.server.loop import Loop
 
 
@@ -28,3 +30,15 @@ def test_stopping_the_loop_skips_the_rest_of_the_turn() -> None:
     loop.after(0.0, lambda: done.append("later"))
     loop.run()
     assert done == ["timer"]
+
+
+def test_no_descriptor_is_served_after_a_stop() -> None:
+    """SIGTERM closes the log, whose descriptor may be ready in the same turn."""
+    loop, served = Loop(), []
+    left, right = socket.socketpair()
+    with left, right:
+        for sock in (left, right):
+            sock.send(b"x")
+            loop.add(sock.fileno(), lambda: (served.append(1), loop.stop()))
+        loop.run()
+    assert len(served) == 1

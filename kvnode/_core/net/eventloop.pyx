@@ -107,7 +107,7 @@ cdef class EventLoop(Poller):
             self.turn_by = by
 
     def stop(self) -> None:
-        """Makes `run` return. The remaining phases of the turn may be skipped."""
+        """Makes `run` return. No further callback runs."""
         self.stopped = True
 
     cdef double timeout(self) except -2:
@@ -138,6 +138,10 @@ cdef class EventLoop(Poller):
             PyErr_CheckSignals()
         return [events[i].data.fd for i in range(n)]
 
+    cdef call(self, callback):
+        """Runs a callback, unless an earlier one has stopped the loop and closed what it needs."""
+        return None if self.stopped else callback()
+
     def run(self) -> None:
         """Runs turns until `stop` is called."""
         cdef Poller source
@@ -147,20 +151,18 @@ cdef class EventLoop(Poller):
             self.turn_by = 0
             for fd in ready:
                 if (callback := self.callbacks.get(fd)) is not None:
-                    callback()
-            if self.stopped:
-                return
+                    self.call(callback)
             for source in self.sources:
-                if source.poll_fd not in ready and source in self.sources and source.has_pending():
-                    self.callbacks[source.poll_fd]()
-            while self.timers and <double> self.timers[0][0] <= self.now:
-                heapq.heappop(self.timers)[2]()
                 if self.stopped:
                     return
+                if source.poll_fd not in ready and source in self.sources and source.has_pending():
+                    self.callbacks[source.poll_fd]()
+            while not self.stopped and self.timers and <double> self.timers[0][0] <= self.now:
+                heapq.heappop(self.timers)[2]()
             for callback in self.end_callbacks:
-                callback()
+                self.call(callback)
             if self.idle_wanted and not ready:
                 self.idle_wanted = False
                 for work in self.idle_work:
-                    if work():
+                    if self.call(work):
                         self.idle_wanted = True
