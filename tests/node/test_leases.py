@@ -74,8 +74,8 @@ def stopped(node: Node, role: str) -> Iterator[None]:
 
 def test_expiry_deletes_all_keys_in_one_revision(node: Node) -> None:
     with Client(node.endpoint) as client:
+        granted = time.monotonic()      # the lease starts before its response arrives
         lease = client.grant(2)
-        granted = time.monotonic()
         assert lease.ttl == 2 and lease.id > 0
         for key in (b"b", LONG, b"a"):
             client.put(key, b"v", lease=lease.id)
