@@ -1,0 +1,205 @@
+// Package kvnode is a client for kvnode's native ZeroMQ protocol.
+//
+// Requests and responses are etcd's messages. A call is retried on each member in turn until its
+// context ends, and a write is executed at most once. A failed write was not executed, unless
+// its error is ErrApplied (it was) or ErrOutcomeUnknown (it may have been).
+package kvnode
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/url"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"kvnode/kvnodepb"
+)
+
+const (
+	firstAttemptTimeout = 2 * time.Second
+	lastAttemptTimeout  = 16 * time.Second
+	retryPause          = 50 * time.Millisecond
+)
+
+// Config says where and how to connect.
+type Config struct {
+	Endpoints      []string // native URLs, such as tcp://127.0.0.1:2382
+	User, Password string   // needed if authentication is on
+}
+
+// Client is safe for concurrent use. Concurrent calls share messages.
+type Client struct {
+	config     Config
+	alive      context.Context
+	end        context.CancelFunc
+	goroutines sync.WaitGroup
+	current    atomic.Pointer[connection]
+
+	dialing   chan struct{} // a lock that a context can interrupt; it guards the fields below
+	addresses []string      // the first is the next to try
+	token     string
+}
+
+// New returns a client, which connects at its first call. Close it after use.
+func New(config Config) (*Client, error) {
+	if len(config.Endpoints) == 0 {
+		return nil, errors.New("kvnode: Config.Endpoints is empty")
+	}
+	c := &Client{config: config, dialing: make(chan struct{}, 1)}
+	for _, endpoint := range config.Endpoints {
+		parsed, err := url.Parse(endpoint)
+		if err != nil || parsed.Scheme != "tcp" || parsed.Port() == "" {
+			return nil, fmt.Errorf("kvnode: write the endpoint %q as tcp://HOST:PORT", endpoint)
+		}
+		c.addresses = append(c.addresses, parsed.Host)
+	}
+	c.alive, c.end = context.WithCancel(context.Background())
+	return c, nil
+}
+
+// Close ends the session, and all calls and watches.
+func (c *Client) Close() {
+	if conn := c.current.Load(); conn != nil {
+		// A failure is harmless, because the cluster evicts unused sessions.
+		body, _ := proto.Marshal(&kvnodepb.SessionClose{Session: conn.session.id})
+		conn.call(c.alive, request{kind: kindSessionClose, body: body}, firstAttemptTimeout)
+	}
+	c.end()
+	c.dialing <- struct{}{}
+	c.goroutines.Wait()
+	<-c.dialing
+}
+
+// connect returns the current connection, or makes one attempt to replace it.
+func (c *Client) connect(ctx context.Context) (*connection, error) {
+	select {
+	case c.dialing <- struct{}{}:
+		defer func() { <-c.dialing }()
+	case <-ctx.Done():
+		return nil, ErrTimeout
+	}
+	hello := &kvnodepb.Hello{
+		VersionMin: 1, VersionMax: 1, ClientName: "kvnode-go", WantSession: true, Token: c.token,
+	}
+	if c.token == "" {
+		hello.User, hello.Password = c.config.User, c.config.Password
+	}
+	var session *session
+	if conn := c.current.Load(); conn != nil {
+		if conn.usable() {
+			return conn, nil
+		}
+		session, hello.Session = conn.session, conn.session.id
+	}
+	address := c.addresses[0]
+	c.addresses = append(c.addresses[1:], address)
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(c.alive, cancel)()
+	socket, err := dial(ctx, address, hello)
+	if err != nil {
+		if errors.Is(err, ErrInvalidAuthToken) {
+			c.token = ""
+		}
+		return nil, fmt.Errorf("%s: %w", address, err)
+	}
+	if socket.limits.Token != "" {
+		c.token = socket.limits.Token
+	}
+	if session == nil || session.id != socket.limits.Session {
+		session = newSession(socket.limits.Session, socket.limits.Window)
+	}
+	conn := newConnection(c.alive, &c.goroutines, socket, session)
+	c.current.Store(conn)
+	return conn, nil
+}
+
+// retry runs attempt on one connection after another, until its result is final.
+func (c *Client) retry(ctx context.Context, attempt func(*connection) error) (err error) {
+	for ctx.Err() == nil {
+		if c.alive.Err() != nil {
+			return ErrClosed
+		}
+		var conn *connection
+		if conn, err = c.connect(ctx); err == nil {
+			err = attempt(conn)
+		}
+		if !codes[codeOf(err)].retry {
+			return err
+		}
+		// A missed deadline counts against the member. A cancellation does not.
+		if conn != nil && ctx.Err() != context.Canceled {
+			conn.retire()
+		}
+		select {
+		case <-time.After(retryPause):
+		case <-ctx.Done():
+		}
+	}
+	return errors.Join(ctx.Err(), err)
+}
+
+// A call is one request through all its attempts.
+type call struct {
+	request
+	timeout       time.Duration
+	session       *session // that the sequence belongs to
+	maybeExecuted bool
+}
+
+func (c *call) attempt(ctx context.Context, conn *connection) (body []byte, err error) {
+	if c.kind.write && c.session != conn.session {
+		if c.maybeExecuted {
+			return nil, ErrOutcomeUnknown
+		}
+		c.releaseSequence()
+		if c.sequence, err = conn.session.begin(ctx); err != nil {
+			return nil, err
+		}
+		c.session = conn.session
+	}
+	body, err = conn.call(ctx, c.request, c.timeout)
+	code := codeOf(err)
+	c.maybeExecuted = c.maybeExecuted || c.kind.write && codes[code].maybe
+	switch code {
+	case ErrTimeout:
+		c.timeout = min(2*c.timeout, lastAttemptTimeout)
+	case ErrOutcomeUnknown: // The next HELLO opens a new session.
+		err = connectionLost(errors.New("the session has ended"))
+	}
+	return body, err
+}
+
+func (c *call) releaseSequence() {
+	if c.session != nil {
+		c.session.finish(c.sequence)
+		c.session = nil
+	}
+}
+
+// do sends a request, and returns out filled with the response.
+func do[R proto.Message](ctx context.Context, c *Client, k kind, in proto.Message, out R) (R, error) {
+	var none R
+	body, err := proto.Marshal(in)
+	if err != nil {
+		return none, err
+	}
+	call := call{request: request{kind: k, body: body}, timeout: firstAttemptTimeout}
+	defer call.releaseSequence()
+	var lastAttempt error
+	err = c.retry(ctx, func(conn *connection) error {
+		body, lastAttempt = call.attempt(ctx, conn)
+		return lastAttempt
+	})
+	if err == nil {
+		return out, proto.Unmarshal(body, out)
+	}
+	if call.maybeExecuted && err != lastAttempt {
+		err = errors.Join(ErrOutcomeUnknown, err)
+	}
+	return none, err
+}

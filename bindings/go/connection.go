@@ -1,0 +1,231 @@
+package kvnode
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+const (
+	// A gateway responds for up to 1.6 s after LEAVING.
+	retireTimeout = 2 * time.Second
+	// No more requests are added to a message of this size.
+	messageBytes = 1 << 20
+)
+
+// A connection matches responses to requests, and keeps within the credit. It resends nothing.
+type connection struct {
+	socket  *socket
+	session *session
+	alive   context.Context
+	end     context.CancelCauseFunc
+	retired atomic.Bool
+	wake    signal // there may be something to send
+
+	mutex              sync.Mutex
+	lastID             uint32
+	pending            map[uint32]*exchange
+	waiting            []*exchange // requests that have not been sent
+	control            []message   // messages that need no credit
+	credit, creditUsed uint64
+}
+
+// An exchange is a request and its unread responses. A stream's window bounds their size.
+type exchange struct {
+	request
+	creditUsed uint64
+	responses  []response
+	arrived    signal
+}
+
+type signal chan struct{}
+
+func (s signal) notify() {
+	select {
+	case s <- struct{}{}:
+	default:
+	}
+}
+
+// newConnection takes over the socket. Its goroutines end with ctx at the latest.
+func newConnection(ctx context.Context, group *sync.WaitGroup, s *socket, in *session) *connection {
+	c := &connection{
+		socket: s, session: in, wake: make(signal, 1),
+		pending: map[uint32]*exchange{}, credit: s.limits.CreditBytes,
+	}
+	c.alive, c.end = context.WithCancelCause(ctx)
+	group.Go(func() { c.end(c.readLoop()) })
+	group.Go(func() { c.end(c.writeLoop()) })
+	group.Go(func() { <-c.alive.Done(); s.close() })
+	return c
+}
+
+func (c *connection) usable() bool {
+	return !c.retired.Load() && c.alive.Err() == nil
+}
+
+// retire directs new requests elsewhere, and gives pending ones time to finish.
+func (c *connection) retire() {
+	if !c.retired.Swap(true) {
+		time.AfterFunc(retireTimeout, func() { c.end(errors.New("the client left this member")) })
+	}
+}
+
+// call makes one attempt at a request, and returns the response's body.
+func (c *connection) call(ctx context.Context, r request, timeout time.Duration) ([]byte, error) {
+	limit := c.socket.limits.MaxRequestBytes
+	if r.kind.batch {
+		limit = c.socket.limits.MaxBatchBytes
+	}
+	if uint64(len(r.body)) > limit {
+		return nil, ErrRequestTooLarge
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	response, err := c.next(ctx, c.start(r))
+	return response.body, err
+}
+
+func (c *connection) start(r request) *exchange {
+	c.mutex.Lock()
+	defer c.mutex.Unlock()
+	for c.lastID++; c.pending[c.lastID] != nil; {
+		c.lastID++
+	}
+	r.id = c.lastID
+	e := &exchange{request: r, arrived: make(signal, 1)}
+	c.pending[r.id] = e
+	if r.kind == kindWatch {
+		m := message{opcode: opRequests}
+		m.add(r)
+		c.control = append(c.control, m)
+	} else {
+		c.waiting = append(c.waiting, e)
+	}
+	c.wake.notify()
+	return e
+}
+
+// next waits for the exchange's next response. It returns a refusal as an error.
+func (c *connection) next(ctx context.Context, e *exchange) (response, error) {
+	select {
+	case <-e.arrived:
+	case <-c.alive.Done():
+		return response{}, connectionLost(context.Cause(c.alive))
+	case <-ctx.Done():
+		return response{}, ErrTimeout
+	}
+	c.mutex.Lock()
+	defer c.mutex.Unlock()
+	r := e.responses[0]
+	if e.responses = e.responses[1:]; len(e.responses) > 0 {
+		e.arrived.notify()
+	}
+	if r.code == ErrApplied { // Its body is not text.
+		return r, r.code
+	} else if r.code != 0 {
+		return r, r.code.explained(r.body)
+	}
+	return r, nil
+}
+
+// sendControl queues PING, CANCEL or TAKEN.
+func (c *connection) sendControl(opcode byte, numbers ...uint32) {
+	m := message{opcode: opcode}
+	for _, number := range numbers {
+		m.payload = little.AppendUint32(m.payload, number)
+	}
+	c.mutex.Lock()
+	defer c.mutex.Unlock()
+	c.control = append(c.control, m)
+	c.wake.notify()
+}
+
+func (c *connection) writeLoop() error {
+	heartbeats := time.Tick(c.socket.heartbeat())
+	for {
+		select {
+		case <-c.alive.Done():
+			return nil
+		case <-heartbeats:
+			c.sendControl(opPing)
+		case <-c.wake:
+			for _, m := range c.takeOutgoing() {
+				if err := c.socket.send(m); err != nil {
+					return err
+				}
+			}
+		}
+	}
+}
+
+func (c *connection) takeOutgoing() []message {
+	c.mutex.Lock()
+	defer c.mutex.Unlock()
+	m := message{opcode: opRequests, session: c.session.id, lowestOpen: c.session.lowestOpen()}
+	for len(c.waiting) > 0 && len(m.payload) < messageBytes {
+		e := c.waiting[0]
+		cost := uint64(requestItemBytes + len(e.body))
+		if c.creditUsed+cost > c.credit {
+			break
+		}
+		e.creditUsed = cost
+		c.creditUsed += cost
+		c.waiting = c.waiting[1:]
+		m.add(e.request)
+	}
+	outgoing := c.control
+	c.control = nil
+	if m.count > 0 {
+		outgoing = append(outgoing, m)
+		c.wake.notify()
+	}
+	return outgoing
+}
+
+func (c *connection) readLoop() error {
+	for {
+		m, err := c.socket.receive(3 * c.socket.heartbeat())
+		if err == nil {
+			err = c.handle(m)
+		}
+		if err != nil {
+			return err
+		}
+	}
+}
+
+func (c *connection) handle(m message) error {
+	c.mutex.Lock()
+	defer c.mutex.Unlock()
+	defer c.wake.notify()
+	switch m.opcode {
+	case opLeaving:
+		c.retire()
+	case opCredit:
+		c.credit = little.Uint64(m.payload)
+	case opResponses:
+		responses, err := m.responses()
+		for _, r := range responses {
+			c.deliver(r)
+		}
+		return err
+	}
+	return nil
+}
+
+func (c *connection) deliver(r response) {
+	e := c.pending[r.id]
+	if e == nil {
+		return
+	}
+	if r.state&stateMore == 0 {
+		delete(c.pending, r.id)
+		c.creditUsed -= e.creditUsed
+	}
+	if e.responses = append(e.responses, r); len(e.responses) == 1 {
+		e.arrived.notify()
+	}
+}

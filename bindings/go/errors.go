@@ -1,0 +1,89 @@
+package kvnode
+
+import (
+	"errors"
+	"fmt"
+)
+
+// Code is an error from the table "Codes" in docs/protocol.md. Test for one with errors.Is.
+type Code uint32
+
+// The codes that a caller or this package acts on.
+const (
+	ErrEmptyKey         Code = 1
+	ErrCompacted        Code = 8
+	ErrLeaseNotFound    Code = 11
+	ErrRequestTooLarge  Code = 14
+	ErrTimeout          Code = 16
+	ErrNoLeader         Code = 17
+	ErrStopped          Code = 18
+	ErrOutcomeUnknown   Code = 24
+	ErrApplied          Code = 26
+	ErrAuthOldRevision  Code = 27
+	ErrPermissionDenied Code = 28
+	ErrUnavailable      Code = 31
+	ErrUnhealthy        Code = 39
+	ErrNotLeader        Code = 41
+	ErrLeaderChanged    Code = 42
+	ErrNotForLearner    Code = 45
+	ErrQuarantined      Code = 46
+	ErrUserEmpty        Code = 50
+	ErrAuthFailed       Code = 55
+	ErrInvalidAuthToken Code = 60
+)
+
+// ErrClosed is returned by calls on a closed Client.
+var ErrClosed = errors.New("kvnode: the client is closed")
+
+// With retry, another connection may succeed. With maybe, a write may have been executed.
+var codes = map[Code]struct {
+	text         string
+	retry, maybe bool
+}{
+	ErrEmptyKey:         {text: "the key is empty"},
+	ErrCompacted:        {text: "the revision has been compacted"},
+	ErrLeaseNotFound:    {text: "the lease does not exist"},
+	ErrRequestTooLarge:  {text: "the request is too large"},
+	ErrTimeout:          {text: "the request timed out", retry: true, maybe: true},
+	ErrNoLeader:         {text: "the member has no leader", retry: true},
+	ErrStopped:          {text: "the member is stopping", retry: true, maybe: true},
+	ErrOutcomeUnknown:   {text: "the write may or may not have been executed"},
+	ErrApplied:          {text: "the write was executed, but its response is lost"},
+	ErrAuthOldRevision:  {text: "the permissions have changed", retry: true},
+	ErrPermissionDenied: {text: "permission denied"},
+	ErrUnavailable:      {text: "the member is unavailable", retry: true, maybe: true},
+	ErrUnhealthy:        {text: "the cluster is unhealthy", retry: true},
+	ErrNotLeader:        {text: "the member is not the leader", retry: true},
+	ErrLeaderChanged:    {text: "the leader has changed", retry: true, maybe: true},
+	ErrNotForLearner:    {text: "the member is a learner", retry: true},
+	ErrQuarantined:      {text: "the member is quarantined", retry: true},
+	ErrUserEmpty:        {text: "the cluster requires a user and a password"},
+	ErrAuthFailed:       {text: "the user or the password is wrong"},
+	ErrInvalidAuthToken: {text: "the login has expired", retry: true},
+}
+
+func (c Code) Error() string {
+	if known, ok := codes[c]; ok {
+		return "kvnode: " + known.text
+	}
+	return fmt.Sprintf("kvnode: refused with code %d, see Codes in docs/protocol.md", uint32(c))
+}
+
+// explained returns the code as an error, with the gateway's explanation if it gave one.
+func (c Code) explained(text []byte) error {
+	if len(text) == 0 {
+		return c
+	}
+	return fmt.Errorf("%w (%s)", c, text)
+}
+
+// codeOf returns the code in err, or 0.
+func codeOf(err error) Code {
+	code, _ := errors.AsType[Code](err)
+	return code
+}
+
+// connectionLost turns the reason for a lost connection into an error that leads to a retry.
+func connectionLost(reason error) error {
+	return fmt.Errorf("%w (%v)", ErrUnavailable, reason)
+}

@@ -1,0 +1,64 @@
+package kvnode
+
+import (
+	"context"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"kvnode/kvnodepb"
+)
+
+// Put sets a key.
+func (c *Client) Put(ctx context.Context, r *pb.PutRequest) (*pb.PutResponse, error) {
+	return do(ctx, c, kindPut, r, new(pb.PutResponse))
+}
+
+// Range reads a key or a range of keys.
+func (c *Client) Range(ctx context.Context, r *pb.RangeRequest) (*pb.RangeResponse, error) {
+	return do(ctx, c, kindRange, r, new(pb.RangeResponse))
+}
+
+// DeleteRange deletes a key or a range of keys.
+func (c *Client) DeleteRange(ctx context.Context, r *pb.DeleteRangeRequest) (*pb.DeleteRangeResponse, error) {
+	return do(ctx, c, kindDeleteRange, r, new(pb.DeleteRangeResponse))
+}
+
+// Txn runs a transaction.
+func (c *Client) Txn(ctx context.Context, r *pb.TxnRequest) (*pb.TxnResponse, error) {
+	return do(ctx, c, kindTxn, r, new(pb.TxnResponse))
+}
+
+// Compact discards the history before a revision.
+func (c *Client) Compact(ctx context.Context, r *pb.CompactionRequest) (*pb.CompactionResponse, error) {
+	return do(ctx, c, kindCompact, r, new(pb.CompactionResponse))
+}
+
+// PutBatch sets many keys, each at its own revision. Check Refused in the response.
+func (c *Client) PutBatch(ctx context.Context, r *kvnodepb.PutBatch) (*kvnodepb.BatchResponse, error) {
+	return do(ctx, c, kindPutBatch, r, new(kvnodepb.BatchResponse))
+}
+
+// LeaseGrant creates a lease. Its TTL is in seconds.
+func (c *Client) LeaseGrant(ctx context.Context, r *pb.LeaseGrantRequest) (*pb.LeaseGrantResponse, error) {
+	return do(ctx, c, kindLeaseGrant, r, new(pb.LeaseGrantResponse))
+}
+
+// LeaseRevoke ends a lease and deletes its keys.
+func (c *Client) LeaseRevoke(ctx context.Context, r *pb.LeaseRevokeRequest) (*pb.LeaseRevokeResponse, error) {
+	return do(ctx, c, kindLeaseRevoke, r, new(pb.LeaseRevokeResponse))
+}
+
+// LeaseKeepAlive renews a lease once. A TTL of 0 in the response means that it is gone.
+func (c *Client) LeaseKeepAlive(ctx context.Context, r *pb.LeaseKeepAliveRequest) (*pb.LeaseKeepAliveResponse, error) {
+	return do(ctx, c, kindLeaseKeepAlive, r, new(pb.LeaseKeepAliveResponse))
+}
+
+// PrefixEnd returns the RangeEnd that selects every key with the prefix.
+func PrefixEnd(prefix []byte) []byte {
+	for i := len(prefix) - 1; i >= 0; i-- {
+		if prefix[i] < 0xff {
+			return append(prefix[:i:i], prefix[i]+1)
+		}
+	}
+	return []byte{0}
+}

@@ -1,0 +1,53 @@
+package kvnode
+
+import (
+	"context"
+	"sync"
+)
+
+// A session numbers writes, so that the cluster executes a resent write only once.
+type session struct {
+	id     uint64
+	window chan struct{} // holds one element for each sequence from lowest up to next
+
+	mutex        sync.Mutex
+	lowest, next uint64
+	finished     map[uint64]bool // sequences above lowest
+}
+
+func newSession(id uint64, window uint32) *session {
+	return &session{
+		id: id, window: make(chan struct{}, window), lowest: 1, next: 1, finished: map[uint64]bool{},
+	}
+}
+
+// begin returns the next sequence, once it fits in the window.
+func (s *session) begin(ctx context.Context) (uint64, error) {
+	select {
+	case s.window <- struct{}{}:
+	case <-ctx.Done():
+		return 0, ctx.Err()
+	}
+	s.mutex.Lock()
+	defer s.mutex.Unlock()
+	s.next++
+	return s.next - 1, nil
+}
+
+// finish records that the sequence will not be sent again.
+func (s *session) finish(sequence uint64) {
+	s.mutex.Lock()
+	defer s.mutex.Unlock()
+	s.finished[sequence] = true
+	for s.finished[s.lowest] {
+		delete(s.finished, s.lowest)
+		s.lowest++
+		<-s.window
+	}
+}
+
+func (s *session) lowestOpen() uint64 {
+	s.mutex.Lock()
+	defer s.mutex.Unlock()
+	return s.lowest
+}

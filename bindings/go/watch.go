@@ -1,0 +1,85 @@
+package kvnode
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"iter"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/protobuf/proto"
+)
+
+const watchWindowBytes = 1 << 20
+
+// Watch yields one response with Created set, and then every event once and in order, across
+// lost connections. It starts and ends with the loop over it, and an error is its last item.
+// After ErrCompacted, read the keys again and start a new watch.
+func (c *Client) Watch(ctx context.Context, r *pb.WatchCreateRequest) iter.Seq2[*pb.WatchResponse, error] {
+	return func(yield func(*pb.WatchResponse, error) bool) {
+		w := watch{create: proto.CloneOf(r), yield: yield}
+		w.create.ProgressNotify, w.create.Fragment = true, false
+		err := c.retry(ctx, func(conn *connection) error { return w.follow(ctx, conn) })
+		if err != nil {
+			yield(nil, err)
+		}
+	}
+}
+
+type watch struct {
+	create  *pb.WatchCreateRequest // StartRevision is where to resume
+	created bool
+	yield   func(*pb.WatchResponse, error) bool
+}
+
+// follow runs the watch on one connection. It returns nil when the caller leaves its loop.
+func (w *watch) follow(ctx context.Context, conn *connection) error {
+	create := &pb.WatchRequest_CreateRequest{CreateRequest: w.create}
+	body, err := proto.Marshal(&pb.WatchRequest{RequestUnion: create})
+	if err != nil {
+		return err
+	}
+	stream := conn.start(request{kind: kindWatch, window: watchWindowBytes, body: body})
+	defer conn.sendControl(opCancel, stream.id)
+	for {
+		r, err := nextWatchResponse(ctx, conn, stream)
+		switch {
+		case ctx.Err() != nil:
+			return ctx.Err()
+		case err != nil:
+			return err
+		case r.CompactRevision != 0:
+			return fmt.Errorf("%w (the oldest is %d)", ErrCompacted, r.CompactRevision)
+		case r.Canceled:
+			return fmt.Errorf("kvnode: the member cancelled the watch: %s", r.CancelReason)
+		case len(r.Events) > 0:
+			w.create.StartRevision = r.Events[len(r.Events)-1].GetKv().GetModRevision() + 1
+		case !r.Created || w.create.StartRevision == 0:
+			w.create.StartRevision = max(w.create.StartRevision, r.Header.GetRevision()+1)
+		}
+		if (len(r.Events) > 0 || !w.created) && !w.yield(r, nil) {
+			return nil
+		}
+		w.created = true
+	}
+}
+
+// nextWatchResponse joins the parts of the stream's next message.
+func nextWatchResponse(ctx context.Context, conn *connection, stream *exchange) (*pb.WatchResponse, error) {
+	var body []byte
+	for {
+		part, err := conn.next(ctx, stream)
+		if err != nil {
+			return nil, err
+		}
+		if part.state&stateMore == 0 {
+			return nil, connectionLost(errors.New("the stream has ended"))
+		}
+		body = append(body, part.body...)
+		if part.state&stateContinues == 0 {
+			conn.sendControl(opTaken, stream.id, uint32(len(body)))
+			r := new(pb.WatchResponse)
+			return r, proto.Unmarshal(body, r)
+		}
+	}
+}
