@@ -70,6 +70,7 @@ COMMANDS = {
     "migrate": ("Node", "snapshot", "migrate", "Converts an etcd data directory"),
     "zmq-key": ("Node", "node", "zmq_key", "Creates or shows a key for the native port"),
     "check": ("Utility", "check", "check", "Measures the performance and the memory of a cluster"),
+    "conformance": ("Utility", "conformance", "conformance", "Tests a ZeroMQ client library"),
     "make-mirror": ("Utility", "mirror", "make_mirror", "Mirrors keys to another cluster"),
     "context": ("Utility", "context", "context", "Saves endpoints and certificates under a name"),
     "completion": ("Utility", "completion", "completion", "Prints a shell completion script"),

@@ -31,6 +31,7 @@ PAGES = [ROOT / name for name in (
     "docs/protocol.md", "docs/etcd.md", "docs/operations.md", "docs/security.md",
     "docs/pipelines.md", "docs/snapshots.md", "docs/tour.md")]  # fmt: skip
 PAGES += sorted((ROOT / "docs" / "design").glob("*.md"))
+PAGES += [ROOT / "docs" / "conformance.md", *sorted(ROOT.glob("bindings/*/README.md"))]
 DURATIONS = (("h", 3600), ("m", 60), ("s", 1))
 
 

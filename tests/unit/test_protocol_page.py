@@ -11,6 +11,7 @@ from kvnode.base import protocol
 from kvnode.base.codes import AGAIN, MAYBE, REQUESTS, STATUS, Code, Kind
 from kvnode.base.protocol import BODIES, Body, Field, Opcode, Part, State
 from kvnode.base.protowire import decode_varint
+from kvnode.conformance.frames import spaced
 from kvnode.net import native
 from kvnode.net.native import Hello, HelloOk, Request
 from kvnode.proto import kv_pb2, rpc_pb2
@@ -114,16 +115,6 @@ EXAMPLES = {
     "ERROR": native.encode_error(Code.MALFORMED, "no HELLO"),
     "UNKNOWN": native.encode_message(Opcode.UNKNOWN, (42).to_bytes(4, "little")),
 }
-
-
-def spaced(data: bytes, fields: tuple[Field, ...]) -> str:
-    """Formats a fixed layout as hex, with a space between fields."""
-    out = []
-    for field in fields:
-        size = protocol.layout((field,)).size
-        out.append(data[:size].hex())
-        data = data[size:]
-    return " ".join(out)
 
 
 def protobuf(data: bytes) -> str:

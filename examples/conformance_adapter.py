@@ -1,0 +1,75 @@
+"""Lets `kvnode conformance` drive the Python client. See docs/conformance.md.
+
+    kvnode conformance -- python examples/conformance_adapter.py
+"""
+
+import asyncio
+import json
+import sys
+from base64 import b64decode, b64encode
+
+import kvnode
+
+OUTCOME_UNKNOWN = 24
+
+
+def reply(id, **fields):
+    line = json.dumps({"id": id, **fields}, default=lambda data: b64encode(data).decode())
+    print(line, flush=True)
+
+
+class Adapter:
+    """Has a method for each op."""
+
+    def __init__(self):
+        self.tasks = {}
+
+    async def connect(self, id, endpoints, user, password):
+        self.client = kvnode.AsyncClient(endpoints, user=user, password=password, timeout=3600)
+        reply(id)
+
+    async def put(self, id, key, value, lease, prev_kv):
+        done = await self.client.put(b64decode(key), b64decode(value), lease=lease, prev_kv=prev_kv)
+        reply(id, revision=done.revision)
+
+    async def get(self, id, key):
+        kv = await self.client.get(b64decode(key))
+        reply(id, value=kv.value if kv else None)
+
+    async def put_batch(self, id, puts):
+        pairs = [(b64decode(put["key"]), b64decode(put["value"])) for put in puts]
+        done = await self.client.put_batch(pairs)
+        reply(id, refused=[{"index": item.index, "code": item.code} for item in done.refused])
+
+    async def watch(self, id, prefix, start_revision):
+        watch = self.client.watch(b64decode(prefix), prefix=True, start_revision=start_revision)
+        async with watch as events:
+            reply(id, created=True)
+            async for event in events:
+                kv = event.kv
+                reply(id, type=event.type, revision=kv.mod_revision, key=kv.key, value=kv.value)
+
+    async def cancel(self, id, watch):
+        self.tasks[watch].cancel()
+        reply(id)
+
+    async def close(self, id):
+        await self.client.close()
+        reply(id)
+
+    async def execute(self, id, op, **fields):
+        try:
+            await getattr(self, op)(id, **fields)
+        except kvnode.UncertainError as error:
+            reply(id, error=str(error), code=OUTCOME_UNKNOWN)
+        except Exception as error:
+            reply(id, error=repr(error), code=getattr(error, "code", 0))
+
+    async def run(self):
+        while line := await asyncio.to_thread(sys.stdin.readline):
+            command = json.loads(line)
+            self.tasks[command["id"]] = asyncio.create_task(self.execute(**command))
+
+
+if __name__ == "__main__":
+    asyncio.run(Adapter().run())

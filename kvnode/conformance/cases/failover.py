@@ -1,0 +1,85 @@
+"""Members that die, stop, fall silent or lose their leader."""
+
+from __future__ import annotations
+
+from kvnode.base.codes import Code, Kind
+from kvnode.base.protocol import Opcode
+from kvnode.conformance import faults
+from kvnode.conformance.faults import Once, has_opcode, is_request, is_response, when
+from kvnode.conformance.frames import Frame
+from kvnode.conformance.proxy import Connection
+from kvnode.conformance.rules import Rule, Violation
+from kvnode.conformance.trial import Trial
+from kvnode.conformance.watching import (
+    Watch,
+)
+
+HEARTBEAT_MS = 500
+
+
+async def dead_endpoints(trial: Trial) -> None:
+    """Nothing listens at the first two endpoints."""
+    for listener in trial.proxy.listeners[:2]:
+        listener.close()
+    await trial.connect(Rule.RECONNECT)
+    await trial.put_and_get()
+
+
+async def killed_member(trial: Trial) -> None:
+    """The binding's member is killed while puts are pending."""
+    await trial.connect(Rule.RECONNECT)
+    member = (await _connection_in_use(trial)).member
+    trial.inject(lost := Once(is_response(Kind.PUT), faults.drop))
+    puts = [trial.start_put() for _ in range(50)]
+    await trial.wait(lambda: lost.message, "a PUT")
+    await trial.cluster.kill(member)
+    await trial.finish(*puts)
+
+
+async def no_leader(trial: Trial) -> None:
+    """The binding's member refuses requests with NO_LEADER, and the next one refuses HELLO."""
+    await trial.connect(Rule.AGAIN)
+    member = (await _connection_in_use(trial)).member
+    refuse = faults.refuse(Code.NO_LEADER)
+    trial.inject(
+        when(lambda sent: sent.connection.member == member and bool(sent.frame.requests), refuse),
+        Once(has_opcode(Opcode.HELLO), refuse))
+    await trial.put_and_get()
+
+
+async def leaving(trial: Trial) -> None:
+    """The gateway sends LEAVING before its response to a put."""
+    notice = Frame(Opcode.LEAVING)
+    trial.inject(left := Once(is_response(Kind.PUT), lambda put: put.connection.deliver(notice)))
+    await trial.connect(Rule.LEAVING)
+    await trial.put_and_get()
+    connection = (await trial.wait(lambda: left.message, "a PUT")).connection
+    get = await trial.sent(is_request(Kind.RANGE), "a RANGE")
+    if get.connection is connection:
+        raise Violation(trial.rule, f"on a new connection, {get.frame}",
+                        f"on connection #{connection.number}, {get.frame}")
+    await trial.wait(lambda: connection.closed, "the binding closes the connection")
+
+
+async def heartbeat(trial: Trial) -> None:
+    """The binding only waits for events."""
+    trial.inject(faults.announce(heartbeat_ms=HEARTBEAT_MS))
+    await trial.connect(Rule.PING)
+    await Watch(trial).open()
+    await trial.sent(has_opcode(Opcode.PING), Frame(Opcode.PING))
+
+
+async def silent_member(trial: Trial) -> None:
+    """The connection of a watch stays open, but nothing passes any more."""
+    watch = Watch(trial)
+    with trial.injecting(faults.announce(heartbeat_ms=HEARTBEAT_MS)):
+        await trial.connect(Rule.SILENCE)
+        await watch.open()
+    silent = list(trial.proxy.connections)
+    trial.inject(when(lambda message: message.connection in silent, faults.drop))
+    await watch.catch_up()
+
+
+async def _connection_in_use(trial: Trial) -> Connection:
+    await trial.put_and_get()
+    return (await trial.sent(is_request(Kind.PUT), "a PUT")).connection

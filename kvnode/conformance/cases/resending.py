@@ -1,0 +1,102 @@
+"""Each write is executed once, whatever is lost."""
+
+from __future__ import annotations
+
+from kvnode.base.codes import Code, Kind
+from kvnode.conformance import faults
+from kvnode.conformance.faults import Once, is_request, is_response, when
+from kvnode.conformance.proxy import Fault
+from kvnode.conformance.rules import Rule
+from kvnode.conformance.trial import Trial
+from kvnode.proto.kvnodepb_pb2 import SessionClose
+
+
+async def lost_request(trial: Trial) -> None:
+    """The connection is cut before a put reaches the member."""
+    await _resent_after(trial, Rule.RESEND, Once(is_request(Kind.PUT), faults.drop_and_cut))
+
+
+async def lost_response(trial: Trial) -> None:
+    """The connection is cut after a put was executed."""
+    await _resent_after(trial, Rule.RESEND, Once(is_response(Kind.PUT), faults.drop_and_cut))
+
+
+async def late_response(trial: Trial) -> None:
+    """A put gets no response, although the member responds to PING."""
+    await _resent_after(trial, Rule.RECONNECT, Once(is_response(Kind.PUT), faults.drop))
+
+
+async def maybe_executed(trial: Trial) -> None:
+    """A put is executed, but gets the code TIMEOUT."""
+    await _resent_after(trial, Rule.MAYBE, Once(is_response(Kind.PUT), faults.refuse(Code.TIMEOUT)))
+
+
+async def lost_read(trial: Trial) -> None:
+    """The connection is cut during a get."""
+    trial.inject(Once(is_response(Kind.RANGE), faults.drop_and_cut))
+    await trial.connect(Rule.RESEND_READ)
+    await trial.put_and_get()
+
+
+async def lowest_open(trial: Trial) -> None:
+    """Later puts finish while the response to an earlier one is missing."""
+    trial.inject(lost := Once(is_response(Kind.PUT), faults.drop))
+    await trial.connect(Rule.LOWEST_OPEN)
+    first = trial.start_put()
+    await trial.wait(lambda: lost.message, "a PUT")
+    await trial.put_and_get()
+    await trial.put_and_get()
+    trial.proxy.cut()
+    await trial.finish(first)
+
+
+async def applied(trial: Trial) -> None:
+    """The response to a put with prev_kv is lost, so the retry gets the code APPLIED."""
+    key = trial.new_key()
+    await trial.store.put(key, b"old")
+    trial.inject(Once(is_response(Kind.PUT), faults.drop_and_cut))
+    await trial.connect(Rule.APPLIED)
+    await trial.expect(trial.start_put(b"new", key=key, prev_kv=True).id, code=Code.APPLIED)
+    await trial.stored(key, b"new", writes=2)
+
+
+async def idle_session_ends(trial: Trial) -> None:
+    """The session ends between two puts."""
+    await trial.connect(Rule.NEW_SESSION)
+    await trial.put_and_get()
+    await _end_session(trial)
+    put = trial.start_put()
+    reply = await trial.reply(put.id)
+    if "error" in reply:    # The binding may leave the retry to its caller.
+        trial.compare(reply, code=Code.OUTCOME_UNKNOWN)
+    else:
+        await trial.stored(put.key, put.value)
+    await trial.put_and_get()
+
+
+async def busy_session_ends(trial: Trial) -> None:
+    """The session ends after the response to a put was lost."""
+    await trial.connect(Rule.SESSION_ENDED)
+    trial.inject(lost := Once(is_response(Kind.PUT), faults.drop))
+    with trial.injecting(when(is_response(Kind.PUT), faults.drop)):
+        put = trial.start_put()
+        await trial.wait(lambda: lost.message, "a PUT")
+        await _end_session(trial)
+        trial.proxy.cut()
+    await trial.expect(put.id, code=Code.OUTCOME_UNKNOWN)
+    await trial.stored(put.key, put.value)
+    await trial.put_and_get()
+
+
+async def _resent_after(trial: Trial, rule: Rule, fault: Fault) -> None:
+    trial.inject(fault)
+    await trial.connect(rule)
+    put = trial.start_put()
+    first = await trial.sent(is_request(Kind.PUT), "a PUT")
+    await trial.sent(lambda sent: sent is not first and is_request(Kind.PUT)(sent), first.frame)
+    await trial.finish(put)
+
+
+async def _end_session(trial: Trial) -> None:
+    close = SessionClose(session=await trial.session())
+    await trial.store.call(Kind.SESSION_CLOSE, close.SerializeToString(), repeats=True)

@@ -1,0 +1,95 @@
+"""The faults that several cases give to the proxy, and the conditions that select messages."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+
+from kvnode.base.codes import Kind
+from kvnode.base.protocol import Opcode
+from kvnode.conformance.frames import Frame, Response
+from kvnode.conformance.proxy import Connection, Fault, Message
+from kvnode.proto.kvnodepb_pb2 import HelloOk
+
+Condition = Callable[[Message], bool]
+DELAY_SECONDS = 0.05
+
+
+def is_request(kind: Kind) -> Condition:
+    return lambda message: any(item.kind == kind for item in message.frame.requests)
+
+
+def is_response(kind: Kind) -> Condition:
+    return lambda message: any(item.kind == kind for item in message.frame.responses)
+
+
+def has_opcode(opcode: Opcode) -> Condition:
+    return lambda message: message.frame.opcode == opcode
+
+
+def when(condition: Condition, fault: Fault) -> Fault:
+    """Applies `fault` to every message that meets the condition."""
+    return lambda message: condition(message) and fault(message)
+
+
+class Once:
+    """Applies `fault` to the first message that meets the condition, and keeps that message."""
+
+    def __init__(self, condition: Condition, fault: Fault) -> None:
+        self.condition, self.fault = condition, fault
+        self.message: Message | None = None
+
+    def __call__(self, message: Message) -> None:
+        if self.message is None and self.condition(message):
+            self.message = message
+            self.fault(message)
+
+
+def drop(message: Message) -> None:
+    message.withheld = True
+
+
+def drop_and_cut(message: Message) -> None:
+    drop(message)
+    message.connection.cut()
+
+
+def refuse(code: int) -> Fault:
+    """Responds with `code` to HELLO or to requests, or in place of the real responses."""
+    def fault(message: Message) -> None:
+        drop(message)
+        if message.frame.opcode == Opcode.HELLO:
+            refusal = Frame(Opcode.ERROR, body=code.to_bytes(4, "little"))
+        else:
+            numbers = {item.id for item in message.frame.items}
+            refusal = Frame(Opcode.RESPONSES, responses=[Response(n, code) for n in numbers])
+        message.connection.deliver(refusal)
+
+    return fault
+
+
+def announce(**limits: int) -> Fault:
+    """Replaces fields of HELLO_OK."""
+    def fault(message: Message) -> None:
+        hello_ok = HelloOk.FromString(message.frame.body)
+        for name, limit in limits.items():
+            setattr(hello_ok, name, limit)
+        message.frame.body = hello_ok.SerializeToString()
+
+    return when(has_opcode(Opcode.HELLO_OK), fault)
+
+
+def delay_and_reverse() -> Fault:
+    """Collects responses for a moment, and delivers them in one frame with the last one first."""
+    held: dict[Connection, list[Response]] = {}
+
+    def release(connection: Connection) -> None:
+        connection.deliver(Frame(Opcode.RESPONSES, responses=held.pop(connection)[::-1]))
+
+    def fault(message: Message) -> None:
+        drop(message)
+        if message.connection not in held:
+            asyncio.get_running_loop().call_later(DELAY_SECONDS, release, message.connection)
+        held.setdefault(message.connection, []).extend(message.frame.responses)
+
+    return when(has_opcode(Opcode.RESPONSES), fault)

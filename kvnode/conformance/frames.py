@@ -1,0 +1,198 @@
+"""Native frames in a form that the proxy can change, and that a person can read.
+
+The client's codec is not used here, because it is among the things being tested.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field, replace
+from enum import IntEnum
+from typing import Any
+
+from google.protobuf import text_format
+from google.protobuf.message import DecodeError
+
+from kvnode.base import protocol
+from kvnode.base.codes import Code, Kind
+from kvnode.base.protocol import MAGIC, Opcode, State
+from kvnode.conformance.rules import Rule, Violation
+from kvnode.proto import kvnodepb_pb2, rpc_pb2
+
+HEADER = protocol.layout(protocol.HEADER)
+REQUEST = protocol.layout(protocol.REQUEST)
+RESPONSE = protocol.layout(protocol.RESPONSE)
+SHOWN_BYTES_MAX = 64
+SHOWN_CHARACTERS_MAX = 200
+SHOWN_ITEMS_MAX = 4
+
+HELLOS: dict[int, Any] = {Opcode.HELLO: kvnodepb_pb2.Hello, Opcode.HELLO_OK: kvnodepb_pb2.HelloOk}
+REQUEST_TYPES: dict[int, Any] = {
+    Kind.PUT: rpc_pb2.PutRequest, Kind.RANGE: rpc_pb2.RangeRequest,
+    Kind.PUT_BATCH: kvnodepb_pb2.PutBatch, Kind.WATCH: rpc_pb2.WatchRequest,
+    Kind.SESSION_CLOSE: kvnodepb_pb2.SessionClose,
+}
+RESPONSE_TYPES: dict[int, Any] = {
+    Kind.PUT: rpc_pb2.PutResponse, Kind.RANGE: rpc_pb2.RangeResponse,
+    Kind.PUT_BATCH: kvnodepb_pb2.BatchResponse, Kind.WATCH: rpc_pb2.WatchResponse,
+}
+
+
+@dataclass
+class Request:
+    """An item of REQUESTS."""
+
+    id: int
+    kind: int
+    sequence: int = 0
+    window: int = 0
+    body: bytes = b""
+
+    def head(self, unused: int) -> bytes:
+        return REQUEST.pack(
+            self.id, len(self.body), self.kind, unused, unused, self.window, self.sequence)
+
+    def __str__(self) -> str:
+        return (f"id={self.id} {_name(Kind, self.kind)} sequence={self.sequence} "
+                f"{_fields(REQUEST_TYPES.get(self.kind), self.body)}")
+
+
+@dataclass
+class Response:
+    """An item of RESPONSES. `kind` is not on the wire: it is the kind of the request."""
+
+    id: int
+    code: int = 0
+    state: int = 0
+    body: bytes = b""
+    kind: int = 0
+
+    def head(self, unused: int) -> bytes:
+        return RESPONSE.pack(self.id, len(self.body), self.code, self.state, unused, unused)
+
+    def __str__(self) -> str:
+        whole = not self.code and not self.state & State.PART
+        return (f"id={self.id} {_name(Code, self.code)} state={self.state:d} "
+                f"{_fields(RESPONSE_TYPES.get(self.kind) if whole else None, self.body)}")
+
+
+@dataclass
+class Frame:
+    """A message. `body` follows the items, if any. `unused` fills the fields that should be 0."""
+
+    opcode: int
+    session: int = 0
+    lowest_open: int = 0
+    requests: list[Request] = field(default_factory=list)
+    responses: list[Response] = field(default_factory=list)
+    body: bytes = b""
+    unused: int = 0
+
+    @property
+    def items(self) -> list[Request | Response]:
+        return [*self.requests, *self.responses]
+
+    def head(self) -> bytes:
+        return HEADER.pack(MAGIC, self.opcode, self.unused, self.unused, len(self.items),
+                           self.unused, self.session, self.lowest_open)
+
+    def encode(self) -> bytes:
+        items = (item.head(self.unused) + item.body for item in self.items)
+        return b"".join([self.head(), *items, self.body])
+
+    def only(self, request: Request, **changes: Any) -> Frame:
+        """Returns this frame with a single request, which has the given changes."""
+        return replace(self, requests=[replace(request, **changes)])
+
+    def summary(self) -> str:
+        """Describes the frame in words."""
+        title = _name(Opcode, self.opcode)
+        if self.opcode in (Opcode.REQUESTS, Opcode.GOODBYE):
+            title += f" session={self.session} lowest_open={self.lowest_open}"
+        body = self.body
+        if self.opcode == Opcode.ERROR:
+            title, body = f"{title} {_name(Code, int.from_bytes(body[:4], 'little'))}", body[4:]
+        lines = [f"{title} {_fields(HELLOS.get(self.opcode), body)}"]
+        lines += [f"  {item}" for item in self.items[:SHOWN_ITEMS_MAX]]
+        if len(self.items) > SHOWN_ITEMS_MAX:
+            lines.append(f"  and {len(self.items) - SHOWN_ITEMS_MAX} more")
+        return "\n".join(line.rstrip() for line in lines)
+
+    def __str__(self) -> str:
+        """Describes the frame in words, and then in hex like docs/protocol.md."""
+        lines = [self.summary(), spaced(self.head(), protocol.HEADER)]
+        for item in self.items[:SHOWN_ITEMS_MAX]:
+            fields = protocol.REQUEST if self.requests else protocol.RESPONSE
+            lines += [spaced(item.head(self.unused), fields), _hex(item.body)]
+        return "\n".join(filter(None, [*lines, _hex(self.body)]))
+
+
+FIRST_HELLO = Frame(
+    Opcode.HELLO, body=kvnodepb_pb2.Hello(version_min=1, version_max=1).SerializeToString())
+
+
+def decode(data: bytes) -> Frame:
+    """Errors: Violation, unless the frame is exactly what a sender of version 1 should send."""
+    if len(data) < HEADER.size:
+        raise Violation(Rule.ONE_FRAME, f"a frame such as {FIRST_HELLO}", dump(data))
+    magic, opcode, _, _, count, _, session, lowest_open = HEADER.unpack_from(data)
+    frame = Frame(opcode, session, lowest_open)
+    layout = {Opcode.REQUESTS: REQUEST, Opcode.RESPONSES: RESPONSE}.get(opcode)
+    at = HEADER.size
+    if layout is None:
+        frame.body, at = data[at:], len(data)
+    while layout and count and at + layout.size <= len(data):
+        number, size, kind_or_code, state, *rest = layout.unpack_from(data, at)
+        at, count = at + layout.size + size, count - 1
+        body = data[at - size : at]
+        if layout is REQUEST:
+            _, window, sequence = rest
+            frame.requests.append(Request(number, kind_or_code, sequence, window, body))
+        else:
+            frame.responses.append(Response(number, kind_or_code, state, body))
+    if magic != MAGIC or count or at != len(data):
+        raise Violation(Rule.WELL_FORMED, frame, dump(data))
+    if frame.encode() != data:
+        raise Violation(Rule.ZEROS, frame, dump(data))
+    return frame
+
+
+def dump(data: bytes) -> str:
+    """Formats bytes that are not a valid frame."""
+    text = f"{len(data)} bytes\n{spaced(data, protocol.HEADER)}\n{_hex(data[HEADER.size :])}"
+    return text.rstrip()
+
+
+def spaced(data: bytes, fields: tuple[protocol.Field, ...]) -> str:
+    """Formats a fixed layout as hex, with a space between fields."""
+    words = []
+    for one in fields:
+        size = protocol.layout((one,)).size
+        words.append(data[:size].hex())
+        data = data[size:]
+    return " ".join(words)
+
+
+def shortened(text: str) -> str:
+    return text if len(text) <= SHOWN_CHARACTERS_MAX else text[:SHOWN_CHARACTERS_MAX] + "..."
+
+
+def _hex(data: bytes) -> str:
+    return data[:SHOWN_BYTES_MAX].hex() + "..." * (len(data) > SHOWN_BYTES_MAX)
+
+
+def _name(names: type[IntEnum], number: int) -> str:
+    return next((one.name for one in names if one == number), f"unknown({number})")
+
+
+def _fields(message_type: Any, body: bytes) -> str:
+    if len(body) > 1024:
+        return f"({len(body)} bytes)"
+    if message_type is None:
+        return shortened(repr(body)) if body else ""
+    try:
+        message = message_type.FromString(body)
+    except DecodeError:
+        return f"({len(body)} bytes)"
+    if hasattr(message, "header"):
+        message.header.CopyFrom(rpc_pb2.ResponseHeader(revision=message.header.revision))
+    return shortened(text_format.MessageToString(message, as_one_line=True))

@@ -1,0 +1,188 @@
+"""A TCP proxy in front of each member, which applies a case's faults to every frame.
+
+The proxy is not a ZeroMQ peer, because a ROUTER can't cut one connection. It relays the handshake
+unchanged, and only finds the boundaries of frames (https://rfc.zeromq.org/spec/23): after a
+greeting of 64 bytes, each frame is a byte of flags, a big-endian length and a body.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable
+from contextlib import suppress
+from copy import deepcopy
+from dataclasses import dataclass
+from functools import partial
+
+from kvnode.base.protocol import Opcode
+from kvnode.conformance import frames
+from kvnode.conformance.frames import Frame
+from kvnode.conformance.referee import Referee, Write
+from kvnode.conformance.rules import Rule, Violation
+from kvnode.conformance.transcript import Transcript
+from kvnode.server.dev import HOST
+
+GREETING_BYTES = 64
+MORE, LONG, COMMAND = 1, 2, 4
+
+
+class Connection:
+    """One connection of the binding to the member with the index `member`."""
+
+    gateway: asyncio.StreamWriter
+
+    def __init__(
+        self, number: int, member: int, binding: asyncio.StreamWriter, referee: Referee,
+        transcript: Transcript,
+    ) -> None:
+        self.number, self.member, self.binding = number, member, binding
+        self.referee, self.transcript = referee, transcript
+
+    @property
+    def closed(self) -> bool:
+        return self.binding.is_closing()
+
+    def deliver(self, frame: Frame) -> None:
+        """Sends a frame to the binding, unless the connection is closed."""
+        if not self.closed:
+            self.referee.on_delivered(frame)
+            self.record("got", frame)
+            self.binding.write(_framed(frame.encode()))
+
+    def forward(self, frame: Frame) -> None:
+        """Sends a frame to the member, unless the connection is closed."""
+        if not self.gateway.is_closing():
+            self.gateway.write(_framed(frame.encode()))
+
+    def cut(self, by: str = "the proxy") -> None:
+        if not self.closed:
+            self.transcript.add(f"#{self.number} closed", f"by {by}")
+            self.binding.close()
+
+    def record(self, verb: str, frame: Frame) -> None:
+        heartbeat = frame.opcode in (Opcode.PING, Opcode.PONG)
+        self.transcript.add(f"#{self.number} {verb}", frame.summary(), routine=heartbeat)
+
+
+@dataclass
+class Message:
+    """A frame that is passing through the proxy. A fault may change `frame` and set `withheld`."""
+
+    connection: Connection
+    frame: Frame
+    from_binding: bool
+    withheld: bool = False
+
+
+Fault = Callable[[Message], object]
+
+
+class Proxy:
+    """`faults` are applied in order, until one withholds the message."""
+
+    def __init__(self, transcript: Transcript) -> None:
+        self.transcript = transcript
+        self.faults: list[Fault] = []
+        self.connections: list[Connection] = []
+        self.sent: list[Message] = []
+        """What the binding has sent, before any fault."""
+        self.listeners: list[asyncio.Server] = []
+        self.endpoints: list[str] = []
+        self.writes: dict[bytes, Write] = {}
+
+    async def listen(self, member_ports: list[int]) -> None:
+        for member, port in enumerate(member_ports):
+            listener = await asyncio.start_server(partial(self._accept, member, port), HOST, 0)
+            self.listeners.append(listener)
+            self.endpoints.append(f"tcp://{HOST}:{listener.sockets[0].getsockname()[1]}")
+
+    def cut(self) -> None:
+        """Cuts all connections."""
+        for connection in self.connections:
+            connection.cut()
+
+    def close(self) -> None:
+        for listener in self.listeners:
+            listener.close()
+        for connection in self.connections:
+            connection.binding.close()
+
+    def _accept(
+        self, member: int, port: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+    ) -> None:
+        number = len(self.connections) + 1
+        connection = Connection(number, member, writer, Referee(self.writes), self.transcript)
+        self.connections.append(connection)
+        self.transcript.add(f"#{number} opened", f"to member {member + 1}")
+        self.transcript.start(self._relay_binding(connection, reader, port))
+
+    async def _relay_binding(
+        self, connection: Connection, binding: asyncio.StreamReader, port: int
+    ) -> None:
+        try:
+            responses, connection.gateway = await asyncio.open_connection(HOST, port)
+        except OSError:
+            connection.cut("the member")
+            return
+        self.transcript.start(self._relay_gateway(connection, responses))
+        try:
+            async for frame in _read_frames(binding, connection.gateway):
+                connection.record("sent", frame)
+                connection.referee.check(frame)
+                self.sent.append(Message(connection, frame, from_binding=True))
+                message = Message(connection, deepcopy(frame), from_binding=True)
+                if self._passes(message):
+                    connection.forward(message.frame)
+            connection.cut("the binding")
+        finally:
+            connection.gateway.close()
+
+    async def _relay_gateway(self, connection: Connection, gateway: asyncio.StreamReader) -> None:
+        async for frame in _read_frames(gateway, connection.binding):
+            for response in frame.responses:
+                if request := connection.referee.pending.get(response.id):
+                    response.kind = request.kind
+            if not connection.closed and self._passes(Message(connection, frame, False)):
+                connection.deliver(frame)
+        connection.cut("the member")
+
+    def _passes(self, message: Message) -> bool:
+        for fault in self.faults:
+            fault(message)
+            if message.withheld:
+                if message.frame.items or message.frame.opcode != Opcode.RESPONSES:
+                    message.connection.record("held", message.frame)
+                return False
+        return True
+
+
+async def _read_frames(
+    source: asyncio.StreamReader, target: asyncio.StreamWriter
+) -> AsyncIterator[Frame]:
+    """Yields frames until the connection ends. ZeroMQ's own traffic goes straight to `target`."""
+    with suppress(OSError, asyncio.IncompleteReadError):
+        left = GREETING_BYTES
+        while left and (part := await source.read(left)):   # The peers take turns to send parts.
+            target.write(part)
+            left -= len(part)
+        parts = []
+        while True:
+            (flags,) = await source.readexactly(1)
+            size = int.from_bytes(await source.readexactly(8 if flags & LONG else 1))
+            data = await source.readexactly(size)
+            if flags & COMMAND:
+                target.write(_framed(data, COMMAND))
+            elif flags & MORE:
+                parts.append(data)
+            elif parts:
+                actual = "\nthen a frame of ".join(map(frames.dump, [*parts, data]))
+                raise Violation(Rule.ONE_FRAME, "from a DEALER socket, one frame of "
+                                + frames.dump(b"".join([*parts, data])), f"a frame of {actual}")
+            else:
+                yield frames.decode(data)
+
+
+def _framed(data: bytes, flags: int = 0) -> bytes:
+    if len(data) > 255:
+        return bytes([flags | LONG]) + len(data).to_bytes(8) + data
+    return bytes([flags, len(data)]) + data

@@ -1,0 +1,131 @@
+"""Checks every frame of a binding against the rules that hold in all cases.
+
+The referee sees what the binding sends, and what the proxy delivers to it. A delivered frame may
+still be unread, so no check assumes that the binding has acted on a response.
+
+Invariant: no case makes the same write twice. So an equal body means that a write was resent.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from typing import Any
+
+from google.protobuf.message import DecodeError
+
+from kvnode.base.codes import MAYBE, REQUESTS, Code, Kind
+from kvnode.base.protocol import VERSION, Opcode, State
+from kvnode.conformance.frames import FIRST_HELLO, REQUEST, REQUEST_TYPES, Frame, Request, Response
+from kvnode.conformance.rules import Rule, Violation
+from kvnode.proto.kvnodepb_pb2 import Hello, HelloOk
+
+WRITES = {kind for kind, request in REQUESTS.items() if request.writes}
+
+
+@dataclass
+class Write:
+    """A write through all its attempts."""
+
+    session: int
+    sequence: int
+    unrefused_attempts: int = 0
+    answered: bool = False
+
+
+class Referee:
+    """Follows one connection. All connections of a binding share `writes`, by body."""
+
+    def __init__(self, writes: dict[bytes, Write]) -> None:
+        self.writes = writes
+        self.pending: dict[int, Request] = {}
+        self.limits = HelloOk()
+        self.lowest_open = 0
+
+    def on_delivered(self, frame: Frame) -> None:
+        """Records a frame for the binding."""
+        if frame.opcode == Opcode.HELLO_OK:
+            self.limits, self.lowest_open = HelloOk.FromString(frame.body), 0
+        elif frame.opcode == Opcode.CREDIT:
+            self.limits.credit_bytes = int.from_bytes(frame.body, "little")
+        for response in frame.responses:
+            if response.id in self.pending and not response.state & State.MORE:
+                self._on_answered(self.pending.pop(response.id), response)
+
+    def _on_answered(self, request: Request, response: Response) -> None:
+        if request.kind in WRITES:
+            write = self.writes[request.body]
+            write.answered = True
+            if response.code and response.code not in MAYBE | {Code.APPLIED}:
+                write.unrefused_attempts -= 1
+
+    def check(self, frame: Frame) -> None:
+        """Checks and records a frame from the binding. Errors: Violation."""
+        if frame.opcode == Opcode.HELLO:
+            hello = _parse(Hello, frame.body, Rule.HELLO_FIRST, frame)
+            if not hello.version_min <= VERSION <= hello.version_max:
+                raise Violation(Rule.VERSION, FIRST_HELLO, frame)
+        elif not self.limits.version and frame.opcode != Opcode.GOODBYE:
+            raise Violation(Rule.HELLO_FIRST, FIRST_HELLO, frame)
+        for request in frame.requests:
+            self._check_request(frame.only(request), request)
+        if frame.requests:
+            self._check_credit(frame)
+        if any(request.sequence for request in frame.requests):
+            self._check_lowest_open(frame)
+
+    def _check_request(self, frame: Frame, request: Request) -> None:
+        if request.kind in REQUEST_TYPES:
+            _parse(REQUEST_TYPES[request.kind], request.body, Rule.BODY, frame)
+        first = self.pending.setdefault(request.id, request)
+        if first is not request and not first.kind == request.kind == Kind.WATCH:
+            free = min(set(range(1, len(self.pending) + 2)) - self.pending.keys())
+            raise Violation(Rule.UNIQUE_ID, frame.only(request, id=free), frame)
+        if request.sequence and request.kind not in WRITES:
+            raise Violation(Rule.ONLY_WRITES, frame.only(request, sequence=0), frame)
+        if (frame.session or request.sequence) and frame.session != self.limits.session:
+            raise Violation(Rule.OWN_SESSION, replace(frame, session=self.limits.session), frame)
+        if request.kind in WRITES:
+            self._check_write(frame, request)
+
+    def _check_write(self, frame: Frame, request: Request) -> None:
+        write = self.writes.pop(request.body, None)
+        if write is None or not write.unrefused_attempts:
+            write = Write(frame.session, request.sequence)
+        elif not write.sequence:
+            raise Violation(Rule.NO_SESSION, "a session and a sequence in the first attempt", frame)
+        elif (write.session, write.sequence) != (frame.session, request.sequence):
+            same = replace(frame.only(request, sequence=write.sequence), session=write.session,
+                           lowest_open=min(frame.lowest_open, write.sequence))
+            raise Violation(Rule.RESEND, same, frame)
+        used = {other.sequence for other in self.writes.values() if other.session == frame.session}
+        if request.sequence and request.sequence in used:
+            raise Violation(Rule.NUMBERING, frame.only(request, sequence=max(used) + 1), frame)
+        write.unrefused_attempts += 1
+        self.writes[request.body] = write
+
+    def _check_credit(self, frame: Frame) -> None:
+        used = sum(REQUEST.size + len(request.body) for request in self.pending.values()
+                   if request.kind != Kind.WATCH)
+        if used > self.limits.credit_bytes:
+            raise Violation(Rule.CREDIT, f"at most {self.limits.credit_bytes} bytes pending",
+                            f"{used} bytes pending after {frame}")
+
+    def _check_lowest_open(self, frame: Frame) -> None:
+        for write in self.writes.values():
+            if (write.session == frame.session and not write.answered
+                    and 0 < write.sequence < frame.lowest_open):
+                raise Violation(Rule.LOWEST_OPEN, replace(frame, lowest_open=write.sequence), frame)
+        if frame.lowest_open < (least := max(self.lowest_open, 1)):
+            raise Violation(Rule.LOWEST_OPEN, replace(frame, lowest_open=least), frame)
+        self.lowest_open = frame.lowest_open
+        for request in frame.requests:
+            if request.sequence >= frame.lowest_open + self.limits.window:
+                bound = f"a sequence below {frame.lowest_open} + {self.limits.window}"
+                raise Violation(Rule.WINDOW, bound, frame.only(request))
+
+
+def _parse(message_type: Any, body: bytes, rule: Rule, frame: Frame) -> Any:
+    try:
+        return message_type.FromString(body)
+    except DecodeError:
+        raise Violation(rule, f"a valid {message_type.__name__} as the body", frame) from None

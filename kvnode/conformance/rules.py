@@ -1,0 +1,101 @@
+"""The rules that a binding can break. A test checks that each is a quotation from its page."""
+
+from __future__ import annotations
+
+from enum import Enum
+
+
+class Rule(Enum):
+    """A section of a page, the rule's number in that section or 0, and the rule's text."""
+
+    ADAPTER = "The adapter", 0, "It writes each reply as one line of JSON", "docs/conformance.md"
+    ONE_FRAME = "Messages", 0, "Each message is one ZeroMQ frame, and starts with a 32-byte header."
+    WELL_FORMED = "Messages", 0, (
+        "A message is malformed if its magic is wrong, a length extends past its end, or bytes "
+        "follow its last item. A gateway then sends ERROR, and a client closes the connection.")
+    ZEROS = "Messages", 0, "A sender sets the fields shown as 0 to 0."
+    UNKNOWN_FLAGS = "Messages", 0, (
+        "a receiver ignores unknown flags and state bits, and the fields shown as 0.")
+    UNKNOWN_OPCODE = "Messages", 0, "A client ignores messages with an unknown opcode."
+    UNKNOWN_FIELDS = "Messages", 0, "It also ignores unknown protobuf fields."
+    HELLO_FIRST = "HELLO", 0, "The client first sends HELLO, and then waits for HELLO_OK."
+    VERSION = "HELLO", 0, "the oldest version that the client supports: 1"
+    LOGIN = "Logins", 0, "With authentication on, HELLO sets the connection's user."
+    WRONG_PASSWORD = "Logins", 0, "A wrong password ends the connection with AUTH_FAILED."
+    LOGIN_AGAIN = "Logins", 0, (
+        "After INVALID_AUTH_TOKEN, the client logs in again with the password, and resends the "
+        "refused requests.")
+    LOGIN_LATER = "Logins", 0, "A client that has a password does the same after USER_EMPTY"
+    UNIQUE_ID = "REQUESTS and RESPONSES", 0, "unique among the connection's pending requests"
+    BODY = "REQUESTS and RESPONSES", 0, "A request's body is the protobuf message of its kind."
+    RESPONSE = "REQUESTS and RESPONSES", 0, "If the code is 0, the body is the response message."
+    REFUSAL = "REQUESTS and RESPONSES", 0, "code: 0, or why the request was refused"
+    ANY_ORDER = "REQUESTS and RESPONSES", 0, "Responses arrive in any order and grouping."
+    RESEND_READ = "REQUESTS and RESPONSES", 0, "All other requests can be resent unchanged."
+    BATCH = "REQUESTS and RESPONSES", 0, "A batch is one request with one sequence"
+    BATCH_REFUSAL = "REQUESTS and RESPONSES", 0, (
+        "an item that etcd would refuse is listed in `BatchResponse.refused` with its index and "
+        "code")
+    STREAM = "Streams", 0, "A stream is a request with several responses."
+    JOIN = "Streams", 2, (
+        "Join the bodies with this id, up to and including the first without that bit.")
+    TAKEN = "Streams", 3, (
+        "Each response's body shrinks the window, and TAKEN grows it by the bytes that the client "
+        "has consumed.")
+    CANCEL = "Streams", 4, "**CANCEL** ends a stream or a long RANGE"
+    RESUME = "Streams", 5, (
+        "Open a new stream on any member, and recreate each watch with the first `start_revision` "
+        "that applies")
+    COMPACTED = "Streams", 6, (
+        "A watch whose revision has been compacted is cancelled with `compact_revision`")
+    PROGRESS = "Streams", 6, (
+        "Set `progress_notify`, so that an idle watch doesn't resume from an old revision.")
+    NO_SESSION = "Sessions", 0, "A write without a session (sequence 0) must not be resent."
+    NUMBERING = "Sessions", 1, "The client numbers each session's writes 1, 2, 3, and so on."
+    OWN_SESSION = "Sessions", 1, "The REQUESTS header carries the session"
+    ONLY_WRITES = "Sessions", 1, "Only kinds marked *write* have a sequence, and all others use 0."
+    LOWEST_OPEN = "Sessions", 2, (
+        "`lowest open` in the header is the lowest sequence whose response the client has not "
+        "seen, or the next sequence if it has seen them all. It never decreases.")
+    WINDOW = "Sessions", 3, "A sequence must be below lowest open + W (HelloOk.window)."
+    RECONNECT = "Sessions", 4, (
+        "If the connection is lost or a response is late, the client reconnects to any member and "
+        "resumes the session in HELLO.")
+    RESEND = "Sessions", 4, "It resends every pending write with the same sequence, kind and body."
+    APPLIED = "Sessions", 5, "the write was executed once, but its full response is gone."
+    NEW_SESSION = "Sessions", 6, (
+        "If it was the only attempt, the write can be sent in a new session.")
+    MAYBE = "Sessions", 7, (
+        "After a code marked *maybe*, the write may have been executed. Resend it with the same "
+        "sequence to find out.")
+    SESSION_ENDED = "Sessions", 8, "The outcomes of its pending writes are then unknown."
+    CREDIT = "Credit", 0, "A connection may have at most `credit_bytes` of pending requests."
+    PING = "Heartbeats", 0, "sends PING when it has sent nothing for `heartbeat_ms`"
+    SILENCE = "Heartbeats", 0, "The client considers the gateway lost after 3 intervals of silence."
+    LEAVING = "The end of a connection", 0, (
+        "The client sends new requests to another member, and closes the connection once it has "
+        "its responses.")
+    CLOSE = "The end of a connection", 0, "A client that won't return sends SESSION_CLOSE first."
+    UNKNOWN_CODE = "Codes", 0, "A client treats an unknown code as a refusal."
+    AGAIN = "Codes", 0, "After *again*, pause briefly and try the next member"
+
+    def __init__(self, section: str, number: int, text: str, page: str = "docs/protocol.md"):
+        self.section, self.number, self.text, self.page = section, number, text, page
+
+    def __str__(self) -> str:
+        suffix = f", rule {self.number}" if self.number else ""
+        return f'{self.page}, {self.section}{suffix}\n"{self.text}"'
+
+
+class Violation(Exception):
+    """The binding broke a rule. `expected` and `actual` are frames, replies or descriptions."""
+
+    def __init__(self, rule: Rule, expected: object, actual: object) -> None:
+        self.rule = rule
+        parts = {"rule:": rule, "expected:": expected, "actual:": actual}
+        super().__init__("\n".join(labelled(label, str(part)) for label, part in parts.items()))
+
+
+def labelled(label: str, text: str) -> str:
+    """Formats `text` as a column to the right of `label`."""
+    return label.ljust(10) + text.replace("\n", "\n" + " " * 10)

@@ -1,0 +1,104 @@
+"""The steps of the cases that use a watch."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from google.protobuf.message import DecodeError
+
+from kvnode.base.codes import Kind
+from kvnode.base.protocol import Opcode
+from kvnode.conformance.faults import drop_and_cut, has_opcode, when
+from kvnode.conformance.frames import Request, Response
+from kvnode.conformance.proxy import Message
+from kvnode.conformance.rules import Violation
+from kvnode.conformance.trial import Trial
+from kvnode.proto.rpc_pb2 import WatchRequest, WatchResponse
+
+
+def maybe_watch_request(message: Message, field: str = "create_request") -> Request | None:
+    """Returns the message's first WatchRequest that has `field`."""
+    for request in message.frame.requests:
+        if request.kind == Kind.WATCH and WatchRequest.FromString(request.body).HasField(field):
+            return request
+    return None
+
+
+def watch_response(response: Response) -> WatchResponse:
+    """Decodes a whole WatchResponse. Returns an empty one for anything else."""
+    try:
+        return WatchResponse.FromString(response.body if response.kind == Kind.WATCH else b"")
+    except DecodeError:
+        return WatchResponse()
+
+
+def progress_revision(response: Response) -> int:
+    """Returns the revision of a progress response, or 0 for anything else."""
+    decoded = watch_response(response)
+    return 0 if decoded.events or decoded.created or decoded.canceled else decoded.header.revision
+
+
+def drop_progress(message: Message) -> None:
+    """Drops progress responses, which would hide a wrong revision for resuming."""
+    if responses := message.frame.responses:
+        responses[:] = [response for response in responses if not progress_revision(response)]
+        message.withheld = not responses
+
+
+class Watch:
+    """The binding's watch of the trial's keys, and the events that it still has to report."""
+
+    def __init__(self, trial: Trial) -> None:
+        self.trial = trial
+        self.unreported: list[dict[str, object]] = []
+        self.since = 0
+        """The index in `proxy.sent` from which the next create request is expected."""
+        trial.inject(drop_progress)
+
+    def start(self, start_revision: int = 0) -> None:
+        trial = self.trial
+        self.id = trial.adapter.send("watch", prefix=trial.prefix, start_revision=start_revision)
+
+    async def open(self, start_revision: int = 0) -> None:
+        self.start(start_revision)
+        await self.trial.expect(self.id, created=True)
+
+    async def write(self, value: bytes = b"v") -> int:
+        """Writes a new key, bypassing the binding. Returns the revision."""
+        key = self.trial.new_key()
+        revision = (await self.trial.store.put(key, value)).revision
+        self.unreported.append({"type": "PUT", "revision": revision, "key": key, "value": value})
+        return revision
+
+    async def catch_up(self) -> int:
+        """Requires all events so far. It adds one more, so that a repeated event is noticed."""
+        revision = await self.write()
+        while self.unreported:
+            await self.trial.expect(self.id, **self.unreported.pop(0))
+        return revision
+
+    @contextmanager
+    def disconnected(self) -> Iterator[None]:
+        with self.trial.injecting(when(has_opcode(Opcode.HELLO), drop_and_cut)):
+            self.trial.proxy.cut()
+            yield
+        self.since = len(self.trial.proxy.sent)
+
+    async def creation(self) -> tuple[Message, Request]:
+        """Waits for the request that creates the watch, or recreates it after `disconnected`."""
+        message = await self.trial.sent(
+            lambda sent: bool(maybe_watch_request(sent)), "WATCH with create_request", self.since)
+        request = maybe_watch_request(message)
+        assert request is not None
+        return message, request
+
+    async def expect_creation(self, **fields: int) -> None:
+        """Requires these fields in the WatchCreateRequest."""
+        message, request = await self.creation()
+        wanted = WatchRequest.FromString(request.body)
+        for name, value in fields.items():
+            setattr(wanted.create_request, name, value)
+        if wanted != WatchRequest.FromString(request.body):
+            expected = message.frame.only(request, body=wanted.SerializeToString())
+            raise Violation(self.trial.rule, expected, message.frame.only(request))
