@@ -128,7 +128,8 @@ func (c *Client) retry(ctx context.Context, attempt func(*connection) error) (er
 		if conn, err = c.connect(ctx); err == nil {
 			err = attempt(conn)
 		}
-		if !codes[codeOf(err)].retry {
+		needsLogin := codeOf(err) == ErrUserEmpty && c.config.User != ""
+		if !codes[codeOf(err)].retry && !needsLogin {
 			return err
 		}
 		// A missed deadline counts against the member. A cancellation does not.
@@ -198,7 +199,7 @@ func do[R proto.Message](ctx context.Context, c *Client, k kind, in proto.Messag
 	if err == nil {
 		return out, proto.Unmarshal(body, out)
 	}
-	if call.maybeExecuted && err != lastAttempt {
+	if call.maybeExecuted && (err != lastAttempt || codes[codeOf(err)].inconclusive) {
 		err = errors.Join(ErrOutcomeUnknown, err)
 	}
 	return none, err

@@ -12,11 +12,14 @@ type Code uint32
 const (
 	ErrEmptyKey         Code = 1
 	ErrCompacted        Code = 8
+	ErrNoSpace          Code = 10
 	ErrLeaseNotFound    Code = 11
 	ErrRequestTooLarge  Code = 14
+	ErrTooManyRequests  Code = 15
 	ErrTimeout          Code = 16
 	ErrNoLeader         Code = 17
 	ErrStopped          Code = 18
+	ErrCorrupt          Code = 19
 	ErrOutcomeUnknown   Code = 24
 	ErrApplied          Code = 26
 	ErrAuthOldRevision  Code = 27
@@ -35,29 +38,33 @@ const (
 // ErrClosed is returned by calls on a closed Client.
 var ErrClosed = errors.New("kvnode: the client is closed")
 
-// With retry, another connection may succeed. With maybe, a write may have been executed.
 var codes = map[Code]struct {
 	text         string
-	retry, maybe bool
+	retry        bool // another connection may succeed
+	maybe        bool // a write may have been executed
+	inconclusive bool // it says nothing about an earlier attempt
 }{
 	ErrEmptyKey:         {text: "the key is empty"},
 	ErrCompacted:        {text: "the revision has been compacted"},
+	ErrNoSpace:          {text: "the database is full", inconclusive: true},
 	ErrLeaseNotFound:    {text: "the lease does not exist"},
 	ErrRequestTooLarge:  {text: "the request is too large"},
+	ErrTooManyRequests:  {text: "the member is overloaded", inconclusive: true},
 	ErrTimeout:          {text: "the request timed out", retry: true, maybe: true},
 	ErrNoLeader:         {text: "the member has no leader", retry: true},
 	ErrStopped:          {text: "the member is stopping", retry: true, maybe: true},
+	ErrCorrupt:          {text: "the cluster is corrupt", inconclusive: true},
 	ErrOutcomeUnknown:   {text: "the write may or may not have been executed"},
 	ErrApplied:          {text: "the write was executed, but its response is lost"},
 	ErrAuthOldRevision:  {text: "the permissions have changed", retry: true},
-	ErrPermissionDenied: {text: "permission denied"},
+	ErrPermissionDenied: {text: "permission denied", inconclusive: true},
 	ErrUnavailable:      {text: "the member is unavailable", retry: true, maybe: true},
 	ErrUnhealthy:        {text: "the cluster is unhealthy", retry: true},
 	ErrNotLeader:        {text: "the member is not the leader", retry: true},
 	ErrLeaderChanged:    {text: "the leader has changed", retry: true, maybe: true},
 	ErrNotForLearner:    {text: "the member is a learner", retry: true},
 	ErrQuarantined:      {text: "the member is quarantined", retry: true},
-	ErrUserEmpty:        {text: "the cluster requires a user and a password"},
+	ErrUserEmpty:        {text: "the cluster requires a user and a password", inconclusive: true},
 	ErrAuthFailed:       {text: "the user or the password is wrong"},
 	ErrInvalidAuthToken: {text: "the login has expired", retry: true},
 }

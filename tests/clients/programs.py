@@ -27,6 +27,7 @@ from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
 BUILT = HERE.parents[1] / "build" / "clients"
+BINDINGS = HERE.parents[1] / "bindings"
 FETCH_SECONDS_MAX = 600
 BUILD_SECONDS_MAX = 900
 _ADDRESS = '[std::env::var("TEST_ENDPOINT").unwrap()]'
@@ -161,6 +162,24 @@ def node(source: Path = HERE / "node") -> Path:
         fetch([npm, "ci", "--omit=dev", "--no-audit", "--no-fund", "--ignore-scripts"], folder)
 
     return cached(source.name, source, version, make, ("package.json", "package-lock.json"))
+
+
+def javascript_binding(folder: Path) -> Path:
+    """Copies the JavaScript binding into `folder`, prepares it for use, and returns its path."""
+    source, package = BINDINGS / "javascript", folder / "bindings" / "javascript"
+    shutil.copytree(source, package, ignore=shutil.ignore_patterns("node_modules"))
+    (package / "node_modules").symlink_to(node(source) / "node_modules")
+    (folder / "kvnode").symlink_to(BINDINGS.parent / "kvnode")
+    build(["node", "tools/build_schemas.js"], package)
+    return package
+
+
+def go_binding(program: str, folder: Path) -> Path:
+    """Builds a package or a file that uses the Go binding into `folder`, and returns its path."""
+    compiler = tool("go", "/usr/local/go/bin")
+    fetch([compiler, "mod", "download"], BINDINGS / "go")
+    build([compiler, "build", "-o", str(folder / "program"), program], BINDINGS / "go")
+    return folder / "program"
 
 
 def java() -> list[str]:

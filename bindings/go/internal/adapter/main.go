@@ -75,6 +75,9 @@ func watch(ctx context.Context, client *kvnode.Client, c command) error {
 		if err != nil {
 			return err
 		}
+		if r.Created {
+			reply(c.ID, object{"created": true}, nil)
+		}
 		for _, e := range r.Events {
 			reply(c.ID, object{
 				"type": e.Type.String(), "key": e.Kv.Key, "value": notNil(e.Kv.Value),

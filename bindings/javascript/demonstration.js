@@ -3,9 +3,9 @@
 //
 //     node demonstration.js tcp://127.0.0.1:2382 tcp://127.0.0.1:12382 tcp://127.0.0.1:22382
 
-import { Client } from './client.js';
+import { Client } from 'kvnode';
 
-const client = new Client(process.argv.slice(2));
+const client = new Client(process.argv.slice(2), { timeout: 60_000 });
 let stopped = false;
 process.once('SIGINT', () => { stopped = true; });
 
@@ -37,7 +37,7 @@ await reading;
 
 const range = { key: Buffer.from(first), range_end: Buffer.from(end) };
 const { kvs } = await client.request('RANGE', range);
-client.close();
+await client.close();
 
 const different = new Set(seen).size;
 const faults = {

@@ -1,0 +1,92 @@
+// These tests cover what `kvnode conformance` does not. They write to the empty cluster in
+// KVNODE_TEST_ENDPOINT.
+package kvnode_test
+
+import (
+	"context"
+	"errors"
+	"os"
+	"sync"
+	"testing"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"kvnode"
+)
+
+func must[T any](value T, err error) T {
+	if err != nil {
+		panic(err)
+	}
+	return value
+}
+
+func connect(t *testing.T, endpoint string) (*kvnode.Client, context.Context, []byte) {
+	if endpoint == "" {
+		t.Skip("KVNODE_TEST_ENDPOINT is not set")
+	}
+	client := must(kvnode.New(kvnode.Config{Endpoints: []string{endpoint}}))
+	t.Cleanup(client.Close)
+	return client, t.Context(), []byte(t.Name())
+}
+
+func wantError(t *testing.T, err, wanted error) {
+	t.Helper()
+	if !errors.Is(err, wanted) || errors.Is(err, kvnode.ErrOutcomeUnknown) {
+		t.Fatalf("got %v, want %v", err, wanted)
+	}
+}
+
+var node = os.Getenv("KVNODE_TEST_ENDPOINT")
+
+func TestOtherRequests(t *testing.T) {
+	client, ctx, key := connect(t, node)
+	lease := must(client.LeaseGrant(ctx, &pb.LeaseGrantRequest{TTL: 600})).ID
+	if r := must(client.LeaseKeepAlive(ctx, &pb.LeaseKeepAliveRequest{ID: lease})); r.TTL != 600 {
+		t.Fatal(r)
+	}
+	put := &pb.PutRequest{Key: key, Lease: lease}
+	success := []*pb.RequestOp{{Request: &pb.RequestOp_RequestPut{RequestPut: put}}}
+	revision := must(client.Txn(ctx, &pb.TxnRequest{Success: success})).Header.Revision
+	if r := must(client.DeleteRange(ctx, &pb.DeleteRangeRequest{Key: key})); r.Deleted != 1 {
+		t.Fatal(r)
+	}
+	must(client.LeaseRevoke(ctx, &pb.LeaseRevokeRequest{ID: lease}))
+	_, err := client.Put(ctx, put)
+	wantError(t, err, kvnode.ErrLeaseNotFound)
+	must(client.Compact(ctx, &pb.CompactionRequest{Revision: revision + 1}))
+	_, err = client.Range(ctx, &pb.RangeRequest{Key: key, Revision: revision})
+	wantError(t, err, kvnode.ErrCompacted)
+	_, err = client.Put(ctx, &pb.PutRequest{Key: key, Value: make([]byte, 70<<20)})
+	wantError(t, err, kvnode.ErrRequestTooLarge)
+}
+
+func TestManyGoroutines(t *testing.T) {
+	client, ctx, key := connect(t, node)
+	var group sync.WaitGroup
+	for range 6000 {
+		group.Go(func() { must(client.Put(ctx, &pb.PutRequest{Key: key})) })
+	}
+	group.Wait()
+	if kv := must(client.Range(ctx, &pb.RangeRequest{Key: key})).Kvs[0]; kv.Version != 6000 {
+		t.Fatal(kv)
+	}
+}
+
+func TestCloseEndsAWatch(t *testing.T) {
+	client, ctx, key := connect(t, node)
+	var err error
+	for _, err = range client.Watch(ctx, &pb.WatchCreateRequest{Key: key}) {
+		client.Close()
+	}
+	wantError(t, err, kvnode.ErrClosed)
+}
+
+func TestDeadline(t *testing.T) {
+	client, ctx, key := connect(t, "tcp://127.0.0.1:1")
+	ctx, cancel := context.WithTimeout(ctx, 100*time.Millisecond)
+	defer cancel()
+	_, err := client.Put(ctx, &pb.PutRequest{Key: key})
+	wantError(t, err, context.DeadlineExceeded)
+}

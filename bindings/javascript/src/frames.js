@@ -1,0 +1,60 @@
+// The byte layouts of docs/protocol.md.
+
+export const Opcode = {
+  HELLO: 1, HELLO_OK: 2, REQUESTS: 3, RESPONSES: 4, PING: 5, GOODBYE: 7, ERROR: 8, CREDIT: 9,
+  CANCEL: 11, TAKEN: 12, LEAVING: 13,
+};
+export const REQUEST_HEAD_BYTES = 24;
+const HEADER_BYTES = 32, RESPONSE_HEAD_BYTES = 16;
+const MESSAGE_CONTINUES = 4;
+
+export function encodeFrame(opcode, parts = [], session = 0n, lowestOpen = 0n) {
+  const header = Buffer.alloc(HEADER_BYTES);
+  header.write('KVN1');
+  header.writeUInt8(opcode, 4);
+  header.writeUInt32LE(opcode === Opcode.REQUESTS ? parts.length : 0, 8);
+  header.writeBigUInt64LE(session, 16);
+  header.writeBigUInt64LE(lowestOpen, 24);
+  return Buffer.concat([header, ...parts]);
+}
+
+export function encodeRequest({ id, kind, window = 0, sequence, body }) {
+  const head = Buffer.alloc(REQUEST_HEAD_BYTES);
+  head.writeUInt32LE(id, 0);
+  head.writeUInt32LE(body.length, 4);
+  head.writeUInt8(kind.number, 8);
+  head.writeUInt32LE(window, 12);
+  head.writeBigUInt64LE(sequence, 16);
+  return Buffer.concat([head, body]);
+}
+
+export function encodeUint32(number) {
+  const bytes = Buffer.alloc(4);
+  bytes.writeUInt32LE(number);
+  return bytes;
+}
+
+export function decodeFrame(frame) {
+  if (frame.length < HEADER_BYTES || frame.toString('latin1', 0, 4) !== 'KVN1') {
+    throw new Error('the server is not kvnode');
+  }
+  const opcode = frame.readUInt8(4);
+  return { opcode, count: frame.readUInt32LE(8), body: frame.subarray(HEADER_BYTES) };
+}
+
+export function decodeResponses(items, count) {
+  const responses = [];
+  let offset = 0;
+  while (responses.length < count) {
+    const end = offset + RESPONSE_HEAD_BYTES + items.readUInt32LE(offset + 4);
+    responses.push({
+      id: items.readUInt32LE(offset),
+      code: items.readUInt8(offset + 8),
+      continues: Boolean(items.readUInt8(offset + 9) & MESSAGE_CONTINUES),
+      body: items.subarray(offset + RESPONSE_HEAD_BYTES, end),
+    });
+    offset = end;
+  }
+  if (offset !== items.length) throw new Error('a RESPONSES message has the wrong length');
+  return responses;
+}

@@ -1,0 +1,193 @@
+// Delivers requests to a cluster, over one connection at a time.
+//
+// If a member dies or stops responding, the link connects to the next one and resends all
+// unanswered requests, so nothing is lost. Nothing is executed twice either, because each write has
+// a sequence number that the cluster remembers.
+
+import { setTimeout as sleep } from 'node:timers/promises';
+import { Connection } from './connection.js';
+import { Code, INCONCLUSIVE, KvnodeError, MAYBE, RETRY } from './errors.js';
+import { Opcode, encodeUint32 } from './frames.js';
+
+const PAUSE_MS = 100; // Between connection attempts, to avoid flooding the cluster.
+const FIRST_ATTEMPT_MS = 2000, LAST_ATTEMPT_MS = 16_000;
+const FRAME_BYTES = 1 << 20; // No more requests are added to a frame of this size.
+
+export class Link {
+  session = 0n;
+  #lastSequence = 0n;
+  #openSequences = new Set(); // The sequence numbers of unanswered writes, lowest first.
+
+  #login;
+  #token = '';
+  #connection;
+  #closed = false;
+  #lastFailure = 'no response';
+
+  #requests = new Map(); // All unanswered requests by id, oldest first.
+  #unsent = new Set(); // The requests that have not been sent on this connection yet.
+  #lastId = 0;
+
+  constructor(endpoints, login, curve) {
+    this.#login = login;
+    this.#connection = new Connection(curve); // Invalid keys throw here, for the caller to see.
+    this.#stayConnected(endpoints, curve);
+  }
+
+  /** Sends {kind, body, deliver(bytes), fail(error)}. `timeout` is for its first response. */
+  add(request, timeout) {
+    if (this.#closed) throw new KvnodeError(Code.CANCELLED, 'the client is closed');
+    do this.#lastId = (this.#lastId + 1) >>> 0; while (this.#requests.has(this.#lastId));
+    const expire = () => this.#giveUp(request, new KvnodeError(Code.TIMEOUT, this.#lastFailure));
+    Object.assign(request, {
+      id: this.#lastId, sequence: 0n, attemptsInDoubt: 0, attemptMs: 0,
+      deadline: setTimeout(expire, timeout),
+    });
+    this.#requests.set(request.id, request);
+    // Requests from the same turn of the event loop are sent in one frame.
+    if (this.#unsent.add(request).size === 1) setImmediate(() => this.#sendRequests());
+  }
+
+  /** Reports that the reader of a stream has consumed these bytes. */
+  taken(stream, bytes) {
+    stream.connection.send(Opcode.TAKEN, [stream.id, bytes].map(encodeUint32));
+  }
+
+  /** Stops waiting for a request, and cancels it if it is a stream. */
+  forget(request) {
+    if (!this.#requests.delete(request.id)) return;
+    this.#unsent.delete(request);
+    this.#openSequences.delete(request.sequence);
+    clearTimeout(request.deadline);
+    if (request.kind.stream) request.connection?.send(Opcode.CANCEL, [encodeUint32(request.id)]);
+  }
+
+  close() {
+    this.#closed = true;
+    this.#giveUpAll(new KvnodeError(Code.CANCELLED, 'the client was closed'));
+    this.#connection.close();
+  }
+
+  async #stayConnected(endpoints, curve) {
+    for (let turn = 0; !this.#closed; turn++) {
+      const endpoint = endpoints[turn % endpoints.length];
+      try {
+        if (turn > 0) this.#connection = new Connection(curve);
+        await this.#useConnection(endpoint);
+        if (!this.#connection.limits) this.#lastFailure = `no response from ${endpoint}`;
+      } catch (error) {
+        this.#lastFailure = `${endpoint}: ${error.message}`;
+        if (error.code === Code.INVALID_AUTH_TOKEN) this.#token = '';
+        if (error instanceof KvnodeError && !RETRY.has(error.code)) this.#giveUpAll(error);
+      }
+      // An idle client waits for its next request, so it does not keep trying a wrong password.
+      do await sleep(PAUSE_MS); while (this.#requests.size === 0 && !this.#closed);
+    }
+  }
+
+  async #useConnection(endpoint) {
+    const hello = {
+      version_min: 1, version_max: 1, client_name: 'kvnode-js', want_session: true,
+      session: this.session, ...(this.#token ? { token: this.#token } : this.#login),
+    };
+    let greeted = false;
+    for await (const responses of this.#connection.run(endpoint, hello)) {
+      if (!greeted) this.#onHelloOk(this.#connection.limits);
+      greeted = true;
+      for (const response of responses) this.#onResponse(response);
+      this.#sendRequests();
+    }
+  }
+
+  #onHelloOk({ session, token }) {
+    this.#token = token || this.#token;
+    if (session !== this.session) {
+      for (const request of this.#requests.values()) {
+        if (request.attemptsInDoubt > 0) this.#giveUp(request, new Error('the session has ended'));
+        request.sequence = 0n;
+      }
+      this.session = session;
+      this.#lastSequence = 0n;
+      this.#openSequences.clear();
+    }
+    this.#unsent = new Set(this.#requests.values());
+  }
+
+  #sendRequests() {
+    const connection = this.#connection;
+    if (!connection.ready) return;
+    const items = [];
+    let bytes = 0;
+    for (const request of this.#unsent) {
+      if (request.body.length > connection.limits.max_batch_bytes) {
+        this.#giveUp(request, new KvnodeError(Code.REQUEST_TOO_LARGE));
+        continue;
+      }
+      if (!connection.hasCreditFor(request) || !this.#assignSequence(request)) break;
+      this.#startAttempt(request, connection);
+      items.push(connection.admit(request));
+      bytes += items.at(-1).length;
+      if (bytes >= FRAME_BYTES) break;
+    }
+    if (items.length === 0) return;
+    connection.send(Opcode.REQUESTS, items, this.session, this.#lowestOpen());
+    this.#sendRequests();
+  }
+
+  // Returns false if the session's window is full.
+  #assignSequence(request) {
+    if (!request.kind.write || request.sequence) return true;
+    if (this.#lastSequence + 1n - this.#lowestOpen() >= this.#connection.limits.window) return false;
+    request.sequence = ++this.#lastSequence;
+    this.#openSequences.add(request.sequence);
+    return true;
+  }
+
+  #lowestOpen() {
+    const [lowest = this.#lastSequence + 1n] = this.#openSequences;
+    return lowest;
+  }
+
+  #startAttempt(request, connection) {
+    this.#unsent.delete(request);
+    Object.assign(request, { connection, parts: [] });
+    if (request.kind.write) request.attemptsInDoubt += 1;
+    request.attemptMs = Math.min(2 * request.attemptMs || FIRST_ATTEMPT_MS, LAST_ATTEMPT_MS);
+  }
+
+  #onResponse({ id, code, continues, body }) {
+    const request = this.#requests.get(id);
+    if (!request) return; // It has timed out or was cancelled.
+    if (code) return this.#onRefusal(request, code, code === Code.APPLIED ? '' : body.toString());
+    request.parts.push(body);
+    if (continues) return;
+    request.deliver(Buffer.concat(request.parts.splice(0)));
+    if (request.kind.stream) clearTimeout(request.deadline);
+    else this.forget(request);
+  }
+
+  #onRefusal(request, code, detail) {
+    const error = new KvnodeError(code, detail);
+    if (request.kind.write && !MAYBE.has(code)) request.attemptsInDoubt -= 1;
+    const needsLogin = code === Code.USER_EMPTY && this.#login.user;
+    if (RETRY.has(code) || needsLogin || code === Code.OUTCOME_UNKNOWN) {
+      // The next HELLO renews the login or the session, if that is needed.
+      this.#lastFailure = error.message;
+      this.#connection.leave();
+    } else {
+      if (!INCONCLUSIVE.has(code)) request.attemptsInDoubt = 0;
+      this.#giveUp(request, error);
+    }
+  }
+
+  #giveUp(request, error) {
+    this.forget(request);
+    const inDoubt = request.attemptsInDoubt > 0;
+    const detail = `the write may have been executed (${error.message})`;
+    request.fail(inDoubt ? new KvnodeError(Code.OUTCOME_UNKNOWN, detail) : error);
+  }
+
+  #giveUpAll(error) {
+    for (const request of this.#requests.values()) this.#giveUp(request, error);
+  }
+}

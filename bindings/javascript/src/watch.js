@@ -1,0 +1,88 @@
+import { Code, KvnodeError } from './errors.js';
+import { WATCH, decode, encode } from './messages.js';
+
+const WINDOW_BYTES = 1 << 20; // Bytes of events that are buffered for a slow reader.
+
+/** The changes of some keys. Read it with `for await`: each step has events of whole revisions. */
+export class Watch {
+  #link;
+  #stream; // The link sends its body again on each new connection.
+  #wanted; // A WatchCreateRequest that starts at the next unseen revision.
+  #unread = [];
+  #cancelled = false;
+  #failure = null;
+  #wake = () => {};
+
+  static async open(link, wanted, timeout) {
+    const watch = new Watch(link, wanted);
+    link.add(watch.#stream, timeout);
+    await watch.#read(); // The first response only says that the watch exists.
+    return watch;
+  }
+
+  constructor(link, wanted) {
+    this.#link = link;
+    this.#wanted = { ...wanted, progress_notify: true };
+    this.#stream = {
+      kind: WATCH,
+      window: WINDOW_BYTES,
+      deliver: bytes => this.#deliver(decode(WATCH.response, bytes), bytes.length),
+      fail: error => this.#fail(error),
+    };
+    this.#resumeAt(BigInt(wanted.start_revision));
+  }
+
+  /** Ends the watch and the loop that reads it. Leaving the loop does the same. */
+  cancel() {
+    this.#cancelled = true;
+    this.#link.forget(this.#stream);
+    this.#wake();
+  }
+
+  async* [Symbol.asyncIterator]() {
+    try {
+      while (!this.#cancelled) {
+        const events = await this.#read();
+        if (events.length > 0) yield events;
+      }
+    } finally {
+      this.cancel();
+    }
+  }
+
+  async #read() {
+    while (this.#unread.length === 0) {
+      if (this.#cancelled) return [];
+      if (this.#failure) throw this.#failure;
+      await new Promise(resolve => { this.#wake = resolve; });
+    }
+    const { events, bytes, connection } = this.#unread.shift();
+    if (connection === this.#stream.connection) this.#link.taken(this.#stream, bytes);
+    return events;
+  }
+
+  #resumeAt(revision) {
+    this.#wanted.start_revision = revision;
+    this.#stream.body = encode(WATCH.request, { create_request: this.#wanted });
+  }
+
+  #deliver({ header, events, created, canceled, cancel_reason, compact_revision }, bytes) {
+    if (compact_revision) {
+      const detail = `the oldest revision is ${compact_revision}`;
+      return this.#fail(new KvnodeError(Code.COMPACTED, detail));
+    }
+    if (canceled) return this.#fail(new KvnodeError(Code.CANCELLED, cancel_reason));
+    const start = this.#wanted.start_revision;
+    if (events.length > 0) this.#resumeAt(events.at(-1).kv.mod_revision + 1n);
+    // A watch of past revisions gets `created` before its old events, so it must not skip ahead.
+    else if (created ? !start : header.revision >= start) this.#resumeAt(header.revision + 1n);
+    this.#unread.push({ events, bytes, connection: this.#stream.connection });
+    this.#wake();
+  }
+
+  #fail(error) {
+    this.#failure = error;
+    this.#link.forget(this.#stream);
+    this.#wake();
+  }
+}

@@ -1,0 +1,52 @@
+// Lets `kvnode conformance` drive this binding. See docs/conformance.md.
+
+import { createInterface } from 'node:readline';
+import { Client, prefixEnd } from 'kvnode';
+
+const bytes = text => Buffer.from(text, 'base64');
+const base64 = data => data.toString('base64');
+const reply = (id, fields) => console.log(JSON.stringify({ id, ...fields }));
+
+let client;
+const watches = new Map();
+
+const operations = {
+  async connect({ endpoints, user, password }) {
+    client = new Client(endpoints, { user, password, timeout: 3_600_000 });
+  },
+  async put({ key, value, lease, prev_kv }) {
+    const put = { key: bytes(key), value: bytes(value), lease, prev_kv };
+    return { revision: Number((await client.request('PUT', put)).header.revision) };
+  },
+  async get({ key }) {
+    const kv = await client.get(bytes(key));
+    return { value: kv ? base64(kv.value) : null };
+  },
+  async put_batch({ puts }) {
+    const { refused } = await client.putBatch(puts.map(put => [bytes(put.key), bytes(put.value)]));
+    return { refused };
+  },
+  async watch({ id, prefix, start_revision }) {
+    watches.set(id, await client.watch(bytes(prefix), prefixEnd(bytes(prefix)), start_revision));
+    reply(id, { created: true });
+    for await (const events of watches.get(id)) {
+      for (const { type, kv } of events) {
+        const revision = Number(kv.mod_revision);
+        reply(id, { type, revision, key: base64(kv.key), value: base64(kv.value) });
+      }
+    }
+  },
+  async cancel({ watch }) {
+    watches.get(watch).cancel();
+  },
+  close: () => client.close(),
+};
+
+for await (const line of createInterface({ input: process.stdin })) {
+  const command = JSON.parse(line);
+  operations[command.op](command).then(
+    fields => reply(command.id, fields),
+    error => reply(command.id, { error: error.message, code: error.code }),
+  );
+}
+process.exit();

@@ -1,0 +1,111 @@
+"""The Python client and the packages in bindings/: conformance, and their examples."""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+import sys
+from pathlib import Path
+
+import pytest
+import zmq
+
+from kvnode.base.ports import DEFAULT_ENDPOINT
+from kvnode.cli.main import run
+from tests.clients import programs
+from tests.clients.suite import need
+from tests.support.cluster import Cluster, serving
+from tests.support.node import ROOT, Node
+from tests.support.process import Server
+
+
+@pytest.fixture
+def javascript(tmp_path: Path) -> Path:
+    return Path(str(need(programs.javascript_binding, tmp_path)))
+
+
+def assert_conforms(*adapter: object) -> None:
+    assert run(["conformance", "--", *map(str, adapter)]) == 0
+
+
+def test_python_conforms() -> None:
+    assert_conforms(sys.executable, ROOT / "examples" / "conformance_adapter.py")
+
+
+def test_javascript_conforms(javascript: Path) -> None:
+    assert_conforms("node", javascript / "tools" / "adapter.js")
+
+
+@pytest.mark.clients(seconds=120)
+def test_go_conforms(tmp_path: Path) -> None:
+    assert_conforms(need(programs.go_binding, "./internal/adapter", tmp_path))
+
+
+@pytest.mark.clients(seconds=150)
+def test_go_tests(tmp_path: Path) -> None:
+    need(programs.go_binding, "./internal/adapter", tmp_path)
+    with Node(tmp_path / "data") as node:
+        programs.build(
+            [programs.tool("go", "/usr/local/go/bin"), "test", "-count=1", "."],
+            programs.BINDINGS / "go", {**programs.ENV, "KVNODE_TEST_ENDPOINT": node.endpoint})
+
+
+def test_javascript_tests_with_curve(tmp_path: Path, javascript: Path) -> None:
+    public, secret = (key.decode() for key in zmq.curve_keypair())
+    (tmp_path / "key").write_text(secret)
+    (tmp_path / "allowed").write_text(public)
+    curve = {"curveServerKey": public, "curvePublicKey": public, "curveSecretKey": secret}
+    flags = f"--zmq-key-file={tmp_path}/key", f"--zmq-allowed-keys-file={tmp_path}/allowed"
+    with Node(tmp_path / "data", *flags) as node:
+        server = {"KVNODE_TEST_ENDPOINT": node.endpoint, "KVNODE_TEST_CURVE": json.dumps(curve)}
+        programs.build(["node", "--test"], javascript, {**programs.ENV, **server})
+
+
+def readme_example(language: str, endpoint: str) -> str:
+    block = (programs.BINDINGS / language / "README.md").read_text().split("```")[1]
+    return block.partition("\n")[2].replace(DEFAULT_ENDPOINT, endpoint)
+
+
+def test_javascript_readme(tmp_path: Path, javascript: Path) -> None:
+    with Node(tmp_path / "data") as node:
+        (javascript / "example.js").write_text(readme_example("javascript", node.endpoint))
+        assert programs.build(["node", "example.js"], javascript) == "shop/currency = EUR\n"
+
+
+def test_go_readme(tmp_path: Path) -> None:
+    with Node(tmp_path / "data") as node:
+        (tmp_path / "main.go").write_text(readme_example("go", node.endpoint))
+        program = need(programs.go_binding, str(tmp_path / "main.go"), tmp_path)
+        assert programs.build([str(program)], tmp_path) == "shop/currency = EUR\n"
+
+
+def wait_for_progress(program: Server) -> None:
+    """Waits until the program has written 1000 more numbers."""
+    program.wait_line(f"{int(program.tail[-1].split()[0]) + 1000} numbers")
+
+
+def test_nothing_is_lost_or_repeated(tmp_path: Path, javascript: Path) -> None:
+    demonstration = javascript / "demonstration.js"
+    with serving(Cluster(tmp_path / "cluster")) as cluster:
+        endpoints = [node.endpoint for node in cluster.nodes]
+        program = Server(["node", str(demonstration), *endpoints], lambda line: "numbers" in line)
+        program.start()
+        try:
+            for node in cluster.nodes:      # One of them has the client's connection.
+                node.kill()
+                wait_for_progress(program)
+                node.start()
+            for node in cluster.nodes:
+                pids = node.pids()
+                for pid in pids:
+                    os.kill(pid, signal.SIGSTOP)
+                wait_for_progress(program)
+                for pid in pids:
+                    os.kill(pid, signal.SIGCONT)
+            os.kill(program.pid, signal.SIGINT)
+            status = program.wait_end()
+        finally:
+            program.kill()
+        assert status == 0, "\n".join(program.tail)
+        print("\n" + "\n".join(program.tail))

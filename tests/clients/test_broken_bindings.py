@@ -1,0 +1,114 @@
+"""Puts one bug at a time into the JavaScript binding. The right case must name the right rule."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterator
+from contextlib import AsyncExitStack
+from pathlib import Path
+from typing import NamedTuple
+
+import pytest
+
+from kvnode.conformance import cases
+from kvnode.conformance.cluster import temporary_cluster
+from kvnode.conformance.rules import Rule, Violation
+from kvnode.conformance.runner import run_case
+from kvnode.conformance.transcript import Transcript
+from tests.clients import programs
+from tests.clients.suite import need
+
+
+class Bug(NamedTuple):
+    case: str
+    rule: Rule
+    right: str
+    wrong: str
+    hangs: bool = False
+
+
+REQUEUE = "this.#unsent = new Set(this.#requests.values());"
+BUGS = {
+    "matches responses by order": Bug(
+        "framing/response-order", Rule.ANY_ORDER,
+        "this.#requests.get(id)", "[...this.#requests.values()][0]"),
+    "accepts extra bytes": Bug(
+        "framing/malformed", Rule.WELL_FORMED, "offset !== items.length", "false", hangs=True),
+    "leaves its session open": Bug(
+        "framing/goodbye", Rule.CLOSE, "if (session) await", "if (false) await", hangs=True),
+    "logs in only once": Bug(
+        "login/password", Rule.LOGIN, "{ token: this.#token }", "(this.#login = {})"),
+    "keeps an expired token": Bug(
+        "login/expired-token", Rule.LOGIN_AGAIN, "this.#token = '';", ";", hangs=True),
+    "overruns the window by one": Bug(
+        "batches/window", Rule.WINDOW, "this.#lowestOpen() >=", "this.#lowestOpen() >"),
+    "counts only bodies as credit": Bug(
+        "batches/credit", Rule.CREDIT, "REQUEST_HEAD_BYTES + body.length", "body.length"),
+    "ignores CREDIT": Bug(
+        "batches/lowered-credit", Rule.CREDIT, "case Opcode.CREDIT:", "case null:"),
+    "renumbers resent writes": Bug(
+        "resending/lost-response", Rule.RESEND,
+        REQUEUE, REQUEUE + "for (const request of this.#unsent) request.sequence = 0n;"),
+    "waits for ever": Bug(
+        "resending/late-response", Rule.RECONNECT,
+        "this.close(), request.attemptMs", "{}", hangs=True),
+    "releases open sequences": Bug(
+        "resending/lowest-open", Rule.LOWEST_OPEN, "return lowest;", "return this.#lastSequence;"),
+    "resends in a new session": Bug(
+        "resending/busy-session-ends", Rule.RESEND, "if (request.attemptsInDoubt > 0)", "if (0)"),
+    "stays with one member": Bug(
+        "failover/killed-member", Rule.RECONNECT, "turn % endpoints.length", "0", hangs=True),
+    "gives up without a leader": Bug("failover/no-leader", Rule.AGAIN, "Code.NO_LEADER,", ""),
+    "ignores LEAVING": Bug("failover/leaving", Rule.LEAVING, "case Opcode.LEAVING:", "case null:"),
+    "sends no PING": Bug(
+        "failover/heartbeat", Rule.PING, "this.send(Opcode.PING)", "{}", hangs=True),
+    "tolerates silence": Bug(
+        "failover/silent-member", Rule.SILENCE, "3 * limits.heartbeat_ms", "1e9", hangs=True),
+    "does not join parts": Bug(
+        "watch/split-message", Rule.JOIN, "if (continues) return;", "", hangs=True),
+    "sends no TAKEN": Bug(
+        "watch/window", Rule.TAKEN, "this.#link.taken(this.#stream, bytes)", "", hangs=True),
+    "repeats the last event": Bug(
+        "watch/resume-after-event", Rule.RESUME, "kv.mod_revision + 1n", "kv.mod_revision"),
+    "resumes from now": Bug(
+        "watch/resume-before-event", Rule.RESUME, "created ? !start", "created ? false"),
+    "skips old events": Bug(
+        "watch/resume-in-history", Rule.RESUME, "created ? !start", "created ? true"),
+    "hides a compaction": Bug(
+        "compaction/while-disconnected", Rule.COMPACTED,
+        "this.#fail(new KvnodeError(Code.COMPACTED, detail))",
+        "this.#resumeAt(compact_revision), this.#stream.connection.close()"),
+    "ignores progress": Bug(
+        "compaction/idle-watch", Rule.PROGRESS, "header.revision >= start", "false"),
+    "rejects unknown opcodes": Bug(
+        "unknown/opcode", Rule.UNKNOWN_OPCODE, "case Opcode.ERROR:", "case 6: break; default:"),
+    "reads the opcode with the flags": Bug(
+        "unknown/flags", Rule.UNKNOWN_FLAGS, "readUInt8(4)", "readUInt32LE(4)", hangs=True),
+}
+Judge = Callable[[str, Path, float], None]
+
+
+@pytest.fixture(scope="module")
+def judge() -> Iterator[Judge]:
+    """Runs a case with an adapter and a timeout in seconds, always on the same cluster."""
+    with asyncio.Runner() as runner:
+        stack = AsyncExitStack()
+        cluster = runner.run(stack.enter_async_context(temporary_cluster()))
+        yield lambda case, adapter, seconds: runner.run(
+            run_case(cases.ALL[case], cluster, ["node", str(adapter)], Transcript(seconds)))
+        runner.run(stack.aclose())
+
+
+@pytest.mark.clients(seconds=20)
+@pytest.mark.parametrize("bug", BUGS.values(), ids=BUGS)
+def test_bug_is_found(bug: Bug, judge: Judge, tmp_path: Path) -> None:
+    package = Path(str(need(programs.javascript_binding, tmp_path)))
+    (source,) = (path for path in package.glob("src/*.js") if bug.right in path.read_text())
+    source.write_text(source.read_text().replace(bug.right, bug.wrong))
+    adapter = package / "tools" / "adapter.js"
+    judge("framing/put-and-get", adapter, 60)
+    with pytest.raises(Violation) as caught:
+        judge(bug.case, adapter, 8 if bug.hangs else 60)
+    print(caught.value)
+    assert caught.value.rule is bug.rule
+    assert ("not seen within" in str(caught.value)) == bug.hangs
