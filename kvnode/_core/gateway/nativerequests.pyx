@@ -125,7 +125,8 @@ cdef class NativeRequests:
         cdef Conns t = self.conns
         cdef const Header *h = read_header(p, n)
         if h == NULL:
-            return t.fail(c, CODE_MALFORMED, b"not a KVN1 message")
+            return t.fail(c, CODE_MALFORMED, b"a message must start with the 32-byte header, "
+                          b"whose first bytes are KVN1")
         p += HEADER_BYTES
         n -= HEADER_BYTES
         if h.opcode == OP_HELLO and n > HELLO_BYTES or h.opcode == OP_PING and n > PING_BYTES:

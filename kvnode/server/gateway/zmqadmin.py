@@ -59,7 +59,7 @@ class Handshake:
         try:
             self.hello = hello = kvnodepb.Hello.FromString(body)
         except DecodeError:
-            self.reject(Code.MALFORMED, "HELLO")
+            self.reject(Code.MALFORMED, "the bytes after HELLO's header must be a kvnodepb.Hello")
             return
         if not hello.version_min <= VERSION <= hello.version_max:
             self.reject(Code.MALFORMED, f"this node speaks version {VERSION} of the protocol, not "
