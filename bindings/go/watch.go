@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"iter"
+	"strings"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/protobuf/proto"
@@ -50,6 +51,10 @@ func (w *watch) follow(ctx context.Context, conn *connection) error {
 			return err
 		case r.CompactRevision != 0:
 			return fmt.Errorf("%w (the oldest is %d)", ErrCompacted, r.CompactRevision)
+		case strings.HasSuffix(r.CancelReason, "invalid auth token"):
+			return ErrInvalidAuthToken
+		case strings.HasSuffix(r.CancelReason, "user name is empty"):
+			return ErrUserEmpty
 		case r.Canceled:
 			return fmt.Errorf("kvnode: the member cancelled the watch: %s", r.CancelReason)
 		case len(r.Events) > 0:

@@ -26,6 +26,7 @@ class Rule(Enum):
         "After INVALID_AUTH_TOKEN, the client logs in again with the password, and resends the "
         "refused requests.")
     LOGIN_LATER = "Logins", 0, "A client that has a password does the same after USER_EMPTY"
+    LOGIN_WATCH = "Logins", 0, "A new watch gets these two refusals as a `cancel_reason`"
     UNIQUE_ID = "REQUESTS and RESPONSES", 0, "unique among the connection's pending requests"
     BODY = "REQUESTS and RESPONSES", 0, "A request's body is the protobuf message of its kind."
     RESPONSE = "REQUESTS and RESPONSES", 0, "If the code is 0, the body is the response message."

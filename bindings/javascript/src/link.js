@@ -158,7 +158,7 @@ export class Link {
   #onResponse({ id, code, continues, body }) {
     const request = this.#requests.get(id);
     if (!request) return; // It has timed out or was cancelled.
-    if (code) return this.#onRefusal(request, code, code === Code.APPLIED ? '' : body.toString());
+    if (code) return this.refused(request, code, code === Code.APPLIED ? '' : body.toString());
     request.parts.push(body);
     if (continues) return;
     request.deliver(Buffer.concat(request.parts.splice(0)));
@@ -166,7 +166,8 @@ export class Link {
     else this.forget(request);
   }
 
-  #onRefusal(request, code, detail) {
+  /** Resends the request on the next connection or fails it, as the code demands. */
+  refused(request, code, detail) {
     const error = new KvnodeError(code, detail);
     if (request.kind.write && !MAYBE.has(code)) request.attemptsInDoubt -= 1;
     const needsLogin = code === Code.USER_EMPTY && this.#login.user;

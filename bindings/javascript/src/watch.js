@@ -3,6 +3,11 @@ import { WATCH, decode, encode } from './messages.js';
 
 const WINDOW_BYTES = 1 << 20; // Bytes of events that are buffered for a slow reader.
 
+function codeOf(cancelReason) {
+  if (cancelReason.endsWith('invalid auth token')) return Code.INVALID_AUTH_TOKEN;
+  return cancelReason.endsWith('user name is empty') ? Code.USER_EMPTY : Code.CANCELLED;
+}
+
 /** The changes of some keys. Read it with `for await`: each step has events of whole revisions. */
 export class Watch {
   #link;
@@ -71,7 +76,7 @@ export class Watch {
       const detail = `the oldest revision is ${compact_revision}`;
       return this.#fail(new KvnodeError(Code.COMPACTED, detail));
     }
-    if (canceled) return this.#fail(new KvnodeError(Code.CANCELLED, cancel_reason));
+    if (canceled) return this.#link.refused(this.#stream, codeOf(cancel_reason), cancel_reason);
     const start = this.#wanted.start_revision;
     if (events.length > 0) this.#resumeAt(events.at(-1).kv.mod_revision + 1n);
     // A watch of past revisions gets `created` before its old events, so it must not skip ahead.

@@ -10,6 +10,7 @@ from kvnode.conformance.faults import has_opcode, when
 from kvnode.conformance.proxy import Message
 from kvnode.conformance.rules import Rule
 from kvnode.conformance.trial import Trial
+from kvnode.conformance.watching import Watch
 from kvnode.proto.kvnodepb_pb2 import Hello
 
 
@@ -54,6 +55,18 @@ async def revoked_login(trial: Trial) -> None:
         await trial.put_and_get()
         await trial.store.user_change_password(USER, PASSWORD)
         await _put_after_login_ended(trial)
+
+
+async def revoked_before_watch(trial: Trial) -> None:
+    """The login of an open connection ends, and the next request is a watch."""
+    async with trial.authentication():
+        await trial.connect(Rule.LOGIN_WATCH, USER, PASSWORD)
+        await trial.put_and_get()
+        await trial.store.user_change_password(USER, PASSWORD)
+        await trial.cluster.settled_revision()
+        watch = Watch(trial)
+        await watch.open()
+        await watch.catch_up()
 
 
 async def enabled_later(trial: Trial) -> None:
