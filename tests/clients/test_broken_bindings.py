@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import AsyncExitStack
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import pytest
 
@@ -24,7 +24,20 @@ class Bug(NamedTuple):
     rule: Rule
     right: str
     wrong: str
-    hangs: bool = False
+    missing: str = ""
+    """If the bug is an omission: words from the step that the case waits for in vain."""
+
+
+class ImpatientTranscript(Transcript):
+    """Shortens only the wait that can't succeed, so a slow machine fails no other step."""
+
+    def __init__(self, missing: str) -> None:
+        super().__init__(timeout_seconds=0)
+        self.missing = missing
+
+    async def wait(self, find: Callable[[], Any], rule: Rule, expected: object) -> Any:
+        self.timeout_seconds = 4 if self.missing and self.missing in str(expected) else 120
+        return await super().wait(find, rule, expected)
 
 
 REQUEUE = "this.#unsent = new Set(this.#requests.values());"
@@ -33,13 +46,13 @@ BUGS = {
         "framing/response-order", Rule.ANY_ORDER,
         "this.#requests.get(id)", "[...this.#requests.values()][0]"),
     "accepts extra bytes": Bug(
-        "framing/malformed", Rule.WELL_FORMED, "offset !== items.length", "false", hangs=True),
+        "framing/malformed", Rule.WELL_FORMED, "offset !== items.length", "false", "closes"),
     "leaves its session open": Bug(
-        "framing/goodbye", Rule.CLOSE, "if (session) await", "if (false) await", hangs=True),
+        "framing/goodbye", Rule.CLOSE, "if (session) await", "if (false) await", "SESSION_CLOSE"),
     "logs in only once": Bug(
         "login/password", Rule.LOGIN, "{ token: this.#token }", "(this.#login = {})"),
     "keeps an expired token": Bug(
-        "login/expired-token", Rule.LOGIN_AGAIN, "this.#token = '';", ";", hangs=True),
+        "login/expired-token", Rule.LOGIN_AGAIN, "this.#token = '';", ";", "command 4"),
     "overruns the window by one": Bug(
         "batches/window", Rule.WINDOW, "this.#lowestOpen() >=", "this.#lowestOpen() >"),
     "counts only bodies as credit": Bug(
@@ -51,23 +64,23 @@ BUGS = {
         REQUEUE, REQUEUE + "for (const request of this.#unsent) request.sequence = 0n;"),
     "waits for ever": Bug(
         "resending/late-response", Rule.RECONNECT,
-        "this.close(), request.attemptMs", "{}", hangs=True),
+        "this.close(), request.attemptMs", "{}", "PUT sequence=1"),
     "releases open sequences": Bug(
         "resending/lowest-open", Rule.LOWEST_OPEN, "return lowest;", "return this.#lastSequence;"),
     "resends in a new session": Bug(
         "resending/busy-session-ends", Rule.RESEND, "if (request.attemptsInDoubt > 0)", "if (0)"),
     "stays with one member": Bug(
-        "failover/killed-member", Rule.RECONNECT, "turn % endpoints.length", "0", hangs=True),
+        "failover/killed-member", Rule.RECONNECT, "turn % endpoints.length", "0", "command 4"),
     "gives up without a leader": Bug("failover/no-leader", Rule.AGAIN, "Code.NO_LEADER,", ""),
     "ignores LEAVING": Bug("failover/leaving", Rule.LEAVING, "case Opcode.LEAVING:", "case null:"),
     "sends no PING": Bug(
-        "failover/heartbeat", Rule.PING, "this.send(Opcode.PING)", "{}", hangs=True),
+        "failover/heartbeat", Rule.PING, "this.send(Opcode.PING)", "{}", "PING"),
     "tolerates silence": Bug(
-        "failover/silent-member", Rule.SILENCE, "3 * limits.heartbeat_ms", "1e9", hangs=True),
+        "failover/silent-member", Rule.SILENCE, "3 * limits.heartbeat_ms", "1e9", "revision"),
     "does not join parts": Bug(
-        "watch/split-message", Rule.JOIN, "if (continues) return;", "", hangs=True),
+        "watch/split-message", Rule.JOIN, "if (continues) return;", "", "revision"),
     "sends no TAKEN": Bug(
-        "watch/window", Rule.TAKEN, "this.#link.taken(this.#stream, bytes)", "", hangs=True),
+        "watch/window", Rule.TAKEN, "this.#link.taken(this.#stream, bytes)", "", "TAKEN"),
     "repeats the last event": Bug(
         "watch/resume-after-event", Rule.RESUME, "kv.mod_revision + 1n", "kv.mod_revision"),
     "resumes from now": Bug(
@@ -83,19 +96,19 @@ BUGS = {
     "rejects unknown opcodes": Bug(
         "unknown/opcode", Rule.UNKNOWN_OPCODE, "case Opcode.ERROR:", "case 6: break; default:"),
     "reads the opcode with the flags": Bug(
-        "unknown/flags", Rule.UNKNOWN_FLAGS, "readUInt8(4)", "readUInt32LE(4)", hangs=True),
+        "unknown/flags", Rule.UNKNOWN_FLAGS, "readUInt8(4)", "readUInt32LE(4)", "command 2"),
 }
-Judge = Callable[[str, Path, float], None]
+Judge = Callable[[str, Path, str], None]
 
 
 @pytest.fixture(scope="module")
 def judge() -> Iterator[Judge]:
-    """Runs a case with an adapter and a timeout in seconds, always on the same cluster."""
+    """Runs a case with an adapter and `Bug.missing`, always on the same cluster."""
     with asyncio.Runner() as runner:
         stack = AsyncExitStack()
         cluster = runner.run(stack.enter_async_context(temporary_cluster()))
-        yield lambda case, adapter, seconds: runner.run(
-            run_case(cases.ALL[case], cluster, ["node", str(adapter)], Transcript(seconds)))
+        yield lambda case, adapter, missing: runner.run(run_case(
+            cases.ALL[case], cluster, ["node", str(adapter)], ImpatientTranscript(missing)))
         runner.run(stack.aclose())
 
 
@@ -106,9 +119,9 @@ def test_bug_is_found(bug: Bug, judge: Judge, tmp_path: Path) -> None:
     (source,) = (path for path in package.glob("src/*.js") if bug.right in path.read_text())
     source.write_text(source.read_text().replace(bug.right, bug.wrong))
     adapter = package / "tools" / "adapter.js"
-    judge("framing/put-and-get", adapter, 60)
+    judge("framing/put-and-get", adapter, "")
     with pytest.raises(Violation) as caught:
-        judge(bug.case, adapter, 8 if bug.hangs else 60)
+        judge(bug.case, adapter, bug.missing)
     print(caught.value)
     assert caught.value.rule is bug.rule
-    assert ("not seen within" in str(caught.value)) == bug.hangs
+    assert ("not seen within 4 s" in str(caught.value)) == bool(bug.missing)
