@@ -146,7 +146,7 @@ type HelloOk struct {
 	HeartbeatMs uint32 `protobuf:"varint,10,opt,name=heartbeat_ms,json=heartbeatMs,proto3" json:"heartbeat_ms,omitempty"`
 	// Member id of the leader that this member sees; 0: none.
 	Leader uint64 `protobuf:"varint,11,opt,name=leader,proto3" json:"leader,omitempty"`
-	// Largest body of a request of kind PUT_BATCH, PUT_BATCH_ONE or TXN_BATCH.
+	// Largest body of a request of kind PUT_BATCH or TXN_BATCH.
 	MaxBatchBytes uint64 `protobuf:"varint,12,opt,name=max_batch_bytes,json=maxBatchBytes,proto3" json:"max_batch_bytes,omitempty"`
 	Token         string `protobuf:"bytes,13,opt,name=token,proto3" json:"token,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -274,8 +274,7 @@ func (x *HelloOk) GetToken() string {
 	return ""
 }
 
-// A batch is one request with one sequence number, in one log entry. The request's kind decides
-// whether each put gets its own revision or all share one.
+// A batch is one request with one sequence number, in one log entry. Each put has its own revision.
 type PutBatch struct {
 	state         protoimpl.MessageState     `protogen:"open.v1"`
 	Puts          []*etcdserverpb.PutRequest `protobuf:"bytes,1,rep,name=puts,proto3" json:"puts,omitempty"`
@@ -496,6 +495,201 @@ func (x *BatchResponse) GetApplied() uint64 {
 	return 0
 }
 
+type PublishRequest struct {
+	state protoimpl.MessageState     `protogen:"open.v1"`
+	Puts  []*etcdserverpb.PutRequest `protobuf:"bytes,1,rep,name=puts,proto3" json:"puts,omitempty"`
+	// Single keys.
+	Deletes [][]byte `protobuf:"bytes,2,rep,name=deletes,proto3" json:"deletes,omitempty"`
+	// The revision at which the client compared. 0 publishes without conditions and guards.
+	Revision int64    `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
+	Guards   []*Guard `protobuf:"bytes,4,rep,name=guards,proto3" json:"guards,omitempty"`
+	// Guards over a range ignore the keys that match one of these.
+	Excluded      []*KeyPattern `protobuf:"bytes,5,rep,name=excluded,proto3" json:"excluded,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PublishRequest) Reset() {
+	*x = PublishRequest{}
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PublishRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PublishRequest) ProtoMessage() {}
+
+func (x *PublishRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PublishRequest.ProtoReflect.Descriptor instead.
+func (*PublishRequest) Descriptor() ([]byte, []int) {
+	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *PublishRequest) GetPuts() []*etcdserverpb.PutRequest {
+	if x != nil {
+		return x.Puts
+	}
+	return nil
+}
+
+func (x *PublishRequest) GetDeletes() [][]byte {
+	if x != nil {
+		return x.Deletes
+	}
+	return nil
+}
+
+func (x *PublishRequest) GetRevision() int64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *PublishRequest) GetGuards() []*Guard {
+	if x != nil {
+		return x.Guards
+	}
+	return nil
+}
+
+func (x *PublishRequest) GetExcluded() []*KeyPattern {
+	if x != nil {
+		return x.Excluded
+	}
+	return nil
+}
+
+// Holds if it covers exactly count keys, and none was modified after the request's revision.
+// Without range_end it covers its key. A range covers the keys that are not leased or excluded.
+type Guard struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Key      []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	RangeEnd []byte                 `protobuf:"bytes,2,opt,name=range_end,json=rangeEnd,proto3" json:"range_end,omitempty"`
+	Count    int64                  `protobuf:"varint,3,opt,name=count,proto3" json:"count,omitempty"`
+	// The range does not cover keys that were created after the revision.
+	AllowNew      bool `protobuf:"varint,4,opt,name=allow_new,json=allowNew,proto3" json:"allow_new,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Guard) Reset() {
+	*x = Guard{}
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Guard) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Guard) ProtoMessage() {}
+
+func (x *Guard) ProtoReflect() protoreflect.Message {
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Guard.ProtoReflect.Descriptor instead.
+func (*Guard) Descriptor() ([]byte, []int) {
+	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *Guard) GetKey() []byte {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *Guard) GetRangeEnd() []byte {
+	if x != nil {
+		return x.RangeEnd
+	}
+	return nil
+}
+
+func (x *Guard) GetCount() int64 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
+}
+
+func (x *Guard) GetAllowNew() bool {
+	if x != nil {
+		return x.AllowNew
+	}
+	return false
+}
+
+// Matches a key that consists of these parts, with any bytes between them.
+type KeyPattern struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Parts         [][]byte               `protobuf:"bytes,1,rep,name=parts,proto3" json:"parts,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KeyPattern) Reset() {
+	*x = KeyPattern{}
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KeyPattern) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KeyPattern) ProtoMessage() {}
+
+func (x *KeyPattern) ProtoReflect() protoreflect.Message {
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KeyPattern.ProtoReflect.Descriptor instead.
+func (*KeyPattern) Descriptor() ([]byte, []int) {
+	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *KeyPattern) GetParts() [][]byte {
+	if x != nil {
+		return x.Parts
+	}
+	return nil
+}
+
 // etcdserverpb.Member plus the member's native addresses, which etcd clients skip as unknown.
 type Member struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -511,7 +705,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[6]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -523,7 +717,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[6]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -536,7 +730,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{6}
+	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Member) GetID() uint64 {
@@ -592,7 +786,7 @@ type MemberListResponse struct {
 
 func (x *MemberListResponse) Reset() {
 	*x = MemberListResponse{}
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[7]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -604,7 +798,7 @@ func (x *MemberListResponse) String() string {
 func (*MemberListResponse) ProtoMessage() {}
 
 func (x *MemberListResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[7]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -617,7 +811,7 @@ func (x *MemberListResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberListResponse.ProtoReflect.Descriptor instead.
 func (*MemberListResponse) Descriptor() ([]byte, []int) {
-	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{7}
+	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *MemberListResponse) GetHeader() *etcdserverpb.ResponseHeader {
@@ -644,7 +838,7 @@ type RecordBackupRequest struct {
 
 func (x *RecordBackupRequest) Reset() {
 	*x = RecordBackupRequest{}
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[8]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -656,7 +850,7 @@ func (x *RecordBackupRequest) String() string {
 func (*RecordBackupRequest) ProtoMessage() {}
 
 func (x *RecordBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[8]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -669,7 +863,7 @@ func (x *RecordBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordBackupRequest.ProtoReflect.Descriptor instead.
 func (*RecordBackupRequest) Descriptor() ([]byte, []int) {
-	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{8}
+	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *RecordBackupRequest) GetAgeSeconds() uint64 {
@@ -688,7 +882,7 @@ type RecordBackupResponse struct {
 
 func (x *RecordBackupResponse) Reset() {
 	*x = RecordBackupResponse{}
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[9]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -700,7 +894,7 @@ func (x *RecordBackupResponse) String() string {
 func (*RecordBackupResponse) ProtoMessage() {}
 
 func (x *RecordBackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[9]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -713,7 +907,7 @@ func (x *RecordBackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordBackupResponse.ProtoReflect.Descriptor instead.
 func (*RecordBackupResponse) Descriptor() ([]byte, []int) {
-	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{9}
+	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *RecordBackupResponse) GetHeader() *etcdserverpb.ResponseHeader {
@@ -736,7 +930,7 @@ type SessionOpen struct {
 
 func (x *SessionOpen) Reset() {
 	*x = SessionOpen{}
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[10]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -748,7 +942,7 @@ func (x *SessionOpen) String() string {
 func (*SessionOpen) ProtoMessage() {}
 
 func (x *SessionOpen) ProtoReflect() protoreflect.Message {
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[10]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -761,7 +955,7 @@ func (x *SessionOpen) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionOpen.ProtoReflect.Descriptor instead.
 func (*SessionOpen) Descriptor() ([]byte, []int) {
-	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{10}
+	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *SessionOpen) GetSession() uint64 {
@@ -794,7 +988,7 @@ type SessionClose struct {
 
 func (x *SessionClose) Reset() {
 	*x = SessionClose{}
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[11]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -806,7 +1000,7 @@ func (x *SessionClose) String() string {
 func (*SessionClose) ProtoMessage() {}
 
 func (x *SessionClose) ProtoReflect() protoreflect.Message {
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[11]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -819,7 +1013,7 @@ func (x *SessionClose) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionClose.ProtoReflect.Descriptor instead.
 func (*SessionClose) Descriptor() ([]byte, []int) {
-	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{11}
+	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *SessionClose) GetSession() uint64 {
@@ -843,7 +1037,7 @@ type Token struct {
 
 func (x *Token) Reset() {
 	*x = Token{}
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[12]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -855,7 +1049,7 @@ func (x *Token) String() string {
 func (*Token) ProtoMessage() {}
 
 func (x *Token) ProtoReflect() protoreflect.Message {
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[12]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -868,7 +1062,7 @@ func (x *Token) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Token.ProtoReflect.Descriptor instead.
 func (*Token) Descriptor() ([]byte, []int) {
-	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{12}
+	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Token) GetSha256() []byte {
@@ -911,7 +1105,7 @@ type TokenChanges struct {
 
 func (x *TokenChanges) Reset() {
 	*x = TokenChanges{}
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[13]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -923,7 +1117,7 @@ func (x *TokenChanges) String() string {
 func (*TokenChanges) ProtoMessage() {}
 
 func (x *TokenChanges) ProtoReflect() protoreflect.Message {
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[13]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -936,7 +1130,7 @@ func (x *TokenChanges) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokenChanges.ProtoReflect.Descriptor instead.
 func (*TokenChanges) Descriptor() ([]byte, []int) {
-	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{13}
+	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *TokenChanges) GetGiven() []*Token {
@@ -1005,7 +1199,21 @@ const file_kvnode_proto_kvnodepb_proto_rawDesc = "" +
 	"\arefused\x18\x02 \x03(\v2\x11.kvnodepb.RefusalR\arefused\x12%\n" +
 	"\x0efirst_revision\x18\x03 \x01(\x03R\rfirstRevision\x12#\n" +
 	"\rlast_revision\x18\x04 \x01(\x03R\flastRevision\x12\x18\n" +
-	"\aapplied\x18\x05 \x01(\x04R\aapplied\"\xa1\x01\n" +
+	"\aapplied\x18\x05 \x01(\x04R\aapplied\"\xcf\x01\n" +
+	"\x0ePublishRequest\x12,\n" +
+	"\x04puts\x18\x01 \x03(\v2\x18.etcdserverpb.PutRequestR\x04puts\x12\x18\n" +
+	"\adeletes\x18\x02 \x03(\fR\adeletes\x12\x1a\n" +
+	"\brevision\x18\x03 \x01(\x03R\brevision\x12'\n" +
+	"\x06guards\x18\x04 \x03(\v2\x0f.kvnodepb.GuardR\x06guards\x120\n" +
+	"\bexcluded\x18\x05 \x03(\v2\x14.kvnodepb.KeyPatternR\bexcluded\"i\n" +
+	"\x05Guard\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\fR\x03key\x12\x1b\n" +
+	"\trange_end\x18\x02 \x01(\fR\brangeEnd\x12\x14\n" +
+	"\x05count\x18\x03 \x01(\x03R\x05count\x12\x1b\n" +
+	"\tallow_new\x18\x04 \x01(\bR\ballowNew\"\"\n" +
+	"\n" +
+	"KeyPattern\x12\x14\n" +
+	"\x05parts\x18\x01 \x03(\fR\x05parts\"\xa1\x01\n" +
 	"\x06Member\x12\x0e\n" +
 	"\x02ID\x18\x01 \x01(\x04R\x02ID\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1a\n" +
@@ -1038,7 +1246,9 @@ const file_kvnode_proto_kvnodepb_proto_rawDesc = "" +
 	"\fTokenChanges\x12%\n" +
 	"\x05given\x18\x01 \x03(\v2\x0f.kvnodepb.TokenR\x05given\x12#\n" +
 	"\x04used\x18\x02 \x03(\v2\x0f.kvnodepb.TokenR\x04used\x12#\n" +
-	"\x04over\x18\x03 \x03(\v2\x0f.kvnodepb.TokenR\x04over2R\n" +
+	"\x04over\x18\x03 \x03(\v2\x0f.kvnodepb.TokenR\x04over2I\n" +
+	"\tPublisher\x12<\n" +
+	"\aPublish\x12\x18.kvnodepb.PublishRequest\x1a\x17.kvnodepb.BatchResponse2R\n" +
 	"\aBackups\x12G\n" +
 	"\x06Record\x12\x1d.kvnodepb.RecordBackupRequest\x1a\x1e.kvnodepb.RecordBackupResponseb\x06proto3"
 
@@ -1054,7 +1264,7 @@ func file_kvnode_proto_kvnodepb_proto_rawDescGZIP() []byte {
 	return file_kvnode_proto_kvnodepb_proto_rawDescData
 }
 
-var file_kvnode_proto_kvnodepb_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
+var file_kvnode_proto_kvnodepb_proto_msgTypes = make([]protoimpl.MessageInfo, 17)
 var file_kvnode_proto_kvnodepb_proto_goTypes = []any{
 	(*Hello)(nil),                       // 0: kvnodepb.Hello
 	(*HelloOk)(nil),                     // 1: kvnodepb.HelloOk
@@ -1062,36 +1272,44 @@ var file_kvnode_proto_kvnodepb_proto_goTypes = []any{
 	(*TxnBatch)(nil),                    // 3: kvnodepb.TxnBatch
 	(*Refusal)(nil),                     // 4: kvnodepb.Refusal
 	(*BatchResponse)(nil),               // 5: kvnodepb.BatchResponse
-	(*Member)(nil),                      // 6: kvnodepb.Member
-	(*MemberListResponse)(nil),          // 7: kvnodepb.MemberListResponse
-	(*RecordBackupRequest)(nil),         // 8: kvnodepb.RecordBackupRequest
-	(*RecordBackupResponse)(nil),        // 9: kvnodepb.RecordBackupResponse
-	(*SessionOpen)(nil),                 // 10: kvnodepb.SessionOpen
-	(*SessionClose)(nil),                // 11: kvnodepb.SessionClose
-	(*Token)(nil),                       // 12: kvnodepb.Token
-	(*TokenChanges)(nil),                // 13: kvnodepb.TokenChanges
-	(*etcdserverpb.PutRequest)(nil),     // 14: etcdserverpb.PutRequest
-	(*etcdserverpb.TxnRequest)(nil),     // 15: etcdserverpb.TxnRequest
-	(*etcdserverpb.ResponseHeader)(nil), // 16: etcdserverpb.ResponseHeader
+	(*PublishRequest)(nil),              // 6: kvnodepb.PublishRequest
+	(*Guard)(nil),                       // 7: kvnodepb.Guard
+	(*KeyPattern)(nil),                  // 8: kvnodepb.KeyPattern
+	(*Member)(nil),                      // 9: kvnodepb.Member
+	(*MemberListResponse)(nil),          // 10: kvnodepb.MemberListResponse
+	(*RecordBackupRequest)(nil),         // 11: kvnodepb.RecordBackupRequest
+	(*RecordBackupResponse)(nil),        // 12: kvnodepb.RecordBackupResponse
+	(*SessionOpen)(nil),                 // 13: kvnodepb.SessionOpen
+	(*SessionClose)(nil),                // 14: kvnodepb.SessionClose
+	(*Token)(nil),                       // 15: kvnodepb.Token
+	(*TokenChanges)(nil),                // 16: kvnodepb.TokenChanges
+	(*etcdserverpb.PutRequest)(nil),     // 17: etcdserverpb.PutRequest
+	(*etcdserverpb.TxnRequest)(nil),     // 18: etcdserverpb.TxnRequest
+	(*etcdserverpb.ResponseHeader)(nil), // 19: etcdserverpb.ResponseHeader
 }
 var file_kvnode_proto_kvnodepb_proto_depIdxs = []int32{
-	14, // 0: kvnodepb.PutBatch.puts:type_name -> etcdserverpb.PutRequest
-	15, // 1: kvnodepb.TxnBatch.txns:type_name -> etcdserverpb.TxnRequest
-	16, // 2: kvnodepb.BatchResponse.header:type_name -> etcdserverpb.ResponseHeader
+	17, // 0: kvnodepb.PutBatch.puts:type_name -> etcdserverpb.PutRequest
+	18, // 1: kvnodepb.TxnBatch.txns:type_name -> etcdserverpb.TxnRequest
+	19, // 2: kvnodepb.BatchResponse.header:type_name -> etcdserverpb.ResponseHeader
 	4,  // 3: kvnodepb.BatchResponse.refused:type_name -> kvnodepb.Refusal
-	16, // 4: kvnodepb.MemberListResponse.header:type_name -> etcdserverpb.ResponseHeader
-	6,  // 5: kvnodepb.MemberListResponse.members:type_name -> kvnodepb.Member
-	16, // 6: kvnodepb.RecordBackupResponse.header:type_name -> etcdserverpb.ResponseHeader
-	12, // 7: kvnodepb.TokenChanges.given:type_name -> kvnodepb.Token
-	12, // 8: kvnodepb.TokenChanges.used:type_name -> kvnodepb.Token
-	12, // 9: kvnodepb.TokenChanges.over:type_name -> kvnodepb.Token
-	8,  // 10: kvnodepb.Backups.Record:input_type -> kvnodepb.RecordBackupRequest
-	9,  // 11: kvnodepb.Backups.Record:output_type -> kvnodepb.RecordBackupResponse
-	11, // [11:12] is the sub-list for method output_type
-	10, // [10:11] is the sub-list for method input_type
-	10, // [10:10] is the sub-list for extension type_name
-	10, // [10:10] is the sub-list for extension extendee
-	0,  // [0:10] is the sub-list for field type_name
+	17, // 4: kvnodepb.PublishRequest.puts:type_name -> etcdserverpb.PutRequest
+	7,  // 5: kvnodepb.PublishRequest.guards:type_name -> kvnodepb.Guard
+	8,  // 6: kvnodepb.PublishRequest.excluded:type_name -> kvnodepb.KeyPattern
+	19, // 7: kvnodepb.MemberListResponse.header:type_name -> etcdserverpb.ResponseHeader
+	9,  // 8: kvnodepb.MemberListResponse.members:type_name -> kvnodepb.Member
+	19, // 9: kvnodepb.RecordBackupResponse.header:type_name -> etcdserverpb.ResponseHeader
+	15, // 10: kvnodepb.TokenChanges.given:type_name -> kvnodepb.Token
+	15, // 11: kvnodepb.TokenChanges.used:type_name -> kvnodepb.Token
+	15, // 12: kvnodepb.TokenChanges.over:type_name -> kvnodepb.Token
+	6,  // 13: kvnodepb.Publisher.Publish:input_type -> kvnodepb.PublishRequest
+	11, // 14: kvnodepb.Backups.Record:input_type -> kvnodepb.RecordBackupRequest
+	5,  // 15: kvnodepb.Publisher.Publish:output_type -> kvnodepb.BatchResponse
+	12, // 16: kvnodepb.Backups.Record:output_type -> kvnodepb.RecordBackupResponse
+	15, // [15:17] is the sub-list for method output_type
+	13, // [13:15] is the sub-list for method input_type
+	13, // [13:13] is the sub-list for extension type_name
+	13, // [13:13] is the sub-list for extension extendee
+	0,  // [0:13] is the sub-list for field type_name
 }
 
 func init() { file_kvnode_proto_kvnodepb_proto_init() }
@@ -1105,9 +1323,9 @@ func file_kvnode_proto_kvnodepb_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvnode_proto_kvnodepb_proto_rawDesc), len(file_kvnode_proto_kvnodepb_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   14,
+			NumMessages:   17,
 			NumExtensions: 0,
-			NumServices:   1,
+			NumServices:   2,
 		},
 		GoTypes:           file_kvnode_proto_kvnodepb_proto_goTypes,
 		DependencyIndexes: file_kvnode_proto_kvnodepb_proto_depIdxs,
