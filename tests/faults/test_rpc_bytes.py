@@ -101,7 +101,9 @@ def test_every_rpc(pair: tuple[Server, Server], name: str) -> None:
     for path in RPCS:
         got = ours.status(path, BODIES[name])
         if "reflection" in path or "kvnodepb" in path:      # etcd has none of these
-            assert got in ("INTERNAL", "RESOURCE_EXHAUSTED", "OK"), path
+            # Publish accepts larger messages, so it gets as far as their content.
+            refusal = "INVALID_ARGUMENT" if path.endswith("/Publish") else "RESOURCE_EXHAUSTED"
+            assert got in ("INTERNAL", refusal, "OK"), path
         elif got != (expected := theirs.status(path, BODIES[name])):
             differ[path] = (got, expected)
     assert differ == {}

@@ -17,7 +17,7 @@ from kvnode.proto import rpc_pb2 as rpcpb
 from tests.support.calls import Router
 from tests.support.randompb import damage, fill
 
-HOT = ("/etcdserverpb.KV/", "/etcdserverpb.Watch/", "/etcdserverpb.Lease/")
+HOT = ("/etcdserverpb.KV/", "/etcdserverpb.Watch/", "/etcdserverpb.Lease/", "/kvnodepb.Publisher/")
 PYTHON_PATHS = {path for path in RPCS if not path.startswith(HOT)}
 M = "/etcdserverpb.Maintenance/"
 HEADER = rpcpb.ResponseHeader(cluster_id=7, member_id=8, revision=9, raft_term=2)
