@@ -61,6 +61,13 @@ def test_permission_on_the_named_keys_is_needed_and_enough(tmp_path: Path) -> No
             assert send(node, Publish(), "al") == Code.OK
 
 
+def test_each_put_obeys_max_request_bytes(tmp_path: Path) -> None:
+    with Node(tmp_path / "data", "--max-request-bytes=10000") as node:
+        for send in (over_grpc, over_zmq):
+            for size, code in {9999: Code.OK, 10000: Code.REQUEST_TOO_LARGE}.items():
+                assert send(node, Publish((Put(b"a", bytes(9999)), Put(b"b", bytes(size))))) == code
+
+
 def test_fields_that_a_member_would_ignore_are_refused(tmp_path: Path) -> None:
     with Node(tmp_path / "data", env={"KVNODE_TEST_FORMAT": str(FORMAT_OF_PUBLISH - 1)}) as node:
         for send in (over_grpc, over_zmq):

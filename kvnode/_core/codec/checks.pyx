@@ -195,11 +195,16 @@ cdef int check_publication(const Publication *p, kv_arena *arena) noexcept nogil
     return code or check_guards(p.guards)
 
 
-cdef int inspect_publication(kv_slice body, kv_arena *arena, Shape *shape) noexcept nogil:
+cdef int inspect_publication(kv_slice body, size_t max_put_bytes, kv_arena *arena,
+                             Shape *shape) noexcept nogil:
     cdef Publication p
+    cdef PutReq put
     cdef int code = decode_publication(body, &p) or check_publication(&p, arena)
     shape.writes += p.puts.count + p.deletes.count
     shape.scans += p.guards.count
+    while code == CODE_OK and next_put(&p.puts, &put):
+        if put.key.n + put.value.n > max_put_bytes:
+            return CODE_REQUEST_TOO_LARGE
     return code
 
 
@@ -237,7 +242,7 @@ cdef int inspect_request(int kind, const uint8_t *p, size_t n, int64_t max_txn_o
     if kind == KIND_PUT_BATCH:
         return check_put_batch(p, n)
     if kind == KIND_PUBLISH:
-        return inspect_publication(kv_slice(p, n), arena, shape)
+        return inspect_publication(kv_slice(p, n), max_txn_bytes, arena, shape)
     if kind == KIND_COMPACT:
         return decode_compact(p, n, &compact)
     if kind == KIND_SESSION_OPEN or kind == KIND_SESSION_CLOSE:
