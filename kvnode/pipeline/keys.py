@@ -48,7 +48,13 @@ class Exclusions:
             if not pattern or re.search(rb"[?\[{]", pattern):
                 raise PipelineError(f'cannot exclude "{printable(pattern)}": a pattern must not be '
                                     "empty, and * is its only wildcard")
-            for name in _spellings(key_below(prefix, pattern).removeprefix(prefix)):
+            if pattern.startswith((b"./", b"!")) or pattern != pattern.strip():
+                raise PipelineError(f'cannot exclude "{printable(pattern)}": write a name below '
+                                    "the prefix, without ./ or ! before it or spaces around it")
+            names = _spellings(key_below(prefix, pattern).removeprefix(prefix))
+            if pattern.startswith(prefix) and key_below(prefix, pattern) != pattern:
+                names += _spellings(pattern.removeprefix(prefix))   # below a/, a/b may mean b
+            for name in names:
                 first, *rest = re.split(rb"\*+", name)
                 self.patterns.append([prefix + first, *rest])
         choices = (b".*".join(map(re.escape, parts)) for parts in self.patterns)

@@ -21,7 +21,13 @@ def test_patterns(pattern: str, matched: str) -> None:
     assert [name for name in NAMES if f"/app/{name}".encode() in exclusions] == matched.split()
 
 
-@pytest.mark.parametrize("pattern", ["", "team?/**", "team[12]", "{a"])
+def test_a_pattern_may_repeat_a_prefix_without_a_leading_slash() -> None:
+    exclusions = Exclusions(b"app/", "app/team/**")
+    assert b"app/team/a" in exclusions and b"app/app/team/a" in exclusions
+    assert b"app/other" not in exclusions
+
+
+@pytest.mark.parametrize("pattern", ["", "team?/**", "team[12]", "{a", "./team", " team", "!a"])
 def test_a_pattern_that_would_protect_nothing_is_refused(pattern: str) -> None:
     with pytest.raises(PipelineError, match="cannot exclude"):
         Exclusions(b"/app/", [pattern])
