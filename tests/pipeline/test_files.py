@@ -47,6 +47,20 @@ def test_text_without_an_extension_needs_a_format() -> None:
     assert pairs(read_text('a="x"', "input", "properties")) == {b"a": b'"x"'}
 
 
+@pytest.mark.parametrize(("name", "text", "key"), [
+    ("page.json", '{"header": {"revision": 3}}', b"header/revision"),
+    ("app.json", '{"kvs": {"replicas": 3}}', b"kvs/replicas"),
+    (".env.production", "A=3", b"A"),
+])
+def test_ordinary_files_are_recognized(name: str, text: str, key: bytes) -> None:
+    assert pairs(read_text(text, name)) == {key: b"3"}
+
+
+def test_a_document_that_resembles_a_manifest_gets_a_hint() -> None:
+    [problem] = read_text("kind: shop\nmetadata: {owner: me}", "a.yml").problems
+    assert "--format yaml" in problem.reason
+
+
 def test_mounted_config_map(tmp_path: Path) -> None:
     write_files(tmp_path / "..2026_01_01", {"a": "1", "db/url": "2"})
     for name, target in {"..data": "..2026_01_01", "a": "..data/a", "db": "..data/db"}.items():

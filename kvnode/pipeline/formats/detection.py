@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import codecs
+import os
 import re
 from collections.abc import Iterator
 from contextlib import suppress
@@ -24,7 +25,8 @@ _Fields = dict[str, msgspec.Raw]
 def by_name(path: str) -> str | None:
     """Returns the format that a file's extension stands for."""
     _, dot, extension = path.lower().rpartition(".")
-    return EXTENSIONS.get(dot + extension)
+    is_env = os.path.basename(path).startswith(".env.")     # such as .env.production
+    return EXTENSIONS.get(dot + extension, "env" if is_env else None)
 
 
 def by_first_line(line: bytes) -> str | None:
@@ -42,7 +44,8 @@ def by_content(data: bytes) -> str | None:
     except (msgspec.DecodeError, UnicodeError, RecursionError):
         return "manifests" if any(map(_is_manifest, _top_level_names(data))) else None
     if fields.keys() <= {"header", "kvs", "more", "count"} and (
-        "kvs" in fields or b'"revision"' in bytes(fields.get("header", b""))
+        bytes(fields.get("kvs", b"")).startswith(b"[")
+        or b'"cluster_id"' in bytes(fields.get("header", b""))
     ):
         return "etcdctl"
     return "manifests" if _is_manifest(set(fields)) else None

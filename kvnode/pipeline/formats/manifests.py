@@ -197,7 +197,7 @@ def _record(
     value: dict[str, Any], kind: str, version: Any, resources: Resources
 ) -> tuple[bytes, bytes] | str:
     if not isinstance(version, str) or not version:
-        return f"{kind}: a manifest needs an `apiVersion`"
+        return f"{kind}: a manifest needs an `apiVersion`; if it is not one, use --format yaml"
     metadata = value.get("metadata")
     if not isinstance(metadata, dict):
         return f"{kind}: a manifest needs a `metadata.name`"
