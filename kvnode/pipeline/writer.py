@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import time
+from bisect import bisect_left
 from collections import deque
 from collections.abc import Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -124,17 +125,18 @@ class Writer:
             refused = False
             try:
                 if revision := self._send(changes, compared_at, guards):
-                    return self._record(changes, revision - 1, revision)
+                    return self._record(changes, revision)
                 refused = True      # perhaps because an earlier copy has arrived meanwhile
             except UncertainError as error:
                 lost.append(error)
             if lost and (revision := self._revision_with(changes)):
-                return self._record(changes, compared_at, revision)
+                return self._record(changes, self._written_at(changes[0], compared_at, revision))
             if refused:
                 raise ConflictError("someone else has changed the compared keys")
         raise lost[-1]
 
-    def _record(self, changes: list[Change], before: int, revision: int) -> None:
+    def _record(self, changes: list[Change], revision: int) -> None:
+        before = revision - 1
         with self._lock:
             count_changes(self.written, changes)
             self.revision_before = min(self.revision_before or before, before)
@@ -161,11 +163,21 @@ class Writer:
             then=[*map(put, puts, puts.values()), *map(delete, deletes)])
         return result.revision if result.succeeded else 0
 
-    def _revision_with(self, changes: list[Change]) -> int:
-        """Returns the current revision if the store has all these changes, or else 0."""
+    def _written_at(self, change: Change, compared_at: int, seen_at: int) -> int:
+        """Finds the revision of a change, so that its undo includes no writes of others."""
+        def has_change(revision: int) -> bool:
+            try:
+                return self._revision_with([change], revision) != 0
+            except PipelineError:       # compacted, so no rollback can go there
+                return False
+
+        return bisect_left(range(seen_at), True, compared_at + 1, key=has_change)
+
+    def _revision_with(self, changes: list[Change], revision: int = 0) -> int:
+        """Returns the given or the current revision if it has all these changes, or else 0."""
         wanted = {change.key: change.value for change in changes}
         found: dict[bytes, bytes | None] = dict.fromkeys(wanted)
-        reader = StoreReader(self._client)
+        reader = StoreReader(self._client, revision)
         for page in reader.pages_around(list(wanted)):
             found.update((stored.key, stored.value) for stored in page if stored.key in wanted)
         return reader.revision if found == wanted else 0

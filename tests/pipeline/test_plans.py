@@ -202,6 +202,26 @@ def test_a_lost_response(
     assert store.contents() == PUBLISHED
 
 
+@pytest.mark.parametrize("source", [SOURCE, {}])
+def test_the_undo_after_a_lost_response_spares_the_writes_of_others(
+    store: StoreUnderTest, source: dict[str, str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def losing(method: Callable) -> Callable:
+        def call(*args: Any, **options: Any) -> None:
+            method(*args, **options)
+            store.put({"/p/later": "1"})
+            raise UncertainError("lost")
+        return call
+
+    store.put(STORED)
+    plan = pipeline.plan(store.client, source, prefix="/p/", prune=not source)
+    before = store.client.put("/p/earlier" if source else "/earlier", "1").revision
+    monkeypatch.setattr(Client, "publish", losing(Client.publish))
+    monkeypatch.setattr(Client, "txn", losing(Client.txn))
+    result = plan.apply(yes=True)
+    assert (result.previous_revision, result.revision) == (before, before + 1)
+
+
 def test_the_same_call_completes_an_interrupted_import(store: StoreUnderTest) -> None:
     def interrupt(stage: str, *_: object) -> None:
         if stage == "writing":
