@@ -11,7 +11,8 @@ import shlex
 import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
-from typing import TYPE_CHECKING
+from io import BufferedReader
+from typing import TYPE_CHECKING, cast
 
 from kvnode.base.limits import REQUEST_BYTES_CEILING, REQUEST_BYTES_DEFAULT
 from kvnode.cli.fault import EXIT_ARGS, EXIT_INPUT, EXIT_IO, Fault
@@ -192,7 +193,7 @@ def _plan_import(args: Args, client: Client, display: Display) -> Plan:
             source = pipeline.Store(stack.enter_context(_connect_source(args)), args.from_prefix)
         elif args.from_prefix is not None:
             raise Fault("--from-prefix needs --from", EXIT_ARGS)
-        elif not args.positional and sys.stdin.isatty():
+        elif not args.positional and not _has_piped_input():
             raise Fault("no source is given", EXIT_ARGS, "name a file or a folder, or use --from")
         else:
             source = pipeline.Files(*args.positional or ["-"], format=args.format,
@@ -208,6 +209,13 @@ def _plan_import(args: Args, client: Client, display: Display) -> Plan:
             raise Fault(str(error), EXIT_IO if unreadable else EXIT_INPUT) from None
     display.remarks(plan)
     return plan
+
+
+def _has_piped_input() -> bool:
+    """In CI, `kvnode import $UNSET` has empty input. That must not count as an empty source."""
+    if sys.stdin is None or sys.stdin.isatty():
+        return False
+    return cast(BufferedReader, sys.stdin.buffer).peek(1) != b""
 
 
 def _connect_source(args: Args) -> Client:

@@ -45,6 +45,8 @@ class Contents:
     warnings: list[str] = field(default_factory=list)
     leased: int = 0
     """The number of keys that were left out because they have a lease."""
+    paths: list[str] = field(default_factory=list)
+    """The files and folders that were named, with links resolved."""
     piped: bool = False
     """Whether a part came from a pipe, whose writer may have failed unnoticed."""
 

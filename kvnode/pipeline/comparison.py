@@ -18,12 +18,15 @@ from kvnode.client.messages import RangeGuard, prefix_range
 from kvnode.client.results import KeyValue
 from kvnode.pipeline.changes import Change, Summary, count_changes
 from kvnode.pipeline.collector import Record
-from kvnode.pipeline.keys import Exclusions
+from kvnode.pipeline.keys import Exclusions, printable
 from kvnode.pipeline.progress import Progress
 from kvnode.pipeline.spool import Spool
 from kvnode.pipeline.store_reader import StoreReader
 
 _GUARD_OVERHEAD_BYTES = 32
+_STAYS_LEASED = "not written, and has a lease in the store, so it is deleted when that expires"
+_LOSES_LEASE = "leased in the store; writing it removes the lease, and a rollback deletes the key"
+_EXCLUDED = "excluded, but in the source, so it is written; the undo command leaves it"
 
 _Section = tuple[list[Record], Iterator[list[KeyValue]]]
 """A page of the source, and the stored pages to compare it with. Iterating reads them."""
@@ -83,6 +86,7 @@ class Comparison:
         self.last_modified = 0      # the newest revision of a compared key
         self._target = target
         self._guard_bytes = 0
+        self._warned: dict[str, tuple[bytes, int]] = {}     # the first key, and how many more
         done = 0
         for page, stored in _reading_ahead(_sections(records, target, reader)):
             self._compare(page, stored)
@@ -91,6 +95,15 @@ class Comparison:
         if target.prune:
             self.guards.append(RangeGuard(*prefix_range(target.prefix), self.prunable))
         self.revision = reader.revision
+
+    def warnings(self) -> list[str]:
+        """Names the keys of the source that seem to belong to someone else."""
+        return [printable(key) + (f" and {more:,} more" if more else "") + f": {text}"
+                for text, (key, more) in self._warned.items()]
+
+    def _warn(self, key: bytes, text: str) -> None:
+        first, more = self._warned.get(text, (key, -1))
+        self._warned[text] = first, more + 1
 
     def _compare(self, records: list[Record], pages: Iterator[list[KeyValue]]) -> None:
         """Compares records with the stored keys of their range. Both are sorted."""
@@ -109,10 +122,12 @@ class Comparison:
                 if not (protected := stored.lease or key in exclusions):
                     covered.append(key)
                 if record is not None and record.key == key:
-                    if record.value != stored.value and not target.skip_existing:
+                    if differs := record.value != stored.value and not target.skip_existing:
                         changes.append(Change(key, record.value, stored.value, stored.mod_revision))
                     if protected:
                         self.guards.append(RangeGuard(key, b"", 1))
+                    if stored.lease:
+                        self._warn(key, _LOSES_LEASE if differs else _STAYS_LEASED)
                     record = next(remaining, None)
                 elif target.prune and not protected:
                     changes.append(Change(key, None, stored.value, stored.mod_revision))
@@ -132,6 +147,10 @@ class Comparison:
     def _add(self, changes: list[Change]) -> None:
         self.changes.extend(changes)
         count_changes(self.summary, changes)
+        if self._target.exclusions.patterns:
+            for change in changes:
+                if change.key in self._target.exclusions:
+                    self._warn(change.key, _EXCLUDED)
 
     def _guard_runs(self, keys: list[bytes], foreign: set[bytes]) -> None:
         """Guards each run of neighbouring keys that are in the source.

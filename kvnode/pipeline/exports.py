@@ -1,7 +1,7 @@
 """Writes one revision of a prefix as JSONL, YAML, JSON or a folder of files.
 
-Names are relative to the prefix. Importing the output with the same prefix gives the same keys and
-values. If a format cannot promise that, the export fails before it writes anything.
+Names are relative to the prefix. Importing the output with the same prefix and format gives the
+same keys and values. If a format cannot promise that, the export fails before it writes anything.
 """
 
 from __future__ import annotations

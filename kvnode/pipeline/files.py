@@ -58,6 +58,7 @@ def read_files(files: Files, out: Collector) -> None:
     reader = _FileReader(files.format, files.strip_newline, out)
     for path in files.paths:
         reader.read_path(path)
+        out.contents.paths.append(os.path.realpath(path))
 
 
 def is_bookkeeping(name: str) -> bool:

@@ -7,6 +7,7 @@ import sys
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from itertools import count
+from pathlib import Path
 
 from kvnode.base.limits import REQUEST_BYTES_DEFAULT
 from kvnode.client.client import Client
@@ -124,7 +125,7 @@ class Plan:
         self.unchanged = self._unchanged(self.summary)
         self.leased = contents.leased
         self.skipped = contents.problems
-        self.warnings = contents.warnings
+        self.warnings = contents.warnings + self._comparison.warnings()
 
     def __repr__(self) -> str:
         return f"<Plan for {printable(self.prefix)} at revision {self.revision}: {self.summary}>"
@@ -144,6 +145,8 @@ class Plan:
         max_rate: float | None = None, save_previous: PathName | None = None,
     ) -> Result:
         """Writes the changes. If compared keys have changed, it compares again, up to five times.
+
+        A plan without changes returns its own revision, and does not compare again.
 
         atomic: all changes become visible at one revision. False allows any size.
         yes: allow pruning more than a fifth of the keys, or pruning from a pipe.
@@ -232,20 +235,24 @@ class Plan:
         if detection.by_name(path) not in (None, "jsonl"):
             raise PipelineError(f"--save-previous writes JSONL, but {path} would be read back as "
                                 "another format; let its name end in .jsonl")
+        if any(map(Path(path).resolve().is_relative_to, self._contents.paths)):
+            raise PipelineError(f"the next run could read the old values in {path} as new ones; "
+                                "give --save-previous a path outside the source")
         if os.path.isfile(path):
             if not comparison.summary.total:
                 return
             if not atomic:      # the store may hold half of an interrupted run
                 backups = (f"{path}.~{number}~" for number in count(1))
                 os.rename(path, next(name for name in backups if not os.path.exists(name)))
-        if self.prefix:
-            export(self._client, path, prefix=self.prefix, format="jsonl",
-                   revision=comparison.revision, exclude=self._target.exclusions.as_given,
-                   progress=self._progress)
-            return
+        exclusions = self._target.exclusions
         with private_file(path) as file:
-            file.writelines(encode_line(b"", change.key, change.previous)
-                            for change in comparison.changes if change.previous is not None)
+            if self.prefix:
+                export(self._client, file, prefix=self.prefix, revision=comparison.revision,
+                       exclude=exclusions.as_given, progress=self._progress)
+            for change in comparison.changes:
+                exported = self.prefix and change.key not in exclusions
+                if change.previous is not None and not exported:
+                    file.write(encode_line(self.prefix, change.key, change.previous))
 
 
 def _check_switches(**switches: object) -> None:

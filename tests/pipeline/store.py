@@ -39,7 +39,7 @@ class StoreUnderTest:
 
     def run(self, command: str, status: int = 0, stdin: str = "") -> str:
         """Runs `kvnode COMMAND` and checks its status. Returns its messages, then its output."""
-        with patch("sys.stdin", io.TextIOWrapper(io.BytesIO(stdin.encode()))):
+        with patch("sys.stdin", io.TextIOWrapper(io.BufferedReader(io.BytesIO(stdin.encode())))):
             actual = run(shlex.split(command))
         out, err = self.capture.readouterr()
         assert actual == status, err + out

@@ -117,6 +117,41 @@ def test_prune_and_undo_leave_the_keys_of_others(store: StoreUnderTest) -> None:
     assert store.contents() == {"/app/old": "1", "/app/team/a": "2", "/app/team/b": "2"}
 
 
+@on_one_store
+def test_a_forgotten_source_is_not_an_empty_one(store: StoreUnderTest) -> None:
+    """In CI, `kvnode import $UNSET` has no path, and nothing on standard input."""
+    store.run("import --prefix /p/ --format env", stdin="a=1")
+    assert "no source" in store.refused("import --prefix /p/ --prune --yes", 128)
+    assert "1 deleted" in store.run("import - --prefix /p/ --prune --yes")
+
+
+def test_an_excluded_key_that_is_replaced_can_be_restored(store: StoreUnderTest) -> None:
+    store.put({"/p/k0": "old", "/p/k1": "old"})
+    printed = store.run("import - --format env --prefix /p/ --exclude k0 --save-previous copy",
+                        stdin=env(2))
+    store.run("import copy --prefix /p/ --exclude k0 --prune")
+    assert store.contents() == {"/p/k0": "old", "/p/k1": "old"}
+    assert "Warning: /p/k0: excluded" in printed
+
+
+def test_a_leased_key_of_the_source_gets_a_warning(store: StoreUnderTest) -> None:
+    lease = store.client.grant(600).id
+    for key, value in {"k0": "1", "k1": "1", "k2": "other"}.items():
+        store.client.put(key, value, lease=lease)
+    kept, replaced, *_ = store.run("import - --format env", stdin=env(3)).splitlines()
+    assert kept.startswith("Warning: k0 and 1 more: ") and "expires" in kept
+    assert replaced.startswith("Warning: k2: ") and "removes the lease" in replaced
+
+
+@on_one_store
+@pytest.mark.parametrize("paths", ["c/a.jsonl --save-previous ./c/a.jsonl",
+                                   "c --override --save-previous c/old.jsonl"])
+def test_the_saved_copy_never_becomes_the_source(store: StoreUnderTest, paths: str) -> None:
+    write_files("c", {"a.jsonl": '{"key":"a","value":"new"}'})
+    assert "outside the source" in store.refused(f"import {paths} --prefix /p/")
+    assert os.listdir("c") == ["a.jsonl"] and "new" in Path("c/a.jsonl").read_text()
+
+
 def test_undo_is_refused_after_a_later_change(store: StoreUnderTest) -> None:
     printed = store.run("import -", stdin='{"key":"/a/b/c","value":"1"}')
     assert "--prefix /a/b/ " in printed
