@@ -19,7 +19,7 @@ from kvnode._core.gateway.admission import Admission
 from kvnode._core.http2.h2 import Http2
 from kvnode.base.errors import ConfigError
 from kvnode.net.certificates import Certificates
-from kvnode.server.gateway import listener
+from kvnode.server.gateway import listener, short_tls_reads
 from kvnode.server.gateway.listener import PREFACE, ClientListener
 from tests.ext.echocalls import CHAT, ECHO, LONG, EchoMethods
 from tests.support.authority import Authority
@@ -237,7 +237,7 @@ def test_stalled_handshakes_are_closed(
     monkeypatch: pytest.MonkeyPatch, certificate: tuple[Path, Path]
 ) -> None:
     """Clients are served while 1,000 others stall before, during or after their ClientHello."""
-    monkeypatch.setattr(listener, "HANDSHAKE_SECONDS", 0.5)
+    monkeypatch.setattr(short_tls_reads, "HANDSHAKE_SECONDS", 0.5)
     secure = Running(certificates(*certificate))
     first = hello()
     held = []

@@ -30,6 +30,7 @@ from kvnode.api.calls import spawn
 from kvnode.base.limits import CONNECTION_BYTES, TLS_CONNECTION_BYTES
 from kvnode.base.peercert import named_user
 from kvnode.base.ports import has_tls
+from kvnode.server.gateway.short_tls_reads import ShortTlsReads
 
 if TYPE_CHECKING:
     from kvnode.net.certificates import Certificates
@@ -40,7 +41,6 @@ WRITE_LOW = 32768
 UNSENT_BYTES = 131072
 TICK_SECONDS = 0.02
 FIRST_BYTES_SECONDS = 20.0
-HANDSHAKE_SECONDS = 10.0
 ACCEPT_MAX = 64
 FULL_SECONDS = 0.1
 TCP_NOTSENT_LOWAT = 25
@@ -81,13 +81,13 @@ class ProtocolSniffer(asyncio.BufferedProtocol):
 
     async def connect(self) -> None:
         """Create the transport, after the TLS handshake if the port has one."""
-        tls, context = self.port.certificates, None
-        if tls is not None:
-            context = tls.http1 if self.port.http1_only else tls.context
+        tls = self.port.certificates
         try:
-            await self.listener.loop.connect_accepted_socket(
-                lambda: self, self.sock, ssl=context,
-                ssl_handshake_timeout=HANDSHAKE_SECONDS if context else None)
+            if tls is None:
+                await self.listener.loop.connect_accepted_socket(lambda: self, self.sock)
+            else:
+                context = tls.http1 if self.port.http1_only else tls.context
+                await ShortTlsReads(self.holder.accounts).accept(self.sock, self, context)
         except OSError:
             self.connection_lost(None)
 
