@@ -138,10 +138,12 @@ def metadata_of(scope: Scope) -> tuple[dict[str, str], float | None]:
     return metadata, timeout
 
 
-async def parse(kind: type[Message], body: bytes | bytearray) -> bytes:
-    """Convert a JSON body to an encoded message. Raises Refused."""
+async def parse(kind: type[Message], body: bytes | bytearray, holder: Holder) -> bytes:
+    """Convert a JSON body to an encoded message. Raises Refused or DisconnectedError."""
 
     def convert() -> bytes:
+        if len(body) > THREAD_BYTES and holder.evict is None:
+            raise DisconnectedError     # the body has waited, and nobody is charged for it any more
         if sum(map(body.count, b",[{")) > limits.HTTP_VALUES_MAX:
             raise Refused(Grpc.RESOURCE_EXHAUSTED, "the body has too many values")
         return jsonmap.decode(kind, bytes(body)).SerializeToString()
@@ -245,7 +247,7 @@ class JsonGateway:
         except TimeoutError:
             raise BodyError(408, "the body did not arrive in time") from None
         else:
-            request = await parse(call.rpc.request, body)
+            request = await parse(call.rpc.request, body, holder)
             body.clear()
             await call.serve_unary(request)
         finally:
@@ -366,7 +368,9 @@ class JsonCall:
             if rpc.server_streams:
                 await self.relay(parse_stream(rpc.request, self.receive), on_response)
             else:
-                request = await parse(rpc.request, await anext(asgi.body_chunks(self.receive)))
+                body = await anext(asgi.body_chunks(self.receive))
+                with holding(self.holder, len(body)):
+                    request = await parse(rpc.request, body, self.holder)
                 raw = await self.invoke(request)
                 if len(raw) > self.holder.accounts.one_max // 4:    # one message, in six copies
                     raise Refused(Grpc.RESOURCE_EXHAUSTED, "the response is too large for a "

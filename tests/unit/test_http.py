@@ -11,9 +11,10 @@ from typing import Any
 import pytest
 import websockets
 
-from kvnode._core.gateway.accounts import Holder
+from kvnode._core.gateway.accounts import Accounts, Holder
+from kvnode.api.asgi import DisconnectedError
 from kvnode.api.errors import Refused
-from kvnode.api.jsongateway import PATHS, may_be_large
+from kvnode.api.jsongateway import PATHS, may_be_large, parse
 from kvnode.api.service import RPCS
 from kvnode.base import limits
 from kvnode.base.codes import Code, Grpc
@@ -597,3 +598,10 @@ def test_draining_closes_idle_connections_and_finishes_responses() -> None:
             one.close()
 
     serve(case)
+
+
+def test_the_large_body_of_a_closed_connection_is_not_parsed() -> None:
+    holder = Holder(Accounts(), lambda: None)
+    holder.close()
+    with pytest.raises(DisconnectedError):
+        asyncio.run(parse(rpcpb.PutRequest, b"{}".ljust(100_000), holder))
