@@ -72,6 +72,15 @@ def test_a_reader_cannot_hold_up_writes(
         writer.ask(Kind.PUT, Put(b"b").encode())    # gives the socket time to send it
 
 
+def test_requests_that_python_serves_take_turns(node: Node) -> None:
+    with log_in(node, "reader") as reader:
+        reader.request(*((n, Kind.STATUS, 0, b"") for n in range(1000)))
+        counts = [reader.receive()[1]]
+        while sum(counts) < 1000:
+            counts.append(reader.receive()[1])
+        assert counts[0] < 1000, "one turn has served them all"
+
+
 def test_a_read_only_txn_needs_permission_for_both_branches(node: Node) -> None:
     with log_in(node, "reader") as reader:
         allowed = reader.ask(Kind.TXN, Txn((ALL_EXIST,), (COUNT,)).encode())

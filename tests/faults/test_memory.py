@@ -5,19 +5,26 @@ from __future__ import annotations
 import base64
 import json
 import re
+import signal
+import socket
 import subprocess
 import urllib.request
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 
 import grpc
 import pytest
 
+from kvnode.base.codes import Code, Kind
 from kvnode.base.limits import CLIENTS_BYTES_DEFAULT, MIB
 from kvnode.proto import rpc_pb2 as pb
-from tests.support import users
+from tests.faults.zmtp import COMMAND, GREETING, MORE, Raw, frame
+from tests.oracle.requests import Put, Range, Txn
+from tests.support import crowd, users
+from tests.support.authority import Authority
+from tests.support.binding import Binding
 from tests.support.crowd import ETCD_PORT, NATIVE_PORT
 from tests.support.etcd import find, why_missing
 from tests.support.node import Node
@@ -30,9 +37,13 @@ def peak_bytes(pid: int) -> int:
 
 
 @contextmanager
-def bounded(folder: Path, limit: int = CLIENTS_BYTES_DEFAULT) -> Iterator[Node]:
+def bounded(folder: Path, limit: int = CLIENTS_BYTES_DEFAULT, tls: bool = False) -> Iterator[Node]:
     """Runs a node, and checks that its gateway survives and stays within the limit plus 20%."""
     node = Node(folder / "data", f"--max-all-clients-bytes={limit}", "--bcrypt-cost=8")
+    if tls:
+        own = Authority(folder).server()
+        node.argv[node.argv.index(f"http://{node.address}")] = f"https://{node.address}"
+        node.argv += [f"--cert-file={own.cert}", f"--key-file={own.key}"]
     node.start()
     try:
         pids = node.process_ids()
@@ -107,3 +118,83 @@ def test_large_json_puts_wait(tmp_path: Path) -> None:
                 return int(json.load(response)["header"]["revision"])
 
         assert sorted(threads.map(put, range(400))) == list(range(2, 402))
+
+
+@pytest.mark.slow(seconds=30)
+def test_large_puts_over_tls_wait(tmp_path: Path) -> None:
+    benchmark = find("benchmark") or pytest.skip(why_missing())
+    with bounded(tmp_path, 128 * MIB, tls=True) as node:
+        output = subprocess.check_output([
+            benchmark, f"--endpoints=https://{node.address}", f"--cacert={tmp_path / 'ca.pem'}",
+            "--conns=200", "--clients=200", "put", "--total=200", "--val-size=1000000",
+        ], text=True, timeout=300, stderr=subprocess.DEVNULL)
+        assert "Requests/sec" in output and "Error distribution" not in output, output
+
+
+def test_a_native_read_that_cannot_fit_is_refused(tmp_path: Path) -> None:
+    with bounded(tmp_path, 64 * MIB) as node, closing(Binding(node.endpoint)) as client:
+        client.hello()
+        client.ask(Kind.PUT, Put(b"k", bytes(MIB)).encode())
+        for copies, code in ((50, Code.REQUEST_TOO_LARGE), (20, Code.OK)):
+            assert client.ask(Kind.TXN, Txn((), (Range(b"k"),) * copies).encode()).code == code
+
+
+@contextmanager
+def overloaded(node: Node) -> Iterator[None]:
+    """Keeps a gateway with a limit of 64 MiB from reading its clients."""
+    with closing(Binding(node.endpoint)) as writer:
+        writer.hello()
+        node.signal_processes(signal.SIGSTOP, "consensus")
+        try:
+            put = Put(b"k", bytes(MIB)).encode()
+            writer.request(*((n, Kind.PUT, 0, put) for n in range(9)), (9, Kind.PUT, 0, b""))
+            assert writer.answer(9).code == Code.EMPTY_KEY
+            yield
+        finally:
+            node.signal_processes(signal.SIGCONT, "consensus")
+        assert writer.answer(8).code == Code.OK
+
+
+def send_and_close(node: Node, data: bytes) -> None:
+    with Raw(node.zmq_port, timeout=30) as raw:
+        raw.send(data)
+        raw.sock.shutdown(socket.SHUT_WR)
+        assert raw.ended() == "closed"
+
+
+def test_a_closed_connections_error_reaches_nobody_else(tmp_path: Path) -> None:
+    with Node(tmp_path / "data", f"--max-all-clients-bytes={64 * MIB}") as node:
+        with overloaded(node):
+            send_and_close(node, frame(b"", MORE) + frame(b"as from a REQ socket"))
+            second = Raw(node.zmq_port, timeout=30)
+            second.send(crowd.message(5, b"ping"))
+            for _ in range(3):      # the ROUTER may start with its newest connections
+                send_and_close(node, frame(b"x"))
+        with second:
+            assert second.read_frame().endswith(b"must be HELLO")
+
+
+def test_a_closed_connections_message_lifts_no_limit(tmp_path: Path) -> None:
+    """The message is read when its descriptor belongs to a connection without a handshake."""
+    with Node(tmp_path / "data", f"--max-all-clients-bytes={64 * MIB}") as node:
+        with overloaded(node):
+            send_and_close(node, frame(b"x"))
+            second = crowd.before_zmtp(node)
+            second.recv(1)
+        crowd.native(node).close()
+        with second, pytest.raises(ConnectionError):
+            second.sendall(GREETING + frame(bytes(MIB), COMMAND)[:-1])
+            while second.recv(4096):    # the handshake's timeout would close it without a reset
+                pass
+
+
+def test_a_small_native_client_survives_a_hoarder(tmp_path: Path) -> None:
+    with (Node(tmp_path / "data", f"--max-all-clients-bytes={64 * MIB}") as node,
+          Raw(node.zmq_port, timeout=30) as small, crowd.native(node) as hoarder):
+        small.hello()
+        with overloaded(node), suppress(ConnectionError):
+            small.send(crowd.message(5, b"ping"))
+            for _ in range(100):
+                hoarder.sendall(frame(bytes(MIB)))
+            hoarder.recv(1)
+        assert small.read_frame().endswith(b"ping")

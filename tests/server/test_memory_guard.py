@@ -2,7 +2,12 @@
 
 from __future__ import annotations
 
+import socket
+
+import pytest
+
 from kvnode._core.gateway.accounts import Accounts, Holder
+from kvnode._core.gateway.native_sockets import NativeSockets
 from kvnode.base.limits import KIB, MIB
 from kvnode.server.gateway.memory import MemoryGuard, ProcessMemory
 
@@ -16,8 +21,11 @@ class Process(ProcessMemory):
         self.costs: dict[str, int] = {}
         self.seconds = 1.0
         self.accounts = Accounts()
+        self.events: list[tuple[int, bool]] = []
+        sockets = NativeSockets(
+            self.accounts, lambda: [self.events.pop()] if self.events else [], False)
         self.guard = MemoryGuard(
-            self.accounts, LIMIT, lambda: None, lambda: None, self, lambda: self.seconds)
+            self.accounts, LIMIT, sockets, lambda: None, lambda: None, self, lambda: self.seconds)
         self.run(1)
 
     def size(self) -> int:
@@ -67,3 +75,36 @@ def test_a_leak_does_not_lock_clients_out_for_ever() -> None:
     process.costs["leak"] = 2 * LIMIT
     process.run(2000)
     assert not process.accounts.exhausted
+
+
+def test_a_native_hoarder_is_ended_in_the_middle_of_a_turn() -> None:
+    process = Process()
+    with (socket.create_server(("127.0.0.1", 0)) as server,
+          socket.create_connection(server.getsockname(), 10) as client, server.accept()[0] as own):
+        process.events.append((own.fileno(), True))
+        client.sendall(bytes(20 * KIB))
+        own.recv(20 * KIB, socket.MSG_WAITALL)
+        process.costs["handshake"] = 10 * MIB
+        process.accounts.check()
+        with pytest.raises(ConnectionResetError):
+            client.recv(1)
+
+
+def test_idle_connections_make_nobody_wait() -> None:
+    accounts = Accounts(all_max=LIMIT)
+    while accounts.can_connect():
+        last = Holder(accounts, lambda: None, 64 * KIB)
+    last.add(MIB)
+    assert not last.must_wait(lambda: None)
+
+
+def test_memory_that_clients_have_left_is_returned() -> None:
+    process = Process()
+    process.connect("attack", 40 * MIB, 94 * MIB)
+    process.run(10)
+    process.costs["garbage"] = process.costs.pop("attack")
+    next(iter(process.accounts.holders)).close()
+    process.run(300)
+    process.connect("honest", 2 * MIB, 2 * MIB)
+    process.run(10)
+    assert list(process.costs) == ["honest"]

@@ -91,7 +91,7 @@ cdef class Accounts:
 
     cdef bint crowded(self, int parts) noexcept nogil:
         cdef int64_t held = self.in_bytes + self.out_bytes + self.shared_bytes // SHARED_PART
-        return self.exhausted or held + self.fixed_bytes > self.all_max // parts
+        return self.exhausted or held > (self.all_max - self.fixed_bytes) // parts
 
     cdef bint congested(self) noexcept nogil:
         return self.overloaded or self.crowded(3)

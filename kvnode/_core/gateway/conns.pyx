@@ -344,6 +344,10 @@ cdef class Conns(ResponseWriter):
             self.socket_of[c.number].end()
         self.drop(c)
 
+    def is_open(self, uint32_t number, uint32_t generation) -> bool:
+        """Returns whether this connection can still get responses."""
+        return self.find(number, generation) != NULL
+
     def evict(self, uint32_t number) -> None:
         """Disconnects a client, because the gateway is out of memory."""
         self.disconnect(self.conns[number])

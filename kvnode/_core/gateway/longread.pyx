@@ -146,7 +146,9 @@ cdef class LongReads:
         self.writers = writers
         self.stream_bytes = stream_bytes
         self.message_bytes_max = message_bytes_max
-        self.whole_bytes_max = min(message_bytes_max, RESPONSE_BYTES_MAX)
+        # A whole response is copied once, and both copies must fit into the gateway's memory.
+        self.whole_bytes_max = min(message_bytes_max, RESPONSE_BYTES_MAX,
+                                   writers.accounts.all_max // 5 * 3)
 
     def __dealloc__(self):
         for r in self.reads:

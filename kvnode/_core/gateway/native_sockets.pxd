@@ -14,12 +14,14 @@ cdef class NativeSocket:
     cdef int64_t read          # bytes that libzmq had read at the last `recount`
     cdef int64_t delivered     # bytes of the messages that it has delivered
     cdef int faults            # messages that were answered with ERROR
+    cdef bytes req_answer      # set while its only message seems to come from a REQ socket
+    cdef int answered_req      # bytes that `answer_req` has written past libzmq
     cdef bint ended
 
     cdef int on_message(self, int64_t size) except -1
     cdef int recount(self) except -1
     cpdef int end(self) except -1
-    cdef int answer_req(self, bytes message) except -1
+    cdef int answer_req(self) except -1
 
 
 cdef class NativeSockets:
@@ -27,7 +29,7 @@ cdef class NativeSockets:
     cdef object events
     cdef bint encrypted
     cdef dict open             # by descriptor
-    cdef readonly set silent   # those without a message so far
+    cdef readonly set silent   # those to which libzmq has sent no message so far
     cdef bint emptied          # the ROUTER was found empty after the last `recount` or close
 
     cpdef int poll(self) except -1

@@ -9,8 +9,10 @@ server/gateway/zmqserver.
 Invariants:
   1. A descriptor is used only right after `poll`. libzmq reports a connection's end before it
      closes the descriptor, so the number can't belong to one of this thread's files by then.
-  2. A connection is ended if it sends more than HELLO_BYTES up to the end of its first message, or
-     if twice its credit is undelivered.
+  2. A connection is ended if it sends more than HELLO_BYTES before it gets a message, or if twice
+     its credit is undelivered.
+  3. A closed connection's last messages carry a descriptor that may have a new owner. So only the
+     kernel's counts can lift a limit.
 """
 
 from kvnode._core.codec.native cimport CREDIT_BYTES, HELLO_BYTES, HELLO_MS
@@ -22,6 +24,7 @@ from kvnode.base.limits import NATIVE_CONNECTION_BYTES
 cdef extern from *:
     """
     #include <netinet/in.h>
+    #include <linux/sockios.h>
     #include <linux/tcp.h>
     #include <sys/ioctl.h>
     #include <sys/socket.h>
@@ -34,6 +37,15 @@ cdef extern from *:
         return 0;
       return (int64_t)info.tcpi_bytes_received - unread;
     }
+    /* Returns the bytes that have been written to a TCP socket, or fewer if an ACK just arrived. */
+    static inline int64_t kv_tcp_written(int fd) {
+      struct tcp_info info = {};
+      socklen_t n = sizeof(info);
+      int unacked;
+      if (getsockopt(fd, IPPROTO_TCP, TCP_INFO, &info, &n) || ioctl(fd, SIOCOUTQ, &unacked))
+        return 0;
+      return (int64_t)info.tcpi_bytes_acked + unacked;
+    }
     /* Resets the connection and discards its unread bytes. libzmq then closes the descriptor. */
     static inline void kv_tcp_reset(int fd) {
       struct sockaddr nowhere = {AF_UNSPEC};
@@ -41,12 +53,16 @@ cdef extern from *:
     }
     """
     int64_t kv_tcp_read(int fd) noexcept nogil
+    int64_t kv_tcp_written(int fd) noexcept nogil
     void kv_tcp_reset(int fd) noexcept nogil
     ssize_t send(int fd, const char *p, size_t n, int flags) noexcept nogil
     int MSG_NOSIGNAL
 
 cdef enum:
     HANDSHAKE_FACTOR = 16      # libzmq keeps a handshake's properties in two maps
+    REQ_MS = 500               # by then a DEALER that got the descriptor has spoken (invariant 3)
+    PLAIN_HANDSHAKE_BYTES = 128                  # libzmq writes 107, and a message has at least 34
+    CURVE_HANDSHAKE_BYTES = 320                  # 307, and at least 67
     UNDELIVERED_MAX = 2 * CREDIT_BYTES           # the credit leaves out the headers
 
 
@@ -61,10 +77,10 @@ cdef class NativeSocket:
 
     cdef int on_message(self, int64_t size) except -1:
         """Counts a delivered message, which had at least `size` bytes on the wire."""
+        self.req_answer = None
         if self.delivered == 0:
             self.recount()
             self.holder.add(HANDSHAKE_FACTOR * self.read)
-            self.table.silent.discard(self)
         self.delivered += size
         if self.table.emptied:
             # This message was incomplete at the last count, so nothing counted then is left.
@@ -75,14 +91,19 @@ cdef class NativeSocket:
 
     cdef int recount(self) except -1:
         self.read = kv_tcp_read(self.fd)
-        cdef int64_t held = max(self.read - self.delivered, 0)
-        if self.ended:
+        if self.ended or self.read <= 0:
             return 0
+        self.delivered = min(self.delivered, self.read)          # invariant 3
+        cdef int64_t held = self.read - self.delivered
         self.holder.set_buffered(held)
-        if held > UNDELIVERED_MAX or held > HELLO_BYTES and not self.delivered:
+        silent = self.table.silent
+        if self.delivered and self in silent and kv_tcp_written(self.fd) - self.answered_req > (
+                CURVE_HANDSHAKE_BYTES if self.table.encrypted else PLAIN_HANDSHAKE_BYTES):
+            silent.remove(self)
+        if held > UNDELIVERED_MAX or self.read > HELLO_BYTES and self in silent:
             meter_add(M_CLIENTS_ENDED, 1)
             log.warning("a native client was disconnected: it sent %s", "more than its credit"
-                        if self.delivered else "too much before its HELLO was accepted")
+                        if self not in silent else "too much before its HELLO was accepted")
             self.end()
         return 0
 
@@ -94,15 +115,17 @@ cdef class NativeSocket:
         self.ended = True
         return 0
 
-    cdef int answer_req(self, bytes message) except -1:
-        """Sends a short, unencrypted message to a REQ socket, which wants an empty frame first.
+    cdef int answer_req(self) except -1:
+        """Sends `req_answer`, unencrypted, to a REQ socket, which wants an empty frame first.
 
         The ROUTER sends only single frames (net/router), so this writes the two frames itself.
         """
-        frames = bytes((1, 0, 0, len(message))) + message
+        frames = bytes((1, 0, 0, len(self.req_answer))) + self.req_answer
+        self.req_answer = None
         self.table.poll()
         if self.fd >= 0:
             send(self.fd, frames, len(frames), MSG_NOSIGNAL)
+            self.answered_req += len(frames)
         return 0
 
 
@@ -145,11 +168,27 @@ cdef class NativeSockets:
         for s in list(self.open.values()):
             s.recount()
 
+    def end_above(self, int64_t size) -> None:
+        """Ends the connections for which libzmq held more than `size` bytes at the last count."""
+        cdef NativeSocket s
+        for s in list(self.open.values()):
+            if s.read - s.delivered > size and not s.ended:
+                meter_add(M_CLIENTS_ENDED, 1)
+                log.warning("a native client was disconnected, because clients have exceeded "
+                            "--max-all-clients-bytes")
+                s.end()
+
     def check_silent(self) -> None:
-        """Enforces the limits of size and time on connections without a first message."""
+        """Enforces the limits of size and time on connections that have got no message yet."""
         cdef NativeSocket s
         self.poll()
         for s in list(self.silent):
             s.recount()
-            if self.emptied and (meter_now_ns() - s.accepted_ns) // 1000000 > HELLO_MS:
+            if not self.emptied or s not in self.silent:
+                continue
+            age_ms = (meter_now_ns() - s.accepted_ns) // 1000000
+            if s.req_answer and age_ms > REQ_MS:
+                s.answer_req()
+            # A HELLO that waits has its own timeout, which ends with an ERROR.
+            if age_ms > (3 * HELLO_MS if s.delivered else HELLO_MS):
                 s.end()

@@ -9,7 +9,7 @@ docs/protocol.md specifies the messages.
 """
 
 from libc.errno cimport EINTR
-from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
+from libc.stdint cimport INT64_MAX, int64_t, uint8_t, uint32_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_load_u32
 from kvnode._core.codec.native cimport (
@@ -56,11 +56,11 @@ cdef class NativeRequests:
         self.proposer = proposer
         self.max_request = max_request_bytes
 
-    def drain(self, uint64_t now_us, int most=4096, bint discard=False) -> int:
+    def drain(self, uint64_t now_us, int most=4096, int64_t pending_max=INT64_MAX) -> int:
         """Processes up to `most` messages, or about DRAIN_BYTES, and returns their number.
 
-        Afterwards the requests are in the proposer, the read queue or `conns.take_events()`. With
-        `discard`, their clients are disconnected instead.
+        Afterwards the requests are in the proposer, the read queue or `conns.take_events()`. A
+        client that would have more than `pending_max` unanswered bytes is disconnected instead.
         """
         cdef Conns t = self.conns
         cdef zmq_msg ident, body, extra
@@ -84,7 +84,7 @@ cdef class NativeRequests:
             count += 1
             total += size
             c = t.conn_of(&ident, &body)
-            if c != NULL and discard:
+            if c != NULL and <int64_t> c.inflight + size > pending_max:
                 t.disconnect(c)
             elif c != NULL:
                 try:
@@ -115,7 +115,7 @@ cdef class NativeRequests:
         elif not t.z.more(first):
             self.on_message(c, <const uint8_t *> t.z.data(first), t.z.size(first))
         elif opening and t.z.size(first) == 0 and not t.sockets.encrypted:
-            socket.answer_req(error_for_req())
+            socket.req_answer = error_for_req()
             t.drop(c)
         else:
             t.fail(c, CODE_MALFORMED, b"a message must be exactly one frame")

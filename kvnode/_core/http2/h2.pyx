@@ -68,6 +68,7 @@ cdef extern from *:
 cdef enum:
     READ_BYTES = 262144
     SHORT_READ_BYTES = 16384       # for a connection that may have to pause
+    LARGE_HEADERS_BYTES = 4096     # HPACK fits thousands of these into one read
     WRITE_BYTES = 262144
     SCRATCH_KEEP = 1048576
     STREAM_WINDOW = 1048576
@@ -661,6 +662,8 @@ cdef class Connection:
             s.reset = True                       # the rest of the request must be ignored too
             return 0
         http2.charge(s.call, headers.size)
+        if headers.size > LARGE_HEADERS_BYTES:
+            http2.accounts.check()
         if http2.accounts.over_limit(self.account):
             return self.refuse_over_limit(s)
         if self.web and s.route == NULL and not headers.is_grpc:

@@ -159,7 +159,7 @@ class Gateway:
             if config.zmq_key_file else None,
         )
         self.admin = ZmqAdmin(
-            self.native.conns, member, self.keep_alives.calls, admission, batch_max
+            self.native.conns, member, self.keep_alives.calls, admission, accounts, batch_max
         )
         certificates = None
         if config.client_tls.used:
@@ -183,8 +183,9 @@ class Gateway:
         self.applier.connect()
         self.native.run()
         limit = memory.memory_limit(self.start.config)
-        guard = memory.MemoryGuard(self.accounts, limit, self.native.recount, self.turns.soon,
-                                   memory.ProcessMemory(spare=limit // 16))
+        guard = memory.MemoryGuard(
+            self.accounts, limit, self.native.sockets, self.native.discard, self.turns.soon,
+            memory.ProcessMemory(spare=limit // 16))
         self.turns.every(memory.TICK_SECONDS, guard.tick)
         self.turns.every(TICK_SECONDS, self.tick)
 
@@ -244,6 +245,8 @@ class Gateway:
         self.will_flush = True
         while events := self.native.conns.take_events():
             self.admin.on_events(events)
+        if self.admin.waiting and self.admin.turn():
+            self.turns.soon()
         while requests.pending and requests.deliver():
             pass
         self.proposals.send_queued()

@@ -16,6 +16,7 @@ import time
 from collections.abc import Callable
 
 from kvnode._core.gateway.accounts import Accounts
+from kvnode._core.gateway.native_sockets import NativeSockets
 from kvnode._core.shared import meters
 from kvnode._core.shared.connection_errors import log
 from kvnode.base.config import Config
@@ -29,6 +30,7 @@ EVICT_TO = 0.8
 
 TICK_SECONDS = 0.01
 ROUND_SECONDS = 0.02    # evicted clients have this long to free their memory
+RELEASED_SECONDS = 1.0  # memory that clients have released is returned after this long
 GROWTH_BYTES = 4 * MIB
 SMALL_BYTES = 256 * KIB
 PATIENCE_SECONDS = 0.25  # clients below SMALL_BYTES are spared for this long
@@ -71,43 +73,53 @@ class ProcessMemory:
 
 
 class MemoryGuard:
-    """Evicts clients once the process has grown by `limit` bytes. `recount` updates the accounts
-    that are only polled. `on_evicted` schedules the turn that frees what the clients held."""
+    """Evicts clients once the process has grown by `limit` bytes. `discard` frees unread native
+    messages. `on_evicted` schedules the turn that frees what the clients held."""
 
     def __init__(
-        self, accounts: Accounts, limit: int, recount: Callable[[], None],
+        self, accounts: Accounts, limit: int, sockets: NativeSockets, discard: Callable[[], None],
         on_evicted: Callable[[], None], memory: ProcessMemory,
         now: Callable[[], float] = time.monotonic,
     ) -> None:
         self.accounts = accounts
         self.limit = limit
-        self.recount = recount
+        self.sockets = sockets
+        self.discard = discard
         self.on_evicted = on_evicted
         self.memory = memory
         self.now = now
         self.base = memory.size()
         self.used = self.used_at_recount = self.used_at_collect = 0
-        self.fine_at = self.evicted_at = 0.0
+        self.fine_at = self.evicted_at = self.near_peak_at = 0.0
+        self.charged_peak = 0
         accounts.measure = self.measure
 
     def measure(self) -> None:
+        """Update `exhausted`. This also runs in the middle of long turns, during which libzmq goes
+        on reading. Only its connections can safely be ended there."""
         size = self.memory.size()
         self.base = min(self.base, size)
         self.used = size - self.base
         self.used_at_recount = min(self.used_at_recount, self.used)
         self.used_at_collect = min(self.used_at_collect, self.used)
         self.accounts.exhausted = self.used > EVICT_AT * self.limit
+        if self.used > self.used_at_recount + GROWTH_BYTES:
+            self.used_at_recount = self.used
+            self.sockets.recount()
+            if self.used > self.limit:
+                self.sockets.end_above(SMALL_BYTES)
 
     def tick(self) -> None:
         """Call this every TICK_SECONDS."""
         self.accounts.tick()
         self.measure()
-        if self.accounts.exhausted or self.used > self.used_at_recount + GROWTH_BYTES:
-            self.used_at_recount = self.used
-            self.recount()
+        if self.accounts.exhausted:
+            self.sockets.recount()
+            self.discard()
         if not self.accounts.exhausted:
             self.fine_at = self.now()
-            if self.used > max(COLLECT_AT * self.limit, self.used_at_collect + self.limit / 16):
+            mark = max(COLLECT_AT * self.limit, self.used_at_collect + self.limit / 16)
+            if self.much_was_released() or self.used > mark:
                 self.collect()
         elif self.now() > self.evicted_at + ROUND_SECONDS:
             if self.evicted_at > self.fine_at:
@@ -115,6 +127,18 @@ class MemoryGuard:
             if self.accounts.exhausted:
                 self.evict()
                 self.on_evicted()
+
+    def much_was_released(self) -> bool:
+        """Return True once when the accounts have stayed far below their peak. malloc may keep that
+        memory, and the next large client would be evicted for it."""
+        charged = self.accounts.in_bytes + self.accounts.out_bytes
+        self.charged_peak = max(self.charged_peak, charged)
+        if charged > self.charged_peak - self.limit / 8:
+            self.near_peak_at = self.now()
+        elif self.now() > self.near_peak_at + RELEASED_SECONDS:
+            self.charged_peak = charged
+            return True
+        return False
 
     def collect(self) -> None:
         self.memory.collect()

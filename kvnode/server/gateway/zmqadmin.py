@@ -5,14 +5,16 @@ Caller: server/gateway/zmqserver.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
 from google.protobuf.message import DecodeError
 
 from kvnode import __version__
+from kvnode._core.gateway.accounts import Accounts
 from kvnode._core.gateway.admission import Admission, Login
 from kvnode._core.gateway.conns import Conns
 from kvnode._core.gateway.leasecalls import LeaseCalls
@@ -27,6 +29,8 @@ from kvnode.net.native import ITEM_BYTES
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.server.gateway.keepalives import FRAME_OF
 from kvnode.server.gateway.member import Member
+
+TURN_REQUESTS = 64      # per connection
 
 
 def _guarded(
@@ -165,16 +169,30 @@ class ZmqAdmin:
     member: Member
     leases: LeaseCalls
     admission: Admission
+    accounts: Accounts
     batch_bytes_max: int
+    waiting: dict[tuple[int, int], deque[list[Any]]] = field(default_factory=dict)
+    """The requests that have not been started, by connection and generation."""
 
     def on_events(self, events: list[tuple[Any, ...]]) -> None:
         for name, conn, generation, *arguments in events:
             if name == "hello":
                 hello = Handshake(self.conns, conn, generation, self.member, self.batch_bytes_max)
                 hello.guarded(hello.start)(*arguments)
+                self.accounts.check()
             elif name == "request":
-                on_request = _guarded(self.conns, conn, generation, self.on_request)
-                on_request(conn, generation, *arguments)
+                self.waiting.setdefault((conn, generation), deque()).append(arguments)
+
+    def turn(self) -> bool:
+        """Start a few requests of each connection. Return whether more are waiting."""
+        for client, requests in list(self.waiting.items()):
+            on_request = _guarded(self.conns, *client, self.on_request)
+            for _ in range(min(len(requests), TURN_REQUESTS)):
+                on_request(*client, *requests.popleft())
+                self.accounts.check()
+            if not requests or not self.conns.is_open(*client):
+                del self.waiting[client]
+        return bool(self.waiting)
 
     def on_request(
         self, conn: int, generation: int, rid: int, size: int, kind: int, body: bytes, user: int

@@ -6,7 +6,7 @@ handles the handshake. Caller: server/gateway/gateway.
 
 Invariants:
   1. No client is read before the gateway's session is open, except to be refused in quarantine.
-  2. No client is read while the proposer is overloaded.
+  2. No client is read while the proposer is overloaded, except to free memory.
 """
 
 from __future__ import annotations
@@ -35,6 +35,7 @@ from kvnode.server.gateway.zmqkeys import ZmqKeys
 SWEEP_SECONDS = 1.0
 SILENT_SECONDS = 0.001      # a handshake costs libzmq up to 30 times its size, so look often
 DRAINS_MAX = 8
+SPARED_BYTES = 16384        # a client with no more pending is served even without free memory
 LEAVE_SECONDS = 0.1
 
 
@@ -137,7 +138,7 @@ class ZmqServer:
         self.turns.soon()       # a flood must not keep the loop from its other work
 
     def sweep(self) -> None:
-        self.recount()
+        self.sockets.recount()
         self.on_monitor()
 
     def on_monitor(self) -> None:
@@ -157,19 +158,19 @@ class ZmqServer:
                 self.loop.call_soon(self.watch_silent)
 
     def watch_silent(self) -> None:
-        """Check the connections without a first message, for as long as there are any."""
+        """Check the connections that have got no message yet, for as long as there are any."""
         self.sockets.check_silent()
         count = len(self.sockets.silent)
         self.watching_silent = count > 0
         if count:
             self.loop.call_later(SILENT_SECONDS * (1 + count // 200), self.watch_silent)
 
-    def recount(self) -> None:
-        """Charge the clients for what libzmq holds."""
-        self.sockets.recount()
-        if self.accounts.exhausted and (self.overloaded or not self.serving):
+    def discard(self) -> None:
+        """Free the messages that wait in libzmq, for as long as memory is exhausted."""
+        if self.overloaded or not self.serving:
             # libzmq frees whole messages only when they are read, even if their client is gone.
-            while self.accounts.exhausted and self.messages.drain(monotonic_us(), discard=True):
+            most = SPARED_BYTES if self.serving else 0
+            while self.accounts.exhausted and self.messages.drain(monotonic_us(), pending_max=most):
                 self.accounts.check()
 
     def leave(self) -> None:
