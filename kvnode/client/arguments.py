@@ -69,6 +69,21 @@ def _seconds(value: Any) -> float:
     return value
 
 
+def _str(value: Any) -> str:
+    if not isinstance(value, str):
+        raise wrong_type("a str", value)
+    value.encode()      # a lone surrogate fails here, and not later in the background
+    return value
+
+
+def _kind(value: Any) -> int:
+    if isinstance(value, bool) or not isinstance(value, int):
+        raise wrong_type("a kvnode.base.codes.Kind", value)
+    if not 0 <= value <= 255:
+        raise OutOfRangeError(f"must be between 0 and 255, not {value}")
+    return value
+
+
 def _function(value: Any) -> Any:
     if not callable(value):
         raise wrong_type("a function", value)
@@ -129,10 +144,8 @@ def _credentials(value: Any) -> Credentials:
 
 
 _bool = _instance(bool, "True or False")
-_str = _instance(str, "a str")
 _strings = _list_of(_str)
 _bytes = _instance(bytes, "bytes")
-_kind = _instance(int, "a kvnode.base.codes.Kind")
 
 CHECKS: dict[str, Check] = {
     "bool": _bool,

@@ -15,10 +15,11 @@ import weakref
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
+from kvnode.base.errors import CallerError
 from kvnode.client.arguments import public
 from kvnode.client.credentials import Credentials, Login, Token
 from kvnode.client.endpoints import parse_endpoints
-from kvnode.client.link import Link
+from kvnode.client.link import CLOSED, Link
 from kvnode.client.messages import Data, key_range
 from kvnode.client.operations import Operations
 
@@ -68,7 +69,8 @@ class AsyncClient(Operations):
         Errors: CallerError if an endpoint or a CURVE key is not usable.
         """
         self.endpoints = parse_endpoints(endpoints)
-        self.timeout = timeout
+        self._timeout = timeout
+        self._closed = False
         self._login = Login(user, password, token)
         self._credentials = credentials or Credentials()
         if self.endpoints[0].scheme == "tcp":
@@ -89,10 +91,24 @@ class AsyncClient(Operations):
         return "" if link is None or link.inherited else link.endpoint
 
     @property
+    def timeout(self) -> float | None:
+        """How many seconds a call may take, unless it has its own timeout."""
+        return self._timeout
+
+    @timeout.setter
+    @public
+    def timeout(self, timeout: float | None) -> None:
+        self._timeout = timeout
+        if self._watch_stream is not None:
+            self._watch_stream.timeout = timeout
+
+    @property
     def _link(self) -> Link:    # type: ignore[override]
         """The link for the running loop in this process."""
         link = self._own_link
         if link is None or link.loop is not asyncio.get_running_loop() or link.inherited:
+            if self._closed:
+                raise CallerError(CLOSED)
             if link is not None:
                 self._finalizer.detach()
                 _discard(link)
@@ -128,7 +144,10 @@ class AsyncClient(Operations):
 
         Errors: none. Later calls raise CallerError.
         """
+        if self._closed:
+            return
         link = self._link
+        self._closed = True
         self._finalizer.detach()
         link.close()
         await asyncio.gather(*link.tasks, return_exceptions=True)

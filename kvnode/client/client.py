@@ -108,7 +108,6 @@ class Client:
         return self._async.timeout
 
     @timeout.setter
-    @public
     def timeout(self, timeout: float | None) -> None:
         self._async.timeout = timeout
 

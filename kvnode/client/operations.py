@@ -53,20 +53,20 @@ class Guard(Protocol):
 class Operations:
     """The requests of etcd's API."""
 
-    timeout: float | None
+    _timeout: float | None
     _link: Link
 
     def _call(
         self, kind: Kind, body: bytes, timeout: float | None = None, repeats: bool = False
     ) -> Coroutine[Any, Any, bytes]:
-        return self._link.call(kind, body, self.timeout if timeout is None else timeout, repeats)
+        return self._link.call(kind, body, self._timeout if timeout is None else timeout, repeats)
 
     async def _request(self, kind: Kind, body: bytes, timeout: float | None) -> Any:
         return results.decode(kind, await self._call(kind, body, timeout))
 
     async def _stream(self, kind: Kind, body: bytes) -> AsyncIterator[bytes]:
         try:
-            async with asyncio.timeout(self.timeout):
+            async with asyncio.timeout(self._timeout):
                 stream = await self._link.stream(kind)
         except TimeoutError:
             raise self._link.timeout_error(in_doubt=False) from None
@@ -258,7 +258,7 @@ class Operations:
         from kvnode.client.replay import replay
 
         key, range_end = key_range(key, range_end, prefix)
-        async for events in replay(self._link, key, range_end, start_revision or 1, self.timeout):
+        async for events in replay(self._link, key, range_end, start_revision or 1, self._timeout):
             yield events
 
     # --- leases -----------------------------------------------------------------------------------

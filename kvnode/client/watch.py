@@ -21,7 +21,7 @@ from contextlib import asynccontextmanager, suppress
 from typing import Any, Self
 from weakref import WeakValueDictionary
 
-from kvnode.base.codes import STATUS, Code, Kind
+from kvnode.base.codes import STATUS, Code, Grpc, Kind
 from kvnode.base.errors import CallerError, CompactedError, PeerError, RequestError
 from kvnode.client.arguments import public
 from kvnode.client.futures import wait_next
@@ -185,7 +185,7 @@ def refusal(response: WatchResult) -> RequestError:
     for code, (_, text) in STATUS.items():
         if text and text in response.cancel_reason:
             return RequestError(code)
-    return RequestError(Code.UNAVAILABLE, response.cancel_reason)
+    return RequestError.of_grpc(Grpc.FAILED_PRECONDITION, response.cancel_reason)
 
 
 @public
