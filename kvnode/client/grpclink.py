@@ -64,7 +64,7 @@ class GrpcLink(Link):
         self._channel: GrpcChannel | None = None
         self._channels: list[GrpcChannel] = []      # includes retired channels with open calls
         self._deadlines = Deadlines(self.loop, (TIMED_OUT, b""))
-        self._waiting: list[Any] = []
+        self._waiting: dict[Any, None] = {}         # an ordered set of futures
         self._preparing: Any = None
 
     @property
@@ -208,7 +208,7 @@ class GrpcLink(Link):
         """
         self.check_open()
         ready = self.loop.create_future()
-        self._waiting.append(ready)
+        self._waiting[ready] = None
         if self._preparing is None or self._preparing.done():
             self._preparing = self.spawn(self._prepare())
         try:
@@ -216,6 +216,8 @@ class GrpcLink(Link):
                 outcome = await ready
         except TimeoutError:
             return None
+        finally:
+            del self._waiting[ready]
         if isinstance(outcome, Exception):
             raise outcome
         return outcome  # type: ignore[no-any-return]
@@ -247,8 +249,7 @@ class GrpcLink(Link):
                     self._count_failure(str(error))
             except Exception as error:
                 outcome = error
-        waiting, self._waiting = self._waiting, []
-        for ready in waiting:
+        for ready in self._waiting:
             resolve(ready, outcome)
 
     async def _open(self) -> GrpcChannel:

@@ -152,14 +152,6 @@ class NativeLink(Link):
         self._schedule()
         return stream
 
-    async def open_session(self) -> int:
-        """Opens the session without waiting for the first write, and returns its number."""
-        self.check_open()
-        self._needs_session = True
-        while not self._session.number:
-            await self._wait_hello()
-        return self._session.number
-
     async def _wait_hello(self) -> None:
         self.check_open()
         waiter = self.loop.create_future()
@@ -216,6 +208,8 @@ class NativeLink(Link):
         now = self.loop.time()
         if self._resume_at <= now:
             self._resume_at = 0.0       # a time in the past would make the timer fire continuously
+        if not self._handshaken or (self._needs_session and not self._session.number):
+            self._drop_abandoned()
         connection = self._connection
         waiting = self._queue or self._hello_waiters
         try:
@@ -597,10 +591,16 @@ class NativeLink(Link):
             self._abandoned[request.id] = request.cost
             if request.kind == Kind.RANGE:
                 self._send(native.encode_cancel(request.id))
+        if not self._handshaken:
+            self._schedule()
+
+    def _drop_abandoned(self) -> None:
+        """Removes what no caller waits for. Otherwise the queue would grow during an outage."""
+        self._queue = deque(one for one in self._queue if not one.future.done())
+        self._hello_waiters = [one for one in self._hello_waiters if not one.done()]
         if self._uses_session and not self._session.number:
             # Reads must not wait for a session that nobody needs any more.
-            self._needs_session = any(
-                one.kind in WRITES and not one.future.done() for one in self._queue)
+            self._needs_session = any(one.kind in WRITES for one in self._queue)
 
 
 def _backoff(attempts: int) -> float:
