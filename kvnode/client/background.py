@@ -10,6 +10,7 @@ Invariants:
   2. Each process has its own thread, started by its first call. A forked child never uses or closes
      what it has inherited.
   3. The thread has no reference to `Background`, so a forgotten client is collected and closed.
+  4. Python freezes the thread after the exit handlers. Later finalizers must not wait for it.
 """
 
 from __future__ import annotations
@@ -25,6 +26,7 @@ from contextlib import ExitStack
 from functools import partial
 from itertools import count
 from math import inf
+from sys import is_finalizing
 from threading import get_ident
 from time import monotonic
 from typing import Any, BinaryIO, Generic, Self, TypeVar
@@ -86,7 +88,7 @@ class LoopThread:
 
     def stop(self) -> None:
         """Ends the open calls and the thread."""
-        if self.stopped:
+        if self.stopped or is_finalizing():
             return
         self.post(self._stopping.set)
         if get_ident() != self.ident:
@@ -145,7 +147,7 @@ class Pending(Generic[T]):
 
     def done(self) -> bool:
         """Returns whether the call has a result or an error. Errors: none."""
-        stopped = self._thread.stopped
+        stopped = self._thread.stopped or is_finalizing()
         if self._outcome is None and self._thread.process != current_process():
             self._outcome = None, UncertainError(
                 "the call started before a fork, so the parent gets its response")
@@ -280,9 +282,13 @@ class Background:
     def run_unless_closed(self, work: Callable[[], Awaitable[object]]) -> None:
         """Like `run`, for cleaning up, which closing the client makes unnecessary."""
         try:
-            self.run(work)
+            thread = self.thread()
+            if get_ident() == thread.ident:     # the garbage collector runs finalizers here too
+                thread.post(partial(Pending(thread)._start, work))
+            else:
+                self.run(work)
         except CallerError:
-            if not self.closed:
+            if not (self.closed or is_finalizing()):
                 raise
 
     def close(self) -> None:
@@ -294,6 +300,9 @@ class Background:
 
     def thread(self) -> LoopThread:
         """Returns this process's thread. Errors: CallerError if the client is closed."""
+        if is_finalizing():
+            raise CallerError("Python is shutting down and has stopped the client's thread: "
+                              "make this call earlier, for example with atexit")
         process, known = current_process(), self._threads
         thread = known.get(process) or known.setdefault(process, LoopThread(self._clean_up))
         if self.closed:

@@ -9,6 +9,7 @@ and held locks stay with the parent.
 
 from __future__ import annotations
 
+import weakref
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
@@ -148,6 +149,10 @@ class Watch(_Opened[AsyncWatch], Iterator[Event]):
 @public
 @same_help(AsyncMirror)
 class Mirror(MirrorView, _Opened[AsyncMirror]):
+    def __init__(self, *args: Any) -> None:
+        super().__init__(*args)
+        weakref.finalize(self, self._inner._stop_soon).atexit = False
+
     @same_help(AsyncMirror.changes)
     def changes(self, timeout: float | None = None) -> Iterator[Event]:
         return _Iterator(self, self._run(partial(_call, self._inner.changes, timeout)).__anext__)

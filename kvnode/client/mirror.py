@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections import OrderedDict
 from collections.abc import AsyncIterator, ItemsView, Iterator, Mapping, ValuesView
 from contextlib import suppress
 from typing import Any, Self, TypeVar, overload
@@ -162,6 +163,11 @@ class AsyncMirror(MirrorView, AsyncResource):
         self._task = self._link.spawn(self._follow(current))
         self._task.add_done_callback(self._on_stopped)
 
+    def _stop_soon(self) -> None:
+        """Stops following the store. Any thread may call this."""
+        if self._task is not None:
+            self._link.call_from_any_thread(self._task.cancel)
+
     async def _wait_started(self) -> None:
         with suppress(TimeoutError):
             async with asyncio.timeout(self._watches.timeout):
@@ -253,7 +259,7 @@ class AsyncChanges(AsyncIterator[Event]):
 
     def __init__(self, timeout: float | None) -> None:
         self._timeout = timeout
-        self._waiting: dict[bytes, Event] = {}
+        self._waiting: OrderedDict[bytes, Event] = OrderedDict()
         self._changed = asyncio.Event()
         self._ended = False
 
@@ -263,7 +269,7 @@ class AsyncChanges(AsyncIterator[Event]):
                 await wait_next(self._changed)
         if not self._waiting:
             raise StopAsyncIteration
-        return self._waiting.pop(next(iter(self._waiting)))
+        return self._waiting.popitem(last=False)[1]
 
     def _add(self, events: list[Event]) -> None:
         """Queues events that the mirror has just applied."""

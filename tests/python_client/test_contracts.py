@@ -7,13 +7,14 @@ import gc
 import queue
 import socket
 import threading
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
 import uvloop
 
-from kvnode import AsyncClient, CallerError, Client, KvnodeError, UnavailableError
+from kvnode import AsyncClient, CallerError, Client, KvnodeError, RequestError, UnavailableError
 from kvnode.base.codes import Kind
 from tests.support.styles import STYLES, run
 
@@ -122,3 +123,65 @@ def test_an_async_client_moves_between_loops(url: str) -> None:
     client = AsyncClient(url, timeout=60)
     asyncio.run(use())
     uvloop.run(use())
+
+
+def test_a_lock_is_released_by_a_finalizer_on_the_clients_thread(client: Client) -> None:
+    def work() -> Iterator[None]:
+        with client.lock("collected"):
+            yield
+
+    async def collect() -> None:
+        unfinished.close()      # as the garbage collector does, on whichever thread it runs
+
+    unfinished = work()
+    next(unfinished)
+    client._background.run(collect)
+    assert client.lock("collected").acquire(timeout=60)
+
+
+def test_a_forgotten_mirror_stops(client: Client) -> None:
+    changes = client.mirror("kept").changes(timeout=60)
+    following = client.mirror()._inner._task
+    gc.collect()
+    client.put("kept", "1")
+    assert next(changes).kv.value == b"1"
+    assert following.cancelling()
+
+
+def test_an_async_client_stays_closed_in_another_loop(url: str) -> None:
+    client = AsyncClient(url)
+    asyncio.run(client.close())
+    with pytest.raises(CallerError, match="closed"):
+        asyncio.run(client.get("a"))
+
+
+def test_a_new_timeout_also_applies_to_locks() -> None:
+    async def case() -> None:
+        async with AsyncClient("tcp://127.0.0.1:1", timeout=None) as client, asyncio.timeout(20):
+            lock = client.lock("a")
+            client.timeout = 0.01
+            await lock.acquire()
+
+    with pytest.raises(UnavailableError):
+        asyncio.run(case())
+
+
+def test_a_refused_watch_gives_the_servers_reason(client: Client) -> None:
+    with pytest.raises(RequestError, match=r"^mvcc: watcher range is empty"):
+        next(client.watch("b", "a"))
+
+
+@pytest.mark.parametrize("scheme", ["http", "tcp"])
+@pytest.mark.parametrize("cancelled", [False, True])
+def test_failed_calls_do_not_pile_up_during_an_outage(scheme: str, cancelled: bool) -> None:
+    async def case() -> int:
+        async with AsyncClient(f"{scheme}://127.0.0.1:1", timeout=None) as client:
+            patient = asyncio.create_task(client.get("a"))
+            await asyncio.gather(*(
+                asyncio.wait_for(client.put("a"), 0.001) if cancelled
+                else client.put("a", timeout=0.001) for _ in range(100)
+            ), return_exceptions=True)
+            patient.cancel()
+            return len(client._link._queue if scheme == "tcp" else client._link._waiting)
+
+    assert asyncio.run(case()) == 1

@@ -202,3 +202,24 @@ def test_an_async_client_that_outlives_its_loops_leaks_nothing(url: str) -> None
         left_open = kvnode.AsyncClient(url, 60)
         asyncio.run(left_open.put("a"))
     """)
+
+
+def test_cleanup_after_the_threads_have_ended_does_not_hang(url: str) -> None:
+    assert run(url, """
+        signal.alarm(60)
+        client = kvnode.connect(url, timeout=60)
+
+        def work(client, unused, write=os.write, refusal=kvnode.CallerError):
+            with client, client.watch("a"), client.lease(), client.lock(url):
+                try:
+                    yield
+                finally:
+                    for one in (client, unused):
+                        try:
+                            one.get("a")
+                        except refusal as error:
+                            write(1, b"%d" % ("atexit" in str(error)))
+
+        unfinished = work(client, kvnode.connect(url))
+        next(unfinished)
+    """) == "11"
