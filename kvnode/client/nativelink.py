@@ -48,6 +48,9 @@ from kvnode.net import native
 
 MESSAGE_BYTES = 256 << 10
 """The target size of a message: large enough to amortize its cost, small enough to pipeline."""
+BURST_REQUESTS = 256
+"""This many requests are sent without waiting for the end of the turn. The node then executes them
+while the program makes the next ones. Otherwise each side would be idle while the other works."""
 
 ATTEMPT_SECONDS = 1.0
 """An unanswered request is resent on a new connection after this long. The time doubles with each
@@ -133,14 +136,16 @@ class NativeLink(Link):
     ) -> Request:
         self.check_open()
         deadline = NEVER if timeout is None else self.loop.time() + timeout
-        request = Request(kind, body, receiver, deadline)
-        request.repeats = repeats or kind in READS
+        request = Request(kind, body, receiver, deadline, repeats or kind in READS)
         if kind in WRITES and self._uses_session:
             self._needs_session = True
         self._queue.append(request)
         if deadline < self._next_due:
             self._next_due = deadline
-        self._schedule()
+        if len(self._queue) == BURST_REQUESTS:
+            self._work()
+        elif not self._scheduled:
+            self._schedule()
         return request
 
     async def stream(self, kind: int) -> NativeStream:

@@ -21,7 +21,7 @@ class Request:
     __slots__ = ("attempts", "body", "cost", "deadline", "future", "id", "in_doubt", "kind",
                  "repeats", "resend_at", "sequence")  # fmt: skip
 
-    def __init__(self, kind: int, body: bytes, future: Any, deadline: float) -> None:
+    def __init__(self, kind: int, body: bytes, future: Any, deadline: float, repeats: bool) -> None:
         self.kind = kind
         self.body = body
         self.cost = len(body) + native.ITEM_BYTES
@@ -32,7 +32,7 @@ class Request:
         self.attempts = 0
         self.in_doubt = False   # an unanswered attempt may have been executed
         self.resend_at = NEVER  # when to send it again on another connection
-        self.repeats = False    # it is safe to resend after an unanswered attempt
+        self.repeats = repeats  # it is safe to resend after an unanswered attempt
 
 
 class Session:

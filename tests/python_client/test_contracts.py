@@ -16,6 +16,7 @@ import uvloop
 
 from kvnode import AsyncClient, CallerError, Client, KvnodeError, RequestError, UnavailableError
 from kvnode.base.codes import Kind
+from tests.support.node import Node
 from tests.support.styles import STYLES, run
 
 
@@ -185,3 +186,15 @@ def test_failed_calls_do_not_pile_up_during_an_outage(scheme: str, cancelled: bo
             return len(client._link._queue if scheme == "tcp" else client._link._waiting)
 
     assert asyncio.run(case()) == 1
+
+
+def test_a_burst_is_sent_in_parts_before_its_turn_ends(node: Node) -> None:
+    async def case() -> None:
+        async with AsyncClient(node.endpoint, timeout=60) as client:
+            await client.put("a")
+            puts = asyncio.gather(*(client.put("a") for _ in range(1000)))
+            await asyncio.sleep(0)
+            assert 0 < len(client._link._queue) < 500
+            assert len({put.revision for put in await puts}) == 1000
+
+    asyncio.run(case())
