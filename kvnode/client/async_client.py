@@ -15,11 +15,10 @@ import weakref
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from kvnode.base.errors import CallerError
 from kvnode.client.arguments import public
 from kvnode.client.credentials import Credentials, Login, Token
 from kvnode.client.endpoints import parse_endpoints
-from kvnode.client.link import CLOSED, Link
+from kvnode.client.link import Link
 from kvnode.client.messages import Data, key_range
 from kvnode.client.operations import Operations
 
@@ -70,7 +69,6 @@ class AsyncClient(Operations):
         """
         self.endpoints = parse_endpoints(endpoints)
         self._timeout = timeout
-        self._closed = False
         self._login = Login(user, password, token)
         self._credentials = credentials or Credentials()
         if self.endpoints[0].scheme == "tcp":
@@ -107,8 +105,6 @@ class AsyncClient(Operations):
         """The link for the running loop in this process."""
         link = self._own_link
         if link is None or link.loop is not asyncio.get_running_loop() or link.inherited:
-            if self._closed:
-                raise CallerError(CLOSED)
             if link is not None:
                 self._finalizer.detach()
                 _discard(link)
@@ -142,12 +138,9 @@ class AsyncClient(Operations):
 
         Leases and locks that are still open are no longer renewed, so they expire.
 
-        Errors: none. Later calls raise CallerError.
+        Errors: none. Later calls raise CallerError, but an AsyncClient reopens in another loop.
         """
-        if self._closed:
-            return
         link = self._link
-        self._closed = True
         self._finalizer.detach()
         link.close()
         await asyncio.gather(*link.tasks, return_exceptions=True)

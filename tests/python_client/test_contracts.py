@@ -149,13 +149,6 @@ def test_a_forgotten_mirror_stops(client: Client) -> None:
     assert following.cancelling()
 
 
-def test_an_async_client_stays_closed_in_another_loop(url: str) -> None:
-    client = AsyncClient(url)
-    asyncio.run(client.close())
-    with pytest.raises(CallerError, match="closed"):
-        asyncio.run(client.get("a"))
-
-
 def test_a_new_timeout_also_applies_to_locks() -> None:
     async def case() -> None:
         async with AsyncClient("tcp://127.0.0.1:1", timeout=None) as client, asyncio.timeout(20):
