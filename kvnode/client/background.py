@@ -284,7 +284,8 @@ class Background:
         try:
             thread = self.thread()
             if get_ident() == thread.ident:     # the garbage collector runs finalizers here too
-                thread.post(partial(Pending(thread)._start, work))
+                pending: Pending[object] = Pending(thread)
+                thread.post(partial(pending._start, work))
             else:
                 self.run(work)
         except CallerError:
