@@ -12,6 +12,8 @@ Invariants:
 from __future__ import annotations
 
 import contextlib
+import functools
+import itertools
 import os
 import random
 import re
@@ -31,7 +33,7 @@ from tests.support.warm import Warm
 
 TICKS_PER_SECOND = os.sysconf("SC_CLK_TCK")
 READY_SECONDS_MAX = 60.0
-PORTS = (12_000, 32_000)
+PORTS = range(12_000, 32_000, 800)
 PORT_BLOCKS = range(10_000, PORTS[0], 100)
 STOP_SECONDS_MAX = 20.0
 
@@ -52,29 +54,34 @@ class Peak:
     pss_anon: int = 0
 
 
-_given: deque[int] = deque(maxlen=1000)
 _block_reservation = contextlib.ExitStack()
+
+
+@functools.cache
+def _own_ports(pid: int) -> Iterator[int]:
+    """Reserves a block of ports for this process by an abstract socket, and cycles through it."""
+    for base in random.SystemRandom().sample(PORTS, len(PORTS)):
+        with socket.socket(socket.AF_UNIX) as reservation, contextlib.suppress(OSError):
+            reservation.bind(f"\0kvnode-test-ports-{base}")
+            reservation.detach()        # it stays open until the process exits
+            return itertools.cycle(range(base, base + PORTS.step))
+    raise RuntimeError("other test processes have reserved all ports")
 
 
 def free_ports(count: int) -> list[int]:
     """Returns distinct loopback ports that were free a moment ago.
 
-    Ports from recent calls are excluded, because their servers may not have bound them yet. All
-    ports are below the ephemeral range. Otherwise a client that keeps reconnecting to a stopped
-    member could eventually take that member's port or connect to itself.
+    No other test process gets them, and this one only after the rest of its block. All ports are
+    below the ephemeral range. Otherwise a client that keeps reconnecting to a stopped member could
+    eventually take that member's port or connect to itself.
     """
-    with contextlib.ExitStack() as stack:
-        found: list[int] = []
-        while len(found) < count:
-            port = random.randrange(*PORTS)
-            if port in _given:
-                continue
-            sock = stack.enter_context(socket.socket())
-            with contextlib.suppress(OSError):
-                sock.bind(("127.0.0.1", port))
-                found.append(port)
-                _given.append(port)
-        return found
+    found: list[int] = []
+    while len(found) < count:
+        port = next(_own_ports(os.getpid()))
+        with socket.socket() as sock, contextlib.suppress(OSError):
+            sock.bind(("127.0.0.1", port))
+            found.append(port)
+    return found
 
 
 def move_ports(text: str, ports: Mapping[int, int]) -> str:
