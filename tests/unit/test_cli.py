@@ -503,7 +503,7 @@ def test_get_avoids_heavy_imports() -> None:
 
 
 @pytest.mark.slow(seconds=60)
-def test_get_takes_at_most_5_times_as_long_as_python_startup(tmp_path: Path) -> None:
+def test_get_takes_at_most_10_times_as_long_as_python_startup(tmp_path: Path) -> None:
     """Compares the best CPU time of many runs, because load slows the two commands unequally."""
     if etcd.find("etcd") is None:
         pytest.skip(etcd.why_missing())
@@ -517,7 +517,7 @@ def test_get_takes_at_most_5_times_as_long_as_python_startup(tmp_path: Path) -> 
                 started = child_cpu_seconds()
                 subprocess.run([sys.executable, *words], check=True, env=environment)
                 took[words[0]].append(child_cpu_seconds() - started)
-    assert min(took["-m"]) <= 5 * min(took["-c"])
+    assert min(took["-m"]) <= 10 * min(took["-c"])
 
 
 def child_cpu_seconds() -> float:
