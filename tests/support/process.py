@@ -64,7 +64,8 @@ def _own_ports(pid: int) -> Iterator[int]:
         with socket.socket(socket.AF_UNIX) as reservation, contextlib.suppress(OSError):
             reservation.bind(f"\0kvnode-test-ports-{base}")
             reservation.detach()        # it stays open until the process exits
-            return itertools.cycle(range(base, base + PORTS.step))
+            # Odd ports are left for native listeners, whose default is the client port + 3.
+            return itertools.cycle(range(base, base + PORTS.step, 2))
     raise RuntimeError("other test processes have reserved all ports")
 
 
