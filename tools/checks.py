@@ -34,7 +34,6 @@ OUTSIDE_ALLOWED: dict[str, set[str]] = {
     "base/processes.py": {"time"},
     "_core/net/eventloop.pyx": {"select"},
     "_core/net/unixlink.pyx": {"socket"},
-    "_core/loadgen/loadcore.pyx": {"random"},
 }
 # _core may import only _core and base, plus the value types of the packages listed here.
 UP_ALLOWED = {
@@ -43,7 +42,7 @@ UP_ALLOWED = {
     "_core/net": ("net",),
     "_core/raft": ("raft",),
 }
-CYTHON = ("kvnode", "bench", "tests/ext")
+CYTHON = ("kvnode", "tests/ext")
 CYTHON_LINT = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["cython-lint"]
 IMPORT = re.compile(
     r"^\s*from\s+(kvnode[\w.]*)\s+c?import\s+(\([^)]*\)|[^\n#]+)|^\s*c?import\s+(kvnode[\w.]*)",

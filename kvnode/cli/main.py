@@ -69,6 +69,7 @@ COMMANDS = {
     "recover": ("Node", "recover", "recover", "Recovers a cluster that has lost its quorum"),
     "migrate": ("Node", "snapshot", "migrate", "Converts an etcd data directory"),
     "zmq-key": ("Node", "node", "zmq_key", "Creates or shows a key for the native port"),
+    "bench": ("Utility", "bench", "bench", "Generates load, and compares clusters"),
     "check": ("Utility", "check", "check", "Measures the performance and the memory of a cluster"),
     "conformance": ("Utility", "conformance", "conformance", "Tests a ZeroMQ client library"),
     "make-mirror": ("Utility", "mirror", "make_mirror", "Mirrors keys to another cluster"),

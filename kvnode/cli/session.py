@@ -153,19 +153,24 @@ def credentials(args: Args) -> Credentials:
     return Credentials(**files, insecure=_is_on(args, "insecure_skip_tls_verify"))
 
 
+def urls(args: Args, only: str = "") -> list[str]:
+    """Returns all endpoints, or those in `only`, each with a scheme."""
+    tls = flag(args, "cacert") or flag(args, "cert") or not _is_on(args, "insecure_transport", True)
+    scheme = "https://" if tls else "http://"
+    return [url if "://" in url else scheme + url
+            for url in (only.split(",") if only else endpoints(args))]
+
+
 def connect(args: Args, only: str = "", timeout: float = COMMAND_SECONDS) -> Client:
     """Returns a client for all endpoints, or for `only`. --command-timeout overrides `timeout`."""
     from kvnode.client.client import Client
 
-    tls = flag(args, "cacert") or flag(args, "cert") or not _is_on(args, "insecure_transport", True)
-    scheme = "https://" if tls else "http://"
-    urls = [url if "://" in url else scheme + url
-            for url in (only.split(",") if only else endpoints(args))]
     user, password = login(args)
     try:
         return Client(
-            urls, command_timeout(args, timeout), name="kvnode-cli", credentials=credentials(args),
-            token=flag(args, "auth_jwt_token", ""), user=user, password=password,
+            urls(args, only), command_timeout(args, timeout), name="kvnode-cli",
+            credentials=credentials(args), token=flag(args, "auth_jwt_token", ""), user=user,
+            password=password,
         )
     except CallerError as error:
         raise Fault(str(error), EXIT_ARGS) from None

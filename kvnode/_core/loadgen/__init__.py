@@ -1,1 +1,1 @@
-"""The load generator's request loop, compiled so that it does not distort benchmarks."""
+"""The work of `kvnode bench` for each request. kvnode/loadgen plans and reports it."""

@@ -1,0 +1,86 @@
+"""The keys and values of a load. See key_set.pyx."""
+
+from libc.stdint cimport int64_t, uint64_t
+
+from kvnode._core.bytes.buf cimport kv_buf, kv_slice
+from kvnode._core.bytes.pbfield cimport Fields, fields_of, next_field, read_bytes, read_int
+
+cdef struct Record:
+    kv_slice key
+    kv_slice value
+    int64_t revision
+    int64_t version
+
+
+cdef inline Record decode_record(kv_slice key_value) noexcept:
+    cdef Record record = Record(kv_slice(NULL, 0), kv_slice(NULL, 0), 0, 0)
+    cdef Fields f = fields_of(key_value.p, key_value.n)
+    while next_field(&f):
+        read_bytes(&f, 1, &record.key)
+        read_int(&f, 3, &record.revision)
+        read_int(&f, 4, &record.version)
+        read_bytes(&f, 5, &record.value)
+    return record
+
+
+cdef inline kv_slice bytes_at(kv_slice message, int number) noexcept:
+    """Returns a field of a message. Its pointer is NULL if the field is absent."""
+    cdef kv_slice found = kv_slice(NULL, 0)
+    cdef Fields f = fields_of(message.p, message.n)
+    while found.p == NULL and next_field(&f):
+        read_bytes(&f, number, &found)
+    return found
+
+
+cdef inline int64_t int_at(kv_slice message, int number) noexcept:
+    cdef int64_t found = 0
+    cdef Fields f = fields_of(message.p, message.n)
+    while not found and next_field(&f):
+        read_int(&f, number, &found)
+    return found
+
+
+cdef inline int64_t header_revision(kv_slice response) noexcept:
+    return int_at(bytes_at(response, 1), 3)
+
+
+cdef inline kv_slice whole(bytes data):
+    return kv_slice(data, len(data))
+
+
+cdef inline uint64_t scatter(uint64_t x) noexcept:
+    """Maps numbers one-to-one to numbers that look random."""
+    x = (x + 1) * 0x9E3779B97F4A7C15ULL
+    x = (x ^ x >> 32) * 0x9E3779B97F4A7C15ULL
+    return x ^ x >> 29
+
+
+cdef class KeySet:
+    cdef readonly bytes prefix
+    cdef readonly bytes end
+    cdef readonly size_t key_bytes
+    cdef readonly list leases
+    cdef readonly int64_t created      # keys that the load has created
+    cdef int64_t count                 # keys with a lower index are tracked
+    cdef int64_t next_new              # the first index that was never used
+    cdef int64_t newest                # the highest index that was written
+    cdef int64_t revision              # of the latest acknowledged change
+    cdef int64_t changes               # acknowledged puts and deletes
+    cdef int64_t uncertain             # puts and deletes that failed, and may have been executed
+    cdef uint64_t checksum             # of the keys and revisions of `changes`
+    cdef bint verify
+    cdef bint shrinks                  # a delete was sent
+    cdef int64_t[::1] revisions        # of each key's latest change; negative for a delete
+    cdef int64_t[::1] stamps           # of each key's latest value
+    cdef bytearray text
+    cdef bytes noise
+    cdef size_t value_min
+    cdef size_t value_max
+
+    cdef kv_slice key(self, int64_t index)
+    cdef uint64_t id_of(self, kv_slice key) noexcept
+    cdef int64_t stamp_of(self, kv_slice value) noexcept
+    cdef int64_t revision_of(self, int64_t index) noexcept
+    cdef int encode_put(self, kv_buf *out, int64_t index, int64_t stamp, uint64_t random) except -1
+    cdef void on_change(self, int64_t index, int64_t revision, int64_t stamp) noexcept
+    cdef bint is_intact(self, Record record) except -1

@@ -1,0 +1,124 @@
+"""Makes the keys and values of a load, and remembers which writes were acknowledged.
+
+A key's id is its scattered index, so consecutive indexes are far apart in the store:
+
+    PREFIX ns-123/web-0123456789abcdef xxx     the id modulo 1000, the id, and padding
+
+A value starts with a stamp: the planned time of its write, as 8 bytes of nanoseconds. The rest is
+random bytes that the id, the stamp and the length select. So any value can be checked without a
+copy, and a watcher can tell how late it is.
+
+Only the first `count` keys are tracked, so memory does not grow while a load adds keys.
+"""
+
+from libc.stdint cimport uint8_t
+from libc.string cimport memcmp
+
+from kvnode._core.bytes.buf cimport kv_load_u64, kv_put_bytes, kv_put_u8, kv_put_varint
+from kvnode._core.bytes.pbfield cimport put_bytes_field, put_int_field
+
+import numpy as np
+
+cdef enum:
+    NAMESPACE_AT = 3
+    ID_AT = 11
+    ID_DIGITS = 16
+    STAMP_BYTES = 8
+    NOISE_OFFSETS = 1 << 18
+
+cdef const char *DIGITS = b"0123456789abcdef"
+
+
+cdef inline size_t noise_offset(uint64_t id, int64_t stamp, size_t size) noexcept:
+    return scatter(scatter(id + size) + stamp) % NOISE_OFFSETS
+
+
+cdef class KeySet:
+    """The keys under `prefix`, which ends with a slash. Sizes are in bytes."""
+
+    def __init__(self, bytes prefix, count, key_size, value_sizes, seed, verify):
+        self.prefix = prefix
+        self.end = prefix.removesuffix(b"/") + b"0"
+        self.text = bytearray(prefix + b"ns-000/web-" + bytes(ID_DIGITS)).ljust(key_size, b"x")
+        self.key_bytes = len(self.text)
+        self.count = self.next_new = count
+        self.value_min, self.value_max = value_sizes
+        self.noise = np.random.default_rng(seed).bytes(NOISE_OFFSETS + self.value_max)
+        self.revisions = np.zeros(count, np.int64)
+        self.stamps = np.zeros(count if verify else 0, np.int64)
+        self.verify = verify
+        self.leases = []
+
+    def parts(self, keys_max):
+        """Returns prefixes that cover the set, with about `keys_max` keys or fewer in each."""
+        for digits in range(4):
+            if self.created <= keys_max * 10**digits:
+                break
+        return sorted({self.prefix + b"ns-" + (b"%03d" % n)[:digits] for n in range(1000)})
+
+    cdef kv_slice key(self, int64_t index):
+        """Returns a key, which is valid until the next call."""
+        cdef uint8_t *text = self.text
+        cdef uint8_t *name = text + len(self.prefix)
+        cdef uint64_t id = scatter(index)
+        cdef int i, namespace = id % 1000
+        for i in range(3):
+            name[NAMESPACE_AT + 2 - i] = DIGITS[namespace % 10]
+            namespace //= 10
+        for i in range(ID_DIGITS):
+            name[ID_AT + i] = DIGITS[id >> (60 - 4 * i) & 15]
+        return kv_slice(text, self.key_bytes)
+
+    cdef uint64_t id_of(self, kv_slice key) noexcept:
+        cdef uint64_t id = 0
+        cdef size_t i, at = len(self.prefix) + ID_AT
+        if key.n == self.key_bytes:
+            for i in range(at, at + ID_DIGITS):
+                id = id << 4 | (key.p[i] - c"0" if key.p[i] <= c"9" else key.p[i] - c"a" + 10)
+        return id
+
+    cdef int64_t stamp_of(self, kv_slice value) noexcept:
+        """Returns 0 if the value is too short for a stamp."""
+        return kv_load_u64(value.p) if value.n >= STAMP_BYTES else 0
+
+    cdef int64_t revision_of(self, int64_t index) noexcept:
+        """Returns the key's last known mod revision, or 0 if it is not known to exist."""
+        return max(self.revisions[index], 0) if index < self.count else 0
+
+    cdef int encode_put(self, kv_buf *out, int64_t index, int64_t stamp, uint64_t random) except -1:
+        """Appends the fields of a PutRequest. `random` selects the value's size."""
+        cdef const uint8_t *noise = self.noise
+        cdef size_t size = (
+            self.value_min + scatter(random + index) % (self.value_max - self.value_min + 1))
+        cdef size_t stamp_bytes = STAMP_BYTES
+        if size < STAMP_BYTES:
+            stamp = stamp_bytes = 0
+        put_bytes_field(out, 0x0A, self.key(index))
+        kv_put_u8(out, 0x12)
+        kv_put_varint(out, size)
+        kv_put_bytes(out, &stamp, stamp_bytes)
+        kv_put_bytes(out, noise + noise_offset(scatter(index), stamp, size), size - stamp_bytes)
+        if self.leases:
+            put_int_field(out, 0x18, self.leases[index % len(self.leases)])
+
+    cdef void on_change(self, int64_t index, int64_t revision, int64_t stamp) noexcept:
+        """Records an acknowledged put, or a delete if `stamp` is 0."""
+        self.changes += 1
+        self.checksum += scatter(scatter(index) + revision)
+        self.revision = max(self.revision, revision)
+        self.newest = max(self.newest, index)
+        self.created += index >= self.count or self.revisions[index] == 0
+        if index < self.count and revision > abs(self.revisions[index]):
+            self.revisions[index] = revision if stamp else -revision
+            if self.verify:
+                self.stamps[index] = stamp
+
+    cdef bint is_intact(self, Record record) except -1:
+        """Returns whether the value is one that `encode_put` makes for this key."""
+        cdef kv_slice value = record.value
+        cdef const uint8_t *noise = self.noise
+        cdef size_t skip = STAMP_BYTES if value.n >= STAMP_BYTES else 0
+        if not self.value_min <= value.n <= self.value_max:
+            return False
+        noise += noise_offset(self.id_of(record.key), self.stamp_of(value), value.n)
+        return value.n == 0 or memcmp(value.p + skip, noise, value.n - skip) == 0

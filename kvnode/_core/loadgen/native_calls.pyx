@@ -1,0 +1,132 @@
+"""The calls of one native connection, without I/O. Its methods and events are those of GrpcCalls.
+
+Writes have no session, because the load generator never resends one. A refusal's status is its
+code. Caller: loadgen/connections, which handles all messages but REQUESTS and RESPONSES.
+"""
+
+from libc.stdint cimport int64_t, uint8_t, uint32_t
+
+from kvnode._core.bytes.buf cimport (
+    kv_buf, kv_buf_clear, kv_buf_free, kv_get_bytes, kv_put_bytes, kv_rd, kv_rd_init, kv_rd_left,
+)
+from kvnode._core.codec.native cimport (
+    HEADER_BYTES, ITEM_BYTES, OP_REQUESTS, RESPONSE_BYTES, RESPONSE_MORE, RESPONSE_PART,
+    ResponseHead, write_header, write_item,
+)
+
+from collections import deque
+
+from kvnode._core.client.grpccalls import LOST, MESSAGE
+from kvnode.base.codes import STATUS, Kind
+
+cdef enum:
+    OUTPUT_BYTES = 256 << 10
+
+cdef dict KIND_OF_PATH = {kind.request.rpc.encode(): int(kind) for kind in Kind}
+
+
+cdef class Call:
+    """One call or stream."""
+
+    cdef object queue
+    cdef object waiter
+    cdef uint32_t id
+    cdef int kind
+    cdef int64_t credit_bytes  # 0 for a stream
+    cdef list parts            # of a stream's next message
+
+    cpdef send(self, bytes body, bint last):
+        """Queues a message."""
+        self.queue.append((self, body))
+
+
+cdef class NativeCalls:
+    """Requests wait here while they would exceed `credit_bytes`."""
+
+    cdef public int64_t credit_bytes
+    cdef public bint draining
+    cdef int64_t pending_bytes
+    cdef uint32_t last_id
+    cdef dict calls
+    cdef object queue
+    cdef kv_buf out
+
+    def __init__(self):
+        self.calls = {}
+        self.queue = deque()
+
+    def __dealloc__(self):
+        kv_buf_free(&self.out)
+
+    def __len__(self):
+        return len(self.calls)
+
+    def start(self, bytes path, waiter, bytes body, tuple metadata):
+        """Starts a call, or a stream if `body` is None. The protocol has no metadata."""
+        cdef Call call = Call.__new__(Call)
+        self.last_id += 1
+        call.id = self.last_id
+        call.kind = KIND_OF_PATH[path]
+        call.queue = self.queue
+        call.waiter = waiter
+        self.calls[call.id] = call
+        if body is None:
+            call.parts = []
+        else:
+            call.credit_bytes = ITEM_BYTES + len(body)
+            call.send(body, True)
+        return call
+
+    def next_output(self):
+        """Returns the next REQUESTS message, or b"" if there is none."""
+        cdef Call call
+        cdef bytes body
+        cdef uint32_t count = 0
+        cdef uint8_t[HEADER_BYTES] head
+        kv_buf_clear(&self.out)
+        while self.queue and self.out.n < OUTPUT_BYTES:
+            call, body = self.queue[0]
+            if self.pending_bytes + call.credit_bytes > self.credit_bytes:
+                break
+            self.queue.popleft()
+            self.pending_bytes += call.credit_bytes
+            write_item(head, call.id, call.kind, len(body))
+            kv_put_bytes(&self.out, head, ITEM_BYTES)
+            kv_put_bytes(&self.out, <const char *> body, len(body))
+            count += 1
+        if self.out.err:
+            raise MemoryError
+        write_header(head, OP_REQUESTS, count)
+        return <bytes> head[:HEADER_BYTES] + <bytes> self.out.p[:self.out.n] if count else b""
+
+    def receive(self, bytes message not None, list events not None):
+        """Appends the events of a RESPONSES message. Errors: ValueError if it is malformed."""
+        cdef kv_rd r
+        cdef const ResponseHead *head
+        cdef const uint8_t *body
+        cdef Call call
+        kv_rd_init(&r, <const char *> message, len(message))
+        kv_get_bytes(&r, HEADER_BYTES)
+        while kv_rd_left(&r):
+            head = <const ResponseHead *> kv_get_bytes(&r, RESPONSE_BYTES)
+            body = NULL if r.bad else kv_get_bytes(&r, head.size)
+            call = None if r.bad else self.calls.get(head.id)
+            if call is None:
+                raise ValueError("the server sent a malformed response")
+            payload = <bytes> body[:head.size]
+            if head.state & RESPONSE_MORE:
+                call.parts.append(payload)
+                if not head.state & RESPONSE_PART:
+                    events.append((call.waiter, MESSAGE, b"".join(call.parts)))
+                    call.parts.clear()
+                continue
+            del self.calls[head.id]
+            self.pending_bytes -= call.credit_bytes
+            if head.code and head.code in STATUS:
+                payload = STATUS[head.code][1].encode()
+            events.append((call.waiter, head.code, payload))
+
+    def end(self, bytes reason not None):
+        """Ends all open calls after the connection is lost, and returns their events."""
+        calls, self.calls = self.calls, {}
+        return [((<Call> call).waiter, LOST, reason) for call in calls.values()]

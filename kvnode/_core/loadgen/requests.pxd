@@ -1,0 +1,63 @@
+"""The requests of each kind of operation. See requests.pyx."""
+
+from libc.stdint cimport int64_t, uint64_t
+
+from kvnode._core.bytes.buf cimport kv_buf, kv_slice
+from kvnode._core.loadgen.key_set cimport KeySet, Record
+
+# In the order of KINDS.
+cdef enum Action:
+    PUT, BATCH, SWAP, DELETE, READ_MODIFY_WRITE, RANGE, LIST, COUNT, KEEP_ALIVE, GRANT, COMPACT
+    REVOKE
+
+cdef enum Outcome:
+    DONE
+    NEXT_PAGE                  # the page counts as a request, and another one follows
+    NEXT_STEP                  # the operation needs another request
+    CONFLICT                   # the key had changed, so the request must be sent again
+    WRONG                      # `problem` says why
+
+
+cdef class Template:
+    cdef int number
+    cdef Action action
+    cdef KeySet keys
+    cdef bint new_keys
+    cdef bint latest_keys
+    cdef bint serializable
+    cdef bint keys_only
+    cdef int64_t txn_ops
+    cdef int64_t limit_min
+    cdef int64_t limit_max
+    cdef int64_t compact_at
+    cdef kv_buf body
+    cdef kv_buf part
+
+
+cdef class Request:
+    cdef Template template
+    cdef KeySet keys
+    cdef Action action
+    cdef int64_t planned               # nanoseconds
+    cdef int64_t index                 # of its first key
+    cdef uint64_t random
+    cdef int64_t key_count             # keys written or returned
+    cdef int64_t revision              # to compare with, to list or compact at, or to see at least
+    cdef int64_t count                 # keys that the range must have, or still has
+    cdef int64_t lease
+    cdef bytes start                   # of the range, or None for a single key
+    cdef int kind                      # of the encoded request
+    cdef int64_t stored_bytes          # an estimate of the space that it takes in the store
+    cdef str problem
+
+    cdef int begin(self, Template template, int64_t index, uint64_t random) except -1
+    cdef bytes encode(self)
+    cdef int encode_txn(self, kv_buf *body, kv_buf *part) except -1
+    cdef int encode_range(self, kv_buf *body) except -1
+    cdef int64_t limit(self) noexcept
+    cdef int on_response(self, bytes response) except -1
+    cdef void on_error(self) noexcept
+    cdef int on_write(self, kv_slice response) except -1
+    cdef int on_range(self, kv_slice response) except -1
+    cdef str check_range(self, kv_slice response)
+    cdef str check_key(self, Record record)

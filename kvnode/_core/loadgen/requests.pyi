@@ -1,0 +1,10 @@
+from typing import Any
+
+from kvnode._core.loadgen.key_set import KeySet
+
+KINDS: tuple[str, ...]
+
+def overhead_bytes(keys: KeySet) -> int: ...
+
+class Template:
+    def __init__(self, number: int, operation: Any, keys: KeySet) -> None: ...

@@ -1,0 +1,448 @@
+"""The loop that sends all requests of a load, over either protocol.
+
+A *source* is a plan of requests, and the clients that send them. Each client has at most one
+request in flight. Without a rate, a client sends its next request as soon as it is free. All times
+are nanoseconds of `clock_ns`. Caller: loadgen/turn, which runs the loop on a thread of its own.
+
+Invariants:
+  1. With a rate, latency counts from the planned time, however late the request is sent. A planned
+     request that is never sent is an error.
+  2. A request that fails is never sent again, and never becomes a sample.
+  3. No write is sent that would take `written_bytes` above `written_bytes_max`.
+"""
+
+cimport cython
+from libc.stdint cimport INT64_MAX, int64_t
+from libc.stdlib cimport calloc, free
+from posix.time cimport CLOCK_MONOTONIC, clock_gettime, timespec
+
+from kvnode._core.loadgen.requests cimport (
+    COMPACT, CONFLICT, DONE, NEXT_PAGE, WRONG, Request, Template,
+)
+from kvnode._core.loadgen.tally cimport Tally
+
+from collections import deque
+
+from kvnode._core.client.grpccalls import MESSAGE
+from kvnode.base.codes import Kind
+from kvnode.base.errors import UnavailableError
+
+# Python's poll and epoll round a timeout up to milliseconds, which is more than a request takes.
+cdef extern from "<poll.h>" nogil:
+    """
+    static int poll_ns(struct pollfd *fds, int count, long long ns) {
+    #ifdef __linux__
+        struct timespec timeout = {ns / 1000000000, ns % 1000000000};
+        return ppoll(fds, count, &timeout, NULL);
+    #else
+        return poll(fds, count, ns / 1000000);
+    #endif
+    }
+    """
+    struct pollfd:
+        int fd
+        short events
+        short revents
+    enum:
+        POLLIN
+        POLLOUT
+    int poll_ns(pollfd *fds, int count, long long ns)
+
+cdef enum:
+    MS = 1_000_000
+    CHECK_NS = 50 * MS         # between checks of timeouts and connections
+    GRACE_NS = 1000 * MS       # after the end, for requests that were planned before it
+    GAP_NS = 500 * MS          # a time without any success that is worth reporting
+    COMPACTION_TIMEOUTS = 30   # a compaction may take this many times as long as other requests
+    WARM_UP_PARTS = 5          # the warm-up ends early if it uses a fifth of the allowed bytes
+
+# The rows of a plan.
+cdef enum:
+    DUE, OPERATION, KEY, RANDOM
+
+cdef dict PATHS = {int(kind): kind.request.rpc.encode() for kind in Kind}
+
+
+cpdef int64_t clock_ns() noexcept:
+    """Reads the monotonic clock."""
+    cdef timespec now
+    clock_gettime(CLOCK_MONOTONIC, &now)
+    return now.tv_sec * 1_000_000_000 + now.tv_nsec
+
+
+cdef class Link:
+    """The part of a connection that the loop reads. `connections.Connection` adds the methods."""
+
+    cdef public object calls           # GrpcCalls or NativeCalls
+    cdef public tuple metadata
+    cdef public list events            # of `calls`; the loop takes them
+    cdef public int fd                 # -1 while it is closed
+    cdef public bint ready             # it accepts calls
+    cdef public bint wants_write
+    cdef public bint has_input         # input is waiting that `fd` does not signal
+    cdef bint flush_due
+
+
+@cython.final
+cdef class Source:
+    """`plans` yields int64 arrays of shape (4, n), and `rate` is per second, or 0."""
+
+    cdef object plans
+    cdef const int64_t[:, ::1] plan
+    cdef Py_ssize_t at
+    cdef double rate
+    cdef int clients
+    cdef object idle
+
+    def __init__(self, plans, rate, clients):
+        self.plans = plans
+        self.plan = next(plans)
+        self.rate = rate
+        self.clients = clients
+        self.idle = deque()
+
+    cdef int advance(self) except -1:
+        self.at += 1
+        if self.at == self.plan.shape[1]:
+            self.plan = next(self.plans)
+            self.at = 0
+
+
+@cython.final
+cdef class Client(Request):
+    cdef Source source
+    cdef int home              # the number of its usual link
+    cdef Link link             # None while it is idle
+    cdef int64_t deadline
+    cdef int64_t idle_since
+    cdef int64_t own_delay     # how long the request waited for the loop itself
+
+
+@cython.final
+cdef class SendLoop:
+    """One run. Other threads may use its attributes, and call `stop`."""
+
+    cdef list templates, sources, clients, streams, links, unflushed
+    cdef int request_links             # the other links carry the watches
+    cdef Tally tally
+    cdef pollfd *fds
+    cdef int64_t now, timeout, start, next_check, unconnected_at, last_event
+    cdef int64_t remaining             # requests that may still be started
+    cdef int in_flight, compactions
+    cdef bint sending, stopped
+    cdef int64_t waiting_since         # for any success; 0 if no request is waiting
+    cdef readonly int64_t end_ns
+    cdef public int64_t written_bytes_max
+    cdef readonly int64_t written_bytes, answered_bytes
+    cdef readonly bint full            # it stopped because of `written_bytes_max`
+    # These describe the time after the warm-up.
+    cdef readonly int64_t idle_ns, longest_gap_ns
+    cdef readonly int64_t conflicts
+    cdef readonly int64_t delayed      # requests whose latency was mostly the loop's own delay
+    cdef readonly int64_t queued       # requests that had to wait for a free client
+    cdef readonly list gaps            # (start, length)
+
+    def __init__(self, templates, sources, links, streams, watch_links, tally, timeout_ns):
+        cdef Source source
+        cdef Client client
+        self.templates = templates
+        self.sources = sources
+        self.streams = streams
+        self.links = links + watch_links
+        self.request_links = len(links)
+        self.tally = tally
+        self.timeout = timeout_ns
+        self.end_ns = INT64_MAX - GRACE_NS
+        self.clients, self.unflushed, self.gaps = [], [], []
+        for source in sources:
+            for _ in range(source.clients):
+                client = Client()
+                client.source = source
+                client.home = len(self.clients) % self.request_links
+                self.clients.append(client)
+                source.idle.append(client)
+        self.fds = <pollfd *> calloc(len(self.links), sizeof(pollfd))
+        if self.fds == NULL:
+            raise MemoryError
+
+    def __dealloc__(self):
+        free(self.fds)
+
+    def stop(self):
+        """Starts no more requests. `run` returns when those in flight have ended."""
+        self.stopped = True
+        self.end_early()
+
+    def run(self, int64_t warm_up_ns, int64_t duration_ns, int64_t total):
+        """Connects, sends the load and disconnects. A duration or total of 0 means no limit.
+
+        Errors: UnavailableError if it can't connect, or can't create the watches.
+        """
+        try:
+            self.connect()
+            self.start = self.now
+            self.tally.start_ns = self.start + warm_up_ns
+            if duration_ns:
+                self.end_ns = min(self.end_ns, self.tally.start_ns + duration_ns)
+            self.remaining = total or INT64_MAX
+            self.sending = True
+            while self.in_flight or self.has_more():
+                self.step()
+            self.sending = False
+            self.end_gap()
+            self.count_unsent()
+            self.finish_watches()
+        finally:
+            for link in self.links:
+                link.close()
+
+    cdef int connect(self) except -1:
+        self.now = clock_ns()
+        cdef int64_t deadline = self.now + self.timeout
+        while not self.stopped:
+            waiting = [link for link in self.links if not link.ready]
+            waiting += [stream for stream in self.streams if not stream.is_current()]
+            if not waiting:
+                break
+            if self.now > deadline:
+                raise UnavailableError(f"the load can't start: {waiting[0].error or 'timed out'}")
+            self.step()
+
+    cdef bint has_more(self) except -1:
+        cdef Source source
+        if self.now < self.end_ns:
+            return True
+        for source in self.sources:
+            if self.due(source) != INT64_MAX:
+                return True
+        return False
+
+    cdef void end_early(self) noexcept:
+        self.end_ns = min(self.end_ns, clock_ns())
+
+    cdef int count_unsent(self) except -1:
+        cdef Source source
+        if self.stopped or self.full or not self.remaining:
+            return 0
+        unsent = [0] * len(self.templates)
+        for source in self.sources:
+            while source.rate and self.start + source.plan[<int> DUE, source.at] < self.end_ns:
+                unsent[source.plan[<int> OPERATION, source.at]] += 1
+                source.advance()
+        for number, count in enumerate(unsent):
+            if count:
+                self.tally.fail(number, self.now, "not sent: the load fell behind its rate", count)
+
+    cdef int finish_watches(self) except -1:
+        self.last_event = self.now
+        for stream in self.streams:
+            while not stream.is_current() and self.now < self.last_event + self.timeout:
+                if self.stopped:
+                    return 0
+                self.step()
+            stream.finish(self.now)
+
+    # --- waiting ----------------------------------------------------------------------------------
+
+    cdef int step(self) except -1:
+        """Waits until a link has input or a request is due, and handles both."""
+        cdef Link link
+        cdef int i
+        self.wait()
+        for i in range(len(self.links)):
+            link = self.links[i]
+            if self.fds[i].revents and link.fd >= 0 or link.has_input:
+                link.receive()
+                self.take_events(link)
+                self.flush_later(link)
+                self.send_due()
+        if self.now >= self.next_check:
+            self.check()
+        self.send_due()
+
+    cdef int wait(self) except -1:
+        cdef Link link
+        cdef Source source
+        cdef int i, count = len(self.links)
+        cdef int64_t until = self.next_check, before = clock_ns()
+        if self.sending and self.ready_link(0) is not None:
+            for source in self.sources:
+                if source.idle:
+                    until = min(until, self.due(source))
+        for i in range(count):
+            link = self.links[i]
+            self.fds[i] = pollfd(link.fd, POLLIN | (POLLOUT if link.wants_write else 0), 0)
+            if link.has_input:
+                until = 0
+        with nogil:
+            poll_ns(self.fds, count, max(until - before, 0))
+        self.now = clock_ns()
+        self.idle_ns += max(min(self.now, self.end_ns) - max(before, self.tally.start_ns), 0)
+
+    cdef int check(self) except -1:
+        """Drops connections with an overdue request, and reopens connections and watches."""
+        cdef Client client
+        cdef Link link
+        self.next_check = self.now + CHECK_NS
+        for client in self.clients:
+            if client.link is not None and self.now > client.deadline:
+                client.link.drop("timed out")
+                self.take_events(client.link)
+        for link in self.links:
+            link.check()
+            self.take_events(link)
+        for i, stream in enumerate(self.streams):
+            link = self.links[self.request_links + i % (len(self.links) - self.request_links)]
+            if link.ready and not stream.is_open:
+                stream.open(link.calls.start(PATHS[Kind.WATCH], stream, None, link.metadata))
+                self.flush_later(link)
+
+    # --- sending ----------------------------------------------------------------------------------
+
+    cdef int64_t due(self, Source source) noexcept:
+        """Returns the planned time of the next request, or INT64_MAX if there is none."""
+        cdef int64_t due = self.now
+        if source.rate:
+            due = self.start + source.plan[<int> DUE, source.at]
+        if due >= self.end_ns or not self.remaining or not self.may_send():
+            return INT64_MAX
+        return due
+
+    cdef bint may_send(self) noexcept:
+        return not (self.stopped or self.full) and self.now < self.end_ns + GRACE_NS
+
+    cdef Link ready_link(self, int home):
+        cdef int i
+        for i in range(home, home + self.request_links):
+            link = <Link> self.links[i % self.request_links]
+            if link.ready:
+                return link
+        return None
+
+    cdef int send_due(self) except -1:
+        cdef Source source
+        cdef Link link
+        if self.sending:
+            self.now = clock_ns()
+            for source in self.sources:
+                while self.due(source) <= self.now and source.idle:
+                    if self.ready_link(0) is None:
+                        self.waiting_since = self.waiting_since or self.now
+                        self.unconnected_at = self.now
+                        break
+                    self.begin(source.idle.popleft(), source)
+        while self.unflushed:
+            link = self.unflushed.pop()
+            link.flush_due = False
+            link.flush()
+            self.take_events(link)
+
+    cdef int begin(self, Client client, Source source) except -1:
+        cdef Template template = self.templates[source.plan[<int> OPERATION, source.at]]
+        client.planned = self.due(source)
+        client.own_delay = self.now - max(client.planned, client.idle_since, self.unconnected_at)
+        self.queued += client.idle_since > client.planned >= self.tally.start_ns
+        client.begin(
+            template, source.plan[<int> KEY, source.at], source.plan[<int> RANDOM, source.at])
+        source.advance()
+        self.in_flight += 1
+        if client.action == COMPACT:
+            self.compactions += 1
+        elif not self.waiting_since:
+            self.waiting_since = self.now
+        self.count_request()
+        self.send(client)
+
+    cdef void count_request(self) noexcept:
+        self.remaining -= 1
+        if not self.remaining:
+            self.end_early()
+
+    cdef int send(self, Client client) except -1:
+        cdef bytes body = client.encode()
+        cdef Link link = self.ready_link(client.home)
+        if client.stored_bytes:
+            if self.written_bytes + client.stored_bytes > self.written_bytes_max:
+                self.full = True
+                self.end_early()
+                return self.release(client)
+            if self.written_bytes > self.written_bytes_max // WARM_UP_PARTS:
+                self.tally.start_ns = min(self.tally.start_ns, self.now)
+        if link is None or link.calls.start(
+                PATHS[client.kind], client, body, link.metadata) is None:
+            self.tally.fail(client.template.number, self.now, "not sent: no connection")
+            return self.release(client)
+        self.written_bytes += client.stored_bytes
+        client.link = link
+        client.deadline = self.now + self.timeout * (
+            COMPACTION_TIMEOUTS if client.action == COMPACT else 1)
+        self.flush_later(link)
+
+    cdef int flush_later(self, Link link) except -1:
+        if not link.flush_due:
+            link.flush_due = True
+            self.unflushed.append(link)
+
+    # --- receiving --------------------------------------------------------------------------------
+
+    cdef int take_events(self, Link link) except -1:
+        cdef list events = link.events
+        if not events:
+            return 0
+        link.events = []
+        self.now = clock_ns()
+        for waiter, status, payload in events:
+            if type(waiter) is Client:
+                self.on_response(<Client> waiter, status, payload)
+            elif status == MESSAGE:
+                self.last_event = self.now
+                waiter.on_message(payload, self.now)
+            else:
+                waiter.on_end(payload.decode("utf-8", "replace") or "the stream ended", self.now)
+
+    cdef int on_response(self, Client client, int status, bytes payload) except -1:
+        cdef int number = client.template.number
+        self.answered_bytes += client.stored_bytes
+        if status:
+            client.on_error()
+            self.tally.fail(
+                number, self.now, payload.decode("utf-8", "replace") or f"status {status}")
+            return self.release(client)
+        cdef int outcome = client.on_response(payload)
+        cdef int64_t latency = self.now - client.planned
+        cdef bint measured = self.now >= self.tally.start_ns
+        if client.action != COMPACT:
+            self.end_gap()
+        if outcome == WRONG:
+            self.tally.wrong(number, client.problem)
+        elif outcome == DONE or outcome == NEXT_PAGE:
+            self.tally.succeed(number, self.now, latency, client.key_count)
+            self.delayed += measured and client.own_delay > max(<int64_t> MS, latency // 2)
+            if outcome == NEXT_PAGE and self.now < self.end_ns and self.remaining:
+                client.planned = self.now
+                client.own_delay = 0
+                self.count_request()
+                return self.send(client)
+        elif outcome != CONFLICT or self.may_send():
+            self.conflicts += measured and outcome == CONFLICT
+            return self.send(client)
+        elif not (self.stopped or self.full):
+            self.tally.fail(number, self.now, "still in conflict when the load ended")
+        self.release(client)
+        if self.in_flight == self.compactions:
+            self.waiting_since = 0
+
+    cdef int release(self, Client client) except -1:
+        self.in_flight -= 1
+        self.compactions -= client.action == COMPACT
+        client.link = None
+        client.idle_since = self.now
+        client.source.idle.append(client)
+
+    cdef int end_gap(self) except -1:
+        """Records how long requests have waited without any success."""
+        cdef int64_t since = max(self.waiting_since or self.now, self.tally.start_ns)
+        self.longest_gap_ns = max(self.longest_gap_ns, self.now - since)
+        if self.now - since >= GAP_NS:
+            self.gaps.append((since - self.tally.start_ns, self.now - since))
+        self.waiting_since = self.now

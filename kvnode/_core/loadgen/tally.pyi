@@ -1,0 +1,8 @@
+import numpy as np
+
+SAMPLE: np.dtype
+WRONG: str
+
+class Tally:
+    start_ns: int
+    def take(self) -> tuple[np.ndarray, dict[tuple[int, str], int]]: ...

@@ -1,0 +1,126 @@
+"""Times and checks the events of a stream of watches, which all watch one set of keys.
+
+Each response is one sample. Its latency runs from the planned time of its oldest put. With
+verification, every watch must see each acknowledged change once and in order. Counts and checksums
+show that without a record of the changes. Caller: send_loop.
+"""
+
+from libc.stdint cimport int64_t, uint64_t
+
+from kvnode._core.bytes.buf cimport kv_slice
+from kvnode._core.bytes.pbfield cimport Fields, fields_of, next_repeated
+from kvnode._core.loadgen.key_set cimport (
+    KeySet, Record, bytes_at, decode_record, int_at, scatter, whole,
+)
+from kvnode._core.loadgen.tally cimport Tally
+
+from kvnode.base.protowire import encode_fields
+
+
+cdef class Watch:
+    cdef int64_t revision      # it has seen everything up to here
+    cdef bint created
+    cdef int64_t changes       # these two follow the fields of the KeySet
+    cdef uint64_t checksum
+
+    def __init__(self, KeySet keys, revision):
+        self.revision = revision
+        self.changes = keys.changes
+        self.checksum = keys.checksum
+
+
+cdef class WatchStream:
+    """`count` watches of the changes to `keys` after `revision`. `number` names them in the tally."""
+
+    cdef int number
+    cdef KeySet keys
+    cdef Tally tally
+    cdef dict watches          # by id
+    cdef bint prev_kv
+    cdef readonly bint is_open
+    cdef readonly str error    # why a watch or the stream last ended
+
+    def __init__(self, number, KeySet keys not None, count, prev_kv, revision, Tally tally):
+        self.number = number
+        self.keys = keys
+        self.tally = tally
+        self.prev_kv = prev_kv
+        self.watches = {id: Watch(keys, revision) for id in range(1, count + 1)}
+
+    def open(self, call):
+        """Creates the watches on a new call. Each resumes after its last event."""
+        cdef Watch watch
+        self.is_open = True
+        for id, watch in self.watches.items():
+            create = encode_fields([
+                (1, self.keys.prefix), (2, self.keys.end),
+                (3, watch.revision + 1), (6, self.prev_kv), (7, id)])
+            call.send(encode_fields([(1, create)]), False)
+
+    def is_current(self):
+        """Returns whether all watches exist, and have reached the last acknowledged change."""
+        cdef Watch watch
+        for watch in self.watches.values():
+            if not watch.created or watch.revision < self.keys.revision:
+                return False
+        return True
+
+    def on_end(self, str error, int64_t now):
+        self.is_open = False
+        self.error = error
+        self.tally.fail(self.number, now, error)
+
+    def on_message(self, bytes message, int64_t now):
+        cdef kv_slice reason, response = whole(message)
+        id = int_at(response, 2)
+        cdef Watch watch = self.watches.get(id)
+        if bytes_at(response, 11).p != NULL and watch is not None:
+            self.on_events(watch, response, now)
+        elif int_at(response, 4):                   # canceled
+            reason = bytes_at(response, 6)
+            self.error = reason.p[:reason.n].decode("utf-8", "replace") or "events were compacted"
+            self.tally.fail(self.number, now, self.error)
+            self.watches.pop(id, None)
+        elif watch is not None:
+            watch.created = True
+
+    cdef int on_events(self, Watch watch, kv_slice response, int64_t now) except -1:
+        cdef Fields f = fields_of(response.p, response.n)
+        cdef kv_slice last = kv_slice(NULL, 0)
+        cdef int64_t stamp = 0, count = 0
+        while next_repeated(&f, 11):
+            last = f.data
+            stamp = stamp or self.keys.stamp_of(decode_record(bytes_at(last, 2)).value)
+            count += 1
+            if self.keys.verify:
+                self.check_event(watch, last)
+        watch.changes += count
+        watch.revision = decode_record(bytes_at(last, 2)).revision
+        self.tally.succeed(self.number, now, now - stamp if 0 < stamp <= now else -1, count)
+
+    cdef int check_event(self, Watch watch, kv_slice event) except -1:
+        cdef Record record = decode_record(bytes_at(event, 2))
+        cdef Record previous = decode_record(bytes_at(event, 3))
+        cdef bint deleted = int_at(event, 1)
+        if record.revision < watch.revision:
+            self.tally.wrong(self.number, "events are out of order")
+        if not deleted and not self.keys.is_intact(record):
+            self.tally.wrong(self.number, "a value was never written to its key")
+        if self.prev_kv and record.version != 1 and not (
+                self.keys.is_intact(previous)
+                and (deleted or previous.version == record.version - 1)):
+            self.tally.wrong(self.number, "an event lacks its previous value")
+        watch.revision = record.revision
+        watch.checksum += scatter(self.keys.id_of(record.key) + record.revision)
+
+    def finish(self, int64_t now):
+        """Compares what each watch saw with the acknowledged changes."""
+        cdef Watch watch
+        cdef KeySet keys = self.keys
+        for watch in self.watches.values():
+            if not (keys.verify and self.is_open):
+                if watch.changes < keys.changes:
+                    self.tally.fail(self.number, now, "events did not arrive")
+            elif not 0 <= watch.changes - keys.changes <= keys.uncertain or (
+                    watch.changes == keys.changes and watch.checksum != keys.checksum):
+                self.tally.wrong(self.number, "events are missing or repeated")

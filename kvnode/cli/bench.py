@@ -1,0 +1,286 @@
+"""The `bench` commands, which generate load and compare clusters.
+
+Exit status: 0 done; 1 an objective was missed, a response was wrong, or the run failed;
+5 interrupted; 128 wrong flags or a bad workload.
+
+Shell completion imports this module, so the functions import kvnode.loadgen only when they run.
+"""
+
+from __future__ import annotations
+
+import signal
+import sys
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from kvnode.base.durations import parse_duration
+from kvnode.base.errors import ConfigError
+from kvnode.base.values import parse_size
+from kvnode.cli import session
+from kvnode.cli.fault import EXIT_ARGS, EXIT_ERROR, EXIT_FEATURE, EXIT_IO, Fault
+from kvnode.cli.flags import Args, Flag, choice, command, number, positional, refuse_both, switch
+from kvnode.cli.printing import report, write_line
+from kvnode.cli.session import client_command
+
+if TYPE_CHECKING:
+    from kvnode.loadgen.results import Run
+    from kvnode.loadgen.sandbox import Sandbox
+    from kvnode.loadgen.target import Target
+
+ROUNDS_TO_COMPARE = 3
+SWEEP_FIRST_RATE = 1000
+
+
+def _duration(names: str, help: str) -> Flag:
+    return Flag(names, help, None, "DURATION", parse=parse_duration)
+
+
+def _size(names: str, help: str) -> Flag:
+    return Flag(names, help, None, "BYTES", parse=parse_size)
+
+
+_FIELDS = {
+    "clients": number("clients", "Requests in flight, at most", None, 1),
+    "conns": number("conns", "Connections, which are spread over the endpoints", None, 1),
+    "rate": number("rate put-rate", "Requests per second; 0 is as fast as possible", None, 0),
+    "total": number("total put-total", "Send this many requests, without a warm-up", None, 1),
+    "duration": _duration("duration", "How long each turn is measured"),
+    "warm_up": _duration("warm-up", "How long each turn runs before it is measured"),
+    "max_written": _size("max-written", "End a turn when it has written this much"),
+    "nodes": number("nodes", "Nodes of the Kubernetes cluster", None, 1),
+    "seed": number("seed", "Seed for the choice of requests and keys", None, 0),
+    "count": number("key-space-size", "Number of keys", None, 1),
+    "key_size": _size("key-size", "Pad keys to this size; they have about 55 bytes without it"),
+    "value_size": _size("val-size", "Size of the values"),
+    "txn_ops": number("txn-ops", "Puts per transaction", None, 1),
+    "limit": number("limit", "Keys per range, or per page of a list", None, 0),
+    "keys_only": switch("keys-only", "Read keys without their values", None),
+    "streams": number("streams", "Watch streams; this adds watchers to any workload", None, 1),
+    "per_stream": number("watch-per-stream watchers-per-stream", "Watches per stream", None, 1),
+    "prev_kv": switch("prevkv", "Watch events include the previous value", None),
+    "compact_interval": _duration("compact-interval", "With --compact, compact this often"),
+}
+"""The flags that set a field of the workload."""
+
+_OUTPUT = (
+    Flag("slo", "Objectives that set the exit status: 'p99<10ms,errors<0.1%'", repeats=True),
+    Flag("save", "Save the run as JSON", metavar="FILE"),
+    Flag("report", "Write a report with charts as one HTML file", metavar="FILE"),
+)
+_LOAD = (
+    Flag("target", "A cluster to load instead of --endpoints; NAME=@CONTEXT uses a context",
+         metavar="NAME=URLS", repeats=True),
+    number("rounds", f"Turns of each target  [1; {ROUNDS_TO_COMPARE} in a comparison]", None, 1),
+    *_OUTPUT,
+    switch("verify", "Check the values that are read, and the watch events"),
+    switch("compact", "Allow compactions, which discard the history of the whole store"),
+    Flag("prefix", "The run's own prefix starts with this  [/kvnode-bench/]"),
+    *_FIELDS.values(),
+    switch("sequential-keys", "Use each key in turn"),
+    switch("count-only", "Count all keys instead of reading one"),
+    choice("consistency", "Linearizable (l) or serializable (s) reads", ("l", "s")),
+)
+
+
+@client_command("[WORKLOAD]...", *_LOAD)
+def run_command(args: Args) -> int:
+    """Generates load on kvnode or any etcd, and reports throughput and latency.
+
+    kvnode bench                                       a short overview; writes under 100 MiB
+    kvnode bench put --rate 5000 --slo 'p99<10ms'
+    kvnode bench ycsb-a --target old=http://a:2379 --target new=tcp://b:2382 --report ab.html
+    kvnode bench sweep kubernetes --slo 'p99<100ms'    finds the highest load
+    kvnode bench compare before.json after.json        compares saved runs
+    kvnode bench show kubernetes                       prints a workload's file
+
+    A WORKLOAD is a YAML file, or put, range, txn, list, watch, lease, bulk, ycsb-a to ycsb-f or
+    kubernetes. Flags override its settings. The run writes only under a prefix of its own, removes
+    it afterwards, and stops before 80% of the quota.
+    """
+    from kvnode.loadgen.objectives import parse_objectives
+    from kvnode.loadgen.results import Case
+    from kvnode.loadgen.runner import overview, take_turns
+    from kvnode.loadgen.workload import read_workload
+
+    targets = _targets(args)
+    rounds = args.rounds or (ROUNDS_TO_COMPARE if len(targets) > 1 else 1)
+    with _checking_arguments(args):
+        workloads = [read_workload(source, **_changes(args)) for source in args.positional]
+        workloads = workloads or overview(len(targets), rounds, **_changes(args))
+        parse_objectives(args.slo, workloads)
+
+    def measure(sandboxes: Sequence[Sandbox], run: Run) -> None:
+        run.cases = [Case(workload) for workload in workloads]
+        for case in run.cases:
+            take_turns(sandboxes, case, rounds)
+
+    return _measure(args, targets, measure)
+
+
+@client_command("WORKLOAD", number("max", "The highest load to try", None, 1), *_LOAD)
+def sweep(args: Args) -> int:
+    """Finds the highest load that meets --slo, to within 10%.
+
+    kvnode bench sweep put --slo 'p99<10ms'
+    kvnode bench sweep kubernetes --slo 'p99<100ms'
+
+    The load is the number of nodes if the workload has nodes, and otherwise the rate. The search
+    starts at --nodes or --rate.
+    """
+    from kvnode.loadgen import runner
+    from kvnode.loadgen.objectives import parse_objectives
+    from kvnode.loadgen.workload import Workload, read_workload
+
+    example = "kvnode bench sweep put --slo 'p99<10ms'"
+    (source,) = positional(args, 1, "a sweep needs exactly one workload", example)
+
+    def workload_at(load: int) -> Workload:
+        return read_workload(source, **_changes(args) | {"nodes" if given.nodes else "rate": load})
+
+    with _checking_arguments(args):
+        given = read_workload(source, **_changes(args))
+        first = given.nodes or int(given.rate) or SWEEP_FIRST_RATE
+        objectives = parse_objectives(args.slo, [workload_at(first)])
+    if not objectives:
+        raise Fault("a sweep needs --slo", EXIT_ARGS, example)
+    return _measure(args, _targets(args), lambda sandboxes, run: runner.sweep(
+        sandboxes, workload_at, objectives, run, first, args.max or runner.SWEEP_LOAD_MAX,
+        args.rounds or 1))
+
+
+@client_command("FILE...", *_OUTPUT)
+def compare(args: Args) -> int:
+    """Shows saved runs side by side, with ratios to the first."""
+    from kvnode.loadgen.objectives import parse_objectives
+    from kvnode.loadgen.results import merge_runs, read_run
+
+    paths = [Path(name) for name in args.positional]
+    if not paths:
+        raise Fault("no runs to compare", EXIT_ARGS, "`kvnode bench --save FILE` saves one")
+    unique = len({path.stem for path in paths}) == len(paths)
+    with _checking_arguments(args):
+        runs = {path.stem if unique else str(path): read_run(path) for path in paths}
+        run = merge_runs(runs) if len(runs) > 1 else runs.popitem()[1]
+        run.objectives = args.slo or run.objectives
+        parse_objectives(run.objectives, [case.workload for case in run.cases])
+    return _present(args, run)
+
+
+@command("WORKLOAD")
+def show(args: Args) -> None:
+    """Prints the file of a built-in workload, as a start for your own."""
+    from kvnode.loadgen.workload import BUILT_IN
+
+    if len(args.positional) != 1 or args.positional[0] not in BUILT_IN:
+        raise Fault(f"name one of the workloads {', '.join(BUILT_IN)}", EXIT_ARGS)
+    sys.stdout.write(BUILT_IN[args.positional[0]].read_text())
+
+
+bench = {"": run_command, "sweep": sweep, "compare": compare, "show": show}
+
+
+@contextmanager
+def _checking_arguments(args: Args) -> Iterator[None]:
+    """Checks the output flags, and treats a ConfigError as a wrong argument."""
+    if session.flag(args, "write_out", "simple") not in ("simple", "table", "json"):
+        raise Fault("kvnode bench writes only a table or json", EXIT_FEATURE)
+    for path in map(Path, filter(None, (args.save, args.report))):
+        if path.is_dir() or not path.parent.is_dir():
+            raise Fault(f"can't write {path}: name a file in a folder that exists", EXIT_IO)
+    try:
+        yield
+    except ConfigError as error:
+        raise Fault(str(error), EXIT_ARGS) from None
+
+
+def _changes(args: Args) -> dict[str, Any]:
+    changes = {field: getattr(args, flag.name) for field, flag in _FIELDS.items()} | {
+        "distribution": "sequential" if args.sequential_keys else None,
+        "count_only": args.count_only or None,
+        "serializable": args.consistency and args.consistency == "s",
+    }
+    return {field: value for field, value in changes.items() if value is not None}
+
+
+def _targets(args: Args) -> list[Target]:
+    refuse_both(args, "target", "endpoints")
+    named: dict[str, list[str]] = {}
+    urls: list[str] = []
+    for word in filter(None, args.target.split(",")):
+        name, equals, url = word.rpartition("=")
+        if not url or name in named or not (name or (urls and not equals)):
+            raise Fault(f'invalid --target "{word}": write NAME=URL, with a new NAME for each',
+                        EXIT_ARGS)
+        if name:
+            urls = named[name] = []
+        urls.append(url)
+    return [_target(args, name, ",".join(urls)) for name, urls in named.items()] or [_target(args)]
+
+
+def _target(args: Args, name: str = "", where: str = "") -> Target:
+    from kvnode.loadgen.target import TIMEOUT_SECONDS, Target
+
+    if where.startswith("@"):
+        args = Args(**vars(args) | {"context": where[1:]} | session.read_context(where[1:]))
+        where = ""
+    urls = session.urls(args, where)
+    return Target(
+        name or "".join(urls[:1]).partition("://")[2], urls,
+        session.command_timeout(args, TIMEOUT_SECONDS), session.credentials(args),
+        *session.login(args), session.flag(args, "auth_jwt_token", ""))
+
+
+def _measure(
+    args: Args, targets: Sequence[Target], measure: Callable[[Sequence[Sandbox], Run], None]
+) -> int:
+    """Runs `measure`, cleans up, and presents what was measured, also after an error."""
+    from kvnode.loadgen.results import Run
+    from kvnode.loadgen.sandbox import PARENT_PREFIX, Sandbox
+    from kvnode.loadgen.terminal import LiveView
+
+    run = Run(targets={}, cases=[], objectives=args.slo, verified=args.verify)
+    status = EXIT_ERROR
+    try:
+        with ExitStack() as handlers, LiveView() as view, ExitStack() as stack:
+            sandboxes = [
+                stack.enter_context(Sandbox(target, view, parent=args.prefix or PARENT_PREFIX,
+                                            verify=args.verify, compact=args.compact))
+                for target in targets]
+            run.targets = {sandbox.target.name: sandbox.about for sandbox in sandboxes}
+            # From here on a signal only ends the load, so that it can't interrupt the clean-up.
+            for kind in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+                if kind != signal.SIGHUP or signal.getsignal(kind) != signal.SIG_IGN:   # nohup
+                    before = signal.signal(kind, lambda *_: setattr(view, "stopped", True))
+                    handlers.callback(signal.signal, kind, before)
+            measure(sandboxes, run)
+            view.say("removing the keys")
+    finally:
+        if run.capacities or any(case.turns for case in run.cases):
+            status = _present(args, run)
+    if view.stopped:
+        raise KeyboardInterrupt
+    return status
+
+
+def _present(args: Args, run: Run) -> int:
+    from kvnode.loadgen.summary import failures
+    from kvnode.loadgen.terminal import print_run
+
+    try:
+        if args.save:
+            Path(args.save).write_bytes(run.encode())
+        if args.report:
+            from kvnode.loadgen.report import render
+
+            Path(args.report).write_text(render(run), encoding="utf-8")
+    finally:
+        if session.flag(args, "write_out") == "json":
+            write_line(run.encode())
+        else:
+            print_run(run)
+    failed = failures(run)
+    for text in failed:
+        report(f"Failed: {text}")
+    return EXIT_ERROR if failed else 0

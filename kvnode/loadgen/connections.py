@@ -1,0 +1,247 @@
+"""The connections of the send loop: TCP or TLS for gRPC, and a DEALER for the native protocol.
+
+No method waits for the server. A connection that fails ends its calls with an error, and moves to
+the target's next endpoint. Only the loop's thread uses it.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import socket
+import ssl
+import time
+from contextlib import suppress
+
+import zmq
+
+from kvnode._core.client.grpccalls import GrpcCalls
+from kvnode._core.loadgen.native_calls import NativeCalls
+from kvnode._core.loadgen.send_loop import Link
+from kvnode.base.curvekeys import read_key
+from kvnode.base.errors import DecodeError
+from kvnode.base.protocol import VERSION, Opcode
+from kvnode.loadgen.target import Target
+from kvnode.net import native
+
+CONNECT_SECONDS = 3.0
+PING_SECONDS = 5.0
+READ_BYTES = 256 << 10
+
+_WOULD_BLOCK = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
+_EVENTS, _POLLIN = int(zmq.EVENTS), int(zmq.POLLIN)     # enums would cost more than the check
+_CLOSED = "the server closed the connection"
+
+
+def connections(target: Target, count: int) -> list[Connection]:
+    """Returns connections that are spread over the endpoints. The loop opens them."""
+    kind = NativeConnection if target.endpoints[0].scheme == "tcp" else GrpcConnection
+    return [kind(target, number) for number in range(count)]
+
+
+class Connection(Link):
+    """Reconnects and renews the token. Subclasses add `receive` and `flush`."""
+
+    def __init__(self, target: Target, number: int) -> None:
+        self.fd = -1
+        self.events = []
+        self.metadata = ()
+        self.error = ""
+        self.lost: set[str] = set()     # URLs of the members that it has lost
+        self._target = target
+        self._attempt = number
+
+    def check(self) -> None:
+        """Does the work that no input triggers. The loop calls it many times a second."""
+        if self.fd < 0:
+            self._endpoint = self._target.endpoints[self._attempt % len(self._target.endpoints)]
+            self._deadline = time.monotonic() + CONNECT_SECONDS
+            self._greeted = False
+            self._token = self._target.token
+            try:
+                self._open()
+                self._present_token()
+            except (OSError, zmq.ZMQError) as error:
+                self.drop(error)
+        elif not self._greeted:
+            if time.monotonic() > self._deadline:
+                self.drop("timed out")
+        elif self.calls.draining and not len(self.calls):
+            self.drop(_CLOSED)
+        elif self._token != self._target.token:
+            self._token = self._target.token
+            self._present_token()
+
+    def drop(self, reason: str | Exception) -> None:
+        """Closes the connection, and ends its calls with `reason`."""
+        text = getattr(reason, "strerror", None) or str(reason)
+        self.error = f"{self._endpoint.url}: {text}"
+        if self._greeted:
+            self.lost.add(self._endpoint.url)
+            self.events += self.calls.end(text.encode())
+        self._attempt += 1
+        self.close()
+
+    def close(self) -> None:
+        """Closes the socket. Idempotent."""
+        if self.fd >= 0:
+            self._close_socket()
+        self.fd = -1
+        self.ready = self.wants_write = self.has_input = False
+
+    def _open(self) -> None:
+        raise NotImplementedError
+
+    def _present_token(self) -> None:
+        raise NotImplementedError
+
+    def _close_socket(self) -> None:
+        raise NotImplementedError
+
+
+class GrpcConnection(Connection):
+    """One HTTP/2 connection."""
+
+    def _open(self) -> None:
+        scheme, host, port = self._endpoint
+        addresses = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+        family, *_, address = addresses[
+            self._attempt // len(self._target.endpoints) % len(addresses)]
+        self.calls = GrpcCalls(scheme.encode(), self._endpoint.authority.encode())
+        self._established = False
+        self._unsent = b""
+        self._socket = socket.socket(family)
+        self.fd = self._socket.fileno()
+        self.wants_write = True
+        self._socket.setblocking(False)
+        self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        if (code := self._socket.connect_ex(address)) not in (0, errno.EINPROGRESS):
+            raise OSError(code, os.strerror(code))
+
+    def _present_token(self) -> None:
+        self.metadata = (b"token", self._token.encode()) if self._token else ()
+
+    def _close_socket(self) -> None:
+        self._established = False
+        self._socket.close()
+
+    def _establish(self) -> None:
+        if code := self._socket.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
+            raise OSError(code, os.strerror(code))
+        self.wants_write = False
+        if self._endpoint.scheme == "https":
+            if not isinstance(self._socket, ssl.SSLSocket):
+                self._socket = self._target.tls.wrap_socket(
+                    self._socket, server_hostname=self._endpoint.host,
+                    do_handshake_on_connect=False)
+            self._socket.do_handshake()
+        self._established = True
+
+    def receive(self) -> None:
+        """Reads once, and adds the outcomes of calls to `events`."""
+        try:
+            if not self._established:
+                self._establish()
+            data = self._socket.recv(READ_BYTES)
+            if not data:
+                raise OSError(_CLOSED)
+            calls = self.calls
+            self.events += calls.receive(data)
+            self._greeted = calls.got_settings
+            self.ready = self._greeted and not calls.draining
+        except _WOULD_BLOCK as error:
+            self.wants_write |= isinstance(error, ssl.SSLWantWriteError)
+        except (OSError, ValueError) as error:
+            self.drop(error)
+
+    def flush(self) -> None:
+        """Writes as much as the socket accepts."""
+        if self.fd < 0 or not self._established:
+            return
+        try:
+            while data := self._unsent or self.calls.next_output():
+                self._unsent = data
+                self._unsent = data[self._socket.send(data):]
+            self.wants_write = False
+        except _WOULD_BLOCK:
+            self.wants_write = True
+        except OSError as error:
+            self.drop(error)
+
+
+class NativeConnection(Connection):
+    """One DEALER. Any use of it may consume its descriptor's signal, so `flush` looks for input."""
+
+    def _open(self) -> None:
+        self.calls = NativeCalls()
+        self._ping_at = time.monotonic() + PING_SECONDS
+        self._socket = dealer = zmq.Context.instance().socket(zmq.DEALER)
+        dealer.linger = dealer.sndhwm = 0       # the credit bounds the queue
+        dealer.reconnect_ivl = -1
+        dealer.ipv6 = bool(self._attempt // len(self._target.endpoints) % 2) or (
+            ":" in self._endpoint.host)
+        if (keys := self._target.credentials).curve_key:
+            dealer.curve_secretkey = secret = read_key(keys.curve_key).encode()
+            dealer.curve_publickey = zmq.curve_public(secret)
+            dealer.curve_serverkey = keys.curve_server_key.encode()
+        self._monitor = dealer.get_monitor_socket(
+            zmq.EVENT_DISCONNECTED | zmq.EVENT_CLOSED, f"inproc://{os.urandom(8).hex()}")
+        self.fd = dealer.fileno()
+        dealer.connect(self._endpoint.url)
+
+    def _present_token(self) -> None:
+        self._send(native.encode_hello(native.Hello(VERSION, VERSION, "kvnode-bench", self._token)))
+
+    def _close_socket(self) -> None:
+        with suppress(zmq.Again):
+            self._socket.send(native.encode_message(Opcode.GOODBYE), zmq.DONTWAIT)
+        self._socket.disable_monitor()
+        self._monitor.close(linger=0)
+        self._socket.close(linger=100)
+
+    def _send(self, message: bytes) -> None:
+        try:
+            self._socket.send(message, zmq.DONTWAIT)
+            self.has_input = True
+        except zmq.Again:
+            self.drop(_CLOSED)
+
+    def check(self) -> None:
+        """Also notices a closed connection, and keeps an idle one open."""
+        if self.fd >= 0 and _readable(self._monitor):
+            self.drop(_CLOSED)
+        elif self.ready and time.monotonic() > self._ping_at:
+            self._ping_at += PING_SECONDS
+            self._send(native.encode_message(Opcode.PING))
+        super().check()
+
+    def receive(self) -> None:
+        """Reads one message, and adds the outcomes of calls to `events`."""
+        if not _readable(self._socket):
+            return
+        message = self._socket.recv()
+        try:
+            match native.decode_header(message).opcode:
+                case Opcode.RESPONSES:
+                    self.calls.receive(message, self.events)
+                case Opcode.HELLO_OK:
+                    self.calls.credit_bytes = native.decode_hello_ok(message).credit_bytes
+                    self.ready = self._greeted = True
+                case Opcode.CREDIT:
+                    self.calls.credit_bytes = native.decode_credit(message)
+                case Opcode.LEAVING:
+                    self.calls.draining, self.ready = True, False
+                case Opcode.ERROR:
+                    self.drop(native.decode_error(message)[1])
+        except (DecodeError, ValueError) as error:
+            self.drop(error)
+
+    def flush(self) -> None:
+        """Sends the requests that the credit allows."""
+        while self.fd >= 0 and (message := self.calls.next_output()):
+            self._send(message)
+        self.has_input = self.fd >= 0 and _readable(self._socket)
+
+
+def _readable(zmq_socket: zmq.Socket) -> bool:
+    return bool(int(zmq_socket.getsockopt(_EVENTS)) & _POLLIN)

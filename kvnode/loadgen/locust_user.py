@@ -1,0 +1,108 @@
+"""A Locust user that runs a workload file, so that several machines can share a load.
+
+    from kvnode.loadgen import locust_user
+
+    class Shop(locust_user.WorkloadUser):
+        workload = "shop.yaml"
+
+Each user runs the whole workload under a prefix of its own, until Locust stops it or its `total` is
+reached. It uses the same loop as `kvnode bench`, so one user for each worker is enough.
+"""
+
+from __future__ import annotations
+
+import logging
+from typing import Any, ClassVar
+
+import gevent
+import numpy as np
+from gevent.threadpool import ThreadPoolExecutor
+from locust import User, task
+from locust.env import Environment
+from locust.exception import StopUser
+from locust.runners import WorkerRunner
+
+from kvnode.base.errors import KvnodeError
+from kvnode.loadgen.recorder import Errors, Recorder
+from kvnode.loadgen.sandbox import PARENT_PREFIX, Sandbox
+from kvnode.loadgen.target import Target
+from kvnode.loadgen.turn import Observer
+from kvnode.loadgen.workload import Workload, read_workload
+
+YEAR_SECONDS = 365 * 24 * 3600
+SAMPLES_PER_YIELD = 1000
+
+log = logging.getLogger(__name__)
+
+
+class _Reporter(Observer):
+    """Passes each outcome to Locust. A response's length is its number of keys or events."""
+
+    executor = ThreadPoolExecutor
+
+    def __init__(self, environment: Environment) -> None:
+        self._event = environment.events.request
+
+    def on_start(self, target: str, workload: Workload, preloading: bool) -> None:
+        self._preloading = preloading
+
+    def on_samples(self, recorder: Recorder, samples: np.ndarray, errors: Errors) -> None:
+        if self._preloading:
+            return
+        for index, (_, latency_ns, number, keys) in enumerate(samples.tolist()):
+            self.fire(recorder.names[number], latency_ns / 1e6 if latency_ns >= 0 else None, keys)
+            if not index % SAMPLES_PER_YIELD:
+                gevent.sleep()      # lets the worker send its heartbeats
+        for (number, text), count in errors.items():
+            for _ in range(count):
+                self.fire(recorder.names[number], error=text)
+
+    def fire(self, name: str, ms: float | None = None, keys: int = 0, error: str = "") -> None:
+        self._event.fire(request_type="etcd", name=name, response_time=ms, response_length=keys,
+                         exception=error or None, context={})
+
+
+class WorkloadUser(User):
+    """Runs `workload` on the comma-separated URLs in Locust's --host."""
+
+    abstract = True
+    workload = "put"
+    """The name of a built-in workload, or the path of a file that every worker has."""
+    changes: ClassVar[dict[str, Any]] = {}
+    """New values for the workload's fields, such as {"rate": 2000}."""
+    prefix = PARENT_PREFIX
+    verify = False
+    compact = False
+
+    def target(self) -> Target:
+        """Returns the cluster to load. Override it to add a user or certificates."""
+        return Target(self.host or "--host", (self.host or "").split(","))
+
+    def on_start(self) -> None:
+        # Locust stops a user by killing its greenlet. This one survives to report and clean up.
+        self._reporter = _Reporter(self.environment)
+        self._load = gevent.spawn(self._run_load)
+
+    @task
+    def wait_for_load(self) -> None:
+        """Ends the user when the load has ended."""
+        self._load.join()
+        raise StopUser
+
+    def on_stop(self) -> None:
+        self._reporter.stopped = True
+        self._load.join()
+
+    def _run_load(self) -> None:
+        try:
+            workload = read_workload(
+                self.workload, **{"duration": YEAR_SECONDS, "warm_up": 0, **self.changes})
+            if isinstance(runner := self.environment.runner, WorkerRunner):
+                workload.seed += runner.worker_index
+            with Sandbox(self.target(), self._reporter, parent=self.prefix, verify=self.verify,
+                         compact=self.compact) as sandbox:
+                for note in sandbox.run(workload).notes:
+                    log.info(note)
+        except KvnodeError as error:
+            log.error(error)
+            self._reporter.fire("setup", error=str(error))

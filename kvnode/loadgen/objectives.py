@@ -1,0 +1,84 @@
+"""Service level objectives, such as p99<10ms, list:max<2s, errors<0.1% and rate>5000."""
+
+from __future__ import annotations
+
+import operator
+import re
+from collections.abc import Iterable, Sequence
+from typing import NamedTuple
+
+from kvnode.base.durations import parse_duration
+from kvnode.base.errors import ConfigError
+from kvnode.loadgen.results import ALL, Figures, Turn, over_rounds
+from kvnode.loadgen.workload import WATCH, Workload
+
+_SIGNS = {"<": operator.lt, "<=": operator.le, ">": operator.gt, ">=": operator.ge}
+_OBJECTIVE = re.compile(r"(?:([\w-]+):)?(p100|p\d\d?(?:\.\d+)?|max|errors|rate)([<>]=?)(.+)")
+
+
+class Objective(NamedTuple):
+    """A bound on a measure of one operation, or of ALL."""
+
+    text: str
+    operation: str
+    measure: str
+    sign: str
+    bound: float
+
+    def value(self, figures: Figures) -> tuple[float, str]:
+        """Returns the measured value in the unit of `bound`, and as text."""
+        if self.measure == "rate":
+            return figures.rate, f"{figures.rate:,.0f}/s"
+        if self.measure == "errors":
+            percent = 100 * figures.failed / (figures.count + figures.failed or 1)
+            return percent, f"{percent:.3g}%"
+        seconds = figures.latency(100 if self.measure == "max" else float(self.measure[1:]))
+        return seconds, f"{seconds * 1000:,.2f} ms" if figures.count else "no success"
+
+
+def parse_objectives(text: str, workloads: Iterable[Workload]) -> list[Objective]:
+    """Parses comma-separated objectives for these workloads. Errors: ConfigError."""
+    names = {ALL}
+    for workload in workloads:
+        names.update(workload.operations, [WATCH] if workload.watchers else [])
+    objectives = [_parse(part) for part in text.replace(" ", "").split(",") if part]
+    for objective in objectives:
+        if objective.operation not in names:
+            raise ConfigError(f"the objective {objective.text} must name one of the operations "
+                              f"{', '.join(sorted(names))}")
+    return objectives
+
+
+def _parse(text: str) -> Objective:
+    try:
+        if not (match := _OBJECTIVE.fullmatch(text)):
+            raise ValueError
+        operation, measure, sign, bound = match.groups()
+        if measure == "errors" and not bound.endswith("%"):
+            raise ValueError
+        number = bound.removesuffix("%" if measure == "errors" else "/s")
+        return Objective(text, operation or ALL, measure, sign,
+                         float(number) if measure in ("errors", "rate") else parse_duration(bound))
+    except ValueError:
+        raise ConfigError(f'"{text}" is not an objective: write p99<10ms, max<1s, errors<0.1% or '
+                          "rate>5000, or put:p99<10ms for one operation") from None
+
+
+def misses(objectives: Sequence[Objective], turns: Sequence[Turn]) -> list[str]:
+    """Describes each objective that a target's turns missed.
+
+    A failed request has no latency. So no request may fail, unless an objective allows errors.
+    """
+    names = turns[0].operations
+    found = []
+    for objective in objectives:
+        if objective.operation in names:
+            value, text = objective.value(over_rounds(turns, objective.operation))
+            if not _SIGNS[objective.sign](value, objective.bound):
+                found.append(f"{objective.text} ({text})")
+    may_fail = {objective.operation for objective in objectives if objective.measure == "errors"}
+    if objectives and ALL not in may_fail:
+        failed = sum(turn.operations[name].failed
+                     for turn in turns for name in names.keys() - may_fail - {ALL})
+        found += [f"no errors ({failed:,})"] if failed else []
+    return found

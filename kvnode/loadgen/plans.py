@@ -1,0 +1,71 @@
+"""Draws the requests of a workload in advance: when each is due, what it does, and on which key.
+
+The same seed gives the same plan, so all targets get the same requests.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Callable, Iterator, Mapping
+from math import ceil
+
+import numpy as np
+
+from kvnode._core.loadgen.send_loop import Source
+from kvnode.loadgen.workload import Operation, Workload
+
+PLAN_REQUESTS = 2048
+"""The loop pauses to draw the next plan, so a plan is short."""
+ZIPF_EXPONENT = 0.99    # as in YCSB
+NEVER_NS = 1e18
+
+Draw = Callable[[int], np.ndarray]
+
+
+def sources(workload: Workload) -> list[Source]:
+    """Returns a source for the mix, and one for each operation with a rate of its own."""
+    numbered = list(enumerate(workload.operations.values()))
+    groups = [({number: one}, one.own_rate, one.clients or workload.clients)
+              for number, one in numbered if one.own_rate]
+    if mix := {number: one for number, one in numbered if not one.own_rate}:
+        groups.append((mix, workload.rate, workload.clients))
+    return [Source(plans(workload, group, rate), rate, clients) for group, rate, clients in groups]
+
+
+def plans(
+    workload: Workload, operations: Mapping[int, Operation], rate: float
+) -> Iterator[np.ndarray]:
+    """Yields int64 arrays of shape (4, PLAN_REQUESTS) for ever.
+
+    The rows are the due time in nanoseconds, the operation's number, the key's index, and a random
+    number for sizes and limits. `rate` is per second, or 0 if there is no schedule.
+    """
+    rng = np.random.default_rng([workload.seed, *operations])
+    weights = np.array([one.weight for one in operations.values()])
+    draws = {number: _key_draw(one, workload.keys[one.keys].count, rng)
+             for number, one in operations.items()}
+    for first in itertools.count(0, PLAN_REQUESTS):
+        plan = np.zeros((4, PLAN_REQUESTS), np.int64)
+        due, operation, key, random = plan
+        if rate:
+            due[:] = np.minimum((np.arange(PLAN_REQUESTS) + first + 0.5) * 1e9 / rate, NEVER_NS)
+        operation[:] = rng.choice(list(operations), PLAN_REQUESTS, p=weights / weights.sum())
+        for number, draw in draws.items():
+            chosen = np.flatnonzero(operation == number)
+            key[chosen] = draw(len(chosen)) * operations[number].txn_ops
+        random[:] = rng.integers(1 << 62, size=PLAN_REQUESTS)
+        yield plan
+
+
+def _key_draw(operation: Operation, key_count: int, rng: np.random.Generator) -> Draw:
+    """Returns a function that draws n groups of `txn_ops` keys. The loop counts `latest` back from
+    the newest key, and numbers `new` keys itself."""
+    groups = ceil(min(operation.among or key_count, key_count) / operation.txn_ops)
+    if operation.distribution == "sequential":
+        numbers = itertools.count()
+        return lambda n: np.fromiter(numbers, np.int64, n) % groups
+    if operation.distribution in ("zipfian", "latest"):
+        # numpy's own Zipf distribution is unbounded, and needs an exponent above 1.
+        cumulative = np.cumsum(np.arange(1, groups + 1) ** -ZIPF_EXPONENT)
+        return lambda n: np.searchsorted(cumulative, rng.random(n) * cumulative[-1])
+    return lambda n: rng.integers(groups, size=n)

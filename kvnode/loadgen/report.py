@@ -1,0 +1,103 @@
+"""Renders a run as one HTML page. plotly.js is inside the page, so it needs no network."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Mapping
+from html import escape
+from pathlib import Path
+from typing import Any
+
+import jinja2
+import msgspec
+import numpy as np
+import plotly.graph_objects as go
+import yaml
+from plotly.colors import qualitative
+from plotly.offline import get_plotlyjs
+
+from kvnode.loadgen import summary
+from kvnode.loadgen.results import ALL, Case, Run, over_rounds
+
+_LATENCY_AXIS = {"title": "ms", "type": "log", "dtick": "D2", "tickformat": ",~r"}
+_PERCENTILE_AXIS = {"title": "percentile", "tickvals": [0.30103, 1, 2, 3, 4, 5],
+                    "ticktext": ["50", "90", "99", "99.9", "99.99", "99.999"]}
+
+
+def render(run: Run) -> str:
+    """Returns the page. Of a sweep's steps, only the highest that passed get their own charts."""
+    colours = dict(zip(run.targets, itertools.cycle(qualitative.D3)))
+    best = {capacity.load for capacity in run.capacities.values()}
+    cases = [case for case in run.cases if case.turns and (not case.load or case.load in best)]
+    sections = [(summary.title(case), [_by_percentile(case, colours), *_over_time(case, colours)])
+                for case in cases]
+    if run.capacities:
+        sections.insert(0, ("Sweep", [_by_load(run, colours)]))
+    template = jinja2.Template(
+        Path(__file__).with_name("report.html").read_text(encoding="utf-8"), autoescape=True)
+    return template.render(
+        run=run, colours=colours, plotly=get_plotlyjs(), sections=sections,
+        tables=summary.tables(run), notes=summary.notes(run), failures=summary.failures(run),
+        conclusions=summary.conclusions(run),
+        workloads=[yaml.safe_dump(msgspec.to_builtins(case.workload), sort_keys=False,
+                                  default_flow_style=None, width=120) for case in cases])
+
+
+def _chart(title: str, x_axis: Mapping[str, Any], y_axis: Mapping[str, Any]) -> go.Figure:
+    return go.Figure(layout={
+        "title": {"text": title, "font_size": 15, "x": 0.02}, "xaxis": x_axis, "yaxis": y_axis,
+        "template": "plotly_white", "height": 320, "showlegend": True,
+        "legend": {"orientation": "h", "y": 1, "yanchor": "bottom"},
+        "margin": {"l": 55, "r": 15, "t": 70, "b": 45}})
+
+
+def _by_percentile(case: Case, colours: Mapping[str, str]) -> go.Figure:
+    chart = _chart("Latency by percentile", _PERCENTILE_AXIS, _LATENCY_AXIS)
+    for target, turns in case.turns.items():
+        total = over_rounds(turns, ALL)
+        nines = np.linspace(0.01, min(np.log10(total.count + 1), 5), 100)
+        percentiles = (100 - 100 / 10**nines).tolist()
+        chart.add_scatter(
+            x=nines.tolist(), y=[seconds * 1000 for seconds in total.latencies(percentiles)],
+            customdata=percentiles, hovertemplate="p%{customdata:.5~r}: %{y:.3~r} ms",
+            name=escape(target), line_color=colours[target], mode="lines")
+    return chart
+
+
+def _over_time(case: Case, colours: Mapping[str, str]) -> list[go.Figure]:
+    """Returns the charts of throughput and p99. Rounds follow each other, and targets overlap."""
+    time_axis = {"title": "seconds", "rangemode": "tozero"}
+    rates = _chart("Throughput over time", time_axis, {"title": "per second", "rangemode": "tozero"})
+    tails = _chart("p99 over time", time_axis, _LATENCY_AXIS)
+    length = max(turn.operations[ALL].seconds for turns in case.turns.values() for turn in turns)
+    for target, turns in case.turns.items():
+        for number, turn in enumerate(turns):
+            start, points = number * length, turn.timeline
+            line = {"x": [start + point.seconds for point in points], "name": escape(target),
+                    "legendgroup": target, "showlegend": not number, "line_color": colours[target],
+                    "mode": "lines+markers", "marker_size": 3}
+            rates.add_scatter(y=[point.rate for point in points], **line)
+            tails.add_scatter(y=[point.p99 and point.p99 * 1000 for point in points], **line)
+            if failed := [point for point in points if point.errors]:
+                rates.add_scatter(
+                    x=[start + point.seconds for point in failed],
+                    y=[point.rate for point in failed], name=f"errors of {escape(target)}",
+                    text=[f"{point.errors:,} errors" for point in failed], mode="markers",
+                    marker={"symbol": "x", "color": "crimson", "size": 9})
+            for at, seconds in turn.gaps:
+                rates.add_shape(
+                    type="rect", x0=start + at, x1=start + at + seconds, yref="paper", y0=0, y1=1,
+                    fillcolor=colours[target], opacity=0.15, line_width=0)
+    return [rates, tails]
+
+
+def _by_load(run: Run, colours: Mapping[str, str]) -> go.Figure:
+    unit = next(iter(run.capacities.values())).unit
+    chart = _chart("p99 by load", {"title": unit, "rangemode": "tozero"}, _LATENCY_AXIS)
+    for target, capacity in run.capacities.items():
+        steps = sorted((case.load, over_rounds(case.turns[target], ALL).latency(99) * 1000)
+                       for case in run.cases if target in case.turns)
+        chart.add_scatter(x=[load for load, _ in steps], y=[p99 for _, p99 in steps],
+                          name=escape(target), line_color=colours[target], mode="lines+markers")
+        chart.add_vline(capacity.load, line={"color": colours[target], "dash": "dot"})
+    return chart

@@ -1,0 +1,194 @@
+"""The results of a run, as they are saved in JSON. Times are in seconds."""
+
+from __future__ import annotations
+
+import os
+import platform
+import time
+from collections import Counter
+from collections.abc import Iterable, Sequence
+from pathlib import Path
+from typing import NamedTuple
+
+import msgspec
+from hdrh.histogram import HdrHistogram
+from msgspec import Struct, field
+
+from kvnode import __version__
+from kvnode._core.loadgen.tally import WRONG
+from kvnode.base.errors import ConfigError, NewerFormatError
+from kvnode.loadgen.workload import Workload
+
+FORMAT = 1
+ALL = "all"
+"""The name for all operations together, except for watches and compactions."""
+LATENCY_US_MAX = 24 * 3600 * 1_000_000
+
+
+def new_histogram() -> HdrHistogram:
+    """Returns an empty histogram of microseconds, which is accurate to 1%."""
+    return HdrHistogram(1, LATENCY_US_MAX, 2)
+
+
+class Figures(Struct):
+    """What one operation did. `count` is its successful requests, or its events for a watch."""
+
+    seconds: float
+    count: int
+    keys: int
+    errors: dict[str, int]
+    histogram: str
+    """The latencies in microseconds, in HdrHistogram's compressed base64 encoding."""
+
+    @property
+    def rate(self) -> float:
+        """`count` per second."""
+        return self.count / self.seconds if self.count else 0.0
+
+    @property
+    def key_rate(self) -> float:
+        """Keys written or returned per second."""
+        return self.keys / self.seconds if self.keys else 0.0
+
+    @property
+    def failed(self) -> int:
+        """The number of errors of all kinds."""
+        return sum(self.errors.values())
+
+    def latencies(self, percentiles: Sequence[float]) -> list[float]:
+        """Returns the latency at each percentile (0 to 100), or NaN if there is none."""
+        found = HdrHistogram.decode(self.histogram).get_percentile_to_value_dict(percentiles)
+        return [found.get(percentile, float("nan")) / 1e6 for percentile in percentiles]
+
+    def latency(self, percentile: float) -> float:
+        """Like `latencies`, for one percentile."""
+        return self.latencies([percentile])[0]
+
+
+def combine(parts: Iterable[Figures], seconds: float) -> Figures:
+    """Adds up figures that together took `seconds`."""
+    histogram, count, keys, errors = new_histogram(), 0, 0, Counter[str]()
+    for part in parts:
+        histogram.decode_and_add(part.histogram)
+        count += part.count
+        keys += part.keys
+        errors.update(part.errors)
+    return Figures(seconds, count, keys, dict(errors), histogram.encode().decode())
+
+
+class Point(NamedTuple):
+    """All requests of a short interval that ends at `seconds`."""
+
+    seconds: float
+    rate: float
+    p99: float | None
+    errors: int
+
+
+class Turn(Struct):
+    """One workload on one target, after the warm-up."""
+
+    operations: dict[str, Figures]
+    timeline: list[Point]
+    gaps: list[tuple[float, float]]
+    """The start and length of each long time in which requests waited and none succeeded."""
+    longest_gap: float
+    conflicts: int
+    generator_cpu: float
+    """The CPU time of the whole generator, including the warm-up."""
+    generator_limited: bool
+    reached_quota: bool
+    notes: list[str]
+
+    @property
+    def is_wrong(self) -> bool:
+        """Whether a response failed its verification."""
+        return any(text.startswith(WRONG)
+                   for figures in self.operations.values() for text in figures.errors)
+
+
+def over_rounds(turns: Sequence[Turn], operation: str) -> Figures:
+    """Returns an operation's figures over all turns of a target."""
+    parts = [turn.operations[operation] for turn in turns if operation in turn.operations]
+    return combine(parts, sum(part.seconds for part in parts))
+
+
+class Case(Struct):
+    """One workload, and the turns of each target."""
+
+    workload: Workload
+    turns: dict[str, list[Turn]] = field(default_factory=dict)
+    load: int = 0
+    """In a sweep, the number of nodes or the rate."""
+    paired: bool = True
+    """Whether the targets took turns, so that their rounds belong together."""
+
+
+class Capacity(Struct):
+    """The highest load of a sweep that met the objectives, and what prevented a higher one."""
+
+    load: int
+    unit: str
+    limit: str
+
+
+def describe_machine() -> str:
+    """Describes this machine in one line."""
+    return f"{platform.system()} {platform.machine()}, {os.cpu_count()} cores"
+
+
+class Run(Struct, kw_only=True):
+    """Everything that one command measured."""
+
+    format: int = FORMAT
+    version: str = __version__
+    started: str = field(default_factory=lambda: time.strftime("%Y-%m-%d %H:%M %Z"))
+    machine: str = field(default_factory=describe_machine)
+    targets: dict[str, str]
+    """The URLs and the version of each target."""
+    cases: list[Case]
+    capacities: dict[str, Capacity] = field(default_factory=dict)
+    objectives: str = ""
+    verified: bool = False
+
+    def encode(self) -> bytes:
+        """Returns the run as JSON."""
+        return msgspec.json.encode(self)
+
+
+class _Version(Struct):
+    format: int
+
+
+def read_run(path: Path) -> Run:
+    """Reads a saved run. Errors: OSError, ConfigError, NewerFormatError."""
+    data = path.read_bytes()
+    try:
+        if (found := msgspec.json.decode(data, type=_Version).format) > FORMAT:
+            raise NewerFormatError(str(path), found, FORMAT)
+        return msgspec.json.decode(data, type=Run)
+    except msgspec.DecodeError as error:
+        raise ConfigError(f"{path} was not written by `kvnode bench --save`: {error}") from None
+
+
+def merge_runs(runs: dict[str, Run]) -> Run:
+    """Puts runs side by side. Their labels become part of the targets' names."""
+    merged = Run(targets={}, cases=[], verified=all(run.verified for run in runs.values()))
+    for name in ("version", "started", "machine"):
+        setattr(merged, name, "; ".join(dict.fromkeys(getattr(run, name) for run in runs.values())))
+    cases: dict[tuple[str, int], Case] = {}
+    for label, run in runs.items():
+        names = {name: f"{label}/{name}" if len(run.targets) > 1 else label for name in run.targets}
+        merged.targets |= {names[name]: about for name, about in run.targets.items()}
+        merged.capacities |= {names[name]: found for name, found in run.capacities.items()}
+        for case in run.cases:
+            first = cases.setdefault(
+                (case.workload.name, case.load), Case(case.workload, {}, case.load, paired=False))
+            different = [name for name in Workload.__struct_fields__
+                         if getattr(case.workload, name) != getattr(first.workload, name)]
+            for name, turns in case.turns.items():
+                first.turns[names[name]] = turns
+                if different:
+                    turns[0].notes.append(f"Its workload differs in: {', '.join(different)}.")
+    merged.cases = list(cases.values())
+    return merged

@@ -1,0 +1,121 @@
+"""Lets targets take turns: for some rounds of one workload, or in a search for the highest load.
+
+A machine's speed drifts. So the targets alternate, in the opposite order in every other round.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from math import sqrt
+from typing import Any
+
+from msgspec.structs import replace
+
+from kvnode.base.limits import MIB
+from kvnode.loadgen.objectives import Objective, misses
+from kvnode.loadgen.quota import QuotaError
+from kvnode.loadgen.results import Capacity, Case, Run
+from kvnode.loadgen.sandbox import Sandbox
+from kvnode.loadgen.workload import Workload, read_workload
+
+SWEEP_PRECISION = 1.1
+SWEEP_LOAD_MAX = 10_000_000
+OVERVIEW_MIB = {"put": 30, "range": 0, "txn": 30, "list": 0, "watch": 10, "lease": 0}
+"""The workloads of a run without arguments, and what each may write. Their keys add 5 MiB."""
+OVERVIEW_KEYS = 10_000
+OVERVIEW_SECONDS = 3.0
+
+
+def overview(targets: int, rounds: int, **changes: Any) -> list[Workload]:
+    """Returns short versions of the basic workloads. Their turns share the time and the bytes."""
+    turns = targets * rounds
+    seconds = max(OVERVIEW_SECONDS / turns, 0.5)
+    workloads = []
+    for name, mib in OVERVIEW_MIB.items():
+        short = {"count": OVERVIEW_KEYS // targets, "max_written": mib * MIB // turns}
+        timing = {} if "total" in changes else {"duration": seconds, "warm_up": seconds / 6}
+        workloads.append(read_workload(name, **{**short, **timing, **changes}))
+    return workloads
+
+
+def take_turns(sandboxes: Sequence[Sandbox], case: Case, rounds: int) -> None:
+    """Adds `rounds` turns of each target to a case. Errors: those of `Sandbox.run`."""
+    workload = case.workload
+    for sandbox in sandboxes:
+        if not sandbox.observer.stopped:
+            sandbox.prepare(workload)
+    for number in range(rounds):
+        for sandbox in reversed(sandboxes) if number % 2 else sandboxes:
+            if not sandbox.observer.stopped:
+                turn = sandbox.run(replace(workload, seed=workload.seed + number))
+                case.turns.setdefault(sandbox.target.name, []).append(turn)
+
+
+@dataclass
+class Search:
+    """Doubles a load until it fails, and then bisects. `load` is the next to try, or 0."""
+
+    load: int
+    most: int
+    passed: int = 0
+    failed: int = 0
+
+    def record(self, passed: bool) -> None:
+        """Takes the outcome of `load`, and chooses the next."""
+        if passed:
+            self.passed = self.load
+        else:
+            self.failed = self.load
+        if not self.failed:
+            self.load = min(self.load * 2, self.most)
+        elif not self.passed:
+            self.load //= 4
+        elif self.failed > self.passed * SWEEP_PRECISION:
+            self.load = round(sqrt(self.passed * self.failed))
+        if self.load in (self.passed, self.failed):
+            self.load = 0
+
+
+def sweep(
+    sandboxes: Sequence[Sandbox], workload_at: Callable[[int], Workload],
+    objectives: Sequence[Objective], run: Run, first: int, most: int = SWEEP_LOAD_MAX,
+    rounds: int = 1,
+) -> None:
+    """Finds each target's highest load that meets the objectives, and adds all steps to `run`.
+
+    A load is a number of nodes if the workload has nodes, and otherwise a rate.
+    """
+    unit = "nodes" if workload_at(first).nodes else "requests/s"
+    searches = {sandbox: Search(min(first, most), most) for sandbox in sandboxes}
+    while pending := [(one, search) for one, search in searches.items() if search.load]:
+        for sandbox, search in pending:
+            case = next((case for case in run.cases if case.load == search.load), None)
+            if case is None:
+                case = Case(workload_at(search.load), load=search.load)
+                run.cases = sorted([*run.cases, case], key=lambda case: case.load)
+            limit = _try_load(sandbox, case, objectives, rounds)
+            if sandbox.observer.stopped:
+                return
+            search.record(not limit)
+            capacity = run.capacities.setdefault(
+                sandbox.target.name, Capacity(0, unit, "No higher load was tried."))
+            capacity.load = search.passed
+            if limit:
+                capacity.limit = f"At {case.load:,}, {limit}."
+
+
+def _try_load(sandbox: Sandbox, case: Case, objectives: Sequence[Objective], rounds: int) -> str:
+    """Returns why the target does not carry this load, or "" if it does."""
+    no_room = "the quota was the limit, so it may carry more"
+    try:
+        take_turns([sandbox], case, rounds)
+    except QuotaError:
+        return no_room
+    turns = case.turns.get(sandbox.target.name, [])
+    if any(turn.reached_quota for turn in turns):
+        return no_room
+    if not turns or not (missed := misses(objectives, turns)):
+        return ""
+    doubt = ", but the generator was the limit" if any(t.generator_limited for t in turns) else ""
+    return f"it missed {', '.join(missed)}{doubt}"

@@ -1,0 +1,165 @@
+"""The tables and sentences that describe a run, for the terminal and for the report."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Iterable, Iterator, Sequence
+from math import isfinite
+from typing import NamedTuple
+
+import numpy as np
+
+from kvnode.loadgen.objectives import misses, parse_objectives
+from kvnode.loadgen.results import ALL, Case, Run, Turn, over_rounds
+from kvnode.loadgen.workload import WATCH
+
+PERCENTILES = {"p50": 50, "p99": 99, "p99.9": 99.9, "max": 100}
+GAPS_SHOWN = 3
+
+
+class Table(NamedTuple):
+    """Cells of text. The first `labels` columns are names, and the others are figures."""
+
+    title: str
+    head: list[str]
+    rows: list[list[str]]
+    labels: int
+
+
+def figure(value: float) -> str:
+    """Formats a number with at least three significant digits."""
+    if not isfinite(value):
+        return "-"
+    return f"{value:,.0f}" if value >= 100 else f"{value:.3g}"
+
+
+def spread(values: Sequence[float], unit: str = "") -> str:
+    """Formats the median, and the range if there are several values."""
+    if not values:
+        return "-"
+    text = f"{figure(float(np.median(values)))} {unit}".rstrip()
+    return f"{text} [{figure(min(values))}-{figure(max(values))}]" if len(values) > 1 else text
+
+
+def ratios(values: Iterable[float], baseline: Iterable[float], paired: bool = True) -> list[float]:
+    """Divides round by round. If the rounds are not paired, it divides each by each."""
+    pairs = zip(values, baseline, strict=False) if paired else itertools.product(values, baseline)
+    return [value / base for value, base in pairs if base > 0 and isfinite(value)]
+
+
+def title(case: Case) -> str:
+    """Names a case."""
+    if case.workload.nodes:
+        return f"{case.workload.name}, {case.workload.nodes:,} nodes"
+    return f"{case.workload.name} at {case.load:,}/s" if case.load else case.workload.name
+
+
+def _operations(run: Run) -> Iterator[tuple[Case, str, str]]:
+    """Yields the case, the name and the label of each operation that gets a row."""
+    for case in run.cases:
+        names = list({name: 0 for turns in case.turns.values() for name in turns[0].operations})
+        if case.load:
+            yield case, ALL, title(case)
+            continue
+        if len(set(names) - {ALL, WATCH}) == 1:
+            names.remove(ALL)
+        for name in names:
+            label = "events" if name == WATCH else name
+            if len(run.cases) > 1:
+                label = f"{case.workload.name}: {label}" if len(names) > 1 else case.workload.name
+            yield case, name, label
+
+
+def tables(run: Run) -> list[Table]:
+    """Returns the figures, the ratios between targets, and the errors, if there are any."""
+    figures, compared, errors = [], [], []
+    for case, name, label in _operations(run):
+        present = {target: turns for target, turns in case.turns.items()
+                   if name in turns[0].operations}
+        for target, turns in present.items():
+            total = over_rounds(turns, name)
+            latencies = total.latencies(list(PERCENTILES.values()))
+            figures.append([
+                label, target, figure(total.rate),
+                figure(total.key_rate) if total.keys > total.count else "",
+                *(figure(seconds * 1000) for seconds in latencies), f"{total.failed:,}"])
+            if name != ALL or case.load:
+                errors += [[label, target, text, f"{n:,}"] for text, n in total.errors.items()]
+            first = next(iter(present))
+            if target != first and not case.load:
+                columns = zip(_measures(turns, name), _measures(present[first], name), strict=True)
+                compared.append([label, f"{target} / {first}",
+                                 *(spread(ratios(*pair, case.paired), "×") for pair in columns)])
+    if len(run.targets) == 1:
+        for row in figures + errors:
+            row[1] = ""
+    return [_without_empty_columns(table) for table in (
+        Table("Throughput, and latency in ms",
+              ["", "target", "per second", "keys/s", *PERCENTILES, "errors"], figures, 2),
+        Table("Ratios: the median and the range over the rounds",
+              ["", "targets", "throughput", "p99"], compared, 2),
+        Table("Errors", ["", "target", "kind", "count"], errors, 3),
+    ) if table.rows]
+
+
+def _measures(turns: Sequence[Turn], name: str) -> tuple[list[float], list[float]]:
+    rounds = [turn.operations[name] for turn in turns]
+    return [one.rate for one in rounds], [one.latency(99) for one in rounds]
+
+
+def _without_empty_columns(table: Table) -> Table:
+    used = [any(column) for column in zip(*table.rows, strict=True)]
+    head, *rows = (list(itertools.compress(row, used)) for row in (table.head, *table.rows))
+    return Table(table.title, head, rows, sum(used[: table.labels]))
+
+
+def notes(run: Run) -> list[str]:
+    """Returns what a reader must know to trust the figures."""
+    places: dict[str, dict[str, None]] = {}
+    for case in run.cases:
+        for target, turns in case.turns.items():
+            place = f"{title(case)} on {target}" if len(run.targets) > 1 else title(case)
+            for text in _notes_of(turns):
+                places.setdefault(text, {})[place] = None
+    return [f"{text} ({'; '.join(where)})" for text, where in places.items()]
+
+
+def _notes_of(turns: Sequence[Turn]) -> Iterator[str]:
+    for number, turn in enumerate(turns, 1):
+        yield from turn.notes
+        for start, length in sorted(turn.gaps, key=lambda gap: -gap[1])[:GAPS_SHOWN]:
+            yield (f"No request succeeded for {length:.2f} s, from {start:.1f} s into "
+                   f"round {number}.")
+    if conflicts := sum(turn.conflicts for turn in turns):
+        yield f"{conflicts:,} swaps found their key changed, and were sent again."
+
+
+def failures(run: Run) -> list[str]:
+    """Returns the reasons why the run counts as failed. Errors: ConfigError for bad objectives."""
+    objectives = parse_objectives(run.objectives, [case.workload for case in run.cases])
+    found = [f"{target} met the objectives at no load. {capacity.limit}"
+             for target, capacity in run.capacities.items() if not capacity.load]
+    for case in run.cases:
+        for target, turns in case.turns.items():
+            place = f"{title(case)} on {target}"
+            if any(turn.is_wrong for turn in turns):
+                found.append(f"{place} got wrong responses.")
+            if case.load:
+                continue
+            if not any(turn.operations[ALL].count for turn in turns):
+                found.append(f"{place} had no successful request.")
+            elif missed := misses(objectives, turns):
+                found.append(f"{place} missed {', '.join(missed)}.")
+    return found
+
+
+def conclusions(run: Run) -> list[str]:
+    """Returns what the run has shown."""
+    found = [f"{target} carries {capacity.load:,} {capacity.unit}. {capacity.limit}"
+             for target, capacity in run.capacities.items() if capacity.load]
+    if any(case.turns for case in run.cases) and not failures(run):
+        if run.objectives and not any(case.load for case in run.cases):
+            found.append(f"The objectives were met: {run.objectives}")
+        if run.verified:
+            found.append("All values and events were correct.")
+    return found

@@ -1,0 +1,53 @@
+"""Where a load goes, and how it logs in."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from functools import cached_property
+from ssl import SSLContext
+
+from kvnode.base.codes import Code
+from kvnode.base.errors import RequestError
+from kvnode.client.client import Client
+from kvnode.client.credentials import Credentials
+from kvnode.client.endpoints import Endpoint, parse_endpoints
+
+TIMEOUT_SECONDS = 10.0
+
+
+@dataclass
+class Target:
+    """A cluster under a name. The other fields are the arguments of `Client`."""
+
+    name: str
+    urls: list[str]
+    timeout: float = TIMEOUT_SECONDS
+    credentials: Credentials = field(default_factory=Credentials)
+    user: str = ""
+    password: str = field(default="", repr=False)
+    token: str = field(default="", repr=False)
+
+    @cached_property
+    def endpoints(self) -> list[Endpoint]:
+        """The parsed URLs. Errors: CallerError."""
+        return parse_endpoints(self.urls)
+
+    @cached_property
+    def tls(self) -> SSLContext:
+        """The context that all connections share. Errors: CallerError."""
+        return self.credentials.context()
+
+    def client(self, url: str = "") -> Client:
+        """Returns a new client for one member, or for all."""
+        return Client(
+            url or self.urls, self.timeout, credentials=self.credentials, user=self.user,
+            password=self.password, token="" if self.user else self.token, name="kvnode-bench")
+
+    def log_in(self, client: Client) -> None:
+        """Gets a new token, which the load's connections then use. Errors: those of `Client`."""
+        try:
+            if self.user:
+                self.token = client.authenticate(self.user, self.password).token
+        except RequestError as error:
+            if error.code != Code.AUTH_NOT_ENABLED:
+                raise

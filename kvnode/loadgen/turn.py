@@ -1,0 +1,178 @@
+"""Runs one workload on one target.
+
+The send loop has a thread of its own. The caller's thread records its samples and shows them, and a
+third thread talks to the store about the quota and the login. So the loop waits for neither.
+"""
+
+from __future__ import annotations
+
+import sys
+import threading
+import time
+from collections.abc import Callable, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+
+import numpy as np
+
+from kvnode._core.loadgen.key_set import KeySet
+from kvnode._core.loadgen.requests import Template
+from kvnode._core.loadgen.send_loop import SendLoop, clock_ns
+from kvnode._core.loadgen.tally import Tally
+from kvnode._core.loadgen.watch_stream import WatchStream
+from kvnode.base.codes import STATUS
+from kvnode.base.errors import KvnodeError
+from kvnode.base.limits import MIB
+from kvnode.client.credentials import TOKEN_REFUSED
+from kvnode.loadgen.connections import connections
+from kvnode.loadgen.plans import sources
+from kvnode.loadgen.quota import QUOTA_PART, UNLIMITED_BYTES
+from kvnode.loadgen.recorder import Errors, Recorder
+from kvnode.loadgen.results import Turn
+from kvnode.loadgen.target import Target
+from kvnode.loadgen.workload import Workload
+
+INTERVAL_SECONDS = 0.25
+SWITCH_SECONDS = 0.0001
+"""How long another thread may keep the loop from running. Python's default is 5 ms."""
+QUOTA_SECONDS = 2.0
+"""The quota is read this often, and whenever the load has used a twentieth of the room."""
+GIVE_UP_TIMEOUTS = 3
+"""A load without a duration ends if nothing succeeds for this many timeouts."""
+BUSY_PART_MAX = 0.9
+LATE_PART_MAX = 0.01
+
+_TOKEN_ERRORS = {STATUS[code][1] for code in TOKEN_REFUSED}
+
+
+class Observer:
+    """Follows turns, and can stop them. This one shows nothing."""
+
+    stopped = False
+    """Set it to end the current turn early, and to skip the others."""
+    executor: Callable[[int], ThreadPoolExecutor] = ThreadPoolExecutor
+    """Makes a real thread for the loop, which the standard class does not do under gevent."""
+
+    def on_start(self, target: str, workload: Workload, preloading: bool) -> None:
+        """A turn starts."""
+
+    def on_samples(self, recorder: Recorder, samples: np.ndarray, errors: Errors) -> None:
+        """The recorder has added the outcomes of an interval."""
+
+
+class Load:
+    """One turn. The watches start after `revision`.
+
+    room_bytes: returns how much more may be written. log_in: renews the target's token.
+    """
+
+    def __init__(
+        self, target: Target, workload: Workload, keys: Mapping[str, KeySet], revision: int,
+        room_bytes: Callable[[], int], log_in: Callable[[], None],
+    ) -> None:
+        self._workload = workload
+        self._room_bytes = room_bytes
+        self._log_in = log_in
+        self._patience_seconds = GIVE_UP_TIMEOUTS * target.timeout
+        self._tally = Tally()
+        self._recorder = Recorder(workload)
+        self._token_refused = False
+        self._ended = threading.Event()
+        templates = [Template(number, operation, keys[operation.keys])
+                     for number, operation in enumerate(workload.operations.values())]
+        streams = [
+            WatchStream(
+                len(templates), keys[one.keys], one.per_stream, one.prev_kv, revision, self._tally)
+            for one in workload.watchers for _ in range(one.streams)]
+        # Watches have their own connections, so that responses don't wait behind events.
+        self._links = connections(target, workload.conns + min(len(streams), workload.conns))
+        self._loop = SendLoop(
+            templates, sources(workload), self._links[: workload.conns], streams,
+            self._links[workload.conns :], self._tally, int(target.timeout * 1e9))
+
+    def run(self, observer: Observer) -> Turn:
+        """Sends the load. Errors: UnavailableError if it can't start."""
+        workload = self._workload
+        self._read_quota()
+        guard = threading.Thread(target=self._guard, daemon=True)
+        guard.start()
+        switch_seconds, cpu = sys.getswitchinterval(), time.process_time()
+        sys.setswitchinterval(SWITCH_SECONDS)
+        try:
+            with observer.executor(1) as executor:
+                sending = executor.submit(self._loop.run, int(workload.warm_up * 1e9),
+                                          int(workload.duration * 1e9), workload.total)
+                sending.add_done_callback(lambda _: self._ended.set())
+                try:
+                    self._follow(observer)
+                finally:
+                    self._loop.stop()
+                sending.result()
+        finally:
+            sys.setswitchinterval(switch_seconds)
+            guard.join()
+        return self._result(time.process_time() - cpu, observer.stopped)
+
+    def _follow(self, observer: Observer) -> None:
+        ended, last_success = False, 0.0
+        while not ended:
+            ended = self._ended.wait(INTERVAL_SECONDS)
+            now = clock_ns()
+            seconds = (now - self._tally.start_ns) / 1e9
+            samples, errors = self._tally.take()
+            self._recorder.add(samples, errors)
+            if seconds > 0 and (now < self._loop.end_ns or not self._recorder.timeline):
+                self._recorder.add_point(seconds, samples, errors)
+            observer.on_samples(self._recorder, samples, errors)
+            self._token_refused |= any(text in _TOKEN_ERRORS for _, text in errors)
+            if len(samples) or self._workload.duration:
+                last_success = seconds
+            if observer.stopped or seconds > last_success + self._patience_seconds:
+                self._loop.stop()
+
+    def _guard(self) -> None:
+        while not self._ended.wait(INTERVAL_SECONDS / 5):
+            with suppress(KvnodeError):     # the last limit stays until a member responds again
+                if self._token_refused or not any(link.ready for link in self._links):
+                    self._token_refused = False
+                    self._log_in()
+                if (self._loop.written_bytes > self._quota_due_bytes
+                        or time.monotonic() > self._quota_due_at):
+                    self._read_quota()
+
+    def _read_quota(self) -> None:
+        answered = self._loop.answered_bytes
+        room = self._room_bytes()
+        self._loop.written_bytes_max = min(
+            answered + room, self._workload.max_written or UNLIMITED_BYTES)
+        self._quota_due_bytes = answered + room // 20
+        self._quota_due_at = time.monotonic() + QUOTA_SECONDS
+
+    def _result(self, cpu: float, interrupted: bool) -> Turn:
+        loop, workload = self._loop, self._workload
+        nanoseconds = max(loop.end_ns - self._tally.start_ns, 1)
+        count = self._recorder.count or 1
+        busy = 1 - loop.idle_ns / nanoseconds
+        saturated = busy > BUSY_PART_MAX and nanoseconds > INTERVAL_SECONDS * 1e9
+        late = loop.delayed > LATE_PART_MAX * count
+        reached_quota = loop.full and loop.written_bytes_max != (workload.max_written or None)
+        lost = sorted({url for link in self._links for url in link.lost})
+        notes = {
+            f"The generator was the limit: it was busy over {BUSY_PART_MAX:.0%} of the time. "
+            "Give it a core of its own, or use Locust.": saturated,
+            f"The generator was the limit: its own delay was most of the latency of over "
+            f"{LATE_PART_MAX:.0%} of the requests.": late and not saturated,
+            "Requests waited because all --clients were busy. That time is part of their "
+            "latency.": loop.queued > LATE_PART_MAX * count,
+            f"The load stopped early, to stay below {QUOTA_PART:.0%} of the quota.": reached_quota,
+            f"The load stopped after writing {workload.max_written / MIB:.3g} MiB, its "
+            "--max-written.": loop.full and not reached_quota,
+            f"Connections to {', '.join(lost)} were lost. The longest time without a success was "
+            f"{loop.longest_gap_ns / 1e9:.3f} s.": lost,
+            "The load was interrupted.": interrupted,
+        }
+        return Turn(
+            self._recorder.figures(nanoseconds / 1e9), self._recorder.timeline,
+            [(start / 1e9, length / 1e9) for start, length in loop.gaps], loop.longest_gap_ns / 1e9,
+            loop.conflicts, cpu, saturated or late, reached_quota,
+            [text for text, applies in notes.items() if applies])

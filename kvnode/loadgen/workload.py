@@ -1,0 +1,255 @@
+"""Reads and checks workload files. docs/load-testing.md describes their fields.
+
+After reading, durations are in seconds, sizes in bytes, and rates per second.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from math import ceil
+from pathlib import Path
+from typing import Annotated, Any, Literal
+
+import msgspec
+import yaml
+from msgspec import Meta, Struct
+
+from kvnode._core.loadgen.requests import KINDS
+from kvnode.base.durations import parse_duration
+from kvnode.base.errors import ConfigError
+from kvnode.base.limits import KEY_BYTES_MAX, MIB
+from kvnode.base.values import parse_size
+
+BUILT_IN = {path.stem: path for path in sorted(Path(__file__).parent.glob("workloads/*.yaml"))}
+WATCH = "watch"
+"""The name under which the watchers appear among the operations of a result."""
+REQUEST_BYTES_MAX = 32 * MIB
+
+Count = Annotated[int, Meta(ge=0, le=1 << 60)]
+Positive = Annotated[int, Meta(ge=1, le=1_000_000)]
+Amount = Annotated[float, Meta(ge=0, le=1e8)]
+# Not a tuple: msgspec crashes on the union of a bounded int and a tuple of fixed length.
+Span = Count | Annotated[list[Count], Meta(min_length=2, max_length=2)]
+
+
+def _bounds(span: Span) -> tuple[int, int]:
+    return (span, span) if isinstance(span, int) else (min(span), max(span))
+
+
+class Keys(Struct, forbid_unknown_fields=True):
+    """A set of keys with a common prefix."""
+
+    count: Annotated[int, Meta(ge=1, le=1_000_000_000)] = 10_000
+    key_size: Annotated[int, Meta(ge=0, le=KEY_BYTES_MAX)] = 0
+    value_size: Span = 256
+    preload: bool = True
+    leases: Count = 0
+
+    @property
+    def value_sizes(self) -> tuple[int, int]:
+        """The smallest and the largest size of a value."""
+        return _bounds(self.value_size)
+
+
+class Operation(Struct, forbid_unknown_fields=True, omit_defaults=True):
+    """One kind of request. It belongs to the mix unless it has a `rate` or `every`."""
+
+    kind: str
+    keys: str = ""
+    weight: Annotated[float, Meta(gt=0, le=1e8)] = 1
+    rate: Amount = 0
+    every: Amount = 0
+    clients: Positive | None = None
+    distribution: Literal["uniform", "zipfian", "sequential", "latest", "new"] = "uniform"
+    among: Count = 0
+    txn_ops: Positive = 1
+    limit: Span = 0
+    serializable: bool = False
+    keys_only: bool = False
+
+    @property
+    def own_rate(self) -> float:
+        """Requests per second, or 0 for an operation of the mix."""
+        return 1 / self.every if self.every else self.rate
+
+    @property
+    def limits(self) -> tuple[int, int]:
+        """The smallest and the largest limit."""
+        return _bounds(self.limit)
+
+
+class Watchers(Struct, forbid_unknown_fields=True):
+    """Streams whose watches each see every change to a set of keys."""
+
+    keys: str = ""
+    streams: Positive = 1
+    per_stream: Positive = 1
+    prev_kv: bool = False
+
+
+class Workload(Struct, forbid_unknown_fields=True, kw_only=True):
+    """The load of one turn. A `rate`, `duration`, `total` or `max_written` of 0 sets no limit."""
+
+    name: str = ""
+    seed: Count = 1
+    nodes: Count = 0
+    clients: Positive = 100
+    conns: Positive = 4
+    rate: Amount = 0
+    duration: Amount = 10
+    warm_up: Amount = 1
+    total: Count = 0
+    max_written: Count = 0
+    keys: Annotated[dict[str, Keys], Meta(min_length=1)]
+    operations: Annotated[dict[str, Operation], Meta(min_length=1)]
+    watchers: list[Watchers] = msgspec.field(default_factory=list)
+
+
+_READS = ("range", "list", "count", "read-modify-write")
+_KINDS_WITH = {"txn_ops": ("batch", "swap"), "limit": ("range", "list"), "serializable": _READS,
+               "keys_only": _READS}
+"""The fields of an operation that only some kinds have."""
+
+_PARSERS = {
+    **dict.fromkeys(("duration", "warm_up", "every"), parse_duration),
+    **dict.fromkeys(("key_size", "value_size", "max_written"), parse_size),
+}
+
+
+def read_workload(source: str, **changes: Any) -> Workload:
+    """Reads a built-in workload by its name, or a YAML file by its path.
+
+    changes: new values for fields. Each is set in every part of the workload that has the field.
+        `compact_interval` adds a compaction, and `count_only` turns ranges into counts.
+    Errors: ConfigError, with one sentence that names the file and the mistake.
+    """
+    path = BUILT_IN.get(source, Path(source))
+    try:
+        with path.open("rb") as file:
+            document = yaml.safe_load(file)
+        if not isinstance(document, dict):
+            raise ValueError("it must be a mapping with `keys` and `operations`")
+        return build_workload({"name": path.stem} | document, **changes)
+    except FileNotFoundError:
+        raise ConfigError(f"{source} is neither a file nor a built-in workload "
+                          f"({', '.join(BUILT_IN)})") from None
+    except (OSError, ValueError, RecursionError, yaml.YAMLError) as error:
+        raise ConfigError(f"workload {source}: {' '.join(str(error).split())}") from None
+
+
+def build_workload(document: Mapping[str, Any], **changes: Any) -> Workload:
+    """Like `read_workload`, for the content of a file. Errors: ValueError."""
+    if "nodes" in changes and "nodes" not in document:
+        raise ValueError("it has no `nodes` to change")
+    if "total" in changes and "total" not in document:
+        changes = {"duration": 0, "warm_up": 0} | changes
+    defaults = {"duration": 0, "warm_up": 0} if document.get("total") else {}
+    nodes = changes.get("nodes", document.get("nodes"))
+    workload = _convert(_resolve("", {**defaults, **document}, nodes))
+    for field, value in changes.items():
+        _change(workload, field, _resolve(field, value, nodes))
+    workload = _convert(msgspec.to_builtins(workload))
+    _check(workload)
+    return workload
+
+
+def _resolve(field: str, value: Any, nodes: Any) -> Any:
+    """Turns texts such as "10s", "5KiB" and "2 per node" into numbers."""
+    if isinstance(value, dict):
+        return {name: _resolve(name, item, nodes) for name, item in value.items()}
+    if isinstance(value, list):
+        return [_resolve(field, item, nodes) for item in value]
+    if not isinstance(value, str):
+        return value
+    if per_node := re.fullmatch(r"(\d+\.?\d*) per node", value):
+        if not isinstance(nodes, int) or nodes < 1:
+            raise ValueError(f"`{value}` needs a number of `nodes`")
+        amount = round(float(per_node[1]) * nodes, 9)
+        return amount if field == "rate" else ceil(amount)
+    try:
+        return _PARSERS.get(field, str)(value)
+    except ValueError as error:
+        raise ValueError(f"`{field}` {error}") from None
+
+
+def _convert(document: dict[str, Any]) -> Workload:
+    # msgspec's errors leave out the keys of a mapping, so check its entries one by one first.
+    place = ""
+    try:
+        for section, kind in (("keys", Keys), ("operations", Operation)):
+            if isinstance(document.get(section), dict):
+                for name, entry in document[section].items():
+                    place = f"{section}.{name}: "
+                    msgspec.convert(entry, kind)
+        place = ""
+        return msgspec.convert(document, Workload)
+    except msgspec.ValidationError as error:
+        raise ValueError(place + str(error).replace(" - at `$.", " at `")) from None
+
+
+def _change(workload: Workload, field: str, value: Any) -> None:
+    operations = list(workload.operations.values())
+    first_keys = next(iter(workload.keys))
+    parts: list[Any]
+    if field == "compact_interval":
+        workload.operations["compact"] = Operation("compact", first_keys, every=value)
+        return
+    if field == "count_only":
+        parts = [operation for operation in operations if operation.kind == "range"]
+        field, value = "kind", "count"
+    elif field in Workload.__struct_fields__:
+        parts = [workload]
+    elif field in Keys.__struct_fields__:
+        parts = list(workload.keys.values())
+    elif field in Watchers.__struct_fields__:
+        parts = workload.watchers = workload.watchers or [Watchers(first_keys)]
+    else:
+        parts = [one for one in operations if one.kind in _KINDS_WITH.get(field, KINDS)]
+    if not parts:
+        raise ValueError(f"none of its operations can have `{field}: {value}`")
+    for part in parts:
+        setattr(part, field, value)
+
+
+def _check(workload: Workload) -> None:
+    """Checks the rules that involve several fields, and fills in the name of a sole key set."""
+    names = list(workload.keys)
+    for name in [*names, *workload.operations]:
+        if not re.fullmatch(r"[\w-]+", name) or name in (WATCH, "all"):
+            raise ValueError(f"`{name}` can't be a name: use letters, digits and dashes, and "
+                             f"neither `{WATCH}` nor `all`")
+    parts: list[Operation | Watchers] = [*workload.operations.values(), *workload.watchers]
+    for part in parts:
+        if not part.keys and len(names) == 1:
+            part.keys = names[0]
+        if part.keys not in names:
+            raise ValueError(f"`keys: {part.keys}` must name one of {', '.join(names)}")
+    for name, operation in workload.operations.items():
+        if problem := _problem(operation, workload.keys[operation.keys]):
+            raise ValueError(f"operations.{name}: {problem}")
+    if all(operation.kind == "compact" for operation in workload.operations.values()):
+        raise ValueError("it needs an operation besides `compact`")
+    if workload.rate and all(operation.own_rate for operation in workload.operations.values()):
+        raise ValueError("`rate` has no effect, because each operation has a rate of its own")
+    if not workload.duration and not workload.total:
+        raise ValueError("it would never end: give it a `duration` or a `total`")
+
+
+def _problem(operation: Operation, keys: Keys) -> str:
+    if operation.kind not in KINDS:
+        return f"`kind: {operation.kind}` must be one of {', '.join(KINDS)}"
+    for field in msgspec.to_builtins(operation):
+        if operation.kind not in _KINDS_WITH.get(field, KINDS):
+            return f"`{field}` is only for the kinds {', '.join(_KINDS_WITH[field])}"
+    if (operation.weight != 1) + bool(operation.rate) + bool(operation.every) > 1:
+        return "give only one of `weight`, `rate` and `every`"
+    if operation.clients and not operation.own_rate:
+        return "`clients` needs `rate` or `every`, because the mix shares the workload's clients"
+    if operation.kind == "compact" and not operation.own_rate:
+        return "a compaction needs `every`"
+    if operation.kind == "keep-alive" and not keys.leases:
+        return f"keys.{operation.keys} has no `leases` to keep alive"
+    if operation.txn_ops * (keys.key_size + keys.value_sizes[1]) > REQUEST_BYTES_MAX:
+        return f"a request would be larger than {REQUEST_BYTES_MAX // MIB} MiB"
+    return ""

@@ -1,0 +1,5 @@
+# Linearizable reads of random keys.
+keys:
+  pods: {count: 100000, value_size: 256}
+operations:
+  range: {kind: range}
