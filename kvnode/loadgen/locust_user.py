@@ -17,10 +17,10 @@ from typing import Any, ClassVar
 import gevent
 import numpy as np
 from gevent.threadpool import ThreadPoolExecutor
-from locust import User, task
+from locust import User, events, task
 from locust.env import Environment
 from locust.exception import StopUser
-from locust.runners import WorkerRunner
+from locust.runners import MasterRunner, WorkerRunner
 
 from kvnode.base.errors import KvnodeError
 from kvnode.loadgen.recorder import Errors, Recorder
@@ -31,8 +31,11 @@ from kvnode.loadgen.workload import Workload, read_workload
 
 YEAR_SECONDS = 365 * 24 * 3600
 SAMPLES_PER_YIELD = 1000
+FINISH_SECONDS = 120
+FINISH = "kvnode_finish"
 
 log = logging.getLogger(__name__)
+_loads: set[_Reporter] = set()      # those that run in this process
 
 
 class _Reporter(Observer):
@@ -82,6 +85,8 @@ class WorkloadUser(User):
         # Locust stops a user by killing its greenlet. This one survives to report and clean up.
         self._reporter = _Reporter(self.environment)
         self._load = gevent.spawn(self._run_load)
+        _loads.add(self._reporter)
+        self._load.link(lambda _: _loads.remove(self._reporter))
 
     @task
     def wait_for_load(self) -> None:
@@ -106,3 +111,34 @@ class WorkloadUser(User):
         except KvnodeError as error:
             log.error(error)
             self._reporter.fire("setup", error=str(error))
+
+
+@events.init.add_listener
+def _finish_before_quitting(environment: Environment, **_: object) -> None:
+    """A master that quits waits only half a second for the last figures. So it first ends the
+    loads, and waits until each worker's regular report says that they have ended."""
+    runner = environment.runner
+    finished: set[str] = set()
+
+    def end_loads(**_: object) -> None:
+        for reporter in _loads:
+            reporter.stopped = True
+
+    def on_report(client_id: str, data: dict[str, Any], **_: object) -> None:
+        if data.get(FINISH):
+            finished.add(client_id)
+
+    def wait_for_workers(**_: object) -> None:
+        assert isinstance(runner, MasterRunner)
+        finished.clear()
+        runner.send_message(FINISH)
+        with gevent.Timeout(FINISH_SECONDS, False):
+            while {worker.id for worker in runner.clients.running} - finished:
+                gevent.sleep(0.1)
+
+    if isinstance(runner, WorkerRunner):
+        runner.register_message(FINISH, end_loads)
+        events.report_to_master.add_listener(lambda data, **_: data.update({FINISH: not _loads}))
+    elif isinstance(runner, MasterRunner):
+        events.worker_report.add_listener(on_report)
+        events.test_stopping.add_listener(wait_for_workers)

@@ -70,7 +70,7 @@ class Search:
         if not self.failed:
             self.load = min(self.load * 2, self.most)
         elif not self.passed:
-            self.load //= 4
+            self.load = max(self.load // 4, 1)
         elif self.failed > self.passed * SWEEP_PRECISION:
             self.load = round(sqrt(self.passed * self.failed))
         if self.load in (self.passed, self.failed):

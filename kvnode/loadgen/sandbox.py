@@ -97,7 +97,7 @@ class Sandbox:
                          shape.value_sizes, workload.seed, self._verify)
             for name, shape in workload.keys.items()}
         needed = sum(
-            shape.count * (keys.key_bytes + overhead_bytes(keys) + sum(shape.value_sizes) / 2)
+            shape.count * (keys.key_bytes + 2 * overhead_bytes(keys) + sum(shape.value_sizes) / 2)
             for shape, keys in zip(workload.keys.values(), self._keys.values(), strict=True)
             if shape.preload)
         too_large = QuotaError(

@@ -9,7 +9,7 @@ import re
 from collections.abc import Mapping
 from math import ceil
 from pathlib import Path
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any
 
 import msgspec
 import yaml
@@ -24,6 +24,7 @@ from kvnode.base.values import parse_size
 BUILT_IN = {path.stem: path for path in sorted(Path(__file__).parent.glob("workloads/*.yaml"))}
 WATCH = "watch"
 """The name under which the watchers appear among the operations of a result."""
+DISTRIBUTIONS = ("uniform", "zipfian", "sequential", "latest", "new")
 REQUEST_BYTES_MAX = 32 * MIB
 
 Count = Annotated[int, Meta(ge=0, le=1 << 60)]
@@ -61,7 +62,7 @@ class Operation(Struct, forbid_unknown_fields=True, omit_defaults=True):
     rate: Amount = 0
     every: Amount = 0
     clients: Positive | None = None
-    distribution: Literal["uniform", "zipfian", "sequential", "latest", "new"] = "uniform"
+    distribution: str = "uniform"
     among: Count = 0
     txn_ops: Positive = 1
     limit: Span = 0
@@ -237,8 +238,9 @@ def _check(workload: Workload) -> None:
 
 
 def _problem(operation: Operation, keys: Keys) -> str:
-    if operation.kind not in KINDS:
-        return f"`kind: {operation.kind}` must be one of {', '.join(KINDS)}"
+    for field, choices in (("kind", KINDS), ("distribution", DISTRIBUTIONS)):
+        if (value := getattr(operation, field)) not in choices:
+            return f"`{field}: {value}` must be one of {', '.join(choices)}"
     for field in msgspec.to_builtins(operation):
         if operation.kind not in _KINDS_WITH.get(field, KINDS):
             return f"`{field}` is only for the kinds {', '.join(_KINDS_WITH[field])}"

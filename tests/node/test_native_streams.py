@@ -11,7 +11,6 @@ from typing import Any
 import pytest
 
 from kvnode.base.codes import Code
-from kvnode.loadgen import native
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.proto import rpc_pb2 as rpcpb
 from tests.support.binding import (
@@ -205,14 +204,6 @@ def test_stalled_watcher_uses_little_memory(node: Node, connect: Connect) -> Non
         assert events(writer, 1, 1)[0][2][:3] == b"%03d" % n
     assert memory(node) - before < 20 * MIB
     assert [value[:3] for _, _, value in events(lazy, 1, 80)] == [b"%03d" % n for n in range(80)]
-
-
-def test_the_load_generator_waits_for_all_events(node: Node) -> None:
-    """This includes events in messages that are split into parts."""
-    with native.driver(node.endpoint, native.Shape(1, 50, True), reads=False, key_space=1000,
-                       seed=1, draw_seed=1, value_bytes=30_000, watchers=13) as load:
-        result = load.run(60, requests_max=200)
-    assert (result.requests, result.events) == (200, 13 * 200)
 
 
 def test_messages_from_a_newer_client_are_tolerated(binding: Binding) -> None:

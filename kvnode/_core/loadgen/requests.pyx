@@ -131,6 +131,8 @@ cdef class Request:
         self.stored_bytes = 0
         if self.kind == KIND_PUT or self.kind == KIND_TXN:
             self.stored_bytes = body.n + self.key_count * overhead_bytes(self.keys)
+            if not self.keys.revision_of(self.index):       # a new key is deleted in the end
+                self.stored_bytes += self.key_count * overhead_bytes(self.keys)
         return body.p[:body.n]
 
     cdef int encode_txn(self, kv_buf *body, kv_buf *part) except -1:

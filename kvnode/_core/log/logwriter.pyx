@@ -15,7 +15,7 @@ Invariants
 
 This is a C thread because a Python thread must take the GIL between two groups, which takes up to
 5 ms while the loop decodes a large batch. For a single record both are equally fast: 6-33 against
-6-34 us p50 from submit to wake-up, on a disk without latency (bench/core_log.py).
+6-34 us p50 from submit to wake-up, on a disk without latency.
 """
 
 from libc.errno cimport EINTR, EIO, errno

@@ -1,0 +1,156 @@
+"""`kvnode bench` as its users see it: flags, output, exit statuses and the report."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import shutil
+import signal
+import subprocess
+import sys
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+import zmq
+
+from kvnode import Client, Credentials
+from kvnode.base.limits import MIB
+from tests.support.authority import Authority
+from tests.support.etcd import Etcd, find, why_missing
+from tests.support.node import Node
+from tests.support.process import free_ports
+
+Bench = Callable[..., str]
+SMALL = "--key-space-size 50 --total 100"
+
+
+def both(node: Node) -> str:
+    return f"--target a={node.address} --target b={node.endpoint},{node.endpoint}"
+
+
+@pytest.mark.parametrize(("line", "status", "complaint"), [
+    ("putt", 128, "neither a file nor a built-in workload"),
+    ("put --slo fast", 128, "is not an objective"),
+    ("put --target http://a:1", 128, "write NAME=URL"),
+    ("put --target a=b:1 --target a=c:1", 128, "a new NAME"),
+    ("put --target a=@nowhere", 128, "no context nowhere"),
+    ("put --report no/such/report.html", 6, "a folder that exists"),
+    ("sweep put", 128, "needs --slo"),
+    (f"compare {__file__}", 128, "was not written by"),
+])
+def test_wrong_arguments(bench: Bench, line: str, status: int, complaint: str) -> None:
+    assert complaint in bench(line, status)
+
+
+def test_an_unreachable_target_prevents_all_load(bench: Bench, node: Node, client: Client) -> None:
+    before = client.range("any").revision
+    said = bench(f"--target up={node.address} --target down=127.0.0.1:{free_ports(1)[0]} "
+                 "--command-timeout 3s", 1)
+    assert re.fullmatch(r"Error: target down can't be used: .*\n", said)
+    assert client.range("any").revision == before
+
+
+def test_targets_take_turns_and_runs_can_be_compared(
+    bench: Bench, node: Node, tmp_path: Path
+) -> None:
+    old, new = tmp_path / "old.json", tmp_path / "new.json"
+    said = bench(f"put {SMALL} {both(node)} --slo p99<1h --save {old}")
+    assert re.findall(r"(?m)^(.): put$", said) == list("abbaab")
+    assert re.search(r"b / a +[\d.]+ × \[[\d.]+-[\d.]+\]", said)
+    said = bench(f"put {SMALL} --val-size 9 --endpoints {node.address} --slo p50<1us --save {new}", 1)
+    assert "missed p50<1us" in said
+    said = bench(f"compare {old} {new} --report {tmp_path / 'report.html'}")
+    assert "new / old/a" in said and "differs in: keys" in said
+    assert "new / old/a" in (tmp_path / "report.html").read_text()
+    assert json.loads(bench(f"compare {old} -w json")) == json.loads(old.read_text())
+
+
+def test_a_sweep_reports_the_load_that_was_carried(bench: Bench, node: Node) -> None:
+    sweep = f"sweep --endpoints {node.address} --key-space-size 5"
+    said = bench(f"{sweep} kubernetes --total 20 --nodes 1000 --max 1500 --slo p99<1h")
+    assert "carries 1,500 nodes. No higher load was tried." in said
+    assert "at no load" in bench(f"{sweep} put --total 1 --rate 3 --slo p99<1us", 1)
+
+
+@pytest.mark.parametrize(
+    "number", [signal.SIGINT, pytest.param(signal.SIGTERM, marks=pytest.mark.slow)])
+def test_a_signal_leaves_no_keys(node: Node, client: Client, number: int) -> None:
+    """The signal comes twice, when the live view shows the load."""
+    with subprocess.Popen(
+        [sys.executable, "-m", "kvnode", "bench", "kubernetes", "--nodes=100", "--duration=10m",
+         "--warm-up=0", "--endpoints", node.address],
+        stdout=subprocess.PIPE, stderr=subprocess.PIPE, encoding="utf-8",
+        env=os.environ | {"FORCE_COLOR": "1", "TERM": "xterm"},
+    ) as process:
+        for text in ("100 nodes", "ms p99"):
+            assert any(text in line for line in process.stderr)
+        assert client.range("", prefix=True, count_only=True).count
+        process.send_signal(number)
+        process.send_signal(number)
+        assert "node-lease" in process.communicate()[0]
+    assert process.returncode == 5
+    assert not client.range("", prefix=True).kvs and not client.leases().leases
+
+
+@pytest.mark.parametrize("way", ["https", "curve", pytest.param("etcd", marks=pytest.mark.slow)])
+def test_a_restricted_user_over_an_encrypted_port(bench: Bench, tmp_path: Path, way: str) -> None:
+    if way == "etcd" and find("etcd") is None:
+        pytest.skip(why_missing())
+    authority = Authority(tmp_path)
+    own, ann = authority.member(), authority.issue("ann")
+    public, secret = zmq.curve_keypair()
+    (key_file := tmp_path / "curve.key").touch(0o600)
+    key_file.write_bytes(secret)
+    (allowed := tmp_path / "allowed").write_bytes(public)
+    curve = [f"--zmq-key-file={key_file}", f"--zmq-allowed-keys-file={allowed}"]
+    flags = ["--bcrypt-cost=4"] + (curve if way == "curve" else [
+        f"--cert-file={own.cert}", f"--key-file={own.key}", "--client-cert-auth",
+        f"--trusted-ca-file={authority.root.cert}"])
+    server = (Etcd if way == "etcd" else Node)(tmp_path / "data", *flags)
+    if way == "curve":
+        url = server.endpoint
+        keys = {"curve_key": str(key_file), "curve_server_key": public.decode()}
+    else:
+        url = f"https://{server.address}"
+        keys = {"cacert": str(authority.root.cert), "cert": str(ann.cert), "key": str(ann.key)}
+        server.argv = [word.replace(f"http://{server.address}", url) for word in server.argv]
+    with server, Client(url, timeout=60, credentials=Credentials(**keys)) as client:
+        for name in ("root", "bob"):
+            client.user_add(name, "secret")
+            client.role_add(name)
+            client.user_grant_role(name, name)
+        client.role_grant_permission("bob", "READWRITE", "/bob/", prefix=True)
+        client.auth_enable()
+        line = f"ycsb-a {SMALL} --val-size 50000 --streams 1 --verify --endpoints {url} " + " ".join(
+            f"--{name.replace('_', '-')}={value}" for name, value in keys.items())
+        assert "authentication failed" in bench(f"{line} --user bob:wrong", 1)
+        assert "choose another --prefix" in bench(f"{line} --user bob:secret", 1)
+        assert "secret" not in bench(f"{line} --user bob:secret --prefix /bob/ --slo max<1h -wjson")
+
+
+@pytest.mark.slow
+def test_the_default_run_writes_at_most_100_mib(bench: Bench, node: Node, client: Client) -> None:
+    before = client.status().db_size_in_use
+    said = bench(f"--endpoints {node.endpoint}")
+    assert all(f"\n{name}" in said for name in ("put", "range", "txn", "list", "watch", "lease"))
+    assert client.status().db_size_in_use - before < 100 * MIB
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(not shutil.which("chromium"), reason="needs chromium")
+def test_a_browser_draws_the_report_offline(bench: Bench, node: Node, tmp_path: Path) -> None:
+    report = tmp_path / "report.html"
+    bench(f"put --key-space-size 50 --rate 200 --duration 2s --rounds 1 --report {report} "
+          f"{both(node).replace('b=', '</script>=')}")
+    shown = subprocess.run(
+        ["chromium", "--headless", "--no-sandbox", f"--user-data-dir={tmp_path / 'browser'}",
+         "--host-resolver-rules=MAP * ~NOTFOUND", "--enable-logging=stderr", "--dump-dom",
+         report.as_uri()], capture_output=True, text=True, check=True, timeout=300)
+    assert "CONSOLE" not in shown.stderr
+    body = shown.stdout.rpartition("<body>")[2]
+    assert re.findall(r'class="gtitle"[^>]*>([^<]*)', body) == [
+        "Latency by percentile", "Throughput over time", "p99 over time"]
+    assert body.count('class="trace scatter') == 3 * 2
+    assert "rate: 200" in body

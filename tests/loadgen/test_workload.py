@@ -1,0 +1,91 @@
+"""Reading workload files, and the plans that are drawn from them."""
+
+from __future__ import annotations
+
+import gc
+import itertools
+import re
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pytest
+
+from kvnode.base.errors import ConfigError
+from kvnode.loadgen.plans import plans
+from kvnode.loadgen.workload import Keys, Operation, Watchers, Workload, read_workload
+
+KEYS = "keys: {a: {}}\n"
+PUT = "operations: {x: {kind: put}}\n"
+PAGE = Path(__file__).parents[2] / "docs/load-testing.md"
+
+
+@pytest.mark.parametrize(("text", "complaint"), [
+    ("", "must be a mapping"),
+    ("keys: [\n", "line 2"),
+    ("\udcff", "invalid start byte"),
+    (KEYS, "missing required field `operations`"),
+    (KEYS + PUT + "client: 5", "unknown field `client`"),
+    (KEYS + PUT + "clients: 0", ">= 1 at `clients`"),
+    (KEYS + PUT + "duration: soon", "`duration` must be a duration"),
+    (KEYS + PUT + "duration: 0", "never end"),
+    (KEYS + PUT + "rate: .nan", "at `rate`"),
+    (KEYS + PUT + "watchers: [{keys: b}]", "`keys: b` must name one of a"),
+    (PUT + "keys: {a: {count: many}}", "keys.a: Expected `int`"),
+    (PUT + "keys: {a: {count: 2 per node}}", "needs a number of `nodes`"),
+    (PUT + "keys: {a: {value_size: 1GiB}}", "larger than"),
+    (PUT + "keys: {a/b: {}}", "can't be a name"),
+    (KEYS + "operations: {x: {kind: putt}}", "operations.x: `kind: putt` must be one of put"),
+    (KEYS + "operations: {x: {kind: put, distribution: zipf}}", "must be one of uniform, zipfian"),
+    (KEYS + "operations: {x: {kind: put, limit: 5}}", "`limit` is only for"),
+    (KEYS + "operations: {x: {kind: put, rate: 5, every: 1s}}", "only one of"),
+    (KEYS + "operations: {x: {kind: keep-alive}}", "no `leases`"),
+    (KEYS + "operations: {x: {kind: compact}}", "needs `every`"),
+])
+def test_a_mistake_gets_one_sentence(tmp_path: Path, text: str, complaint: str) -> None:
+    path = tmp_path / "bad.yaml"
+    path.write_text(text, errors="surrogateescape")
+    with pytest.raises(ConfigError, match=r"\A.*bad.yaml: .*\Z") as raised:
+        read_workload(str(path))
+    assert complaint in str(raised.value)
+
+
+def test_kubernetes_grows_with_its_nodes() -> None:
+    workload = read_workload("kubernetes", nodes=5000)
+    assert (workload.keys["leases"].count, workload.operations["node-lease"].rate) == (5000, 500)
+    gc.collect()    # see workload.Span
+
+
+@pytest.mark.parametrize(("name", "change"), [
+    ("put", "nodes"), ("put", "limit"), ("range", "txn_ops"), ("kubernetes", "rate")])
+def test_a_change_without_an_effect_is_refused(name: str, change: str) -> None:
+    with pytest.raises(ConfigError, match=change):
+        read_workload(name, **{change: 5})
+
+
+def test_the_page_has_a_valid_example_and_every_field(tmp_path: Path) -> None:
+    text = PAGE.read_text()
+    (tmp_path / "shop.yaml").write_text(re.findall(r"(?s)```yaml\n(.*?)```", text)[0])
+    assert read_workload(str(tmp_path / "shop.yaml")).watchers
+    assert not [field for kind in (Workload, Keys, Operation, Watchers)
+                for field in kind.__struct_fields__ if f"`{field}`" not in text]
+
+
+def drawn(name: str, **changes: Any) -> np.ndarray:
+    workload = read_workload(name, **changes)
+    endless = plans(workload, dict(enumerate(workload.operations.values())), workload.rate)
+    return np.hstack(list(itertools.islice(endless, 50)))
+
+
+def test_a_plan_follows_the_rate_the_weights_and_zipfs_law() -> None:
+    due, operation, key, _ = drawn("ycsb-b", count=1000, rate=2000)
+    assert set(np.diff(due)) == {500_000}
+    assert operation.mean() == pytest.approx(0.05, rel=0.1)
+    counts = np.bincount(key)
+    assert len(counts) == 1000
+    assert counts[0] / counts[9] == pytest.approx(10**0.99, rel=0.1)
+
+
+def test_the_seed_decides_the_plan() -> None:
+    assert (drawn("ycsb-a") == drawn("ycsb-a")).all()
+    assert (drawn("ycsb-a") != drawn("ycsb-a", seed=2)).any()
