@@ -3,7 +3,8 @@
 # make test-slow     runs the slow tests: sanitizers, power cuts, kills, long differential runs
 # make test-clients  runs clients in other languages against kvnode and etcd
 # make bench         compares speed and memory with etcd
-# make bench-large   measures the configuration pipelines with 1 M keys
+# make bench-large   measures the rows that take long
+# make bench-publish writes the saved rows into README.md and docs/benchmarks.md
 # make bench-core    runs micro-benchmarks of kvnode/_core and of each stage of a put
 # make sim           replays one seed of the simulated cluster: make sim SEED=7
 # make sim-bugs      checks that the simulator catches a list of injected bugs
@@ -12,7 +13,7 @@
 # make wheel         builds packages in dist/: make wheel PYTHONS="python3.12 python3.13"
 # make lint          runs all style checks; `make test` includes the quick ones
 # make data-rewrite  regenerates expected test outputs and generated tables
-.PHONY: setup run test test-slow test-clients bench bench-large bench-core sim sim-many sim-bugs fuzz lint wheel data-rewrite clean
+.PHONY: setup run test test-slow test-clients bench bench-large bench-publish bench-core sim sim-many sim-bugs fuzz lint wheel data-rewrite clean
 
 # Tests start many processes, so cache bytecode even if the environment disables it.
 unexport PYTHONDONTWRITEBYTECODE
@@ -39,16 +40,17 @@ test-clients: setup
 	@$(PY) -m pytest -m clients $(ARGS)
 
 bench: setup
-	@$(PY) -m bench.table $(ARGS)
+	@$(PY) -m bench $(ARGS)
 
 bench-large: setup
-	@$(PY) -m bench.table --row pipelines $(ARGS)
+	@$(PY) -m bench --large $(ARGS)
 
-# pytest-benchmark measures the codec. Each script then prints the cost of one stage.
+bench-publish: setup
+	@$(PY) -m bench.publish
+
 bench-core: setup
-	@$(PY) -m pytest bench/core_codec.py --benchmark-only --benchmark-columns=min,median,rounds \
-	  --benchmark-max-time=0.3 $(ARGS)
-	@for name in log index store apply watch; do $(PY) -m bench.core_$$name || exit 1; done
+	@$(PY) -m pytest bench/micro --benchmark-only --benchmark-columns=min,median,rounds \
+	  --benchmark-max-time=0.3 --benchmark-time-unit=us --benchmark-sort=fullname $(ARGS)
 
 sim: setup
 	@$(PY) -m tests.sim --seed $(or $(SEED),0) $(ARGS)

@@ -1,1 +1,1 @@
-"""Benchmarks of kvnode. `python -m bench.table` runs the comparisons with etcd."""
+"""Compares kvnode with etcd on this machine. See __main__.py."""

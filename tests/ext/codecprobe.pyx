@@ -1,4 +1,4 @@
-"""Exposes the codec's C functions to tests, fuzzers and bench/core_codec.py.
+"""Exposes the codec's C functions to tests, fuzzers and bench/micro.
 
 A `header` argument is (cluster_id, member_id, revision, raft_term), or None to omit the header.
 """

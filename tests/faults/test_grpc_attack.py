@@ -20,8 +20,7 @@ import h2.config
 import h2.connection
 import pytest
 
-from kvnode._core.loadgen.loadcore import encode_put_batches
-from kvnode.loadgen import bulk
+from kvnode import Client
 from kvnode.proto import rpc_pb2 as pb
 from tests.support.bystander import MIB, ROUNDS, Target
 from tests.support.node import Node
@@ -166,11 +165,10 @@ def test_deeply_nested_transactions(target: Target) -> None:
 
 def fill(target: Target) -> None:
     """Writes 64 MiB under big/."""
-    records = b"".join(
-        struct.pack("<II", 12, VALUE_BYTES) + b"big/%08d" % number + bytes(VALUE_BYTES)
-        for number in range(KEYS)
-    )
-    bulk.feed(target.node.endpoint, encode_put_batches(records, 40))
+    pairs = [(b"big/%08d" % number, bytes(VALUE_BYTES)) for number in range(KEYS)]
+    with Client(target.node.endpoint, timeout=60) as client:
+        for at in range(0, KEYS, 40):
+            client.put_batch(pairs[at : at + 40])
     target.before = target.peak = 0
     target.before = target.look()
 

@@ -6,12 +6,12 @@ from pathlib import Path
 
 import pytest
 
-from bench.slow_watcher import Stalled, load
 from kvnode.base.codes import Kind
 from kvnode.client.client import Client
 from kvnode.client.messages import put_batch
 from tests.support.etcd import find, why_missing
 from tests.support.node import Node
+from tests.support.slow_watcher import Stalled, load
 
 
 def check(folder: Path, puts: int, watchers: int) -> None:

@@ -44,6 +44,7 @@ class Memory(NamedTuple):
     rss: int
     pss: int
     pss_anon: int
+    pss_shmem: int
 
 
 @dataclass
@@ -147,13 +148,13 @@ def cpu_seconds(pid: int) -> float:
 
 def memory(pids: Sequence[int]) -> Memory:
     """Sums smaps_rollup over the processes."""
-    sums = {"Rss": 0, "Pss": 0, "Pss_Anon": 0}
+    sums = {"Rss": 0, "Pss": 0, "Pss_Anon": 0, "Pss_Shmem": 0}
     for pid in pids:
         for line in Path(f"/proc/{pid}/smaps_rollup").read_text().splitlines()[1:]:
             name, _, rest = line.partition(":")
             if name in sums:
                 sums[name] += int(rest.split()[0]) * 1024
-    return Memory(sums["Rss"], sums["Pss"], sums["Pss_Anon"])
+    return Memory(*sums.values())
 
 
 _servers: weakref.WeakSet[Server] = weakref.WeakSet()
@@ -175,7 +176,6 @@ class Server:
     """
 
     name = "server"
-    tls_url = ""    # a second client port with TLS, if a benchmark has added one
 
     def __init__(self, argv: Sequence[str], is_ready: Callable[[str], bool],
                  env: Mapping[str, str] | None = None) -> None:

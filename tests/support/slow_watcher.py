@@ -1,23 +1,15 @@
-"""Measures the effect on other clients when one of 1,000 watchers stops reading.
+"""Loads a node while many watchers read, and one may have stopped reading.
 
-It reports put p99 with and without the stalled watcher (etcd's `benchmark put`, in interleaved
-rounds) and the node's peak private memory. It also checks that the watcher gets every event once it
-resumes. The other watchers are raw HTTP/2 connections that discard their input, so that they don't
-become the bottleneck.
-
-    .venv/bin/python -m bench.slow_watcher [--puts 500000] [--rounds 3] [--watchers 1000]
+The readers are raw HTTP/2 connections that discard their input, so that they keep up.
 """
 
 from __future__ import annotations
 
-import argparse
 import re
 import selectors
 import socket
-import statistics
 import struct
 import subprocess
-import tempfile
 import threading
 import time
 from collections.abc import Iterator
@@ -188,26 +180,3 @@ def load(folder: Path, puts: int, watchers: int, stall: bool) -> Run:
         drains.close()
     return Run(float(p99[1]) * 1000, float(rate[1]), peak.pss_anon / (1 << 20), cpu, caught,
                took)
-
-
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--puts", type=int, default=500_000)
-    parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--watchers", type=int, default=1000)
-    args = parser.parse_args()
-    ratios = []
-    print(f"grpcio {grpc.__version__}; {args.puts} puts, {args.watchers} watchers of all keys")
-    with tempfile.TemporaryDirectory() as folder:
-        for number in range(args.rounds):
-            runs = {}
-            for stall in ((False, True), (True, False))[number % 2]:
-                run = load(Path(folder) / f"{number}-{stall}", args.puts, args.watchers, stall)
-                runs[stall] = run
-                print(f"round {number}, {'one stalled' if stall else 'none stalled'}: {run}")
-            ratios.append(runs[True].p99_ms / runs[False].p99_ms)
-    print(f"put p99, one stalled / none stalled: {statistics.median(ratios):.2f} {ratios}")
-
-
-if __name__ == "__main__":
-    main()

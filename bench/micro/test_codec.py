@@ -1,7 +1,5 @@
 """Measures the codec's cost per request, with micro-benchmarks of etcdpb and envelope.
 
-    .venv/bin/python -m pytest bench/core_codec.py --benchmark-columns=min,median,rounds
-
 Benchmarks named `..._x1000` run 1,000 operations in C, so read their microseconds as nanoseconds
 per operation. The protobuf benchmarks show the cost of creating a Python object per request.
 """
@@ -60,7 +58,7 @@ def test_put_batch_of_1000_check(benchmark: Any) -> None:
     assert benchmark(codecprobe.check, Kind.PUT_BATCH, PUT_BATCH, times=1) == Code.OK
 
 
-def test_put_batch_one_of_1000_check(benchmark: Any) -> None:
+def test_publication_of_1000_check(benchmark: Any) -> None:
     assert benchmark(codecprobe.check, Kind.PUBLISH, PUT_BATCH, times=1) == Code.OK
 
 

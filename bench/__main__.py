@@ -1,0 +1,84 @@
+"""Compares kvnode with etcd. Each row is printed and saved as soon as it is measured.
+
+    make bench                                        the usual groups
+    make bench-large                                  the long ones
+    make bench ARGS="writes reads --keys 50000"       some groups, on a small store
+    make bench-publish                                puts the full-size rows into the documents
+"""
+
+from __future__ import annotations
+
+import argparse
+import shutil
+import signal
+import subprocess
+import time
+import traceback
+from collections.abc import Mapping
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+from bench.groups import GROUPS, LARGE, USUAL, Group
+from bench.rows import FULL_KEYS, HEAD, ROOT, Options, results_path, save_rows
+from bench.servers import stop_filled
+from kvnode.loadgen.results import describe_machine
+
+
+def measure(groups: Mapping[str, Group], options: Options, results: Path) -> list[str]:
+    """Runs all measurements, also after one has failed. Returns the groups with a failure."""
+    commit = subprocess.run(["git", "describe", "--always", "--dirty"], cwd=ROOT, text=True,
+                            capture_output=True).stdout.strip()
+    conditions = (f"{time.strftime('%Y-%m-%d')}, commit {commit}, {describe_machine()}, "
+                  f"`--keys {options.keys} --seconds {options.seconds:g} --rounds {options.rounds}"
+                  f"{''.join(f' --node-flag={flag}' for flag in options.node_flags)}`")
+    print(conditions)
+    failed = []
+    for name, group in groups.items():
+        if not group.continues:
+            stop_filled()
+        print(f"\n## {group.title} ({name}, {time.strftime('%H:%M:%S')})\n\n{HEAD}", flush=True)
+        for measurement in group.measurements:
+            options.folder.mkdir()
+            try:
+                for row in measurement(options):
+                    row.group, row.conditions = name, conditions
+                    print(row.markdown(), flush=True)
+                    save_rows(results, [row])
+            except Exception:
+                traceback.print_exc()
+                failed.append(name)
+                stop_filled()       # a server may be down
+            shutil.rmtree(options.folder)
+    return failed
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(
+        "bench", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("groups", nargs="*", help=", ".join(GROUPS))
+    parser.add_argument("--large", action="store_true", help="run the long groups by default")
+    parser.add_argument("--keys", type=int, default=FULL_KEYS)
+    parser.add_argument("--seconds", type=float, default=2.0, help="the length of a turn")
+    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--dir", type=Path, default=ROOT / "build", help="for the servers' data")
+    parser.add_argument("--node-flag", action="append", default=[], help="for kvnode serve")
+    args = parser.parse_intermixed_args()
+    if unknown := set(args.groups) - set(GROUPS):
+        parser.error(f"{', '.join(unknown)}: the groups are {', '.join(GROUPS)}")
+    names = args.groups or (LARGE if args.large else USUAL)
+    results = results_path(args.keys)
+    signal.signal(signal.SIGTERM, signal.default_int_handler)       # also stops the servers
+    with TemporaryDirectory(dir=args.dir) as folder:
+        options = Options(
+            args.keys, args.seconds, args.rounds, Path(folder, "files"), tuple(args.node_flag))
+        try:
+            failed = measure({name: GROUPS[name] for name in names}, options, results)
+        finally:
+            stop_filled()
+    print(f"\nThe rows are saved in {results.relative_to(ROOT)}.")
+    if failed:
+        raise SystemExit(f"Rows are missing in: {' '.join(dict.fromkeys(failed))}")
+
+
+if __name__ == "__main__":
+    main()

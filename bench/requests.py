@@ -1,0 +1,91 @@
+"""Throughput and latency of each kind of request, on filled stores with a watch open."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from bench.rows import Options, Row
+from bench.servers import Metered, Side, alternate, filled, p99_row, rate_row, row
+
+PUTS = {"put": {"kind": "put"}}
+SOME_PUTS = {"put": {"kind": "put", "rate": 1000, "clients": 1000}}
+
+
+def puts(options: Options, members: int = 1) -> Iterator[Row]:
+    results = filled(options, members).run(PUTS)
+    yield rate_row("Random puts, 1,000 in flight", results)
+    yield row("Server CPU for each of those puts", "µs", results,
+              lambda one: one.cpu_seconds / one.revisions * 1e6, higher=False)
+
+
+def native_puts(options: Options, members: int = 1) -> Iterator[Row]:
+    results = filled(options, members).run(PUTS, native=True)
+    yield rate_row("Random puts, 1,000 in flight, kvnode over ZeroMQ", results)
+
+
+def single_puts(options: Options, members: int = 1) -> Iterator[Row]:
+    pair = filled(options, members)
+    results = alternate(options, pair.sides, lambda side: side.run(
+        pair.workload(PUTS, clients=1, conns=1), urls=[f"http://{side.cluster.leader().address}"]))
+    yield rate_row("Random puts, one at a time, at the leader", results)
+
+
+def swaps(options: Options) -> Iterator[Row]:
+    swap = {"kind": "swap", "among": 20_000, "distribution": "sequential"}
+    yield rate_row("Compare-and-swap on 20,000 of the keys", filled(options).run({"swap": swap}))
+
+
+def paced_puts(options: Options) -> Iterator[Row]:
+    results = filled(options).run(PUTS, rate=5000, duration=2 * options.seconds)
+    yield p99_row("Put p99 at 5,000/s", results)
+    yield p99_row("From put to watch event, p99 at 5,000/s", results, "watch")
+    if results[0][0].device_bytes:
+        yield row("Written to the device for each put at 5,000/s", "B", results,
+                  lambda one: one.device_bytes / one.revisions, higher=False)
+
+
+def puts_beside_compaction(options: Options) -> Iterator[Row]:
+    """Each round first rewrites a fifth of the keys, so that there is history to discard."""
+    pair = filled(options)
+    seconds = 2 * options.seconds
+
+    def turn(side: Side) -> Metered:
+        side.run(pair.workload({"rewrite": {"kind": "batch", "txn_ops": 100}}, clients=50,
+                               total=options.keys // 500 + 1, duration=0, warm_up=0))
+        # The first compaction is due after half of `every`, which is when the warm-up ends.
+        return side.run(pair.workload(PUTS | {"compact": {"kind": "compact", "every": seconds}},
+                                      rate=5000, warm_up=seconds / 2, duration=seconds * 0.99))
+
+    results = alternate(options, pair.sides, turn)
+    yield p99_row("Put p99 at 5,000/s beside a compaction", results)
+    yield row("Time of that compaction", "s", results,
+              lambda one: one.turn.operations["compact"].latency(100), higher=False)
+
+
+def reads(options: Options, members: int = 1, native: bool = False) -> Iterator[Row]:
+    results = filled(options, members).run({"read": {"kind": "range"}} | SOME_PUTS, native)
+    how = ", kvnode over ZeroMQ" if native else ""
+    yield rate_row(f"Random reads, 1,000 in flight, beside 1,000 puts/s{how}", results, "read")
+
+
+def lists(options: Options) -> Iterator[Row]:
+    results = filled(options).run({"list": {"kind": "list", "limit": 500}} | SOME_PUTS, clients=1)
+    yield row("List in pages of 500, beside 1,000 puts/s", "keys/s", results,
+              lambda one: one.turn.operations["list"].key_rate)
+
+
+def counts(options: Options) -> Iterator[Row]:
+    """Nine of ten counts follow a put, so a cache can't answer the median one."""
+    results = filled(options).run(
+        {"put": {"kind": "put", "weight": 9}, "count": {"kind": "count"}}, clients=1)
+    yield row("Count of all keys after a put, 1 / median latency", "/s", results,
+              lambda one: 1 / one.turn.operations["count"].latency(50))
+
+
+def watch_events(options: Options) -> Iterator[Row]:
+    results = filled(options).run(PUTS, clients=10, watchers=[{"streams": 10, "per_stream": 10}])
+    yield rate_row("Events to 100 watches, from 10 writers", results, "watch")
+
+
+def leases(options: Options) -> Iterator[Row]:
+    yield rate_row("Leases granted and revoked", filled(options).run({"grant": {"kind": "grant"}}))
