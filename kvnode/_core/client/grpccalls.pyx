@@ -17,6 +17,7 @@ Invariants:
   2. The server stops sending on a paused stream after STREAM_WINDOW bytes. Other calls continue.
 """
 
+cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.stdint cimport int32_t, uint8_t, uint32_t
 from libc.string cimport memcmp, memcpy
@@ -33,18 +34,20 @@ cdef enum:
     OUTPUT_BYTES = 256 << 10
     PREFIX_BYTES = 5              # before each message: u8 compressed, u32 big-endian length
     STATUS_NONE = -1
+    NO_COPY = NGHTTP2_NV_FLAG_NO_COPY_NAME | NGHTTP2_NV_FLAG_NO_COPY_VALUE
 
 MESSAGE = -1
 LOST = -2
 UNPROCESSED = -3
 
 
-cdef inline nghttp2_nv pair(bytes name, bytes value,
-                            uint8_t flags=NGHTTP2_NV_FLAG_NO_COPY_NAME) noexcept:
+cdef inline nghttp2_nv pair(bytes name, bytes value, uint8_t flags=NO_COPY) noexcept:
     return nghttp2_nv(<uint8_t *> PyBytes_AS_STRING(name), <uint8_t *> PyBytes_AS_STRING(value),
                       <size_t> PyBytes_GET_SIZE(name), <size_t> PyBytes_GET_SIZE(value), flags)
 
 
+@cython.final
+@cython.freelist(256)
 cdef class Call:
     """One call or stream."""
 
@@ -199,6 +202,7 @@ cdef ssize_t read_data(nghttp2_session *session, int32_t stream_id, uint8_t *buf
     return n
 
 
+@cython.final
 cdef class GrpcCalls:
     """The calls of one connection."""
 
@@ -269,7 +273,7 @@ cdef class GrpcCalls:
             call.send(body, True)
         nv[0] = pair(b":method", b"POST")
         nv[1] = pair(b":scheme", self.scheme)
-        nv[2] = pair(b":path", path)
+        nv[2] = pair(b":path", path, NGHTTP2_NV_FLAG_NO_COPY_NAME)
         nv[3] = pair(b":authority", self.authority)
         nv[4] = pair(b"content-type", b"application/grpc")
         nv[5] = pair(b"te", b"trailers")
