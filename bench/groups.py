@@ -29,13 +29,18 @@ USUAL = {
         requests.swaps, requests.watch_events, requests.leases,
     ], continues=True),
     "restart": Group("Restart", [storage.restart], continues=True),
-    "large_values": Group("Large values", [partial(storage.other_load, part=0.15, value_size=5000)]),
+    "large_values": Group("Large values", [
+        partial(storage.other_load, part=0.15, value_size=5000),
+    ]),
     "cluster": Group("Three members", [
         partial(measure, members=3)
-        for measure in (requests.reads, requests.single_puts, requests.puts, requests.native_puts)]),
+        for measure in (requests.reads, requests.single_puts, requests.puts, requests.native_puts)
+    ]),
     "failover": Group("Failover of three members", [clusters.failover], continues=True),
     "generator": Group("The load generator", [
-        generator.cpu, *(partial(generator.throughput, server=name) for name in ("etcd", "kvnode"))]),
+        generator.cpu,
+        *(partial(generator.throughput, server=name) for name in ("etcd", "kvnode")),
+    ]),
 }
 LARGE = {
     "snapshots": Group("Snapshots", [storage.snapshots]),

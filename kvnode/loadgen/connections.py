@@ -26,7 +26,7 @@ from kvnode.net import native
 
 CONNECT_SECONDS = 3.0
 PING_SECONDS = 5.0
-READ_BYTES = 256 << 10
+READ_BYTES = 128 << 10
 
 _WOULD_BLOCK = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
 _EVENTS, _POLLIN = int(zmq.EVENTS), int(zmq.POLLIN)     # enums would cost more than the check
@@ -49,12 +49,14 @@ class Connection(Link):
         self.error = ""
         self.lost: set[str] = set()     # URLs of the members that it has lost
         self._target = target
-        self._attempt = number
+        self._attempt = number % len(target.endpoints)
 
     def check(self) -> None:
         """Does the work that no input triggers. The loop calls it many times a second."""
         if self.fd < 0:
-            self._endpoint = self._target.endpoints[self._attempt % len(self._target.endpoints)]
+            # Each lap around the endpoints tries another address of their hosts.
+            self._lap, index = divmod(self._attempt, len(self._target.endpoints))
+            self.endpoint = self._target.endpoints[index]
             self._deadline = time.monotonic() + CONNECT_SECONDS
             self._greeted = False
             self._token = self._target.token
@@ -75,9 +77,9 @@ class Connection(Link):
     def drop(self, reason: str | Exception) -> None:
         """Closes the connection, and ends its calls with `reason`."""
         text = getattr(reason, "strerror", None) or str(reason)
-        self.error = f"{self._endpoint.url}: {text}"
+        self.error = f"{self.endpoint.url}: {text}"
         if self._greeted:
-            self.lost.add(self._endpoint.url)
+            self.lost.add(self.endpoint.url)
             self.events += self.calls.end(text.encode())
         self._attempt += 1
         self.close()
@@ -103,13 +105,13 @@ class GrpcConnection(Connection):
     """One HTTP/2 connection."""
 
     def _open(self) -> None:
-        scheme, host, port = self._endpoint
+        scheme, host, port = self.endpoint
         addresses = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
-        family, *_, address = addresses[
-            self._attempt // len(self._target.endpoints) % len(addresses)]
-        self.calls = GrpcCalls(scheme.encode(), self._endpoint.authority.encode())
+        family, *_, address = addresses[self._lap % len(addresses)]
+        self.calls = GrpcCalls(scheme.encode(), self.endpoint.authority.encode())
         self._established = False
         self._unsent = b""
+        self._input = memoryview(bytearray(READ_BYTES))
         self._socket = socket.socket(family)
         self.fd = self._socket.fileno()
         self.wants_write = True
@@ -129,10 +131,10 @@ class GrpcConnection(Connection):
         if code := self._socket.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
             raise OSError(code, os.strerror(code))
         self.wants_write = False
-        if self._endpoint.scheme == "https":
+        if self.endpoint.scheme == "https":
             if not isinstance(self._socket, ssl.SSLSocket):
                 self._socket = self._target.tls.wrap_socket(
-                    self._socket, server_hostname=self._endpoint.host,
+                    self._socket, server_hostname=self.endpoint.host,
                     do_handshake_on_connect=False)
             self._socket.do_handshake()
         self._established = True
@@ -142,11 +144,11 @@ class GrpcConnection(Connection):
         try:
             if not self._established:
                 self._establish()
-            data = self._socket.recv(READ_BYTES)
-            if not data:
+            size = self._socket.recv_into(self._input)
+            if not size:
                 raise OSError(_CLOSED)
             calls = self.calls
-            self.events += calls.receive(data)
+            self.events += calls.receive(self._input[:size])
             self._greeted = calls.got_settings
             self.ready = self._greeted and not calls.draining
         except _WOULD_BLOCK as error:
@@ -178,8 +180,7 @@ class NativeConnection(Connection):
         self._socket = dealer = zmq.Context.instance().socket(zmq.DEALER)
         dealer.linger = dealer.sndhwm = 0       # the credit bounds the queue
         dealer.reconnect_ivl = -1
-        dealer.ipv6 = bool(self._attempt // len(self._target.endpoints) % 2) or (
-            ":" in self._endpoint.host)
+        dealer.ipv6 = ":" in self.endpoint.host or bool(self._lap % 2)
         if (keys := self._target.credentials).curve_key:
             dealer.curve_secretkey = secret = read_key(keys.curve_key).encode()
             dealer.curve_publickey = zmq.curve_public(secret)
@@ -187,7 +188,7 @@ class NativeConnection(Connection):
         self._monitor = dealer.get_monitor_socket(
             zmq.EVENT_DISCONNECTED | zmq.EVENT_CLOSED, f"inproc://{os.urandom(8).hex()}")
         self.fd = dealer.fileno()
-        dealer.connect(self._endpoint.url)
+        dealer.connect(self.endpoint.url)
 
     def _present_token(self) -> None:
         self._send(native.encode_hello(native.Hello(VERSION, VERSION, "kvnode-bench", self._token)))

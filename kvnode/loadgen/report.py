@@ -67,7 +67,8 @@ def _by_percentile(case: Case, colours: Mapping[str, str]) -> go.Figure:
 def _over_time(case: Case, colours: Mapping[str, str]) -> list[go.Figure]:
     """Returns the charts of throughput and p99. Rounds follow each other, and targets overlap."""
     time_axis = {"title": "seconds", "rangemode": "tozero"}
-    rates = _chart("Throughput over time", time_axis, {"title": "per second", "rangemode": "tozero"})
+    rates = _chart(
+        "Throughput over time", time_axis, {"title": "per second", "rangemode": "tozero"})
     tails = _chart("p99 over time", time_axis, _LATENCY_AXIS)
     length = max(turn.operations[ALL].seconds for turns in case.turns.values() for turn in turns)
     for target, turns in case.turns.items():

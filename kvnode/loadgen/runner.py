@@ -50,6 +50,8 @@ def take_turns(sandboxes: Sequence[Sandbox], case: Case, rounds: int) -> None:
             if not sandbox.observer.stopped:
                 turn = sandbox.run(replace(workload, seed=workload.seed + number))
                 case.turns.setdefault(sandbox.target.name, []).append(turn)
+                if all(operation.kind != "compact" for operation in workload.operations.values()):
+                    sandbox.free_history()
 
 
 @dataclass

@@ -158,6 +158,10 @@ class Sandbox:
             raise CallerError(f"keys were left in {self.target.name} ({error}): remove them with "
                               f"`kvnode del --prefix {self.prefix}`") from error
         self._keys, self._shapes = {}, {}
+        self.free_history()
+
+    def free_history(self) -> None:
+        """Compacts the store, if that is allowed."""
         if self._compact:
             _insist(partial(
                 self._client.compact, self.revision(), physical=True, timeout=COMPACT_SECONDS))

@@ -6,6 +6,7 @@ third thread talks to the store about the quota and the login. So the loop waits
 
 from __future__ import annotations
 
+import gc
 import sys
 import threading
 import time
@@ -98,6 +99,9 @@ class Load:
         guard.start()
         switch_seconds, cpu = sys.getswitchinterval(), time.process_time()
         sys.setswitchinterval(SWITCH_SECONDS)
+        gc.freeze()     # a collection of all objects would pause the loop
+        if observer.stopped:
+            self._loop.stop()
         try:
             with observer.executor(1) as executor:
                 sending = executor.submit(self._loop.run, int(workload.warm_up * 1e9),
@@ -109,6 +113,7 @@ class Load:
                     self._loop.stop()
                 sending.result()
         finally:
+            gc.unfreeze()
             sys.setswitchinterval(switch_seconds)
             guard.join()
         return self._result(time.process_time() - cpu, observer.stopped)

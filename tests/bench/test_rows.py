@@ -66,5 +66,5 @@ def test_a_small_run_has_the_rows_of_the_readme(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_the_micro_benchmarks_run() -> None:
-    subprocess.run(
-        [sys.executable, "-m", "pytest", "bench/micro", "--benchmark-disable"], cwd=ROOT, check=True)
+    subprocess.run([sys.executable, "-m", "pytest", "bench/micro", "--benchmark-disable"],
+                   cwd=ROOT, check=True)

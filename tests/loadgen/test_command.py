@@ -59,7 +59,8 @@ def test_targets_take_turns_and_runs_can_be_compared(
     said = bench(f"put {SMALL} {both(node)} --slo p99<1h --save {old}")
     assert re.findall(r"(?m)^(.): put$", said) == list("abbaab")
     assert re.search(r"b / a +[\d.]+ × \[[\d.]+-[\d.]+\]", said)
-    said = bench(f"put {SMALL} --val-size 9 --endpoints {node.address} --slo p50<1us --save {new}", 1)
+    said = bench(
+        f"put {SMALL} --val-size 9 --endpoints {node.address} --slo p50<1us --save {new}", 1)
     assert "missed p50<1us" in said
     said = bench(f"compare {old} {new} --report {tmp_path / 'report.html'}")
     assert "new / old/a" in said and "differs in: keys" in said
@@ -123,8 +124,8 @@ def test_a_restricted_user_over_an_encrypted_port(bench: Bench, tmp_path: Path, 
             client.user_grant_role(name, name)
         client.role_grant_permission("bob", "READWRITE", "/bob/", prefix=True)
         client.auth_enable()
-        line = f"ycsb-a {SMALL} --val-size 50000 --streams 1 --verify --endpoints {url} " + " ".join(
-            f"--{name.replace('_', '-')}={value}" for name, value in keys.items())
+        line = f"ycsb-a {SMALL} --val-size 50000 --streams 1 --verify --endpoints {url} "
+        line += " ".join(f"--{name.replace('_', '-')}={value}" for name, value in keys.items())
         assert "authentication failed" in bench(f"{line} --user bob:wrong", 1)
         assert "choose another --prefix" in bench(f"{line} --user bob:secret", 1)
         assert "secret" not in bench(f"{line} --user bob:secret --prefix /bob/ --slo max<1h -wjson")

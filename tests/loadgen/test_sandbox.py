@@ -218,3 +218,35 @@ def test_verification_catches_a_lie(
     with lying_proxy(node.address, method, lie) as proxy:
         turn = load(proxy, workload)
     assert errors(turn) == {f"wrong: {complaint}"} and turn.is_wrong
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("way", ["grpc", "native"])
+def test_requests_and_watches_leave_a_frozen_member(tmp_path: Path, way: str) -> None:
+    cluster = Cluster(tmp_path)
+    workload = read_workload("put", preload=False, rate=100, total=300, conns=3, streams=3)
+    try:
+        cluster.start()
+        freeze = Disturbance(
+            lambda: cluster.nodes[2].signal_processes(signal.SIGSTOP, "gateway"), 1000)
+        target = Target(way, [url(member, way) for member in cluster.nodes])
+        with Sandbox(target, freeze, verify=True) as sandbox:
+            turn = sandbox.run(workload)
+    finally:
+        cluster.kill()
+    assert errors(turn) == {"timed out"}
+    assert turn.operations[WATCH].count >= 3 * turn.operations[ALL].count
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("way", ["grpc", "native"])
+def test_the_load_logs_in_again_when_its_token_ends(tmp_path: Path, way: str) -> None:
+    workload = read_workload("put", preload=False, rate=100, warm_up=0, duration=100)
+    with Node(tmp_path) as node, Client(url(node), 60, user="root", password="pw") as client:
+        client.user_add("root", "pw")
+        client.user_grant_role("root", "root")
+        client.auth_enable()
+        end_token = Disturbance(lambda: client.user_change_password("root", "pw"), 500)
+        with Sandbox(Target(way, [url(node, way)], user="root", password="pw"), end_token) as box:
+            assert box.run(workload).operations[ALL].failed
+    assert end_token.stopped

@@ -16,8 +16,6 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-import grpc
-
 from kvnode.proto import rpc_pb2
 from tests.support.etcd import find
 from tests.support.node import Node

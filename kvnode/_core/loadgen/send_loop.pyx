@@ -286,8 +286,12 @@ cdef class SendLoop:
         self.next_check = self.now + CHECK_NS
         for client in self.clients:
             if client.link is not None and self.now > client.deadline:
-                client.link.drop("timed out")
-                self.take_events(client.link)
+                # The member may be frozen, which its watches can't notice by themselves.
+                endpoint = client.link.endpoint
+                for link in [client.link, *self.links[self.request_links:]]:
+                    if link.fd >= 0 and link.endpoint == endpoint:
+                        link.drop("timed out")
+                        self.take_events(link)
         for link in self.links:
             link.check()
             self.take_events(link)
