@@ -24,6 +24,7 @@ CLIENT_SOURCES = [
     "kvnode/_core/client/grpccalls.pyx",
     "kvnode/_core/codec/messages.pyx",
     "kvnode/_core/codec/results.pyx",
+    *glob.glob("kvnode/_core/loadgen/*.pyx"),
 ]
 LIBRARIES = {
     "grpccalls": ["nghttp2"],

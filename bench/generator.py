@@ -9,9 +9,11 @@ import shutil
 import struct
 import subprocess
 import sys
+import time
 from collections.abc import Iterator
 from functools import partial
 from operator import call
+from pathlib import Path
 
 import msgspec
 
@@ -34,6 +36,19 @@ def _execute(*words: object) -> tuple[str, resource.struct_rusage]:
     if status:
         raise RuntimeError(f"{words[0]} failed: {output[-1000:]}")
     return output, usage
+
+
+def _peak_mib(*words: str) -> float:
+    """Returns a command's peak memory. Its `ru_maxrss` would include this process's peak."""
+    kib = 0
+    with subprocess.Popen(words, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as process:
+        status = Path(f"/proc/{process.pid}/status")
+        while found := re.search(r"VmHWM:\s*(\d+)", status.read_text()):
+            kib = int(found[1])
+            time.sleep(0.1)
+    if process.returncode:
+        raise subprocess.CalledProcessError(process.returncode, words)
+    return kib / 1024
 
 
 def _command(side: Side, *words: str) -> list[str]:
@@ -96,6 +111,5 @@ def memory(options: Options) -> Iterator[Row]:
     with running(options, "kvnode") as side:
         command = _command(side, "ycsb-d", "--verify", "--streams=1", "--rate=20000",
                            f"--key-space-size={options.keys // 10}")
-        peaks = [[_execute(*command, f"--duration={seconds}s")[1].ru_maxrss / 1024]
-                 for seconds in (short, long)]
+        peaks = [[_peak_mib(*command, f"--duration={seconds}s")] for seconds in (short, long)]
     yield Row(f"Peak memory in {long:g} s, against {short:g} s", "MiB", *peaks, False, goal=1.1)

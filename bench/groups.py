@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import NamedTuple
 
-from bench import clusters, generator, requests, storage
+from bench import clusters, generator, python_clients, requests, storage
 from bench.rows import Options, Row
 
 
@@ -41,6 +41,7 @@ USUAL = {
         generator.cpu,
         *(partial(generator.throughput, server=name) for name in ("etcd", "kvnode")),
     ]),
+    "python_clients": Group("Python clients, on a small store", [python_clients.rows]),
 }
 LARGE = {
     "snapshots": Group("Snapshots", [storage.snapshots]),

@@ -15,7 +15,10 @@ import time
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from bench.rows import Options, Row
 
 ROOT = Path(__file__).resolve().parents[1]
 VALUE = b"v" * 256
@@ -26,8 +29,8 @@ STARTS = 10
 SECONDS_MAX = 120
 
 
-def rows(options: Any) -> Iterator[dict[str, Any]]:
-    """Yields the rows. `options` has `folder`, `rounds`, and the `seconds` of each turn."""
+def rows(options: Options) -> Iterator[Row]:
+    from bench.rows import Row
     from tests.clients import programs
     from tests.support.etcd import Etcd
     from tests.support.node import Node
@@ -40,14 +43,13 @@ def rows(options: Any) -> Iterator[dict[str, Any]]:
 
     def compare(
         unit: str, baseline: Callable[[], float], *ours: tuple[str, float, Callable[[], float]]
-    ) -> Iterator[dict[str, Any]]:
+    ) -> Iterator[Row]:
         """Lets the baseline and each (name, goal, measure) take turns."""
         measures = [baseline, *(measure for _, _, measure in ours)]
         rounds = [[measure() for measure in measures] for _ in range(options.rounds)]
         base, *others = map(list, zip(*rounds, strict=True))
         for (name, goal, _), values in zip(ours, others, strict=True):
-            yield dict(
-                name=name, unit=unit, baseline=base, kvnode=values, higher=unit == "/s", goal=goal)
+            yield Row(name, unit, base, values, higher=unit == "/s", goal=goal)
 
     with Etcd(options.folder / "etcd") as etcd, Node(options.folder / "kvnode") as node:
         etcd_url = f"http://{etcd.address}"

@@ -476,18 +476,14 @@ def write(WriteTxn txn not None, uint64_t main, uint32_t sub, bytes key not None
     return crc if write_version(txn.ops, txn.txn, &kv, sub, value is None, &old, &crc) else None
 
 
-def write_all(WriteTxn txn not None, uint64_t main, list keys not None, bytes value not None,
-              bint index_only=False):
-    """Puts each key at its own revision, starting at `main`. `index_only` writes no records."""
+def write_all(WriteTxn txn not None, uint64_t main, list keys not None, bytes value not None):
+    """Puts each key at its own revision, starting at `main`."""
     cdef KeyValue kv = KeyValue(kv_slice(NULL, 0), 0, main, 0, slice_of(value), 0)
-    cdef Meta old, new
+    cdef Meta old
     cdef uint32_t crc
     for key in keys:
         kv.key = slice_of(key)
-        if index_only:
-            index_upsert(txn.ops, txn.txn, &kv, 0, False, &old, &new)
-        else:
-            write_version(txn.ops, txn.txn, &kv, 0, False, &old, &crc)
+        write_version(txn.ops, txn.txn, &kv, 0, False, &old, &crc)
         kv.mod_revision += 1
 
 

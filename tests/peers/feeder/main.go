@@ -1,7 +1,7 @@
 // Command feeder puts a file of keys into an etcd v3 server the way a careful Go program would:
 // with clientv3, -batch puts per transaction, and -clients goroutines on -conns connections.
 //
-// The file is what bench/gen.py writes: records { u32 LE key length, u32 LE value length, key,
+// The file holds records { u32 LE key length, u32 LE value length, key,
 // value } and nothing else. It is read and split into records before the clock starts; building the
 // requests is part of the time, as it is for every user of clientv3.
 //
