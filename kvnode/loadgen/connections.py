@@ -177,7 +177,8 @@ class NativeConnection(Connection):
     def _open(self) -> None:
         self.calls = NativeCalls()
         self._ping_at = time.monotonic() + PING_SECONDS
-        self._socket = dealer = zmq.Context.instance().socket(zmq.DEALER)
+        dealer: zmq.Socket[bytes] = zmq.Context.instance().socket(zmq.DEALER)
+        self._socket = dealer
         dealer.linger = dealer.sndhwm = 0       # the credit bounds the queue
         dealer.reconnect_ivl = -1
         dealer.ipv6 = ":" in self.endpoint.host or bool(self._lap % 2)

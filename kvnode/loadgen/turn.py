@@ -125,8 +125,11 @@ class Load:
             now = clock_ns()
             seconds = (now - self._tally.start_ns) / 1e9
             samples, errors = self._tally.take()
+            before = self._recorder.count
             self._recorder.add(samples, errors)
-            if seconds > 0 and (now < self._loop.end_ns or not self._recorder.timeline):
+            # The last responses of a timed load would look like a drop in throughput.
+            finishing = self._recorder.count > before and (self._workload.total or not before)
+            if seconds > 0 and (now < self._loop.end_ns or finishing):
                 self._recorder.add_point(seconds, samples, errors)
             observer.on_samples(self._recorder, samples, errors)
             self._token_refused |= any(text in _TOKEN_ERRORS for _, text in errors)

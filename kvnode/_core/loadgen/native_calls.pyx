@@ -109,7 +109,7 @@ cdef class NativeCalls:
         kv_get_bytes(&r, HEADER_BYTES)
         while kv_rd_left(&r):
             head = <const ResponseHead *> kv_get_bytes(&r, RESPONSE_BYTES)
-            body = NULL if r.bad else kv_get_bytes(&r, head.size)
+            body = kv_get_bytes(&r, 0 if r.bad else head.size)
             call = None if r.bad else self.calls.get(head.id)
             if call is None:
                 raise ValueError("the server sent a malformed response")
