@@ -23,6 +23,7 @@ USUAL = {
     "load": Group("Loading", [storage.load]),
     "reads": Group("Reads", [
         requests.reads, partial(requests.reads, native=True), requests.lists, requests.counts,
+        requests.mix,
     ], continues=True),
     "writes": Group("Writes", [
         requests.paced_puts, requests.single_puts, requests.puts, requests.native_puts,

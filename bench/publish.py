@@ -1,4 +1,4 @@
-"""Writes the tables of docs/benchmarks.md, and the README's figures and chart, from saved rows.
+"""Writes the tables of docs/benchmarks.md, and the README's figures and pictures, from saved rows.
 
 Rows of full-size runs are first added to docs/benchmarks.json. So a row that was not measured again
 keeps its figures and its conditions.
@@ -7,6 +7,7 @@ keeps its figures and its conditions.
 from __future__ import annotations
 
 import re
+import subprocess
 from pathlib import Path
 from statistics import median
 
@@ -84,6 +85,11 @@ def publish(results: Path, root: Path) -> None:
                      baseline=median(rows[key].baseline)) for key, claim in CLAIMS.items()))
     (root / "docs/images/benchmark.svg").write_text(
         chart({label: rows[key].ratio for key, label in BARS.items()}))
+    if (report := results.with_suffix(".html")).exists():
+        subprocess.run(
+            ["chromium", "--headless", "--no-sandbox", "--disable-gpu", "--hide-scrollbars",
+             "--window-size=1300,865", f"--screenshot={root / 'docs/images/report.png'}",
+             report.as_uri()], check=True, capture_output=True, timeout=300)
 
 
 def _replace_figures(page: Path, text: str) -> None:

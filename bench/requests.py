@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from bench.rows import Options, Row
+from bench.rows import Options, Row, results_path
 from bench.servers import Metered, Side, alternate, filled, p99_row, rate_row, row
+from kvnode.loadgen.report import render
+from kvnode.loadgen.results import Case, Run
 
 PUTS = {"put": {"kind": "put"}}
 SOME_PUTS = {"put": {"kind": "put", "rate": 1000, "clients": 1000}}
@@ -80,6 +82,23 @@ def counts(options: Options) -> Iterator[Row]:
         {"put": {"kind": "put", "weight": 9}, "count": {"kind": "count"}}, clients=1)
     yield row("Count of all keys after a put, 1 / median latency", "/s", results,
               lambda one: 1 / one.turn.operations["count"].latency(50))
+
+
+def mix(options: Options) -> Iterator[Row]:
+    """Also writes the report that the README shows."""
+    pair = filled(options)
+    operations = {"read": {"kind": "range", "weight": 19, "distribution": "zipfian"},
+                  "update": {"kind": "put", "distribution": "zipfian"}}
+    results = pair.run(operations, clients=100)
+    yield rate_row("95% reads and 5% puts of Zipfian keys, 100 in flight", results)
+    case = Case(
+        pair.workload(operations, clients=100, name=f"95% reads of {options.keys:,} keys"),
+        {side.name: [one.turn for one in own]
+         for side, own in zip(pair.sides, results, strict=True)})
+    run = Run(targets={side.name: side.target.urls[0] for side in pair.sides}, cases=[case])
+    path = results_path(options.keys).with_suffix(".html")
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text(render(run), encoding="utf-8")
 
 
 def watch_events(options: Options) -> Iterator[Row]:

@@ -30,7 +30,7 @@ cdef class Watch:
 
 
 cdef class WatchStream:
-    """`count` watches of the changes to `keys` after `revision`. `number` names them in the tally."""
+    """`count` watches of `keys`, after `revision`. `number` names them in the tally."""
 
     cdef int number
     cdef KeySet keys
