@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import NamedTuple
 
-from bench import clusters, generator, python_clients, requests, storage
+from bench import clusters, generator, pipelines, python_clients, requests, storage
 from bench.rows import Options, Row
 
 
@@ -48,6 +48,7 @@ LARGE = {
     "snapshots": Group("Snapshots", [storage.snapshots]),
     "compaction": Group("Compaction", [requests.puts_beside_compaction], continues=True),
     "many_keys": Group("Many keys", [partial(storage.other_load, part=5, value_size=256)]),
+    "pipelines": Group("Configuration pipelines", [pipelines.rows]),
     "tls": Group("TLS between three members", [clusters.tls]),
     "kubernetes": Group("Kubernetes on three members", [clusters.kubernetes]),
     "generator_memory": Group("The load generator's memory", [generator.memory]),

@@ -6,7 +6,6 @@ the same keys from the Go feeder, in transactions of 100 puts from 50 clients.
 
 from __future__ import annotations
 
-import argparse
 import json
 import os
 import random
@@ -20,6 +19,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import NamedTuple
 
+from bench.rows import Options, Row
 from kvnode import Client
 from kvnode.base.limits import PUBLISH_BYTES_MAX, PUBLISH_CHANGES_MAX
 from tests.support.cluster import Cluster, serving
@@ -70,7 +70,7 @@ def run_import(node: Node, path: Path, writes: int, *flags: str) -> Run:
     return Run(seconds, int(peak_kib) * 1024 / 1e6)
 
 
-def import_rows(folder: Path, keys: int, rounds: int) -> Iterator[dict]:
+def import_rows(folder: Path, keys: int, rounds: int) -> Iterator[Row]:
     """Measures a first import, and two repeated ones."""
     original = write_jsonl(folder / "original.jsonl", records(keys, VALUE_BYTES))
     edited = write_jsonl(folder / "edited.jsonl", records(keys, VALUE_BYTES, 100))
@@ -91,20 +91,20 @@ def import_rows(folder: Path, keys: int, rounds: int) -> Iterator[dict]:
             same.append(run_import(node, original, 0))
             changed.append(run_import(node, edited, edits))
 
-    def speed_row(name: str, baseline: list[float], runs: list[Run], goal: float) -> dict:
-        return dict(name=name, unit="keys/s", baseline=baseline, higher=True, goal=goal,
-                    kvnode=[keys / run.seconds for run in runs])
+    def speed_row(name: str, baseline: list[float], runs: list[Run], goal: float) -> Row:
+        return Row(name=name, unit="keys/s", baseline=baseline, higher=True, goal=goal,
+                   kvnode=[keys / run.seconds for run in runs])
 
     first_rates = [keys / run.seconds for run in first]
     yield speed_row(f"first import of {keys:,} keys, against the Go feeder", fed, first, 2)
     yield speed_row("again, 0 keys written, against the first", first_rates, same, 1)
     yield speed_row(f"again, {edits:,} keys written, against the first", first_rates, changed, 1)
-    yield dict(name="peak memory of the import", unit="MB", baseline=[], higher=False, goal=300,
-               kvnode=[max(run.megabytes for run in runs)
-                       for runs in zip(first, same, changed, strict=True)])
+    yield Row(name="peak memory of the import", unit="MB", baseline=[], higher=False, goal=300,
+              kvnode=[max(run.megabytes for run in runs)
+                      for runs in zip(first, same, changed, strict=True)])
 
 
-def publication_row(folder: Path, keys: int, rounds: int) -> dict:
+def publication_row(folder: Path, keys: int, rounds: int) -> Row:
     """Times another client's puts on three members. Fails on an election or a lost lease."""
     value_bytes = (PUBLISH_BYTES_MAX // PUBLISH_CHANGES_MAX) - KEY_BYTES - len("0/")
     path = write_jsonl(folder / "publication.jsonl", records(keys, value_bytes))
@@ -124,11 +124,11 @@ def publication_row(folder: Path, keys: int, rounds: int) -> dict:
             importing.result()
             waits.append(longest)
         assert client.status().raft_term == term and not lease.lost
-    return dict(name=f"longest put during a publication of {keys:,} keys, three members", unit="s",
-                baseline=[], kvnode=waits, higher=False, goal=1)
+    return Row(name=f"longest put during a publication of {keys:,} keys, three members", unit="s",
+               baseline=[], kvnode=waits, higher=False, goal=1)
 
 
-def rows(options: argparse.Namespace) -> Iterator[dict]:
+def rows(options: Options) -> Iterator[Row]:
     """Yields the rows for `options.keys` keys. Its files go to `options.folder`."""
     rounds = min(options.rounds, ROUNDS_MAX)
     yield from import_rows(options.folder, options.keys, rounds)
