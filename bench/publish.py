@@ -88,7 +88,7 @@ def publish(results: Path, root: Path) -> None:
     if (report := results.with_suffix(".html")).exists():
         subprocess.run(
             ["chromium", "--headless", "--no-sandbox", "--disable-gpu", "--hide-scrollbars",
-             "--window-size=1300,865", f"--screenshot={root / 'docs/images/report.png'}",
+             "--window-size=1300,780", f"--screenshot={root / 'docs/images/report.png'}",
              report.as_uri()], check=True, capture_output=True, timeout=300)
 
 
