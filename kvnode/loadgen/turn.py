@@ -124,6 +124,8 @@ class Load:
             ended = self._ended.wait(INTERVAL_SECONDS)
             now = clock_ns()
             seconds = (now - self._tally.start_ns) / 1e9
+            if 0 < seconds < INTERVAL_SECONDS / 2 and not ended:
+                continue    # such a short first interval would be a spike in the timeline
             samples, errors = self._tally.take()
             before = self._recorder.count
             self._recorder.add(samples, errors)
