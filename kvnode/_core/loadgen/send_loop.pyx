@@ -313,7 +313,9 @@ cdef class SendLoop:
         return due
 
     cdef bint may_send(self) noexcept:
-        return not (self.stopped or self.full) and self.now < self.end_ns + GRACE_NS
+        """A load that has started its whole total may take any time to finish it."""
+        return not (self.stopped or self.full) and (
+            self.now < self.end_ns + GRACE_NS or not self.remaining)
 
     cdef Link ready_link(self, int home):
         cdef int i
