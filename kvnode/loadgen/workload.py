@@ -107,15 +107,28 @@ class Workload(Struct, forbid_unknown_fields=True, kw_only=True):
     watchers: list[Watchers] = msgspec.field(default_factory=list)
 
 
-_READS = ("range", "list", "count", "read-modify-write")
-_KINDS_WITH = {"txn_ops": ("batch", "swap"), "limit": ("range", "list"), "serializable": _READS,
-               "keys_only": _READS}
+READS = ("range", "list", "count", "read-modify-write")
+_KINDS_WITH = {"txn_ops": ("batch", "swap"), "limit": ("range", "list"), "serializable": READS,
+               "keys_only": READS}
 """The fields of an operation that only some kinds have."""
 
 _PARSERS = {
     **dict.fromkeys(("duration", "warm_up", "every"), parse_duration),
     **dict.fromkeys(("key_size", "value_size", "max_written"), parse_size),
 }
+
+
+class _Loader(yaml.SafeLoader):
+    """Refuses a name that appears twice in a mapping. PyYAML would drop the first silently."""
+
+    def compose_mapping_node(self, anchor: Any) -> yaml.MappingNode:
+        node = super().compose_mapping_node(anchor)
+        names = []
+        for key, _ in node.value:
+            if key.value in names:
+                raise ValueError(f"`{key.value}` appears twice (line {key.start_mark.line + 1})")
+            names.append(key.value)
+        return node
 
 
 def read_workload(source: str, **changes: Any) -> Workload:
@@ -128,7 +141,7 @@ def read_workload(source: str, **changes: Any) -> Workload:
     path = BUILT_IN.get(source, Path(source))
     try:
         with path.open("rb") as file:
-            document = yaml.safe_load(file)
+            document = yaml.load(file, _Loader)
         if not isinstance(document, dict):
             raise ValueError("it must be a mapping with `keys` and `operations`")
         return build_workload({"name": path.stem} | document, **changes)
@@ -229,6 +242,9 @@ def _check(workload: Workload) -> None:
     for name, operation in workload.operations.items():
         if problem := _problem(operation, workload.keys[operation.keys]):
             raise ValueError(f"operations.{name}: {problem}")
+    for name, keys in workload.keys.items():
+        if keys.value_sizes[1] > REQUEST_BYTES_MAX:
+            raise ValueError(f"keys.{name}: `value_size` is above {REQUEST_BYTES_MAX // MIB} MiB")
     if all(operation.kind == "compact" for operation in workload.operations.values()):
         raise ValueError("it needs an operation besides `compact`")
     if workload.rate and all(operation.own_rate for operation in workload.operations.values()):

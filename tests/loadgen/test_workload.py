@@ -34,6 +34,8 @@ PAGE = Path(__file__).parents[2] / "docs/load-testing.md"
     (PUT + "keys: {a: {count: many}}", "keys.a: Expected `int`"),
     (PUT + "keys: {a: {count: 2 per node}}", "needs a number of `nodes`"),
     (PUT + "keys: {a: {value_size: 1GiB}}", "larger than"),
+    ("keys: {a: {}, b: {value_size: 1GiB}}\noperations: {x: {kind: put, keys: a}}", "keys.b: "),
+    (KEYS + "operations: {x: {kind: put}, x: {kind: range}}", "`x` appears twice (line 2)"),
     (PUT + "keys: {a/b: {}}", "can't be a name"),
     (KEYS + "operations: {x: {kind: putt}}", "operations.x: `kind: putt` must be one of put"),
     (KEYS + "operations: {x: {kind: put, distribution: zipf}}", "must be one of uniform, zipfian"),
