@@ -89,6 +89,12 @@ def _over_time(case: Case, colours: Mapping[str, str]) -> list[go.Figure]:
                 rates.add_shape(
                     type="rect", x0=start + at, x1=start + at + seconds, yref="paper", y0=0, y1=1,
                     fillcolor=colours[target], opacity=0.15, line_width=0)
+    for number in range(1, max(map(len, case.turns.values()))):
+        for chart in (rates, tails):
+            chart.add_vline(
+                number * length, line={"color": "gray", "dash": "dot", "width": 1},
+                annotation={"text": f"round {number + 1}", "font_color": "gray"},
+                annotation_position="bottom right")
     return [rates, tails]
 
 

@@ -11,7 +11,7 @@ import numpy as np
 
 from kvnode.loadgen.objectives import misses, parse_objectives
 from kvnode.loadgen.results import ALL, Case, Run, Turn, over_rounds
-from kvnode.loadgen.workload import WATCH
+from kvnode.loadgen.workload import READS, WATCH
 
 PERCENTILES = {"p50": 50, "p99": 99, "p99.9": 99.9, "max": 100}
 GAPS_SHOWN = 3
@@ -150,6 +150,9 @@ def failures(run: Run) -> list[str]:
                 found.append(f"{place} had no successful request.")
             elif missed := misses(objectives, turns):
                 found.append(f"{place} missed {', '.join(missed)}.")
+            elif objectives and any(turn.reached_quota for turn in turns):
+                found.append(f"{place} stopped at the quota, too early to judge the objectives. "
+                             "Compact the store, or write less.")
     return found
 
 
@@ -161,5 +164,12 @@ def conclusions(run: Run) -> list[str]:
         if run.objectives and not any(case.load for case in run.cases):
             found.append(f"The objectives were met: {run.objectives}")
         if run.verified:
-            found.append("All values and events were correct.")
+            found.append(
+                "All values and events that arrived were correct." if any(map(_reads, run.cases))
+                else "--verify had no values or events to check. --streams 1 adds a watch.")
     return found
+
+
+def _reads(case: Case) -> bool:
+    operations = case.workload.operations.values()
+    return bool(case.workload.watchers) or any(one.kind in READS for one in operations)

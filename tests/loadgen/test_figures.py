@@ -9,9 +9,10 @@ from kvnode._core.loadgen.tally import SAMPLE
 from kvnode.base.errors import ConfigError
 from kvnode.loadgen.objectives import misses, parse_objectives
 from kvnode.loadgen.recorder import POINTS_MAX, Recorder
-from kvnode.loadgen.results import ALL, Turn, new_histogram
+from kvnode.loadgen.report import render
+from kvnode.loadgen.results import ALL, Case, Run, Turn, new_histogram
 from kvnode.loadgen.runner import Search
-from kvnode.loadgen.summary import ratios, spread
+from kvnode.loadgen.summary import conclusions, failures, ratios, spread
 from kvnode.loadgen.workload import read_workload
 
 PUT = read_workload("put")
@@ -57,6 +58,25 @@ def test_objectives(text: str, failed: int, missed: list[str]) -> None:
 
 def test_a_turn_without_a_success_meets_no_latency() -> None:
     assert misses(parse_objectives("p99<1h", [PUT]), [turn([])]) == ["p99<1h (no success)"]
+
+
+def run_of(*turns: Turn) -> Run:
+    return Run(targets={"a": ""}, cases=[Case(PUT, {"a": list(turns)})], objectives="p99<1h",
+               verified=True)
+
+
+def test_a_load_that_the_quota_cut_short_meets_no_objective() -> None:
+    short = turn([100])
+    short.reached_quota = True
+    assert "quota" in "".join(failures(run_of(short)))
+
+
+def test_a_run_that_read_nothing_does_not_claim_to_be_correct() -> None:
+    assert not any("correct" in text for text in conclusions(run_of(turn([100]))))
+
+
+def test_the_report_tells_the_break_between_rounds_from_an_outage() -> None:
+    assert render(run_of(turn([100]), turn([100]))).count("round 2") == 2
 
 
 @pytest.mark.parametrize("text", ["p99", "p99<10", "p999<1s", "errors<1", "get:p99<1s", "fast"])
