@@ -43,6 +43,7 @@ cdef class Request:
     cdef uint64_t random
     cdef int64_t key_count             # keys written or returned
     cdef int64_t revision              # to compare with, to list or compact at, or to see at least
+    cdef int64_t acknowledged          # the revision of the set's latest change when it began
     cdef int64_t count                 # keys that the range must have, or still has
     cdef int64_t lease
     cdef bytes start                   # of the range, or None for a single key

@@ -89,12 +89,14 @@ cdef class Request:
         self.index = index
         self.start = None
         self.revision = self.count = 0
+        self.acknowledged = keys.revision
         if self.action == LIST or self.action == COUNT:
             self.start = keys.prefix
             self.count = keys.created
         elif template.limit_max:
             key = keys.key(index)
             self.start = key.p[:key.n]
+            self.revision = keys.revision_of(index)
         elif self.action == COMPACT:
             # Like Kubernetes, keep the history of one interval.
             self.revision, template.compact_at = template.compact_at, keys.revision
@@ -163,7 +165,7 @@ cdef class Request:
             put_bytes_field(body, 0x0A, whole(self.start))
             put_bytes_field(body, 0x12, whole(self.keys.end))
             put_int_field(body, 0x18, self.limit())
-            put_int_field(body, 0x20, self.revision)
+            put_int_field(body, 0x20, self.revision if self.action == LIST else 0)
         put_int_field(body, 0x38, self.template.serializable)
         put_int_field(body, 0x40, self.template.keys_only)
         put_int_field(body, 0x48, self.action == COUNT)
@@ -214,8 +216,6 @@ cdef class Request:
             last = f.data
         if self.keys.verify:
             self.problem = self.check_range(response)
-            if self.problem is None and self.start is None:
-                self.problem = self.check_key(decode_record(last))
             if self.problem is not None:
                 return WRONG
         if self.action == READ_MODIFY_WRITE:
@@ -231,7 +231,7 @@ cdef class Request:
         return DONE
 
     cdef str check_range(self, kv_slice response):
-        """Returns what is wrong with the records or the count of a response, or None."""
+        """Returns what is wrong with the records, count or revision of a response, or None."""
         cdef Fields f = fields_of(response.p, response.n)
         cdef Record record
         cdef kv_slice previous = whole(self.keys.prefix)
@@ -252,15 +252,22 @@ cdef class Request:
             return "the count changed between pages"
         if count < self.count and not (self.keys.shrinks or self.template.serializable):
             return "a key is missing"
+        if self.action in (RANGE, READ_MODIFY_WRITE):
+            problem = self.check_key(decode_record(bytes_at(response, 2)))
+            if problem is not None:
+                return problem
+        if header_revision(response) < self.acknowledged and not self.template.serializable:
+            return "a read is older than an acknowledged write"
 
     cdef str check_key(self, Record record):
-        """Compares a single key with the writes that were acknowledged before it was read."""
+        """Compares the first record with the writes that were acknowledged before it was read."""
         cdef KeySet keys = self.keys
         cdef int64_t stamp = keys.stamp_of(record.value)
         cdef int64_t least = 0 if self.template.serializable else self.revision
-        if not record.revision:
+        cdef int order = kv_slice_cmp(record.key, keys.key(self.index))
+        if not record.revision or (order > 0 and self.start is not None):
             return "a key is missing" if least and not keys.shrinks else None
-        if kv_slice_cmp(record.key, keys.key(self.index)):
+        if order or (self.start is None and self.key_count > 1):
             return "another key was returned"
         if record.revision < least or (
                 stamp and record.revision == keys.revision_of(self.index)

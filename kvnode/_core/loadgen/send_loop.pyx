@@ -24,7 +24,7 @@ from kvnode._core.loadgen.tally cimport Tally
 from collections import deque
 
 from kvnode._core.client.grpccalls import MESSAGE
-from kvnode.base.codes import Kind
+from kvnode.base.codes import STATUS, Code, Kind
 from kvnode.base.errors import UnavailableError
 
 # Python's poll and epoll round a timeout up to milliseconds, which is more than a request takes.
@@ -61,6 +61,7 @@ cdef enum:
     DUE, OPERATION, KEY, RANDOM
 
 cdef dict PATHS = {int(kind): kind.request.rpc.encode() for kind in Kind}
+cdef bytes ALREADY_COMPACTED = STATUS[Code.COMPACTED][1].encode()
 
 
 cpdef int64_t clock_ns() noexcept:
@@ -409,6 +410,8 @@ cdef class SendLoop:
     cdef int on_response(self, Client client, int status, bytes payload) except -1:
         cdef int number = client.template.number
         self.answered_bytes += client.stored_bytes
+        if status and client.action == COMPACT and payload == ALREADY_COMPACTED:
+            return self.release(client)     # it had no work, so it is neither sample nor error
         if status:
             client.on_error()
             self.tally.fail(
