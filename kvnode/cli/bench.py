@@ -109,7 +109,7 @@ def run_command(args: Args) -> int:
     with _checking_arguments(args):
         workloads = [read_workload(source, **_changes(args)) for source in args.positional]
         workloads = workloads or overview(len(targets), rounds, **_changes(args))
-        parse_objectives(args.slo, workloads)
+        parse_objectives(args.slo, workloads, args.compact)
 
     def measure(sandboxes: Sequence[Sandbox], run: Run) -> None:
         run.cases = [Case(workload) for workload in workloads]
@@ -142,7 +142,7 @@ def sweep(args: Args) -> int:
     with _checking_arguments(args):
         given = read_workload(source, **_changes(args))
         first = given.nodes or int(given.rate) or SWEEP_FIRST_RATE
-        objectives = parse_objectives(args.slo, [workload_at(first)])
+        objectives = parse_objectives(args.slo, [workload_at(first)], args.compact)
     if not objectives:
         raise Fault("a sweep needs --slo", EXIT_ARGS, example)
     return _measure(args, _targets(args), lambda sandboxes, run: runner.sweep(

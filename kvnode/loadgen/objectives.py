@@ -36,16 +36,24 @@ class Objective(NamedTuple):
         return seconds, f"{seconds * 1000:,.2f} ms" if figures.count else "no success"
 
 
-def parse_objectives(text: str, workloads: Iterable[Workload]) -> list[Objective]:
-    """Parses comma-separated objectives for these workloads. Errors: ConfigError."""
-    names = {ALL}
+def parse_objectives(
+    text: str, workloads: Iterable[Workload], compact: bool = True
+) -> list[Objective]:
+    """Parses comma-separated objectives for these workloads. Errors: ConfigError.
+
+    compact: whether their compactions will run.
+    """
+    names, compactions = {ALL}, set()
     for workload in workloads:
         names.update(workload.operations, [WATCH] if workload.watchers else [])
+        compactions |= {name for name, one in workload.operations.items() if one.kind == "compact"}
     objectives = [_parse(part) for part in text.replace(" ", "").split(",") if part]
     for objective in objectives:
         if objective.operation not in names:
             raise ConfigError(f"the objective {objective.text} must name one of the operations "
                               f"{', '.join(sorted(names))}")
+        if objective.operation in compactions and not compact:
+            raise ConfigError(f"the objective {objective.text} needs --compact")
     return objectives
 
 

@@ -36,7 +36,7 @@ PRELOAD_TXN_BYTES = MIB // 2
 PRELOAD_CLIENTS = 16
 DELETE_KEYS_MAX = 10_000
 """A larger delete would hold up the store's other clients."""
-CLEAN_UP_ATTEMPTS = 3
+ATTEMPTS = 3
 COMPACT_SECONDS = 300.0
 
 
@@ -65,6 +65,7 @@ class Sandbox:
 
     def __enter__(self) -> Self:
         """Checks that the target responds, and allows the prefix. Errors: CallerError."""
+        needed = f"read and write {self.prefix}: choose another --prefix"
         with ExitStack() as stack:
             try:
                 self._client = stack.enter_context(self.target.client())
@@ -72,12 +73,15 @@ class Sandbox:
                 if self._client.range(self.prefix, prefix=True, count_only=True).count:
                     raise CallerError(f"{self.prefix} is in use, so run the command again")
                 self._client.delete(self.prefix, prefix=True)       # needs permission to write
+                if self._compact:
+                    needed = "compact: leave out --compact, or log in as root"
+                    _insist(partial(self._client.compact, 1))       # this discards nothing
                 with suppress(RequestError):
                     self.about += f" (version {self._client.status().version})"
             except KvnodeError as error:
                 why = str(error)
                 if isinstance(error, RequestError) and error.code == Code.PERMISSION_DENIED:
-                    why = f"the user may not read and write {self.prefix}: choose another --prefix"
+                    why = f"the user may not {needed}"
                 raise CallerError(f"target {self.target.name} can't be used: {why}") from error
             self._opened = stack.pop_all()
         return self
@@ -110,12 +114,21 @@ class Sandbox:
             while len(leases) < shape.leases and not self.observer.stopped:
                 leases.append(self._client.grant(LEASE_SECONDS).id)
             if shape.preload and not self.observer.stopped:
-                turn = self._send(_preload(workload, name), preloading=True)
+                turn = self._load_keys(_preload(workload, name))
                 if turn.reached_quota:
                     raise too_large
                 for text in turn.operations[ALL].errors:
                     raise CallerError(f"loading the keys into {self.target.name} failed: {text}")
         self._shapes = workload.keys
+
+    def _load_keys(self, preload: Workload) -> Turn:
+        """Starts again if only some writes fail, as they do when a member dies."""
+        for _ in range(ATTEMPTS):
+            turn = self._send(preload, preloading=True)
+            writes = turn.operations[ALL]
+            if not (writes.failed and writes.count) or turn.reached_quota:
+                break
+        return turn
 
     def run(self, workload: Workload) -> Turn:
         """Prepares and runs one turn. Errors: those of `prepare`."""
@@ -169,7 +182,7 @@ class Sandbox:
 
 def _insist(request: Callable[[], object]) -> None:
     """Repeats a request through a change of leader. It also succeeds if its work is done."""
-    for attempts_left in reversed(range(CLEAN_UP_ATTEMPTS)):
+    for attempts_left in reversed(range(ATTEMPTS)):
         try:
             request()
             return

@@ -179,6 +179,8 @@ class Load:
             "--max-written.": loop.full and not reached_quota,
             f"Connections to {', '.join(lost)} were lost. The longest time without a success was "
             f"{loop.longest_gap_ns / 1e9:.3f} s.": lost,
+            "The load ended during its warm-up, which also counts towards a --total.":
+                loop.end_ns < self._tally.start_ns and workload.total and not interrupted,
             "The load was interrupted.": interrupted,
         }
         return Turn(

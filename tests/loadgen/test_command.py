@@ -37,6 +37,7 @@ def both(node: Node) -> str:
     ("put --target a=b:1 --target a=c:1", 128, "a new NAME"),
     ("put --target a=@nowhere", 128, "no context nowhere"),
     ("put --report no/such/report.html", 6, "a folder that exists"),
+    ("kubernetes --slo compact:max<1s --endpoints 127.0.0.1:1", 128, "needs --compact"),
     ("sweep put", 128, "needs --slo"),
     (f"compare {__file__}", 128, "was not written by"),
 ])
@@ -128,6 +129,7 @@ def test_a_restricted_user_over_an_encrypted_port(bench: Bench, tmp_path: Path, 
         line += " ".join(f"--{name.replace('_', '-')}={value}" for name, value in keys.items())
         assert "authentication failed" in bench(f"{line} --user bob:wrong", 1)
         assert "choose another --prefix" in bench(f"{line} --user bob:secret", 1)
+        assert "may not compact" in bench(f"{line} --user bob:secret --prefix /bob/ --compact", 1)
         assert "secret" not in bench(f"{line} --user bob:secret --prefix /bob/ --slo max<1h -wjson")
 
 

@@ -98,6 +98,7 @@ def test_the_warm_up_is_not_counted(node: Node, client: Client) -> None:
     turn = load(url(node), read_workload("put", preload=False, total=50, warm_up=3600))
     assert client.range("any").revision > before + 50
     assert turn.operations[ALL].count == 0
+    assert any("ended during its warm-up" in note for note in turn.notes)
 
 
 @pytest.mark.parametrize("way", ["grpc", "native"])
@@ -218,6 +219,49 @@ def test_verification_catches_a_lie(
     with lying_proxy(node.address, method, lie) as proxy:
         turn = load(proxy, workload)
     assert errors(turn) == {f"wrong: {complaint}"} and turn.is_wrong
+
+
+def age_header(response: Any) -> None:
+    response.header.revision -= 1
+
+
+@pytest.mark.parametrize(("name", "lie", "complaint"), [
+    ("list", age_header, "a read is older than an acknowledged write"),
+    ("range", lambda r: age(r.kvs), "a value is stale"),
+    ("range", lambda r: r.kvs and r.Clear(), "a key is missing"),
+])
+def test_verification_catches_a_stale_read_of_several_keys(
+    node: Node, name: str, lie: Callable[[Any], object], complaint: str
+) -> None:
+    with lying_proxy(node.address, "Range", lie) as proxy:
+        turn = load(proxy, read_workload(name, count=3, limit=5, total=5, clients=1))
+    assert errors(turn) == {f"wrong: {complaint}"}
+
+
+@pytest.mark.slow
+def test_the_run_survives_a_failure_while_it_loads_the_keys(node: Node) -> None:
+    failures = [ConnectionError()]
+
+    def fail_once(_: object) -> None:
+        if failures:
+            raise failures.pop()
+
+    with lying_proxy(node.address, "Txn", fail_once) as proxy, Sandbox(
+            Target("test", [proxy]), verify=True) as sandbox:
+        turn = sandbox.run(read_workload("range", count=300, total=20))
+    assert not failures and not errors(turn) and turn.operations[ALL].keys == 20
+
+
+def test_a_scan_may_start_at_a_deleted_key(node: Node) -> None:
+    assert not errors(load(url(node), build_workload({
+        "total": 500, "keys": {"a": {"count": 5}}, "clients": 5,
+        "operations": {"put": {"kind": "put"}, "delete": {"kind": "delete"},
+                       "scan": {"kind": "range", "limit": 2}}})))
+
+
+def test_a_compaction_with_nothing_to_discard_is_no_error(node: Node) -> None:
+    workload = read_workload("range", count=10, rate=100, total=30, compact_interval=0.05)
+    assert not errors(load(url(node), workload, compact=True))
 
 
 @pytest.mark.slow
