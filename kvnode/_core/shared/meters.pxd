@@ -54,6 +54,13 @@ cdef enum:
     M_RESTARTS = 64               # supervisor
     M_DEAD_CPU_US = 65            # CPU time of children that have exited
 
+    M_MEMTABLES = 66              # applier; gauge
+    M_MEMTABLE_BYTES = 67         # gauge
+    M_FLUSH_FAILURES = 68
+    M_WRITE_STALLS = 69
+    M_WRITE_STALL_US = 70
+    M_MEMTABLE_BYPASSES = 71
+
     # Consensus writes one row of PEER_SLOTS per peer. Peers without a row share the last one.
     M_PEERS = 112
     PEER_ROWS = 16
@@ -88,8 +95,8 @@ cdef enum:
     H_FREEING = 45
     H_FREEING_SLICE = 46
     H_COPY = 47                   # copying the map for another member
-    H_CHECKPOINT = 48
-    H_CHECKPOINT_SYNC = 49
+    H_FLUSH = 48
+    H_FLUSH_RECORD = 49           # recording a flush's position
     H_RECEIVED = 50               # receiving a snapshot, until it is durable
     H_RECEIVED_SYNC = 51
     H_PEERS = 52                  # + PEER_TIMES x row

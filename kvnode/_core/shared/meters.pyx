@@ -84,7 +84,7 @@ cdef void lay_out() noexcept:
     cdef int h, op, at = HISTOGRAMS
     for h in range(H_COUNT):
         bounds[h], first_ns[h] = 20, 100000
-    for h in (H_WAL_FSYNC, H_WAL_WRITE, H_COMMIT, H_CHECKPOINT, H_CHECKPOINT_SYNC,
+    for h in (H_WAL_FSYNC, H_WAL_WRITE, H_COMMIT, H_FLUSH, H_FLUSH_RECORD,
               H_RECEIVED_SYNC):
         bounds[h], first_ns[h] = 14, 1000000
     for h in range(H_REQUEST, H_REQUEST + 2 * APPLY_OPS):
@@ -253,8 +253,8 @@ HISTOGRAM = {
     "wal_fsync": H_WAL_FSYNC, "wal_write": H_WAL_WRITE, "commit": H_COMMIT, "defrag": H_DEFRAG,
     "range": H_RANGE, "range_failed": H_RANGE_FAILED, "hash": H_HASH, "hash_kv": H_HASH_KV,
     "apply": H_APPLY, "request": H_REQUEST, "lease_ttl": H_LEASE_TTL, "freeing": H_FREEING,
-    "freeing_slice": H_FREEING_SLICE, "copy": H_COPY, "checkpoint": H_CHECKPOINT,
-    "checkpoint_sync": H_CHECKPOINT_SYNC, "received": H_RECEIVED,
+    "freeing_slice": H_FREEING_SLICE, "copy": H_COPY, "checkpoint": H_FLUSH,
+    "checkpoint_sync": H_FLUSH_RECORD, "received": H_RECEIVED,
     "received_sync": H_RECEIVED_SYNC, "round_trip": H_PEERS + T_ROUND_TRIP,
     "snapshot_sent": H_PEERS + T_SNAPSHOT_SENT, "snapshot_received": H_PEERS + T_SNAPSHOT_RECEIVED,
 }

@@ -70,7 +70,7 @@ cdef enum:
     KEEP_LAST_BYTES = 1 << 20       # always left, for a checkpoint
 
 TREE_NAMES = (
-    b"meta", b"revs", b"keys", b"hist", b"sessions", b"leases", b"lease_keys", b"auth"
+    b"meta", b"revs", b"keys", b"hist", b"sessions", b"leases", b"lease_keys", b"auth", b"blocks"
 )
 assert len(TREE_NAMES) == TREE_COUNT
 

@@ -1,7 +1,8 @@
 """The interface between the state machine and its store: a table of C functions.
 
-lmdbstore.pyx implements it over LMDB, and tests/ext/memstore.pyx in memory. A store holds
-TREE_COUNT ordered trees. Keys are at most ST_KEY_MAX bytes long.
+lmdbstore.pyx implements it over LMDB, and tests/ext/memstore.pyx in memory. layered_store.pyx puts
+memtables in front of either. A store holds TREE_COUNT ordered trees. Keys are at most ST_KEY_MAX
+bytes long.
 
 Functions return ST_OK, ST_NOTFOUND (no such key, or the end of the tree), ST_EXISTS (put_new) or
 ST_FAILED (a full map or an I/O error; last_error has the message). After ST_FAILED the
@@ -31,7 +32,8 @@ cdef enum:
     TREE_LEASES = 5      # lease -> lease record
     TREE_LEASE_KEYS = 6  # (lease, revision) of each attached key
     TREE_AUTH = 7
-    TREE_COUNT = 8
+    TREE_BLOCKS = 8      # first key of a block of TREE_KEYS -> number of its live keys
+    TREE_COUNT = 9
 
 ctypedef struct kv_store:
     void *env

@@ -12,6 +12,7 @@ TREE_SESSIONS: int
 TREE_LEASES: int
 TREE_LEASE_KEYS: int
 TREE_AUTH: int
+TREE_BLOCKS: int
 TREE_COUNT: int
 
 class StoreError(DiskError): ...
