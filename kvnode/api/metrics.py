@@ -7,12 +7,12 @@ Names, types, labels and buckets are those of etcd 3.7.1 (`etcd_*`, `grpc_server
                                              that share one have the same time; read-only
                                              transactions are not a separate type
   etcd_mvcc_txn_total                        includes transactions with a single operation
-  etcd_disk_backend_commit_duration_seconds  map commits, which don't sync (checkpoints do)
+  etcd_disk_backend_commit_duration_seconds  synced commits of whole memtables
   etcd_server_apply_duration_seconds         each request counts with the mean of its batch
   etcd_server_client_requests_total          started calls, regardless of the client's version
   grpc_server_*                              include JSON calls; a large Range is a RangeStream
   etcd_mvcc_db_open_read_transactions        always 1, since a snapshot lasts only one turn
-  etcd_snap_*, etcd_debugging_snap_*         checkpoints of the map
+  etcd_snap_*, etcd_debugging_snap_*         flushes of memtables
   etcd_snap_db_*                             snapshots received from other members
   etcd_disk_backend_snapshot_*               copies of the map made for other members
   etcd_debugging_mvcc_db_compaction_*        the freeing of compacted records
@@ -290,9 +290,18 @@ def _applier(out: Section) -> None:
               "Time to copy the map for another member.", "copy")
     gauge("etcd_server_snapshot_apply_in_progress_total",
           "1 while a snapshot from another member is being installed.", "installing")
-    histogram("etcd_snap_fsync_duration_seconds", "Time to sync the map.", "checkpoint_sync")
-    histogram("etcd_debugging_snap_save_total_duration_seconds",
-              "Time to checkpoint the map, including the sync.", "checkpoint")
+    histogram("etcd_snap_fsync_duration_seconds", "Time to record a flush.", "flush_record")
+    histogram("etcd_debugging_snap_save_total_duration_seconds", "Time of a flush.", "flush")
+    gauge("kvnode_memtables", "Memtables with changes: the active and frozen ones.", "memtables")
+    gauge("kvnode_memtable_bytes", "Memory of those tables.", "memtable_bytes")
+    histogram("kvnode_memtable_flush_duration_seconds", "Time to flush a memtable.", "flush")
+    counter("kvnode_memtable_flush_failures_total", "Flushes that found the disk full.",
+            "flush_failures")
+    counter("kvnode_memtable_bypasses_total", "Transactions too large for a memtable.",
+            "memtable_bypasses")
+    counter("kvnode_write_stalls_total", "Times that writes waited for a flush.", "write_stalls")
+    counter("kvnode_write_stall_seconds_total", "Time that they waited.",
+            sum(out.read("write_stall_us")) / 1e6)
     counter("etcd_debugging_lease_granted_total", "Granted leases.", "leases_granted")
     counter("etcd_debugging_lease_revoked_total", "Revoked or expired leases.", "leases_revoked")
     histogram("etcd_debugging_lease_ttl_total", "Granted TTLs in seconds.", "lease_ttl", unit=1)

@@ -204,16 +204,17 @@ class Config:
         limits.QUOTA_BYTES_DEFAULT, "Refuse writes when live data exceeds this size (0 = 2 GiB, "
         "-1 = no limit).", between(-INT64, INT64 - 1), heading="Storage")
     snapshot_count: int = _option(
-        10_000, "etcd's log length. kvnode truncates its log at checkpoints instead.", acts=False)
+        10_000, "etcd's log length. kvnode truncates its log after each flush instead.", acts=False)
     compaction_batch_limit: int = _option(
         1000, "Maximum records per compaction step.", parse=parse_count, fit=within(1, unset=1000))
     wal_segment_bytes: int = _size(
         limits.SEGMENT_BYTES_DEFAULT, "Size of a WAL file.", between(64 << 10, 1 << 30), etcd=False)
-    checkpoint_interval: float = _own(
-        limits.CHECKPOINT_SECONDS, "Maximum time between checkpoints.", between(0.01, 60), unit="s")
-    checkpoint_dirty_bytes: int = _size(
-        limits.CHECKPOINT_DIRTY_BYTES, "Amount of changed data that triggers a checkpoint.",
-        between(1 << 20, 4 << 30), etcd=False)
+    flush_interval: float = _own(
+        limits.FLUSH_SECONDS, "Time after which changes are written from the memtable to the "
+        "database. They are durable in the WAL before that.", between(0.01, 3600), unit="s")
+    memtable_bytes: int = _size(
+        limits.MEMTABLE_BYTES_DEFAULT, "Memory for changes that are not in the database yet. More "
+        "means fewer disk writes and a slower restart.", between(1 << 20, 16 << 30), etcd=False)
     snapshot_copy_rate_bytes: int = _rate(
         limits.SNAPSHOT_RATE_DEFAULT, "Rate limit for creating a snapshot for a lagging member "
         "(0 = no limit). A slow copy delays the reuse of free space in the database.")

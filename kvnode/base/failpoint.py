@@ -57,11 +57,6 @@ def put(name: str, action: Callable[[], bool] | None) -> None:
         armed[name] = action
 
 
-def points() -> frozenset[str]:
-    """Returns the names of the armed points."""
-    return frozenset(armed)
-
-
 def hit(name: str) -> bool:
     """Passes the point `name`. Returns True if the message must be dropped. May not return."""
     return name in armed and armed[name]()

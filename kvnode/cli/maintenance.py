@@ -45,7 +45,7 @@ def defrag(args: Args) -> int:
 def verify(args: Args) -> int:
     """Checks the log and the storage of a stopped node. Exits with 1 if either is damaged.
 
-    After a crash the storage is first rolled back to its checkpoint, as the next start would do.
+    After a crash, the storage is at its last flush, and the log has the entries after that.
     """
     root = _existing(args)
     state = root / "member" / "state"
@@ -74,7 +74,6 @@ def _verify_state(state: Path) -> bool:
         f"state: intact: generation {result.generation}, applied index {result.index}, "
         f"{totals.keys} keys ({totals.deleted_keys} deleted), {totals.records} records, "
         f"{result.used_bytes} bytes"
-        + (", rolled back to its checkpoint" if result.rolled_back else "")
     )
     return True
 
@@ -83,25 +82,25 @@ def _verify_wal(folder: Path) -> bool:
     from kvnode.storage.disk import RealDisk
     from kvnode.storage.log import tools
 
-    result = tools.verify(RealDisk(), str(folder), _checkpointed(folder))
+    result = tools.verify(RealDisk(), str(folder), _flushed(folder))
     (write_line if result.ok else report)(f"wal:   {result.text()}")
     return result.ok
 
 
-def _checkpointed(folder: Path) -> int:
-    """Returns the index of the map's checkpoint. The log needs no entries up to that index.
+def _flushed(folder: Path) -> int:
+    """Returns the index of the map's last flush. The log needs no entries up to that index.
 
     If there is no map next to the log, as with --wal-dir, the log's own start is trusted.
     """
     from kvnode.storage.disk import RealDisk
     from kvnode.storage.log.recover import list_segments
-    from kvnode.storage.store import checkpointed_index
+    from kvnode.storage.store import flushed_index
 
     state = folder.parent / "state"
     try:
         if not state.is_dir():
             return next((s.first - 1 for s in list_segments(RealDisk(), str(folder))), 0)
-        return checkpointed_index(state)
+        return flushed_index(state)
     except (CorruptionError, OSError):
         return 0
 

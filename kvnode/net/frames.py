@@ -13,7 +13,6 @@ payload's type. G is a gateway, C consensus and A the applier.
     FEED            C->A   Feed
     RESULTS         A->G   result groups (`_core/codec/envelope`)
     HEAD            A->G   Head
-    WANTED          G->A   empty. A read is waiting for the map's open transaction to commit.
     APPLIED         A->C   Applied
     DEFRAG          G->A   Defrag
     DEFRAGGED       A->G   Defragged
@@ -88,7 +87,6 @@ class Frame(IntEnum):
     SNAPSHOT_MADE = 26
     INSTALL = 27
     INSTALLED = 28
-    WANTED = 30
     MEMBERS = 40
     CHANGE_MEMBER = 41
     MEMBER_CHANGED = 42
@@ -175,7 +173,7 @@ class Applied(Payload, layout="QQQQQ"):
 
     index: int
     used_bytes: int
-    checkpoint_index: int
+    flushed_index: int
     state_hash: int
     flags: int          # NOSPACE_ACTIVE: this member's alarm is active
 

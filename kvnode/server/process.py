@@ -17,6 +17,7 @@ from typing import NamedTuple
 import setproctitle
 
 from kvnode._core.shared import meters
+from kvnode._core.storage.table_registry import TableRegistry
 from kvnode.base import failpoint
 from kvnode.base.config import Config, Rotation
 from kvnode.server.logfile import LogFile
@@ -45,11 +46,10 @@ class Layout:
         self.data = data
         self.run = run
         self.tables = tables
+        self.memtables = TableRegistry()
         self.member = os.path.join(data, "member")
         self.wal = os.path.join(self.member, "wal")
         self.state = os.path.join(self.member, "state")
-        self.map_opened = os.path.join(self.state, "RUNNING")
-        """The marker that storage/store creates once this run of the node has opened the map."""
         self.identity = os.path.join(self.member, "identity.json")
         self.lock = os.path.join(data, "lock")
         self.counters = f"fd:{counters_fd}" if counters_fd >= 0 else os.path.join(run, "counters")
@@ -87,7 +87,6 @@ class Start:
     joined: bool
     incarnation: int
     """Identifies this start of the data directory. See net/peers."""
-    restart: bool
     number: int
     status_fd: int
     listeners: dict[str, int]

@@ -39,7 +39,7 @@ from kvnode.server.identity import replace_json
 from kvnode.server.process import Layout
 from kvnode.storage.disk import RealDisk
 from kvnode.storage.log.log import Log
-from kvnode.storage.store import checkpointed_index
+from kvnode.storage.store import flushed_index
 
 
 def is_sole_member(wal: Log, member: int) -> bool:
@@ -99,7 +99,7 @@ def read_survivor(path: str) -> Survivor:
 
 
 def _open(layout: Layout) -> Log:
-    known = checkpointed_index(layout.state)
+    known = flushed_index(layout.state)
     return Log.open(RealDisk(), log_folder(layout), known_durable_index=known)
 
 

@@ -1,6 +1,6 @@
 """Builds a data directory from an etcd database, for `snapshot restore` and `migrate`.
 
-The result looks like a stopped member: it has an identity, a map with a checkpoint, and a log that
+The result looks like a stopped member: it has an identity, a complete map, and a log that
 starts after the map's last entry. The node then starts as usual.
 
 Invariants:

@@ -16,8 +16,7 @@ Invariants:
      or if the applier has crashed in the map FAULTS_MAX times and can't be quarantined. The node
      also stops when its member is removed. The exit status is then 0, as in etcd, so that a service
      manager does not restart it.
-  3. Children first start with `restart=False`: the applier rolls its map back to the last
-     checkpoint, unless it was closed cleanly. Later starts have `restart=True`.
+  3. The memtables outlive each child, because the supervisor holds their registry.
   4. Crashes of a gateway never stop or quarantine the member, because a client may be their cause.
      A gateway that keeps crashing is restarted after a pause that doubles each time.
 """
@@ -172,10 +171,6 @@ class Supervisor:
         self.layout = Layout(self.data, self.run_folder, counters, tuple(names_of(self.tables)))
         for folder in (self.layout.member, self.layout.state):
             private_folder(folder)
-        # A marker left by a power cut would suggest that this run has already opened the map. If
-        # the first applier died before opening it, the next would treat a torn map as intact.
-        with contextlib.suppress(FileNotFoundError):
-            os.unlink(self.layout.map_opened)
         check_certificates(config)
         self.identity = open_identity(config, self.layout)
         self.log_lock_fd = lock_log(self.layout)
@@ -216,7 +211,7 @@ class Supervisor:
 
     # --- children -------------------------------------------------------------------------------
 
-    def start(self, child: Child, restart: bool) -> None:
+    def start(self, child: Child) -> None:
         """Starts one child, and polls for its readiness and its exit."""
         read_fd, write_fd = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK)
         start = Start(
@@ -227,7 +222,6 @@ class Supervisor:
             founders=self.identity.founders,
             joined=self.identity.joined,
             incarnation=self.incarnation,
-            restart=restart,
             number=child.number,
             status_fd=write_fd,
             listeners={url: sock.fileno() for url, (sock,) in self.listeners["native"].items()},
@@ -321,7 +315,7 @@ class Supervisor:
         now = time.monotonic()
         for child in self.children:
             if child.process is None and child.start_at <= now:
-                self.start(child, restart=True)
+                self.start(child)
                 failpoint.hit("restarted")
         return min((c.start_at - now for c in self.children if c.process is None), default=None)
 
@@ -376,7 +370,7 @@ class Supervisor:
         signal.signal(signal.SIGHUP, signal.SIG_IGN)
         self.poll.register(wake_read, select.EPOLLIN)
         for child in self.children:
-            self.start(child, restart=False)
+            self.start(child)
             failpoint.hit("started")
         while not self.stopping:
             # Take one event per turn, because a restarted child reuses descriptor numbers.

@@ -11,11 +11,11 @@ Caller: the applier, in the thread that writes the map. Defragmentation works li
     retired.poll()                          # repeat until the old folder is deleted
 
 While a builder exists, the log must be kept from `builder.keep_from`, because after a crash the
-new map opens at its checkpoint. Call `abandon` before closing `opened`.
+new map opens at its last flush. Call `abandon` before closing `opened`.
 
 Invariants:
   1. No start uses the new folder before the switch. The next start removes an interrupted build.
-  2. CURRENT is replaced only when the new folder has a durable checkpoint and the new map has
+  2. CURRENT is replaced only when the new folder is complete and the new map has
      applied at least as much as the old one.
   3. The copy reads a single snapshot of the map, which includes its applied index.
   4. The old folder is deleted only when no process holds its use.lock.
@@ -29,7 +29,7 @@ from __future__ import annotations
 import os
 import time
 from contextlib import closing, suppress
-from dataclasses import replace
+from copy import copy
 from io import FileIO
 from pathlib import Path
 from threading import Thread
@@ -40,10 +40,10 @@ from kvnode.base.errors import CorruptionError, DiskError
 from kvnode.base.failpoint import hit
 from kvnode.base.limits import MIB
 from kvnode.storage import layout
-from kvnode.storage.checkpoint import CHECKPOINT, Checkpointer, read_checkpoint, seal
 from kvnode.storage.diskspace import require_space
 from kvnode.storage.files import InUseError, fsync_dir, lock_file, private, remove_durably
-from kvnode.storage.store import Opened, open_map
+from kvnode.storage.flushed import FLUSHED, seal
+from kvnode.storage.store import Opened
 from kvnode.storage.worker import Worker
 
 FREE_BYTES = 16 * MIB
@@ -64,16 +64,16 @@ class GenerationBuilder(Worker[bool]):
         self.number = layout.next_generation(opened.root)
         self.folder = layout.folder_of(opened.root, self.number)
         self.folder.mkdir(mode=0o700)
-        self._start_index = opened.checkpointer.index
+        self._start_index = opened.flusher.index
         self._file = FileIO(self.folder / layout.DATA, "x", opener=private)
-        self._copy = MapCopy(opened.store, self._file.fileno(), bytes_per_second)
+        self._copy = MapCopy(opened.store.base, self._file.fileno(), bytes_per_second)
         super().__init__("generation")
         self.submit(self._build)
 
     @property
     def keep_from(self) -> int:
         """The index after which the new map may still need the log."""
-        return self.new.checkpointer.index if self.new else self._start_index
+        return self.new.flusher.index if self.new else self._start_index
 
     def open(self) -> Opened:
         """Opens the new map. Blocking: until the copy is durable. Errors: DiskError."""
@@ -95,6 +95,7 @@ class GenerationBuilder(Worker[bool]):
         self.close()
         if self.new is not None:
             self.new.close_map()
+            self.opened.registry.keep_only(self.opened.generation)
         self.opened.remove(self.folder)
 
     def _build(self) -> bool:
@@ -110,25 +111,19 @@ class GenerationBuilder(Worker[bool]):
 
 def _open(opened: Opened, number: int) -> Opened:
     """Opens a finished generation with the same settings as the current one."""
-    folder = layout.folder_of(opened.root, number)
-    saved = read_checkpoint(folder)
-    use = lock_file(folder / layout.USE_LOCK, exclusive=False)
-    via = opened.tables.link(folder, fresh=True) if opened.tables else None
-    store = open_map(folder, use, opened.quota_bytes, via)
-    checkpointer = Checkpointer(store, folder, opened.checkpointer.policy)
-    new = replace(opened, generation=number, store=store, checkpointer=checkpointer)
-    if checkpointer.saved != saved:
-        new.close_map()
-        raise DiskError(f"generation {number} does not match its checkpoint")
+    new = copy(opened)
+    new.generation = number
+    new.open(fresh=True)
     return new
 
 
 def _switch(opened: Opened, new: Opened) -> Retired:
     layout.set_current(opened.root, new.generation)
-    retired = Retired(replace(opened))
+    opened.registry.keep_only(new.generation)
+    retired = Retired(copy(opened))
     opened.generation = new.generation
     opened.store = new.store
-    opened.checkpointer = new.checkpointer
+    opened.flusher = new.flusher
     return retired
 
 
@@ -179,17 +174,16 @@ class Retired:
             return False
         if not self.old.folder.exists():
             return True
-        if not self.old.checkpointer.running or self.old.checkpointer.poll():
-            self.thread = Thread(target=self._try_delete, name="retired", daemon=True)
-            self.thread.start()
+        self.thread = Thread(target=self._try_delete, name="retired", daemon=True)
+        self.thread.start()
         return False
 
     def _try_delete(self) -> None:
         self.old.close_map()
         folder = self.old.folder
         with suppress(InUseError), lock_file(folder / layout.USE_LOCK, exclusive=True):
-            # Without its checkpoint the folder can't be mistaken for a usable generation.
-            remove_durably(folder / CHECKPOINT)
+            # Without this file the folder can't be mistaken for a usable generation.
+            remove_durably(folder / FLUSHED)
             with suppress(OSError):
                 for size in range((folder / layout.DATA).stat().st_size, 0, -FREE_BYTES):
                     os.truncate(folder / layout.DATA, max(0, size - FREE_BYTES))

@@ -1,21 +1,21 @@
 """Receives a snapshot file from another member.
 
 Role: writes the chunks, records how much is durable so that a transfer can resume after a restart,
-verifies the complete file, and turns it into a map with a checkpoint.
+verifies the complete file, and turns it into a complete generation.
 Caller: server/consensus/snapshots. One thread does the disk work, so heartbeats never wait for it.
 A second thread syncs, so chunks don't wait for syncs.
 
     state/<index>-<term>.incoming/
       snapshot       "file size received": the file's id and size, and the bytes that are durable
       data.mdb       the bytes received so far
-      checkpoint     exists once the file is complete, verified and durable (storage/checkpoint)
+      flushed        exists once the file is complete, verified and durable (storage/flushed)
 
 The applier installs the folder (storage/generation) only after the log's snapshot record is
 durable.
 
 Invariants:
   1. `received` in the file `snapshot` never exceeds what is durable.
-  2. A folder with a checkpoint holds a complete map that matches the sender's CRC.
+  2. A folder with the file `flushed` holds a complete map that matches the sender's CRC.
   3. There is at most one folder. Starting another file removes the previous one.
 """
 
@@ -35,8 +35,8 @@ from kvnode.base.errors import CorruptionError, DecodeError, DiskError
 from kvnode.base.failpoint import hit
 from kvnode.base.limits import MIB
 from kvnode.storage import files
-from kvnode.storage.checkpoint import CHECKPOINT, seal
 from kvnode.storage.diskspace import require_space
+from kvnode.storage.flushed import FLUSHED, seal
 from kvnode.storage.layout import DATA, INCOMING, RECEIVED, incoming_folder, remove_folder
 from kvnode.storage.snapfile import TAIL_BYTES, FileName, Tail, decode_tail
 from kvnode.storage.store import map_bytes
@@ -79,7 +79,7 @@ class IncomingFolder:
             self.path.mkdir(mode=0o700)
             self._save_progress(0)
             files.fsync_dir(self.root)
-        elif (self.path / CHECKPOINT).exists():
+        elif (self.path / FLUSHED).exists():
             self.received, self.complete = self.name.size, True
             return
         self._fd = files.private(self.path / DATA, os.O_RDWR | os.O_CREAT)
@@ -119,7 +119,7 @@ class IncomingFolder:
         self._save_progress(received)
 
     def finish(self) -> None:
-        """Verifies the complete file, takes its checkpoint and closes it. Durability: on return."""
+        """Verifies the complete file, seals it and closes it. Durability: on return."""
         assert self.received == self.name.size
         self.start_sync().result()
         hit("snapshot-received")
@@ -130,7 +130,7 @@ class IncomingFolder:
         with closing(LmdbStore(self.path, map_bytes(0), create=False)) as store:
             saved = seal(store, self.path)
         if (saved.index, saved.term) != self.name[:2]:
-            files.remove_durably(self.path / CHECKPOINT)
+            files.remove_durably(self.path / FLUSHED)
             text = f"the snapshot holds index {saved.index}, term {saved.term}, unlike its name"
             raise CorruptionError(text, str(self.path))
         files.fsync_dir(self.root)

@@ -2,17 +2,14 @@
 
     state/
       CURRENT        the number of the current generation, as text; replaced by rename
-      CLEAN          "generation txn index": the node stopped at this checkpoint
-      RUNNING        this run of the node has opened the map (storage/store, invariant 3); the
-                     supervisor removes the file of an earlier run before it starts a writer
       QUARANTINE     see storage/quarantine
       writer.lock    locked by the only writer for as long as it runs
       00000001/      a generation
         data.mdb     the map
         lock.mdb     LMDB's reader table; a running node keeps it elsewhere (storage/readertables)
-        checkpoint   see storage/checkpoint
-        use.lock     locked shared by every process that has the map open, and exclusively during
-                     a rollback or deletion
+        flushed      see storage/flushed
+        use.lock     locked shared by every process that has the map open, and exclusively while
+                     a node takes it into use or deletes it
         snapshot     the generation came from another member and is about to become current
       N-T.incoming/  a snapshot at index N and term T that is being received (storage/incoming)
       outgoing/      snapshots for other members (storage/outgoing)
@@ -25,13 +22,11 @@ import shutil
 from pathlib import Path
 
 from kvnode.base.errors import CorruptionError
-from kvnode.storage.checkpoint import CHECKPOINT, Checkpoint, read_checkpoint
 from kvnode.storage.files import fsync_dir, remove_durably, write_durably
+from kvnode.storage.flushed import FLUSHED, Flushed, read_flushed
 from kvnode.storage.snapfile import generation_name
 
 CURRENT = "CURRENT"
-CLEAN = "CLEAN"
-RUNNING = "RUNNING"
 WRITER_LOCK = "writer.lock"
 USE_LOCK = "use.lock"
 DATA = "data.mdb"
@@ -74,30 +69,31 @@ def next_generation(root: Path) -> int:
     return max([current_generation(root) or 0, *generations(root)]) + 1
 
 
-def require_checkpoint(folder: Path) -> Checkpoint:
-    """Returns a generation's checkpoint. Errors: CorruptionError if it is missing or damaged."""
-    saved = read_checkpoint(folder)
+def require_flushed(folder: Path) -> Flushed:
+    """Returns a generation's position. Errors: CorruptionError if it is missing or damaged."""
+    saved = read_flushed(folder)
     if saved is None:
-        raise CorruptionError("a generation without a checkpoint can't be used", str(folder))
+        raise CorruptionError(f"a generation without the file {FLUSHED} can't be used",
+                              str(folder))
     return saved
 
 
 def set_current(root: Path, generation: int) -> None:
     """Makes every later start use this generation. Durability: on return."""
-    require_checkpoint(folder_of(root, generation))
+    require_flushed(folder_of(root, generation))
     write_durably(root / CURRENT, f"{generation}\n".encode())
 
 
 def has_snapshot(root: Path, index: int, term: int) -> bool:
     """Returns whether this snapshot was completely received. Errors: CorruptionError."""
-    saved = read_checkpoint(incoming_folder(root, index, term))
+    saved = read_flushed(incoming_folder(root, index, term))
     return saved is not None and (saved.index, saved.term) == (index, term)
 
 
 def remove_folder(folder: Path) -> None:
     """Removes a snapshot or a generation that is not current. Readers keep their open map."""
-    # Without its checkpoint, a half-deleted folder can't be mistaken for a usable one.
-    remove_durably(folder / CHECKPOINT)
+    # Without this file, a half-deleted folder can't be mistaken for a usable one.
+    remove_durably(folder / FLUSHED)
     shutil.rmtree(folder, ignore_errors=True)
 
 
@@ -108,7 +104,7 @@ def undo_install(folder: Path, current: int) -> None:
     """
     root = folder.parent
     if (folder / RECEIVED).exists():
-        saved, used = read_checkpoint(folder), read_checkpoint(folder_of(root, current))
+        saved, used = read_flushed(folder), read_flushed(folder_of(root, current))
         if saved is not None and used is not None and saved.index > used.index:
             remove_durably(folder / LOCK)
             os.rename(folder, incoming_folder(root, saved.index, saved.term))

@@ -20,6 +20,7 @@ Invariants:
 from __future__ import annotations
 
 import os
+import struct
 from functools import partial
 from io import FileIO
 from pathlib import Path
@@ -27,9 +28,9 @@ from pathlib import Path
 from kvnode._core.storage.lmdbstore import LmdbStore
 from kvnode._core.storage.mapcopy import MapCopy
 from kvnode.base.errors import DiskError
-from kvnode.storage.checkpoint import META, applied_position, map_size
 from kvnode.storage.diskspace import require_space
 from kvnode.storage.files import private
+from kvnode.storage.flushed import applied_position
 from kvnode.storage.snapfile import TAIL_BYTES, FileName, Tail
 from kvnode.storage.worker import Worker
 
@@ -40,6 +41,12 @@ NICE = 4                   # a member is waiting; at 10 the copy ran 20 times sl
 CACHED_PART = 16
 CACHED_SECONDS = 15.0
 START_SECONDS = 2.0        # timeout for the first pages, which normally take milliseconds
+META = struct.Struct("<136xQ")     # LMDB 0.9's meta page: the last page
+
+
+def map_size(meta_page: bytes, page_bytes: int) -> int:
+    """Returns the bytes that a map occupies according to its meta page."""
+    return (int(META.unpack_from(meta_page)[0]) + 1) * page_bytes
 
 
 def memory_available() -> int:

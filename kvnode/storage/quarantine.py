@@ -24,12 +24,13 @@ from io import FileIO
 from pathlib import Path
 from typing import NamedTuple
 
+from kvnode._core.storage.table_registry import TableRegistry
 from kvnode.base.errors import CorruptionError, DiskError
 from kvnode.base.failpoint import hit
 from kvnode.storage import layout
 from kvnode.storage.files import remove_durably, write_durably
 from kvnode.storage.generation import adopt
-from kvnode.storage.store import checkpointed_index, lock_writer
+from kvnode.storage.store import flushed_index, lock_writer
 
 MARK = "QUARANTINE"
 
@@ -49,7 +50,7 @@ def write_mark(root: str | Path, index: int, why: str, members: bytes = b"") -> 
     `members` is the member table, which can't be read from the map during the quarantine.
     """
     with suppress(OSError, DiskError):
-        index = max(index, checkpointed_index(root))
+        index = max(index, flushed_index(root))
     generation = layout.current_generation(root) or 0
     text = f"{generation} {index}\n{' '.join(why.split())}\n{members.hex()}\n"
     write_durably(Path(root, MARK), text.encode())
@@ -75,9 +76,10 @@ def read_mark(root: str | Path) -> Mark | None:
     return Mark(current, int(numbers[1]), lines[1].strip(), members)
 
 
-def prepare_repair(root: Path, mark: Mark) -> FileIO:
+def prepare_repair(root: Path, mark: Mark, registry: TableRegistry) -> FileIO:
     """Cleans up interrupted builds and installations. Returns the writer's lock."""
     lock = lock_writer(root)
+    registry.keep_only(mark.generation)
     for number in layout.generations(root):
         if number != mark.generation:
             with suppress(CorruptionError, OSError):

@@ -10,7 +10,7 @@ Invariants:
      scrubber pins no pages between slices.
   2. On average the scrubber reads at most `bytes_per_second`. In a map of B bytes it finds any
      corrupt record within about B / bytes_per_second seconds.
-  3. verify() rolls an unclean map back, as the next start would, and writes nothing else.
+  3. verify() changes no data.
 """
 
 from __future__ import annotations
@@ -25,12 +25,12 @@ from kvnode._core.state.fsck import Checker, Slice
 from kvnode._core.storage.lmdbstore import TREE_NAMES, LmdbStore
 from kvnode._core.storage.store import Store
 from kvnode._core.storage.storetxn import TREE_AUTH, TREE_HIST, TREE_META, TREE_REVS, StoreError
-from kvnode.base.errors import CorruptionError, DiskError
+from kvnode.base.errors import DiskError
 from kvnode.base.limits import QUOTA_BYTES_DEFAULT, SLICE_RANGE_BYTES
 from kvnode.storage import layout
-from kvnode.storage.checkpoint import APPLIED
 from kvnode.storage.files import lock_file
-from kvnode.storage.store import map_bytes, roll_back_if_unclean
+from kvnode.storage.flushed import applied_position
+from kvnode.storage.store import open_map
 from kvnode.storage.userrecords import UserRecords
 
 SLICE_KEYS = 250
@@ -135,8 +135,7 @@ class Report:
     """The result of verify()."""
 
     generation: int
-    index: int
-    rolled_back: bool
+    index: int = 0
     used_bytes: int = 0
     totals: Totals = field(default_factory=Totals)
     findings: list[Finding] = field(default_factory=list)
@@ -170,37 +169,32 @@ def check_counts(store: LmdbStore, totals: Totals) -> list[Finding]:
 def verify(root: Path) -> Report:
     """Checks the whole state of a stopped node.
 
-    An unclean map is first rolled back to its checkpoint, because later commits were never synced.
-    The log still holds them.
+    After a crash, the entries since the last flush are only in the log.
     Errors: InUseError if the node is running, DiskError if there is no state, CorruptionError if
-    the map or its checkpoint can't be opened.
+    the map can't be opened.
     """
     generation = layout.current_generation(root)
     if generation is None:
         raise DiskError(f"{root}: no generation here: wrong folder, or the node never started")
     folder = layout.folder_of(root, generation)
-    with lock_file(root / layout.WRITER_LOCK, True), lock_file(folder / layout.USE_LOCK, True):
-        saved = layout.require_checkpoint(folder)
-        report = Report(generation, saved.index, roll_back_if_unclean(root, generation, saved))
-        with closing(LmdbStore(folder, map_bytes(QUOTA_BYTES_DEFAULT), readonly=True)) as store:
+    report = Report(generation)
+    with lock_file(root / layout.WRITER_LOCK, True):
+        use = lock_file(folder / layout.USE_LOCK, True)
+        with closing(open_map(folder, use, QUOTA_BYTES_DEFAULT, None, readonly=True)) as store:
             try:
-                if (txn := store.info()["last_txn"]) != saved.txn:
-                    text = f"the map is at transaction {txn}, its checkpoint at {saved.txn}"
-                    raise CorruptionError(text, str(folder / layout.DATA))
-                _check_store(store, APPLIED.pack(saved.index, saved.term), report)
+                _check_store(store, report)
             except StoreError as error:
                 report.findings.append(Finding("?", b"", str(error)))
     return report
 
 
-def _check_store(store: LmdbStore, applied: bytes, report: Report) -> None:
+def _check_store(store: LmdbStore, report: Report) -> None:
     for findings, _ in scan(store, report.totals):
         report.findings += findings
     if not report.findings:
         report.findings += check_counts(store, report.totals)
     with store.begin_read() as txn:
+        report.index, _ = applied_position(txn)
         report.used_bytes = txn.used_bytes()
         for key, text in UserRecords(txn.items(TREE_AUTH)).findings():
             report.findings.append(Finding("auth", key, text))
-        if (txn.get(TREE_META, b"applied") or bytes(APPLIED.size)) != applied:
-            report.findings.append(Finding("meta", b"applied", "differs from the checkpoint's"))

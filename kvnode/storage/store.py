@@ -1,39 +1,37 @@
-"""Opens and closes the current map.
+"""Opens and closes the current generation: its database, and the memtables in front of it.
 
-Role: opens the current generation for the only writer or for readers, and rolls it back to its
-checkpoint after an unclean stop. storage/layout describes the files.
-Callers: the applier (open_for_write), gateways and tools (open_for_read), `kvnode verify`.
+storage/layout describes the files.
+Callers: the applier (open_for_write), gateways and consensus (open_for_read), tools.
 
 Invariants:
-  1. The folder that CURRENT names always has a checkpoint.
-  2. Mode "node_start" rolls back unless CLEAN is valid: it writes the saved page to both meta slots
-     and removes the reader table, so LMDB opens exactly at the checkpoint. No process has the map
-     open during a rollback.
-  3. Mode "process_restart" (only the writer died) does not roll back. It takes a checkpoint before
-     it returns, because the pins died with the process. If RUNNING is missing, the previous writer
-     had not finished opening the map, and the start counts as a "node_start".
-  4. CLEAN is removed durably before open_for_write returns, and so before the first write.
-  5. When open_for_write returns, the checkpoint's transaction is pinned.
+  1. The folder that CURRENT names is complete (storage/flushed).
+  2. When a node starts, there are no memtables, and the log is applied again from the last flush.
+     When only the applier restarts, it takes over the tables, and the state stays where it was.
+  3. The registry has tables of a generation only while that is current or is being built, so a
+     later generation with the same number never inherits them.
 """
 
 from __future__ import annotations
 
 import fcntl
-import os
 from collections.abc import Callable
 from contextlib import ExitStack, closing
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from io import FileIO
 from pathlib import Path
-from typing import Literal
 
+from kvnode._core.storage.layered_store import LayeredStore
 from kvnode._core.storage.lmdbstore import LmdbStore
+from kvnode._core.storage.table_registry import TableRegistry
+from kvnode.base.clock import random_u64
 from kvnode.base.errors import CorruptionError, DiskError
 from kvnode.base.limits import MAP_BYTES_MAX, MAP_BYTES_MIN, MAP_QUOTA_FACTOR, QUOTA_BYTES_DEFAULT
 from kvnode.storage import files, layout
-from kvnode.storage.checkpoint import Checkpoint, Checkpointer, Policy, read_checkpoint, seal
-from kvnode.storage.layout import CLEAN, CURRENT, DATA, RUNNING, current_generation, folder_of
+from kvnode.storage.flushed import Flushed, applied_position, read_flushed, seal
+from kvnode.storage.flusher import Flusher, LmdbDatabase, Policy
+from kvnode.storage.layout import CURRENT, DATA, current_generation, folder_of
 from kvnode.storage.readertables import ReaderTables, map_link
+from kvnode.storage.worker import Worker
 
 LOCK_WAIT_SECONDS = 2.0
 _RESTORE = f"restore a backup, or {layout.REJOIN}"
@@ -55,19 +53,36 @@ class SharedMap(LmdbStore):
 
 
 def open_map(
-    folder: Path, use: FileIO, quota_bytes: int, via: Path | None, **options: bool
+    folder: Path, use: FileIO, quota_bytes: int, via: Path | None, readonly: bool = False
 ) -> SharedMap:
     """Opens a folder's map and takes ownership of the lock `use`, even if opening fails.
 
-    `via` is the link of a running node (storage/readertables). `options` are LmdbStore's.
+    `via` is the link of a running node (storage/readertables).
+    Errors: CorruptionError if the map has lost something that was flushed, DiskError.
     """
-    try:
-        store = SharedMap(folder, map_bytes(quota_bytes), create=False, via=via, **options)
-    except BaseException:
-        use.close()
-        raise
-    store.use = use
+    with ExitStack() as on_error:
+        on_error.callback(use.close)
+        flushed = layout.require_flushed(folder)
+        _check_length(folder / DATA, flushed)
+        store = SharedMap(folder, map_bytes(quota_bytes), readonly, create=False, via=via)
+        store.use = use
+        on_error.callback(store.close)
+        with store.begin_read() as txn:
+            index, _ = applied_position(txn)
+        if index < flushed.index:
+            text = f"the map is at index {index}, but {flushed.index} was flushed: {_RESTORE}"
+            raise CorruptionError(text, str(folder / DATA))
+        on_error.pop_all()
     return store
+
+
+def _check_length(path: Path, flushed: Flushed) -> None:
+    """Reading a page after the end of the file would kill the process."""
+    if not path.exists():
+        raise CorruptionError(f"the map is missing: {_RESTORE}", str(path))
+    if (size := path.stat().st_size) < flushed.file_bytes:
+        text = f"the map is shorter than at its last flush ({flushed.file_bytes} bytes)"
+        raise CorruptionError(f"{text}: {_RESTORE}", str(path), size)
 
 
 def lock_writer(root: Path) -> FileIO:
@@ -75,41 +90,19 @@ def lock_writer(root: Path) -> FileIO:
     return files.lock_file(root / layout.WRITER_LOCK, True, LOCK_WAIT_SECONDS)
 
 
-def checkpointed_index(root: str | Path) -> int:
+def flushed_index(root: str | Path) -> int:
     """Returns the index up to which the map is durable, or 0 if there is no map yet.
 
     Errors: CorruptionError, OSError.
     """
-    saved = read_checkpoint(folder_of(Path(root), current_generation(root) or 0))
+    saved = read_flushed(folder_of(Path(root), current_generation(root) or 0))
     return 0 if saved is None else saved.index
-
-
-def roll_back_if_unclean(root: Path, generation: int, saved: Checkpoint) -> bool:
-    """Resets the map to its checkpoint unless the node stopped cleanly. Returns whether it did.
-
-    The caller holds use.lock exclusively. Durability: on return. The next start repeats an
-    interrupted rollback.
-    """
-    if files.read_numbers(root / CLEAN) == [generation, saved.txn, saved.index]:
-        return False
-    path = folder_of(root, generation) / DATA
-    with FileIO(path, "r+", opener=files.private) as file:
-        size = os.fstat(file.fileno()).st_size
-        if size < saved.map_bytes_min:
-            text = f"the map is shorter than its checkpoint ({saved.map_bytes_min} bytes)"
-            raise CorruptionError(f"{text}: {_RESTORE}", str(path), size)
-        for slot in (0, 1):
-            if file.write(saved.page_for_slot(slot)) != len(saved.page):
-                raise DiskError(f"{path}: short write of meta page {slot}")
-        os.fsync(file)
-    files.remove_durably(path.parent / layout.LOCK)
-    return True
 
 
 def create_generation(
     root: Path, generation: int, quota_bytes: int, fill: Callable[[LmdbStore], None] | None = None
 ) -> None:
-    """Creates a map, lets `fill` write to it, and takes its checkpoint. Durability: on return."""
+    """Creates a map, lets `fill` write to it, and seals it. Durability: on return."""
     folder = folder_of(root, generation)
     folder.mkdir(mode=0o700)
     with closing(LmdbStore(folder, map_bytes(quota_bytes))) as store:
@@ -125,16 +118,34 @@ class Opened:
 
     root: Path
     generation: int
-    store: LmdbStore
-    checkpointer: Checkpointer
-    rolled_back: bool
     quota_bytes: int
+    policy: Policy
     writer_lock: FileIO
     tables: ReaderTables | None
+    registry: TableRegistry
+    store: LayeredStore = field(init=False)
+    flusher: Flusher = field(init=False)
 
     @property
     def folder(self) -> Path:
         return folder_of(self.root, self.generation)
+
+    def open(self, fresh: bool) -> None:
+        """Sets `store` and `flusher`. `fresh` means that this run of the node has not used the
+        generation yet, so any other user of it is a stranger. Errors: InUseError, DiskError."""
+        use = files.lock_file(self.folder / layout.USE_LOCK, fresh, LOCK_WAIT_SECONDS)
+        via = self.tables.link(self.folder, fresh) if self.tables else None
+        database = open_map(self.folder, use, self.quota_bytes, via)
+        with ExitStack() as on_error:
+            on_error.callback(database.close)
+            database.reader_check()
+            self.store = LayeredStore(
+                database, self.registry, self.generation, self.policy.memory_bytes, random_u64())
+            self.flusher = Flusher(
+                self.store, LmdbDatabase(database, self.folder),
+                layout.require_flushed(self.folder).index, self.policy.seconds, Worker("flush"))
+            on_error.pop_all()
+        fcntl.flock(use, fcntl.LOCK_SH)
 
     def remove(self, folder: Path) -> None:
         """Removes a generation that no process has open, and frees its reader table."""
@@ -144,76 +155,47 @@ class Opened:
 
     def close_map(self) -> None:
         """Closes the map but keeps the writer's lock."""
-        self.checkpointer.close()
+        self.flusher.close()
         self.store.close()
 
-    def close_clean(self, applied_index: int | None = None) -> None:
-        """Takes a checkpoint, closes and writes CLEAN. Blocking. Durability: on return."""
-        saved = self.checkpointer.checkpoint_now()
-        assert applied_index in (None, saved.index), "the map has a different applied index"
-        self.close_map()
-        mark = f"{self.generation} {saved.txn} {saved.index}\n"
-        files.write_durably(self.root / CLEAN, mark.encode())
-        files.remove_durably(self.root / RUNNING)
-        self.writer_lock.close()
+    def close_clean(self) -> None:
+        """Flushes the tables and closes. Blocking. Durability: on return."""
+        self.flusher.flush_now()
+        self.close()
 
     def close(self) -> None:
-        """Closes without writing CLEAN, as a crash would. The next start rolls back."""
+        """Closes without a flush, as a crash would."""
         self.close_map()
         self.writer_lock.close()
 
 
 def open_for_write(
     root: str | Path,
-    mode: Literal["node_start", "process_restart"] = "node_start",
     quota_bytes: int = QUOTA_BYTES_DEFAULT,
     policy: Policy | None = None,
     tables: ReaderTables | None = None,
-    writemap: bool = False,
+    registry: TableRegistry | None = None,
 ) -> Opened:
-    """Opens the current generation, or creates the first one. See invariants 2 to 5.
+    """Opens the current generation, or creates the first one.
 
-    Without `tables`, the reader table is the file next to the map.
-    Blocking: a rollback or, after "process_restart", a sync of the map.
-    Errors: InUseError (another process writes or still reads the map), CorruptionError, DiskError.
+    Without `tables`, the reader table is the file next to the map. Without `registry`, no other
+    process can read the memtables.
+    Errors: InUseError (another process writes or still reads the map), CorruptionError, DiskError;
+    ConfigError or NewerFormatError for another storage format.
     """
     root = Path(root)
     root.mkdir(mode=0o700, parents=True, exist_ok=True)
+    registry = registry or TableRegistry()
     with ExitStack() as on_error:
         writer = on_error.enter_context(lock_writer(root))
-        fresh = mode == "node_start" or not (root / RUNNING).exists()
-        if fresh:
-            (root / RUNNING).unlink(missing_ok=True)
         generation = _prepare(root, quota_bytes)
-        folder = folder_of(root, generation)
-        saved = layout.require_checkpoint(folder)
-        if not (folder / DATA).exists():
-            raise CorruptionError(f"the map is missing: {_RESTORE}", str(folder / DATA))
-        use = files.lock_file(folder / layout.USE_LOCK, fresh, LOCK_WAIT_SECONDS)
-        on_error.callback(use.close)
-        rolled_back = fresh and roll_back_if_unclean(root, generation, saved)
-        if fresh:
-            files.remove_durably(folder / layout.LOCK)
-        via = tables.link(folder, fresh) if tables else None
-        store = open_map(folder, use, quota_bytes, via, writemap=writemap)
-        on_error.callback(store.close)
-        store.reader_check()
-        checkpointer = Checkpointer(store, folder, policy or Policy())
-        on_error.callback(checkpointer.close)
-        found = checkpointer.saved
-        if fresh and (found.txn, found.index) != (saved.txn, saved.index):
-            raise CorruptionError(
-                f"the map opened at transaction {found.txn}, index {found.index}, but its "
-                f"checkpoint is at {saved.txn}, index {saved.index}",
-                str(folder / DATA),
-            )
-        if found.txn != saved.txn:
-            checkpointer.persist(found)
-        fcntl.flock(use, fcntl.LOCK_SH)
-        files.remove_durably(root / CLEAN)
-        (root / RUNNING).touch(mode=0o600)
+        registry.keep_only(generation)
+        with registry.files(generation) as memtables:
+            fresh = not memtables
+        opened = Opened(root, generation, quota_bytes, policy or Policy(), writer, tables, registry)
+        opened.open(fresh)
         on_error.pop_all()
-    return Opened(root, generation, store, checkpointer, rolled_back, quota_bytes, writer, tables)
+    return opened
 
 
 def _prepare(root: Path, quota_bytes: int) -> int:
@@ -222,7 +204,7 @@ def _prepare(root: Path, quota_bytes: int) -> int:
     folders = {number: folder_of(root, number) for number in layout.generations(root)}
     if current is None:
         for number, folder in folders.items():
-            saved = read_checkpoint(folder)
+            saved = read_flushed(folder)
             if saved is not None and saved.index > 0:
                 raise CorruptionError(
                     f"CURRENT is missing but generation {number} holds data: write its number "
@@ -244,12 +226,22 @@ def _prepare(root: Path, quota_bytes: int) -> int:
 
 
 def open_for_read(
+    root: str | Path, registry: TableRegistry, quota_bytes: int = QUOTA_BYTES_DEFAULT,
+    run: str | Path | None = None,
+) -> tuple[LayeredStore, int]:
+    """Like open_database, but with the memtables, so that reads see every applied entry."""
+    database, generation = open_database(root, quota_bytes, run)
+    return LayeredStore(database, registry, generation), generation
+
+
+def open_database(
     root: str | Path, quota_bytes: int = QUOTA_BYTES_DEFAULT, run: str | Path | None = None
 ) -> tuple[LmdbStore, int]:
-    """Returns the current map, read-only, and its generation. Close it before opening another.
+    """Returns the current map as of its last flush, read-only, and its generation. Close it before
+    opening another.
 
     If a node is running, `run` must be its run folder (storage/readertables).
-    Errors: InUseError during a rollback, DiskError if there is no map yet.
+    Errors: InUseError while a node takes it into use, DiskError if there is no map yet.
     """
     for _ in range(8):
         generation = current_generation(root)

@@ -32,7 +32,7 @@ from tests.support.linear import wait_until
 from tests.support.netns import Net
 from tests.support.node import Node
 
-FLAGS = ("--checkpoint-interval", "200ms")
+FLAGS = ("--flush-interval", "200ms")
 ROUNDS = 15
 ERROR_SECONDS_MAX = 10.0   # etcd's 5 s plus two election timeouts, checked once a second
 

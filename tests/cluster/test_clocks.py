@@ -84,7 +84,7 @@ def test_wall_clocks_jump(tmp_path: Path) -> None:
         reason = "needs libfaketime (as root: apt-get install libfaketime)"
         print(f"skipped: {reason}")
         pytest.skip(reason)
-    cluster = Cluster(tmp_path, 3, "--checkpoint-interval", "200ms")
+    cluster = Cluster(tmp_path, 3, "--flush-interval", "200ms")
     clocks = Clocks(tmp_path, cluster)
     with trial("wall clocks jumped", lambda: cluster) as made:
         with Client(cluster.endpoints, timeout=20) as client:

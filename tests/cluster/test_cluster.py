@@ -21,7 +21,7 @@ from tests.support.node import Node
 
 FAILOVER_SECONDS_MAX = 10.0   # the goal is under 2 s, but a busy machine takes longer
 ROLES = ("gateway", "consensus", "applier")
-FLAGS = ("--checkpoint-interval", "200ms")
+FLAGS = ("--flush-interval", "200ms")
 
 
 @pytest.fixture(scope="module")

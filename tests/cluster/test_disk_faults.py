@@ -22,7 +22,7 @@ from tests.support.cluster import Cluster, serving
 from tests.support.linear import OK, wait_until
 from tests.support.node import Node
 
-FLAGS = ("--checkpoint-interval", "200ms", "--wal-segment-bytes", "1MiB")
+FLAGS = ("--flush-interval", "200ms", "--wal-segment-bytes", "1MiB")
 MIB = 1 << 20
 
 

@@ -26,7 +26,7 @@ from tests.support.cluster import Cluster, serving
 from tests.support.etcd import find, why_missing
 from tests.support.node import Node
 
-FLAGS = ("--checkpoint-interval", "200ms")
+FLAGS = ("--flush-interval", "200ms")
 WAIT_SECONDS_MAX = 240.0
 
 

@@ -20,7 +20,7 @@ from tests.support.corruption import page
 from tests.support.etcd import find, why_missing
 from tests.support.node import Node
 
-FLAGS = ("--checkpoint-interval", "200ms")
+FLAGS = ("--flush-interval", "200ms")
 
 
 @pytest.fixture

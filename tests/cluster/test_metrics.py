@@ -193,7 +193,7 @@ def test_late_metrics_match_etcd(tmp_path: Path) -> None:
             cluster.kill()
 
     small = {"KVNODE_TEST_LOG_KEPT_BYTES": "262144"}
-    ours = pages_of(Cluster(tmp_path / "kvnode", 3, "--checkpoint-interval=200ms",
+    ours = pages_of(Cluster(tmp_path / "kvnode", 3, "--flush-interval=200ms",
                             "--wal-segment-bytes=65536", env=small))
     theirs = pages_of(EtcdCluster(tmp_path / "etcd", 3, "--snapshot-count=10",
                                   "--snapshot-catchup-entries=5"))

@@ -17,7 +17,7 @@ from tests.support.cluster import Cluster
 from tests.support.linear import wait_until
 from tests.support.node import Node
 
-FLAGS = ("--checkpoint-interval", "200ms")
+FLAGS = ("--flush-interval", "200ms")
 ROLES = ("gateway", "consensus", "applier")
 
 

@@ -21,7 +21,7 @@ from tests.support.linear import wait_until
 from tests.support.node import Node
 from tests.support.watchstream import Ended, WatchStream, dial
 
-FLAGS = ("--checkpoint-interval", "100ms", "--scrub-period", "1s")
+FLAGS = ("--flush-interval", "100ms", "--scrub-period", "1s")
 KEYS = 2000
 FEED = "512KiB"            # per second, so that the quarantine lasts a few seconds
 PREFIX = b"w/"

@@ -22,7 +22,7 @@ from tests.support.cluster import Cluster
 from tests.support.linear import KEYS, OK, OPTIONS, blank, shown, wait_until
 from tests.support.node import Node
 
-FLAGS = ("--checkpoint-interval", "200ms", "--read-lease")
+FLAGS = ("--flush-interval", "200ms", "--read-lease")
 ANSWER_SECONDS = 20
 PAUSES = (0.3, 0.7, 0.85, 1.0, 1.3)   # around the lease's end and the first elections
 

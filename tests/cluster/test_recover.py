@@ -31,7 +31,7 @@ def fill(cluster: Cluster, count: int) -> None:
 
 
 def test_survivor_continues_and_old_members_are_rejected(tmp_path: Path) -> None:
-    cluster = Cluster(tmp_path, 3, "--checkpoint-interval", "200ms")
+    cluster = Cluster(tmp_path, 3, "--flush-interval", "200ms")
     first, survivor, last = cluster.nodes
     try:
         cluster.start()
@@ -74,7 +74,7 @@ def test_survivor_continues_and_old_members_are_rejected(tmp_path: Path) -> None
 
 @pytest.mark.slow
 def test_other_survivors_are_fenced(tmp_path: Path) -> None:
-    cluster = Cluster(tmp_path, 5, "--checkpoint-interval", "200ms")
+    cluster = Cluster(tmp_path, 5, "--flush-interval", "200ms")
     try:
         cluster.start()
         fill(cluster, 20)
@@ -104,7 +104,7 @@ def test_other_survivors_are_fenced(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_force_new_cluster_works_as_in_etcd(tmp_path: Path) -> None:
-    cluster = Cluster(tmp_path, 3, "--checkpoint-interval", "200ms")
+    cluster = Cluster(tmp_path, 3, "--flush-interval", "200ms")
     survivor = cluster.nodes[2]
     try:
         cluster.start()

@@ -37,7 +37,7 @@ from tests.support.corruption import (
 )
 from tests.support.node import Node
 
-FLAGS = ("--checkpoint-interval", "100ms", "--scrub-period", "2s")
+FLAGS = ("--flush-interval", "100ms", "--scrub-period", "2s")
 
 
 @pytest.fixture
@@ -216,7 +216,7 @@ def test_repeated_crashes_in_the_map_trigger_a_repair(cluster: Cluster) -> None:
 @pytest.mark.slow
 def test_applier_reads_a_corrupt_record(tmp_path: Path) -> None:
     """With scrubbing off, the applier finds the damage and does not apply the entry."""
-    cluster = Cluster(tmp_path, 3, "--checkpoint-interval", "100ms", "--scrub-period", "0")
+    cluster = Cluster(tmp_path, 3, "--flush-interval", "100ms", "--scrub-period", "0")
     try:
         cluster.start()
         load(cluster.leader())

@@ -22,7 +22,7 @@ from tests.faults.history import Writers
 from tests.faults.peerproxy import PeerProxy
 from tests.support.cluster import Cluster
 
-FLAGS = ("--checkpoint-interval", "200ms")
+FLAGS = ("--flush-interval", "200ms")
 SEED = int(os.environ.get("KVNODE_SEED", "1"))
 ALWAYS = (
     "append", "append-response", "heartbeat", "heartbeat-response", "propose", "read-index",

@@ -24,7 +24,7 @@ from tests.support.cluster import Cluster, applied, serving
 from tests.support.node import Node
 
 KEPT_BYTES = 256 * 1024
-FLAGS = ("--checkpoint-interval", "200ms", "--wal-segment-bytes", "65536")
+FLAGS = ("--flush-interval", "200ms", "--wal-segment-bytes", "65536")
 VALUE = b"v" * 4000
 RANDOM_ROUNDS = 8
 FOUNDING = 5               # once the log starts after this index, an empty member needs a snapshot

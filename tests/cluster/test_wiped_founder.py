@@ -18,7 +18,7 @@ from tests.cluster.test_nemesis import voter
 from tests.support.cluster import Cluster, MemberNode, serving
 from tests.support.linear import wait_until
 
-FLAGS = ("--checkpoint-interval", "200ms")
+FLAGS = ("--flush-interval", "200ms")
 WORDS = r"member [0-9a-f]+ has already been bootstrapped, .* is empty.*kvnode member remove"
 
 

@@ -24,7 +24,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from kvnode._core.storage.storetxn import TREE_KEYS, TREE_META, TREE_REVS, ReadTxn, WriteTxn
-from kvnode.storage.checkpoint import Checkpointer, Policy
+from kvnode.storage.flushed import Checkpointer, Policy
 from kvnode.storage.store import open_for_write
 
 KEYS = 3000

@@ -26,7 +26,7 @@ def fill(client: Client) -> None:
 
 def test_alarm_survives_restarts_and_clears_without_further_writes(tmp_path: Path) -> None:
     node = Node(
-        tmp_path / "data", "--quota-backend-bytes", str(QUOTA), "--checkpoint-interval", "100ms"
+        tmp_path / "data", "--quota-backend-bytes", str(QUOTA), "--flush-interval", "100ms"
     )
     wal = tmp_path / "data" / "member" / "wal"
 

@@ -67,7 +67,7 @@ def kill_under_client(folder: Path, rounds: int, seed: int, node_share: float = 
     """Kills one process, or occasionally the whole node, `rounds` times while the client runs."""
     rng = random.Random(seed)
     _program()
-    node = Node(folder / "data", "--checkpoint-interval", "200ms")
+    node = Node(folder / "data", "--flush-interval", "200ms")
     node.start()
     client = Resume(f"127.0.0.1:{node.port}")
     killed = dict.fromkeys((*ROLES, "node"), 0)

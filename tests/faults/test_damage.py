@@ -77,7 +77,7 @@ def test_verify_finds_a_flipped_byte(tmp_path: Path) -> None:
 
 def test_scrubber_finds_a_flipped_byte(tmp_path: Path) -> None:
     node = Node(
-        tmp_path / "data", "--scrub-period", f"{SCRUB_SECONDS:g}s", "--checkpoint-interval", "100ms"
+        tmp_path / "data", "--scrub-period", f"{SCRUB_SECONDS:g}s", "--flush-interval", "100ms"
     )
     node.start()
     load(node)
@@ -131,7 +131,7 @@ def test_repeated_crashes_in_the_map_stop_the_node(tmp_path: Path) -> None:
 def test_verify_accepts_a_trimmed_log(tmp_path: Path) -> None:
     """A log is still valid after a checkpoint has allowed its oldest segments to be deleted."""
     node = Node(
-        tmp_path / "data", "--wal-segment-bytes", "64KiB", "--checkpoint-interval", "50ms"
+        tmp_path / "data", "--wal-segment-bytes", "64KiB", "--flush-interval", "50ms"
     )
     node.start()
     load(node)

@@ -44,7 +44,7 @@ class Crashes:
         self.folder = folder
         self.rng = random.Random(seed)
         self.node = Node(
-            folder / "data", "--checkpoint-interval", "40ms", "--wal-segment-bytes", "2MiB"
+            folder / "data", "--flush-interval", "40ms", "--wal-segment-bytes", "2MiB"
         )
         self.wal = folder / "data" / "member" / "wal"
         self.writers = [

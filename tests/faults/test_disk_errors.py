@@ -73,7 +73,7 @@ def inject(
     tmp_path: Path, role: str, call: str, error: str
 ) -> tuple[Node, SerialWriter, float, int]:
     """Makes `call` fail in one process. Returns (node, writer, time of error, exit status)."""
-    node = Node(tmp_path / "data", "--checkpoint-interval", "200ms")
+    node = Node(tmp_path / "data", "--flush-interval", "200ms")
     node.start()
     member = tmp_path / "data" / "member"
     if role == "consensus":
@@ -200,7 +200,7 @@ def test_disk_that_fills_up_at_once(tmp_path: Path) -> None:
         print(f"skipped: {reason}")
         pytest.skip(reason)
     with small_disk(tmp_path) as disk:
-        node = Node(disk / "data", "--wal-segment-bytes", "4MiB", "--checkpoint-interval", "200ms")
+        node = Node(disk / "data", "--wal-segment-bytes", "4MiB", "--flush-interval", "200ms")
         node.start()
         writer = SerialWriter(node.endpoint, timeout=20)
         writer.start()

@@ -20,7 +20,7 @@ WRITER = """
 import os, sys
 from pathlib import Path
 from kvnode.base.errors import DiskError
-from kvnode.storage.checkpoint import Policy
+from kvnode.storage.flushed import Policy
 from kvnode.storage.store import open_for_write
 from tests.support.store_reader import Reader
 

@@ -39,7 +39,7 @@ FAST_PATH_POINTS = (
 )
 NODE_POINTS = ("supervisor:started", "supervisor:death", "supervisor:restarted")
 DEFRAG_POINTS = ("applier:defrag-copy", "applier:defrag-switch", "applier:defrag-switched")
-FLAGS = ("--checkpoint-interval", "200ms")
+FLAGS = ("--flush-interval", "200ms")
 
 
 def wait_for(what: str, path: Path, seconds: float = 30) -> None:

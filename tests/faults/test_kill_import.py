@@ -19,7 +19,7 @@ def import_with_kills(folder: Path, records: int, victims: list[str], atomic: bo
     """Imports a new version of all keys for each victim, and kills it on the way."""
     rng = random.Random(records)
     path = folder / "records.jsonl"
-    with (Node(folder / "data", "--checkpoint-interval", "200ms") as node,
+    with (Node(folder / "data", "--flush-interval", "200ms") as node,
           Client(node.endpoint, timeout=60) as client):
         for version, victim in enumerate(victims, 1):
             path.write_text("".join(f'{{"key":"{number}","value":"{version}"}}\n'

@@ -32,7 +32,7 @@ def wait_acknowledged(node: Node, writers: list[Writer], more: int) -> None:
 
 def test_growth_under_load(tmp_path: Path) -> None:
     node = Node(
-        tmp_path / "data", "--checkpoint-interval", "100ms",
+        tmp_path / "data", "--flush-interval", "100ms",
         env={"KVNODE_TEST_MAP_BYTES": str(MIB)},
     )
     node.start()
@@ -89,7 +89,7 @@ def test_growth_under_load(tmp_path: Path) -> None:
 def test_freeing_grows_a_full_map(tmp_path: Path) -> None:
     """Freeing compacted records needs new pages, because the checkpoint pins the old ones."""
     node = Node(
-        tmp_path / "data", "--checkpoint-interval", "1s",
+        tmp_path / "data", "--flush-interval", "1s",
         env={"KVNODE_TEST_MAP_BYTES": str(MIB)},
     )
     node.start()

@@ -98,7 +98,7 @@ class Bench:
         self.rng = random.Random(seed)
         self.data = disk.path / "data"
         self.state = self.data / "member" / "state"
-        flags = ("--wal-segment-bytes", "8MiB", "--checkpoint-interval", SOON)
+        flags = ("--wal-segment-bytes", "8MiB", "--flush-interval", SOON)
         environment = {} if sync else {"KVNODE_TEST_NO_CHECKPOINT_SYNC": "1"}
         self.node = Node(self.data, *flags, env=environment)
         self.keys = keys

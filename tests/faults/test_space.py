@@ -39,7 +39,7 @@ def put_within(client: Client, seconds: float) -> float:
 
 def test_quota_refuses_and_recovers(tmp_path: Path) -> None:
     node = Node(
-        tmp_path / "data", "--quota-backend-bytes", str(QUOTA), "--checkpoint-interval", "100ms"
+        tmp_path / "data", "--quota-backend-bytes", str(QUOTA), "--flush-interval", "100ms"
     )
     node.start()
     sizes, counts, recoveries = [], [], []

@@ -26,7 +26,7 @@ def load(client: Client, keys: int) -> None:
 
 
 def test_sigterm_under_load_leaves_the_clean_mark(tmp_path: Path) -> None:
-    node = Node(tmp_path / "data", "--checkpoint-interval", "60s")
+    node = Node(tmp_path / "data", "--flush-interval", "60s")
     node.start()
     assert not clean_mark(node)
     with Client(node.endpoint) as client:
@@ -62,7 +62,7 @@ def test_sigterm_under_load_leaves_the_clean_mark(tmp_path: Path) -> None:
 
 def test_kill_9_rolls_back_and_loses_nothing(tmp_path: Path) -> None:
     """Without a checkpoint since startup, all data is recovered from the log."""
-    node = Node(tmp_path / "data", "--checkpoint-interval", "60s")
+    node = Node(tmp_path / "data", "--flush-interval", "60s")
     node.start()
     with Client(node.endpoint) as client:
         load(client, 10_000)

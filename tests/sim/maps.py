@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from kvnode.base.errors import DiskError
 from kvnode.storage import scrub
-from kvnode.storage.checkpoint import applied_position
+from kvnode.storage.flushed import applied_position
 from kvnode.storage.snapfile import FileName
 from tests.ext.memstore import MemStore
 from tests.sim.folder import File, map_bytes

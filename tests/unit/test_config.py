@@ -128,7 +128,7 @@ def test_derived_defaults() -> None:
         (["--max-txn-ops=-1"], "must be 0 or more"),
         (["--max-request-bytes=-1"], "must be at least 0"),
         (["--max-request-bytes=1XB"], "such as 64MiB"),
-        (["--checkpoint-interval=1"], "such as 300ms"),
+        (["--flush-interval=1"], "such as 300ms"),
         (["--pre-vote=maybe"], "true or false"),
         (["--log-level=loud"], "must be debug"),
         (["--listen-client-urls=localhost:2379"], "must begin with http://"),

@@ -23,7 +23,7 @@ from kvnode.server.applier.outside import Outside
 from kvnode.server.applier.quarantine import check
 from kvnode.server.process import EXIT_AGAIN, Layout, Start
 from kvnode.server.supervisor import Child, Supervisor
-from kvnode.storage.checkpoint import APPLIED, read_checkpoint, seal
+from kvnode.storage.flushed import APPLIED, read_flushed, seal
 from kvnode.storage.files import DiskFullError
 from kvnode.storage.layout import INCOMING, RECEIVED, current_generation, folder_of, generations
 from kvnode.storage.quarantine import MARK, prepare_repair, read_mark, repair, write_mark
@@ -111,7 +111,7 @@ def test_repair_fails_without_a_complete_snapshot(root: Path) -> None:
     (folder / "checkpoint").unlink()
     with pytest.raises(CorruptionError):
         repair(root, 9, 2)
-    assert read_mark(root) == mark and read_checkpoint(folder_of(root, 1)) is not None
+    assert read_mark(root) == mark and read_flushed(folder_of(root, 1)) is not None
 
 
 @pytest.fixture

@@ -20,7 +20,7 @@ from kvnode._core.storage.lmdbstore import LmdbStore
 from kvnode._core.storage.storetxn import TREE_KEYS, TREE_META, TREE_REVS, StoreError
 from kvnode.base.errors import CorruptionError, DiskError
 from kvnode.storage import store as env_store
-from kvnode.storage.checkpoint import Checkpoint, Policy, read_checkpoint
+from kvnode.storage.flushed import Checkpoint, Policy, read_flushed
 from kvnode.storage.files import InUseError
 from kvnode.storage.layout import current_generation
 from kvnode.storage.store import Opened, open_for_read, open_for_write
@@ -56,7 +56,7 @@ def test_first_start_creates_a_generation_with_a_checkpoint(tmp_path: Path) -> N
     root = tmp_path / "state"
     opened = open_for_write(root)
     assert (opened.generation, opened.checkpointer.index) == (1, 0)
-    assert read_checkpoint(opened.folder) == opened.checkpointer.saved
+    assert read_flushed(opened.folder) == opened.checkpointer.saved
     modes = {
         path.name: stat.S_IMODE(path.stat().st_mode)
         for path in [root, opened.folder, *opened.folder.iterdir(), *root.iterdir()]
@@ -176,7 +176,7 @@ def test_process_restart_keeps_commits_and_takes_a_checkpoint(tmp_path: Path) ->
     assert reader.generation == 1
     opened = open_for_write(tmp_path, mode="process_restart", **QUIET)
     assert not opened.rolled_back and opened.checkpointer.index == 50 == applied(opened)
-    assert read_checkpoint(opened.folder) == opened.checkpointer.saved
+    assert read_flushed(opened.folder) == opened.checkpointer.saved
     apply(opened, 51)
     assert reader.entries(TREE_REVS) == 51
     reader.close()
@@ -366,5 +366,5 @@ def test_a_failed_sync_is_fatal(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
         monkeypatch.undo()
     with pytest.raises(StoreError, match="checkpoint failed"):
         opened.store.begin_write()
-    assert read_checkpoint(opened.folder).index == 0
+    assert read_flushed(opened.folder).index == 0
     opened.close()

@@ -16,7 +16,7 @@ from kvnode._core.storage.lmdbstore import LmdbStore
 from kvnode._core.storage.storetxn import TREE_HIST, TREE_KEYS, TREE_REVS
 from kvnode.base.errors import CorruptionError, DiskError
 from kvnode.storage import scrub
-from kvnode.storage.checkpoint import Policy
+from kvnode.storage.flushed import Policy
 from kvnode.storage.files import InUseError
 from kvnode.storage.scrub import Finding, Scrubber, Totals, check_counts, verify
 from kvnode.storage.store import open_for_write

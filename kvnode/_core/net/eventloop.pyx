@@ -47,7 +47,6 @@ cdef class EventLoop(Poller):
     cdef list end_callbacks, idle_work
     cdef bint idle_wanted, stopped
     cdef double turn_by                 # the deadline for the next turn, or 0
-    cdef object custom_wait
     cdef readonly double now            # when this turn started
 
     def __init__(self):
@@ -77,10 +76,6 @@ cdef class EventLoop(Poller):
         del self.callbacks[fd]
         self.sources = tuple([source for source in self.sources if source.fileno() != fd])
         self.poll.unregister(fd)
-
-    def wait_with(self, wait) -> None:
-        """Replaces the loop's own `wait`, for _core/applier/fastpath."""
-        self.custom_wait = wait
 
     def at_end(self, callback) -> None:
         """Calls `callback` at the end of every turn."""
@@ -128,8 +123,6 @@ cdef class EventLoop(Poller):
         """Waits up to `seconds` and returns the ready descriptors."""
         cdef epoll_event events[EVENTS]
         cdef int i, n, ms = -1 if seconds < 0 else <int> ceil(seconds * 1000)
-        if self.custom_wait is not None:
-            return self.custom_wait(seconds)
         with nogil:
             n = epoll_wait(self.poll_fd, events, EVENTS, ms)
         if n < 0:

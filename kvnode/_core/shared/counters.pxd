@@ -8,8 +8,6 @@ cdef enum:
     COUNTER_APPLIER_LIVENESS = 2  # monotonic microseconds of the applier's last turn
     COUNTER_TERM = 3
     COUNTER_GENERATION = 4
-    COUNTER_ACKNOWLEDGED = 6  # last index whose results were sent, even if not yet in the map
-    COUNTER_WAITING = 7  # processes that wait for COUNTER_APPLIED
     COUNTER_DAMAGE = 5  # findings of the scrubber since the applier's start
     COUNTER_READING = 8  # + gateway number: lowest revision it is reading, 0 = none
     # + gateway number: monotonic microseconds of the gateway's last heartbeat, or 0 if it is not
@@ -23,11 +21,12 @@ cdef enum:
     COUNTER_LEASES_EXPIRED = 165  # revokes proposed because a lease expired
     COUNTER_QUARANTINE = 176  # 1 while the map awaits replacement; nothing is served
     COUNTER_OTHERS = 177  # number of other members, according to consensus
-    # monotonic microseconds until which the gateway needs every commit without delay; the maximum
+    # monotonic microseconds until which the gateway needs every entry without delay; the maximum
     # value means always
     COUNTER_WANTED = 178
     COUNTER_CONSENSUS_LIVENESS = 179  # monotonic microseconds of consensus' last tick
     COUNTER_STORED_MAX = 184  # from the applier, for the groups that gateways propose (state/quota)
+    COUNTER_FLUSH_BYTES = 185  # from the applier: the disk space that its memtables need
     COUNTER_COUNT = 256
 
 cdef class SharedCounters:
@@ -36,4 +35,3 @@ cdef class SharedCounters:
     cdef object _view
     cdef uint64_t load(self, int slot) noexcept nogil
     cdef void store(self, int slot, uint64_t value) noexcept nogil
-    cdef void store_applied(self, uint64_t index) noexcept nogil

@@ -8,34 +8,17 @@ sequentially consistent.
 The supervisor recreates the file whenever the node starts. The slots are listed in counters.pxd.
 """
 
-from libc.stdint cimport int64_t, uint64_t
+from libc.stdint cimport uint64_t
 
 import mmap
 import os
 
 cdef extern from *:
     """
-    #include <linux/futex.h>
-    #include <stdint.h>
-    #include <sys/syscall.h>
-    #include <time.h>
-    #include <unistd.h>
     #define kv_counter_load(p) __atomic_load_n(p, __ATOMIC_SEQ_CST)
     #define kv_counter_store(p, v) __atomic_store_n(p, v, __ATOMIC_SEQ_CST)
-    #define kv_counter_add(p, n) __atomic_add_fetch(p, n, __ATOMIC_SEQ_CST)
-    // A futex has 32 bits, so these two use the low half of the counter.
-    static inline void kv_counter_wait(uint64_t *p, uint64_t seen, long us) {
-      struct timespec t = {us / 1000000, us % 1000000 * 1000};
-      syscall(SYS_futex, (uint32_t *)p, FUTEX_WAIT, (uint32_t)seen, &t, NULL, 0);
-    }
-    static inline void kv_counter_wake(uint64_t *p) {
-      syscall(SYS_futex, (uint32_t *)p, FUTEX_WAKE, 0x7fffffff, NULL, NULL, 0);
-    }
     """
     uint64_t kv_counter_load(uint64_t *p) noexcept nogil
-    void kv_counter_add(uint64_t *p, int64_t n) noexcept nogil
-    void kv_counter_wait(uint64_t *p, uint64_t seen, long us) noexcept nogil
-    void kv_counter_wake(uint64_t *p) noexcept nogil
     void kv_counter_store(uint64_t *p, uint64_t v) noexcept nogil
 
 SOLE = 1 << 63
@@ -46,7 +29,6 @@ APPLIED = COUNTER_APPLIED
 APPLIER_LIVENESS = COUNTER_APPLIER_LIVENESS
 TERM = COUNTER_TERM
 GENERATION = COUNTER_GENERATION
-ACKNOWLEDGED = COUNTER_ACKNOWLEDGED
 DAMAGE = COUNTER_DAMAGE
 READING = COUNTER_READING
 GATEWAY_LIVENESS = COUNTER_GATEWAY_LIVENESS
@@ -60,6 +42,7 @@ QUARANTINE = COUNTER_QUARANTINE
 OTHERS = COUNTER_OTHERS
 WANTED = COUNTER_WANTED
 STORED_MAX = COUNTER_STORED_MAX
+FLUSH_BYTES = COUNTER_FLUSH_BYTES
 CONSENSUS_LIVENESS = COUNTER_CONSENSUS_LIVENESS
 
 
@@ -88,27 +71,6 @@ cdef class SharedCounters:
 
     cdef void store(self, int slot, uint64_t value) noexcept nogil:
         kv_counter_store(self.slots + slot, value)
-
-    cdef void store_applied(self, uint64_t index) noexcept nogil:
-        """Stores the applied index and wakes the processes that wait for it."""
-        kv_counter_store(self.slots + COUNTER_APPLIED, index)
-        if kv_counter_load(self.slots + COUNTER_WAITING):
-            kv_counter_wake(self.slots + COUNTER_APPLIED)
-
-    def wait_applied(self, uint64_t index, long timeout_us) -> bool:
-        """Blocks for up to about `timeout_us`, and returns whether `index` has been applied."""
-        cdef uint64_t *applied = self.slots + COUNTER_APPLIED
-        cdef uint64_t seen
-        cdef int tries = 0
-        with nogil:
-            kv_counter_add(self.slots + COUNTER_WAITING, 1)
-            seen = kv_counter_load(applied)
-            while seen < index and tries < 4:
-                kv_counter_wait(applied, seen, timeout_us // 4)
-                seen = kv_counter_load(applied)
-                tries += 1
-            kv_counter_add(self.slots + COUNTER_WAITING, -1)
-        return seen >= index
 
     def get(self, int slot) -> int:
         """Returns the value in `slot`."""

@@ -238,12 +238,16 @@ SLOT = {
     "restarts": M_RESTARTS, "dead_cpu_us": M_DEAD_CPU_US,
     "installing": M_INSTALLING, "promoted": M_PROMOTED, "not_promoted": M_NOT_PROMOTED,
     "put_bytes": M_PUT_BYTES, "freed": M_FREED, "freed_at": M_FREED_AT, "scrapes": M_SCRAPES,
+    "memtables": M_MEMTABLES, "memtable_bytes": M_MEMTABLE_BYTES, "write_stalls": M_WRITE_STALLS,
+    "write_stall_us": M_WRITE_STALL_US, "flush_failures": M_FLUSH_FAILURES,
+    "memtable_bypasses": M_MEMTABLE_BYPASSES,
 }
 """Counters and gauges by name."""
 
 GAUGES = frozenset((
     M_HAS_LEADER, M_IS_LEADER, M_REVISION, M_COMPACT_REVISION, M_DEFRAG_RUNNING, M_WATCHERS,
     M_WATCH_STREAMS, M_SLOW_WATCHERS, M_PENDING_EVENTS, M_GRPC_CONNECTIONS, M_INSTALLING,
+    M_MEMTABLES, M_MEMTABLE_BYTES,
     *[M_PEERS + row * PEER_SLOTS + slot for row in range(PEER_ROWS)
       for slot in (P_ACTIVE, P_SNAPSHOT_SENDING, P_SNAPSHOT_RECEIVING)],
 ))
@@ -253,8 +257,8 @@ HISTOGRAM = {
     "wal_fsync": H_WAL_FSYNC, "wal_write": H_WAL_WRITE, "commit": H_COMMIT, "defrag": H_DEFRAG,
     "range": H_RANGE, "range_failed": H_RANGE_FAILED, "hash": H_HASH, "hash_kv": H_HASH_KV,
     "apply": H_APPLY, "request": H_REQUEST, "lease_ttl": H_LEASE_TTL, "freeing": H_FREEING,
-    "freeing_slice": H_FREEING_SLICE, "copy": H_COPY, "checkpoint": H_FLUSH,
-    "checkpoint_sync": H_FLUSH_RECORD, "received": H_RECEIVED,
+    "freeing_slice": H_FREEING_SLICE, "copy": H_COPY, "flush": H_FLUSH,
+    "flush_record": H_FLUSH_RECORD, "received": H_RECEIVED,
     "received_sync": H_RECEIVED_SYNC, "round_trip": H_PEERS + T_ROUND_TRIP,
     "snapshot_sent": H_PEERS + T_SNAPSHOT_SENT, "snapshot_received": H_PEERS + T_SNAPSHOT_RECEIVED,
 }

@@ -43,13 +43,6 @@ cdef class Machine:
     cdef Store store
     cdef Loop loop
     cdef bint dead
-    cdef uint64_t index, term     # applied before the fast path's transaction
-    cdef uint64_t paused_ns       # when that transaction started to wait for another entry
     cdef int check(self) except -1
     cdef int fail(self, error, str doing) except -1
     cdef snapshot(self, str doing)
-    cdef int fast_apply(self, const uint8_t *p, size_t n, bint joins) noexcept nogil
-    cdef void fast_pause(self) noexcept nogil
-    cdef void fast_resume(self) noexcept nogil
-    cdef int fast_commit(self) noexcept nogil
-    cdef void fast_abort(self) noexcept nogil

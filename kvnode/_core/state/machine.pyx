@@ -42,7 +42,6 @@ that are less than a million entries apart have an index in common.
 The state depends on no clock and no randomness. The caller decides when to free or raise an alarm.
 """
 
-from cpython.exc cimport PyErr_Clear
 from libc.stdint cimport int64_t, uint32_t
 from libc.stdlib cimport free, realloc
 from libc.string cimport memset, strlen
@@ -64,9 +63,7 @@ from kvnode._core.codec.etcdpb cimport RespHeader
 from kvnode._core.lease.leases cimport LeaseEvent
 from kvnode._core.mvcc.freeing cimport free_slice, freeing_pending
 from kvnode._core.mvcc.ranges cimport Heads, read_heads, read_numbers
-from kvnode._core.mvcc.records cimport (
-    REC_CORRUPT, REC_FAILED, REC_OK, check_memory, exists, must, raise_for,
-)
+from kvnode._core.mvcc.records cimport REC_CORRUPT, check_memory, exists, must, raise_for
 from kvnode._core.mvcc.txnexec cimport too_large
 from kvnode._core.mvcc.writer cimport (
     EVENT_MALFORMED, EVENT_OUTCOME, EVENT_REPEATED, Writer, fold_event,
@@ -394,14 +391,13 @@ cdef void abort(Loop *m) noexcept nogil:
         m.x.w.txn = NULL
 
 
-cdef int apply_entries(Loop *m, const uint8_t *p, size_t n, bint joins) except -1 nogil:
-    """Applies entries without committing. With `joins`, continues the open transaction."""
+cdef int apply_entries(Loop *m, const uint8_t *p, size_t n) except -1 nogil:
+    """Applies entries in one transaction, and updates the metrics."""
     cdef const uint8_t *end = p + n
     cdef uint32_t size
     reset_outs(m)
     kv_buf_trim(&m.x.leases, OUT_KEEP)
-    if not joins:
-        start(m)
+    start(m)
     while p < end:
         size = kv_load_u32(p + 20)
         m.x.index = kv_load_u64(p)
@@ -413,28 +409,14 @@ cdef int apply_entries(Loop *m, const uint8_t *p, size_t n, bint joins) except -
         mark_hash(m)
         p += ENTRY_HEAD_BYTES + size
     store_state(m)
-
-
-# apply_entries without Cython's check for an exception. The fast path tests for -1 itself, because
-# try/except would take the GIL on every call.
-ctypedef int (*UncheckedApply)(Loop *m, const uint8_t *p, size_t n, bint joins) noexcept nogil
-
-
-cdef void discard_exception() noexcept with gil:
-    PyErr_Clear()
-
-
-cdef int commit_entries(Loop *m) noexcept nogil:
-    """Commits after apply_entries and updates the metrics. Returns REC_*."""
-    cdef int rc = commit(m)
-    if rc == REC_OK and m.responding:
+    must(commit(m))
+    if m.responding:
         meter_add(M_PUTS, m.x.w.puts)
         meter_add(M_PUT_BYTES, m.x.w.put_bytes)
         meter_add(M_DELETES, m.x.w.deletes)
         meter_set(M_REVISION, m.x.w.revision)
         meter_set(M_COMPACT_REVISION, max(m.x.w.compacted, 0))
         meter_applied(meter_now_ns() - m.started_ns)
-    return rc
 
 
 cdef class Machine:
@@ -504,8 +486,7 @@ cdef class Machine:
             m.members = slice_of(members)
         try:
             with nogil:
-                apply_entries(m, &entries[0], n, False)
-                must(commit_entries(m))
+                apply_entries(m, &entries[0], n)
         except BaseException as error:
             abort(m)
             meter_forget()
@@ -514,46 +495,6 @@ cdef class Machine:
             (m.outs[i].incarnation, (<char *>m.outs[i].buf.p)[:m.outs[i].buf.n])
             for i in range(m.outs_n) if m.outs[i].buf.n
         ]
-
-    # --- the applier's fast path: `apply` in two steps, which return REC_OK or REC_FAILED. After a
-    # failure the caller gives the same entries to a new machine, whose `apply` reports the cause.
-
-    cdef int fast_apply(self, const uint8_t *p, size_t n, bint joins) noexcept nogil:
-        """Calls apply_entries. The results are in `loop.outs`."""
-        if not joins:
-            self.index = self.loop.applied_index
-            self.term = self.loop.applied_term
-        self.loop.responding = True
-        self.fast_resume()
-        if (<UncheckedApply><void *>apply_entries)(&self.loop, p, n, joins) != -1:
-            return REC_OK
-        discard_exception()
-        self.fast_abort()
-        return REC_FAILED
-
-    cdef void fast_pause(self) noexcept nogil:
-        """Stops measuring apply time while the open transaction waits for another entry."""
-        self.paused_ns = meter_now_ns()
-
-    cdef void fast_resume(self) noexcept nogil:
-        if self.paused_ns:
-            self.loop.started_ns += meter_now_ns() - self.paused_ns
-            self.paused_ns = 0
-
-    cdef int fast_commit(self) noexcept nogil:
-        self.fast_resume()
-        cdef int rc = commit_entries(&self.loop)
-        if rc != REC_OK:
-            self.fast_abort()
-        return rc
-
-    cdef void fast_abort(self) noexcept nogil:
-        """Aborts the transaction. Memory cannot be rolled back, so the machine is dead."""
-        abort(&self.loop)
-        meter_forget()
-        self.loop.applied_index = self.index
-        self.loop.applied_term = self.term
-        self.dead = True
 
     # --- freeing and status
 
@@ -614,7 +555,7 @@ cdef class Machine:
             return txn.entries(TREE_LEASES)
 
     def used_bytes(self):
-        """Returns the size of the live pages, which the quota limits. Uses a read transaction."""
+        """Returns the size of the live data, which the quota limits. Uses a read transaction."""
         with self.snapshot("reading the store's size") as txn:
             return txn.used_bytes()
 

@@ -1,7 +1,5 @@
 """Declarations of lmdbstore.pyx: the part of liblmdb's API that is used, and LmdbStore."""
 
-from libc.stdint cimport uint64_t
-
 from kvnode._core.storage.store cimport TREE_COUNT, Store
 
 cdef extern from "lmdb.h" nogil:
@@ -34,9 +32,7 @@ cdef extern from "lmdb.h" nogil:
         MDB_SET_RANGE
 
     enum:
-        MDB_NOSYNC
         MDB_RDONLY
-        MDB_WRITEMAP
         MDB_NOSUBDIR
         MDB_NOTLS
         MDB_NOMEMINIT
@@ -110,11 +106,6 @@ ctypedef struct lm_txn:
     bint failed             # an operation failed: commit aborts
     MDB_cursor *write_cursor[TREE_COUNT]
     bint found[TREE_COUNT]  # put_new found a value, put_over may follow
-    uint64_t touched[TREE_COUNT]    # writes, each of which dirties at most one leaf
-    uint64_t again[TREE_COUNT]      # writes to a leaf that was already dirty
-    uint64_t reserved       # bytes appended or written to overflow pages
-    uint64_t base           # file bytes in use when the transaction started
-    unsigned int ticks      # writes since the last check_space
 
 ctypedef struct lm_env:
     MDB_env *env
@@ -125,11 +116,8 @@ ctypedef struct lm_env:
     int active_reads
     int copies
     bint writing
-    bint latched
     bint map_full
     int fd
-    uint64_t allocated      # WRITEMAP: bytes of the file that have blocks; 0: not managed
-    uint64_t dirtied
     char *address           # of the mapping; NULL if unknown
     size_t address_bytes
     char error[240]
@@ -143,8 +131,3 @@ cdef class LmdbStore(Store):
     cdef int need(self) except -1
     cdef int check(self, int rc, str what) except -1
     cdef int dispose(self) except -1
-
-
-cdef class Pin:
-    cdef LmdbStore store
-    cdef MDB_txn *txn

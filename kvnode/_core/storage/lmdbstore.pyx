@@ -1,44 +1,34 @@
-"""LmdbStore: the store interface over one LMDB environment, with support for checkpoints.
+"""LmdbStore: the store interface over one LMDB environment, the database.
 
-This is kvnode's only LMDB binding. No process may open the same map through another one, because
-closing either handle drops the other's file locks.
+No process may open the same file through another LMDB binding too, because closing either handle
+drops the other's file locks.
 
-Callers: the applier (the only writer), gateways and tools (read-only), and storage/store. Each tree
-is a named database; see TREE_NAMES.
+Callers: storage/store, which puts memtables in front of it (layered_store.pyx), and tools. Each
+tree is a named database; see TREE_NAMES.
 
 Invariants
- 1. The map is opened with MDB_NOSYNC. A commit is visible at once, but only a checkpoint makes it
-    durable (storage/store). This module never syncs unless it is asked to.
+ 1. A commit is durable when it returns. After a crash the database opens at its last commit.
  2. With MDB_NOTLS a thread may hold several read transactions, and any thread may end them.
- 3. If a commit fails for any reason but a full map, the environment is latched: starting a
-    transaction fails from then on, with the same message. LMDB itself would continue after EIO.
+ 3. A failed commit changes nothing. LMDB points to new pages only after it has synced them.
  4. A full map causes no damage. The caller aborts, calls grow() and repeats the transaction.
  5. mdb_env_set_mapsize moves the mapping, so it runs only while this process has no active
-    transaction or copy. Pins may stay, because they hold no pointers into the map.
+    transaction or copy.
  6. Ended read transactions are reset and reused. A snapshot then costs about 0.1 us and does not
     lock LMDB's reader table.
  7. A process opens a map only once. fcntl locks do not conflict within a process, so a second
     environment would consider the lock file unused and reset it.
- 8. With WRITEMAP, disk blocks are allocated before a transaction can write to them, from an upper
-    bound on its growth. Otherwise a full disk would kill the process with SIGBUS. If there is no
-    space, the write returns ST_FAILED without latching, and the next transaction tries again.
-
-WRITEMAP is off by default. It halves the CPU time of a put, and a commit copies nothing. It needs a
-file system that overwrites in place (ext4, xfs): on btrfs or zfs, allocated blocks guarantee
-nothing. The file is sparse and as long as the reserved map.
 """
 
 import os
 
-from libc.errno cimport ENOMEM, ENOSPC, errno
-from libc.stdint cimport uint8_t
+from libc.errno cimport ENOMEM, errno
+from libc.stdint cimport uint8_t, uint64_t
 from libc.stdio cimport snprintf
 from libc.stdlib cimport calloc, free
 from posix.mman cimport MADV_DONTNEED, madvise
 from posix.unistd cimport fdatasync
 
 from kvnode._core.bytes.buf cimport kv_slice
-from kvnode._core.bytes.slices cimport slice_of
 from kvnode._core.shared.meters cimport H_COMMIT, meter_now_ns, meter_observe
 from kvnode._core.storage.store cimport (
     ST_EXISTS, ST_FAILED, ST_KEY_MAX, ST_NOTFOUND, ST_OK, kv_store,
@@ -47,27 +37,9 @@ from kvnode._core.storage.store cimport (
 from kvnode._core.storage.storetxn import ReadTxn, StoreError, WriteTxn
 from kvnode.base.errors import CorruptionError
 
-cdef extern from "<fcntl.h>" nogil:
-    int fallocate(int fd, int mode, long offset, long length) noexcept
-    int sync_file_range(int fd, long offset, long nbytes, unsigned int flags) noexcept
-    enum:
-        SYNC_FILE_RANGE_WRITE
-
-cdef extern from "<sys/statvfs.h>" nogil:
-    ctypedef struct statvfs_t "struct statvfs":
-        unsigned long f_frsize
-        unsigned long f_bavail
-    int fstatvfs(int fd, statvfs_t *disk) noexcept
-
 cdef enum:
     IDLE_READS_MAX = 64
     RELEASE_CHUNK_BYTES = 16 << 20
-
-    # Preallocation for WRITEMAP
-    CHECK_TICKS = 64                # writes between two checks
-    AHEAD_BYTES = 4 << 20
-    KEEP_FREE_BYTES = 64 << 20      # left for the log when allocating more than is needed
-    KEEP_LAST_BYTES = 1 << 20       # always left, for a checkpoint
 
 TREE_NAMES = (
     b"meta", b"revs", b"keys", b"hist", b"sessions", b"leases", b"lease_keys", b"auth", b"blocks"
@@ -119,8 +91,7 @@ cdef inline kv_slice to_slice(MDB_val v) noexcept nogil:
 
 cdef int lm_begin_write(void *env, void **txn) noexcept nogil:
     cdef lm_env *e = <lm_env *>env
-    cdef MDB_envinfo info
-    if e.latched:
+    if e.env == NULL:
         return ST_FAILED
     cdef lm_txn *t = <lm_txn *>calloc(1, sizeof(lm_txn))
     cdef int rc = mdb_txn_begin(e.env, NULL, 0, &t.txn) if t != NULL else ENOMEM
@@ -129,34 +100,8 @@ cdef int lm_begin_write(void *env, void **txn) noexcept nogil:
         return fail(e, rc, b"begin write")
     t.env = e
     t.writes = True
-    if e.allocated:
-        mdb_env_info(e.env, &info)
-        t.base = <uint64_t>(info.me_last_pgno + 1) * e.page_bytes
-        if allocate(e, t.base + AHEAD_BYTES) != ST_OK:
-            lm_abort(t)
-            return ST_FAILED
     e.writing = True
     txn[0] = t
-    return ST_OK
-
-
-cdef int allocate(lm_env *e, uint64_t end) noexcept nogil:
-    """Allocates the file's blocks up to `end`, and further if the disk has plenty of space."""
-    cdef statvfs_t disk
-    cdef uint64_t more = max(end // 8, <uint64_t>(2 * AHEAD_BYTES))
-    cdef uint64_t free_bytes = 0
-    cdef uint64_t at = e.allocated // e.page_bytes * e.page_bytes
-    if end <= e.allocated:
-        return ST_OK
-    if fstatvfs(e.fd, &disk) == 0:
-        free_bytes = <uint64_t>disk.f_bavail * disk.f_frsize
-    if end - at + more + KEEP_FREE_BYTES > free_bytes:
-        more = 0
-    if end - at + KEEP_LAST_BYTES > free_bytes:
-        return fail(e, ENOSPC, b"allocate")
-    if fallocate(e.fd, 0, at, end + more - at) != 0:
-        return fail(e, errno, b"allocate")
-    e.allocated = end + more
     return ST_OK
 
 
@@ -165,37 +110,19 @@ cdef void close_cursors(lm_txn *t) noexcept nogil:
         lm_cursor_close(t.cursors)
 
 
-cdef uint64_t dirtied_pages(lm_txn *t) noexcept nogil:
-    """Returns an upper estimate of the pages written: one leaf per write, at most a whole tree."""
-    cdef MDB_stat st
-    cdef uint64_t pages = 4
-    cdef int i
-    for i in range(TREE_COUNT):
-        if t.touched[i] and mdb_stat(t.txn, t.env.dbi[i], &st) == 0:
-            pages += min(t.touched[i] - t.again[i], st.ms_branch_pages + st.ms_leaf_pages)
-            pages += st.ms_depth
-    return pages + t.reserved // t.env.page_bytes
-
-
 cdef int lm_commit(void *txn) noexcept nogil:
     cdef lm_txn *t = <lm_txn *>txn
     cdef lm_env *e = t.env
     if t.failed:
         lm_abort(txn)
         return ST_FAILED
-    cdef uint64_t pages = dirtied_pages(t)
     close_cursors(t)
     cdef uint64_t started = meter_now_ns()
     cdef int rc = mdb_txn_commit(t.txn)
     meter_observe(H_COMMIT, meter_now_ns() - started, 1)
     free(t)
     e.writing = False
-    if rc:
-        if rc != MDB_MAP_FULL:
-            e.latched = True
-        return fail(e, rc, b"commit")
-    e.dirtied += pages * e.page_bytes
-    return ST_OK
+    return fail(e, rc, b"commit") if rc else ST_OK
 
 
 cdef void lm_abort(void *txn) noexcept nogil:
@@ -225,7 +152,7 @@ cdef int adopt_map(lm_env *e) noexcept nogil:
 
 cdef int lm_begin_read(void *env, void **txn) noexcept nogil:
     cdef lm_env *e = <lm_env *>env
-    if e.latched:
+    if e.env == NULL:
         return ST_FAILED
     pthread_mutex_lock(&e.lock)
     e.active_reads += 1
@@ -292,8 +219,8 @@ cdef int lm_get(void *txn, int tree, kv_slice key, kv_slice *val) noexcept nogil
     return ST_OK
 
 
-cdef int prepare_write(lm_txn *t, int tree, size_t key_bytes, size_t val_bytes) noexcept nogil:
-    """Opens the tree's write cursor, counts the write, and ensures that there is space for it."""
+cdef int prepare_write(lm_txn *t, int tree, size_t key_bytes) noexcept nogil:
+    """Opens the tree's write cursor, which saves the descent when keys arrive in order."""
     cdef int rc
     if not t.writes:
         return misuse(t, b"write in a read transaction")
@@ -304,53 +231,14 @@ cdef int prepare_write(lm_txn *t, int tree, size_t key_bytes, size_t val_bytes) 
         rc = mdb_cursor_open(t.txn, t.env.dbi[tree], &t.write_cursor[tree])
         if rc:
             return fail_txn(t, rc, b"open cursor")
-    t.touched[tree] += 1
-    if val_bytes > t.env.page_bytes // 2:
-        t.reserved += val_bytes + t.env.page_bytes
-        t.ticks = CHECK_TICKS
-    t.ticks += 1
-    if t.ticks >= CHECK_TICKS and t.env.allocated:
-        return check_space(t)
     return ST_OK
-
-
-cdef int check_space(lm_txn *t) noexcept nogil:
-    """Allocates blocks for all pages that the transaction may have added to the file so far.
-
-    A write dirties at most three pages (leaf, split, branch), and no more than its tree has.
-    """
-    cdef MDB_stat st
-    cdef uint64_t pages = 0
-    cdef int i
-    t.ticks = 0
-    for i in range(TREE_COUNT):
-        if t.touched[i] and mdb_stat(t.txn, t.env.dbi[i], &st) == 0:
-            pages += min(3 * t.touched[i], st.ms_branch_pages + st.ms_leaf_pages + 3 * CHECK_TICKS)
-    pages += 2 * t.reserved // t.env.page_bytes
-    if allocate(t.env, t.base + pages * t.env.page_bytes + AHEAD_BYTES) != ST_OK:
-        t.failed = True
-        return ST_FAILED
-    return ST_OK
-
-
-cdef bint found_dirty(lm_txn *t, int tree, const MDB_val *v) noexcept nogil:
-    """Returns whether the value is in a dirty page, and counts the write if so.
-
-    Dirty pages are copies outside the mapping. With WRITEMAP all pages count as clean.
-    """
-    cdef const char *p = <const char *>v.mv_data
-    cdef const char *begin = t.env.address
-    if begin == NULL or (p >= begin and p < begin + t.env.address_bytes):
-        return False
-    t.again[tree] += 1
-    return True
 
 
 cdef int lm_put(void *txn, int tree, kv_slice key, kv_slice val) noexcept nogil:
     cdef lm_txn *t = <lm_txn *>txn
     cdef MDB_val k = to_val(key)
     cdef MDB_val v = to_val(val)
-    if prepare_write(t, tree, key.n, val.n) != ST_OK:
+    if prepare_write(t, tree, key.n) != ST_OK:
         return ST_FAILED
     return status_of(t, mdb_cursor_put(t.write_cursor[tree], &k, &v, 0), b"put")
 
@@ -361,12 +249,11 @@ cdef int lm_put_new(
     cdef lm_txn *t = <lm_txn *>txn
     cdef MDB_val k = to_val(key)
     cdef MDB_val v = to_val(val)
-    if prepare_write(t, tree, key.n, val.n) != ST_OK:
+    if prepare_write(t, tree, key.n) != ST_OK:
         return ST_FAILED
     cdef int rc = mdb_cursor_put(t.write_cursor[tree], &k, &v, MDB_NOOVERWRITE)
     if rc == MDB_KEYEXIST:
         existing[0] = to_slice(v)
-        found_dirty(t, tree, &v)
         t.found[tree] = True
         return ST_EXISTS
     return status_of(t, rc, b"put_new")
@@ -386,17 +273,13 @@ cdef int lm_append(void *txn, int tree, kv_slice key, size_t n, uint8_t **dst) n
     cdef lm_txn *t = <lm_txn *>txn
     cdef MDB_val k = to_val(key)
     cdef MDB_val v = MDB_val(n, NULL)
-    t.reserved += key.n + n + 16
-    if n > t.env.page_bytes:
-        t.ticks = CHECK_TICKS
-    if prepare_write(t, tree, key.n, 0) != ST_OK:
+    if prepare_write(t, tree, key.n) != ST_OK:
         return ST_FAILED
     cdef int rc = mdb_cursor_put(t.write_cursor[tree], &k, &v, MDB_APPEND | MDB_RESERVE)
     if rc == MDB_KEYEXIST:
         return misuse(t, b"append of a key that does not sort last")
     if rc:
         return fail_txn(t, rc, b"append")
-    t.touched[tree] -= 1
     dst[0] = <uint8_t *>v.mv_data
     return ST_OK
 
@@ -405,14 +288,12 @@ cdef int lm_delete(void *txn, int tree, kv_slice key) noexcept nogil:
     cdef lm_txn *t = <lm_txn *>txn
     cdef MDB_val k = to_val(key)
     cdef MDB_val v
-    if prepare_write(t, tree, key.n, 0) != ST_OK:
+    if prepare_write(t, tree, key.n) != ST_OK:
         return ST_FAILED
     cdef int rc = mdb_cursor_get(t.write_cursor[tree], &k, &v, MDB_SET)
     if rc == MDB_NOTFOUND:
         return ST_NOTFOUND
     if rc == 0:
-        if not found_dirty(t, tree, &v):
-            t.touched[tree] += 1    # its leaf may be merged with the next one
         rc = mdb_cursor_del(t.write_cursor[tree], 0)
     return status_of(t, rc, b"delete")
 
@@ -510,7 +391,6 @@ cdef class LmdbStore(Store):
         size_t map_bytes,
         bint readonly=False,
         unsigned int max_readers=510,
-        bint writemap=False,
         bint create=True,
         via=None,
     ):
@@ -527,9 +407,8 @@ cdef class LmdbStore(Store):
         self.check(mdb_env_set_maxdbs(self.lm.env, TREE_COUNT), "set trees")
         self.check(mdb_env_set_maxreaders(self.lm.env, max_readers), "set readers")
         self.check(mdb_env_set_mapsize(self.lm.env, map_bytes), "set map size")
-        flags |= MDB_RDONLY if readonly else MDB_NOSYNC
-        if writemap:
-            flags |= MDB_WRITEMAP
+        if readonly:
+            flags |= MDB_RDONLY
         if via is not None:
             flags |= MDB_NOSUBDIR
         name = os.fsencode(self.path if via is None else via)
@@ -545,10 +424,6 @@ cdef class LmdbStore(Store):
             used_bytes=lm_used_bytes, entries=lm_entries, last_error=lm_last_error,
         )
         self.find_map()
-        if writemap and not readonly:
-            self.lm.allocated = 1
-            if allocate(&self.lm, <uint64_t>self.info()["last_page"] * self.lm.page_bytes) != ST_OK:
-                raise StoreError(f"{self.path}: {self.lm.error.decode()}")
 
     def open_trees(self, bint create):
         """Opens the trees. Writes only to create them in an empty environment."""
@@ -597,10 +472,6 @@ cdef class LmdbStore(Store):
         self.need()
         return ReadTxn(self)
 
-    def pin(self):
-        """Returns a Pin, which keeps the pages of the last committed state from being reused."""
-        return Pin(self)
-
     # -- state
 
     @property
@@ -608,31 +479,9 @@ cdef class LmdbStore(Store):
         return self.lm.page_bytes
 
     @property
-    def fd(self):
-        """The data file's descriptor, owned by LMDB."""
-        self.need()
-        return self.lm.fd
-
-    @property
-    def dirtied_bytes(self):
-        """An upper estimate of the bytes written since the map was opened."""
-        return self.lm.dirtied
-
-    @property
     def map_full(self):
         """Whether a transaction failed because the map is full. grow() resets it."""
         return self.lm.map_full
-
-    @property
-    def latched(self):
-        """Whether all new transactions fail (invariant 3)."""
-        return self.lm.latched
-
-    def latch(self, str text):
-        """Makes all new transactions fail with the message `text`."""
-        cdef bytes b = text.encode()
-        snprintf(self.lm.error, sizeof(self.lm.error), b"%s", <const char *>b)
-        self.lm.latched = True
 
     def info(self):
         """Returns LMDB's MDB_envinfo, and this process's active read transactions as "reads"."""
@@ -647,33 +496,16 @@ cdef class LmdbStore(Store):
             "reads": self.lm.active_reads,
         }
 
-    def meta_page(self, size_t txn_id):
-        """Returns the meta page of transaction txn_id. Call it before txn_id + 2 commits."""
-        page = os.pread(self.fd, self.lm.page_bytes, (txn_id & 1) * self.lm.page_bytes)
-        if len(page) != self.lm.page_bytes:
-            raise CorruptionError("short meta page", self.path)
-        return page
-
     # -- disk
 
     def sync(self):
-        """Makes all earlier commits durable. Blocking, without the GIL.
-
-        mdb_env_sync is not used: with WRITEMAP it calls msync on the mapping, which grow() may
-        move at the same time. Syncing the descriptor flushes the same page cache.
-        """
+        """Makes the file durable, whoever wrote it. Blocking, without the GIL."""
         cdef int rc = 0
         self.need()
         with nogil:
             if fdatasync(self.lm.fd) != 0:
                 rc = errno
         self.check(rc, "sync")
-
-    def start_writeback(self):
-        """Asks the kernel to start writing dirty pages, so that a later sync is short."""
-        self.need()
-        with nogil:
-            sync_file_range(self.lm.fd, 0, 0, SYNC_FILE_RANGE_WRITE)
 
     def find_map(self):
         """Looks up the address of the mapping, which LMDB reports only for fixed maps."""
@@ -739,7 +571,7 @@ cdef class LmdbStore(Store):
         self.check(rc, "grow")
 
     def close(self):
-        """Closes the environment; every transaction and pin must have ended."""
+        """Closes the environment; every transaction must have ended."""
         if self.lm.env == NULL:
             return
         if self.lm.active_reads or self.lm.writing or self.lm.copies:
@@ -759,49 +591,11 @@ cdef class LmdbStore(Store):
             self.lm.env = NULL
         _open_maps.discard(self.real_path)
         self.real_path = None       # another store may open the map before __dealloc__ runs
-        self.lm.latched = True
         snprintf(self.lm.error, sizeof(self.lm.error), b"lmdb: the store is closed")
 
     def __dealloc__(self):
         self.dispose()
         pthread_mutex_destroy(&self.lm.lock)
-
-
-cdef class Pin:
-    """A read transaction that only keeps its snapshot's pages from being reused."""
-
-    def __cinit__(self, LmdbStore store not None):
-        store.need()
-        self.store = store
-        store.check(mdb_txn_begin(store.lm.env, NULL, MDB_RDONLY, &self.txn), "pin")
-
-    @property
-    def txn_id(self):
-        """LMDB's id of the pinned transaction."""
-        if self.txn == NULL:
-            raise StoreError("pin is closed")
-        return mdb_txn_id(self.txn)
-
-    def get(self, int tree, bytes key not None):
-        """Returns a value of the pinned state, or None."""
-        cdef MDB_val k = to_val(slice_of(key))
-        cdef MDB_val v
-        if self.txn == NULL:
-            raise StoreError("pin is closed")
-        cdef int rc = mdb_get(self.txn, self.store.lm.dbi[tree], &k, &v)
-        if rc == MDB_NOTFOUND:
-            return None
-        self.store.check(rc, "get")
-        return (<char *>v.mv_data)[:v.mv_size]
-
-    def close(self):
-        if self.txn != NULL and self.store.lm.env != NULL:
-            mdb_txn_abort(self.txn)
-        self.txn = NULL
-
-    def __dealloc__(self):
-        if self.txn != NULL and self.store is not None and self.store.lm.env != NULL:
-            mdb_txn_abort(self.txn)
 
 
 def engine_version():

@@ -1,8 +1,8 @@
 """The applier: the process that runs the state machine and is the only writer of the map.
 
-Role: receives entries from consensus, applies the committed ones in batches of one LMDB transaction
-each, and sends the results to the gateways that proposed them. Checkpoints keep the map
-recoverable. Freeing, scrubbing and defragmentation run between batches.
+Role: receives entries from consensus, applies the committed ones in batches of one transaction
+each, and sends the results to the gateways that proposed them. A thread flushes the memtables to
+LMDB. Freeing, scrubbing and defragmentation run between batches.
 Started by: the supervisor. Owns: the write side of `member/state`.
 
 Invariants:
@@ -28,20 +28,19 @@ from collections.abc import Collection
 from dataclasses import astuple
 from functools import partial
 
-from kvnode._core.applier.fastpath import FastPath
-from kvnode._core.net.unixlink import UnixEndpoint
 from kvnode._core.shared import meters
 from kvnode._core.shared.counters import (
     APPLIED,
     APPLIER_LIVENESS,
+    FLUSH_BYTES,
     GENERATION,
     LEASES,
     OTHERS,
     STORED_MAX,
 )
 from kvnode.base.clock import random_u64
-from kvnode.base.errors import CorruptionError, DiskError, NewerFormatError
-from kvnode.base.failpoint import hit, points
+from kvnode.base.errors import ConfigError, CorruptionError, DiskError, NewerFormatError
+from kvnode.base.failpoint import hit
 from kvnode.base.limits import MIB
 from kvnode.net import frames
 from kvnode.net.frames import Frame, Hello, Role
@@ -65,17 +64,15 @@ log = logging.getLogger("applier")
 SMALL_BYTES = 16 * 1024
 REPORT_SECONDS = 0.02       # APPLIED is sent this long after a commit, or after REPORT_BYTES
 REPORT_BYTES = 16 * MIB
-FAST_PATH_ENTRIES = 16
-# Any other armed failpoint turns the fast path off, because the fast path would bypass it.
-FAST_PATH_POINTS = frozenset({"fastpath", "fastpath-responded"})
+IDLE_SECONDS = 1.0
+BATCH_BYTES_MAX = 8 * MIB
+BATCH_PART = 16             # of the memory for tables, so that a batch normally fits
 RESERVE_PART = 4            # the map is opened once a quarter of the disk's reserve is free
 SPACE_POLL_SECONDS = 0.2
 
 
 class Applier:
     """Opens the map and connects the helpers in this folder to the event loop."""
-
-    batch_bytes_max = 8 * MIB
 
     def __init__(self, start: Start, loop: Loop, outside: Outside) -> None:
         self.config = config = start.config
@@ -87,6 +84,8 @@ class Applier:
         self.opened = outside.open_map()
         self.state = state = StateMap(self.opened, outside.machine)
         self.pending = Pending()
+        self.batch_bytes_max = min(BATCH_BYTES_MAX, config.memtable_bytes // BATCH_PART)
+        self.stalled_us = 0                     # since when writes wait for a flush
         self.compact_revision = state.machine.compact_revision
         self.lease_frames = 0
         self.report_scheduled = False
@@ -99,28 +98,20 @@ class Applier:
         self.freeing = Freeing(state, loop, reads, config.compaction_batch_limit, self.announce)
         self.defrag = Defragmenter(state, loop, self.consensus, outside.builder, self.on_switched)
         self.copier = SnapshotCopier(self.opened, loop, self.consensus, outside.copier)
-        state.before_growth += [self.defrag.stop_copy, self.copier.stop]
         if config.scrub_period > 0:
             scrubbing = Scrubbing(state, loop, self.consensus, outside, config.scrub_period)
             loop.after(1.0, scrubbing.slice)
-        self.fast_path: FastPath | None = None
-        if isinstance(self.server, UnixEndpoint) and points() <= FAST_PATH_POINTS:
-            self.fast_path = FastPath(
-                loop.fileno(), self.after_commit, FAST_PATH_ENTRIES, self.counters,
-                self.send_lease_changes, self.send_head, self.reload,
-            )
-            loop.wait_with(self.fast_path.wait)
         self.use_generation()
-        # This turn starts a checkpoint that is due, and resumes freeing after a long read.
-        loop.every(config.checkpoint_interval, loop.want_idle)
+        # This turn starts a flush that is due, and resumes freeing after a long read.
+        loop.every(min(config.flush_interval, IDLE_SECONDS), loop.want_idle)
         loop.at_end(self.turn)
         loop.on_idle(self.freeing.slice)
 
     def stop(self) -> None:
-        """Shuts down cleanly, with a final checkpoint."""
+        """Shuts down cleanly, with a final flush."""
         self.defrag.abandon("the node is stopping")
         self.copier.stop()
-        self.opened.close_clean(self.state.machine.applied_index)
+        self.opened.close_clean()
         self.loop.stop()
 
     # --- consensus ------------------------------------------------------------------------------
@@ -181,7 +172,8 @@ class Applier:
         self.report_scheduled = False
         self.unreported_bytes = 0
         self.publish_quota()
-        machine, keep_from = self.state.machine, self.opened.checkpointer.index
+        self.publish_tables()
+        machine, keep_from = self.state.machine, self.opened.flusher.index
         if self.defrag.builder is not None:
             keep_from = min(keep_from, self.defrag.builder.keep_from)
         flags = frames.NOSPACE_ACTIVE if (ALARM_NOSPACE, self.member) in machine.alarms else 0
@@ -195,25 +187,36 @@ class Applier:
             machine.stored_bytes, machine.used_bytes(), config.quota_backend_bytes,
             config.max_request_bytes))
 
+    def publish_tables(self) -> None:
+        """Updates the metrics, and tells consensus how much disk space the flushes need."""
+        sizes = [table.used_bytes for table in self.opened.store.tables if table.has_changes]
+        meters.put(meters.SLOT["memtables"], len(sizes))
+        meters.put(meters.SLOT["memtable_bytes"], sum(sizes))
+        self.counters.set(FLUSH_BYTES, sum(sizes))
+
     # --- applying -------------------------------------------------------------------------------
 
     def turn(self) -> None:
-        """Ends a turn: applies one batch, and arms the fast path if nothing else is pending."""
+        """Ends a turn: applies one batch, and starts a flush that is due."""
         self.counters.set(APPLIER_LIVENESS, self.loop.clock_us())
-        self.poll_checkpoint()
         if self.pending.due:
-            if self.must_wait():
+            if self.waits_for_flush() or self.defrag.throttles():
                 self.loop.turn_within(0.002)
             else:
                 self.apply()
-        if self.fast_path is not None:
-            self.fast_path.disarm()
-            if self.consensus.connection and not self.pending.entries and not self.must_wait():
-                self.fast_path.arm(*self.consensus.connection, self.state.machine, self.gateways)
+        self.poll_flush()
 
-    def must_wait(self) -> bool:
-        """Returns whether writes must wait for a checkpoint or for defragmentation."""
-        return self.opened.checkpointer.must_wait() or self.defrag.throttles()
+    def waits_for_flush(self) -> bool:
+        """Returns whether the memtables are full, and counts how long they stay so."""
+        waits = self.opened.flusher.must_wait()
+        if waits or self.stalled_us:
+            now_us = self.loop.clock_us()
+            if self.stalled_us:
+                meters.add(meters.SLOT["write_stall_us"], now_us - self.stalled_us)
+            else:
+                meters.add(meters.SLOT["write_stalls"])
+            self.stalled_us = now_us if waits else 0
+        return waits
 
     def apply(self) -> None:
         """Applies one batch of committed entries and sends the results."""
@@ -247,7 +250,6 @@ class Applier:
             self.freeing.small_write_at = self.loop.now
         if len(notified) < len(self.gateways):
             self.send_head(notified)
-        self.opened.checkpointer.committed(size)
         self.unreported_bytes += size
         if self.unreported_bytes > REPORT_BYTES:
             self.send_applied()
@@ -255,26 +257,16 @@ class Applier:
             self.report_scheduled = True
             self.loop.after(REPORT_SECONDS, self.send_applied)
 
-    def reload(self, committed: bytes) -> None:
-        """Reloads the machine after the fast path aborted, and queues the `committed` entries."""
-        fields = {"applied": self.state.machine.applied_index}
-        log.info("a write to the map failed: reloading the state machine", extra={"fields": fields})
-        self.state.load()
-        if committed:
-            index, term, _ = frames.split_entries(committed)[-1]
-            feed = frames.Feed(index, term, committed)
-            self.pending.feed(feed.encode(), self.state.machine.applied_index)
-
-    def poll_checkpoint(self) -> None:
-        """Starts a checkpoint that is due, or reports one that has finished."""
-        if self.opened.checkpointer.poll():
-            hit("checkpointed")
-            self.send_applied()
+    def poll_flush(self) -> None:
+        """Starts a flush that is due, or reports one that has finished."""
+        if self.opened.flusher.poll():
+            hit("flushed")
+            self.announce()     # consensus cuts the log, and the gateways let go of the table
 
     # --- gateways -------------------------------------------------------------------------------
 
     def on_gateways(self) -> None:
-        """Handles frames from gateways. WANTED needs no handler: it interrupts the fast path."""
+        """Handles frames from gateways."""
         for peer, kind, payload in self.server.receive():
             if kind == GONE:
                 self.gateways = {i: p for i, p in self.gateways.items() if p is not peer}
@@ -335,14 +327,14 @@ class Applier:
         """Moves the helpers and the other processes to the new generation."""
         self.copier.stop()
         self.send_members()
-        self.loop.remove(self.checkpoint_fd)
+        self.loop.remove(self.flush_fd)
         self.use_generation()
         self.announce()
 
     def use_generation(self) -> None:
-        """Watches the current generation's checkpoints and publishes its position."""
-        self.checkpoint_fd: int = self.opened.checkpointer.fileno()
-        self.loop.add(self.checkpoint_fd, self.poll_checkpoint)
+        """Watches the current generation's flushes and publishes its position."""
+        self.flush_fd: int = self.opened.flusher.fileno()
+        self.loop.add(self.flush_fd, self.poll_flush)
         self.counters.set(APPLIED, self.state.machine.applied_index)
         self.counters.set(GENERATION, self.opened.generation)
         self.publish_quota()
@@ -377,12 +369,12 @@ def main(start: Start) -> None:
     try:
         applier = Applier(start, loop, outside)
         serve(start, loop, applier)
-    except (DiskError, NewerFormatError) as error:
+    except (DiskError, ConfigError, NewerFormatError) as error:
         has_peers = outside.counters.get(OTHERS) or len(start.founders) - 1
         if isinstance(error, CorruptionError) and has_peers:
             quarantine.enter(outside, str(error), applier.state.members if applier else b"")
         log.error(str(error))
-        if isinstance(error, CorruptionError | NewerFormatError):
+        if isinstance(error, CorruptionError | ConfigError | NewerFormatError):
             sys.exit(EXIT_FATAL)
         if space.low():     # LMDB may report a full disk as EIO
             sys.exit(EXIT_NO_SPACE)

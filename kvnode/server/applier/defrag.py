@@ -5,7 +5,7 @@ Caller: server/applier/applier. storage/generation does the disk work.
 Invariants:
   1. Writes wait for one FETCHED chunk at a time. Once catching up has taken THROTTLE_AFTER_SECONDS,
      they wait for THROTTLE_CHUNKS at a time.
-  2. During a build, the log is kept from the new generation's checkpoint.
+  2. During a build, the log is kept from the new generation's last flush.
   3. An abandoned or interrupted build leaves the current generation unchanged.
 """
 
@@ -128,8 +128,7 @@ class Defragmenter:
         target = self.state.machine.applied_index
         if batch := [entry for entry in entries if entry[0] <= target]:
             self.new.apply(batch, respond=False)
-            self.new.opened.checkpointer.poll()
-            self.new.opened.checkpointer.committed()
+            self.new.opened.flusher.poll()
             hit("defrag-caught")
         self.catch_up()
 

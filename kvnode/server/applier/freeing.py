@@ -9,17 +9,15 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from kvnode._core.shared.counters import READING, SharedCounters
-from kvnode.base.limits import MIB, READING_SECONDS_MAX
+from kvnode.base.limits import READING_SECONDS_MAX
 from kvnode.server.applier.statemap import StateMap
 from kvnode.server.loop import Loop
 
 RECORDS = 500
-# Small writes wait for a slice and for its disk writes, so freeing is throttled for BUSY_SECONDS
-# after each one. The byte rate leaves the disk free for the log's fsync.
+# Small writes wait for a slice, so freeing is throttled for BUSY_SECONDS after each one.
 BUSY_SECONDS = 0.05
 THROTTLED_RECORDS = 200
 THROTTLED_PAUSE_SECONDS = 0.004
-THROTTLED_BYTES_PER_SECOND = 128 * MIB
 
 
 @dataclass
@@ -60,19 +58,15 @@ class Freeing:
         """Frees some records. Returns whether the next slice should follow immediately."""
         lowest = self.reads.lowest()
         opened = self.state.opened
-        if opened.checkpointer.must_wait():
+        if opened.flusher.must_wait():
             self.loop.after(0.002, self.loop.want_idle)
             return False
-        before = opened.store.dirtied_bytes
+        commits = opened.store.commits
         throttled = self.loop.now < self.small_write_at + BUSY_SECONDS
         budget = min(self.records_max, THROTTLED_RECORDS if throttled else RECORDS)
         more = self.state.write(lambda machine: machine.free_some(budget, lowest or None))
-        dirtied = opened.store.dirtied_bytes - before
-        if dirtied:
-            opened.checkpointer.committed()
-            if not more:
-                self.on_done()
+        if opened.store.commits != commits and not more:
+            self.on_done()
         if more and throttled:
-            pause = max(THROTTLED_PAUSE_SECONDS, dirtied / THROTTLED_BYTES_PER_SECOND)
-            self.loop.after(pause, self.loop.want_idle)
+            self.loop.after(THROTTLED_PAUSE_SECONDS, self.loop.want_idle)
         return more and not throttled

@@ -13,7 +13,7 @@ from kvnode._core.shared.counters import SharedCounters
 from kvnode._core.state.machine import Machine
 from kvnode.server.process import Start
 from kvnode.storage import generation, quarantine
-from kvnode.storage.checkpoint import Policy
+from kvnode.storage.flusher import Policy
 from kvnode.storage.layout import current_generation
 from kvnode.storage.outgoing import SnapshotCopy
 from kvnode.storage.readertables import ReaderTables
@@ -32,10 +32,10 @@ class Outside:
 
         self.open_map = lambda: open_for_write(
             root,
-            "process_restart" if start.restart else "node_start",
             config.quota_backend_bytes,
-            Policy(config.checkpoint_interval, config.checkpoint_dirty_bytes),
+            Policy(config.flush_interval, config.memtable_bytes),
             ReaderTables(layout.run, layout.tables),
+            layout.memtables,
         )
         self.machine = lambda store: Machine(store, start.member, start.cluster)
         self.scrubber = Scrubber
@@ -46,5 +46,5 @@ class Outside:
         self.current_generation = partial(current_generation, root)
         self.read_mark = partial(quarantine.read_mark, root)
         self.write_mark = partial(quarantine.write_mark, root)
-        self.prepare_repair = partial(quarantine.prepare_repair, root)
+        self.prepare_repair = partial(quarantine.prepare_repair, root, registry=layout.memtables)
         self.repair = partial(quarantine.repair, root)

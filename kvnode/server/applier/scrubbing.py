@@ -55,7 +55,7 @@ class Scrubbing:
         # Reading a record maps 16 pages around it, so the whole map would be resident in a minute.
         if now >= self.release_at:
             self.release_at = now + RELEASE_SECONDS
-            opened.checkpointer.release_pages()
+            opened.flusher.release_pages()
         if self.findings and now >= self.report_at:
             self.report_at = now + REPORT_SECONDS
             self.outside.counters.set(DAMAGE, self.findings)

@@ -42,7 +42,7 @@ class SnapshotCopier:
         self.copy = copy = self.new_copy()
         self.loop.add(copy.fileno(), partial(self._on_copied, copy, self.loop.clock_us()))
         try:
-            name = copy.start(self.opened.store, file, send_rate)
+            name = copy.start(self.opened.store.base, file, send_rate)
         except (OSError, DiskError) as error:
             self.stop(str(error))
             return

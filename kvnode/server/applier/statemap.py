@@ -1,24 +1,22 @@
 """An open map with its state machine and its member table.
 
-Role: applies entries, and grows the map when it is full. The machine is replaced when the map
-grows, is defragmented or is replaced by a snapshot, so callers must not keep a reference to it.
+Role: applies entries, also those that don't fit into a memtable. The machine is replaced after a
+transaction has failed, and when the map is defragmented or replaced by a snapshot, so callers must
+not keep a reference to it.
 Callers: server/applier/applier and its helpers.
-
-The reserved address space is so large that growth is rare. When it is used up, LMDB aborts the
-transaction with MDB_MAP_FULL. The machine is then unusable but the store is intact
-(_core/storage/lmdbstore, invariant 4). Readers adopt the new size with their next snapshot.
 """
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable
 from typing import TypeVar
 
+from kvnode._core.shared import meters
 from kvnode._core.state.machine import Machine
-from kvnode._core.storage.lmdbstore import LmdbStore
+from kvnode._core.storage.store import Store
 from kvnode._core.storage.storetxn import TREE_META
 from kvnode.base.errors import DiskError
+from kvnode.base.failpoint import hit
 from kvnode.net.frames import ENTRY
 from kvnode.raft.configuration import decode_change
 from kvnode.raft.types import ENTRY_CONFIGURATION
@@ -26,21 +24,17 @@ from kvnode.server.applier.pending import Entry
 from kvnode.state.members import MemberTable
 from kvnode.storage.store import Opened
 
-log = logging.getLogger("applier")
-
-GROWTH_FACTOR = 2
 _TYPE_OFFSET = 16   # in an entry's header
 
 Result = TypeVar("Result")
 
 
 class StateMap:
-    """The callbacks in `before_growth` must stop this process's long reads of the map."""
+    """All writes to the map go through `write`."""
 
-    def __init__(self, opened: Opened, load_machine: Callable[[LmdbStore], Machine]) -> None:
+    def __init__(self, opened: Opened, load_machine: Callable[[Store], Machine]) -> None:
         self.opened = opened
         self.load_machine = load_machine
-        self.before_growth: list[Callable[[], None]] = []
         self.load()
 
     def load(self) -> None:
@@ -61,23 +55,37 @@ class StateMap:
                 change = decode_change(bytes(entry[ENTRY.size :]))
                 members = MemberTable.decode(members or self.members).apply(change).encode()
         data = batch[0][2] if len(batch) == 1 else b"".join([entry for _, _, entry in batch])
-        results = self.write(lambda machine: machine.apply(data, respond, members))
+        results = self.write(lambda machine: machine.apply(data, respond, members), len(data))
         self.members = members or self.members
         return results, members is not None
 
-    def write(self, transaction: Callable[[Machine], Result]) -> Result:
-        """Runs one transaction. If the map is full, grows it and retries. Errors: DiskError."""
-        store = self.opened.store
+    def write(self, transaction: Callable[[Machine], Result], log_bytes: int = 0) -> Result:
+        """Runs one transaction, which applies `log_bytes` of entries. Errors: DiskError.
+
+        How much an entry writes is known only while it runs: one delete may cover millions of
+        keys. If it outgrows the memtable, it is repeated directly on the database.
+        """
+        store, flusher = self.opened.store, self.opened.flusher
+        commits = store.commits
+        try:
+            result = transaction(self.machine)
+        except DiskError:
+            if not store.full:
+                raise
+            flusher.flush_now()
+            hit("bypassing")
+            result = store.bypass(lambda: self._write_to_database(transaction))
+            hit("bypassed")
+            meters.add(meters.SLOT["memtable_bypasses"])
+        if store.commits != commits:
+            flusher.committed(log_bytes)
+        return result
+
+    def _write_to_database(self, transaction: Callable[[Machine], Result]) -> Result:
         while True:
+            self.load()
             try:
                 return transaction(self.machine)
             except DiskError:
-                if not store.map_full:
+                if not self.opened.flusher.database.grow():
                     raise
-            for stop_reading in self.before_growth:
-                stop_reading()
-            before = store.info()["map_bytes"]
-            store.grow(before * GROWTH_FACTOR)
-            fields = {"from-bytes": before, "to-bytes": store.info()["map_bytes"]}
-            log.info("enlarged the map", extra={"fields": fields})
-            self.load()

@@ -176,9 +176,9 @@ class Consensus:
             self.gateways.remove(peer)
 
     def on_applied(self, applied: Applied) -> None:
-        """Record the applier's progress, cut the log below its checkpoint, and check the quota."""
+        """Record the applier's progress, cut the log below its last flush, and check the quota."""
         self.node.on_applied(Index(applied.index))
-        self.kept.cut(applied.checkpoint_index)
+        self.kept.cut(applied.flushed_index)
         active = bool(applied.flags & NOSPACE_ACTIVE)
         if alarm := self.space.on_used(applied.used_bytes, active, self.node.term):
             self.proposals.add(None, alarm)

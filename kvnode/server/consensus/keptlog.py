@@ -1,6 +1,6 @@
 """Decides how much of the log to keep for members that lag.
 
-The log could be cut at every checkpoint, but any member that lags would then need a snapshot. Every
+The log could be cut at every flush, but any member that lags would then need a snapshot. Every
 member therefore keeps a tail, and the leader keeps more for followers that it knows to lag.
 """
 
@@ -48,17 +48,17 @@ class KeptLog:
         while len(self.marks) > 1 and self.marks[0][0] < oldest:
             self.marks.popleft()
 
-    def cut(self, checkpoint: int) -> None:
-        """Remove the part of the log below `checkpoint` that no member needs."""
-        if checkpoint > self.wal.first_index:
-            self.wal.cut(self.keep_from(checkpoint))
+    def cut(self, flushed: int) -> None:
+        """Remove the part of the log below `flushed` that no member needs."""
+        if flushed > self.wal.first_index:
+            self.wal.cut(self.keep_from(flushed))
 
-    def keep_from(self, checkpoint: int) -> int:
-        """Return the first index to keep, which is at most `checkpoint`."""
+    def keep_from(self, flushed: int) -> int:
+        """Return the first index to keep, which is at most `flushed`."""
         node = self.node
         if self.members.net is None or node.configuration.members() == (node.id,):
-            return checkpoint
-        keep = min(checkpoint, self._index_before(self.tail_bytes))
+            return flushed
+        keep = min(flushed, self._index_before(self.tail_bytes))
         needs: dict[int, int] = {m: progress.keep_from() for m, progress in node.progress.items()}
         needed = min([*needs.values(), self.snapshots.keep_from(keep)])
         near = self._index_before(self.mark_bytes)

@@ -39,7 +39,7 @@ from kvnode.server.process import Start
 from kvnode.state.lessor import CHECKPOINT_SECONDS, Lessor, Work
 
 if TYPE_CHECKING:
-    from kvnode._core.storage.lmdbstore import LmdbStore
+    from kvnode._core.storage.layered_store import LayeredStore
     from kvnode._core.storage.storetxn import ReadTxn
 
 log = logging.getLogger("consensus")
@@ -54,7 +54,7 @@ class LeaseKeeper:
 
     def __init__(
         self, start: Start, loop: Loop, node: Node, counters: SharedCounters, server: Endpoint,
-        members: MemberLinks, proposals: Proposals, read_map: Callable[[], LmdbStore],
+        members: MemberLinks, proposals: Proposals, read_map: Callable[[], LayeredStore],
     ) -> None:
         self.read_map = read_map
         self.loop = loop
@@ -68,7 +68,7 @@ class LeaseKeeper:
         self.empty = False                 # the applier has reported that there are no leases
         self.table_index = 0
         self.next_round = 1
-        self.store: LmdbStore | None = None
+        self.store: LayeredStore | None = None
         self.snapshot: ReadTxn | None = None
         self.load_at = b""
         self.proposed: dict[int, Work] = {}      # by id of the batch, until it is in the log

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from kvnode._core.storage.lmdbstore import LmdbStore
+from kvnode._core.storage.layered_store import LayeredStore
 from kvnode.base.clock import random_u64
 from kvnode.base.errors import CorruptionError
 from kvnode.base.ids import Index, MemberID, Term
@@ -84,10 +84,10 @@ class Outside:
         """Return the folder for snapshots that are sent or received."""
         return SnapshotFolder(Path(self.start.layout.state), self.start.cluster)
 
-    def read_map(self) -> LmdbStore:
+    def read_map(self) -> LayeredStore:
         """Opens the current map read-only."""
-        layout = self.start.layout
-        return open_for_read(layout.state, self.start.config.quota_backend_bytes, layout.run)[0]
+        layout, quota_bytes = self.start.layout, self.start.config.quota_backend_bytes
+        return open_for_read(layout.state, layout.memtables, quota_bytes, layout.run)[0]
 
     def peers(self) -> PeerNet:
         """Create the sockets to other members, and bind the peer port."""

@@ -290,12 +290,12 @@ class SnapshotTransfers:
             if old and file not in in_use:
                 self.drop(file)
 
-    def keep_from(self, checkpoint: int) -> int:
+    def keep_from(self, flushed: int) -> int:
         """Return the first log index that is needed after the files being created or sent."""
         if self.making:
-            return min(checkpoint, self.wal.first_index)
+            return min(flushed, self.wal.first_index)
         using = [file.snapshot.index for _, file in self.transfers.values()]
-        return min([checkpoint, *using])
+        return min([flushed, *using])
 
     def log_bytes(self, needs: Mapping[int, int], near: int) -> int:
         """Return how many bytes of log to keep for members that are sent a snapshot.

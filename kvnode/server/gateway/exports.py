@@ -46,7 +46,8 @@ class Export:
         self.on_chunk = on_chunk
         self.chunks: Queue[Chunk] = Queue(CHUNKS_MAX)
         self.txn = view.begin_read()
-        self.exporter = Exporter(self.txn, small_buckets(self.txn, founders), view.store.release)
+        buckets = small_buckets(self.txn, founders)
+        self.exporter = Exporter(self.txn, buckets, view.store.base.release)
         self.taken_at = turns.loop.time()
         self.thread = threading.Thread(target=self._run, name="export", daemon=True)
         self.thread.start()

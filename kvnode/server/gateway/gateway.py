@@ -49,7 +49,7 @@ from kvnode.server.gateway.httpsite import HttpSite
 from kvnode.server.gateway.keepalives import LEASE_RESPONSES, KeepAlives
 from kvnode.server.gateway.links import ReconnectingLink
 from kvnode.server.gateway.listener import ClientListener
-from kvnode.server.gateway.mapview import MapView, NotYetError
+from kvnode.server.gateway.mapview import MapView
 from kvnode.server.gateway.member import Member
 from kvnode.server.gateway.openproposals import FULL_SECONDS, OpenProposals
 from kvnode.server.gateway.ownrequests import OwnRequests
@@ -67,7 +67,6 @@ log = logging.getLogger("gateway")
 
 TICK_SECONDS = 1.0
 BLOCKED_SECONDS = 0.001
-NOT_YET_SECONDS = 0.002
 DRAIN_SECONDS = 1.5
 
 
@@ -100,10 +99,7 @@ class Gateway:
             loop, start.layout.applier_socket, hello,
             self.on_applier, self.on_applier_up, self.on_applier_down, turns.now,
         )
-        self.view = view = MapView(
-            start.layout, config.quota_backend_bytes, counters, start.number,
-            lambda: applier.send(Frame.WANTED),
-        )
+        self.view = view = MapView(start.layout, config.quota_backend_bytes, counters, start.number)
 
         self.accounts = accounts = memory.create_accounts(config)
         self.writers = writers = ResponseWriters(accounts)
@@ -277,20 +273,15 @@ class Gateway:
     def serve_from_map(self) -> None:
         """Do the part of a turn that needs a snapshot of the map."""
         view = self.view
-        try:
-            self.reading.serve()
-            if len(self.compactions):
-                self.compactions.turn(view.snapshot())
-            if self.hashes.queue:
-                self.hashes.turn()
-            if self.keep_alives.calls.wants_turn:
-                self.keep_alives.turn()
-            if not self.watching.watches.idle:
-                self.watching.turn()
-            view.late_since = 0.0
-        except NotYetError:
-            view.late_since = view.late_since or self.loop.time()
-            self.turns.later(NOT_YET_SECONDS)
+        self.reading.serve()
+        if len(self.compactions):
+            self.compactions.turn(view.snapshot())
+        if self.hashes.queue:
+            self.hashes.turn()
+        if self.keep_alives.calls.wants_turn:
+            self.keep_alives.turn()
+        if not self.watching.watches.idle:
+            self.watching.turn()
         if view.is_open:
             view.end_snapshot()
 
@@ -398,6 +389,7 @@ class Gateway:
             self.on_map_changed()
             if Head.decode(message.payload).generation != self.view.generation:
                 self.view.open()
+            self.view.drop_flushed_tables()
             if not self.applier_ready:
                 # From now on the applier sends results to this gateway. Resending recovers any
                 # earlier results from the sessions' windows.

@@ -9,7 +9,6 @@ from __future__ import annotations
 import math
 import struct
 from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import dataclass
 
 from kvnode._core.shared.counters import (
@@ -34,7 +33,7 @@ from kvnode.server.gateway.exports import EXPORTS_MAX, Export
 from kvnode.server.gateway.gate import Gate
 from kvnode.server.gateway.hashing import Hashes
 from kvnode.server.gateway.links import ReconnectingLink
-from kvnode.server.gateway.mapview import MapView, NotYetError
+from kvnode.server.gateway.mapview import MapView
 from kvnode.server.gateway.ownrequests import Callbacks, OwnRequests
 from kvnode.server.gateway.turns import Turns
 from kvnode.server.gateway.users import Users
@@ -86,9 +85,7 @@ class Member:
     def header(self) -> rpcpb.ResponseHeader:
         view, revision = self.view, 0
         if view.reader is not None and not self.counters.get(QUARANTINE):
-            with suppress(NotYetError):     # use the older revision if the commit is slow
-                view.snapshot(newest=True)
-            revision = view.reader.revision
+            revision = view.snapshot(newest=True).revision
             self.turns.soon()               # the end of a turn releases the snapshot
         return rpcpb.ResponseHeader(
             cluster_id=self.cluster.id,
@@ -107,9 +104,10 @@ class Member:
             mark = read_mark(view.layout.state)
             quarantine = mark.why if mark is not None else "the repair is almost complete"
         elif view.store is not None:
-            size = (view.store.info()["last_page"] + 1) * view.store.page_bytes
             with view.begin_read() as txn:
                 used = txn.used_bytes()
+                pages = view.store.base.info()["last_page"] + 1
+                size = max(used, pages * view.store.base.page_bytes)    # `used` has the memtables
                 alarms = list(_ALARM.iter_unpack(txn.get(TREE_META, b"alarms") or b""))
                 stored = txn.get(TREE_META, b"members") or b""
         members = table.decode_table(stored)

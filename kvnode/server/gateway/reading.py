@@ -103,7 +103,3 @@ class Reading:
                 self.queue.start_barrier()
                 self.queue.refuse_waiting(Code.NO_LEADER)
             self.turns.soon()
-        if self.view.late_since and now - self.view.late_since > timeout:
-            # The applier acknowledged a write but is stuck committing it.
-            self.refuse_all(Code.TIMEOUT)
-            self.turns.soon()

@@ -18,7 +18,7 @@ from kvnode.base.codes import USER_NOBODY, USER_UNKNOWN, USER_UNRESOLVED, Code
 from kvnode.base.config import Config
 from kvnode.base.limits import NAME_BYTES_MAX
 from kvnode.server.gateway.cluster import Cluster
-from kvnode.server.gateway.mapview import MapView, NotYetError
+from kvnode.server.gateway.mapview import MapView
 from kvnode.server.gateway.ownrequests import OwnRequests
 from kvnode.server.gateway.passwords import BYTES_MAX, Passwords
 from kvnode.server.gateway.storedusers import StoredUsers
@@ -63,10 +63,7 @@ class Users(StoredUsers):
             return Code.QUARANTINED
         if self.view.reader is None:
             return Code.UNAVAILABLE
-        try:
-            reader = self.view.snapshot(newest=True)
-        except NotYetError:
-            return Code.UNAVAILABLE
+        reader = self.view.snapshot(newest=True)
         self.turns.soon()       # the end of a turn releases the snapshot
         return reader
 

@@ -252,7 +252,7 @@ class Log(LogEnd):
         """Remove the segments that hold only entries below `index`, and return their number.
 
         The entry at `index` stays, so that its term is known after a restart. `index` must not be
-        above the last checkpoint. Blocking: never, because files are removed in the background.
+        above the last flush. Blocking: never, because files are removed in the background.
         """
         self.check()
         assert index <= self.durable_index, "only durable entries may be cut"

@@ -1,7 +1,7 @@
 """Log recovery: replays the segments, and distinguishes a torn tail from corruption.
 
 `scan_log` only reads, and `repair` then prepares the log for writing. `known_durable_index` is the
-highest index that is known to have been durable here, such as the applied or checkpoint index.
+highest index that is known to have been durable here, such as the applied or flushed index.
 
 Let X be the end of the last good record of the last segment.
 
@@ -20,7 +20,7 @@ acknowledgement unless newer writes are queued. It survives a crash of the proce
 also syncs it.
 
 One kind of loss is mistaken for a torn tail. It needs a disk that loses the last one or two groups
-*after* syncing them, before a checkpoint covers them. The mark must be lost too, through a power
+*after* syncing them, before a flush covers them. The mark must be lost too, through a power
 cut or a crash while the next group overwrites it.
 """
 

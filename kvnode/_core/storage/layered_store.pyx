@@ -1,0 +1,617 @@
+"""LayeredStore: the store interface over memtables and the database below them.
+
+A write goes into the active table, and is visible to all processes when its transaction commits. A
+read looks in the tables from newest to oldest, and then in the base store. storage/flusher decides
+when the writer freezes the active table, and writes frozen tables to the base.
+
+A reader takes the list of tables, then a snapshot of the base, then each table's latest Commit. It
+starts again if the registry's epoch has changed meanwhile.
+
+Invariants:
+ L1 The base holds all tables that are no longer listed, and may also hold the oldest listed one if
+    that is frozen. Tables hold final values, so reading one over a base that has it is harmless.
+ L2 Nothing else reaches the base before the epoch has been raised. So a snapshot that was taken
+    within one epoch is the state after some transaction.
+ L3 A transaction keeps its tables mapped until it ends. The writer never waits for a reader.
+ L4 A new writer freezes the tables that it finds, so no committed transaction is lost with the
+    applier, and readers never see the state go back.
+ L5 All listed tables together take at most `memory_bytes`. A transaction that does not fit fails
+    and sets `full`. It can then be repeated with `bypass`.
+
+`entries` is exact. `used_bytes` is exact for the base, plus an estimate for unflushed changes.
+tests/unit/test_memtable.py checks each invariant.
+"""
+
+import os
+
+from cpython.ref cimport Py_DECREF, Py_INCREF, PyObject
+from libc.stdint cimport int64_t, uint8_t, uint64_t
+from libc.stdio cimport snprintf
+from libc.stdlib cimport calloc, free
+from libc.string cimport memcmp, memcpy
+
+from kvnode._core.bytes.buf cimport kv_slice, kv_slice_cmp
+from kvnode._core.storage.memtable cimport (
+    Commit, Memtable, Node, Ref, Table, Version, commit_at, key_of, kv_acquire, table_abort,
+    table_commit, table_find, table_next, table_seek, table_write, value_of, visible,
+)
+from kvnode._core.storage.store cimport (
+    ST_EXISTS, ST_FAILED, ST_KEY_MAX, ST_NOTFOUND, ST_OK, TREE_COUNT, Store, kv_store,
+)
+
+from kvnode._core.storage.storetxn import ReadTxn, StoreError, WriteTxn
+
+cdef extern from * nogil:
+    """
+    // The fence keeps LMDB's earlier loads before this one.
+    #define kv_epoch(p) (__atomic_thread_fence(__ATOMIC_ACQUIRE), \\
+                         __atomic_load_n(p, __ATOMIC_SEQ_CST))
+    #define kv_raise_epoch(p) __atomic_add_fetch(p, 1, __ATOMIC_SEQ_CST)
+    """
+    uint64_t kv_epoch(const uint64_t *p) noexcept
+    void kv_raise_epoch(uint64_t *p) noexcept
+
+cdef enum:
+    LAYERS_MAX = 3          # the active table, and the two that a dead writer can leave
+    ABSENT = -1             # in place of a value's size
+    VALUE_BYTES_MAX = 0x7FFFFFFF
+    # For the estimate of used_bytes. A value above half a page gets pages of its own.
+    PAGE_BYTES = 4096
+    ENTRY_OVERHEAD_BYTES = 16
+
+cdef Ref UNCOMMITTED = <Ref>-1      # as a snapshot, shows the writer its own changes
+
+ctypedef struct Env:
+    PyObject *store
+    const kv_store *base
+    uint64_t *epoch
+    const Node *appended    # no layer has a key after this node of the active table
+    uint64_t commits
+    bint full
+    char error[240]
+
+ctypedef struct Layer:
+    Table *table
+    Ref snapshot
+
+ctypedef struct Txn:
+    Env *env
+    void *base
+    PyObject *tables        # keeps them mapped
+    Layer layers[LAYERS_MAX]
+    int layer_count
+    Cursor *cursors
+    const Commit *totals    # NULL if the base has them
+
+ctypedef struct WritingTxn:
+    Txn txn
+    Commit commit
+    bint wrote
+    bint failed
+    # The latest lookup. A write usually follows one, and needs the size of the value it replaces.
+    int known_tree          # -1: none
+    int64_t known_size
+    size_t known_key_bytes
+    uint8_t known_key[ST_KEY_MAX]
+
+ctypedef struct Cursor:
+    Txn *txn
+    Cursor *next
+    int tree
+    void *base
+    int base_status
+    kv_slice base_key
+    kv_slice base_value
+    const Node *nodes[LAYERS_MAX]
+    unsigned int current    # a bit for each layer, and one after them for the base, at this key
+
+
+# --- transactions ---------------------------------------------------------------------------------
+
+cdef inline WritingTxn *writing(Txn *t) noexcept nogil:
+    """Returns NULL for a read transaction."""
+    return <WritingTxn *>t if t.layer_count and t.layers[0].snapshot == UNCOMMITTED else NULL
+
+
+cdef int fail(Txn *t, const char *why) noexcept nogil:
+    if writing(t) != NULL:
+        writing(t).failed = True
+    snprintf(t.env.error, sizeof(t.env.error), b"%s", why)
+    return ST_FAILED
+
+
+cdef inline int checked(Txn *t, int base_status) noexcept nogil:
+    if base_status == ST_FAILED:
+        return fail(t, t.env.base.last_error(t.env.base.env))
+    return base_status
+
+
+cdef const char *last_error(void *env) noexcept nogil:
+    return (<Env *>env).error
+
+
+cdef int hold_tables(Txn *t, uint64_t epoch) noexcept with gil:
+    try:
+        tables = (<LayeredStore>t.env.store).tables_at(epoch)
+    except Exception as error:
+        return fail(t, str(error).encode())
+    Py_INCREF(tables)
+    t.tables = <PyObject *>tables
+    t.layer_count = len(tables)
+    cdef int i
+    for i in range(t.layer_count):
+        t.layers[i].table = &(<Memtable>tables[i]).table
+    return ST_OK
+
+
+cdef void release(Txn *t) noexcept with gil:
+    while t.cursors != NULL:
+        cursor_close(t.cursors)
+    if t.base != NULL:
+        t.env.base.end_read(t.base)
+    if t.tables != NULL:
+        Py_DECREF(<object>t.tables)
+    t.base = t.tables = NULL
+
+
+cdef int take_snapshot(Txn *t) noexcept nogil:
+    cdef const kv_store *base = t.env.base
+    cdef uint64_t epoch
+    cdef Layer *layer
+    cdef int i
+    while True:
+        epoch = kv_epoch(t.env.epoch)
+        if hold_tables(t, epoch) or checked(t, base.begin_read(base.env, &t.base)):
+            return ST_FAILED
+        t.totals = NULL
+        for i in range(t.layer_count):
+            layer = &t.layers[i]
+            layer.snapshot = kv_acquire(&layer.table.header.committed)
+            if layer.snapshot and t.totals == NULL:
+                t.totals = commit_at(layer.table, layer.snapshot)
+        if kv_epoch(t.env.epoch) == epoch:
+            return ST_OK
+        release(t)
+
+
+cdef int begin(Env *env, size_t size, void **txn) noexcept nogil:
+    cdef Txn *t = <Txn *>calloc(1, size)
+    if t == NULL:
+        snprintf(env.error, sizeof(env.error), b"out of memory")
+        return ST_FAILED
+    t.env = env
+    if take_snapshot(t) != ST_OK:
+        end(t)
+        return ST_FAILED
+    txn[0] = t
+    return ST_OK
+
+
+cdef int begin_read(void *env, void **txn) noexcept nogil:
+    return begin(<Env *>env, sizeof(Txn), txn)
+
+
+cdef void end(void *txn) noexcept nogil:
+    release(<Txn *>txn)
+    free(txn)
+
+
+cdef int refuse_write(void *env, void **txn) noexcept nogil:
+    snprintf((<Env *>env).error, sizeof((<Env *>env).error), b"the store is read-only")
+    return ST_FAILED
+
+
+cdef int begin_write(void *env, void **txn) noexcept nogil:
+    if begin(<Env *>env, sizeof(WritingTxn), txn) != ST_OK:
+        return ST_FAILED
+    cdef WritingTxn *w = <WritingTxn *>txn[0]
+    cdef Txn *t = &w.txn
+    cdef int tree
+    for tree in range(TREE_COUNT):
+        w.commit.entries[tree] = entries(t, tree)
+    w.commit.used_bytes = used_bytes(t)
+    w.commit.growth_bytes = t.totals.growth_bytes if t.layers[0].snapshot else 0
+    w.known_tree = -1
+    t.totals = &w.commit
+    t.layers[0].snapshot = UNCOMMITTED
+    t.env.full = False
+    return ST_OK
+
+
+cdef int fail_full(Txn *t) noexcept nogil:
+    t.env.full = True
+    return fail(t, b"the transaction does not fit into the memtable")
+
+
+cdef int commit(void *txn) noexcept nogil:
+    cdef WritingTxn *w = <WritingTxn *>txn
+    if w.wrote and not w.failed and not table_commit(w.txn.layers[0].table, &w.commit):
+        fail_full(&w.txn)
+    if w.failed:
+        abort(txn)
+        return ST_FAILED
+    w.txn.env.commits += w.wrote
+    end(txn)
+    return ST_OK
+
+
+cdef void abort(void *txn) noexcept nogil:
+    cdef WritingTxn *w = <WritingTxn *>txn
+    if w.wrote:
+        table_abort(w.txn.layers[0].table)
+        w.txn.env.appended = NULL
+    end(txn)
+
+
+cdef uint64_t entries(void *txn, int tree) noexcept nogil:
+    cdef Txn *t = <Txn *>txn
+    return t.totals.entries[tree] if t.totals != NULL else t.env.base.entries(t.base, tree)
+
+
+cdef uint64_t used_bytes(void *txn) noexcept nogil:
+    cdef Txn *t = <Txn *>txn
+    if t.totals == NULL:
+        return t.env.base.used_bytes(t.base)
+    return max(<int64_t>t.totals.used_bytes, 0)
+
+
+# --- single operations ----------------------------------------------------------------------------
+
+cdef int look_up(Txn *t, int tree, kv_slice key, kv_slice *value) noexcept nogil:
+    cdef const Version *version
+    cdef Layer *layer
+    cdef int i
+    for i in range(t.layer_count):
+        layer = &t.layers[i]
+        if layer.snapshot:
+            version = visible(layer.table, table_find(layer.table, tree, key), layer.snapshot)
+            if version != NULL:
+                if version.size < 0:
+                    return ST_NOTFOUND
+                value[0] = value_of(version)
+                return ST_OK
+    return checked(t, t.env.base.get(t.base, tree, key, value))
+
+
+cdef int get(void *txn, int tree, kv_slice key, kv_slice *value) noexcept nogil:
+    cdef WritingTxn *w = writing(<Txn *>txn)
+    cdef int status = look_up(<Txn *>txn, tree, key, value)
+    if w != NULL and status != ST_FAILED and 0 < key.n <= ST_KEY_MAX:
+        w.known_tree = tree
+        w.known_size = <int64_t>value.n if status == ST_OK else ABSENT
+        w.known_key_bytes = key.n
+        memcpy(w.known_key, key.p, key.n)
+    return status
+
+
+cdef int check_write(Txn *t, kv_slice key, size_t value_bytes) noexcept nogil:
+    if writing(t) == NULL:
+        return fail(t, b"write in a read transaction")
+    if key.n == 0 or key.n > ST_KEY_MAX:
+        return fail(t, b"key is empty or longer than 511 bytes")
+    return fail(t, b"value is too large") if value_bytes > VALUE_BYTES_MAX else ST_OK
+
+
+cdef int learn_size(WritingTxn *w, int tree, kv_slice key) noexcept nogil:
+    """Sets w.known_size to the size of the key's value."""
+    cdef kv_slice value
+    if (w.known_tree == tree and w.known_key_bytes == key.n
+            and memcmp(w.known_key, key.p, key.n) == 0):
+        return ST_OK
+    return ST_FAILED if get(w, tree, key, &value) == ST_FAILED else ST_OK
+
+
+cdef inline int64_t stored_bytes(size_t key_bytes, int64_t size) noexcept nogil:
+    if size == ABSENT:
+        return 0
+    if size > PAGE_BYTES // 2:
+        size = (size + ENTRY_OVERHEAD_BYTES + PAGE_BYTES - 1) // PAGE_BYTES * PAGE_BYTES
+    return ENTRY_OVERHEAD_BYTES + key_bytes + size
+
+
+cdef int replace(WritingTxn *w, int tree, kv_slice key, int64_t old_size, int64_t size,
+                 uint8_t **space) noexcept nogil:
+    """Adds a version, whose value the caller writes to *space, and updates the totals."""
+    cdef int64_t growth = stored_bytes(key.n, size) - stored_bytes(key.n, old_size)
+    w.wrote = True
+    w.known_tree = -1
+    cdef Version *version = table_write(w.txn.layers[0].table, tree, key, <int>size)
+    if version == NULL:
+        return fail_full(&w.txn)
+    space[0] = <uint8_t *>(version + 1)
+    w.commit.entries[tree] += <int>(size != ABSENT) - <int>(old_size != ABSENT)
+    w.commit.used_bytes += growth
+    w.commit.growth_bytes += growth
+    return ST_OK
+
+
+cdef int put(void *txn, int tree, kv_slice key, kv_slice value) noexcept nogil:
+    cdef WritingTxn *w = <WritingTxn *>txn
+    cdef uint8_t *space
+    if (check_write(&w.txn, key, value.n) or learn_size(w, tree, key)
+            or replace(w, tree, key, w.known_size, value.n, &space)):
+        return ST_FAILED
+    if value.n:
+        memcpy(space, value.p, value.n)
+    return ST_OK
+
+
+cdef int put_new(void *txn, int tree, kv_slice key, kv_slice value,
+                 kv_slice *existing) noexcept nogil:
+    cdef int status = get(txn, tree, key, existing)
+    if status == ST_NOTFOUND:
+        return put(txn, tree, key, value)
+    return ST_EXISTS if status == ST_OK else status
+
+
+cdef int check_last(Txn *t, int tree, kv_slice key) noexcept nogil:
+    cdef const Table *table = t.layers[0].table
+    cdef const Node *tail = table.tails[tree][0]
+    cdef kv_slice found, value
+    cdef void *cursor
+    if tail == t.env.appended and kv_slice_cmp(key_of(tail), key) < 0:
+        return ST_OK
+    if cursor_open(t, tree, &cursor) != ST_OK:
+        return ST_FAILED
+    cdef int status = cursor_seek(cursor, key, &found, &value)
+    cursor_close(cursor)
+    if status == ST_OK:
+        return fail(t, b"append of a key that does not sort last")
+    return ST_OK if status == ST_NOTFOUND else status
+
+
+cdef int append(void *txn, int tree, kv_slice key, size_t size, uint8_t **space) noexcept nogil:
+    cdef WritingTxn *w = <WritingTxn *>txn
+    if (check_write(&w.txn, key, size) or check_last(&w.txn, tree, key)
+            or replace(w, tree, key, ABSENT, size, space)):
+        return ST_FAILED
+    w.txn.env.appended = w.txn.layers[0].table.tails[tree][0]
+    return ST_OK
+
+
+cdef int delete(void *txn, int tree, kv_slice key) noexcept nogil:
+    cdef WritingTxn *w = <WritingTxn *>txn
+    cdef uint8_t *space
+    if check_write(&w.txn, key, 0) or learn_size(w, tree, key):
+        return ST_FAILED
+    if w.known_size == ABSENT:
+        return ST_NOTFOUND
+    return replace(w, tree, key, w.known_size, ABSENT, &space)
+
+
+# --- cursors: a merge of all layers, in which the newest one wins -----------------------------------
+
+cdef int cursor_open(void *txn, int tree, void **cursor) noexcept nogil:
+    cdef Txn *t = <Txn *>txn
+    cdef Cursor *c = <Cursor *>calloc(1, sizeof(Cursor))
+    if c == NULL:
+        return fail(t, b"out of memory")
+    if checked(t, t.env.base.cursor_open(t.base, tree, &c.base)) != ST_OK:
+        free(c)
+        return ST_FAILED
+    c.txn = t
+    c.tree = tree
+    c.base_status = ST_NOTFOUND
+    c.next = t.cursors
+    t.cursors = cursor[0] = c
+    return ST_OK
+
+
+cdef void cursor_close(void *cursor) noexcept nogil:
+    cdef Cursor *c = <Cursor *>cursor
+    cdef Cursor **link = &c.txn.cursors
+    while link[0] != c:
+        link = &link[0].next
+    link[0] = c.next
+    c.txn.env.base.cursor_close(c.base)
+    free(c)
+
+
+cdef inline void advance(Cursor *c) noexcept nogil:
+    """Moves each layer that is at the current key to its next one."""
+    cdef int i
+    for i in range(c.txn.layer_count):
+        if c.current & (1 << i):
+            c.nodes[i] = table_next(c.txn.layers[i].table, c.nodes[i])
+    if c.current & (1 << LAYERS_MAX):
+        c.base_status = c.txn.env.base.cursor_next(c.base, &c.base_key, &c.base_value)
+
+
+cdef int settle(Cursor *c, kv_slice *key, kv_slice *value) noexcept nogil:
+    """Finds the lowest key that exists in the snapshot, from the positions of the layers."""
+    cdef const Version *version
+    cdef const Version *older
+    cdef Layer *layer
+    cdef int i, order
+    while checked(c.txn, c.base_status) != ST_FAILED:
+        c.current = 0
+        version = NULL
+        if c.base_status == ST_OK:
+            c.current = 1 << LAYERS_MAX
+            key[0] = c.base_key
+        for i in range(c.txn.layer_count - 1, -1, -1):
+            if c.nodes[i] == NULL:
+                continue
+            order = kv_slice_cmp(key_of(c.nodes[i]), key[0]) if c.current else -1
+            if order < 0:
+                c.current = 0
+                version = NULL
+                key[0] = key_of(c.nodes[i])
+            if order <= 0:
+                c.current |= 1 << i
+                layer = &c.txn.layers[i]
+                older = version
+                version = visible(layer.table, c.nodes[i], layer.snapshot)
+                if version == NULL:
+                    version = older
+        if c.current == 0:
+            return ST_NOTFOUND
+        if version == NULL and c.current & (1 << LAYERS_MAX):
+            value[0] = c.base_value
+            return ST_OK
+        if version != NULL and version.size >= 0:
+            value[0] = value_of(version)
+            return ST_OK
+        advance(c)
+    return ST_FAILED
+
+
+cdef int cursor_seek(void *cursor, kv_slice start, kv_slice *key, kv_slice *value) noexcept nogil:
+    cdef Cursor *c = <Cursor *>cursor
+    cdef Layer *layer
+    cdef int i
+    for i in range(c.txn.layer_count):
+        layer = &c.txn.layers[i]
+        c.nodes[i] = table_seek(layer.table, c.tree, start) if layer.snapshot else NULL
+    c.base_status = c.txn.env.base.cursor_seek(c.base, start, &c.base_key, &c.base_value)
+    return settle(c, key, value)
+
+
+cdef int cursor_first(void *cursor, kv_slice *key, kv_slice *value) noexcept nogil:
+    return cursor_seek(cursor, kv_slice(<const uint8_t *>b"", 0), key, value)
+
+
+cdef int cursor_next(void *cursor, kv_slice *key, kv_slice *value) noexcept nogil:
+    advance(<Cursor *>cursor)
+    return settle(<Cursor *>cursor, key, value)
+
+
+# --- the object -----------------------------------------------------------------------------------
+
+cdef class LayeredStore(Store):
+    """The tables that `registry` lists for `generation`, over `base`. Closing it closes `base`.
+
+    memory_bytes: if not 0, this is the generation's only writer, and its tables may take this much.
+    seed: a secret random number for new tables.
+    Use the writer's methods in one thread, between its transactions. Errors: OSError.
+    """
+
+    cdef Env env
+    cdef kv_store layered_ops
+    cdef readonly Store base
+    cdef readonly tuple tables
+    cdef readonly uint64_t memory_bytes
+    cdef object registry
+    cdef uint64_t[::1] epoch
+    cdef uint64_t generation, seed
+    cdef object listed_at           # the epoch of a reader's `tables`
+
+    def __cinit__(self, Store base not None, registry, uint64_t generation,
+                  uint64_t memory_bytes=0, uint64_t seed=0):
+        self.base = base
+        self.registry = registry
+        self.generation = generation
+        self.memory_bytes = memory_bytes
+        self.seed = seed
+        self.epoch = memoryview(registry.epoch).cast("Q")
+        self.tables = ()
+        self.env.store = <PyObject *>self
+        self.env.base = &base.ops
+        self.env.epoch = &self.epoch[0]
+        self.ops = self.layered_ops = kv_store(
+            env=&self.env, begin_write=begin_write, commit=commit, abort=abort,
+            begin_read=begin_read, end_read=end, get=get, put=put, put_new=put_new, put_over=put,
+            append=append, delete=delete, cursor_open=cursor_open, cursor_close=cursor_close,
+            cursor_seek=cursor_seek, cursor_first=cursor_first, cursor_next=cursor_next,
+            used_bytes=used_bytes, entries=entries, last_error=last_error,
+        )
+        if memory_bytes:
+            self.tables = self.map_listed()
+            self.freeze()
+        else:
+            self.ops.begin_write = refuse_write
+
+    cdef tuple map_listed(self):
+        mapped = {table.inode: table for table in self.tables}
+        with self.registry.files(self.generation) as files:
+            assert len(files) <= LAYERS_MAX
+            return tuple([mapped.get(os.fstat(fd).st_ino) or Memtable(fd) for fd in files])
+
+    cdef tuple tables_at(self, uint64_t epoch):
+        """Returns tables that were listed during `epoch` or later."""
+        if not self.memory_bytes and self.listed_at != epoch:
+            tables = self.map_listed()
+            if not tables:
+                raise StoreError(f"generation {self.generation} is no longer in use")
+            self.listed_at, self.tables = epoch, tables
+            return tables
+        return self.tables
+
+    def begin_read(self):
+        """Returns a ReadTxn on the last committed state. Errors: StoreError."""
+        return ReadTxn(self)
+
+    def close(self):
+        """Closes the base and unmaps the tables, which stay listed. No transaction may be open."""
+        self.base.close()
+        self.tables = ()
+
+    # --- the writer
+
+    def begin_write(self):
+        """Returns a WriteTxn. Errors: StoreError."""
+        return WriteTxn(self)
+
+    @property
+    def full(self):
+        """Whether the last write transaction failed because it did not fit."""
+        return self.env.full
+
+    @property
+    def commits(self):
+        """The number of transactions that have changed something."""
+        return self.env.commits
+
+    def freeze(self):
+        """Starts a new active table. The previous one is frozen, or dropped if it is empty."""
+        cdef int empty = len(self.tables) > 0 and not self.tables[0].has_changes
+        assert len(self.tables) - empty < LAYERS_MAX, "too many frozen tables"
+        fd = os.memfd_create("kvnode-memtable", os.MFD_CLOEXEC)
+        try:
+            active = Memtable(fd, self.memory_bytes, self.seed)
+            self.registry.change(self.generation, lambda files: [fd, *files[empty:]])
+        finally:
+            os.close(fd)
+        self.env.appended = NULL
+        self.use((active, *self.tables[empty:]))
+
+    def drop_flushed(self):
+        """Drops the oldest table, which the base must now hold, and returns it."""
+        assert len(self.tables) > 1, "no table is frozen"
+        flushed = self.tables[len(self.tables) - 1]
+        self.registry.change(self.generation, lambda files: files[:len(files) - 1])
+        self.use(self.tables[:len(self.tables) - 1])
+        self.correct_used_bytes()
+        return flushed
+
+    def bypass(self, action):
+        """Returns `action()`, whose transactions run directly on the base. All tables must have
+        been flushed."""
+        assert len(self.tables) == 1 and not self.tables[0].has_changes, "a table is not flushed"
+        self.ops = self.base.ops
+        self.env.full = False
+        try:
+            return action()
+        finally:
+            self.ops = self.layered_ops
+            self.env.commits += 1
+            self.freeze()       # L2: no reader may combine the old base with later changes
+
+    cdef use(self, tuple tables):
+        self.tables = tables
+        kv_raise_epoch(self.env.epoch)
+        frozen_bytes = sum([table.used_bytes for table in tables[1:]])
+        (<Memtable>tables[0]).table.limit_bytes = max(0, self.memory_bytes - frozen_bytes)
+
+    cdef correct_used_bytes(self):
+        """Replaces the estimate for a flushed table by what the base really uses."""
+        cdef Table *active = &(<Memtable>self.tables[0]).table
+        cdef Memtable each
+        if not active.header.committed:
+            return
+        cdef Commit corrected = commit_at(active, active.header.committed)[0]
+        with ReadTxn(self.base) as txn:
+            corrected.used_bytes = txn.used_bytes()
+        for each in self.tables:
+            corrected.used_bytes += commit_at(&each.table, each.table.header.committed).growth_bytes
+        table_commit(active, &corrected)

@@ -1,0 +1,109 @@
+"""Declarations of memtable.pyx, which describes the layout and the rules."""
+
+from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
+
+from kvnode._core.bytes.buf cimport kv_slice
+from kvnode._core.storage.store cimport TREE_COUNT
+
+cdef extern from * nogil:
+    """
+    #define kv_acquire(p) __atomic_load_n(p, __ATOMIC_ACQUIRE)
+    #define kv_release(p, v) __atomic_store_n(p, v, __ATOMIC_RELEASE)
+    """
+    uint32_t kv_acquire(const uint32_t *p) noexcept
+    void kv_release(uint32_t *p, uint32_t value) noexcept
+
+cdef enum:
+    HEIGHT_MAX = 12           # with one node in four on the next level, enough for 16 M keys
+    UNIT_BYTES = 8
+
+# An offset into the nodes or the versions, in units of UNIT_BYTES. 0 means none.
+ctypedef uint32_t Ref
+
+# One key. `height` links and then the key's bytes follow it.
+ctypedef struct Node:
+    uint32_t hash
+    Ref next_in_bucket
+    Ref newest                # a version
+    uint16_t key_bytes
+    uint8_t tree
+    uint8_t height
+
+# One value of a key, or its deletion. The value's bytes follow it.
+ctypedef struct Version:
+    Ref older
+    int size                  # negative for a deletion
+
+# The state of the whole store after a transaction.
+ctypedef struct Commit:
+    uint64_t entries[TREE_COUNT]
+    uint64_t used_bytes
+    int64_t growth_bytes      # the part of used_bytes that this table has added
+
+ctypedef struct Header:
+    uint64_t capacity_bytes
+    uint64_t seed
+    Ref committed             # the latest Commit
+    Ref heads[TREE_COUNT]
+    uint64_t node_bytes       # in use; only writers look at these two
+    uint64_t version_bytes
+
+# One process's view of a table.
+ctypedef struct Table:
+    Header *header
+    Ref *buckets
+    uint32_t bucket_mask
+    uint64_t seed
+    uint8_t *nodes
+    uint8_t *versions
+    # only in the writer
+    uint64_t limit_bytes
+    uint64_t random
+    Node *tails[TREE_COUNT][HEIGHT_MAX]
+
+cdef inline Node *node_at(const Table *t, Ref ref) noexcept nogil:
+    return <Node *>(t.nodes + <size_t>ref * UNIT_BYTES) if ref else NULL
+
+cdef inline Ref *links_of(const Node *node) noexcept nogil:
+    return <Ref *>(node + 1)
+
+cdef inline kv_slice key_of(const Node *node) noexcept nogil:
+    return kv_slice(<const uint8_t *>(links_of(node) + node.height), node.key_bytes)
+
+cdef inline kv_slice value_of(const Version *version) noexcept nogil:
+    return kv_slice(<const uint8_t *>(version + 1), version.size)
+
+cdef inline Node *table_next(const Table *t, const Node *node) noexcept nogil:
+    """Returns the node with the next key of the tree, or NULL."""
+    return node_at(t, kv_acquire(links_of(node)))
+
+cdef inline Version *version_at(const Table *t, Ref ref) noexcept nogil:
+    return <Version *>(t.versions + <size_t>ref * UNIT_BYTES)
+
+cdef inline const Commit *commit_at(const Table *t, Ref ref) noexcept nogil:
+    return <const Commit *>version_at(t, ref)
+
+cdef inline const Version *visible(const Table *t, const Node *node, Ref commit) noexcept nogil:
+    """Returns the key's version as of `commit`, or NULL if it has none. `node` may be NULL."""
+    cdef Ref ref = kv_acquire(&node.newest) if node != NULL else 0
+    while ref > commit:
+        ref = version_at(t, ref).older
+    return version_at(t, ref) if ref else NULL
+
+# Return the node of `key`, or the first node whose key is not below `key`. NULL if there is none.
+cdef Node *table_find(const Table *t, int tree, kv_slice key) noexcept nogil
+cdef Node *table_seek(const Table *t, int tree, kv_slice key) noexcept nogil
+
+# Adds a version of `size` bytes, or a deletion if `size` is negative. The caller fills in the
+# value. Returns NULL if the table is full.
+cdef Version *table_write(Table *t, int tree, kv_slice key, int size) noexcept nogil
+# Shows the versions since the last commit to readers. Returns False if the table is full.
+cdef bint table_commit(Table *t, const Commit *commit) noexcept nogil
+# Discards the versions since the last commit. Takes time linear in the number of keys.
+cdef void table_abort(Table *t) noexcept nogil
+
+
+cdef class Memtable:
+    cdef Table table
+    cdef size_t mapped_bytes
+    cdef readonly object inode

@@ -1,0 +1,326 @@
+"""Memtable: recent changes to all trees, in shared memory. One process writes, and any may read.
+
+Caller: layered_store.pyx, which puts tables in front of the database. docs/design/storage.md
+explains how they are frozen and flushed.
+
+A table is a sparse memory file, so only the bytes in use take memory. It has four parts:
+
+    header     one page: Header in memtable.pxd
+    buckets    a hash index over (tree, key), for point reads
+    nodes      one Node per key. The nodes of a tree form a skip list, for scans and for the flush
+    versions   the values of each key, newest first, and a Commit after each transaction
+
+Nodes are apart from values, so that a search touches few pages. Both parts only grow. A version's
+offset is therefore also its age: a reader's snapshot is the offset of a Commit, and it skips the
+versions after it. A scan steps through nodes, so a hot key costs it no more than any other.
+
+Invariants:
+ T1 Whatever a reader can reach is complete. The writer fills in a node or a Commit, and then links
+    it with a release store. Readers follow links with acquire loads, and take no locks.
+ T2 A value never changes after the Commit that follows it, and no byte is ever reused.
+ T3 The writer may die at any instruction. The table is then as of its last Commit.
+ T4 Only the process that created a table maps it writable.
+ T5 The bytes in use never exceed `limit_bytes`.
+
+tests/unit/test_memtable.py checks each of them.
+"""
+
+import os
+
+from libc.errno cimport errno
+from libc.string cimport memcmp, memcpy
+from posix.mman cimport MAP_FAILED, MAP_SHARED, PROT_READ, PROT_WRITE, mmap, munmap
+
+from kvnode._core.bytes.buf cimport kv_load_u64, kv_slice_cmp
+from kvnode._core.storage.store cimport ST_FAILED, ST_NOTFOUND, ST_OK, TREE_REVS, kv_store
+from kvnode._core.storage.storetxn cimport WriteTxn
+
+cdef extern from * nogil:
+    """
+    static inline uint64_t kv_mix(uint64_t x) {
+      __uint128_t product = (__uint128_t)x * 0x9E3779B97F4A7C15u;
+      return (uint64_t)product ^ (uint64_t)(product >> 64);
+    }
+    """
+    uint64_t kv_mix(uint64_t x) noexcept
+
+cdef enum:
+    HEADER_BYTES = 4096
+    BYTES_PER_BUCKET = 512      # of the capacity; a table is frozen when it is less than half full
+
+CAPACITY_BYTES_MAX = 16 << 30       # half of what a Ref can address
+
+
+cdef inline uint64_t rounded(uint64_t size) noexcept nogil:
+    return (size + UNIT_BYTES - 1) // UNIT_BYTES * UNIT_BYTES
+
+
+cdef inline uint64_t used_bytes(const Table *t) noexcept nogil:
+    return (HEADER_BYTES + (<uint64_t>t.bucket_mask + 1) * sizeof(Ref) + t.header.node_bytes
+            + t.header.version_bytes)
+
+
+# --- reading --------------------------------------------------------------------------------------
+
+cdef uint32_t hash_of(const Table *t, int tree, kv_slice key) noexcept nogil:
+    """The seed keeps clients from choosing keys that collide."""
+    cdef uint64_t state = kv_mix(t.seed + (key.n << 8 | tree)), last = 0
+    cdef size_t at = 0
+    while at + 8 < key.n:
+        state = kv_mix(state ^ kv_load_u64(key.p + at))
+        at += 8
+    if key.n >= 8:
+        last = kv_load_u64(key.p + key.n - 8)
+    elif key.n:
+        memcpy(&last, key.p, key.n)
+    return <uint32_t>kv_mix(kv_mix(state ^ last))
+
+
+cdef Node *find_hashed(const Table *t, int tree, kv_slice key, uint32_t hash) noexcept nogil:
+    cdef Node *node = node_at(t, kv_acquire(&t.buckets[hash & t.bucket_mask]))
+    while node != NULL and not (node.hash == hash and node.tree == tree and node.key_bytes == key.n
+                                and memcmp(key_of(node).p, key.p, key.n) == 0):
+        node = node_at(t, node.next_in_bucket)
+    return node
+
+
+cdef Node *table_find(const Table *t, int tree, kv_slice key) noexcept nogil:
+    return find_hashed(t, tree, key, hash_of(t, tree, key))
+
+
+cdef Node *search(const Table *t, int tree, kv_slice key, Node **before) noexcept nogil:
+    """Like table_seek, and stores the last node below `key` of each level in `before`."""
+    cdef Node *node = node_at(t, t.header.heads[tree])
+    cdef Node *after = NULL
+    cdef Node *candidate
+    cdef int level = HEIGHT_MAX - 1
+    while level >= 0:
+        candidate = node_at(t, kv_acquire(&links_of(node)[level]))
+        if candidate != NULL and candidate != after and kv_slice_cmp(key_of(candidate), key) < 0:
+            node = candidate
+        else:
+            after = candidate
+            before[level] = node
+            level -= 1
+    return after
+
+
+cdef Node *table_seek(const Table *t, int tree, kv_slice key) noexcept nogil:
+    cdef Node *before[HEIGHT_MAX]
+    return search(t, tree, key, before)
+
+
+cdef inline Node *first_node(const Table *t, int tree) noexcept nogil:
+    return table_next(t, node_at(t, t.header.heads[tree]))
+
+
+# --- writing --------------------------------------------------------------------------------------
+
+cdef Ref allocate(Table *t, uint64_t *part_bytes, uint64_t size) noexcept nogil:
+    """Returns the offset of `size` zero bytes in a part, or 0 if the table is full."""
+    cdef uint64_t at = part_bytes[0]
+    if used_bytes(t) + rounded(size) > t.limit_bytes:
+        return 0
+    part_bytes[0] = at + rounded(size)
+    return <Ref>(at // UNIT_BYTES)
+
+
+cdef Ref new_node(Table *t, int tree, kv_slice key, int height) noexcept nogil:
+    cdef Ref ref = allocate(t, &t.header.node_bytes, sizeof(Node) + height * sizeof(Ref) + key.n)
+    cdef Node *node = node_at(t, ref)
+    if ref:
+        node[0] = Node(0, 0, 0, <uint16_t>key.n, tree, height)
+        if key.n:
+            memcpy(<void *>key_of(node).p, key.p, key.n)
+    return ref
+
+
+cdef int random_height(Table *t) noexcept nogil:
+    cdef int height = 1
+    t.random += 1
+    cdef uint64_t bits = kv_mix(kv_mix(t.random))
+    while height < HEIGHT_MAX and bits & 3 == 0:
+        height += 1
+        bits >>= 2
+    return height
+
+
+cdef Node *insert(Table *t, int tree, kv_slice key, uint32_t hash) noexcept nogil:
+    """Adds a node without versions. Returns NULL if the table is full."""
+    cdef Node *before[HEIGHT_MAX]
+    cdef Node **tails = t.tails[tree]
+    cdef Ref *bucket = &t.buckets[hash & t.bucket_mask]
+    cdef Ref ref = new_node(t, tree, key, random_height(t))
+    cdef Node *node = node_at(t, ref)
+    cdef int level
+    if node == NULL:
+        return NULL
+    if kv_slice_cmp(key_of(tails[0]), key) < 0:     # true for every new record
+        memcpy(before, tails, sizeof(before))
+    else:
+        search(t, tree, key, before)
+    node.hash = hash
+    node.next_in_bucket = bucket[0]
+    for level in range(node.height):
+        links_of(node)[level] = links_of(before[level])[level]
+    for level in range(node.height):
+        kv_release(&links_of(before[level])[level], ref)
+        if before[level] == tails[level]:
+            tails[level] = node
+    kv_release(bucket, ref)
+    return node
+
+
+cdef Version *table_write(Table *t, int tree, kv_slice key, int size) noexcept nogil:
+    cdef uint32_t hash = hash_of(t, tree, key)
+    cdef Node *node = find_hashed(t, tree, key, hash)
+    if node == NULL:
+        node = insert(t, tree, key, hash)
+        if node == NULL:
+            return NULL
+    if node.newest > t.header.committed and version_at(t, node.newest).size == size:
+        return version_at(t, node.newest)       # no reader looks at this value yet
+    cdef Ref ref = allocate(t, &t.header.version_bytes, sizeof(Version) + max(size, 0))
+    if ref == 0:
+        return NULL
+    version_at(t, ref)[0] = Version(node.newest, size)
+    kv_release(&node.newest, ref)
+    return version_at(t, ref)
+
+
+cdef bint table_commit(Table *t, const Commit *commit) noexcept nogil:
+    cdef Ref ref = allocate(t, &t.header.version_bytes, sizeof(Commit))
+    if ref:
+        memcpy(<void *>commit_at(t, ref), commit, sizeof(Commit))
+        kv_release(&t.header.committed, ref)
+    return ref != 0
+
+
+cdef void table_abort(Table *t) noexcept nogil:
+    cdef Node *node
+    cdef int tree
+    for tree in range(TREE_COUNT):
+        node = first_node(t, tree)
+        while node != NULL:
+            while node.newest > t.header.committed:
+                kv_release(&node.newest, version_at(t, node.newest).older)
+            node = table_next(t, node)
+
+
+# --- flushing -------------------------------------------------------------------------------------
+
+cdef int find_from(const kv_store *ops, void *txn, int tree, kv_slice key) noexcept nogil:
+    """Returns ST_NOTFOUND if all keys of the tree are below `key`."""
+    cdef void *cursor
+    cdef kv_slice found, value
+    cdef int status = ops.cursor_open(txn, tree, &cursor)
+    if status == ST_OK:
+        status = ops.cursor_seek(cursor, key, &found, &value)
+        ops.cursor_close(cursor)
+    return status
+
+
+cdef int write_tree(const Table *t, int tree, const kv_store *ops, void *txn) noexcept nogil:
+    """Writes the newest committed version of each key, in key order."""
+    cdef Ref commit = kv_acquire(&t.header.committed)
+    cdef const Node *node = first_node(t, tree)
+    cdef const Version *version
+    cdef bint appending = False     # an append needs no search, and fills the pages completely
+    cdef int status = ST_OK
+    cdef uint8_t *space
+    while node != NULL and status != ST_FAILED:
+        version = visible(t, node, commit)
+        if version != NULL and version.size >= 0:
+            if tree == TREE_REVS and not appending:
+                appending = find_from(ops, txn, tree, key_of(node)) == ST_NOTFOUND
+            if appending:
+                status = ops.append(txn, tree, key_of(node), version.size, &space)
+                if status == ST_OK:
+                    memcpy(space, value_of(version).p, version.size)
+            else:
+                status = ops.put(txn, tree, key_of(node), value_of(version))
+        elif version != NULL and not appending:
+            status = ops.delete(txn, tree, key_of(node))
+        node = table_next(t, node)
+    return status
+
+
+# --- the object -----------------------------------------------------------------------------------
+
+cdef uint64_t bucket_count(uint64_t capacity_bytes):
+    return 1 << max(1, int(capacity_bytes // BYTES_PER_BUCKET - 1).bit_length())
+
+
+cdef class Memtable:
+    """Maps the table in the memory file `fd`, read-only. The caller may then close `fd`.
+
+    capacity_bytes: if not 0, formats the empty file as a writable table of at most this size.
+    seed: a secret random number for the new table's hash function and skip lists.
+    Errors: OSError.
+    """
+
+    def __cinit__(self, int fd, uint64_t capacity_bytes=0, uint64_t seed=0):
+        cdef Table *t = &self.table
+        cdef int protection = PROT_READ
+        assert capacity_bytes <= CAPACITY_BYTES_MAX
+        if capacity_bytes:
+            protection |= PROT_WRITE
+            os.ftruncate(fd, HEADER_BYTES + bucket_count(capacity_bytes) * sizeof(Ref)
+                         + 2 * rounded(capacity_bytes))
+        file = os.fstat(fd)
+        self.inode = file.st_ino
+        cdef void *address = mmap(NULL, file.st_size, protection, MAP_SHARED, fd, 0)
+        if address == MAP_FAILED:
+            raise OSError(errno, f"can't map a memtable: {os.strerror(errno)}")
+        self.mapped_bytes = file.st_size
+        t.header = <Header *>address
+        if capacity_bytes:
+            t.header.capacity_bytes = capacity_bytes
+            t.header.seed = seed
+        t.seed = t.random = t.header.seed
+        t.bucket_mask = bucket_count(t.header.capacity_bytes) - 1
+        t.buckets = <Ref *>(<uint8_t *>address + HEADER_BYTES)
+        t.nodes = <uint8_t *>(t.buckets + t.bucket_mask + 1)
+        t.versions = t.nodes + rounded(t.header.capacity_bytes)
+        if capacity_bytes:
+            add_heads(t)
+
+    def __dealloc__(self):
+        if self.mapped_bytes:
+            with nogil:     # the last process to unmap a table frees it, which takes milliseconds
+                munmap(self.table.header, self.mapped_bytes)
+
+    @property
+    def used_bytes(self):
+        """The memory that the table takes at most."""
+        return used_bytes(&self.table)
+
+    @property
+    def has_changes(self):
+        """Whether a transaction was committed."""
+        return kv_acquire(&self.table.header.committed) != 0
+
+    def write_to(self, WriteTxn txn not None):
+        """Writes all committed changes to another store. Doing so twice in a row is harmless.
+
+        Blocking, without the GIL. Errors: StoreError.
+        """
+        cdef int tree, status = ST_OK
+        txn.need()
+        with nogil:
+            for tree in range(TREE_COUNT):
+                if status != ST_FAILED:
+                    status = write_tree(&self.table, tree, txn.ops, txn.txn)
+        txn.check(status)
+
+
+cdef int add_heads(Table *t) except -1:
+    """Starts each tree's skip list with a node whose empty key is below all others."""
+    cdef int tree, level
+    t.limit_bytes = t.header.capacity_bytes
+    t.header.node_bytes = t.header.version_bytes = UNIT_BYTES       # offset 0 means none
+    for tree in range(TREE_COUNT):
+        t.header.heads[tree] = new_node(t, tree, kv_slice(NULL, 0), HEIGHT_MAX)
+        assert t.header.heads[tree], "the capacity is too small"
+        for level in range(HEIGHT_MAX):
+            t.tails[tree][level] = node_at(t, t.header.heads[tree])

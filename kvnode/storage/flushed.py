@@ -1,0 +1,102 @@
+"""The file `flushed` of a generation: a position that its database has durably reached.
+
+It tells how far the log may be cut without opening the database, which may be in use or damaged.
+A generation is complete only once it has this file.
+Callers: storage/flusher after each flush, and whoever creates a generation.
+
+Invariants:
+  1. The file is written after the database is durable, so the database is never behind it.
+  2. A database that is behind it, or shorter, has lost data and is refused.
+
+Little-endian:
+
+    0  8 bytes  "KVNFLUSH"
+    8  u32      version of the storage format = 2
+    12 u64      applied index
+    20 u64      applied term
+    28 u64      length of data.mdb in bytes
+    36 u32      crc32c of all preceding bytes
+
+Example, without the CRC: index 300 in term 2, 65,536 bytes
+
+    4b564e464c555348 02000000 2c01000000000000 0200000000000000 0000010000000000
+"""
+
+from __future__ import annotations
+
+import os
+import struct
+from pathlib import Path
+from typing import NamedTuple
+
+from kvnode._core.bytes.crc32c import crc32c
+from kvnode._core.storage.lmdbstore import LmdbStore
+from kvnode._core.storage.storetxn import TREE_META, ReadTxn
+from kvnode.base.errors import ConfigError, CorruptionError, NewerFormatError
+from kvnode.storage.files import write_durably
+
+FLUSHED = "flushed"
+MAGIC = b"KVNFLUSH"
+VERSION = 2
+BODY = struct.Struct("<8sIQQQ")
+APPLIED = struct.Struct("<QQ")
+_FILE_OF_VERSION_1 = "checkpoint"
+
+
+class Flushed(NamedTuple):
+    """The content of the file."""
+
+    index: int  # type: ignore[assignment]
+    term: int
+    file_bytes: int
+
+    def encode(self) -> bytes:
+        body = BODY.pack(MAGIC, VERSION, *self)
+        return body + crc32c(body).to_bytes(4, "little")
+
+    @staticmethod
+    def decode(data: bytes, path: str = "") -> Flushed:
+        """Errors: CorruptionError, or NewerFormatError for an intact file of a later version."""
+        body, crc = data[:-4], int.from_bytes(data[-4:], "little")
+        if len(body) < 12 or not body.startswith(MAGIC) or crc32c(body) != crc:
+            raise CorruptionError("the position of the last flush is damaged", path)
+        if (version := int.from_bytes(body[8:12], "little")) > VERSION:
+            raise NewerFormatError(path, version, VERSION)
+        if version != VERSION or len(body) != BODY.size:
+            raise CorruptionError("the position of the last flush has a wrong header", path)
+        return Flushed(*BODY.unpack(body)[2:])
+
+
+def applied_position(txn: ReadTxn) -> tuple[int, int]:
+    """Returns the index and term of the last entry applied to the store."""
+    return APPLIED.unpack(txn.get(TREE_META, b"applied") or bytes(APPLIED.size))
+
+
+def read_flushed(folder: Path) -> Flushed | None:
+    """Returns a generation's position, or None if the generation is incomplete.
+
+    Errors: CorruptionError; ConfigError or NewerFormatError for another storage format.
+    """
+    try:
+        return Flushed.decode((folder / FLUSHED).read_bytes(), str(folder / FLUSHED))
+    except FileNotFoundError:
+        if (folder / _FILE_OF_VERSION_1).exists():
+            raise ConfigError(
+                f"{folder} has storage format 1, and this kvnode reads format {VERSION}: start the "
+                "earlier kvnode, run `kvnode snapshot save`, and restore that snapshot into a new "
+                "directory with `kvnode snapshot restore`") from None
+        return None
+
+
+def record(database: LmdbStore, folder: Path) -> Flushed:
+    """Saves the position of the database's last commit. Blocking. Durability: on return."""
+    with database.begin_read() as txn:
+        flushed = Flushed(*applied_position(txn), os.path.getsize(folder / "data.mdb"))
+    write_durably(folder / FLUSHED, flushed.encode())
+    return flushed
+
+
+def seal(database: LmdbStore, folder: Path) -> Flushed:
+    """Makes a finished database file a complete generation. Blocking. Durability: on return."""
+    database.sync()
+    return record(database, folder)

@@ -1,0 +1,246 @@
+"""Decides when the active memtable is frozen, and writes frozen tables to the database.
+
+Role: a table is frozen between two transactions, when it is large or old. A thread then writes it
+in key order in one synced transaction, and records the position (storage/flushed). The applier
+goes on with a new table meanwhile. Flushing rarely is the point: a flush writes each page of the
+index once, however many of its keys have changed.
+Caller: the applier. The simulator runs `Flusher` with its own `Database` and thread.
+
+Invariants:
+ F1 Tables reach the database whole, one at a time, and oldest first.
+ F2 `index` is durable in the database. The log is cut only below it.
+ F3 A table is dropped only after its flush. If the disk is full it stays, and is tried again.
+ F4 Any other failure is fatal: the disk may have lost what it had accepted.
+ F5 Writes wait while the tables have no memory left, so the disk's speed bounds the load.
+
+tests/unit/test_flusher.py checks each of them.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import Protocol
+
+from kvnode._core.shared import meters
+from kvnode._core.storage.layered_store import LayeredStore
+from kvnode._core.storage.lmdbstore import LmdbStore
+from kvnode._core.storage.memtable import Memtable
+from kvnode._core.storage.storetxn import StoreError
+from kvnode.base.errors import DiskError
+from kvnode.base.failpoint import hit
+from kvnode.base.limits import FLUSH_SECONDS, MEMTABLE_BYTES_DEFAULT
+from kvnode.storage import flushed
+from kvnode.storage.diskspace import DiskSpace
+from kvnode.storage.files import DiskFullError
+from kvnode.storage.worker import Worker
+
+log = logging.getLogger("applier")
+
+# Two tables of this part of the memory leave a fifth for the transaction that is running.
+TABLE_PART = 0.4
+GROWTH_FACTOR = 2
+RETRY_SECONDS = 1.0
+QUIET_SECONDS = 1.0
+
+
+@dataclass(frozen=True)
+class Policy:
+    """All tables together take at most `memory_bytes`. A change is flushed after `seconds`."""
+
+    seconds: float = FLUSH_SECONDS
+    memory_bytes: int = MEMTABLE_BYTES_DEFAULT
+
+
+class Database(Protocol):
+    """Where tables are flushed to."""
+
+    def write(self, table: Memtable) -> int:
+        """Makes the table durable, and returns the applied index. Runs in the flush thread.
+
+        Errors: DiskFullError, which may be retried; others are fatal unless `grow` helps.
+        """
+
+    def grow(self) -> bool:
+        """Enlarges the database if the last write failed for that reason. Returns whether so."""
+
+    def release(self) -> None:
+        """Drops the file's pages from this process's resident set. Runs in the flush thread."""
+
+
+@dataclass
+class LmdbDatabase:
+    """The LMDB file of the generation in `folder`."""
+
+    store: LmdbStore
+    folder: Path
+
+    def write(self, table: Memtable) -> int:
+        started = time.monotonic_ns()
+        try:
+            with self.store.begin_write() as txn:
+                table.write_to(txn)
+                hit("flush-written")
+                txn.commit()
+        except StoreError as error:
+            space = DiskSpace(str(self.folder))
+            if self.store.map_full or not space.low():      # LMDB may report a full disk as EIO
+                raise
+            raise DiskFullError(f"{space.text()} ({error})") from None
+        hit("flush-committed")
+        committed = time.monotonic_ns()
+        index = flushed.record(self.store, self.folder).index
+        hit("flush-recorded")
+        meters.observe(meters.HISTOGRAM["flush_record"], time.monotonic_ns() - committed)
+        meters.observe(meters.HISTOGRAM["flush"], time.monotonic_ns() - started)
+        return index
+
+    def grow(self) -> bool:
+        if not self.store.map_full:
+            return False
+        before = self.store.info()["map_bytes"]
+        self.store.grow(before * GROWTH_FACTOR)
+        fields = {"from-bytes": before, "to-bytes": self.store.info()["map_bytes"]}
+        log.info("enlarged the map", extra={"fields": fields})
+        return True
+
+    def release(self) -> None:
+        self.store.release()
+
+
+class Flusher:
+    """Flushes the tables of one store. Use it in the writer's thread, between transactions.
+
+    index: the applied index that the database has durably reached.
+    clock: returns monotonic seconds.
+    Call poll() when fileno() is readable, after commits, and about once a second.
+    """
+
+    def __init__(
+        self, store: LayeredStore, database: Database, index: int, seconds: float,
+        thread: Worker[int], clock: Callable[[], float] = time.monotonic,
+    ) -> None:
+        self.store = store
+        self.database = database
+        self.index = index
+        self.seconds = seconds
+        self.thread = thread
+        self.clock = clock
+        self.table_bytes = int(store.memory_bytes * TABLE_PART)
+        self.running = False
+        self.disk_full: DiskFullError | None = None
+        """Why the last flush could not be written."""
+        self._failure: Exception | None = None
+        self._flushes = 0
+        self._requests: list[tuple[int, Callable[[], None]]] = []   # by the flush they wait for
+        self._log_bytes = 0                     # of the entries in the active table
+        self._due_at: float | None = None       # None while the active table is empty
+        self._committed_at = self._retry_at = 0.0
+
+    def fileno(self) -> int:
+        """Returns the descriptor that becomes readable when a flush ends."""
+        return self.thread.fileno()
+
+    def committed(self, log_bytes: int = 0) -> None:
+        """Records a transaction that has applied `log_bytes` of entries."""
+        self._log_bytes += log_bytes
+        self._committed_at = self.clock()
+        if self._due_at is None:
+            self._due_at = self._committed_at + self.seconds
+
+    def request(self, then: Callable[[], None]) -> None:
+        """Flushes all that has been committed so far. A later poll() calls `then`."""
+        self._requests.append((self._flushes + self._unflushed(), then))
+
+    def must_wait(self) -> bool:
+        """Returns whether writes must wait for a flush."""
+        frozen = len(self.store.tables) - 1
+        return frozen > 1 or (frozen == 1 and self._active_is_full())
+
+    def poll(self) -> bool:
+        """Starts a flush that is due. Returns whether one has ended well.
+
+        Errors: DiskError if a flush has failed. Nothing may be applied after that.
+        """
+        done = self._collect()
+        while self._requests and self._requests[0][0] <= self._flushes:
+            self._requests.pop(0)[1]()
+        if not self.running and self._is_due():
+            self._start()
+        return done
+
+    def flush_now(self) -> None:
+        """Flushes all tables. Blocking. Errors: DiskError, such as DiskFullError."""
+        while self._unflushed():
+            if not self.running:
+                self._start()
+            self.thread.wait_outcome()
+            self._collect()
+            if self.disk_full:
+                raise self.disk_full
+
+    def release_pages(self) -> None:
+        """Unmaps the database's pages in the background, unless writes are using them."""
+        if not self.running and self.clock() > self._committed_at + QUIET_SECONDS:
+            self.thread.submit(self.database.release)
+
+    def close(self) -> None:
+        """Waits for a running flush, and stops the thread."""
+        self.thread.close()
+
+    def _unflushed(self) -> int:
+        return sum(table.has_changes for table in self.store.tables)
+
+    def _active_is_full(self) -> bool:
+        # Entries that change little count too, so that the log and its replay stay short.
+        return max(self.store.tables[0].used_bytes, self._log_bytes) >= self.table_bytes
+
+    def _is_due(self) -> bool:
+        if len(self.store.tables) > 1:
+            return self.clock() >= self._retry_at
+        is_old = self._due_at is not None and self.clock() >= self._due_at
+        wanted = is_old or bool(self._requests) or self._active_is_full()
+        return wanted and self.store.tables[0].has_changes
+
+    def _start(self) -> None:
+        if self._failure:
+            raise self._failure
+        if len(self.store.tables) == 1:
+            hit("freezing")
+            self.store.freeze()
+            self._log_bytes, self._due_at = 0, None
+            hit("frozen")
+        self.running = True
+        self.thread.submit(partial(self.database.write, self.store.tables[-1]))
+
+    def _collect(self) -> bool:
+        outcome = self.thread.collect()
+        if outcome is None:
+            return False
+        self.running = False
+        if isinstance(outcome, Exception):
+            self._on_failure(outcome)
+            return False
+        if self.disk_full:
+            log.info("the disk has space again: the memtable was flushed")
+        self.index, self.disk_full = outcome, None
+        self._flushes += 1
+        # Unmapping a table takes milliseconds, so the thread lets go of it.
+        self.thread.submit([self.store.drop_flushed()].clear)
+        hit("table-dropped")
+        return True
+
+    def _on_failure(self, error: Exception) -> None:
+        if isinstance(error, DiskFullError):
+            if not self.disk_full:
+                log.error(f"the memtable can't be flushed, and stays in memory: {error}")
+            meters.add(meters.SLOT["flush_failures"])
+            self.disk_full = error
+            self._retry_at = self.clock() + RETRY_SECONDS
+        elif not self.database.grow():
+            self._failure = DiskError(f"flushing the memtable failed: {error}")
+            raise self._failure
