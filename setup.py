@@ -3,6 +3,7 @@
 KVNODE_EXT=crc32c,logrec   builds only these modules (named without their package)
 KVNODE_CLIENT_ONLY=1       builds only what clients need, as on every system but Linux
 KVNODE_SANITIZE=1          AddressSanitizer and UndefinedBehaviorSanitizer
+KVNODE_SANITIZE=thread     ThreadSanitizer
 KVNODE_COVERAGE=1          line tracing
 """
 
@@ -14,7 +15,7 @@ import sys
 from Cython.Build import cythonize
 from setuptools import Extension, setup
 
-SANITIZE = os.environ.get("KVNODE_SANITIZE") == "1"
+SANITIZE = {"1": "address,undefined", "thread": "thread"}.get(os.environ.get("KVNODE_SANITIZE", ""))
 COVERAGE = os.environ.get("KVNODE_COVERAGE") == "1"
 ONLY = set(filter(None, os.environ.get("KVNODE_EXT", "").split(",")))
 CLIENT_ONLY = sys.platform != "linux" or os.environ.get("KVNODE_CLIENT_ONLY") == "1"
@@ -41,8 +42,8 @@ links: list[str] = []
 # lack. Our callers treat bad_alloc the same way, so substitute it to keep the wheel portable.
 macros: list[tuple[str, str | None]] = [("__throw_bad_array_new_length", "__throw_bad_alloc")]
 if SANITIZE:
-    flags = ["-O1", "-g", "-fno-omit-frame-pointer", "-fsanitize=address,undefined"]
-    links = ["-fsanitize=address,undefined"]
+    links = [f"-fsanitize={SANITIZE}"]
+    flags = ["-O1", "-g", "-fno-omit-frame-pointer", *links]
 
 sources = glob.glob("kvnode/**/*.pyx", recursive=True)
 if CLIENT_ONLY:

@@ -15,8 +15,8 @@ ROOT = Path(__file__).resolve().parents[2]
 
 CODE = """
 import sys
-from kvnode.storage.store import open_for_read
-store, generation = open_for_read(sys.argv[1], run=sys.argv[2] or None)
+from kvnode.storage.store import open_database
+store, generation = open_database(sys.argv[1], run=sys.argv[2] or None)
 print(generation, flush=True)
 for line in sys.stdin:
     with store.begin_read() as txn:

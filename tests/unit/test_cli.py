@@ -239,8 +239,8 @@ def test_verify_an_intact_and_a_damaged_state(bare: Run, tmp_path: Path) -> None
     done = bare("verify", str(tmp_path))
     assert b"state: intact: generation 1, applied index 0, 0 keys" in done.out
     assert b"wal:   intact" in done.out or "wal:   damaged" in done.err
-    checkpoint = next(p for p in (state / "00000001").iterdir() if "checkpoint" in p.name.lower())
-    checkpoint.write_bytes(b"x" * checkpoint.stat().st_size)
+    flushed = state / "00000001" / "flushed"
+    flushed.write_bytes(b"x" * flushed.stat().st_size)
     done = bare("verify", str(tmp_path))
     assert done.status == 1
     assert "state: damaged: " in done.err

@@ -55,7 +55,7 @@ class Retention:
         self.node.progress[2] = SimpleNamespace(keep_from=lambda: index)
 
     def kept(self) -> int:
-        """Returns how many entries are kept before the last one if all are checkpointed."""
+        """Returns how many entries are kept before the last one if all are flushed."""
         return self.last - self.log.keep_from(self.last)
 
 

@@ -14,8 +14,10 @@ from pathlib import Path
 import pytest
 
 from kvnode._core.shared.counters import GENERATION, OTHERS, QUARANTINE, SharedCounters
+from kvnode._core.storage.layered_store import LayeredStore
 from kvnode._core.storage.lmdbstore import LmdbStore
 from kvnode._core.storage.storetxn import TREE_META
+from kvnode._core.storage.table_registry import TableRegistry
 from kvnode.base.config import Config
 from kvnode.base.errors import CorruptionError, DecodeError
 from kvnode.net import frames, peers
@@ -23,12 +25,13 @@ from kvnode.server.applier.outside import Outside
 from kvnode.server.applier.quarantine import check
 from kvnode.server.process import EXIT_AGAIN, Layout, Start
 from kvnode.server.supervisor import Child, Supervisor
-from kvnode.storage.flushed import APPLIED, read_flushed, seal
 from kvnode.storage.files import DiskFullError
+from kvnode.storage.flushed import APPLIED, read_flushed, seal
 from kvnode.storage.layout import INCOMING, RECEIVED, current_generation, folder_of, generations
 from kvnode.storage.quarantine import MARK, prepare_repair, read_mark, repair, write_mark
 from kvnode.storage.snapfile import generation_name
 from kvnode.storage.store import map_bytes, open_for_write
+from tests.ext.memstore import MemStore
 
 QUOTA = 1 << 20
 
@@ -66,7 +69,7 @@ def test_mark_persists_until_the_map_is_replaced(root: Path) -> None:
     assert repair(root, 9, 2) == 2
     assert read_mark(root) is None and not (root / MARK).exists()
     opened = open_for_write(root, quota_bytes=QUOTA)
-    saved = opened.checkpointer.saved
+    saved = read_flushed(opened.folder)
     assert (opened.generation, saved.index, saved.term) == (2, 9, 2)
     opened.close()
     assert generations(root) == [2], "the corrupt generation must be removed after the switch"
@@ -96,7 +99,11 @@ def test_a_crash_between_the_renames_puts_the_snapshot_back(root: Path) -> None:
     folder = receive(root, 9, 2)
     os.rename(folder, folder_of(root, 2))
     folder_of(root, 3).mkdir()          # an unfinished build
-    prepare_repair(root, mark).close()
+    registry = TableRegistry()
+    LayeredStore(MemStore(), registry, 2, 1 << 20)      # of an interrupted defragmentation
+    prepare_repair(root, mark, registry).close()
+    with registry.files(2) as tables:
+        assert not tables, "the snapshot must not inherit them"
     assert folder.exists() and generations(root) == [1] and current_generation(root) == 1
     assert repair(root, 9, 2) == 2
 
@@ -108,7 +115,7 @@ def test_repair_fails_without_a_complete_snapshot(root: Path) -> None:
     with pytest.raises(CorruptionError):
         repair(root, 9, 2)
     folder = receive(root, 9, 2)
-    (folder / "checkpoint").unlink()
+    (folder / "flushed").unlink()
     with pytest.raises(CorruptionError):
         repair(root, 9, 2)
     assert read_mark(root) == mark and read_flushed(folder_of(root, 1)) is not None

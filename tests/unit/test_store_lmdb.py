@@ -1,4 +1,4 @@
-"""Tests features specific to LmdbStore: growth, latched errors, other processes, renewal."""
+"""Tests features specific to LmdbStore: growth, failed commits, other processes, renewal."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from kvnode._core.storage.lmdbstore import LmdbStore, engine_version
-from kvnode._core.storage.storetxn import TREE_KEYS, TREE_META, TREE_REVS, StoreError
+from kvnode._core.storage.storetxn import TREE_KEYS, StoreError
 from kvnode.base.errors import CorruptionError
 
 MIB = 1 << 20
@@ -39,10 +39,9 @@ def test_engine_is_the_system_library() -> None:
 def test_full_map_fails_transactions_until_it_is_grown(tmp_path: Path) -> None:
     store = LmdbStore(tmp_path, MIB)
     fill(store, b"a", 10)
-    pin = store.pin()
     with pytest.raises(StoreError, match="MDB_MAP_FULL"):
         fill(store, b"b", 2000)
-    assert store.map_full and not store.latched
+    assert store.map_full
     with store.begin_read() as txn:
         with pytest.raises(StoreError, match="transactions are active"):
             store.grow(16 * MIB)
@@ -50,9 +49,6 @@ def test_full_map_fails_transactions_until_it_is_grown(tmp_path: Path) -> None:
     store.grow(16 * MIB)
     assert not store.map_full
     fill(store, b"b", 2000)
-    assert pin.get(TREE_KEYS, b"a-3") == b"\x03" * 1000, "a pin outlives the growth"
-    assert pin.get(TREE_KEYS, b"b-3") is None
-    pin.close()
     store.close()
 
 
@@ -94,7 +90,7 @@ def test_readers_adopt_a_grown_map(tmp_path: Path, how: str) -> None:
     store.close()
 
 
-def test_a_failed_commit_latches(tmp_path: Path) -> None:
+def test_a_failed_commit_changes_nothing(tmp_path: Path) -> None:
     code = """
 import resource, signal, sys
 from kvnode._core.storage.storetxn import StoreError
@@ -112,16 +108,13 @@ try:
 except StoreError as error:
     print("commit:", error)
 resource.setrlimit(resource.RLIMIT_FSIZE, (resource.RLIM_INFINITY, resource.RLIM_INFINITY))
-for begin in (store.begin_write, store.begin_read):
-    try:
-        begin()
-    except StoreError as error:
-        print("begin:", error)
+print(store.begin_read().entries(2))
+fill()
+print(store.begin_read().entries(2))
 """
     out, _ = child(code, str(tmp_path)).communicate(timeout=60)
     lines = out.splitlines()
-    assert len(lines) == 3 and lines[0].startswith("commit: lmdb: commit: "), out
-    assert [line.split(": ", 1)[1] for line in lines[1:]] == [lines[0].split(": ", 1)[1]] * 2
+    assert lines[0].startswith("commit: lmdb: commit: ") and lines[1:] == ["0", "1000"], out
 
 
 def test_reader_check_removes_dead_readers(tmp_path: Path) -> None:
@@ -180,46 +173,6 @@ def test_invalid_map_file_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "data.mdb").write_bytes(os.urandom(1) * 40_000)
     with pytest.raises((CorruptionError, StoreError)):
         LmdbStore(tmp_path, 64 * MIB)
-
-
-def test_dirtied_bytes_is_a_close_upper_bound(tmp_path: Path) -> None:
-    store = LmdbStore(tmp_path, 256 * MIB)
-    for i in range(20):
-        fill(store, b"%d" % i, 500, 100)
-    pin = store.pin()
-    store.begin_read().end()
-    pages, counted = store.info()["last_page"], store.dirtied_bytes
-    for i in range(20):
-        fill(store, b"%d" % i, 50, 100)
-    with store.begin_write() as txn:
-        txn.put(TREE_META, b"big", b"x" * MIB)
-        txn.commit()
-    # The pin prevents reuse, so writes extend the file once the previously free pages run out.
-    written = (store.info()["last_page"] - pages) * store.page_bytes
-    assert written < store.dirtied_bytes - counted < 3 * written + 2 * MIB
-    pin.close()
-    store.close()
-
-
-def test_adjacent_deletes_are_counted_by_page(tmp_path: Path) -> None:
-    """Compaction frees adjacent records. Counting a page for each would overestimate tenfold."""
-    store = LmdbStore(tmp_path, 256 * MIB)
-    keys = [b"%08d" % n for n in range(10_000)]
-    with store.begin_write() as txn:
-        for key in keys:
-            txn.put(TREE_REVS, key, b"v" * 300)
-        txn.commit()
-    pin = store.pin()
-    pages, counted = store.info()["last_page"], store.dirtied_bytes
-    for at in range(0, 8_000, 200):
-        with store.begin_write() as txn:
-            for key in keys[at : at + 200]:
-                txn.delete(TREE_REVS, key)
-            txn.commit()
-    written = (store.info()["last_page"] - pages) * store.page_bytes
-    assert 0 < written < store.dirtied_bytes - counted < 8_000 * store.page_bytes // 3
-    pin.close()
-    store.close()
 
 
 def mapped_bytes(path: Path) -> int:

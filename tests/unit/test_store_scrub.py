@@ -16,8 +16,8 @@ from kvnode._core.storage.lmdbstore import LmdbStore
 from kvnode._core.storage.storetxn import TREE_HIST, TREE_KEYS, TREE_REVS
 from kvnode.base.errors import CorruptionError, DiskError
 from kvnode.storage import scrub
-from kvnode.storage.flushed import Policy
 from kvnode.storage.files import InUseError
+from kvnode.storage.flusher import Policy
 from kvnode.storage.scrub import Finding, Scrubber, Totals, check_counts, verify
 from kvnode.storage.store import open_for_write
 from tests.ext.memstore import MemStore
@@ -178,30 +178,21 @@ def test_scrubber_detects_corruption_within_a_pass_during_writes(tmp_path: Path)
 # --- verify -------------------------------------------------------------------------------------
 
 
-def make_state(root: Path, clean: bool = True) -> None:
+def make_state(root: Path) -> None:
     opened = open_for_write(root, policy=Policy(3600.0))
     writer = history(opened.store)
     writer.close()
-    opened.checkpointer.committed()
-    opened.checkpointer.checkpoint_now()
-    if clean:
-        opened.close_clean()
-    else:
-        opened.close()
+    opened.close_clean()
 
 
-@pytest.mark.parametrize("clean", [True, False])
-def test_verify_a_stopped_state(tmp_path: Path, clean: bool) -> None:
-    make_state(tmp_path, clean)
-    for _ in range(2):
-        report = verify(tmp_path)
-        assert report.ok, report.findings
-        assert (report.generation, report.rolled_back) == (1, not clean)
-        assert report.index > 5000
-        assert report.totals.heads == report.totals.keys > 40
-    again = open_for_write(tmp_path)
-    assert again.rolled_back is not clean
-    again.close()
+def test_verify_a_stopped_state(tmp_path: Path) -> None:
+    make_state(tmp_path)
+    data = (tmp_path / "00000001" / "data.mdb").read_bytes()
+    report = verify(tmp_path)
+    assert report.ok, report.findings
+    assert report.generation == 1 and report.index > 5000
+    assert report.totals.heads == report.totals.keys > 40
+    assert (tmp_path / "00000001" / "data.mdb").read_bytes() == data
 
 
 def test_verify_refuses_a_running_node_and_an_empty_folder(tmp_path: Path) -> None:
@@ -213,9 +204,9 @@ def test_verify_refuses_a_running_node_and_an_empty_folder(tmp_path: Path) -> No
     opened.close()
 
 
-def test_verify_refuses_a_damaged_checkpoint(tmp_path: Path) -> None:
+def test_verify_refuses_a_damaged_position(tmp_path: Path) -> None:
     make_state(tmp_path)
-    path = tmp_path / "00000001" / "checkpoint"
+    path = tmp_path / "00000001" / "flushed"
     data = bytearray(path.read_bytes())
     data[24] ^= 1
     path.write_bytes(data)

@@ -1,0 +1,15 @@
+"""Fuzzes the file that records a generation's last flush."""
+
+from __future__ import annotations
+
+from kvnode.base.errors import CorruptionError, NewerFormatError
+from kvnode.storage.flushed import Flushed
+
+
+def fuzz(data: bytes) -> None:
+    """Decoding either refuses the bytes, or gives a value that encodes to the same bytes."""
+    try:
+        flushed = Flushed.decode(data)
+    except (CorruptionError, NewerFormatError):
+        return
+    assert flushed.encode() == data

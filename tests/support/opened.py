@@ -1,0 +1,31 @@
+"""Writes to an open generation as the applier would, and reads it back."""
+
+from __future__ import annotations
+
+import struct
+
+from kvnode._core.storage.layered_store import LayeredStore
+from kvnode._core.storage.lmdbstore import LmdbStore
+from kvnode._core.storage.storetxn import TREE_KEYS, TREE_META, TREE_REVS
+from kvnode.storage.store import Opened
+
+
+def apply(opened: Opened, index: int, count: int = 10) -> None:
+    """Commits data together with its applied index, as the applier does."""
+    with opened.store.begin_write() as txn:
+        for i in range(count):
+            txn.put(TREE_KEYS, b"%d-%d" % (index % 7, i), b"v%d" % index)
+        txn.append(TREE_REVS, struct.pack(">Q", index), b"r" * 200)
+        txn.put(TREE_META, b"applied", struct.pack("<QQ", index, 1))
+        txn.commit()
+    opened.flusher.committed()
+
+
+def applied(opened: Opened) -> int:
+    with opened.store.begin_read() as txn:
+        return struct.unpack("<QQ", txn.get(TREE_META, b"applied") or bytes(16))[0]
+
+
+def content(store: LayeredStore | LmdbStore) -> list[list[tuple[bytes, bytes]]]:
+    with store.begin_read() as txn:
+        return [list(txn.items(tree)) for tree in (TREE_META, TREE_REVS, TREE_KEYS)]

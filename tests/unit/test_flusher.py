@@ -1,0 +1,180 @@
+"""Checks the invariants of storage/flusher on a real database."""
+
+from __future__ import annotations
+
+import errno
+import os
+import select
+from collections.abc import Iterator
+from pathlib import Path
+from threading import Event
+
+import pytest
+
+from kvnode._core.storage.storetxn import TREE_KEYS
+from kvnode.base import failpoint
+from kvnode.base.errors import DiskError
+from kvnode.base.limits import MIB
+from kvnode.storage import flushed, store
+from kvnode.storage.files import DiskFullError
+from kvnode.storage.flushed import applied_position, read_flushed
+from kvnode.storage.flusher import Policy
+from kvnode.storage.store import Opened, open_for_write
+from tests.support.opened import applied, apply, content
+
+
+class Clock:
+    now = 100.0
+
+    def __call__(self) -> float:
+        return self.now
+
+
+@pytest.fixture
+def opened(tmp_path: Path) -> Iterator[Opened]:
+    opened = open_for_write(tmp_path, policy=Policy(30.0, MIB))
+    opened.flusher.clock = Clock()
+    yield opened
+    opened.close()
+
+
+@pytest.fixture
+def disk_responds() -> Iterator[Event]:
+    """Flushes hang until the event is set."""
+    event = Event()
+    failpoint.put("flush-written", lambda: not event.wait(60))
+    yield event
+    event.set()
+    failpoint.put("flush-written", None)
+
+
+def finish(opened: Opened) -> bool:
+    assert select.select([opened.flusher.fileno()], [], [], 60)[0]
+    return opened.flusher.poll()
+
+
+def in_database(opened: Opened) -> int:
+    with opened.store.base.begin_read() as txn:
+        return applied_position(txn)[0]
+
+
+def test_a_table_is_flushed_when_its_first_change_is_old(opened: Opened) -> None:
+    flusher = opened.flusher
+    flusher.clock.now += 1000
+    assert not flusher.poll() and not flusher.running, "an empty table is never flushed"
+    for index in (1, 2):
+        apply(opened, index)
+        assert not flusher.poll() and not flusher.running
+        flusher.clock.now += 15
+    assert not flusher.poll() and flusher.running
+    assert finish(opened) and flusher.index == 2 == in_database(opened)
+    assert not flusher.running and len(opened.store.tables) == 1
+
+
+def test_entries_that_change_little_are_flushed_by_their_size(opened: Opened) -> None:
+    apply(opened, 1)
+    opened.flusher.committed(MIB // 2)
+    opened.flusher.poll()
+    assert finish(opened) and opened.flusher.index == 1
+
+
+def test_writes_wait_only_when_both_tables_are_full(opened: Opened, disk_responds: Event) -> None:
+    """F1, F2, F5."""
+    flusher, index = opened.flusher, 0
+    while not flusher.running:
+        apply(opened, index := index + 1, 100)
+        flusher.poll()
+    frozen_at = index
+    while not flusher.must_wait():
+        apply(opened, index := index + 1, 100)
+        flusher.poll()
+    assert index > frozen_at * 1.9 and sum(t.used_bytes for t in opened.store.tables) < MIB
+    assert flusher.index == 0 == in_database(opened) and applied(opened) == index
+    disk_responds.set()
+    assert finish(opened) and flusher.index == frozen_at and not flusher.must_wait()
+    assert finish(opened) and flusher.index == index == read_flushed(opened.folder).index
+
+
+def test_a_request_waits_for_all_earlier_commits(opened: Opened, disk_responds: Event) -> None:
+    flusher, seen = opened.flusher, []
+
+    def note() -> None:
+        seen.append(in_database(opened))
+
+    for index in range(3):
+        if index:
+            apply(opened, index)
+        flusher.request(note)
+        flusher.poll()
+    assert seen == [0]
+    disk_responds.set()
+    assert finish(opened) and finish(opened) and seen == [0, 1, 2]
+
+
+def test_a_table_stays_while_the_disk_is_full(
+    opened: Opened, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """F3. tests/faults fills real disks."""
+    def full(path: Path, data: bytes) -> None:
+        raise DiskFullError("no space")
+
+    flusher = opened.flusher
+    apply(opened, 1)
+    expected = content(opened.store)
+    monkeypatch.setattr(flushed, "write_durably", full)
+    with pytest.raises(DiskFullError):
+        flusher.flush_now()
+    assert not flusher.poll() and not flusher.running, "it does not retry at once"
+    assert flusher.disk_full and flusher.index == 0 and content(opened.store) == expected
+    monkeypatch.undo()
+    flusher.clock.now += 1
+    flusher.poll()
+    assert finish(opened) and flusher.index == 1 and not flusher.disk_full
+    assert content(opened.store.base) == expected
+
+
+def test_a_failed_sync_is_fatal(opened: Opened, monkeypatch: pytest.MonkeyPatch) -> None:
+    """F4."""
+    def broken(path: Path, data: bytes) -> None:
+        raise OSError(errno.EIO, "Input/output error")
+
+    apply(opened, 1)
+    monkeypatch.setattr(flushed, "write_durably", broken)
+    for _ in range(2):
+        with pytest.raises(DiskError, match="Input/output"):
+            opened.flusher.flush_now()
+        monkeypatch.undo()
+    assert opened.flusher.index == 0 == read_flushed(opened.folder).index
+
+
+def test_a_flush_grows_a_full_map(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(store, "map_bytes", lambda quota_bytes: MIB)
+    opened = open_for_write(tmp_path)
+    with opened.store.begin_write() as txn:
+        txn.put(TREE_KEYS, b"large", bytes(5 * MIB))
+        txn.commit()
+    opened.flusher.flush_now()
+    assert opened.store.base.info()["map_bytes"] == 8 * MIB
+    assert content(opened.store.base)[-1] == [(b"large", bytes(5 * MIB))]
+    opened.close()
+
+
+def test_a_collected_flush_does_not_wake_the_loop(
+    opened: Opened, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A descriptor that stayed readable would keep an idle applier spinning."""
+    write, collected, written = os.eventfd_write, Event(), Event()
+
+    def late_write(fd: int, value: int) -> None:
+        collected.wait(0.1)
+        write(fd, value)
+        written.set()
+
+    monkeypatch.setattr(os, "eventfd_write", late_write)
+    apply(opened, 1)
+    opened.flusher.request(collected.set)
+    while not collected.is_set():
+        opened.flusher.poll()
+    assert written.wait(30)
+    opened.flusher.poll()
+    assert not select.select([opened.flusher.fileno()], [], [], 0)[0]
