@@ -33,7 +33,7 @@ from libc.string cimport memcmp, memcpy
 from kvnode._core.bytes.buf cimport kv_slice, kv_slice_cmp
 from kvnode._core.storage.memtable cimport (
     Commit, Memtable, Node, Ref, Table, Version, commit_at, key_of, kv_acquire, table_abort,
-    table_commit, table_find, table_next, table_seek, table_write, value_of, visible,
+    table_commit, table_find, table_next, table_seek, table_sort, table_write, value_of, visible,
 )
 from kvnode._core.storage.store cimport (
     ST_EXISTS, ST_FAILED, ST_KEY_MAX, ST_NOTFOUND, ST_OK, TREE_COUNT, Store, kv_store,
@@ -460,6 +460,8 @@ cdef int cursor_seek(void *cursor, kv_slice start, kv_slice *key, kv_slice *valu
     cdef Cursor *c = <Cursor *>cursor
     cdef Layer *layer
     cdef int i
+    if writing(c.txn) != NULL:
+        table_sort(c.txn.layers[0].table)
     for i in range(c.txn.layer_count):
         layer = &c.txn.layers[i]
         c.nodes[i] = table_seek(layer.table, c.tree, start) if layer.snapshot else NULL

@@ -16,6 +16,7 @@ cdef extern from * nogil:
 cdef enum:
     HEIGHT_MAX = 12           # with one node in four on the next level, enough for 16 M keys
     UNIT_BYTES = 8
+    UNSORTED_MAX = 16
 
 # An offset into the nodes or the versions, in units of UNIT_BYTES. 0 means none.
 ctypedef uint32_t Ref
@@ -60,6 +61,8 @@ ctypedef struct Table:
     uint64_t limit_bytes
     uint64_t random
     Node *tails[TREE_COUNT][HEIGHT_MAX]
+    Node *unsorted[UNSORTED_MAX]    # new nodes that are not in their skip lists yet
+    int unsorted_count
 
 cdef inline Node *node_at(const Table *t, Ref ref) noexcept nogil:
     return <Node *>(t.nodes + <size_t>ref * UNIT_BYTES) if ref else NULL
@@ -97,6 +100,8 @@ cdef Node *table_seek(const Table *t, int tree, kv_slice key) noexcept nogil
 # Adds a version of `size` bytes, or a deletion if `size` is negative. The caller fills in the
 # value. Returns NULL if the table is full.
 cdef Version *table_write(Table *t, int tree, kv_slice key, int size) noexcept nogil
+# Adds new nodes to the skip lists. The writer calls it before it scans a tree that it has changed.
+cdef void table_sort(Table *t) noexcept nogil
 # Shows the versions since the last commit to readers. Returns False if the table is full.
 cdef bint table_commit(Table *t, const Commit *commit) noexcept nogil
 # Discards the versions since the last commit. Takes time linear in the number of keys.

@@ -43,10 +43,21 @@ cdef extern from * nogil:
     }
     """
     uint64_t kv_mix(uint64_t x) noexcept
+    void prefetch "__builtin_prefetch"(const void *address) noexcept
 
 cdef enum:
     HEADER_BYTES = 4096
+    CACHE_LINE_BYTES = 64
     BYTES_PER_BUCKET = 512      # of the capacity; a table is frozen when it is less than half full
+
+# A descent through a skip list.
+ctypedef struct Search:
+    kv_slice key
+    int level                   # negative when the search has ended
+    Node *node                  # is below `key`
+    Node *candidate             # follows `node` on this level
+    Node *after                 # is not below `key`
+    Node *before[HEIGHT_MAX]    # the last node below `key` on each finished level
 
 CAPACITY_BYTES_MAX = 16 << 30       # half of what a Ref can address
 
@@ -88,26 +99,42 @@ cdef Node *table_find(const Table *t, int tree, kv_slice key) noexcept nogil:
     return find_hashed(t, tree, key, hash_of(t, tree, key))
 
 
-cdef Node *search(const Table *t, int tree, kv_slice key, Node **before) noexcept nogil:
-    """Like table_seek, and stores the last node below `key` of each level in `before`."""
-    cdef Node *node = node_at(t, t.header.heads[tree])
-    cdef Node *after = NULL
-    cdef Node *candidate
-    cdef int level = HEIGHT_MAX - 1
-    while level >= 0:
-        candidate = node_at(t, kv_acquire(&links_of(node)[level]))
-        if candidate != NULL and candidate != after and kv_slice_cmp(key_of(candidate), key) < 0:
-            node = candidate
-        else:
-            after = candidate
-            before[level] = node
-            level -= 1
-    return after
+cdef inline void fetch_candidate(const Table *t, Search *s) noexcept nogil:
+    s.candidate = node_at(t, kv_acquire(&links_of(s.node)[s.level]))
+    prefetch(s.candidate)
+    prefetch(<const void *>(<size_t>s.candidate + CACHE_LINE_BYTES))
+
+
+cdef inline void start_search(const Table *t, Search *s, int tree, kv_slice key) noexcept nogil:
+    s.key = key
+    s.level = HEIGHT_MAX - 1
+    s.node = node_at(t, t.header.heads[tree])
+    s.after = NULL
+    fetch_candidate(t, s)
+
+
+cdef inline bint step_search(const Table *t, Search *s) noexcept nogil:
+    """Moves right or down. Returns whether the search goes on."""
+    if s.level < 0:
+        return False
+    if (s.candidate != NULL and s.candidate != s.after
+            and kv_slice_cmp(key_of(s.candidate), s.key) < 0):
+        s.node = s.candidate
+    else:
+        s.after = s.candidate
+        s.before[s.level] = s.node
+        s.level -= 1
+    if s.level >= 0:
+        fetch_candidate(t, s)
+    return s.level >= 0
 
 
 cdef Node *table_seek(const Table *t, int tree, kv_slice key) noexcept nogil:
-    cdef Node *before[HEIGHT_MAX]
-    return search(t, tree, key, before)
+    cdef Search search
+    start_search(t, &search, tree, key)
+    while step_search(t, &search):
+        pass
+    return search.after
 
 
 cdef inline Node *first_node(const Table *t, int tree) noexcept nogil:
@@ -145,39 +172,66 @@ cdef int random_height(Table *t) noexcept nogil:
     return height
 
 
-cdef Node *insert(Table *t, int tree, kv_slice key, uint32_t hash) noexcept nogil:
-    """Adds a node without versions. Returns NULL if the table is full."""
-    cdef Node *before[HEIGHT_MAX]
-    cdef Node **tails = t.tails[tree]
-    cdef Ref *bucket = &t.buckets[hash & t.bucket_mask]
-    cdef Ref ref = new_node(t, tree, key, random_height(t))
-    cdef Node *node = node_at(t, ref)
+cdef void link(Table *t, Node *node, Node **before) noexcept nogil:
+    """Adds the node to its skip list. On each level its place is at or after `before`."""
+    cdef Ref ref = <Ref>((<uint8_t *>node - t.nodes) // UNIT_BYTES)
+    cdef Ref *place
     cdef int level
-    if node == NULL:
+    for level in range(node.height):
+        place = &links_of(before[level])[level]
+        while place[0] and kv_slice_cmp(key_of(node_at(t, place[0])), key_of(node)) < 0:
+            place = &links_of(node_at(t, place[0]))[level]
+        links_of(node)[level] = place[0]
+        if place[0] == 0:
+            t.tails[node.tree][level] = node
+        kv_release(place, ref)
+
+
+cdef void table_sort(Table *t) noexcept nogil:
+    # A search mostly waits for memory. These take turns, so that their waits overlap.
+    cdef Search searches[UNSORTED_MAX]
+    cdef bint searching = True
+    cdef int i
+    for i in range(t.unsorted_count):
+        start_search(t, &searches[i], t.unsorted[i].tree, key_of(t.unsorted[i]))
+    while searching:
+        searching = False
+        for i in range(t.unsorted_count):
+            searching |= step_search(t, &searches[i])
+    for i in range(t.unsorted_count):
+        link(t, t.unsorted[i], searches[i].before)
+    t.unsorted_count = 0
+
+
+cdef Node *find_or_add(Table *t, int tree, kv_slice key) noexcept nogil:
+    """Returns the key's node, which has no versions if it is new. NULL if the table is full."""
+    cdef uint32_t hash = hash_of(t, tree, key)
+    cdef bint is_last = kv_slice_cmp(key_of(t.tails[tree][0]), key) < 0     # as each new record is
+    cdef Node *node = NULL if is_last else find_hashed(t, tree, key, hash)
+    if node != NULL:
+        return node
+    cdef Ref ref = new_node(t, tree, key, random_height(t))
+    if ref == 0:
         return NULL
-    if kv_slice_cmp(key_of(tails[0]), key) < 0:     # true for every new record
-        memcpy(before, tails, sizeof(before))
-    else:
-        search(t, tree, key, before)
+    cdef Ref *bucket = &t.buckets[hash & t.bucket_mask]
+    node = node_at(t, ref)
     node.hash = hash
     node.next_in_bucket = bucket[0]
-    for level in range(node.height):
-        links_of(node)[level] = links_of(before[level])[level]
-    for level in range(node.height):
-        kv_release(&links_of(before[level])[level], ref)
-        if before[level] == tails[level]:
-            tails[level] = node
     kv_release(bucket, ref)
+    if is_last:
+        link(t, node, t.tails[tree])
+    else:
+        t.unsorted[t.unsorted_count] = node
+        t.unsorted_count += 1
+        if t.unsorted_count == UNSORTED_MAX:
+            table_sort(t)
     return node
 
 
 cdef Version *table_write(Table *t, int tree, kv_slice key, int size) noexcept nogil:
-    cdef uint32_t hash = hash_of(t, tree, key)
-    cdef Node *node = find_hashed(t, tree, key, hash)
+    cdef Node *node = find_or_add(t, tree, key)
     if node == NULL:
-        node = insert(t, tree, key, hash)
-        if node == NULL:
-            return NULL
+        return NULL
     if node.newest > t.header.committed and version_at(t, node.newest).size == size:
         return version_at(t, node.newest)       # no reader looks at this value yet
     cdef Ref ref = allocate(t, &t.header.version_bytes, sizeof(Version) + max(size, 0))
@@ -191,6 +245,7 @@ cdef Version *table_write(Table *t, int tree, kv_slice key, int size) noexcept n
 cdef bint table_commit(Table *t, const Commit *commit) noexcept nogil:
     cdef Ref ref = allocate(t, &t.header.version_bytes, sizeof(Commit))
     if ref:
+        table_sort(t)
         memcpy(<void *>commit_at(t, ref), commit, sizeof(Commit))
         kv_release(&t.header.committed, ref)
     return ref != 0
@@ -199,6 +254,7 @@ cdef bint table_commit(Table *t, const Commit *commit) noexcept nogil:
 cdef void table_abort(Table *t) noexcept nogil:
     cdef Node *node
     cdef int tree
+    table_sort(t)
     for tree in range(TREE_COUNT):
         node = first_node(t, tree)
         while node != NULL:
