@@ -50,4 +50,4 @@ def read_while_writing(capacity_bytes: int) -> None:
 
 
 if __name__ == "__main__":
-    read_while_writing(32 << 20)
+    read_while_writing(8 << 20)

@@ -136,7 +136,7 @@ TestLayers.settings = settings(
 
 
 def test_threads_see_only_whole_commits() -> None:
-    """T1, T2. tests/faults/test_sanitized.py runs this under ThreadSanitizer."""
+    """T1, T2. tests/faults/test_thread_sanitizer.py runs this too."""
     read_while_writing(8 * MIB)
 
 
