@@ -67,6 +67,7 @@ def kubernetes(options: Options) -> Iterator[Row]:
     with running(options, "etcd", 3) as etcd, running(options, "kvnode", 3) as kvnode:
         sweep([etcd.sandbox, kvnode.sandbox], workload_at, parse_objectives("p99<100ms", []), run,
               first=max(options.keys // 500, 100), most=options.keys // 10)
+    limits = " ".join(f"{name}: {found.limit}" for name, found in run.capacities.items())
     yield Row("Kubernetes nodes carried at p99 < 100 ms", "nodes",
               *([capacity.load] for capacity in run.capacities.values()),
-              note=" ".join(f"{name}: {found.limit}" for name, found in run.capacities.items()))
+              goal=4, note=limits)

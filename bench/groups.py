@@ -31,7 +31,7 @@ USUAL = {
     ], continues=True),
     "restart": Group("Restart", [storage.restart], continues=True),
     "large_values": Group("Large values", [
-        partial(storage.other_load, part=0.15, value_size=5000),
+        partial(storage.other_load, part=0.15, value_size=5000, goal=1.5),
     ]),
     "cluster": Group("Three members", [
         partial(measure, members=3)
@@ -47,7 +47,9 @@ USUAL = {
 LARGE = {
     "snapshots": Group("Snapshots", [storage.snapshots]),
     "compaction": Group("Compaction", [requests.puts_beside_compaction], continues=True),
-    "many_keys": Group("Many keys", [partial(storage.other_load, part=5, value_size=256)]),
+    "many_keys": Group("Many keys", [
+        partial(storage.other_load, part=5, value_size=256, goal=2.5),
+    ]),
     "pipelines": Group("Configuration pipelines", [pipelines.rows]),
     "tls": Group("TLS between three members", [clusters.tls]),
     "kubernetes": Group("Kubernetes on three members", [clusters.kubernetes]),

@@ -11,18 +11,21 @@ from kvnode.loadgen.results import Case, Run
 
 PUTS = {"put": {"kind": "put"}}
 SOME_PUTS = {"put": {"kind": "put", "rate": 1000, "clients": 1000}}
+# The length of a turn, in units of --seconds. The turns of a row must span several flushes.
+WRITE_TURN, PACED_TURN = 2.5, 30
 
 
 def puts(options: Options, members: int = 1) -> Iterator[Row]:
-    results = filled(options, members).run(PUTS)
-    yield rate_row("Random puts, 1,000 in flight", results)
+    results = filled(options, members).run(PUTS, duration=WRITE_TURN * options.seconds)
+    yield rate_row("Random puts, 1,000 in flight", results, goal=4.5 if members == 1 else None)
     yield row("Server CPU for each of those puts", "µs", results,
               lambda one: one.cpu_seconds / one.revisions * 1e6, higher=False)
 
 
 def native_puts(options: Options, members: int = 1) -> Iterator[Row]:
-    results = filled(options, members).run(PUTS, native=True)
-    yield rate_row("Random puts, 1,000 in flight, kvnode over ZeroMQ", results)
+    results = filled(options, members).run(PUTS, native=True, duration=WRITE_TURN * options.seconds)
+    yield rate_row("Random puts, 1,000 in flight, kvnode over ZeroMQ", results,
+                   goal=5 if members == 3 else None)
 
 
 def single_puts(options: Options, members: int = 1) -> Iterator[Row]:
@@ -34,16 +37,26 @@ def single_puts(options: Options, members: int = 1) -> Iterator[Row]:
 
 def swaps(options: Options) -> Iterator[Row]:
     swap = {"kind": "swap", "among": 20_000, "distribution": "sequential"}
-    yield rate_row("Compare-and-swap on 20,000 of the keys", filled(options).run({"swap": swap}))
+    results = filled(options).run({"swap": swap}, duration=WRITE_TURN * options.seconds)
+    yield rate_row("Compare-and-swap on 20,000 of the keys", results, goal=5)
 
 
 def paced_puts(options: Options) -> Iterator[Row]:
-    results = filled(options).run(PUTS, rate=5000, duration=2 * options.seconds)
-    yield p99_row("Put p99 at 5,000/s", results)
+    """One long turn for each side. It starts and ends with everything flushed."""
+    pair = filled(options)
+
+    def turn(side: Side) -> Metered:
+        one = side.run(pair.workload(PUTS, rate=5000, duration=PACED_TURN * options.seconds))
+        return one._replace(device_bytes=one.device_bytes + side.wait_flushed())
+
+    for side in pair.sides:
+        side.wait_flushed()
+    results = [[turn(side)] for side in pair.sides]
+    yield p99_row("Put p99 at 5,000/s", results, goal=0.2)
     yield p99_row("From put to watch event, p99 at 5,000/s", results, "watch")
     if results[0][0].device_bytes:
         yield row("Written to the device for each put at 5,000/s", "B", results,
-                  lambda one: one.device_bytes / one.revisions, higher=False)
+                  lambda one: one.device_bytes / one.revisions, higher=False, goal=1.5)
 
 
 def puts_beside_compaction(options: Options) -> Iterator[Row]:
@@ -52,28 +65,29 @@ def puts_beside_compaction(options: Options) -> Iterator[Row]:
     seconds = 2 * options.seconds
 
     def turn(side: Side) -> Metered:
-        side.run(pair.workload({"rewrite": {"kind": "batch", "txn_ops": 100}}, clients=50,
-                               total=options.keys // 500 + 1, duration=0, warm_up=0))
+        pair.rewrite(side, options.keys // 5)
         # The first compaction is due after half of `every`, which is when the warm-up ends.
         return side.run(pair.workload(PUTS | {"compact": {"kind": "compact", "every": seconds}},
                                       rate=5000, warm_up=seconds / 2, duration=seconds * 0.99))
 
     results = alternate(options, pair.sides, turn)
-    yield p99_row("Put p99 at 5,000/s beside a compaction", results)
+    yield p99_row("Put p99 at 5,000/s beside a compaction", results, goal=0.5)
     yield row("Time of that compaction", "s", results,
               lambda one: one.turn.operations["compact"].latency(100), higher=False)
 
 
 def reads(options: Options, members: int = 1, native: bool = False) -> Iterator[Row]:
-    results = filled(options, members).run({"read": {"kind": "range"}} | SOME_PUTS, native)
+    results = filled(options, members).run(
+        {"read": {"kind": "range"}} | SOME_PUTS, native, full_memtable=True)
     how = ", kvnode over ZeroMQ" if native else ""
-    yield rate_row(f"Random reads, 1,000 in flight, beside 1,000 puts/s{how}", results, "read")
+    yield rate_row(f"Random reads, 1,000 in flight, beside 1,000 puts/s{how}", results, "read",
+                   goal=4.5 if members == 1 and not native else None)
 
 
 def lists(options: Options) -> Iterator[Row]:
     results = filled(options).run({"list": {"kind": "list", "limit": 500}} | SOME_PUTS, clients=1)
     yield row("List in pages of 500, beside 1,000 puts/s", "keys/s", results,
-              lambda one: one.turn.operations["list"].key_rate)
+              lambda one: one.turn.operations["list"].key_rate, goal=50)
 
 
 def counts(options: Options) -> Iterator[Row]:
@@ -81,7 +95,7 @@ def counts(options: Options) -> Iterator[Row]:
     results = filled(options).run(
         {"put": {"kind": "put", "weight": 9}, "count": {"kind": "count"}}, clients=1)
     yield row("Count of all keys after a put, 1 / median latency", "/s", results,
-              lambda one: 1 / one.turn.operations["count"].latency(50))
+              lambda one: 1 / one.turn.operations["count"].latency(50), goal=30)
 
 
 def mix(options: Options) -> Iterator[Row]:

@@ -6,18 +6,23 @@ Both have their default durability, and the same raised quota.
 from __future__ import annotations
 
 import os
+import re
+import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any, NamedTuple, TypeVar
+from urllib.request import urlopen
 
 from bench.rows import Options, Row
+from kvnode.base.limits import MEMTABLE_BYTES_DEFAULT
 from kvnode.loadgen.results import ALL, Turn
 from kvnode.loadgen.sandbox import Sandbox
 from kvnode.loadgen.target import Target
 from kvnode.loadgen.workload import Workload, build_workload
+from kvnode.storage.flusher import TABLE_PART
 from tests.support.cluster import Cluster, EtcdCluster
 
 T = TypeVar("T")
@@ -26,6 +31,7 @@ QUOTA_FLAG = f"--quota-backend-bytes={128 << 30}"
 TIMEOUT_SECONDS = 60.0
 START_SECONDS = 1800.0
 SECTOR_BYTES = 512
+FULL_TABLE_BYTES = 0.85 * TABLE_PART * MEMTABLE_BYTES_DEFAULT
 
 
 class Metered(NamedTuple):
@@ -56,6 +62,19 @@ class Side:
         if not turn.operations[ALL].count or turn.reached_quota:
             raise RuntimeError(f"{self.name}: {turn.operations[ALL].errors} {turn.notes}")
         return Metered(turn, *(b - a for a, b in zip(before, self._counters(), strict=True)))
+
+    def memtable_bytes(self) -> float:
+        """Returns what kvnode has not flushed yet. For etcd it is 0."""
+        with urlopen(f"{self.target.urls[0]}/metrics", timeout=TIMEOUT_SECONDS) as page:
+            found = re.search(rb"(?m)^kvnode_memtable_bytes (\S+)", page.read())
+        return float(found[1]) if found else 0.0
+
+    def wait_flushed(self) -> int:
+        """Waits until the memtables are flushed. Returns the bytes written meanwhile."""
+        before = _device_bytes(self.node.data_dir)
+        while self.memtable_bytes():
+            time.sleep(0.2)
+        return _device_bytes(self.node.data_dir) - before
 
     def _counters(self) -> tuple[int, float, int]:
         cpu = sum(node.cpu_seconds() for node in self.cluster.nodes if node.running())
@@ -110,11 +129,25 @@ class Pair:
             "conns": 10, "duration": self.options.seconds, "warm_up": self.options.seconds / 4,
             "seed": self._seed, **fields})
 
+    def rewrite(self, side: Side, keys: int) -> None:
+        """Gives about `keys` random keys a new value."""
+        side.run(self.workload({"rewrite": {"kind": "batch", "txn_ops": 100}}, clients=50,
+                               total=keys // 100 + 1, duration=0, warm_up=0))
+
+    def fill_memtable(self, side: Side) -> None:
+        """Writes until kvnode's memtable is nearly full. A small store gets fewer writes."""
+        for _ in range(30 if side.name == "kvnode" else 0):
+            if side.memtable_bytes() < FULL_TABLE_BYTES:
+                self.rewrite(side, self.options.keys // 100)
+
     def run(
-        self, operations: dict[str, Any], native: bool = False, **fields: Any
+        self, operations: dict[str, Any], native: bool = False, full_memtable: bool = False,
+        **fields: Any,
     ) -> list[list[Metered]]:
         """Lets the sides take turns. With `native`, kvnode is loaded over ZeroMQ."""
         def turn(side: Side) -> Metered:
+            if full_memtable:
+                self.fill_memtable(side)
             workload = self.workload(operations, **fields)
             if native and side.name == "kvnode":
                 return side.run(workload, urls=side.cluster.endpoints.split(","))
@@ -131,7 +164,7 @@ def alternate(options: Options, sides: Sequence[Any], measure: Callable[[Any], T
 
 def row(
     name: str, unit: str, results: list[list[Metered]], value: Callable[[Metered], float],
-    higher: bool = True,
+    higher: bool = True, goal: float | None = None,
 ) -> Row:
     """Makes a row from the turns of both sides. Its note tells what might distort it."""
     notes = []
@@ -142,18 +175,22 @@ def row(
         if sum(one.turn.generator_limited for one in turns) > len(turns) / 2:
             notes.append(f"{side}: the generator was the limit")
     baseline, kvnode = ([value(one) for one in turns] for turns in results)
-    return Row(name, unit, baseline, kvnode, higher, note="; ".join(notes))
+    return Row(name, unit, baseline, kvnode, higher, goal, note="; ".join(notes))
 
 
-def rate_row(name: str, results: list[list[Metered]], operation: str = ALL) -> Row:
+def rate_row(
+    name: str, results: list[list[Metered]], operation: str = ALL, goal: float | None = None
+) -> Row:
     """Makes a row of requests or events per second."""
-    return row(name, "/s", results, lambda one: one.turn.operations[operation].rate)
+    return row(name, "/s", results, lambda one: one.turn.operations[operation].rate, goal=goal)
 
 
-def p99_row(name: str, results: list[list[Metered]], operation: str = ALL) -> Row:
+def p99_row(
+    name: str, results: list[list[Metered]], operation: str = ALL, goal: float | None = None
+) -> Row:
     """Makes a row of the 99th percentile of latency."""
     return row(name, "ms", results, lambda one: one.turn.operations[operation].latency(99) * 1000,
-               higher=False)
+               higher=False, goal=goal)
 
 
 _shared = ExitStack()

@@ -19,26 +19,30 @@ from tests.support.node import CLI
 
 
 def load(options: Options) -> Iterator[Row]:
-    yield from _load_rows(filled(options), f"{options.keys:,} keys")
+    yield from _load_rows(filled(options), f"{options.keys:,} keys", 3, 2, 0.3)
 
 
-def other_load(options: Options, part: float, value_size: int) -> Iterator[Row]:
+def other_load(options: Options, part: float, value_size: int, goal: float) -> Iterator[Row]:
     """Loads `part` times the usual number of keys into new servers."""
     options = replace(options, keys=round(options.keys * part))
     with running(options, "etcd") as etcd, running(options, "kvnode") as kvnode:
         pair = Pair(options, [etcd, kvnode], value_size)
-        yield from _load_rows(pair, f"{options.keys:,} values of {value_size:,} bytes")
+        yield from _load_rows(pair, f"{options.keys:,} values of {value_size:,} bytes", goal)
 
 
-def _load_rows(pair: Pair, what: str) -> Iterator[Row]:
-    yield row(f"Load of {what}, by Txns of 100 puts", "keys/s", pair.loads,
-              lambda one: one.turn.operations["load"].key_rate)
-    if pair.loads[0][0].device_bytes:
-        yield row("Written to the device by that load", "MiB", pair.loads,
-                  lambda one: one.device_bytes / MIB, higher=False)
+def _load_rows(
+    pair: Pair, what: str, rate_goal: float, device_goal: float | None = None,
+    memory_goal: float | None = None,
+) -> Iterator[Row]:
     used = [side.node.memory() for side in pair.sides]
+    yield row(f"Load of {what}, by Txns of 100 puts", "keys/s", pair.loads,
+              lambda one: one.turn.operations["load"].key_rate, goal=rate_goal)
+    if pair.loads[0][0].device_bytes:
+        written = ([(one.device_bytes + side.wait_flushed()) / MIB]
+                   for side, (one,) in zip(pair.sides, pair.loads, strict=True))
+        yield Row("Written to the device by that load", "MiB", *written, False, device_goal)
     yield Row("Memory after that load, anonymous and shared", "MiB",
-              *([(one.pss_anon + one.pss_shmem) / MIB] for one in used), higher=False)
+              *([(one.pss_anon + one.pss_shmem) / MIB] for one in used), False, memory_goal)
     yield Row("Memory after that load, with mapped files", "MiB",
               *([one.pss / MIB] for one in used), higher=False)
 
@@ -61,10 +65,11 @@ def restart(options: Options) -> Iterator[Row]:
 
     def after_writes(side: Side) -> float:
         side.sandbox.run(pair.workload(PUTS, warm_up=0, duration=options.seconds / 2))
+        pair.fill_memtable(side)
         return _restart_seconds(side)
 
-    yield Row("Restart after puts and kill -9, to the first read", "s",
-              *alternate(options, pair.sides, after_writes), higher=False)
+    yield Row("Restart after kill -9 with a full memtable, to the first read", "s",
+              *alternate(options, pair.sides, after_writes), higher=False, goal=0.5)
 
 
 def _restart_seconds(side: Side) -> float:

@@ -57,8 +57,9 @@ def test_a_small_run_has_the_rows_of_the_readme(tmp_path: Path) -> None:
         pytest.skip(why_missing())
     wanted = {(group, name.replace(f"{FULL_KEYS:,}", "5,000")) for group, name in BARS | CLAIMS}
     groups = {name: group for name, group in GROUPS.items() if name in dict(wanted)}
+    options = Options(5000, 0.5, 1, tmp_path / "files", ("--flush-interval=1s",))
     try:
-        assert not measure(groups, Options(5000, 1, 1, tmp_path / "files"), tmp_path / "rows")
+        assert not measure(groups, options, tmp_path / "rows")
     finally:
         stop_filled()
     assert wanted <= {(row.group, row.name) for row in read_rows(tmp_path / "rows")}
