@@ -117,7 +117,8 @@ def snapshot(node: Node, request: Message, reply: Reply) -> None:
         assert export is not None
         while reply.open and reply.call.send_window() > 0 and (chunk := export.take()) is not None:
             if chunk.code != Code.OK:
-                reply.refuse(refusal(chunk.code, "the snapshot was interrupted: take it again"))
+                detail = f"the snapshot was interrupted ({chunk.why}): take it again"
+                reply.refuse(refusal(chunk.code, detail))
             elif not chunk.data:
                 reply.finish()
             else:

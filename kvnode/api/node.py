@@ -41,6 +41,8 @@ class Chunk(NamedTuple):
     data: bytes = b""
     remaining: int = 0
     """The number of database bytes after this chunk."""
+    why: str = ""
+    """The reason for a failure."""
 
 
 class Export(Protocol):

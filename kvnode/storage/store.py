@@ -14,6 +14,7 @@ Invariants:
 from __future__ import annotations
 
 import fcntl
+import shutil
 from collections.abc import Callable
 from contextlib import ExitStack, closing
 from dataclasses import dataclass, field
@@ -64,7 +65,10 @@ def open_map(
         on_error.callback(use.close)
         flushed = layout.require_flushed(folder)
         _check_length(folder / DATA, flushed)
-        store = SharedMap(folder, map_bytes(quota_bytes), readonly, create=False, via=via)
+        size = map_bytes(quota_bytes)
+        if readonly:    # LMDB can't remap while an export reads, so map all that the disk can hold
+            size = max(size, min(shutil.disk_usage(folder).total, MAP_BYTES_MAX))
+        store = SharedMap(folder, size, readonly, create=False, via=via)
         store.use = use
         on_error.callback(store.close)
         with store.begin_read() as txn:

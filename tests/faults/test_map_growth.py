@@ -6,9 +6,6 @@ import os
 import time
 from pathlib import Path
 
-import grpc
-import pytest
-
 from kvnode.base.errors import UnavailableError
 from kvnode.client.client import Client
 from tests.faults.cut_load import Checker, Reader, Writer, preload
@@ -109,30 +106,3 @@ def test_freeing_grows_a_full_map(tmp_path: Path) -> None:
     finally:
         node.stop()
     node.fsck()
-
-
-def test_growth_during_a_snapshot_save(tmp_path: Path) -> None:
-    """A save holds a read transaction, and a gateway can't adopt a larger map while one is open."""
-    node = Node(tmp_path / "data", env={"KVNODE_TEST_MAP_BYTES": str(32 * MIB)})
-    node.start()
-    small_window = [("grpc.http2.bdp_probe", 0)]
-    try:
-        with (
-            Client(node.endpoint) as client,
-            grpc.insecure_channel(node.address, small_window) as channel,
-        ):
-            pids = node.process_ids()
-            for number in range(16):
-                client.put(b"before/%d" % number, bytes(MIB))
-            save = channel.unary_stream("/etcdserverpb.Maintenance/Snapshot")
-            stalled = save(b"", timeout=60)
-            next(stalled)
-            for number in range(24):
-                client.put(b"during/%d" % number, bytes(MIB))
-            assert client.range(b"during/", prefix=True, count_only=True).count == 24
-            assert node.process_ids() == pids, "a process exited:\n" + "\n".join(node.tail)
-            with pytest.raises(grpc.RpcError, match="take it again"):
-                list(stalled)
-            assert sum(map(len, save(b"", timeout=60))) > 40 * MIB
-    finally:
-        node.stop()

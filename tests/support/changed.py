@@ -7,6 +7,8 @@ long. The node's processes are forked from this one, so they inherit the patches
 |---|---|
 | KVNODE_TEST_APPLY_BUG=OLD:NEW | the first entry with OLD in it is applied with NEW instead |
 | KVNODE_TEST_CONNECTION_BUG=TEXT | HTTP/1.1 input or a login name with TEXT in it raises |
+| KVNODE_TEST_EXPORT_BYTES_PER_SECOND | the rate below which a snapshot's client gets a spool |
+| KVNODE_TEST_EXPORT_STALL_SECONDS | when a snapshot's client counts as stalled |
 | KVNODE_TEST_LEASE_CHECKPOINT_SECONDS | how often remaining lease TTLs are written to the log |
 | KVNODE_TEST_LOG_KEPT_BYTES | how much of the log is kept for members that are behind |
 | KVNODE_TEST_MAP_BYTES | address space reserved for the map |
@@ -61,6 +63,18 @@ def connection_bug(text: str) -> None:
     Users.log_in = broken(Users.log_in)  # type: ignore[method-assign]
 
 
+def export_bytes_per_second(text: str) -> None:
+    from kvnode.server.gateway import exports
+
+    exports.BYTES_PER_SECOND = int(text)
+
+
+def export_stall_seconds(text: str) -> None:
+    from kvnode.server.gateway import exports
+
+    exports.HTTP_STALL_SECONDS = float(text)
+
+
 def format(text: str) -> None:
     from kvnode.base import versions
     from kvnode.server.applier import outside
@@ -102,8 +116,8 @@ def no_window(_: str) -> None:
 CHANGES: dict[str, Callable[[str], None]] = {
     f"KVNODE_TEST_{change.__name__.upper()}": change
     for change in (
-        apply_bug, connection_bug, format, lease_checkpoint_seconds, log_kept_bytes, map_bytes,
-        no_checkpoint_sync, no_window,
+        apply_bug, connection_bug, export_bytes_per_second, export_stall_seconds, format,
+        lease_checkpoint_seconds, log_kept_bytes, map_bytes, no_checkpoint_sync, no_window,
     )
 }
 

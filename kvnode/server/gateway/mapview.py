@@ -16,6 +16,7 @@ from kvnode._core.storage.storetxn import ReadTxn, StoreError
 from kvnode.base.clock import monotonic_us
 from kvnode.base.errors import DiskError
 from kvnode.server.process import Layout
+from kvnode.storage.layout import current_generation
 from kvnode.storage.store import open_for_read
 
 WANTED_US = 100_000
@@ -39,13 +40,17 @@ class MapView:
         """Each returns the lowest revision that a long read is using, or 0."""
         self.stop_threads: Callable[[], None] = lambda: None
         """Ends the read transactions of other threads."""
+        self.borrowed: list[LayeredStore] = []
         self.is_open = False
         self.waiting: bool | None = None
         self.wanted_us = 0
 
     def open(self) -> None:
         """Open the current generation. A read that fails to start does so too, because the map may
-        have grown or been replaced."""
+        have grown or been replaced. A former generation stays open while it is borrowed."""
+        if self.store in self.borrowed and current_generation(self.layout.state) != self.generation:
+            self.end_snapshot()
+            self.store = None
         self.close()
         self.store, self.generation = open_for_read(
             self.layout.state, self.layout.memtables, self.quota_bytes, self.layout.run
@@ -55,9 +60,22 @@ class MapView:
     def close(self) -> None:
         self.end_snapshot()
         if self.store is not None:
-            self.stop_threads()
+            if self.store in self.borrowed:
+                self.stop_threads()
             self.store.close()
         self.store = self.reader = None
+
+    def borrow(self) -> LayeredStore:
+        """Return the map for another thread. A new generation does not close it."""
+        assert self.store is not None
+        self.borrowed.append(self.store)
+        return self.store
+
+    def give_back(self, store: LayeredStore) -> None:
+        """Call this once the thread's transaction has ended."""
+        self.borrowed.remove(store)
+        if store is not self.store and store not in self.borrowed:
+            store.close()
 
     def snapshot(self, newest: bool = False) -> RangeReader:
         """Return this turn's snapshot. `newest` replaces it with a fresh one."""

@@ -29,7 +29,7 @@ from kvnode.net import members as table
 from kvnode.net.frames import ChangeMember, Defrag, Defragged, Frame, MemberChanged
 from kvnode.proto import rpc_pb2 as rpcpb
 from kvnode.server.gateway.cluster import Cluster
-from kvnode.server.gateway.exports import EXPORTS_MAX, Export
+from kvnode.server.gateway.exports import Export, Exports
 from kvnode.server.gateway.gate import Gate
 from kvnode.server.gateway.hashing import Hashes
 from kvnode.server.gateway.links import ReconnectingLink
@@ -68,8 +68,7 @@ class Member:
         self.disk = DiskSpace(self.start.layout.state)
         self.defrags = Callbacks()
         self.changes = Callbacks()
-        self.exports: list[Export] = []
-        self.view.stop_threads = self.stop_exports
+        self.exports = Exports(self.view, self.founders, self.turns)
 
     # --- local state ----------------------------------------------------------------------------
 
@@ -136,17 +135,10 @@ class Member:
         )
 
     def export(self, on_chunk: Callable[[], None]) -> Export | None:
-        self.exports = [export for export in self.exports if export.thread.is_alive()]
-        has_map = self.view.store is not None and not self.counters.get(QUARANTINE)
-        if not has_map or len(self.exports) >= EXPORTS_MAX:
+        if self.view.store is None or self.counters.get(QUARANTINE):
             return None
         self.header()     # waits until acknowledged writes are in the map
-        self.exports.append(Export(self.view, self.founders, self.turns, on_chunk))
-        return self.exports[-1]
-
-    def stop_exports(self) -> None:
-        while self.exports:
-            self.exports.pop().stop(Code.UNAVAILABLE)
+        return self.exports.start(on_chunk)
 
     def hash_keys(self, revision: int, whole: bool, done: HashDone) -> None:
         if self.counters.get(QUARANTINE):

@@ -1,0 +1,60 @@
+"""A queue of bytes in a file without a name. Caller: server/gateway/exports, from one thread.
+
+The file is created by the first `push`. It disappears with its process, so nothing has to be
+cleaned up after a crash. All methods block on the disk and may raise OSError.
+
+Invariant: at most SYNC_BYTES wait for writeback. More would delay the log's fsync.
+"""
+
+from __future__ import annotations
+
+import os
+import tempfile
+import time
+from io import FileIO
+
+from kvnode.base.limits import MIB
+
+SYNC_BYTES = MIB
+# Freeing a large file at once holds up the file system's journal.
+FREE_BYTES = 16 * MIB
+FREE_PAUSE_SECONDS = 0.01
+
+
+class Spool:
+    """`size` bytes have been pushed, of which `unread` have not been popped yet."""
+
+    def __init__(self, folder: str) -> None:
+        self.folder = folder
+        self.file: FileIO | None = None
+        self.size = self.unread = self.synced = 0
+
+    def push(self, data: bytes) -> None:
+        """Append `data`. After an error the queue is unchanged."""
+        if self.file is None:
+            self.file = tempfile.TemporaryFile(buffering=0, dir=self.folder)  # noqa: SIM115
+        end = self.size + len(data)
+        if os.pwrite(self.file.fileno(), data, self.size) != len(data):
+            raise OSError("the disk is full")
+        if end - self.synced >= SYNC_BYTES:
+            os.fdatasync(self.file)
+            self.synced = end
+        self.size = end
+        self.unread += len(data)
+
+    def pop(self, bytes_max: int) -> bytes:
+        """Remove and return the oldest bytes. The queue must not be empty."""
+        assert self.file is not None and self.unread
+        data = os.pread(self.file.fileno(), min(bytes_max, self.unread), self.size - self.unread)
+        if not data:
+            raise OSError("the temporary file was truncated")
+        self.unread -= len(data)
+        return data
+
+    def close(self) -> None:
+        """Give the disk space back."""
+        if self.file is not None:
+            with self.file:
+                for size in range(self.size - FREE_BYTES, 0, -FREE_BYTES):
+                    self.file.truncate(size)
+                    time.sleep(FREE_PAUSE_SECONDS)

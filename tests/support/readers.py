@@ -1,0 +1,29 @@
+"""Lists the processes that pin pages of a running node's map, from LMDB's reader table."""
+
+from __future__ import annotations
+
+import ctypes
+import ctypes.util
+
+from kvnode.server.process import run_folder
+from kvnode.storage.layout import current_generation, folder_of
+from kvnode.storage.readertables import map_link
+from tests.support.node import Node
+
+_NOSUBDIR, _RDONLY = 0x4000, 0x20000
+_OnLine = ctypes.CFUNCTYPE(ctypes.c_int, ctypes.c_char_p, ctypes.c_void_p)
+
+
+def pinning(node: Node) -> set[int]:
+    """Returns the pids that have a read transaction on the current generation, dead or alive."""
+    state = node.data_dir / "member" / "state"
+    folder = folder_of(state, current_generation(state) or 0)
+    link = map_link(run_folder(str(node.data_dir.absolute())), folder)
+    lmdb, env, rows = ctypes.CDLL(ctypes.util.find_library("lmdb")), ctypes.c_void_p(), []
+    assert lmdb.mdb_env_create(ctypes.byref(env)) == 0
+    try:
+        assert lmdb.mdb_env_open(env, bytes(link), _NOSUBDIR | _RDONLY, 0o600) == 0
+        lmdb.mdb_reader_list(env, _OnLine(lambda line, _: rows.append(line.split()) or 0), None)
+    finally:
+        lmdb.mdb_env_close(env)
+    return {int(row[0]) for row in rows if row[-1].isdigit()}     # pid, thread, transaction or "-"
