@@ -81,6 +81,7 @@ class LmdbDatabase:
 
     def write(self, table: Memtable) -> int:
         started = time.monotonic_ns()
+        self.store.reader_check()       # a reader that was killed would pin its pages for ever
         try:
             with self.store.begin_write() as txn:
                 table.write_to(txn)
