@@ -33,7 +33,6 @@ LIBRARIES = {
     "lmdbstore": ["lmdb"],
     "logwriter": ["pthread"],
     "tlsrelay": ["pthread"],
-    "mapcopy": ["lmdb", "pthread"],
 }
 
 flags = ["-O2", "-g1", "-fno-plt", "-fno-strict-aliasing", "-Wno-unused-function"]

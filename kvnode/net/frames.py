@@ -238,7 +238,7 @@ class SnapshotMake(Payload, layout="QQ"):
 
 
 class SnapshotMade(Payload, layout="QQQQ*"):
-    """Names a file that is still being written. After a failure, `index` is 0."""
+    """Names a complete file. After a failure, `index` is 0."""
 
     file: int
     index: int = 0

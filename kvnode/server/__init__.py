@@ -4,3 +4,4 @@ from kvnode.base.extras import need, need_node_extensions
 
 need_node_extensions()
 need("server", "uvloop", "a node")
+need("server", "lmdb", "a node")

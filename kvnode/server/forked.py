@@ -37,10 +37,12 @@ class Process:
         gc.freeze()
         parent = os.getpid()
         held = signal.pthread_sigmask(signal.SIG_BLOCK, HANDLED)
-        self.pid = os.fork()
-        if self.pid == 0:
-            _run_child(parent, main, release)
-        signal.pthread_sigmask(signal.SIG_SETMASK, held)
+        try:
+            self.pid = os.fork()
+            if self.pid == 0:
+                _run_child(parent, main, release)
+        finally:
+            signal.pthread_sigmask(signal.SIG_SETMASK, held)
         self.pidfd = os.pidfd_open(self.pid)
 
     def send(self, number: signal.Signals) -> None:

@@ -56,6 +56,7 @@ class Layout:
         """The shared counters: memory that the children inherit from the supervisor."""
         self.consensus_socket = os.path.join(run, "consensus")
         self.applier_socket = os.path.join(run, "applier")
+        self.copier_socket = os.path.join(run, "copier")
 
 
 def run_folder(data: str) -> str:
@@ -165,15 +166,18 @@ def set_up_log(config: Config) -> None:
     root.setLevel({"panic": "FATAL"}.get(config.log_level, config.log_level.upper()))
 
 
-def set_up_child(role: str, start: Start) -> None:
-    """Sets up a child's title, metrics and failpoints. Each child's `main` calls this first.
-    Logging is inherited from the supervisor."""
+def set_up_process(title: str, config: Config, layout: Layout) -> None:
+    """Sets up a child's title, signals and failpoints. Logging is inherited from the supervisor."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
-    name = start.config.name
+    setproctitle.setproctitle(f"kvnode: {title} [{config.name}] {layout.data}")
+    failpoint.arm(title.partition("-")[0])
+
+
+def set_up_child(role: str, start: Start) -> None:
+    """Sets up a child that has metrics. Its `main` calls this first."""
     number = f"-{start.number}" if role == "gateway" else ""
-    setproctitle.setproctitle(f"kvnode: {role}{number} [{name}] {start.layout.data}")
+    set_up_process(role + number, start.config, start.layout)
     regions = {"applier": meters.APPLIER, "consensus": meters.CONSENSUS}
     region = regions.get(role, meters.GATEWAY + start.number)
     meters.forked()
     meters.attach(start.layout.counters, region, time.time_ns() // 1000)
-    failpoint.arm(role)

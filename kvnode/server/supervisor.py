@@ -2,7 +2,7 @@
 
 It is the node's first process, and the only one that an operator or an init system signals. It
 holds the data directory's lock and identity, and creates the run directory and the shared counters.
-It never handles requests or user data.
+It never handles requests or user data. When the applier asks, it also starts a copier.
 
 The children start concurrently: the applier and consensus open their files independently, and the
 gateways wait for both. The supervisor then prints the banner, and waits for signals and exits. On
@@ -19,6 +19,7 @@ Invariants:
   3. The memtables outlive each child, because the supervisor holds their registry.
   4. Crashes of a gateway never stop or quarantine the member, because a client may be their cause.
      A gateway that keeps crashing is restarted after a pause that doubles each time.
+  5. A copier is never restarted, and its death only fails its copy.
 """
 
 from __future__ import annotations
@@ -52,6 +53,7 @@ from kvnode.base.ports import parse_url
 from kvnode.net.link import private_folder
 from kvnode.net.listening import open_sockets, real_url, remedy
 from kvnode.net.peers import incarnation_of
+from kvnode.server import copier
 from kvnode.server.banner import announce
 from kvnode.server.datadir import lock_log, open_data_dir, refuse_etcd_dir
 from kvnode.server.forked import Process
@@ -65,6 +67,7 @@ from kvnode.server.process import (
     Start,
     run_folder,
     set_up_log,
+    set_up_process,
 )
 from kvnode.server.servicemanager import ServiceManager
 from kvnode.storage.quarantine import write_mark
@@ -153,10 +156,16 @@ def check_certificates(config: Config) -> None:
                         "certificates are neither presented nor requested there")
 
 
+def _count_dead_cpu() -> None:
+    used = resource.getrusage(resource.RUSAGE_CHILDREN)
+    meters.put(meters.SLOT["dead_cpu_us"], int((used.ru_utime + used.ru_stime) * 1e6))
+
+
 class Supervisor:
     """Starts, watches and stops the children."""
 
     def __init__(self, config: Config) -> None:
+        copier.check_formats()
         self.data = os.path.abspath(config.data_dir)
         refuse_etcd_dir(self.data)
         if config.wal_dir:
@@ -198,6 +207,8 @@ class Supervisor:
         self.config = replace(config, listen_client_urls=urls)
         self.children = [Child("applier"), Child("consensus")]
         self.children += [Child("gateway", n) for n in range(config.gateways)]
+        self.copiers: list[Process] = []
+        self.copy_requests = copier.listen(self.layout.copier_socket)
         self.poll = select.epoll()
         self.wake = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK)
         self.stopping = False
@@ -233,23 +244,26 @@ class Supervisor:
             alive_seconds=self.manager.watchdog_seconds / 4,
         )
         main = import_module(f"kvnode.server.{child.role}.{child.role}").main
-        child.process = Process(partial(main, start), partial(self._release, child, read_fd))
+        child.process = Process(partial(main, start), partial(self._release, child.role, read_fd))
         os.close(write_fd)
         child.status_fd = read_fd
         self.poll.register(child.process.pidfd, select.EPOLLIN)
         self.poll.register(read_fd, select.EPOLLIN)
 
-    def _release(self, child: Child, read_fd: int) -> None:
+    def _release(self, role: str, *others: int) -> None:
         """Runs in a new child, and closes the descriptors of the supervisor and other children."""
         self.poll.close()
-        for fd in (self.lock_fd, self.log_lock_fd, read_fd, *self.wake):
+        self.copy_requests.close()
+        for fd in (self.lock_fd, self.log_lock_fd, *others, *self.wake):
             os.close(fd)
+        for process in self.copiers:
+            os.close(process.pidfd)
         for other in self.children:
             if other.process is not None:
                 os.close(other.process.pidfd)
             if other.status_fd >= 0:
                 os.close(other.status_fd)
-        if child.role != "gateway":
+        if role != "gateway":
             for sock in self._sockets():
                 sock.close()
 
@@ -306,8 +320,7 @@ class Supervisor:
         log.warning("a process died, starting it again",
                     extra={"fields": fields | {"pause-seconds": pause}})
         meters.add(meters.SLOT["restarts"])
-        used = resource.getrusage(resource.RUSAGE_CHILDREN)
-        meters.put(meters.SLOT["dead_cpu_us"], int((used.ru_utime + used.ru_stime) * 1e6))
+        _count_dead_cpu()
         failpoint.hit("death")
 
     def restart_due(self) -> float | None:
@@ -359,6 +372,34 @@ class Supervisor:
             other.deaths.clear()
         return True
 
+    # --- copiers --------------------------------------------------------------------------------
+
+    def start_copier(self) -> None:
+        """Hands the applier's next connection to a new copier."""
+
+        def main() -> None:
+            set_up_process("copier", self.config, self.layout)
+            copier.serve(link)
+
+        try:
+            link, _ = self.copy_requests.accept()
+            with link:
+                process = Process(main, partial(self._release, "copier"))
+        except OSError as error:
+            log.error(f"can't start a process to copy the map: {error}")
+            return
+        self.copiers.append(process)
+        self.poll.register(process.pidfd, select.EPOLLIN)
+
+    def on_copier_exit(self, process: Process) -> None:
+        """Reaps a copier. The applier learns the outcome from its connection."""
+        self.poll.unregister(process.pidfd)
+        self.copiers.remove(process)
+        if status := process.wait():
+            log.error("a copier died. If that happens again, check the map with `kvnode verify`",
+                      extra={"fields": {"process": "copier", "status": status}})
+        _count_dead_cpu()
+
     # --- running and stopping -------------------------------------------------------------------
 
     def run(self) -> int:
@@ -369,6 +410,7 @@ class Supervisor:
             signal.signal(number, lambda *_: None)
         signal.signal(signal.SIGHUP, signal.SIG_IGN)
         self.poll.register(wake_read, select.EPOLLIN)
+        self.poll.register(self.copy_requests, select.EPOLLIN)
         for child in self.children:
             self.start(child)
             failpoint.hit("started")
@@ -383,6 +425,10 @@ class Supervisor:
                     self.on_status(child)
                 elif child.process is not None and fd == child.process.pidfd:
                     self.on_death(child)
+            for process in [p for p in self.copiers if p.pidfd == fd]:
+                self.on_copier_exit(process)
+            if fd == self.copy_requests.fileno():
+                self.start_copier()
             if not self.announced and all(c.ready for c in self.children):
                 self.announced = True
                 took = time.monotonic() - self.started
@@ -399,6 +445,9 @@ class Supervisor:
         self._stop("gateway", deadline - 2.5)
         self._stop("consensus", deadline - 1.5)
         self._stop("applier", deadline)
+        for process in self.copiers:
+            process.send(signal.SIGKILL)
+            process.wait()
         for sock in self._sockets():
             if sock.family == socket.AF_UNIX:
                 with contextlib.suppress(OSError):

@@ -4,7 +4,7 @@ Role: defragmentation copies the current map, and `install` adopts a snapshot re
 member (storage/incoming). Both then replace CURRENT and delete the old folder.
 Caller: the applier, in the thread that writes the map. Defragmentation works like this:
 
-    builder = GenerationBuilder(opened)     # starts the copy; writes to `opened` continue
+    builder = GenerationBuilder(...)        # starts the copy; writes to `opened` continue
     new = builder.open()                    # once builder.fileno() is readable
     ...                                     # apply the log to `new` until it has caught up
     retired = builder.switch()              # `opened` now refers to the new map
@@ -20,8 +20,7 @@ Invariants:
   3. The copy reads a single snapshot of the map, which includes its applied index.
   4. The old folder is deleted only when no process holds its use.lock.
 
-The copy runs without the GIL, at a limited rate, and is written back in chunks
-(_core/storage/mapcopy). Syncing a whole new map at once would stall the log's fsync.
+Another process writes the copy (storage/copying).
 """
 
 from __future__ import annotations
@@ -30,22 +29,22 @@ import os
 import time
 from contextlib import closing, suppress
 from copy import copy
-from io import FileIO
 from pathlib import Path
 from threading import Thread
 
 from kvnode._core.storage.lmdbstore import LmdbStore
-from kvnode._core.storage.mapcopy import MapCopy
 from kvnode.base.errors import CorruptionError, DiskError
 from kvnode.base.failpoint import hit
 from kvnode.base.limits import MIB
 from kvnode.storage import layout
+from kvnode.storage.copying import MapCopy
 from kvnode.storage.diskspace import require_space
-from kvnode.storage.files import InUseError, fsync_dir, lock_file, private, remove_durably
+from kvnode.storage.files import InUseError, fsync_dir, lock_file, remove_durably
 from kvnode.storage.flushed import FLUSHED, seal
 from kvnode.storage.store import Opened
 from kvnode.storage.worker import Worker
 
+NICE = 10
 FREE_BYTES = 16 * MIB
 FREE_PAUSE_SECONDS = 0.01
 
@@ -53,10 +52,10 @@ FREE_PAUSE_SECONDS = 0.01
 class GenerationBuilder(Worker[bool]):
     """Starts a compacting copy of the current map, at most `bytes_per_second` (0: unlimited).
 
-    Errors: DiskFullError, OSError.
+    `copiers` is the supervisor's socket. Errors: DiskFullError, OSError.
     """
 
-    def __init__(self, opened: Opened, bytes_per_second: int = 0) -> None:
+    def __init__(self, copiers: str, opened: Opened, bytes_per_second: int = 0) -> None:
         with opened.store.begin_read() as txn:
             require_space(opened.root, txn.used_bytes(), "a defragmented copy of the map")
         self.opened = opened
@@ -65,8 +64,11 @@ class GenerationBuilder(Worker[bool]):
         self.folder = layout.folder_of(opened.root, self.number)
         self.folder.mkdir(mode=0o700)
         self._start_index = opened.flusher.index
-        self._file = FileIO(self.folder / layout.DATA, "x", opener=private)
-        self._copy = MapCopy(opened.store.base, self._file.fileno(), bytes_per_second)
+        try:
+            self._copy = MapCopy(copiers, opened, self.folder, bytes_per_second, NICE, True)
+        except OSError:
+            opened.remove(self.folder)
+            raise
         super().__init__("generation")
         self.submit(self._build)
 
@@ -91,18 +93,21 @@ class GenerationBuilder(Worker[bool]):
 
     def abandon(self) -> None:
         """Stops the build and removes its folder."""
-        self._copy.stop()
         self.close()
         if self.new is not None:
             self.new.close_map()
             self.opened.registry.keep_only(self.opened.generation)
         self.opened.remove(self.folder)
 
+    def close(self) -> None:
+        """Stops the copier and the thread."""
+        self._copy.stop()
+        super().close()
+        self._copy.close()
+
     def _build(self) -> bool:
-        with self._file:
-            if not self._copy.run():
-                raise DiskError("the copy was stopped")
-            os.fsync(self._file)
+        self._copy.wait()
+        os.fsync(self._copy.file)
         with closing(LmdbStore(self.folder, 1, create=False)) as store:
             seal(store, self.folder)
         fsync_dir(self.opened.root)

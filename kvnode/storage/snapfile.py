@@ -5,7 +5,7 @@ Role: layout only. Callers: storage/outgoing writes it, storage/incoming checks 
 The map comes first, so removing the tail turns a received file into a usable map.
 
      0  char[8] "KVNSNAP1"
-     8  u32  version = 1
+     8  u32  version = 2
     12  u32  crc32c of the map
     16  u64  applied index
     24  u64  applied term
@@ -16,7 +16,7 @@ The map comes first, so removing the tail turns a received file into a usable ma
     60  u32  crc32c of the preceding 60 bytes
 
 Worked example, a map of 4096 zero bytes, index 5, term 2, cluster 1, file 3:
-`4b564e534e415031 01000000 8941f998`, the five numbers, `00000000 1de0d549`.
+`4b564e534e415031 02000000 8941f998`, the five numbers, `00000000 128b8aa0`.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from kvnode._core.bytes.crc32c import crc32c
 from kvnode.base.errors import DecodeError
 
 MAGIC = b"KVNSNAP1"
-VERSION = 1
+VERSION = 2
 _TAIL = struct.Struct("<8sIIQQQQQI")
 TAIL_BYTES = _TAIL.size + 4
 
@@ -71,5 +71,7 @@ def decode_tail(data: bytes) -> Tail:
         raise DecodeError("the tail of a snapshot file is damaged (CRC)")
     _, version, *fields, zero = _TAIL.unpack_from(data)
     if version != VERSION or zero:
-        raise DecodeError(f"snapshot file version {version}, this kvnode supports {VERSION}")
+        raise DecodeError(
+            f"the snapshot has storage format {version}, but this kvnode reads only format "
+            f"{VERSION}: run the same version of kvnode on all members")
     return Tail(*fields)

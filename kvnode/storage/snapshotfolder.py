@@ -12,7 +12,7 @@ from pathlib import Path
 from kvnode.base.errors import CorruptionError
 from kvnode.storage.incoming import IncomingThread, remove_obsolete
 from kvnode.storage.layout import has_snapshot
-from kvnode.storage.outgoing import FOLDER, OutgoingFile
+from kvnode.storage.outgoing import FOLDER, OutgoingFile, remove_outgoing
 from kvnode.storage.snapfile import FileName
 
 
@@ -32,8 +32,12 @@ class SnapshotFolder:
         return remove_obsolete(self.root, applied) if self.root.exists() else 0
 
     def outgoing(self, name: FileName) -> OutgoingFile:
-        """Opens a file that the applier is writing or has written. Errors: OSError."""
+        """Opens a file that the applier has written. Errors: OSError."""
         return OutgoingFile(self.root, name)
+
+    def remove_outgoing(self, file: int) -> None:
+        """Deletes what the applier has written of a file that will not be sent."""
+        remove_outgoing(self.root, file)
 
     def incoming(self) -> IncomingThread:
         """Starts the thread that stores received chunks."""

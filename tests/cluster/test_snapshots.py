@@ -133,7 +133,7 @@ POINTS = (
     "consensus:snapshot-received", "consensus:snapshot-checked", "consensus:snapshot-sealed",
     "consensus:snapshot-sent", "consensus:snapshot-saved", "consensus:snapshot-durable",
     "consensus:snapshot-install", "applier:install", "applier:install-renamed",
-    "applier:installed",
+    "applier:installed", "copier:copy-chunk",
 )
 
 

@@ -6,7 +6,6 @@ import os
 import time
 from pathlib import Path
 
-from kvnode.base.errors import UnavailableError
 from kvnode.client.client import Client
 from tests.faults.cut_load import Checker, Reader, Writer, preload
 from tests.support.node import Node
@@ -45,12 +44,8 @@ def test_growth_under_load(tmp_path: Path) -> None:
             for writer in writers:
                 writer.begin()
             wait_acknowledged(node, writers, 400)
-            refused = 0
             for _ in range(2):
-                try:
-                    client.defragment(timeout=60)
-                except UnavailableError:    # the map grew during the copy
-                    refused += 1
+                client.defragment(timeout=60)
                 wait_acknowledged(node, writers, 50)
         grown = sum(GROWN in line for line in node.tail)
         assert node.process_ids() == pids, "a process exited:\n" + "\n".join(node.tail)
@@ -76,8 +71,7 @@ def test_growth_under_load(tmp_path: Path) -> None:
     node.fsck()
     print(
         f"\nmap of 1 MiB at first: grown {grown} times under load, {reader.served} long reads, "
-        f"{sum(writer.model.acknowledged for writer in writers)} writes, defragmentations aborted "
-        f"{refused} of 2"
+        f"{sum(writer.model.acknowledged for writer in writers)} writes"
     )
     assert grown >= 4
     assert reader.served > 0

@@ -47,23 +47,18 @@ def map_of(data: bytes) -> MemStore:
 
 
 class File:
-    """Replaces `storage/outgoing.OutgoingFile`. The file takes a while to reach its full size."""
+    """Replaces `storage/outgoing.OutgoingFile`."""
 
     def __init__(self, folder: Folder, name: FileName, data: bytes) -> None:
         self.folder = folder
         self.name = name
         self.data = data
-        self.complete_at = folder.world.now + folder.world.between(0, 50 * MS)
-
-    def available(self) -> int:
-        size = self.name.size
-        return size if self.folder.world.now >= self.complete_at else size // 2
 
     def read(self, offset: int, size: int) -> bytes:
         return self.data[offset : offset + size]
 
     def remove(self) -> None:
-        self.folder.files.pop(self.name.file, None)
+        self.folder.remove_outgoing(self.name.file)
 
 
 class Folder:
@@ -96,6 +91,9 @@ class Folder:
         if name.file not in self.files:
             raise FileNotFoundError(name)
         return self.files[name.file]
+
+    def remove_outgoing(self, file: int) -> None:
+        self.files.pop(file, None)
 
     def incoming(self) -> Incoming:
         return Incoming(self)

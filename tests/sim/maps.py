@@ -153,20 +153,23 @@ class GenerationBuilder(Worker):
 class SnapshotCopy(Worker):
     """Copies the map for another member. One copy in ten fails."""
 
-    def start(self, store: MemStore, file: int, send_rate: int) -> FileName:
-        if self.world.chance(0.1):
-            raise DiskError("the copy failed")
-        folder, data = self.process.member.folder, map_bytes(store)
-        self.name = FileName(*position(store), file, len(data))
-        folder.files[file] = growing = File(folder, self.name, data)
-        self.submit(growing.complete_at - self.world.now)
-        return self.name
+    def __init__(self, process: ApplierProcess, opened: Opened, file: int, send_rate: int) -> None:
+        super().__init__(process)
+        self.folder, data = process.member.folder, map_bytes(opened.store)
+        self.name = FileName(*position(opened.store), file, len(data))
+        self.folder.files[file] = File(self.folder, self.name, data)
+        self.submit(self.world.between(MS, 50 * MS))
 
-    def collect(self) -> FileName | None:
-        return self.name if self.done else None
+    def collect(self) -> FileName | DiskError | None:
+        if not self.done:
+            return None
+        return DiskError("the copy failed") if self.world.chance(0.1) else self.name
 
     def close(self) -> None:
         pass
+
+    def abandon(self) -> None:
+        self.folder.remove_outgoing(self.name.file)
 
 
 class Scrubber(scrub.Scrubber):

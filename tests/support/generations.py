@@ -7,7 +7,6 @@ from kvnode.storage.generation import Retired
 
 def delete(retired: Retired) -> bool:
     """Waits for one attempt to delete a former generation. Returns whether it is gone."""
-    retired.old.checkpointer.wait()
     retired.poll()
     assert retired.thread is not None
     retired.thread.join()

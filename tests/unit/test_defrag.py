@@ -1,33 +1,109 @@
-"""The applier's defragmenter over a real map and a real event loop."""
+"""The applier's defragmenter and snapshot copier over a real map and a real event loop."""
 
 from __future__ import annotations
 
 import errno
+from collections.abc import Iterator
+from contextlib import closing
+from functools import partial
 from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
 
 from kvnode.base.codes import Code
+from kvnode.net.frames import SnapshotMade
 from kvnode.server.applier.defrag import Defragmenter
+from kvnode.server.applier.snapshots import SnapshotCopier
 from kvnode.server.applier.statemap import StateMap
 from kvnode.server.loop import Loop
 from kvnode.storage import generation
+from kvnode.storage.files import DiskFullError
 from kvnode.storage.layout import generations
-from kvnode.storage.store import open_for_write
+from kvnode.storage.outgoing import SnapshotCopy
+from kvnode.storage.store import Opened, open_for_write
+from tests.support.copiers import copiers
+from tests.support.opened import apply
+
+
+@pytest.fixture
+def opened(tmp_path: Path) -> Iterator[Opened]:
+    """A map whose only entry is still in the memtable."""
+    with closing(open_for_write(tmp_path)) as made:
+        apply(made, 1)
+        yield made
+
+
+def run(loop: Loop, opened: Opened) -> None:
+    """Runs the loop and the flushes until the test stops it."""
+    loop.add(opened.flusher.fileno(), opened.flusher.poll)
+    opened.flusher.poll()
+    loop.after(30, loop.stop)
+    loop.run()
 
 
 def test_a_failed_copy_is_reported_and_the_applier_continues(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    opened: Opened, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(generation, "seal", Mock(side_effect=OSError(errno.EIO, "I/O error")))
-    opened, loop = open_for_write(tmp_path), Loop()
+    loop = Loop()
     done = Mock(side_effect=lambda *_: loop.stop())
-    state = StateMap(opened, Mock())
-    Defragmenter(state, loop, Mock(), generation.GenerationBuilder, Mock()).request(done)
-    loop.after(30, loop.stop)
-    loop.run()
+    builder = partial(generation.GenerationBuilder, copiers())
+    Defragmenter(StateMap(opened, Mock()), loop, Mock(), builder, Mock()).request(done)
+    run(loop, opened)
     code, text = done.call_args.args
     assert code == Code.UNAVAILABLE and b"I/O error" in text
-    assert generations(tmp_path) == [1]
-    opened.close()
+    assert generations(opened.root) == [1]
+
+
+def test_a_defragmentation_starts_after_its_own_flush(opened: Opened) -> None:
+    flushed, done = [], Mock()
+
+    def builder(*_: object) -> generation.GenerationBuilder:
+        flushed.append(opened.flusher.index)
+        raise DiskFullError("no space")
+
+    defrag = Defragmenter(StateMap(opened, Mock()), Loop(), Mock(), builder, Mock())
+    defrag.request(done)
+    opened.flusher.flush_now()
+    defrag.abandon("abandoned")
+    done.assert_called_once_with(Code.UNAVAILABLE, b"abandoned")
+    apply(opened, 2)
+    defrag.request(done)
+    defrag.request(done)
+    opened.flusher.poll()       # calls back for the abandoned request
+    opened.flusher.flush_now()
+    opened.flusher.poll()
+    assert flushed == [2] and done.call_count == 3
+
+
+def test_a_defragmentation_does_not_wait_for_a_flush_that_has_no_space(opened: Opened) -> None:
+    opened.flusher.disk_full, done = DiskFullError("full"), Mock()
+    Defragmenter(StateMap(opened, Mock()), Loop(), Mock(), Mock(), Mock()).request(done)
+    done.assert_called_once_with(Code.NO_SPACE, b"full")
+
+
+def test_catching_up_waits_while_the_copys_memtables_are_full() -> None:
+    loop, consensus, state, new = Mock(), Mock(), Mock(), Mock()
+    state.machine.applied_index, new.machine.applied_index = 9, 5
+    new.opened.flusher.must_wait.side_effect = [True, False]
+    Defragmenter(state, loop, consensus, Mock(), Mock(), new=new).catch_up()
+    consensus.send.assert_not_called()
+    loop.after.call_args.args[1]()
+    consensus.send.assert_called_once()
+
+
+def test_a_snapshot_includes_the_memtable_and_replaces_an_earlier_request(opened: Opened) -> None:
+    loop, reports = Loop(), []
+
+    def send(_: int, payload: bytes) -> None:
+        reports.append(SnapshotMade.decode(payload))
+        if len(reports) == 2:
+            loop.stop()
+
+    copier = SnapshotCopier(opened, loop, Mock(send=send), partial(SnapshotCopy, copiers(), 1, 0))
+    copier.start(7, 0)
+    copier.start(8, 0)
+    run(loop, opened)
+    assert [(made.file, made.index) for made in reports] == [(7, 0), (8, 1)]
+    assert len(list((opened.root / "outgoing").iterdir())) == 1

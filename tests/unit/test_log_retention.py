@@ -113,6 +113,19 @@ def test_the_limit_grows_with_the_size_of_a_snapshot(
     assert retention.kept() <= KEPT // 1000 + 300 and not retention.snapshots.fed
 
 
+def test_the_limit_grows_while_a_snapshot_is_created(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise the copy of a large map would be too old for the log when it is complete."""
+    retention = Retention(monkeypatch)
+    retention.need(1)
+    retention.snapshots.making, retention.snapshots.map_bytes = 7, 10 * KEPT
+    for _ in range(1500):
+        retention.append(10_000)
+        retention.kept()
+    assert retention.kept() == retention.last - 1
+    retention.snapshots.making = 0
+    assert retention.kept() <= KEPT // 10_000 + 30
+
+
 def test_nothing_is_kept_for_removed_members(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -18,10 +18,11 @@ from kvnode.proto import rpc_pb2 as rpcpb
 from kvnode.storage.generation import GenerationBuilder
 from kvnode.storage.layout import LOCK
 from kvnode.storage.readertables import COUNT, ReaderTables, create_files, names_of
-from kvnode.storage.store import open_for_read, open_for_write
+from kvnode.storage.store import open_database, open_for_write
+from tests.support.copiers import copiers
 from tests.support.generations import delete
+from tests.support.opened import apply
 from tests.support.store_reader import Reader
-from tests.unit.test_store_open import QUIET, apply
 
 
 @pytest.fixture
@@ -47,25 +48,27 @@ def test_readers_share_the_in_memory_table_of_the_writer(
 ) -> None:
     root = tmp_path / "state"
     tables = ReaderTables(run, files)
-    opened = open_for_write(root, tables=tables, **QUIET)
+    opened = open_for_write(root, tables=tables)
     (opened.folder / LOCK).unlink(missing_ok=True)   # left over from creating the generation
     apply(opened, 1)
-    alone = opened.store.info()["readers"]
+    opened.flusher.flush_now()
+    alone = opened.store.base.info()["readers"]
     with Reader(root, run) as reader:
         assert reader.entries(TREE_REVS) == 1
-        assert opened.store.info()["readers"] > alone
+        assert opened.store.base.info()["readers"] > alone
         apply(opened, 2)
+        opened.flusher.flush_now()
         assert reader.entries(TREE_REVS) == 2
     assert not (opened.folder / LOCK).exists()
-    opened.close_clean(2)
+    opened.close_clean()
     # A restarted writer process reuses the same links.
     kept = links(run)
     assert kept["map-00000001-lock"] in files
     with Reader(root, run) as reader:
-        (root / "RUNNING").touch()
-        again = open_for_write(root, mode="process_restart", tables=tables, **QUIET)
+        again = open_for_write(root, tables=tables, registry=opened.registry)
         assert links(run) == kept
         apply(again, 3)
+        again.flusher.flush_now()
         assert reader.entries(TREE_REVS) == 3
     again.close()
 
@@ -74,11 +77,12 @@ def test_each_generation_has_its_own_table_until_its_readers_close(
     tmp_path: Path, run: Path, files: list[str]
 ) -> None:
     root = tmp_path / "state"
-    opened = open_for_write(root, tables=ReaderTables(run, files), **QUIET)
+    opened = open_for_write(root, tables=ReaderTables(run, files))
     apply(opened, 1)
+    opened.flusher.flush_now()
     reader = Reader(root, run)
     for number in range(2, COUNT + 4):
-        builder = GenerationBuilder(opened)
+        builder = GenerationBuilder(copiers(), opened)
         builder.open()
         retired = builder.switch()
         made = links(run)
@@ -91,7 +95,7 @@ def test_each_generation_has_its_own_table_until_its_readers_close(
         reader = Reader(root, run)
         assert reader.generation == number
     reader.close()
-    abandoned = GenerationBuilder(opened)
+    abandoned = GenerationBuilder(copiers(), opened)
     abandoned.open()
     assert len(links(run)) == 4
     abandoned.abandon()
@@ -116,9 +120,10 @@ def test_leaked_tables_are_reclaimed(
 
 def test_table_falls_back_to_a_file_next_to_the_map(tmp_path: Path, run: Path) -> None:
     root = tmp_path / "state"
-    opened = open_for_write(root, tables=ReaderTables(run, ["/proc/0/fd/0"]), **QUIET)
+    opened = open_for_write(root, tables=ReaderTables(run, ["/proc/0/fd/0"]))
     assert links(run)["map-00000001-lock"] == str(opened.folder / LOCK)
     apply(opened, 1)
+    opened.flusher.flush_now()
     with Reader(root, run) as reader:
         assert reader.entries(TREE_REVS) == 1
         assert (opened.folder / LOCK).exists()
@@ -129,10 +134,10 @@ def test_reader_that_cannot_share_the_table_is_rejected(
     tmp_path: Path, run: Path, files: list[str]
 ) -> None:
     root = tmp_path / "state"
-    open_for_write(root, tables=ReaderTables(run, files), **QUIET).close()
+    open_for_write(root, tables=ReaderTables(run, files)).close()
     (run / "map-00000001").unlink()
     with pytest.raises(DiskError, match="no node has it open for writing"):
-        open_for_read(root, run=run)
+        open_database(root, run=run)
 
 
 def test_lease_requests_time_out_oldest_first() -> None:

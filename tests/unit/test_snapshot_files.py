@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from kvnode.base.errors import CorruptionError, DecodeError, DiskError
-from kvnode.storage import diskspace
+from kvnode.storage import diskspace, snapfile
 from kvnode.storage import incoming as env_incoming
 from kvnode.storage.generation import GenerationBuilder, install
 from kvnode.storage.incoming import (
@@ -28,13 +28,14 @@ from kvnode.storage.layout import (
     has_snapshot,
     remove_folder,
 )
-from kvnode.storage.outgoing import FOLDER, OutgoingFile, SnapshotCopy, path_of
+from kvnode.storage.outgoing import FOLDER, OutgoingFile, SnapshotCopy
 from kvnode.storage.snapfile import TAIL_BYTES, FileName, decode_tail
 from kvnode.storage.snapshotfolder import SnapshotFolder
 from kvnode.storage.store import open_for_write
+from tests.support.copiers import copiers, copiers_parent
 from tests.support.generations import delete
+from tests.support.opened import apply, content
 from tests.support.store_reader import Reader
-from tests.unit.test_store_open import QUIET, apply, content
 
 ROOT = Path(__file__).resolve().parents[2]
 CLUSTER = 77
@@ -49,14 +50,15 @@ def snapshot(tmp_path: Path) -> tuple[OutgoingFile, Content]:
 
 
 def create_snapshot(root: Path) -> tuple[OutgoingFile, Content]:
-    opened = open_for_write(root, **QUIET)
+    opened = open_for_write(root)
     for index in range(1, 61):
-        apply(opened, index, 200)
-    copy = SnapshotCopy(root, CLUSTER, 0)
-    begun = copy.start(opened.store, 5)
+        apply(opened, index, 600)
+        if index % 20 == 0:
+            opened.flusher.flush_now()
+    copy = SnapshotCopy(copiers(), CLUSTER, 0, opened, 5)
     assert select.select([copy.fileno()], [], [], 30)[0]
     name = copy.collect()
-    assert name == begun and name[:3] == (60, 1, 5)
+    assert isinstance(name, FileName) and name[:3] == (60, 1, 5)
     copy.close()
     expected = content(opened.store)
     for index in range(61, 70):
@@ -66,6 +68,7 @@ def create_snapshot(root: Path) -> tuple[OutgoingFile, Content]:
 
 
 def receive(folder: IncomingFolder, file: OutgoingFile, to: int | None = None) -> None:
+    assert to is None or to <= file.name.size
     while folder.received < (file.name.size if to is None else to):
         size = min(CHUNK, file.name.size - folder.received)
         folder.write(folder.received, file.read(folder.received, size))
@@ -73,10 +76,10 @@ def receive(folder: IncomingFolder, file: OutgoingFile, to: int | None = None) -
 
 def create_lagging_member(root: Path) -> None:
     """Creates the state of a member that has applied only 10 entries."""
-    opened = open_for_write(root, **QUIET)
+    opened = open_for_write(root)
     for index in range(1, 11):
         apply(opened, index)
-    opened.close_clean(10)
+    opened.close_clean()
 
 
 def test_a_copy_has_a_tail_and_does_not_pin(snapshot: tuple[OutgoingFile, Content]) -> None:
@@ -97,7 +100,7 @@ def test_a_received_file_becomes_the_generation_in_use(
     file, expected = snapshot
     root = tmp_path / "behind"
     create_lagging_member(root)
-    opened = open_for_write(root, **QUIET)
+    opened = open_for_write(root)
     old, reader = opened.folder, Reader(root)
     folder = IncomingFolder(root, CLUSTER, file.name)
     folder.open()
@@ -116,10 +119,10 @@ def test_a_received_file_becomes_the_generation_in_use(
     for index in range(61, 65):
         apply(opened, index)
     after = content(opened.store)
-    opened.checkpointer.checkpoint_now()
+    opened.flusher.flush_now()
     opened.close()
-    again = open_for_write(root, **QUIET)
-    assert (again.generation, again.checkpointer.index) == (2, 64) and content(again.store) == after
+    again = open_for_write(root)
+    assert (again.generation, again.flusher.index) == (2, 64) and content(again.store) == after
     with pytest.raises(CorruptionError, match="is missing"):
         install(again, 90, 1)
     again.close()
@@ -138,11 +141,11 @@ from kvnode.storage.incoming import IncomingFolder
 from kvnode.storage.outgoing import OutgoingFile
 from kvnode.storage.store import open_for_write
 from kvnode.storage.snapfile import FileName
-from tests.unit.test_snapshot_files import CLUSTER, QUIET, receive
+from tests.unit.test_snapshot_files import CLUSTER, receive
 failpoint.arm("applier")
-leader, root, mode, size = sys.argv[1:]
+leader, root, size = sys.argv[1:]
 name = FileName(60, 1, 5, int(size))
-opened = open_for_write(root, mode, **QUIET)
+opened = open_for_write(root)
 folder = IncomingFolder(Path(root), CLUSTER, name)
 folder.open()
 print(folder.received, flush=True)
@@ -153,10 +156,9 @@ install(opened, 60, 1)
 """
 
 
-@pytest.mark.parametrize("mode", ["node_start", "process_restart"])
 @pytest.mark.parametrize("point", POINTS)
 def test_killed_at(
-    point: str, mode: str, tmp_path: Path, snapshot: tuple[OutgoingFile, Content],
+    point: str, tmp_path: Path, snapshot: tuple[OutgoingFile, Content],
 ) -> None:  # fmt: skip
     """The next start resumes from the files on disk and installs the snapshot."""
     file, expected = snapshot
@@ -168,17 +170,17 @@ def test_killed_at(
         "KVNODE_FAILPOINT_DIR": str(tmp_path),
     }
     first = subprocess.run(
-        [*arguments, "node_start", str(file.name.size)], env=environment, timeout=60,
+        [*arguments, str(file.name.size)], env=environment, timeout=60,
         stdout=subprocess.PIPE,
     )
     assert first.returncode == -signal.SIGKILL, first
     installed = point == "installed"
     assert current_generation(root) == (2 if installed else 1)
-    opened = open_for_write(root, mode, **QUIET)  # type: ignore[arg-type]
+    opened = open_for_write(root)
     if installed:
-        assert opened.checkpointer.index == 60
+        assert opened.flusher.index == 60
     else:
-        assert opened.checkpointer.index == 10 and generations(root) == [1]
+        assert opened.flusher.index == 10 and generations(root) == [1]
         whole = point in ("snapshot-sealed", "install", "install-renamed")
         assert has_snapshot(root, 60, 1) == whole
         folder = IncomingFolder(root, CLUSTER, file.name)
@@ -259,6 +261,42 @@ def test_wrong_cluster_or_index_is_rejected(
         remove_folder(folder.path)
 
 
+def test_a_snapshot_in_the_older_format_is_refused(
+    tmp_path: Path, snapshot: tuple[OutgoingFile, Content], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    file, _ = snapshot
+    raw = file.path.read_bytes()
+    tail = decode_tail(raw[-TAIL_BYTES:])
+    with monkeypatch.context() as older:
+        older.setattr(snapfile, "VERSION", 1)
+        raw = raw[:-TAIL_BYTES] + tail.encode()
+    folder = IncomingFolder(tmp_path, CLUSTER, file.name)
+    folder.open()
+    folder.write(0, raw)
+    with pytest.raises(DecodeError, match="storage format 1, but this kvnode reads only format 2"):
+        folder.finish()
+    folder.close()
+    assert not has_snapshot(tmp_path, 60, 1)
+
+
+def test_a_snapshot_is_named_after_what_was_copied(tmp_path: Path) -> None:
+    """The map moves on between the request and the start of the copier."""
+    opened = open_for_write(tmp_path)
+    apply(opened, 1)
+    os.kill(copiers_parent(), signal.SIGSTOP)
+    try:
+        copy = SnapshotCopy(copiers(), CLUSTER, 0, opened, 5)
+        apply(opened, 2)
+        opened.flusher.flush_now()
+    finally:
+        os.kill(copiers_parent(), signal.SIGCONT)
+    copy.wait_outcome()
+    name = copy.collect()
+    assert isinstance(name, FileName) and name.index == 2
+    copy.close()
+    opened.close()
+
+
 def wait_events(thread: IncomingThread, count: int) -> list[tuple[object, ...]]:
     out: list[tuple[object, ...]] = []
     while len(out) < count:
@@ -305,19 +343,20 @@ def test_insufficient_space_fails_before_writing(
 
 
 def test_stopped_or_failed_copy_leaves_no_files(tmp_path: Path) -> None:
-    opened = open_for_write(tmp_path, **QUIET)
+    opened = open_for_write(tmp_path)
     for index in range(1, 101):
         apply(opened, index, 300)
-    copy = SnapshotCopy(tmp_path, CLUSTER, 1)
-    copy.start(opened.store, 1)
-    copy.close()
+    copy = SnapshotCopy(copiers(), CLUSTER, 1, opened, 1)
+    copy.abandon()
     assert list((tmp_path / FOLDER).iterdir()) == []
     assert copy.collect() is None, "a stopped copy is not reported as complete"
-    (tmp_path / FOLDER / "1-1-0000000000000001.snap").write_bytes(b"old")
+    for file in (2, 3):
+        SnapshotCopy(copiers(), CLUSTER, 1, opened, file).close()
+    SnapshotFolder(tmp_path, CLUSTER).remove_outgoing(2)
+    assert len(list((tmp_path / FOLDER).iterdir())) == 1
     SnapshotFolder(tmp_path, CLUSTER).clean_up(0)
     assert not (tmp_path / FOLDER).exists()
-    assert path_of(tmp_path, FileName(1, 1, 1, 5)).parent == tmp_path / FOLDER
-    opened.close_clean(100)
+    opened.close_clean()
 
 
 def test_defragmentation_while_receiving_a_snapshot(
@@ -327,11 +366,11 @@ def test_defragmentation_while_receiving_a_snapshot(
     file, expected = snapshot
     root = tmp_path / "behind"
     create_lagging_member(root)
-    opened = open_for_write(root, **QUIET)
+    opened = open_for_write(root)
     folder = IncomingFolder(root, CLUSTER, file.name)
     folder.open()
     receive(folder, file)
-    builder = GenerationBuilder(opened)
+    builder = GenerationBuilder(copiers(), opened)
     builder.open()
     delete(builder.switch())
     folder.finish()

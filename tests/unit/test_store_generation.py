@@ -14,9 +14,10 @@ from kvnode.storage.files import DiskFullError
 from kvnode.storage.generation import GenerationBuilder
 from kvnode.storage.layout import current_generation, generations, set_current
 from kvnode.storage.store import open_for_write
+from tests.support.copiers import copiers
 from tests.support.generations import delete
+from tests.support.opened import apply, content
 from tests.support.store_reader import Reader
-from tests.unit.test_store_open import QUIET, applied, apply, content
 
 
 def catch_up(builder: GenerationBuilder, to: int) -> None:
@@ -27,20 +28,25 @@ def catch_up(builder: GenerationBuilder, to: int) -> None:
 
 
 def test_defrag_while_writing(tmp_path: Path) -> None:
-    opened = open_for_write(tmp_path, **QUIET)
+    opened = open_for_write(tmp_path)
     for index in range(1, 101):
         apply(opened, index, 300)
+    opened.flusher.flush_now()
     with opened.store.begin_write() as txn:
         for key, _ in list(txn.items(TREE_KEYS)):
             if not key.endswith(b"7"):
                 txn.delete(TREE_KEYS, key)
         txn.commit()
-    builder = GenerationBuilder(opened)
+    opened.flusher.flush_now()
+    builder = GenerationBuilder(copiers(), opened)
     for index in range(101, 131):
         apply(opened, index)
+        if index == 115:
+            opened.flusher.flush_now()
     assert select.select([builder.fileno()], [], [], 60)[0] and builder.open()
-    assert 100 <= builder.keep_from <= 130
+    assert builder.keep_from in (100, 115)
     catch_up(builder, 130)
+    opened.flusher.flush_now()
     expected = content(opened.store)
     old = opened.folder
     reader = Reader(tmp_path)
@@ -55,82 +61,92 @@ def test_defrag_while_writing(tmp_path: Path) -> None:
     assert delete(retired) and not old.exists()
     for index in range(131, 141):
         apply(opened, index)
-    opened.checkpointer.checkpoint_now()
-    opened.close()
-    again = open_for_write(tmp_path, **QUIET)
-    assert (again.generation, again.checkpointer.index, applied(again)) == (2, 140, 140)
+    expected = content(opened.store)
+    opened.close_clean()
+    again = open_for_write(tmp_path)
+    assert (again.generation, again.flusher.index) == (2, 140) and content(again.store) == expected
     again.close()
 
 
 def test_crash_after_the_switch_opens_the_copy_and_replays(tmp_path: Path) -> None:
-    opened = open_for_write(tmp_path, **QUIET)
+    opened = open_for_write(tmp_path)
     for index in range(1, 51):
         apply(opened, index)
-    builder = GenerationBuilder(opened)
+        if index == 40:
+            opened.flusher.flush_now()
+    builder = GenerationBuilder(copiers(), opened)
     builder.open()
     catch_up(builder, 50)
     retired = builder.switch()
     apply(opened, 51)
     opened.close()
     retired.old.close_map()
-    again = open_for_write(tmp_path, **QUIET)
-    assert (again.generation, again.rolled_back) == (2, True)
-    assert again.checkpointer.index == builder.keep_from
+    again = open_for_write(tmp_path)
+    assert again.generation == 2
+    assert again.flusher.index == builder.keep_from == 40
     assert generations(tmp_path) == [2], "startup must remove the old generation"
     again.close()
 
 
 def test_an_interrupted_build_does_no_harm(tmp_path: Path) -> None:
-    opened = open_for_write(tmp_path, **QUIET)
+    opened = open_for_write(tmp_path)
     apply(opened, 1)
-    builder = GenerationBuilder(opened)
+    builder = GenerationBuilder(copiers(), opened)
     builder.open().close_map()
-    opened.close_clean(1)
+    opened.close_clean()
     (tmp_path / "00000009").mkdir()
     (tmp_path / "00000009" / "data.mdb").write_bytes(b"half")
     assert generations(tmp_path) == [1, 2, 9]
-    again = open_for_write(tmp_path, **QUIET)
-    assert generations(tmp_path) == [1] and (again.generation, again.checkpointer.index) == (1, 1)
+    again = open_for_write(tmp_path)
+    assert generations(tmp_path) == [1] and (again.generation, again.flusher.index) == (1, 1)
     again.close()
 
 
 def test_current_never_names_an_unfinished_folder(tmp_path: Path) -> None:
-    opened = open_for_write(tmp_path, **QUIET)
+    opened = open_for_write(tmp_path)
     (tmp_path / "00000002").mkdir()
-    with pytest.raises(Exception, match="without a checkpoint"):
+    with pytest.raises(Exception, match="00000002"):
         set_current(tmp_path, 2)
     opened.close()
 
 
 def test_rate_limited_build_can_be_abandoned(tmp_path: Path) -> None:
-    opened = open_for_write(tmp_path, **QUIET)
+    opened = open_for_write(tmp_path)
     for index in range(1, 101):
         apply(opened, index, 300)
-    builder = GenerationBuilder(opened, bytes_per_second=1)
+    builder = GenerationBuilder(copiers(), opened, bytes_per_second=1)
     builder.abandon()
     assert generations(tmp_path) == [1]
-    opened.close_clean(100)
+    opened.close_clean()
 
 
 def test_insufficient_space_fails_before_writing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    opened = open_for_write(tmp_path, **QUIET)
+    opened = open_for_write(tmp_path)
     monkeypatch.setattr(diskspace, "RESERVE_BYTES", 1 << 60)
     with pytest.raises(DiskFullError, match="are free"):
-        GenerationBuilder(opened)
+        GenerationBuilder(copiers(), opened)
+    assert generations(tmp_path) == [1]
+    opened.close()
+
+
+def test_an_unreachable_supervisor_leaves_no_folder(tmp_path: Path) -> None:
+    opened = open_for_write(tmp_path)
+    with pytest.raises(FileNotFoundError):
+        GenerationBuilder("/no/such/socket", opened)
     assert generations(tmp_path) == [1]
     opened.close()
 
 
 def test_failed_copy_leaves_the_old_generation_usable(tmp_path: Path) -> None:
-    opened = open_for_write(tmp_path, **QUIET)
+    opened = open_for_write(tmp_path)
     apply(opened, 1)
-    builder = GenerationBuilder(opened)
+    builder = GenerationBuilder(copiers(), opened)
     folder = builder.folder
     builder.wait_outcome()
     shutil.rmtree(folder)
     with pytest.raises(Exception, match="00000002"):
         builder.open()
     apply(opened, 2)
-    opened.close_clean(2)
+    opened.close_clean()

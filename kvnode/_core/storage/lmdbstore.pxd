@@ -114,7 +114,6 @@ ctypedef struct lm_env:
     pthread_mutex_t lock
     lm_txn *idle
     int active_reads
-    int copies
     bint writing
     bint map_full
     int fd

@@ -12,7 +12,7 @@ Invariants
  3. A failed commit changes nothing. LMDB points to new pages only after it has synced them.
  4. A full map causes no damage. The caller aborts, calls grow() and repeats the transaction.
  5. mdb_env_set_mapsize moves the mapping, so it runs only while this process has no active
-    transaction or copy.
+    transaction.
  6. Ended read transactions are reset and reused. A snapshot then costs about 0.1 us and does not
     lock LMDB's reader table.
  7. A process opens a map only once. fcntl locks do not conflict within a process, so a second
@@ -143,7 +143,7 @@ cdef int adopt_map(lm_env *e) noexcept nogil:
     """Remaps after another process grew the map, unless the old mapping is still in use."""
     cdef int rc = MDB_MAP_RESIZED
     pthread_mutex_lock(&e.lock)
-    if e.active_reads == 1 and e.copies == 0 and not e.writing:
+    if e.active_reads == 1 and not e.writing:
         rc = mdb_env_set_mapsize(e.env, 0)
         e.address = NULL
     pthread_mutex_unlock(&e.lock)
@@ -553,12 +553,12 @@ cdef class LmdbStore(Store):
         return dead
 
     def grow(self, size_t map_bytes):
-        """Enlarges the map; fails while a transaction or copy of this process is active."""
+        """Enlarges the map; fails while a transaction of this process is active."""
         cdef int rc = 0
         cdef bint busy
         self.need()
         pthread_mutex_lock(&self.lm.lock)
-        busy = self.lm.active_reads > 0 or self.lm.copies > 0 or self.lm.writing
+        busy = self.lm.active_reads > 0 or self.lm.writing
         if not busy:
             rc = mdb_env_set_mapsize(self.lm.env, map_bytes)
             self.lm.address = NULL
@@ -574,7 +574,7 @@ cdef class LmdbStore(Store):
         """Closes the environment; every transaction must have ended."""
         if self.lm.env == NULL:
             return
-        if self.lm.active_reads or self.lm.writing or self.lm.copies:
+        if self.lm.active_reads or self.lm.writing:
             raise StoreError(f"{self.path}: cannot close while transactions are active")
         self.dispose()
 

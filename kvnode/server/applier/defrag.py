@@ -1,4 +1,4 @@
-"""Defragmentation: copies the map, catches the copy up from the log, and switches to it.
+"""Defragmentation: flushes, copies the map, catches the copy up from the log, and switches to it.
 
 Caller: server/applier/applier. storage/generation does the disk work.
 
@@ -7,6 +7,8 @@ Invariants:
      they wait for THROTTLE_CHUNKS at a time.
   2. During a build, the log is kept from the new generation's last flush.
   3. An abandoned or interrupted build leaves the current generation unchanged.
+  4. The copy starts after a flush, so it lacks everything that was freed before the request.
+  5. Catching up pauses while the copy's memtables are full.
 """
 
 from __future__ import annotations
@@ -14,6 +16,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import partial
 
 from kvnode._core.shared import meters
 from kvnode.base.codes import Code
@@ -25,6 +28,7 @@ from kvnode.server.applier.consensuslink import ConsensusLink
 from kvnode.server.applier.statemap import StateMap
 from kvnode.server.loop import Loop
 from kvnode.storage.generation import GenerationBuilder, Retired
+from kvnode.storage.store import Opened
 
 log = logging.getLogger("applier")
 
@@ -33,6 +37,7 @@ THROTTLE_AFTER_SECONDS = 3.0
 THROTTLE_CHUNKS = 6
 FETCH_TIMEOUT_SECONDS = 2.0     # writes stop waiting if consensus sends no chunk for this long
 POLL_SECONDS = 0.05
+FLUSH_POLL_SECONDS = 0.005
 
 
 def retire(loop: Loop, retired: Retired, then: Callable[[], None] = lambda: None) -> None:
@@ -47,9 +52,10 @@ class Defragmenter:
     state: StateMap
     loop: Loop
     consensus: ConsensusLink
-    new_builder: type[GenerationBuilder]
+    new_builder: Callable[[Opened, int], GenerationBuilder]
     on_switched: Callable[[], None]
     waiting: list[Callable[[Code, bytes], None]] = field(default_factory=list)
+    flush: object = None            # identifies the flush that the copy is waiting for
     builder: GenerationBuilder | None = None
     new: StateMap | None = None     # the copy, while it is catching up
     retiring: bool = False          # the previous generation is not deleted yet
@@ -69,21 +75,32 @@ class Defragmenter:
     def request(self, done: Callable[[Code, bytes], None]) -> None:
         """Calls `done(code, text)` when a compact copy is in use or the attempt has failed."""
         self.waiting.append(done)
-        if self.builder is None and not self.retiring:
+        if self.flush is None and self.builder is None and not self.retiring:
             self._start_next()
 
     def _start_next(self) -> None:
         self.retiring = False
         if not self.waiting:
             return
+        flusher = self.state.opened.flusher
+        if flusher.disk_full:
+            self._finish(Code.NO_SPACE, str(flusher.disk_full))
+            return
+        self.started_us = self.loop.clock_us()
+        meters.put(meters.SLOT["defrag_running"], 1)
+        self.flush = object()
+        flusher.request(partial(self._on_flushed, self.flush))
+
+    def _on_flushed(self, flush: object) -> None:
+        if flush is not self.flush:
+            return
+        self.flush = None
         try:
             self.builder = self.new_builder(self.state.opened, COPY_BYTES_PER_SECOND)
         except (DiskError, OSError) as error:
             code = Code.NO_SPACE if isinstance(error, DiskError) else Code.UNAVAILABLE
             self._finish(code, str(error))
             return
-        self.started_us = self.loop.clock_us()
-        meters.put(meters.SLOT["defrag_running"], 1)
         self.loop.add(self.builder.fileno(), self._on_copied)
         hit("defrag-copy")
 
@@ -108,8 +125,11 @@ class Defragmenter:
         if self.new is None:
             return
         applied, target = self.new.machine.applied_index, self.state.machine.applied_index
+        self.new.opened.flusher.poll()
         if applied == target:
             self._switch(self.new)
+        elif self.new.opened.flusher.must_wait():
+            self.loop.after(FLUSH_POLL_SECONDS, self.catch_up)
         else:
             self.consensus.send(Frame.FETCH, Fetch(applied + 1, target).encode())
 
@@ -128,7 +148,6 @@ class Defragmenter:
         target = self.state.machine.applied_index
         if batch := [entry for entry in entries if entry[0] <= target]:
             self.new.apply(batch, respond=False)
-            self.new.opened.flusher.poll()
             hit("defrag-caught")
         self.catch_up()
 
@@ -146,11 +165,6 @@ class Defragmenter:
         meters.observe(meters.HISTOGRAM["defrag"], (self.loop.clock_us() - self.started_us) * 1000)
         self._finish(Code.OK, "")
 
-    def stop_copy(self) -> None:
-        """Cancels a build that is still reading the current map, which is about to grow."""
-        if self.new is None:
-            self.abandon("the map had to grow during the copy: try again")
-
     def abandon(self, why: str) -> None:
         """Cancels a running build."""
         if self.builder is not None:
@@ -158,10 +172,11 @@ class Defragmenter:
                 self.loop.remove(self.builder.fileno())
             self.new = None
             self.builder.abandon()
+        if self.builder is not None or self.flush is not None:
             self._finish(Code.UNAVAILABLE, why)
 
     def _finish(self, code: Code, text: str) -> None:
-        self.builder = self.new = None
+        self.flush = self.builder = self.new = None
         meters.put(meters.SLOT["defrag_running"], 0)
         while self.waiting:
             self.waiting.pop(0)(code, text.encode())

@@ -39,9 +39,10 @@ class Outside:
         )
         self.machine = lambda store: Machine(store, start.member, start.cluster)
         self.scrubber = Scrubber
-        self.builder = generation.GenerationBuilder
+        self.builder = partial(generation.GenerationBuilder, layout.copier_socket)
         self.install = generation.install
-        self.copier = partial(SnapshotCopy, root, start.cluster, config.snapshot_copy_rate_bytes)
+        self.copier = partial(
+            SnapshotCopy, layout.copier_socket, start.cluster, config.snapshot_copy_rate_bytes)
 
         self.current_generation = partial(current_generation, root)
         self.read_mark = partial(quarantine.read_mark, root)

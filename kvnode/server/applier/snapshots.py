@@ -1,7 +1,7 @@
 """Copies the map for members that need a snapshot.
 
-Role: SNAPSHOT_MAKE starts a compacting copy in the background. SNAPSHOT_MADE reports the name of
-the growing file, and is sent again with index 0 if the copy fails.
+Role: SNAPSHOT_MAKE flushes the memtable, so that the snapshot is recent, and starts a compacting
+copy. SNAPSHOT_MADE reports the name of the complete file, or index 0 if the copy has failed.
 Caller: server/applier/applier.
 """
 
@@ -31,44 +31,48 @@ class SnapshotCopier:
     opened: Opened
     loop: Loop
     consensus: ConsensusLink
-    new_copy: Callable[[], SnapshotCopy]
+    new_copy: Callable[[Opened, int, int], SnapshotCopy]
     copy: SnapshotCopy | None = None
-    file: int = 0
+    file: int = 0       # the file that consensus is waiting for, or 0
 
     def start(self, file: int, send_rate: int) -> None:
         """Starts a copy that will be sent at `send_rate` bytes per second (0: unlimited)."""
         self.stop()
         self.file = file
-        self.copy = copy = self.new_copy()
-        self.loop.add(copy.fileno(), partial(self._on_copied, copy, self.loop.clock_us()))
+        self.opened.flusher.request(partial(self._on_flushed, file, send_rate))
+
+    def stop(self, why: str = "the map is being replaced or closed") -> None:
+        """Cancels a requested copy and reports that to consensus."""
+        if self.copy is not None:
+            self.loop.remove(self.copy.fileno())
+            self.copy.abandon()
+        if self.file:
+            self._report(SnapshotMade(self.file, failure=why.encode()))
+
+    def _on_flushed(self, file: int, send_rate: int) -> None:
+        if file != self.file:
+            return
         try:
-            name = copy.start(self.opened.store.base, file, send_rate)
+            self.copy = copy = self.new_copy(self.opened, file, send_rate)
         except (OSError, DiskError) as error:
             self.stop(str(error))
             return
+        self.loop.add(copy.fileno(), partial(self._on_copied, copy, self.loop.clock_us()))
         hit("snapshot-copy")
-        made = SnapshotMade(file, name.index, name.term, name.size)
-        self.consensus.send(Frame.SNAPSHOT_MADE, made.encode())
-
-    def stop(self, why: str = "the map is being resized, replaced or closed") -> None:
-        """Cancels a running copy and reports that to consensus."""
-        if self.copy is not None:
-            self._close(self.copy)
-            failed = SnapshotMade(self.file, failure=why.encode())
-            self.consensus.send(Frame.SNAPSHOT_MADE, failed.encode())
 
     def _on_copied(self, copy: SnapshotCopy, started_us: int) -> None:
         outcome = copy.collect()
         if isinstance(outcome, Exception):
             self.stop(f"could not copy the map: {outcome}")
         elif outcome is not None:
-            self._close(copy)
+            self.loop.remove(copy.fileno())
+            copy.close()
             meters.observe(meters.HISTOGRAM["copy"], (self.loop.clock_us() - started_us) * 1000)
             hit("snapshot-copied")
             fields = {"index": outcome.index, "bytes": outcome.size}
             log.info("created a snapshot for lagging members", extra={"fields": fields})
+            self._report(SnapshotMade(self.file, outcome.index, outcome.term, outcome.size))
 
-    def _close(self, copy: SnapshotCopy) -> None:
-        self.loop.remove(copy.fileno())
-        copy.close()
-        self.copy = None
+    def _report(self, made: SnapshotMade) -> None:
+        self.copy, self.file = None, 0
+        self.consensus.send(Frame.SNAPSHOT_MADE, made.encode())

@@ -178,6 +178,7 @@ class Consensus:
     def on_applied(self, applied: Applied) -> None:
         """Record the applier's progress, cut the log below its last flush, and check the quota."""
         self.node.on_applied(Index(applied.index))
+        self.snapshots.map_bytes = applied.used_bytes
         self.kept.cut(applied.flushed_index)
         active = bool(applied.flags & NOSPACE_ACTIVE)
         if alarm := self.space.on_used(applied.used_bytes, active, self.node.term):

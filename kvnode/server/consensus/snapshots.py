@@ -110,6 +110,7 @@ class SnapshotTransfers:
         self.transfers: dict[int, tuple[Sender, _File]] = {}
         self.files: list[_File] = []
         self.making = 0                     # id of the file that the applier was asked to create
+        self.map_bytes = 0                  # about the size that this file will have
         self.not_before = 0.0
         self.fed: dict[int, int] = {}       # file size for each receiver that has not caught up yet
         self.thread: IncomingThread | None = None
@@ -158,8 +159,7 @@ class SnapshotTransfers:
             members, self.waiting = self.waiting, set()
             file = found.file
             for member in members:
-                sender = Sender(file.name, file.read, now, self.rate, self.chunk_bytes,
-                                available=file.available)
+                sender = Sender(file.name, file.read, now, self.rate, self.chunk_bytes)
                 self.transfers[member] = sender, found
                 self.sending.start(member)
                 self.fed[member] = file.name.size
@@ -179,14 +179,11 @@ class SnapshotTransfers:
         return max(good, key=lambda f: f.snapshot.index, default=None)
 
     def on_made(self, payload: bytes) -> None:
-        """Handle SNAPSHOT_MADE: the applier has started writing a file, or has failed (index 0)."""
+        """Handle SNAPSHOT_MADE: the applier has written a file, or has failed (index 0)."""
         made = SnapshotMade.decode(payload)
         file, index, why = made.file, made.index, made.failure.decode(errors="replace")
         if file != self.making:
-            if not index:
-                for growing in [f for f in self.files if f.file.name.file == file]:
-                    log.warning(f"a snapshot for lagging members was aborted: {why}")
-                    self.drop(growing)
+            self.folder.remove_outgoing(file)     # an earlier consensus process asked for it
             return
         self.making = 0
         self.not_before = self.now + MAKE_SECONDS   # even a good file may be too old for a member
@@ -201,6 +198,7 @@ class SnapshotTransfers:
                 self.clean_up()
                 self.serve()
                 return
+        self.folder.remove_outgoing(file)
         log.warning(f"can't create a snapshot for lagging members: {why}")
         self.report_waiting()
 
@@ -211,10 +209,9 @@ class SnapshotTransfers:
         self.waiting.clear()
 
     def on_applier_gone(self) -> None:
-        """Drop the files that the applier had not finished when it exited."""
-        for file in [f for f in self.files if f.file.available() < f.file.name.size]:
-            self.drop(file)
+        """Delete the file that the applier had not finished when it exited."""
         if self.making:
+            self.folder.remove_outgoing(self.making)
             self.making = 0
             self.report_waiting()
 
@@ -308,7 +305,7 @@ class SnapshotTransfers:
             if (member in self.transfers or needs.get(member, near) < near)
             and self.members.seen_within(member, SILENT_SECONDS)
         }
-        return 2 * max(self.fed.values(), default=0)
+        return 2 * max([self.map_bytes if self.making else 0, *self.fed.values()])
 
     def on_tick(self) -> None:
         """Check timeouts, and delete the files that are no longer useful."""

@@ -4,8 +4,7 @@ The sender starts with a probe (a CHUNK without data), and the response reports 
 receiver already has. The same probe resumes a transfer after a loss or a restart.
 
 Sender:   probes -> sends, with at most `chunks_max` chunks unacknowledged -> COMPLETE. The outcome
-          is FAILED if the receiver is silent, makes no progress, or declines the file. The file may
-          still be growing while it is sent.
+          is FAILED if the receiver is silent, makes no progress, or declines the file.
 Receiver: idle -> opening (finds out what is on disk) -> receiving -> checking -> complete.
 
 Invariants
@@ -34,7 +33,6 @@ RETRY_SECONDS = 1.0      # unacknowledged chunks count as lost after this time
 SILENCE_SECONDS = 20.0   # the timeout without any response
 STUCK_SECONDS = 120.0    # the timeout with responses but no progress
 STALE_SECONDS = 10.0
-GROWTH_SECONDS = 0.01    # between checks of a growing file
 SETBACKS_MAX = 5         # how often the receiver may lose data, by a restart or a damaged file
 
 
@@ -54,7 +52,6 @@ class Sender:
     rate: int = 0                                  # bytes per second; 0 is unlimited
     chunk_bytes: int = SNAPSHOT_CHUNK_BYTES
     chunks_max: int = SNAPSHOT_CHUNKS_MAX
-    available: Callable[[], int] | None = None     # the current size, if the file is still growing
 
     def __post_init__(self) -> None:
         self.outcome = Outcome.RUNNING
@@ -62,8 +59,6 @@ class Sender:
         self.sent_bytes = 0          # including repeated chunks
         self.setbacks = 0
         self._window = self.chunk_bytes * self.chunks_max
-        self._file_size = 0              # the last result of `available`
-        self._grows = False          # the next chunk has not been written yet
         self._probing = True
         self._at = 0
         self._contact_at = self._progress_at = self.started
@@ -96,7 +91,7 @@ class Sender:
             return
         if now - self._contact_at > SILENCE_SECONDS or now - self._progress_at > STUCK_SECONDS:
             self.outcome = Outcome.FAILED
-        elif (self._at > self.received or self.received == self.name.size or self._grows) and (
+        elif (self._at > self.received or self.received == self.name.size) and (
             now - self._sent_at > RETRY_SECONDS
         ):
             self._probing = True
@@ -106,7 +101,6 @@ class Sender:
         if self.outcome != Outcome.RUNNING:
             return None
         index, term, file, size = self.name
-        self._grows = False
         if self._probing:
             if now - self._sent_at < RETRY_SECONDS:
                 return None
@@ -114,13 +108,7 @@ class Sender:
             return Chunk(index, term, file, size, 0, 0, b"")
         if self._at >= size or self._at - self.received >= self._window or self.due_in(now) > 0:
             return None
-        wanted = min(self.chunk_bytes, size - self._at)
-        if self._at + wanted > self._file_size and self.available is not None:
-            self._file_size = self.available()
-            if self._at + wanted > self._file_size:
-                self._grows = True
-                return None
-        data = self.read(self._at, wanted)
+        data = self.read(self._at, min(self.chunk_bytes, size - self._at))
         chunk = Chunk(index, term, file, size, self._at, crc32c(data), data)
         self._at += len(data)
         self.sent_bytes += len(data)
@@ -134,11 +122,8 @@ class Sender:
             self._at = chunk.offset
 
     def due_in(self, now: float) -> float:
-        """Return the seconds until the rate limit or a growing file may allow the next chunk."""
-        due = GROWTH_SECONDS if self._grows else 0.0
-        if self.rate:
-            due = max(due, self.started + self.sent_bytes / self.rate - now)
-        return due
+        """Return the seconds until the rate limit allows the next chunk."""
+        return max(0.0, self.started + self.sent_bytes / self.rate - now) if self.rate else 0.0
 
 
 class IncomingFiles(Protocol):

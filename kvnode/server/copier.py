@@ -1,0 +1,161 @@
+"""The copier: a process that writes one compacting copy of the map, and exits.
+
+Role: the `lmdb` package copies the map into a pipe. The main thread moves the bytes from the pipe
+to the file, at a limited rate. storage/copying describes the request and the answer.
+Started by: the supervisor, for each connection to its socket. An idle node has no copier.
+
+It is a process of its own for two reasons. Two bindings of LMDB in one process would drop each
+other's file locks. And LMDB trusts the pages that it reads, so a damaged map may crash the copier.
+
+Invariants:
+  1. The `lmdb` package opens maps only in this process, and kvnode's own binding never does.
+  2. The average rate since the start exceeds the limit by at most one chunk.
+  3. With `writes_back`, at most WINDOW_BYTES are written but not yet on the disk. This keeps the
+     final sync short, and also any sync of the log that has to wait for this file's data.
+  4. The copy fails rather than use the disk's reserve, or become larger than the map.
+  5. The read transaction has ended before the outcome is sent.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import fcntl
+import os
+import re
+import select
+import socket
+import time
+from collections.abc import Generator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import lmdb
+
+from kvnode._core.bytes.crc32c import crc32c
+from kvnode._core.storage.lmdbstore import engine_version
+from kvnode.base.errors import ConfigError, DiskError
+from kvnode.base.failpoint import hit
+from kvnode.base.limits import KIB, MIB
+from kvnode.storage.copying import PACKET_BYTES_MAX, Outcome, Request
+from kvnode.storage.diskspace import DiskSpace
+from kvnode.storage.files import write_at
+from kvnode.storage.layout import DATA
+
+CHUNK_BYTES = 256 * KIB
+WINDOW_BYTES = 2 * MIB
+PIPE_BYTES = MIB            # LMDB writes this much at once
+_WAIT_BEFORE, _WRITE, _WAIT_AFTER = 1, 2, 4     # the flags of sync_file_range
+_DEVELOPMENT = 70           # LMDB's development branches are called 0.9.70 and 0.9.90
+_libc = ctypes.CDLL(None, use_errno=True)
+
+
+def check_formats() -> None:
+    """Raises ConfigError unless both bindings use the same formats for maps and reader tables.
+
+    LMDB keeps both formats within a release series, such as 0.9.
+    """
+    major, minor, patch = map(int, re.findall(r"\d+", engine_version())[:3])
+    try:
+        theirs = lmdb.version(lib_version=major)
+    except lmdb.Error:
+        theirs = lmdb.version()
+    released = max(patch, theirs[2]) < _DEVELOPMENT
+    if theirs[:2] != (major, minor) or not (released or patch == theirs[2]):
+        raise ConfigError(
+            f"kvnode uses LMDB {major}.{minor}.{patch}, but the Python package lmdb uses LMDB "
+            f"{'.'.join(map(str, theirs))}, whose file format may differ: install both from their "
+            "wheels, or build both against the same liblmdb")
+
+
+def listen(path: str) -> socket.socket:
+    """Returns the socket on which the supervisor accepts a connection for each copy."""
+    listener = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+    listener.bind(path)
+    listener.listen()
+    return listener
+
+
+def serve(link: socket.socket) -> None:
+    """Makes the copy that the applier requests on this connection."""
+    with contextlib.suppress(ConnectionError):      # the applier no longer wants it
+        # The second descriptor is the generation's lock. It stays open until this process exits.
+        packet, descriptors, _, _ = socket.recv_fds(link, PACKET_BYTES_MAX, 2)
+        if not packet:
+            return
+        request = Request.decode(packet)
+        os.nice(request.nice)
+        try:
+            outcome = Outcome(copy_map(request, descriptors[0], link))
+        except (lmdb.Error, DiskError, OSError) as error:
+            outcome = Outcome(failure=str(error).encode(errors="replace"))
+        link.send(outcome.encode())
+
+
+def copy_map(request: Request, file: int, link: socket.socket) -> int:
+    """Copies the map to `file` and returns the CRC32C. Errors: lmdb.Error, DiskError, OSError."""
+    source = Path(os.fsdecode(request.source))
+    data = source / DATA if source.is_dir() else source
+    space = DiskSpace(str(data))
+    closed = select.poll()
+    closed.register(link, select.POLLIN)
+    started = time.monotonic()
+    crc = size = 0
+    with contextlib.closing(_chunks(source)) as chunks:
+        for chunk in chunks:
+            if space.low():
+                raise DiskError("the disk is almost full: free up space, or compact first")
+            if size + len(chunk) > data.stat().st_size:
+                raise DiskError("the copy is larger than the map: check it with `kvnode verify`")
+            write_at(file, size, chunk)
+            if request.writes_back:
+                _write_back(file, size, len(chunk))
+            crc = crc32c(chunk, crc)
+            size += len(chunk)
+            hit("copy-chunk")
+            pause = started + size / request.rate - time.monotonic() if request.rate else 0.0
+            if closed.poll(max(0.0, pause) * 1000):
+                raise DiskError("the copy was stopped")
+    return crc
+
+
+def _chunks(source: Path) -> Generator[memoryview, None, None]:
+    """Yields the bytes of a copy. A chunk is valid until the next one is requested."""
+    read_end, write_end = os.pipe()
+    with contextlib.suppress(PermissionError):      # this user's pipes have reached their limit
+        fcntl.fcntl(write_end, fcntl.F_SETPIPE_SZ, PIPE_BYTES)
+    buffer = memoryview(bytearray(CHUNK_BYTES))
+    # The pipe closes first. That makes an unfinished copyfd fail, and ends its transaction.
+    with ThreadPoolExecutor(1) as thread, open(read_end, "rb") as pipe:
+        copied = thread.submit(_compact, source, write_end)
+        while size := pipe.readinto(buffer):
+            yield buffer[:size]
+        copied.result()
+
+
+def _compact(source: Path, pipe: int) -> None:
+    """Writes a compacting copy to the pipe, and closes it."""
+    try:
+        # A size of 0 adopts the writer's size.
+        with lmdb.open(str(source), 0, subdir=source.is_dir(), readonly=True, create=False) as env:
+            while True:
+                try:
+                    return env.copyfd(pipe, compact=True)
+                except lmdb.MapResizedError:    # it grew before the transaction began
+                    env.set_mapsize(0)
+    finally:
+        os.close(pipe)
+
+
+def _write_back(file: int, offset: int, size: int) -> None:
+    """Starts writing a chunk to the disk, and waits for the chunks before the window."""
+    _sync_file_range(file, offset, size, _WRITE)
+    if (old := offset + size - WINDOW_BYTES) > 0:
+        _sync_file_range(file, max(0, old - size), size, _WAIT_BEFORE | _WRITE | _WAIT_AFTER)
+
+
+def _sync_file_range(file: int, offset: int, size: int, flags: int) -> None:
+    # An error that is reported here is not reported again by the final fsync.
+    if _libc.sync_file_range(file, ctypes.c_int64(offset), ctypes.c_int64(size), flags):
+        number = ctypes.get_errno()
+        raise OSError(number, os.strerror(number))

@@ -1,0 +1,95 @@
+"""Asks for a compacting copy of the current map, and waits for it.
+
+Role: the applier's side of a copy. The supervisor starts one copier (server/copier) for each
+connection to its socket. Callers: storage/generation and storage/outgoing.
+
+A connection carries two packets. The applier sends `Request` with two descriptors: the empty file
+to fill, and a shared lock on the generation's use.lock. The copier answers with `Outcome`.
+
+Invariants:
+  1. The copy is one committed transaction of LMDB, at least as new as the request. Only the copy
+     itself says which one.
+  2. The copier stops when the connection closes, so it does not outlive the applier for long.
+  3. The copier writes only through the descriptor. If it is late to stop, it can't touch a newer
+     file with the same name.
+  4. The generation stays locked from the request until the copier has exited. So its file is not
+     truncated, and its reader table is not given to another generation.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+from contextlib import ExitStack
+from io import FileIO
+from pathlib import Path
+
+from kvnode.base.errors import DiskError
+from kvnode.net.payload import Payload
+from kvnode.storage.files import lock_file, private
+from kvnode.storage.layout import DATA, USE_LOCK
+from kvnode.storage.readertables import map_link
+from kvnode.storage.store import Opened
+
+PACKET_BYTES_MAX = 16384
+
+
+class Request(Payload, layout="QBB*"):
+    """What to copy, and how fast."""
+
+    rate: int           # bytes per second; 0 for no limit
+    nice: int           # added to the copier's niceness
+    writes_back: int    # whether to write the copy to the disk while it grows
+    source: bytes       # the link to the map (storage/readertables), or else its folder
+
+
+class Outcome(Payload, layout="I*"):
+    """The CRC32C of a complete copy, or why there is none."""
+
+    crc: int = 0
+    failure: bytes = b""
+
+
+class MapCopy:
+    """Starts a copy of `opened` into the empty `folder`. `copiers` is the supervisor's socket.
+
+    Errors: OSError.
+    """
+
+    def __init__(
+        self, copiers: str, opened: Opened, folder: Path, rate: int, nice: int, writes_back: bool
+    ) -> None:
+        source = map_link(opened.tables.run, opened.folder) if opened.tables else opened.folder
+        request = Request(rate, nice, writes_back, os.fsencode(source))
+        with ExitStack() as on_error, lock_file(opened.folder / USE_LOCK, exclusive=False) as use:
+            self.file = on_error.enter_context(FileIO(folder / DATA, "x", opener=private))
+            self._link = on_error.enter_context(
+                socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET))
+            self._link.setblocking(False)    # a stalled supervisor must not stall the applier
+            self._link.connect(copiers)
+            socket.send_fds(self._link, [request.encode()], [self.file.fileno(), use.fileno()])
+            self._link.setblocking(True)
+            on_error.pop_all()
+
+    def wait(self) -> int:
+        """Returns the copy's CRC32C. Blocking. Durability: none. Errors: DiskError."""
+        try:
+            packet = self._link.recv(PACKET_BYTES_MAX)
+        except ConnectionResetError:
+            packet = b""
+        if not packet:
+            raise DiskError("the copier ended before the copy was complete")
+        outcome = Outcome.decode(packet)
+        if outcome.failure:
+            raise DiskError(outcome.failure.decode(errors="replace"))
+        return outcome.crc
+
+    def stop(self) -> None:
+        """Tells the copier to stop, and interrupts `wait` in another thread. It never blocks."""
+        if not self.file.closed:
+            self._link.shutdown(socket.SHUT_RDWR)
+
+    def close(self) -> None:
+        """Closes the connection and the file. No thread may be using them."""
+        self._link.close()
+        self.file.close()

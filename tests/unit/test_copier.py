@@ -1,0 +1,221 @@
+"""Tests the copier and the applier's side of it, with real maps and real processes."""
+
+from __future__ import annotations
+
+import os
+import random
+import signal
+import socket
+import time
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing, suppress
+from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+
+from kvnode._core.bytes.crc32c import crc32c
+from kvnode._core.storage.lmdbstore import LmdbStore
+from kvnode._core.storage.storetxn import TREE_KEYS, TREE_REVS
+from kvnode.base.errors import ConfigError, DiskError
+from kvnode.base.limits import MIB
+from kvnode.server import copier
+from kvnode.storage import diskspace
+from kvnode.storage.copying import MapCopy, Request
+from kvnode.storage.files import InUseError, lock_file
+from kvnode.storage.layout import DATA, USE_LOCK
+from kvnode.storage.store import Opened, open_for_write
+from tests.support.copiers import copiers, copiers_parent
+from tests.support.opened import content
+from tests.support.process import descendants
+
+WAIT_SECONDS = 60.0
+
+
+def fill(store: LmdbStore, seed: int) -> None:
+    """Writes about 6 MiB, which is more than LMDB's buffers and the pipe hold together."""
+    rng = random.Random(seed)
+    with store.begin_write() as txn:
+        for number in range(600):
+            size = rng.choice((0, 5, 300, 2030, 4080, 4081, 9000, 70_000))
+            txn.put(rng.choice((TREE_KEYS, TREE_REVS)), b"%07d" % number, rng.randbytes(size))
+        txn.commit()
+
+
+@pytest.fixture
+def opened(tmp_path: Path) -> Iterator[Opened]:
+    with closing(open_for_write(tmp_path / "state")) as made:
+        fill(made.store.base, 1)
+        fill(made.store.base, 2)
+        yield made
+
+
+def start(opened: Opened, folder: Path, rate: int = 0) -> closing[MapCopy]:
+    folder.mkdir()
+    return closing(MapCopy(copiers(), opened, folder, rate, 0, True))
+
+
+def wait_started(copy: MapCopy) -> None:
+    until = time.monotonic() + WAIT_SECONDS
+    while not os.fstat(copy.file.fileno()).st_size:
+        assert time.monotonic() < until
+        time.sleep(0.002)
+
+
+def copier_of(folder: Path) -> int:
+    """Returns the pid of the copier that writes to `folder`."""
+    for pid in descendants(copiers_parent()):
+        with suppress(OSError):
+            if any(fd.readlink() == folder / DATA for fd in Path(f"/proc/{pid}/fd").iterdir()):
+                return pid
+    raise ProcessLookupError(f"no copier writes to {folder}")
+
+
+def wait_exit(pid: int) -> None:
+    until = time.monotonic() + WAIT_SECONDS
+    while Path(f"/proc/{pid}").exists():
+        assert time.monotonic() < until
+        time.sleep(0.002)
+
+
+def content_of(folder: Path) -> list[list[tuple[bytes, bytes]]]:
+    with closing(LmdbStore(folder, 1, create=False)) as store:
+        return content(store)
+
+
+def test_a_copy_has_the_same_content_and_no_free_pages(opened: Opened, tmp_path: Path) -> None:
+    with start(opened, tmp_path / "copy") as copy:
+        crc = copy.wait()
+    data = (tmp_path / "copy" / DATA).read_bytes()
+    assert crc == crc32c(data)
+    assert content_of(tmp_path / "copy") == content(opened.store.base)
+    with opened.store.base.begin_read() as txn:
+        # The three extra pages are the two meta pages and the leaf that lists the trees.
+        assert len(data) == txn.used_bytes() + 3 * opened.store.base.page_bytes
+    assert len(data) < (opened.folder / DATA).stat().st_size
+
+
+def test_a_copy_leaves_out_deleted_values(opened: Opened, tmp_path: Path) -> None:
+    """Free pages and the gaps in leaves are left out. The ends of overflow pages are not."""
+    store, secret = opened.store.base, os.urandom(16)
+    keys = [b"secret/%d" % number for number in range(200)]
+    with store.begin_write() as txn:
+        for number, key in enumerate(keys):
+            txn.put(TREE_KEYS, key, secret * (1 + 3 * number))
+        txn.commit()
+    with store.begin_write() as txn:
+        for number, key in enumerate(keys):
+            txn.delete(TREE_KEYS, key)
+            txn.put(TREE_REVS, key, bytes(5 * number))
+        txn.commit()
+    with start(opened, tmp_path / "copy") as copy:
+        copy.wait()
+    assert (opened.folder / DATA).read_bytes().count(secret) > 0
+    assert (tmp_path / "copy" / DATA).read_bytes().count(secret) == 0
+
+
+def test_a_copy_is_no_faster_than_its_rate(opened: Opened, tmp_path: Path) -> None:
+    rate, started = 20 * MIB, time.monotonic()
+    with start(opened, tmp_path / "copy", rate) as copy:
+        copy.wait()
+    assert time.monotonic() - started >= (tmp_path / "copy" / DATA).stat().st_size / rate
+
+
+def test_two_copies_survive_writes_and_growth(opened: Opened, tmp_path: Path) -> None:
+    store, expected, pids = opened.store.base, {}, []
+    with ExitStack() as stack:
+        copies = []
+        for seed, folder in enumerate((tmp_path / "first", tmp_path / "second")):
+            expected[folder] = content(store)
+            copies.append(stack.enter_context(start(opened, folder, 8 * MIB)))
+            wait_started(copies[-1])
+            with suppress(ProcessLookupError):      # on a busy machine it may have finished
+                pids.append(copier_of(folder))
+                os.kill(pids[-1], signal.SIGSTOP)
+            store.grow(2 * store.info()["map_bytes"])
+            for again in range(4):      # these would reuse the pages of an unpinned transaction
+                fill(store, 10 * seed + again)
+        for pid in pids:
+            with suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGCONT)
+        for copy in copies:
+            copy.wait()
+    assert {folder: content_of(folder) for folder in expected} == expected
+
+
+@pytest.mark.parametrize("end", [MapCopy.stop, MapCopy.close])
+def test_an_unwanted_copier_ends_its_transaction_and_exits(
+    opened: Opened, tmp_path: Path, end: Callable[[MapCopy], None]
+) -> None:
+    """`close` is what the copier sees when the applier dies."""
+    with start(opened, tmp_path / "copy", rate=1) as copy:
+        wait_started(copy)
+        pid = copier_of(tmp_path / "copy")
+        end(copy)
+        wait_exit(pid)
+    assert opened.store.base.reader_check() == 0
+    assert (tmp_path / "copy" / DATA).stat().st_size == copier.CHUNK_BYTES
+
+
+def test_a_killed_copier_fails_its_copy(opened: Opened, tmp_path: Path) -> None:
+    with start(opened, tmp_path / "copy", rate=1) as copy:
+        wait_started(copy)
+        os.kill(copier_of(tmp_path / "copy"), signal.SIGKILL)
+        with pytest.raises(DiskError, match="copier ended"):
+            copy.wait()
+    assert opened.store.base.reader_check() == 1, "the copier must use the node's reader table"
+
+
+def test_a_flush_frees_what_a_killed_copier_has_pinned(opened: Opened, tmp_path: Path) -> None:
+    with start(opened, tmp_path / "copy", rate=1) as copy:
+        wait_started(copy)
+        os.kill(pid := copier_of(tmp_path / "copy"), signal.SIGKILL)
+        wait_exit(pid)
+    with opened.store.begin_write() as txn:
+        txn.put(TREE_KEYS, b"key", b"value")
+        txn.commit()
+    opened.flusher.flush_now()
+    assert opened.store.base.reader_check() == 0
+
+
+def test_a_generation_stays_locked_until_its_copier_exits(tmp_path: Path) -> None:
+    opened = open_for_write(tmp_path / "state")
+    with start(opened, tmp_path / "copy", rate=1) as copy:
+        wait_started(copy)
+        opened.close()
+        with pytest.raises(InUseError):
+            lock_file(opened.folder / USE_LOCK, exclusive=True)
+    lock_file(opened.folder / USE_LOCK, True, WAIT_SECONDS).close()
+
+
+def test_a_copy_leaves_the_disks_reserve_alone(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with closing(LmdbStore(tmp_path, 64 * MIB)) as store:
+        fill(store, 1)
+    monkeypatch.setattr(diskspace.DiskSpace, "free", Mock(side_effect=[1 << 40, 1 << 40, 0]))
+    applier, link = socket.socketpair()
+    file = (tmp_path / "copy").open("wb")
+    with applier, link, file, pytest.raises(DiskError, match="almost full"):
+        copier.copy_map(Request(0, 0, True, bytes(tmp_path)), file.fileno(), link)
+    assert (tmp_path / "copy").stat().st_size == 2 * copier.CHUNK_BYTES
+
+
+def test_damage_ends_only_the_copy(opened: Opened, tmp_path: Path) -> None:
+    page_bytes = opened.store.base.page_bytes
+    with (opened.folder / DATA).open("r+b") as file:
+        whole = file.read()
+        os.pwrite(file.fileno(), b"\xff" * (len(whole) - 2 * page_bytes), 2 * page_bytes)
+        with start(opened, tmp_path / "damaged") as copy, pytest.raises(DiskError):
+            copy.wait()
+        os.pwrite(file.fileno(), whole, 0)
+    with start(opened, tmp_path / "repaired") as copy:
+        copy.wait()
+
+
+@pytest.mark.parametrize("version", ["0.9.70", "0.10.1", "2.0.0"])
+def test_another_series_of_lmdb_is_refused(version: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    copier.check_formats()
+    monkeypatch.setattr(copier, "engine_version", lambda: f"LMDB {version}: (May 1, 2030)")
+    with pytest.raises(ConfigError, match=f"kvnode uses LMDB {version}, but the Python package"):
+        copier.check_formats()
