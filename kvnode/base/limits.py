@@ -38,6 +38,7 @@ SEGMENT_BYTES_DEFAULT = 64 * MIB            # --wal-segment-bytes
 SNAPSHOT_RATE_LEAST = 64 << 10              # at this rate one chunk takes 8 s
 SNAPSHOT_RATE_DEFAULT = 400 * MIB           # --snapshot-copy-rate-bytes, --snapshot-send-rate-bytes
 SLICE_RANGE_BYTES = 256 * KIB
+BLOCK_ENTRIES_MAX = 2048                    # index entries that share one count (_core/mvcc/counts)
 LEASE_REQUESTS_BYTES_MAX = 64 * MIB         # keep-alives that wait in consensus
 GROUP_COMMIT_BYTES = MIB                    # queued proposals above this size don't wait for a sync
 QUOTA_CLEAR_PART = 0.9                      # NOSPACE is cleared below this fraction of the quota

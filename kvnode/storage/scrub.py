@@ -6,8 +6,8 @@ consistency (storage/userrecords).
 Callers: the applier between batches, `kvnode verify`.
 
 Invariants:
-  1. A slice reads at most SLICE_RANGE_BYTES of records, or SLICE_KEYS entries, in one snapshot. The
-     scrubber pins no pages between slices.
+  1. A slice reads at most SLICE_RANGE_BYTES of records, or SLICE_KEYS entries and the rest of
+     their block, in one snapshot. The scrubber pins no pages between slices.
   2. On average the scrubber reads at most `bytes_per_second`. In a map of B bytes it finds any
      corrupt record within about B / bytes_per_second seconds.
   3. verify() changes no data.
@@ -35,6 +35,7 @@ from kvnode.storage.userrecords import UserRecords
 
 SLICE_KEYS = 250
 ENTRY_BYTES = 100           # the assumed cost of an entry in the small trees, with page overhead
+COUNTED_BYTES = 10          # the same for an entry that is only counted
 BURST_SECONDS = 1.0
 
 
@@ -96,6 +97,10 @@ def scan(store: Store, totals: Totals) -> Iterator[tuple[list[Finding], int]]:
         totals.deleted_keys += part.tombstones
         totals.leased_keys += part.leased
         yield _findings(part), part.records * ENTRY_BYTES
+    for part in _slices(checker.blocks, b"", SLICE_KEYS):
+        yield _findings(part), part.records * COUNTED_BYTES
+    for part in _slices(checker.changes, b"", SLICE_RANGE_BYTES):
+        yield _findings(part), part.size
     for name in ("history", "leases", "attached"):
         for part in _slices(getattr(checker, name), b"", SLICE_KEYS):
             setattr(totals, name, getattr(totals, name) + part.records)

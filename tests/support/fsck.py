@@ -12,12 +12,14 @@ import struct
 from kvnode._core.state.fsck import Checker
 from kvnode._core.storage.store import Store
 from kvnode._core.storage.storetxn import (
+    TREE_BLOCKS,
     TREE_HIST,
     TREE_KEYS,
     TREE_LEASE_KEYS,
     TREE_LEASES,
     TREE_REVS,
 )
+from tests.oracle import counts
 from tests.oracle.mvcc import Mvcc, Version
 from tests.oracle.records import Record, decode
 from tests.oracle.requests import MASK64, KeyValue
@@ -63,10 +65,13 @@ def check_state(store: Store, model: Mvcc, *, freed: bool = False) -> None:
         assert record.flags == (TOMBSTONE if version.kv is None else 0)
     check_index(store, records)
     check_leases(store, model)
+    check_counts(store, model, {record_key(record.kv) for record in records.values()})
     checker = Checker(store)
     for slice_ in (
         checker.records(b"", 1 << 40),
         checker.keys(b"", 1 << 40),
+        checker.blocks(b"", 1 << 40),
+        checker.changes(b"", 1 << 40),
         checker.history(b"", 1 << 40),
         checker.leases(b"", 1 << 40),
         checker.attached(b"", 1 << 40),
@@ -92,6 +97,13 @@ def check_index(store: Store, records: dict[tuple[int, int], Record]) -> None:
     assert entries == latest, "the index doesn't point to the latest records"
     deep = sorted(place for place, record in records.items() if record.depth == 0)
     assert sorted(marks) == deep, "history marks and records disagree"
+
+
+def check_counts(store: Store, model: Mvcc, indexed: set[bytes]) -> None:
+    history = {key: [((v.main, v.sub), v.kv is not None) for v in versions]
+               for key, versions in model.keys.items()}
+    with store.begin_read() as txn:
+        counts.check(counts.decode(txn.items(TREE_BLOCKS)), history, indexed)
 
 
 def check_leases(store: Store, model: Mvcc) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import struct
 
 from kvnode._core.bytes.crc32c import crc32c
-from kvnode._core.mvcc import keyindex
+from kvnode._core.mvcc import counts, keyindex
 from kvnode._core.storage.store import Store
 from kvnode._core.storage.storetxn import WriteTxn
 from tests.oracle.keyindex import History
@@ -15,12 +15,13 @@ LEASES, LEASE_KEYS = 5, 6
 
 
 class Writer:
-    """Assigns one main revision per `write`, as the state machine does."""
+    """Assigns one main revision per `write`, as the state machine does. Blocks are tiny."""
 
-    def __init__(self, store: Store) -> None:
+    def __init__(self, store: Store, block_max: int = 4) -> None:
         self.store = store
         self.history = History()
         self.txn: WriteTxn = store.begin_write()
+        self.counting = counts.Counting(self.txn, block_max)
         self.attached: dict[bytes, bytes] = {}
 
     def write(self, *ops: tuple[bytes, bytes | None] | tuple[bytes, bytes | None, int]) -> int:
@@ -28,9 +29,12 @@ class Writer:
         main, sub = self.history.revision + 1, 0
         for key, value, *lease in ops:
             ttl = lease[0] if lease else 0
+            old = keyindex.get(self.txn, key)
             crc = keyindex.write(self.txn, main, sub, key, value, ttl)
             version = self.history.write(main, sub, key, value, ttl)
             assert (crc is None) == (version is None)
+            if change := (value is not None) - (old is not None and not old[5]):
+                self.counting.add(self.txn, key, main, sub, change, old is None)
             self.attach(key, main, sub, ttl)
             sub += crc is not None
         return self.history.revision
@@ -57,14 +61,16 @@ class Writer:
             for key, _ in self.txn.items(REVS, struct.pack(">Q", start))
             if int.from_bytes(key[:8], "big") <= compacted
         ]
-        for main, sub, chunk in todo:
-            if chunk == 0:
-                keyindex.free(self.txn, main, sub, compacted)
+        keys = {(v.main, v.sub): key for key, each in self.history.keys.items() for v in each}
+        removed = [keys[main, sub] for main, sub, chunk in todo
+                   if chunk == 0 and keyindex.free(self.txn, main, sub, compacted)]
+        self.counting.trim(self.txn, removed, compacted)
         self.history.free(compacted)
 
     def commit(self, freed: int = 0) -> None:
         """Commits the writes together with the metadata that readers need."""
         h = self.history
+        self.counting.flush(self.txn)
         self.txn.put(META, b"rev", struct.pack("<Q", h.revision))
         self.txn.put(META, b"compact", struct.pack("<QQQQ", h.compacted, 0, 0, freed))
         self.txn.put(META, b"applied", struct.pack("<QQ", h.revision * 10, 7))

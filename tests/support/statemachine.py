@@ -83,7 +83,7 @@ class Pair:
         """Opens or reopens the machine on its store. The model is unchanged."""
         self.machine = Machine(
             self.store, 1, 1, window=self.window, sessions_per_user=self.sessions_max,
-            work_max=self.model.mvcc.budget.work_max,
+            work_max=self.model.mvcc.budget.work_max, block_max=3,
         )
         return self.machine
 

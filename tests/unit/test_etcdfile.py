@@ -17,6 +17,7 @@ from kvnode._core.mvcc.ranges import RangeReader
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.lmdbstore import LmdbStore
 from kvnode._core.storage.storetxn import TREE_AUTH, TREE_LEASES
+from kvnode.base.codes import Kind
 from kvnode.base.errors import CallerError, CorruptionError
 from kvnode.client.results import SnapshotPart
 from kvnode.etcdfile.buckets import fill_store, small_buckets
@@ -25,9 +26,11 @@ from kvnode.etcdfile.source import Source
 from kvnode.etcdfile.wal import read_log
 from kvnode.proto import rpc_pb2 as rpcpb
 from kvnode.server.restoring import new_identity, restore
+from kvnode.storage import scrub
 from tests.fuzz import fuzz_boltfile
 from tests.fuzz.fuzz_boltfile import opened, with_checksum
-from tests.support.statemachine import LogMaker, Pair, contents
+from tests.oracle.requests import Delete, Group
+from tests.support.statemachine import LogMaker, Pair, contents, encode_entry
 
 DATA = Path(__file__).parents[1] / "data"
 META = {b"consistent_index": b"\0" * 7 + b"\5", b"term": b"\0" * 7 + b"\2"}
@@ -80,8 +83,28 @@ def test_random_states_survive_export_and_import(tmp_path: Path, seed: int) -> N
         state["meta"].pop(b"hash")       # type: ignore[attr-defined]
         state["meta"].setdefault(b"alarms", b"")     # type: ignore[attr-defined]
     assert found == expected
+    assert not any(findings for findings, _ in scrub.scan(stores[1], scrub.Totals()))
     for store in stores:
         store.close()
+
+
+def test_imported_keys_are_counted_at_every_revision(tmp_path: Path) -> None:
+    store = LmdbStore(tmp_path, 1 << 28)
+    records = [record(2 + i, b"k%04d" % (i * 7 % 6000), b"v") for i in range(6000)]
+    with opened(build({b"key": records, b"meta": sorted(META.items())})) as file:
+        fill_store(store, file)
+    machine = Machine(store, 1, 1)
+    machine.apply(encode_entry(machine.applied_index + 1, machine.applied_term,
+                               [Group([Delete(b"k3000")])]))
+    reader = RangeReader(store)
+    reader.refresh()
+    for revision, count in ((0, 5999), (6001, 6000), (101, 100)):
+        request = rpcpb.RangeRequest(key=b"k", range_end=b"l", revision=revision, count_only=True)
+        _, body = reader.serve(Kind.RANGE, request.SerializeToString())
+        assert rpcpb.RangeResponse.FromString(body).count == count
+    reader.close()
+    assert not any(findings for findings, _ in scrub.scan(store, scrub.Totals()))
+    store.close()
 
 
 def test_an_export_releases_the_pages_it_has_read(tmp_path: Path) -> None:

@@ -41,6 +41,7 @@ def answer_of(code: int, response: bytes) -> Answer:
 def in_txn(w: Writer, r: Request) -> Answer:
     """Runs the range in the open write transaction, as the state machine does."""
     h = w.history
+    w.counting.flush(w.txn)
     return answer_of(*ranges.execute(w.txn, body_of(r), h.revision, h.compacted, h.compacted))
 
 
@@ -233,7 +234,7 @@ def test_a_long_range_takes_several_slices() -> None:
         (Request(b"k000", b"k010"), False),
         (Request(b"k000", b"k010", sort_target=oracle.VERSION), False),
         (Request(b"k", b"l"), True),
-        (Request(b"k", b"l", count_only=True), True),
+        (Request(b"k", b"l", count_only=True), False),
     ):
         long = ranges.LongRange(reader, body_of(r))
         turns = 1

@@ -27,6 +27,7 @@ from kvnode._core.lease.leasekeys cimport (
     LEASE_KEY_BYTES, lease_attach, lease_detach, lease_entry,
 )
 from kvnode._core.lease.leases cimport Lease, lease_put, lease_ttl_max
+from kvnode._core.mvcc.counts cimport counter_build
 from kvnode._core.mvcc.keyindex cimport (
     HIST_STRIDE, META_TOMBSTONE, SHORT_KEY_MAX, Meta, hist_put, index_get, index_write, value_mark,
 )
@@ -148,6 +149,8 @@ cdef class Importer:
         with self.begin() as txn:
             if not self.add_missing_leases():
                 raise DiskError("cannot store the leases")
+            with nogil:
+                counter_build(&self.w.counter, self.w.txn, min(self.revision, self.upto))
             txn.commit()
         self.add_bucket(file.walk(b"kvnode"), Importer.add_session)
         return self.revision, self.w.hash

@@ -26,6 +26,7 @@ ctypedef struct Budget:
     uint64_t work_max         # per request; 0: the entry's format has no bounds
     uint64_t work             # of the current request
     uint64_t largest          # the work of its most expensive operation
+    bint shared               # by the items of a batch
     uint64_t stored_max       # from the current group; 0: no quota
     uint64_t stored           # logical bytes put since the last compaction
 

@@ -22,6 +22,7 @@ from libc.stdint cimport uint8_t, uint32_t
 from libc.string cimport memcpy
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_buf_clear, kv_buf_trim, kv_put_bytes, kv_slice
+from kvnode._core.mvcc.counts cimport counter_remove, counter_trim
 from kvnode._core.mvcc.keyindex cimport free_version
 from kvnode._core.mvcc.records cimport (
     REC_KEY_BYTES, REC_TOMBSTONE, SCRATCH_KEEP, Record, check_memory, decode_record,
@@ -77,6 +78,8 @@ cdef int64_t free_slice(Exec *x, uint64_t limit, uint64_t budget) except -1 nogi
     cdef kv_buf *found = &x.w.keys
     cdef int64_t deleted = 0
     cdef size_t at = 0
+    cdef bint removed
+    cdef kv_slice key
     cdef Record rec
     if limit != x.pass_limit:
         # Tombstones exactly at the previous limit were kept, so scan that revision again.
@@ -89,6 +92,10 @@ cdef int64_t free_slice(Exec *x, uint64_t limit, uint64_t budget) except -1 nogi
     while at < found.n:
         memcpy(&rec, found.p + at, sizeof(rec))
         at += sizeof(rec)
-        deleted += free_version(x.w.ops, x.w.txn, next_key(found, &at), &rec, limit)
+        key = next_key(found, &at)
+        deleted += free_version(x.w.ops, x.w.txn, key, &rec, limit, &removed)
+        if removed:
+            counter_remove(&x.w.counter, key)
+    counter_trim(&x.w.counter, x.w.txn, x.freed)
     kv_buf_trim(found, SCRATCH_KEEP)
     return deleted

@@ -53,9 +53,9 @@ cdef bint write_version(const kv_store *ops, void *txn, KeyValue *kv, uint32_t s
 
 # Deletes the predecessor of `rec`. If `rec` is a tombstone below `limit`, deletes it too, and the
 # key's entry unless the key has a newer version. Returns how many records were due for deletion.
-# `key` must not point into the store.
+# *removed tells whether the entry was deleted. `key` must not point into the store.
 cdef int free_version(const kv_store *ops, void *txn, kv_slice key, const Record *rec,
-                      uint64_t limit) except -1 nogil
+                      uint64_t limit, bint *removed) except -1 nogil
 
 # Adds a record of depth 0 to TREE_HIST.
 cdef int hist_put(const kv_store *ops, void *txn, kv_slice key, uint64_t main,

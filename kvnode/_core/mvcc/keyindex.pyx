@@ -257,15 +257,17 @@ cdef int delete_record(const kv_store *ops, void *txn, kv_slice key, uint64_t ma
 
 
 cdef int free_version(const kv_store *ops, void *txn, kv_slice key, const Record *rec,
-                      uint64_t limit) except -1 nogil:
+                      uint64_t limit, bint *removed) except -1 nogil:
     cdef bint obsolete = rec.flags & REC_TOMBSTONE != 0 and rec.main < limit
     cdef Meta m
+    removed[0] = False
     if rec.prev_main:
         delete_record(ops, txn, key, rec.prev_main, rec.prev_sub)
     if obsolete:
         # The entry must be removed before its record (invariant 2).
         if exists(index_get(ops, txn, key, &m)) and m.mod_main == rec.main and m.mod_sub == rec.sub:
             must(index_remove(ops, txn, key))
+            removed[0] = True
         delete_record(ops, txn, key, rec.main, rec.sub)
     return (rec.prev_main != 0) + obsolete
 
@@ -488,9 +490,11 @@ def write_all(WriteTxn txn not None, uint64_t main, list keys not None, bytes va
 
 
 def free(WriteTxn txn not None, uint64_t main, uint32_t sub, uint64_t compacted):
-    """Calls free_version for the record (main, sub), if it exists."""
+    """Calls free_version for the record (main, sub), if it exists. Returns *removed."""
+    cdef bint removed = False
     cdef Record rec
     cdef kv_slice key
     if exists(read_head(txn.ops, txn.txn, main, sub, &rec) or key_of_kv(rec.kv, &key)):
         copy = bytes_of(key)
-        free_version(txn.ops, txn.txn, slice_of(copy), &rec, compacted)
+        free_version(txn.ops, txn.txn, slice_of(copy), &rec, compacted, &removed)
+    return removed

@@ -7,6 +7,7 @@ from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_buf
 from kvnode._core.codec.etcdpb cimport RangeReq, RespHeader
+from kvnode._core.mvcc.counts cimport Span
 from kvnode._core.storage.store cimport Store, kv_store
 
 cdef enum:
@@ -34,6 +35,9 @@ ctypedef struct RangeState:
     int64_t emitted
     bint more
     kv_buf at                 # the key at which the next slice starts
+    Span span                 # the next blocks to skip
+    bint span_sought          # for the rest of the range, of which only the count is needed
+    uint64_t unseen           # entries passed since the last skip that had no key at `revision`
     kv_buf scratch            # chunked values
     kv_buf scratch2
     RangeItem *items

@@ -19,6 +19,8 @@ Invariants:
    then are read from their history, and keys created since then are skipped.
 2. A slice starts only if freeing has not passed that revision, so a missing record is corruption.
 3. A sorted Range needs one RangeItem per key besides the response. Others need no memory per key.
+4. Once a Range has its keys, it visits only two more blocks of the index. It takes the count of
+   those between them from counts.pyx, unless visiting is cheaper. It skips deleted keys likewise.
 
 Callers handle permissions and read barriers. Budgets count work, so no clock is needed.
 """
@@ -37,6 +39,9 @@ from kvnode._core.codec.etcdpb cimport (
     SORT_BY_CREATE, SORT_BY_KEY, SORT_BY_MOD, SORT_BY_VALUE, SORT_BY_VERSION, SORT_DESCEND,
     SORT_NONE, KeyValue, decode_kv, decode_range, kv_size, kv_write, put_header, range_add,
     range_add_keys_only, range_finish,
+)
+from kvnode._core.mvcc.counts cimport (
+    SPAN_NONE, SPAN_READY, SPAN_REWINDING, span_choose, span_free, span_rewind,
 )
 from kvnode._core.mvcc.gosort cimport go_sort
 from kvnode._core.mvcc.keyindex cimport (
@@ -70,6 +75,7 @@ cdef enum:
     WORK_RECORD = 4       # a record's read, in budget units
     WORK_BYTES = 512      # bytes copied in one unit
     LEAD_BYTES = 16
+    UNSEEN_MIN = 16       # this many deleted keys make a scan look for empty blocks
 
 
 # The version of a key that a Range sees.
@@ -232,6 +238,7 @@ cdef int range_init(RangeState *st, const RangeReq *req, int64_t current, int64_
 
 
 cdef void range_free(RangeState *st) noexcept nogil:
+    span_free(&st.span)
     kv_buf_free(&st.at)
     kv_buf_free(&st.scratch)
     kv_buf_free(&st.scratch2)
@@ -300,6 +307,49 @@ cdef int collect_value(RangeState *st, const kv_store *ops, void *txn,
     return REC_OK
 
 
+cdef inline bint only_counts(const RangeState *st) noexcept nogil:
+    """Returns whether the remaining keys matter only for the count."""
+    return st.phase == PHASE_COUNT or st.more or (st.take != 0 and <int64_t>st.items_n >= st.take)
+
+
+cdef int choose_span(RangeState *st, const IndexIter *it, uint64_t *work) noexcept nogil:
+    """Looks for blocks to skip after the current key, if that is promising."""
+    if only_counts(st):
+        if st.span_sought:
+            return REC_OK
+        st.span_sought = True
+    elif st.unseen < UNSEEN_MIN or st.unseen & (st.unseen - 1):
+        return REC_OK                     # only powers of two, so that failed tries cost little
+    else:
+        st.unseen += 1
+    return span_choose(&st.span, it.ops, it.txn, it.key, st.req.range_end, st.revision,
+                       not st.span_sought, work)
+
+
+cdef int skip_blocks(RangeState *st, IndexIter *it, uint64_t work_max,
+                     uint64_t *work) noexcept nogil:
+    """Prepares st.span, and moves `it` past the span once it gets there.
+
+    Returns REC_NONE if that ends the range, and RANGE_MORE if the span needs another slice.
+    """
+    cdef int rc = choose_span(st, it, work) if st.span.state == SPAN_NONE else REC_OK
+    if rc == REC_OK and st.span.state == SPAN_REWINDING:
+        rc = span_rewind(&st.span, it.ops, it.txn, work_max, work)
+        if rc == REC_OK and st.span.state == SPAN_REWINDING:
+            return RANGE_MORE
+    if (rc != REC_OK or st.span.state != SPAN_READY
+            or kv_slice_cmp(it.key, kv_slice(st.span.low.p, st.span.low.n)) < 0):
+        return rc
+    st.span.state = SPAN_NONE
+    if st.span.live and not only_counts(st):
+        return REC_OK                     # the blocks only seemed to be empty
+    st.count += st.span.live
+    st.unseen = 0
+    iter_close(it)
+    iter_init(it, it.ops, it.txn, kv_slice(st.span.high.p, st.span.high.n), st.req.range_end)
+    return iter_next(it)
+
+
 cdef int scan(RangeState *st, const kv_store *ops, void *txn, uint64_t floor, uint64_t work_max,
               size_t bytes_max, kv_buf *out) noexcept nogil:
     """Scans the index to the end of the range (REC_OK) or of the budget (RANGE_MORE)."""
@@ -324,10 +374,14 @@ cdef int scan(RangeState *st, const kv_store *ops, void *txn, uint64_t floor, ui
                 or (bytes_max and out.n - base >= bytes_max)):
             rc = RANGE_MORE
             break
+        rc = skip_blocks(st, &it, work_max, &work)
+        if rc != REC_OK:
+            break
         steps = 0
         rc = see(ops, txn, it.key, &it.meta, <uint64_t>st.revision, floor, fields, &seen, &steps)
         work += 1 + WORK_RECORD * steps
         if rc == REC_NONE:
+            st.unseen += 1
             rc = REC_OK
             continue
         if rc != REC_OK:
@@ -506,7 +560,8 @@ cdef int range_back(RangeState *st, const RangeMark *mark) noexcept nogil:
     kv_put_bytes(&st.at, mark.at.p, mark.at.n)
     st.phase = mark.phase
     st.count = mark.count
-    st.more = False
+    st.more = st.span_sought = False
+    st.span.state = SPAN_NONE
     return REC_NOMEM if st.at.err else REC_OK
 
 
@@ -711,6 +766,10 @@ cdef class LongRange:
     @property
     def revision(self):
         return self.st.revision
+
+    @property
+    def work(self):
+        return self.st.work
 
     def step(self, unsigned long long work_max, size_t bytes_max):
         """Runs one slice. Returns True when the response is complete or `code` is set.

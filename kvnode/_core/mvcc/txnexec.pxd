@@ -3,7 +3,7 @@
 from libc.stdint cimport uint64_t
 
 from kvnode._core.bytes.buf cimport kv_buf
-from kvnode._core.codec.etcdpb cimport TxnReq
+from kvnode._core.codec.etcdpb cimport RangeReq, TxnReq
 from kvnode._core.mvcc.budget cimport Budget
 from kvnode._core.mvcc.writer cimport Writer
 
@@ -19,6 +19,8 @@ ctypedef struct TxnRun:
     Writer *w
     Budget *budget
     PlannedPuts puts
+    const RangeReq *deferred  # a Range that is not charged yet, or NULL
+    uint64_t deferred_work    # its work besides range_cost
     kv_buf path               # one byte per transaction, depth first: 1 = success branch
     size_t at                 # the next byte of `path`
     kv_buf deletes            # pointers to the DeleteReqs checked so far

@@ -13,6 +13,7 @@ it can only be refused before its first write:
 Invariants:
 1. `prepare` never writes, and `run_branch` never refuses.
 2. Both visit the selected branches in the same depth-first order, which `path` relies on.
+3. Deferring a Range's cost changes no verdict.
 """
 
 from libc.stdint cimport int64_t
@@ -51,6 +52,19 @@ cdef bint txn_has_put(const TxnReq *r) noexcept nogil:
 
 # --- checks ---------------------------------------------------------------------------------------
 
+cdef int charge(TxnRun *t, uint64_t work) except -1 nogil:
+    """Charges an operation. Returns CODE_*, as if the deferred Range had been charged before it.
+
+    Measuring a Range visits all its keys. One operation is free, so the deferred Range can't change
+    the verdict while all other operations together are within the bound.
+    """
+    cdef int code = charge_work(t.budget, work)
+    if t.deferred != NULL and 0 < t.budget.work_max < t.budget.work:
+        code = charge_work(t.budget, range_cost(t.w, t.deferred) + t.deferred_work)
+        t.deferred = NULL
+    return code
+
+
 cdef bint deleted_before(const TxnRun *t, kv_slice key) noexcept nogil:
     """Returns whether an earlier delete in the transaction covers `key`."""
     cdef const DeleteReq *d
@@ -82,18 +96,25 @@ cdef int prepare_put(TxnRun *t, const PutReq *r) except -1 nogil:
     t.puts.stored += cost.stored
     t.puts.read_all += read_cost(cost.stored)
     t.puts.read_one = max(t.puts.read_one, read_cost(cost.stored))
-    return charge_work(t.budget, cost.work)
+    return charge(t, cost.work)
 
 
 cdef int prepare_range(TxnRun *t, const RangeReq *r) except -1 nogil:
     cdef uint64_t unwritten = t.puts.read_all if r.range_end.n else t.puts.read_one
-    return (check_range_op(r, t.w.revision, t.w.compacted)
-            or charge_work(t.budget, range_cost(t.w, r) + unwritten))
+    cdef int code = check_range_op(r, t.w.revision, t.w.compacted)
+    if code != CODE_OK:
+        return code
+    # A batch can't defer, because its next item would measure the Range after this one's writes.
+    if r.range_end.n and (r.count_only or r.limit > 0) and not (t.deferred or t.budget.shared):
+        t.deferred = r
+        t.deferred_work = unwritten
+        return charge(t, 0)
+    return charge(t, range_cost(t.w, r) + unwritten)
 
 
 cdef int prepare_delete(TxnRun *t, const DeleteReq *r) except -1 nogil:
     kv_put_bytes(&t.deletes, &r, sizeof(void *))
-    return charge_work(t.budget, delete_cost(t.w, r) + (t.puts.count if r.range_end.n else 0))
+    return charge(t, delete_cost(t.w, r) + (t.puts.count if r.range_end.n else 0))
 
 
 cdef int decide(TxnRun *t, const TxnReq *r, bint *taken) except -1 nogil:
@@ -102,12 +123,12 @@ cdef int decide(TxnRun *t, const TxnReq *r, bint *taken) except -1 nogil:
     cdef CompareView view = CompareView(w.ops, w.txn, w.revision, 0, w.compacted, &w.value)
     cdef CompareRun run
     cdef size_t i = 0
-    cdef int code = charge_work(t.budget, COST_LOOKUP)
+    cdef int code = charge(t, COST_LOOKUP)
     memset(&run, 0, sizeof(CompareRun))
     taken[0] = True
     while code == CODE_OK and taken[0] and i < r.compare_n:
         must(compare_step(&run, &view, &r.compare[i], 0))
-        code = charge_work(t.budget, start_cost(r.compare[i].range_end) + run.work)
+        code = charge(t, start_cost(r.compare[i].range_end) + run.work)
         taken[0] = run.holds
         i += 1
     return code
@@ -185,6 +206,7 @@ cdef int txn_run(TxnRun *t, const TxnReq *r, kv_buf *out, kv_buf *tail) except -
     t.out_at = out.n if out != NULL else 0
     t.tail = tail
     t.partial = False
+    t.deferred = NULL
     t.puts = PlannedPuts(0, 0, 0, 0)
     cdef int code = prepare(t, r) or charge_space(t.budget, t.puts.stored)
     check_memory(t.path.err or t.deletes.err)

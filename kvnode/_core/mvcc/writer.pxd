@@ -4,6 +4,7 @@ from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_load_u32, kv_put_bytes, kv_put_u32, kv_slice
 from kvnode._core.codec.etcdpb cimport DeleteReq, PutReq, RangeReq, RespHeader
+from kvnode._core.mvcc.counts cimport Counter
 from kvnode._core.mvcc.keyindex cimport Meta
 from kvnode._core.storage.store cimport kv_store
 
@@ -33,6 +34,7 @@ ctypedef struct Writer:
     uint64_t puts             # for metrics, counted per transaction of the store
     uint64_t put_bytes        # keys and values of those puts
     uint64_t deletes
+    Counter counter           # flush it before each commit
     kv_buf keys               # scratch: keys to delete
     kv_buf value              # scratch: the value kept by ignore_value, chunked records
     kv_buf prevs              # scratch: the prev_kv fields of a delete

@@ -33,6 +33,9 @@ from kvnode._core.codec.etcdpb cimport (
     KeyValue, add_prev_kv, decode_kv, put_delete_response, put_put_response,
 )
 from kvnode._core.lease.leasekeys cimport lease_attach, lease_detach
+from kvnode._core.mvcc.counts cimport (
+    Position, Tally, counter_add, counter_flush, counter_free, counter_init,
+)
 from kvnode._core.mvcc.keyindex cimport (
     IndexIter, index_get, iter_close, iter_init, iter_next, meta_live, write_version,
 )
@@ -52,9 +55,11 @@ cdef void writer_init(Writer *w, const kv_store *ops) noexcept nogil:
     w.ops = ops
     w.revision = 1
     w.compacted = -1
+    counter_init(&w.counter, ops)
 
 
 cdef void writer_free(Writer *w) noexcept nogil:
+    counter_free(&w.counter)
     kv_buf_free(&w.keys)
     kv_buf_free(&w.value)
     kv_buf_free(&w.prevs)
@@ -115,6 +120,8 @@ cdef int read_value(Writer *w, const Meta *meta, kv_slice *value) except -1 nogi
 cdef int read_range(Writer *w, const RangeReq *r, RespHeader *h, kv_buf *out) except -1 nogil:
     cdef int code
     if out != NULL:
+        if r.range_end.n:
+            counter_flush(&w.counter, w.txn)
         h.revision = writer_seen(w)
         must(range_execute(w.ops, w.txn, r, h.revision, w.compacted, max(w.compacted, 0), h,
                            &w.value, out, &code))
@@ -131,10 +138,13 @@ cdef int find_lease(const kv_store *ops, void *txn, int64_t lease) noexcept nogi
 # --- writing --------------------------------------------------------------------------------------
 
 cdef bint write_key(Writer *w, KeyValue *kv, bint tombstone, Meta *old) except -1 nogil:
-    """Calls write_version, then updates the key's lease attachment and the state hash."""
+    """Calls write_version, then updates the counts, the lease's keys and the state hash."""
     cdef uint32_t crc
     if not write_version(w.ops, w.txn, kv, w.sub, tombstone, old, &crc):
         return False
+    if tombstone or not meta_live(old):
+        counter_add(&w.counter, w.txn, kv.key, Position(kv.mod_revision, w.sub),
+                    Tally(-1 if tombstone else 1, old.mod_main == 0))
     if old.lease:
         must(lease_detach(w.ops, w.txn, old.lease, old.mod_main, old.mod_sub))
     if kv.lease:

@@ -14,6 +14,8 @@ The checks:
     with a lease is listed in TREE_LEASE_KEYS.
  6. Every lease has a correct CRC. Every entry in TREE_LEASE_KEYS belongs to an existing lease, and
     points to the latest record of a live key with that lease.
+ 7. The blocks in TREE_BLOCKS cover all keys, and their counts agree with TREE_KEYS. Every change
+    above the compact revision matches its record.
 
 This module repairs nothing and does not check LMDB's own pages. A page that LMDB cannot parse
 either causes a finding for the whole tree, or crashes the process, which the supervisor counts.
@@ -29,16 +31,21 @@ from kvnode._core.bytes.slices cimport bytes_of, slice_of
 from kvnode._core.codec.etcdpb cimport KeyValue, decode_kv
 from kvnode._core.lease.leasekeys cimport LEASE_KEY_BYTES, lease_entry
 from kvnode._core.lease.leases cimport Lease, decode_lease_record, lease_get
+from kvnode._core.mvcc.counts cimport (
+    Block, ChangeIter, Position, Tally, block_find, block_recount, changes_close, changes_next,
+    changes_open,
+)
 from kvnode._core.mvcc.keyindex cimport (
-    META_TOMBSTONE, IndexIter, Meta, index_get, iter_close, iter_init, iter_next, meta_kv_bytes,
+    META_TOMBSTONE, SHORT_KEY_MAX, IndexIter, Meta, index_get, iter_close, iter_init, iter_next,
+    meta_kv_bytes,
 )
 from kvnode._core.mvcc.records cimport (
-    REC_CORRUPT, REC_FAILED, REC_NONE, REC_OK, REC_TOMBSTONE, Record, decode_record,
-    decode_record_key, finish_record, key_of_kv, read_head, record_chunks,
+    REC_CORRUPT, REC_FAILED, REC_KEY_BYTES, REC_NONE, REC_OK, REC_TOMBSTONE, Record, decode_record,
+    decode_record_key, finish_record, key_of_kv, read_head, record_chunks, record_key,
 )
 from kvnode._core.storage.store cimport (
-    ST_OK, TREE_HIST, TREE_KEYS, TREE_LEASES, TREE_LEASE_KEYS, TREE_META, TREE_REVS, Scan, Store,
-    kv_store, scan_close, scan_next, scan_open,
+    ST_OK, TREE_BLOCKS, TREE_HIST, TREE_KEYS, TREE_LEASES, TREE_LEASE_KEYS, TREE_META, TREE_REVS,
+    Scan, Store, kv_store, scan_close, scan_next, scan_open,
 )
 from kvnode._core.storage.storetxn cimport ReadTxn
 
@@ -232,6 +239,71 @@ cdef bint scan_keys(Slice c, kv_slice start, uint64_t count_max) except -1 nogil
     return rc != REC_FAILED
 
 
+# ---- counts ------------------------------------------------------------------------------------
+
+cdef bint scan_blocks(Slice c, kv_slice start, uint64_t count_max) except -1 nogil:
+    """Checks whole blocks from the one of the key `start`, until count_max entries are counted."""
+    cdef Block block
+    cdef Tally stored, actual
+    cdef int rc = block_find(c.ops, c.txn, start, &block)
+    if rc == REC_OK and kv_slice_cmp(block.lower, start) > 0:
+        note(c, start, b"the key is in no block")
+    while rc == REC_OK:
+        rc = block_recount(c.ops, c.txn, &block, &stored, &actual)
+        if rc != REC_OK:
+            break
+        if stored.live != actual.live or stored.entries != actual.entries:
+            note(c, block.lower, b"the block's counts differ from the key tree")
+        c.records += actual.entries
+        start = block.upper
+        if start.n == 0:
+            break
+        rc = block_find(c.ops, c.txn, start, &block)
+        if rc == REC_OK and kv_slice_cmp(block.lower, start) != 0:
+            note(c, start, b"no block starts where this one ends")
+        if rc == REC_OK and (c.records >= count_max or c.full):
+            pause_at(c, start)
+            break
+    if rc == REC_CORRUPT:
+        note(c, start, b"a block or its keys are damaged, so the later blocks were not checked")
+    return rc != REC_FAILED
+
+
+cdef bint matches_record(Slice c, const ChangeIter *it) noexcept nogil:
+    cdef Record rec
+    cdef kv_slice key
+    if read_head(c.ops, c.txn, it.change.main, it.change.sub, &rec) or key_of_kv(rec.kv, &key):
+        return False
+    c.size += rec.kv.n
+    key.n = min(key.n, <size_t>SHORT_KEY_MAX)
+    return (kv_slice_cmp(key, it.key) == 0
+            and it.change.live == (-1 if rec.flags & REC_TOMBSTONE else 1))
+
+
+cdef bint scan_changes(Slice c, kv_slice start, uint64_t bytes_max) except -1 nogil:
+    """Checks the changes after `start`, which is empty or the key of a record."""
+    cdef uint8_t space[REC_KEY_BYTES]
+    cdef Position after = Position(0, 0)
+    cdef ChangeIter it
+    if start.n == REC_KEY_BYTES:
+        after = Position(kv_load_be64(start.p), kv_load_be32(start.p + 8))
+    changes_open(&it, c.ops, c.txn, after)
+    cdef int rc = changes_next(&it)
+    while rc == REC_OK:
+        c.records += 1
+        c.size += sizeof(it.change) + it.key.n
+        if it.change.main > c.compact and not matches_record(c, &it):
+            note(c, it.key, b"a counted creation or deletion differs from its record")
+        if c.size >= bytes_max or c.full:
+            pause_at(c, record_key(space, it.change.main, it.change.sub, 0))
+            break
+        rc = changes_next(&it)
+    if rc == REC_CORRUPT:
+        note(c, it.scan.key, b"a chunk of changes is damaged, so the later ones were not checked")
+    changes_close(&it)
+    return rc != REC_FAILED
+
+
 # ---- history and leases ------------------------------------------------------------------------
 
 cdef int check_hist(Slice c, kv_slice k) except -1 nogil:
@@ -332,6 +404,12 @@ cdef class Checker:
 
     def keys(self, bytes start not None, uint64_t count_max):
         return self.run(scan_keys, TREE_KEYS, slice_of(start), count_max)
+
+    def blocks(self, bytes start not None, uint64_t count_max):
+        return self.run(scan_blocks, TREE_BLOCKS, slice_of(start), count_max)
+
+    def changes(self, bytes start not None, uint64_t bytes_max):
+        return self.run(scan_changes, TREE_BLOCKS, slice_of(start), bytes_max)
 
     def history(self, bytes start not None, uint64_t count_max):
         return self.run(scan_entries, TREE_HIST, slice_of(start), count_max)

@@ -25,6 +25,7 @@ class Machine:
         sessions_per_user: int = ...,
         format: int = ...,
         work_max: int = ...,
+        block_max: int = ...,
     ) -> None: ...
     def apply(
         self, entries: Any, respond: bool = True, members: bytes | None = None

@@ -61,6 +61,7 @@ from kvnode._core.codec.envelope cimport (
 )
 from kvnode._core.codec.etcdpb cimport RespHeader
 from kvnode._core.lease.leases cimport LeaseEvent
+from kvnode._core.mvcc.counts cimport counter_flush
 from kvnode._core.mvcc.freeing cimport free_slice, freeing_pending
 from kvnode._core.mvcc.ranges cimport Heads, read_heads, read_numbers
 from kvnode._core.mvcc.records cimport REC_CORRUPT, check_memory, exists, must, raise_for
@@ -88,7 +89,7 @@ from kvnode._core.storage.store cimport TREE_LEASES, TREE_META
 from kvnode._core.storage.storetxn cimport ReadTxn
 
 from kvnode.base.errors import ConfigError, CorruptionError, DiskError, NewerFormatError
-from kvnode.base.limits import REQUEST_WORK_MAX, SESSIONS_PER_USER_MAX
+from kvnode.base.limits import BLOCK_ENTRIES_MAX, REQUEST_WORK_MAX, SESSIONS_PER_USER_MAX
 from kvnode.base.limits import SESSION_WINDOW as WINDOW_OF_LIMITS
 from kvnode.base.versions import FORMAT, FORMAT_OF_BOUNDS
 
@@ -326,6 +327,7 @@ cdef int store_state(Loop *m) except -1 nogil:
     if m.x.alarms_dirty:
         m.x.alarms_dirty = False
         put_meta(m, "alarms", m.x.alarms.p, m.x.alarms.n)
+    counter_flush(&m.x.w.counter, m.x.w.txn)
     sessions_flush(&m.x.sessions, m.x.w.ops, m.x.w.txn)
 
 
@@ -425,7 +427,8 @@ cdef class Machine:
     def __cinit__(self, Store store not None, unsigned long long member_id,
                   unsigned long long cluster_id, *, bint window=True,
                   unsigned int sessions_per_user=SESSIONS_PER_USER_MAX,
-                  unsigned char format=FORMAT, uint64_t work_max=REQUEST_WORK_MAX):
+                  unsigned char format=FORMAT, uint64_t work_max=REQUEST_WORK_MAX,
+                  int64_t block_max=BLOCK_ENTRIES_MAX):
         cdef Loop *m = &self.loop
         self.store = store
         exec_init(&m.x, &store.ops, sessions_per_user)
@@ -433,6 +436,7 @@ cdef class Machine:
         m.window = window
         m.format = format
         m.work_max = work_max
+        m.x.w.counter.block_max = block_max
         try:
             start(m)
             load_state(m)

@@ -208,6 +208,7 @@ cdef int do_item(Exec *x, int kind, kv_slice item) except -1 nogil:
 
 cdef int do_batch(Exec *x, int kind, kv_slice body) except -1 nogil:
     """The items are independent, but share one budget."""
+    x.budget.shared = True
     cdef int64_t before = x.w.revision
     cdef uint64_t count = 0, refused = 0
     cdef kv_slice item
@@ -397,6 +398,7 @@ cdef int exec_request(Exec *x, const Request *q, uint32_t user, bint internal, k
     cdef size_t at = out.n if out != NULL else 0
     cdef int code = CODE_OK
     x.budget.work = x.budget.largest = 0
+    x.budget.shared = False
     if grants_on(&x.grants) and not internal:
         code = grants_request(&x.grants, x.w.ops, x.w.txn, user, q.kind, q.body)
     code = code or dispatch(x, q.kind, q.body, user, out)

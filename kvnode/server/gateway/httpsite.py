@@ -19,9 +19,9 @@ from pathlib import Path
 
 from kvnode._core.gateway.proposer import Proposer
 from kvnode._core.http2.webcalls import WebCalls
+from kvnode._core.mvcc import counts
 from kvnode._core.shared import meters
 from kvnode._core.shared.counters import LEASES_EXPIRED, LEASES_RENEWED
-from kvnode._core.storage.storetxn import TREE_KEYS
 from kvnode._core.watch.watchhub import WatchHub
 from kvnode.api.calls import spawn
 from kvnode.api.httpwire import HttpServer
@@ -93,7 +93,7 @@ class HttpSite:
         member, facts, keys = self.member, self.facts(), 0
         if member.view.store is not None and not facts.quarantine:
             with member.view.begin_read() as txn:
-                keys = txn.entries(TREE_KEYS)
+                _, keys = counts.total(txn)
         members = [] if facts.quarantine else [row.id for row in member.members()]
         calls, pending = [self.http2.counters()], self.proposer.own_open_count
         ends = dict(self.listener.certificates.expiries) if self.listener.certificates else {}

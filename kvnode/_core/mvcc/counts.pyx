@@ -1,0 +1,683 @@
+"""Key counts: tell how many keys a part of the index has at a revision, without visiting them.
+
+writer.pyx, freeing.pyx and the importer keep the counts. ranges.pyx uses them, and fsck.pyx checks
+them. The index is divided into blocks, each with a tally. A creation or a deletion is first
+appended to a list of changes. Every few thousand changes are then folded into the tallies, which
+are therefore exact at one position in the list. To count at a revision, a reader adds up tallies,
+and walks the changes between that position and the revision. An update is not a change.
+
+Every value in TREE_BLOCKS starts with a u32 crc32c of its key and the rest of the value:
+
+    00 upper bound        a block: i64 live keys, i64 entries, lower bound
+    01                    the last block, which has no upper bound
+    02                    the head: u64 since, u64 folded main, u64 folded sub
+    03 main, sub (BE)     a chunk of changes, named after the last. Each is u64 main, u32 sub,
+                          u16 key length, i8 live, i8 entries, key
+
+A missing head or last block is all zeros. Bounds have at most 510 bytes, so a bucket of long keys
+lies in one block, and a change needs only that much of its key.
+
+Example: "a" put at revision 2:  03 0000000000000002 00000000 -> crc 0200000000000000 00000000
+                                                                 0100 01 01 61
+
+Invariants:
+1. The blocks cover all keys: each lower bound is the previous upper bound, and the first is empty.
+2. A block's tally plus its changes after `folded` is what the index holds.
+3. The list has every creation and deletion after revision `since`, and every one after `folded`.
+4. After a fold, a block has at most block_max entries, unless their first 510 bytes forbid a cut.
+   Only the last block can have block_max / 8 or fewer. Tombstones count, because scans pass them.
+5. Blocks, chunks and `folded` differ between members. No hash, response or cost depends on them.
+"""
+
+from libc.stdint cimport INT64_MAX, UINT32_MAX, UINT64_MAX, uint8_t
+from libc.stdlib cimport qsort
+from libc.string cimport memcpy, memset
+
+from kvnode._core.bytes.buf cimport (
+    kv_buf_clear, kv_buf_free, kv_load_be64, kv_load_u32, kv_put_bytes, kv_slice_cmp,
+    kv_store_be32, kv_store_be64, kv_store_u32,
+)
+from kvnode._core.bytes.crc cimport kv_crc32c, kv_crc_init
+from kvnode._core.bytes.slices cimport slice_of
+from kvnode._core.mvcc.keyindex cimport (
+    SHORT_KEY_MAX, IndexIter, iter_close, iter_init, iter_next, meta_live,
+)
+from kvnode._core.mvcc.records cimport (
+    REC_CORRUPT, REC_NOMEM, REC_NONE, REC_OK, check_memory, exists, must, raise_for,
+)
+from kvnode._core.storage.store cimport (
+    ST_KEY_MAX, TREE_BLOCKS, scan_close, scan_next, scan_open,
+)
+from kvnode._core.storage.storetxn cimport ReadTxn, WriteTxn
+
+from kvnode.base.limits import BLOCK_ENTRIES_MAX
+
+kv_crc_init()
+
+cdef enum:
+    TAG_BLOCK = 0
+    TAG_LAST_BLOCK = 1
+    TAG_HEAD = 2
+    TAG_CHUNK = 3
+
+    CRC_BYTES = 4
+    CHUNK_KEY_BYTES = 13
+    CHUNK_BYTES = 7600        # with one more change, a chunk still fits into two pages
+    CHUNK_COST = 8            # a reader's step to the next chunk takes as long as this many changes
+    CHANGES_PER_UNIT = 4      # of work
+    FOLD_BLOCKS = 4           # a fold is due when the changes cost this many times block_max
+
+cdef int64_t block_entries_max = BLOCK_ENTRIES_MAX
+
+ctypedef struct Head:
+    uint64_t since
+    uint64_t folded_main
+    uint64_t folded_sub
+
+# A block that does not point into the store, so it survives writes.
+ctypedef struct BlockCopy:
+    Block block
+    uint8_t lower[SHORT_KEY_MAX]
+    uint8_t upper[SHORT_KEY_MAX]
+
+
+cdef inline kv_slice no_key() noexcept nogil:
+    return kv_slice(<const uint8_t *>b"", 0)
+
+
+cdef inline kv_slice shortened(kv_slice key) noexcept nogil:
+    return kv_slice(key.p, min(key.n, <size_t>SHORT_KEY_MAX))
+
+
+cdef inline kv_slice copy_to(uint8_t *space, kv_slice key) noexcept nogil:
+    memcpy(space, key.p, key.n)
+    return kv_slice(space, key.n)
+
+
+cdef inline bint is_below(kv_slice key, kv_slice upper) noexcept nogil:
+    return upper.n == 0 or kv_slice_cmp(key, upper) < 0
+
+
+cdef inline bint is_after(const Change *change, Position at) noexcept nogil:
+    return change.main > at.main or (change.main == at.main and change.sub > at.sub)
+
+
+cdef inline void add(Tally *tally, int64_t live, int64_t entries) noexcept nogil:
+    tally.live += live
+    tally.entries += entries
+
+
+# --- stored values --------------------------------------------------------------------------------
+
+cdef inline uint32_t crc_of(kv_slice key, const uint8_t *value, size_t n) noexcept nogil:
+    return kv_crc32c(kv_crc32c(0, key.p, key.n), value + CRC_BYTES, n - CRC_BYTES)
+
+
+cdef int unseal(kv_slice key, kv_slice value, kv_slice *body) noexcept nogil:
+    if value.n < CRC_BYTES or kv_load_u32(value.p) != crc_of(key, value.p, value.n):
+        return REC_CORRUPT
+    body[0] = kv_slice(value.p + CRC_BYTES, value.n - CRC_BYTES)
+    return REC_OK
+
+
+cdef int put_sealed(Counter *c, void *txn, kv_slice key, uint8_t *value, size_t n) except -1 nogil:
+    """Stores a value, after filling in the CRC at its start."""
+    kv_store_u32(value, crc_of(key, value, n))
+    must(c.ops.put(txn, TREE_BLOCKS, key, kv_slice(value, n)))
+
+
+cdef inline kv_slice head_key() noexcept nogil:
+    return kv_slice(<const uint8_t *>b"\x02", 1)
+
+
+cdef int head_get(const kv_store *ops, void *txn, Head *head) noexcept nogil:
+    cdef kv_slice value
+    cdef int rc = (ops.get(txn, TREE_BLOCKS, head_key(), &value)
+                   or unseal(head_key(), value, &value))
+    memset(head, 0, sizeof(Head))
+    if rc != REC_OK:
+        return REC_OK if rc == REC_NONE else rc
+    if value.n != sizeof(Head):
+        return REC_CORRUPT
+    memcpy(head, value.p, sizeof(Head))
+    return REC_OK
+
+
+cdef int head_put(Counter *c, void *txn, const Head *head) except -1 nogil:
+    cdef uint8_t value[CRC_BYTES + 24]
+    memcpy(&value[CRC_BYTES], head, sizeof(Head))
+    put_sealed(c, txn, head_key(), value, sizeof(value))
+
+
+cdef inline Position folded_of(const Head *head) noexcept nogil:
+    return Position(head.folded_main, <uint32_t>head.folded_sub)
+
+
+# --- blocks ---------------------------------------------------------------------------------------
+
+cdef kv_slice block_key(uint8_t *space, kv_slice upper) noexcept nogil:
+    space[0] = TAG_BLOCK if upper.n else TAG_LAST_BLOCK
+    memcpy(space + 1, upper.p, upper.n)
+    return kv_slice(space, 1 + upper.n)
+
+
+cdef int block_put(Counter *c, void *txn, const Block *block) except -1 nogil:
+    cdef uint8_t space[ST_KEY_MAX]
+    cdef uint8_t value[CRC_BYTES + 16 + SHORT_KEY_MAX]
+    cdef size_t lower_at = CRC_BYTES + sizeof(Tally)
+    if not 0 <= block.tally.live <= block.tally.entries:
+        raise_for(REC_CORRUPT)
+    memcpy(&value[CRC_BYTES], &block.tally, sizeof(Tally))
+    memcpy(&value[lower_at], block.lower.p, block.lower.n)
+    put_sealed(c, txn, block_key(space, block.upper), value, lower_at + block.lower.n)
+
+
+cdef int blocks_next(Scan *scan, Block *block) noexcept nogil:
+    """Reads the next block. Do not call it again after the last block."""
+    cdef kv_slice body
+    if not scan_next(scan) or scan.key.p[0] > TAG_LAST_BLOCK:
+        block[0] = Block(no_key(), no_key(), Tally(0, 0))
+        return REC_OK if scan.status == REC_NONE else scan.status
+    if (unseal(scan.key, scan.value, &body) != REC_OK
+            or not sizeof(Tally) <= body.n <= sizeof(Tally) + SHORT_KEY_MAX):
+        return REC_CORRUPT
+    memcpy(&block.tally, body.p, sizeof(Tally))
+    block.lower = kv_slice(body.p + sizeof(Tally), body.n - sizeof(Tally))
+    block.upper = kv_slice(scan.key.p + 1, scan.key.n - 1)
+    return REC_OK
+
+
+cdef int blocks_open(Scan *scan, const kv_store *ops, void *txn, kv_slice key,
+                     Block *block) noexcept nogil:
+    """Starts a scan at the block of `key`. The caller closes it, even after a failure."""
+    cdef uint8_t space[ST_KEY_MAX]
+    key = shortened(key)
+    space[0] = TAG_BLOCK
+    memcpy(&space[1], key.p, key.n)
+    scan[0] = scan_open(ops, txn, TREE_BLOCKS, kv_slice(&space[0], 1 + key.n))
+    cdef int rc = blocks_next(scan, block)
+    return blocks_next(scan, block) if rc == REC_OK and not is_below(key, block.upper) else rc
+
+
+cdef int block_find(const kv_store *ops, void *txn, kv_slice key, Block *block) noexcept nogil:
+    cdef Scan scan
+    cdef int rc = blocks_open(&scan, ops, txn, key, block)
+    return scan_close(&scan) or rc
+
+
+cdef int block_copy(Counter *c, void *txn, kv_slice key, BlockCopy *copy) except -1 nogil:
+    must(block_find(c.ops, txn, key, &copy.block))
+    copy.block.lower = copy_to(copy.lower, copy.block.lower)
+    copy.block.upper = copy_to(copy.upper, copy.block.upper)
+
+
+cdef void iter_block(IndexIter *it, const kv_store *ops, void *txn,
+                     const Block *block) noexcept nogil:
+    # The index takes "\0" as the lowest start and as no end. No block ends at the key "\0".
+    cdef kv_slice zero = kv_slice(<const uint8_t *>b"\0", 1)
+    iter_init(it, ops, txn, block.lower if block.lower.n else zero,
+              block.upper if block.upper.n else zero)
+
+
+cdef int tally_index(const kv_store *ops, void *txn, const Block *block,
+                     Tally *tally) noexcept nogil:
+    cdef IndexIter it
+    iter_block(&it, ops, txn, block)
+    tally[0] = Tally(0, 0)
+    cdef int rc = iter_next(&it)
+    while rc == REC_OK:
+        add(tally, meta_live(&it.meta), 1)
+        rc = iter_next(&it)
+    iter_close(&it)
+    return REC_OK if rc == REC_NONE else rc
+
+
+# --- changes --------------------------------------------------------------------------------------
+
+cdef kv_slice chunk_key(uint8_t *space, Position last) noexcept nogil:
+    space[0] = TAG_CHUNK
+    kv_store_be64(space + 1, last.main)
+    kv_store_be32(space + 9, last.sub)
+    return kv_slice(space, CHUNK_KEY_BYTES)
+
+
+cdef void push_change(kv_buf *changes, kv_slice key, Position at, Tally by) noexcept nogil:
+    key = shortened(key)
+    cdef Change change = Change(at.main, at.sub, key.n, by.live, by.entries)
+    kv_put_bytes(changes, &change, sizeof(Change))
+    kv_put_bytes(changes, key.p, key.n)
+
+
+cdef inline kv_slice load_change(const uint8_t *p, Change *change) noexcept nogil:
+    """Loads the change at `p` and returns its key."""
+    memcpy(change, p, sizeof(Change))
+    return kv_slice(p + sizeof(Change), change.key_bytes)
+
+
+cdef void changes_open(ChangeIter *it, const kv_store *ops, void *txn,
+                       Position after) noexcept nogil:
+    cdef uint8_t space[CHUNK_KEY_BYTES]
+    it.scan = scan_open(ops, txn, TREE_BLOCKS, chunk_key(space, after))
+    it.after = after
+    it.rest.n = it.cost = 0
+
+
+cdef int changes_next(ChangeIter *it) noexcept nogil:
+    while True:
+        if it.rest.n == 0:
+            if not scan_next(&it.scan):
+                return it.scan.status
+            if unseal(it.scan.key, it.scan.value, &it.rest) != REC_OK:
+                return REC_CORRUPT
+            it.cost += CHUNK_COST
+        if it.rest.n < sizeof(Change):
+            return REC_CORRUPT
+        it.key = load_change(it.rest.p, &it.change)
+        if it.key.n > min(it.rest.n - sizeof(Change), <size_t>SHORT_KEY_MAX):
+            return REC_CORRUPT
+        it.rest = kv_slice(it.key.p + it.key.n, it.rest.n - sizeof(Change) - it.key.n)
+        it.cost += 1
+        if is_after(&it.change, it.after):
+            return REC_OK
+
+
+cdef void changes_close(ChangeIter *it) noexcept nogil:
+    scan_close(&it.scan)
+
+
+cdef int add_changes(const kv_store *ops, void *txn, Block *block, Position *at, Position upto,
+                     uint64_t work_max, uint64_t *work) noexcept nogil:
+    """Adds the block's changes in (*at, upto] to its tally, and advances *at.
+
+    Returns REC_NONE if it got to the end, and REC_OK if it stopped because *work reached work_max.
+    """
+    cdef ChangeIter it
+    changes_open(&it, ops, txn, at[0])
+    cdef int rc = changes_next(&it)
+    while rc == REC_OK:
+        if is_after(&it.change, upto):
+            rc = REC_NONE
+            break
+        if kv_slice_cmp(it.key, block.lower) >= 0 and is_below(it.key, block.upper):
+            add(&block.tally, it.change.live, it.change.entries)
+        at[0] = Position(it.change.main, it.change.sub)
+        # Stopping inside a chunk would make the next call read it again.
+        if work_max and it.rest.n == 0 and work[0] + it.cost // CHANGES_PER_UNIT >= work_max:
+            break
+        rc = changes_next(&it)
+    changes_close(&it)
+    work[0] += it.cost // CHANGES_PER_UNIT
+    return rc
+
+
+cdef int add_unfolded(const kv_store *ops, void *txn, Block *block, uint64_t revision,
+                      uint64_t *work) noexcept nogil:
+    """Brings a tally from the last fold up to `revision`."""
+    cdef Head head
+    cdef int rc = head_get(ops, txn, &head)
+    cdef Position at = folded_of(&head)
+    rc = rc or add_changes(ops, txn, block, &at, Position(revision, UINT32_MAX), 0, work)
+    return REC_OK if rc == REC_NONE else rc
+
+
+cdef int block_recount(const kv_store *ops, void *txn, const Block *block, Tally *stored,
+                       Tally *actual) noexcept nogil:
+    cdef Block now = block[0]
+    cdef uint64_t work = 0
+    cdef int rc = add_unfolded(ops, txn, &now, UINT64_MAX, &work)
+    stored[0] = now.tally
+    return rc or tally_index(ops, txn, block, actual)
+
+
+# --- splitting and merging. The tallies must be up to date with the index. ------------------------
+
+cdef bint cut_front(Counter *c, void *txn, BlockCopy *rest) except -1 nogil:
+    """Stores the first block_max / 2 entries of `rest` as a new block. False: no place to cut."""
+    cdef uint8_t space[SHORT_KEY_MAX]
+    cdef Block front = Block(rest.block.lower, no_key(), Tally(0, 0))
+    cdef kv_slice key, previous = no_key()
+    cdef size_t shared = 0
+    cdef IndexIter it
+    iter_block(&it, c.ops, txn, &rest.block)
+    while exists(iter_next(&it)):
+        key = shortened(it.key)
+        if previous.n and kv_slice_cmp(previous, key) < 0:
+            while shared < previous.n and previous.p[shared] == key.p[shared]:
+                shared += 1
+            front.upper = copy_to(space, kv_slice(key.p, shared + 1))
+            break
+        add(&front.tally, meta_live(&it.meta), 1)
+        if front.tally.entries >= c.block_max // 2:
+            previous = copy_to(space, key)
+    iter_close(&it)
+    if front.upper.n == 0:
+        return False
+    block_put(c, txn, &front)
+    rest.block.lower = copy_to(rest.lower, front.upper)
+    add(&rest.block.tally, -front.tally.live, -front.tally.entries)
+    return True
+
+
+cdef inline bint too_small(const Counter *c, const Block *block) noexcept nogil:
+    return block.upper.n != 0 and block.tally.entries <= c.block_max // 8
+
+
+cdef int rebalance(Counter *c, void *txn, kv_slice key) except -1 nogil:
+    """Restores invariant 4 for the block of `key`."""
+    cdef uint8_t space[ST_KEY_MAX]
+    cdef BlockCopy copy
+    cdef Block *block = &copy.block
+    cdef Block following
+    block_copy(c, txn, key, &copy)
+    while too_small(c, block):
+        must(c.ops.delete(txn, TREE_BLOCKS, block_key(space, block.upper)))
+        must(block_find(c.ops, txn, block.upper, &following))
+        block.upper = copy_to(copy.upper, following.upper)
+        add(&block.tally, following.tally.live, following.tally.entries)
+    while block.tally.entries > c.block_max and cut_front(c, txn, &copy):
+        pass
+    block_put(c, txn, block)
+
+
+# --- folding --------------------------------------------------------------------------------------
+
+# The buffers of one fold. They are copies, because a write invalidates what was read.
+ctypedef struct Fold:
+    kv_buf changes
+    kv_buf order              # pointers to the changes, sorted by key
+    kv_buf blocks             # the changed blocks: each a Block, then its two bounds
+
+
+cdef int compare_changes(const void *a, const void *b) noexcept nogil:
+    cdef Change change
+    cdef kv_slice first = load_change((<const uint8_t **>a)[0], &change)
+    return kv_slice_cmp(first, load_change((<const uint8_t **>b)[0], &change))
+
+
+cdef int gather_changes(Counter *c, void *txn, Fold *f, Head *head) except -1 nogil:
+    """Fills f.changes and f.order, and moves `folded` to the last change."""
+    cdef const uint8_t *p
+    cdef size_t at = 0
+    cdef ChangeIter it
+    changes_open(&it, c.ops, txn, folded_of(head))
+    while exists(changes_next(&it)):
+        kv_put_bytes(&f.changes, it.key.p - sizeof(Change), sizeof(Change) + it.key.n)
+        head.folded_main = it.change.main
+        head.folded_sub = it.change.sub
+    changes_close(&it)
+    kv_put_bytes(&f.changes, c.removed.p, c.removed.n)
+    check_memory(f.changes.err or c.removed.err)
+    kv_buf_free(&c.removed)
+    while at < f.changes.n:
+        p = f.changes.p + at
+        kv_put_bytes(&f.order, &p, sizeof(p))
+        at += sizeof(Change) + load_change(p, &it.change).n
+    check_memory(f.order.err)
+    if f.order.n:
+        qsort(f.order.p, f.order.n // sizeof(p), sizeof(p), compare_changes)
+
+
+cdef int gather_blocks(Counter *c, void *txn, Fold *f) except -1 nogil:
+    """Fills f.blocks with the blocks that have changes, and with their new tallies."""
+    cdef const uint8_t **order = <const uint8_t **>f.order.p
+    cdef size_t i = 0, count = f.order.n // sizeof(order[0])
+    cdef Change change
+    cdef Block block
+    cdef kv_slice key = load_change(order[0], &change)
+    cdef Scan scan
+    must(blocks_open(&scan, c.ops, txn, key, &block))
+    while i < count:
+        while i < count and is_below(load_change(order[i], &change), block.upper):
+            add(&block.tally, change.live, change.entries)
+            i += 1
+        kv_put_bytes(&f.blocks, &block, sizeof(Block))
+        kv_put_bytes(&f.blocks, block.lower.p, block.lower.n)
+        kv_put_bytes(&f.blocks, block.upper.p, block.upper.n)
+        if i < count:
+            # Random keys change most blocks, and a step is much cheaper than a seek.
+            key = load_change(order[i], &change)
+            must(blocks_next(&scan, &block))
+            if not is_below(key, block.upper):
+                must(scan_close(&scan) or blocks_open(&scan, c.ops, txn, key, &block))
+    must(scan_close(&scan))
+    check_memory(f.blocks.err)
+
+
+cdef bint next_gathered(const Fold *f, size_t *at, Block *block) noexcept nogil:
+    if at[0] == f.blocks.n:
+        return False
+    memcpy(block, f.blocks.p + at[0], sizeof(Block))
+    block.lower.p = f.blocks.p + at[0] + sizeof(Block)
+    block.upper.p = block.lower.p + block.lower.n
+    at[0] += sizeof(Block) + block.lower.n + block.upper.n
+    return True
+
+
+cdef int run_fold(Counter *c, void *txn, Fold *f) except -1 nogil:
+    cdef size_t at = 0
+    cdef Block block
+    cdef Head head
+    must(head_get(c.ops, txn, &head))
+    gather_changes(c, txn, f, &head)
+    if f.order.n == 0:
+        return 0
+    gather_blocks(c, txn, f)
+    head_put(c, txn, &head)
+    while next_gathered(f, &at, &block):
+        block_put(c, txn, &block)
+    at = 0
+    while next_gathered(f, &at, &block):
+        if block.tally.entries > c.block_max or too_small(c, &block):
+            rebalance(c, txn, block.lower)
+
+
+cdef int fold(Counter *c, void *txn) except -1 nogil:
+    """Adds the stored changes after `folded`, and c.removed, to the tallies."""
+    cdef Fold f
+    memset(&f, 0, sizeof(Fold))
+    c.unfolded = 0
+    try:
+        run_fold(c, txn, &f)
+    finally:
+        kv_buf_free(&f.changes)
+        kv_buf_free(&f.order)
+        kv_buf_free(&f.blocks)
+
+
+# --- the writer's side ----------------------------------------------------------------------------
+
+cdef void counter_init(Counter *c, const kv_store *ops) noexcept nogil:
+    memset(c, 0, sizeof(Counter))
+    c.ops = ops
+    c.block_max = block_entries_max
+    c.unfolded = INT64_MAX // 2           # unknown after a restart, so the first change folds
+
+
+cdef void counter_free(Counter *c) noexcept nogil:
+    kv_buf_free(&c.changes)
+    kv_buf_free(&c.removed)
+
+
+cdef int counter_add(Counter *c, void *txn, kv_slice key, Position at, Tally by) except -1 nogil:
+    cdef uint32_t crc = 0
+    if c.changes.n == 0:
+        kv_put_bytes(&c.changes, &crc, CRC_BYTES)
+    push_change(&c.changes, key, at, by)
+    check_memory(c.changes.err)
+    c.last = at
+    c.unfolded += 1
+    if c.changes.n >= CHUNK_BYTES:
+        counter_flush(c, txn)
+
+
+cdef int counter_flush(Counter *c, void *txn) except -1 nogil:
+    cdef uint8_t space[CHUNK_KEY_BYTES]
+    if c.changes.n == 0:
+        return 0
+    put_sealed(c, txn, chunk_key(space, c.last), c.changes.p, c.changes.n)
+    kv_buf_clear(&c.changes)
+    c.unfolded += CHUNK_COST
+    if c.unfolded >= FOLD_BLOCKS * c.block_max:
+        fold(c, txn)
+
+
+cdef void counter_remove(Counter *c, kv_slice key) noexcept nogil:
+    push_change(&c.removed, key, Position(0, 0), Tally(0, -1))
+
+
+cdef bint drop_chunk(Counter *c, void *txn, uint8_t *name, uint64_t freed) except -1 nogil:
+    """Deletes the first chunk from `name` on, and stores its key there. False: it is needed."""
+    cdef kv_slice key = kv_slice(name, CHUNK_KEY_BYTES)
+    cdef Scan scan = scan_open(c.ops, txn, TREE_BLOCKS, key)
+    cdef bint found = scan_next(&scan)
+    if found:
+        if scan.key.n != CHUNK_KEY_BYTES:
+            raise_for(REC_CORRUPT)
+        memcpy(name, scan.key.p, CHUNK_KEY_BYTES)
+    must(scan_close(&scan))
+    if not found or kv_load_be64(name + 1) > freed:
+        return False
+    must(c.ops.delete(txn, TREE_BLOCKS, key))
+    return True
+
+
+cdef int counter_trim(Counter *c, void *txn, uint64_t freed) except -1 nogil:
+    cdef uint8_t name[CHUNK_KEY_BYTES]
+    cdef Head head
+    counter_flush(c, txn)
+    fold(c, txn)
+    must(head_get(c.ops, txn, &head))
+    # A seek from the start would pass every deleted chunk that a memtable remembers.
+    chunk_key(name, Position(head.since, 0))
+    while drop_chunk(c, txn, name, freed):
+        head.since = freed
+    head_put(c, txn, &head)
+
+
+cdef int counter_build(Counter *c, void *txn, uint64_t revision) except -1 nogil:
+    cdef Block block = Block(no_key(), no_key(), Tally(0, 0))
+    cdef Head head = Head(revision, revision, UINT32_MAX)
+    must(tally_index(c.ops, txn, &block, &block.tally))
+    block_put(c, txn, &block)
+    rebalance(c, txn, no_key())
+    head_put(c, txn, &head)
+
+
+# --- the reader's side ----------------------------------------------------------------------------
+
+cdef inline bint ends_by(const Block *block, kv_slice end) noexcept nogil:
+    return block.upper.n != 0 and (end.n == 0 or kv_slice_cmp(block.upper, end) <= 0)
+
+
+cdef int join_blocks(const kv_store *ops, void *txn, kv_slice key, kv_slice end, bint empty,
+                     Block *whole, uint64_t *work) noexcept nogil:
+    """Joins the blocks that span_choose describes. whole.upper is empty if there are none."""
+    cdef Block block
+    cdef Scan scan
+    cdef int rc = blocks_open(&scan, ops, txn, key, &block)
+    whole[0] = Block(block.upper, no_key(), Tally(0, 0))
+    if rc == REC_OK and ends_by(&block, end):
+        rc = blocks_next(&scan, &block)
+    while rc == REC_OK and ends_by(&block, end) and not (empty and block.tally.live):
+        # The last empty block is left out, because a queue has its newest keys there.
+        whole.upper = block.lower if empty else block.upper
+        add(&whole.tally, block.tally.live, block.tally.entries)
+        work[0] += 1
+        rc = blocks_next(&scan, &block)
+    if rc == REC_OK and kv_slice_cmp(whole.lower, whole.upper) >= 0:
+        whole.upper.n = 0
+    return scan_close(&scan) or rc
+
+
+cdef int span_choose(Span *s, const kv_store *ops, void *txn, kv_slice key, kv_slice end,
+                     uint64_t revision, bint empty, uint64_t *work) noexcept nogil:
+    cdef Block whole
+    cdef Head head
+    if end.n == 1 and end.p[0] == 0:
+        end.n = 0
+    s.state = SPAN_NONE
+    cdef int rc = join_blocks(ops, txn, key, end, empty, &whole, work)
+    if rc != REC_OK or whole.upper.n == 0:
+        return rc
+    rc = head_get(ops, txn, &head)
+    if rc == REC_OK and revision >= head.folded_main:
+        # This can't wait for another slice, because freeing may drop these changes.
+        rc = add_unfolded(ops, txn, &whole, revision, work)
+    kv_buf_clear(&s.low)
+    kv_buf_clear(&s.high)
+    kv_put_bytes(&s.low, whole.lower.p, whole.lower.n)
+    kv_put_bytes(&s.high, whole.upper.p, whole.upper.n)
+    s.state = SPAN_READY if revision >= head.folded_main else SPAN_REWINDING
+    s.live = whole.tally.live
+    s.at = Position(revision, UINT32_MAX)
+    s.folded = folded_of(&head)
+    s.work_left = whole.tally.entries + CHUNK_COST
+    return REC_NOMEM if s.low.err or s.high.err else rc
+
+
+cdef int span_rewind(Span *s, const kv_store *ops, void *txn, uint64_t work_max,
+                     uint64_t *work) noexcept nogil:
+    cdef Block later = Block(kv_slice(s.low.p, s.low.n), kv_slice(s.high.p, s.high.n), Tally(0, 0))
+    cdef uint64_t before = work[0], stop = before + s.work_left
+    cdef Head head
+    cdef int rc = head_get(ops, txn, &head)
+    if rc != REC_OK or s.at.main < head.since:
+        s.state = SPAN_NONE
+        return rc
+    rc = add_changes(ops, txn, &later, &s.at, s.folded, min(stop, work_max or stop), work)
+    s.live -= later.tally.live
+    s.work_left -= work[0] - before
+    if rc == REC_NONE:
+        s.state = SPAN_READY
+        return REC_OK
+    if s.work_left <= 0:
+        s.state = SPAN_NONE
+    return rc
+
+
+cdef void span_free(Span *s) noexcept nogil:
+    kv_buf_free(&s.low)
+    kv_buf_free(&s.high)
+
+
+def total(ReadTxn txn not None):
+    """Returns (live keys, index entries). It reads every block: about 0.1 ms per million keys."""
+    cdef Block block, whole = Block(no_key(), no_key(), Tally(0, 0))
+    cdef uint64_t work = 0
+    cdef Scan scan
+    cdef int rc = blocks_open(&scan, txn.ops, txn.txn, no_key(), &block)
+    while rc == REC_OK:
+        add(&whole.tally, block.tally.live, block.tally.entries)
+        if block.upper.n == 0:
+            break
+        rc = blocks_next(&scan, &block)
+    must(scan_close(&scan) or rc or add_unfolded(txn.ops, txn.txn, &whole, UINT64_MAX, &work))
+    return whole.tally.live, whole.tally.entries
+
+
+# --- for tests ------------------------------------------------------------------------------------
+
+cdef class Counting:
+    """A Counter for tests that write the index without a state machine."""
+
+    cdef Counter counter
+
+    def __cinit__(self, WriteTxn txn not None, int64_t block_max):
+        counter_init(&self.counter, txn.ops)
+        self.counter.block_max = block_max
+
+    def __dealloc__(self):
+        counter_free(&self.counter)
+
+    def add(self, WriteTxn txn not None, bytes key not None, uint64_t main, uint32_t sub, int live,
+            int entries):
+        counter_add(&self.counter, txn.txn, slice_of(key), Position(main, sub),
+                    Tally(live, entries))
+
+    def flush(self, WriteTxn txn not None):
+        counter_flush(&self.counter, txn.txn)
+
+    def trim(self, WriteTxn txn not None, list removed not None, uint64_t freed):
+        for key in removed:
+            counter_remove(&self.counter, slice_of(key))
+        counter_trim(&self.counter, txn.txn, freed)
