@@ -5,8 +5,10 @@
 
 from __future__ import annotations
 
+import re
 import struct
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 STRIDE = 64
 
@@ -94,13 +96,53 @@ class History:
         return sorted(k for k in self.keys if k >= start and (end == b"\0" or k < end))
 
 
-def meta(v: Version) -> bytes:
-    """Returns the 40 bytes that TREE_KEYS stores for a version."""
-    flags = 1 if v.value is None else 0
+class Entry(NamedTuple):
+    """A Meta, with its fields in the order in which a bucket stores them."""
+
+    main: int
+    create: int
+    version: int
+    lease: int
+    sub: int
+    deleted: int
+    depth: int
+    mark: int
+
+
+META = struct.Struct("<QQQQIBBH")
+
+
+def entry_of(v: Version) -> Entry:
     mark = 0 if v.value is None or len(v.value) >= 65535 else len(v.value) + 1
-    return struct.pack(
-        "<QQQQIBBH", v.main, v.create, v.version, v.lease, v.sub, flags, v.depth, mark
-    )
+    return Entry(v.main, v.create, v.version, v.lease, v.sub, v.value is None, v.depth, mark)
+
+
+def encode(name: bytes, e: Entry) -> bytes:
+    """Returns the entry as TREE_KEYS stores it under `name`."""
+    if len(name) > 510:
+        return META.pack(*e)
+    numbers = [e.main, e.sub]
+    numbers += [] if e.deleted else [(e.main - e.create) % 2**64, e.version, e.mark]
+    numbers += [e.lease] if e.lease else []
+    out = [e.depth | e.deleted << 6 | bool(e.lease) << 7]
+    for number in numbers:
+        while number >= 0x80:
+            out.append(number & 0x7F | 0x80)
+            number >>= 7
+        out.append(number)
+    return bytes(out)
+
+
+def decode(name: bytes, value: bytes) -> list[Entry]:
+    """Returns the entries that TREE_KEYS stores under `name`."""
+    if len(name) > 510:
+        return [Entry(*fields) for fields in META.iter_unpack(value)]
+    numbers = [sum((byte & 0x7F) << 7 * i for i, byte in enumerate(varint))
+               for varint in re.findall(rb"[\x80-\xff]*[\x00-\x7f]", value[1:])]
+    lease = numbers.pop() if value[0] & 0x80 else 0
+    deleted = value[0] >> 6 & 1
+    main, sub, age, version, mark = [*numbers, numbers[0], 0, 0] if deleted else numbers
+    return [Entry(main, (main - age) % 2**64, version, lease, sub, deleted, value[0] & 63, mark)]
 
 
 def tree_keys(history: History) -> dict[bytes, bytes]:
@@ -108,7 +150,7 @@ def tree_keys(history: History) -> dict[bytes, bytes]:
     out: dict[bytes, bytes] = {}
     for key in sorted(set(history.keys) - history.freed):
         name = key if len(key) <= 510 else key[:510] + b"\0"
-        out[name] = out.get(name, b"") + meta(history.keys[key][-1])
+        out[name] = out.get(name, b"") + encode(name, entry_of(history.keys[key][-1]))
     return out
 
 

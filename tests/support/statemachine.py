@@ -25,6 +25,7 @@ from kvnode._core.storage.storetxn import (
 )
 from kvnode.base.codes import Kind
 from kvnode.base.versions import FORMAT, FORMAT_OF_BOUNDS
+from tests.oracle import keyindex
 from tests.oracle.requests import (
     Alarm,
     Compact,
@@ -160,7 +161,7 @@ def contents(store: Store) -> dict[str, object]:
         keys = {}
         for key, value in txn.items(TREE_KEYS):
             # The depth, and the order of equal entries under long keys, may vary by member.
-            keys[key] = [value[at : at + 37] for at in range(0, len(value), 40)]
+            keys[key] = [entry._replace(depth=0) for entry in keyindex.decode(key, value)]
         return {
             "meta": meta,
             "keys": keys,

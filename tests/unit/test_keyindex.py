@@ -73,6 +73,22 @@ def test_thousand_long_keys_keep_full_byte_order(store: Store) -> None:
     w.close()
 
 
+def test_entries_are_packed(store: Store) -> None:
+    w = Writer(store)
+    w.write((b"a", b"1"))
+    assert w.txn.get(KEYS, b"a") == bytes.fromhex("01 02 00 00 01 02")
+    main, sub, lease = 2**63 - 1, 2**32 - 1, 2**64 - 1
+    keyindex.write(w.txn, main, sub, b"a", bytes(65534), lease)
+    assert keyindex.get(w.txn, b"a") == (main, sub, 2, 2, lease, False, 2)
+    packed = oracle.encode(b"a", oracle.Entry(main, 2, 2, lease, sub, 0, 2, 65535))
+    assert w.txn.get(KEYS, b"a") == packed
+    for damaged in (packed + b"\0", *(packed[:size] for size in range(len(packed)))):
+        w.txn.put(KEYS, b"a", damaged)
+        with pytest.raises(CorruptionError):
+            keyindex.get(w.txn, b"a")
+    w.close()
+
+
 def test_bucket_disappears_with_its_last_key(store: Store) -> None:
     w = Writer(store)
     w.write((PREFIX + b"1", b"v"), (PREFIX + b"2", b"v"))

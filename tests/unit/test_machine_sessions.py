@@ -11,6 +11,7 @@ from kvnode._core.storage.storetxn import TREE_KEYS
 from kvnode.base.codes import Code, Kind
 from kvnode.base.limits import SESSION_WINDOW
 from tests.ext.memstore import MemStore
+from tests.oracle import keyindex
 from tests.oracle.requests import (
     Compare,
     Delete,
@@ -260,7 +261,7 @@ def retries(window: bool, seed: int) -> tuple[Pair, dict[bytes, int]]:
 def count_duplicates(pair: Pair, writes: dict[bytes, int]) -> int:
     """Counts duplicate writes, using the key versions in the store."""
     with pair.store.begin_read() as txn:
-        versions = {key: struct.unpack_from("<Q", v, 16)[0] for key, v in txn.items(TREE_KEYS)}
+        versions = {key: keyindex.decode(key, v)[0].version for key, v in txn.items(TREE_KEYS)}
     assert versions.keys() == writes.keys()
     return sum(versions[key] - count for key, count in writes.items())
 

@@ -21,6 +21,7 @@ from kvnode.storage.flusher import Policy
 from kvnode.storage.scrub import Finding, Scrubber, Totals, check_counts, verify
 from kvnode.storage.store import open_for_write
 from tests.ext.memstore import MemStore
+from tests.oracle import keyindex
 from tests.support.mvcc_writer import Writer
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -77,8 +78,8 @@ def corrupt(writer: Writer, how: str) -> None:
     revs, keys = list(txn.items(TREE_REVS)), dict(txn.items(TREE_KEYS))
     single = [k for k, v in revs if k[12:] == bytes(4) and not v[5]]
     chunk = next(k for k, v in revs if k[12:] != bytes(4))
-    head = struct.unpack_from("<Q", keys[b"hot"])[0]
-    name = struct.pack(">QII", head, struct.unpack_from("<I", keys[b"hot"], 32)[0], 0)
+    (hot,) = keyindex.decode(b"hot", keys[b"hot"])
+    name = struct.pack(">QII", hot.main, hot.sub, 0)
     value = dict(revs)[name]
     match how:
         case "flip":
@@ -100,15 +101,13 @@ def corrupt(writer: Writer, how: str) -> None:
             txn.delete(TREE_KEYS, b"hot")
         case "old key":
             older = next(k for k in single if k[8:12] == name[8:12] and k != name)
-            meta = struct.pack("<Q", int.from_bytes(older[:8], "big")) + keys[b"hot"][8:]
-            txn.put(TREE_KEYS, b"hot", meta)
+            hot = hot._replace(main=int.from_bytes(older[:8], "big"))
+            txn.put(TREE_KEYS, b"hot", keyindex.encode(b"hot", hot))
         case "version" | "lease" | "depth" | "deleted":
-            place = {"version": 16, "lease": 24, "depth": 37, "deleted": 36}[how]
-            meta = bytearray(keys[b"hot"])
-            meta[place] ^= 1
-            txn.put(TREE_KEYS, b"hot", bytes(meta))
+            hot = hot._replace(**{how: getattr(hot, how) ^ 1})
+            txn.put(TREE_KEYS, b"hot", keyindex.encode(b"hot", hot))
         case "moved":
-            txn.put(TREE_REVS, struct.pack(">QII", head + 5, 0, 0), value)
+            txn.put(TREE_REVS, struct.pack(">QII", hot.main + 5, 0, 0), value)
         case "history":
             txn.delete(TREE_HIST, next(k for k, _ in txn.items(TREE_HIST)))
         case "stray history":

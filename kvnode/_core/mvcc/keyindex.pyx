@@ -3,22 +3,23 @@
 The state machine and freeing change it. Range, Txn compares and the scrubber read it. The index is
 stored in two trees, and nothing is cached.
 
-TREE_KEYS: key -> 40 bytes, Meta in keyindex.pxd:
+TREE_KEYS: key -> entry. An entry is a packed Meta (keyindex.pxd) of about 11 bytes, because every
+flush rewrites most pages of this tree:
 
-    0  u64 mod_main       24 u64 lease       36 u8  flags: 1 tombstone
-    8  u64 create         32 u32 mod_sub     37 u8  depth of the latest record
-    16 u64 version                           38 u16 length of the value + 1, or 0 if unknown
+    u8 depth of the latest record | 0x40 for a tombstone | 0x80 with a lease
+    varints: mod_main, mod_sub. A tombstone ends here.
+    varints: mod_main - create, version, value_mark, and the lease if there is one
 
 A key of up to 510 bytes is stored as it is. LMDB's limit is 511, so longer keys with the same first
 510 bytes share a bucket. The bucket's key is that prefix plus 0x00, and its value is a list of
-Metas, sorted by the full keys, which are read from the records. A bucket sorts directly after the
-short key that equals its prefix, so iterating yields all keys in byte order.
+Metas, sorted by the full keys, which are read from the records. They are not packed, so that a
+bucket can be bisected. A bucket sorts directly after the short key that equals its prefix, so
+iterating yields all keys in byte order.
 
 TREE_HIST: hash64(key) BE + main u64 BE + sub u32 BE (20 bytes) -> empty, for records of depth 0,
 every 64th version of a key.
 
-Example: "a" put at revision 2:  61 -> 0200000000000000 0200000000000000 0100000000000000
-                                       0000000000000000 00000000 00 01 0200
+Example: "a" = "1" put at revision 2:  61 -> 01 02 00 00 01 02
 
 Invariants:
 1. A key has an entry from its first put until its last tombstone is freed.
@@ -33,8 +34,8 @@ from libc.stdint cimport int64_t
 from libc.string cimport memcmp, memcpy, memset
 
 from kvnode._core.bytes.buf cimport (
-    kv_buf, kv_buf_free, kv_buf_init, kv_load_be32, kv_load_be64, kv_put_bytes, kv_slice_cmp,
-    kv_store_be32, kv_store_be64,
+    kv_buf, kv_buf_free, kv_buf_init, kv_get_u8, kv_get_varint, kv_load_be32, kv_load_be64,
+    kv_put_bytes, kv_rd, kv_slice_cmp, kv_store_be32, kv_store_be64, kv_varint_write,
 )
 from kvnode._core.bytes.slices cimport bytes_of, slice_of
 from kvnode._core.codec.etcdpb cimport kv_size
@@ -43,11 +44,15 @@ from kvnode._core.mvcc.records cimport (
     raise_for, read_head, read_record, record_chunks, record_key, required,
 )
 from kvnode._core.storage.store cimport (
-    ST_EXISTS, TREE_HIST, TREE_KEYS, TREE_REVS, Scan, scan_close, scan_next, scan_open,
+    TREE_HIST, TREE_KEYS, TREE_REVS, Scan, scan_close, scan_next, scan_open,
 )
 from kvnode._core.storage.storetxn cimport ReadTxn, WriteTxn
 
 cdef enum:
+    ENTRY_TOMBSTONE = 0x40
+    ENTRY_LEASE = 0x80
+    ENTRY_BYTES_MAX = 49
+
     HIST_KEY_BYTES = 20
     HIST_AFTER = 8        # steps along prev before TREE_HIST is consulted
 
@@ -65,11 +70,42 @@ cdef inline int meta_load(const uint8_t *p, Meta *m) noexcept nogil:
 
 
 cdef inline int meta_decode(kv_slice value, Meta *m) noexcept nogil:
-    return meta_load(value.p, m) if value.n == META_BYTES else REC_CORRUPT
+    cdef kv_rd r = kv_rd(value.p, value.p + value.n, False)
+    cdef uint8_t head = kv_get_u8(&r)
+    cdef uint64_t mark = 0
+    memset(m, 0, sizeof(Meta))
+    m.depth = head % HIST_STRIDE
+    m.mod_main = kv_get_varint(&r)
+    cdef uint64_t sub = kv_get_varint(&r)
+    if head & ENTRY_TOMBSTONE:
+        m.flags = META_TOMBSTONE
+    else:
+        m.create = m.mod_main - kv_get_varint(&r)
+        m.version = kv_get_varint(&r)
+        mark = kv_get_varint(&r)
+    if head & ENTRY_LEASE:
+        m.lease = kv_get_varint(&r)
+    m.mod_sub = <uint32_t>sub
+    m.value_mark = <uint16_t>mark
+    if r.bad or r.p != r.end or m.mod_main == 0 or m.mod_sub != sub or m.value_mark != mark:
+        return REC_CORRUPT
+    return REC_OK
 
 
-cdef inline kv_slice meta_slice(const Meta *m) noexcept nogil:
-    return kv_slice(<const uint8_t *>m, META_BYTES)
+cdef kv_slice meta_encode(uint8_t *space, const Meta *m) noexcept nogil:
+    """Builds an entry in `space` (ENTRY_BYTES_MAX)."""
+    cdef uint8_t *p = kv_varint_write(kv_varint_write(space + 1, m.mod_main), m.mod_sub)
+    space[0] = m.depth
+    if m.flags & META_TOMBSTONE:
+        space[0] |= ENTRY_TOMBSTONE
+    else:
+        p = kv_varint_write(p, m.mod_main - m.create)
+        p = kv_varint_write(p, m.version)
+        p = kv_varint_write(p, m.value_mark)
+    if m.lease:
+        space[0] |= ENTRY_LEASE
+        p = kv_varint_write(p, m.lease)
+    return kv_slice(space, p - space)
 
 
 # --- buckets of long keys -----------------------------------------------------------------------
@@ -158,9 +194,10 @@ cdef int index_get(const kv_store *ops, void *txn, kv_slice key, Meta *meta) noe
 
 
 cdef int index_write(const kv_store *ops, void *txn, kv_slice key, const Meta *m) noexcept nogil:
+    cdef uint8_t space[ENTRY_BYTES_MAX]
     if key.n > SHORT_KEY_MAX:
         return bucket_write(ops, txn, key, m)
-    return ops.put(txn, TREE_KEYS, key, meta_slice(m))
+    return ops.put(txn, TREE_KEYS, key, meta_encode(space, m))
 
 
 cdef int index_remove(const kv_store *ops, void *txn, kv_slice key) noexcept nogil:
@@ -199,31 +236,16 @@ cdef bint follow(const Meta *old, bint tombstone, Meta *new) except -1 nogil:
 
 cdef bint index_upsert(const kv_store *ops, void *txn, const KeyValue *kv, uint32_t sub,
                        bint tombstone, Meta *old, Meta *new) except -1 nogil:
-    """Updates the index for write_version. A short key takes a single descent."""
-    cdef kv_slice existing
+    """Updates the index for write_version."""
     memset(old, 0, sizeof(Meta))
     new[0] = Meta(mod_main=kv.mod_revision, create=kv.mod_revision, version=1, lease=kv.lease,
                   mod_sub=sub, flags=0, depth=1, value_mark=value_mark(kv.value.n))
     if kv.key.n == 0 and tombstone:
         return False
-    if kv.key.n > SHORT_KEY_MAX:
-        exists(bucket_get(ops, txn, kv.key, old))
-        if not follow(old, tombstone, new):
-            return False
-        must(bucket_write(ops, txn, kv.key, new))
-        return True
-    cdef int st = ops.put_new(txn, TREE_KEYS, kv.key, meta_slice(new), &existing)
-    if st != ST_EXISTS:
-        must(st)
-        if tombstone:
-            # Deleting a missing key is rare. Undoing the insert is cheaper than a get before
-            # every delete.
-            must(ops.delete(txn, TREE_KEYS, kv.key))
-        return not tombstone
-    must(meta_decode(existing, old))
+    exists(index_get(ops, txn, kv.key, old))
     if not follow(old, tombstone, new):
         return False
-    must(ops.put_over(txn, TREE_KEYS, kv.key, meta_slice(new)))
+    must(index_write(ops, txn, kv.key, new))
     return True
 
 
