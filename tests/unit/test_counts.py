@@ -205,7 +205,7 @@ def findings(store: MemStore) -> list[scrub.Finding]:
 def test_the_scrubber_finds_wrong_counts(filled: Writer, how: str, text: str) -> None:
     assert findings(filled.store) == []
     txn, items = filled.txn, dict(filled.txn.items(TREE_BLOCKS))
-    first, block = list(items)[0], list(items)[50]
+    first, block = min(items), sorted(items)[50]
     chunk = next(name for name in items if name[0] == 3)
     if how.startswith("no"):
         txn.delete(TREE_BLOCKS, first if how == "no first block" else block)
