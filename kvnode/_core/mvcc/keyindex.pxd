@@ -17,7 +17,7 @@ cdef enum:
     BUCKET_KEY_BYTES = 511
     HIST_STRIDE = 64
 
-# An index entry, exactly as stored. mod_main = 0 means that there is no entry.
+# An index entry, exactly as a bucket stores it. mod_main = 0 means that there is no entry.
 ctypedef struct Meta:
     uint64_t mod_main
     uint64_t create

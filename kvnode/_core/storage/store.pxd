@@ -32,7 +32,7 @@ cdef enum:
     TREE_LEASES = 5      # lease -> lease record
     TREE_LEASE_KEYS = 6  # (lease, revision) of each attached key
     TREE_AUTH = 7
-    TREE_BLOCKS = 8      # first key of a block of TREE_KEYS -> number of its live keys
+    TREE_BLOCKS = 8      # the number of keys in each block of TREE_KEYS, and its changes
     TREE_COUNT = 9
 
 ctypedef struct kv_store:
