@@ -8,10 +8,12 @@ from __future__ import annotations
 
 import errno
 import os
+import resource
 import socket
 import ssl
 import time
 from contextlib import suppress
+from functools import cache
 
 import zmq
 
@@ -19,7 +21,7 @@ from kvnode._core.client.grpccalls import GrpcCalls
 from kvnode._core.loadgen.native_calls import NativeCalls
 from kvnode._core.loadgen.send_loop import Link
 from kvnode.base.curvekeys import read_key
-from kvnode.base.errors import DecodeError
+from kvnode.base.errors import CallerError, DecodeError
 from kvnode.base.protocol import VERSION, Opcode
 from kvnode.loadgen.target import Target
 from kvnode.net import native
@@ -27,10 +29,33 @@ from kvnode.net import native
 CONNECT_SECONDS = 3.0
 PING_SECONDS = 5.0
 READ_BYTES = 128 << 10
+NATIVE_DESCRIPTORS = 4      # the TCP socket, the DEALER, and both ends of its monitor
+OTHER_DESCRIPTORS = 64
 
 _WOULD_BLOCK = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
 _EVENTS, _POLLIN = int(zmq.EVENTS), int(zmq.POLLIN)     # enums would cost more than the check
 _CLOSED = "the server closed the connection"
+
+
+def reserve_descriptors(target: Target, count: int) -> None:
+    """Raises the limit on open files, if `count` connections need that. Errors: CallerError."""
+    each = NATIVE_DESCRIPTORS if target.endpoints[0].scheme == "tcp" else 1
+    needed = count * each + OTHER_DESCRIPTORS
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if soft != resource.RLIM_INFINITY and needed > soft:
+        try:
+            resource.setrlimit(resource.RLIMIT_NOFILE, (needed, hard))
+        except (OSError, ValueError):
+            raise CallerError(f"{count:,} connections need {needed:,} open files: use fewer "
+                              "--conns, or raise `ulimit -n`") from None
+
+
+@cache
+def _zmq_context(process: int) -> zmq.Context[zmq.Socket[bytes]]:
+    """By default a context has room for 1,023 sockets, and each connection takes three."""
+    context = zmq.Context()
+    context.set(zmq.MAX_SOCKETS, int(context.get(zmq.SOCKET_LIMIT)))
+    return context
 
 
 def connections(target: Target, count: int) -> list[Connection]:
@@ -177,7 +202,7 @@ class NativeConnection(Connection):
     def _open(self) -> None:
         self.calls = NativeCalls()
         self._ping_at = time.monotonic() + PING_SECONDS
-        dealer: zmq.Socket[bytes] = zmq.Context.instance().socket(zmq.DEALER)
+        dealer: zmq.Socket[bytes] = _zmq_context(os.getpid()).socket(zmq.DEALER)
         self._socket = dealer
         dealer.linger = dealer.sndhwm = 0       # the credit bounds the queue
         dealer.reconnect_ivl = -1

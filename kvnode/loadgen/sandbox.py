@@ -23,6 +23,7 @@ from kvnode._core.loadgen.requests import overhead_bytes
 from kvnode.base.codes import AGAIN, MAYBE, Code
 from kvnode.base.errors import CallerError, KvnodeError, RequestError, UnavailableError
 from kvnode.base.limits import MIB
+from kvnode.loadgen.connections import reserve_descriptors
 from kvnode.loadgen.quota import QUOTA_PART, Quota, QuotaError
 from kvnode.loadgen.results import ALL, Turn
 from kvnode.loadgen.target import Target
@@ -93,6 +94,7 @@ class Sandbox:
 
     def prepare(self, workload: Workload) -> None:
         """Creates a workload's keys and leases. Errors: QuotaError, those of `Client`."""
+        reserve_descriptors(self.target, workload.all_conns)
         if workload.keys == self._shapes:
             return
         self._clear()

@@ -85,8 +85,7 @@ class Load:
             WatchStream(
                 len(templates), keys[one.keys], one.per_stream, one.prev_kv, revision, self._tally)
             for one in workload.watchers for _ in range(one.streams)]
-        # Watches have their own connections, so that responses don't wait behind events.
-        self._links = connections(target, workload.conns + min(len(streams), workload.conns))
+        self._links = connections(target, workload.all_conns)
         self._loop = SendLoop(
             templates, sources(workload), self._links[: workload.conns], streams,
             self._links[workload.conns :], self._tally, int(target.timeout * 1e9))

@@ -106,6 +106,11 @@ class Workload(Struct, forbid_unknown_fields=True, kw_only=True):
     operations: Annotated[dict[str, Operation], Meta(min_length=1)]
     watchers: list[Watchers] = msgspec.field(default_factory=list)
 
+    @property
+    def all_conns(self) -> int:
+        """Watches have their own connections, so that responses don't wait behind events."""
+        return self.conns + min(sum(one.streams for one in self.watchers), self.conns)
+
 
 READS = ("range", "list", "count", "read-modify-write")
 _KINDS_WITH = {"txn_ops": ("batch", "swap"), "limit": ("range", "list"), "serializable": READS,

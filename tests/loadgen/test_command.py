@@ -53,6 +53,26 @@ def test_an_unreachable_target_prevents_all_load(bench: Bench, node: Node, clien
     assert client.range("any").revision == before
 
 
+def with_few_files(limit: str, line: str) -> subprocess.CompletedProcess[str]:
+    return subprocess.run(
+        ["sh", "-c", f'ulimit {limit}; exec "$0" -m kvnode bench {line}', sys.executable],
+        capture_output=True, text=True, timeout=300)
+
+
+def test_too_many_connections_prevent_all_load(node: Node, client: Client) -> None:
+    before = client.range("any").revision
+    done = with_few_files("-n 128", f"put {SMALL} --conns 200 --endpoints {node.address}")
+    assert re.fullmatch(r"Error: 200 connections need .*ulimit -n.*\n", done.stderr)
+    assert client.range("any").revision == before
+
+
+@pytest.mark.slow(seconds=10)
+def test_many_native_connections(node: Node) -> None:
+    """They exceed the usual soft limit on files, and libzmq's default limit on sockets."""
+    done = with_few_files("-Sn 1024", f"put {SMALL} --conns 400 --endpoints {node.endpoint}")
+    assert done.returncode == 0, done.stderr
+
+
 def test_targets_take_turns_and_runs_can_be_compared(
     bench: Bench, node: Node, tmp_path: Path
 ) -> None:
