@@ -227,7 +227,7 @@ def _target(args: Args, name: str = "", where: str = "") -> Target:
         where = ""
     urls = session.urls(args, where)
     return Target(
-        name or "".join(urls[:1]).partition("://")[2], urls,
+        name or "".join(urls[:1]).partition("://")[2].rpartition("@")[2], urls,
         session.command_timeout(args, TIMEOUT_SECONDS), session.credentials(args),
         *session.login(args), session.flag(args, "auth_jwt_token", ""))
 

@@ -24,7 +24,7 @@ from kvnode.client.operations import Operations
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
-    from typing import Any, Self, TypeVar
+    from typing import Any, NoReturn, Self, TypeVar
 
     from kvnode.client.lease import AsyncLease
     from kvnode.client.lock import AsyncElection, AsyncLock
@@ -81,6 +81,10 @@ class AsyncClient(Operations):
 
     def __repr__(self) -> str:
         return f"<kvnode.AsyncClient {','.join(one.url for one in self.endpoints)}>"
+
+    def __reduce__(self) -> NoReturn:
+        raise TypeError("a kvnode client can't be pickled or copied: connect in the other process, "
+                        "or let a forked child inherit the client")
 
     @property
     def endpoint(self) -> str:

@@ -13,7 +13,7 @@ import weakref
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
-from typing import Any, Generic, Literal, Self, SupportsInt, TypeVar
+from typing import Any, Generic, Literal, NoReturn, Self, SupportsInt, TypeVar
 
 from kvnode._core.client.forks import current_process
 from kvnode.client.arguments import public
@@ -60,6 +60,10 @@ class _Wrapper(Generic[Part]):
         self._background = background
         self._process = current_process()
         self._inner = background.run(partial(_call, create))
+
+    def __reduce__(self) -> NoReturn:
+        raise TypeError(f"a {type(self).__name__} belongs to its client, so it can't be pickled or "
+                        "copied: connect in the other process")
 
     def _run(
         self, work: Callable[[], Awaitable[T]], undo: Callable[[T], Awaitable[object]] | None = None

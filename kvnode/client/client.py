@@ -27,7 +27,7 @@ from kvnode.client.threads import in_thread
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Sequence
-    from typing import Any, Concatenate, ParamSpec, Self, TypeVar
+    from typing import Any, Concatenate, NoReturn, ParamSpec, Self, TypeVar
 
     from kvnode.base.codes import Kind
     from kvnode.client.blocking import Election, Lease, Lock, Mirror, Transaction, Watch
@@ -96,6 +96,9 @@ class Client:
 
     def __repr__(self) -> str:
         return f"<kvnode.Client {','.join(one.url for one in self.endpoints)}>"
+
+    def __reduce__(self) -> NoReturn:
+        self._async.__reduce__()
 
     @property
     def endpoint(self) -> str:

@@ -83,7 +83,7 @@ class Login:
     def __init__(self, user: str = "", password: str = "", token: str | Token = "") -> None:
         self.user = user
         self.password = password
-        self.token = token
+        self.token = token if callable(token) else token.strip()    # a file adds a newline
         self.renews = bool(user) or callable(token)     # a refused token can be replaced
 
     async def fetch_token(self) -> str:
@@ -93,4 +93,4 @@ class Login:
             token = await token
         if not isinstance(token, str):
             raise TypeError(f"the token function must return a str, not {type(token).__name__}")
-        return token
+        return token.strip()

@@ -36,6 +36,9 @@ class Endpoint(NamedTuple):
 def parse_endpoints(endpoints: str | Sequence[str]) -> list[Endpoint]:
     """Parses a list of URLs, or a string of comma-separated URLs. Errors: CallerError."""
     texts = endpoints.split(",") if isinstance(endpoints, str) else list(endpoints)
+    if any("@" in text for text in texts):
+        raise CallerError("an endpoint can't contain a user or a password: pass them as `user` and "
+                          "`password` (--user NAME:PASSWORD)")
     found = [_parse(text.strip()) for text in texts if text.strip()]
     if not found:
         raise CallerError(

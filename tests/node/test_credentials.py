@@ -6,6 +6,7 @@ import json
 import time
 import urllib.request
 from contextlib import closing
+from itertools import product
 from pathlib import Path
 
 import jwt
@@ -65,6 +66,16 @@ def test_a_signed_token_expires_on_an_open_native_connection(tmp_path: Path) -> 
         wait_until("its end", lambda: time.time() >= claims["exp"])
         binding.request((1, Kind.PUT, 0, put(b"k", b"v")))
         assert binding.receive()[-1][8] == Code.INVALID_AUTH_TOKEN
+
+
+def test_the_client_accepts_a_token_with_the_newline_of_its_file(tmp_path: Path) -> None:
+    with Node(tmp_path / "data", *FLAGS) as node:
+        server = Server(node.port)
+        server.start_auth()
+        line = server.tokens["root"] + "\n"
+        for url, token in product((node.endpoint, f"http://{node.address}"), (line, lambda: line)):
+            with Client(url, timeout=30, token=token) as client:
+                client.put("k", "v")
 
 
 def test_no_secret_is_shown(tmp_path: Path) -> None:

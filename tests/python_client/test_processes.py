@@ -109,6 +109,13 @@ def test_every_result_survives_pickling(client: Client) -> None:
         assert all(made == result for made in copies(result))
 
 
+def test_pickling_a_client_says_what_to_do(client: Client) -> None:
+    with client.mirror("none") as mirror:
+        for one in (client, mirror, kvnode.AsyncClient("tcp://a:1")):
+            with pytest.raises(TypeError, match="connect in the other process"):
+                pickle.dumps(one)
+
+
 def test_an_exception_from_a_signal_handler_reaches_the_caller(url: str) -> None:
     run(url, """
         import random

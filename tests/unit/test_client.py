@@ -641,3 +641,10 @@ def test_bad_endpoints(text: str) -> None:
 def test_endpoints() -> None:
     assert [one.url for one in parse_endpoints("tcp://a:1, tcp://[::1]:2,")] == [
         "tcp://a:1", "tcp://[::1]:2"]
+
+
+@pytest.mark.parametrize("url", ["http://al:secret@a:1", "al:secret@a", "tcp://al:secret,x@a:1"])
+def test_a_password_in_an_endpoint_is_not_shown(url: str) -> None:
+    with pytest.raises(CallerError, match="--user") as refused:
+        parse_endpoints(url)
+    assert "secret" not in str(refused.value)
