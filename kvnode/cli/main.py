@@ -202,6 +202,10 @@ def _fail(what: str, hint: str, status: int) -> int:
 
 def main() -> None:
     """Runs the console script."""
+    # A closed standard stream becomes /dev/null, so that no data file gets its number.
+    for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
+        if getattr(sys, name) is None:
+            setattr(sys, name, open(os.devnull, mode))  # noqa: SIM115
     # When it is called etcdctl or etcdutl, an empty command line must not start a server.
     is_tool = os.path.basename(sys.argv[0]) in ("etcdctl", "etcdutl")
     status = run(sys.argv[1:] or (["help"] if is_tool else []))

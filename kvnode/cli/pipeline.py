@@ -213,7 +213,7 @@ def _plan_import(args: Args, client: Client, display: Display) -> Plan:
 
 def _has_piped_input() -> bool:
     """In CI, `kvnode import $UNSET` has empty input. That must not count as an empty source."""
-    if sys.stdin is None or sys.stdin.isatty():
+    if sys.stdin.isatty():
         return False
     return cast(BufferedReader, sys.stdin.buffer).peek(1) != b""
 

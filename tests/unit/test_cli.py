@@ -524,3 +524,12 @@ def child_cpu_seconds() -> float:
     """Returns the CPU seconds of all child processes that have been waited for."""
     spent = resource.getrusage(resource.RUSAGE_CHILDREN)
     return spent.ru_utime + spent.ru_stime
+
+
+@pytest.mark.parametrize(("line", "status", "said"), [
+    ("version >&-", 0, ""), ("get 2>&-", 128, ""), ("txn <&-", 3, "Error: "),
+])
+def test_a_closed_standard_stream_is_empty(line: str, status: int, said: str) -> None:
+    done = subprocess.run(["sh", "-c", f'"$0" -m kvnode {line}', sys.executable],
+                          capture_output=True, text=True)
+    assert (done.returncode, done.stderr[:7]) == (status, said)
