@@ -45,6 +45,20 @@ class SourceError(PipelineError):
         return "\n".join(lines)
 
 
+def check_switches(**switches: object) -> None:
+    """A template or a variable gives text, and the text "False" would count as true."""
+    for name, value in switches.items():
+        if not isinstance(value, bool):
+            raise TypeError(f"{name} must be True or False, not {type(value).__name__}")
+
+
+def check_revision(name: str, revision: int) -> None:
+    """Raises TypeError unless the argument `name` is a whole number."""
+    if isinstance(revision, bool) or not hasattr(revision, "__index__"):
+        raise TypeError(f"{name} must be an int, not {type(revision).__name__}")
+
+
 def place(source: str, line: int, column: int = 0) -> str:
-    """Returns FILE:LINE:COLUMN, without the numbers that are 0."""
-    return ":".join(str(part) for part in (source, line, column) if part)
+    """Returns FILE:LINE:COLUMN, without the numbers that are 0. An odd name gets quotes."""
+    name = source if source.isprintable() and source else ascii(source)
+    return ":".join(str(part) for part in (name, line, column) if part)

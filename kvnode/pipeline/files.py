@@ -15,7 +15,7 @@ from itertools import chain
 from typing import BinaryIO
 
 from kvnode.pipeline.collector import Collector
-from kvnode.pipeline.errors import PipelineError
+from kvnode.pipeline.errors import PipelineError, check_switches, place
 from kvnode.pipeline.formats import assignments, detection, documents, dumps, jsonl, manifests
 from kvnode.pipeline.formats.resources import Resources
 
@@ -42,6 +42,7 @@ class Files:
     def __init__(
         self, *paths: PathName, format: str | None = None, strip_newline: bool = False
     ) -> None:
+        check_switches(strip_newline=strip_newline)
         self.paths = [os.fspath(path) for path in paths]
         self.format = format
         self.strip_newline = strip_newline
@@ -92,7 +93,8 @@ class _FileReader:
             self._out.unreadable(folder, f"no file ends in {', '.join(detection.EXTENSIONS)}; "
                                  "--format files stores each file as one value")
         elif left_out:
-            names = ", ".join(left_out[:3]) + (", ..." if len(left_out) > 3 else "")
+            names = ", ".join(place(path, 0) for path in left_out[:3])
+            names += ", ..." if len(left_out) > 3 else ""
             self._out.contents.warnings.append(
                 f"{len(left_out)} left out (hidden, or unknown extension): {names}")
 

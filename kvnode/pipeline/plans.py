@@ -15,7 +15,7 @@ from kvnode.client.messages import Data
 from kvnode.pipeline.changes import Change, Summary
 from kvnode.pipeline.collector import Collector, Contents
 from kvnode.pipeline.comparison import Comparison, Target
-from kvnode.pipeline.errors import ConflictError, PipelineError
+from kvnode.pipeline.errors import ConflictError, PipelineError, check_revision, check_switches
 from kvnode.pipeline.exports import export, private_file
 from kvnode.pipeline.files import PathName
 from kvnode.pipeline.formats import detection
@@ -65,8 +65,8 @@ def plan(
 
     Errors: SourceError with all faults of the source, PipelineError, and the client's errors.
     """
-    _check_switches(prune=prune, skip_existing=skip_existing, override=override,
-                    skip_invalid=skip_invalid)
+    check_switches(prune=prune, skip_existing=skip_existing, override=override,
+                   skip_invalid=skip_invalid)
     prefix = as_folder(prefix)
     if prune and not prefix:
         raise PipelineError("--prune needs a --prefix, or it could delete any key of the store")
@@ -92,6 +92,7 @@ def plan_rollback(
     The other parameters are those of `plan`. Excluded keys are neither restored nor deleted.
     Errors: PipelineError, also if the revision is compacted, and the client's errors.
     """
+    check_revision("to", to)
     if not as_folder(prefix) or to < 1:
         raise PipelineError("a rollback needs a --prefix, and a revision for --to; "
                             "`kvnode history` lists the revisions")
@@ -195,7 +196,7 @@ class Plan:
     def _check(
         self, comparison: Comparison, atomic: bool, yes: bool, if_revision: int | None
     ) -> None:
-        _check_switches(atomic=atomic, yes=yes)
+        check_switches(atomic=atomic, yes=yes)
         if if_revision is not None:
             self._check_review(comparison, atomic, if_revision)
         if self._target.prune and not yes:
@@ -217,6 +218,7 @@ class Plan:
         raise PipelineError(f"{reason}; if that is intended, add --yes")
 
     def _check_review(self, comparison: Comparison, atomic: bool, revision: int) -> None:
+        check_revision("if_revision", revision)
         if revision < 1:
             raise PipelineError("--if-revision needs the revision that `kvnode diff` printed")
         if revision == comparison.revision or not comparison.summary.total:
@@ -253,13 +255,6 @@ class Plan:
                 exported = self.prefix and change.key not in exclusions
                 if change.previous is not None and not exported:
                     file.write(encode_line(self.prefix, change.key, change.previous))
-
-
-def _check_switches(**switches: object) -> None:
-    """A template or a variable gives text, and the text "False" would count as true."""
-    for name, value in switches.items():
-        if not isinstance(value, bool):
-            raise TypeError(f"{name} must be True or False, not {type(value).__name__}")
 
 
 def is_mass_deletion(deleted: int, existing: int) -> bool:

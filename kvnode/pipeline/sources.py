@@ -41,6 +41,8 @@ def read_source(source: Source, exclusions: Exclusions, out: Collector) -> None:
         read_files(source, out)
     elif isinstance(source, str | os.PathLike):
         read_files(Files(source), out)
+    elif isinstance(source, Data):      # empty bytes would pass for an empty list
+        raise TypeError("a source can't be bytes: give a path as a str, or a mapping of keys")
     else:
         _read_items(source.items() if isinstance(source, Mapping) else source, out)
 

@@ -10,7 +10,7 @@ from kvnode.base.errors import RequestError
 from kvnode.base.limits import PIPELINE_READ_BYTES, PIPELINE_READ_KEYS_MAX
 from kvnode.client.client import Client
 from kvnode.client.results import KeyValue, RangeResult
-from kvnode.pipeline.errors import PipelineError
+from kvnode.pipeline.errors import PipelineError, check_revision
 
 _FIRST_LIMIT = 32
 
@@ -24,6 +24,7 @@ class StoreReader:
     def __init__(self, client: Client, revision: int = 0) -> None:
         if not isinstance(client, Client):
             raise TypeError(f"expected a client from kvnode.connect, not {type(client).__name__}")
+        check_revision("revision", revision)
         if revision < 0:
             raise PipelineError(f"there is no revision {revision}: revisions start at 1")
         self.revision = revision

@@ -61,6 +61,13 @@ def test_a_document_that_resembles_a_manifest_gets_a_hint() -> None:
     assert "--format yaml" in problem.reason
 
 
+def test_a_file_name_cannot_forge_a_line_of_the_log(tmp_path: Path) -> None:
+    write_files(tmp_path, {"a\n::stop\x1b.yml": "[", "b\n::stop\x1b": ""})
+    contents = read(Files(tmp_path))
+    for [message] in (contents.problems, contents.warnings):
+        assert str(message).isprintable() and "::stop" in str(message)
+
+
 def test_mounted_config_map(tmp_path: Path) -> None:
     write_files(tmp_path / "..2026_01_01", {"a": "1", "db/url": "2"})
     for name, target in {"..data": "..2026_01_01", "a": "..data/a", "db": "..data/db"}.items():

@@ -7,6 +7,7 @@ import random
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -45,7 +46,7 @@ def test_kinds_of_source(store: StoreUnderTest) -> None:
     result = plan.apply()
     assert (result.added, result.revision) == (1, store.revision)
     assert pickle.loads(pickle.dumps(result)) == result  # noqa: S301
-    for wrong in ({"port": 8080}, {"a": None}, [1], b"a.env"):
+    for wrong in ({"port": 8080}, {"a": None}, [1], b"a.env", b""):
         with pytest.raises(TypeError):
             pipeline.plan(store.client, wrong)
 
@@ -56,6 +57,18 @@ def test_text_from_a_template_is_not_taken_for_true(store: StoreUnderTest) -> No
         pipeline.plan(store.client, SOURCE, prefix="/p/", prune="False")
     with pytest.raises(TypeError, match="yes"):
         plan_prune(store).apply(yes="no")
+    with pytest.raises(TypeError, match="strip_newline"):
+        pipeline.Files("a", format="files", strip_newline="False")
+
+
+@on_one_store
+def test_a_revision_from_a_template_gets_a_clear_error(store: StoreUnderTest) -> None:
+    for name, call in {
+        "revision": partial(plan_prune, store), "if_revision": plan_prune(store).apply,
+        "to": partial(pipeline.plan_rollback, store.client, prefix="/p/"),
+    }.items():
+        with pytest.raises(TypeError, match=f"^{name} must be an int, not str"):
+            call(**{name: "1"})
 
 
 @on_one_store
@@ -66,6 +79,23 @@ def test_a_failed_read_is_not_a_short_source(store: StoreUnderTest) -> None:
 
     with pytest.raises(UnavailableError):
         pipeline.plan(store.client, rows(), prefix="/p/", prune=True)
+
+
+@on_one_store
+def test_a_store_that_loses_its_leader_is_not_a_short_source(
+    store: StoreUnderTest, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def lose_leader(client: Client, *args: Any, revision: int = 0, **options: Any) -> Any:
+        if revision:    # only the first page is read without one
+            raise UnavailableError("no leader")
+        return read(client, *args, **options)
+
+    read = Client.range
+    store.put({f"/p/{number}": "1" for number in range(3)})
+    monkeypatch.setattr(store_reader, "_FIRST_LIMIT", 1)
+    monkeypatch.setattr(Client, "range", lose_leader)
+    printed = store.refused(f"import --from {store.url} --from-prefix /p/ --prefix /q/ --prune -y")
+    assert "no leader" in printed
 
 
 def check_conflict(store: StoreUnderTest, interfere: Interference) -> None:
