@@ -13,7 +13,17 @@ from kvnode.base.limits import MIB
 from kvnode.proto import auth_pb2 as authpb
 from kvnode.proto import rpc_pb2 as pb
 from kvnode.proto.kvnodepb_pb2 import BatchResponse
-from tests.oracle.requests import Compare, LeaseGrant, LeaseRevoke, Put, PutBatch, Range, Txn
+from tests.oracle.requests import (
+    Compare,
+    Guard,
+    LeaseGrant,
+    LeaseRevoke,
+    Publish,
+    Put,
+    PutBatch,
+    Range,
+    Txn,
+)
 from tests.support.binding import GOODBYE, Binding
 from tests.support.cluster import Cluster
 from tests.support.node import Node
@@ -56,9 +66,10 @@ def send_batch(binding: Binding, batch: PutBatch) -> BatchResponse:
     (PutBatch((Txn((ALL_EXIST,) * 10),), Kind.TXN_BATCH), 20_000),
     (Range(b"a/", b"a/019000", count_only=True), 100_000),
     (LeaseRevoke(LEASE), 4000),
-], ids=["counts", "nested compares", "batches", "short ranges", "revokes"])
+    (Publish((), (), 1, (Guard(b"a/", b"a0"),)), 100_000),
+], ids=["counts", "nested compares", "batches", "short ranges", "revokes", "guards"])
 def test_a_reader_cannot_hold_up_writes(
-    node: Node, attack: Txn | PutBatch | Range | LeaseRevoke, times: int
+    node: Node, attack: Txn | PutBatch | Range | LeaseRevoke | Publish, times: int
 ) -> None:
     """Each attack is minutes of work, so a write that had to wait for it would time out."""
     body = attack.encode()
