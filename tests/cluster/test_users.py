@@ -14,12 +14,13 @@ from typing import NamedTuple
 import pytest
 from google.protobuf.message import Message
 
-from kvnode._core.storage.storetxn import TREE_AUTH
+from kvnode._core.storage.storetxn import TREE_AUTH, ReadTxn
 from kvnode.base.codes import STATUS, Code
 from kvnode.client.client import Client
 from kvnode.proto import rpc_pb2 as pb
 from tests.faults.peerproxy import Flow, PeerProxy
-from tests.support.cluster import Cluster, open_map, serving
+from tests.support.cluster import Cluster, serving
+from tests.support.livemap import read_map
 from tests.support.node import Node
 from tests.support.users import FLAGS, Server, both
 
@@ -156,16 +157,11 @@ def test_token_expires_when_it_is_idle(made: Setup) -> None:
 
 def token_exists(made: Setup) -> bool:
     """Returns whether any member's map has a token for `idle`, without refreshing the token."""
-    for node in made.cluster.nodes:
-        store = open_map(node)
-        with store.begin_read() as txn:
-            numbers = [(key, value) for key, value in txn.items(TREE_AUTH, b"n")
-                       if len(key) == 5 and value[4:] == b"idle"]
-            there = any(int.from_bytes(value[:4], "little") for _, value in numbers)
-        store.close()
-        if there:
-            return True
-    return False
+    def has_token(txn: ReadTxn) -> bool:
+        return any(int.from_bytes(value[:4], "little") for key, value in txn.items(TREE_AUTH, b"n")
+                   if len(key) == 5 and value[4:] == b"idle")
+
+    return any(read_map(node, has_token) for node in made.cluster.nodes)
 
 
 def test_no_password_and_no_token_leaves_the_gateway(made: Setup) -> None:

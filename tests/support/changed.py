@@ -13,8 +13,8 @@ long. The node's processes are forked from this one, so they inherit the patches
 | KVNODE_TEST_LOG_KEPT_BYTES | how much of the log is kept for members that are behind |
 | KVNODE_TEST_MAP_BYTES | address space reserved for the map |
 | KVNODE_TEST_FORMAT=N | base/versions.FORMAT, to simulate a future version of kvnode |
-| KVNODE_TEST_NO_CHECKPOINT_SYNC=1 | checkpoints do not sync the map |
 | KVNODE_TEST_NO_WINDOW=1 | exactly-once execution is disabled |
+| KVNODE_TEST_SHARE_TABLES=1 | the test can read the memtables (support/livemap) |
 """
 
 from __future__ import annotations
@@ -22,13 +22,16 @@ from __future__ import annotations
 import os
 from collections.abc import Callable
 from functools import partial
+from typing import TYPE_CHECKING
 
 from kvnode.cli.main import main
+
+if TYPE_CHECKING:
+    from kvnode.server.process import Start
 
 
 def apply_bug(text: str) -> None:
     """Makes the state machine diverge once. OLD and NEW must have the same length."""
-    from kvnode.server.applier import applier
     from kvnode.server.applier.pending import Entry, Pending
 
     old, _, new = text.encode().partition(b":")
@@ -45,7 +48,6 @@ def apply_bug(text: str) -> None:
         return batch, size
 
     Pending.take = take     # type: ignore[method-assign]
-    applier.points = lambda: frozenset({"apply-bug"})    # disable the fast path, which skips take
 
 
 def connection_bug(text: str) -> None:
@@ -101,26 +103,32 @@ def map_bytes(text: str) -> None:
     store.map_bytes = lambda quota_bytes: int(text)
 
 
-def no_checkpoint_sync(_: str) -> None:
-    from kvnode.server.applier import outside
-
-    outside.Policy = partial(outside.Policy, sync=False)  # type: ignore[misc,assignment]
-
-
 def no_window(_: str) -> None:
     from kvnode.server.applier import outside
 
     outside.Machine = partial(outside.Machine, window=False)  # type: ignore[misc,assignment]
 
 
+def share_tables(_: str) -> None:
+    from kvnode.server.applier import outside
+    from tests.support.livemap import share
+
+    keep = outside.Outside.__init__
+
+    def create(self: outside.Outside, start: Start) -> None:
+        keep(self, start)
+        share(start.layout.memtables, start.layout.run)
+
+    outside.Outside.__init__ = create     # type: ignore[method-assign]
+
+
 CHANGES: dict[str, Callable[[str], None]] = {
     f"KVNODE_TEST_{change.__name__.upper()}": change
     for change in (
         apply_bug, connection_bug, export_bytes_per_second, export_stall_seconds, format,
-        lease_checkpoint_seconds, log_kept_bytes, map_bytes, no_checkpoint_sync, no_window,
+        lease_checkpoint_seconds, log_kept_bytes, map_bytes, no_window, share_tables,
     )
 }
-
 
 
 def run() -> None:

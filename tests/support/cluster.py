@@ -6,8 +6,6 @@ tests/cluster and bench/ use it to start, kill and compare members.
 from __future__ import annotations
 
 import contextlib
-import os
-import struct
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -15,14 +13,12 @@ from pathlib import Path
 
 import grpc
 
-from kvnode._core.storage.lmdbstore import LmdbStore
 from kvnode._core.storage.storetxn import TREE_META
 from kvnode.net.members import decode_members
 from kvnode.net.peers import starts_of
 from kvnode.proto import rpc_pb2 as rpcpb
-from kvnode.server.process import run_folder
-from kvnode.storage.store import open_for_read
 from tests.support.etcd import Etcd
+from tests.support.livemap import SHARED, applied, read_map
 from tests.support.node import Node
 from tests.support.process import free_ports
 
@@ -49,7 +45,7 @@ class Cluster:
         folders: Mapping[int, Path] | None = None, scheme: str = "http",
     ) -> None:
         self.scheme = scheme
-        self.folder, self.flags, self.env = folder, flags, env
+        self.folder, self.flags, self.env = folder, flags, {**SHARED, **(env or {})}
         self.hosts = list(hosts) or [("127.0.0.1", ())] * count
         self.folders = dict(folders or {})
         urls = {
@@ -153,12 +149,7 @@ class Cluster:
 
     def starts(self, node: Node) -> dict[str, int]:
         """Returns the start count of each member, as recorded in the map of `node`."""
-        store = open_map(node)
-        try:
-            with store.begin_read() as txn:
-                table = decode_members(bytes(txn.get(TREE_META, b"members") or b""))
-        finally:
-            store.close()
+        table = decode_members(read_map(node, lambda txn: txn.get(TREE_META, b"members") or b""))
         return {str(member.id): starts_of(member.starts) for member in table}
 
     def fsck(self) -> None:
@@ -200,22 +191,3 @@ def checked(made: Cluster) -> Iterator[Cluster]:
     finally:
         made.kill()
     made.fsck()
-
-
-def open_map(node: Node) -> LmdbStore:
-    """Opens a member's map read-only. The member may be running."""
-    run = run_folder(str(node.data_dir.absolute()))
-    running = node.running() and os.path.isdir(run)
-    return open_for_read(node.data_dir / "member" / "state", run=run if running else None)[0]
-
-
-def applied(node: Node) -> tuple[int, int]:
-    """Reads the applied index and state hash from a member's map."""
-    store = open_map(node)
-    try:
-        with store.begin_read() as txn:
-            (index,) = struct.unpack_from("<Q", txn.get(TREE_META, b"applied") or bytes(8))
-            (digest,) = struct.unpack("<Q", txn.get(TREE_META, b"hash") or bytes(8))
-    finally:
-        store.close()
-    return index, digest

@@ -27,6 +27,7 @@ from kvnode.client.client import Client
 from kvnode.client.messages import put_batch
 from kvnode.proto import rpc_pb2 as rpcpb
 from tests.support.cluster import Cluster
+from tests.support.livemap import wait_flushed
 from tests.support.node import Node
 
 MARK = b"needle-in-the-map-"
@@ -66,7 +67,11 @@ def held(node: Node) -> Iterator[None]:
 
 
 def flip(node: Node, seed: int, keys: int = KEYS) -> int:
-    """Changes a byte of one value in every copy of its page. Returns the key's number."""
+    """Changes a byte of one value in every copy of its page, once it has been flushed.
+
+    Returns the key's number.
+    """
+    wait_flushed(node)
     path = map_file(node)
     number = random.Random(seed).randrange(keys)
     needle = MARK + b"%06d" % number

@@ -1,4 +1,4 @@
-"""Reads a state folder from a subprocess, because a process must not open a map twice.
+"""Reads what a state folder has flushed. It uses a subprocess, because none may open a map twice.
 
     with Reader(root) as reader:    # for a running node, also pass its run folder
         reader.entries(tree)

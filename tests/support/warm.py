@@ -17,7 +17,7 @@ import setproctitle
 
 LOADED = (
     "tests.support.changed", "kvnode.server.supervisor", "kvnode.server.gateway.gateway",
-    "kvnode.server.consensus.consensus", "kvnode.server.applier.applier",
+    "kvnode.server.consensus.consensus", "kvnode.server.applier.applier", "tests.support.livemap",
 )
 _context = multiprocessing.get_context("forkserver")
 _context.set_forkserver_preload(list(LOADED))
