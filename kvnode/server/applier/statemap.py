@@ -22,6 +22,7 @@ from kvnode.raft.configuration import decode_change
 from kvnode.raft.types import ENTRY_CONFIGURATION
 from kvnode.server.applier.pending import Entry
 from kvnode.state.members import MemberTable
+from kvnode.storage.flushed import APPLIED, applied_position
 from kvnode.storage.store import Opened
 
 _TYPE_OFFSET = 16   # in an entry's header
@@ -76,10 +77,17 @@ class StateMap:
             hit("bypassing")
             result = store.bypass(lambda: self._write_to_database(transaction))
             hit("bypassed")
+            self._note_position()
             meters.add(meters.SLOT["memtable_bypasses"])
         if store.commits != commits:
             flusher.committed(log_bytes)
         return result
+
+    def _note_position(self) -> None:
+        """Gives the empty table a change. Only a flush lets the log be cut."""
+        with self.opened.store.begin_write() as txn:
+            txn.put(TREE_META, b"applied", APPLIED.pack(*applied_position(txn)))
+            txn.commit()
 
     def _write_to_database(self, transaction: Callable[[Machine], Result]) -> Result:
         while True:
