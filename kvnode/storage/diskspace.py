@@ -2,13 +2,14 @@
 
 Role: a node refuses writes before the disk is full, so that neither the map nor the log runs out of
 space in the middle of a commit.
-Callers: consensus (refuses proposals), the applier (waits before opening the map), gateways
-(status), and everything that copies a map.
+Callers: consensus (refuses proposals), the applier (waits before opening the map, and sizes the
+memtables), gateways (status), and everything that copies a map.
 """
 
 from __future__ import annotations
 
 import os
+from enum import IntEnum
 from pathlib import Path
 
 from kvnode.base.limits import MIB
@@ -16,6 +17,15 @@ from kvnode.storage.files import DiskFullError
 
 RESERVE_BYTES = 64 * MIB
 _RESERVE_PART = 8
+BLOCKED_TEXT = "the disk has no space for recent changes: writes are refused until you free some"
+
+
+class Shortage(IntEnum):
+    """Which writes must be refused for lack of disk space."""
+
+    NONE = 0
+    SOME = 1    # all but those that free space
+    ALL = 2
 
 
 class DiskSpace:

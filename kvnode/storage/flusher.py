@@ -12,13 +12,17 @@ Invariants:
  F3 A table is dropped only after its flush. If the disk is full it stays, and is tried again.
  F4 Any other failure is fatal: the disk may have lost what it had accepted.
  F5 Writes wait while the tables have no memory left, so the disk's speed bounds the load.
+ F6 Tables get smaller as the disk fills up, so that their flushes normally fit.
+ F7 A write that finds the disk full gives back the space that it took.
 
-tests/unit/test_flusher.py checks each of them.
+tests/unit/test_flusher.py checks each of them, and tests/faults/test_full_disk.py on real disks.
 """
 
 from __future__ import annotations
 
 import logging
+import math
+import os
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -33,10 +37,11 @@ from kvnode._core.storage.memtable import Memtable
 from kvnode._core.storage.storetxn import StoreError
 from kvnode.base.errors import DiskError
 from kvnode.base.failpoint import hit
-from kvnode.base.limits import FLUSH_SECONDS, MEMTABLE_BYTES_DEFAULT
+from kvnode.base.limits import FLUSH_SECONDS, MEMTABLE_BYTES_DEFAULT, MIB
 from kvnode.storage import flushed
-from kvnode.storage.diskspace import DiskSpace
+from kvnode.storage.diskspace import DiskSpace, Shortage
 from kvnode.storage.files import DiskFullError
+from kvnode.storage.layout import DATA, require_flushed
 from kvnode.storage.worker import Worker
 
 log = logging.getLogger("applier")
@@ -44,8 +49,17 @@ log = logging.getLogger("applier")
 # Two tables of this part of the memory leave a fifth for the transaction that is running.
 TABLE_PART = 0.4
 GROWTH_FACTOR = 2
-RETRY_SECONDS = 1.0
+# A failing write fills the disk for a moment, so it is rarely repeated unless there is more space.
+RETRY_SECONDS = 10.0
+MORE_SPACE_BYTES = MIB
 QUIET_SECONDS = 1.0
+SPACE_SECONDS = 0.1         # between two looks at the free space
+# The disk space that a flush takes per byte of its table: new pages may be half empty, and each
+# change of about 128 bytes may copy a page of 4 KiB.
+NEW_FACTOR = 2
+COPIED_FACTOR = 32
+TABLE_BYTES_MIN = 64 * 1024
+FULL_PART = 8               # the disk is full if less than this part of its reserve is free
 
 
 @dataclass(frozen=True)
@@ -59,6 +73,8 @@ class Policy:
 class Database(Protocol):
     """Where tables are flushed to."""
 
+    space: DiskSpace
+
     def write(self, table: Memtable) -> int:
         """Makes the table durable, and returns the applied index. Runs in the flush thread.
 
@@ -67,6 +83,9 @@ class Database(Protocol):
 
     def grow(self) -> bool:
         """Enlarges the database if the last write failed for that reason. Returns whether so."""
+
+    def check_space(self, error: DiskError) -> None:
+        """Raises DiskFullError if that is why the last write failed with `error`."""
 
     def release(self) -> None:
         """Drops the file's pages from this process's resident set. Runs in the flush thread."""
@@ -78,6 +97,7 @@ class LmdbDatabase:
 
     store: LmdbStore
     folder: Path
+    space: DiskSpace
 
     def write(self, table: Memtable) -> int:
         started = time.monotonic_ns()
@@ -88,10 +108,8 @@ class LmdbDatabase:
                 hit("flush-written")
                 txn.commit()
         except StoreError as error:
-            space = DiskSpace(str(self.folder))
-            if self.store.map_full or not space.low():      # LMDB may report a full disk as EIO
-                raise
-            raise DiskFullError(f"{space.text()} ({error})") from None
+            self.check_space(error)
+            raise
         hit("flush-committed")
         committed = time.monotonic_ns()
         index = flushed.record(self.store, self.folder).index
@@ -108,6 +126,19 @@ class LmdbDatabase:
         fields = {"from-bytes": before, "to-bytes": self.store.info()["map_bytes"]}
         log.info("enlarged the map", extra={"fields": fields})
         return True
+
+    def check_space(self, error: DiskError) -> None:
+        # LMDB reports a short write as EIO, just like a failed sync.
+        space = self.space
+        if self.store.map_full or space.free() >= space.reserve // FULL_PART:
+            return
+        # No transaction can begin if the failed one may have reached a meta page.
+        with self.store.begin_write():
+            size = (self.store.info()["last_page"] + 1) * self.store.page_bytes
+            size = max(size, require_flushed(self.folder).file_bytes)
+            if size < os.path.getsize(self.folder / DATA):
+                os.truncate(self.folder / DATA, size)
+        raise DiskFullError(f"the disk under {space.path} is full ({error})") from None
 
     def release(self) -> None:
         self.store.release()
@@ -140,7 +171,11 @@ class Flusher:
         self._requests: list[tuple[int, Callable[[], None]]] = []   # by the flush they wait for
         self._log_bytes = 0                     # of the entries in the active table
         self._due_at: float | None = None       # None while the active table is empty
-        self._committed_at = self._retry_at = 0.0
+        self._committed_at = self._retry_at = self._space_at = 0.0
+        self._postponed_until = -math.inf
+        self._free_at_failure = 0
+        self._empty_bytes = store.tables[0].used_bytes
+        self._fitting_bytes = self.table_bytes
 
     def fileno(self) -> int:
         """Returns the descriptor that becomes readable when a flush ends."""
@@ -160,7 +195,21 @@ class Flusher:
     def must_wait(self) -> bool:
         """Returns whether writes must wait for a flush."""
         frozen = len(self.store.tables) - 1
-        return frozen > 1 or (frozen == 1 and self._active_is_full())
+        return frozen > 1 or (frozen == 1 and self._active_is_full()) or self._is_postponed()
+
+    def postpone(self, error: DiskFullError) -> None:
+        """Makes writes wait for a while, because one fits neither the tables nor the disk."""
+        now = self.clock()
+        if now > self._postponed_until + RETRY_SECONDS:
+            log.error(f"a large write waits for disk space: {error}")
+        self._postponed_until = now + RETRY_SECONDS
+        self._free_at_failure = self.database.space.free()
+
+    def shortage(self) -> Shortage:
+        """Returns which new writes must be refused, because earlier ones wait for disk space."""
+        if self.disk_full or self._is_postponed():
+            return Shortage.ALL if self.must_wait() else Shortage.SOME
+        return Shortage.NONE
 
     def poll(self) -> bool:
         """Starts a flush that is due. Returns whether one has ended well.
@@ -168,6 +217,8 @@ class Flusher:
         Errors: DiskError if a flush has failed. Nothing may be applied after that.
         """
         done = self._collect()
+        if self.clock() >= self._space_at:
+            self._look_at_space()
         while self._requests and self._requests[0][0] <= self._flushes:
             self._requests.pop(0)[1]()
         if not self.running and self._is_due():
@@ -197,8 +248,24 @@ class Flusher:
         return sum(table.has_changes for table in self.store.tables)
 
     def _active_is_full(self) -> bool:
+        # Once the disk is full, a small table would only make writes wait sooner.
+        limit = self.table_bytes if self.disk_full else min(self.table_bytes, self._fitting_bytes)
         # Entries that change little count too, so that the log and its replay stay short.
-        return max(self.store.tables[0].used_bytes, self._log_bytes) >= self.table_bytes
+        return max(self.store.tables[0].used_bytes, self._log_bytes) >= limit
+
+    def _look_at_space(self) -> None:
+        now, free = self.clock(), self.database.space.free()
+        self._space_at = now + SPACE_SECONDS
+        if free > self._free_at_failure + MORE_SPACE_BYTES:
+            self._retry_at, self._postponed_until = 0.0, min(self._postponed_until, now)
+        budget = (free - self.database.space.reserve // 2) // 2     # for each of two tables
+        with self.store.base.begin_read() as txn:
+            if_all_is_copied = (budget - txn.used_bytes()) // NEW_FACTOR
+        self._fitting_bytes = self._empty_bytes + max(
+            if_all_is_copied, budget // (NEW_FACTOR + COPIED_FACTOR), TABLE_BYTES_MIN)
+
+    def _is_postponed(self) -> bool:
+        return self.clock() < self._postponed_until
 
     def _is_due(self) -> bool:
         if len(self.store.tables) > 1:
@@ -242,6 +309,7 @@ class Flusher:
             meters.add(meters.SLOT["flush_failures"])
             self.disk_full = error
             self._retry_at = self.clock() + RETRY_SECONDS
+            self._free_at_failure = self.database.space.free()
         elif not self.database.grow():
             self._failure = DiskError(f"flushing the memtable failed: {error}")
             raise self._failure

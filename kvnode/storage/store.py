@@ -28,6 +28,7 @@ from kvnode.base.clock import random_u64
 from kvnode.base.errors import CorruptionError, DiskError
 from kvnode.base.limits import MAP_BYTES_MAX, MAP_BYTES_MIN, MAP_QUOTA_FACTOR, QUOTA_BYTES_DEFAULT
 from kvnode.storage import files, layout
+from kvnode.storage.diskspace import DiskSpace
 from kvnode.storage.flushed import Flushed, applied_position, read_flushed, seal
 from kvnode.storage.flusher import Flusher, LmdbDatabase, Policy
 from kvnode.storage.layout import CURRENT, DATA, current_generation, folder_of
@@ -146,7 +147,7 @@ class Opened:
             self.store = LayeredStore(
                 database, self.registry, self.generation, self.policy.memory_bytes, random_u64())
             self.flusher = Flusher(
-                self.store, LmdbDatabase(database, self.folder),
+                self.store, LmdbDatabase(database, self.folder, DiskSpace(str(self.root))),
                 layout.require_flushed(self.folder).index, self.policy.seconds, Worker("flush"))
             on_error.pop_all()
         fcntl.flock(use, fcntl.LOCK_SH)

@@ -18,7 +18,7 @@ from kvnode.base.limits import MIB
 from kvnode.storage import flushed, store
 from kvnode.storage.files import DiskFullError
 from kvnode.storage.flushed import applied_position, read_flushed
-from kvnode.storage.flusher import Policy
+from kvnode.storage.flusher import RETRY_SECONDS, Policy
 from kvnode.storage.store import Opened, open_for_write
 from tests.support.opened import applied, apply, content
 
@@ -127,7 +127,7 @@ def test_a_table_stays_while_the_disk_is_full(
     assert not flusher.poll() and not flusher.running, "it does not retry at once"
     assert flusher.disk_full and flusher.index == 0 and content(opened.store) == expected
     monkeypatch.undo()
-    flusher.clock.now += 1
+    flusher.clock.now += RETRY_SECONDS
     flusher.poll()
     assert finish(opened) and flusher.index == 1 and not flusher.disk_full
     assert content(opened.store.base) == expected

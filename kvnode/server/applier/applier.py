@@ -10,7 +10,7 @@ Invariants:
   2. Nothing above the commit index is applied (server/applier/pending).
   3. A new connection to consensus discards all pending entries. Consensus resends from applied + 1.
   4. Nothing is applied after a store error. The process exits, the supervisor restarts it, and
-     consensus resends the entries that are not in the map.
+     consensus resends the entries that are not in the map. A full disk only makes entries wait.
   5. INSTALL arrives only after the log's snapshot record is durable. Entries pending at that point
      are either in the snapshot or were never committed, so they are discarded.
   6. Gateways learn of a new generation before they receive any result from it.
@@ -32,13 +32,14 @@ from kvnode._core.shared import meters
 from kvnode._core.shared.counters import (
     APPLIED,
     APPLIER_LIVENESS,
-    FLUSH_BYTES,
     GENERATION,
     LEASES,
     OTHERS,
+    SHORTAGE,
     STORED_MAX,
 )
 from kvnode.base.clock import random_u64
+from kvnode.base.codes import Code
 from kvnode.base.errors import ConfigError, CorruptionError, DiskError, NewerFormatError
 from kvnode.base.failpoint import hit
 from kvnode.base.limits import MIB
@@ -58,6 +59,7 @@ from kvnode.server.loop import Loop
 from kvnode.server.process import EXIT_FATAL, EXIT_NO_SPACE, Start, set_up_child
 from kvnode.state.quota import ALARM_NOSPACE, stored_max
 from kvnode.storage.diskspace import DiskSpace
+from kvnode.storage.files import DiskFullError
 
 log = logging.getLogger("applier")
 
@@ -188,11 +190,10 @@ class Applier:
             config.max_request_bytes))
 
     def publish_tables(self) -> None:
-        """Updates the metrics, and tells consensus how much disk space the flushes need."""
+        """Updates the metrics of the memtables."""
         sizes = [table.used_bytes for table in self.opened.store.tables if table.has_changes]
         meters.put(meters.SLOT["memtables"], len(sizes))
         meters.put(meters.SLOT["memtable_bytes"], sum(sizes))
-        self.counters.set(FLUSH_BYTES, sum(sizes))
 
     # --- applying -------------------------------------------------------------------------------
 
@@ -223,7 +224,12 @@ class Applier:
         batch, size = self.pending.take(self.batch_bytes_max)
         hit("apply")
         started_us = self.loop.clock_us()
-        results, members_changed = self.state.apply(batch, respond=True)
+        try:
+            results, members_changed = self.state.apply(batch, respond=True)
+        except DiskFullError:
+            self.pending.put_back(batch)
+            self.loop.turn_within(0)
+            return
         meters.count_applied((self.loop.clock_us() - started_us) * 1000)
         hit("committed")
         self.send_lease_changes()
@@ -259,9 +265,14 @@ class Applier:
 
     def poll_flush(self) -> None:
         """Starts a flush that is due, or reports one that has finished."""
-        if self.opened.flusher.poll():
+        flusher = self.opened.flusher
+        if flusher.poll():
             hit("flushed")
             self.announce()     # consensus cuts the log, and the gateways let go of the table
+        shortage = flusher.shortage()
+        self.counters.set(SHORTAGE, shortage)
+        if shortage:
+            self.defrag.abandon("the disk is full", Code.NO_SPACE)
 
     # --- gateways -------------------------------------------------------------------------------
 
@@ -376,6 +387,6 @@ def main(start: Start) -> None:
         log.error(str(error))
         if isinstance(error, CorruptionError | ConfigError | NewerFormatError):
             sys.exit(EXIT_FATAL)
-        if space.low():     # LMDB may report a full disk as EIO
+        if isinstance(error, DiskFullError) or space.low():     # LMDB may report it as EIO
             sys.exit(EXIT_NO_SPACE)
         sys.exit(1 if applier else EXIT_FATAL)     # a restart won't help if opening failed

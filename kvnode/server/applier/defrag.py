@@ -165,7 +165,7 @@ class Defragmenter:
         meters.observe(meters.HISTOGRAM["defrag"], (self.loop.clock_us() - self.started_us) * 1000)
         self._finish(Code.OK, "")
 
-    def abandon(self, why: str) -> None:
+    def abandon(self, why: str, code: Code = Code.UNAVAILABLE) -> None:
         """Cancels a running build."""
         if self.builder is not None:
             if self.new is None:
@@ -173,7 +173,7 @@ class Defragmenter:
             self.new = None
             self.builder.abandon()
         if self.builder is not None or self.flush is not None:
-            self._finish(Code.UNAVAILABLE, why)
+            self._finish(code, why)
 
     def _finish(self, code: Code, text: str) -> None:
         self.flush = self.builder = self.new = None

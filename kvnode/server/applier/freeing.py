@@ -12,6 +12,7 @@ from kvnode._core.shared.counters import READING, SharedCounters
 from kvnode.base.limits import READING_SECONDS_MAX
 from kvnode.server.applier.statemap import StateMap
 from kvnode.server.loop import Loop
+from kvnode.storage.files import DiskFullError
 
 RECORDS = 500
 # Small writes wait for a slice, so freeing is throttled for BUSY_SECONDS after each one.
@@ -64,7 +65,10 @@ class Freeing:
         commits = opened.store.commits
         throttled = self.loop.now < self.small_write_at + BUSY_SECONDS
         budget = min(self.records_max, THROTTLED_RECORDS if throttled else RECORDS)
-        more = self.state.write(lambda machine: machine.free_some(budget, lowest or None))
+        try:
+            more = self.state.write(lambda machine: machine.free_some(budget, lowest or None))
+        except DiskFullError:
+            return True     # the next slice waits for the flusher
         if opened.store.commits != commits and not more:
             self.on_done()
         if more and throttled:

@@ -57,3 +57,7 @@ class Pending:
         batch = self.entries[:count]
         del self.entries[:count]
         return batch, size
+
+    def put_back(self, batch: list[Entry]) -> None:
+        """Undoes the last `take`."""
+        self.entries[:0] = batch

@@ -22,6 +22,7 @@ from kvnode.raft.configuration import decode_change
 from kvnode.raft.types import ENTRY_CONFIGURATION
 from kvnode.server.applier.pending import Entry
 from kvnode.state.members import MemberTable
+from kvnode.storage.files import DiskFullError
 from kvnode.storage.flushed import APPLIED, applied_position
 from kvnode.storage.store import Opened
 
@@ -61,10 +62,11 @@ class StateMap:
         return results, members is not None
 
     def write(self, transaction: Callable[[Machine], Result], log_bytes: int = 0) -> Result:
-        """Runs one transaction, which applies `log_bytes` of entries. Errors: DiskError.
+        """Runs one transaction, which applies `log_bytes` of entries.
 
         How much an entry writes is known only while it runs: one delete may cover millions of
         keys. If it outgrows the memtable, it is repeated directly on the database.
+        Errors: DiskFullError, which changes nothing and may be retried; other DiskErrors are fatal.
         """
         store, flusher = self.opened.store, self.opened.flusher
         commits = store.commits
@@ -73,27 +75,35 @@ class StateMap:
         except DiskError:
             if not store.full:
                 raise
-            flusher.flush_now()
-            hit("bypassing")
-            result = store.bypass(lambda: self._write_to_database(transaction))
-            hit("bypassed")
-            self._note_position()
-            meters.add(meters.SLOT["memtable_bypasses"])
+            result = self._bypass(transaction)
         if store.commits != commits:
             flusher.committed(log_bytes)
         return result
 
-    def _note_position(self) -> None:
-        """Gives the empty table a change. Only a flush lets the log be cut."""
-        with self.opened.store.begin_write() as txn:
+    def _bypass(self, transaction: Callable[[Machine], Result]) -> Result:
+        store, flusher = self.opened.store, self.opened.flusher
+        try:
+            flusher.flush_now()
+            hit("bypassing")
+            result = store.bypass(lambda: self._write_to_database(transaction))
+        except DiskFullError as error:
+            self.load()
+            flusher.postpone(error)
+            raise
+        hit("bypassed")
+        meters.add(meters.SLOT["memtable_bypasses"])
+        # Only a flush lets the log be cut, and an empty table is never flushed.
+        with store.begin_write() as txn:
             txn.put(TREE_META, b"applied", APPLIED.pack(*applied_position(txn)))
             txn.commit()
+        return result
 
     def _write_to_database(self, transaction: Callable[[Machine], Result]) -> Result:
         while True:
             self.load()
             try:
                 return transaction(self.machine)
-            except DiskError:
+            except DiskError as error:
+                self.opened.flusher.database.check_space(error)
                 if not self.opened.flusher.database.grow():
                     raise

@@ -1,4 +1,7 @@
-"""Monitors the log's disk for lack of space and for stalled writes."""
+"""Monitors the log's disk for lack of space and for stalled writes.
+
+The applier reports when it can't flush (storage/flusher). Writes are then refused too.
+"""
 
 from __future__ import annotations
 
@@ -6,8 +9,9 @@ import logging
 from collections.abc import Callable
 
 from kvnode._core.consensus.proposals import Proposal, Proposals
+from kvnode._core.shared.counters import SHORTAGE, SharedCounters
 from kvnode.base.codes import REQUESTS
-from kvnode.storage.diskspace import DiskSpace
+from kvnode.storage.diskspace import BLOCKED_TEXT, DiskSpace, Shortage
 from kvnode.storage.log.log import Log
 
 log = logging.getLogger("consensus")
@@ -26,8 +30,11 @@ def is_essential(batch: bytes) -> bool:
 class DiskWatch:
     """`has_ample_space` means that small proposals are accepted without a space check."""
 
-    def __init__(self, wal: Log, space: DiskSpace, hand_over: Callable[[], bool]) -> None:
+    def __init__(
+        self, wal: Log, space: DiskSpace, counters: SharedCounters, hand_over: Callable[[], bool]
+    ) -> None:
         self.wal = wal
+        self.counters = counters
         self.hand_over = hand_over
         self.space = space
         self.full = self.slow = self.has_ample_space = False
@@ -48,7 +55,8 @@ class DiskWatch:
         elif self.slow and not slow:
             log.info("the disk is responding again")
         self.slow = slow
-        self.has_ample_space = self.space.free() >= 2 * self.space.reserve
+        self.has_ample_space = (
+            self.space.free() >= 2 * self.space.reserve and not self.counters.get(SHORTAGE))
         if self.has_ample_space:
             self.clear_full()
 
@@ -61,17 +69,18 @@ class DiskWatch:
         """Remove and return the proposals that must be refused for lack of space.
 
         Below the disk's reserve, only essential proposals are accepted. Below half of it, only
-        this process's own proposals are.
+        this process's own proposals are. The applier's `Shortage` has the same two steps.
         """
         free, reserve = self.space.free(), self.space.reserve
-        if free >= reserve:
+        shortage = self.counters.get(SHORTAGE)
+        if free >= reserve and not shortage:
             self.clear_full()
             return []
         if not self.full:
             self.full = True
-            log.error(self.space.text())
+            log.error(self.space.text() if free < reserve else BLOCKED_TEXT)
         if self.hand_over():
             return []   # the proposals wait for a leader that has space
+        has_room = free >= reserve // 2 and shortage != Shortage.ALL
         return proposals.keep(
-            lambda peer, batch: peer is None or (free >= reserve // 2 and is_essential(batch))
-        )
+            lambda peer, batch: peer is None or (has_room and is_essential(batch)))

@@ -16,6 +16,7 @@ from kvnode._core.shared.counters import (
     COMMIT,
     DAMAGE,
     QUARANTINE,
+    SHORTAGE,
     SOLE,
     TERM,
     SharedCounters,
@@ -39,7 +40,7 @@ from kvnode.server.gateway.turns import Turns
 from kvnode.server.gateway.users import Users
 from kvnode.server.process import Start
 from kvnode.state.quota import ALARM_CORRUPT
-from kvnode.storage.diskspace import DiskSpace
+from kvnode.storage.diskspace import BLOCKED_TEXT, DiskSpace
 from kvnode.storage.quarantine import read_mark
 
 APPLIED_SECONDS = 0.002
@@ -116,6 +117,8 @@ class Member:
             warnings.append(f"damaged data was found {damage} times: see the node's log")
         if self.disk.low():
             warnings.append(self.disk.text())
+        elif counters.get(SHORTAGE):
+            warnings.append(BLOCKED_TEXT)
         return Facts(
             db_bytes=size,
             db_used_bytes=used,
