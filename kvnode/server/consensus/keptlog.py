@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import deque
 
+from kvnode.base.failpoint import hit
 from kvnode.base.limits import MIB
 from kvnode.raft.node import Node
 from kvnode.server.consensus.diskwatch import DiskWatch
@@ -50,8 +51,8 @@ class KeptLog:
 
     def cut(self, flushed: int) -> None:
         """Remove the part of the log below `flushed` that no member needs."""
-        if flushed > self.wal.first_index:
-            self.wal.cut(self.keep_from(flushed))
+        if flushed > self.wal.first_index and self.wal.cut(self.keep_from(flushed)):
+            hit("log-cut")      # a thread is removing the files
 
     def keep_from(self, flushed: int) -> int:
         """Return the first index to keep, which is at most `flushed`."""

@@ -14,6 +14,7 @@ Invariants
 import re
 from collections import deque
 
+from kvnode.base.failpoint import hit
 from kvnode.storage.log.disk import Disk, Job, NoSpaceError
 from kvnode.storage.log.state import Segment
 
@@ -144,5 +145,6 @@ class Spares:
             self._disk.rename(segment.path, path)
         else:
             self._delete(segment.path, segment.handle)
+        hit("segment-removed")
         self._disk.fsync_dir(self._folder)
         return (path, segment.handle) if reuse else None
