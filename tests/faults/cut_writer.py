@@ -1,14 +1,12 @@
 """The process that writes while the power is cut (started by test_power_cut_store).
 
-    python -m tests.faults.cut_writer STATE SEED MODE SYNC HOLD WRITEMAP STOP
+    python -m tests.faults.cut_writer STATE SEED STOP
 
-MODE is node_start or process_restart.
-SYNC=0 or HOLD=0 omits that checkpoint step, which the test must then detect.
-WRITEMAP=1 writes through the memory mapping.
-STOP=0 writes until killed. STOP=n exits cleanly after n transactions, and STOP=-n crashes instead.
+STOP=0 writes until killed. STOP=n exits cleanly after n transactions. STOP=-n crashes instead, and
+a second writer takes over the memtables and writes until killed.
 
-It prints "open INDEX DIGEST", then "saved INDEX" for each durable checkpoint and "at INDEX" every
-few transactions. Transaction i depends only on (SEED, i), so any state can be recomputed.
+A writer prints "open INDEX DIGEST", then "saved INDEX" for each flush, and "at INDEX" every few
+transactions. Transaction i depends only on (SEED, i), so any state can be recomputed.
 """
 
 from __future__ import annotations
@@ -20,11 +18,15 @@ import random
 import struct
 import sys
 import threading
+import time
 from collections.abc import Iterator
 from pathlib import Path
+from typing import NoReturn
 
 from kvnode._core.storage.storetxn import TREE_KEYS, TREE_META, TREE_REVS, ReadTxn, WriteTxn
-from kvnode.storage.flushed import Checkpointer, Policy
+from kvnode._core.storage.table_registry import TableRegistry
+from kvnode.storage.flushed import applied_position
+from kvnode.storage.flusher import Policy
 from kvnode.storage.store import open_for_write
 
 KEYS = 3000
@@ -114,40 +116,43 @@ def report(*words: object) -> None:
     print(*words, flush=True)
 
 
-def reap(pointer: Checkpointer) -> None:
-    if pointer.poll():
-        report("saved", pointer.index)
-
-
-def main() -> None:
-    root, seed, mode = Path(sys.argv[1]), int(sys.argv[2]), sys.argv[3]
-    sync, hold, writemap, stop = (int(word) for word in sys.argv[4:8])
-    opened = open_for_write(
-        root, mode, policy=Policy(0.03, 8 << 20, bool(sync), bool(hold)), writemap=bool(writemap),
-    )
-    index, done = opened.checkpointer.index, 0
+def write(root: Path, seed: int, registry: TableRegistry, stop: int) -> NoReturn:
+    opened = open_for_write(root, policy=Policy(0.03, 4 << 20), registry=registry)
+    flusher = opened.flusher
     with opened.store.begin_read() as txn:
-        report("open", index, store_digest(txn))
-    threading.Thread(
-        target=provoke, args=(opened.folder / "data.mdb", index), daemon=True
-    ).start()
+        first, _ = applied_position(txn)
+        report("open", first, store_digest(txn))
+    threading.Thread(target=provoke, args=(opened.folder / "data.mdb", first), daemon=True).start()
+    index = first
     while True:
+        if flusher.poll():
+            report("saved", flusher.index)
+        if flusher.must_wait():
+            time.sleep(0.001)
+            continue
         index += 1
-        done += 1
         with opened.store.begin_write() as txn:
             for op in operations(seed, index):
                 perform(txn, op)
             txn.commit()
-        opened.checkpointer.committed()
-        reap(opened.checkpointer)
+        flusher.committed()
         if index % 5 == 0:
             report("at", index)
-        if done == -stop:
+        if index - first == -stop:
             os._exit(9)
-        if done == stop:
-            opened.close_clean(index)
+        if index - first == stop:
+            opened.close_clean()
             report("saved", index)
             os._exit(0)
+
+
+def main() -> None:
+    root, seed, stop = Path(sys.argv[1]), int(sys.argv[2]), int(sys.argv[3])
+    registry = TableRegistry()
+    if stop < 0 and os.fork():
+        assert os.waitstatus_to_exitcode(os.wait()[1]) == 9
+        stop = 0
+    write(root, seed, registry, stop)
 
 
 if __name__ == "__main__":

@@ -21,12 +21,33 @@ from tests.support.linear import wait_until
 EXT4_IOC_SHUTDOWN = 0x8004587D
 NO_LOG_FLUSH = 2
 BUSY_SECONDS = 20.0
+SKIP_SYNC = r"""
+#include <stdio.h>
+#include <string.h>
+#include <sys/syscall.h>
+#include <unistd.h>
+
+int fdatasync(int fd) {
+  char link[32], path[4096] = "";
+  snprintf(link, sizeof link, "/proc/self/fd/%d", fd);
+  if (readlink(link, path, sizeof path - 1) > 0 && strstr(path, "/data.mdb")) return 0;
+  return syscall(SYS_fdatasync, fd);
+}
+"""
 
 
 def run(*words: str) -> None:
     done = subprocess.run(words, capture_output=True, text=True, check=False)
     if done.returncode:
         raise OSError(f"{' '.join(words)}: {done.stderr.strip()}")
+
+
+def without_sync(folder: Path) -> dict[str, str]:
+    """Returns the environment of a broken process, whose LMDB commits do not sync their pages."""
+    source, library = folder / "skip_sync.c", folder / "skip_sync.so"
+    source.write_text(SKIP_SYNC)
+    run("gcc", "-shared", "-fPIC", "-o", str(library), str(source))
+    return {"LD_PRELOAD": str(library)}
 
 
 def available(folder: Path) -> str:

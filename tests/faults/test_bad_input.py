@@ -17,6 +17,7 @@ from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import RequestError
 from kvnode.client.client import Client
 from kvnode.client.messages import put_request, range_request
+from tests.support.cluster import Cluster, serving
 from tests.support.node import CLI, Node
 from tests.support.process import free_base_port
 
@@ -77,9 +78,15 @@ def damaged_identity(data: Path) -> None:
     (member(data) / "identity.json").write_bytes(b"\x00\xff{")
 
 
-def damaged_checkpoint(data: Path) -> None:
-    path = member(data) / "state" / "00000001" / "checkpoint"
-    path.write_bytes(path.read_bytes()[:-1] + b"\x00")
+def damaged_position(data: Path) -> None:
+    path = member(data) / "state" / "00000001" / "flushed"
+    raw = path.read_bytes()
+    path.write_bytes(raw[:-1] + bytes([raw[-1] ^ 1]))
+
+
+def short_map(data: Path) -> None:
+    path = member(data) / "state" / "00000001" / "data.mdb"
+    os.truncate(path, path.stat().st_size - 4096)
 
 
 def foreign_owner(data: Path) -> None:
@@ -105,7 +112,8 @@ DIRECTORIES: list[tuple[Callable[[Path], None], tuple[str, ...], str]] = [
     (no_current, (), r"CURRENT is missing.*write its number"),
     (no_identity, (), r"identity\.json is missing.*restore that file"),
     (damaged_identity, (), r"identity\.json is damaged.*restore"),
-    (damaged_checkpoint, (), r"checkpoint.*(damaged|wrong)"),
+    (damaged_position, (), r"flushed.*last flush is damaged"),
+    (short_map, (), r"shorter than at its last flush.*restore"),
     (damaged_log, (), r"wal.*(restore|keep a copy)"),
 ]
 
@@ -128,6 +136,32 @@ def test_data_directories(
     for path, content in before.items():
         if path.name == "data.mdb" or "wal" in path.parts:
             assert path.read_bytes() == content, f"{path} was changed"
+
+
+@pytest.mark.parametrize("members", [1, 2])
+def test_the_old_format_is_refused_and_left_alone(tmp_path: Path, members: int) -> None:
+    """A member of a cluster must not mistake it for damage, and replace it."""
+    with serving(Cluster(tmp_path, members)) as cluster:
+        node = cluster.nodes[0]
+    folder = member(node.data_dir) / "state" / "00000001"
+    (folder / "flushed").rename(folder / "checkpoint")
+    (folder.parent / "CLEAN").write_text("1 5 3\n")
+    (folder.parent / "RUNNING").touch()
+
+    def files() -> dict[Path, bytes]:
+        return {p: p.read_bytes() for p in member(node.data_dir).rglob("*") if p.is_file()}
+
+    before = files()
+    node.begin()
+    assert node.wait_end() == 1
+    done = subprocess.run(
+        [*CLI, "verify", str(node.data_dir)], capture_output=True, text=True, env=node.env)
+    assert done.returncode != 0
+    for text in ("\n".join(node.tail), done.stderr):
+        assert re.search(r"storage format 1.*snapshot save.*snapshot restore", text), text
+        assert "Traceback" not in text and "damaged" not in text, text
+    after = files()
+    assert [path for path in before | after if before.get(path) != after.get(path)] == []
 
 
 def test_directory_in_use(used: Path, tmp_path: Path) -> None:

@@ -15,6 +15,7 @@ from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import RequestError
 from kvnode.client.client import Client
 from tests.support.corruption import disarm
+from tests.support.livemap import SHARED, wait_flushed
 from tests.support.node import CLI, Node
 
 SCRUB_SECONDS = 2.0
@@ -77,10 +78,12 @@ def test_verify_finds_a_flipped_byte(tmp_path: Path) -> None:
 
 def test_scrubber_finds_a_flipped_byte(tmp_path: Path) -> None:
     node = Node(
-        tmp_path / "data", "--scrub-period", f"{SCRUB_SECONDS:g}s", "--flush-interval", "100ms"
+        tmp_path / "data", "--scrub-period", f"{SCRUB_SECONDS:g}s", "--flush-interval", "100ms",
+        env=SHARED,
     )
     node.start()
     load(node)
+    wait_flushed(node)
     with Client(node.endpoint) as client:
         assert not client.status().errors
         flip(map_file(node), 9)
@@ -129,7 +132,7 @@ def test_repeated_crashes_in_the_map_stop_the_node(tmp_path: Path) -> None:
 
 
 def test_verify_accepts_a_trimmed_log(tmp_path: Path) -> None:
-    """A log is still valid after a checkpoint has allowed its oldest segments to be deleted."""
+    """A log is still valid after a flush has allowed its oldest segments to be deleted."""
     node = Node(
         tmp_path / "data", "--wal-segment-bytes", "64KiB", "--flush-interval", "50ms"
     )

@@ -155,7 +155,7 @@ def test_map_errors_restart_the_applier(tmp_path: Path, call: str, error: str) -
     )
     assert not writer.error, writer.error
     assert found == len(writer.answered)
-    assert "applier" in output and ("lmdb" in output or "checkpoint" in output), output
+    assert "applier" in output and ("lmdb" in output or "flushing" in output), output
 
 
 def put_until_refused(client: Client, size: int, name: bytes) -> tuple[int, Exception | None]:

@@ -20,6 +20,7 @@ from kvnode.base.errors import UnavailableError, UncertainError
 from kvnode.base.failpoint import FOLDER_VARIABLE, VARIABLE
 from kvnode.client.client import Client
 from kvnode.client.messages import put_request
+from tests.faults.flushpoints import FLUSH_POINTS, SMALL_TABLES
 from tests.faults.history import Verdict, Writers
 from tests.support.node import Node
 from tests.support.outcomes import Outcome, outcome_of
@@ -31,11 +32,11 @@ POINTS = (
     "gateway:drain", "gateway:proposed", "gateway:results", "gateway:flushed",
     "consensus:proposed", "consensus:submitted", "consensus:persisted", "consensus:commit-sending",
     "consensus:commit-sent", "applier:fed", "applier:apply", "applier:committed",
-    "applier:results", "applier:checkpoint", "applier:checkpointed",
+    "applier:results",
 )  # fmt: skip
-FAST_PATH_POINTS = (
+SERIAL_POINTS = (
     ("consensus:submitted", 40), ("consensus:persisted", 41), ("consensus:commit-sent", 43),
-    ("applier:fastpath", 3), ("applier:fastpath-responded", 50),
+    ("applier:apply", 30), ("applier:committed", 50), ("applier:results", 50),
 )
 NODE_POINTS = ("supervisor:started", "supervisor:death", "supervisor:restarted")
 DEFRAG_POINTS = ("applier:defrag-copy", "applier:defrag-switch", "applier:defrag-switched")
@@ -136,6 +137,21 @@ def kill_at_random(folder: Path, kills: int, seed: int) -> Verdict:
     return verdict
 
 
+def large_value(number: int) -> bytes:
+    """Every third value fits no table. The others fill one."""
+    return b"%08d" % number * (150_000 if number % 3 == 0 else 40_000)
+
+
+def put_large_until(node: Node, mark: Path) -> int:
+    """Overwrites one key until the failpoint has fired. Returns the number of puts."""
+    with Client(node.endpoint, timeout=60) as client:
+        for number in range(1, 200):
+            client.put(b"large", large_value(number))
+            if mark.exists():
+                return number
+    raise AssertionError(f"{mark.name} was not reached")
+
+
 def kill_at_point(folder: Path, point: str, nth: int, seed: int) -> tuple[Verdict, float]:
     """Kills one process at a failpoint, and later the whole node.
 
@@ -144,8 +160,9 @@ def kill_at_point(folder: Path, point: str, nth: int, seed: int) -> tuple[Verdic
     marks = folder / "marks"
     marks.mkdir(parents=True)
     name = f"{point}:{nth}"
+    settings = SMALL_TABLES if point in FLUSH_POINTS else {}
     node = Node(
-        folder / "data", *FLAGS, env={VARIABLE: name, FOLDER_VARIABLE: str(marks)}
+        folder / "data", *FLAGS, env={VARIABLE: name, FOLDER_VARIABLE: str(marks), **settings}
     )
     node.start()
     try:
@@ -155,6 +172,7 @@ def kill_at_point(folder: Path, point: str, nth: int, seed: int) -> tuple[Verdic
             writers.wait_answered(20)
             with Client(node.endpoint, timeout=10) as client, pytest.raises(UncertainError):
                 client.defragment()
+        large = put_large_until(node, marks / name) if point in FLUSH_POINTS else 0
         wait_for(name, marks / name)
         killed = time.monotonic() - (time.time() - (marks / name).stat().st_mtime)
         recovery = Probe(node.endpoint).recovery(killed)
@@ -164,6 +182,10 @@ def kill_at_point(folder: Path, point: str, nth: int, seed: int) -> tuple[Verdic
         writers.wait_answered(20)
         writers.finish()
         verdict = writers.check()
+        if large:
+            with Client(node.endpoint, timeout=60) as client:
+                kv = client.get(b"large")
+            assert (kv.version, kv.value) == (large, large_value(large))
     finally:
         node.stop()
     node.fsck()
@@ -197,14 +219,15 @@ def test_some_named_points(tmp_path: Path) -> None:
         tmp_path,
         [
             ("applier:committed", 20), ("consensus:persisted", 15),
+            ("applier:flush-committed", 2),
         ],
         seed=10,
     )
 
 
-@pytest.mark.parametrize(("point", "nth"), FAST_PATH_POINTS)
-def test_fast_path_failpoints(tmp_path: Path, point: str, nth: int) -> None:
-    """Kills a process in the fast path while one client sends one request at a time.
+@pytest.mark.parametrize(("point", "nth"), SERIAL_POINTS)
+def test_failpoints_with_one_request_at_a_time(tmp_path: Path, point: str, nth: int) -> None:
+    """Kills a process while one client sends one request at a time.
 
     A read must see the preceding write, and each write must be executed once.
     """
@@ -291,14 +314,18 @@ def test_hundred_and_forty_kills(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow(seconds=200)
-def test_sixty_named_points(tmp_path: Path) -> None:
+def test_fifty_named_points(tmp_path: Path) -> None:
     rng = random.Random(200)
-    points = [
-        (point, rng.randint(1, 3) if "checkpoint" in point else rng.choice((1, 7, 40)))
-        for point in POINTS
-        for _ in range(4)
-    ]
+    points = [(point, rng.choice((1, 7, 40))) for point in POINTS for _ in range(4)]
     kill_at_points(tmp_path / "points", points, seed=200)
+
+
+@pytest.mark.slow(seconds=10)
+@pytest.mark.parametrize("point", FLUSH_POINTS)
+def test_flush_failpoints(tmp_path: Path, point: str) -> None:
+    """The list of tables changes twice at startup, and then for each freeze and each drop."""
+    passes = (1, 2, 5, 6) if "tables-" in point else (1, 4)
+    kill_at_points(tmp_path, [(point, nth) for nth in passes], seed=300)
 
 
 @pytest.mark.slow

@@ -78,7 +78,7 @@ def test_growth_under_load(tmp_path: Path) -> None:
 
 
 def test_freeing_grows_a_full_map(tmp_path: Path) -> None:
-    """Freeing compacted records needs new pages, because the checkpoint pins the old ones."""
+    """A flush of freed records needs new pages, because LMDB never overwrites a page in use."""
     node = Node(
         tmp_path / "data", "--flush-interval", "1s",
         env={"KVNODE_TEST_MAP_BYTES": str(MIB)},

@@ -16,45 +16,50 @@ import ctypes
 import json
 import os
 import random
-import struct
 import threading
 import time
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import cycle
 from pathlib import Path
 
 import pytest
 
 from kvnode._core.raft.codec import encode_entries
 from kvnode._core.state.machine import Machine
-from kvnode._core.storage.storetxn import TREE_META
 from kvnode.base.codes import Kind
 from kvnode.base.failpoint import FOLDER_VARIABLE, VARIABLE
 from kvnode.client.client import Client
-from kvnode.server.process import run_folder
+from kvnode.storage.flusher import Policy
 from kvnode.storage.layout import current_generation, folder_of
-from kvnode.storage.store import open_for_read, open_for_write
+from kvnode.storage.store import open_for_write
 from tests.faults.cut_load import Checker, Reader, Writer, Wrong, preload
-from tests.faults.cutdisk import CutDisk, available
+from tests.faults.cutdisk import CutDisk, available, without_sync
+from tests.faults.flushpoints import FLUSH_POINTS, SMALL_TABLES
+from tests.support.linear import wait_until
+from tests.support.livemap import SHARED, applied
 from tests.support.node import Node
 from tests.support.process import descendants
 from tests.support.wal_entries import wal_entries
 
 WRITERS = 3
 WAIT_SECONDS_MAX = 240.0    # long enough for a busy machine
-SOON, LATE = "60ms", "60s"
-KINDS = ("plain", "rolled back", "clean", "before", "during", "after", "opening", "defrag")
+SOON = {"KVNODE_FLUSH_INTERVAL": "60ms", "KVNODE_MEMTABLE_BYTES": "8MiB"}
+NEVER = {"KVNODE_FLUSH_INTERVAL": "3600s", "KVNODE_MEMTABLE_BYTES": "1GiB"}
+KINDS = ("plain", "replayed", "clean", "before", "crashed", "stopped", "opening", "defrag")
 """What happens between the last start and the power cut:
 
-plain        many checkpoints
-rolled back  a rollback, and no checkpoint since
-clean        a clean stop and a start, no checkpoint
-before       the applier was killed before its first checkpoint, none since
-during       it was killed during its first checkpoint
-after        it was killed after finishing its first checkpoint, but before reporting it
-opening      it was killed before it had opened the map
-defrag       a new generation is being built, or has just been switched to
+plain     many flushes
+replayed  the log was applied again, and nothing was flushed since
+clean     a clean stop and a start, no flush
+before    the applier was killed before its first flush, none since
+crashed   it was killed at a failpoint, and another one has continued
+stopped   the whole node died at a failpoint
+opening   the applier was killed before it had opened the map
+defrag    a new generation is being built, or has just been switched to
 """
+KINDS_AT_POINTS = ("crashed", "stopped")
+EARLY_CUT = {"KVNODE_TEST_EARLY_CUT": "1"}
 
 
 class Provoker(threading.Thread):
@@ -90,17 +95,16 @@ class Provoker(threading.Thread):
 
 
 class Bench:
-    """A disk, a node on it and its writers. With `sync=False`, checkpoints do not sync."""
+    """A disk, a node on it and its writers."""
 
-    def __init__(self, disk: CutDisk, folder: Path, keys: int, seed: int, sync: bool = True):
+    def __init__(self, disk: CutDisk, folder: Path, keys: int, seed: int) -> None:
         self.disk = disk
         self.folder = folder
         self.rng = random.Random(seed)
         self.data = disk.path / "data"
         self.state = self.data / "member" / "state"
-        flags = ("--wal-segment-bytes", "8MiB", "--flush-interval", SOON)
-        environment = {} if sync else {"KVNODE_TEST_NO_CHECKPOINT_SYNC": "1"}
-        self.node = Node(self.data, *flags, env=environment)
+        self.node = Node(self.data, "--wal-segment-bytes", "8MiB", env=SHARED)
+        self.points = cycle(self.rng.sample(FLUSH_POINTS, len(FLUSH_POINTS)))
         self.keys = keys
         self.writers = [
             Writer(n, WRITERS, keys, seed, self.node.endpoint) for n in range(WRITERS)
@@ -113,17 +117,27 @@ class Bench:
 
     # --- the node -------------------------------------------------------------------------------
 
-    def start(self, interval: str = SOON, point: str = "") -> Path:
-        """Starts the node. Returns the marker file that the failpoint `point` will create."""
-        marks = self.folder / f"marks-{sum(self.cuts.values())}-{self.rng.randrange(1 << 30)}"
-        marks.mkdir()
-        self.node.argv[-1] = interval
-        self.node.env.update({VARIABLE: point, FOLDER_VARIABLE: str(marks)})
+    def start(self, settings: Mapping[str, str] = SOON) -> None:
+        self.node.env |= {**SOON, VARIABLE: "", **settings}
         try:
             self.node.start()
         except RuntimeError as error:
             raise Wrong(f"unopenable: {error}") from None
-        return marks / point
+
+    def die_at(self, point: str, whole: bool) -> None:
+        """Restarts the node under load, until one process or the `whole` node dies at `point`."""
+        self.unload(answered=True)
+        self.node.stop()
+        marks = self.folder / f"marks-{self.cuts.total()}"
+        marks.mkdir()
+        name = f"{point}:{self.rng.randint(1, 6)}"
+        self.node.env |= {
+            **SOON, **(SMALL_TABLES if "bypass" in point else {}), FOLDER_VARIABLE: str(marks),
+            VARIABLE: f"{name},supervisor:death:1" if whole else name,
+        }
+        self.node.begin()       # it may die before it is ready
+        self.load()
+        wait_until(name, (marks / name).exists, WAIT_SECONDS_MAX)
 
     def start_and_kill_applier(self) -> None:
         """Starts the node and kills its first applier before it can open the map."""
@@ -142,7 +156,7 @@ class Bench:
 
         watcher = threading.Thread(target=watch, daemon=True)
         watcher.start()
-        self.start(LATE)
+        self.start(NEVER)
         watcher.join()
         assert killed.is_set(), "the applier was not seen"
 
@@ -194,31 +208,29 @@ class Bench:
 
     def round(self, kind: str, full: bool, thorough: bool) -> None:
         """Starts and checks the node, sets up the situation `kind` under load, and cuts power."""
-        rng, mark = self.rng, Path()
+        rng = self.rng
         if kind == "opening":
             self.start_and_kill_applier()
         else:
-            point = {"during": "applier:checkpoint:1", "after": "applier:checkpointed:1"}.get(kind)
-            late = kind in ("rolled back", "before")
-            mark = self.start(LATE if late else SOON, point or "")
+            self.start(NEVER if kind in ("replayed", "before") else SOON)
         self.check(full)
         self.load()
         self.wait_answers(rng.choice((1, 20, 100)))
         if kind == "clean":
             self.unload(answered=True)
             self.node.stop()
-            self.start(LATE)
+            self.start(NEVER)
             self.load()
             self.wait_answers(rng.choice((1, 20)))
         elif kind == "before":
             self.node.kill_process("applier")
             self.wait_answers(rng.choice((1, 20, 60)))
-        elif kind in ("during", "after"):
-            until = time.monotonic() + WAIT_SECONDS_MAX
-            while not mark.exists() and time.monotonic() < until:
-                time.sleep(0.002)
-            assert mark.exists(), f"no {mark.name}:\n" + "\n".join(self.node.tail)
-            self.wait_answers(rng.choice((1, 20, 60)))
+        elif kind in KINDS_AT_POINTS:
+            self.die_at(next(self.points), whole=kind == "stopped")
+            if kind == "stopped":
+                self.node.wait_end()
+            else:
+                self.wait_answers(rng.choice((1, 20, 60)))
         elif kind == "defrag":
             client = Client(self.node.endpoint, timeout=30, session=False)
             client.submit(Kind.DEFRAG, b"")
@@ -226,7 +238,7 @@ class Bench:
             self.wait_answers(rng.choice((1, 60, 200)))
             client.close()
         time.sleep(rng.random() * 0.2)
-        sample = self.sample() if thorough else None
+        sample = applied(self.node) if thorough else None
         self.cut(kind)
         if sample is not None:
             self.replay(*sample)
@@ -247,18 +259,9 @@ class Bench:
         self.disk.unmount()
         self.disk.mount()
 
-    def sample(self) -> tuple[int, int]:
-        """Reads the applied index and state hash from the running node's map."""
-        store, _ = open_for_read(self.state, run=run_folder(str(self.data.absolute())))
-        with store.begin_read() as txn:
-            (index,) = struct.unpack_from("<Q", txn.get(TREE_META, b"applied"))
-            (digest,) = struct.unpack("<Q", txn.get(TREE_META, b"hash"))
-        store.close()
-        return index, digest
-
     def replay(self, index: int, digest: int) -> None:
-        """Rolls the map back as at startup, replays the log to `index` and compares hashes."""
-        opened = open_for_write(self.state)
+        """Opens the map as at startup, replays the log to `index` and compares hashes."""
+        opened = open_for_write(self.state, policy=Policy(memory_bytes=4 << 30))
         try:
             identity = json.loads((self.data / "member" / "identity.json").read_text())
             ids = int(identity["member"], 16), int(identity["cluster"], 16)
@@ -280,19 +283,21 @@ class Bench:
 
     def preload(self) -> None:
         self.disk.mount()
-        self.start(SOON)
+        self.start()
         preload(self.node.endpoint, self.writers, self.keys)
         self.node.stop()
 
-    def run(self, count: int, full_every: int, thorough_every: int) -> str:
+    def run(
+        self, count: int, full_every: int, thorough_every: int, kinds: Sequence[str] = KINDS
+    ) -> str:
         """Cuts the power `count` times. Returns a one-line summary or raises Wrong."""
         for number in range(count):
-            kind = KINDS[number % len(KINDS)]
+            kind = kinds[number % len(kinds)]
             try:
                 self.round(kind, number % full_every == 0, (number + 1) % thorough_every == 0)
             except Wrong as wrong:
                 raise Wrong(f"cut {number} ({kind}): {wrong}") from None
-        self.start(SOON)
+        self.start()
         self.check(True)
         self.resend = True
         self.node.stop()
@@ -326,12 +331,13 @@ def disk(tmp_path: Path) -> Iterator[CutDisk]:
 
 
 def cuts(
-    disk: CutDisk, folder: Path, count: int, keys: int, seed: int, full_every: int, thorough: int
+    disk: CutDisk, folder: Path, count: int, keys: int, seed: int, full_every: int, thorough: int,
+    kinds: Sequence[str] = KINDS,
 ) -> str:
     bench = Bench(disk, folder, keys, seed)
     try:
         bench.preload()
-        return bench.run(count, full_every, thorough)
+        return bench.run(count, full_every, thorough, kinds)
     finally:
         bench.close()
 
@@ -341,19 +347,27 @@ def test_three_cuts(disk: CutDisk, tmp_path: Path) -> None:
 
 
 @pytest.mark.slow(seconds=300)
-@pytest.mark.parametrize("seed", range(100, 104))
-def test_hundred_cuts(disk: CutDisk, tmp_path: Path, seed: int) -> None:
-    print("\n" + cuts(disk, tmp_path, 26, 1_000_000, seed=seed, full_every=13, thorough=8))
+@pytest.mark.parametrize("seed", range(100, 108))
+def test_two_hundred_cuts(disk: CutDisk, tmp_path: Path, seed: int) -> None:
+    print("\n" + cuts(disk, tmp_path, 26, 1_000_000, seed=seed, full_every=13, thorough=7))
+
+
+@pytest.mark.slow(seconds=120)
+@pytest.mark.parametrize("kind", KINDS_AT_POINTS)
+def test_a_cut_after_each_failpoint(disk: CutDisk, tmp_path: Path, kind: str) -> None:
+    print("\n" + cuts(disk, tmp_path, len(FLUSH_POINTS), 5_000, 9, 1, 1, [kind]))
 
 
 @pytest.mark.slow
-def test_checkpoint_without_sync_is_caught(disk: CutDisk, tmp_path: Path) -> None:
-    """The harness must detect a node whose checkpoints do not sync the map."""
-    bench = Bench(disk, tmp_path, 5_000, seed=7, sync=False)
+@pytest.mark.parametrize("bug", ["no sync", "early cut"])
+def test_the_harness_catches_a_broken_node(disk: CutDisk, tmp_path: Path, bug: str) -> None:
+    """Flushes do not sync the map, or the log is cut as soon as its entries are applied."""
+    bench = Bench(disk, tmp_path, 5_000, seed=7)
     try:
         bench.preload()
+        bench.node.env |= without_sync(tmp_path) if bug == "no sync" else EARLY_CUT
         with pytest.raises(Wrong) as caught:
-            bench.run(15, 1, 2)
+            bench.run(15, 1, 2, ["plain"] if bug == "no sync" else ["before"])
     finally:
         bench.close()
-    print(f"\nwithout the sync: {caught.value}")
+    print(f"\n{bug}: {caught.value}")

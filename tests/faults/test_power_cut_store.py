@@ -1,23 +1,25 @@
-"""After a power cut, the map opens with exactly the state of its checkpoint.
+"""After a power cut, the map opens with exactly the state of a flush, and none is lost.
 
-Each round starts the writer, which rolls back, and compares its state with the model. The writer
-then runs with early writeback of random and meta pages until the power is cut. Some rounds first
-stop the writer cleanly, or crash and restart it. Others cut before the first checkpoint.
+Each round starts the writer, and compares its state with the model. The writer then runs with early
+writeback of random and meta pages until the power is cut. Some rounds first stop the writer
+cleanly, or crash it and let another take over its tables. Others cut before the first flush.
 """
 
 from __future__ import annotations
 
+import os
 import random
 import subprocess
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
+from copy import deepcopy
 from pathlib import Path
 
 import pytest
 
 from tests.faults.cut_writer import Model
-from tests.faults.cutdisk import CutDisk, available
+from tests.faults.cutdisk import CutDisk, available, without_sync
 
 ROOT = Path(__file__).resolve().parents[2]
 SEED = 20
@@ -30,28 +32,21 @@ class Wrong(Exception):
 class Bench:
     """A disk, the model, and one writer at a time."""
 
-    def __init__(
-        self,
-        disk: CutDisk,
-        seed: int,
-        sync: bool = True,
-        hold: bool = True,
-        writemap: bool = False,
-    ) -> None:
+    def __init__(self, disk: CutDisk, seed: int, env: Mapping[str, str] | None = None) -> None:
         self.disk = disk
         self.rng = random.Random(seed)
         self.model = Model(seed)
         self.seed = seed
-        self.flags = [str(int(flag)) for flag in (sync, hold, writemap)]
+        self.env = {**os.environ, **(env or {})}
         self.saved = 0
         self.writer: subprocess.Popen[str] | None = None
 
-    def start(self, mode: str = "node_start", stop: int = 0) -> None:
+    def start(self, stop: int = 0) -> None:
         """Starts a writer and compares its initial state with the model."""
         state = str(self.disk.path / "state")
-        words = ["-m", "tests.faults.cut_writer", state, str(self.seed), mode, *self.flags]
+        words = ["-m", "tests.faults.cut_writer", state, str(self.seed), str(stop)]
         self.writer = subprocess.Popen(
-            [sys.executable, *words, str(stop)], cwd=ROOT,
+            [sys.executable, *words], cwd=ROOT, env=self.env,
             stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True,
         )
         line = self.line()
@@ -68,6 +63,15 @@ class Bench:
         self.model.forward(int(index))
         if self.model.digest() != digest:
             raise Wrong(f"the contents differ at index {index}")
+
+    def check_successor(self, index: int) -> None:
+        """Checks that the writer after a crash has all `index` transactions, flushed or not."""
+        while (line := self.line()) and not line.startswith("open "):
+            pass
+        model = deepcopy(self.model)    # the next cut may lose what is not flushed
+        model.forward(index)
+        if line.split() != ["open", str(index), model.digest()]:
+            raise Wrong(f"the writer crashed at {index}, and the next one said {line!r}")
 
     def line(self) -> str:
         assert self.writer is not None and self.writer.stdout is not None
@@ -105,7 +109,7 @@ class Bench:
         _, err = self.writer.communicate()
         code = self.writer.returncode
         self.writer = None
-        assert code in (0, 9), err
+        assert code == 0, err
         return code
 
     def round(self, kind: str) -> None:
@@ -116,11 +120,9 @@ class Bench:
             self.drain()
             self.start()
         elif kind == "restart":
-            self.start(stop=-rng.randint(1, 60))
-            self.drain()
-            before = self.saved
-            self.start("process_restart")
-            assert self.saved >= before
+            count = rng.randint(1, 60)
+            self.start(stop=-count)
+            self.check_successor(self.model.index + count)
         else:
             self.start()
         if kind != "early":
@@ -163,23 +165,17 @@ def caught(bench: Bench, count: int) -> int:
     return 0
 
 
-@pytest.mark.parametrize("writemap", [False, True])
-def test_a_few_cuts(disk: CutDisk, writemap: bool) -> None:
-    assert rounds(Bench(disk, SEED, writemap=writemap), 5) > 0
+def test_a_few_cuts(disk: CutDisk) -> None:
+    assert rounds(Bench(disk, SEED), 5) > 0
 
 
 @pytest.mark.slow(seconds=120)
-@pytest.mark.parametrize("writemap", [False, True])
-def test_forty_cuts(disk: CutDisk, writemap: bool) -> None:
-    saved = rounds(Bench(disk, SEED + 1, writemap=writemap), 40)
+def test_forty_cuts(disk: CutDisk) -> None:
+    saved = rounds(Bench(disk, SEED + 1), 40)
     print(f"40 power cuts, {saved} durable transactions, lost 0, wrong 0, unopenable 0")
     assert saved > 400
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("writemap", [False, True])
-@pytest.mark.parametrize("left_out", ["sync", "hold"])
-def test_the_harness_catches_a_missing_step(
-    disk: CutDisk, left_out: str, writemap: bool
-) -> None:
-    assert caught(Bench(disk, SEED + 2, writemap=writemap, **{left_out: False}), 15) > 0
+def test_the_harness_catches_a_missing_sync(disk: CutDisk, tmp_path: Path) -> None:
+    assert caught(Bench(disk, SEED + 2, without_sync(tmp_path)), 15) > 0

@@ -20,7 +20,8 @@ TESTS = [
     "test_keyindex.py", "test_ranges.py", "test_machine.py", "test_store_conformance.py",
     "test_watch.py", "test_watchpb.py", "test_h2.py", "test_h2_flow.py",
     "test_machine_sessions.py", "test_leases.py", "test_lessor.py", "test_grpckv.py",
-    "test_gateway.py", "test_etcdfile.py", "test_wal_disk.py", "test_link.py", "test_fastpath.py",
+    "test_gateway.py", "test_etcdfile.py", "test_wal_disk.py", "test_link.py",
+    "test_memtable.py", "test_flusher.py",
 ]
 SKIPPED_PARTS = {".git", ".venv", "build", "bin", ".hypothesis", "__pycache__", ".mypy_cache"}
 

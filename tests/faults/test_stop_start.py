@@ -8,15 +8,23 @@ import time
 from pathlib import Path
 
 from kvnode.client.client import Client
+from kvnode.storage.store import flushed_index
 from tests.faults.history import Writers
 from tests.faults.test_kill import kill_node
+from tests.support.livemap import SHARED, applied
 from tests.support.node import Node
+from tests.support.wal_entries import wal_entries
 
 STOP_SECONDS_MAX = 5.0
 
 
-def clean_mark(node: Node) -> bool:
-    return (node.data_dir / "member" / "state" / "CLEAN").exists()
+def flushed(node: Node) -> int:
+    return flushed_index(node.data_dir / "member" / "state")
+
+
+def logged(node: Node) -> int:
+    """Returns the last index in a stopped node's log."""
+    return max(entries[-1][0] for entries in wal_entries(node.data_dir / "member" / "wal"))
 
 
 def load(client: Client, keys: int) -> None:
@@ -25,26 +33,26 @@ def load(client: Client, keys: int) -> None:
         client.put_batch(pairs, timeout=20)
 
 
-def test_sigterm_under_load_leaves_the_clean_mark(tmp_path: Path) -> None:
-    node = Node(tmp_path / "data", "--flush-interval", "60s")
+def test_sigterm_under_load_flushes_all_that_was_applied(tmp_path: Path) -> None:
+    node = Node(tmp_path / "data", "--flush-interval", "3600s", env=SHARED)
     node.start()
-    assert not clean_mark(node)
     with Client(node.endpoint) as client:
         load(client, 20_000)
     writers = Writers(node.endpoint, timeout=60)
     writers.start()
     writers.wait_answered(100)
+    index, _ = applied(node)
+    assert flushed(node) < index
     took = node.stop()
     assert took < STOP_SECONDS_MAX
-    assert clean_mark(node)
-    report = node.fsck()
-    assert "rolled back" not in report, report
+    stopped_at = flushed(node)
+    assert stopped_at >= index
+    node.fsck()
     node.start()
     clean_start = node.ready_seconds
-    assert not clean_mark(node)
     writers.wait_answered(50)
     assert kill_node(node) == 0
-    assert not clean_mark(node)
+    assert flushed(node) == stopped_at < logged(node)
     node.start()
     killed_start = node.ready_seconds
     writers.wait_answered(50)
@@ -60,19 +68,19 @@ def test_sigterm_under_load_leaves_the_clean_mark(tmp_path: Path) -> None:
     assert verdict.ok and verdict.unknown == 0, "\n".join(verdict.notes)
 
 
-def test_kill_9_rolls_back_and_loses_nothing(tmp_path: Path) -> None:
-    """Without a checkpoint since startup, all data is recovered from the log."""
-    node = Node(tmp_path / "data", "--flush-interval", "60s")
+def test_kill_9_replays_the_log_and_loses_nothing(tmp_path: Path) -> None:
+    """Without a flush since startup, all data is recovered from the log."""
+    node = Node(tmp_path / "data", "--flush-interval", "3600s")
     node.start()
     with Client(node.endpoint) as client:
         load(client, 10_000)
     kill_node(node)
     report = node.fsck()
-    assert "rolled back" in report and " 0 keys" in report, report
+    assert flushed(node) == 0 and " 0 keys" in report, report
     node.start()
     with Client(node.endpoint) as client:
         assert client.range(b"load/", prefix=True, count_only=True).count == 10_000
-    print(f"\nkill -9 with nothing checkpointed: ready in {node.ready_seconds:.2f} s, none lost")
+    print(f"\nkill -9 with nothing flushed: ready in {node.ready_seconds:.2f} s, none lost")
     node.stop()
     node.fsck()
 
@@ -81,10 +89,11 @@ def test_sigterm_twice_and_at_the_start(tmp_path: Path) -> None:
     """Signals at awkward moments stop the node, and the next start works."""
     node = Node(tmp_path / "data")
     for _ in range(3):
+        before = flushed(node)
         node.start()
         os.kill(node.pid, signal.SIGTERM)
         assert node.stop() < STOP_SECONDS_MAX
-        assert clean_mark(node)
+        assert flushed(node) > before
     node.start()
     begun = time.monotonic()
     with Client(node.endpoint) as client:

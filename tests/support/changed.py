@@ -9,6 +9,7 @@ long. The node's processes are forked from this one, so they inherit the patches
 | KVNODE_TEST_CONNECTION_BUG=TEXT | HTTP/1.1 input or a login name with TEXT in it raises |
 | KVNODE_TEST_EXPORT_BYTES_PER_SECOND | the rate below which a snapshot's client gets a spool |
 | KVNODE_TEST_EXPORT_STALL_SECONDS | when a snapshot's client counts as stalled |
+| KVNODE_TEST_EARLY_CUT=1 | the log is cut below the applied index, not below the last flush |
 | KVNODE_TEST_LEASE_CHECKPOINT_SECONDS | how often remaining lease TTLs are written to the log |
 | KVNODE_TEST_LOG_KEPT_BYTES | how much of the log is kept for members that are behind |
 | KVNODE_TEST_MAP_BYTES | address space reserved for the map |
@@ -21,6 +22,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -77,6 +79,14 @@ def export_stall_seconds(text: str) -> None:
     exports.HTTP_STALL_SECONDS = float(text)
 
 
+def early_cut(_: str) -> None:
+    from kvnode.server.consensus.consensus import Consensus
+
+    keep = Consensus.on_applied
+    Consensus.on_applied = (    # type: ignore[method-assign]
+        lambda self, applied: keep(self, replace(applied, flushed_index=applied.index)))
+
+
 def format(text: str) -> None:
     from kvnode.base import versions
     from kvnode.server.applier import outside
@@ -125,7 +135,7 @@ def share_tables(_: str) -> None:
 CHANGES: dict[str, Callable[[str], None]] = {
     f"KVNODE_TEST_{change.__name__.upper()}": change
     for change in (
-        apply_bug, connection_bug, export_bytes_per_second, export_stall_seconds, format,
+        apply_bug, connection_bug, early_cut, export_bytes_per_second, export_stall_seconds, format,
         lease_checkpoint_seconds, log_kept_bytes, map_bytes, no_window, share_tables,
     )
 }

@@ -1,0 +1,190 @@
+"""A flush finds the disk full. The node keeps the table and its log, and recovers by itself.
+
+test_disk_errors has the cases in which the log is the first to run out of space.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
+from pathlib import Path
+
+import pytest
+
+from kvnode._core.storage.storetxn import TREE_KEYS
+from kvnode.base.codes import Code, Kind
+from kvnode.base.errors import RequestError
+from kvnode.base.limits import MIB
+from kvnode.client.client import Client
+from kvnode.client.messages import delete_range_request
+from kvnode.client.results import decode
+from kvnode.storage.diskspace import Shortage
+from kvnode.storage.files import DiskFullError
+from kvnode.storage.flusher import Policy
+from kvnode.storage.store import flushed_index, open_for_write
+from tests.faults.cutdisk import CutDisk, available
+from tests.faults.diskfault import fill, small_disk, why_not
+from tests.faults.test_kill import wait_restarted
+from tests.faults.test_memtables import first_in_log, metric
+from tests.faults.test_space import put_within
+from tests.support.linear import wait_until
+from tests.support.node import Node
+from tests.support.opened import apply, content
+from tests.support.store_reader import Reader
+
+DISK_MIB = 128      # its reserve is 16 MiB
+VALUE = bytes(100_000)
+WAITS = "a large write waits for disk space"
+FAILURES = "kvnode_memtable_flush_failures_total"
+
+
+@pytest.fixture
+def disk(tmp_path: Path) -> Iterator[Path]:
+    if reason := why_not("mount"):
+        pytest.skip(reason)
+    with small_disk(tmp_path, DISK_MIB) as path:
+        yield path
+
+
+@contextmanager
+def serving(disk: Path, *flags: str) -> Iterator[tuple[Node, Client]]:
+    """At the end, no process may have been restarted."""
+    node = Node(disk / "data", "--wal-segment-bytes=1MiB", *flags)
+    with node, Client(node.endpoint, timeout=60) as client:
+        pids = node.process_ids()
+        yield node, client
+        assert node.process_ids() == pids
+    node.fsck()
+
+
+def count(client: Client, prefix: bytes = b"k/") -> int:
+    return client.range(prefix, prefix=True, count_only=True).count
+
+
+def is_refused(request: Callable[[], object]) -> bool:
+    try:
+        request()
+    except RequestError as error:
+        assert error.code == Code.NO_SPACE, error
+        return True
+    return False
+
+
+def wait_blocked(client: Client) -> None:
+    wait_until("the status", lambda: "no space for recent" in "".join(client.status().errors))
+    wait_until("a refusal", lambda: is_refused(lambda: client.put(b"other")))
+
+
+def test_a_failed_flush_gives_its_space_back(tmp_path: Path) -> None:
+    """F3 and F7 of storage/flusher, on ext4."""
+    if reason := available(tmp_path):
+        pytest.skip(reason)
+    with closing(CutDisk(tmp_path / "small", 48)) as disk:
+        disk.mount()
+        with closing(open_for_write(disk.path / "state")) as opened, Reader(opened.root) as reader:
+            flusher, file = opened.flusher, opened.folder / "data.mdb"
+            apply(opened, 1)
+            flusher.flush_now()
+            size = file.stat().st_size
+            with opened.store.begin_write() as txn:
+                for number in range(160):
+                    txn.put(TREE_KEYS, b"big%d" % number, os.urandom(100_000))
+                txn.commit()
+            apply(opened, 2)
+            expected = content(opened.store)
+            filler = fill(disk.path, 2 * MIB)
+            for _ in range(2):
+                with pytest.raises(DiskFullError):
+                    flusher.flush_now()
+                assert file.stat().st_size == size and flusher.shortage() == Shortage.SOME
+                assert flusher.index == 1 and reader.entries(TREE_KEYS) == 10
+                assert content(opened.store) == expected
+            filler.unlink()
+            os.sync()       # ext4 reuses freed blocks after its next commit
+            flusher.flush_now()
+            assert flusher.index == 2 and flusher.shortage() == Shortage.NONE
+            assert content(opened.store.base) == expected and reader.entries(TREE_KEYS) == 180
+
+
+def test_tables_shrink_so_that_flushes_fit(disk: Path) -> None:
+    """F6. The disk is smaller than the memory for tables."""
+    with serving(disk, "--flush-interval=3600s") as (node, client):
+        fill(disk, 32 * MIB)
+        stored = 0
+        while not is_refused(lambda: client.put(b"k/%d" % stored, VALUE)):  # noqa: B023
+            stored += 1
+        assert stored * len(VALUE) > 8 * MIB
+        wait_until("the flush", lambda: flushed_index(disk / "data/member/state") > stored - 10)
+        assert client.delete(b"k/", prefix=True).deleted == stored
+        assert metric(node, FAILURES) == 0
+
+
+def block_flush(node: Node, client: Client, disk: Path) -> Path:
+    """Stores 20 MB, and takes the space for their flush away. Returns the file that has it.
+
+    More than the reserve stays free, so only the applier knows that writes must be refused.
+    """
+    for number in range(200):
+        client.put(b"k/%d" % number, VALUE)
+    node.signal_processes(signal.SIGSTOP, "applier")    # or it would flush in time
+    filler = fill(disk, 18 * MIB)
+    node.signal_processes(signal.SIGCONT, "applier")
+    wait_blocked(client)
+    return filler
+
+
+def test_a_table_waits_for_space(disk: Path) -> None:
+    with serving(disk, "--flush-interval=3600s") as (node, client):
+        filler = block_flush(node, client, disk)
+        state = node.data_dir / "member" / "state"
+        assert metric(node, FAILURES) > 0 and flushed_index(state) == 0
+        assert first_in_log(node) == 1
+        assert count(client) == 200 and client.get(b"k/199").value == VALUE
+        assert is_refused(client.defragment)
+        # The disk is full for a moment whenever the flush is tried again.
+        wait_until("a delete", lambda: not is_refused(lambda: client.delete(b"k/0")))
+        revision = client.get(b"k/199").mod_revision
+        wait_until("a compaction", lambda: not is_refused(lambda: client.compact(revision)))
+        filler.unlink()
+        put_within(client, 60)
+        wait_until("the cut of the log", lambda: first_in_log(node) > 1)
+        assert flushed_index(state) > 200 and count(client) == 199
+        wait_until("the all-clear", lambda: not client.status().errors)
+
+
+@pytest.mark.slow(seconds=10)
+@pytest.mark.parametrize("end", ["applier", "stop", "kill"])
+def test_a_restart_while_a_table_waits_for_space(disk: Path, end: str) -> None:
+    node = Node(disk / "data", "--wal-segment-bytes=1MiB", "--flush-interval=3600s")
+    with node, Client(node.endpoint, timeout=60) as client:
+        filler = block_flush(node, client, disk)
+        if end == "applier":
+            wait_restarted(node, "applier", node.kill_process("applier"))
+        else:
+            getattr(node, end)()
+            node.start()
+        assert count(client) == 200
+        filler.unlink()
+        put_within(client, 60)
+    node.fsck()
+
+
+def test_an_entry_that_fits_nowhere_waits_for_space(disk: Path) -> None:
+    """The delete is too large for the tables, and then for the disk."""
+    with serving(disk, "--memtable-bytes=4MiB") as (node, client):
+        keys = 30_000
+        for first in range(0, keys, 500):
+            client.put_batch([(b"k/%0400d" % n, b"") for n in range(first, first + 500)])
+        filler = fill(disk, 18 * MIB)
+        deleting = client.submit(Kind.DELETE_RANGE, delete_range_request(b"k/", b"k0"))
+        wait_until("the message", lambda: client.poll(0.01) or WAITS in "".join(node.tail), 60)
+        with Client(node.endpoint, timeout=60, session=False) as other:
+            assert other.range(b"k/", prefix=True, count_only=True, serializable=True).count == keys
+            wait_until("the status", lambda: other.status().errors)
+            assert is_refused(lambda: other.put(b"other"))
+        filler.unlink()
+        assert decode(Kind.DELETE_RANGE, client.wait(deleting)).deleted == keys
+        put_within(client, 60)
+        assert count(client) == 0
