@@ -70,6 +70,7 @@ from kvnode.server.process import (
     set_up_process,
 )
 from kvnode.server.servicemanager import ServiceManager
+from kvnode.storage.layout import refuse_other_format
 from kvnode.storage.quarantine import write_mark
 from kvnode.storage.readertables import create_files, names_of
 
@@ -180,6 +181,8 @@ class Supervisor:
         self.layout = Layout(self.data, self.run_folder, counters, tuple(names_of(self.tables)))
         for folder in (self.layout.member, self.layout.state):
             private_folder(folder)
+        # Before the identity and the log change, so that the other version can still start.
+        refuse_other_format(self.layout.state)
         check_certificates(config)
         self.identity = open_identity(config, self.layout)
         self.log_lock_fd = lock_log(self.layout)

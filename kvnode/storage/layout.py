@@ -19,6 +19,7 @@ from __future__ import annotations
 
 import os
 import shutil
+from contextlib import suppress
 from pathlib import Path
 
 from kvnode.base.errors import CorruptionError
@@ -76,6 +77,12 @@ def require_flushed(folder: Path) -> Flushed:
         raise CorruptionError(f"a generation without the file {FLUSHED} can't be used",
                               str(folder))
     return saved
+
+
+def refuse_other_format(root: str) -> None:
+    """Errors: ConfigError or NewerFormatError. Damage is left for the applier to handle."""
+    with suppress(CorruptionError, OSError):
+        read_flushed(folder_of(Path(root), current_generation(root) or 0))
 
 
 def set_current(root: Path, generation: int) -> None:

@@ -153,7 +153,7 @@ def test_the_old_format_is_refused_and_left_alone(tmp_path: Path, members: int) 
 
     before = files()
     node.begin()
-    assert node.wait_end() == 1
+    assert node.wait_end() == 2
     done = subprocess.run(
         [*CLI, "verify", str(node.data_dir)], capture_output=True, text=True, env=node.env)
     assert done.returncode != 0
