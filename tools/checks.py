@@ -37,7 +37,6 @@ OUTSIDE_ALLOWED: dict[str, set[str]] = {
 }
 # _core may import only _core and base, plus the value types of the packages listed here.
 UP_ALLOWED = {
-    "_core/applier": ("net",),
     "_core/consensus": ("net", "raft"),
     "_core/net": ("net",),
     "_core/raft": ("raft",),

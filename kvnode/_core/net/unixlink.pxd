@@ -1,4 +1,4 @@
-"""The C interface of unixlink.pyx, for the applier's fast path."""
+"""Declarations of unixlink.pyx."""
 
 from libc.stdint cimport uint8_t
 
@@ -24,8 +24,6 @@ cdef class Stream:
 
     cdef read(self, list messages)
     cdef split(self, list messages)
-    cdef const uint8_t *peek(self, int kind, size_t size_max, size_t *size) noexcept
-    cdef void give_back(self, size_t size) noexcept
     cdef send_frame(self, uint8_t *frame, int kind, size_t size)
     cdef enqueue(self, data)
     cdef flush(self)
@@ -35,7 +33,6 @@ cdef class Stream:
 cdef class UnixEndpoint(Poller):
     cdef dict streams          # by descriptor
     cdef Stream outgoing       # the only stream of an endpoint that has connected
-    cdef Stream peeked         # a stream in whose buffer the fast path has left frames
     cdef list gone             # GONE messages for the next `receive`
     cdef object listener
     cdef int listener_fd

@@ -123,29 +123,6 @@ cdef class Stream:
         if at and self.filled:
             memmove(self.buffer, self.buffer + at, self.filled)
 
-    cdef const uint8_t *peek(self, int kind, size_t size_max, size_t *size) noexcept:
-        """Consumes the next frame if it is complete, of `kind`, within `size_max`, and nothing
-        follows it. Otherwise returns NULL and leaves everything for `receive`.
-
-        The returned payload is valid until the next read.
-        """
-        if self.fd < 0 or self.filled or self.big is not None:
-            return NULL
-        cdef ssize_t n = recv(self.fd, self.buffer, RECV_BYTES, MSG_DONTWAIT)
-        if n <= 0:
-            return NULL     # `receive` will notice a closed connection
-        size[0] = kv_load_u32(self.buffer)
-        if <size_t> n != HEAD_BYTES + size[0] or kind_of(self.buffer) != kind or size[0] > size_max:
-            self.filled = n
-            self.endpoint.peeked = self
-            return NULL
-        return self.buffer + HEAD_BYTES
-
-    cdef void give_back(self, size_t size) noexcept:
-        """Undoes `peek`."""
-        self.filled = HEAD_BYTES + size
-        self.endpoint.peeked = self
-
     cdef send_frame(self, uint8_t *frame, int kind, size_t size):
         """Sends `frame`, which has HEAD_BYTES of free space and then a payload of `size` bytes."""
         cdef ssize_t n = 0, total = HEAD_BYTES + size
@@ -238,7 +215,7 @@ cdef class UnixEndpoint(Poller):
         return self, self.outgoing.peer
 
     cdef bint has_pending(self) except -1:
-        return len(self.gone) > 0 or self.peeked is not None
+        return len(self.gone) > 0
 
     def receive(self) -> list:
         """Returns the frames that have arrived from all peers."""
@@ -247,9 +224,6 @@ cdef class UnixEndpoint(Poller):
         cdef list messages = self.gone
         cdef Stream stream
         cdef int i
-        if self.peeked is not None:
-            self.peeked.split(messages)
-            self.peeked = None
         if self.outgoing is not None:       # there is only one socket, so skip epoll_wait
             if self.outgoing.out:
                 self.outgoing.flush()
