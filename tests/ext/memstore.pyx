@@ -26,7 +26,7 @@ from libc.string cimport memcpy, memset
 
 from kvnode._core.bytes.buf cimport kv_slice, kv_slice_cmp
 from kvnode._core.storage.store cimport (
-    ST_EXISTS, ST_FAILED, ST_KEY_MAX, ST_NOTFOUND, ST_OK, TREE_COUNT, Store,
+    ST_FAILED, ST_KEY_MAX, ST_NOTFOUND, ST_OK, TREE_COUNT, Store,
 )
 
 from kvnode._core.storage.storetxn import ReadTxn, WriteTxn
@@ -395,33 +395,6 @@ cdef int mem_put(void *txn, int tree, kv_slice key, kv_slice val) noexcept nogil
     return ST_OK
 
 
-cdef int mem_put_new(
-    void *txn, int tree, kv_slice key, kv_slice val, kv_slice *existing
-) noexcept nogil:
-    cdef mem_txn *t = <mem_txn *>txn
-    cdef item *old
-    if check_key(t, key) != ST_OK:
-        return ST_FAILED
-    old = find(t.roots[tree], key)
-    if old != NULL:
-        existing[0] = val_of(old)
-        return ST_EXISTS
-    set_item(t, tree, NULL, item_new(key, val.p, val.n))
-    return ST_OK
-
-
-cdef int mem_put_over(void *txn, int tree, kv_slice key, kv_slice val) noexcept nogil:
-    cdef mem_txn *t = <mem_txn *>txn
-    cdef item *old
-    if check_key(t, key) != ST_OK:
-        return ST_FAILED
-    old = find(t.roots[tree], key)
-    if old == NULL or old.vlen != val.n:
-        return fail(t.env, b"put_over without a put_new that found a value of this size")
-    set_item(t, tree, old, item_new(key, val.p, val.n))
-    return ST_OK
-
-
 cdef int mem_append(void *txn, int tree, kv_slice key, size_t n, uint8_t **dst) noexcept nogil:
     cdef mem_txn *t = <mem_txn *>txn
     cdef item *last
@@ -538,8 +511,6 @@ cdef class MemStore(Store):
         self.ops.end_read = mem_end_read
         self.ops.get = mem_get
         self.ops.put = mem_put
-        self.ops.put_new = mem_put_new
-        self.ops.put_over = mem_put_over
         self.ops.append = mem_append
         self.ops.delete = mem_delete
         self.ops.cursor_open = mem_cursor_open

@@ -9,7 +9,6 @@ class OracleTxn:
     def __init__(self, store: OracleStore) -> None:
         self.store = store
         self.trees = [dict(tree) for tree in store.trees]
-        self.found: set[tuple[int, bytes]] = set()
 
     def get(self, tree: int, key: bytes) -> bytes | None:
         return self.trees[tree].get(key)
@@ -18,16 +17,6 @@ class OracleTxn:
         return len(self.trees[tree])
 
     def put(self, tree: int, key: bytes, val: bytes) -> None:
-        self.trees[tree][key] = val
-
-    def put_new(self, tree: int, key: bytes, val: bytes) -> bytes | None:
-        old = self.trees[tree].get(key)
-        if old is None:
-            self.trees[tree][key] = val
-        return old
-
-    def put_over(self, tree: int, key: bytes, val: bytes) -> None:
-        assert len(self.trees[tree][key]) == len(val)
         self.trees[tree][key] = val
 
     def append(self, tree: int, key: bytes, val: bytes) -> None:

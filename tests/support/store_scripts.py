@@ -38,12 +38,11 @@ def perform(op: tuple, txn, oracle: OracleTxn) -> None:
             txn.put(tree, key, val)
             oracle.put(tree, key, val)
         case "upsert", tree, key, val:
-            old = txn.put_new(tree, key, val)
-            assert old == oracle.put_new(tree, key, val)
-            if old is not None:
-                changed = bytes(255 - b for b in old)
-                txn.put_over(tree, key, changed)
-                oracle.put_over(tree, key, changed)
+            old = txn.get(tree, key)
+            assert old == oracle.get(tree, key)
+            changed = val if old is None else bytes(255 - b for b in old)
+            txn.put(tree, key, changed)
+            oracle.put(tree, key, changed)
         case "append", tree, step, val:
             last = max(oracle.trees[tree], default=bytes(8))
             key = (int.from_bytes(last, "big") + step).to_bytes(8, "big")

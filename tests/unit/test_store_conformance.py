@@ -81,12 +81,6 @@ def test_append_out_of_order_fails_the_transaction(store) -> None:
             txn.append(TREE_REVS, b"a", b"2")
 
 
-@pytest.mark.parametrize("store", KINDS, indirect=True)
-def test_put_over_requires_a_preceding_put_new(store) -> None:
-    with store.begin_write() as txn, pytest.raises(StoreError, match="without a put_new"):
-        txn.put_over(TREE_KEYS, b"k", b"v")
-
-
 @pytest.mark.parametrize("key", [b"", b"k" * 512])
 def test_key_lengths(store, key: bytes) -> None:
     with store.begin_write() as txn, pytest.raises(StoreError, match="key is empty or longer"):

@@ -36,7 +36,7 @@ from kvnode._core.storage.memtable cimport (
     table_commit, table_find, table_next, table_seek, table_sort, table_write, value_of, visible,
 )
 from kvnode._core.storage.store cimport (
-    ST_EXISTS, ST_FAILED, ST_KEY_MAX, ST_NOTFOUND, ST_OK, TREE_COUNT, Store, kv_store,
+    ST_FAILED, ST_KEY_MAX, ST_NOTFOUND, ST_OK, TREE_COUNT, Store, kv_store,
 )
 
 from kvnode._core.storage.storetxn import ReadTxn, StoreError, WriteTxn
@@ -336,14 +336,6 @@ cdef int put(void *txn, int tree, kv_slice key, kv_slice value) noexcept nogil:
     return ST_OK
 
 
-cdef int put_new(void *txn, int tree, kv_slice key, kv_slice value,
-                 kv_slice *existing) noexcept nogil:
-    cdef int status = get(txn, tree, key, existing)
-    if status == ST_NOTFOUND:
-        return put(txn, tree, key, value)
-    return ST_EXISTS if status == ST_OK else status
-
-
 cdef int check_last(Txn *t, int tree, kv_slice key) noexcept nogil:
     cdef const Table *table = t.layers[0].table
     cdef const Node *tail = table.tails[tree][0]
@@ -379,7 +371,7 @@ cdef int delete(void *txn, int tree, kv_slice key) noexcept nogil:
     return replace(w, tree, key, w.known_size, ABSENT, &space)
 
 
-# --- cursors: a merge of all layers, in which the newest one wins -----------------------------------
+# --- cursors: a merge of all layers, in which the newest one wins ---------------------------------
 
 cdef int cursor_open(void *txn, int tree, void **cursor) noexcept nogil:
     cdef Txn *t = <Txn *>txn
@@ -512,7 +504,7 @@ cdef class LayeredStore(Store):
         self.env.epoch = &self.epoch[0]
         self.ops = self.layered_ops = kv_store(
             env=&self.env, begin_write=begin_write, commit=commit, abort=abort,
-            begin_read=begin_read, end_read=end, get=get, put=put, put_new=put_new, put_over=put,
+            begin_read=begin_read, end_read=end, get=get, put=put,
             append=append, delete=delete, cursor_open=cursor_open, cursor_close=cursor_close,
             cursor_seek=cursor_seek, cursor_first=cursor_first, cursor_next=cursor_next,
             used_bytes=used_bytes, entries=entries, last_error=last_error,

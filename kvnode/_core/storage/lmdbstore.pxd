@@ -37,8 +37,6 @@ cdef extern from "lmdb.h" nogil:
         MDB_NOTLS
         MDB_NOMEMINIT
         MDB_CREATE
-        MDB_NOOVERWRITE
-        MDB_CURRENT
         MDB_RESERVE
         MDB_APPEND
         MDB_KEYEXIST
@@ -63,7 +61,6 @@ cdef extern from "lmdb.h" nogil:
     int mdb_env_info(MDB_env *env, MDB_envinfo *info) noexcept
     int mdb_env_get_fd(MDB_env *env, int *fd) noexcept
     int mdb_txn_begin(MDB_env *env, MDB_txn *parent, unsigned int flags, MDB_txn **txn) noexcept
-    size_t mdb_txn_id(MDB_txn *txn) noexcept
     int mdb_txn_commit(MDB_txn *txn) noexcept
     void mdb_txn_abort(MDB_txn *txn) noexcept
     void mdb_txn_reset(MDB_txn *txn) noexcept
@@ -105,7 +102,6 @@ ctypedef struct lm_txn:
     bint writes
     bint failed             # an operation failed: commit aborts
     MDB_cursor *write_cursor[TREE_COUNT]
-    bint found[TREE_COUNT]  # put_new found a value, put_over may follow
 
 ctypedef struct lm_env:
     MDB_env *env

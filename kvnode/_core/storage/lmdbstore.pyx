@@ -30,9 +30,7 @@ from posix.unistd cimport fdatasync
 
 from kvnode._core.bytes.buf cimport kv_slice
 from kvnode._core.shared.meters cimport H_COMMIT, meter_now_ns, meter_observe
-from kvnode._core.storage.store cimport (
-    ST_EXISTS, ST_FAILED, ST_KEY_MAX, ST_NOTFOUND, ST_OK, kv_store,
-)
+from kvnode._core.storage.store cimport ST_FAILED, ST_KEY_MAX, ST_NOTFOUND, ST_OK, kv_store
 
 from kvnode._core.storage.storetxn import ReadTxn, StoreError, WriteTxn
 from kvnode.base.errors import CorruptionError
@@ -226,7 +224,6 @@ cdef int prepare_write(lm_txn *t, int tree, size_t key_bytes) noexcept nogil:
         return misuse(t, b"write in a read transaction")
     if key_bytes == 0 or key_bytes > ST_KEY_MAX:
         return misuse(t, b"key is empty or longer than 511 bytes")
-    t.found[tree] = False
     if t.write_cursor[tree] == NULL:
         rc = mdb_cursor_open(t.txn, t.env.dbi[tree], &t.write_cursor[tree])
         if rc:
@@ -241,32 +238,6 @@ cdef int lm_put(void *txn, int tree, kv_slice key, kv_slice val) noexcept nogil:
     if prepare_write(t, tree, key.n) != ST_OK:
         return ST_FAILED
     return status_of(t, mdb_cursor_put(t.write_cursor[tree], &k, &v, 0), b"put")
-
-
-cdef int lm_put_new(
-    void *txn, int tree, kv_slice key, kv_slice val, kv_slice *existing
-) noexcept nogil:
-    cdef lm_txn *t = <lm_txn *>txn
-    cdef MDB_val k = to_val(key)
-    cdef MDB_val v = to_val(val)
-    if prepare_write(t, tree, key.n) != ST_OK:
-        return ST_FAILED
-    cdef int rc = mdb_cursor_put(t.write_cursor[tree], &k, &v, MDB_NOOVERWRITE)
-    if rc == MDB_KEYEXIST:
-        existing[0] = to_slice(v)
-        t.found[tree] = True
-        return ST_EXISTS
-    return status_of(t, rc, b"put_new")
-
-
-cdef int lm_put_over(void *txn, int tree, kv_slice key, kv_slice val) noexcept nogil:
-    cdef lm_txn *t = <lm_txn *>txn
-    cdef MDB_val k = to_val(key)
-    cdef MDB_val v = to_val(val)
-    if not t.writes or not t.found[tree]:
-        return misuse(t, b"put_over without a put_new that found a value of this size")
-    t.found[tree] = False
-    return status_of(t, mdb_cursor_put(t.write_cursor[tree], &k, &v, MDB_CURRENT), b"put_over")
 
 
 cdef int lm_append(void *txn, int tree, kv_slice key, size_t n, uint8_t **dst) noexcept nogil:
@@ -418,7 +389,7 @@ cdef class LmdbStore(Store):
         self.ops = kv_store(
             env=&self.lm, begin_write=lm_begin_write, commit=lm_commit, abort=lm_abort,
             begin_read=lm_begin_read, end_read=lm_end_read, get=lm_get, put=lm_put,
-            put_new=lm_put_new, put_over=lm_put_over, append=lm_append, delete=lm_delete,
+            append=lm_append, delete=lm_delete,
             cursor_open=lm_cursor_open, cursor_close=lm_cursor_close, cursor_seek=lm_cursor_seek,
             cursor_first=lm_cursor_first, cursor_next=lm_cursor_next,
             used_bytes=lm_used_bytes, entries=lm_entries, last_error=lm_last_error,

@@ -4,9 +4,8 @@ lmdbstore.pyx implements it over LMDB, and tests/ext/memstore.pyx in memory. lay
 memtables in front of either. A store holds TREE_COUNT ordered trees. Keys are at most ST_KEY_MAX
 bytes long.
 
-Functions return ST_OK, ST_NOTFOUND (no such key, or the end of the tree), ST_EXISTS (put_new) or
-ST_FAILED (a full map or an I/O error; last_error has the message). After ST_FAILED the
-transaction must be aborted.
+Functions return ST_OK, ST_NOTFOUND (no such key, or the end of the tree) or ST_FAILED (no space
+or an I/O error; last_error has the message). After ST_FAILED the transaction must be aborted.
 
 Returned slices point into the store. They are valid until the transaction writes or ends. A cursor
 remains usable after a write, but must seek again. Ending a transaction closes its open cursors.
@@ -19,7 +18,6 @@ from kvnode._core.bytes.buf cimport kv_slice
 cdef enum:
     ST_OK = 0
     ST_NOTFOUND = 1
-    ST_EXISTS = 2
     ST_FAILED = -1
 
     ST_KEY_MAX = 511
@@ -46,13 +44,6 @@ ctypedef struct kv_store:
     # single operations
     int (*get)(void *txn, int tree, kv_slice key, kv_slice *val) noexcept nogil
     int (*put)(void *txn, int tree, kv_slice key, kv_slice val) noexcept nogil
-    # Inserts a new key. If the key exists, returns ST_EXISTS and its value, and writes nothing.
-    int (*put_new)(
-        void *txn, int tree, kv_slice key, kv_slice val, kv_slice *existing
-    ) noexcept nogil
-    # Overwrites the value that the last put_new in this tree found with one of the same size.
-    # This saves a second descent.
-    int (*put_over)(void *txn, int tree, kv_slice key, kv_slice val) noexcept nogil
     # The key must sort last in the tree. The caller fills the n bytes at *dst immediately.
     int (*append)(void *txn, int tree, kv_slice key, size_t n, uint8_t **dst) noexcept nogil
     int (*delete)(void *txn, int tree, kv_slice key) noexcept nogil

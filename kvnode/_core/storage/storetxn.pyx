@@ -16,7 +16,7 @@ from kvnode._core.bytes.buf cimport kv_slice
 from kvnode._core.bytes.slices cimport bytes_of, slice_of
 from kvnode._core.storage cimport store as st
 from kvnode._core.storage.store cimport (
-    ST_EXISTS, ST_FAILED, ST_NOTFOUND, Scan, scan_close, scan_next, scan_open,
+    ST_FAILED, ST_NOTFOUND, Scan, scan_close, scan_next, scan_open,
 )
 
 from kvnode.base.errors import DiskError
@@ -119,18 +119,6 @@ cdef class WriteTxn(ReadTxn):
     def put(self, int tree, bytes key not None, bytes val not None):
         self.need()
         self.check(self.ops.put(self.txn, tree, slice_of(key), slice_of(val)))
-
-    def put_new(self, int tree, bytes key not None, bytes val not None):
-        """Inserts a new key and returns None, or returns the existing value."""
-        cdef kv_slice existing
-        self.need()
-        rc = self.check(self.ops.put_new(self.txn, tree, slice_of(key), slice_of(val), &existing))
-        return bytes_of(existing) if rc == ST_EXISTS else None
-
-    def put_over(self, int tree, bytes key not None, bytes val not None):
-        """Overwrites the value that the last put_new found with one of the same size."""
-        self.need()
-        self.check(self.ops.put_over(self.txn, tree, slice_of(key), slice_of(val)))
 
     def append(self, int tree, bytes key not None, bytes val not None):
         """Adds an entry whose key sorts after every other."""
