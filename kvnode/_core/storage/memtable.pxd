@@ -12,10 +12,12 @@ cdef extern from * nogil:
     """
     uint32_t kv_acquire(const uint32_t *p) noexcept
     void kv_release(uint32_t *p, uint32_t value) noexcept
+    void prefetch "__builtin_prefetch"(const void *address) noexcept
 
 cdef enum:
     HEIGHT_MAX = 12           # with one node in four on the next level, enough for 16 M keys
     UNIT_BYTES = 8
+    CACHE_LINE_BYTES = 64
     UNSORTED_MAX = 16
 
 # An offset into the nodes or the versions, in units of UNIT_BYTES. 0 means none.
@@ -76,12 +78,20 @@ cdef inline kv_slice key_of(const Node *node) noexcept nogil:
 cdef inline kv_slice value_of(const Version *version) noexcept nogil:
     return kv_slice(<const uint8_t *>(version + 1), version.size)
 
-cdef inline Node *table_next(const Table *t, const Node *node) noexcept nogil:
-    """Returns the node with the next key of the tree, or NULL."""
-    return node_at(t, kv_acquire(links_of(node)))
-
 cdef inline Version *version_at(const Table *t, Ref ref) noexcept nogil:
     return <Version *>(t.versions + <size_t>ref * UNIT_BYTES)
+
+cdef inline void prefetch_node(const Node *node) noexcept nogil:
+    prefetch(node)
+    prefetch(<const void *>(<size_t>node + CACHE_LINE_BYTES))
+
+cdef inline Node *table_next(const Table *t, const Node *node) noexcept nogil:
+    """Returns the node with the next key of the tree, or NULL."""
+    cdef Node *following = node_at(t, kv_acquire(links_of(node)))
+    if following != NULL:       # neighbours in key order are far apart in memory
+        prefetch_node(node_at(t, kv_acquire(links_of(following))))
+        prefetch(version_at(t, kv_acquire(&following.newest)))
+    return following
 
 cdef inline const Commit *commit_at(const Table *t, Ref ref) noexcept nogil:
     return <const Commit *>version_at(t, ref)

@@ -43,11 +43,9 @@ cdef extern from * nogil:
     }
     """
     uint64_t kv_mix(uint64_t x) noexcept
-    void prefetch "__builtin_prefetch"(const void *address) noexcept
 
 cdef enum:
     HEADER_BYTES = 4096
-    CACHE_LINE_BYTES = 64
     BYTES_PER_BUCKET = 512      # of the capacity; a table is frozen when it is less than half full
 
 # A descent through a skip list.
@@ -101,8 +99,7 @@ cdef Node *table_find(const Table *t, int tree, kv_slice key) noexcept nogil:
 
 cdef inline void fetch_candidate(const Table *t, Search *s) noexcept nogil:
     s.candidate = node_at(t, kv_acquire(&links_of(s.node)[s.level]))
-    prefetch(s.candidate)
-    prefetch(<const void *>(<size_t>s.candidate + CACHE_LINE_BYTES))
+    prefetch_node(s.candidate)
 
 
 cdef inline void start_search(const Table *t, Search *s, int tree, kv_slice key) noexcept nogil:
