@@ -55,11 +55,7 @@ def operations(seed: int, index: int) -> Iterator[Op]:
 def perform(txn: WriteTxn, op: Op) -> None:
     what, tree, key, val = op
     if what == "put":
-        old = txn.put_new(tree, key, val)
-        if old is not None and len(old) == len(val):
-            txn.put_over(tree, key, val)
-        elif old is not None:
-            txn.put(tree, key, val)
+        txn.put(tree, key, val)
     elif what == "append":
         txn.append(tree, key, val)
     else:
