@@ -41,6 +41,10 @@ class TableRegistry:
         self._sender.send(bytes(_TAG_BYTES))
 
     def __del__(self) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Closes this process's descriptors. The tables go when the last process has done so."""
         self._sender.close()
         self._receiver.close()
         _close_all(self._spare)
