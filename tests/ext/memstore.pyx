@@ -54,7 +54,6 @@ ctypedef struct mem_env:
     node *roots[TREE_COUNT]
     uint64_t entries[TREE_COUNT]
     uint64_t bytes
-    uint64_t commits
     bint writing
     size_t readers
     const char *error
@@ -335,7 +334,6 @@ cdef int mem_commit(void *txn) noexcept nogil:
         t.roots[i] = old
         e.entries[i] = t.entries[i]
     e.bytes = t.bytes
-    e.commits += 1
     e.writing = False
     txn_free(t)
     return ST_OK
@@ -530,10 +528,8 @@ cdef class MemStore(Store):
         """Returns a ReadTxn on the last committed state."""
         return ReadTxn(self)
 
-    @property
-    def dirtied_bytes(self):
-        """Like LmdbStore's, counting one page per commit."""
-        return (<mem_env *>self.ops.env).commits * 4096
+    def close(self):
+        """Does nothing: as with a file, the content stays for the other users."""
 
     def clone(self):
         """Returns a copy of the committed content that shares this store's nodes."""

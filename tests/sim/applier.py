@@ -1,8 +1,8 @@
 """Runs the real applier (`server/applier`) as a simulated process.
 
-The process can be slow, stopped or killed, with or without its consensus. Whatever it has committed
-to the map survives for the next applier, unless the power fails. `Outside` gives it simulated links
-and storage (`maps`).
+The process can be slow, stopped or killed, with or without its consensus. The next applier finds
+its memtables, unless the whole node has stopped. `Outside` gives it simulated links and storage
+(`maps`).
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from kvnode._core.state.machine import Machine
+from kvnode._core.storage.store import Store
 from kvnode.base import failpoint
 from kvnode.base.ids import Index, Term
 from kvnode.net.frames import ENTRY, split_entries
@@ -21,9 +22,10 @@ from kvnode.raft.types import Entry
 from kvnode.server.applier import quarantine
 from kvnode.server.applier.applier import Applier
 from kvnode.server.process import EXIT_AGAIN
+from kvnode.storage.files import DiskFullError
 from kvnode.storage.quarantine import Mark
 from tests.ext.memstore import MemStore
-from tests.sim import maps
+from tests.sim import maps, readers
 from tests.sim.links import CLUSTER_ID, SERVER, Party, Server
 from tests.sim.loop import Loop
 from tests.sim.world import MS, Crashed
@@ -96,7 +98,7 @@ class Outside:
         self.copier = partial(maps.SnapshotCopy, process)
         self.current_generation = lambda: member.generation
         self.read_mark = lambda: member.mark
-        self.prepare_repair = lambda mark: None
+        self.prepare_repair = lambda mark: member.layout.memtables.keep_only(mark.generation)
 
     def connect(self) -> tuple[Connection, Peer] | None:
         if not (self.member.up or self.member.waiting):
@@ -106,18 +108,18 @@ class Outside:
 
     def open_map(self) -> maps.Opened:
         member = self.member
-        checkpointer = maps.Checkpointer(self.process, member.store, member.saved)
-        return maps.Opened(member.generation, member.store, checkpointer)
+        member.layout.memtables.keep_only(member.generation)
+        return maps.Opened(self.process, member.generation, member.database)
 
-    def machine(self, store: MemStore) -> Machine:
+    def machine(self, store: Store) -> Machine:
         machine = CheckedMachine(store, self.member.id, CLUSTER_ID)
         machine.process = self.process
         return machine
 
     def install(self, opened: maps.Opened, index: int, term: int) -> maps.Retired:
-        store = self.member.folder.received(index, term)
+        database = maps.Database(self.member, self.member.folder.received(index, term))
         failpoint.hit("install")
-        retired = opened.switch(maps.Checkpointer(self.process, store, store.clone()))
+        retired = opened.switch(maps.Opened(self.process, opened.generation + 1, database))
         failpoint.hit("installed")
         self.sim.snapshots += 1
         return retired
@@ -128,7 +130,8 @@ class Outside:
             raise self.sim.violated(f"{member.id} enters quarantine with an intact map")
         if applied < served:
             raise self.sim.violated(f"{member.id} marks index {applied}, but served {served}")
-        member.switch(MemStore(), MemStore())    # nothing in the corrupt map may be used again
+        member.database = maps.Database(member, MemStore())   # the corrupt map is never used again
+        member.gateway.view.close()
         member.mark = Mark(member.generation, applied, why, members)
         self.sim.world.log_step(f"member {member.id} is in quarantine, at {applied}")
 
@@ -140,7 +143,7 @@ class Outside:
                                     f"quarantine and would go back to {index}")
         store = member.folder.received(index, term)
         failpoint.hit("install")
-        member.switch(store, store.clone())
+        member.generation, member.database = member.generation + 1, maps.Database(member, store)
         member.mark, member.damaged = None, False    # the switch makes the mark obsolete
         self.sim.snapshots += 1
         self.sim.repaired += 1
@@ -163,6 +166,7 @@ class ApplierProcess:
         self.descriptors = itertools.count(SERVER + 1)
         self.loop: Any = Loop(member, self)
         self.server = Server(self.loop)
+        self.observers = {point: partial(self.on_point, point) for point in readers.POINTS}
 
     def start(self) -> None:
         """Does what `server/applier/applier.main` does."""
@@ -172,6 +176,7 @@ class ApplierProcess:
             self.real = quarantine.Quarantined(self.loop, outside, mark)
         else:
             self.real = Applier(self.member.start_parameters(), self.loop, outside)
+        self.member.applier = self
         self.real.consensus.connect()
 
     @property
@@ -212,9 +217,10 @@ class ApplierProcess:
             self.sim.world.after(0, partial(self.deliver, call))
 
     def guard(self, call: Callable[[], None]) -> None:
-        """Runs `call` with the member's failpoint armed, and handles the process's exit."""
+        """Runs `call` with the failpoints armed, and handles the process's exit."""
         member = self.member
         crash_at = member.crash_at
+        failpoint.armed.update(self.observers)
         if crash_at is not None:
             failpoint.put(crash_at[0], partial(self.crash, crash_at[0], alone=crash_at[2]))
         try:
@@ -222,11 +228,22 @@ class ApplierProcess:
         except SystemExit as end:
             assert end.code == EXIT_AGAIN
             member.lose_applier()
+        except DiskFullError:      # a transaction had to wait for a flush
+            member.sim.world.faults["exit of an applier on a full disk"] += 1
+            member.lose_applier()
         finally:
-            if crash_at is not None:
-                failpoint.put(crash_at[0], None)
+            failpoint.armed.clear()
         if member.waiting and member.server.inbox:
             member.on_first_hello()
+
+    def on_point(self, point: str) -> bool:
+        """Counts what the memtables go through, and lets a reader run in the middle of it."""
+        if point == "bypassed":
+            self.sim.bypasses += 1
+        elif point == "flush-written":
+            self.sim.stalls += self.real.stalled_us > 0
+        readers.observe(self.member)
+        return False
 
     def crash(self, point: str, alone: bool) -> bool:
         """Kills the applier, or its whole member, at a failpoint."""

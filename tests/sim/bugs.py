@@ -9,8 +9,11 @@ docs/design/simulator.md has the results.
 
 from __future__ import annotations
 
+import os
+import struct
 import sys
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
@@ -22,7 +25,9 @@ from kvnode._core.consensus.entrypath import EntryPath
 from kvnode._core.raft.log import RaftLog
 from kvnode._core.raft.ready import Ready
 from kvnode._core.shared.counters import COMMIT, SOLE
-from kvnode._core.storage.storetxn import TREE_AUTH, TREE_META, TREE_SESSIONS
+from kvnode._core.storage.memtable import Memtable
+from kvnode._core.storage.storetxn import TREE_AUTH, TREE_META, TREE_SESSIONS, StoreError
+from kvnode._core.storage.table_registry import TableRegistry
 from kvnode.base.codes import USER_NODE, Code, Kind
 from kvnode.base.ids import Index
 from kvnode.net import senders
@@ -38,17 +43,21 @@ from kvnode.raft.node import Node
 from kvnode.raft.pace import Pace
 from kvnode.raft.state import Raft
 from kvnode.raft.types import Message, Role, Snapshot
+from kvnode.server.applier.pending import Entry
+from kvnode.server.applier.statemap import StateMap
 from kvnode.server.consensus import consensus
 from kvnode.server.consensus.consensus import Consensus
 from kvnode.server.consensus.snapshots import SnapshotTransfers
 from kvnode.server.consensus.transfer import Outcome, Receiver, Response, Sender
 from kvnode.state.members import MemberTable
+from kvnode.storage.flushed import APPLIED
+from kvnode.storage.flusher import Flusher
 from kvnode.storage.log.log import Log
 from tests.ext.memstore import MemStore
 from tests.raft import test_seeded_bugs as raft_bugs
 from tests.raft.test_seeded_bugs import override, patch_class
 from tests.sim import applier as appliers
-from tests.sim import faults, folder, maps, watchers
+from tests.sim import faults, folder, maps, readers, watchers
 from tests.sim.gateway import Gateway, Reply
 from tests.sim.simulation import Simulation
 from tests.sim.users import Users
@@ -323,14 +332,63 @@ def watch_resumed_one_late(patch: Patch) -> None:
     patch.setattr(watchers.Watcher, "request", request)
 
 
-def log_cut_before_the_checkpoint_is_saved(patch: Patch) -> None:
-    original = maps.Checkpointer.save
+def log_cut_above_the_flush(patch: Patch) -> None:
+    """The log is cut up to what the memtable has, not what the database has."""
+    original = Flusher.committed
 
-    def save(checkpointer: maps.Checkpointer, state: MemStore) -> None:
-        if checkpointer.process.sim.world.chance(0.5):
-            original(checkpointer, state)
+    def committed(flusher: Flusher, log_bytes: int = 0) -> None:
+        original(flusher, log_bytes)
+        flusher.index, _ = maps.position(flusher.store)
 
-    patch.setattr(maps.Checkpointer, "save", save)
+    patch.setattr(Flusher, "committed", committed)
+
+
+def index_published_before_its_changes(patch: Patch) -> None:
+    """Readers can see a batch's applied index before they can see its changes."""
+    original = StateMap.apply
+
+    def apply(state: StateMap, batch: list[Entry], respond: bool) -> object:
+        with suppress(StoreError), state.opened.store.begin_write() as txn:
+            txn.put(TREE_META, b"applied", APPLIED.pack(*batch[-1][:2]))
+            txn.commit()
+            readers.observe(state.machine.process.member)   # type: ignore[attr-defined]
+        return original(state, batch, respond)
+
+    patch.setattr(StateMap, "apply", apply)
+
+
+def table_reused_under_a_reader(patch: Patch) -> None:
+    """A flushed table is formatted for its next use, although a reader may still have it."""
+    original = TableRegistry.change
+
+    def change(
+        registry: TableRegistry, generation: int, new_files: Callable[[list[int]], list[int]]
+    ) -> None:
+        with registry.files(generation) as files:
+            original(registry, generation, new_files)
+            for fd in files[len(new_files(files)) :]:
+                capacity_bytes, seed = struct.unpack("QQ", os.pread(fd, 16, 0))
+                os.ftruncate(fd, 0)
+                Memtable(fd, capacity_bytes, seed)
+
+    patch.setattr(TableRegistry, "change", change)
+
+
+def half_an_entry_flushed(patch: Patch) -> None:
+    """A flush commits the applied index and the other numbers first, and then the records."""
+    original = maps.Database.write
+
+    def write(database: maps.Database, table: Memtable) -> int:
+        with database.store.clone().begin_write() as whole, database.store.begin_write() as txn:
+            table.write_to(whole)
+            for key, value in whole.items(TREE_META):
+                txn.put(TREE_META, key, value)
+            txn.commit()
+        return original(database, table)
+
+    patch.setattr(maps.Database, "write", write)
+    # The table hides the gap from readers, so only a crash between the two commits shows it.
+    patch.setattr(faults, "TABLE_POINTS", ["flush-written"])
 
 
 def commit_index_ahead_of_the_log(patch: Patch) -> None:
@@ -438,7 +496,10 @@ BUGS: list[Callable[[Patch], None]] = [
     equal_start_count_not_refused,
     start_counts_not_recorded,
     window_switched_off,
-    log_cut_before_the_checkpoint_is_saved,
+    log_cut_above_the_flush,
+    index_published_before_its_changes,
+    table_reused_under_a_reader,
+    half_an_entry_flushed,
     commit_index_ahead_of_the_log,
     chunks_written_in_arrival_order,
     watch_response_lost,

@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Any
 from kvnode._core.raft.codec import encode_message
 from kvnode._core.raft.ready import Ready
 from kvnode._core.state.machine import Machine
-from kvnode.base.codes import Code, Kind
+from kvnode.base.codes import USER_NODE, Code, Kind
 from kvnode.base.ids import MemberID
 from kvnode.base.limits import REQUEST_WORK_MAX
 from kvnode.net.members import decode_members
@@ -346,7 +346,7 @@ class Checks:
             if entry is None:
                 self.fail(f"entry {index} was never applied, but {self.last_applied} was")
                 return
-            self.check_permissions(model, rights.pop(index - 1, []))
+            self.check_at_index(model, rights.pop(index - 1, []))
             model.applied = index
             model.mvcc.term = entry.term
             if entry.type != ENTRY_NORMAL or not entry.data:
@@ -367,7 +367,7 @@ class Checks:
             if index in self.hashes and self.hashes[index] != model.mvcc.hash:
                 self.fail(f"the members' state at {index} differs from the model's")
         self.check_reads(model, reads.pop(model.mvcc.revision, []))
-        self.check_permissions(model, rights.pop(self.last_applied, []))
+        self.check_at_index(model, rights.pop(self.last_applied, []))
         if reads:
             self.fail(f"reads at revisions that never existed: {sorted(reads)}")
         for watcher in self.sim.watchers:
@@ -395,11 +395,16 @@ class Checks:
             self.fail(f"{operation.request} of client {operation.client} returned "
                       f"{plain(Kind(kind), operation.body)}, not {plain(Kind(kind), body)}")
 
-    def check_permissions(self, model: StateMachine, operations: list[Operation]) -> None:
-        """Checks that each read was allowed or refused according to the permissions at its
-        index."""
+    def check_at_index(self, model: StateMachine, operations: list[Operation]) -> None:
+        """Checks that each read has the revision of its index, and was allowed or refused
+        according to the permissions there."""
         for operation in operations:
-            code = model.users.may(operation.user, operation.request)
+            if not operation.code and operation.revision != model.mvcc.revision:
+                self.fail(f"a read at index {operation.index} of {operation.member} has revision "
+                          f"{operation.revision}, not {model.mvcc.revision}")
+            code = Code.OK
+            if operation.user != USER_NODE:
+                code = model.users.may(operation.user, operation.request)
             if operation.code != code:
                 self.fail(f"a read by user {operation.user} returned "
                           f"{Code(operation.code).name}, not {code.name}: {operation.request}")

@@ -31,6 +31,7 @@ if TYPE_CHECKING:
 KEYS = [b"a", b"b", b"c", b"p/1", b"p/2", b"p/3", b"q" * 600]
 COUNTERS = [b"n/1", b"n/2"]
 CREATE, VALUE, EQUAL = 2, 4, 0   # Compare.target, Compare.result
+LARGE_BYTES = 12 << 10           # more than the smallest memtable holds
 TIMEOUT_US = 900 * MS
 REFUSED_AT_THE_GATE = -1
 """The response code for a request that the gateway dropped because it did not know the user."""
@@ -111,6 +112,8 @@ class Client:
 
     def write(self, roll: float) -> Request:
         random = self.sim.world.random
+        if roll < 0.352:
+            return Put(random.choice(KEYS), random.randbytes(LARGE_BYTES))
         if roll < 0.6:
             return Put(random.choice(KEYS), random.randbytes(random.choice([0, 3, 30, 900])))
         if roll < 0.68:
@@ -154,7 +157,7 @@ class Client:
         write = operation.sequence > 0 or opening
 
         def respond(code: int, body: bytes) -> None:
-            index = member.gateway.reader.applied_index if not write else 0
+            index = member.gateway.served_index if not write else 0
             sim.network.send(member.id, name, lambda: self.on_response(
                 operation, attempt, code, body, member.id, opening, index))
 

@@ -12,6 +12,7 @@ from kvnode.base.ids import MemberID
 from kvnode.net.frames import Defrag, Frame
 from kvnode.raft.configuration import Change, ChangeType, Configuration, Transition
 from kvnode.raft.errors import ProposalRefusedError
+from tests.sim.readers import TABLE_POINTS
 from tests.sim.traps import Traps
 from tests.sim.world import MS, SECOND
 
@@ -20,8 +21,7 @@ if TYPE_CHECKING:
     from tests.sim.simulation import Simulation
 
 POINTS = ["send", "proposed", "submitted", "synced", "persisted", "commit-sending",
-          "commit-sent", "fed",
-          "committed", "results", "checkpointed"]
+          "commit-sent", "fed", "committed", "results"]
 DEFRAG_POINTS = ["defrag-copy", "defrag-copied", "defrag-caught", "defrag-switch",
                  "defrag-switched"]
 SNAPSHOT_POINTS = ["snapshot-chunk", "snapshot-sent", "snapshot-saved", "snapshot-durable",
@@ -53,6 +53,7 @@ class Faults:
             (self.kill_applier, 10), (self.freeze_applier, 14), (self.damage, 25),
             (traps.isolated_leader, 25), (traps.delayed_leader, 25), (traps.frozen_leader, 35),
             (traps.split_joint, 30), (self.defragment, 14),
+            (self.crash_at_table, 6), (self.full_disk, 20),
         ]
         if self.sim.lease:
             kinds.append((traps.election_during_lease, 6))
@@ -81,7 +82,7 @@ class Faults:
         self.ended = True
         self.network.restore()
         for member in self.sim.members.values():
-            member.slow_disk = member.slow_applier = False
+            member.slow_disk = member.slow_applier = member.disk_full = False
             member.crash_at = None
             member.disk.faults.clear()
             if member.frozen:
@@ -165,6 +166,16 @@ class Faults:
             for member in self.up() if point in SNAPSHOT_POINTS else [victim]:
                 member.crash_at = point, self.world.chance(0.5), self.world.chance(0.3)
 
+    def crash_at_table(self) -> None:
+        """Arms a failpoint of the memtables. Sometimes it is the next applier that gets there."""
+        member = self.victim()
+        if member is None or member.crash_at is not None:
+            return
+        point = self.world.random.choice(TABLE_POINTS)
+        member.crash_at = point, self.world.chance(0.5), self.world.chance(0.7)
+        if member.link is not None and self.world.chance(0.2):
+            member.lose_applier()
+
     def kill_applier(self) -> None:
         """Kills only the applier. A new one connects some time later."""
         member = self.victim()
@@ -203,7 +214,7 @@ class Faults:
             return
         member = self.world.random.choice(followers)
         self.old_disks += 1
-        image = (member.disk.crash(False), member.store.clone())
+        image = (member.disk.crash(False), member.database.clone())
         last, incarnation = member.wal.last_index, member.incarnation
         if self.world.chance(0.6):
             # Restart the member once or twice, so that the image has an outdated start count.
@@ -226,7 +237,7 @@ class Faults:
             member.older = incarnation != member.incarnation
             self.count("older copy" if member.older else "old disk")
             member.crash(power=False)
-            member.disk, member.saved = image
+            member.disk, member.database = image
             member.incarnation = incarnation
             member.folder.empty()
             member.stale = True
@@ -306,12 +317,15 @@ class Faults:
     # --- disks, processes, clocks ---------------------------------------------------------------
 
     def slow_disk(self) -> None:
-        self._slow("slow disk", "slow_disk")
+        self._for_a_while("slow disk", "slow_disk")
 
     def slow_applier(self) -> None:
-        self._slow("slow applier", "slow_applier")
+        self._for_a_while("slow applier", "slow_applier")
 
-    def _slow(self, name: str, attribute: str) -> None:
+    def full_disk(self) -> None:
+        self._for_a_while("full disk", "disk_full")
+
+    def _for_a_while(self, name: str, attribute: str) -> None:
         member = self.victim()
         if member is not None:
             self.count(name)

@@ -11,7 +11,6 @@ from dataclasses import astuple
 from typing import TYPE_CHECKING
 
 from kvnode._core.codec.envelope import build_batch
-from kvnode._core.mvcc.ranges import RangeReader
 from kvnode._core.shared.counters import COMMIT, SOLE
 from kvnode.base.codes import USER_NODE, Kind
 from kvnode.base.versions import FORMAT
@@ -19,6 +18,7 @@ from kvnode.net.frames import (
     BarrierOk,
     Defragged,
     Frame,
+    Head,
     Hello,
     Leader,
     ReadBarrier,
@@ -27,6 +27,7 @@ from kvnode.net.frames import (
 from tests.oracle.requests import decode_results
 from tests.sim.clients import REFUSED_AT_THE_GATE
 from tests.sim.links import Party
+from tests.sim.readers import View
 from tests.sim.users import Users
 from tests.sim.watchers import Hub
 from tests.sim.world import MS, SECOND
@@ -55,16 +56,18 @@ class Gateway(Party):
         self.read_count = 0
         self.reads: dict[int, tuple[bytes, Reply, int]] = {}       # waiting for a read barrier
         self.waiting: list[tuple[int, bytes, Reply, int]] = []     # waiting for the applier
+        self.served_index = 0       # the applied index of the last read
         self.poll_scheduled = False
         self.leader_since = self.world.now
-        self.open_map()
+        self.view: View = View(member)
         self.hub = Hub(member)
         self.users = Users(self) if member.sim.accounts is not None else None
         member.every(REPEAT_US, self.repeat)
 
-    def open_map(self) -> None:
-        """Opens a reader on the member's current map."""
-        self.reader = RangeReader(self.member.store)
+    @property
+    def has_map(self) -> bool:
+        """False from the start of a quarantine until an applier has opened the new map."""
+        return self.view.store is not None
 
     def begin(self) -> None:
         """Connects to consensus and to the applier."""
@@ -72,8 +75,10 @@ class Gateway(Party):
         self.connect_to_applier()
 
     def connect_to_applier(self) -> None:
-        """Sends HELLO to a new applier."""
+        """Opens a new applier's map, and sends HELLO."""
         assert self.member.applier is not None
+        if not self.member.marked:
+            self.view.open()
         hello = Hello(Role.GATEWAY, 1, self.incarnation)
         self.member.applier.server.arrive(self, Frame.HELLO, hello.encode())
 
@@ -86,6 +91,8 @@ class Gateway(Party):
             return
         if kind == Frame.RESULTS:
             self.on_results(payload)
+        elif kind == Frame.HEAD and Head.decode(payload).generation != self.view.generation:
+            self.view.open()
         if kind in (Frame.RESULTS, Frame.HEAD):
             self.poll()
         else:
@@ -164,7 +171,7 @@ class Gateway(Party):
         self, body: bytes, serializable: bool, reply: Reply, user: int = USER_NODE
     ) -> None:
         """Serves a Range. A sole voter uses the shared commit counter instead of a read barrier."""
-        if self.member.marked:
+        if not self.has_map:
             return
         if serializable:
             self.serve(body, reply, user)
@@ -191,9 +198,10 @@ class Gateway(Party):
 
     def on_head(self) -> None:
         self.poll_scheduled = False
-        if self.member.marked:
+        if not self.has_map:
             return
-        applied = self.member.machine.applied_index
+        applied = self.view.snapshot().applied_index
+        self.view.end_snapshot()
         ready = [row for row in self.waiting if row[0] <= applied]
         self.waiting = [row for row in self.waiting if row[0] > applied]
         for _, body, reply, user in ready:
@@ -201,7 +209,9 @@ class Gateway(Party):
         self.hub.turn()
 
     def serve(self, body: bytes, reply: Reply, user: int) -> None:
-        self.reader.refresh()
+        reader = self.view.snapshot()
+        self.served_index = reader.applied_index
         code = self.users.may_read(user, body) if self.users is not None else 0
-        reply(*((code, b"") if code else self.reader.serve(Kind.RANGE, body)))
-        self.reader.close()
+        response = (code, b"") if code else reader.serve(Kind.RANGE, body)
+        self.view.end_snapshot()
+        reply(*response)

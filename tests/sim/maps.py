@@ -1,4 +1,4 @@
-"""The applier's storage in memory: checkpoints, copies of the map and the scrubber's schedule.
+"""The applier's storage: the real memtables and flusher over a database in memory.
 
 Each class replaces the `kvnode/storage` class of the same name. Work that a thread would do takes
 a random amount of virtual time, and is lost if the applier exits first.
@@ -6,13 +6,19 @@ a random amount of virtual time, and is lost if the applier exits first.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable
-from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
+from kvnode._core.storage.layered_store import LayeredStore
+from kvnode._core.storage.memtable import Memtable
+from kvnode._core.storage.storetxn import StoreError
 from kvnode.base.errors import DiskError
+from kvnode.base.failpoint import hit
 from kvnode.storage import scrub
+from kvnode.storage.files import DiskFullError
 from kvnode.storage.flushed import applied_position
+from kvnode.storage.flusher import Flusher
 from kvnode.storage.snapfile import FileName
 from tests.ext.memstore import MemStore
 from tests.sim.folder import File, map_bytes
@@ -22,14 +28,102 @@ if TYPE_CHECKING:
     from tests.sim.applier import ApplierProcess
     from tests.sim.member import Member
 
-CHECKPOINT_US = SECOND
 SCRUB_SECONDS = 0.5
 
 
-def position(store: MemStore) -> tuple[int, int]:
+def position(store: MemStore | LayeredStore) -> tuple[int, int]:
     """Returns a map's applied index and term."""
     with store.begin_read() as txn:
         return applied_position(txn)
+
+
+class Database:
+    """A generation's files. Each commit to `store` is durable, and `flushed` follows it."""
+
+    def __init__(self, member: Member, store: MemStore) -> None:
+        self.member = member
+        self.store = store
+        self.flushed, _ = position(store)
+        self.map_full = False
+
+    def clone(self) -> Database:
+        return Database(self.member, self.store.clone())
+
+    def write(self, table: Memtable) -> int:
+        sim = self.member.sim
+        with self.store.begin_write() as txn:
+            table.write_to(txn)
+            self.map_full = sim.world.chance(0.01)
+            if self.map_full:
+                raise StoreError("the map is full")
+            if self.member.disk_full:
+                sim.world.faults["flush to a full disk"] += 1
+                raise DiskFullError("the disk is full")
+            hit("flush-written")
+            txn.commit()
+        hit("flush-committed")
+        self.flushed, _ = position(self.store)
+        hit("flush-recorded")
+        sim.flushes += 1
+        return self.flushed
+
+    def grow(self) -> bool:
+        was_full, self.map_full = self.map_full, False
+        return was_full
+
+    def release(self) -> None:
+        pass
+
+
+class FlushThread:
+    """Replaces `storage/worker.Worker`. It runs its jobs in order, each after a delay."""
+
+    def __init__(self, process: ApplierProcess) -> None:
+        self.process = process
+        self.world = process.sim.world
+        self.fd = next(process.descriptors)
+        self.jobs: deque[Callable[[], int | None]] = deque()
+        self.outcomes: deque[int | Exception] = deque()
+        self.scheduled = False
+
+    def fileno(self) -> int:
+        return self.fd
+
+    def submit(self, job: Callable[[], int | None]) -> None:
+        self.jobs.append(job)
+        self._schedule()
+
+    def collect(self) -> int | Exception | None:
+        return self.outcomes.popleft() if self.outcomes else None
+
+    def wait_outcome(self) -> None:
+        while not self.outcomes:
+            self._run_job()
+
+    def close(self) -> None:
+        self.jobs.clear()
+
+    def _schedule(self) -> None:
+        if self.jobs and not self.scheduled:
+            self.scheduled = True
+            slow = self.process.member.slow_disk or self.world.chance(0.05)
+            delay = self.world.between(100, 400 * MS if slow else 20 * MS)
+            self.world.after(delay, lambda: self.process.deliver(self._step))
+
+    def _step(self) -> None:
+        self.scheduled = False
+        if self.jobs:
+            self._run_job()
+        if self.outcomes:
+            self.process.loop.ready(self.fd)
+        self._schedule()
+
+    def _run_job(self) -> None:
+        try:
+            if (outcome := self.jobs.popleft()()) is not None:
+                self.outcomes.append(outcome)
+        except DiskError as error:
+            self.outcomes.append(error.with_traceback(None))    # its frames hold the table
 
 
 class Worker:
@@ -56,50 +150,6 @@ class Worker:
         self.world.after(delay, lambda: self.process.deliver(finish))
 
 
-class Checkpointer(Worker):
-    """Saves the map about once a second. `saved` is the state that survives a power cut."""
-
-    def __init__(self, process: ApplierProcess, store: MemStore, saved: MemStore) -> None:
-        super().__init__(process)
-        self.store = store
-        self.saved = saved
-        self.index, _ = position(saved)
-        self.running: MemStore | None = None
-        self.dirty = True
-        self.over_budget = False
-        self.due_at = self.world.now + self.world.between(1, CHECKPOINT_US)
-
-    def committed(self, size: int = 0) -> None:
-        self.dirty = True
-
-    def must_wait(self) -> bool:
-        return self.running is not None and self.over_budget
-
-    def poll(self) -> bool:
-        world = self.world
-        if self.running is None:
-            if self.dirty and world.now >= self.due_at:
-                self.running = state = self.store.clone()
-                self.dirty = self.done = False
-                self.due_at = world.now + CHECKPOINT_US
-                self.over_budget = world.chance(0.05)
-                longest = 400 * MS if self.process.member.slow_disk else 20 * MS
-                self.submit(world.between(100, longest), lambda: self.save(state))
-            return False
-        if self.done:
-            self.index, _ = position(self.running)
-            self.running = None
-        return self.done
-
-    def save(self, state: MemStore) -> None:
-        self.saved = state
-        if self.process.member.store is self.store:
-            self.process.member.saved = state
-
-    def release_pages(self) -> None:
-        pass
-
-
 class Retired:
     """A former generation. Nobody reads it any more."""
 
@@ -107,47 +157,63 @@ class Retired:
         return True
 
 
-@dataclass
 class Opened:
     """A generation that is open for writing."""
 
-    generation: int
-    store: MemStore
-    checkpointer: Checkpointer
     folder = "a map in memory"
 
-    def switch(self, new: Checkpointer) -> Retired:
-        """Durably makes the map of another checkpointer the current one."""
-        member = new.process.member
-        member.switch(new.store, new.saved)
-        self.generation, self.store, self.checkpointer = member.generation, new.store, new
+    def __init__(self, process: ApplierProcess, generation: int, database: Database) -> None:
+        self.member = member = process.member
+        self.generation = generation
+        self.database = database
+        policy, seed = member.sim.policy, member.sim.world.random.getrandbits(64)
+        self.store = LayeredStore(
+            database.store, member.layout.memtables, generation, policy.memory_bytes, seed)
+        thread: Any = FlushThread(process)
+        self.flusher = Flusher(self.store, database, database.flushed, policy.seconds, thread,
+                               lambda: member.own_clock() / SECOND)
+        member.resources.callback(self.store.close)
+        member.resources.callback(self.flusher.close)
+
+    def switch(self, new: Opened) -> Retired:
+        """Durably makes another generation the current one."""
+        member = self.member
+        member.generation, member.database = new.generation, new.database
+        member.layout.memtables.keep_only(new.generation)
+        vars(self).update(vars(new))
         return Retired()
 
 
 class GenerationBuilder(Worker):
-    """Copies the map for defragmentation. One copy in ten fails."""
+    """Copies the database for defragmentation. One copy in ten fails."""
 
     def __init__(self, process: ApplierProcess, opened: Opened) -> None:
         super().__init__(process)
         self.opened = opened
         self.number = opened.generation + 1
-        self.new = Checkpointer(process, opened.store.clone(), opened.store.clone())
+        self.start_index = opened.flusher.index
+        self.copy = opened.database.clone()
+        self.new: Opened | None = None
         self.submit(self.world.between(MS, 3 * SECOND))
 
     @property
     def keep_from(self) -> int:
-        return self.new.index
+        return self.new.flusher.index if self.new else self.start_index
 
     def open(self) -> Opened:
         if self.world.chance(0.1):
             raise DiskError("the copy failed")
-        return Opened(self.number, self.new.store, self.new)
+        self.new = Opened(self.process, self.number, self.copy)
+        return self.new
 
     def switch(self) -> Retired:
+        assert self.new is not None
         return self.opened.switch(self.new)
 
     def abandon(self) -> None:
-        pass
+        if self.new is not None:
+            self.new.flusher.close()
+            self.process.member.layout.memtables.keep_only(self.opened.generation)
 
 
 class SnapshotCopy(Worker):
@@ -155,8 +221,8 @@ class SnapshotCopy(Worker):
 
     def __init__(self, process: ApplierProcess, opened: Opened, file: int, send_rate: int) -> None:
         super().__init__(process)
-        self.folder, data = process.member.folder, map_bytes(opened.store)
-        self.name = FileName(*position(opened.store), file, len(data))
+        self.folder, data = process.member.folder, map_bytes(opened.database.store)
+        self.name = FileName(*position(opened.database.store), file, len(data))
         self.folder.files[file] = File(self.folder, self.name, data)
         self.submit(self.world.between(MS, 50 * MS))
 
@@ -175,7 +241,7 @@ class SnapshotCopy(Worker):
 class Scrubber(scrub.Scrubber):
     """The real scrubber, slowed down. It must find nothing but the damage that a fault declares."""
 
-    def __init__(self, member: Member, store: MemStore, rate: int, now: float) -> None:
+    def __init__(self, member: Member, store: LayeredStore, rate: int, now: float) -> None:
         super().__init__(store, rate, now)
         self.member = member
 

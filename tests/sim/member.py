@@ -1,8 +1,9 @@
 """One simulated member: the real consensus and applier on a simulated disk, network and clock.
 
 docs/design/simulator.md lists what is real and what is simulated. A kill loses everything in
-memory, and a power cut also loses unsynced writes. Either can happen at the product's failpoints.
-Consensus and the gateway start and exit together; the applier can also do so on its own.
+memory, such as the memtables, and a power cut also loses unsynced writes. Either can happen at the
+product's failpoints. Consensus and the gateway start and exit together; the applier can also do so
+on its own.
 """
 
 from __future__ import annotations
@@ -10,13 +11,14 @@ from __future__ import annotations
 import dataclasses
 import os
 from collections.abc import Callable
+from contextlib import ExitStack
 from random import Random
-from types import SimpleNamespace
 from typing import TYPE_CHECKING
 
 from kvnode._core.raft.ready import Ready
 from kvnode._core.shared.counters import SharedCounters
 from kvnode._core.state.machine import Machine
+from kvnode._core.storage.layered_store import LayeredStore
 from kvnode.base import failpoint
 from kvnode.base.config import Config
 from kvnode.base.errors import CallerError, DiskError
@@ -37,6 +39,8 @@ from tests.sim.folder import Folder
 from tests.sim.gateway import Gateway
 from tests.sim.links import CLUSTER_ID, Net, Server
 from tests.sim.loop import Loop
+from tests.sim.maps import Database
+from tests.sim.readers import SlowReader
 from tests.sim.world import MS, SECOND, Crashed
 from tests.support.memdisk import MemDisk
 
@@ -114,8 +118,8 @@ class Outside:
     def snapshots(self) -> Folder:
         return self.member.folder
 
-    def read_map(self) -> SimpleNamespace:
-        return SimpleNamespace(begin_read=self.member.store.begin_read, close=lambda: None)
+    def read_map(self) -> LayeredStore:
+        return self.member.open_for_read()
 
     def peers(self) -> Net:
         return Net(self.member)
@@ -124,7 +128,8 @@ class Outside:
 class Member:
     """A member, which may be running or down.
 
-    `disk`, `saved`, `folder`, `incarnation` and the quarantine `mark` survive a crash.
+    `disk`, `database`, `folder`, `incarnation` and the quarantine `mark` survive a crash.
+    `counters`, `layout` and `resources` belong to one run of the node.
     """
 
     consensus: Consensus
@@ -132,17 +137,17 @@ class Member:
     server: Server
     gateway: Gateway
     counters: SharedCounters
+    layout: Layout
 
     def __init__(self, sim: Simulation, member: MemberID, founders: tuple[MemberID, ...]) -> None:
         self.sim = sim
         self.id = member
         self.founders = founders
         self.disk = MemDisk(sim.world.random.randrange(1 << 30), lazy=True)
-        self.saved = MemStore()
+        self.database = Database(self, MemStore())
         self.folder = Folder(self)
-        self.store = self.saved.clone()
         self.generation = 1
-        self.counters_fd = -1
+        self.resources = ExitStack()
         self.waiting = False    # consensus has started and waits for the applier's HELLO
         self.up = self.gone = self.stale = self.older = False
         self.starts = self.incarnation = 0
@@ -151,6 +156,7 @@ class Member:
         self.applier: ApplierProcess | None = None   # can outlive consensus
         self.net: Net | None = None
         self.slow_disk = self.slow_applier = self.frozen = self.writing = False
+        self.disk_full = False  # only flushes notice it
         self.frozen_inbox: list[Callable[[], None]] = []
         self.crash_at: tuple[str, bool, bool] | None = None
         self.rate = sim.draw_rate()
@@ -189,23 +195,23 @@ class Member:
     # --- lifecycle ------------------------------------------------------------------------------
 
     def start(self, power_lost: bool = True) -> None:
-        """Starts the member. After a power cut, the map reverts to its last checkpoint."""
+        """Starts the member. Unless its applier has survived, the map reverts to the last flush."""
         self.starts += 1
         if power_lost:
             self.lose(self.applier)
-            self.store = self.saved.clone()
         self.waiting = True
         self.loop = Loop(self)
         self.server = Server(self.loop)
         if self.applier is None or self.applier.dead:
             # Every start gets a unique incarnation, even across copies of the disk.
             self.incarnation = incarnation_of(starts_of(self.incarnation) + 1, self.starts)
-            self.counters = self.create_counters()
+            self.create_shared_memory()
             self.start_applier()
 
     def start_applier(self) -> None:
-        self.applier = ApplierProcess(self)
-        self.applier.guard(self.applier.start)
+        """Starts a process, which becomes `applier` unless it crashes while it opens the map."""
+        process = ApplierProcess(self)
+        process.guard(process.start)
 
     def on_first_hello(self) -> None:
         """The applier has connected, so consensus can open its log."""
@@ -219,6 +225,7 @@ class Member:
         self.guard(lambda: self.begin(hello))
         if self.up:
             self.gateway.begin()
+            SlowReader(self).pause()
 
     def begin(self, hello: object) -> None:
         """Creates the gateway, and starts consensus from the contents of the disk."""
@@ -239,15 +246,18 @@ class Member:
         self.loop.at_end(self.kick_disk)
         self.sim.checks.on_start(self)
 
-    def create_counters(self) -> SharedCounters:
+    def create_shared_memory(self) -> None:
+        """Replaces the counters and the registry of memtables, as a new supervisor would."""
         self.close()
-        self.counters_fd = os.memfd_create("counters")
-        return SharedCounters(f"fd:{self.counters_fd}", create=True)
+        counters_fd = os.memfd_create("counters")
+        self.resources.callback(os.close, counters_fd)
+        self.layout = Layout("", "", counters_fd)
+        self.resources.callback(self.layout.memtables.close)
+        self.counters = SharedCounters(self.layout.counters, create=True)
 
     def close(self) -> None:
-        """Closes the descriptor of the shared counters."""
-        if self.counters_fd >= 0:
-            os.close(self.counters_fd)
+        """Frees the descriptors and memtables of this run of the node."""
+        self.resources.close()
 
     def start_parameters(self) -> Start:
         """Returns the start parameters that the supervisor would provide."""
@@ -257,13 +267,13 @@ class Member:
             name=f"m{self.id}", heartbeat_interval=TICK_MS,
             election_timeout=TICK_MS * ELECTION_TICKS, pre_vote=self.sim.pre_vote,
             read_lease=self.sim.lease, wal_segment_bytes=SEGMENT_BYTES,
-            compaction_batch_limit=5,
+            compaction_batch_limit=5, flush_interval=self.sim.policy.seconds,
             initial_election_tick_advance=self.sim.world.chance(0.5),
         )
         return Start(
-            config, Layout("", "", self.counters_fd), self.id, CLUSTER_ID,
+            config, self.layout, self.id, CLUSTER_ID,
             tuple(Founder(m, f"m{m}", (f"http://m{m}:2380",)) for m in known),
-            joined, self.incarnation, False, 0, -1, {}, {}, {}, {}, ["kvnode"],
+            joined, self.incarnation, 0, -1, {}, {}, {}, {}, ["kvnode"],
         )
 
     def own_clock(self) -> int:
@@ -459,9 +469,8 @@ class Member:
 
     # --- the map --------------------------------------------------------------------------------
 
-    def switch(self, store: MemStore, saved: MemStore) -> None:
-        """Durably makes `store` the current map, with the checkpoint `saved`."""
-        self.generation += 1
-        self.store, self.saved = store, saved
-        if self.up:
-            self.gateway.open_map()
+    def open_for_read(self) -> LayeredStore:
+        """Replaces `storage/store.open_for_read`."""
+        store = LayeredStore(self.database.store, self.layout.memtables, self.generation)
+        self.resources.callback(store.close)
+        return store

@@ -15,6 +15,7 @@ from kvnode.base.ids import MemberID
 from kvnode.raft.configuration import Configuration
 from kvnode.raft.quorum import VoteResult, joint_votes
 from kvnode.raft.types import Role
+from kvnode.storage.flusher import Policy
 from tests.oracle.requests import UserChange
 from tests.sim.checks import Checks
 from tests.sim.clients import Client, Operation
@@ -28,6 +29,8 @@ FAULTY_US = 60 * SECOND
 CONVERGE_US = 40 * SECOND
 LOG_MATCHING_US = 3 * SECOND
 CLIENTS = 6
+MEMTABLE_BYTES = (16 << 10, 32 << 10, 64 << 10, 1 << 20)    # an empty table takes 5 KiB
+FLUSH_SECONDS = (0.3, 1.0, 3.0, 10.0)
 LEASE_DRIFT = 0.05   # per clock, so that any two stay within NodeConfig.lease_drift_ticks
 
 
@@ -57,6 +60,9 @@ class Report:
     appliers_lost: int
     repaired: int
     user_changes: int
+    flushes: int
+    stalls: int
+    bypasses: int
     faults: Counter[str]
     longest_silence_us: int
 
@@ -78,6 +84,7 @@ class Simulation:
         self.lease = bool(options.pop("read_lease", random.random() < 0.25))
         self.drift = LEASE_DRIFT if self.lease else random.choice([0.0, 0.05, 0.3])
         self.pre_vote = bool(options.pop("pre_vote", random.random() < 0.85))
+        self.policy = Policy(random.choice(FLUSH_SECONDS), random.choice(MEMTABLE_BYTES))
         self.options = {"message_bytes_max": random.choice([2000, 1 << 20]),
                         "window_messages_max": random.choice([2, 256]),
                         "tail_bytes_max": random.choice([0, 4000, 1 << 26]),
@@ -87,6 +94,7 @@ class Simulation:
         self.checks = Checks(self)
         self.members: dict[MemberID, Member] = {}
         self.history: list[Operation] = []
+        self.observed: list[Operation] = []     # reads in the middle of an applier's step
         self.ended = False
         self.converged = False     # stays False if the quorum is lost for good
         self.revision = 1
@@ -95,7 +103,7 @@ class Simulation:
         self.crashes = self.sole_reads = self.lease_reads = self.watch_compacted = 0
         self.watch_events = self.watch_streams = 0
         self.old_detected = self.old_undetected = self.old_refused = 0
-        self.appliers_lost = self.repaired = 0
+        self.appliers_lost = self.repaired = self.flushes = self.stalls = self.bypasses = 0
         self.small_bytes = random.choice([0, 200, 1 << 20])   # the size limit of a small entry
         count = founders or random.choice([1, 3, 3, 3, 3, 3, 5, 5])
         first = Configuration(tuple(MemberID(i + 1) for i in range(count)))
@@ -158,7 +166,7 @@ class Simulation:
         world.run(self.faulty_us)
         self.converge()
         self.checks.real_time(self.history, "revision")
-        self.checks.replay(self.history)
+        self.checks.replay(self.history + self.observed)
         self.checks.real_time(self.history, "index")
         return self.report()
 
@@ -278,5 +286,5 @@ class Simulation:
             self.lease_reads, self.network.reordered, self.old_detected, self.old_undetected,
             self.old_refused, self.appliers_lost, self.repaired,
             sum(isinstance(o.request, UserChange) and o.end is not None for o in self.history),
-            self.world.faults, silence,
+            self.flushes, self.stalls, self.bypasses, self.world.faults, silence,
         )

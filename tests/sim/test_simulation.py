@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import gc
+import os
 from collections.abc import Callable
+from pathlib import Path
 
 import pytest
 
 from tests.sim import bugs
 from tests.sim.__main__ import is_full_run, summary
 from tests.sim.bugs import BUGS, SEEDS_MAX, Patch, catch
-from tests.sim.simulation import Simulation
+from tests.sim.simulation import Report, Simulation
 from tests.sim.world import SECOND
 
 FAST_SEEDS = 1      # a seed can take a few seconds
@@ -17,11 +20,12 @@ SLOW_SEEDS = 1700   # these follow the fast seeds
 FULL_RUNS_MIN = 0.5   # about one seed in 22 lacks a quorum for too long to be a full run
 
 
-def run(first: int, count: int) -> None:
+def run(first: int, count: int) -> list[Report]:
     """Runs seeds and checks that enough of them were full runs."""
     reports = [Simulation(seed).run() for seed in range(first, first + count)]
     print("\n" + summary(reports))
     assert sum(map(is_full_run, reports)) >= FULL_RUNS_MIN * count
+    return reports
 
 
 def test_seeds() -> None:
@@ -37,11 +41,26 @@ def test_a_seed_replays_exactly() -> None:
     assert traces[0] == traces[1]
 
 
+def test_a_run_frees_its_descriptors_and_memtables() -> None:
+    """The shared counters can't be closed. They go with the `Simulation` object."""
+    def in_use() -> tuple[int, int]:
+        files = [os.readlink(fd) for fd in os.scandir("/proc/self/fd")]
+        mapped = Path("/proc/self/maps").read_text().count("kvnode-memtable")
+        return sum("memfd:counters" not in name for name in files), mapped
+
+    gc.collect()
+    before = in_use()
+    simulation = Simulation(2, founders=1, faulty_us=5 * SECOND)
+    assert simulation.run().flushes > 0
+    assert in_use() == before
+
+
 @pytest.mark.slow(seconds=400)
 @pytest.mark.parametrize("part", range(17))
 def test_many_seeds(part: int) -> None:
     count = SLOW_SEEDS // 17
-    run(FAST_SEEDS + part * count, count)
+    reports = run(FAST_SEEDS + part * count, count)
+    assert any(r.stalls for r in reports) and any(r.bypasses for r in reports)
 
 
 def test_every_bug_can_be_injected() -> None:

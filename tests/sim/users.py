@@ -17,7 +17,6 @@ from typing import TYPE_CHECKING
 from google.protobuf.message import Message
 
 from kvnode._core.gateway.admission import Admission, Login
-from kvnode._core.storage.storetxn import ReadTxn
 from kvnode.base.codes import USER_NODE, USER_UNRESOLVED, Code, Kind, Need
 from kvnode.proto import auth_pb2 as authpb
 from kvnode.proto import rpc_pb2 as pb
@@ -28,7 +27,6 @@ from tests.sim.clients import REFUSED_AT_THE_GATE, TIMEOUT_US, Client, Operation
 from tests.sim.world import MS, SECOND
 
 if TYPE_CHECKING:
-    from tests.ext.memstore import MemStore
     from tests.sim.gateway import Gateway
     from tests.sim.simulation import Simulation
 
@@ -48,7 +46,7 @@ class Users:
         self.host = gateway.member
         self.member = int(gateway.member.id)
         self.admission = Admission()
-        self.stored = StoredUsers(self)                       # type: ignore[arg-type]
+        self.stored = StoredUsers(gateway.view)
         self.tokens = SimpleTokens(
             self.admission, self.stored, self, self, TOKEN_SECONDS, expires=True)   # type: ignore[arg-type]
         self.tokens.generate = lambda: f"{self.host.sim.world.random.getrandbits(64):x}"
@@ -56,19 +54,11 @@ class Users:
         self.waiting: set[int] = set()
         self.host.every(int(self.tokens.tick_seconds * SECOND), self.tick)
 
-    @property
-    def store(self) -> MemStore:
-        """The member's current map."""
-        return self.host.store
-
-    def begin_read(self) -> ReadTxn:
-        return self.store.begin_read()
-
     def leader(self) -> int:
         return int(self.host.node.leader)
 
     def tick(self) -> None:
-        if not self.host.marked:
+        if self.gateway.has_map:
             self.tokens.tick(self.host.own_clock() / SECOND)
 
     # --- the gateway's own requests -------------------------------------------------------------
@@ -136,7 +126,8 @@ class Users:
     def may_read(self, user: int, body: bytes) -> int:
         """Checks a Range against the permissions in the gateway's snapshot, and returns a code."""
         request = pb.RangeRequest.FromString(body)
-        return self.admission.admit_read(self.gateway.reader, user, request.key, request.range_end)
+        reader = self.gateway.view.snapshot()
+        return self.admission.admit_read(reader, user, request.key, request.range_end)
 
     def log_in(self, name: str, password: bytes, done: Callable[[int, str, int], None]) -> None:
         """Checks the password after a read barrier, then calls `done(code, token, user)`."""

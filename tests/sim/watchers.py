@@ -80,13 +80,13 @@ class Hub:
     def turn(self) -> None:
         """Sends everything that the hub has ready. A slow watcher's stream stays full."""
         member = self.member
-        if not self.streams or member.marked:
+        if not self.streams or not member.gateway.has_map:
             return   # watches stay open during a quarantine and resume after the repair
         world = member.sim.world
         more = True
         while more:
-            more = self.watches.turn(member.gateway.reader, world.now)
-            member.gateway.reader.close()
+            more = self.watches.turn(member.gateway.view.snapshot(), world.now)
+            member.gateway.view.end_snapshot()
             more |= self.take()
 
     def take(self) -> bool:
