@@ -228,7 +228,7 @@ class ApplierProcess:
         except SystemExit as end:
             assert end.code == EXIT_AGAIN
             member.lose_applier()
-        except DiskFullError:      # a transaction had to wait for a flush
+        except DiskFullError:      # while a defragmented copy was catching up
             member.sim.world.faults["exit of an applier on a full disk"] += 1
             member.lose_applier()
         finally:

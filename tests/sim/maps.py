@@ -37,6 +37,19 @@ def position(store: MemStore | LayeredStore) -> tuple[int, int]:
         return applied_position(txn)
 
 
+class Space:
+    """Replaces `storage/diskspace` for the database's disk, which is either empty or full."""
+
+    path = "a disk in memory"
+    reserve = 1 << 20
+
+    def __init__(self, member: Member) -> None:
+        self.member = member
+
+    def free(self) -> int:
+        return 0 if self.member.disk_full else 1 << 40
+
+
 class Database:
     """A generation's files. Each commit to `store` is durable, and `flushed` follows it."""
 
@@ -44,6 +57,7 @@ class Database:
         self.member = member
         self.store = store
         self.flushed, _ = position(store)
+        self.space: Any = Space(member)
         self.map_full = False
 
     def clone(self) -> Database:
@@ -70,6 +84,9 @@ class Database:
     def grow(self) -> bool:
         was_full, self.map_full = self.map_full, False
         return was_full
+
+    def check_space(self, error: DiskError) -> None:
+        """Does nothing, because a transaction that bypasses the tables never fails here."""
 
     def release(self) -> None:
         pass
