@@ -11,6 +11,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from kvnode._core.raft.codec import encode_entries
 from kvnode.base.codes import Code
 from kvnode.net.frames import SnapshotMade
 from kvnode.server.applier.defrag import Defragmenter
@@ -86,11 +87,29 @@ def test_a_defragmentation_does_not_wait_for_a_flush_that_has_no_space(opened: O
 def test_catching_up_waits_while_the_copys_memtables_are_full() -> None:
     loop, consensus, state, new = Mock(), Mock(), Mock(), Mock()
     state.machine.applied_index, new.machine.applied_index = 9, 5
+    new.opened.flusher.disk_full = None
     new.opened.flusher.must_wait.side_effect = [True, False]
     Defragmenter(state, loop, consensus, Mock(), Mock(), new=new).catch_up()
     consensus.send.assert_not_called()
     loop.after.call_args.args[1]()
     consensus.send.assert_called_once()
+
+
+@pytest.mark.parametrize("step", ["flush", "large entry", "switch"])
+def test_a_full_disk_ends_the_build_but_not_the_applier(step: str) -> None:
+    state, new, builder, done, full = Mock(), Mock(), Mock(), Mock(), DiskFullError("full")
+    state.machine.applied_index = 6
+    new.machine = state.machine if step == "switch" else Mock(applied_index=5)
+    new.opened.flusher.disk_full = full if step == "flush" else None
+    new.apply.side_effect = builder.switch.side_effect = full
+    defrag = Defragmenter(
+        state, Mock(now=0.0), Mock(), Mock(), Mock(), [done], builder=builder, new=new)
+    if step == "large entry":
+        defrag.on_fetched(encode_entries([(6, 1, 0, b"")]))
+    else:
+        defrag.catch_up()
+    done.assert_called_once_with(Code.NO_SPACE, b"full")
+    builder.abandon.assert_called_once()
 
 
 def test_a_snapshot_includes_the_memtable_and_replaces_an_earlier_request(opened: Opened) -> None:

@@ -9,6 +9,7 @@ Invariants:
   3. An abandoned or interrupted build leaves the current generation unchanged.
   4. The copy starts after a flush, so it lacks everything that was freed before the request.
   5. Catching up pauses while the copy's memtables are full.
+  6. A full disk ends the build, which frees the copy's space.
 """
 
 from __future__ import annotations
@@ -27,6 +28,7 @@ from kvnode.net.frames import Fetch, Frame, split_entries
 from kvnode.server.applier.consensuslink import ConsensusLink
 from kvnode.server.applier.statemap import StateMap
 from kvnode.server.loop import Loop
+from kvnode.storage.files import DiskFullError
 from kvnode.storage.generation import GenerationBuilder, Retired
 from kvnode.storage.store import Opened
 
@@ -126,7 +128,9 @@ class Defragmenter:
             return
         applied, target = self.new.machine.applied_index, self.state.machine.applied_index
         self.new.opened.flusher.poll()
-        if applied == target:
+        if self.new.opened.flusher.disk_full:
+            self.abandon(str(self.new.opened.flusher.disk_full), Code.NO_SPACE)
+        elif applied == target:
             self._switch(self.new)
         elif self.new.opened.flusher.must_wait():
             self.loop.after(FLUSH_POLL_SECONDS, self.catch_up)
@@ -147,7 +151,10 @@ class Defragmenter:
         self.throttle_until = self.loop.now + FETCH_TIMEOUT_SECONDS
         target = self.state.machine.applied_index
         if batch := [entry for entry in entries if entry[0] <= target]:
-            self.new.apply(batch, respond=False)
+            try:
+                self.new.apply(batch, respond=False)
+            except DiskFullError as error:
+                self.abandon(str(error), Code.NO_SPACE)
             hit("defrag-caught")
         self.catch_up()
 
@@ -156,7 +163,11 @@ class Defragmenter:
         assert new.machine.state_hash == self.state.machine.state_hash, "the copy has diverged"
         fields = {"generation": self.builder.number, "live-bytes": self.state.machine.used_bytes()}
         hit("defrag-switch")
-        retire(self.loop, self.builder.switch(), self._start_next)
+        try:
+            retire(self.loop, self.builder.switch(), self._start_next)
+        except DiskFullError as error:
+            self.abandon(str(error), Code.NO_SPACE)
+            return
         hit("defrag-switched")
         self.retiring = True
         self.state.machine = new.machine
