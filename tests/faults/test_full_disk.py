@@ -22,7 +22,6 @@ from kvnode.client.messages import delete_range_request
 from kvnode.client.results import decode
 from kvnode.storage.diskspace import Shortage
 from kvnode.storage.files import DiskFullError
-from kvnode.storage.flusher import Policy
 from kvnode.storage.store import flushed_index, open_for_write
 from tests.faults.cutdisk import CutDisk, available
 from tests.faults.diskfault import fill, small_disk, why_not

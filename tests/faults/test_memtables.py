@@ -132,7 +132,10 @@ def test_a_stopped_gateway_delays_neither_writes_nor_flushes(tmp_path: Path) -> 
 
 @pytest.mark.parametrize("keys", [20_000, pytest.param(500_000, marks=pytest.mark.slow)])
 def test_a_delete_that_is_larger_than_the_tables(tmp_path: Path, keys: int) -> None:
-    """A reader sees all of the keys or none, and a watch gets each deletion."""
+    """A reader sees all of the keys or none, and a watch gets each deletion.
+
+    Only the tables are bounded by the flag. LMDB keeps up to 512 MiB of changed pages on the heap.
+    """
     counts, peak = set(), [0]
     with (
         small_node(tmp_path) as node,

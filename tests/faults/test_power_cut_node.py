@@ -367,7 +367,8 @@ def test_the_harness_catches_a_broken_node(disk: CutDisk, tmp_path: Path, bug: s
         bench.preload()
         bench.node.env |= without_sync(tmp_path) if bug == "no sync" else EARLY_CUT
         with pytest.raises(Wrong) as caught:
-            bench.run(15, 1, 2, ["plain"] if bug == "no sync" else ["before"])
+            # No round is thorough, because a torn map could crash this process.
+            bench.run(15, 1, 16, ["plain"] if bug == "no sync" else ["before"])
     finally:
         bench.close()
     print(f"\n{bug}: {caught.value}")
