@@ -194,7 +194,6 @@ def test_a_member_whose_disk_hangs_answers_its_clients(tmp_path: Path, as_leader
                 grant = rpcpb.LeaseGrantRequest(ID=LEASE, TTL=600)
                 assert ask(mine, "Lease/LeaseGrant", grant) == "ok"
                 assert ask(mine, "KV/Put", put) == "ok"
-                # A response can precede the map commit by milliseconds. A read waits for it.
                 assert ask(mine, "KV/Range", rpcpb.RangeRequest(key=b"k")) == "ok"
                 subprocess.run(["fsfreeze", "-f", str(disk.path)], check=True)
                 try:
