@@ -17,10 +17,10 @@ from typing import NamedTuple
 import setproctitle
 
 from kvnode._core.shared import meters
-from kvnode._core.storage.table_registry import TableRegistry
 from kvnode.base import failpoint
 from kvnode.base.config import Config, Rotation
 from kvnode.server.logfile import LogFile
+from kvnode.storage.table_registry import TableRegistry
 
 EXIT_FATAL = 78
 """A restart can't help: the configuration is wrong or the data is damaged."""

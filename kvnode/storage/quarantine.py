@@ -24,13 +24,13 @@ from io import FileIO
 from pathlib import Path
 from typing import NamedTuple
 
-from kvnode._core.storage.table_registry import TableRegistry
 from kvnode.base.errors import CorruptionError, DiskError
 from kvnode.base.failpoint import hit
 from kvnode.storage import layout
 from kvnode.storage.files import remove_durably, write_durably
 from kvnode.storage.generation import adopt
 from kvnode.storage.store import flushed_index, lock_writer
+from kvnode.storage.table_registry import TableRegistry
 
 MARK = "QUARANTINE"
 

@@ -23,7 +23,6 @@ from pathlib import Path
 
 from kvnode._core.storage.layered_store import LayeredStore
 from kvnode._core.storage.lmdbstore import LmdbStore
-from kvnode._core.storage.table_registry import TableRegistry
 from kvnode.base.clock import random_u64
 from kvnode.base.errors import CorruptionError, DiskError
 from kvnode.base.limits import MAP_BYTES_MAX, MAP_BYTES_MIN, MAP_QUOTA_FACTOR, QUOTA_BYTES_DEFAULT
@@ -33,6 +32,7 @@ from kvnode.storage.flushed import Flushed, applied_position, read_flushed, seal
 from kvnode.storage.flusher import Flusher, LmdbDatabase, Policy
 from kvnode.storage.layout import CURRENT, DATA, current_generation, folder_of
 from kvnode.storage.readertables import ReaderTables, map_link
+from kvnode.storage.table_registry import TableRegistry
 from kvnode.storage.worker import Worker
 
 LOCK_WAIT_SECONDS = 2.0

@@ -24,10 +24,10 @@ from pathlib import Path
 from typing import NoReturn
 
 from kvnode._core.storage.storetxn import TREE_KEYS, TREE_META, TREE_REVS, ReadTxn, WriteTxn
-from kvnode._core.storage.table_registry import TableRegistry
 from kvnode.storage.flushed import applied_position
 from kvnode.storage.flusher import Policy
 from kvnode.storage.store import open_for_write
+from kvnode.storage.table_registry import TableRegistry
 
 KEYS = 3000
 TREES = (TREE_META, TREE_REVS, TREE_KEYS)

@@ -27,7 +27,6 @@ from kvnode._core.raft.ready import Ready
 from kvnode._core.shared.counters import COMMIT, SOLE
 from kvnode._core.storage.memtable import Memtable
 from kvnode._core.storage.storetxn import TREE_AUTH, TREE_META, TREE_SESSIONS, StoreError
-from kvnode._core.storage.table_registry import TableRegistry
 from kvnode.base.codes import USER_NODE, Code, Kind
 from kvnode.base.ids import Index
 from kvnode.net import senders
@@ -53,6 +52,7 @@ from kvnode.state.members import MemberTable
 from kvnode.storage.flushed import APPLIED
 from kvnode.storage.flusher import Flusher
 from kvnode.storage.log.log import Log
+from kvnode.storage.table_registry import TableRegistry
 from tests.ext.memstore import MemStore
 from tests.raft import test_seeded_bugs as raft_bugs
 from tests.raft.test_seeded_bugs import override, patch_class

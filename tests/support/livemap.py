@@ -17,12 +17,12 @@ from typing import TYPE_CHECKING, TypeVar
 
 from kvnode._core.storage.memtable import Memtable
 from kvnode._core.storage.storetxn import TREE_META, ReadTxn
-from kvnode._core.storage.table_registry import TableRegistry
 from kvnode.base.errors import DiskError
 from kvnode.server.process import run_folder
 from kvnode.storage.flushed import applied_position
 from kvnode.storage.layout import current_generation
 from kvnode.storage.store import open_database, open_for_read
+from kvnode.storage.table_registry import TableRegistry
 
 if TYPE_CHECKING:
     from tests.support.node import Node

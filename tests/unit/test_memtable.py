@@ -20,9 +20,9 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 from kvnode._core.storage.layered_store import LayeredStore
 from kvnode._core.storage.memtable import Memtable
 from kvnode._core.storage.storetxn import TREE_COUNT, TREE_KEYS, TREE_REVS, ReadTxn, StoreError
-from kvnode._core.storage.table_registry import TableRegistry
 from kvnode.base import failpoint
 from kvnode.base.limits import MIB
+from kvnode.storage.table_registry import TableRegistry
 from tests.ext import table_stress
 from tests.ext.memstore import MemStore
 from tests.oracle.store import OracleStore, OracleTxn

@@ -17,7 +17,6 @@ from kvnode._core.shared.counters import GENERATION, OTHERS, QUARANTINE, SharedC
 from kvnode._core.storage.layered_store import LayeredStore
 from kvnode._core.storage.lmdbstore import LmdbStore
 from kvnode._core.storage.storetxn import TREE_META
-from kvnode._core.storage.table_registry import TableRegistry
 from kvnode.base.config import Config
 from kvnode.base.errors import CorruptionError, DecodeError
 from kvnode.net import frames, peers
@@ -31,6 +30,7 @@ from kvnode.storage.layout import INCOMING, RECEIVED, current_generation, folder
 from kvnode.storage.quarantine import MARK, prepare_repair, read_mark, repair, write_mark
 from kvnode.storage.snapfile import generation_name
 from kvnode.storage.store import map_bytes, open_for_write
+from kvnode.storage.table_registry import TableRegistry
 from tests.ext.memstore import MemStore
 
 QUOTA = 1 << 20

@@ -14,7 +14,7 @@ from kvnode._core.storage.layered_store import LayeredStore
 from kvnode._core.storage.lmdbstore import LmdbStore
 from kvnode._core.storage.store import Store
 from kvnode._core.storage.storetxn import TREE_COUNT, TREE_KEYS, TREE_REVS, StoreError
-from kvnode._core.storage.table_registry import TableRegistry
+from kvnode.storage.table_registry import TableRegistry
 from tests.ext.memstore import MemStore
 from tests.oracle.store import OracleStore
 from tests.support.store_scripts import assert_equal, operations, perform

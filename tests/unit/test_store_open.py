@@ -12,7 +12,6 @@ import pytest
 from kvnode._core.bytes.crc32c import crc32c
 from kvnode._core.storage.lmdbstore import LmdbStore
 from kvnode._core.storage.storetxn import StoreError
-from kvnode._core.storage.table_registry import TableRegistry
 from kvnode.base.errors import ConfigError, CorruptionError, NewerFormatError
 from kvnode.storage import store as env_store
 from kvnode.storage.files import InUseError
@@ -20,6 +19,7 @@ from kvnode.storage.flushed import Flushed, read_flushed
 from kvnode.storage.flusher import Policy
 from kvnode.storage.layout import current_generation
 from kvnode.storage.store import open_database, open_for_write
+from kvnode.storage.table_registry import TableRegistry
 from tests.fuzz import fuzz_flushed
 from tests.support.opened import applied, apply, content
 from tests.support.store_reader import Reader

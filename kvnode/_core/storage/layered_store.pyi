@@ -1,12 +1,18 @@
 from collections.abc import Callable
-from typing import Any, Final, TypeVar
+from contextlib import AbstractContextManager
+from mmap import mmap
+from typing import Any, Final, Protocol, TypeVar
 
 from kvnode._core.storage.memtable import Memtable
 from kvnode._core.storage.store import Store
 from kvnode._core.storage.storetxn import ReadTxn, WriteTxn
-from kvnode._core.storage.table_registry import TableRegistry
 
 _Result = TypeVar("_Result")
+
+class _Registry(Protocol):
+    epoch: mmap
+    def files(self, generation: int) -> AbstractContextManager[list[int]]: ...
+    def change(self, generation: int, new_files: Callable[[list[int]], list[int]]) -> None: ...
 
 class LayeredStore(Store):
     base: Final[Any]
@@ -15,7 +21,7 @@ class LayeredStore(Store):
     full: Final[bool]
     commits: Final[int]
     def __init__(
-        self, base: Store, registry: TableRegistry, generation: int, memory_bytes: int = 0,
+        self, base: Store, registry: _Registry, generation: int, memory_bytes: int = 0,
         seed: int = 0,
     ) -> None: ...
     def begin_read(self) -> ReadTxn: ...
