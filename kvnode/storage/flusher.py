@@ -34,6 +34,7 @@ from kvnode._core.shared import meters
 from kvnode._core.storage.layered_store import LayeredStore
 from kvnode._core.storage.lmdbstore import LmdbStore
 from kvnode._core.storage.memtable import Memtable
+from kvnode._core.storage.paced_writes import PacedWrites
 from kvnode._core.storage.storetxn import StoreError
 from kvnode.base.errors import DiskError
 from kvnode.base.failpoint import hit
@@ -103,7 +104,7 @@ class LmdbDatabase:
         started = time.monotonic_ns()
         self.store.reader_check()       # a reader that was killed would pin its pages for ever
         try:
-            with self.store.begin_write() as txn:
+            with PacedWrites(self.folder / DATA), self.store.begin_write() as txn:
                 table.write_to(txn)
                 hit("flush-written")
                 txn.commit()
