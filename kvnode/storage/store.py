@@ -36,6 +36,7 @@ from kvnode.storage.table_registry import TableRegistry
 from kvnode.storage.worker import Worker
 
 LOCK_WAIT_SECONDS = 2.0
+FLUSH_NICE = 5      # requests go first, but a flush still ends on a busy host
 _RESTORE = f"restore a backup, or {layout.REJOIN}"
 
 
@@ -148,7 +149,8 @@ class Opened:
                 database, self.registry, self.generation, self.policy.memory_bytes, random_u64())
             self.flusher = Flusher(
                 self.store, LmdbDatabase(database, self.folder, DiskSpace(str(self.root))),
-                layout.require_flushed(self.folder).index, self.policy.seconds, Worker("flush"))
+                layout.require_flushed(self.folder).index, self.policy.seconds,
+                Worker("flush", FLUSH_NICE))
             on_error.pop_all()
         fcntl.flock(use, fcntl.LOCK_SH)
 

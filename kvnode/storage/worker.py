@@ -17,13 +17,14 @@ class Worker(Generic[Result]):
     """Runs jobs in order. A job has an outcome if it raises or returns something other than None.
 
     The descriptor is readable exactly as long as an outcome is waiting to be collected.
+    `nice` lowers the thread's priority by this much.
     """
 
-    def __init__(self, name: str) -> None:
+    def __init__(self, name: str, nice: int = 0) -> None:
         self._event = os.eventfd(0, os.EFD_CLOEXEC | os.EFD_SEMAPHORE)
         self._jobs: SimpleQueue[Callable[[], Result | None] | None] = SimpleQueue()
         self._outcomes: deque[Result | Exception] = deque()
-        self._thread = threading.Thread(target=self._run, name=name, daemon=True)
+        self._thread = threading.Thread(target=self._run, args=(nice,), name=name, daemon=True)
         self._thread.start()
 
     def fileno(self) -> int:
@@ -59,7 +60,8 @@ class Worker(Generic[Result]):
             self._outcomes.clear()
             os.close(self._event)
 
-    def _run(self) -> None:
+    def _run(self, nice: int) -> None:
+        os.nice(nice)       # on Linux, this affects only the calling thread
         while job := self._jobs.get():
             try:
                 outcome: Result | Exception | None = job()
