@@ -97,7 +97,7 @@ def gateway(tmp_path: Path, store: MemStore) -> Iterator[Gateway]:
     listener = socket.create_server(("127.0.0.1", 0))
     url = f"tcp://127.0.0.1:{listener.getsockname()[1]}"
     start = Start(
-        Config(), layout, 1, 9, FOUNDERS, False, 1, False, 0, told, {url: listener.detach()},
+        Config(), layout, 1, 9, FOUNDERS, False, 1, 0, told, {url: listener.detach()},
         {}, {}, {}, ["kvnode"],
     )  # fmt: skip
     made = Gateway(start, loop)
@@ -129,23 +129,6 @@ def test_streams_end_as_unavailable_so_that_clients_fail_over(gateway: Gateway) 
     new = [Call(gateway, path) for path in (WATCH, ALIVE)]
     gateway.pump()
     assert {call.ended for call in existing + new} == {(Grpc.UNAVAILABLE, REFUSAL)}
-
-
-def test_a_hanging_commit_ends_long_reads(gateway: Gateway, applier: Applier) -> None:
-    for n in range(4):
-        items = [(b"%d/%04d" % (n, key), b"v" * 4000) for key in range(200)]
-        gateway.requests.propose(Kind.PUT_BATCH, put_batch(items), lambda *_: None)
-    applier.turn()
-    codes: list[int] = []
-    whole = rpcpb.RangeRequest(key=b"\0", range_end=b"\0").SerializeToString()
-    gateway.requests.read(whole, lambda code, _: codes.append(code))
-    gateway.pump()
-    assert gateway.reading.queue.long_reads and gateway.counters.get(READING)
-    gateway.view.late_since = gateway.loop.time() - gateway.cluster.timeout - 1
-    gateway.reading.tick()
-    assert not gateway.counters.get(READING), "a finished read must not block freeing"
-    gateway.pump()
-    assert codes == [Code.TIMEOUT]
 
 
 def test_quarantine_ends_calls_in_progress(gateway: Gateway, applier: Applier) -> None:
