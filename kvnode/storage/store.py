@@ -145,6 +145,9 @@ class Opened:
         with ExitStack() as on_error:
             on_error.callback(database.close)
             database.reader_check()
+            # A writer that was killed in a commit may have made it durable but not yet visible.
+            # LMDB repairs that when the next one takes the write lock.
+            database.begin_write().abort()
             self.store = LayeredStore(
                 database, self.registry, self.generation, self.policy.memory_bytes, random_u64())
             self.flusher = Flusher(

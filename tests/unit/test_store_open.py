@@ -11,7 +11,7 @@ import pytest
 
 from kvnode._core.bytes.crc32c import crc32c
 from kvnode._core.storage.lmdbstore import LmdbStore
-from kvnode._core.storage.storetxn import StoreError
+from kvnode._core.storage.storetxn import TREE_KEYS, StoreError
 from kvnode.base.errors import ConfigError, CorruptionError, NewerFormatError
 from kvnode.storage import store as env_store
 from kvnode.storage.files import InUseError
@@ -83,6 +83,31 @@ def test_a_new_writer_takes_over_the_tables_and_flushes_them(tmp_path: Path) -> 
     opened.flusher.flush_now()
     assert opened.flusher.index == 2 and content(opened.store.base) == expected
     opened.close()
+
+
+def test_a_new_writer_sees_a_commit_in_which_the_last_one_died(tmp_path: Path) -> None:
+    """LMDB writes the meta page, and then tells readers through its lock file. The child undoes
+    the second step, and dies with the write lock."""
+    registry = TableRegistry()
+    open_for_write(tmp_path, registry=registry).close()
+    with Reader(tmp_path):      # like a gateway, it keeps the lock file from being reset
+        if (pid := os.fork()) == 0:
+            try:
+                opened = open_for_write(tmp_path, registry=registry)
+                with (opened.folder / "lock.mdb").open("r+b", buffering=0) as lock_file:
+                    txn = opened.store.base.begin_write()
+                    txn.put(TREE_KEYS, b"key", b"value")
+                    before = lock_file.read()
+                    txn.commit()
+                    txn = opened.store.base.begin_write()
+                    os.pwrite(lock_file.fileno(), before, 0)
+                    os._exit(0)
+            finally:
+                os._exit(1)
+        assert os.waitpid(pid, 0)[1] == 0
+        opened = open_for_write(tmp_path, registry=registry)
+        assert content(opened.store)[-1] == [(b"key", b"value")]
+        opened.close()
 
 
 def test_freeing_a_closed_store_does_not_allow_a_second_open(tmp_path: Path) -> None:
