@@ -169,6 +169,7 @@ class Flusher:
         """Why the last flush could not be written."""
         self._failure: Exception | None = None
         self._flushes = 0
+        self._draining = False
         self._requests: list[tuple[int, Callable[[], None]]] = []   # by the flush they wait for
         self._log_bytes = 0                     # of the entries in the active table
         self._due_at: float | None = None       # None while the active table is empty
@@ -196,7 +197,13 @@ class Flusher:
     def must_wait(self) -> bool:
         """Returns whether writes must wait for a flush."""
         frozen = len(self.store.tables) - 1
-        return frozen > 1 or (frozen == 1 and self._active_is_full()) or self._is_postponed()
+        is_full = frozen > 1 or (frozen == 1 and self._active_is_full())
+        return is_full or self._draining or self._is_postponed()
+
+    def drain(self) -> None:
+        """Makes writes wait until all tables are flushed, because one needs more room."""
+        self._draining = True
+        self.request(partial(setattr, self, "_draining", False))
 
     def postpone(self, error: DiskFullError) -> None:
         """Makes writes wait for a while, because one fits neither the tables nor the disk."""

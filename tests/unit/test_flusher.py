@@ -11,16 +11,21 @@ from threading import Event
 
 import pytest
 
+from kvnode._core.state.machine import Machine
 from kvnode._core.storage.storetxn import TREE_KEYS
 from kvnode.base import failpoint
 from kvnode.base.errors import DiskError
 from kvnode.base.limits import MIB
+from kvnode.server.applier.pending import Entry
+from kvnode.server.applier.statemap import MustWaitError, StateMap
 from kvnode.storage import flushed, store
 from kvnode.storage.files import DiskFullError
 from kvnode.storage.flushed import applied_position, read_flushed
 from kvnode.storage.flusher import RETRY_SECONDS, Policy
 from kvnode.storage.store import Opened, open_for_write
+from tests.oracle.requests import Group, Put
 from tests.support.opened import applied, apply, content
+from tests.support.statemachine import encode_entry
 
 
 class Clock:
@@ -109,6 +114,24 @@ def test_a_request_waits_for_all_earlier_commits(opened: Opened, disk_responds: 
     assert seen == [0]
     disk_responds.set()
     assert finish(opened) and finish(opened) and seen == [0, 1, 2]
+
+
+def test_an_entry_without_room_waits_for_the_flush(opened: Opened, disk_responds: Event) -> None:
+    """An applier that blocked here would cost a leader its leadership."""
+    def batch(index: int, puts: int) -> list[Entry]:
+        group = Group([Put(b"%d" % n, bytes(60_000)) for n in range(puts)])
+        return [(index, 1, memoryview(encode_entry(index, 1, [group])))]
+
+    state, flusher = StateMap(opened, lambda store: Machine(store, 1, 1)), opened.flusher
+    state.apply(batch(1, 5), respond=False)
+    with pytest.raises(MustWaitError):
+        state.apply(batch(2, 14), respond=False)
+    flusher.poll()
+    assert flusher.must_wait() and state.machine.applied_index == 1
+    disk_responds.set()
+    assert finish(opened) and not flusher.must_wait()
+    state.apply(batch(2, 14), respond=False)
+    assert (in_database(opened), applied(opened)) == (1, 2), "it fits into the empty table"
 
 
 def test_a_table_stays_while_the_disk_is_full(

@@ -54,7 +54,7 @@ from kvnode.server.applier.outside import Outside
 from kvnode.server.applier.pending import Pending
 from kvnode.server.applier.scrubbing import Scrubbing
 from kvnode.server.applier.snapshots import SnapshotCopier
-from kvnode.server.applier.statemap import StateMap
+from kvnode.server.applier.statemap import MustWaitError, StateMap
 from kvnode.server.loop import Loop
 from kvnode.server.process import EXIT_FATAL, EXIT_NO_SPACE, Start, set_up_child
 from kvnode.state.quota import ALARM_NOSPACE, stored_max
@@ -226,7 +226,7 @@ class Applier:
         started_us = self.loop.clock_us()
         try:
             results, members_changed = self.state.apply(batch, respond=True)
-        except DiskFullError:
+        except (MustWaitError, DiskFullError):
             self.pending.put_back(batch)
             self.loop.turn_within(0)
             return

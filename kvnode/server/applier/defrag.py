@@ -26,7 +26,7 @@ from kvnode.base.failpoint import hit
 from kvnode.base.limits import MIB
 from kvnode.net.frames import Fetch, Frame, split_entries
 from kvnode.server.applier.consensuslink import ConsensusLink
-from kvnode.server.applier.statemap import StateMap
+from kvnode.server.applier.statemap import MustWaitError, StateMap
 from kvnode.server.loop import Loop
 from kvnode.storage.files import DiskFullError
 from kvnode.storage.generation import GenerationBuilder, Retired
@@ -153,6 +153,8 @@ class Defragmenter:
         if batch := [entry for entry in entries if entry[0] <= target]:
             try:
                 self.new.apply(batch, respond=False)
+            except MustWaitError:
+                pass        # the chunk is fetched again after the flush
             except DiskFullError as error:
                 self.abandon(str(error), Code.NO_SPACE)
             hit("defrag-caught")

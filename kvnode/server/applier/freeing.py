@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 from kvnode._core.shared.counters import READING, SharedCounters
 from kvnode.base.limits import READING_SECONDS_MAX
-from kvnode.server.applier.statemap import StateMap
+from kvnode.server.applier.statemap import MustWaitError, StateMap
 from kvnode.server.loop import Loop
 from kvnode.storage.files import DiskFullError
 
@@ -67,7 +67,7 @@ class Freeing:
         budget = min(self.records_max, THROTTLED_RECORDS if throttled else RECORDS)
         try:
             more = self.state.write(lambda machine: machine.free_some(budget, lowest or None))
-        except DiskFullError:
+        except (MustWaitError, DiskFullError):
             return True     # the next slice waits for the flusher
         if opened.store.commits != commits and not more:
             self.on_done()

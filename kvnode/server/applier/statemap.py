@@ -31,6 +31,10 @@ _TYPE_OFFSET = 16   # in an entry's header
 Result = TypeVar("Result")
 
 
+class MustWaitError(Exception):
+    """A transaction has changed nothing. Repeat it once the flusher lets writes go on."""
+
+
 class StateMap:
     """All writes to the map go through `write`."""
 
@@ -65,8 +69,9 @@ class StateMap:
         """Runs one transaction, which applies `log_bytes` of entries.
 
         How much an entry writes is known only while it runs: one delete may cover millions of
-        keys. If it outgrows the memtable, it is repeated directly on the database.
-        Errors: DiskFullError, which changes nothing and may be retried; other DiskErrors are fatal.
+        keys. If it outgrows the memtable, the tables are flushed first. If it outgrows an empty
+        one too, it runs directly on the database.
+        Errors: MustWaitError; DiskFullError, which may be retried too; other DiskErrors are fatal.
         """
         store, flusher = self.opened.store, self.opened.flusher
         commits = store.commits
@@ -75,6 +80,10 @@ class StateMap:
         except DiskError:
             if not store.full:
                 raise
+            if any(table.has_changes for table in store.tables):
+                self.load()
+                flusher.drain()
+                raise MustWaitError from None
             result = self._bypass(transaction)
         if store.commits != commits:
             flusher.committed(log_bytes)
@@ -83,7 +92,6 @@ class StateMap:
     def _bypass(self, transaction: Callable[[Machine], Result]) -> Result:
         store, flusher = self.opened.store, self.opened.flusher
         try:
-            flusher.flush_now()
             hit("bypassing")
             result = store.bypass(lambda: self._write_to_database(transaction))
         except DiskFullError as error:
