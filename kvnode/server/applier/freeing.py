@@ -15,6 +15,8 @@ from kvnode.server.loop import Loop
 from kvnode.storage.files import DiskFullError
 
 RECORDS = 500
+# A scan steps over each freed key until its table is flushed, so a longer pass ends with a flush.
+UNFLUSHED_SLICES_MAX = 20
 # Small writes wait for a slice, so freeing is throttled for BUSY_SECONDS after each one.
 BUSY_SECONDS = 0.05
 THROTTLED_RECORDS = 200
@@ -54,6 +56,7 @@ class Freeing:
     records_max: int
     on_done: Callable[[], None]
     small_write_at: float = -BUSY_SECONDS
+    slices: int = 0     # of the current pass
 
     def slice(self) -> bool:
         """Frees some records. Returns whether the next slice should follow immediately."""
@@ -69,7 +72,12 @@ class Freeing:
             more = self.state.write(lambda machine: machine.free_some(budget, lowest or None))
         except (MustWaitError, DiskFullError):
             return True     # the next slice waits for the flusher
-        if opened.store.commits != commits and not more:
+        self.slices += opened.store.commits - commits
+        if self.slices and not more:
+            if self.slices > UNFLUSHED_SLICES_MAX:
+                opened.flusher.request(lambda: None)
+                self.loop.turn_within(0)
+            self.slices = 0
             self.on_done()
         if more and throttled:
             self.loop.after(THROTTLED_PAUSE_SECONDS, self.loop.want_idle)
