@@ -54,6 +54,7 @@ GROWTH_FACTOR = 2
 RETRY_SECONDS = 10.0
 MORE_SPACE_BYTES = MIB
 QUIET_SECONDS = 1.0
+HANG_SECONDS = 20.0
 SPACE_SECONDS = 0.1         # between two looks at the free space
 # The disk space that a flush takes per byte of its table: new pages may be half empty, and each
 # change of about 128 bytes may copy a page of 4 KiB.
@@ -173,7 +174,7 @@ class Flusher:
         self._requests: list[tuple[int, Callable[[], None]]] = []   # by the flush they wait for
         self._log_bytes = 0                     # of the entries in the active table
         self._due_at: float | None = None       # None while the active table is empty
-        self._committed_at = self._retry_at = self._space_at = 0.0
+        self._committed_at = self._started_at = self._retry_at = self._space_at = 0.0
         self._postponed_until = -math.inf
         self._free_at_failure = 0
         self._empty_bytes = store.tables[0].used_bytes
@@ -199,6 +200,10 @@ class Flusher:
         frozen = len(self.store.tables) - 1
         is_full = frozen > 1 or (frozen == 1 and self._active_is_full())
         return is_full or self._draining or self._is_postponed()
+
+    def hangs(self) -> bool:
+        """Returns whether a flush has been running for longer than a working disk needs."""
+        return self.running and self.clock() > self._started_at + HANG_SECONDS
 
     def drain(self) -> None:
         """Makes writes wait until all tables are flushed, because one needs more room."""
@@ -290,7 +295,7 @@ class Flusher:
             self.store.freeze()
             self._log_bytes, self._due_at = 0, None
             hit("frozen")
-        self.running = True
+        self.running, self._started_at = True, self.clock()
         self.thread.submit(partial(self.database.write, self.store.tables[-1]))
 
     def _collect(self) -> bool:

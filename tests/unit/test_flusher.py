@@ -95,6 +95,9 @@ def test_writes_wait_only_when_both_tables_are_full(opened: Opened, disk_respond
         flusher.poll()
     assert index > frozen_at * 1.9 and sum(t.used_bytes for t in opened.store.tables) < MIB
     assert flusher.index == 0 == in_database(opened) and applied(opened) == index
+    assert not flusher.hangs()
+    flusher.clock.now += 21
+    assert flusher.hangs()
     disk_responds.set()
     assert finish(opened) and flusher.index == frozen_at and not flusher.must_wait()
     assert finish(opened) and flusher.index == index == read_flushed(opened.folder).index

@@ -199,7 +199,8 @@ class Applier:
 
     def turn(self) -> None:
         """Ends a turn: applies one batch, and starts a flush that is due."""
-        self.counters.set(APPLIER_LIVENESS, self.loop.clock_us())
+        if not (self.stalled_us and self.opened.flusher.hangs()):
+            self.counters.set(APPLIER_LIVENESS, self.loop.clock_us())
         if self.pending.due:
             if self.waits_for_flush() or self.defrag.throttles():
                 self.loop.turn_within(0.002)
