@@ -11,7 +11,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from kvnode._core.consensus.applyfeed import BACKLOG_BYTES, ApplierLink
+from kvnode._core.consensus.applyfeed import BACKLOG_BYTES, UNAPPLIED_BYTES, ApplierLink
 from kvnode.net.frames import Feed, Frame, split_entries
 from kvnode.raft.types import Entry
 from kvnode.server.applier.pending import Pending
@@ -66,6 +66,19 @@ class Harness:
     def check(self) -> None:
         assert self.applied == [entry.data for entry in self.log[: len(self.applied)]]
         assert len(self.applied) <= self.committed
+
+
+def test_entries_wait_in_the_log_while_the_applier_holds_too_many() -> None:
+    harness = Harness()
+    harness.append(1, 1, [bytes(UNAPPLIED_BYTES)], False)
+    harness.append(1, 2, [bytes(UNAPPLIED_BYTES)], False)   # a replaced entry no longer counts
+    harness.append(2, 2, [b"two"], False)
+    harness.committed = 2
+    harness.feed()
+    assert harness.frames == [(0, 1), (0, 1), (1, 0)] and harness.retries
+    harness.link.on_applied(1)
+    harness.feed()
+    assert harness.applied[1:] == [b"two"]
 
 
 def test_entries_sent_early_and_then_replaced_are_not_applied() -> None:

@@ -13,7 +13,10 @@ cdef class ApplierLink:
     cdef public uint64_t sent_index, sent_commit
     cdef uint64_t sent_term                 # of the entry at `sent_index`, or 0 if unknown
     cdef public size_t backlog_max
+    cdef object unapplied                   # (last index, bytes) of each frame of entries
+    cdef size_t unapplied_bytes
 
+    cpdef on_applied(self, uint64_t index)
     cpdef bint can_feed(self)
     cdef bint has_space(self) except -1
     cdef bint holds_back(self, uint64_t committed) noexcept

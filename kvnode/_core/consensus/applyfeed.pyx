@@ -6,7 +6,8 @@
 
 A small entry is *deferred*: it waits for its commit, so that one frame carries both. If another
 entry follows first, both are sent uncommitted. Entries are sent while less than `backlog_max` bytes
-are queued on the link. They are read from the log whether they are durable or not.
+are queued on the link, and less than UNAPPLIED_BYTES wait in the applier, as they do while its
+memtables are full. They are read from the log whether they are durable or not.
 
 Invariants:
  A1 Entries are sent in order without gaps. An index is sent again only if its entry was replaced or
@@ -14,6 +15,8 @@ Invariants:
  A2 Each commit index is sent once, and covers only entries that are committed and have been sent.
  A3 An entry is never sent after it has been replaced.
 """
+
+from collections import deque
 
 from libc.stdint cimport uint8_t, uint64_t
 
@@ -26,6 +29,7 @@ from kvnode.net.frames import Frame
 
 SEND_BYTES = 4 * MIB
 BACKLOG_BYTES = 32 * MIB
+UNAPPLIED_BYTES = 64 * MIB
 RETRY_SECONDS = 0.002
 cdef int FEED = Frame.FEED
 cdef dict ARMED = armed
@@ -47,6 +51,7 @@ cdef class ApplierLink:
         self.loop = loop
         self.backlog_max = BACKLOG_BYTES
         self.deferred = []
+        self.unapplied = deque()
 
     def send(self, int kind, *parts):
         """Sends one frame. Returns False if no applier is connected."""
@@ -59,12 +64,20 @@ cdef class ApplierLink:
         """Records that the applier has all entries up to `index` and none after it."""
         self.sent_index = self.sent_commit = index
         self.sent_term = 0
+        self.unapplied.clear()
+        self.unapplied_bytes = 0
+
+    cpdef on_applied(self, uint64_t index):
+        """Records that the applier no longer holds the entries up to `index`."""
+        while self.unapplied and index_of(self.unapplied[0]) <= index:
+            self.unapplied_bytes -= self.unapplied.popleft()[1]
 
     cpdef bint can_feed(self):
         return self.peer is not None and not (self.installing or self.quarantined or self.held)
 
     cdef bint has_space(self) except -1:
-        return <size_t> self.peer.backlog < self.backlog_max
+        return (<size_t> self.peer.backlog < self.backlog_max
+                and self.unapplied_bytes < <size_t> UNAPPLIED_BYTES)
 
     cdef bint holds_back(self, uint64_t committed) noexcept:
         """Returns whether committed entries are waiting for the next batch."""
@@ -76,6 +89,8 @@ cdef class ApplierLink:
             self.deferred = [entry for entry in self.deferred if index_of(entry) < first]
         if first <= self.sent_index:
             self.sent_index, self.sent_term = first - 1, 0
+            while self.unapplied and first <= index_of(last_of(self.unapplied)):
+                self.unapplied_bytes -= self.unapplied.pop()[1]
 
     cpdef offer(self, list entries, bint small):
         """Sends or defers entries that were just appended to the log."""
@@ -140,6 +155,10 @@ cdef class ApplierLink:
         kv_store_u64(header + 8, term)
         if ARMED and term:
             hit("commit-sending")
-        self.server.send(self.peer, FEED, header[:16], encode_entries(entries) if entries else b"")
+        encoded = encode_entries(entries) if entries else b""
+        if entries:
+            self.unapplied.append((self.sent_index, len(encoded)))
+            self.unapplied_bytes += len(encoded)
+        self.server.send(self.peer, FEED, header[:16], encoded)
         if ARMED and term:
             hit("commit-sent")

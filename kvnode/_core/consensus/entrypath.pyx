@@ -29,7 +29,9 @@ from kvnode._core.consensus.proposals cimport Proposals
 from kvnode._core.log.logend cimport LogEnd
 from kvnode._core.raft.ready cimport Ready
 from kvnode._core.raft.replication cimport FOLLOWER, LEADER, Replication
-from kvnode._core.shared.counters cimport COUNTER_COMMIT, COUNTER_WANTED, SharedCounters
+from kvnode._core.shared.counters cimport (
+    COUNTER_APPLIED, COUNTER_COMMIT, COUNTER_WANTED, SharedCounters,
+)
 
 from kvnode._core.codec.envelope import merge
 from kvnode._core.consensus.applyfeed import SEND_BYTES
@@ -157,6 +159,7 @@ cdef class EntryPath:
         node.commits_held = batching.holds_followers(node.log.committed, now)
         applier.held = (node.role_number == FOLLOWER and batching.holds_applier(now)
                         and self.counters.load(COUNTER_WANTED) < now * 1e6)
+        applier.on_applied(self.counters.load(COUNTER_APPLIED))
         self.take_readies()
         if self.snapshots.claimed:
             self.snapshots.turn_ended()
