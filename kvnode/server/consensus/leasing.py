@@ -37,6 +37,7 @@ from kvnode.server.consensus.memberlinks import MemberLinks
 from kvnode.server.loop import Loop
 from kvnode.server.process import Start
 from kvnode.state.lessor import CHECKPOINT_SECONDS, Lessor, Work
+from kvnode.storage.flushed import applied_position
 
 if TYPE_CHECKING:
     from kvnode._core.storage.layered_store import LayeredStore
@@ -142,12 +143,9 @@ class LeaseKeeper:
             # There were no leases when the applier connected, and it has reported none since.
             self.lessor.load_done(self.table_index, self.loop.clock_us())
             return
-        from kvnode._core.storage.storetxn import TREE_META  # load LMDB only if there are leases
-
         self.store = self.read_map()
         self.snapshot = self.store.begin_read()
-        head = self.snapshot.get(TREE_META, b"applied")
-        self.table_index = int.from_bytes(head[:8], "little") if head else 0
+        self.table_index, _ = applied_position(self.snapshot)
         self.load_at = bytes(8)
 
     def _load(self) -> None:

@@ -140,7 +140,6 @@ class Member:
     def export(self, on_chunk: Callable[[], None]) -> Export | None:
         if self.view.store is None or self.counters.get(QUARANTINE):
             return None
-        self.header()     # waits until acknowledged writes are in the map
         return self.exports.start(on_chunk)
 
     def hash_keys(self, revision: int, whole: bool, done: HashDone) -> None:

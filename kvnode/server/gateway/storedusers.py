@@ -19,10 +19,7 @@ class StoredUsers:
         self.view = view
 
     def get(self, key: bytes) -> bytes | None:
-        if self.view.store is None or len(key) > 1 + NAME_BYTES_MAX:
-            return None
-        with self.view.begin_read() as txn:
-            return txn.get(TREE_AUTH, key)
+        return self.view.get(TREE_AUTH, key) if len(key) <= 1 + NAME_BYTES_MAX else None
 
     def scan(self, prefix: bytes) -> list[tuple[bytes, bytes]]:
         """Return (key, value) for all records whose key starts with `prefix`."""
