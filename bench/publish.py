@@ -23,7 +23,6 @@ BARS = {
     ("cluster", PUTS): "Writes, 3 members",
     ("writes", "Compare-and-swap on 20,000 of the keys"): "Compare-and-swap",
     ("writes", "Events to 100 watches, from 10 writers"): "Watch events",
-    ("reads", "List in pages of 500, beside 1,000 puts/s"): "Paged list",
     ("load", f"Load of {FULL_KEYS:,} keys, by Txns of 100 puts"): "Bulk load",
     ("writes", "Random puts, one at a time, at the leader"): "Writes, one at a time",
 }
