@@ -1,9 +1,8 @@
 """The log reaches back far enough to recover from a crash during or just after defragmentation.
 
-Frequent checkpoints and small segments make the node trim its log constantly. It must keep the log
-from the new generation's checkpoint until that generation has a newer one. If only the applier
-crashes, the current map is kept as it is. If the whole node crashes, the map named in CURRENT is
-rolled back to its checkpoint and the log is replayed from there.
+Frequent flushes and small segments make the node trim its log constantly. It must keep the log
+from the new generation's last flush. If only the applier crashes, the current map is kept as it
+is. If the whole node crashes, the log is replayed from the last flush of the map named in CURRENT.
 """
 
 from __future__ import annotations
