@@ -15,9 +15,10 @@ import pytest
 
 from kvnode._core.mvcc.ranges import RangeReader
 from kvnode._core.state.machine import Machine
-from kvnode._core.storage.lmdbstore import LmdbStore
+from kvnode._core.storage.layered_store import LayeredStore
 from kvnode.base.codes import Kind
 from kvnode.proto.rpc_pb2 import RangeRequest
+from kvnode.storage.store import open_for_write
 from tests.oracle.requests import Compare, Group, Put, PutBatch, Txn, encode_batch
 
 RNG = random.Random(1)
@@ -38,23 +39,26 @@ def next_entry(machine: Machine, shape: str, keys: list[bytes]) -> bytes:
 
 
 @pytest.fixture(scope="module")
-def store(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LmdbStore]:
-    with closing(LmdbStore(str(tmp_path_factory.mktemp("store")), 64 << 30)) as store:
+def store(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LayeredStore]:
+    """The keys are in LMDB, and the memtable has room for all later writes."""
+    with closing(open_for_write(tmp_path_factory.mktemp("store"))) as opened:
+        store = opened.store
         machine = Machine(store, 1, 1)
         for at in range(0, len(KEYS), 1000):
             machine.apply(next_entry(machine, "batch", KEYS[at : at + 1000]))
+        opened.flusher.flush_now()
         yield store
 
 
 @pytest.fixture
-def reader(store: LmdbStore) -> Iterator[RangeReader]:
+def reader(store: LayeredStore) -> Iterator[RangeReader]:
     with closing(RangeReader(store)) as reader:
         reader.refresh()
         yield reader
 
 
 @pytest.mark.parametrize("shape", SHAPES)
-def test_apply(benchmark: Any, store: LmdbStore, shape: str) -> None:
+def test_apply(benchmark: Any, store: LayeredStore, shape: str) -> None:
     machine = Machine(store, 1, 1)
     before = machine.revision
     benchmark.pedantic(machine.apply, rounds=30,
