@@ -116,7 +116,9 @@ def test_a_thousand_leases_outlive_the_leader_and_end_without_keep_alives(
     keepers = []
     for number, node in enumerate(cluster.nodes):
         ports = [n.port for n in cluster.nodes[number:] + cluster.nodes[:number]]
+        granting = time.monotonic()
         keepers.append(Keeper(ports, grant_all(node, 333, ttl), ttl / 4))
+        keepers[-1].sent = granting     # the first lease has been running since then
         keepers[-1].start()
     until(lambda: all(keeper.rounds for keeper in keepers))
     leader.kill()
