@@ -18,7 +18,7 @@ from kvnode.base.limits import MIB
 from kvnode.proto import rpc_pb2 as pb
 from tests.support.authority import Authority
 from tests.support.cluster import Cluster, MemberNode
-from tests.support.node import CLI
+from tests.support.node import CLI, ROOT
 from tests.support.process import free_ports
 from tests.support.users import FLAGS, Server, both
 
@@ -52,6 +52,7 @@ class Target:
     """Three members with every kind of listener. The user `al` may read and write all keys."""
 
     def __init__(self, folder: Path, checkout: Path) -> None:
+        self.is_this_checkout = checkout.resolve() == ROOT
         authority = Authority(folder)
         self.certificate = own = authority.member()
         self.cluster = Cluster(
@@ -63,7 +64,8 @@ class Target:
         self.ports = [self._add_listeners(node) for node in self.cluster.nodes]
         self.outputs = [Output() for _ in self.cluster.nodes]
         for node, output in zip(self.cluster.nodes, self.outputs, strict=True):
-            node.argv[: len(CLI)] = [sys.executable, "-P", "-m", "kvnode"]
+            if not self.is_this_checkout:
+                node.argv[: len(CLI)] = [sys.executable, "-P", "-m", "kvnode"]
             node.tail = output
         self.tokens: dict[str, str] = {}
         self.held: deque[socket.socket] = deque()
@@ -176,7 +178,8 @@ class Target:
         self.close()
         self._start_members()
         self.check_puts()
-        self.cluster.settle()
+        if self.is_this_checkout:       # only then can the test read the memtables
+            self.cluster.settle()
         self.cluster.stop()
         assert not self.faults()
         self.cluster.fsck()
