@@ -68,8 +68,8 @@ wheel: setup
 	@$(PY) tools/wheel.py $(PYTHONS)
 
 data-rewrite: setup
-	@KVNODE_REWRITE=1 $(PY) -m pytest -q tests/raft tests/state tests/unit/test_docs.py \
-		tests/unit/test_codes.py tests/unit/test_protocol_page.py
+	@KVNODE_REWRITE=1 $(PY) -m pytest -q tests/raft tests/state tests/docs/test_pages.py \
+		tests/base/test_codes.py tests/docs/test_protocol_page.py
 
 clean:
 	rm -rf build $(VENV) kvnode/*/*.so

@@ -1,6 +1,6 @@
 """Builds kvnode's Cython extensions.
 
-KVNODE_EXT=crc32c,logrec   builds only these modules (named without their package)
+KVNODE_EXT=crc32c,log_records   builds only these modules (named without their package)
 KVNODE_CLIENT_ONLY=1       builds only what clients need, as on every system but Linux
 KVNODE_SANITIZE=1          AddressSanitizer and UndefinedBehaviorSanitizer
 KVNODE_SANITIZE=thread     ThreadSanitizer
@@ -22,16 +22,16 @@ CLIENT_ONLY = sys.platform != "linux" or os.environ.get("KVNODE_CLIENT_ONLY") ==
 
 CLIENT_SOURCES = [
     "kvnode/_core/client/forks.pyx",
-    "kvnode/_core/client/grpccalls.pyx",
+    "kvnode/_core/client/grpc_calls.pyx",
     "kvnode/_core/codec/messages.pyx",
     "kvnode/_core/codec/results.pyx",
     *glob.glob("kvnode/_core/loadgen/*.pyx"),
 ]
 LIBRARIES = {
-    "grpccalls": ["nghttp2"],
-    "h2": ["nghttp2"],
-    "lmdbstore": ["lmdb"],
-    "logwriter": ["pthread"],
+    "grpc_calls": ["nghttp2"],
+    "connection": ["nghttp2"],
+    "lmdb_store": ["lmdb"],
+    "log_writer": ["pthread"],
     "tlsrelay": ["pthread"],
 }
 

@@ -31,7 +31,7 @@ SECONDS_MAX = 120
 
 def rows(options: Options) -> Iterator[Row]:
     from bench.rows import Row
-    from tests.clients import programs
+    from tests.ecosystem import programs
     from tests.support.etcd import Etcd
     from tests.support.node import Node
 

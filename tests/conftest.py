@@ -24,8 +24,8 @@ Node.quick = True
 signal.signal(signal.SIGINT, signal.default_int_handler)
 
 PROCESSES = {      # folder: unit of work
-    "cluster": "clusters", "node": "nodes", "faults": "faults", "python_client": "faults"}
-HEAVY = frozenset({"tests/unit/test_lint.py", "tests/sim/test_simulation.py"})
+    "cluster": "clusters", "node": "nodes", "faults": "faults", "client": "faults"}
+HEAVY = frozenset({"tests/tools/test_lint.py", "tests/sim/test_simulation.py"})
 BUILDS_ETCD = "tests/differential/test_differential.py"   # unless it is already built
 NICE = 10
 LONG_SECONDS = 60     # expected duration of a long test, unless its mark gives one

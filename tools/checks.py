@@ -2,7 +2,7 @@
 
     python tools/checks.py [NAME ...]
 
-Prints the findings and exits with status 1 if any check fails. `tests/unit/test_lint.py` runs the
+Prints the findings and exits with status 1 if any check fails. `tests/tools/test_lint.py` runs the
 same checks.
 """
 
@@ -20,9 +20,9 @@ ROOT = Path(__file__).resolve().parents[1]
 LINES_MAX = {".py": 650, ".pyx": 1000, ".h": 400}
 # These modules also run in the simulator, so they must not use clocks, sockets or disks.
 SANS_IO = (
-    "_core/", "base/", "proto/", "raft/", "state/", "storage/log/", "storage/snapfile",
-    "net/frames", "net/members", "net/native", "net/peers.", "server/applier/pending",
-    "server/consensus/agreement", "server/consensus/transfer",
+    "_core/", "base/", "proto/", "raft/", "state/", "storage/log/", "storage/snapshot/file_format",
+    "net/frames", "net/members", "net/native", "net/peer_frames.", "server/applier/pending",
+    "server/consensus/hash_check", "server/consensus/snapshot_transfer",
 )
 OUTSIDE = re.compile(
     r"^\s*(?:import|from)\s+(time|random|socket|zmq|lmdb|select|subprocess|asyncio|threading|pickle)\b"
@@ -32,7 +32,7 @@ OUTSIDE_ALLOWED: dict[str, set[str]] = {
     "base/clock.py": {"time"},
     "base/ports.py": {"socket"},
     "base/processes.py": {"time"},
-    "_core/net/eventloop.pyx": {"select"},
+    "_core/net/event_loop.pyx": {"select"},
     "_core/net/unixlink.pyx": {"socket"},
 }
 # _core may import only _core and base, plus the value types of the packages listed here.

@@ -7,13 +7,13 @@ from typing import Any
 
 import pytest
 
-from kvnode._core.gateway.watchcalls import Watches
-from kvnode._core.mvcc import keyindex
+from kvnode._core.gateway.watch_calls import Watches
+from kvnode._core.mvcc import key_index
 from kvnode._core.mvcc.ranges import RangeReader
-from kvnode._core.watch.watchhub import WatchHub
+from kvnode._core.watch.watch_hub import WatchHub
 from kvnode.proto import rpc_pb2
-from tests.ext.localcalls import LocalCalls
-from tests.ext.memstore import MemStore
+from tests.ext.local_calls import LocalCalls
+from tests.ext.memory_store import MemStore
 
 SEED = 30
 META = 0
@@ -33,7 +33,7 @@ class Bench:
     def put(self, keys: list[bytes], size: int = 64) -> None:
         """Puts the keys in one transaction, each at its own revision."""
         with self.store.begin_write() as txn:
-            keyindex.write_all(txn, self.revision + 1, keys, b"v" * size)
+            key_index.write_all(txn, self.revision + 1, keys, b"v" * size)
             self.revision += len(keys)
             txn.put(META, b"rev", struct.pack("<Q", self.revision))
             txn.commit()

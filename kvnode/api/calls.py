@@ -16,7 +16,7 @@ from typing import Any
 
 from google.protobuf.message import DecodeError, Message
 
-from kvnode._core.http2.pycalls import PyCall, PyStreams
+from kvnode._core.http2.python_calls import PyCall, PyStreams
 from kvnode._core.shared import connection_errors
 from kvnode.api.errors import Refused, refusal
 from kvnode.api.node import Node

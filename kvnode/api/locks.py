@@ -18,8 +18,8 @@ from typing import Any
 
 from kvnode.api.calls import Reply, spawn
 from kvnode.api.errors import Refused
+from kvnode.api.http.site import AsyncCall, Caller, invoke
 from kvnode.api.service import RPCS
-from kvnode.api.site import AsyncCall, Caller, invoke
 from kvnode.base.codes import Grpc
 from kvnode.proto import kv_pb2 as kvpb
 from kvnode.proto import rpc_pb2 as rpcpb

@@ -1,4 +1,4 @@
-"""Renders /metrics in the Prometheus text format. Caller: server/gateway/httpsite.
+"""Renders /metrics in the Prometheus text format. Caller: server/gateway/http_site.
 
 Names, types, labels and buckets are those of etcd 3.7.1 (`etcd_*`, `grpc_server_*`, `os_fd_*`,
 `process_*`). kvnode's additions are named `kvnode_*`. These metrics differ in meaning from etcd's:

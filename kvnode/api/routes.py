@@ -8,14 +8,14 @@ from __future__ import annotations
 
 from functools import partial
 
-from kvnode._core.http2.pycalls import PyStreams
+from kvnode._core.http2.python_calls import PyStreams
 from kvnode.api import auth, cluster, locks, maintenance, reflection
 from kvnode.api.calls import Handler, Reply, serve
 from kvnode.api.errors import Refused
 from kvnode.api.health import Health
+from kvnode.api.http.site import Caller
 from kvnode.api.node import Done, Node
 from kvnode.api.service import RPCS
-from kvnode.api.site import Caller
 from kvnode.base.codes import REQUESTS, Code, Kind
 
 HANDLERS: dict[int, Handler] = {

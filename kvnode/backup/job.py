@@ -17,9 +17,9 @@ from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import RequestError, UnavailableError
 from kvnode.client.client import Client
 from kvnode.client.messages import message
-from kvnode.etcdfile.buckets import read_heads
-from kvnode.etcdfile.saving import receive
-from kvnode.etcdfile.source import Source
+from kvnode.etcd_files.buckets import read_heads
+from kvnode.etcd_files.saving import receive
+from kvnode.etcd_files.source import Source
 
 NO_KEY = b"\0"          # an unlikely key, read only for the response header
 PAUSE_SECONDS = 60.0

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from kvnode.base.errors import CallerError, DiskError
-from kvnode.storage.wholefile import whole_file
+from kvnode.storage.whole_file import whole_file
 
 
 class Listing(NamedTuple):

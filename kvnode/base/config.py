@@ -1,7 +1,7 @@
 """A node's configuration.
 
 Each field of `Config` declares one option. Its flag has the same name, with dashes for underscores.
-`configload` collects the values, and `foreign` lists the etcd flags that are not options here.
+`config_loading` collects the values, and `foreign` lists the etcd flags that are not options here.
 
 Invariants:
   1. A Config from `complete` is validated and has its derived defaults (data directory, initial
@@ -20,17 +20,17 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, NamedTuple
 
-from kvnode.base import limits, ports, values
+from kvnode.base import limits, option_parsers, ports
 from kvnode.base.ciphers import check_suites
 from kvnode.base.durations import parse_duration
 from kvnode.base.errors import ConfigError
-from kvnode.base.tlsoptions import TlsOptions
-from kvnode.base.values import between, one_of, parse_count, parse_flag, parse_list, within
+from kvnode.base.option_parsers import between, one_of, parse_count, parse_flag, parse_list, within
+from kvnode.base.tls_options import TlsOptions
 
 INT64 = 1 << 63
 UINT32_MAX = (1 << 32) - 1
 _PEER_URLS = (f"http://localhost:{ports.PEER_PORT}",)
-_PARSERS = {str: values.parse_text, bool: parse_flag, int: values.parse_natural,
+_PARSERS = {str: option_parsers.parse_text, bool: parse_flag, int: option_parsers.parse_natural,
             float: parse_duration, tuple: parse_list}
 
 
@@ -68,16 +68,16 @@ def _option(default: Any, help: str, check: Any = None, parse: Any = None, **mor
 
 
 _own = partial(_option, etcd=False)
-_urls = partial(_option, check=values.urls_of(*ports.SCHEMES), parse=values.parse_urls)
-_size = partial(_option, parse=values.parse_size, unit="bytes")
-_rate = partial(_size, check=values.check_rate, unit="bytes/s", etcd=False)
+_urls = partial(_option, check=option_parsers.urls_of(*ports.SCHEMES), parse=option_parsers.parse_urls)
+_size = partial(_option, parse=option_parsers.parse_size, unit="bytes")
+_rate = partial(_size, check=option_parsers.check_rate, unit="bytes/s", etcd=False)
 
 
 @dataclass(frozen=True, kw_only=True)
 class Config:
     """A node's configuration. Durations are in seconds and sizes in bytes, unless `unit` is set."""
 
-    name: str = _option("default", "This member's name.", values.check_name, heading="Member")
+    name: str = _option("default", "This member's name.", option_parsers.check_name, heading="Member")
     data_dir: str = _option("", "Data directory (default: NAME.kvnode).")
     wal_dir: str = _option(
         "", "Directory for the write-ahead log, to put it on a separate disk. The data directory "
@@ -225,7 +225,7 @@ class Config:
 
     log_level: str = _option(
         "info", "debug, info, warn, error, panic or fatal.",
-        one_of("debug", "info", "warn", "error", "panic", "fatal"), values.parse_level,
+        one_of("debug", "info", "warn", "error", "panic", "fatal"), option_parsers.parse_level,
         heading="Logging")
     log_format: str = _option(
         "auto", "json, console or auto (console on a terminal).", one_of("auto", "json", "console"))
@@ -242,7 +242,7 @@ class Config:
     listen_zmq_urls: tuple[str, ...] = _own(
         (), "tcp://HOST:PORT for the native protocol, or off. Default: 127.0.0.1 and the first "
         "client URL's port + 3, but off if every client URL needs a certificate or is a Unix "
-        "socket.", values.check_native_urls, heading="kvnode")
+        "socket.", option_parsers.check_native_urls, heading="kvnode")
     zmq_key_file: str = _own(
         "", "CURVE secret key from `kvnode zmq-key`. It encrypts the native protocol, and admits "
         "only the clients in --zmq-allowed-keys-file.")
@@ -329,7 +329,7 @@ class Config:
         try:
             raw = {key.lower(): value for key, value in json.loads(text).items()}
             keys = "maxsize", "maxage", "maxbackups"
-            mib, age, backups = (values.parse_natural(raw.get(key, 0)) for key in keys)
+            mib, age, backups = (option_parsers.parse_natural(raw.get(key, 0)) for key in keys)
             return Rotation((mib or 100) << 20, age, backups, parse_flag(raw.get("localtime", 0)))
         except (ValueError, AttributeError):
             raise ConfigError(

@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 
 from kvnode.base.config import OPTIONS, Config, complete, parse_flag
 from kvnode.base.errors import ConfigError
-from kvnode.base.foreign import FEATURE_GATES, INERT, OLD_PREFIX, REFUSED, SECTIONS, section_flag
+from kvnode.base.etcd_flags import FEATURE_GATES, INERT, OLD_PREFIX, REFUSED, SECTIONS, section_flag
 
 CONFIG_FILE = "config-file"
 PREFIXES = ("KVNODE_", "ETCD_")

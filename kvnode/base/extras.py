@@ -23,7 +23,7 @@ def need(extra: str, package: str, what: str) -> None:
 
 def need_node_extensions() -> None:
     """Raises MissingExtraError if this is a build for clients only (see setup.py)."""
-    if find_spec("kvnode._core.storage.lmdbstore") is None:
+    if find_spec("kvnode._core.storage.lmdb_store") is None:
         raise MissingExtraError(
             "this installation has only the client: a node, and the commands that read its files, "
             "run only on Linux")

@@ -12,7 +12,7 @@ from datetime import UTC, datetime
 from typing import TYPE_CHECKING, NoReturn
 
 from kvnode.base.errors import CorruptionError, KvnodeError
-from kvnode.cli.clusterview import human_bytes
+from kvnode.cli.cluster_view import human_bytes
 from kvnode.cli.fault import EXIT_ARGS, EXIT_ERROR, Fault, hint_for
 from kvnode.cli.flags import Args, Flag, choice, command, number, positional
 from kvnode.cli.printing import duration, report, write_line
@@ -21,7 +21,7 @@ from kvnode.cli.snapshot import RESTORE_FLAGS, restore_member
 
 if TYPE_CHECKING:
     from kvnode.backup.archive import Archive, Backup
-    from kvnode.etcdfile.source import Source
+    from kvnode.etcd_files.source import Source
 
 _CALL_SECONDS = 30.0
 _PLACE = Flag("to from", "A directory, or a URL such as s3://bucket/folder", metavar="PLACE")

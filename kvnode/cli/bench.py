@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any
 
 from kvnode.base.durations import parse_duration
 from kvnode.base.errors import ConfigError
-from kvnode.base.values import parse_size
+from kvnode.base.option_parsers import parse_size
 from kvnode.cli import session
 from kvnode.cli.fault import EXIT_ARGS, EXIT_ERROR, EXIT_FEATURE, EXIT_IO, Fault
 from kvnode.cli.flags import Args, Flag, choice, command, number, positional, refuse_both, switch

@@ -10,7 +10,7 @@ from typing import Any
 from kvnode.base.codes import Code
 from kvnode.base.errors import KvnodeError, RequestError
 from kvnode.cli import formats
-from kvnode.cli.clusterview import human_bytes, row_lines
+from kvnode.cli.cluster_view import human_bytes, row_lines
 from kvnode.cli.fault import EXIT_ERROR, Fault, hint_for
 from kvnode.cli.flags import Args, number, switch
 from kvnode.cli.printing import duration, report, write_line

@@ -79,8 +79,8 @@ def _verify_state(state: Path) -> bool:
 
 
 def _verify_wal(folder: Path) -> bool:
-    from kvnode.storage.disk import RealDisk
     from kvnode.storage.log import tools
+    from kvnode.storage.log_disk import RealDisk
 
     result = tools.verify(RealDisk(), str(folder), _flushed(folder))
     (write_line if result.ok else report)(f"wal:   {result.text()}")
@@ -92,8 +92,8 @@ def _flushed(folder: Path) -> int:
 
     If there is no map next to the log, as with --wal-dir, the log's own start is trusted.
     """
-    from kvnode.storage.disk import RealDisk
     from kvnode.storage.log.recover import list_segments
+    from kvnode.storage.log_disk import RealDisk
     from kvnode.storage.store import flushed_index
 
     state = folder.parent / "state"
@@ -111,8 +111,8 @@ def wal_dump(args: Args) -> None:
 
     DIR is the data directory of a stopped node, or the wal folder in it.
     """
-    from kvnode.storage.disk import RealDisk
     from kvnode.storage.log import tools
+    from kvnode.storage.log_disk import RealDisk
 
     if args.write_out not in ("simple", "json"):
         raise Fault("unsupported output format", EXIT_FEATURE, "use -w simple or -w json")
@@ -136,14 +136,14 @@ def _existing(args: Args) -> Path:
     if not path.is_dir():
         what = "is not a directory" if path.exists() else "does not exist"
         raise Fault(f"{directory} {what}", EXIT_ARGS, "give a node's data directory")
-    from kvnode.server.datadir import refuse_etcd_dir
+    from kvnode.server.data_directory import refuse_etcd_dir
 
     refuse_etcd_dir(directory)
     return path
 
 
 def _wal_folder(root: Path) -> Path:
-    from kvnode.server.datadir import log_folder
+    from kvnode.server.data_directory import log_folder
     from kvnode.server.process import Layout
 
     layout = Layout(str(root), "")

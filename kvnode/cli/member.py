@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from kvnode.base.errors import KvnodeError
-from kvnode.cli.clusterview import row_lines
+from kvnode.cli.cluster_view import row_lines
 from kvnode.cli.fault import EXIT_ARGS, Fault
 from kvnode.cli.flags import Args, Flag, positional, switch
 from kvnode.cli.formats import quote

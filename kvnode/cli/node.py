@@ -18,14 +18,14 @@ from kvnode.cli.session import client_command
 
 
 class NodeCommand(Command):
-    """A command that accepts a node's flags, and leaves parsing them to `base/configload`."""
+    """A command that accepts a node's flags, and leaves parsing them to `base/config_loading`."""
 
     def parse(self, name: str, argv: Iterable[str]) -> Args:
         argv = list(argv)
         return Args(help=any(word in ("-h", "-help", "--help") for word in argv), positional=argv)
 
     def help(self, name: str) -> str:
-        from kvnode.base.configload import flags_help
+        from kvnode.base.config_loading import flags_help
 
         return f"{super().help(name)}\n{flags_help()}\n"
 
@@ -91,7 +91,7 @@ def _split(arguments: list[str]) -> tuple[bool, bool, list[str]]:
 
 
 def _load(arguments: list[str]) -> Any:
-    from kvnode.base.configload import load_config
+    from kvnode.base.config_loading import load_config
 
     try:
         return load_config(arguments, os.environ)
@@ -137,7 +137,7 @@ def zmq_key(args: Args) -> None:
     (file,) = positional(args, 1, "one file is needed")
     import zmq
 
-    from kvnode.base.curvekeys import read_key
+    from kvnode.base.curve_keys import read_key
 
     if not os.path.exists(file):
         with open(file, "xb", opener=lambda path, flags: os.open(path, flags, 0o600)) as out:

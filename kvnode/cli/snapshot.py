@@ -14,14 +14,14 @@ from typing import TYPE_CHECKING
 
 from kvnode.base.errors import KvnodeError
 from kvnode.cli import formats
-from kvnode.cli.clusterview import human_bytes, row_lines
+from kvnode.cli.cluster_view import human_bytes, row_lines
 from kvnode.cli.fault import EXIT_ARGS, EXIT_INTERRUPTED, Fault, hint_for
 from kvnode.cli.flags import Args, Flag, command, number, positional, switch
 from kvnode.cli.printing import write_line
 from kvnode.cli.session import client_command, connect, endpoints, output
 
 if TYPE_CHECKING:
-    from kvnode.etcdfile.source import Source
+    from kvnode.etcd_files.source import Source
 
 _STATUS_HEAD = ("hash", "revision", "total keys", "total size", "version")
 _BUMP = 1_000_000_000
@@ -49,7 +49,7 @@ def save(args: Args) -> None:
 
     kvnode snapshot save --endpoints 10.0.0.1:2379 backup.db
     """
-    from kvnode.etcdfile.saving import save as save_file
+    from kvnode.etcd_files.saving import save as save_file
 
     (path,) = positional(args, 1, "snapshot save expects one argument <filename>")
     urls = endpoints(args)
@@ -69,7 +69,7 @@ def save(args: Args) -> None:
 @client_command("FILE")
 def status(args: Args) -> None:
     """Checks a snapshot and shows its hash, revision, key count, size and version."""
-    from kvnode.etcdfile.source import Source
+    from kvnode.etcd_files.source import Source
 
     (path,) = positional(args, 1, "snapshot status requires exactly one argument")
     out = output(args, "protobuf")
@@ -99,7 +99,7 @@ def restore(args: Args) -> None:
     Afterwards, start the node with the same member flags. To restore several members, run it on
     each machine with the same file and --initial-cluster.
     """
-    from kvnode.etcdfile.source import Source
+    from kvnode.etcd_files.source import Source
 
     (path,) = positional(args, 1, "snapshot restore requires exactly one argument")
     if args.mark_compacted is False and args.bump_revision:
@@ -142,7 +142,7 @@ def migrate(args: Args) -> None:
     their IDs: run it once for each --name, with the same --from. With --initial-cluster, the
     members form a new cluster instead.
     """
-    from kvnode.etcdfile.member import best_of
+    from kvnode.etcd_files.member import best_of
     from kvnode.server import restoring
 
     positional(args, 0, "migrate accepts only flags")

@@ -128,12 +128,12 @@ class AsyncClient(Operations):
 
     def _create_link(self) -> Link:
         if self.endpoints[0].scheme == "tcp":
-            from kvnode.client.nativelink import NativeLink
+            from kvnode.client.native_link import NativeLink
 
             return NativeLink(
                 self.endpoints, self._credentials, self._login, session=self._session,
                 name=self._name)
-        from kvnode.client.grpclink import GrpcLink
+        from kvnode.client.grpc_link import GrpcLink
 
         return GrpcLink(self.endpoints, self._credentials, self._login)
 

@@ -1,7 +1,7 @@
 """A client's connection to etcd's gRPC API, with TLS and keepalive pings.
 
-It moves bytes between an asyncio transport and `_core/client/grpccalls`.
-Caller: grpclink, which opens a new channel when this one is lost.
+It moves bytes between an asyncio transport and `_core/client/grpc_calls`.
+Caller: grpc_link, which opens a new channel when this one is lost.
 
 Invariants:
   1. Every call gets a final status, even if the connection is lost or silent.
@@ -21,7 +21,7 @@ from socket import gaierror
 from ssl import SSLContext, SSLError
 from typing import Any
 
-from kvnode._core.client.grpccalls import MESSAGE, UNPROCESSED, Call, GrpcCalls
+from kvnode._core.client.grpc_calls import MESSAGE, UNPROCESSED, Call, GrpcCalls
 from kvnode.client.endpoints import Endpoint, look_up
 from kvnode.client.futures import wait_next
 from kvnode.client.link import ConnectionLost, Stream
@@ -127,7 +127,7 @@ class GrpcChannel(asyncio.BufferedProtocol):
     def call(
         self, path: bytes, body: bytes, metadata: tuple[bytes, ...], future: Any
     ) -> Call | None:
-        """Starts a unary call. `future` receives (status, payload), as defined in `grpccalls`."""
+        """Starts a unary call. `future` receives (status, payload), as defined in `grpc_calls`."""
         return self._start(path, partial(_complete, future), body, metadata)
 
     def stream(

@@ -19,14 +19,14 @@ from collections.abc import Sequence
 from ssl import SSLContext
 from typing import Any
 
-from kvnode._core.client.grpccalls import LOST, UNPROCESSED
+from kvnode._core.client.grpc_calls import LOST, UNPROCESSED
 from kvnode.base.codes import AGAIN, MAYBE, REQUESTS, Code, Kind
 from kvnode.base.errors import CallerError, RequestError, UncertainError
 from kvnode.client import messages
 from kvnode.client.credentials import TOKEN_REFUSED, Credentials, Login
 from kvnode.client.endpoints import Endpoint
 from kvnode.client.futures import Deadlines, resolve
-from kvnode.client.grpcchannel import GrpcChannel, GrpcStream
+from kvnode.client.grpc_channel import GrpcChannel, GrpcStream
 from kvnode.client.link import CLOSED, FAILURES_RESET_SECONDS, IN_DOUBT, ConnectionLost, Link
 from kvnode.client.results import AuthenticateResult
 
@@ -34,7 +34,7 @@ PAUSE_SECONDS = 0.05
 PAUSE_SECONDS_MAX = 1.0
 
 TIMED_OUT = -4
-"""A status in addition to those of `grpccalls`: the deadline passed before a response arrived."""
+"""A status in addition to those of `grpc_calls`: the deadline passed before a response arrived."""
 
 _MEMBER_SPECIFIC = frozenset({Code.NOT_FOR_LEARNER, Code.CORRUPT, Code.NOT_LEADER})
 """Refusals that concern one member. They are final once every endpoint has sent one."""

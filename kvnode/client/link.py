@@ -1,6 +1,6 @@
 """`Link` and `Stream`: how the client reaches a cluster, whichever protocol it speaks.
 
-`grpclink` implements them for etcd's API and `nativelink` for kvnode's native protocol. A link
+`grpc_link` implements them for etcd's API and `native_link` for kvnode's native protocol. A link
 picks an endpoint, fails over when that endpoint breaks or is silent, backs off between retries, and
 logs in. Bodies are encoded protobuf messages: `messages` encodes them and `results` decodes them.
 """

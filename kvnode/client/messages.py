@@ -13,7 +13,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
 from kvnode._core.codec import messages as codec
-from kvnode.base.protowire import encode_fields
+from kvnode.base.protobuf_wire import encode_fields
 
 Data = bytes | bytearray | memoryview | str
 

@@ -1,7 +1,7 @@
 """A native-protocol connection to one endpoint: a ZeroMQ DEALER, with or without CURVE keys.
 
 It sends and delivers whole messages and detects a lost connection. It knows nothing about requests.
-Caller: `nativelink`, which opens a new connection after any failure.
+Caller: `native_link`, which opens a new connection after any failure.
 
 Invariants:
   1. libzmq never reconnects by itself. The gateway would see a new client that has not sent HELLO.

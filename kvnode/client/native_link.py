@@ -1,6 +1,6 @@
 """The `Link` for the native protocol (tcp://): batching, credit, resending and failover.
 
-It uses one connection at a time (`nativeconnection`) and runs on the caller's event loop.
+It uses one connection at a time (`native_connection`) and runs on the caller's event loop.
 
 `call` queues a request. `_send_queue` gives it an id, gives a write its sequence number, and packs
 the requests of this turn into one message. `_on_responses` completes it. If the connection is lost,
@@ -41,8 +41,8 @@ from kvnode.client.endpoints import Endpoint
 from kvnode.client.futures import reject, resolve
 from kvnode.client.link import CLOSED, IN_DOUBT, ConnectionLost, Link, Receiver
 from kvnode.client.messages import message
-from kvnode.client.nativeconnection import NativeConnection
-from kvnode.client.nativestream import NativeStream
+from kvnode.client.native_connection import NativeConnection
+from kvnode.client.native_stream import NativeStream
 from kvnode.client.sequences import NEVER, READS, WRITES, Request, Session
 from kvnode.net import native
 

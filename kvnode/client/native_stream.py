@@ -1,6 +1,6 @@
 """A stream of the native protocol.
 
-Caller: `nativelink`, which owns the connection.
+Caller: `native_link`, which owns the connection.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Converts between etcd's small buckets and the store's small trees.
 
-This covers all state except keys, leases and sessions, which `_core/etcdfile` converts.
+This covers all state except keys, leases and sessions, which `_core/etcd_files` converts.
 `small_buckets` exports from a store, and `fill_store` imports from a file.
-Callers: server/gateway/exports; server/restoring.
+Callers: server/gateway/snapshot_exports; server/restoring.
 
     meta             consistent_index, term  u64 BE: how far the log was applied
                      finishedCompactRev, scheduledCompactRev  the compaction, as a record's key
@@ -30,10 +30,10 @@ from dataclasses import dataclass
 
 from google.protobuf.message import DecodeError
 
-from kvnode._core.etcdfile.boltfile import BoltFile
-from kvnode._core.etcdfile.importer import Importer
-from kvnode._core.storage.lmdbstore import LmdbStore
-from kvnode._core.storage.storetxn import TREE_AUTH, TREE_META, ReadTxn, WriteTxn
+from kvnode._core.etcd_files.bolt_reader import BoltFile
+from kvnode._core.etcd_files.importer import Importer
+from kvnode._core.storage.lmdb_store import LmdbStore
+from kvnode._core.storage.store_txn import TREE_AUTH, TREE_META, ReadTxn, WriteTxn
 from kvnode.base.errors import CallerError, CorruptionError
 from kvnode.base.limits import NAME_BYTES_MAX, RESTORED_COUNTER_MAX
 from kvnode.base.versions import ETCD_CLUSTER_VERSION, ETCD_STORAGE_VERSION

@@ -22,9 +22,9 @@ from pathlib import Path
 
 from kvnode.base.errors import CallerError, CorruptionError
 from kvnode.base.limits import MEMBERS_MAX
-from kvnode.etcdfile.buckets import decode_member, read_heads, read_members
-from kvnode.etcdfile.source import Source
-from kvnode.etcdfile.wal import Entry, read_log, split
+from kvnode.etcd_files.buckets import decode_member, read_heads, read_members
+from kvnode.etcd_files.source import Source
+from kvnode.etcd_files.wal import Entry, read_log, split
 from kvnode.net.members import Member
 from kvnode.state.members import MemberTable
 

@@ -16,13 +16,13 @@ from kvnode._core.auth.records import ROLE, USER
 from kvnode._core.codec.envelope import build_batch
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.store import Store
-from kvnode._core.storage.storetxn import TREE_AUTH, TREE_META, ReadTxn
+from kvnode._core.storage.store_txn import TREE_AUTH, TREE_META, ReadTxn
 from kvnode.base.codes import Kind
 from kvnode.base.errors import CorruptionError
 from kvnode.base.limits import RESTORED_COUNTER_MAX
 from kvnode.base.versions import FORMAT_OF_LONG_KEYS
-from kvnode.etcdfile.buckets import check_record
-from kvnode.etcdfile.wal import Entry, split
+from kvnode.etcd_files.buckets import check_record
+from kvnode.etcd_files.wal import Entry, split
 from kvnode.proto import auth_pb2 as authpb
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 

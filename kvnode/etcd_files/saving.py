@@ -14,7 +14,7 @@ from typing import BinaryIO
 
 from kvnode.base.errors import CorruptionError
 from kvnode.client.results import SnapshotPart
-from kvnode.storage.wholefile import whole_file
+from kvnode.storage.whole_file import whole_file
 
 _DIGEST_BYTES = 32
 

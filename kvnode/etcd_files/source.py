@@ -11,11 +11,11 @@ import hashlib
 import os
 from pathlib import Path
 
-from kvnode._core.etcdfile.boltfile import BoltFile
-from kvnode._core.etcdfile.summary import summarize
+from kvnode._core.etcd_files.bolt_reader import BoltFile
+from kvnode._core.etcd_files.summary import summarize
 from kvnode.base.errors import CallerError, CorruptionError
 from kvnode.base.limits import MIB
-from kvnode.etcdfile.buckets import read_heads
+from kvnode.etcd_files.buckets import read_heads
 
 _DIGEST_BYTES = 32
 _SECTOR_BYTES = 512      # a database's size is a multiple, so a remainder of 32 is the checksum

@@ -17,10 +17,10 @@ from functools import cache
 
 import zmq
 
-from kvnode._core.client.grpccalls import GrpcCalls
+from kvnode._core.client.grpc_calls import GrpcCalls
 from kvnode._core.loadgen.native_calls import NativeCalls
 from kvnode._core.loadgen.send_loop import Link
-from kvnode.base.curvekeys import read_key
+from kvnode.base.curve_keys import read_key
 from kvnode.base.errors import CallerError, DecodeError
 from kvnode.base.protocol import VERSION, Opcode
 from kvnode.loadgen.target import Target

@@ -19,7 +19,7 @@ from kvnode._core.loadgen.requests import KINDS
 from kvnode.base.durations import parse_duration
 from kvnode.base.errors import ConfigError
 from kvnode.base.limits import KEY_BYTES_MAX, MIB
-from kvnode.base.values import parse_size
+from kvnode.base.option_parsers import parse_size
 
 BUILT_IN = {path.stem: path for path in sorted(Path(__file__).parent.glob("workloads/*.yaml"))}
 WATCH = "watch"

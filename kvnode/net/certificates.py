@@ -1,6 +1,6 @@
 """Loads the certificate files that etcd's TLS flags name, and decides which clients are accepted.
 
-`Certificates` serves the gateway's listeners, and `PeerCertificates` serves net/tlslinks. The
+`Certificates` serves the gateway's listeners, and `PeerCertificates` serves net/tls_links. The
 supervisor calls `check` to report unusable files before it starts any process. `self_signed`
 implements --auto-tls and --peer-auto-tls.
 
@@ -33,10 +33,10 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from kvnode.base.ciphers import openssl_list
 from kvnode.base.errors import ConfigError
-from kvnode.base.filestate import file_state
-from kvnode.base.peercert import Certificate, common_name, is_for
+from kvnode.base.file_state import file_state
+from kvnode.base.peer_certificate import Certificate, common_name, is_for
 from kvnode.base.ports import SCHEMES, parse_url
-from kvnode.base.tlsoptions import TlsOptions
+from kvnode.base.tls_options import TlsOptions
 
 log = logging.getLogger("tls")
 
@@ -258,7 +258,7 @@ class PeerCertificates(Certificates):
     def _read(self) -> None:
         options = self.options
         outgoing = self._new(ssl.PROTOCOL_TLS_CLIENT, "client-" if options.client_cert_file else "")
-        outgoing.check_hostname = False     # net/tlslinks checks the names
+        outgoing.check_hostname = False     # net/tls_links checks the names
         if options.auto:
             outgoing.verify_mode = ssl.CERT_NONE
         else:
@@ -343,7 +343,7 @@ def self_signed(options: TlsOptions) -> None:
 
 
 def certificate_of(certificate: x509.Certificate) -> Certificate:
-    """Returns the fields of `ssl`'s getpeercert that base/peercert uses. Errors: ValueError."""
+    """Returns the fields of `ssl`'s getpeercert that base/peer_certificate uses. Errors: ValueError."""
     names: list[tuple[str, str]] = []
     try:
         found = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value

@@ -25,7 +25,7 @@ from enum import IntEnum
 from typing import Any, NamedTuple
 
 from kvnode.base.errors import DecodeError
-from kvnode.base.protowire import decode_fields, encode_fields
+from kvnode.base.protobuf_wire import decode_fields, encode_fields
 
 _MEMBERS, _REMOVED, _FORMAT, _DOWNGRADE, _BACKUP = 1, 2, 3, 4, 5
 _MEMBER_FIELDS = (1, 2, 3, 4, 5, 1000, 1001, 1002, 1003, 1004)      # in the order of `Member`
@@ -53,7 +53,7 @@ class Member(NamedTuple):
     learner: bool = False
     zmq_urls: tuple[str, ...] = ()
     promote: bool = False   # the learner becomes a voter automatically
-    starts: int = 0         # its last known incarnation (net/peers)
+    starts: int = 0         # its last known incarnation (net/peer_frames)
     format: int = 0         # the newest format that it can read
     backup: int = 0         # only in changes: the new value of the table's `backup`
 

@@ -1,7 +1,7 @@
 """Encodes and decodes the messages of the native protocol (port 2382) for the Python client.
 
 Each message is one ZeroMQ frame. base/protocol.py defines the layouts and docs/protocol.md
-specifies them. The gateway's side is compiled (`_core/gateway/nativerequests` and `conns`).
+specifies them. The gateway's side is compiled (`_core/gateway/native_requests` and `conns`).
 
 Worked example, a REQUESTS message of session 9 with one PUT (id 1, sequence 1) of k = v:
 
@@ -26,8 +26,8 @@ from typing import Any, NamedTuple
 
 from kvnode.base import protocol
 from kvnode.base.errors import DecodeError
+from kvnode.base.protobuf_wire import decode_fields, encode_fields
 from kvnode.base.protocol import MAGIC, VERSION, Opcode
-from kvnode.base.protowire import decode_fields, encode_fields
 
 __all__ = ["VERSION", "Opcode"]
 

@@ -1,6 +1,6 @@
-"""Maps peer URLs to the ZeroMQ endpoints that net/peernet binds and connects to.
+"""Maps peer URLs to the ZeroMQ endpoints that net/peer_sockets binds and connects to.
 
-ZeroMQ handles http:// and unix:// URLs itself. URLs with TLS go through `tlslinks.TlsLinks`, which
+ZeroMQ handles http:// and unix:// URLs itself. URLs with TLS go through `tls_links.TlsLinks`, which
 is started on first use.
 """
 
@@ -12,10 +12,10 @@ from typing import TYPE_CHECKING
 
 from kvnode.base.errors import ConfigError
 from kvnode.base.ports import SCHEMES, has_tls, parse_url, valid_addresses, zmq_endpoint
-from kvnode.base.tlsoptions import TlsOptions
+from kvnode.base.tls_options import TlsOptions
 
 if TYPE_CHECKING:
-    from kvnode.net.tlslinks import TlsLinks
+    from kvnode.net.tls_links import TlsLinks
 
 # libzmq gives other characters a meaning, such as `;` and `*`, and Python's resolver raises
 # UnicodeError for an empty or long label.
@@ -51,7 +51,7 @@ class PeerEndpoints:
 
     def _links(self) -> TlsLinks:
         if self.links is None:
-            from kvnode.net.tlslinks import TlsLinks  # load OpenSSL only when it is needed
+            from kvnode.net.tls_links import TlsLinks  # load OpenSSL only when it is needed
 
             if self.options is None:
                 raise ConfigError("a peer URL uses TLS, but TLS between members is not configured")

@@ -1,6 +1,6 @@
 """Frames between the members of a cluster, on the peer port.
 
-net/peernet transports these frames, and server/consensus writes and reads their payloads. A frame
+net/peer_sockets transports these frames, and server/consensus writes and reads their payloads. A frame
 is a ZeroMQ message of two parts, header and payload. A reply on the same connection joins them into
 one part. The first 40 bytes of the header are the same in every format, so a member can name a
 sender whose format it can't read.
@@ -134,7 +134,7 @@ class Header(NamedTuple):
 
 
 class Chunk(Payload, layout="QQQQQI*"):
-    """A part of a snapshot file (storage/snapfile). Without data, it asks for the progress."""
+    """A part of a snapshot file (storage/snapshot/file_format). Without data, it asks for the progress."""
 
     index: int
     term: int

@@ -1,6 +1,6 @@
 """The sockets between members: one ROUTER for receiving, and two DEALERs per peer for sending.
 
-`PeerNet` sends frames (net/peers) by member id and checks the sender of each received frame. A
+`PeerNet` sends frames (net/peer_frames) by member id and checks the sender of each received frame. A
 peer's `urgent` connection carries heartbeats, votes, read rounds and responses. Its `bulk`
 connection carries entries, proposals and snapshots, so a large entry never delays a heartbeat.
 
@@ -18,7 +18,7 @@ Invariants:
 `gone` collects members whose connection closed and whose port then refused the next one, which
 means that the process has exited. The caller empties it. A machine that vanishes is not detected.
 
-There are no retries and no ordering between the two connections. For TLS, see net/endpoints.
+There are no retries and no ordering between the two connections. For TLS, see net/peer_endpoints.
 """
 
 from __future__ import annotations
@@ -31,18 +31,18 @@ from collections.abc import Callable, Mapping, Sequence
 
 import zmq
 
-from kvnode._core.net.peerlinks import PeerLinks
-from kvnode._core.net.zmqio import SocketIO
+from kvnode._core.net.peer_links import PeerLinks
+from kvnode._core.net.zmq_io import SocketIO
 from kvnode._core.shared import meters
 from kvnode.base.clock import monotonic_us
 from kvnode.base.errors import ConfigError, DecodeError
 from kvnode.base.limits import ENTRY_BYTES_MAX, MIB
 from kvnode.base.ports import valid_addresses
-from kvnode.net.endpoints import PeerEndpoints
-from kvnode.net.peers import Header, Incoming, PeerFrame, Ping, decode_header, split_reply
+from kvnode.net.peer_endpoints import PeerEndpoints
+from kvnode.net.peer_frames import Header, Incoming, PeerFrame, Ping, decode_header, split_reply
 from kvnode.net.router import binding
 from kvnode.net.senders import Refusal, Senders
-from kvnode.net.zmqlib import functions
+from kvnode.net.zmq_library import functions
 
 log = logging.getLogger("peers")
 

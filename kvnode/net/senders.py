@@ -1,4 +1,4 @@
-"""Decides from a frame's header whether a member accepts it. Used by net/peernet and the simulator.
+"""Decides from a frame's header whether a member accepts it. Used by net/peer_sockets and the simulator.
 
 A frame is refused if it is from another cluster, for another member, or in a newer format. Its
 sender receives REFUSED with the reason. A member that was removed, or that runs on an older copy of
@@ -11,7 +11,14 @@ from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
 from kvnode.base.errors import DecodeError
-from kvnode.net.peers import Header, PeerFrame, decode_header, is_older_copy, sender_of, starts_of
+from kvnode.net.peer_frames import (
+    Header,
+    PeerFrame,
+    decode_header,
+    is_older_copy,
+    sender_of,
+    starts_of,
+)
 
 ALLOWED_AFTER_REMOVAL = (PeerFrame.REMOVED, PeerFrame.OLD_COPY, PeerFrame.MEMBER_RESPONSE)
 """A leader that has removed itself must still respond to that request."""

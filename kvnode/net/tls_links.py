@@ -1,4 +1,4 @@
-"""Sets up the TLS connections between members, for net/endpoints.
+"""Sets up the TLS connections between members, for net/peer_endpoints.
 
 ZeroMQ uses Unix sockets in the node's private folder, and `_core/net/tlsrelay` relays between these
 and the TLS connections. This module's own thread resolves names, connects to members, checks their
@@ -33,9 +33,9 @@ from cryptography import x509
 
 from kvnode._core.net.tlsrelay import CLOSED, Report, TlsRelay
 from kvnode._core.shared import connection_errors
-from kvnode.base.peercert import Certificate, is_for
+from kvnode.base.peer_certificate import Certificate, is_for
 from kvnode.base.ports import Address
-from kvnode.base.tlsoptions import TlsOptions
+from kvnode.base.tls_options import TlsOptions
 from kvnode.net.certificates import PeerCertificates, certificate_of, wait_for
 from kvnode.net.listening import open_sockets
 

@@ -1,4 +1,4 @@
-"""Finds libzmq's functions in the library that pyzmq has loaded, for `_core/net/zmqfn`.
+"""Finds libzmq's functions in the library that pyzmq has loaded, for `_core/net/zmq_functions`.
 
 Sockets only work with the copy of libzmq that created them. pyzmq's wheel bundles its own copy
 without a header, so this module finds the file in the process's memory map.

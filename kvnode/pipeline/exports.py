@@ -29,7 +29,7 @@ from kvnode.pipeline.progress import Progress, no_progress
 from kvnode.pipeline.sources import Store, read_store
 from kvnode.pipeline.spool import Spool
 from kvnode.storage.files import private
-from kvnode.storage.wholefile import whole_file
+from kvnode.storage.whole_file import whole_file
 
 FORMATS = ("jsonl", "yaml", "json", "files")
 _DEPTH_MAX = 100

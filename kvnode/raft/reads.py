@@ -20,7 +20,7 @@ Invariants:
 from kvnode.base.ids import Index, MemberID, Term
 from kvnode.raft import types
 from kvnode.raft.errors import CompactedError, MessageError
-from kvnode.raft.openreads import Round
+from kvnode.raft.open_reads import Round
 from kvnode.raft.quorum import joint_value
 from kvnode.raft.state import Raft
 from kvnode.raft.types import NO_MEMBER, Message, ReadState, Role

@@ -23,7 +23,7 @@ from kvnode._core.raft.replication import Replication
 from kvnode.base.ids import Index, MemberID, Term
 from kvnode.raft.config import NodeConfig
 from kvnode.raft.configuration import Configuration
-from kvnode.raft.openreads import Reads
+from kvnode.raft.open_reads import Reads
 from kvnode.raft.types import ENTRY_NORMAL, NO_MEMBER, Message, Role
 
 

@@ -33,12 +33,12 @@ from pathlib import Path
 import lmdb
 
 from kvnode._core.bytes.crc32c import crc32c
-from kvnode._core.storage.lmdbstore import engine_version
+from kvnode._core.storage.lmdb_store import engine_version
 from kvnode.base.errors import ConfigError, DiskError
 from kvnode.base.failpoint import hit
 from kvnode.base.limits import KIB, MIB
 from kvnode.storage.copying import PACKET_BYTES_MAX, Outcome, Request
-from kvnode.storage.diskspace import DiskSpace
+from kvnode.storage.disk_space import DiskSpace
 from kvnode.storage.files import write_at
 from kvnode.storage.layout import DATA
 

@@ -20,9 +20,9 @@ from glob import glob
 from kvnode.base.errors import ConfigError, DiskError
 from kvnode.net.link import private_folder
 from kvnode.server.process import Layout
-from kvnode.storage.disk import RealDisk
 from kvnode.storage.log.log import Log
 from kvnode.storage.log.recover import log_owner
+from kvnode.storage.log_disk import RealDisk
 
 log = logging.getLogger("supervisor")
 

@@ -31,7 +31,7 @@ from pathlib import Path
 from kvnode.base.errors import CallerError, ConfigError
 from kvnode.base.ports import CLIENT_PORT, PEER_PORT, ZMQ_PORT
 from kvnode.server.banner import command
-from kvnode.server.datadir import lock, refuse_etcd_dir
+from kvnode.server.data_directory import lock, refuse_etcd_dir
 from kvnode.server.identity import replace_json
 
 FORMAT = 1
@@ -326,7 +326,7 @@ def main() -> int:
 
     It ignores environment variables, because all members would get the same values.
     """
-    from kvnode.base.configload import load_config
+    from kvnode.base.config_loading import load_config
     from kvnode.server import supervisor
     from kvnode.server.forked import die_with
 

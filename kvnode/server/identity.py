@@ -29,13 +29,13 @@ from kvnode import __version__
 from kvnode.base.config import Config
 from kvnode.base.errors import ConfigError, DecodeError, DiskError
 from kvnode.base.ports import SCHEMES, parse_url
-from kvnode.net.endpoints import PeerEndpoints
-from kvnode.server.datadir import place_log
+from kvnode.net.peer_endpoints import PeerEndpoints
+from kvnode.server.data_directory import place_log
 from kvnode.server.discovery import hash_id, member_id, members_of
 from kvnode.server.process import Founder, Layout
 from kvnode.state.members import MemberTable
 from kvnode.storage.files import fsync_dir
-from kvnode.storage.wholefile import whole_file
+from kvnode.storage.whole_file import whole_file
 
 FORMAT = 1
 JOIN_SECONDS = 10.0
@@ -72,7 +72,9 @@ def found_cluster(config: Config) -> Identity:
 
 def _query(config: Config, layout: Layout, urls: list[str], seconds: float) -> Any:
     """Returns (cluster ID, encoded member table) from any of `urls`, or None after `seconds`."""
-    from kvnode.net.peernet import fetch_cluster  # Loads libzmq, which a single node does not need.
+    from kvnode.net.peer_sockets import (
+        fetch_cluster,  # Loads libzmq, which a single node does not need.
+    )
 
     return fetch_cluster(urls, seconds, PeerEndpoints(config.peer_tls, layout.run))
 

@@ -19,7 +19,7 @@ import setproctitle
 from kvnode._core.shared import meters
 from kvnode.base import failpoint
 from kvnode.base.config import Config, Rotation
-from kvnode.server.logfile import LogFile
+from kvnode.server.log_file import LogFile
 from kvnode.storage.table_registry import TableRegistry
 
 EXIT_FATAL = 78
@@ -87,7 +87,7 @@ class Start:
     founders: tuple[Founder, ...]
     joined: bool
     incarnation: int
-    """Identifies this start of the data directory. See net/peers."""
+    """Identifies this start of the data directory. See net/peer_frames."""
     number: int
     status_fd: int
     listeners: dict[str, int]

@@ -9,7 +9,7 @@ committed, including entries that were never acknowledged.
 
 Invariants:
   1. No entry of the log is replaced. One entry is appended and synced.
-  2. The other members are removed. If they return, they are notified and exit (net/peernet).
+  2. The other members are removed. If they return, they are notified and exit (net/peer_sockets).
 """
 
 from __future__ import annotations
@@ -34,11 +34,11 @@ from kvnode.raft.configuration import (
     encode_configuration,
 )
 from kvnode.raft.types import ENTRY_CONFIGURATION
-from kvnode.server.datadir import lock, log_folder, refuse_etcd_dir
+from kvnode.server.data_directory import lock, log_folder, refuse_etcd_dir
 from kvnode.server.identity import replace_json
 from kvnode.server.process import Layout
-from kvnode.storage.disk import RealDisk
 from kvnode.storage.log.log import Log
+from kvnode.storage.log_disk import RealDisk
 from kvnode.storage.store import flushed_index
 
 

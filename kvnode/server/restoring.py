@@ -22,29 +22,29 @@ from dataclasses import replace
 from pathlib import Path
 
 from kvnode._core.state.machine import Machine
-from kvnode._core.storage.lmdbstore import LmdbStore
-from kvnode._core.storage.storetxn import TREE_META, WriteTxn
-from kvnode.base.configload import load_config
+from kvnode._core.storage.lmdb_store import LmdbStore
+from kvnode._core.storage.store_txn import TREE_META, WriteTxn
+from kvnode.base.config_loading import load_config
 from kvnode.base.errors import CallerError, DiskError
 from kvnode.base.ids import MemberID
 from kvnode.base.limits import QUOTA_BYTES_DEFAULT
 from kvnode.base.versions import FORMAT
-from kvnode.etcdfile.buckets import fill_store, read_heads
-from kvnode.etcdfile.member import EtcdMember
-from kvnode.etcdfile.replay import replay
-from kvnode.etcdfile.source import Source
-from kvnode.etcdfile.wal import Entry
+from kvnode.etcd_files.buckets import fill_store, read_heads
+from kvnode.etcd_files.member import EtcdMember
+from kvnode.etcd_files.replay import replay
+from kvnode.etcd_files.source import Source
+from kvnode.etcd_files.wal import Entry
 from kvnode.net.members import Member
 from kvnode.raft.configuration import Configuration, encode_configuration
 from kvnode.server.identity import Identity, found_cluster, write_identity
 from kvnode.server.process import Founder, Layout
 from kvnode.state.members import MemberTable
-from kvnode.storage.disk import RealDisk
-from kvnode.storage.diskspace import DiskSpace
+from kvnode.storage.disk_space import DiskSpace
 from kvnode.storage.files import fsync_dir
 from kvnode.storage.layout import set_current
 from kvnode.storage.log.log import Log
 from kvnode.storage.log.state import LogState
+from kvnode.storage.log_disk import RealDisk
 from kvnode.storage.store import create_generation
 
 UNFINISHED = ".half"

@@ -46,16 +46,16 @@ from kvnode._core.shared.counters import APPLIED, OTHERS, QUARANTINE, SharedCoun
 from kvnode.base import failpoint
 from kvnode.base.clock import random_u64
 from kvnode.base.config import Config
-from kvnode.base.configload import without_secrets
-from kvnode.base.curvekeys import read_keys
+from kvnode.base.config_loading import without_secrets
+from kvnode.base.curve_keys import read_keys
 from kvnode.base.errors import CallerError, ConfigError, DiskError
 from kvnode.base.ports import parse_url
 from kvnode.net.link import private_folder
 from kvnode.net.listening import open_sockets, real_url, remedy
-from kvnode.net.peers import incarnation_of
+from kvnode.net.peer_frames import incarnation_of
 from kvnode.server import copier
 from kvnode.server.banner import announce
-from kvnode.server.datadir import lock_log, open_data_dir, refuse_etcd_dir
+from kvnode.server.data_directory import lock_log, open_data_dir, refuse_etcd_dir
 from kvnode.server.forked import Process
 from kvnode.server.identity import open_identity
 from kvnode.server.process import (
@@ -69,10 +69,10 @@ from kvnode.server.process import (
     set_up_log,
     set_up_process,
 )
-from kvnode.server.servicemanager import ServiceManager
+from kvnode.server.service_manager import ServiceManager
 from kvnode.storage.layout import refuse_other_format
 from kvnode.storage.quarantine import write_mark
-from kvnode.storage.readertables import create_files, names_of
+from kvnode.storage.reader_tables import create_files, names_of
 
 log = logging.getLogger("supervisor")
 

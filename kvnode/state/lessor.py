@@ -3,7 +3,7 @@
 It runs in the leader's consensus process, called by server/consensus/leasing. Only a revoke in the
 log ends a lease, so the lessor just returns batches to propose. Its inputs are stored leases, lease
 events in apply order (`_core/lease/leases`), keep-alives and gateway heartbeats. Callers pass in
-the monotonic time in microseconds. The table of leases is `_core/lease/leaseclock`.
+the monotonic time in microseconds. The table of leases is `_core/lease/lease_clock`.
 
 Lease time is monotonic time minus pauses. A pause is a period in which keep-alives could not have
 arrived: this process was stalled (SIGSTOP, a frozen machine), or a gateway that carries keep-alives
@@ -31,8 +31,8 @@ from typing import NamedTuple
 
 from kvnode._core.codec.envelope import build_batch
 from kvnode._core.codec.messages import encode_checkpoints, encode_lease
-from kvnode._core.lease.leaseclock import LeaseClock
-from kvnode._core.storage.storetxn import ReadTxn
+from kvnode._core.lease.lease_clock import LeaseClock
+from kvnode._core.storage.store_txn import ReadTxn
 from kvnode.base.codes import Kind
 
 CHECKPOINT_SECONDS = 300       # etcd's interval: longer leases are checkpointed this often

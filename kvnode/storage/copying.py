@@ -1,7 +1,7 @@
 """Asks for a compacting copy of the current map, and waits for it.
 
 Role: the applier's side of a copy. The supervisor starts one copier (server/copier) for each
-connection to its socket. Callers: storage/generation and storage/outgoing.
+connection to its socket. Callers: storage/generation and storage/snapshot/send.
 
 A connection carries two packets. The applier sends `Request` with two descriptors: the empty file
 to fill, and a shared lock on the generation's use.lock. The copier answers with `Outcome`.
@@ -28,7 +28,7 @@ from kvnode.base.errors import DiskError
 from kvnode.net.payload import Payload
 from kvnode.storage.files import lock_file, private
 from kvnode.storage.layout import DATA, USE_LOCK
-from kvnode.storage.readertables import map_link
+from kvnode.storage.reader_tables import map_link
 from kvnode.storage.store import Opened
 
 PACKET_BYTES_MAX = 16384
@@ -40,7 +40,7 @@ class Request(Payload, layout="QBB*"):
     rate: int           # bytes per second; 0 for no limit
     nice: int           # added to the copier's niceness
     writes_back: int    # whether to write the copy to the disk while it grows
-    source: bytes       # the link to the map (storage/readertables), or else its folder
+    source: bytes       # the link to the map (storage/reader_tables), or else its folder
 
 
 class Outcome(Payload, layout="I*"):

@@ -30,8 +30,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from kvnode._core.bytes.crc32c import crc32c
-from kvnode._core.storage.lmdbstore import LmdbStore
-from kvnode._core.storage.storetxn import TREE_META, ReadTxn
+from kvnode._core.storage.lmdb_store import LmdbStore
+from kvnode._core.storage.store_txn import TREE_META, ReadTxn
 from kvnode.base.errors import ConfigError, CorruptionError, NewerFormatError
 from kvnode.storage.files import write_durably
 

@@ -15,7 +15,7 @@ Invariants:
  F6 Tables get smaller as the disk fills up, so that their flushes normally fit.
  F7 A write that finds the disk full gives back the space that it took.
 
-tests/unit/test_flusher.py checks each of them, and tests/faults/test_full_disk.py on real disks.
+tests/storage/test_flusher.py checks each of them, and tests/faults/test_full_disk.py on real disks.
 """
 
 from __future__ import annotations
@@ -32,15 +32,15 @@ from typing import Protocol
 
 from kvnode._core.shared import meters
 from kvnode._core.storage.layered_store import LayeredStore
-from kvnode._core.storage.lmdbstore import LmdbStore
+from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode._core.storage.memtable import Memtable
 from kvnode._core.storage.paced_writes import PacedWrites
-from kvnode._core.storage.storetxn import StoreError
+from kvnode._core.storage.store_txn import StoreError
 from kvnode.base.errors import DiskError
 from kvnode.base.failpoint import hit
 from kvnode.base.limits import FLUSH_SECONDS, MEMTABLE_BYTES_DEFAULT, MIB
 from kvnode.storage import flushed
-from kvnode.storage.diskspace import DiskSpace, Shortage
+from kvnode.storage.disk_space import DiskSpace, Shortage
 from kvnode.storage.files import DiskFullError
 from kvnode.storage.layout import DATA, require_flushed
 from kvnode.storage.worker import Worker

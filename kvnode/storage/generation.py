@@ -1,7 +1,7 @@
 """Generations: a new map is prepared next to the current one and then replaces it.
 
 Role: defragmentation copies the current map, and `install` adopts a snapshot received from another
-member (storage/incoming). Both then replace CURRENT and delete the old folder.
+member (storage/snapshot/receive). Both then replace CURRENT and delete the old folder.
 Caller: the applier, in the thread that writes the map. Defragmentation works like this:
 
     builder = GenerationBuilder(...)        # starts the copy; writes to `opened` continue
@@ -32,13 +32,13 @@ from copy import copy
 from pathlib import Path
 from threading import Thread
 
-from kvnode._core.storage.lmdbstore import LmdbStore
+from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode.base.errors import CorruptionError, DiskError
 from kvnode.base.failpoint import hit
 from kvnode.base.limits import MIB
 from kvnode.storage import layout
 from kvnode.storage.copying import MapCopy
-from kvnode.storage.diskspace import require_space
+from kvnode.storage.disk_space import require_space
 from kvnode.storage.files import InUseError, fsync_dir, lock_file, remove_durably
 from kvnode.storage.flushed import FLUSHED, seal
 from kvnode.storage.store import Opened

@@ -6,13 +6,13 @@
       writer.lock    locked by the only writer for as long as it runs
       00000001/      a generation
         data.mdb     the map
-        lock.mdb     LMDB's reader table; a running node keeps it elsewhere (storage/readertables)
+        lock.mdb     LMDB's reader table; a running node keeps it elsewhere (storage/reader_tables)
         flushed      see storage/flushed
         use.lock     locked shared by every process that has the map open, and exclusively while
                      a node takes it into use or deletes it
         snapshot     the generation came from another member and is about to become current
-      N-T.incoming/  a snapshot at index N and term T that is being received (storage/incoming)
-      outgoing/      snapshots for other members (storage/outgoing)
+      N-T.incoming/  a snapshot at index N and term T that is being received (storage/snapshot/receive)
+      outgoing/      snapshots for other members (storage/snapshot/send)
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from pathlib import Path
 from kvnode.base.errors import CorruptionError
 from kvnode.storage.files import fsync_dir, remove_durably, write_durably
 from kvnode.storage.flushed import FLUSHED, Flushed, read_flushed
-from kvnode.storage.snapfile import generation_name
+from kvnode.storage.snapshot.file_format import generation_name
 
 CURRENT = "CURRENT"
 WRITER_LOCK = "writer.lock"

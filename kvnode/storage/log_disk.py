@@ -14,7 +14,7 @@ from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import TYPE_CHECKING, Any
 
-from kvnode._core.log.logwriter import LogWriter
+from kvnode._core.log.log_writer import LogWriter
 from kvnode.base.limits import KIB, MIB
 from kvnode.storage.files import fsync_dir, private, write_at
 

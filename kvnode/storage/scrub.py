@@ -2,7 +2,7 @@
 
 LMDB does not detect flipped bits, so records have a CRC, and records that no client reads must be
 checked too. _core/state/fsck lists the checks. User records have no CRC; only `verify` checks their
-consistency (storage/userrecords).
+consistency (storage/user_records).
 Callers: the applier between batches, `kvnode verify`.
 
 Invariants:
@@ -22,16 +22,16 @@ from pathlib import Path
 from typing import NamedTuple
 
 from kvnode._core.state.fsck import Checker, Slice
-from kvnode._core.storage.lmdbstore import TREE_NAMES, LmdbStore
+from kvnode._core.storage.lmdb_store import TREE_NAMES, LmdbStore
 from kvnode._core.storage.store import Store
-from kvnode._core.storage.storetxn import TREE_AUTH, TREE_HIST, TREE_META, TREE_REVS, StoreError
+from kvnode._core.storage.store_txn import TREE_AUTH, TREE_HIST, TREE_META, TREE_REVS, StoreError
 from kvnode.base.errors import DiskError
 from kvnode.base.limits import QUOTA_BYTES_DEFAULT, SLICE_RANGE_BYTES
 from kvnode.storage import layout
 from kvnode.storage.files import lock_file
 from kvnode.storage.flushed import applied_position
 from kvnode.storage.store import open_map
-from kvnode.storage.userrecords import UserRecords
+from kvnode.storage.user_records import UserRecords
 
 SLICE_KEYS = 250
 ENTRY_BYTES = 100           # the assumed cost of an entry in the small trees, with page overhead

@@ -22,16 +22,16 @@ from io import FileIO
 from pathlib import Path
 
 from kvnode._core.storage.layered_store import LayeredStore
-from kvnode._core.storage.lmdbstore import LmdbStore
+from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode.base.clock import random_u64
 from kvnode.base.errors import CorruptionError, DiskError
 from kvnode.base.limits import MAP_BYTES_MAX, MAP_BYTES_MIN, MAP_QUOTA_FACTOR, QUOTA_BYTES_DEFAULT
 from kvnode.storage import files, layout
-from kvnode.storage.diskspace import DiskSpace
+from kvnode.storage.disk_space import DiskSpace
 from kvnode.storage.flushed import Flushed, applied_position, read_flushed, seal
 from kvnode.storage.flusher import Flusher, LmdbDatabase, Policy
 from kvnode.storage.layout import CURRENT, DATA, current_generation, folder_of
-from kvnode.storage.readertables import ReaderTables, map_link
+from kvnode.storage.reader_tables import ReaderTables, map_link
 from kvnode.storage.table_registry import TableRegistry
 from kvnode.storage.worker import Worker
 
@@ -60,7 +60,7 @@ def open_map(
 ) -> SharedMap:
     """Opens a folder's map and takes ownership of the lock `use`, even if opening fails.
 
-    `via` is the link of a running node (storage/readertables).
+    `via` is the link of a running node (storage/reader_tables).
     Errors: CorruptionError if the map has lost something that was flushed, DiskError.
     """
     with ExitStack() as on_error:
@@ -250,7 +250,7 @@ def open_database(
     """Returns the current map as of its last flush, read-only, and its generation. Close it before
     opening another.
 
-    If a node is running, `run` must be its run folder (storage/readertables).
+    If a node is running, `run` must be its run folder (storage/reader_tables).
     Errors: InUseError while a node takes it into use, DiskError if there is no map yet.
     """
     for _ in range(8):

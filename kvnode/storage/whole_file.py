@@ -1,6 +1,6 @@
 """Writes a file that gets its final name only once it is complete and durable.
 
-Callers: etcdfile/saving, backup/storage, pipeline/exports.
+Callers: etcd_files/saving, backup/storage, pipeline/exports.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The handlers of kvnode.api with a fake node. tests/clients tests them over the network."""
+"""The handlers of kvnode.api with a fake node. tests/ecosystem tests them over the network."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from kvnode.net.members import Member, MemberOp
 from kvnode.proto import POOL, health_pb2, kvnodepb_pb2, reflection_pb2, reflection_v1alpha_pb2
 from kvnode.proto import rpc_pb2 as rpcpb
 from tests.support.calls import Router
-from tests.support.randompb import damage, fill
+from tests.support.random_protobuf import damage, fill
 
 HOT = ("/etcdserverpb.KV/", "/etcdserverpb.Watch/", "/etcdserverpb.Lease/", "/kvnodepb.Publisher/")
 PYTHON_PATHS = {path for path in RPCS if not path.startswith(HOT)}

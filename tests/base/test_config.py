@@ -7,13 +7,13 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.base import foreign
+from kvnode.base import etcd_flags
 from kvnode.base.config import OPTIONS
-from kvnode.base.configload import flags_help, load_config, parse_flags
+from kvnode.base.config_loading import flags_help, load_config, parse_flags
 from kvnode.base.durations import parse_duration
 from kvnode.base.errors import ConfigError
+from kvnode.base.option_parsers import parse_size
 from kvnode.base.ports import default_zmq_url, parse_url, reachable_zmq_urls, zmq_endpoint
-from kvnode.base.values import parse_size
 
 
 def load(*flags: str, **environ: str):  # type: ignore[no-untyped-def]
@@ -230,9 +230,9 @@ def test_etcd_flag_table_is_complete() -> None:
     watch-progress-notify-interval warning-apply-duration bootstrap-defrag-threshold-megabytes
     max-learners compaction-sleep-interval downgrade-check-time snapshot-catchup-entries
     force-new-cluster unsafe-no-fsync"""
-    known = {*OPTIONS, *foreign.INERT, *foreign.REFUSED}
+    known = {*OPTIONS, *etcd_flags.INERT, *etcd_flags.REFUSED}
     assert set(flags.split()) - known == set()
-    assert len(known) == len(OPTIONS) + len(foreign.INERT) + len(foreign.REFUSED)
+    assert len(known) == len(OPTIONS) + len(etcd_flags.INERT) + len(etcd_flags.REFUSED)
 
 
 @pytest.mark.parametrize(

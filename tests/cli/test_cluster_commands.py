@@ -14,11 +14,11 @@ from collections.abc import Iterator
 import pytest
 
 from kvnode.base.codes import Code
-from kvnode.cli.clusterview import draw
+from kvnode.cli.cluster_view import draw
 from kvnode.cli.main import run
 from kvnode.proto import kvnodepb_pb2, rpc_pb2
-from tests.unit.native_server import CLUSTER, MEMBER, FakeNode, Store
-from tests.unit.test_cli import Done, Run, header, ok
+from tests.cli.test_commands import Done, Run, header, ok
+from tests.support.native_server import CLUSTER, MEMBER, FakeNode, Store
 
 OTHER = 0x2943212F5E2CF73
 UNSTARTED = "Warning: member 7 is left out: it has not started yet\n"

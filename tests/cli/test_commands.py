@@ -18,14 +18,14 @@ from typing import NamedTuple
 import pytest
 
 from kvnode.base.versions import ETCD_VERSION
-from kvnode.cli import clusterview, formats, printing
+from kvnode.cli import cluster_view, formats, printing
 from kvnode.cli.fault import Fault
 from kvnode.cli.main import COMMANDS, run, split
 from kvnode.cli.txn import parse_compare, split_words, unquote
 from kvnode.client.results import RolesResult
 from kvnode.proto import rpc_pb2
 from tests.support import etcd
-from tests.unit.native_server import CLUSTER, MEMBER, FakeNode
+from tests.support.native_server import CLUSTER, MEMBER, FakeNode
 
 
 class Done(NamedTuple):
@@ -406,7 +406,7 @@ def test_interrupt_and_broken_pipe(kv: Run, monkeypatch: pytest.MonkeyPatch) -> 
     [(0, "0 B"), (999, "999 B"), (1000, "1.0 kB"), (20480, "20 kB"), (2 << 30, "2.1 GB")],
 )
 def test_human_bytes(size: int, text: str) -> None:
-    assert clusterview.human_bytes(size) == text
+    assert cluster_view.human_bytes(size) == text
 
 
 @pytest.mark.parametrize(

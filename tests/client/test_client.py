@@ -13,13 +13,13 @@ import zmq
 
 from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import CallerError, RequestError, UnavailableError, UncertainError
-from kvnode.client import messages, nativelink
+from kvnode.client import messages, native_link
 from kvnode.client.client import Client
 from kvnode.client.conditions import delete, get, put, value, version
 from kvnode.client.endpoints import parse_endpoints
 from kvnode.proto import kvnodepb_pb2, rpc_pb2
+from tests.support.native_server import CLUSTER, FakeNode, Store
 from tests.support.outcomes import Outcome, outcome_of
-from tests.unit.native_server import CLUSTER, FakeNode, Store
 
 
 @pytest.fixture
@@ -36,7 +36,7 @@ def client(node: FakeNode) -> Iterator[Client]:
 
 @pytest.fixture(autouse=True)
 def quick_attempts(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(nativelink, "ATTEMPT_SECONDS", 0.15)
+    monkeypatch.setattr(native_link, "ATTEMPT_SECONDS", 0.15)
 
 
 def put_body(key: bytes, value: bytes = b"v") -> bytes:
@@ -254,7 +254,7 @@ def test_waiting_after_a_backoff_uses_no_cpu(node: FakeNode, client: Client) -> 
     node.refuse_next = [Code.NO_LEADER]
     client.get("k")
     node.mute = True
-    link = nativelink.NativeLink
+    link = native_link.NativeLink
     with (mock.patch.object(link, "_on_timer", autospec=True, side_effect=link._on_timer) as timer,
           pytest.raises(UnavailableError)):
         client.put("k", timeout=0.9)

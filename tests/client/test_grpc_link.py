@@ -14,12 +14,12 @@ import pytest
 
 from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import RequestError, UnavailableError, UncertainError
-from kvnode.client import background, grpcchannel
+from kvnode.client import background, grpc_channel
 from kvnode.client.client import Client
-from kvnode.client.grpclink import GrpcLink
+from kvnode.client.grpc_link import GrpcLink
 from kvnode.client.link import ConnectionLost
 from kvnode.client.messages import message
-from tests.support.grpcstub import GrpcStub, Reply
+from tests.support.grpc_stub import GrpcStub, Reply
 
 Answer = Callable[[str, str, bytes], Reply]
 
@@ -90,8 +90,8 @@ def test_a_closed_connection_is_noticed_before_a_write(
 
 def test_silence(stub: Callable[[Answer], GrpcStub], monkeypatch: pytest.MonkeyPatch) -> None:
     """The client fails over from a member that responds to neither calls nor pings."""
-    monkeypatch.setattr(grpcchannel, "QUIET_SECONDS", 0.02)
-    monkeypatch.setattr(grpcchannel, "PING_TIMEOUT_SECONDS", 0.05)
+    monkeypatch.setattr(grpc_channel, "QUIET_SECONDS", 0.02)
+    monkeypatch.setattr(grpc_channel, "PING_TIMEOUT_SECONDS", 0.05)
 
     def freeze(path: str, token: str, body: bytes) -> Reply:
         time.sleep(1)

@@ -13,7 +13,7 @@ from kvnode.base.codes import REQUESTS, Kind
 from kvnode.base.errors import DecodeError
 from kvnode.client.results import RESULTS, RangePart, Result, TxnResult
 from kvnode.proto import kvnodepb_pb2, rpc_pb2
-from tests.support.randompb import damage, fill
+from tests.support.random_protobuf import damage, fill
 
 NATIVE = {
     Kind.PUT_BATCH: kvnodepb_pb2.BatchResponse, Kind.PUBLISH: kvnodepb_pb2.BatchResponse,

@@ -21,7 +21,7 @@ from kvnode.base.errors import KvnodeError
 from kvnode.client.client import Client
 from kvnode.client.messages import put_request
 from kvnode.proto import rpc_pb2 as rpcpb
-from kvnode.server.consensus.transfer import SILENCE_SECONDS
+from kvnode.server.consensus.snapshot_transfer import SILENCE_SECONDS
 from tests.cluster.nemesis import LONG_SECONDS, Trial, trial
 from tests.cluster.test_joining import STEP, joining, learner, next_chunk, throttled_cluster
 from tests.cluster.test_read_leases import Reader

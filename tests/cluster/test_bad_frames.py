@@ -10,7 +10,7 @@ from kvnode._core.raft.codec import encode_message
 from kvnode.client.client import Client
 from kvnode.net.frames import ChangeMember, Frame
 from kvnode.net.members import Member, MemberOp, encode_members
-from kvnode.net.peers import HEADER_BYTES, Forwarded, Header, PeerFrame, decode_header
+from kvnode.net.peer_frames import HEADER_BYTES, Forwarded, Header, PeerFrame, decode_header
 from kvnode.raft.types import HEARTBEAT, PROPOSE, Entry, Message
 from tests.faults.zmtp import MORE, Raw
 from tests.support.cluster import Cluster, serving

@@ -16,8 +16,8 @@ import pytest
 from kvnode.api.service import RPCS
 from kvnode.proto import rpc_pb2 as rpcpb
 from tests.cluster.nemesis import TOTALS, Trial, trial
-from tests.faults.cutdisk import CutDisk, available
-from tests.faults.diskfault import Injector, fill, small_disk, why_not
+from tests.faults.cut_disk import CutDisk, available
+from tests.faults.disk_faults import Injector, fill, small_disk, why_not
 from tests.support.cluster import Cluster, serving
 from tests.support.linear import OK, wait_until
 from tests.support.node import Node

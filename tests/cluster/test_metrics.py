@@ -19,8 +19,9 @@ from prometheus_client.parser import text_string_to_metric_families
 from tests.node.test_http_node import ask
 from tests.support.cluster import Cluster, EtcdCluster
 from tests.support.etcd import find, why_missing
+from tests.support.paths import ROOT
 
-PAGE = Path(__file__).parents[2] / "docs" / "etcd.md"
+PAGE = ROOT / "docs" / "etcd.md"
 SETTLE_SECONDS = 60.0
 MEMBERS = 2
 

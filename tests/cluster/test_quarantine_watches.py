@@ -19,7 +19,7 @@ from tests.support.corruption import REFUSAL, flip, follow, load, map_file, memb
 from tests.support.events import Event, Follower
 from tests.support.linear import wait_until
 from tests.support.node import Node
-from tests.support.watchstream import Ended, WatchStream, dial
+from tests.support.watch_stream import Ended, WatchStream, dial
 
 FLAGS = ("--flush-interval", "100ms", "--scrub-period", "1s")
 KEYS = 2000

@@ -19,7 +19,7 @@ from tests.cluster.test_snapshots import (
     wait_until,
 )
 from tests.faults.history import Writers
-from tests.faults.peerproxy import PeerProxy
+from tests.faults.peer_proxy import PeerProxy
 from tests.support.cluster import Cluster
 
 FLAGS = ("--flush-interval", "200ms")

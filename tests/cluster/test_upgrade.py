@@ -12,7 +12,7 @@ from tests.support.cluster import Cluster
 from tests.support.node import Node
 from tests.support.wal_entries import wal_entries
 
-FORMAT = "KVNODE_TEST_FORMAT"   # tests/support/changed
+FORMAT = "KVNODE_TEST_FORMAT"   # tests/support/patched_node
 
 
 def formats(node: Node) -> set[int]:

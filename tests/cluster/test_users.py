@@ -14,13 +14,13 @@ from typing import NamedTuple
 import pytest
 from google.protobuf.message import Message
 
-from kvnode._core.storage.storetxn import TREE_AUTH, ReadTxn
+from kvnode._core.storage.store_txn import TREE_AUTH, ReadTxn
 from kvnode.base.codes import STATUS, Code
 from kvnode.client.client import Client
 from kvnode.proto import rpc_pb2 as pb
-from tests.faults.peerproxy import Flow, PeerProxy
+from tests.faults.peer_proxy import Flow, PeerProxy
 from tests.support.cluster import Cluster, serving
-from tests.support.livemap import read_map
+from tests.support.live_database import read_map
 from tests.support.node import Node
 from tests.support.users import FLAGS, Server, both
 

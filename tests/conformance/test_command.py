@@ -1,4 +1,4 @@
-"""`kvnode conformance` as its users run it. tests/clients runs all cases on all bindings."""
+"""`kvnode conformance` as its users run it. tests/ecosystem runs all cases on all bindings."""
 
 from __future__ import annotations
 

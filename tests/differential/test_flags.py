@@ -17,7 +17,7 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.base.configload import load_config
+from kvnode.base.config_loading import load_config
 from kvnode.base.errors import ConfigError
 from tests.support import etcd
 from tests.support.etcd import Etcd

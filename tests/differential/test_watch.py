@@ -17,12 +17,12 @@ from pathlib import Path
 import pytest
 
 from kvnode.proto import rpc_pb2
-from tests.oracle.keyindex import History
+from tests.oracle.key_index import History
 from tests.oracle.watch import WatchChecker, WatchSpec, events
 from tests.support.etcd import Etcd, find, why_missing
 from tests.support.node import Node
 from tests.support.process import Server
-from tests.support.watchstream import Kv, WatchStream, dial
+from tests.support.watch_stream import Kv, WatchStream, dial
 
 OWED_SECONDS_MAX = 20.0
 STEPS = 150

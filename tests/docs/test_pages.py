@@ -14,17 +14,17 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.api.http import Application
+from kvnode.api.http.application import Application
 from kvnode.api.metrics import render
 from kvnode.api.service import SERVICES
 from kvnode.base.config import OPTIONS, Config, parse_list
-from kvnode.base.foreign import INERT, REFUSED
+from kvnode.base.etcd_flags import INERT, REFUSED
 from kvnode.cli.main import COMMANDS
+from tests.api.test_metrics import readings
 from tests.support import tables
+from tests.support.paths import ROOT
 from tests.support.tables import table
-from tests.unit.test_metrics import readings
 
-ROOT = Path(__file__).parents[2]
 ETCD_PAGE = ROOT / "docs" / "etcd.md"
 PAGES = [ROOT / name for name in (
     "README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "CHANGELOG.md", "SECURITY.md",

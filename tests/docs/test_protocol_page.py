@@ -9,8 +9,8 @@ import pytest
 from kvnode.api.service import RPCS
 from kvnode.base import protocol
 from kvnode.base.codes import AGAIN, MAYBE, REQUESTS, STATUS, Code, Kind
+from kvnode.base.protobuf_wire import decode_varint
 from kvnode.base.protocol import BODIES, Body, Field, Opcode, Part, State
-from kvnode.base.protowire import decode_varint
 from kvnode.conformance.frames import spaced
 from kvnode.net import native
 from kvnode.net.native import Hello, HelloOk, Request

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from tests.clients.suite import RESULTS
+from tests.ecosystem.suite import RESULTS
 from tests.support.etcd import Etcd, find, why_missing
 from tests.support.node import Node
 from tests.support.process import Server
@@ -19,7 +19,7 @@ from tests.support.process import Server
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
-        if item.nodeid.startswith("tests/clients/"):
+        if item.nodeid.startswith("tests/ecosystem/"):
             item.add_marker(pytest.mark.clients)
 
 

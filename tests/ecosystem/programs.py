@@ -1,6 +1,6 @@
 """Fetches and builds pinned versions of third-party clients, and caches them in build/clients.
 
-The sources are in tests/clients/{go,coredns,python,node,java,rust}. The tests in this folder and
+The sources are in tests/ecosystem/{go,coredns,python,node,java,rust}. The tests in this folder and
 tests/faults/test_clientv3_kill.py run the results.
 
 Invariants:
@@ -107,7 +107,7 @@ def cached(
 
 
 def go(module: str, program: str) -> Path:
-    """Builds a Go program. `program` is a folder in tests/clients/`module`, or "." for its root."""
+    """Builds a Go program. `program` is a folder in tests/ecosystem/`module`, or "." for its root."""
     compiler = tool("go", "/usr/local/go/bin")
     version = build([compiler, "version"], HERE)
     source = HERE / module

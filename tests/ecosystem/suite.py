@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.clients import programs
+from tests.ecosystem import programs
 
 SECONDS_MAX = 240
 

@@ -13,8 +13,8 @@ import zmq
 
 from kvnode.base.ports import DEFAULT_ENDPOINT
 from kvnode.cli.main import run
-from tests.clients import programs
-from tests.clients.suite import need
+from tests.ecosystem import programs
+from tests.ecosystem.suite import need
 from tests.support.cluster import Cluster, serving
 from tests.support.node import ROOT, Node
 from tests.support.process import Server

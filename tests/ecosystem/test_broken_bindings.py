@@ -15,8 +15,8 @@ from kvnode.conformance.cluster import temporary_cluster
 from kvnode.conformance.rules import Rule, Violation
 from kvnode.conformance.runner import run_case
 from kvnode.conformance.transcript import Transcript
-from tests.clients import programs
-from tests.clients.suite import need
+from tests.ecosystem import programs
+from tests.ecosystem.suite import need
 
 
 class Bug(NamedTuple):

@@ -13,11 +13,11 @@ from pathlib import Path
 import pytest
 
 from kvnode.proto import rpc_pb2 as pb
-from tests.clients import programs
-from tests.clients.conftest import Target
-from tests.clients.suite import Result, add_result, need
+from tests.ecosystem import programs
+from tests.ecosystem.conftest import Target
+from tests.ecosystem.suite import Result, add_result, need
 from tests.support.process import free_ports
-from tests.support.watchstream import Kv, dial
+from tests.support.watch_stream import Kv, dial
 
 A, TXT, SRV, NXDOMAIN = 1, 16, 33, 3
 ANSWER_SECONDS_MAX = 30.0

@@ -14,8 +14,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.clients.conftest import Target
-from tests.clients.suite import Result, add_result
+from tests.ecosystem.conftest import Target
+from tests.ecosystem.suite import Result, add_result
 from tests.support.etcd import VERSION, find, why_missing
 
 COMMAND_SECONDS_MAX = 40

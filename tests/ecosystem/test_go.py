@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from tests.clients import programs
-from tests.clients.conftest import Target
-from tests.clients.suite import need, run
+from tests.ecosystem import programs
+from tests.ecosystem.conftest import Target
+from tests.ecosystem.suite import need, run
 
 
 def test_clientv3(server: Target) -> None:

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from tests.clients import programs
-from tests.clients.conftest import Target
-from tests.clients.suite import need, run
+from tests.ecosystem import programs
+from tests.ecosystem.conftest import Target
+from tests.ecosystem.suite import need, run
 
 
 def test_etcd3(server: Target) -> None:

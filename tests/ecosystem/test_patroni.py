@@ -19,8 +19,8 @@ import pytest
 import yaml
 
 from kvnode.cli.main import run as ctl
-from tests.clients import programs
-from tests.clients.suite import Result, add_result, need
+from tests.ecosystem import programs
+from tests.ecosystem.suite import Result, add_result, need
 from tests.support.authority import CLIENT, SERVER, Authority
 from tests.support.etcd import Etcd, find, why_missing
 from tests.support.linear import wait_until

@@ -14,9 +14,9 @@ from xml.etree import ElementTree
 
 import pytest
 
-from tests.clients import programs
-from tests.clients.conftest import Target
-from tests.clients.suite import Result, add_result, need, run
+from tests.ecosystem import programs
+from tests.ecosystem.conftest import Target
+from tests.ecosystem.suite import Result, add_result, need, run
 from tests.support.etcd import Etcd, find, why_missing
 from tests.support.node import Node
 

@@ -15,7 +15,7 @@ from http.client import HTTPConnection
 import pytest
 
 from kvnode import Client
-from tests.clients import programs
+from tests.ecosystem import programs
 from tests.support.node import ROOT, Node
 
 PROGRAMS = programs.HERE / "python"

@@ -8,9 +8,9 @@ import subprocess
 import time
 from pathlib import Path
 
-from tests.clients import programs
-from tests.clients.conftest import Target
-from tests.clients.suite import Result, add_result, need, run
+from tests.ecosystem import programs
+from tests.ecosystem.conftest import Target
+from tests.ecosystem.suite import Result, add_result, need, run
 
 NAME = "rust etcd-client 0.19.0"
 LEFT_OUT = {

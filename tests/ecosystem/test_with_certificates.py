@@ -8,8 +8,8 @@ from typing import NamedTuple, cast
 
 import pytest
 
-from tests.clients import programs
-from tests.clients.suite import need, run
+from tests.ecosystem import programs
+from tests.ecosystem.suite import need, run
 from tests.support.authority import Authority
 from tests.support.etcd import Etcd, find, why_missing
 from tests.support.node import Node

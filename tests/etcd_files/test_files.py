@@ -10,29 +10,29 @@ from pathlib import Path
 import pytest
 
 from kvnode._core.bytes.crc32c import crc32c
-from kvnode._core.etcdfile.boltpages import build
-from kvnode._core.etcdfile.exporter import Exporter
+from kvnode._core.etcd_files.bolt_writer import build
+from kvnode._core.etcd_files.exporter import Exporter
 from kvnode._core.mvcc.hashkv import HashKeys
 from kvnode._core.mvcc.ranges import RangeReader
 from kvnode._core.state.machine import Machine
-from kvnode._core.storage.lmdbstore import LmdbStore
-from kvnode._core.storage.storetxn import TREE_AUTH, TREE_LEASES
+from kvnode._core.storage.lmdb_store import LmdbStore
+from kvnode._core.storage.store_txn import TREE_AUTH, TREE_LEASES
 from kvnode.base.codes import Kind
 from kvnode.base.errors import CallerError, CorruptionError
 from kvnode.client.results import SnapshotPart
-from kvnode.etcdfile.buckets import fill_store, small_buckets
-from kvnode.etcdfile.saving import save
-from kvnode.etcdfile.source import Source
-from kvnode.etcdfile.wal import read_log
+from kvnode.etcd_files.buckets import fill_store, small_buckets
+from kvnode.etcd_files.saving import save
+from kvnode.etcd_files.source import Source
+from kvnode.etcd_files.wal import read_log
 from kvnode.proto import rpc_pb2 as rpcpb
 from kvnode.server.restoring import new_identity, restore
 from kvnode.storage import scrub
-from tests.fuzz import fuzz_boltfile
-from tests.fuzz.fuzz_boltfile import opened, with_checksum
+from tests.fuzz import fuzz_bolt_reader
+from tests.fuzz.fuzz_bolt_reader import opened, with_checksum
 from tests.oracle.requests import Delete, Group
-from tests.support.statemachine import LogMaker, Pair, contents, encode_entry
+from tests.support.paths import DATA
+from tests.support.state_machine import LogMaker, Pair, contents, encode_entry
 
-DATA = Path(__file__).parents[1] / "data"
 META = {b"consistent_index": b"\0" * 7 + b"\5", b"term": b"\0" * 7 + b"\2"}
 
 
@@ -185,7 +185,7 @@ def test_fuzz_databases() -> None:
         data = bytearray(intact)
         for _ in range(rng.choice([1, 1, 3, 20])):
             data[rng.randrange(len(data))] = rng.choice([0, 1, 0x7F, 0xFF, rng.randrange(256)])
-        fuzz_boltfile.fuzz(bytes(data[: rng.choice([len(data), rng.randrange(len(data))])]))
+        fuzz_bolt_reader.fuzz(bytes(data[: rng.choice([len(data), rng.randrange(len(data))])]))
 
 
 def test_a_saved_file_is_complete_or_absent(tmp_path: Path) -> None:

@@ -12,14 +12,14 @@ from typing import Any
 import pytest
 
 from kvnode._core.bytes.crc32c import crc32c
-from kvnode._core.etcdfile.boltpages import build
-from kvnode.base.protowire import encode_fields
+from kvnode._core.etcd_files.bolt_writer import build
+from kvnode.base.protobuf_wire import encode_fields
 from kvnode.cli.main import run
 from kvnode.client.client import Client
 from tests.support.hostile import MALFORMED_URLS, PEER_URLS
 from tests.support.linear import wait_until
 from tests.support.node import Node
-from tests.support.randompb import damage
+from tests.support.random_protobuf import damage
 
 HUGE = 2**64 - 1
 Buckets = dict[bytes, dict[bytes, bytes]]

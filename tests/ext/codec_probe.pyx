@@ -9,12 +9,12 @@ from kvnode._core.bytes.buf cimport (
     kv_arena, kv_arena_free, kv_arena_reset, kv_buf, kv_buf_clear, kv_buf_free, kv_buf_grow,
     kv_put_bytes, kv_rd, kv_rd_init, kv_slice,
 )
-from kvnode._core.bytes.pbfield cimport Fields, fields_of, next_field
+from kvnode._core.bytes.protobuf_fields cimport Fields, fields_of, next_field
 from kvnode._core.bytes.slices cimport bytes_of, empty_buf, slice_of, take_bytes
-from kvnode._core.codec cimport envelope as env, leasepb, watchpb
-from kvnode._core.codec.checks cimport check_request, rules_of_format
-from kvnode._core.codec.etcdpb cimport *
-from kvnode._core.codec.watchpb cimport WatchHead
+from kvnode._core.codec cimport envelope as env, lease_messages, watch_messages
+from kvnode._core.codec.request_checks cimport check_request, rules_of_format
+from kvnode._core.codec.kv_messages cimport *
+from kvnode._core.codec.watch_messages cimport WatchHead
 from kvnode._core.shared.codes cimport *
 
 from kvnode.base.errors import DecodeError
@@ -101,13 +101,13 @@ cdef dict txn_view(const TxnReq *r):
 
 def parse_lease(int kind, bytes body not None):
     """Returns (id, ttl, keys), or [(id, remaining)] for checkpoints. Errors: ValueError."""
-    cdef leasepb.LeaseCheckpoint point
-    cdef leasepb.LeaseReq req
+    cdef lease_messages.LeaseCheckpoint point
+    cdef lease_messages.LeaseReq req
     cdef kv_rd r = fields_of(body, len(body)).r
-    decoder = leasepb.decode_lease_grant if kind == KIND_LEASE_GRANT else leasepb.decode_lease
+    decoder = lease_messages.decode_lease_grant if kind == KIND_LEASE_GRANT else lease_messages.decode_lease
     if kind == KIND_LEASE_CHECKPOINT:
         points = []
-        while (status := leasepb.next_checkpoint(&r, &point)) == 1:
+        while (status := lease_messages.next_checkpoint(&r, &point)) == 1:
             points.append((point.id, point.remaining))
         if status == 0:
             return points
@@ -119,7 +119,7 @@ def parse_lease(int kind, bytes body not None):
 def complete_grant(bytes body not None, int64_t new_id, int64_t ttl_min):
     """Returns a LeaseGrantRequest as a gateway would propose it."""
     cdef kv_buf added = empty_buf()
-    if leasepb.lease_grant_complete(body, len(body), new_id, ttl_min, &added) != CODE_OK:
+    if lease_messages.lease_grant_complete(body, len(body), new_id, ttl_min, &added) != CODE_OK:
         raise ValueError("not a LeaseGrantRequest")
     return body + take_bytes(&added)
 
@@ -182,22 +182,22 @@ def decode(int kind, bytes body not None):
                                         "alarm": alarm.alarm}
     if kind in (KIND_PUT_BATCH, KIND_PUBLISH, KIND_TXN_BATCH):
         return decode_batch(KIND_TXN if kind == KIND_TXN_BATCH else KIND_PUT, body)
-    code = leasepb.check_lease_request(kind, s.p, s.n)
+    code = lease_messages.check_lease_request(kind, s.p, s.n)
     return code, None if code else lease_view(kind, parse_lease(kind, body))
 
 
 def decode_watch(bytes body not None):
     """Returns (code, kind, fields of the member that is set)."""
-    cdef watchpb.WatchReq q
-    if code := watchpb.decode_watch(body, len(body), &q):
+    cdef watch_messages.WatchReq q
+    if code := watch_messages.decode_watch(body, len(body), &q):
         return code, 0, {}
-    if q.kind != watchpb.WATCH_CREATE:
-        return code, q.kind, {"watch_id": q.watch_id} if q.kind == watchpb.WATCH_CANCEL else {}
+    if q.kind != watch_messages.WATCH_CREATE:
+        return code, q.kind, {"watch_id": q.watch_id} if q.kind == watch_messages.WATCH_CANCEL else {}
     return code, q.kind, {
         "key": bytes_of(q.key), "range_end": bytes_of(q.range_end),
         "start_revision": q.start_revision, "progress_notify": q.progress_notify,
-        "noput": bool(q.filters & watchpb.FILTER_NOPUT),
-        "nodelete": bool(q.filters & watchpb.FILTER_NODELETE),
+        "noput": bool(q.filters & watch_messages.FILTER_NOPUT),
+        "nodelete": bool(q.filters & watch_messages.FILTER_NODELETE),
         "prev_kv": q.prev_kv, "watch_id": q.watch_id, "fragment": q.fragment,
     }
 
@@ -330,9 +330,9 @@ def encode_watch(header, watch_id, *, created, canceled, compact_revision, reaso
     cdef RespHeader h
     cdef WatchHead w = WatchHead(watch_id, created, canceled, compact_revision,
                                  optional_slice(reason), fragment)
-    watchpb.put_watch_head(&b, header_of(header, &h), &w)
+    watch_messages.put_watch_head(&b, header_of(header, &h), &w)
     for deleted, kv, prev in events:
-        watchpb.put_watch_event(&b, deleted, slice_of(kv), optional_slice(prev))
+        watch_messages.put_watch_event(&b, deleted, slice_of(kv), optional_slice(prev))
     return take_bytes(&b)
 
 

@@ -1,4 +1,4 @@
-"""Declarations of memstore.pyx."""
+"""Declarations of memory_store.pyx."""
 
 from kvnode._core.storage.store cimport Store
 

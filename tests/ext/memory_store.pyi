@@ -1,5 +1,5 @@
 from kvnode._core.storage.store import Store
-from kvnode._core.storage.storetxn import ReadTxn, WriteTxn
+from kvnode._core.storage.store_txn import ReadTxn, WriteTxn
 
 class MemStore(Store):
     def __init__(self) -> None: ...

@@ -1,6 +1,6 @@
 """MemStore: the store's function table over ordered trees in memory.
 
-Callers: the cluster simulator and unit tests. Production uses lmdbstore.
+Callers: the cluster simulator and unit tests. Production uses lmdb_store.
 
 Each tree is a treap whose nodes are shared between versions: a transaction holds its own roots,
 and a write copies the nodes on its path only where another version still refers to them. So
@@ -29,7 +29,7 @@ from kvnode._core.storage.store cimport (
     ST_FAILED, ST_KEY_MAX, ST_NOTFOUND, ST_OK, TREE_COUNT, Store,
 )
 
-from kvnode._core.storage.storetxn import ReadTxn, WriteTxn
+from kvnode._core.storage.store_txn import ReadTxn, WriteTxn
 
 cdef enum:
     CUR_FRESH = 0
@@ -79,7 +79,7 @@ ctypedef struct mem_cur:
 
 cdef void *need(void *p) noexcept nogil:
     if p == NULL:
-        fputs(b"kvnode: memstore: out of memory\n", <FILE *>stderr)
+        fputs(b"kvnode: memory_store: out of memory\n", <FILE *>stderr)
         die()
     return p
 

@@ -23,7 +23,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import NoReturn
 
-from kvnode._core.storage.storetxn import TREE_KEYS, TREE_META, TREE_REVS, ReadTxn, WriteTxn
+from kvnode._core.storage.store_txn import TREE_KEYS, TREE_META, TREE_REVS, ReadTxn, WriteTxn
 from kvnode.storage.flushed import applied_position
 from kvnode.storage.flusher import Policy
 from kvnode.storage.store import open_for_write

@@ -29,7 +29,7 @@ from collections.abc import Iterator, Sequence
 
 from kvnode._core.raft.codec import decode_message
 from kvnode.base.errors import DecodeError
-from kvnode.net.peers import HEADER_BYTES, PeerFrame, decode_header
+from kvnode.net.peer_frames import HEADER_BYTES, PeerFrame, decode_header
 from tests.faults.zmtp import COMMAND, GREETING, LONG, MORE
 from tests.raft.names import MESSAGE_NAMES
 from tests.support.cluster import Cluster
@@ -63,7 +63,7 @@ def frames(data: bytearray) -> Iterator[tuple[bool, bytes]]:
 
 
 def body(message: bytes) -> tuple[bytes, bytes]:
-    """Returns the header and payload of a two-frame message (see net/peers)."""
+    """Returns the header and payload of a two-frame message (see net/peer_frames)."""
     parts, at = [], 0
     while at < len(message):
         wide = 8 if message[at] & LONG else 1

@@ -21,12 +21,12 @@ from kvnode.base.errors import KvnodeError
 from kvnode.cli.main import run
 from kvnode.client.client import Client
 from kvnode.client.results import SnapshotPart
-from kvnode.etcdfile.saving import save
-from kvnode.etcdfile.source import Source
-from kvnode.server.gateway.exports import EXPORTS_MAX
-from tests.faults.diskfault import small_disk, why_not
+from kvnode.etcd_files.saving import save
+from kvnode.etcd_files.source import Source
+from kvnode.server.gateway.snapshot_exports import EXPORTS_MAX
+from tests.etcd_files.test_files import log_of, varint
+from tests.faults.disk_faults import small_disk, why_not
 from tests.support.node import ROOT, Node
-from tests.unit.test_etcdfile import log_of, varint
 
 MIB = 1 << 20
 SECONDS = 30

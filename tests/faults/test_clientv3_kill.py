@@ -1,4 +1,4 @@
-"""Kills a node's processes while etcd's Go client uses it. See tests/clients/go/resume.
+"""Kills a node's processes while etcd's Go client uses it. See tests/ecosystem/go/resume.
 
 The client writes and watches throughout, and its watches resume automatically. The events must
 match the history, without gaps or duplicates. Every acknowledged write must be stored exactly once.
@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.clients import programs
+from tests.ecosystem import programs
 from tests.faults.test_kill import wait_restarted
 from tests.support.node import Node
 from tests.support.process import descendants

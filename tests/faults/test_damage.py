@@ -15,7 +15,7 @@ from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import RequestError
 from kvnode.client.client import Client
 from tests.support.corruption import disarm
-from tests.support.livemap import SHARED, wait_flushed
+from tests.support.live_database import SHARED, wait_flushed
 from tests.support.node import CLI, Node
 
 SCRUB_SECONDS = 2.0

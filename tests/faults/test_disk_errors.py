@@ -17,8 +17,8 @@ import pytest
 from kvnode.base.codes import Code
 from kvnode.base.errors import KvnodeError, RequestError
 from kvnode.client.client import Client
-from tests.faults.cutdisk import CutDisk, available
-from tests.faults.diskfault import Injector, fill, small_disk, why_not
+from tests.faults.cut_disk import CutDisk, available
+from tests.faults.disk_faults import Injector, fill, small_disk, why_not
 from tests.support.node import Node
 
 MIB = 1 << 20

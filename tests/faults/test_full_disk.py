@@ -13,18 +13,18 @@ from pathlib import Path
 
 import pytest
 
-from kvnode._core.storage.storetxn import TREE_KEYS
+from kvnode._core.storage.store_txn import TREE_KEYS
 from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import RequestError
 from kvnode.base.limits import MIB
 from kvnode.client.client import Client
 from kvnode.client.messages import delete_range_request
 from kvnode.client.results import decode
-from kvnode.storage.diskspace import Shortage
+from kvnode.storage.disk_space import Shortage
 from kvnode.storage.files import DiskFullError
 from kvnode.storage.store import flushed_index, open_for_write
-from tests.faults.cutdisk import CutDisk, available
-from tests.faults.diskfault import fill, small_disk, why_not
+from tests.faults.cut_disk import CutDisk, available
+from tests.faults.disk_faults import fill, small_disk, why_not
 from tests.faults.test_kill import wait_restarted
 from tests.faults.test_memtables import first_in_log, metric
 from tests.faults.test_space import put_within

@@ -1,6 +1,6 @@
 """Attacks on the client port: floods, silent connections and clients that stop reading.
 
-tests/unit/test_h2.py covers individual HTTP/2 frames. Here a running node must survive the attack,
+tests/core/http2/test_connection.py covers individual HTTP/2 frames. Here a running node must survive the attack,
 keep its memory bounded and continue to serve another client.
 """
 

@@ -20,7 +20,7 @@ from kvnode.base.errors import UnavailableError, UncertainError
 from kvnode.base.failpoint import FOLDER_VARIABLE, VARIABLE
 from kvnode.client.client import Client
 from kvnode.client.messages import put_request
-from tests.faults.flushpoints import FLUSH_POINTS, SMALL_TABLES
+from tests.faults.flush_points import FLUSH_POINTS, SMALL_TABLES
 from tests.faults.history import Verdict, Writers
 from tests.support.node import Node
 from tests.support.outcomes import Outcome, outcome_of

@@ -23,7 +23,7 @@ from tests.faults.history import Writers
 from tests.faults.test_kill import wait_restarted
 from tests.support.corruption import page
 from tests.support.linear import wait_until
-from tests.support.livemap import SHARED, applied, wait_flushed
+from tests.support.live_database import SHARED, applied, wait_flushed
 from tests.support.node import Node
 from tests.support.process import memory
 

@@ -1,6 +1,6 @@
 """After a power cut, a node has every acknowledged write and nothing unexpected.
 
-In each round, a node on a loop-mounted ext4 (cutdisk) serves writers and long reads. The harness
+In each round, a node on a loop-mounted ext4 (cut_disk) serves writers and long reads. The harness
 forces early writeback of random map pages, especially the meta pages. At a random moment the disk
 drops all unsynced data, every process is killed, and the disk is remounted. `KINDS` lists the
 situations in which the power is cut.
@@ -33,11 +33,11 @@ from kvnode.client.client import Client
 from kvnode.storage.flusher import Policy
 from kvnode.storage.layout import current_generation, folder_of
 from kvnode.storage.store import open_for_write
+from tests.faults.cut_disk import CutDisk, available, without_sync
 from tests.faults.cut_load import Checker, Reader, Writer, Wrong, preload
-from tests.faults.cutdisk import CutDisk, available, without_sync
-from tests.faults.flushpoints import FLUSH_POINTS, SMALL_TABLES
+from tests.faults.flush_points import FLUSH_POINTS, SMALL_TABLES
 from tests.support.linear import wait_until
-from tests.support.livemap import SHARED, applied
+from tests.support.live_database import SHARED, applied
 from tests.support.node import Node
 from tests.support.process import descendants
 from tests.support.wal_entries import wal_entries

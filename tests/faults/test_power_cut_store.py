@@ -18,10 +18,10 @@ from pathlib import Path
 
 import pytest
 
+from tests.faults.cut_disk import CutDisk, available, without_sync
 from tests.faults.cut_writer import Model
-from tests.faults.cutdisk import CutDisk, available, without_sync
+from tests.support.paths import ROOT
 
-ROOT = Path(__file__).resolve().parents[2]
 SEED = 20
 
 

@@ -14,14 +14,12 @@ from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).resolve().parents[2]
+from tests.support.paths import ROOT
+
 TESTS = [
-    "test_etcdpb.py", "test_envelope.py", "test_logrec.py", "test_records.py",
-    "test_keyindex.py", "test_ranges.py", "test_machine.py", "test_store_conformance.py",
-    "test_watch.py", "test_watchpb.py", "test_h2.py", "test_h2_flow.py",
-    "test_machine_sessions.py", "test_leases.py", "test_lessor.py", "test_grpckv.py",
-    "test_gateway.py", "test_etcdfile.py", "test_wal_disk.py", "test_link.py",
-    "test_memtable.py", "test_flusher.py",
+    "tests/core", "tests/etcd_files/test_files.py", "tests/net/test_link.py",
+    "tests/server/gateway/test_gateway.py", "tests/state/test_lessor.py",
+    "tests/storage/log/test_disk.py", "tests/storage/test_flusher.py",
 ]
 SKIPPED_PARTS = {".git", ".venv", "build", "bin", ".hypothesis", "__pycache__", ".mypy_cache"}
 
@@ -56,10 +54,8 @@ def test_core_under_sanitizers(tmp_path: Path) -> None:
         [sys.executable, "setup.py", "-q", "build_ext", "--inplace", "-j", "2"],
         cwd=copy, env=environment, check=True, capture_output=True,
     )
-    present = [f"tests/unit/{t}" for t in TESTS if (copy / "tests/unit" / t).exists()]
-    assert present
     done = subprocess.run(
-        [sys.executable, "-m", "pytest", "-x", "-m", "not slow", "--timeout", "1200", *present],
+        [sys.executable, "-m", "pytest", "-x", "-m", "not slow", "--timeout", "1200", *TESTS],
         cwd=copy, env={**environment, "LD_PRELOAD": f"{asan} {ubsan}"},
         capture_output=True, text=True,
     )

@@ -18,7 +18,7 @@ import pytest
 
 from tests.faults.test_kill import FLAGS, kill_node, wait_restarted
 from tests.support.node import Node
-from tests.support.watchstream import Kv, WatchStream, dial
+from tests.support.watch_stream import Kv, WatchStream, dial
 
 PREFIX, END = b"w/", b"w0"
 ROLES = ("gateway", "applier", "consensus")

@@ -1,6 +1,6 @@
 """Fuzzes the etcd database reader, which must yield sorted entries or raise CorruptionError.
 
-Run by tests/unit with seeded mutations, or under atheris: `python -m tests.fuzz.fuzz_boltfile`.
+Run by the tests with seeded mutations, or under atheris: `python -m tests.fuzz.fuzz_bolt_reader`.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ import os
 import sys
 from collections.abc import Iterator
 
-from kvnode._core.etcdfile.boltfile import BoltFile
+from kvnode._core.etcd_files.bolt_reader import BoltFile
 from kvnode.base.errors import CorruptionError
 
 

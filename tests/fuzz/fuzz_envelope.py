@@ -1,6 +1,6 @@
 """Fuzzes the batch and result parsers, which must agree with the reference implementation.
 
-The first byte selects the parser. Run by tests/unit with seeded mutations, or under atheris:
+The first byte selects the parser. Run by the tests with seeded mutations, or under atheris:
 `python -m tests.fuzz.fuzz_envelope CORPUS`.
 """
 
@@ -12,7 +12,7 @@ from typing import Any
 
 from kvnode._core.codec import envelope
 from kvnode.base.errors import DecodeError
-from tests.ext import codecprobe
+from tests.ext import codec_probe
 from tests.oracle import envelope as oracle
 
 
@@ -28,17 +28,17 @@ def fuzz(data: bytes) -> None:
         return
     body = data[1:]
     if data[0] & 1:
-        results = outcome(codecprobe.parse_results, body)
+        results = outcome(codec_probe.parse_results, body)
         assert results == outcome(oracle.parse_results, body)
         if results is not None:
-            assert codecprobe.build_results(results) == body
+            assert codec_probe.build_results(results) == body
         return
-    groups = outcome(codecprobe.parse_batch, body)
+    groups = outcome(codec_probe.parse_batch, body)
     assert groups == outcome(oracle.parse_batch, body)
     if groups is not None:
         assert envelope.build_batch(groups)[1:] == body[1:]     # the format byte may differ
         requests = sum(len(g["requests"]) for g in groups)
-        assert codecprobe.check_batch(body) == (len(groups), requests)
+        assert codec_probe.check_batch(body) == (len(groups), requests)
     outcome(lambda part: envelope.merge([part, part]), body)
 
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import random
 
-from kvnode._core.http2.h2 import Connection, Http2
-from tests.ext.echocalls import CHAT, ECHO, EchoMethods
-from tests.support.h2client import Pair, Transport, message
+from kvnode._core.http2.connection import Connection, Http2
+from tests.ext.echo_calls import CHAT, ECHO, EchoMethods
+from tests.support.h2_client import Pair, Transport, message
 
 BYTES_MAX = 40 << 20
 

@@ -1,7 +1,7 @@
 """Fuzzes JSON request bodies: the input must round-trip or raise JsonError.
 
-The first byte chooses the message. Run by tests/unit with seeded mutations, or under atheris:
-`python -m tests.fuzz.fuzz_jsonmap CORPUS`.
+The first byte chooses the message. Run by the tests with seeded mutations, or under atheris:
+`python -m tests.fuzz.fuzz_json_mapping CORPUS`.
 """
 
 from __future__ import annotations
@@ -10,8 +10,8 @@ import sys
 
 from google.protobuf import json_format
 
-from kvnode.api import jsonmap
-from kvnode.api.jsonmap import JsonError
+from kvnode.api.http import json_mapping
+from kvnode.api.http.json_mapping import JsonError
 from kvnode.proto import rpc_pb2
 
 KINDS = (
@@ -25,14 +25,14 @@ def fuzz(data: bytes) -> None:
         return
     kind, body = KINDS[data[0] % len(KINDS)], data[1:]
     try:
-        message = jsonmap.decode(kind, body)
+        message = json_mapping.decode(kind, body)
     except JsonError as error:
         str(error).encode()
         return
-    text = jsonmap.encode(message)
-    assert jsonmap.decode(kind, text.encode()) == message, (body, text)
+    text = json_mapping.encode(message)
+    assert json_mapping.decode(kind, text.encode()) == message, (body, text)
     assert json_format.Parse(text, kind()) == message, (body, text)
-    assert "".join(jsonmap.encode_chunks(message)) == text
+    assert "".join(json_mapping.encode_chunks(message)) == text
 
 
 if __name__ == "__main__":

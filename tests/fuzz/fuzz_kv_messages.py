@@ -1,7 +1,7 @@
 """Fuzzes the request codec, which must agree with the reference implementation and never raise.
 
-The first byte chooses the kind. Run by tests/unit with seeded mutations, or under atheris:
-`python -m tests.fuzz.fuzz_etcdpb CORPUS`.
+The first byte chooses the kind. Run by the tests with seeded mutations, or under atheris:
+`python -m tests.fuzz.fuzz_kv_messages CORPUS`.
 """
 
 from __future__ import annotations
@@ -9,8 +9,8 @@ from __future__ import annotations
 import sys
 
 from kvnode.base.codes import Code, Kind
-from tests.ext import codecprobe
-from tests.oracle import etcdpb as oracle
+from tests.ext import codec_probe
+from tests.oracle import kv_messages as oracle
 
 KINDS = list(Kind)
 
@@ -19,8 +19,8 @@ def fuzz(data: bytes) -> None:
     if not data:
         return
     kind, body = KINDS[data[0] % len(KINDS)], data[1:]
-    code, fields = codecprobe.decode(kind, body)
-    checked = codecprobe.check(kind, body)
+    code, fields = codec_probe.decode(kind, body)
+    checked = codec_probe.check(kind, body)
     assert code in (Code.OK, checked), (kind, body, code, checked)
     expected, expected_fields = oracle.decode(kind, body)
     # If a body has both faults, either may be reported.
@@ -29,8 +29,8 @@ def fuzz(data: bytes) -> None:
     else:
         assert (code, fields) == (expected, expected_fields)
         assert checked == oracle.check(kind, body)
-    codecprobe.decode_keyvalue(body)
-    codecprobe.keys_only(body)
+    codec_probe.decode_keyvalue(body)
+    codec_probe.keys_only(body)
 
 
 if __name__ == "__main__":

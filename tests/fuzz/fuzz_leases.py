@@ -1,6 +1,6 @@
 """Fuzzes the lease request decoders against google.protobuf.
 
-The first byte chooses the message. Run by tests/unit with seeded mutations, or under atheris:
+The first byte chooses the message. Run by the tests with seeded mutations, or under atheris:
 `python -m tests.fuzz.fuzz_leases CORPUS`.
 """
 
@@ -13,7 +13,7 @@ from google.protobuf.message import DecodeError
 
 from kvnode.base.codes import Kind
 from kvnode.proto import rpc_pb2 as pb
-from tests.ext import codecprobe
+from tests.ext import codec_probe
 
 MESSAGES = {
     Kind.LEASE_GRANT: pb.LeaseGrantRequest,
@@ -31,7 +31,7 @@ def fuzz(data: bytes) -> None:
         return
     kind, body = KINDS[data[0] % len(KINDS)], data[1:]
     try:
-        found = codecprobe.parse_lease(kind, body)
+        found = codec_probe.parse_lease(kind, body)
     except ValueError:
         found = None
     try:
@@ -46,7 +46,7 @@ def fuzz(data: bytes) -> None:
         assert found == [(point.ID, point.remaining_TTL) for point in message.checkpoints]
     elif kind == Kind.LEASE_GRANT:
         assert found == (message.ID, message.TTL, False)
-        whole = pb.LeaseGrantRequest.FromString(codecprobe.complete_grant(body, 300, 2))
+        whole = pb.LeaseGrantRequest.FromString(codec_probe.complete_grant(body, 300, 2))
         assert (whole.ID or 300, max(message.TTL, 2)) == (message.ID or whole.ID, whole.TTL)
     else:
         assert found[0] == message.ID

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 
-from kvnode._core.log.logrec import (
+from kvnode._core.log.log_records import (
     HEADER_BYTES,
     EntryTable,
     Scanner,
@@ -15,7 +15,7 @@ from kvnode._core.log.logrec import (
 )
 from kvnode.base.errors import CorruptionError, DecodeError
 from kvnode.storage.log.state import LogState, decode_head, decode_snapshot
-from tests.oracle import logrec as oracle
+from tests.oracle import log_records as oracle
 
 SEED = segment_seed(1, 0)
 

@@ -2,7 +2,7 @@
 
 Two machines with separate stores apply the same entries, and only one builds responses. Both must
 reach the same hash, and must reject malformed input without raising. The first byte selects how the
-rest is interpreted. Run by tests/unit with seeded mutations, or under atheris:
+rest is interpreted. Run by the tests with seeded mutations, or under atheris:
 `python -m tests.fuzz.fuzz_machine CORPUS`.
 """
 
@@ -15,9 +15,9 @@ import sys
 from kvnode._core.state.machine import Machine
 from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import NewerFormatError
-from tests.ext.memstore import MemStore
+from tests.ext.memory_store import MemStore
 from tests.oracle.requests import Group, Poison, Put, PutBatch, SessionOpen, decode_results
-from tests.support.statemachine import encode_entry
+from tests.support.state_machine import encode_entry
 
 END = 0xE0D
 KINDS = [*Kind, 0, 99, 255]

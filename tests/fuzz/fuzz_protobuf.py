@@ -2,7 +2,7 @@
 
 The first byte selects the message. `_core` may be stricter than protobuf (it has Go's limits on
 varints and nesting), but never more lenient. If both accept the input, the fields must match.
-fuzz_watch covers watch requests. Run by tests/unit, or under atheris: `python -m
+fuzz_watch covers watch requests. Run by the tests, or under atheris: `python -m
 tests.fuzz.fuzz_protobuf CORPUS`.
 """
 
@@ -16,7 +16,7 @@ from google.protobuf.message import DecodeError, Message
 from kvnode.base.codes import Code, Kind
 from kvnode.proto import kv_pb2, kvnodepb_pb2
 from kvnode.proto import rpc_pb2 as pb
-from tests.ext import codecprobe
+from tests.ext import codec_probe
 
 MESSAGES: dict[Kind, type[Message]] = {
     Kind.PUT: pb.PutRequest,
@@ -36,7 +36,7 @@ KINDS = list(MESSAGES)
 
 
 def fields_of(message: Message) -> dict[str, Any]:
-    """Converts a message to the form that codecprobe.decode returns."""
+    """Converts a message to the form that codec_probe.decode returns."""
     out: dict[str, Any] = {}
     for field in message.DESCRIPTOR.fields:
         value = getattr(message, field.name)
@@ -62,7 +62,7 @@ def comparable(kind: Kind, message: Message, fields: Any) -> tuple[Any, Any]:
 
 def compare(kind: Kind, body: bytes) -> Code:
     """Checks that both decoders agree on `body`, and returns our decoder's code."""
-    code, fields = codecprobe.decode(kind, body)
+    code, fields = codec_probe.decode(kind, body)
     try:
         message = MESSAGES[kind].FromString(body)
     except DecodeError:
@@ -76,7 +76,7 @@ def compare(kind: Kind, body: bytes) -> Code:
 
 def compare_keyvalue(raw: bytes) -> Code:
     """Like compare, but for a stored KeyValue."""
-    code, fields = codecprobe.decode_keyvalue(raw)
+    code, fields = codec_probe.decode_keyvalue(raw)
     try:
         message = kv_pb2.KeyValue.FromString(raw)
     except DecodeError:

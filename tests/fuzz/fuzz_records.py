@@ -1,6 +1,6 @@
 """Fuzzes stored records and index entries. Reading them may raise only CorruptionError.
 
-`fuzz(data)` is the target; run with atheris where it is installed, and by tests/unit/test_records
+`fuzz(data)` is the target; run with atheris where it is installed, and by tests/core/mvcc/test_records
 over seeded mutations of real records.
 """
 
@@ -11,9 +11,9 @@ import struct
 from contextlib import suppress
 
 from kvnode._core.bytes.crc32c import crc32c
-from kvnode._core.mvcc import keyindex, ranges, records
+from kvnode._core.mvcc import key_index, ranges, records
 from kvnode.base.errors import CorruptionError
-from tests.ext.memstore import MemStore
+from tests.ext.memory_store import MemStore
 
 REVS, KEYS = 1, 2
 LONG = b"k" * 600
@@ -29,9 +29,9 @@ def fuzz(data: bytes) -> None:
     with suppress(CorruptionError):
         records.decode(body, 9)
     with MemStore().begin_write() as txn:
-        keyindex.write(txn, 2, 0, b"a", b"x" * 70_000)
-        keyindex.write(txn, 3, 0, LONG, b"y")
-        keyindex.write(txn, 4, 0, b"a", b"z")
+        key_index.write(txn, 2, 0, b"a", b"x" * 70_000)
+        key_index.write(txn, 3, 0, LONG, b"y")
+        key_index.write(txn, 4, 0, b"a", b"z")
         target = what & 7
         if target < 3:
             txn.put(REVS, struct.pack(">QII", 2 + target, 0, 0), body)
@@ -42,17 +42,17 @@ def fuzz(data: bytes) -> None:
         else:
             txn.put(KEYS, LONG[:510] + b"\0", body)
         for work in (
-            lambda: keyindex.get(txn, LONG),
-            lambda: keyindex.at(txn, b"a", 2),
-            lambda: keyindex.scan(txn, b"a", b"\0"),
-            lambda: keyindex.read(txn, 2),
+            lambda: key_index.get(txn, LONG),
+            lambda: key_index.at(txn, b"a", 2),
+            lambda: key_index.scan(txn, b"a", b"\0"),
+            lambda: key_index.read(txn, 2),
             lambda: ranges.execute(txn, b"\x0a\x01a\x12\x01\x00", 4),
             lambda: ranges.execute(txn, b"\x0a\x01a\x20\x02", 4),
             lambda: ranges.execute(txn, b"\x0a\x01a\x12\x01\x00\x20\x03\x40\x01", 4),
             lambda: ranges.execute(txn, b"\x0a\x01a\x12\x01\x00\x28\x02\x30\x04", 4),
-            lambda: keyindex.write(txn, 5, 0, LONG + b"2", b"q"),
-            lambda: keyindex.write(txn, 6, 0, b"a", b"q"),
-            lambda: keyindex.free(txn, 4, 0, 4),
+            lambda: key_index.write(txn, 5, 0, LONG + b"2", b"q"),
+            lambda: key_index.write(txn, 6, 0, b"a", b"q"),
+            lambda: key_index.free(txn, 4, 0, 4),
         ):
             with suppress(CorruptionError):
                 work()
@@ -62,9 +62,9 @@ def run(seed: int, rounds: int) -> None:
     """Runs the target on seeded mutations of real records and index entries."""
     rng = random.Random(seed)
     with MemStore().begin_write() as txn:
-        keyindex.write(txn, 2, 0, b"a", b"x" * 70_000)
-        keyindex.write(txn, 3, 0, LONG, b"y", lease=3)
-        keyindex.write(txn, 4, 0, b"a", b"z")
+        key_index.write(txn, 2, 0, b"a", b"x" * 70_000)
+        key_index.write(txn, 3, 0, LONG, b"y", lease=3)
+        key_index.write(txn, 4, 0, b"a", b"z")
         seeds = [v for _, v in txn.items(REVS)] + [v for _, v in txn.items(KEYS)]
     for _ in range(rounds):
         data = bytearray(rng.choice(seeds))

@@ -1,6 +1,6 @@
 """Fuzzes WatchRequest: it must decode as in protobuf or be MALFORMED, and never crash the hub.
 
-Run by tests/unit with seeded mutations, or under atheris: `python -m tests.fuzz.fuzz_watch CORPUS`.
+Run by the tests with seeded mutations, or under atheris: `python -m tests.fuzz.fuzz_watch CORPUS`.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from google.protobuf.message import DecodeError
 
 from kvnode.base.codes import Code
 from kvnode.proto import rpc_pb2
-from tests.ext import codecprobe
+from tests.ext import codec_probe
 from tests.support.watching import Site
 
 KINDS = {None: 0, "create_request": 1, "cancel_request": 2, "progress_request": 3}
@@ -36,7 +36,7 @@ def expected(data: bytes) -> tuple[int, dict[str, bytes | int | bool]] | None:
 
 
 def fuzz(data: bytes) -> None:
-    code, kind, fields = codecprobe.decode_watch(data)
+    code, kind, fields = codec_probe.decode_watch(data)
     want = expected(data)
     assert code in (Code.OK, Code.MALFORMED)
     if code == Code.OK:

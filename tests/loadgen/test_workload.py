@@ -14,10 +14,11 @@ import pytest
 from kvnode.base.errors import ConfigError
 from kvnode.loadgen.plans import plans
 from kvnode.loadgen.workload import Keys, Operation, Watchers, Workload, read_workload
+from tests.support.paths import ROOT
 
 KEYS = "keys: {a: {}}\n"
 PUT = "operations: {x: {kind: put}}\n"
-PAGE = Path(__file__).parents[2] / "docs/load-testing.md"
+PAGE = ROOT / "docs/load-testing.md"
 
 
 @pytest.mark.parametrize(("text", "complaint"), [

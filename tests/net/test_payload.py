@@ -7,7 +7,7 @@ import random
 import pytest
 
 from kvnode.base.errors import DecodeError
-from kvnode.net import frames, peers
+from kvnode.net import frames, peer_frames
 from kvnode.net.payload import Payload
 
 
@@ -15,7 +15,7 @@ def test_the_documented_example() -> None:
     assert frames.Defragged(1, 2, b"a").encode() == bytes.fromhex("0100000000000000 02000000 61")
 
 
-@pytest.mark.parametrize("kind", [*Payload.__subclasses__(), frames.Marks, peers.Report])
+@pytest.mark.parametrize("kind", [*Payload.__subclasses__(), frames.Marks, peer_frames.Report])
 def test_any_bytes_are_decoded_or_refused(kind: type[Payload]) -> None:
     with pytest.raises(DecodeError):
         kind.decode(b"\1")

@@ -14,9 +14,8 @@ import zmq
 
 from kvnode.base.errors import ConfigError, DecodeError
 from kvnode.base.versions import FORMAT
-from kvnode.net import peernet
-from kvnode.net.peernet import PeerNet
-from kvnode.net.peers import (
+from kvnode.net import peer_sockets
+from kvnode.net.peer_frames import (
     Chunk,
     ChunkAck,
     ChunkState,
@@ -25,6 +24,7 @@ from kvnode.net.peers import (
     PeerFrame,
     decode_header,
 )
+from kvnode.net.peer_sockets import PeerNet
 from tests.support.process import free_ports
 
 CLUSTER = 7
@@ -67,7 +67,7 @@ def test_non_member_requests_do_not_fill_the_header_cache(
     pair: tuple[PeerNet, PeerNet, dict[int, list[str]]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A member's header is cached even after many CLUSTER_REQUEST requests from non-members."""
-    monkeypatch.setattr(peernet, "ACCEPTED_MAX", 4)
+    monkeypatch.setattr(peer_sockets, "ACCEPTED_MAX", 4)
     one, two, urls = pair
     with zmq.Context() as context, context.socket(zmq.DEALER) as stranger:
         stranger.connect(urls[1][0].replace("http", "tcp"))

@@ -13,15 +13,15 @@ from collections.abc import Iterator
 import pytest
 import zmq
 
-from kvnode._core.consensus.entrypath import BULK
+from kvnode._core.consensus.entry_path import BULK
 from kvnode.base.errors import ConfigError
 from kvnode.base.versions import FORMAT
-from kvnode.net import peernet
-from kvnode.net.peernet import BULK_BYTES, PeerNet
-from kvnode.net.peers import Header, PeerFrame, decode_header, split_reply
+from kvnode.net import peer_sockets
+from kvnode.net.peer_frames import Header, PeerFrame, decode_header, split_reply
+from kvnode.net.peer_sockets import BULK_BYTES, PeerNet
 from kvnode.raft import types
+from tests.net.test_peer_sockets import CLUSTER, SECONDS_MAX, send, wait
 from tests.support.process import free_ports, memory
-from tests.unit.test_peernet import CLUSTER, SECONDS_MAX, send, wait
 
 MIB = 1 << 20
 BUDGET = 256 * 1024
@@ -210,7 +210,7 @@ def test_memory_for_an_unresponsive_peer_is_bounded(size: int) -> None:
 
 
 def test_single_frame_larger_than_the_limit_is_accepted(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(peernet, "BULK_BYTES", MIB)
+    monkeypatch.setattr(peer_sockets, "BULK_BYTES", MIB)
     listener, net = stuck_peer()
     assert net.send(2, PeerFrame.MESSAGE, bytes(3 * MIB))
     while net.send(2, PeerFrame.MESSAGE, bytes(3 * MIB)):

@@ -14,17 +14,17 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.net import tlslinks
+from kvnode.net import tls_links
 from kvnode.net.certificates import self_signed
-from kvnode.net.endpoints import PeerEndpoints
-from kvnode.net.peernet import PeerNet, fetch_cluster
-from kvnode.net.peers import PeerFrame
+from kvnode.net.peer_endpoints import PeerEndpoints
+from kvnode.net.peer_frames import PeerFrame
+from kvnode.net.peer_sockets import PeerNet, fetch_cluster
+from tests.base.test_config import load
+from tests.net.test_peer_sockets import CLUSTER, SECONDS_MAX, send, wait
 from tests.support.authority import CLIENT, Authority, Certificate
 from tests.support.etcd import Etcd, find, why_missing
 from tests.support.process import free_ports, memory
 from tests.support.relay import Relay
-from tests.unit.test_config import load
-from tests.unit.test_peernet import CLUSTER, SECONDS_MAX, send, wait
 
 GREETING = b"\xff" + bytes(8) + b"\x7f"     # the first bytes of ZeroMQ's protocol
 
@@ -197,7 +197,7 @@ def test_certificates_can_be_rotated_during_traffic(
     ca: Authority, nets: Nets, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Rotates the CA in three steps. Open connections survive, and new ones need the new CA."""
-    monkeypatch.setattr(tlslinks, "FILES_SECONDS", 0.01)
+    monkeypatch.setattr(tls_links, "FILES_SECONDS", 0.01)
     (tmp_path / "new").mkdir()
     new, own = Authority(tmp_path / "new", "new"), ca.member()
     trusted = tmp_path / "trusted.pem"

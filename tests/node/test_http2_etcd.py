@@ -22,7 +22,7 @@ from kvnode.proto import rpc_pb2 as pb
 from tests.node.test_http_etcd import HEADERS, body_of, plain, wait_for_version
 from tests.support import etcd
 from tests.support.etcd import Etcd
-from tests.support.h2client import Answer, Client, message
+from tests.support.h2_client import Answer, Client, message
 from tests.support.node import Node
 from tests.support.process import free_ports
 

@@ -24,7 +24,7 @@ import pytest
 from kvnode.proto import rpc_pb2 as pb
 from tests.support import etcd
 from tests.support.etcd import Etcd
-from tests.support.h2client import Client
+from tests.support.h2_client import Client
 from tests.support.node import Node
 from tests.support.process import free_ports
 

@@ -12,8 +12,8 @@ import pytest
 
 from tests.support.etcd import Etcd, find, why_missing
 from tests.support.node import Node
+from tests.support.paths import ROOT
 
-ROOT = Path(__file__).parents[2]
 EXAMPLE = re.compile(r"^```python\n(.*?)^```\n(?:\n```text\n(.*?)^```\n)?", re.S | re.M)
 
 

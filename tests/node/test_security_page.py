@@ -11,8 +11,9 @@ import pytest
 
 from kvnode.cli.main import run
 from tests.support.node import Node
+from tests.support.paths import ROOT
 
-PAGE = Path(__file__).parents[2] / "docs" / "security.md"
+PAGE = ROOT / "docs" / "security.md"
 
 
 def steps() -> list[tuple[str, str]]:

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.server.servicemanager import ServiceManager
+from kvnode.server.service_manager import ServiceManager
 from tests.support.etcd import Etcd
 from tests.support.node import Node
 

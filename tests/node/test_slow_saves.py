@@ -15,13 +15,13 @@ from pathlib import Path
 import pytest
 
 from kvnode.client.client import Client
-from kvnode.etcdfile.saving import save
+from kvnode.etcd_files.saving import save
 from kvnode.proto import rpc_pb2 as rpcpb
-from kvnode.server.gateway.exports import EXPORTS_MAX
+from kvnode.server.gateway.snapshot_exports import EXPORTS_MAX
 from tests.cluster.test_snapshots import fill as fill_log
 from tests.cluster.test_snapshots import generation, short_log_cluster
-from tests.faults.diskfault import fill, small_disk, why_not
-from tests.support import h2client
+from tests.faults.disk_faults import fill, small_disk, why_not
+from tests.support import h2_client
 from tests.support.cluster import serving
 from tests.support.linear import wait_until
 from tests.support.node import Node
@@ -81,9 +81,9 @@ class Paused:
     """A call whose client stops reading after 64 KiB. grpcio would read on in the background."""
 
     def __init__(self, node: Node, path: str, request: bytes = b"") -> None:
-        self.http = h2client.Client(node.port, ack_data=False)
+        self.http = h2_client.Client(node.port, ack_data=False)
         self.stream = self.http.open(f"/etcdserverpb.{path}")
-        self.http.send(self.stream, h2client.message(request), end=not path.startswith("Watch"))
+        self.http.send(self.stream, h2_client.message(request), end=not path.startswith("Watch"))
         self.answer = self.http.answers[self.stream]
         self.http.until(lambda: self.answer.over or len(self.answer.data) > 60_000)
         if self.answer.over:

@@ -14,7 +14,7 @@ import pytest
 
 from kvnode.cli.main import run
 from kvnode.client.client import Client
-from kvnode.etcdfile.source import Source
+from kvnode.etcd_files.source import Source
 from tests.differential import runner
 from tests.differential.generator import Generator
 from tests.differential.runner import EtcdTarget, KvnodeTarget

@@ -13,10 +13,10 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.paths import ROOT
 from tests.support.process import Server, free_ports
 from tools import wheel
 
-ROOT = Path(__file__).resolve().parents[2]
 CLIENT = """
 import sys
 import kvnode
@@ -90,6 +90,6 @@ def test_source_distribution_builds(tmp_path: Path) -> None:
     subprocess.run(
         [sys.executable, "-m", "pip", "wheel", "-q", "--no-deps", "--no-build-isolation",
          "-w", tmp_path, packed],
-        check=True, env={**os.environ, "KVNODE_EXT": "crc32c,webcalls"},
+        check=True, env={**os.environ, "KVNODE_EXT": "crc32c,web_calls"},
     )
     assert list(tmp_path.glob("*.whl"))

@@ -1,4 +1,4 @@
-"""Reference implementation of Go's sort.Sort. _core/mvcc/gosort.pyx describes the algorithm."""
+"""Reference implementation of Go's sort.Sort. _core/mvcc/go_sort.pyx describes the algorithm."""
 
 from __future__ import annotations
 

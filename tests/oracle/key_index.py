@@ -1,4 +1,4 @@
-"""Reference implementation of _core/mvcc/keyindex.pyx, as a dict of lists.
+"""Reference implementation of _core/mvcc/key_index.pyx, as a dict of lists.
 
 `History` is also the multi-version store that tests/oracle/ranges.py reads from.
 """
@@ -28,7 +28,7 @@ class Version:
 
     @property
     def entry(self) -> tuple[int, int, int, int, int, bool, int]:
-        """This version in the form that keyindex.get returns."""
+        """This version in the form that key_index.get returns."""
         return (
             self.main,
             self.sub,

@@ -1,6 +1,6 @@
-"""Table-driven reference implementation of `_core/codec/etcdpb` and `_core/codec/txncheck`.
+"""Table-driven reference implementation of `_core/codec/kv_messages` and `_core/codec/txn_check`.
 
-Messages are dicts keyed by protobuf field name, as `codecprobe.decode` returns them. Scalars are
+Messages are dicts keyed by protobuf field name, as `codec_probe.decode` returns them. Scalars are
 always present, with their default if unset. Repeated fields are lists. A oneof contributes only the
 member that is set.
 """
@@ -303,7 +303,7 @@ def check_txn(r: Fields, ops_max: int) -> None:
 
 
 def check_intervals(ops: list[Fields]) -> tuple[set[bytes], list[tuple[bytes, bytes]]]:
-    """Returns the keys put and the ranges deleted by `ops`. See txncheck.pyx."""
+    """Returns the keys put and the ranges deleted by `ops`. See txn_check.pyx."""
     deletes = []
     for op in ops:
         if delete := op.get("request_delete_range"):
@@ -352,7 +352,7 @@ def too_many_ops(txn: dict[str, Any], txn_ops_max: int) -> bool:
 
 
 def check(kind: int, data: bytes, txn_ops_max: int = 128) -> Code:
-    """Returns the code that `_core/codec/etcdpb.check_request` must return."""
+    """Returns the code that `_core/codec/kv_messages.check_request` must return."""
     code, fields = decode(kind, data)
     if code:
         return code

@@ -28,7 +28,7 @@ from tests.oracle.budget import (
     records_cost,
     scan_cost,
 )
-from tests.oracle.gosort import go_sorted
+from tests.oracle.go_sort import go_sorted
 from tests.oracle.requests import (
     MASK64,
     TARGETS,

@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from kvnode.base.codes import Code
-from tests.oracle.gosort import go_sorted
-from tests.oracle.keyindex import History
+from tests.oracle.go_sort import go_sorted
+from tests.oracle.key_index import History
 
 NONE, ASCEND, DESCEND = range(3)
 KEY, VERSION, CREATE, MOD, VALUE = range(5)

@@ -1,4 +1,4 @@
-"""Reference implementation of _core/watch/watchhub.pyx, based on the full history.
+"""Reference implementation of _core/watch/watch_hub.pyx, based on the full history.
 
 `WatchChecker` checks each response that one watcher receives. Events must arrive in order, exactly
 once and in whole revisions, with none missing up to the header's revision. `owed` returns the
@@ -10,7 +10,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from kvnode.proto import kv_pb2, rpc_pb2
-from tests.oracle.keyindex import History, Version
+from tests.oracle.key_index import History, Version
 
 
 @dataclass(frozen=True)

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.pipeline.formats.goyaml import documents
+from kvnode.pipeline.formats.go_yaml import documents
 from tests.pipeline.store import StoreUnderTest
 from tests.support.node import ROOT
 

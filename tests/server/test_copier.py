@@ -15,12 +15,12 @@ from unittest.mock import Mock
 import pytest
 
 from kvnode._core.bytes.crc32c import crc32c
-from kvnode._core.storage.lmdbstore import LmdbStore
-from kvnode._core.storage.storetxn import TREE_KEYS, TREE_REVS
+from kvnode._core.storage.lmdb_store import LmdbStore
+from kvnode._core.storage.store_txn import TREE_KEYS, TREE_REVS
 from kvnode.base.errors import ConfigError, DiskError
 from kvnode.base.limits import MIB
 from kvnode.server import copier
-from kvnode.storage import diskspace
+from kvnode.storage import disk_space
 from kvnode.storage.copying import MapCopy, Request
 from kvnode.storage.files import InUseError, lock_file
 from kvnode.storage.layout import DATA, USE_LOCK
@@ -193,7 +193,7 @@ def test_a_copy_leaves_the_disks_reserve_alone(
 ) -> None:
     with closing(LmdbStore(tmp_path, 64 * MIB)) as store:
         fill(store, 1)
-    monkeypatch.setattr(diskspace.DiskSpace, "free", Mock(side_effect=[1 << 40, 1 << 40, 0]))
+    monkeypatch.setattr(disk_space.DiskSpace, "free", Mock(side_effect=[1 << 40, 1 << 40, 0]))
     applier, link = socket.socketpair()
     file = (tmp_path / "copy").open("wb")
     with applier, link, file, pytest.raises(DiskError, match="almost full"):

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.base.configload import load_config
+from kvnode.base.config_loading import load_config
 from kvnode.base.errors import CallerError
 from kvnode.cli.main import run as run_command
 from kvnode.server import dev

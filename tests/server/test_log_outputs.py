@@ -14,9 +14,9 @@ from pathlib import Path
 import pytest
 
 from kvnode.base.config import Config, Rotation
-from kvnode.base.configload import load_config
+from kvnode.base.config_loading import load_config
 from kvnode.base.errors import ConfigError
-from kvnode.server.logfile import LogFile
+from kvnode.server.log_file import LogFile
 from kvnode.server.process import log_handler, set_up_log
 
 

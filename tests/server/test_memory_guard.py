@@ -6,7 +6,7 @@ import socket
 
 import pytest
 
-from kvnode._core.gateway.accounts import Accounts, Holder
+from kvnode._core.gateway.memory_accounts import Accounts, Holder
 from kvnode._core.gateway.native_sockets import NativeSockets
 from kvnode.base.limits import KIB, MIB
 from kvnode.server.gateway.memory import MemoryGuard, ProcessMemory

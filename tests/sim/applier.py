@@ -24,8 +24,8 @@ from kvnode.server.applier.applier import Applier
 from kvnode.server.process import EXIT_AGAIN
 from kvnode.storage.files import DiskFullError
 from kvnode.storage.quarantine import Mark
-from tests.ext.memstore import MemStore
-from tests.sim import maps, readers
+from tests.ext.memory_store import MemStore
+from tests.sim import databases, readers
 from tests.sim.links import CLUSTER_ID, SERVER, Party, Server
 from tests.sim.loop import Loop
 from tests.sim.world import MS, Crashed
@@ -93,9 +93,9 @@ class Outside:
         self.sim = member.sim
         self.counters = member.counters
         self.listen = lambda: process.server
-        self.scrubber = partial(maps.Scrubber, member)
-        self.builder = lambda opened, rate: maps.GenerationBuilder(process, opened)
-        self.copier = partial(maps.SnapshotCopy, process)
+        self.scrubber = partial(databases.Scrubber, member)
+        self.builder = lambda opened, rate: databases.GenerationBuilder(process, opened)
+        self.copier = partial(databases.SnapshotCopy, process)
         self.current_generation = lambda: member.generation
         self.read_mark = lambda: member.mark
         self.prepare_repair = lambda mark: member.layout.memtables.keep_only(mark.generation)
@@ -106,20 +106,20 @@ class Outside:
         self.process.connection = connection = Connection(self.process)
         return connection, connection
 
-    def open_map(self) -> maps.Opened:
+    def open_map(self) -> databases.Opened:
         member = self.member
         member.layout.memtables.keep_only(member.generation)
-        return maps.Opened(self.process, member.generation, member.database)
+        return databases.Opened(self.process, member.generation, member.database)
 
     def machine(self, store: Store) -> Machine:
         machine = CheckedMachine(store, self.member.id, CLUSTER_ID)
         machine.process = self.process
         return machine
 
-    def install(self, opened: maps.Opened, index: int, term: int) -> maps.Retired:
-        database = maps.Database(self.member, self.member.folder.received(index, term))
+    def install(self, opened: databases.Opened, index: int, term: int) -> databases.Retired:
+        database = databases.Database(self.member, self.member.folder.received(index, term))
         failpoint.hit("install")
-        retired = opened.switch(maps.Opened(self.process, opened.generation + 1, database))
+        retired = opened.switch(databases.Opened(self.process, opened.generation + 1, database))
         failpoint.hit("installed")
         self.sim.snapshots += 1
         return retired
@@ -130,7 +130,7 @@ class Outside:
             raise self.sim.violated(f"{member.id} enters quarantine with an intact map")
         if applied < served:
             raise self.sim.violated(f"{member.id} marks index {applied}, but served {served}")
-        member.database = maps.Database(member, MemStore())   # the corrupt map is never used again
+        member.database = databases.Database(member, MemStore())   # the corrupt map is never used again
         member.gateway.view.close()
         member.mark = Mark(member.generation, applied, why, members)
         self.sim.world.log_step(f"member {member.id} is in quarantine, at {applied}")
@@ -143,7 +143,7 @@ class Outside:
                                     f"quarantine and would go back to {index}")
         store = member.folder.received(index, term)
         failpoint.hit("install")
-        member.generation, member.database = member.generation + 1, maps.Database(member, store)
+        member.generation, member.database = member.generation + 1, databases.Database(member, store)
         member.mark, member.damaged = None, False    # the switch makes the mark obsolete
         self.sim.snapshots += 1
         self.sim.repaired += 1

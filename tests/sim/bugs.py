@@ -20,19 +20,19 @@ from typing import Any
 import pytest
 
 from kvnode._core.auth import users as auth
-from kvnode._core.consensus.applyfeed import ApplierLink
-from kvnode._core.consensus.entrypath import EntryPath
+from kvnode._core.consensus.applier_link import ApplierLink
+from kvnode._core.consensus.entry_path import EntryPath
 from kvnode._core.raft.log import RaftLog
 from kvnode._core.raft.ready import Ready
 from kvnode._core.shared.counters import COMMIT, SOLE
 from kvnode._core.storage.memtable import Memtable
-from kvnode._core.storage.storetxn import TREE_AUTH, TREE_META, TREE_SESSIONS, StoreError
+from kvnode._core.storage.store_txn import TREE_AUTH, TREE_META, TREE_SESSIONS, StoreError
 from kvnode.base.codes import USER_NODE, Code, Kind
 from kvnode.base.ids import Index
 from kvnode.net import senders
 from kvnode.net.frames import BarrierOk, Frame, ReadBarrier
 from kvnode.net.link import Message as LinkMessage
-from kvnode.net.peers import Chunk, starts_of
+from kvnode.net.peer_frames import Chunk, starts_of
 from kvnode.net.senders import Senders
 from kvnode.proto.rpc_pb2 import WatchResponse
 from kvnode.raft import election, reads, state
@@ -42,22 +42,22 @@ from kvnode.raft.node import Node
 from kvnode.raft.pace import Pace
 from kvnode.raft.state import Raft
 from kvnode.raft.types import Message, Role, Snapshot
+from kvnode.server.applier.open_state import StateMap
 from kvnode.server.applier.pending import Entry
-from kvnode.server.applier.statemap import StateMap
 from kvnode.server.consensus import consensus
 from kvnode.server.consensus.consensus import Consensus
+from kvnode.server.consensus.snapshot_transfer import Outcome, Receiver, Response, Sender
 from kvnode.server.consensus.snapshots import SnapshotTransfers
-from kvnode.server.consensus.transfer import Outcome, Receiver, Response, Sender
 from kvnode.state.members import MemberTable
 from kvnode.storage.flushed import APPLIED
 from kvnode.storage.flusher import Flusher
 from kvnode.storage.log.log import Log
 from kvnode.storage.table_registry import TableRegistry
-from tests.ext.memstore import MemStore
+from tests.ext.memory_store import MemStore
 from tests.raft import test_seeded_bugs as raft_bugs
 from tests.raft.test_seeded_bugs import override, patch_class
 from tests.sim import applier as appliers
-from tests.sim import faults, folder, maps, readers, watchers
+from tests.sim import databases, faults, folder, readers, watchers
 from tests.sim.gateway import Gateway, Reply
 from tests.sim.simulation import Simulation
 from tests.sim.users import Users
@@ -338,7 +338,7 @@ def log_cut_above_the_flush(patch: Patch) -> None:
 
     def committed(flusher: Flusher, log_bytes: int = 0) -> None:
         original(flusher, log_bytes)
-        flusher.index, _ = maps.position(flusher.store)
+        flusher.index, _ = databases.position(flusher.store)
 
     patch.setattr(Flusher, "committed", committed)
 
@@ -376,9 +376,9 @@ def table_reused_under_a_reader(patch: Patch) -> None:
 
 def half_an_entry_flushed(patch: Patch) -> None:
     """A flush commits the applied index and the other numbers first, and then the records."""
-    original = maps.Database.write
+    original = databases.Database.write
 
-    def write(database: maps.Database, table: Memtable) -> int:
+    def write(database: databases.Database, table: Memtable) -> int:
         with database.store.clone().begin_write() as whole, database.store.begin_write() as txn:
             table.write_to(whole)
             for key, value in whole.items(TREE_META):
@@ -386,7 +386,7 @@ def half_an_entry_flushed(patch: Patch) -> None:
             txn.commit()
         return original(database, table)
 
-    patch.setattr(maps.Database, "write", write)
+    patch.setattr(databases.Database, "write", write)
     # The table hides the gap from readers, so only a crash between the two commits shows it.
     patch.setattr(faults, "TABLE_POINTS", ["flush-written"])
 

@@ -26,7 +26,7 @@ from kvnode.base.codes import USER_NODE, Code, Kind
 from kvnode.base.ids import MemberID
 from kvnode.base.limits import REQUEST_WORK_MAX
 from kvnode.net.members import decode_members
-from kvnode.net.peers import starts_of
+from kvnode.net.peer_frames import starts_of
 from kvnode.proto import rpc_pb2 as pb
 from kvnode.raft.configuration import decode_change
 from kvnode.raft.quorum import VoteResult, joint_votes
@@ -43,10 +43,10 @@ from kvnode.raft.types import (
     Message,
     Role,
 )
-from tests.ext.codecprobe import parse_batch
+from tests.ext.codec_probe import parse_batch
 from tests.oracle.mvcc import Refused
 from tests.oracle.requests import Alarm, Group, GroupResult, Range, Txn, header
-from tests.oracle.statemachine import StateMachine
+from tests.oracle.state_machine import StateMachine
 from tests.sim import watchers
 from tests.sim.world import Crashed
 

@@ -12,15 +12,15 @@ from typing import TYPE_CHECKING, Any
 
 from kvnode._core.storage.layered_store import LayeredStore
 from kvnode._core.storage.memtable import Memtable
-from kvnode._core.storage.storetxn import StoreError
+from kvnode._core.storage.store_txn import StoreError
 from kvnode.base.errors import DiskError
 from kvnode.base.failpoint import hit
 from kvnode.storage import scrub
 from kvnode.storage.files import DiskFullError
 from kvnode.storage.flushed import applied_position
 from kvnode.storage.flusher import Flusher
-from kvnode.storage.snapfile import FileName
-from tests.ext.memstore import MemStore
+from kvnode.storage.snapshot.file_format import FileName
+from tests.ext.memory_store import MemStore
 from tests.sim.folder import File, map_bytes
 from tests.sim.world import MS, SECOND
 
@@ -38,7 +38,7 @@ def position(store: MemStore | LayeredStore) -> tuple[int, int]:
 
 
 class Space:
-    """Replaces `storage/diskspace` for the database's disk, which is either empty or full."""
+    """Replaces `storage/disk_space` for the database's disk, which is either empty or full."""
 
     path = "a disk in memory"
     reserve = 1 << 20

@@ -1,4 +1,4 @@
-"""An in-memory replacement for `storage/snapshotfolder`.
+"""An in-memory replacement for `storage/snapshot/folder`.
 
 A snapshot file is a sequence of the map's records. The synced part of an incoming file survives a
 power cut. Outgoing files don't survive a restart.
@@ -10,9 +10,9 @@ import struct
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from kvnode._core.storage.storetxn import TREE_COUNT
-from kvnode.storage.snapfile import FileName
-from tests.ext.memstore import MemStore
+from kvnode._core.storage.store_txn import TREE_COUNT
+from kvnode.storage.snapshot.file_format import FileName
+from tests.ext.memory_store import MemStore
 from tests.sim.links import INCOMING
 from tests.sim.world import MS
 
@@ -47,7 +47,7 @@ def map_of(data: bytes) -> MemStore:
 
 
 class File:
-    """Replaces `storage/outgoing.OutgoingFile`."""
+    """Replaces `storage/snapshot/send.OutgoingFile`."""
 
     def __init__(self, folder: Folder, name: FileName, data: bytes) -> None:
         self.folder = folder
@@ -108,7 +108,7 @@ class Folder:
 
 
 class Incoming:
-    """Replaces `storage/incoming.IncomingThread` for one run of consensus."""
+    """Replaces `storage/snapshot/receive.IncomingThread` for one run of consensus."""
 
     def __init__(self, folder: Folder) -> None:
         self.folder = folder

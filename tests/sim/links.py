@@ -1,7 +1,7 @@
 """The links of a simulated member: those between its processes, and those to other members.
 
 `Server` is the listening end of consensus or of the applier, and a `Party` is a process connected
-to it. `Net` replaces `net/peernet` on the simulated network.
+to it. `Net` replaces `net/peer_sockets` on the simulated network.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from kvnode._core.raft.codec import decode_message
 from kvnode.base.ids import MemberID
 from kvnode.net.link import GONE, Message, Peer
-from kvnode.net.peers import Header, Incoming, PeerFrame, decode_header
+from kvnode.net.peer_frames import Header, Incoming, PeerFrame, decode_header
 from kvnode.net.senders import Refusal, Senders
 
 if TYPE_CHECKING:
@@ -65,7 +65,7 @@ class Server:
 
 
 class Net:
-    """Replaces `net/peernet.PeerNet` for one run of consensus."""
+    """Replaces `net/peer_sockets.PeerNet` for one run of consensus."""
 
     def __init__(self, member: Member) -> None:
         self.member = member

@@ -24,7 +24,7 @@ from kvnode.base.config import Config
 from kvnode.base.errors import CallerError, DiskError
 from kvnode.base.ids import MemberID
 from kvnode.net.frames import Hello
-from kvnode.net.peers import incarnation_of, starts_of
+from kvnode.net.peer_frames import incarnation_of, starts_of
 from kvnode.raft.errors import LogLostError
 from kvnode.raft.node import Node
 from kvnode.raft.reads import lease_holds
@@ -33,16 +33,16 @@ from kvnode.server.consensus.consensus import Consensus, create_consensus
 from kvnode.server.process import EXIT_REMOVED, Founder, Layout, Start
 from kvnode.storage.log.log import Log
 from kvnode.storage.quarantine import Mark
-from tests.ext.memstore import MemStore
+from tests.ext.memory_store import MemStore
 from tests.sim.applier import ApplierProcess
+from tests.sim.databases import Database
 from tests.sim.folder import Folder
 from tests.sim.gateway import Gateway
 from tests.sim.links import CLUSTER_ID, Net, Server
 from tests.sim.loop import Loop
-from tests.sim.maps import Database
 from tests.sim.readers import SlowReader
 from tests.sim.world import MS, SECOND, Crashed
-from tests.support.memdisk import MemDisk
+from tests.support.memory_disk import MemDisk
 
 if TYPE_CHECKING:
     from tests.sim.simulation import Simulation
@@ -91,7 +91,7 @@ class CheckedNode(Node):
 
 
 class Space:
-    """Replaces `storage/diskspace` with a disk that never fills up."""
+    """Replaces `storage/disk_space` with a disk that never fills up."""
 
     path = "a disk in memory"
     reserve = 1 << 20
@@ -104,7 +104,7 @@ class Space:
 
 
 class Outside:
-    """Replaces `server/consensus/opening.Outside`."""
+    """Replaces `server/consensus/startup.Outside`."""
 
     def __init__(self, member: Member) -> None:
         self.member = member

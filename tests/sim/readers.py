@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING
 from kvnode._core.mvcc.ranges import RangeReader
 from kvnode._core.shared.counters import APPLIED
 from kvnode._core.storage.layered_store import LayeredStore
-from kvnode._core.storage.storetxn import TREE_COUNT, ReadTxn
+from kvnode._core.storage.store_txn import TREE_COUNT, ReadTxn
 from kvnode.base.codes import USER_NODE, Kind
-from kvnode.server.gateway.mapview import MapView
+from kvnode.server.gateway.database_view import MapView
 from tests.oracle.requests import Range
 from tests.sim.clients import Operation
 from tests.sim.world import MS, SECOND

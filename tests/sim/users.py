@@ -20,7 +20,7 @@ from kvnode._core.gateway.admission import Admission, Login
 from kvnode.base.codes import USER_NODE, USER_UNRESOLVED, Code, Kind, Need
 from kvnode.proto import auth_pb2 as authpb
 from kvnode.proto import rpc_pb2 as pb
-from kvnode.server.gateway.storedusers import StoredUsers
+from kvnode.server.gateway.stored_users import StoredUsers
 from kvnode.server.gateway.tokens import SimpleTokens
 from tests.oracle.requests import Compact, Group, Range, Request, SessionOpen, UserChange
 from tests.sim.clients import REFUSED_AT_THE_GATE, TIMEOUT_US, Client, Operation, fields_of

@@ -14,11 +14,11 @@ from bisect import bisect_left
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from kvnode._core.gateway.watchcalls import Watches
-from kvnode._core.watch.watchhub import WatchHub
+from kvnode._core.gateway.watch_calls import Watches
+from kvnode._core.watch.watch_hub import WatchHub
 from kvnode.base.codes import USER_NODE
 from kvnode.proto import kv_pb2, rpc_pb2
-from tests.ext.localcalls import LocalCalls
+from tests.ext.local_calls import LocalCalls
 from tests.oracle.mvcc import Mvcc, in_range
 from tests.oracle.watch import WatchSpec
 from tests.sim.world import MS, SECOND

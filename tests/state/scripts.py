@@ -23,10 +23,10 @@ from __future__ import annotations
 import re
 
 from kvnode._core.state.machine import Machine
-from kvnode._core.storage.storetxn import TREE_SESSIONS
+from kvnode._core.storage.store_txn import TREE_SESSIONS
 from kvnode.base.codes import Code, Kind
 from kvnode.proto import kvnodepb_pb2, rpc_pb2
-from tests.ext.memstore import MemStore
+from tests.ext.memory_store import MemStore
 from tests.oracle.requests import (
     TARGETS,
     Alarm,
@@ -44,7 +44,7 @@ from tests.oracle.requests import (
     decode_results,
 )
 from tests.support.fsck import read_records, record_key
-from tests.support.statemachine import encode_entry
+from tests.support.state_machine import encode_entry
 
 RESPONSES = {
     Kind.PUT: rpc_pb2.PutResponse,

@@ -10,7 +10,7 @@ from kvnode._core.state.machine import Machine
 from kvnode.base.codes import Code, Kind
 from kvnode.base.versions import FORMAT_OF_BOUNDS
 from kvnode.proto.kvnodepb_pb2 import BatchResponse
-from tests.ext.memstore import MemStore
+from tests.ext.memory_store import MemStore
 from tests.oracle.requests import (
     Compact,
     Compare,
@@ -24,7 +24,7 @@ from tests.oracle.requests import (
     Request,
     Txn,
 )
-from tests.support.statemachine import LogMaker, Pair, run
+from tests.support.state_machine import LogMaker, Pair, run
 
 KEYS, WORK_MAX, LEASE = 6000, 5000, 7
 ALL_KEYS = Compare(b"a/", target=0, result=3, number=9, end=b"a0")

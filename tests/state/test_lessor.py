@@ -8,14 +8,14 @@ import struct
 
 import pytest
 
-from kvnode._core.lease.leaseclock import LeaseClock
+from kvnode._core.lease.lease_clock import LeaseClock
 from kvnode._core.state.machine import Machine
 from kvnode.base.codes import Kind
 from kvnode.state.lessor import GRACE_US, SILENT_US, SILENT_US_MAX, STALL_US, Lessor
-from tests.ext.codecprobe import parse_batch, parse_lease
-from tests.ext.memstore import MemStore
+from tests.ext.codec_probe import parse_batch, parse_lease
+from tests.ext.memory_store import MemStore
 from tests.oracle.requests import Group, LeaseCheckpoint, LeaseGrant
-from tests.support.statemachine import encode_entry
+from tests.support.state_machine import encode_entry
 
 SECOND = 1_000_000
 TICK = 100_000

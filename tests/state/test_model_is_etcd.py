@@ -18,7 +18,7 @@ from kvnode.proto import rpc_pb2
 from tests.oracle.mvcc import Mvcc, Refused
 from tests.oracle.requests import Compact, Delete, Put, Range, Request, Txn
 from tests.support.etcd import Etcd, find, why_missing
-from tests.support.statemachine import KEYS, LogMaker
+from tests.support.state_machine import KEYS, LogMaker
 
 PATHS = {Put: "put", Range: "range", Delete: "deleterange", Txn: "txn", Compact: "compaction"}
 NAMES = {Put: "Put", Range: "Range", Delete: "DeleteRange", Txn: "Txn", Compact: "Compaction"}

@@ -12,7 +12,7 @@ from kvnode._core.state.machine import Machine
 from kvnode.base.codes import Code, Kind
 from kvnode.base.limits import MIB, PUBLISH_BYTES_MAX, PUBLISH_CHANGES_MAX, REQUEST_WORK_MAX
 from kvnode.base.versions import FORMAT_OF_PUBLISH
-from tests.ext.memstore import MemStore
+from tests.ext.memory_store import MemStore
 from tests.oracle.publish import conflicts, covered
 from tests.oracle.requests import (
     Alarm,
@@ -26,7 +26,7 @@ from tests.oracle.requests import (
     Put,
     SessionOpen,
 )
-from tests.support.statemachine import Pair, run
+from tests.support.state_machine import Pair, run
 
 KEYS = [b"a", b"ab", b"aba", b"abba", b"a/\n/b", b"b", b"b/a", b"bab", b"c", b"c" * 600]
 PATTERNS = [b"a*", b"*a", b"ab*ba", b"a*b*a", b"*b*b*", b"b", b"a/**", b""]

@@ -12,12 +12,12 @@ from threading import Event
 import pytest
 
 from kvnode._core.state.machine import Machine
-from kvnode._core.storage.storetxn import TREE_KEYS
+from kvnode._core.storage.store_txn import TREE_KEYS
 from kvnode.base import failpoint
 from kvnode.base.errors import DiskError
 from kvnode.base.limits import MIB
+from kvnode.server.applier.open_state import MustWaitError, StateMap
 from kvnode.server.applier.pending import Entry
-from kvnode.server.applier.statemap import MustWaitError, StateMap
 from kvnode.storage import flushed, store
 from kvnode.storage.files import DiskFullError
 from kvnode.storage.flushed import applied_position, read_flushed
@@ -25,7 +25,7 @@ from kvnode.storage.flusher import RETRY_SECONDS, Policy
 from kvnode.storage.store import Opened, open_for_write
 from tests.oracle.requests import Group, Put
 from tests.support.opened import applied, apply, content
-from tests.support.statemachine import encode_entry
+from tests.support.state_machine import encode_entry
 
 
 class Clock:

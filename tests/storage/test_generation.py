@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from kvnode._core.storage.storetxn import TREE_KEYS
-from kvnode.storage import diskspace
+from kvnode._core.storage.store_txn import TREE_KEYS
+from kvnode.storage import disk_space
 from kvnode.storage.files import DiskFullError
 from kvnode.storage.generation import GenerationBuilder
 from kvnode.storage.layout import current_generation, generations, set_current
@@ -124,7 +124,7 @@ def test_insufficient_space_fails_before_writing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     opened = open_for_write(tmp_path)
-    monkeypatch.setattr(diskspace, "RESERVE_BYTES", 1 << 60)
+    monkeypatch.setattr(disk_space, "RESERVE_BYTES", 1 << 60)
     with pytest.raises(DiskFullError, match="are free"):
         GenerationBuilder(copiers(), opened)
     assert generations(tmp_path) == [1]

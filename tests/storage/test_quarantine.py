@@ -15,11 +15,11 @@ import pytest
 
 from kvnode._core.shared.counters import GENERATION, OTHERS, QUARANTINE, SharedCounters
 from kvnode._core.storage.layered_store import LayeredStore
-from kvnode._core.storage.lmdbstore import LmdbStore
-from kvnode._core.storage.storetxn import TREE_META
+from kvnode._core.storage.lmdb_store import LmdbStore
+from kvnode._core.storage.store_txn import TREE_META
 from kvnode.base.config import Config
 from kvnode.base.errors import CorruptionError, DecodeError
-from kvnode.net import frames, peers
+from kvnode.net import frames, peer_frames
 from kvnode.server.applier.outside import Outside
 from kvnode.server.applier.quarantine import check
 from kvnode.server.process import EXIT_AGAIN, Layout, Start
@@ -28,10 +28,10 @@ from kvnode.storage.files import DiskFullError
 from kvnode.storage.flushed import APPLIED, read_flushed, seal
 from kvnode.storage.layout import INCOMING, RECEIVED, current_generation, folder_of, generations
 from kvnode.storage.quarantine import MARK, prepare_repair, read_mark, repair, write_mark
-from kvnode.storage.snapfile import generation_name
+from kvnode.storage.snapshot.file_format import generation_name
 from kvnode.storage.store import map_bytes, open_for_write
 from kvnode.storage.table_registry import TableRegistry
-from tests.ext.memstore import MemStore
+from tests.ext.memory_store import MemStore
 
 QUOTA = 1 << 20
 
@@ -46,7 +46,7 @@ def root(tmp_path: Path) -> Path:
 
 
 def receive(root: Path, index: int, term: int) -> Path:
-    """Creates a fully received snapshot, as storage/incoming would."""
+    """Creates a fully received snapshot, as storage/snapshot/receive would."""
     folder = root / (generation_name(index, term) + INCOMING)
     folder.mkdir()
     store = LmdbStore(folder, map_bytes(QUOTA))
@@ -208,21 +208,21 @@ def test_mark_and_report_frames_round_trip() -> None:
     assert frames.Marks.decode(frames.Marks([], {}).encode()) == ([], {})
     hello = frames.Hello(frames.Role.APPLIER, 1, 2, 3, 4, frames.QUARANTINED)
     assert frames.Hello.decode(hello.encode()) == hello
-    for report in (peers.Report(True, 9, {}), peers.Report(False, 0, marks)):
-        assert peers.Report.decode(report.encode()) == report
-    verdict = peers.Verdict(1, 2, 3)
-    assert peers.Verdict.decode(verdict.encode()) == verdict
+    for report in (peer_frames.Report(True, 9, {}), peer_frames.Report(False, 0, marks)):
+        assert peer_frames.Report.decode(report.encode()) == report
+    verdict = peer_frames.Verdict(1, 2, 3)
+    assert peer_frames.Verdict.decode(verdict.encode()) == verdict
 
 
 def test_malformed_peer_frames_raise_only_decode_error() -> None:
     rng = random.Random(3)
-    whole = peers.Report(False, 1, {2: 3, 4: 5}).encode()
+    whole = peer_frames.Report(False, 1, {2: 3, 4: 5}).encode()
     for _ in range(2000):
         data = bytearray(whole)
         del data[rng.randrange(len(data)) :]
         data[rng.randrange(len(data) + 1) :] = rng.randbytes(rng.randrange(40))
-        for decode in (peers.Report.decode, peers.Verdict.decode):
+        for decode in (peer_frames.Report.decode, peer_frames.Verdict.decode):
             with contextlib.suppress(DecodeError):
                 decode(bytes(data))
     with pytest.raises(DecodeError):
-        peers.Report.decode(whole + bytes(16 * peers.MARKS_MAX))
+        peer_frames.Report.decode(whole + bytes(16 * peer_frames.MARKS_MAX))

@@ -9,15 +9,15 @@ from pathlib import Path
 
 import pytest
 
-from kvnode._core.gateway.leasecalls import LeaseCalls
+from kvnode._core.gateway.lease_calls import LeaseCalls
 from kvnode._core.http2.calls import Calls
-from kvnode._core.storage.storetxn import TREE_REVS
+from kvnode._core.storage.store_txn import TREE_REVS
 from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import DiskError
 from kvnode.proto import rpc_pb2 as rpcpb
 from kvnode.storage.generation import GenerationBuilder
 from kvnode.storage.layout import LOCK
-from kvnode.storage.readertables import COUNT, ReaderTables, create_files, names_of
+from kvnode.storage.reader_tables import COUNT, ReaderTables, create_files, names_of
 from kvnode.storage.store import open_database, open_for_write
 from tests.support.copiers import copiers
 from tests.support.generations import delete

@@ -12,19 +12,19 @@ from pathlib import Path
 
 import pytest
 
-from kvnode._core.storage.lmdbstore import LmdbStore
-from kvnode._core.storage.storetxn import TREE_HIST, TREE_KEYS, TREE_REVS
+from kvnode._core.storage.lmdb_store import LmdbStore
+from kvnode._core.storage.store_txn import TREE_HIST, TREE_KEYS, TREE_REVS
 from kvnode.base.errors import CorruptionError, DiskError
 from kvnode.storage import scrub
 from kvnode.storage.files import InUseError
 from kvnode.storage.flusher import Policy
 from kvnode.storage.scrub import Finding, Scrubber, Totals, check_counts, verify
 from kvnode.storage.store import open_for_write
-from tests.ext.memstore import MemStore
-from tests.oracle import keyindex
+from tests.ext.memory_store import MemStore
+from tests.oracle import key_index
 from tests.support.mvcc_writer import Writer
+from tests.support.paths import ROOT
 
-ROOT = Path(__file__).resolve().parents[2]
 LONG = b"p" * 511
 
 
@@ -78,7 +78,7 @@ def corrupt(writer: Writer, how: str) -> None:
     revs, keys = list(txn.items(TREE_REVS)), dict(txn.items(TREE_KEYS))
     single = [k for k, v in revs if k[12:] == bytes(4) and not v[5]]
     chunk = next(k for k, v in revs if k[12:] != bytes(4))
-    (hot,) = keyindex.decode(b"hot", keys[b"hot"])
+    (hot,) = key_index.decode(b"hot", keys[b"hot"])
     name = struct.pack(">QII", hot.main, hot.sub, 0)
     value = dict(revs)[name]
     match how:
@@ -102,10 +102,10 @@ def corrupt(writer: Writer, how: str) -> None:
         case "old key":
             older = next(k for k in single if k[8:12] == name[8:12] and k != name)
             hot = hot._replace(main=int.from_bytes(older[:8], "big"))
-            txn.put(TREE_KEYS, b"hot", keyindex.encode(b"hot", hot))
+            txn.put(TREE_KEYS, b"hot", key_index.encode(b"hot", hot))
         case "version" | "lease" | "depth" | "deleted":
             hot = hot._replace(**{how: getattr(hot, how) ^ 1})
-            txn.put(TREE_KEYS, b"hot", keyindex.encode(b"hot", hot))
+            txn.put(TREE_KEYS, b"hot", key_index.encode(b"hot", hot))
         case "moved":
             txn.put(TREE_REVS, struct.pack(">QII", hot.main + 5, 0, 0), value)
         case "history":

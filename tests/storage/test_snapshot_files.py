@@ -12,15 +12,8 @@ from pathlib import Path
 import pytest
 
 from kvnode.base.errors import CorruptionError, DecodeError, DiskError
-from kvnode.storage import diskspace, snapfile
-from kvnode.storage import incoming as env_incoming
+from kvnode.storage import disk_space
 from kvnode.storage.generation import GenerationBuilder, install
-from kvnode.storage.incoming import (
-    IncomingFolder,
-    IncomingThread,
-    folders,
-    remove_obsolete,
-)
 from kvnode.storage.layout import (
     RECEIVED,
     current_generation,
@@ -28,16 +21,24 @@ from kvnode.storage.layout import (
     has_snapshot,
     remove_folder,
 )
-from kvnode.storage.outgoing import FOLDER, OutgoingFile, SnapshotCopy
-from kvnode.storage.snapfile import TAIL_BYTES, FileName, decode_tail
-from kvnode.storage.snapshotfolder import SnapshotFolder
+from kvnode.storage.snapshot import file_format
+from kvnode.storage.snapshot import receive as env_incoming
+from kvnode.storage.snapshot.file_format import TAIL_BYTES, FileName, decode_tail
+from kvnode.storage.snapshot.folder import SnapshotFolder
+from kvnode.storage.snapshot.receive import (
+    IncomingFolder,
+    IncomingThread,
+    folders,
+    remove_obsolete,
+)
+from kvnode.storage.snapshot.send import FOLDER, OutgoingFile, SnapshotCopy
 from kvnode.storage.store import open_for_write
 from tests.support.copiers import copiers, copiers_parent
 from tests.support.generations import delete
 from tests.support.opened import apply, content
+from tests.support.paths import ROOT
 from tests.support.store_reader import Reader
 
-ROOT = Path(__file__).resolve().parents[2]
 CLUSTER = 77
 CHUNK = 10_000
 Content = list[list[tuple[bytes, bytes]]]
@@ -137,11 +138,11 @@ import sys
 from pathlib import Path
 from kvnode.base import failpoint
 from kvnode.storage.generation import install
-from kvnode.storage.incoming import IncomingFolder
-from kvnode.storage.outgoing import OutgoingFile
+from kvnode.storage.snapshot.receive import IncomingFolder
+from kvnode.storage.snapshot.send import OutgoingFile
 from kvnode.storage.store import open_for_write
-from kvnode.storage.snapfile import FileName
-from tests.unit.test_snapshot_files import CLUSTER, receive
+from kvnode.storage.snapshot.file_format import FileName
+from tests.storage.test_snapshot_files import CLUSTER, receive
 failpoint.arm("applier")
 leader, root, size = sys.argv[1:]
 name = FileName(60, 1, 5, int(size))
@@ -268,7 +269,7 @@ def test_a_snapshot_in_the_older_format_is_refused(
     raw = file.path.read_bytes()
     tail = decode_tail(raw[-TAIL_BYTES:])
     with monkeypatch.context() as older:
-        older.setattr(snapfile, "VERSION", 1)
+        older.setattr(file_format, "VERSION", 1)
         raw = raw[:-TAIL_BYTES] + tail.encode()
     folder = IncomingFolder(tmp_path, CLUSTER, file.name)
     folder.open()
@@ -336,7 +337,7 @@ def test_insufficient_space_fails_before_writing(
     tmp_path: Path, snapshot: tuple[OutgoingFile, Content], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     file, _ = snapshot
-    monkeypatch.setattr(diskspace, "RESERVE_BYTES", 1 << 60)
+    monkeypatch.setattr(disk_space, "RESERVE_BYTES", 1 << 60)
     with pytest.raises(DiskError, match="free up space"):
         IncomingFolder(tmp_path, CLUSTER, file.name).open()
     assert not folders(tmp_path)

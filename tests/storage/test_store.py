@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from kvnode._core.bytes.crc32c import crc32c
-from kvnode._core.storage.lmdbstore import LmdbStore
-from kvnode._core.storage.storetxn import TREE_KEYS, StoreError
+from kvnode._core.storage.lmdb_store import LmdbStore
+from kvnode._core.storage.store_txn import TREE_KEYS, StoreError
 from kvnode.base.errors import ConfigError, CorruptionError, NewerFormatError
 from kvnode.storage import store as env_store
 from kvnode.storage.files import InUseError

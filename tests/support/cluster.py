@@ -13,12 +13,12 @@ from pathlib import Path
 
 import grpc
 
-from kvnode._core.storage.storetxn import TREE_META
+from kvnode._core.storage.store_txn import TREE_META
 from kvnode.net.members import decode_members
-from kvnode.net.peers import starts_of
+from kvnode.net.peer_frames import starts_of
 from kvnode.proto import rpc_pb2 as rpcpb
 from tests.support.etcd import Etcd
-from tests.support.livemap import SHARED, applied, read_map
+from tests.support.live_database import SHARED, applied, read_map
 from tests.support.node import Node
 from tests.support.process import free_ports
 

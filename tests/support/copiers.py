@@ -10,12 +10,10 @@ import socket
 import subprocess
 import sys
 import tempfile
-from pathlib import Path
 
 from kvnode.server import copier
 from kvnode.server.forked import Process
-
-ROOT = Path(__file__).resolve().parents[2]
+from tests.support.paths import ROOT
 
 
 @functools.cache

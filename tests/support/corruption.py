@@ -27,7 +27,7 @@ from kvnode.client.client import Client
 from kvnode.client.messages import put_batch
 from kvnode.proto import rpc_pb2 as rpcpb
 from tests.support.cluster import Cluster
-from tests.support.livemap import wait_flushed
+from tests.support.live_database import wait_flushed
 from tests.support.node import Node
 
 MARK = b"needle-in-the-map-"

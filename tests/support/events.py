@@ -14,7 +14,7 @@ import time
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
-from tests.support.watchstream import Ended, WatchStream, dial
+from tests.support.watch_stream import Ended, WatchStream, dial
 
 QUIET_SECONDS = 2.0
 DELETE = 1

@@ -11,7 +11,7 @@ import struct
 
 from kvnode._core.state.fsck import Checker
 from kvnode._core.storage.store import Store
-from kvnode._core.storage.storetxn import (
+from kvnode._core.storage.store_txn import (
     TREE_BLOCKS,
     TREE_HIST,
     TREE_KEYS,
@@ -19,7 +19,7 @@ from kvnode._core.storage.storetxn import (
     TREE_LEASES,
     TREE_REVS,
 )
-from tests.oracle import counts, keyindex
+from tests.oracle import counts, key_index
 from tests.oracle.mvcc import Mvcc, Version
 from tests.oracle.records import Record, decode
 from tests.oracle.requests import MASK64, KeyValue
@@ -83,7 +83,7 @@ def check_index(store: Store, records: dict[tuple[int, int], Record]) -> None:
     with store.begin_read() as txn:
         entries = {}
         for name, value in txn.items(TREE_KEYS):
-            for main, _, _, _, sub, flags, depth, _ in keyindex.decode(name, value):
+            for main, _, _, _, sub, flags, depth, _ in key_index.decode(name, value):
                 key = record_key(records[main, sub].kv)
                 assert key == name if len(name) <= 510 else key.startswith(name[:510])
                 assert flags == records[main, sub].flags

@@ -22,8 +22,8 @@ import h2.errors
 import h2.events
 import h2.settings
 
-from kvnode._core.http2.h2 import Connection, Http2
-from tests.ext.echocalls import CHAT, ECHO, FLOOD, LONG, SHARED, EchoMethods
+from kvnode._core.http2.connection import Connection, Http2
+from tests.ext.echo_calls import CHAT, ECHO, FLOOD, LONG, SHARED, EchoMethods
 
 START = 1_000_000_000
 SECOND = 1_000_000

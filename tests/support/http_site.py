@@ -12,9 +12,9 @@ import dataclasses
 from collections.abc import Callable
 from typing import Any, ClassVar
 
-from kvnode._core.gateway.accounts import Accounts
+from kvnode._core.gateway.memory_accounts import Accounts
 from kvnode.api.errors import Refused
-from kvnode.api.httpwire import HttpServer
+from kvnode.api.http.server import HttpServer
 from kvnode.api.node import Facts
 from kvnode.api.service import RPCS
 from kvnode.base.config import Config

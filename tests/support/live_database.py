@@ -1,7 +1,7 @@
 """Reads the map of a node from a test, with the changes that are still in its memtables.
 
 Only a node's own processes can reach its tables. With `SHARED` in its environment, its applier
-also hands their registry to whoever connects to a socket in the run folder (support/changed).
+also hands their registry to whoever connects to a socket in the run folder (support/patched_node).
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from contextlib import closing
 from typing import TYPE_CHECKING, TypeVar
 
 from kvnode._core.storage.memtable import Memtable
-from kvnode._core.storage.storetxn import TREE_META, ReadTxn
+from kvnode._core.storage.store_txn import TREE_META, ReadTxn
 from kvnode.base.errors import DiskError
 from kvnode.server.process import run_folder
 from kvnode.storage.flushed import applied_position

@@ -5,10 +5,10 @@ from __future__ import annotations
 import struct
 
 from kvnode._core.bytes.crc32c import crc32c
-from kvnode._core.mvcc import counts, keyindex
+from kvnode._core.mvcc import counts, key_index
 from kvnode._core.storage.store import Store
-from kvnode._core.storage.storetxn import WriteTxn
-from tests.oracle.keyindex import History
+from kvnode._core.storage.store_txn import WriteTxn
+from tests.oracle.key_index import History
 
 META, REVS, KEYS, HIST = range(4)
 LEASES, LEASE_KEYS = 5, 6
@@ -29,8 +29,8 @@ class Writer:
         main, sub = self.history.revision + 1, 0
         for key, value, *lease in ops:
             ttl = lease[0] if lease else 0
-            old = keyindex.get(self.txn, key)
-            crc = keyindex.write(self.txn, main, sub, key, value, ttl)
+            old = key_index.get(self.txn, key)
+            crc = key_index.write(self.txn, main, sub, key, value, ttl)
             version = self.history.write(main, sub, key, value, ttl)
             assert (crc is None) == (version is None)
             if change := (value is not None) - (old is not None and not old[5]):
@@ -63,7 +63,7 @@ class Writer:
         ]
         keys = {(v.main, v.sub): key for key, each in self.history.keys.items() for v in each}
         removed = [keys[main, sub] for main, sub, chunk in todo
-                   if chunk == 0 and keyindex.free(self.txn, main, sub, compacted)]
+                   if chunk == 0 and key_index.free(self.txn, main, sub, compacted)]
         self.counting.trim(self.txn, removed, compacted)
         self.history.free(compacted)
 

@@ -21,9 +21,9 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
-from tests.faults.diskfault import why_not
+from tests.faults.disk_faults import why_not
+from tests.support.paths import ROOT
 
-ROOT = Path(__file__).resolve().parents[2]
 HUB = "10.99.0.254"
 CHAIN = "FAULT"
 INSIDE = "KVNODE_INSIDE_NETNS"

@@ -1,6 +1,6 @@
 """A kvnode node for tests and benchmarks: real processes on free loopback ports.
 
-It runs `kvnode serve` through tests.support.changed, on a data directory that the test supplies.
+It runs `kvnode serve` through tests.support.patched_node, on a data directory that the test supplies.
 Every fixture should end with `fsck`, which runs `kvnode verify`.
 """
 
@@ -17,11 +17,11 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from kvnode.cli.maintenance import verify
+from tests.support.paths import ROOT
 from tests.support.process import Server, descendants, free_ports
 from tests.support.warm import Warm
 
-ROOT = Path(__file__).resolve().parents[2]
-CLI = [sys.executable, "-m", "tests.support.changed"]
+CLI = [sys.executable, "-m", "tests.support.patched_node"]
 SMALL_LOG = {"KVNODE_WAL_SEGMENT_BYTES": "4MiB"}
 ROLES = ("gateway", "consensus", "applier")
 

@@ -9,18 +9,18 @@ from __future__ import annotations
 import struct
 
 from kvnode._core.gateway.admission import Admission
-from kvnode._core.gateway.compactionwaiters import CompactionWaiters
-from kvnode._core.gateway.grpckv import METHODS, GrpcResponseWriter, KvMethods
+from kvnode._core.gateway.compaction_waiters import CompactionWaiters
+from kvnode._core.gateway.grpc_kv import METHODS, GrpcResponseWriter, KvMethods
 from kvnode._core.gateway.proposer import Proposer
-from kvnode._core.gateway.readqueue import ReadQueue
+from kvnode._core.gateway.read_queue import ReadQueue
 from kvnode._core.gateway.responses import OwnResponses, ResponseWriters
-from kvnode._core.http2.h2 import Http2
+from kvnode._core.http2.connection import Http2
 from kvnode._core.mvcc.ranges import RangeReader
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.store import Store
 from kvnode.base.codes import Code, Kind
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
-from tests.ext.memstore import MemStore
+from tests.ext.memory_store import MemStore
 
 MEMBER, CLUSTER, TERM, SESSION, INCARNATION = 11, 12, 3, 77, 78
 

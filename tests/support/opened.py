@@ -5,8 +5,8 @@ from __future__ import annotations
 import struct
 
 from kvnode._core.storage.layered_store import LayeredStore
-from kvnode._core.storage.lmdbstore import LmdbStore
-from kvnode._core.storage.storetxn import TREE_KEYS, TREE_META, TREE_REVS
+from kvnode._core.storage.lmdb_store import LmdbStore
+from kvnode._core.storage.store_txn import TREE_KEYS, TREE_META, TREE_REVS
 from kvnode.storage.store import Opened
 
 

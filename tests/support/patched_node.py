@@ -15,7 +15,7 @@ long. The node's processes are forked from this one, so they inherit the patches
 | KVNODE_TEST_MAP_BYTES | address space reserved for the map |
 | KVNODE_TEST_FORMAT=N | base/versions.FORMAT, to simulate a future version of kvnode |
 | KVNODE_TEST_NO_WINDOW=1 | exactly-once execution is disabled |
-| KVNODE_TEST_SHARE_TABLES=1 | the test can read the memtables (support/livemap) |
+| KVNODE_TEST_SHARE_TABLES=1 | the test can read the memtables (support/live_database) |
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ def apply_bug(text: str) -> None:
 
 
 def connection_bug(text: str) -> None:
-    from kvnode.api.httpstack import Connection
+    from kvnode.api.http.http1 import Connection
     from kvnode.server.gateway.users import Users
 
     def broken(method: Callable[..., None]) -> Callable[..., None]:
@@ -68,15 +68,15 @@ def connection_bug(text: str) -> None:
 
 
 def export_bytes_per_second(text: str) -> None:
-    from kvnode.server.gateway import exports
+    from kvnode.server.gateway import snapshot_exports
 
-    exports.BYTES_PER_SECOND = int(text)
+    snapshot_exports.BYTES_PER_SECOND = int(text)
 
 
 def export_stall_seconds(text: str) -> None:
-    from kvnode.server.gateway import exports
+    from kvnode.server.gateway import snapshot_exports
 
-    exports.HTTP_STALL_SECONDS = float(text)
+    snapshot_exports.HTTP_STALL_SECONDS = float(text)
 
 
 def early_cut(_: str) -> None:
@@ -102,9 +102,9 @@ def lease_checkpoint_seconds(text: str) -> None:
 
 
 def log_kept_bytes(text: str) -> None:
-    from kvnode.server.consensus import keptlog
+    from kvnode.server.consensus import log_retention
 
-    keptlog.TAIL_BYTES = keptlog.LAGGING_BYTES = int(text)
+    log_retention.TAIL_BYTES = log_retention.LAGGING_BYTES = int(text)
 
 
 def map_bytes(text: str) -> None:
@@ -121,7 +121,7 @@ def no_window(_: str) -> None:
 
 def share_tables(_: str) -> None:
     from kvnode.server.applier import outside
-    from tests.support.livemap import share
+    from tests.support.live_database import share
 
     keep = outside.Outside.__init__
 

@@ -7,7 +7,7 @@ import ctypes.util
 
 from kvnode.server.process import run_folder
 from kvnode.storage.layout import current_generation, folder_of
-from kvnode.storage.readertables import map_link
+from kvnode.storage.reader_tables import map_link
 from tests.support.node import Node
 
 _NOSUBDIR, _RDONLY = 0x4000, 0x20000

@@ -20,7 +20,7 @@ from kvnode.proto import rpc_pb2
 from tests.support.etcd import find
 from tests.support.node import Node
 from tests.support.process import cpu_seconds
-from tests.support.watchstream import dial
+from tests.support.watch_stream import dial
 
 WINDOW = 1 << 30
 PER_CONNECTION = 111

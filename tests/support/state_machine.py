@@ -1,6 +1,6 @@
 """Generates random logs and runs the state machine against its reference implementation.
 
-`Pair` feeds the same entries to a Machine and to tests/oracle/statemachine.py, and compares their
+`Pair` feeds the same entries to a Machine and to tests/oracle/state_machine.py, and compares their
 responses and metadata. `contents` reads back a store, independently of how far freeing has got.
 `LogMaker` generates groups with every kind of request from a seed. It uses few keys, so conflicts,
 empty deletes, ties and retries are common.
@@ -15,7 +15,7 @@ from dataclasses import replace
 
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.store import Store
-from kvnode._core.storage.storetxn import (
+from kvnode._core.storage.store_txn import (
     TREE_KEYS,
     TREE_LEASE_KEYS,
     TREE_LEASES,
@@ -25,7 +25,7 @@ from kvnode._core.storage.storetxn import (
 )
 from kvnode.base.codes import Kind
 from kvnode.base.versions import FORMAT, FORMAT_OF_BOUNDS
-from tests.oracle import keyindex
+from tests.oracle import key_index
 from tests.oracle.requests import (
     Alarm,
     Compact,
@@ -46,7 +46,7 @@ from tests.oracle.requests import (
     decode_results,
     encode_batch,
 )
-from tests.oracle.statemachine import StateMachine
+from tests.oracle.state_machine import StateMachine
 
 Entry = tuple[int, int, list[Group] | None]
 
@@ -161,7 +161,7 @@ def contents(store: Store) -> dict[str, object]:
         keys = {}
         for key, value in txn.items(TREE_KEYS):
             # The depth, and the order of equal entries under long keys, may vary by member.
-            keys[key] = [entry._replace(depth=0) for entry in keyindex.decode(key, value)]
+            keys[key] = [entry._replace(depth=0) for entry in key_index.decode(key, value)]
         return {
             "meta": meta,
             "keys": keys,

@@ -16,8 +16,8 @@ from multiprocessing.connection import Connection
 import setproctitle
 
 LOADED = (
-    "tests.support.changed", "kvnode.server.supervisor", "kvnode.server.gateway.gateway",
-    "kvnode.server.consensus.consensus", "kvnode.server.applier.applier", "tests.support.livemap",
+    "tests.support.patched_node", "kvnode.server.supervisor", "kvnode.server.gateway.gateway",
+    "kvnode.server.consensus.consensus", "kvnode.server.applier.applier", "tests.support.live_database",
 )
 _context = multiprocessing.get_context("forkserver")
 _context.set_forkserver_preload(list(LOADED))
@@ -64,7 +64,7 @@ class Warm:
 
 
 def _run(words: list[str], env: dict[str, str], writer: Connection) -> None:
-    from tests.support.changed import run
+    from tests.support.patched_node import run
 
     os.setsid()
     os.dup2(writer.fileno(), 1)

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from kvnode._core.gateway.watchcalls import Watches
+from kvnode._core.gateway.watch_calls import Watches
 from kvnode._core.mvcc.ranges import RangeReader
-from kvnode._core.watch.watchhub import WatchHub
+from kvnode._core.watch.watch_hub import WatchHub
 from kvnode.proto import rpc_pb2
-from tests.ext.localcalls import LocalCalls
-from tests.ext.memstore import MemStore
+from tests.ext.local_calls import LocalCalls
+from tests.ext.memory_store import MemStore
 from tests.oracle.watch import WatchChecker, WatchSpec
 from tests.support.mvcc_writer import Writer
 

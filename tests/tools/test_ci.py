@@ -10,9 +10,9 @@ from types import SimpleNamespace
 
 import pytest
 
+from tests.support.paths import ROOT
 from tools import slow_slice
 
-ROOT = Path(__file__).resolve().parents[2]
 FLAKY = '''
 import pathlib, pytest
 

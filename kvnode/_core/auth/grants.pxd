@@ -3,7 +3,7 @@
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_arena, kv_slice
-from kvnode._core.codec.txncheck cimport KeySet
+from kvnode._core.codec.txn_check cimport KeySet
 from kvnode._core.storage.store cimport kv_store
 
 cdef inline uint32_t user_old() noexcept nogil:

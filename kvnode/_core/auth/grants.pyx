@@ -26,17 +26,17 @@ from kvnode._core.auth.records cimport AuthTree, auth_tree, fields
 from kvnode._core.bytes.buf cimport (
     kv_arena_alloc, kv_arena_free, kv_arena_reset, kv_slice, kv_slice_cmp,
 )
-from kvnode._core.bytes.pbfield cimport Fields, decode_status, fields_of, next_repeated
+from kvnode._core.bytes.protobuf_fields cimport Fields, decode_status, fields_of, next_repeated
 from kvnode._core.bytes.slices cimport slice_of
-from kvnode._core.codec.etcdpb cimport (
+from kvnode._core.codec.kv_messages cimport (
     OP_DELETE_RANGE, OP_PUT, OP_RANGE, OP_TXN, DeleteReq, Op, PutReq, RangeReq, TxnReq,
     decode_delete_range, decode_put, decode_range, decode_txn,
 )
-from kvnode._core.codec.leasepb cimport LeaseReq, decode_lease
+from kvnode._core.codec.lease_messages cimport LeaseReq, decode_lease
 from kvnode._core.codec.publication cimport (
     Guard, Publication, decode_publication, next_delete, next_guard, next_put,
 )
-from kvnode._core.codec.txncheck cimport keyset_add, new_keyset
+from kvnode._core.codec.txn_check cimport keyset_add, new_keyset
 from kvnode._core.lease.leases cimport visit_lease_keys
 from kvnode._core.mvcc.records cimport REC_OK
 from kvnode._core.shared.codes cimport *

@@ -24,7 +24,7 @@ from kvnode._core.shared.codes cimport *
 from kvnode._core.auth.records import NEXT, NUMBER, OLDEST, ROLE, TOKEN, USER
 from kvnode.base.errors import CorruptionError
 from kvnode.base.limits import NAME_BYTES_MAX, TOKENS_PER_USER_MAX
-from kvnode.base.protowire import encode_fields
+from kvnode.base.protobuf_wire import encode_fields
 
 ROOT = b"root"
 TOKEN_BYTES = 32

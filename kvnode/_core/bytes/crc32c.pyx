@@ -1,4 +1,4 @@
-"""CRC32C for Python callers. The reference implementation is in tests/oracle/logrec.py."""
+"""CRC32C for Python callers. The reference implementation is in tests/oracle/log_records.py."""
 
 from kvnode._core.bytes.crc cimport kv_crc_init, kv_crc32c
 

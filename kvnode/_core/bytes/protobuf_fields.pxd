@@ -8,7 +8,7 @@ A decoder lists the fields that it knows by number. All other fields are skipped
         read_int(&f, 3, &out.lease)
     return decode_status(&f)
 
-Rule 4 in etcdpb.pyx defines malformed input. The `write_*` functions fill reserved memory and
+Rule 4 in kv_messages.pyx defines malformed input. The `write_*` functions fill reserved memory and
 return the end, and the `put_*` functions append to a kv_buf. Both write one-byte tags, so they
 only support field numbers up to 15.
 """

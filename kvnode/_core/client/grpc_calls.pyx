@@ -1,7 +1,7 @@
 """The client side of gRPC over one HTTP/2 connection, without I/O.
 
 `start` adds a call, `next_output` returns bytes to write, and `receive` turns received bytes into
-events. Caller: client/grpcchannel, which owns the socket. Only one thread may use it at a time.
+events. Caller: client/grpc_channel, which owns the socket. Only one thread may use it at a time.
 
 An event is (waiter, status, payload), where `waiter` is the object that was passed to `start`:
 

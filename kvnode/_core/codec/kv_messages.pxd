@@ -1,4 +1,4 @@
-"""Structs, decoders and encoders for etcd's KV messages. See etcdpb.pyx.
+"""Structs, decoders and encoders for etcd's KV messages. See kv_messages.pyx.
 
 Lifetimes: every kv_slice of a decoded struct points into the body it was decoded from. Arrays and
 nested structs live in the kv_arena (kv_arena_init once, kv_arena_reset per request or batch).

@@ -1,1 +1,1 @@
-# This module only has C functions. See etcdpb.pxd.
+# This module only has C functions. See kv_messages.pxd.

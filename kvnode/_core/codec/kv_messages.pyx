@@ -1,6 +1,6 @@
 """Decodes and encodes etcd's KV messages without creating Python objects.
 
-Callers: checks.pyx, the applier, reads and the watch hub. The input is a request body as the client
+Callers: request_checks.pyx, the applier, reads and the watch hub. The input is a request body as the client
 sent it. The output is byte for byte what Go and protobuf's deterministic serializer write.
 
 A message is a sequence of fields. Each starts with a varint tag, number << 3 | wire type:
@@ -34,7 +34,7 @@ from kvnode._core.bytes.buf cimport (
     kv_arena_alloc, kv_buf_grow, kv_put_bytes, kv_put_u8, kv_put_varint, kv_varint_size,
     kv_varint_write,
 )
-from kvnode._core.bytes.pbfield cimport (
+from kvnode._core.bytes.protobuf_fields cimport (
     Fields, bytes_field_size, decode_status, delimited_number, fields_of, int_field_size,
     next_field, next_repeated, put_int_field, put_int_pair, put_message_field, read_bool,
     read_bytes, read_enum, read_int, write_bytes_field, write_int_field,

@@ -1,6 +1,6 @@
-"""Decoders and encoders for etcd's lease messages. See leasepb.pyx.
+"""Decoders and encoders for etcd's lease messages. See lease_messages.pyx.
 
-Lifetimes and errors are the same as in etcdpb.pxd.
+Lifetimes and errors are the same as in kv_messages.pxd.
 """
 
 from libc.stdint cimport int64_t, uint8_t

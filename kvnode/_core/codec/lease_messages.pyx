@@ -1,4 +1,4 @@
-"""Decodes and encodes etcd's lease messages, following the rules in etcdpb.pyx.
+"""Decodes and encodes etcd's lease messages, following the rules in kv_messages.pyx.
 
 Callers: the state machine and the gateway.
 
@@ -10,11 +10,11 @@ so the client's bytes stay unchanged:
     08 05 10 ac 02          with id 300 appended
     08 01 10 07 08 02       TTL 1, id 7, with the minimum TTL 2 appended
 
-The response encoders write the fields after the header, which etcdpb.put_header writes.
+The response encoders write the fields after the header, which kv_messages.put_header writes.
 """
 
 from kvnode._core.bytes.buf cimport kv_rd_left
-from kvnode._core.bytes.pbfield cimport (
+from kvnode._core.bytes.protobuf_fields cimport (
     Fields, decode_status, fields_of, next_field, next_repeated, put_int_field, put_int_pair,
     put_message_field, read_bool, read_int,
 )

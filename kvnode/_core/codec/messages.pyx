@@ -1,18 +1,18 @@
 """Encodes requests for Python callers without creating protobuf objects.
 
 Callers: the Python client, `kvnode import` and the lessor. The output is byte for byte protobuf's
-deterministic serialization of the same message. See etcdpb.pyx for the wire format.
+deterministic serialization of the same message. See kv_messages.pyx for the wire format.
 """
 
 from libc.stdint cimport int64_t, uint8_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_buf_free, kv_put_u8, kv_put_varint, kv_slice
-from kvnode._core.bytes.pbfield cimport (
+from kvnode._core.bytes.protobuf_fields cimport (
     bytes_field_size, int_field_size, put_bytes_field, put_int_field, put_int_pair,
     put_message_field,
 )
 from kvnode._core.bytes.slices cimport empty_buf, slice_of, take_bytes
-from kvnode._core.codec.etcdpb cimport TARGET_VALUE, UNION_VERSION
+from kvnode._core.codec.kv_messages cimport TARGET_VALUE, UNION_VERSION
 
 
 def encode_put(bytes key not None, bytes value not None, int64_t lease=0, bint prev_kv=False,

@@ -3,7 +3,7 @@
 from libc.stdint cimport int64_t, uint8_t
 
 from kvnode._core.bytes.buf cimport kv_slice
-from kvnode._core.codec.etcdpb cimport PutReq
+from kvnode._core.codec.kv_messages cimport PutReq
 
 cdef enum:
     PATTERNS_MAX = 128

@@ -1,6 +1,6 @@
 """Decodes a kvnodepb.PublishRequest without allocating memory.
 
-Callers: checks.pyx, auth/grants.pyx and mvcc/publish.pyx. The rules of etcdpb.pyx apply.
+Callers: request_checks.pyx, auth/grants.pyx and mvcc/publish.pyx. The rules of kv_messages.pyx apply.
 
 Invariant: decode_publication checks every item, so reading the lists afterwards cannot fail.
 """
@@ -8,11 +8,11 @@ Invariant: decode_publication checks every item, so reading the lists afterwards
 from libc.stdint cimport uint32_t
 from libc.string cimport memset
 
-from kvnode._core.bytes.pbfield cimport (
+from kvnode._core.bytes.protobuf_fields cimport (
     Fields, decode_status, delimited_number, fields_of, next_field, next_repeated, read_bool,
     read_bytes, read_int,
 )
-from kvnode._core.codec.etcdpb cimport decode_put
+from kvnode._core.codec.kv_messages cimport decode_put
 from kvnode._core.shared.codes cimport CODE_OK, CODE_TOO_MANY_OPS
 
 from kvnode.base.versions import FORMAT_OF_PUBLISH

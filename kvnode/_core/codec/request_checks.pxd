@@ -1,4 +1,4 @@
-"""Validates requests in the same order as etcd (api/v3rpc). See checks.pyx.
+"""Validates requests in the same order as etcd (api/v3rpc). See request_checks.pyx.
 
 The checks return a CODE_* from codes.pxd. CODE_KEY_TOO_LONG has the lowest priority.
 """
@@ -6,7 +6,7 @@ The checks return a CODE_* from codes.pxd. CODE_KEY_TOO_LONG has the lowest prio
 from libc.stdint cimport int64_t, uint8_t
 
 from kvnode._core.bytes.buf cimport kv_arena
-from kvnode._core.codec.etcdpb cimport DeleteReq, PutReq, RangeReq, TxnReq
+from kvnode._core.codec.kv_messages cimport DeleteReq, PutReq, RangeReq, TxnReq
 from kvnode._core.codec.publication cimport Publication
 
 # What a request could do, in any of its branches. A gateway schedules the request by it.

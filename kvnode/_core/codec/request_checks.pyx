@@ -5,17 +5,17 @@ lease exists, are checked by the state machine.
 """
 
 from kvnode._core.bytes.buf cimport kv_arena_reset, kv_slice, kv_slice_cmp
-from kvnode._core.bytes.pbfield cimport Fields, decode_status, fields_of, next_repeated
-from kvnode._core.codec.etcdpb cimport (
+from kvnode._core.bytes.protobuf_fields cimport Fields, decode_status, fields_of, next_repeated
+from kvnode._core.codec.kv_messages cimport (
     AlarmReq, CompactReq, OP_DELETE_RANGE, OP_PUT, OP_RANGE, OP_TXN, Op, SORT_BY_KEY,
     SORT_BY_VALUE, SORT_DESCEND, SORT_NONE, SessionReq, decode_alarm, decode_compact,
     decode_delete_range, decode_put, decode_range, decode_session, decode_txn,
 )
-from kvnode._core.codec.leasepb cimport check_lease_request
+from kvnode._core.codec.lease_messages cimport check_lease_request
 from kvnode._core.codec.publication cimport (
     Guard, Items, decode_publication, next_delete, next_guard, next_put, publications_of_format,
 )
-from kvnode._core.codec.txncheck cimport KeySet, check_intervals, keyset_add, new_keyset
+from kvnode._core.codec.txn_check cimport KeySet, check_intervals, keyset_add, new_keyset
 from kvnode._core.shared.codes cimport *
 
 from kvnode.base.limits import KEY_BYTES_MAX, PUBLISH_CHANGES_MAX

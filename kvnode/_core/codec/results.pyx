@@ -14,7 +14,7 @@ from cpython.unicode cimport PyUnicode_DecodeUTF8
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_slice
-from kvnode._core.bytes.pbfield cimport Fields, delimited_number, fields_of, next_field
+from kvnode._core.bytes.protobuf_fields cimport Fields, delimited_number, fields_of, next_field
 from kvnode._core.bytes.slices cimport bytes_of, slice_of
 
 from kvnode.base.errors import DecodeError

@@ -1,4 +1,4 @@
-"""etcd's rule against writing a key twice in one transaction. See txncheck.pyx.
+"""etcd's rule against writing a key twice in one transaction. See txn_check.pyx.
 
 All memory is allocated from the arena. Both checks return CODE_OK, CODE_DUPLICATE_KEY, or
 CODE_UNAVAILABLE if memory runs out.
@@ -7,7 +7,7 @@ CODE_UNAVAILABLE if memory runs out.
 from libc.stdint cimport uint32_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_arena, kv_slice
-from kvnode._core.codec.etcdpb cimport Op
+from kvnode._core.codec.kv_messages cimport Op
 
 cdef struct KeySet:
     kv_slice *keys            # in order of addition

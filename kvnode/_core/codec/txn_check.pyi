@@ -1,1 +1,1 @@
-# This module only has C functions. See txncheck.pxd.
+# This module only has C functions. See txn_check.pxd.

@@ -1,6 +1,6 @@
 """Checks one branch of a transaction against etcd's rule on writing a key twice.
 
-Caller: checks.pyx, which has already refused empty keys.
+Caller: request_checks.pyx, which has already refused empty keys.
 
 The rule (etcd's api/v3rpc/key.go) checks a list of operations in three steps:
 
@@ -24,7 +24,7 @@ from libc.stdint cimport uint8_t
 from libc.string cimport memset
 
 from kvnode._core.bytes.buf cimport kv_arena_alloc, kv_slice_cmp
-from kvnode._core.codec.etcdpb cimport OP_DELETE_RANGE, OP_PUT, OP_TXN, TxnReq
+from kvnode._core.codec.kv_messages cimport OP_DELETE_RANGE, OP_PUT, OP_TXN, TxnReq
 from kvnode._core.shared.codes cimport CODE_DUPLICATE_KEY, CODE_OK, CODE_UNAVAILABLE
 
 cdef extern from *:
@@ -51,7 +51,7 @@ cdef extern from *:
     uint64_t kv_key_hash(const uint8_t *p, size_t n, uint64_t seed) noexcept nogil
     uint64_t kv_mix(uint64_t a, uint64_t b) noexcept nogil
 
-cdef uint64_t hash_seed = <uint64_t>(hash(b"kvnode.txncheck") & 0xFFFFFFFFFFFFFFFF) | 1
+cdef uint64_t hash_seed = <uint64_t>(hash(b"kvnode.txn_check") & 0xFFFFFFFFFFFFFFFF) | 1
 cdef uint64_t priority_mix = <uint64_t>0xA0761D6478BD642F
 
 

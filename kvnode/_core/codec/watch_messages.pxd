@@ -1,9 +1,9 @@
-"""The decoder for WatchRequest and the encoders for WatchResponse. See watchpb.pyx."""
+"""The decoder for WatchRequest and the encoders for WatchResponse. See watch_messages.pyx."""
 
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_slice
-from kvnode._core.codec.etcdpb cimport RespHeader
+from kvnode._core.codec.kv_messages cimport RespHeader
 
 cdef enum:
     # WatchRequest's oneof: field number of the set member

@@ -1,1 +1,1 @@
-# This module only has C functions. See watchpb.pxd.
+# This module only has C functions. See watch_messages.pxd.

@@ -1,6 +1,6 @@
 """Decodes WatchRequest and encodes WatchResponse without creating Python objects.
 
-Called by watchcalls (requests, control responses) and watchhub (events).
+Called by watch_calls (requests, control responses) and watch_hub (events).
 
     WatchRequest   oneof { create_request=1  cancel_request=2  progress_request=3 }
     create         key=1 range_end=2 start_revision=3 progress_notify=4 filters=5 prev_kv=6
@@ -12,18 +12,18 @@ Called by watchcalls (requests, control responses) and watchhub (events).
 
     0a 05  0a 01 61  18 02        WatchRequest{create_request{key: "a", start_revision: 2}}
 
-1. Decoding follows rules 1 to 4 in etcdpb.pyx. Filters may be packed or unpacked.
+1. Decoding follows rules 1 to 4 in kv_messages.pyx. Filters may be packed or unpacked.
 2. The output is byte for byte what Go's marshaller writes.
 """
 
 from libc.string cimport memset
 
 from kvnode._core.bytes.buf cimport kv_get_varint, kv_put_u8, kv_put_varint, kv_rd, kv_varint_size
-from kvnode._core.bytes.pbfield cimport (
+from kvnode._core.bytes.protobuf_fields cimport (
     Fields, decode_status, delimited_number, fields_of, next_field, put_bytes_field, put_int_field,
     put_message_field, read_bool, read_bytes, read_int,
 )
-from kvnode._core.codec.etcdpb cimport put_header
+from kvnode._core.codec.kv_messages cimport put_header
 from kvnode._core.shared.codes cimport CODE_MALFORMED, CODE_OK
 
 

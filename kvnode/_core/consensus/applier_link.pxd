@@ -1,4 +1,4 @@
-"""Sends log entries and the commit index to the applier. See applyfeed.pyx."""
+"""Sends log entries and the commit index to the applier. See applier_link.pyx."""
 
 from libc.stdint cimport uint64_t
 

@@ -1,7 +1,7 @@
 """Decides when consensus may hold back work that no client is waiting for.
 
 Every message wakes a process, and for a single put the wake-ups cost more than the work. So
-`entrypath` holds back three things for a short time, and then sends them in one batch:
+`entry_path` holds back three things for a short time, and then sends them in one batch:
 
 - A leader sends a new commit index with the next entry instead of in a message of its own.
 - A leader sends small entries at once only to the followers that made the last quorum. The spare

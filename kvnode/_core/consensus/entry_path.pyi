@@ -1,18 +1,18 @@
 from collections.abc import Callable
 
-from kvnode._core.consensus.applyfeed import ApplierLink
+from kvnode._core.consensus.applier_link import ApplierLink
 from kvnode._core.consensus.proposals import Proposal, Proposals
 from kvnode._core.raft.ready import Ready
 from kvnode._core.shared.counters import SharedCounters
 from kvnode.net.link import Endpoint
 from kvnode.net.link import Message as LinkMessage
-from kvnode.net.peers import Incoming
+from kvnode.net.peer_frames import Incoming
 from kvnode.raft.node import Node
 from kvnode.raft.types import Message, ReadState, SoftState
-from kvnode.server.consensus.diskwatch import DiskWatch
-from kvnode.server.consensus.keptlog import KeptLog
+from kvnode.server.consensus.disk_monitor import DiskWatch
 from kvnode.server.consensus.leasing import LeaseKeeper
-from kvnode.server.consensus.memberlinks import MemberLinks
+from kvnode.server.consensus.log_retention import KeptLog
+from kvnode.server.consensus.member_links import MemberLinks
 from kvnode.server.consensus.membership import Membership
 from kvnode.server.consensus.snapshots import SnapshotTransfers
 from kvnode.server.loop import Loop

@@ -6,7 +6,7 @@ server/consensus/consensus calls `turn` at the end of each turn of its loop:
   1. `propose` merges the waiting proposals into one Raft entry.
   2. `handle` sends the messages of Raft's Ready, and `write` appends its entries to the log.
   3. After the sync, `on_log` sends the acknowledgements and reports the entries as durable.
-  4. The next Ready has the new commit index, and `applyfeed` passes it to the applier.
+  4. The next Ready has the new commit index, and `applier_link` passes it to the applier.
 
 Each member has an urgent and a bulk connection. All APPENDs use the bulk one. Otherwise an empty
 APPEND could overtake the entries before it, and the follower would refuse it.
@@ -23,10 +23,10 @@ from libc.math cimport INFINITY
 from libc.stdint cimport uint32_t, uint64_t
 
 from kvnode._core.codec.envelope cimport ENV_ITEM, env_check_batch
-from kvnode._core.consensus.applyfeed cimport ApplierLink
+from kvnode._core.consensus.applier_link cimport ApplierLink
 from kvnode._core.consensus.batching cimport Batching
 from kvnode._core.consensus.proposals cimport Proposals
-from kvnode._core.log.logend cimport LogEnd
+from kvnode._core.log.appender cimport LogEnd
 from kvnode._core.raft.ready cimport Ready
 from kvnode._core.raft.replication cimport FOLLOWER, LEADER, Replication
 from kvnode._core.shared.counters cimport (
@@ -34,7 +34,7 @@ from kvnode._core.shared.counters cimport (
 )
 
 from kvnode._core.codec.envelope import merge
-from kvnode._core.consensus.applyfeed import SEND_BYTES
+from kvnode._core.consensus.applier_link import SEND_BYTES
 from kvnode._core.consensus.proposals import REMOTE
 from kvnode._core.raft.codec import decode_message, encode_message
 from kvnode.base import versions
@@ -42,7 +42,7 @@ from kvnode.base.errors import DecodeError
 from kvnode.base.failpoint import armed, hit
 from kvnode.base.limits import ENTRY_BYTES_MAX, GROUP_COMMIT_BYTES
 from kvnode.net.frames import Frame
-from kvnode.net.peers import PeerFrame
+from kvnode.net.peer_frames import PeerFrame
 from kvnode.raft.configuration import encode_configuration
 from kvnode.raft.errors import ProposalRefusedError
 from kvnode.raft.types import APPEND, PROPOSE, SNAPSHOT

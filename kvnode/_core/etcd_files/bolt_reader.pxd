@@ -1,4 +1,4 @@
-"""Reads a bbolt file page by page. See boltfile.pyx."""
+"""Reads a bbolt file page by page. See bolt_reader.pyx."""
 
 from libc.stdint cimport uint32_t, uint64_t
 

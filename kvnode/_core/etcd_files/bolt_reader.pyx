@@ -1,6 +1,6 @@
-"""Reads a bbolt file page by page in bounded memory. See boltformat.pxd for the format.
+"""Reads a bbolt file page by page in bounded memory. See bolt_format.pxd for the format.
 
-Callers: importer.pyx and kvnode/etcdfile. The input is untrusted: it may be a truncated download
+Callers: importer.pyx and kvnode/etcd_files. The input is untrusted: it may be a truncated download
 or come from a disk that lost a sector.
 
 Invariants:
@@ -21,7 +21,7 @@ from kvnode._core.bytes.buf cimport (
     kv_buf_clear, kv_buf_free, kv_buf_need, kv_load_u64, kv_slice_cmp,
 )
 from kvnode._core.bytes.slices cimport append_bytes, bytes_of
-from kvnode._core.etcdfile.boltformat cimport (
+from kvnode._core.etcd_files.bolt_format cimport (
     BOLT_BRANCH, BOLT_BUCKET, BOLT_BUCKET_BYTES, BOLT_HEAD_BYTES, BOLT_LEAF, BOLT_MAGIC,
     BOLT_VERSION, BoltMeta, BranchEntry, LeafEntry, PageHeader, fnv1a,
 )

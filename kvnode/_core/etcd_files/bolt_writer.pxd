@@ -1,4 +1,4 @@
-"""Writes a bbolt file in one pass from sorted entries. See boltpages.pyx."""
+"""Writes a bbolt file in one pass from sorted entries. See bolt_writer.pyx."""
 
 from libc.stdint cimport uint32_t, uint64_t
 

@@ -1,4 +1,4 @@
-"""Writes a bbolt file in one pass from sorted entries. See boltformat.pxd for the format.
+"""Writes a bbolt file in one pass from sorted entries. See bolt_format.pxd for the format.
 
 Caller: exporter.pyx. A page is written as soon as the next entry does not fit, and always before
 its parent, so only one page per level is in memory. The meta pages at the start of the file refer
@@ -17,7 +17,7 @@ from libc.string cimport memcpy, memset
 
 from kvnode._core.bytes.buf cimport kv_buf_clear, kv_buf_free, kv_buf_grow
 from kvnode._core.bytes.slices cimport append_bytes, bytes_of, slice_of
-from kvnode._core.etcdfile.boltformat cimport (
+from kvnode._core.etcd_files.bolt_format cimport (
     BOLT_BRANCH, BOLT_BUCKET, BOLT_BUCKET_BYTES, BOLT_FREE, BOLT_HEAD_BYTES, BOLT_LEAF, BOLT_MAGIC,
     BOLT_META, BOLT_VERSION, BoltMeta, BranchEntry, LeafEntry, PageHeader, fnv1a,
 )

@@ -1,6 +1,6 @@
 from collections.abc import Callable
 
-from kvnode._core.storage.storetxn import ReadTxn
+from kvnode._core.storage.store_txn import ReadTxn
 
 class Exporter:
     def __init__(

@@ -1,13 +1,13 @@
 """Streams one snapshot of the map as an etcd database file.
 
-Caller: server/gateway/exports, in a separate thread. The input is a read transaction and the small
-buckets, which kvnode/etcdfile/buckets builds.
+Caller: server/gateway/snapshot_exports, in a separate thread. The input is a read transaction and the small
+buckets, which kvnode/etcd_files/buckets builds.
 
 Three buckets come from the store's trees:
 
     key      u64 BE main, '_', u64 BE sub, 't' if it is a tombstone -> the KeyValue message, which
              for a tombstone only has the key
-    lease    u64 BE lease -> leasepb.Lease: id, granted seconds, remaining seconds
+    lease    u64 BE lease -> lease_messages.Lease: id, granted seconds, remaining seconds
     kvnode   "s", u64 BE session -> the stored session. etcd ignores this bucket
 
 The start of the file refers to its last page, so `plan` first visits all entries to count pages.
@@ -25,9 +25,9 @@ from libc.string cimport memcpy
 from kvnode._core.bytes.buf cimport (
     kv_buf, kv_buf_free, kv_load_u32, kv_slice, kv_store_be64, kv_varint_size,
 )
-from kvnode._core.bytes.pbfield cimport write_int_field
+from kvnode._core.bytes.protobuf_fields cimport write_int_field
 from kvnode._core.bytes.slices cimport slice_of
-from kvnode._core.etcdfile.boltpages cimport PAGE_BYTES, PageWriter
+from kvnode._core.etcd_files.bolt_writer cimport PAGE_BYTES, PageWriter
 from kvnode._core.lease.leases cimport Lease, decode_lease_record
 from kvnode._core.mvcc.records cimport (
     REC_CORRUPT, REC_FAILED, REC_HEAD_BYTES, REC_NOMEM, REC_NONE, REC_OK, REC_TOMBSTONE, Record,
@@ -36,7 +36,7 @@ from kvnode._core.mvcc.records cimport (
 from kvnode._core.storage.store cimport (
     ST_NOTFOUND, ST_OK, TREE_LEASES, TREE_REVS, TREE_SESSIONS,
 )
-from kvnode._core.storage.storetxn cimport ReadTxn
+from kvnode._core.storage.store_txn cimport ReadTxn
 
 from kvnode.base.errors import CorruptionError, DiskError
 

@@ -1,6 +1,6 @@
 from collections.abc import Callable
 
-from kvnode._core.etcdfile.boltfile import BoltFile
+from kvnode._core.etcd_files.bolt_reader import BoltFile
 from kvnode._core.storage.store import Store
 
 class Importer:

@@ -1,7 +1,7 @@
 """Imports the records, leases and sessions of an etcd database file into an empty store.
 
-Caller: kvnode/etcdfile/buckets, which handles the small buckets, for restores and migrations. See
-boltformat.pxd and exporter.pyx for the file's format.
+Caller: kvnode/etcd_files/buckets, which handles the small buckets, for restores and migrations. See
+bolt_format.pxd and exporter.pyx for the file's format.
 
 Records keep their revisions, versions and leases. Each key's index entry and each record's
 predecessor are derived from the order of the records.
@@ -19,16 +19,16 @@ from libc.string cimport memcpy, memset
 from kvnode._core.bytes.buf cimport (
     kv_arena, kv_arena_alloc, kv_arena_free, kv_load_be64, kv_slice, kv_slice_cmp,
 )
-from kvnode._core.bytes.pbfield cimport Fields, fields_of, next_field, read_int
-from kvnode._core.codec.etcdpb cimport KeyValue, decode_kv
-from kvnode._core.etcdfile.boltfile cimport BoltFile, Walk
-from kvnode._core.etcdfile.boltformat cimport fnv1a
-from kvnode._core.lease.leasekeys cimport (
+from kvnode._core.bytes.protobuf_fields cimport Fields, fields_of, next_field, read_int
+from kvnode._core.codec.kv_messages cimport KeyValue, decode_kv
+from kvnode._core.etcd_files.bolt_reader cimport BoltFile, Walk
+from kvnode._core.etcd_files.bolt_format cimport fnv1a
+from kvnode._core.lease.lease_keys cimport (
     LEASE_KEY_BYTES, lease_attach, lease_detach, lease_entry,
 )
 from kvnode._core.lease.leases cimport Lease, lease_put, lease_ttl_max
 from kvnode._core.mvcc.counts cimport counter_build
-from kvnode._core.mvcc.keyindex cimport (
+from kvnode._core.mvcc.key_index cimport (
     HIST_STRIDE, META_TOMBSTONE, SHORT_KEY_MAX, Meta, hist_put, index_get, index_write, value_mark,
 )
 from kvnode._core.mvcc.records cimport (
@@ -38,7 +38,7 @@ from kvnode._core.mvcc.writer cimport Writer, find_lease, fold, writer_free, wri
 from kvnode._core.storage.store cimport (
     ST_NOTFOUND, ST_OK, TREE_LEASE_KEYS, TREE_SESSIONS, Store,
 )
-from kvnode._core.storage.storetxn cimport WriteTxn
+from kvnode._core.storage.store_txn cimport WriteTxn
 
 from kvnode.base.errors import CorruptionError, DiskError
 

@@ -1,3 +1,3 @@
-from kvnode._core.etcdfile.boltfile import BoltFile
+from kvnode._core.etcd_files.bolt_reader import BoltFile
 
 def summarize(file: BoltFile) -> tuple[int, int, int]: ...

@@ -1,6 +1,6 @@
 """Computes the hash, revision and key count that `etcdutl snapshot status` reports.
 
-Caller: kvnode/etcdfile/source. The hash is a CRC-32C over each bucket's name, followed by its keys
+Caller: kvnode/etcd_files/source. The hash is a CRC-32C over each bucket's name, followed by its keys
 and values. All live keys are held in memory.
 """
 
@@ -9,8 +9,8 @@ from libc.stdint cimport uint32_t
 from kvnode._core.bytes.buf cimport kv_load_be64, kv_slice
 from kvnode._core.bytes.crc cimport kv_crc32c, kv_crc_init
 from kvnode._core.bytes.slices cimport bytes_of
-from kvnode._core.codec.etcdpb cimport KeyValue, decode_kv
-from kvnode._core.etcdfile.boltfile cimport BoltFile, Walk
+from kvnode._core.codec.kv_messages cimport KeyValue, decode_kv
+from kvnode._core.etcd_files.bolt_reader cimport BoltFile, Walk
 
 from kvnode.base.errors import CorruptionError
 

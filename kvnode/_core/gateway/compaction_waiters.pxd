@@ -1,5 +1,5 @@
 # distutils: language = c++
-"""Delays the responses to physical compactions. See compactionwaiters.pyx."""
+"""Delays the responses to physical compactions. See compaction_waiters.pyx."""
 
 from libc.stdint cimport int64_t, uint8_t, uint32_t
 

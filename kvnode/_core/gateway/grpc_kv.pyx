@@ -13,10 +13,10 @@ Invariants:
 from libc.stdint cimport uint8_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_put_bytes
-from kvnode._core.codec.checks cimport check_range
-from kvnode._core.codec.etcdpb cimport RangeReq, decode_range
+from kvnode._core.codec.request_checks cimport check_range
+from kvnode._core.codec.kv_messages cimport RangeReq, decode_range
 from kvnode._core.gateway.proposer cimport Proposer
-from kvnode._core.gateway.readqueue cimport READ_SERIALIZABLE, READ_STREAM
+from kvnode._core.gateway.read_queue cimport READ_SERIALIZABLE, READ_STREAM
 from kvnode._core.gateway.responses cimport RequestHandle, ResponseWriter, call_of
 from kvnode._core.http2.calls cimport Call, Calls, Methods
 from kvnode._core.shared.codes cimport *

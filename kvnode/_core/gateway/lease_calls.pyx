@@ -18,7 +18,7 @@ Invariants:
 5. Renewing a lease requires write access to its keys, listing its keys requires read access, and
    listing all leases requires read access to all their keys. This member's map decides.
 
-This module deliberately knows nothing of time and quorums. Grants and revokes are in grpckv.
+This module deliberately knows nothing of time and quorums. Grants and revokes are in grpc_kv.
 """
 
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
@@ -28,8 +28,8 @@ from libcpp.vector cimport vector
 from kvnode._core.bytes.buf cimport (
     kv_buf, kv_buf_free, kv_buf_init, kv_buf_trim, kv_load_u32, kv_load_u64, kv_put_u64, kv_slice,
 )
-from kvnode._core.codec.etcdpb cimport RespHeader, put_header
-from kvnode._core.codec.leasepb cimport (
+from kvnode._core.codec.kv_messages cimport RespHeader, put_header
+from kvnode._core.codec.lease_messages cimport (
     LeaseReq, decode_lease, put_lease_key, put_lease_response, put_lease_status, put_time_to_live,
 )
 from kvnode._core.gateway.admission cimport Admission

@@ -1,12 +1,12 @@
 # distutils: language = c++
-"""Reads that take more than one slice. See longread.pyx."""
+"""Reads that take more than one slice. See long_reads.pyx."""
 
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libcpp.deque cimport deque
 from libcpp.vector cimport vector
 
 from kvnode._core.bytes.buf cimport kv_buf
-from kvnode._core.codec.etcdpb cimport RangeReq, RespHeader
+from kvnode._core.codec.kv_messages cimport RangeReq, RespHeader
 from kvnode._core.gateway.responses cimport RequestHandle, ResponseWriter, ResponseWriters
 from kvnode._core.http2.calls cimport Calls
 from kvnode._core.mvcc.ranges cimport RangeMark, RangeReader, RangeState

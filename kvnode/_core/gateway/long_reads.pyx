@@ -1,7 +1,7 @@
 # distutils: language = c++
 """Reads that take more than one slice. They continue turn by turn at the same revision.
 
-`readqueue` hands over every RangeStream, and every Range that does not finish in its first slice.
+`read_queue` hands over every RangeStream, and every Range that does not finish in its first slice.
 Each slice uses a new snapshot, so that no pages stay pinned. There are three modes:
 
     LONG_WHOLE    The response is buffered, up to RESPONSE_BYTES_MAX (native clients, count_only).
@@ -30,8 +30,8 @@ from kvnode._core.bytes.buf cimport (
     kv_buf_clear, kv_buf_free, kv_buf_trim, kv_put_bytes, kv_put_varint, kv_slice, kv_varint_size,
 )
 from kvnode._core.codec.envelope cimport STATE_EXECUTED
-from kvnode._core.codec.etcdpb cimport decode_range, header_size, put_header, range_finish
-from kvnode._core.gateway.accounts cimport Accounts
+from kvnode._core.codec.kv_messages cimport decode_range, header_size, put_header, range_finish
+from kvnode._core.gateway.memory_accounts cimport Accounts
 from kvnode._core.gateway.responses cimport call_of
 from kvnode._core.http2.calls cimport GRPC_RESOURCE_EXHAUSTED
 from kvnode._core.mvcc.ranges cimport (

@@ -1,5 +1,5 @@
 # distutils: language = c++
-"""The memory that a gateway holds for each client. See accounts.pyx."""
+"""The memory that a gateway holds for each client. See memory_accounts.pyx."""
 
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libcpp.list cimport list as linked_list

@@ -1,15 +1,15 @@
 # distutils: language = c++
-"""The connections of native clients and their pending responses. See conns.pyx."""
+"""The connections of native clients and their pending responses. See native_connections.pyx."""
 
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libcpp.unordered_map cimport unordered_map
 from libcpp.vector cimport vector
 
 from kvnode._core.bytes.buf cimport kv_buf
-from kvnode._core.gateway.accounts cimport Account, Holder, RequestHandle
+from kvnode._core.gateway.memory_accounts cimport Account, Holder, RequestHandle
 from kvnode._core.gateway.native_sockets cimport NativeSocket, NativeSockets
 from kvnode._core.gateway.responses cimport ResponseWriter
-from kvnode._core.net.zmqfn cimport Zmq, zmq_msg
+from kvnode._core.net.zmq_functions cimport Zmq, zmq_msg
 
 cdef cppclass Conn:
     uint32_t number
@@ -28,7 +28,7 @@ cdef cppclass Conn:
     uint64_t credit
     uint64_t blocked_us
     uint64_t seen_us
-    uint32_t streams       # open streams (nativestreams)
+    uint32_t streams       # open streams (native_streams)
     uint32_t responses     # in `out`
     kv_buf out
 

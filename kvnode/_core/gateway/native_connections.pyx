@@ -1,9 +1,9 @@
 # distutils: language = c++
 """The connections of native clients: their table, their credit, and sending their responses.
 
-This is the response writer of the native protocol; `nativerequests` reads its requests. A
+This is the response writer of the native protocol; `native_requests` reads its requests. A
 connection is a routing id of the ROUTER socket. Its responses are batched into one message per
-turn. The socket belongs to pyzmq, whose libzmq functions are called by address (`net/zmqlib`). It
+turn. The socket belongs to pyzmq, whose libzmq functions are called by address (`net/zmq_library`). It
 is not thread-safe.
 
 Invariants:
@@ -32,7 +32,7 @@ from kvnode._core.codec.native cimport (
     RESPONSE_BYTES, RESPONSE_EXECUTED, RESPONSE_REPEATED, HEADER_BYTES, HELLO_MS,
     OP_RESPONSES, OP_ERROR, OP_HELLO_OK, OP_LEAVING, SILENT_MS, write_response, write_header,
 )
-from kvnode._core.net.zmqfn cimport ZMQ_DONTWAIT_, ZMQ_SNDMORE_, ZMQ_SRCFD_, zmq_load
+from kvnode._core.net.zmq_functions cimport ZMQ_DONTWAIT_, ZMQ_SNDMORE_, ZMQ_SRCFD_, zmq_load
 from kvnode._core.shared.codes cimport CODE_APPLIED, CODE_TIMEOUT
 from kvnode._core.shared.meters cimport M_CLIENTS_ENDED, meter_add
 

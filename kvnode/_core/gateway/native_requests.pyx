@@ -1,8 +1,8 @@
 # distutils: language = c++
 """Reads the ZeroMQ messages of native clients and dispatches their requests.
 
-server/gateway/zmqserver calls `drain`, which validates each message on the ROUTER socket. Key-value
-requests go to `proposer` and streams to `nativestreams`. Rare messages (HELLO, administration)
+server/gateway/native_port calls `drain`, which validates each message on the ROUTER socket. Key-value
+requests go to `proposer` and streams to `native_streams`. Rare messages (HELLO, administration)
 become events for Python. `conns` sends the responses.
 
 docs/protocol.md specifies the messages.
@@ -17,12 +17,12 @@ from kvnode._core.codec.native cimport (
     HELLO_BYTES, PING_BYTES, OP_ERROR, OP_TAKEN, OP_UNKNOWN, Header, Item, read_header,
     write_header,
 )
-from kvnode._core.gateway.conns cimport Conn, Conns, event_cost
+from kvnode._core.gateway.native_connections cimport Conn, Conns, event_cost
 from kvnode._core.gateway.native_sockets cimport NativeSocket
-from kvnode._core.gateway.nativestreams cimport NativeStreams
+from kvnode._core.gateway.native_streams cimport NativeStreams
 from kvnode._core.gateway.proposer cimport Proposer, Origin, is_write
 from kvnode._core.gateway.responses cimport RequestHandle
-from kvnode._core.net.zmqfn cimport ZMQ_DONTWAIT_, zmq_msg
+from kvnode._core.net.zmq_functions cimport ZMQ_DONTWAIT_, zmq_msg
 from kvnode._core.shared.codes cimport *
 from kvnode._core.shared.meters cimport M_CLIENTS_ENDED, meter_add
 
@@ -192,7 +192,7 @@ cdef class NativeRequests:
     cdef int on_item(self, Conn *c, const Item *item, Origin origin, const uint8_t *p) except -1:
         cdef RequestHandle ref = self.conns.handle(
             c.number, c.generation, item.id, item.size + ITEM_BYTES, c.account.number, c.user)
-        # zmqadmin makes stricter checks for administration.
+        # native_admin makes stricter checks for administration.
         cdef int code = self.proposer.admission.admit(
             c.user, NEED_KEYS if item.kind < KIND_STATUS else NEED_WATCH)
         if code:

@@ -3,7 +3,7 @@
 
 from libc.stdint cimport int64_t, uint64_t
 
-from kvnode._core.gateway.accounts cimport Accounts, Holder
+from kvnode._core.gateway.memory_accounts cimport Accounts, Holder
 
 
 cdef class NativeSocket:

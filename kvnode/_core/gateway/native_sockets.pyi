@@ -1,6 +1,6 @@
 from collections.abc import Callable, Iterable
 
-from kvnode._core.gateway.accounts import Accounts
+from kvnode._core.gateway.memory_accounts import Accounts
 
 class NativeSockets:
     silent: set[object]

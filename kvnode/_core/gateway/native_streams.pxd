@@ -1,12 +1,12 @@
 # distutils: language = c++
-"""Native requests that get several responses. See nativestreams.pyx."""
+"""Native requests that get several responses. See native_streams.pyx."""
 
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 
 from kvnode._core.codec.native cimport Item
-from kvnode._core.gateway.conns cimport Conn, Conns
+from kvnode._core.gateway.native_connections cimport Conn, Conns
 from kvnode._core.gateway.responses cimport ResponseWriter
-from kvnode._core.http2.pycalls cimport LocalClient, PyStreams
+from kvnode._core.http2.python_calls cimport LocalClient, PyStreams
 
 
 cdef class NativeStreams(ResponseWriter):

@@ -1,8 +1,8 @@
 # distutils: language = c++
 """Streams of native clients: requests that get several responses, such as Watch.
 
-Each stream is a local call (`http2.pycalls`) to the matching gRPC method, so it has the same
-implementation, limits and gate as a gRPC call. `nativerequests` passes in the client's requests.
+Each stream is a local call (`http2.python_calls`) to the matching gRPC method, so it has the same
+implementation, limits and gate as a gRPC call. `native_requests` passes in the client's requests.
 When the streams are flushed, the call's messages become responses on the connection.
 
 Invariants:
@@ -15,7 +15,7 @@ Invariants:
 from libc.string cimport memcpy
 
 from kvnode._core.codec.native cimport RESPONSE_EXECUTED, RESPONSE_MORE, RESPONSE_PART, PART_BYTES
-from kvnode._core.gateway.conns cimport key_of
+from kvnode._core.gateway.native_connections cimport key_of
 from kvnode._core.http2.streams cimport Stream
 from kvnode._core.shared.codes cimport CODE_CANCELLED, KIND_WATCH
 

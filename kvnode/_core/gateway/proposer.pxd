@@ -7,10 +7,10 @@ from libcpp.unordered_map cimport unordered_map
 from libcpp.vector cimport vector
 
 from kvnode._core.bytes.buf cimport kv_arena, kv_buf
-from kvnode._core.gateway.accounts cimport Accounts, Account, Origin, Waiting
+from kvnode._core.gateway.memory_accounts cimport Accounts, Account, Origin, Waiting
 from kvnode._core.gateway.admission cimport Admission
-from kvnode._core.gateway.compactionwaiters cimport CompactionWaiters
-from kvnode._core.gateway.readqueue cimport ReadQueue
+from kvnode._core.gateway.compaction_waiters cimport CompactionWaiters
+from kvnode._core.gateway.read_queue cimport ReadQueue
 from kvnode._core.gateway.responses cimport RequestHandle, ResponseWriter, ResponseWriters
 from kvnode._core.shared.counters cimport SharedCounters
 

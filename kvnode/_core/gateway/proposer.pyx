@@ -2,7 +2,7 @@
 """Turns a gateway's writes into proposals, and their results into responses.
 
 The proposer validates each write, batches the writes of a turn into one proposal, and matches the
-results to their requests. Reads are passed on to `readqueue`. `nativerequests` and `grpckv` supply
+results to their requests. Reads are passed on to `read_queue`. `native_requests` and `grpc_kv` supply
 the requests; server/gateway owns the sessions, the links and the clock.
 
 Invariants:
@@ -10,7 +10,7 @@ Invariants:
   2. Every proposed request gets exactly one response, unless its client is gone.
   3. Requests without a session use the gateway's own. Consecutive ones from the same user form one
      group with one sequence number.
-  4. A lease grant is completed before it is proposed (`leasepb`), so the log contains its id.
+  4. A lease grant is completed before it is proposed (`lease_messages`), so the log contains its id.
   5. A proposal is sealed once it exceeds PROPOSAL_BYTES_SOFT. Later requests go into the next.
   6. Unanswered writes contain at most OPEN_SCANS_MAX scans, unless one write has them all. Clients
      with further scans take turns, so the log never holds a long queue of expensive requests.
@@ -32,13 +32,13 @@ from kvnode._core.codec.envelope cimport (
     env_open_group, env_read_head, env_requests, env_set_groups, res_next, res_next_group,
     res_results,
 )
-from kvnode._core.codec.checks cimport Shape, check_range, inspect_request, rules_of_format
-from kvnode._core.codec.etcdpb cimport (
+from kvnode._core.codec.request_checks cimport Shape, check_range, inspect_request, rules_of_format
+from kvnode._core.codec.kv_messages cimport (
     CompactReq, PutReq, RangeReq, decode_compact, decode_put, decode_range,
 )
-from kvnode._core.codec.leasepb cimport lease_grant_complete
+from kvnode._core.codec.lease_messages cimport lease_grant_complete
 from kvnode._core.codec.publication cimport fits_format
-from kvnode._core.gateway.readqueue cimport READ_SERIALIZABLE, READ_TXN
+from kvnode._core.gateway.read_queue cimport READ_SERIALIZABLE, READ_TXN
 from kvnode._core.shared.codes cimport *
 from kvnode._core.shared.counters cimport COUNTER_STORED_MAX
 from kvnode._core.shared.meters cimport meter_response, meter_now_ns

@@ -1,14 +1,14 @@
 # distutils: language = c++
-"""Queues a gateway's reads for read barriers and answers them. See readqueue.pyx."""
+"""Queues a gateway's reads for read barriers and answers them. See read_queue.pyx."""
 
 from libc.stdint cimport int64_t, uint8_t, uint64_t
 from libcpp.vector cimport vector
 
 from kvnode._core.bytes.buf cimport kv_buf
-from kvnode._core.codec.etcdpb cimport RangeReq, RespHeader
-from kvnode._core.gateway.accounts cimport Accounts
+from kvnode._core.codec.kv_messages cimport RangeReq, RespHeader
+from kvnode._core.gateway.memory_accounts cimport Accounts
 from kvnode._core.gateway.admission cimport Admission
-from kvnode._core.gateway.longread cimport LongReads
+from kvnode._core.gateway.long_reads cimport LongReads
 from kvnode._core.gateway.responses cimport RequestHandle, ResponseWriter, ResponseWriters
 from kvnode._core.mvcc.ranges cimport RangeReader
 

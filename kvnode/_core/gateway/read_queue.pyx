@@ -7,7 +7,7 @@ requests the barriers and supplies the snapshots. This module decides which read
 Invariants:
   1. A read is never answered using a barrier that started before the read arrived. Reads in
      `waiting` have a barrier. Reads in `arriving` came later and get the next one.
-  2. A Range that takes more than a slice continues in `longread` and does not delay other reads.
+  2. A Range that takes more than a slice continues in `long_reads` and does not delay other reads.
   3. If a client does not read its responses, its reads wait in its account until it does.
   4. Read permission is checked in the snapshot that answers the read.
 """
@@ -15,9 +15,9 @@ Invariants:
 from libcpp.algorithm cimport swap
 
 from kvnode._core.bytes.buf cimport kv_buf_free, kv_buf_trim, kv_put_bytes, kv_slice
-from kvnode._core.codec.etcdpb cimport decode_range
-from kvnode._core.gateway.accounts cimport Account
-from kvnode._core.gateway.longread cimport read_code, read_slice
+from kvnode._core.codec.kv_messages cimport decode_range
+from kvnode._core.gateway.memory_accounts cimport Account
+from kvnode._core.gateway.long_reads cimport read_code, read_slice
 from kvnode._core.mvcc.ranges cimport (
     RANGE_MORE, RangeState, range_counts, range_free, range_init, reader_serve,
 )

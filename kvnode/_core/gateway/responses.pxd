@@ -3,7 +3,7 @@
 from libc.stdint cimport uint8_t, uint32_t
 
 from kvnode._core.bytes.buf cimport kv_buf
-from kvnode._core.gateway.accounts cimport Accounts, RequestHandle
+from kvnode._core.gateway.memory_accounts cimport Accounts, RequestHandle
 from kvnode._core.http2.calls cimport Call, Calls
 
 

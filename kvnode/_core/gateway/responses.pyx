@@ -1,6 +1,6 @@
 """Response writers: one interface for answering native clients, gRPC streams and Python.
 
-`proposer` and `readqueue` answer through a RequestHandle, which names a writer and identifies the
+`proposer` and `read_queue` answer through a RequestHandle, which names a writer and identifies the
 request to it. server/gateway/gateway creates the writers and flushes them.
 
 Invariants:

@@ -1,7 +1,7 @@
 from kvnode._core.gateway.admission import Admission
 from kvnode._core.http2.calls import Methods
 from kvnode._core.mvcc.ranges import RangeReader
-from kvnode._core.watch.watchhub import WatchHub
+from kvnode._core.watch.watch_hub import WatchHub
 
 class Watches(Methods):
     hub: WatchHub

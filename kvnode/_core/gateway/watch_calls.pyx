@@ -22,15 +22,15 @@ from libcpp.list cimport list as linked_list
 
 from kvnode._core.bytes.buf cimport kv_buf_trim, kv_load_u32, kv_put_bytes, kv_put_u32
 from kvnode._core.bytes.slices cimport slice_of
-from kvnode._core.codec.watchpb cimport (
+from kvnode._core.codec.watch_messages cimport (
     WATCH_CANCEL, WATCH_CREATE, WATCH_PROGRESS, WatchReq, decode_watch,
 )
 from kvnode._core.gateway.admission cimport Admission
 from kvnode._core.http2.calls cimport Call, Calls, Methods
 from kvnode._core.mvcc.ranges cimport RangeReader
 from kvnode._core.shared.codes cimport CODE_MALFORMED, CODE_OK, CODE_TOO_MANY_REQUESTS
-from kvnode._core.watch.watchgroup cimport DEAD, Stream, Watcher
-from kvnode._core.watch.watchhub cimport WatchHub
+from kvnode._core.watch.watch_group cimport DEAD, Stream, Watcher
+from kvnode._core.watch.watch_hub cimport WatchHub
 
 from kvnode.base.codes import STATUS
 

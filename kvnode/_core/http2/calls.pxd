@@ -38,7 +38,7 @@ cpdef tuple status_of(int code)
 cdef class Calls:
     # Whether the stream still accepts messages.
     cdef bint alive(self, Call call) noexcept
-    # The number of the client's account (gateway/accounts).
+    # The number of the client's account (gateway/memory_accounts).
     cdef uint32_t account(self, Call call) noexcept
     # The calling user (gateway/admission).
     cdef uint32_t user(self, Call call) noexcept

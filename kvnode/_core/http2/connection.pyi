@@ -1,9 +1,9 @@
 import asyncio
 from typing import Any
 
-from kvnode._core.gateway.accounts import Accounts
 from kvnode._core.gateway.admission import Admission
-from kvnode._core.http2.pycalls import PyStreams
+from kvnode._core.gateway.memory_accounts import Accounts
+from kvnode._core.http2.python_calls import PyStreams
 
 class Http2(PyStreams):
     buffer: bytearray

@@ -37,13 +37,13 @@ from kvnode._core.bytes.buf cimport (
     kv_slice_cmp,
 )
 from kvnode._core.bytes.slices cimport bytes_of, slice_of
-from kvnode._core.gateway.accounts cimport Account, Accounts, Holder
+from kvnode._core.gateway.memory_accounts cimport Account, Accounts, Holder
 from kvnode._core.http2.calls cimport (
     GRPC_CODES, GRPC_DEADLINE_EXCEEDED, GRPC_INTERNAL, GRPC_INVALID_ARGUMENT,
     GRPC_UNIMPLEMENTED, GRPC_UNKNOWN,
 )
 from kvnode._core.http2.nghttp2 cimport *
-from kvnode._core.http2.pycalls cimport PyStreams
+from kvnode._core.http2.python_calls cimport PyStreams
 from kvnode._core.http2.streams cimport (
     RESERVE_BYTES, Route, Stream, add_metadata, equals, is_open, metadata_of, missing_input,
 )
@@ -402,7 +402,7 @@ cdef class Http2(PyStreams):
 cdef class Connection:
     """One HTTP/2 connection, as an asyncio BufferedProtocol.
 
-    With `web` it also serves requests that are not gRPC calls (webcalls). `name` is the user that
+    With `web` it also serves requests that are not gRPC calls (web_calls). `name` is the user that
     the client's certificate names.
     """
 

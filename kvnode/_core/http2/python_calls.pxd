@@ -1,9 +1,9 @@
 # distutils: language = c++
-"""Calls that Python serves, and calls made inside the process. See pycalls.pyx."""
+"""Calls that Python serves, and calls made inside the process. See python_calls.pyx."""
 
 from libc.stdint cimport uint8_t, uint32_t
 
-from kvnode._core.gateway.accounts cimport Account
+from kvnode._core.gateway.memory_accounts cimport Account
 from kvnode._core.http2.calls cimport Call
 from kvnode._core.http2.streams cimport Stream, Streams
 

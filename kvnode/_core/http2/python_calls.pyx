@@ -16,7 +16,7 @@ from cpython.bytes cimport PyBytes_FromStringAndSize
 
 from kvnode._core.bytes.buf cimport kv_load_be32, kv_put_bytes
 from kvnode._core.bytes.slices cimport slice_of
-from kvnode._core.gateway.accounts cimport Holder
+from kvnode._core.gateway.memory_accounts cimport Holder
 from kvnode._core.http2.calls cimport GRPC_INTERNAL, GRPC_RESOURCE_EXHAUSTED, PREFIX_BYTES, Methods
 from kvnode._core.http2.streams cimport metadata_of, write_prefix
 

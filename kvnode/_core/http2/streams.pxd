@@ -7,7 +7,7 @@ from libcpp.deque cimport deque
 from libcpp.vector cimport vector
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_slice
-from kvnode._core.gateway.accounts cimport Account, Accounts
+from kvnode._core.gateway.memory_accounts cimport Account, Accounts
 from kvnode._core.gateway.admission cimport Admission
 from kvnode._core.http2.calls cimport GRPC_CODES, Call, Calls, Methods, Shared
 
@@ -76,7 +76,7 @@ cdef cppclass CallState:
     size_t message_at          # where begin_message started in `out`
     uint64_t long_left         # bytes that add_long still has to supply
     uint64_t started_us
-    # Flow control (h2.pyx). Positions count the bytes of the request's DATA frames.
+    # Flow control (connection.pyx). Positions count the bytes of the request's DATA frames.
     int64_t received
     int64_t granted            # the sum of the window updates
     int64_t body_end           # a web request's Content-Length

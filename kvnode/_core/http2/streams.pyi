@@ -1,7 +1,7 @@
 from collections.abc import Iterable
 from typing import Any
 
-from kvnode._core.gateway.accounts import Accounts
+from kvnode._core.gateway.memory_accounts import Accounts
 
 class Streams:
     on_work: Any

@@ -2,7 +2,7 @@
 """The table of gRPC streams: routes, buffered input and output, deadlines and metrics.
 
 This is the lowest layer of the gRPC server. It deals in messages and statuses. `h2` carries them
-over HTTP/2, and `pycalls` within the process. It is not thread-safe.
+over HTTP/2, and `python_calls` within the process. It is not thread-safe.
 
 A message starts with a 5-byte prefix: u8 compressed, u32 big-endian length.
     00 00 00 00 02 08 01        the message 08 01

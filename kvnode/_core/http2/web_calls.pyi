@@ -1,6 +1,6 @@
 from collections.abc import Callable
 
-from kvnode._core.http2.h2 import Http2
+from kvnode._core.http2.connection import Http2
 
 class WebCall:
     method: str

@@ -36,7 +36,7 @@ from kvnode._core.lease.leases cimport (
 )
 from kvnode._core.mvcc.records cimport REC_OK
 from kvnode._core.storage.store cimport ST_OK, TREE_LEASES, Scan, scan_close, scan_next, scan_open
-from kvnode._core.storage.storetxn cimport ReadTxn
+from kvnode._core.storage.store_txn cimport ReadTxn
 
 from kvnode.base.errors import CorruptionError, DiskError
 

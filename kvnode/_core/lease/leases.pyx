@@ -1,7 +1,7 @@
 """Leases in the state machine: their records and attached keys; grant, revoke and checkpoint.
 
-requests.pyx executes the requests, leasecalls.pyx and leaseclock.pyx read leases, and writer.pyx
-attaches keys (leasekeys.pxd). There is no clock here. A lease ends when its revoke is applied, and
+requests.pyx executes the requests, lease_calls.pyx and lease_clock.pyx read leases, and writer.pyx
+attaches keys (lease_keys.pxd). There is no clock here. A lease ends when its revoke is applied, and
 its remaining time is the one from its last checkpoint.
 
 TREE_LEASES: key lease id, u64 BE (an int64 as its bits). Value:
@@ -16,7 +16,7 @@ Invariants:
 2. A revoke deletes its keys in byte order, in one revision. Without keys it uses no revision.
 3. The state hash covers grants, revokes and checkpoints. Attachments follow from the records.
 
-state/lessor.py handles expiry. leasepb.pyx fills in generated ids and the minimum TTL.
+state/lessor.py handles expiry. lease_messages.pyx fills in generated ids and the minimum TTL.
 """
 
 from libc.stdint cimport uint8_t, uint32_t
@@ -28,8 +28,8 @@ from kvnode._core.bytes.buf cimport (
     kv_rd_init, kv_slice_cmp, kv_store_u32, kv_store_u64,
 )
 from kvnode._core.bytes.crc cimport kv_crc32c, kv_crc_init
-from kvnode._core.codec.leasepb cimport LeaseCheckpoint, next_checkpoint
-from kvnode._core.lease.leasekeys cimport LEASE_KEY_BYTES, lease_entry
+from kvnode._core.codec.lease_messages cimport LeaseCheckpoint, next_checkpoint
+from kvnode._core.lease.lease_keys cimport LEASE_KEY_BYTES, lease_entry
 from kvnode._core.mvcc.records cimport (
     REC_CORRUPT, REC_NOMEM, REC_OK, REC_TOMBSTONE, Record, check_memory, exists, id_key, key_of_kv,
     must, read_head, required,

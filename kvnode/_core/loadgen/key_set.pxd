@@ -3,7 +3,7 @@
 from libc.stdint cimport int64_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_slice
-from kvnode._core.bytes.pbfield cimport Fields, fields_of, next_field, read_bytes, read_int
+from kvnode._core.bytes.protobuf_fields cimport Fields, fields_of, next_field, read_bytes, read_int
 
 cdef struct Record:
     kv_slice key

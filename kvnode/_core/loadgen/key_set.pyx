@@ -15,7 +15,7 @@ from libc.stdint cimport uint8_t
 from libc.string cimport memcmp
 
 from kvnode._core.bytes.buf cimport kv_load_u64, kv_put_bytes, kv_put_u8, kv_put_varint
-from kvnode._core.bytes.pbfield cimport put_bytes_field, put_int_field
+from kvnode._core.bytes.protobuf_fields cimport put_bytes_field, put_int_field
 
 import numpy as np
 

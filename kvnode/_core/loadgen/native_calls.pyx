@@ -16,7 +16,7 @@ from kvnode._core.codec.native cimport (
 
 from collections import deque
 
-from kvnode._core.client.grpccalls import LOST, MESSAGE
+from kvnode._core.client.grpc_calls import LOST, MESSAGE
 from kvnode.base.codes import STATUS, Kind
 
 cdef enum:

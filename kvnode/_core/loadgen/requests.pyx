@@ -9,7 +9,7 @@ from libc.stdint cimport uint8_t
 from kvnode._core.bytes.buf cimport (
     kv_buf_clear, kv_buf_free, kv_put_u8, kv_put_varint, kv_slice_cmp,
 )
-from kvnode._core.bytes.pbfield cimport (
+from kvnode._core.bytes.protobuf_fields cimport (
     Fields, bytes_field_size, fields_of, next_repeated, put_bytes_field, put_int_field,
     put_message_field,
 )

@@ -23,7 +23,7 @@ from kvnode._core.loadgen.tally cimport Tally
 
 from collections import deque
 
-from kvnode._core.client.grpccalls import MESSAGE
+from kvnode._core.client.grpc_calls import MESSAGE
 from kvnode.base.codes import STATUS, Code, Kind
 from kvnode.base.errors import UnavailableError
 

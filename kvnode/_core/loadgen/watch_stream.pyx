@@ -8,13 +8,13 @@ show that without a record of the changes. Caller: send_loop.
 from libc.stdint cimport int64_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_slice
-from kvnode._core.bytes.pbfield cimport Fields, fields_of, next_repeated
+from kvnode._core.bytes.protobuf_fields cimport Fields, fields_of, next_repeated
 from kvnode._core.loadgen.key_set cimport (
     KeySet, Record, bytes_at, decode_record, int_at, scatter, whole,
 )
 from kvnode._core.loadgen.tally cimport Tally
 
-from kvnode.base.protowire import encode_fields
+from kvnode.base.protobuf_wire import encode_fields
 
 
 cdef class Watch:

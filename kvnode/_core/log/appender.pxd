@@ -1,8 +1,8 @@
-"""The write path of the log. See logend.pyx."""
+"""The write path of the log. See appender.pyx."""
 
 from libc.stdint cimport uint64_t
 
-from kvnode._core.log.logrec cimport Chunk, Encoder, EntryTable
+from kvnode._core.log.log_records cimport Chunk, Encoder, EntryTable
 
 cpdef enum:
     STATE_BYTES = 1024      # kept free after an entry for a few records of state

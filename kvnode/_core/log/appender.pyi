@@ -2,7 +2,7 @@ from collections.abc import Sequence
 
 from typing_extensions import Buffer
 
-from kvnode._core.log.logrec import Chunk, Encoder, EntryTable
+from kvnode._core.log.log_records import Chunk, Encoder, EntryTable
 from kvnode.storage.log.disk import LogFailedError, Writer
 from kvnode.storage.log.spares import Spares
 from kvnode.storage.log.state import Segment

@@ -7,7 +7,7 @@ of segments, including the methods `reserve`, `rotate`, `try_reserve` and `fail`
 from libc.stdint cimport uint8_t
 
 from kvnode._core.bytes.buf cimport kv_store_u64
-from kvnode._core.log.logrec cimport HARD_STATE, HEADER_BYTES
+from kvnode._core.log.log_records cimport HARD_STATE, HEADER_BYTES
 
 
 cdef class Written:

@@ -6,8 +6,8 @@ The costs are part of the log format. Changing one needs a new FORMAT (base/vers
 from libc.stdint cimport int64_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_slice
-from kvnode._core.codec.etcdpb cimport DeleteReq, PutReq, RangeReq
-from kvnode._core.mvcc.keyindex cimport SHORT_KEY_MAX, IndexIter, meta_live
+from kvnode._core.codec.kv_messages cimport DeleteReq, PutReq, RangeReq
+from kvnode._core.mvcc.key_index cimport SHORT_KEY_MAX, IndexIter, meta_live
 from kvnode._core.mvcc.writer cimport Writer
 
 # One unit of work is one step through the index.

@@ -1,6 +1,6 @@
 """Bounds the work of a request in the log, and the bytes that it may store.
 
-requests.pyx and txnexec.pyx measure and charge each operation before the first write, so a refused
+requests.pyx and txn_executor.pyx measure and charge each operation before the first write, so a refused
 request has no effect. docs/design/bounds.md explains the design.
 
 Invariants:
@@ -12,8 +12,8 @@ Invariants:
 
 from libc.stdint cimport INT64_MAX, uint32_t
 
-from kvnode._core.codec.etcdpb cimport SORT_BY_KEY, SORT_BY_VALUE, SORT_DESCEND
-from kvnode._core.mvcc.keyindex cimport (
+from kvnode._core.codec.kv_messages cimport SORT_BY_KEY, SORT_BY_VALUE, SORT_DESCEND
+from kvnode._core.mvcc.key_index cimport (
     Meta, index_at, index_get, iter_close, iter_init, iter_next, meta_kv_bytes,
 )
 from kvnode._core.mvcc.ranges cimport has_filters

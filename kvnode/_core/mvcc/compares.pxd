@@ -3,7 +3,7 @@
 from libc.stdint cimport int64_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_buf
-from kvnode._core.codec.etcdpb cimport Compare, RangeReq
+from kvnode._core.codec.kv_messages cimport Compare, RangeReq
 from kvnode._core.storage.store cimport kv_store
 
 # The state that a compare sees.

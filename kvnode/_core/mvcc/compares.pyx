@@ -1,6 +1,6 @@
 """Evaluates the conditions of a Txn with etcd 3.7's semantics, at once or in slices.
 
-Callers: txnexec.pyx in the applier, and read_only_txn.pyx in a gateway.
+Callers: txn_executor.pyx in the applier, and read_only_txn.pyx in a gateway.
 
 A compare must hold for every key in its range. If there is no key, zeros are compared, and a value
 compare fails. Only the union member that matches the target is used. Keys that have changed since
@@ -11,12 +11,12 @@ from libc.stdint cimport int32_t, uint32_t
 from libc.string cimport memset
 
 from kvnode._core.bytes.buf cimport kv_buf_clear, kv_put_bytes, kv_slice, kv_slice_cmp
-from kvnode._core.codec.etcdpb cimport (
+from kvnode._core.codec.kv_messages cimport (
     COMPARE_EQUAL, COMPARE_GREATER, COMPARE_LESS, COMPARE_NOT_EQUAL, TARGET_CREATE, TARGET_LEASE,
     TARGET_MOD, TARGET_VALUE, TARGET_VERSION, UNION_VALUE, KeyValue, decode_kv,
 )
 from kvnode._core.mvcc.budget cimport COST_READ, read_cost, step_cost
-from kvnode._core.mvcc.keyindex cimport (
+from kvnode._core.mvcc.key_index cimport (
     IndexIter, index_at, iter_close, iter_init, iter_next, meta_live,
 )
 from kvnode._core.mvcc.ranges cimport RANGE_MORE

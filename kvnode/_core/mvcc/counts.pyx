@@ -39,7 +39,7 @@ from kvnode._core.bytes.buf cimport (
 )
 from kvnode._core.bytes.crc cimport kv_crc32c, kv_crc_init
 from kvnode._core.bytes.slices cimport slice_of
-from kvnode._core.mvcc.keyindex cimport (
+from kvnode._core.mvcc.key_index cimport (
     SHORT_KEY_MAX, IndexIter, iter_close, iter_init, iter_next, meta_live,
 )
 from kvnode._core.mvcc.records cimport (
@@ -48,7 +48,7 @@ from kvnode._core.mvcc.records cimport (
 from kvnode._core.storage.store cimport (
     ST_KEY_MAX, TREE_BLOCKS, scan_close, scan_next, scan_open,
 )
-from kvnode._core.storage.storetxn cimport ReadTxn, WriteTxn
+from kvnode._core.storage.store_txn cimport ReadTxn, WriteTxn
 
 from kvnode.base.limits import BLOCK_ENTRIES_MAX
 

@@ -23,7 +23,7 @@ from libc.string cimport memcpy
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_buf_clear, kv_buf_trim, kv_put_bytes, kv_slice
 from kvnode._core.mvcc.counts cimport counter_remove, counter_trim
-from kvnode._core.mvcc.keyindex cimport free_version
+from kvnode._core.mvcc.key_index cimport free_version
 from kvnode._core.mvcc.records cimport (
     REC_KEY_BYTES, REC_TOMBSTONE, SCRATCH_KEEP, Record, check_memory, decode_record,
     decode_record_key, key_of_kv, must, record_key,

@@ -1,4 +1,4 @@
-"""Declarations of gosort.pyx."""
+"""Declarations of go_sort.pyx."""
 
 # Both receive the caller's `ctx` and two positions in the array being sorted.
 ctypedef bint (*less_fn)(void *ctx, size_t i, size_t j) noexcept nogil

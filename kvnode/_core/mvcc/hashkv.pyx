@@ -41,8 +41,8 @@ from kvnode._core.bytes.buf cimport (
     kv_buf, kv_buf_clear, kv_buf_free, kv_put_bytes, kv_slice, kv_slice_cmp, kv_store_be64,
 )
 from kvnode._core.bytes.crc cimport kv_crc32c, kv_crc_init
-from kvnode._core.bytes.pbfield cimport write_int_field
-from kvnode._core.mvcc.keyindex cimport Meta, index_at, index_get
+from kvnode._core.bytes.protobuf_fields cimport write_int_field
+from kvnode._core.mvcc.key_index cimport Meta, index_at, index_get
 from kvnode._core.mvcc.ranges cimport RangeReader, read_numbers
 from kvnode._core.mvcc.records cimport (
     REC_CORRUPT, REC_NOMEM, REC_NONE, REC_OK, REC_TOMBSTONE, Record, decode_record,

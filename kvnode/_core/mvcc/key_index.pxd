@@ -1,4 +1,4 @@
-"""Declarations of keyindex.pyx: the index from keys to revisions.
+"""Declarations of key_index.pyx: the index from keys to revisions.
 
 Functions return REC_* (records.pxd) unless they raise. Keys may have any length except 0.
 """
@@ -6,7 +6,7 @@ Functions return REC_* (records.pxd) unless they raise. Keys may have any length
 from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_slice
-from kvnode._core.codec.etcdpb cimport KeyValue
+from kvnode._core.codec.kv_messages cimport KeyValue
 from kvnode._core.mvcc.records cimport Record
 from kvnode._core.storage.store cimport kv_store
 

@@ -1,4 +1,4 @@
-from kvnode._core.storage.storetxn import ReadTxn, WriteTxn
+from kvnode._core.storage.store_txn import ReadTxn, WriteTxn
 
 Entry = tuple[int, int, int, int, int, bool, int]
 

@@ -3,7 +3,7 @@
 The state machine and freeing change it. Range, Txn compares and the scrubber read it. The index is
 stored in two trees, and nothing is cached.
 
-TREE_KEYS: key -> entry. An entry is a packed Meta (keyindex.pxd) of about 11 bytes, because every
+TREE_KEYS: key -> entry. An entry is a packed Meta (key_index.pxd) of about 11 bytes, because every
 flush rewrites most pages of this tree:
 
     u8 depth of the latest record | 0x40 for a tombstone | 0x80 with a lease
@@ -38,7 +38,7 @@ from kvnode._core.bytes.buf cimport (
     kv_put_bytes, kv_rd, kv_slice_cmp, kv_store_be32, kv_store_be64, kv_varint_write,
 )
 from kvnode._core.bytes.slices cimport bytes_of, slice_of
-from kvnode._core.codec.etcdpb cimport kv_size
+from kvnode._core.codec.kv_messages cimport kv_size
 from kvnode._core.mvcc.records cimport (
     REC_CORRUPT, REC_NOMEM, REC_NONE, REC_OK, REC_TOMBSTONE, append_record, exists, key_of_kv, must,
     raise_for, read_head, read_record, record_chunks, record_key, required,
@@ -46,7 +46,7 @@ from kvnode._core.mvcc.records cimport (
 from kvnode._core.storage.store cimport (
     TREE_HIST, TREE_KEYS, TREE_REVS, Scan, scan_close, scan_next, scan_open,
 )
-from kvnode._core.storage.storetxn cimport ReadTxn, WriteTxn
+from kvnode._core.storage.store_txn cimport ReadTxn, WriteTxn
 
 cdef enum:
     ENTRY_TOMBSTONE = 0x40

@@ -14,14 +14,14 @@ from libc.stdint cimport int64_t, uint8_t, uint64_t
 from libc.string cimport memcmp
 
 from kvnode._core.bytes.buf cimport kv_slice, kv_slice_cmp
-from kvnode._core.codec.etcdpb cimport DeleteReq, PutReq
+from kvnode._core.codec.kv_messages cimport DeleteReq, PutReq
 from kvnode._core.codec.publication cimport (
     Guard, Items, KeyPattern, next_delete, next_guard, next_put,
 )
 from kvnode._core.mvcc.budget cimport (
     COST_LOOKUP, READ_BYTES_PER_UNIT, admit_put, charge_space, charge_work, write_cost,
 )
-from kvnode._core.mvcc.keyindex cimport (
+from kvnode._core.mvcc.key_index cimport (
     IndexIter, Meta, index_get, iter_close, iter_init, iter_next, meta_live,
 )
 from kvnode._core.mvcc.records cimport exists

@@ -1,7 +1,7 @@
 from typing import Final
 
 from kvnode._core.storage.store import Store
-from kvnode._core.storage.storetxn import ReadTxn
+from kvnode._core.storage.store_txn import ReadTxn
 
 class RangeReader:
     revision: Final[int]

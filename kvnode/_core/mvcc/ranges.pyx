@@ -10,7 +10,7 @@ Rules taken from etcd (server/etcdserver/txn/range.go, server/storage/mvcc):
 3. Revision filters apply before the limit. `more` is set if the limit left keys out.
 4. Order NONE with a target other than KEY sorts ascending. Without filters, it sorts only the
    first limit + 1 keys in key order.
-5. Ties are ordered as by Go's sort.Sort (gosort.pyx).
+5. Ties are ordered as by Go's sort.Sort (go_sort.pyx).
 6. keys_only also leaves out the lease, unless the target is VALUE.
 7. count_only overrides everything else.
 
@@ -33,9 +33,9 @@ from kvnode._core.bytes.buf cimport (
     kv_buf_clear, kv_buf_free, kv_buf_grow, kv_buf_init, kv_buf_trim, kv_get_varint, kv_load_be64,
     kv_put_bytes, kv_rd, kv_slice, kv_slice_cmp, kv_varint_size, kv_varint_write,
 )
-from kvnode._core.bytes.pbfield cimport int_field_size
-from kvnode._core.codec.checks cimport check_range
-from kvnode._core.codec.etcdpb cimport (
+from kvnode._core.bytes.protobuf_fields cimport int_field_size
+from kvnode._core.codec.request_checks cimport check_range
+from kvnode._core.codec.kv_messages cimport (
     SORT_BY_CREATE, SORT_BY_KEY, SORT_BY_MOD, SORT_BY_VALUE, SORT_BY_VERSION, SORT_DESCEND,
     SORT_NONE, KeyValue, decode_kv, decode_range, kv_size, kv_write, put_header, range_add,
     range_add_keys_only, range_finish,
@@ -43,8 +43,8 @@ from kvnode._core.codec.etcdpb cimport (
 from kvnode._core.mvcc.counts cimport (
     SPAN_NONE, SPAN_READY, SPAN_REWINDING, span_choose, span_free, span_rewind,
 )
-from kvnode._core.mvcc.gosort cimport go_sort
-from kvnode._core.mvcc.keyindex cimport (
+from kvnode._core.mvcc.go_sort cimport go_sort
+from kvnode._core.mvcc.key_index cimport (
     META_TOMBSTONE, IndexIter, Meta, index_at, index_get, iter_close, iter_init, iter_next,
     meta_kv_bytes,
 )
@@ -57,7 +57,7 @@ from kvnode._core.shared.codes cimport (
     KIND_RANGE,
 )
 from kvnode._core.storage.store cimport ST_OK, TREE_META
-from kvnode._core.storage.storetxn cimport ReadTxn
+from kvnode._core.storage.store_txn cimport ReadTxn
 
 from kvnode.base.errors import DiskError
 

@@ -3,7 +3,7 @@
 from libc.stdint cimport int64_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_arena, kv_buf, kv_slice
-from kvnode._core.codec.etcdpb cimport Op, RespHeader, TxnReq
+from kvnode._core.codec.kv_messages cimport Op, RespHeader, TxnReq
 from kvnode._core.mvcc.compares cimport CompareRun
 from kvnode._core.mvcc.ranges cimport RangeReader, RangeState
 

@@ -1,11 +1,11 @@
-"""Executes a Txn without writes in slices, on a gateway's snapshots. Caller: gateway/longread.
+"""Executes a Txn without writes in slices, on a gateway's snapshots. Caller: gateway/long_reads.
 
 Protobuf puts the size of each nested response in front of it, so there are two passes. The first
 evaluates the compares, lists the operations of the chosen branches, and measures each Range. The
 second writes the response from front to back, so the caller can send each slice and forget it.
 
 Invariants:
-1. All slices read the same revision, so the response is the one that txnexec.pyx would give.
+1. All slices read the same revision, so the response is the one that txn_executor.pyx would give.
 2. Only the first pass refuses a Txn, unless freeing overtakes the second.
 3. Memory depends on the request and on one sorted Range, but not on the size of the response.
 """
@@ -15,8 +15,8 @@ from libc.string cimport memset
 from kvnode._core.bytes.buf cimport (
     kv_arena_alloc, kv_arena_free, kv_buf_free, kv_put_u8, kv_put_varint, kv_varint_size,
 )
-from kvnode._core.bytes.pbfield cimport int_field_size
-from kvnode._core.codec.etcdpb cimport (
+from kvnode._core.bytes.protobuf_fields cimport int_field_size
+from kvnode._core.codec.kv_messages cimport (
     OP_RANGE, OP_TXN, decode_txn, header_size, put_header, range_finish, txn_begin,
 )
 from kvnode._core.mvcc.budget cimport COST_LOOKUP

@@ -16,7 +16,7 @@ so it raises instead, through `must` and `exists`. They take the GIL only to rai
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_slice, kv_store_be32, kv_store_be64
-from kvnode._core.codec.etcdpb cimport KeyValue
+from kvnode._core.codec.kv_messages cimport KeyValue
 from kvnode._core.storage.store cimport kv_store
 
 cdef enum:

@@ -42,9 +42,9 @@ from kvnode._core.bytes.buf cimport (
     kv_put_bytes, kv_rd, kv_rd_init, kv_rd_left, kv_store_u32, kv_store_u64,
 )
 from kvnode._core.bytes.crc cimport kv_crc32c, kv_crc_init
-from kvnode._core.bytes.pbfield cimport write_int_field
+from kvnode._core.bytes.protobuf_fields cimport write_int_field
 from kvnode._core.bytes.slices cimport bytes_of, slice_of
-from kvnode._core.codec.etcdpb cimport kv_size, kv_write
+from kvnode._core.codec.kv_messages cimport kv_size, kv_write
 from kvnode._core.storage.store cimport ST_OK, TREE_REVS
 
 from kvnode.base.errors import CorruptionError, DiskError

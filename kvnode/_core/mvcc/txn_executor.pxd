@@ -1,9 +1,9 @@
-"""Declarations of txnexec.pyx. Failures raise (see records.pxd)."""
+"""Declarations of txn_executor.pyx. Failures raise (see records.pxd)."""
 
 from libc.stdint cimport uint64_t
 
 from kvnode._core.bytes.buf cimport kv_buf
-from kvnode._core.codec.etcdpb cimport RangeReq, TxnReq
+from kvnode._core.codec.kv_messages cimport RangeReq, TxnReq
 from kvnode._core.mvcc.budget cimport Budget
 from kvnode._core.mvcc.writer cimport Writer
 

@@ -22,7 +22,7 @@ from libc.string cimport memset
 from kvnode._core.bytes.buf cimport (
     kv_buf_clear, kv_put_bytes, kv_put_u8, kv_put_varint, kv_slice, kv_slice_cmp,
 )
-from kvnode._core.codec.etcdpb cimport (
+from kvnode._core.codec.kv_messages cimport (
     OP_DELETE_RANGE, OP_PUT, OP_RANGE, OP_TXN, DeleteReq, Op, PutReq, RangeReq, RespHeader,
     op_close, op_open, txn_begin,
 )

@@ -3,9 +3,9 @@
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_load_u32, kv_put_bytes, kv_put_u32, kv_slice
-from kvnode._core.codec.etcdpb cimport DeleteReq, PutReq, RangeReq, RespHeader
+from kvnode._core.codec.kv_messages cimport DeleteReq, PutReq, RangeReq, RespHeader
 from kvnode._core.mvcc.counts cimport Counter
-from kvnode._core.mvcc.keyindex cimport Meta
+from kvnode._core.mvcc.key_index cimport Meta
 from kvnode._core.storage.store cimport kv_store
 
 cdef enum:

@@ -1,6 +1,6 @@
 """Executes single operations (Put, DeleteRange, Range) and maintains the state hash.
 
-requests.pyx and txnexec.pyx call it inside the apply loop's write transaction.
+requests.pyx and txn_executor.pyx call it inside the apply loop's write transaction.
 
 The state hash is a u64. Each record and event is folded in by its CRC:
 
@@ -29,14 +29,14 @@ from kvnode._core.bytes.buf cimport (
     kv_buf_clear, kv_buf_free, kv_buf_trim, kv_store_u32, kv_store_u64,
 )
 from kvnode._core.bytes.crc cimport kv_crc32c, kv_crc_init
-from kvnode._core.codec.etcdpb cimport (
+from kvnode._core.codec.kv_messages cimport (
     KeyValue, add_prev_kv, decode_kv, put_delete_response, put_put_response,
 )
-from kvnode._core.lease.leasekeys cimport lease_attach, lease_detach
+from kvnode._core.lease.lease_keys cimport lease_attach, lease_detach
 from kvnode._core.mvcc.counts cimport (
     Position, Tally, counter_add, counter_flush, counter_free, counter_init,
 )
-from kvnode._core.mvcc.keyindex cimport (
+from kvnode._core.mvcc.key_index cimport (
     IndexIter, index_get, iter_close, iter_init, iter_next, meta_live, write_version,
 )
 from kvnode._core.mvcc.ranges cimport range_execute

@@ -1,17 +1,17 @@
-"""The per-frame work of `net/peernet.PeerNet`: choosing the socket and caching headers.
+"""The per-frame work of `net/peer_sockets.PeerNet`: choosing the socket and caching headers.
 
 The subclass owns the sockets and documents the invariants. It provides `header_of`, `send_large`,
 `check` and `on_monitor` for the rare cases.
 """
 
-from kvnode._core.net.eventloop cimport Poller
+from kvnode._core.net.event_loop cimport Poller
 from kvnode._core.net.sockets cimport EPOLLIN, EVENTS, epoll_event, epoll_wait
-from kvnode._core.net.zmqio cimport SocketIO
+from kvnode._core.net.zmq_io cimport SocketIO
 from kvnode._core.shared.meters cimport P_RECEIVED, meter_add
 
 from kvnode._core.shared import connection_errors
 from kvnode.base.errors import PeerError
-from kvnode.net.peers import Incoming, split_reply
+from kvnode.net.peer_frames import Incoming, split_reply
 
 cdef enum:
     LARGE_BYTES = 65536           # payloads of at least this size are not copied into libzmq

@@ -2,7 +2,7 @@
 """TLS between members: a thread that relays bytes between peers' sockets and libzmq's.
 
 The thread accepts connections, runs handshakes, encrypts and decrypts, all without the GIL. Its
-caller, net/tlslinks, gets finished handshakes from `reports` and responds with `open` or `drop`.
+caller, net/tls_links, gets finished handshakes from `reports` and responds with `open` or `drop`.
 The caller also handles files, names, addresses and retries.
 
     libzmq -- Unix socket -- relay == TLS over TCP == relay -- Unix socket -- libzmq

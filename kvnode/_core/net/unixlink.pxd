@@ -2,7 +2,7 @@
 
 from libc.stdint cimport uint8_t
 
-from kvnode._core.net.eventloop cimport Poller
+from kvnode._core.net.event_loop cimport Poller
 
 cdef enum:
     HEAD_BYTES = 8

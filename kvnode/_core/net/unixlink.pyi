@@ -1,6 +1,6 @@
 """Types of unixlink.pyx."""
 
-from kvnode._core.net.eventloop import Poller
+from kvnode._core.net.event_loop import Poller
 from kvnode.net.link import Message, Peer
 
 class UnixEndpoint(Poller):

@@ -1,6 +1,6 @@
-"""Fast sending and receiving on a ZeroMQ socket. See zmqio.pyx."""
+"""Fast sending and receiving on a ZeroMQ socket. See zmq_io.pyx."""
 
-from kvnode._core.net.zmqfn cimport Zmq
+from kvnode._core.net.zmq_functions cimport Zmq
 
 cdef class SocketIO:
     cdef Zmq z

@@ -1,7 +1,7 @@
 """Sends and receives on a pyzmq socket by calling libzmq directly.
 
 Members exchange many small frames, and pyzmq's overhead per frame exceeds the work of Raft and the
-log. Payloads are copied, so net/peernet sends large ones through pyzmq. Only the socket's own
+log. Payloads are copied, so net/peer_sockets sends large ones through pyzmq. Only the socket's own
 thread may use this class.
 
 Invariants:
@@ -16,7 +16,7 @@ from libc.errno cimport EAGAIN, EINTR
 from libc.stdint cimport uintptr_t
 from libc.string cimport memcpy
 
-from kvnode._core.net.zmqfn cimport (
+from kvnode._core.net.zmq_functions cimport (
     ZMQ_DONTWAIT_, ZMQ_EVENTS_, ZMQ_POLLIN_, ZMQ_SNDMORE_, zmq_load, zmq_msg,
 )
 from kvnode._core.shared.meters cimport (
@@ -27,7 +27,7 @@ import os
 
 
 cdef class SocketIO:
-    """Wraps a pyzmq `socket`. `functions` is the result of `net/zmqlib.functions()`."""
+    """Wraps a pyzmq `socket`. `functions` is the result of `net/zmq_library.functions()`."""
 
     def __init__(self, functions, socket):
         zmq_load(&self.z, functions)

@@ -26,7 +26,7 @@ cdef enum:
     COUNTER_WANTED = 178
     COUNTER_CONSENSUS_LIVENESS = 179  # monotonic microseconds of consensus' last tick
     COUNTER_STORED_MAX = 184  # from the applier, for the groups that gateways propose (state/quota)
-    COUNTER_SHORTAGE = 185  # from the applier: a storage/diskspace.Shortage, while it can't flush
+    COUNTER_SHORTAGE = 185  # from the applier: a storage/disk_space.Shortage, while it can't flush
     COUNTER_COUNT = 256
 
 cdef class SharedCounters:

@@ -28,14 +28,14 @@ from kvnode._core.bytes.buf cimport (
     kv_store_be32, kv_store_be64,
 )
 from kvnode._core.bytes.slices cimport bytes_of, slice_of
-from kvnode._core.codec.etcdpb cimport KeyValue, decode_kv
-from kvnode._core.lease.leasekeys cimport LEASE_KEY_BYTES, lease_entry
+from kvnode._core.codec.kv_messages cimport KeyValue, decode_kv
+from kvnode._core.lease.lease_keys cimport LEASE_KEY_BYTES, lease_entry
 from kvnode._core.lease.leases cimport Lease, decode_lease_record, lease_get
 from kvnode._core.mvcc.counts cimport (
     Block, ChangeIter, Position, Tally, block_find, block_recount, changes_close, changes_next,
     changes_open,
 )
-from kvnode._core.mvcc.keyindex cimport (
+from kvnode._core.mvcc.key_index cimport (
     META_TOMBSTONE, SHORT_KEY_MAX, IndexIter, Meta, index_get, iter_close, iter_init, iter_next,
     meta_kv_bytes,
 )
@@ -47,7 +47,7 @@ from kvnode._core.storage.store cimport (
     ST_OK, TREE_BLOCKS, TREE_HIST, TREE_KEYS, TREE_LEASES, TREE_LEASE_KEYS, TREE_META, TREE_REVS,
     Scan, Store, kv_store, scan_close, scan_next, scan_open,
 )
-from kvnode._core.storage.storetxn cimport ReadTxn
+from kvnode._core.storage.store_txn cimport ReadTxn
 
 cdef enum:
     FINDINGS_MAX = 64         # per slice; a longer list would not help anyone
@@ -82,7 +82,7 @@ cdef int pause_at(Slice c, kv_slice key) except -1 with gil:
     c.after = bytes_of(key)
 
 
-# A deliberate copy of keyindex.pyx's hash64. A shared function could change without being noticed.
+# A deliberate copy of key_index.pyx's hash64. A shared function could change without being noticed.
 cdef uint64_t hist_hash(kv_slice key) noexcept nogil:
     cdef uint64_t h = 0xCBF29CE484222325u
     cdef size_t i

@@ -53,19 +53,19 @@ from kvnode._core.bytes.buf cimport (
     kv_rd, kv_rd_init,
 )
 from kvnode._core.bytes.slices cimport slice_of
-from kvnode._core.codec.checks cimport rules_of_format
+from kvnode._core.codec.request_checks cimport rules_of_format
 from kvnode._core.codec.envelope cimport (
     ENV_GROUP_BYTES, ENV_ITEM, FLAG_CLIENT_SESSION, RES_REQUEST_BYTES, STATE_EXECUTED,
     STATE_REPEATED, Group, Request, env_check_batch, env_code, env_next_group, env_next_request,
     env_read_head, env_requests, res_close, res_open, res_open_group, res_refuse_group,
 )
-from kvnode._core.codec.etcdpb cimport RespHeader
+from kvnode._core.codec.kv_messages cimport RespHeader
 from kvnode._core.lease.leases cimport LeaseEvent
 from kvnode._core.mvcc.counts cimport counter_flush
 from kvnode._core.mvcc.freeing cimport free_slice, freeing_pending
 from kvnode._core.mvcc.ranges cimport Heads, read_heads, read_numbers
 from kvnode._core.mvcc.records cimport REC_CORRUPT, check_memory, exists, must, raise_for
-from kvnode._core.mvcc.txnexec cimport too_large
+from kvnode._core.mvcc.txn_executor cimport too_large
 from kvnode._core.mvcc.writer cimport (
     EVENT_MALFORMED, EVENT_OUTCOME, EVENT_REPEATED, Writer, fold_event,
 )
@@ -86,7 +86,7 @@ from kvnode._core.state.sessions cimport (
     session_outcome, session_touch, sessions_count, sessions_flush, sessions_load,
 )
 from kvnode._core.storage.store cimport TREE_LEASES, TREE_META
-from kvnode._core.storage.storetxn cimport ReadTxn
+from kvnode._core.storage.store_txn cimport ReadTxn
 
 from kvnode.base.errors import ConfigError, CorruptionError, DiskError, NewerFormatError
 from kvnode.base.limits import BLOCK_ENTRIES_MAX, REQUEST_WORK_MAX, SESSIONS_PER_USER_MAX

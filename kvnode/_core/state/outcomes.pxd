@@ -3,7 +3,7 @@
 from libc.stdint cimport int64_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_rd, kv_slice
-from kvnode._core.codec.etcdpb cimport RespHeader
+from kvnode._core.codec.kv_messages cimport RespHeader
 
 # Returns the number of requests in a group's outcome, or -1 if it is malformed.
 cdef int64_t outcome_requests(kv_slice outcome) noexcept nogil

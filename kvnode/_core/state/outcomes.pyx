@@ -12,18 +12,18 @@ from libc.stdint cimport uint8_t, uint32_t
 
 from kvnode._core.bytes.buf cimport kv_get_varint, kv_rd_init, kv_rd_left
 from kvnode._core.codec.envelope cimport res_close, res_open
-from kvnode._core.codec.etcdpb cimport (
+from kvnode._core.codec.kv_messages cimport (
     OP_DELETE_RANGE, OP_PUT, OP_TXN, batch_finish, batch_refuse, op_close, op_open,
     put_delete_response, put_header, txn_begin,
 )
-from kvnode._core.codec.leasepb cimport put_lease_response
+from kvnode._core.codec.lease_messages cimport put_lease_response
 from kvnode._core.shared.codes cimport (
     CODE_APPLIED, CODE_OK, KIND_DELETE_RANGE, KIND_LEASE_GRANT, KIND_PUT, KIND_PUT_BATCH,
     KIND_PUBLISH, KIND_TXN, KIND_TXN_BATCH,
 )
 
 cdef enum:
-    TXN_DEPTH_BOUND = 256      # far deeper than etcdpb accepts
+    TXN_DEPTH_BOUND = 256      # far deeper than kv_messages accepts
 
 
 cdef inline bint is_batch(uint64_t kind) noexcept nogil:

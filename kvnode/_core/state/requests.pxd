@@ -5,9 +5,9 @@ from libc.stdint cimport int32_t, uint32_t, uint64_t
 from kvnode._core.auth.grants cimport Grants
 from kvnode._core.bytes.buf cimport kv_arena, kv_buf
 from kvnode._core.codec.envelope cimport Request
-from kvnode._core.codec.etcdpb cimport RespHeader
+from kvnode._core.codec.kv_messages cimport RespHeader
 from kvnode._core.mvcc.budget cimport Budget
-from kvnode._core.mvcc.txnexec cimport TxnRun
+from kvnode._core.mvcc.txn_executor cimport TxnRun
 from kvnode._core.mvcc.writer cimport Writer
 from kvnode._core.state.sessions cimport Sessions
 from kvnode._core.storage.store cimport kv_store

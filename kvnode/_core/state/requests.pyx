@@ -41,15 +41,15 @@ from kvnode._core.bytes.buf cimport (
     kv_arena_free, kv_arena_reset, kv_buf_free, kv_buf_trim, kv_put_bytes, kv_put_varint, kv_rd,
     kv_rd_init, kv_slice,
 )
-from kvnode._core.codec.checks cimport (
+from kvnode._core.codec.request_checks cimport (
     check_delete_range, check_publication, check_put, check_range, check_request, check_txn,
 )
-from kvnode._core.codec.etcdpb cimport (
+from kvnode._core.codec.kv_messages cimport (
     AlarmReq, BatchIter, CompactReq, DeleteReq, PutReq, RangeReq, SessionReq, TxnReq, alarm_add,
     batch_iter, decode_alarm, decode_compact, decode_delete_range, decode_put, decode_range,
     decode_session, decode_txn, insert_header, next_in_batch, put_header,
 )
-from kvnode._core.codec.leasepb cimport (
+from kvnode._core.codec.lease_messages cimport (
     LeaseReq, check_lease_request, decode_lease, decode_lease_grant,
 )
 from kvnode._core.codec.publication cimport Publication, decode_publication
@@ -57,7 +57,7 @@ from kvnode._core.lease.leases cimport lease_checkpoint, lease_grant, lease_revo
 from kvnode._core.mvcc.budget cimport admit_put, charge_space, exhausted
 from kvnode._core.mvcc.publish cimport publish
 from kvnode._core.mvcc.records cimport SCRATCH_KEEP, check_memory, must
-from kvnode._core.mvcc.txnexec cimport txn_has_put, txn_run
+from kvnode._core.mvcc.txn_executor cimport txn_has_put, txn_run
 from kvnode._core.mvcc.writer cimport (
     EVENT_ALARM_CLEAR, EVENT_ALARM_SET, EVENT_AUTH, EVENT_COMPACT, fold_event,
     read_range, write_delete, write_put, writer_end, writer_free, writer_init, writer_seen,

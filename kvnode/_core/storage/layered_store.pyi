@@ -5,7 +5,7 @@ from typing import Any, Final, Protocol, TypeVar
 
 from kvnode._core.storage.memtable import Memtable
 from kvnode._core.storage.store import Store
-from kvnode._core.storage.storetxn import ReadTxn, WriteTxn
+from kvnode._core.storage.store_txn import ReadTxn, WriteTxn
 
 _Result = TypeVar("_Result")
 

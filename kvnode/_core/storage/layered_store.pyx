@@ -19,7 +19,7 @@ Invariants:
     and sets `full`. It can then be repeated with `bypass`.
 
 `entries` is exact. `used_bytes` is exact for the base, plus an estimate for unflushed changes.
-tests/unit/test_memtable.py checks each invariant.
+tests/core/storage/test_memtable.py checks each invariant.
 """
 
 import os
@@ -39,7 +39,7 @@ from kvnode._core.storage.store cimport (
     ST_FAILED, ST_KEY_MAX, ST_NOTFOUND, ST_OK, TREE_COUNT, Store, kv_store,
 )
 
-from kvnode._core.storage.storetxn import ReadTxn, StoreError, WriteTxn
+from kvnode._core.storage.store_txn import ReadTxn, StoreError, WriteTxn
 
 cdef extern from * nogil:
     """

@@ -1,4 +1,4 @@
-"""Declarations of lmdbstore.pyx: the part of liblmdb's API that is used, and LmdbStore."""
+"""Declarations of lmdb_store.pyx: the part of liblmdb's API that is used, and LmdbStore."""
 
 from kvnode._core.storage.store cimport TREE_COUNT, Store
 

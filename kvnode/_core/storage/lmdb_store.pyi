@@ -2,7 +2,7 @@ from os import PathLike
 from typing import Final
 
 from kvnode._core.storage.store import Store
-from kvnode._core.storage.storetxn import ReadTxn, WriteTxn
+from kvnode._core.storage.store_txn import ReadTxn, WriteTxn
 
 TREE_NAMES: tuple[bytes, ...]
 

@@ -32,7 +32,7 @@ from kvnode._core.bytes.buf cimport kv_slice
 from kvnode._core.shared.meters cimport H_COMMIT, meter_now_ns, meter_observe
 from kvnode._core.storage.store cimport ST_FAILED, ST_KEY_MAX, ST_NOTFOUND, ST_OK, kv_store
 
-from kvnode._core.storage.storetxn import ReadTxn, StoreError, WriteTxn
+from kvnode._core.storage.store_txn import ReadTxn, StoreError, WriteTxn
 from kvnode.base.errors import CorruptionError
 
 cdef enum:

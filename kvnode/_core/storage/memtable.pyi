@@ -1,6 +1,6 @@
 from typing import Final
 
-from kvnode._core.storage.storetxn import WriteTxn
+from kvnode._core.storage.store_txn import WriteTxn
 
 CAPACITY_BYTES_MAX: int
 

@@ -22,7 +22,7 @@ Invariants:
  T4 Only the process that created a table maps it writable.
  T5 The bytes in use never exceed `limit_bytes`.
 
-tests/unit/test_memtable.py checks each of them.
+tests/core/storage/test_memtable.py checks each of them.
 """
 
 import os
@@ -33,7 +33,7 @@ from posix.mman cimport MAP_FAILED, MAP_SHARED, PROT_READ, PROT_WRITE, mmap, mun
 
 from kvnode._core.bytes.buf cimport kv_load_u64, kv_slice_cmp
 from kvnode._core.storage.store cimport ST_FAILED, ST_NOTFOUND, ST_OK, TREE_REVS, kv_store
-from kvnode._core.storage.storetxn cimport WriteTxn
+from kvnode._core.storage.store_txn cimport WriteTxn
 
 cdef extern from * nogil:
     """

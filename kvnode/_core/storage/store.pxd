@@ -1,6 +1,6 @@
 """The interface between the state machine and its store: a table of C functions.
 
-lmdbstore.pyx implements it over LMDB, and tests/ext/memstore.pyx in memory. layered_store.pyx puts
+lmdb_store.pyx implements it over LMDB, and tests/ext/memory_store.pyx in memory. layered_store.pyx puts
 memtables in front of either. A store holds TREE_COUNT ordered trees. Keys are at most ST_KEY_MAX
 bytes long.
 

@@ -2,4 +2,4 @@
 
 
 cdef class Store:
-    """Owns a filled `kv_store` table. Subclasses: lmdbstore.LmdbStore, memstore.MemStore."""
+    """Owns a filled `kv_store` table. Subclasses: lmdb_store.LmdbStore, memory_store.MemStore."""

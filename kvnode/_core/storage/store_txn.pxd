@@ -1,4 +1,4 @@
-"""Declarations of storetxn.pyx: a store's transactions as Python objects."""
+"""Declarations of store_txn.pyx: a store's transactions as Python objects."""
 
 from kvnode._core.storage.store cimport Store, kv_store
 

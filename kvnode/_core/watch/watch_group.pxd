@@ -58,11 +58,11 @@ cdef struct Node:
     uint32_t refs            # its live watchers, plus one while it is touched
     uint32_t prevs           # its watchers that want prev_kv
     WatcherList watchers[2]
-    # Used by watchslice.
+    # Used by watch_slice.
     bint touched             # the current slice has events for it
     uint32_t hit_first
     uint32_t hit_last
-    # Used by watchindex.
+    # Used by watch_index.
     uint64_t hash
     Node *chain              # the next node in its hash bucket
     Node *left
@@ -88,7 +88,7 @@ cdef cppclass Stream:
     int64_t next_id
     int64_t start_max        # the highest requested start revision
     uint64_t due_us          # its next progress tick, or 0
-    # Used by watchcalls.
+    # Used by watch_calls.
     kv_buf inbox             # queued requests, each a u32 length and its bytes
     size_t inbox_at
     bint ready               # in Watches.ready

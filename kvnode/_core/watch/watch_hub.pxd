@@ -1,18 +1,18 @@
 # distutils: language = c++
-"""Sends events from TREE_REVS to all watchers of a gateway. See watchhub.pyx."""
+"""Sends events from TREE_REVS to all watchers of a gateway. See watch_hub.pyx."""
 
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 from libcpp.map cimport map, multimap
 from libcpp.vector cimport vector
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_slice
-from kvnode._core.codec.etcdpb cimport RespHeader
-from kvnode._core.codec.watchpb cimport WatchReq
+from kvnode._core.codec.kv_messages cimport RespHeader
+from kvnode._core.codec.watch_messages cimport WatchReq
 from kvnode._core.http2.calls cimport Calls
 from kvnode._core.mvcc.ranges cimport RangeReader
-from kvnode._core.watch.watchgroup cimport Group, Stream, Watcher
-from kvnode._core.watch.watchindex cimport Index
-from kvnode._core.watch.watchslice cimport Slice
+from kvnode._core.watch.watch_group cimport Group, Stream, Watcher
+from kvnode._core.watch.watch_index cimport Index
+from kvnode._core.watch.watch_slice cimport Slice
 
 
 cdef class WatchHub:
@@ -61,7 +61,7 @@ cdef class WatchHub:
     cdef readonly uint64_t events_read
     cdef readonly uint64_t damaged
 
-    # Called by watchcalls.
+    # Called by watch_calls.
     cdef int use(self, RangeReader reader, uint64_t now_us) except -1
     cdef void close(self, Stream *s) noexcept
     cdef bytes create(self, Stream *s, WatchReq *q)

@@ -1,13 +1,13 @@
 # distutils: language = c++
 """The watch hub reads events from TREE_REVS and sends them to all watchers of a gateway.
 
-watchcalls handles the clients' requests and drives the hub once per turn. The hub reads snapshots
+watch_calls handles the clients' requests and drives the hub once per turn. The hub reads snapshots
 (RangeReader) and writes WatchResponses to the streams of a Calls.
 
 A *cursor* is the next main revision that a watcher must be sent. Watchers with the same cursor form
 a group. The head group reads new revisions, and all other groups lag. One loop serves both, a
 *slice* at a time: it reads records from the lowest cursor on, finds the nodes that watch each key
-(watchindex), encodes each event once, and then sends. A lag slice serves every group whose cursor
+(watch_index), encodes each event once, and then sends. A lag slice serves every group whose cursor
 lies in the range that it read, and merges them. So 10,000 watchers that resume at as many revisions
 cost one pass. A group that reaches the head's cursor joins the head.
 
@@ -41,20 +41,20 @@ from libc.stdint cimport UINT64_MAX, uint8_t
 from libcpp.utility cimport pair
 
 from kvnode._core.bytes.buf cimport kv_buf_clear, kv_buf_free, kv_slice_cmp
-from kvnode._core.bytes.pbfield cimport put_int_field
+from kvnode._core.bytes.protobuf_fields cimport put_int_field
 from kvnode._core.bytes.slices cimport slice_of
-from kvnode._core.codec.etcdpb cimport put_header
-from kvnode._core.codec.watchpb cimport FILTER_NODELETE, FILTER_NOPUT, WatchHead, put_watch_head
+from kvnode._core.codec.kv_messages cimport put_header
+from kvnode._core.codec.watch_messages cimport FILTER_NODELETE, FILTER_NOPUT, WatchHead, put_watch_head
 from kvnode._core.mvcc.records cimport (
     REC_CORRUPT, REC_FAILED, REC_KEY_BYTES, REC_NOMEM, REC_OK, Record, decode_record,
     decode_record_key, key_of_kv, record_key,
 )
 from kvnode._core.storage.store cimport ST_NOTFOUND, ST_OK, TREE_REVS, kv_store
-from kvnode._core.watch.watchgroup cimport (
+from kvnode._core.watch.watch_group cimport (
     AT_HEAD, AT_LAG, DEAD, IN_GROUP, IN_NODE, NODE_FROM, NODE_KEY, NODE_RANGE, PARKED, W_FRAGMENT,
     W_NODELETE, W_NOPUT, W_PREV, W_PROGRESS, W_QUIET, list_append, list_remove, xorshift,
 )
-from kvnode._core.watch.watchslice cimport NO_HIT, WORK_BYTES, Response
+from kvnode._core.watch.watch_slice cimport NO_HIT, WORK_BYTES, Response
 
 from kvnode.base.errors import CorruptionError, DiskError
 

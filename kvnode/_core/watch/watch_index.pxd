@@ -1,11 +1,11 @@
 # distutils: language = c++
-"""Finds the nodes that watch a key. See watchindex.pyx."""
+"""Finds the nodes that watch a key. See watch_index.pyx."""
 
 from libc.stdint cimport uint8_t, uint64_t
 from libcpp.vector cimport vector
 
 from kvnode._core.bytes.buf cimport kv_slice
-from kvnode._core.watch.watchgroup cimport Node
+from kvnode._core.watch.watch_group cimport Node
 
 
 cdef class Index:

@@ -20,7 +20,7 @@ from libc.string cimport memcpy
 
 from kvnode._core.bytes.buf cimport kv_load_u64, kv_slice_cmp
 from kvnode._core.bytes.slices cimport bytes_of, slice_of
-from kvnode._core.watch.watchgroup cimport NODE_FROM, NODE_KEY, NODE_RANGE, xorshift
+from kvnode._core.watch.watch_group cimport NODE_FROM, NODE_KEY, NODE_RANGE, xorshift
 
 
 cdef Node *new_node(kv_slice key, kv_slice end, int kind) except NULL:

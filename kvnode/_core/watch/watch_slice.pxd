@@ -1,5 +1,5 @@
 # distutils: language = c++
-"""The events of one slice and the responses built from them. See watchslice.pyx."""
+"""The events of one slice and the responses built from them. See watch_slice.pyx."""
 
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libcpp.vector cimport vector
@@ -8,8 +8,8 @@ from kvnode._core.bytes.buf cimport kv_buf, kv_slice
 from kvnode._core.http2.calls cimport Shared
 from kvnode._core.mvcc.records cimport Record
 from kvnode._core.storage.store cimport kv_store
-from kvnode._core.watch.watchgroup cimport Node
-from kvnode._core.watch.watchindex cimport Index
+from kvnode._core.watch.watch_group cimport Node
+from kvnode._core.watch.watch_index cimport Index
 
 cdef enum:
     NO_HIT = 0xFFFFFFFF

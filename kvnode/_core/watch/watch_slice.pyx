@@ -17,10 +17,10 @@ Invariants:
 from libc.string cimport memcpy
 
 from kvnode._core.bytes.buf cimport kv_buf_free, kv_buf_trim
-from kvnode._core.codec.watchpb cimport put_watch_event
+from kvnode._core.codec.watch_messages cimport put_watch_event
 from kvnode._core.http2.calls cimport shared_drop, shared_new
 from kvnode._core.mvcc.records cimport REC_NONE, REC_OK, REC_TOMBSTONE, finish_record, read_head
-from kvnode._core.watch.watchgroup cimport W_FRAGMENT, W_NODELETE, W_NOPUT, W_PREV, W_VARIANTS
+from kvnode._core.watch.watch_group cimport W_FRAGMENT, W_NODELETE, W_NOPUT, W_PREV, W_VARIANTS
 
 cdef enum:
     BYTES_KEPT = 1 << 20     # larger buffers are freed between slices

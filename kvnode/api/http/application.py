@@ -1,4 +1,4 @@
-"""The ASGI application for everything on the client port that is not gRPC. Caller: api/httpwire.
+"""The ASGI application for everything on the client port that is not gRPC. Caller: api/http/server.
 
 | path | response |
 |---|---|
@@ -32,12 +32,12 @@ from email.utils import formatdate
 from pathlib import Path
 from urllib.parse import quote
 
-from kvnode.api import asgi
-from kvnode.api.asgi import JSON, Headers, Response, Scope, header, text_response
 from kvnode.api.errors import Refused
-from kvnode.api.jsongateway import JsonGateway
-from kvnode.api.probes import probe_pages
-from kvnode.api.site import Site, invoke
+from kvnode.api.http import asgi
+from kvnode.api.http.asgi import JSON, Headers, Response, Scope, header, text_response
+from kvnode.api.http.json_gateway import JsonGateway
+from kvnode.api.http.probes import probe_pages
+from kvnode.api.http.site import Site, invoke
 from kvnode.base.versions import ETCD_CLUSTER_VERSION, ETCD_STORAGE_VERSION, ETCD_VERSION
 from kvnode.proto import rpc_pb2 as rpcpb
 

@@ -1,6 +1,6 @@
 """An HTTP/1.1 connection. h11 parses the requests, and the application serves them in order.
 
-Caller: api/httpwire, which also lists the limits that are enforced here.
+Caller: api/http/server, which also lists the limits that are enforced here.
 
 Invariants:
   1. Only h11 decides where a request ends. It ignores an Upgrade that was not accepted, prefers
@@ -25,9 +25,10 @@ from typing import Any
 
 import h11
 
-from kvnode._core.gateway.accounts import Holder
+from kvnode._core.gateway.memory_accounts import Holder
 from kvnode._core.shared import connection_errors, meters
-from kvnode.api.asgi import (
+from kvnode.api.calls import spawn
+from kvnode.api.http.asgi import (
     App,
     Message,
     Receive,
@@ -37,11 +38,10 @@ from kvnode.api.asgi import (
     request_cost,
     text_response,
 )
-from kvnode.api.calls import spawn
-from kvnode.api.jsongateway import body_bytes_max, body_too_large
-from kvnode.api.site import Site
+from kvnode.api.http.json_gateway import body_bytes_max, body_too_large
+from kvnode.api.http.site import Site
 from kvnode.base import limits
-from kvnode.base.peercert import named_user
+from kvnode.base.peer_certificate import named_user
 
 log = logging.getLogger("gateway")
 
@@ -65,7 +65,7 @@ class Connection(asyncio.Protocol):
         self.connections = connections
         self.body_bytes_max = body_bytes_max(site.config)
         self.scheme = "https" if transport.get_extra_info("sslcontext") else "http"
-        self.user = named_user(site.config.client_cert_auth, transport.get_extra_info("peercert"))
+        self.user = named_user(site.config.client_cert_auth, transport.get_extra_info("peer_certificate"))
         cost = limits.CONNECTION_BYTES if self.scheme == "http" else limits.TLS_CONNECTION_BYTES
         self.holder = Holder(site.accounts, transport.abort, cost)
         self.buffered = 0
@@ -268,7 +268,7 @@ class Connection(asyncio.Protocol):
     async def _become_websocket(self, request: h11.Request) -> None:
         """Load the WebSocket protocol, and hand the transport over to it."""
         try:
-            module = await asyncio.to_thread(import_module, "kvnode.api.websocket")
+            module = await asyncio.to_thread(import_module, "kvnode.api.http.websocket")
         except Exception:
             log.exception("WebSockets are unavailable because their modules failed to load")
             self.draining = True

@@ -1,4 +1,4 @@
-"""Runs the ASGI application for an HTTP/2 request that is not a gRPC call. Caller: api/httpwire.
+"""Runs the ASGI application for an HTTP/2 request that is not a gRPC call. Caller: api/http/server.
 
 Invariants:
   1. Response headers are sent with the first chunk of the body. HEAD gets no body.
@@ -11,10 +11,10 @@ from __future__ import annotations
 
 import asyncio
 
-from kvnode._core.gateway.accounts import Accounts, Holder
-from kvnode._core.http2.webcalls import WebCall
+from kvnode._core.gateway.memory_accounts import Accounts, Holder
+from kvnode._core.http2.web_calls import WebCall
 from kvnode._core.shared import connection_errors, meters
-from kvnode.api.asgi import App, Message, http_scope, request_cost, text_response
+from kvnode.api.http.asgi import App, Message, http_scope, request_cost, text_response
 from kvnode.base.limits import HTTP_STALL_SECONDS
 
 

@@ -1,4 +1,4 @@
-"""The JSON gateway, which serves etcd's RPCs at `POST /v3/...`. Caller: api/http.
+"""The JSON gateway, which serves etcd's RPCs at `POST /v3/...`. Caller: api/http/application.
 
 It decodes the body, calls the RPC inside the process, and encodes the response. The headers
 `Authorization` and `Grpc-Metadata-NAME` become metadata, and `Grpc-Timeout` sets the deadline.
@@ -33,13 +33,13 @@ from contextlib import closing, contextmanager, suppress
 
 from google.protobuf.message import Message
 
-from kvnode._core.gateway.accounts import Holder
+from kvnode._core.gateway.memory_accounts import Holder
 from kvnode._core.shared.connection_errors import log
-from kvnode.api import asgi, jsonmap
-from kvnode.api.asgi import JSON, DisconnectedError, Receive, Response, Scope, Send
 from kvnode.api.errors import Refused
+from kvnode.api.http import asgi, json_mapping
+from kvnode.api.http.asgi import JSON, DisconnectedError, Receive, Response, Scope, Send
+from kvnode.api.http.site import DEADLINE, AsyncCall, Site, invoke
 from kvnode.api.service import RPCS, SERVICES, Rpc
-from kvnode.api.site import DEADLINE, AsyncCall, Site, invoke
 from kvnode.base import limits
 from kvnode.base.codes import Grpc
 from kvnode.base.config import Config
@@ -116,7 +116,7 @@ def body_too_large(limit: int) -> BodyError:
 def refusal_json(refused: Refused) -> str:
     parts = [f'"code":{int(refused.status)}'] if refused.status else []
     if refused.text:
-        parts.append(f'"message":{jsonmap.quote(refused.text)}')
+        parts.append(f'"message":{json_mapping.quote(refused.text)}')
     return f"{{{','.join(parts)}}}"
 
 
@@ -146,7 +146,7 @@ async def parse(kind: type[Message], body: bytes | bytearray, holder: Holder) ->
             raise DisconnectedError     # the body has waited, and nobody is charged for it any more
         if sum(map(body.count, b",[{")) > limits.HTTP_VALUES_MAX:
             raise Refused(Grpc.RESOURCE_EXHAUSTED, "the body has too many values")
-        return jsonmap.decode(kind, bytes(body)).SerializeToString()
+        return json_mapping.decode(kind, bytes(body)).SerializeToString()
 
     if len(body) <= THREAD_BYTES:
         return convert()
@@ -178,9 +178,9 @@ async def parse_stream(kind: type[Message], receive: Receive) -> AsyncIterator[b
         # Only a closing brace can complete an object, so don't parse again without one.
         if b"}" in chunk or pending.lstrip()[:1] not in (b"", b"{"):
             text, at = pending.decode("utf-8", "surrogateescape"), 0
-            with suppress(jsonmap.IncompleteError):
-                while (at := jsonmap.skip_blanks(text, at)) < len(text):
-                    message, at = jsonmap.decode_at(kind, text, at)
+            with suppress(json_mapping.IncompleteError):
+                while (at := json_mapping.skip_blanks(text, at)) < len(text):
+                    message, at = json_mapping.decode_at(kind, text, at)
                     yield message.SerializeToString()
             pending = text[at:].encode("utf-8", "surrogateescape")
         if len(pending) > limits.HTTP_STREAM_BYTES_MAX:
@@ -289,7 +289,7 @@ class JsonCall:
 
     async def respond(self, response: Message) -> None:
         """Send a unary response: with a Content-Length, or chunked if it is large."""
-        last = await self.write_all_but_last(jsonmap.encode_chunks(response))
+        last = await self.write_all_but_last(json_mapping.encode_chunks(response))
         if self.started:
             await self.write(last, more=False)
         else:
@@ -317,12 +317,12 @@ class JsonCall:
                 await self.respond(part)
                 self.started = True
                 return
-            for chunk in jsonmap.encode_items(part.kvs):
+            for chunk in json_mapping.encode_items(part.kvs):
                 await self.write(("," if self.started else '{"kvs":[') + chunk)
                 await asyncio.sleep(0)
             if last:
                 del part.kvs[:]
-                await self.write("]," + jsonmap.encode(part)[1:], more=False)
+                await self.write("]," + json_mapping.encode(part)[1:], more=False)
 
         async def requests() -> AsyncIterator[bytes]:
             yield request
@@ -340,7 +340,7 @@ class JsonCall:
         """Send one line per response. As in etcd, the headers are sent with the first line."""
 
         async def on_response(raw: bytes) -> None:
-            chunks = jsonmap.encode_chunks(self.rpc.response.FromString(raw))
+            chunks = json_mapping.encode_chunks(self.rpc.response.FromString(raw))
             await self.write(await self.write_all_but_last(chunks, '{"result":') + "}\n")
 
         try:
@@ -360,7 +360,7 @@ class JsonCall:
             await self.send({"type": "websocket.send", "text": wrapped})
 
         async def on_response(raw: bytes) -> None:
-            await emit("result", jsonmap.encode(rpc.response.FromString(raw)))
+            await emit("result", json_mapping.encode(rpc.response.FromString(raw)))
 
         await self.receive()
         await self.send({"type": "websocket.accept"})

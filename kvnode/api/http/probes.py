@@ -1,4 +1,4 @@
-"""The health pages /health, /livez and /readyz, with etcd's texts. Caller: api/http.
+"""The health pages /health, /livez and /readyz, with etcd's texts. Caller: api/http/application.
 
 `/health` returns `{"health":"true","reason":""}`, or 503 with the reason `ALARM NOSPACE`,
 `ALARM CORRUPT`, `RAFT NO LEADER` or `RANGE ERROR:...`. `?exclude=NOSPACE` ignores an alarm, and
@@ -21,10 +21,10 @@ import json
 from functools import partial
 from urllib.parse import parse_qs
 
-from kvnode.api.asgi import TEXT, Page, Response, Scope, text_response
+from kvnode.api.http.asgi import TEXT, Page, Response, Scope, text_response
+from kvnode.api.http.site import Site
 from kvnode.api.metrics import ALARMS, PROBES
 from kvnode.api.node import Facts
-from kvnode.api.site import Site
 from kvnode.base.codes import STATUS, Code
 from kvnode.proto import rpc_pb2 as rpcpb
 

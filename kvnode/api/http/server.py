@@ -1,7 +1,7 @@
 """The HTTP server of a gateway. It serves HTTP/1.1, and HTTP/2 requests that are not gRPC calls.
 
-`server/gateway/listener` accepts the connections. This module passes them to `httpstack` and
-`httpstreams`, which run the same application.
+`server/gateway/listener` accepts the connections. This module passes them to `http1` and
+`http2`, which run the same application.
 
 The application and h11 are imported in a thread, so that neither start-up nor clients wait for
 them.
@@ -24,12 +24,12 @@ import logging
 from functools import cached_property
 from typing import Any
 
-from kvnode._core.http2.webcalls import WebCall
+from kvnode._core.http2.web_calls import WebCall
 from kvnode._core.shared.connection_errors import guarded
-from kvnode.api import httpstreams
-from kvnode.api.asgi import App
 from kvnode.api.calls import spawn
-from kvnode.api.site import Site
+from kvnode.api.http import http2
+from kvnode.api.http.asgi import App
+from kvnode.api.http.site import Site
 
 log = logging.getLogger("gateway")
 
@@ -50,10 +50,10 @@ class HttpServer:
 
     def _load(self) -> App | None:
         try:
-            from kvnode.api import http, httpstack
+            from kvnode.api.http import application, http1
 
-            self.protocol = httpstack.Connection
-            return http.Application(self.site, self.metrics_only)
+            self.protocol = http1.Connection
+            return application.Application(self.site, self.metrics_only)
         except Exception:
             log.exception("HTTP and JSON are unavailable because their modules failed to load")
             return None
@@ -76,7 +76,7 @@ class HttpServer:
     async def serve_http2(self, call: WebCall) -> None:
         """Respond to a request that arrived over HTTP/2."""
         if app := await self.app:
-            await httpstreams.serve(call, app, self.site.accounts)
+            await http2.serve(call, app, self.site.accounts)
         else:
             call.abort()
 

@@ -1,6 +1,6 @@
 """The interface from the HTTP pages to their gateway, and RPCs that a gateway calls on itself.
 
-`server/gateway/httpsite` implements `Site`. Callers: api/http, jsongateway, probes, locks.
+`server/gateway/http_site` implements `Site`. Callers: api/http/application, json_gateway, probes, locks.
 """
 
 from __future__ import annotations
@@ -12,8 +12,8 @@ from collections.abc import Callable
 from contextlib import closing
 from typing import Protocol
 
-from kvnode._core.gateway.accounts import Accounts
-from kvnode._core.http2.pycalls import LocalCall
+from kvnode._core.gateway.memory_accounts import Accounts
+from kvnode._core.http2.python_calls import LocalCall
 from kvnode.api.errors import Refused
 from kvnode.api.node import Done, Facts
 from kvnode.base.codes import Grpc

@@ -1,4 +1,4 @@
-"""WebSockets, served by uvicorn. Importing it takes 40 ms and 3.5 MiB, so `httpstack` loads this
+"""WebSockets, served by uvicorn. Importing it takes 40 ms and 3.5 MiB, so `http1` loads this
 module in a thread, and only when a client opens a WebSocket."""
 
 from __future__ import annotations
@@ -13,9 +13,9 @@ from uvicorn.protocols.websockets.websockets_sansio_impl import WebSocketsSansIO
 from uvicorn.server import ServerState
 from websockets.exceptions import InvalidState
 
-from kvnode._core.gateway.accounts import Holder
+from kvnode._core.gateway.memory_accounts import Holder
 from kvnode._core.shared import connection_errors
-from kvnode.api.asgi import App, Message
+from kvnode.api.http.asgi import App, Message
 from kvnode.base.limits import HTTP_AHEAD_BYTES_MAX
 
 # The libraries log each connection without a limit, and at debug level also its tokens and

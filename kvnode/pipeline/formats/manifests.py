@@ -17,7 +17,7 @@ from collections.abc import Generator, Iterator
 from typing import Any
 
 from kvnode.pipeline.collector import Collector
-from kvnode.pipeline.formats.goyaml import (
+from kvnode.pipeline.formats.go_yaml import (
     Warn,
     YamlError,
     documents,

@@ -47,18 +47,18 @@ from kvnode.net import frames
 from kvnode.net.frames import Frame, Hello, Role
 from kvnode.net.link import GONE, Peer
 from kvnode.server.applier import quarantine
-from kvnode.server.applier.consensuslink import ConsensusLink
+from kvnode.server.applier.consensus_link import ConsensusLink
 from kvnode.server.applier.defrag import Defragmenter, retire
 from kvnode.server.applier.freeing import Freeing, LongReads
+from kvnode.server.applier.open_state import MustWaitError, StateMap
 from kvnode.server.applier.outside import Outside
 from kvnode.server.applier.pending import Pending
 from kvnode.server.applier.scrubbing import Scrubbing
 from kvnode.server.applier.snapshots import SnapshotCopier
-from kvnode.server.applier.statemap import MustWaitError, StateMap
 from kvnode.server.loop import Loop
 from kvnode.server.process import EXIT_FATAL, EXIT_NO_SPACE, Start, set_up_child
 from kvnode.state.quota import ALARM_NOSPACE, stored_max
-from kvnode.storage.diskspace import DiskSpace
+from kvnode.storage.disk_space import DiskSpace
 from kvnode.storage.files import DiskFullError
 
 log = logging.getLogger("applier")

@@ -25,8 +25,8 @@ from kvnode.base.errors import DiskError
 from kvnode.base.failpoint import hit
 from kvnode.base.limits import MIB
 from kvnode.net.frames import Fetch, Frame, split_entries
-from kvnode.server.applier.consensuslink import ConsensusLink
-from kvnode.server.applier.statemap import MustWaitError, StateMap
+from kvnode.server.applier.consensus_link import ConsensusLink
+from kvnode.server.applier.open_state import MustWaitError, StateMap
 from kvnode.server.loop import Loop
 from kvnode.storage.files import DiskFullError
 from kvnode.storage.generation import GenerationBuilder, Retired

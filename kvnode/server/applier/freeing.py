@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 from kvnode._core.shared.counters import READING, SharedCounters
 from kvnode.base.limits import READING_SECONDS_MAX
-from kvnode.server.applier.statemap import MustWaitError, StateMap
+from kvnode.server.applier.open_state import MustWaitError, StateMap
 from kvnode.server.loop import Loop
 from kvnode.storage.files import DiskFullError
 

@@ -14,7 +14,7 @@ from typing import TypeVar
 from kvnode._core.shared import meters
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.store import Store
-from kvnode._core.storage.storetxn import TREE_META
+from kvnode._core.storage.store_txn import TREE_META
 from kvnode.base.errors import DiskError
 from kvnode.base.failpoint import hit
 from kvnode.net.frames import ENTRY

@@ -15,9 +15,9 @@ from kvnode.server.process import Start
 from kvnode.storage import generation, quarantine
 from kvnode.storage.flusher import Policy
 from kvnode.storage.layout import current_generation
-from kvnode.storage.outgoing import SnapshotCopy
-from kvnode.storage.readertables import ReaderTables
+from kvnode.storage.reader_tables import ReaderTables
 from kvnode.storage.scrub import Scrubber
+from kvnode.storage.snapshot.send import SnapshotCopy
 from kvnode.storage.store import open_for_write
 
 

@@ -38,7 +38,7 @@ from kvnode.net.frames import (
     Members,
     Role,
 )
-from kvnode.server.applier.consensuslink import ConsensusLink
+from kvnode.server.applier.consensus_link import ConsensusLink
 from kvnode.server.applier.outside import Outside
 from kvnode.server.loop import Loop
 from kvnode.server.process import EXIT_AGAIN

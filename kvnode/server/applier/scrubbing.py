@@ -11,9 +11,9 @@ from dataclasses import dataclass
 from kvnode._core.shared.counters import DAMAGE
 from kvnode.base.limits import MIB
 from kvnode.net.frames import Frame
-from kvnode.server.applier.consensuslink import ConsensusLink
+from kvnode.server.applier.consensus_link import ConsensusLink
+from kvnode.server.applier.open_state import StateMap
 from kvnode.server.applier.outside import Outside
-from kvnode.server.applier.statemap import StateMap
 from kvnode.server.loop import Loop
 from kvnode.storage.scrub import Scrubber
 

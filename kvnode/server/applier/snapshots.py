@@ -16,9 +16,9 @@ from kvnode._core.shared import meters
 from kvnode.base.errors import DiskError
 from kvnode.base.failpoint import hit
 from kvnode.net.frames import Frame, SnapshotMade
-from kvnode.server.applier.consensuslink import ConsensusLink
+from kvnode.server.applier.consensus_link import ConsensusLink
 from kvnode.server.loop import Loop
-from kvnode.storage.outgoing import SnapshotCopy
+from kvnode.storage.snapshot.send import SnapshotCopy
 from kvnode.storage.store import Opened
 
 log = logging.getLogger("applier")

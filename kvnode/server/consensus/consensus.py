@@ -1,13 +1,13 @@
 """The consensus process, which runs Raft and owns the log (`member/wal`).
 
 This module connects the helpers of this folder and dispatches frames to them. The path of each
-entry is in _core/consensus/entrypath. A single voter runs the same code as a cluster.
+entry is in _core/consensus/entry_path. A single voter runs the same code as a cluster.
 
 Invariants:
   1. The log is opened after the applier has reported its applied index, because recovery checks
      that all applied entries are still there (`opening`).
   2. The applier receives entries in order and without gaps, and applies only committed ones
-     (_core/consensus/applyfeed).
+     (_core/consensus/applier_link).
   3. If the log fails, the process exits and acknowledges nothing more.
 """
 
@@ -19,8 +19,8 @@ import signal
 import sys
 from typing import cast
 
-from kvnode._core.consensus.applyfeed import ApplierLink
-from kvnode._core.consensus.entrypath import EntryPath
+from kvnode._core.consensus.applier_link import ApplierLink
+from kvnode._core.consensus.entry_path import EntryPath
 from kvnode._core.consensus.proposals import REMOTE, Proposal, Proposals
 from kvnode._core.net.unixlink import UnixEndpoint
 from kvnode._core.raft.codec import encode_entries
@@ -43,21 +43,21 @@ from kvnode.net.frames import (
     Role,
 )
 from kvnode.net.link import GONE, Endpoint, Message, Peer
-from kvnode.net.peers import PeerFrame
+from kvnode.net.peer_frames import PeerFrame
 from kvnode.raft.node import Node
 from kvnode.raft.pace import Pace
 from kvnode.raft.types import ReadState, SoftState
 from kvnode.server.consensus.alarms import SpaceWatch
-from kvnode.server.consensus.diskwatch import DiskWatch
+from kvnode.server.consensus.disk_monitor import DiskWatch
 from kvnode.server.consensus.handover import Handover
 from kvnode.server.consensus.integrity import Integrity
-from kvnode.server.consensus.keptlog import KeptLog
 from kvnode.server.consensus.leasing import LEASE_FRAMES, LeaseKeeper
 from kvnode.server.consensus.liveness import LivenessWatch
-from kvnode.server.consensus.memberlinks import MemberLinks
+from kvnode.server.consensus.log_retention import KeptLog
+from kvnode.server.consensus.member_links import MemberLinks
 from kvnode.server.consensus.membership import Membership
-from kvnode.server.consensus.opening import Outside, make_node, open_log, wait_for_applier
 from kvnode.server.consensus.snapshots import SnapshotTransfers
+from kvnode.server.consensus.startup import Outside, make_node, open_log, wait_for_applier
 from kvnode.server.loop import Loop
 from kvnode.server.process import EXIT_FATAL, Start, set_up_child
 from kvnode.storage.log.log import Log

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from kvnode._core.consensus.proposals import Proposal, Proposals
 from kvnode._core.shared.counters import SHORTAGE, SharedCounters
 from kvnode.base.codes import REQUESTS
-from kvnode.storage.diskspace import BLOCKED_TEXT, DiskSpace, Shortage
+from kvnode.storage.disk_space import BLOCKED_TEXT, DiskSpace, Shortage
 from kvnode.storage.log.log import Log
 
 log = logging.getLogger("consensus")

@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 from kvnode.raft.node import Node
 from kvnode.raft.types import Role
-from kvnode.server.consensus.memberlinks import MemberLinks
+from kvnode.server.consensus.member_links import MemberLinks
 from kvnode.server.loop import Loop
 
 log = logging.getLogger("consensus")

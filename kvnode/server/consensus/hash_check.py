@@ -15,7 +15,7 @@ from collections import Counter
 from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
-from kvnode.net.peers import Verdict
+from kvnode.net.peer_frames import Verdict
 
 
 class Agreement(NamedTuple):

@@ -17,10 +17,10 @@ from kvnode.base.errors import DecodeError
 from kvnode.base.limits import LEASE_REQUESTS_BYTES_MAX
 from kvnode.net.frames import Frame, LeaseAnswer, LeaseQuery
 from kvnode.net.link import Endpoint, Peer
-from kvnode.net.peers import Forwarded, Incoming, PeerFrame
+from kvnode.net.peer_frames import Forwarded, Incoming, PeerFrame
 from kvnode.raft.node import Node
 from kvnode.raft.types import Role
-from kvnode.server.consensus.memberlinks import MemberLinks
+from kvnode.server.consensus.member_links import MemberLinks
 
 ANSWER_FRAMES: dict[int, Frame] = {
     Frame.KEEP_ALIVE: Frame.KEPT, Frame.LEASE_TIMES: Frame.LEASE_TIMES_OK,

@@ -2,7 +2,7 @@
 
 The leader holds the lessor's table, answers lease requests, and proposes revocations and lease
 checkpoints. The applier reports how each batch changed the leases (server/applier/applier).
-Other members forward their requests (`leaseroute`).
+Other members forward their requests (`lease_routing`).
 
 A new leader loads the table once its applier has sent its first report and has applied the term's
 first entry. It reads one slice per turn from a read-only map, then closes the map so that it pins
@@ -32,8 +32,8 @@ from kvnode.net.frames import Frame, LeaseAnswer, LeaseChanges, LeaseQuery
 from kvnode.net.link import Endpoint, Peer
 from kvnode.raft.node import Node
 from kvnode.raft.types import Role
-from kvnode.server.consensus.leaseroute import ANSWER_FRAMES, LeaseRequest, LeaseRequests
-from kvnode.server.consensus.memberlinks import MemberLinks
+from kvnode.server.consensus.lease_routing import ANSWER_FRAMES, LeaseRequest, LeaseRequests
+from kvnode.server.consensus.member_links import MemberLinks
 from kvnode.server.loop import Loop
 from kvnode.server.process import Start
 from kvnode.state.lessor import CHECKPOINT_SECONDS, Lessor, Work
@@ -41,7 +41,7 @@ from kvnode.storage.flushed import applied_position
 
 if TYPE_CHECKING:
     from kvnode._core.storage.layered_store import LayeredStore
-    from kvnode._core.storage.storetxn import ReadTxn
+    from kvnode._core.storage.store_txn import ReadTxn
 
 log = logging.getLogger("consensus")
 

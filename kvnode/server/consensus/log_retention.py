@@ -11,8 +11,8 @@ from collections import deque
 from kvnode.base.failpoint import hit
 from kvnode.base.limits import MIB
 from kvnode.raft.node import Node
-from kvnode.server.consensus.diskwatch import DiskWatch
-from kvnode.server.consensus.memberlinks import MemberLinks
+from kvnode.server.consensus.disk_monitor import DiskWatch
+from kvnode.server.consensus.member_links import MemberLinks
 from kvnode.server.consensus.snapshots import SnapshotTransfers
 from kvnode.storage.log.log import Log
 

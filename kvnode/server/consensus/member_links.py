@@ -1,6 +1,6 @@
 """Connections to the other members, and the dispatch of their frames to registered handlers.
 
-The peer sockets (net/peernet) are created only when the cluster gets a second member.
+The peer sockets (net/peer_sockets) are created only when the cluster gets a second member.
 
 A handler decodes and checks its frame before it changes anything. If it raises PeerError, the frame
 is reported and dropped. Any other exception is a broken invariant, and ends the process.
@@ -11,13 +11,13 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, TypeVar
 
-from kvnode._core.net.peerlinks import deliver
+from kvnode._core.net.peer_links import deliver
 from kvnode.base.ids import MemberID
-from kvnode.net.peers import Incoming, PeerFrame
+from kvnode.net.peer_frames import Incoming, PeerFrame
 from kvnode.server.loop import Loop
 
 if TYPE_CHECKING:
-    from kvnode.net.peernet import PeerNet
+    from kvnode.net.peer_sockets import PeerNet
 
 PING_SECONDS = 1.0
 Handler = Callable[[Incoming], None]

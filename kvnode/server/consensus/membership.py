@@ -37,13 +37,13 @@ from kvnode.base.ports import reachable_zmq_urls
 from kvnode.net.frames import ChangeMember, Frame, MemberChanged, Members
 from kvnode.net.link import Endpoint, Peer
 from kvnode.net.members import Member, MemberOp, encode_members
-from kvnode.net.peers import Incoming, PeerFrame, later_start
+from kvnode.net.peer_frames import Incoming, PeerFrame, later_start
 from kvnode.net.senders import WAS_REMOVED
 from kvnode.raft.configuration import Change, ChangeType, ConfigurationChange, apply_change
 from kvnode.raft.errors import ConfigurationRefusedError, LearnerNotReadyError, ProposalRefusedError
 from kvnode.raft.node import Node
 from kvnode.raft.types import Role
-from kvnode.server.consensus.memberlinks import MemberLinks
+from kvnode.server.consensus.member_links import MemberLinks
 from kvnode.server.loop import Loop
 from kvnode.server.process import EXIT_FATAL, EXIT_REMOVED, Start
 from kvnode.state.members import MemberTable

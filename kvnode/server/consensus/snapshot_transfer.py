@@ -26,8 +26,8 @@ from typing import Protocol
 
 from kvnode._core.bytes.crc32c import crc32c
 from kvnode.base.limits import SNAPSHOT_CHUNK_BYTES, SNAPSHOT_CHUNKS_MAX
-from kvnode.net.peers import Chunk, ChunkAck, ChunkState
-from kvnode.storage.snapfile import FileName
+from kvnode.net.peer_frames import Chunk, ChunkAck, ChunkState
+from kvnode.storage.snapshot.file_format import FileName
 
 RETRY_SECONDS = 1.0      # unacknowledged chunks count as lost after this time
 SILENCE_SECONDS = 20.0   # the timeout without any response
@@ -127,7 +127,7 @@ class Sender:
 
 
 class IncomingFiles(Protocol):
-    """The receiver's disk (storage/incoming). It works in order, in the background."""
+    """The receiver's disk (storage/snapshot/receive). It works in order, in the background."""
 
     def begin(self, name: FileName) -> None:
         """Open the file and remove any other. The result goes to `on_opened`."""

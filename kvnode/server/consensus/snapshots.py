@@ -12,7 +12,7 @@ Invariants:
      file replaces it until it is installed or Raft has declined it.
   2. The applier receives no entries between a snapshot's record and INSTALL.
   3. Each request to `want` is reported to Raft once, unless this member loses leadership.
-  4. While a file is created or sent, the log is kept from its index on, within `keptlog`'s limit.
+  4. While a file is created or sent, the log is kept from its index on, within `log_retention`'s limit.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, cast
 
-from kvnode._core.consensus.applyfeed import ApplierLink
+from kvnode._core.consensus.applier_link import ApplierLink
 from kvnode._core.shared import connection_errors, meters
 from kvnode._core.shared.counters import APPLIED, SharedCounters
 from kvnode.base.clock import random_u64
@@ -31,22 +31,28 @@ from kvnode.base.failpoint import hit
 from kvnode.base.ids import Index, MemberID
 from kvnode.base.limits import SNAPSHOT_CHUNK_BYTES, SNAPSHOT_FILES_MAX
 from kvnode.net.frames import Frame, Install, SnapshotMade, SnapshotMake
-from kvnode.net.peers import Chunk, ChunkAck, PeerFrame
+from kvnode.net.peer_frames import Chunk, ChunkAck, PeerFrame
 from kvnode.raft.configuration import encode_configuration
 from kvnode.raft.errors import CompactedError
 from kvnode.raft.node import Node
 from kvnode.raft.types import Message, Role, Snapshot
-from kvnode.server.consensus.memberlinks import MemberLinks, decoding
-from kvnode.server.consensus.transfer import SETBACKS_MAX, Outcome, Receiver, Response, Sender
-from kvnode.storage.snapfile import FileName, generation_name
+from kvnode.server.consensus.member_links import MemberLinks, decoding
+from kvnode.server.consensus.snapshot_transfer import (
+    SETBACKS_MAX,
+    Outcome,
+    Receiver,
+    Response,
+    Sender,
+)
+from kvnode.storage.snapshot.file_format import FileName, generation_name
 
 if TYPE_CHECKING:
     from kvnode.server.loop import Loop
     from kvnode.server.process import Start
-    from kvnode.storage.incoming import IncomingThread
     from kvnode.storage.log.log import Log
-    from kvnode.storage.outgoing import OutgoingFile
-    from kvnode.storage.snapshotfolder import SnapshotFolder
+    from kvnode.storage.snapshot.folder import SnapshotFolder
+    from kvnode.storage.snapshot.receive import IncomingThread
+    from kvnode.storage.snapshot.send import OutgoingFile
 
 log = logging.getLogger("consensus")
 

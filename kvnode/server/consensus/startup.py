@@ -28,16 +28,16 @@ from kvnode.server.consensus.membership import first_table
 from kvnode.server.loop import Loop
 from kvnode.server.process import Start
 from kvnode.server.recovering import become_sole_member, is_sole_member
-from kvnode.storage.disk import RealDisk
-from kvnode.storage.diskspace import DiskSpace
+from kvnode.storage.disk_space import DiskSpace
 from kvnode.storage.log.disk import Disk
 from kvnode.storage.log.log import Log
 from kvnode.storage.log.state import LogState
-from kvnode.storage.snapshotfolder import SnapshotFolder
+from kvnode.storage.log_disk import RealDisk
+from kvnode.storage.snapshot.folder import SnapshotFolder
 from kvnode.storage.store import open_for_read
 
 if TYPE_CHECKING:
-    from kvnode.net.peernet import PeerNet
+    from kvnode.net.peer_sockets import PeerNet
 
 log = logging.getLogger("consensus")
 
@@ -91,8 +91,8 @@ class Outside:
 
     def peers(self) -> PeerNet:
         """Create the sockets to other members, and bind the peer port."""
-        from kvnode.net.endpoints import PeerEndpoints
-        from kvnode.net.peernet import PeerNet  # load libzmq only if there are peers
+        from kvnode.net.peer_endpoints import PeerEndpoints
+        from kvnode.net.peer_sockets import PeerNet  # load libzmq only if there are peers
 
         start = self.start
         return PeerNet(

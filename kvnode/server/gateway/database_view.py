@@ -12,7 +12,7 @@ from collections.abc import Callable
 from kvnode._core.mvcc.ranges import RangeReader
 from kvnode._core.shared.counters import ALWAYS, READING, WANTED, SharedCounters
 from kvnode._core.storage.layered_store import LayeredStore
-from kvnode._core.storage.storetxn import ReadTxn, StoreError
+from kvnode._core.storage.store_txn import ReadTxn, StoreError
 from kvnode.base.clock import monotonic_us
 from kvnode.base.errors import DiskError
 from kvnode.server.process import Layout

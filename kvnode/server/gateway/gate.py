@@ -8,7 +8,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from kvnode._core.gateway.proposer import Proposer
-from kvnode._core.http2.h2 import Http2
+from kvnode._core.http2.connection import Http2
 from kvnode._core.shared.counters import QUARANTINE, SharedCounters
 from kvnode.base.codes import STATUS, Code
 from kvnode.server.gateway.cluster import Cluster

@@ -1,10 +1,10 @@
 """The gateway process, which serves clients. The supervisor starts it. It only reads the map.
 
-The work for each request is compiled. `listener` (gRPC and HTTP) and `zmqserver` (ZeroMQ) read the
+The work for each request is compiled. `listener` (gRPC and HTTP) and `native_port` (ZeroMQ) read the
 requests, `_core/gateway/proposer` batches writes and matches their results, and
-`_core/gateway/readqueue` serves reads. This module connects the parts and runs the turns.
+`_core/gateway/read_queue` serves reads. This module connects the parts and runs the turns.
 
-`pump` sends a turn's writes to consensus as one proposal (`openproposals`), and the applier sends
+`pump` sends a turn's writes to consensus as one proposal (`open_proposals`), and the applier sends
 back the results. For reads, `pump` starts a barrier and serves them once this member has applied
 its index (`reading`).
 
@@ -26,10 +26,10 @@ from typing import Any
 import uvloop
 
 from kvnode._core.gateway.admission import Admission
-from kvnode._core.gateway.compactionwaiters import CompactionWaiters
-from kvnode._core.gateway.grpckv import GrpcResponseWriter
+from kvnode._core.gateway.compaction_waiters import CompactionWaiters
+from kvnode._core.gateway.grpc_kv import GrpcResponseWriter
 from kvnode._core.gateway.proposer import Proposer
-from kvnode._core.gateway.readqueue import ReadQueue
+from kvnode._core.gateway.read_queue import ReadQueue
 from kvnode._core.gateway.responses import OwnResponses, ResponseWriters
 from kvnode._core.shared import connection_errors
 from kvnode._core.shared.counters import QUARANTINE, READING, SharedCounters
@@ -43,24 +43,24 @@ from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.server.gateway import memory
 from kvnode.server.gateway.cluster import Cluster
 from kvnode.server.gateway.compaction import compact_periodically
+from kvnode.server.gateway.database_view import MapView
 from kvnode.server.gateway.gate import Gate
 from kvnode.server.gateway.hashing import Hashes
-from kvnode.server.gateway.httpsite import HttpSite
+from kvnode.server.gateway.http_site import HttpSite
 from kvnode.server.gateway.keepalives import LEASE_RESPONSES, KeepAlives
 from kvnode.server.gateway.links import ReconnectingLink
 from kvnode.server.gateway.listener import ClientListener
-from kvnode.server.gateway.mapview import MapView
 from kvnode.server.gateway.member import Member
-from kvnode.server.gateway.openproposals import FULL_SECONDS, OpenProposals
-from kvnode.server.gateway.ownrequests import OwnRequests
+from kvnode.server.gateway.native_admin import ZmqAdmin
+from kvnode.server.gateway.native_keys import ZmqKeys
+from kvnode.server.gateway.native_port import ZmqServer
+from kvnode.server.gateway.open_proposals import FULL_SECONDS, OpenProposals
+from kvnode.server.gateway.own_requests import OwnRequests
 from kvnode.server.gateway.reading import Reading
 from kvnode.server.gateway.services import Services, create_http2
 from kvnode.server.gateway.turns import Turns
 from kvnode.server.gateway.users import Users
 from kvnode.server.gateway.watches import Watching
-from kvnode.server.gateway.zmqadmin import ZmqAdmin
-from kvnode.server.gateway.zmqkeys import ZmqKeys
-from kvnode.server.gateway.zmqserver import ZmqServer
 from kvnode.server.process import Start, set_up_child
 
 log = logging.getLogger("gateway")

@@ -12,7 +12,7 @@ from kvnode._core.shared import meters
 from kvnode.api.node import HashDone, HashOfKeys
 from kvnode.base.clock import monotonic_us
 from kvnode.base.codes import Code
-from kvnode.server.gateway.mapview import MapView
+from kvnode.server.gateway.database_view import MapView
 from kvnode.server.gateway.turns import Turns
 
 HASH_WORK = 5_000  # in units of 100 ns, so half of the millisecond that a slice may take

@@ -1,4 +1,4 @@
-"""Connects the HTTP pages to a gateway: implements `api.site.Site` and opens the HTTP ports.
+"""Connects the HTTP pages to a gateway: implements `api.http.site.Site` and opens the HTTP ports.
 
 HTTP is served on the client port, unless --listen-client-http-urls gives it ports of its own.
 
@@ -18,13 +18,13 @@ from functools import cached_property, partial
 from pathlib import Path
 
 from kvnode._core.gateway.proposer import Proposer
-from kvnode._core.http2.webcalls import WebCalls
+from kvnode._core.http2.web_calls import WebCalls
 from kvnode._core.mvcc import counts
 from kvnode._core.shared import meters
 from kvnode._core.shared.counters import LEASES_EXPIRED, LEASES_RENEWED
-from kvnode._core.watch.watchhub import WatchHub
+from kvnode._core.watch.watch_hub import WatchHub
 from kvnode.api.calls import spawn
-from kvnode.api.httpwire import HttpServer
+from kvnode.api.http.server import HttpServer
 from kvnode.api.metrics import Readings, count_probe, render
 from kvnode.base.errors import ConfigError
 from kvnode.base.processes import read_use

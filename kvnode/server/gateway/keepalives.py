@@ -1,6 +1,6 @@
 """Forwards keep-alives and lease queries to consensus. Caller: server/gateway/gateway.
 
-`_core/gateway/leasecalls` batches the requests of a turn, and this module sends one frame per kind.
+`_core/gateway/lease_calls` batches the requests of a turn, and this module sends one frame per kind.
 
 Invariants:
   1. Pending requests are sent again when consensus restarts or the leader changes.
@@ -12,15 +12,15 @@ Invariants:
 from __future__ import annotations
 
 from kvnode._core.gateway.admission import Admission
-from kvnode._core.gateway.leasecalls import METHODS, LeaseCalls
-from kvnode._core.http2.h2 import Http2
+from kvnode._core.gateway.lease_calls import METHODS, LeaseCalls
+from kvnode._core.http2.connection import Http2
 from kvnode._core.shared.counters import GATEWAY_LIVENESS, TERM, SharedCounters
 from kvnode.base.clock import monotonic_us
 from kvnode.base.codes import Code, Kind
 from kvnode.net.frames import Frame
 from kvnode.server.gateway.cluster import Cluster
+from kvnode.server.gateway.database_view import MapView
 from kvnode.server.gateway.links import ReconnectingLink
-from kvnode.server.gateway.mapview import MapView
 from kvnode.server.gateway.turns import Turns
 
 HEARTBEAT_SECONDS = 0.2

@@ -1,8 +1,8 @@
 """The ports for etcd clients: gRPC and HTTP, with or without TLS.
 
 The listener accepts connections on the supervisor's sockets and inspects their first bytes. HTTP/2
-goes to `_core/http2/h2` and HTTP/1.1 to `api/httpwire`. As in etcd, HTTP/2 requests that are not
-gRPC calls are served only with TLS. Callers: server/gateway/gateway, httpsite.
+goes to `_core/http2/connection` and HTTP/1.1 to `api/http/server`. As in etcd, HTTP/2 requests that are not
+gRPC calls are served only with TLS. Callers: server/gateway/gateway, http_site.
 
 Invariants:
   1. No client is accepted before the gateway's session is open, except to be refused in quarantine.
@@ -23,12 +23,12 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from kvnode._core.gateway.accounts import Holder
-from kvnode._core.http2.h2 import Connection, Http2
+from kvnode._core.gateway.memory_accounts import Holder
+from kvnode._core.http2.connection import Connection, Http2
 from kvnode._core.shared.connection_errors import log
 from kvnode.api.calls import spawn
 from kvnode.base.limits import CONNECTION_BYTES, TLS_CONNECTION_BYTES
-from kvnode.base.peercert import named_user
+from kvnode.base.peer_certificate import named_user
 from kvnode.base.ports import has_tls
 from kvnode.server.gateway.short_tls_reads import ShortTlsReads
 
@@ -117,7 +117,7 @@ class ProtocolSniffer(asyncio.BufferedProtocol):
             (port.http1_only or listener.http1)(transport, self.first)
             return
         transport.set_write_buffer_limits(WRITE_HIGH, WRITE_LOW)
-        tls, certificate = port.certificates, transport.get_extra_info("peercert")
+        tls, certificate = port.certificates, transport.get_extra_info("peer_certificate")
         user = named_user(tls.options.cert_auth, certificate) if tls else ""
         connection = Connection(listener.http2, transport, web=bool(tls), name=user.encode())
         transport.set_protocol(connection)

@@ -21,7 +21,7 @@ from kvnode._core.shared.counters import (
     TERM,
     SharedCounters,
 )
-from kvnode._core.storage.storetxn import TREE_META, TREE_SESSIONS
+from kvnode._core.storage.store_txn import TREE_META, TREE_SESSIONS
 from kvnode.api.node import Changed, Done, Facts, HashDone
 from kvnode.base.clock import random_u64
 from kvnode.base.codes import Code, Kind
@@ -30,17 +30,17 @@ from kvnode.net import members as table
 from kvnode.net.frames import ChangeMember, Defrag, Defragged, Frame, MemberChanged
 from kvnode.proto import rpc_pb2 as rpcpb
 from kvnode.server.gateway.cluster import Cluster
-from kvnode.server.gateway.exports import Export, Exports
+from kvnode.server.gateway.database_view import MapView
 from kvnode.server.gateway.gate import Gate
 from kvnode.server.gateway.hashing import Hashes
 from kvnode.server.gateway.links import ReconnectingLink
-from kvnode.server.gateway.mapview import MapView
-from kvnode.server.gateway.ownrequests import Callbacks, OwnRequests
+from kvnode.server.gateway.own_requests import Callbacks, OwnRequests
+from kvnode.server.gateway.snapshot_exports import Export, Exports
 from kvnode.server.gateway.turns import Turns
 from kvnode.server.gateway.users import Users
 from kvnode.server.process import Start
 from kvnode.state.quota import ALARM_CORRUPT
-from kvnode.storage.diskspace import BLOCKED_TEXT, DiskSpace
+from kvnode.storage.disk_space import BLOCKED_TEXT, DiskSpace
 from kvnode.storage.quarantine import read_mark
 
 APPLIED_SECONDS = 0.002

@@ -1,6 +1,6 @@
 """Keeps a gateway's measured memory within --max-all-clients-bytes.
 
-The accounts (`_core/gateway/accounts`) make clients wait long before this limit. But libzmq,
+The accounts (`_core/gateway/memory_accounts`) make clients wait long before this limit. But libzmq,
 OpenSSL, h11 and the WebSocket library allocate on their own, and hostile input can cost them many
 times its size. So this module measures the process. At the limit, it disconnects the clients with
 the largest accounts. docs/design/memory.md lists what a client can make the gateway allocate.
@@ -15,7 +15,7 @@ import resource
 import time
 from collections.abc import Callable
 
-from kvnode._core.gateway.accounts import Accounts
+from kvnode._core.gateway.memory_accounts import Accounts
 from kvnode._core.gateway.native_sockets import NativeSockets
 from kvnode._core.shared import meters
 from kvnode._core.shared.connection_errors import log

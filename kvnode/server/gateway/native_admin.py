@@ -1,6 +1,6 @@
 """The parts of the native protocol that Python handles: the handshake and infrequent requests.
 
-Caller: server/gateway/zmqserver.
+Caller: server/gateway/native_port.
 """
 
 from __future__ import annotations
@@ -14,10 +14,10 @@ from typing import Any
 from google.protobuf.message import DecodeError
 
 from kvnode import __version__
-from kvnode._core.gateway.accounts import Accounts
 from kvnode._core.gateway.admission import Admission, Login
-from kvnode._core.gateway.conns import Conns
-from kvnode._core.gateway.leasecalls import LeaseCalls
+from kvnode._core.gateway.lease_calls import LeaseCalls
+from kvnode._core.gateway.memory_accounts import Accounts
+from kvnode._core.gateway.native_connections import Conns
 from kvnode._core.shared.connection_errors import guarded
 from kvnode._core.shared.counters import QUARANTINE
 from kvnode.api.routes import NATIVE_HANDLERS, serve_native

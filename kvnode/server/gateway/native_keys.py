@@ -1,4 +1,4 @@
-"""CURVE authentication on the native port. Caller: server/gateway/zmqserver.
+"""CURVE authentication on the native port. Caller: server/gateway/native_port.
 
 libzmq encrypts the connection and verifies that the client owns its key. It then sends a ZAP
 request (ZeroMQ RFC 27), and this module checks the key against --zmq-allowed-keys-file. The file is
@@ -16,9 +16,9 @@ import zmq
 from zmq.utils import z85
 
 from kvnode._core.shared.connection_errors import log
-from kvnode.base.curvekeys import read_key, read_keys
+from kvnode.base.curve_keys import read_key, read_keys
 from kvnode.base.errors import ConfigError
-from kvnode.base.filestate import file_state
+from kvnode.base.file_state import file_state
 
 ZAP_URL = "inproc://zeromq.zap.01"
 DOMAIN = b"kvnode"

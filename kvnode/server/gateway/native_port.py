@@ -1,7 +1,7 @@
 """The native port of a gateway: the ROUTER socket of --listen-zmq-urls and its connections.
 
-This module decides when the socket is read. In `_core/gateway`, `nativerequests` parses the
-messages, `conns` sends the responses, and `native_sockets` limits what libzmq buffers. `zmqadmin`
+This module decides when the socket is read. In `_core/gateway`, `native_requests` parses the
+messages, `conns` sends the responses, and `native_sockets` limits what libzmq buffers. `native_admin`
 handles the handshake. Caller: server/gateway/gateway.
 
 Invariants:
@@ -16,21 +16,21 @@ from collections.abc import Callable, Iterator
 import zmq
 from zmq.utils.monitor import recv_monitor_message
 
-from kvnode._core.gateway.conns import Conns
+from kvnode._core.gateway.native_connections import Conns
+from kvnode._core.gateway.native_requests import NativeRequests
 from kvnode._core.gateway.native_sockets import NativeSockets
-from kvnode._core.gateway.nativerequests import NativeRequests
-from kvnode._core.gateway.nativestreams import NativeStreams
+from kvnode._core.gateway.native_streams import NativeStreams
 from kvnode._core.gateway.proposer import Proposer
 from kvnode._core.gateway.responses import ResponseWriters
-from kvnode._core.http2.h2 import Http2
+from kvnode._core.http2.connection import Http2
 from kvnode.base.clock import monotonic_us
 from kvnode.base.failpoint import armed, hit
 from kvnode.base.limits import ENTRY_BYTES_MAX, PROPOSAL_BYTES_SOFT
 from kvnode.net.router import binding
-from kvnode.net.zmqlib import functions
-from kvnode.server.gateway.openproposals import OWN_OPEN_MAX
+from kvnode.net.zmq_library import functions
+from kvnode.server.gateway.native_keys import ZmqKeys
+from kvnode.server.gateway.open_proposals import OWN_OPEN_MAX
 from kvnode.server.gateway.turns import Turns
-from kvnode.server.gateway.zmqkeys import ZmqKeys
 
 SWEEP_SECONDS = 1.0
 SILENT_SECONDS = 0.001      # a handshake costs libzmq up to 30 times its size, so look often

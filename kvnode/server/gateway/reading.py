@@ -2,7 +2,7 @@
 
 Queued reads share one barrier, which determines the commit index. A sole voter finds the index in a
 shared counter. Otherwise consensus confirms it with a quorum. Once this member has applied the
-index, `_core/gateway/readqueue` serves the reads. Caller: server/gateway/gateway.
+index, `_core/gateway/read_queue` serves the reads. Caller: server/gateway/gateway.
 
 Invariants:
   1. A read's barrier starts after the read has arrived.
@@ -13,13 +13,13 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from kvnode._core.gateway.readqueue import ReadQueue
+from kvnode._core.gateway.read_queue import ReadQueue
 from kvnode._core.shared.counters import COMMIT, SOLE, TERM, SharedCounters
 from kvnode.base.codes import Code
 from kvnode.net.frames import BarrierOk, Frame, ReadBarrier
 from kvnode.server.gateway.cluster import Cluster
+from kvnode.server.gateway.database_view import MapView
 from kvnode.server.gateway.links import ReconnectingLink
-from kvnode.server.gateway.mapview import MapView
 from kvnode.server.gateway.turns import Turns
 
 

@@ -1,6 +1,6 @@
 """Sets up a gateway's gRPC server and routes etcd's methods to their implementations.
 
-The frequent methods go to `_core/gateway/grpckv`, and the rest to the handlers in `api`. `watches`
+The frequent methods go to `_core/gateway/grpc_kv`, and the rest to the handlers in `api`. `watches`
 and `keepalives` add their own routes. The sockets belong to `listener`.
 """
 
@@ -9,11 +9,11 @@ from __future__ import annotations
 import logging
 import math
 
-from kvnode._core.gateway.accounts import Accounts
 from kvnode._core.gateway.admission import Admission
-from kvnode._core.gateway.grpckv import METHODS, GrpcResponseWriter, KvMethods
+from kvnode._core.gateway.grpc_kv import METHODS, GrpcResponseWriter, KvMethods
+from kvnode._core.gateway.memory_accounts import Accounts
 from kvnode._core.gateway.proposer import Proposer
-from kvnode._core.http2.h2 import Http2
+from kvnode._core.http2.connection import Http2
 from kvnode.api.node import Node
 from kvnode.api.routes import ALWAYS_SERVED, attach
 from kvnode.base.clock import random_u64
@@ -54,7 +54,7 @@ def create_http2(config: Config, accounts: Accounts, admission: Admission) -> Ht
 
 
 class Services:
-    """The gRPC services of one gateway. It also implements `api.site.Caller`."""
+    """The gRPC services of one gateway. It also implements `api.http.site.Caller`."""
 
     def __init__(
         self, config: Config, http2: Http2, writer: GrpcResponseWriter, proposer: Proposer,

@@ -11,7 +11,7 @@ import asyncio
 import socket
 from typing import TYPE_CHECKING, Any
 
-from kvnode._core.gateway.accounts import Accounts
+from kvnode._core.gateway.memory_accounts import Accounts
 from kvnode._core.shared.connection_errors import guarded
 
 if TYPE_CHECKING:

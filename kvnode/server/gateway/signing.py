@@ -23,8 +23,8 @@ from kvnode._core.gateway.admission import Admission, Login
 from kvnode.base.codes import USER_INVALID, USER_OLD, USER_UNKNOWN, Code
 from kvnode.base.durations import parse_duration
 from kvnode.base.errors import ConfigError
-from kvnode.base.filestate import file_state
-from kvnode.server.gateway.storedusers import StoredUsers
+from kvnode.base.file_state import file_state
+from kvnode.server.gateway.stored_users import StoredUsers
 
 log = logging.getLogger("gateway")
 

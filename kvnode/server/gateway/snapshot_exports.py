@@ -29,17 +29,17 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 
-from kvnode._core.etcdfile.exporter import Exporter
+from kvnode._core.etcd_files.exporter import Exporter
 from kvnode.api.node import Chunk
 from kvnode.base.codes import Code
 from kvnode.base.errors import CorruptionError, KvnodeError
 from kvnode.base.limits import HTTP_STALL_SECONDS, KIB, MIB
-from kvnode.etcdfile.buckets import small_buckets
+from kvnode.etcd_files.buckets import small_buckets
 from kvnode.net.members import Member
-from kvnode.server.gateway.mapview import MapView
+from kvnode.server.gateway.database_view import MapView
 from kvnode.server.gateway.spool import Spool
 from kvnode.server.gateway.turns import Turns, lower_thread_priority
-from kvnode.storage.diskspace import DiskSpace
+from kvnode.storage.disk_space import DiskSpace
 
 log = logging.getLogger("gateway")
 

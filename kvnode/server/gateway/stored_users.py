@@ -5,11 +5,11 @@ from __future__ import annotations
 from itertools import takewhile
 
 from kvnode._core.auth.records import NUMBER, ROLE, USER
-from kvnode._core.storage.storetxn import TREE_AUTH
+from kvnode._core.storage.store_txn import TREE_AUTH
 from kvnode.api.node import User
 from kvnode.base.limits import NAME_BYTES_MAX
 from kvnode.proto import auth_pb2 as authpb
-from kvnode.server.gateway.mapview import MapView
+from kvnode.server.gateway.database_view import MapView
 
 
 class StoredUsers:

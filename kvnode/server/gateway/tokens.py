@@ -22,8 +22,8 @@ from kvnode._core.gateway.admission import Admission, Login
 from kvnode.base.codes import USER_UNRESOLVED, Kind
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.server.gateway.cluster import Cluster
-from kvnode.server.gateway.ownrequests import OwnRequests
-from kvnode.server.gateway.storedusers import StoredUsers
+from kvnode.server.gateway.own_requests import OwnRequests
+from kvnode.server.gateway.stored_users import StoredUsers
 
 TTL_DEFAULT = 300.0
 TICKS = 16              # per TTL

@@ -18,10 +18,10 @@ from kvnode.base.codes import USER_NOBODY, USER_UNKNOWN, USER_UNRESOLVED, Code
 from kvnode.base.config import Config
 from kvnode.base.limits import NAME_BYTES_MAX
 from kvnode.server.gateway.cluster import Cluster
-from kvnode.server.gateway.mapview import MapView
-from kvnode.server.gateway.ownrequests import OwnRequests
+from kvnode.server.gateway.database_view import MapView
+from kvnode.server.gateway.own_requests import OwnRequests
 from kvnode.server.gateway.passwords import BYTES_MAX, Passwords
-from kvnode.server.gateway.storedusers import StoredUsers
+from kvnode.server.gateway.stored_users import StoredUsers
 from kvnode.server.gateway.tokens import SimpleTokens
 from kvnode.server.gateway.turns import Turns
 

@@ -1,4 +1,4 @@
-"""Drives a gateway's watch hub (`_core/watch/watchhub`), which has no clock of its own.
+"""Drives a gateway's watch hub (`_core/watch/watch_hub`), which has no clock of its own.
 
 The hub gets a turn when the map has changed, requests have arrived, it has unfinished work, or
 progress notifications are due. Caller: server/gateway/gateway.
@@ -11,15 +11,15 @@ Invariants:
 from __future__ import annotations
 
 from kvnode._core.gateway.admission import Admission
-from kvnode._core.gateway.watchcalls import Watches
-from kvnode._core.http2.h2 import Http2
+from kvnode._core.gateway.watch_calls import Watches
+from kvnode._core.http2.connection import Http2
 from kvnode._core.shared.counters import TERM, SharedCounters
-from kvnode._core.watch.watchhub import WatchHub
+from kvnode._core.watch.watch_hub import WatchHub
 from kvnode.base.clock import monotonic_us, random_u64
 from kvnode.base.codes import STATUS, Code
 from kvnode.base.config import Config
 from kvnode.base.limits import GRPC_OVERHEAD_BYTES, WATCH_SLICE_BYTES, WATCH_SLICE_WORK
-from kvnode.server.gateway.mapview import MapView
+from kvnode.server.gateway.database_view import MapView
 from kvnode.server.gateway.turns import Turns
 
 WATCH = b"/etcdserverpb.Watch/Watch"

@@ -1,4 +1,4 @@
-"""The disk interface of the log. storage/disk.py and the simulator implement it.
+"""The disk interface of the log. storage/log_disk.py and the simulator implement it.
 
 Handles are small integers. Any call may raise OSError, and `pwrite` writes everything or raises.
 Only `Writer` and `Job` run in the background, so the log itself has no thread, clock or randomness.
@@ -24,7 +24,7 @@ class LogFailedError(DiskError):
 
 
 class Writer(Protocol):
-    """Writes and syncs in order. The contract is in _core/log/logwriter.pyx."""
+    """Writes and syncs in order. The contract is in _core/log/log_writer.pyx."""
 
     @property
     def error(self) -> tuple[int, str] | None: ...

@@ -29,9 +29,15 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from kvnode._core.log import logrec
-from kvnode._core.log.logend import STATE_BYTES, LogEnd
-from kvnode._core.log.logrec import HEADER_BYTES, Encoder, EntryTable, read_entries, record_bytes
+from kvnode._core.log import log_records
+from kvnode._core.log.appender import STATE_BYTES, LogEnd
+from kvnode._core.log.log_records import (
+    HEADER_BYTES,
+    Encoder,
+    EntryTable,
+    read_entries,
+    record_bytes,
+)
 from kvnode.base.errors import ConfigError
 from kvnode.base.limits import SEGMENT_BYTES_DEFAULT
 from kvnode.storage.log.disk import Disk, LogFailedError, NoSpaceError
@@ -100,7 +106,7 @@ class Log(LogEnd):
         encoder = Encoder()
         encoder.begin(segment.seed, 0, 0, 0)
         head = encode_head(segment, state, 0, segment_bytes)
-        encoder.record(logrec.SEGMENT_HEAD, segment.first, state.snapshot_term, head)
+        encoder.record(log_records.SEGMENT_HEAD, segment.first, state.snapshot_term, head)
         end = encoder.offset
         disk.pwrite(segment.handle, 0, memoryview(encoder.take())[:end])
         disk.fdatasync(segment.handle)
@@ -169,7 +175,7 @@ class Log(LogEnd):
 
     def save_configuration(self, configuration: bytes, index: int) -> None:
         """Encode the configuration that results from the entry at `index`."""
-        self._record(logrec.CONFIGURATION, index, 0, configuration)
+        self._record(log_records.CONFIGURATION, index, 0, configuration)
         self._state = self._state._replace(configuration=configuration, configuration_index=index)
 
     def save_snapshot(
@@ -184,7 +190,7 @@ class Log(LogEnd):
         kept = self.term(index) == term
         last = max(index, self.table.last) if kept else index
         body = encode_snapshot(last, configuration, configuration_index, generation)
-        self._record(logrec.SNAPSHOT, index, term, body)
+        self._record(log_records.SNAPSHOT, index, term, body)
         self.table.restart(index, term, last)
         if not kept:
             # The snapshot's index becomes durable only with this record's ticket.
@@ -339,7 +345,7 @@ class Log(LogEnd):
         self.ticket = self.writer.rename(spare, segment.path, self._folder)
         head = encode_head(segment, self.state, encoder.offset, self.segment_bytes)
         encoder.begin(segment.seed, encoder.crc, 0, 0)
-        encoder.record(logrec.SEGMENT_HEAD, first, self.table.term(first - 1) or 0, head)
+        encoder.record(log_records.SEGMENT_HEAD, first, self.table.term(first - 1) or 0, head)
         self.head_end = encoder.offset
         self.segments.append(segment)
         self.spares.maintain()

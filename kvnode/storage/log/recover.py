@@ -27,8 +27,8 @@ cut or a crash while the next group overwrites it.
 import itertools
 from dataclasses import dataclass
 
-from kvnode._core.log import logrec
-from kvnode._core.log.logrec import CLOSED, HEADER_BYTES, EntryTable, Scanner
+from kvnode._core.log import log_records
+from kvnode._core.log.log_records import CLOSED, HEADER_BYTES, EntryTable, Scanner
 from kvnode.base.errors import CorruptionError, DecodeError
 from kvnode.storage.log.disk import Disk
 from kvnode.storage.log.state import (
@@ -74,7 +74,7 @@ class Scan:
 
 
 def _corrupt(problem: str, path: str, offset: int = 0) -> CorruptionError:
-    return CorruptionError(f"{problem}; {logrec.ADVICE}", path, offset)
+    return CorruptionError(f"{problem}; {log_records.ADVICE}", path, offset)
 
 
 def list_segments(disk: Disk, folder: str) -> list[Segment]:
@@ -157,12 +157,12 @@ def _scan_open(disk: Disk, segments: list[Segment], known: int) -> Scan:
 
 
 def _read_head(disk: Disk, segment: Segment) -> Head | None:
-    header = logrec.decode_header(disk.read(segment.handle, 0, HEADER_BYTES), 0, segment.seed)
-    if header is None or header[4] != logrec.SEGMENT_HEAD or header[3] > disk.size(segment.handle):
+    header = log_records.decode_header(disk.read(segment.handle, 0, HEADER_BYTES), 0, segment.seed)
+    if header is None or header[4] != log_records.SEGMENT_HEAD or header[3] > disk.size(segment.handle):
         return None
-    data = disk.read(segment.handle, 0, logrec.record_bytes(header[3]))
+    data = disk.read(segment.handle, 0, log_records.record_bytes(header[3]))
     scanner = Scanner(data, segment.seed, None, EntryTable(), segment.number)
-    if scanner.next() != logrec.SEGMENT_HEAD:
+    if scanner.next() != log_records.SEGMENT_HEAD:
         return None
     try:
         return decode_head(
@@ -174,7 +174,7 @@ def _read_head(disk: Disk, segment: Segment) -> Head | None:
 
 def _check_never_synced(segment: Segment, data: memoryview, offset: int, problem: str) -> int:
     """Check rule 2 for the bytes at `offset`. Return the end of the last intact header."""
-    proof, durable, end = logrec.find_proof(data, offset, segment.seed)
+    proof, durable, end = log_records.find_proof(data, offset, segment.seed)
     if proof >= 0:
         problem += f", though the record at {proof} shows that {durable} bytes were synced"
         raise _corrupt(problem, segment.path, offset)
@@ -191,9 +191,9 @@ def _replay(disk: Disk, segments: list[Segment], heads: list[Head]) -> Scan:
             raise _corrupt("the segment's head differs from the log before it", segment.path)
         crc = None if head is first else scan.crc
         _replay_segment(scan, segment, Scanner(data, segment.seed, crc, table, segment.number))
-        problem = logrec.REASONS[scan.reason]
+        problem = log_records.REASONS[scan.reason]
         if following is None:
-            if scan.reason != CLOSED and scan.reason not in logrec.TORN_REASONS:
+            if scan.reason != CLOSED and scan.reason not in log_records.TORN_REASONS:
                 raise _corrupt(problem, segment.path, scan.end)
             scan.zero_end = _check_never_synced(segment, data, scan.end, problem)
         elif (scan.end, scan.crc) != (following.previous_end, following.previous_crc):   # rule 1
@@ -209,9 +209,9 @@ def _replay_segment(scan: Scan, segment: Segment, scanner: Scanner) -> None:
     while kind := scanner.next():
         data, index, term = scanner.record_data(), scanner.record_index, scanner.record_term
         try:
-            if kind == logrec.CONFIGURATION:
+            if kind == log_records.CONFIGURATION:
                 state = state._replace(configuration=data, configuration_index=index)
-            elif kind == logrec.SNAPSHOT:
+            elif kind == log_records.SNAPSHOT:
                 state, last = decode_snapshot(data, index, term, state)
                 scan.table.restart(index, term, last)
                 scanner.commit = max(scanner.commit, index)
@@ -265,6 +265,6 @@ def repair(disk: Disk, folder: str, scan: Scan) -> None:
 
 def write_mark(disk: Disk, segment: Segment, crc: int, end: int) -> None:
     """Write the durable mark at `end`. The caller must have synced the segment up to there."""
-    encoder = logrec.Encoder()
+    encoder = log_records.Encoder()
     encoder.begin(segment.seed, crc, end, end)
     disk.pwrite(segment.handle, end, encoder.take())

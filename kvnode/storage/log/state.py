@@ -37,7 +37,7 @@ import struct
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from kvnode._core.log.logrec import segment_seed
+from kvnode._core.log.log_records import segment_seed
 from kvnode.base.errors import DecodeError
 
 VERSION = 1

@@ -9,8 +9,8 @@ from dataclasses import dataclass
 from typing import Any, TextIO
 
 from kvnode._core.bytes.crc32c import crc32c
-from kvnode._core.log import logrec
-from kvnode._core.log.logrec import CLOSED, HEADER_BYTES, KIND_NAMES, REASONS, decode_header
+from kvnode._core.log import log_records
+from kvnode._core.log.log_records import CLOSED, HEADER_BYTES, KIND_NAMES, REASONS, decode_header
 from kvnode.base.errors import CorruptionError, DecodeError
 from kvnode.storage.log.disk import Disk
 from kvnode.storage.log.recover import Scan, close_segments, list_segments, read_segment, scan_log
@@ -94,14 +94,14 @@ def records(disk: Disk, segment: Segment) -> Iterator[dict[str, Any]]:
         if before is not None and previous != before:
             yield {**record, "kind": "end", "damage": "does not follow the previous record"}
             return
-        size = logrec.record_bytes(length)
+        size = log_records.record_bytes(length)
         body = data[offset + HEADER_BYTES : offset + size]
         if len(body) != size - HEADER_BYTES or crc32c(body) != data_crc:
             record["damage"] = "data damaged or incomplete"
         else:
             record.update(_detail(kind, entry_type, header, bytes(body[:length])))
         yield record
-        if kind == logrec.MARK:
+        if kind == log_records.MARK:
             return
         offset, before = offset + size, crc
 
@@ -109,16 +109,16 @@ def records(disk: Disk, segment: Segment) -> Iterator[dict[str, Any]]:
 def _detail(kind: int, entry_type: int, header: tuple[int, ...], body: bytes) -> dict[str, Any]:
     """Decode a record's data for display."""
     try:
-        if kind == logrec.ENTRY:
+        if kind == log_records.ENTRY:
             return {"type": entry_type, "data": body[:PREVIEW_BYTES].hex()}
-        if kind == logrec.HARD_STATE:
+        if kind == log_records.HARD_STATE:
             return {"vote": int.from_bytes(body, "little"), "commit": header[6]}
-        if kind == logrec.CONFIGURATION:
+        if kind == log_records.CONFIGURATION:
             return {"configuration": body.hex()}
-        if kind == logrec.SEGMENT_HEAD:
+        if kind == log_records.SEGMENT_HEAD:
             state = decode_head(body, header[6], header[7], header[1]).state
             return {"state": {**state._asdict(), "configuration": state.configuration.hex()}}
-        if kind == logrec.SNAPSHOT:
+        if kind == log_records.SNAPSHOT:
             state, last = decode_snapshot(body, header[6], header[7], LogState(0, 0))
             return {"last": last, "generation": state.generation}
     except DecodeError as e:

@@ -10,10 +10,10 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from kvnode.base.errors import CorruptionError
-from kvnode.storage.incoming import IncomingThread, remove_obsolete
 from kvnode.storage.layout import has_snapshot
-from kvnode.storage.outgoing import FOLDER, OutgoingFile, remove_outgoing
-from kvnode.storage.snapfile import FileName
+from kvnode.storage.snapshot.file_format import FileName
+from kvnode.storage.snapshot.receive import IncomingThread, remove_obsolete
+from kvnode.storage.snapshot.send import FOLDER, OutgoingFile, remove_outgoing
 
 
 @dataclass

@@ -30,15 +30,15 @@ from pathlib import Path
 
 from kvnode._core.bytes.crc32c import crc32c
 from kvnode._core.shared import meters
-from kvnode._core.storage.lmdbstore import LmdbStore
+from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode.base.errors import CorruptionError, DecodeError, DiskError
 from kvnode.base.failpoint import hit
 from kvnode.base.limits import MIB
 from kvnode.storage import files
-from kvnode.storage.diskspace import require_space
+from kvnode.storage.disk_space import require_space
 from kvnode.storage.flushed import FLUSHED, seal
 from kvnode.storage.layout import DATA, INCOMING, RECEIVED, incoming_folder, remove_folder
-from kvnode.storage.snapfile import TAIL_BYTES, FileName, Tail, decode_tail
+from kvnode.storage.snapshot.file_format import TAIL_BYTES, FileName, Tail, decode_tail
 from kvnode.storage.store import map_bytes
 from kvnode.storage.worker import Worker
 
@@ -182,7 +182,7 @@ def remove_obsolete(root: Path, applied: int) -> int:
 
 
 class IncomingThread(Worker[Event]):
-    """Runs an IncomingFolder in a thread, for the receiver in server/consensus/transfer.
+    """Runs an IncomingFolder in a thread, for the receiver in server/consensus/snapshot_transfer.
 
     `fileno` is readable when `poll` has events: ("opened", name, received, complete),
     ("written", name, received), ("finished", name) or ("broken", name, text).

@@ -3,7 +3,7 @@
 Role: `SnapshotCopy` creates the file while writes continue. `OutgoingFile` reads it.
 Callers: server/applier/snapshots creates files; server/consensus/snapshots sends and removes them.
 
-    state/outgoing/<file>/data.mdb         see storage/snapfile; `file` is hexadecimal
+    state/outgoing/<file>/data.mdb         see storage/snapshot/file_format; `file` is hexadecimal
 
 Invariants:
   1. A file gets its FileName only when it is complete. After that its bytes never change.
@@ -19,14 +19,14 @@ import shutil
 from contextlib import closing
 from pathlib import Path
 
-from kvnode._core.storage.lmdbstore import LmdbStore
+from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode.base.errors import DiskError
 from kvnode.storage.copying import MapCopy
-from kvnode.storage.diskspace import require_space
+from kvnode.storage.disk_space import require_space
 from kvnode.storage.files import private, write_at
 from kvnode.storage.flushed import applied_position
 from kvnode.storage.layout import DATA
-from kvnode.storage.snapfile import TAIL_BYTES, FileName, Tail
+from kvnode.storage.snapshot.file_format import TAIL_BYTES, FileName, Tail
 from kvnode.storage.store import Opened
 from kvnode.storage.worker import Worker
 

@@ -11,16 +11,16 @@ from typing import Any
 import pytest
 import websockets
 
-from kvnode._core.gateway.accounts import Accounts, Holder
-from kvnode.api.asgi import DisconnectedError
+from kvnode._core.gateway.memory_accounts import Accounts, Holder
 from kvnode.api.errors import Refused
-from kvnode.api.jsongateway import PATHS, may_be_large, parse
+from kvnode.api.http.asgi import DisconnectedError
+from kvnode.api.http.json_gateway import PATHS, may_be_large, parse
 from kvnode.api.service import RPCS
 from kvnode.base import limits
 from kvnode.base.codes import Code, Grpc
 from kvnode.proto import kv_pb2
 from kvnode.proto import rpc_pb2 as rpcpb
-from tests.support.httpsite import FakeSite, Served, parse_response
+from tests.support.http_site import FakeSite, Served, parse_response
 
 PUT, RANGE = "/etcdserverpb.KV/Put", "/etcdserverpb.KV/Range"
 WATCH, ALIVE = "/etcdserverpb.Watch/Watch", "/etcdserverpb.Lease/LeaseKeepAlive"
@@ -377,7 +377,7 @@ def test_a_client_that_does_not_read_is_cut_off(monkeypatch: pytest.MonkeyPatch)
 
 
 def test_health_and_its_alarms(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("kvnode.api.probes.REQUEST_SECONDS", -1.9)
+    monkeypatch.setattr("kvnode.api.http.probes.REQUEST_SECONDS", -1.9)
 
     async def case(site: FakeSite, served: Served) -> None:
         got = await served.ask("GET", "/health")

@@ -9,10 +9,10 @@ from typing import Any
 import h2.errors
 import pytest
 
-from kvnode._core.http2.webcalls import WebCalls
-from kvnode.api import httpstreams
-from kvnode.api.asgi import App, Receive, Scope, Send
-from tests.support.h2client import Answer, Pair, Server, message
+from kvnode._core.http2.web_calls import WebCalls
+from kvnode.api.http import http2
+from kvnode.api.http.asgi import App, Receive, Scope, Send
+from tests.support.h2_client import Answer, Pair, Server, message
 
 Case = Callable[["Site"], Awaitable[None]]
 
@@ -24,7 +24,7 @@ class Site:
         self.server = Server()
         self.tasks: list[asyncio.Task[None]] = []
         WebCalls(self.server.http2, lambda call: self.tasks.append(
-            asyncio.ensure_future(httpstreams.serve(call, app, self.server.http2.accounts))))
+            asyncio.ensure_future(http2.serve(call, app, self.server.http2.accounts))))
 
     def connect(self, **options: Any) -> Pair:
         return Pair(self.server.http2, **{"web": True, **options})
@@ -182,7 +182,7 @@ def test_an_application_waits_for_a_client_that_reads_slowly() -> None:
 
 
 def test_a_client_that_reads_nothing_is_reset(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(httpstreams, "HTTP_STALL_SECONDS", 0.05)
+    monkeypatch.setattr(http2, "HTTP_STALL_SECONDS", 0.05)
 
     async def app(scope: Scope, receive: Receive, send: Send) -> None:
         await send({"type": "http.response.start", "status": 200, "headers": []})

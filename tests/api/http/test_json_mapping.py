@@ -13,11 +13,11 @@ from google.protobuf.message import Message
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kvnode.api import jsonmap
-from kvnode.api.jsonmap import JsonError
+from kvnode.api.http import json_mapping
+from kvnode.api.http.json_mapping import JsonError
 from kvnode.api.service import RPCS
 from kvnode.proto import kv_pb2, rpc_pb2
-from tests.fuzz import fuzz_jsonmap
+from tests.fuzz import fuzz_json_mapping
 
 KINDS: list[type[Message]] = sorted(
     {kind for rpc in RPCS.values() for kind in (rpc.request, rpc.response)
@@ -91,13 +91,13 @@ def build(message: Message, given: dict[str, Any]) -> Message:
 @given(data=st.data())
 def test_a_message_is_the_same_after_a_round_trip(kind: type[Message], data: Any) -> None:
     message = build(kind(), data.draw(contents(kind.DESCRIPTOR)))
-    text = jsonmap.encode(message)
+    text = json_mapping.encode(message)
     assert json_format.Parse(text, kind()) == message
-    assert jsonmap.decode(kind, text.encode()) == message
-    assert "".join(jsonmap.encode_chunks(message)) == text
+    assert json_mapping.decode(kind, text.encode()) == message
+    assert "".join(json_mapping.encode_chunks(message)) == text
     theirs = json_format.MessageToJson(message, preserving_proto_field_name=True)
     assert json.loads(text) == json.loads(theirs)
-    assert jsonmap.decode(kind, json_format.MessageToJson(message).encode()) == message
+    assert json_mapping.decode(kind, json_format.MessageToJson(message).encode()) == message
 
 
 def test_the_golden_form_of_every_kv_message() -> None:
@@ -149,8 +149,8 @@ def test_the_golden_form_of_every_kv_message() -> None:
         (rpc_pb2.CompactionResponse(header=header), f'{{"header":{head}}}'),
     ]
     for message, text in golden:
-        assert jsonmap.encode(message) == text
-        assert jsonmap.decode(type(message), text.encode()) == message
+        assert json_mapping.encode(message) == text
+        assert json_mapping.decode(type(message), text.encode()) == message
 
 
 @pytest.mark.parametrize(
@@ -174,7 +174,7 @@ def test_the_golden_form_of_every_kv_message() -> None:
     ],
 )
 def test_accepted_bodies(body: str, text: str) -> None:
-    assert jsonmap.encode(jsonmap.decode(rpc_pb2.PutRequest, body.encode())) == text
+    assert json_mapping.encode(json_mapping.decode(rpc_pb2.PutRequest, body.encode())) == text
 
 
 @pytest.mark.parametrize(
@@ -214,17 +214,17 @@ def test_accepted_bodies(body: str, text: str) -> None:
 )
 def test_refused_bodies(body: str, text: str) -> None:
     with pytest.raises(JsonError) as refused:
-        jsonmap.decode(rpc_pb2.PutRequest, body.encode())
+        json_mapping.decode(rpc_pb2.PutRequest, body.encode())
     assert str(refused.value) == text
 
 
 def test_two_members_of_a_oneof_and_deep_nesting_are_refused() -> None:
     body = b'{"success":[{"request_put":{},"requestRange":{}}]}'
     with pytest.raises(JsonError, match=r"oneof etcdserverpb\.RequestOp\.request is already set"):
-        jsonmap.decode(rpc_pb2.TxnRequest, body)
+        json_mapping.decode(rpc_pb2.TxnRequest, body)
     deep = b'{"success":[{"request_txn":' * 80 + b"{}" + b"}]}" * 80
     with pytest.raises(JsonError, match="exceeded max recursion depth"):
-        jsonmap.decode(rpc_pb2.TxnRequest, deep)
+        json_mapping.decode(rpc_pb2.TxnRequest, deep)
 
 
 @pytest.mark.parametrize(
@@ -233,7 +233,7 @@ def test_two_members_of_a_oneof_and_deep_nesting_are_refused() -> None:
 )
 def test_enums_by_name_or_number(order: str, number: int) -> None:
     body = f'{{"sort_order":{order}}}'.encode()
-    message = jsonmap.decode(rpc_pb2.RangeRequest, body)
+    message = json_mapping.decode(rpc_pb2.RangeRequest, body)
     assert message == rpc_pb2.RangeRequest(sort_order=number)  # type: ignore[arg-type]
 
 
@@ -242,11 +242,11 @@ def test_enums_by_name_or_number(order: str, number: int) -> None:
 def test_arbitrary_bytes_are_accepted_or_refused(body: bytes | str) -> None:
     raw = body if isinstance(body, bytes) else body.encode()
     try:
-        message = jsonmap.decode(rpc_pb2.TxnRequest, raw)
+        message = json_mapping.decode(rpc_pb2.TxnRequest, raw)
     except JsonError as error:
         str(error).encode()
     else:
-        jsonmap.encode(message).encode()
+        json_mapping.encode(message).encode()
 
 
 def test_mutated_bodies() -> None:
@@ -267,13 +267,13 @@ def test_mutated_bodies() -> None:
             at = rng.randrange(len(data) + 1)
             cut = at + rng.choice((0, 0, 1, 3, 20))
             data[at:cut] = rng.choice([*chunks, data[: rng.randrange(30)]])
-        fuzz_jsonmap.fuzz(bytes([rng.randrange(256)]) + bytes(data))
+        fuzz_json_mapping.fuzz(bytes([rng.randrange(256)]) + bytes(data))
 
 
 def test_a_large_response_is_encoded_in_chunks() -> None:
     kvs = [kv_pb2.KeyValue(key=b"%06d" % n, value=b"x" * 200) for n in range(5000)]
     message = rpc_pb2.RangeResponse(kvs=kvs, count=5000)
-    chunks = list(jsonmap.encode_chunks(message))
+    chunks = list(json_mapping.encode_chunks(message))
     assert len(chunks) > 5
-    assert max(map(len, chunks)) < jsonmap.CHUNK_CHARS + 1000
+    assert max(map(len, chunks)) < json_mapping.CHUNK_CHARS + 1000
     assert json_format.Parse("".join(chunks), rpc_pb2.RangeResponse()) == message

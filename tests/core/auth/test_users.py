@@ -10,13 +10,13 @@ import pytest
 from kvnode._core.auth import users
 from kvnode._core.codec.envelope import build_batch
 from kvnode._core.state.machine import Machine
-from kvnode._core.storage.storetxn import TREE_AUTH
+from kvnode._core.storage.store_txn import TREE_AUTH
 from kvnode.base.codes import Code, Kind
 from kvnode.proto import auth_pb2 as authpb
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.proto import rpc_pb2 as pb
-from kvnode.storage.userrecords import UserRecords
-from tests.ext.memstore import MemStore
+from kvnode.storage.user_records import UserRecords
+from tests.ext.memory_store import MemStore
 from tests.oracle.requests import decode_results
 
 NAMES = [bytes([number]) * 32 for number in range(9)]

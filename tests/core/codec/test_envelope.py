@@ -15,7 +15,7 @@ import kvnode._core.codec
 from kvnode._core.codec import envelope
 from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import DecodeError
-from tests.ext import codecprobe
+from tests.ext import codec_probe
 from tests.fuzz import fuzz_envelope
 from tests.oracle import envelope as oracle
 
@@ -69,7 +69,7 @@ BYTE = st.integers(0, 255)
 def test_golden_batch():
     assert envelope.build_batch([GROUP]) == GOLDEN
     assert oracle.build_batch([GROUP]) == GOLDEN
-    assert codecprobe.parse_batch(GOLDEN) == [GROUP]
+    assert codec_probe.parse_batch(GOLDEN) == [GROUP]
 
 
 def test_the_preamble_shows_the_golden_batch():
@@ -79,9 +79,9 @@ def test_the_preamble_shows_the_golden_batch():
 
 
 def test_golden_results():
-    assert codecprobe.build_results(RESULTS) == GOLDEN_RESULTS
+    assert codec_probe.build_results(RESULTS) == GOLDEN_RESULTS
     assert oracle.build_results(RESULTS) == GOLDEN_RESULTS
-    assert codecprobe.parse_results(GOLDEN_RESULTS) == RESULTS
+    assert codec_probe.parse_results(GOLDEN_RESULTS) == RESULTS
 
 
 @settings(max_examples=100, deadline=None, derandomize=True)
@@ -89,8 +89,8 @@ def test_golden_results():
 def test_batches_match_the_reference(groups: list[dict[str, Any]]):
     data = envelope.build_batch(groups)
     assert data == oracle.build_batch(groups)
-    assert codecprobe.parse_batch(data) == groups == oracle.parse_batch(data)
-    assert codecprobe.check_batch(data) == (len(groups), sum(len(g["requests"]) for g in groups))
+    assert codec_probe.parse_batch(data) == groups == oracle.parse_batch(data)
+    assert codec_probe.check_batch(data) == (len(groups), sum(len(g["requests"]) for g in groups))
 
 
 @settings(max_examples=60, deadline=None, derandomize=True)
@@ -128,7 +128,7 @@ def test_merge_is_concatenation_of_groups(parts: list[list[dict[str, Any]]]):
 def test_one_wrong_byte_is_refused(at: int, value: int, text: str):
     data = bytearray(GOLDEN)
     data[at] = value
-    for parse in (codecprobe.parse_batch, codecprobe.check_batch):
+    for parse in (codec_probe.parse_batch, codec_probe.check_batch):
         with pytest.raises(DecodeError, match=text):
             parse(bytes(data))
     with pytest.raises(DecodeError):
@@ -138,27 +138,27 @@ def test_one_wrong_byte_is_refused(at: int, value: int, text: str):
 def test_every_truncation_is_refused():
     for size in range(len(GOLDEN)):
         with pytest.raises(DecodeError):
-            codecprobe.parse_batch(GOLDEN[:size])
+            codec_probe.parse_batch(GOLDEN[:size])
     boundaries = {0, 34, 77, 101}
     for size in range(len(GOLDEN_RESULTS)):
         if size in boundaries:
-            codecprobe.parse_results(GOLDEN_RESULTS[:size])
+            codec_probe.parse_results(GOLDEN_RESULTS[:size])
             continue
         with pytest.raises(DecodeError):
-            codecprobe.parse_results(GOLDEN_RESULTS[:size])
+            codec_probe.parse_results(GOLDEN_RESULTS[:size])
     for data in (GOLDEN + b"\0", GOLDEN_RESULTS + b"\0"):
         with pytest.raises(DecodeError):
-            (codecprobe.parse_batch if data[0] == 1 else codecprobe.parse_results)(data)
+            (codec_probe.parse_batch if data[0] == 1 else codec_probe.parse_results)(data)
 
 
 def test_a_count_without_requests_allocates_nothing():
     """A few bytes of input claim to contain 4 billion groups or requests."""
     with pytest.raises(DecodeError):
-        codecprobe.parse_batch(bytes.fromhex("01000000 ffffffff"))
+        codec_probe.parse_batch(bytes.fromhex("01000000 ffffffff"))
     data = bytearray(GOLDEN)
     data[12:16] = b"\xff\xff\xff\xff"
     with pytest.raises(DecodeError):
-        codecprobe.parse_batch(bytes(data))
+        codec_probe.parse_batch(bytes(data))
 
 
 def test_merge_refuses_a_part_without_a_header():
@@ -173,7 +173,7 @@ def test_refused_group_needs_a_code_and_no_results():
     data = bytearray(GOLDEN_RESULTS[77:])
     data[21] = Code.OK
     with pytest.raises(DecodeError):
-        codecprobe.parse_results(bytes(data))
+        codec_probe.parse_results(bytes(data))
 
 
 @settings(max_examples=200, deadline=None, derandomize=True)

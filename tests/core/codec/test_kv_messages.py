@@ -14,9 +14,9 @@ from kvnode._core.codec import messages
 from kvnode.base.codes import Code, Kind
 from kvnode.base.limits import KEY_BYTES_MAX, TXN_DEPTH_MAX
 from kvnode.proto import kv_pb2, kvnodepb_pb2, rpc_pb2
-from tests.ext import codecprobe
-from tests.fuzz import fuzz_etcdpb
-from tests.oracle import etcdpb as oracle
+from tests.ext import codec_probe
+from tests.fuzz import fuzz_kv_messages
+from tests.oracle import kv_messages as oracle
 
 MESSAGE = {
     Kind.PUT: rpc_pb2.PutRequest,
@@ -78,7 +78,7 @@ VARINTS = [
 
 
 def fields_of(message: Message) -> dict[str, Any]:
-    """Converts a protobuf message to the shape that codecprobe.decode returns."""
+    """Converts a protobuf message to the shape that codec_probe.decode returns."""
     out: dict[str, Any] = {}
     for field in message.DESCRIPTOR.fields:
         value = getattr(message, field.name)
@@ -144,9 +144,9 @@ def compare_decoders(kind: Kind, data: bytes) -> Code:
     The extension must always agree with the reference implementation. If it accepts the input,
     protobuf must accept it too and return the same fields.
     """
-    code, fields = codecprobe.decode(kind, data)
+    code, fields = codec_probe.decode(kind, data)
     assert (code, fields) == oracle.decode(kind, data)
-    assert codecprobe.check(kind, data) == oracle.check(kind, data)
+    assert codec_probe.check(kind, data) == oracle.check(kind, data)
     try:
         parsed = MESSAGE[kind].FromString(data)
     except DecodeError:
@@ -215,7 +215,7 @@ def test_edges_of_the_wire_format(text: str, code: Code):
 
 def test_wide_varint_is_refused_as_in_go():
     wide = bytes.fromhex("18 ffffffffffffffffff02")
-    assert codecprobe.decode(Kind.PUT, wide) == (Code.MALFORMED, None)
+    assert codec_probe.decode(Kind.PUT, wide) == (Code.MALFORMED, None)
     assert oracle.decode(Kind.PUT, wide) == (Code.MALFORMED, None)
 
 
@@ -253,8 +253,8 @@ def nested(depth: int) -> bytes:
 def test_depth_limit():
     for depth in (TXN_DEPTH_MAX, TXN_DEPTH_MAX + 1, 5000):
         code = Code.OK if depth <= TXN_DEPTH_MAX else Code.NESTED_TOO_DEEP
-        assert codecprobe.decode(Kind.TXN, nested(depth))[0] == code
-        assert codecprobe.check(Kind.TXN_BATCH, messages.encode_batch([nested(depth)])) == code
+        assert codec_probe.decode(Kind.TXN, nested(depth))[0] == code
+        assert codec_probe.check(Kind.TXN_BATCH, messages.encode_batch([nested(depth)])) == code
 
 
 def test_repeated_member_costs_linear_time():
@@ -262,10 +262,10 @@ def test_repeated_member_costs_linear_time():
     part = bytes.fromhex("2207 1205 1203 0a0161")
     op = part * 100_000
     data = messages.encode_txn(success=[op])
-    code, fields = codecprobe.decode(Kind.TXN, data)
+    code, fields = codec_probe.decode(Kind.TXN, data)
     assert code == Code.OK
     assert len(fields["success"][0]["request_txn"]["success"]) == 100_000
-    assert codecprobe.check(Kind.TXN, data, 1_000_000) == Code.DUPLICATE_KEY
+    assert codec_probe.check(Kind.TXN, data, 1_000_000) == Code.DUPLICATE_KEY
 
 
 @pytest.mark.parametrize(("value", "text"), VARINTS)
@@ -273,8 +273,8 @@ def test_varints(value: int, text: str):
     encoded = bytes.fromhex(text)
     assert oracle.write_varint(value) == encoded
     assert messages.encode_compact(value) == (b"\x08" + encoded if value else b"")
-    assert codecprobe.decode(Kind.COMPACT, b"\x08" + encoded)[1]["revision"] == value
-    raw = codecprobe.encode_keyvalue(b"k", lease=value)
+    assert codec_probe.decode(Kind.COMPACT, b"\x08" + encoded)[1]["revision"] == value
+    raw = codec_probe.encode_keyvalue(b"k", lease=value)
     assert len(raw) == 3 + (1 + len(encoded) if value else 0)
     assert compare_decoders(Kind.COMPACT, b"\x08" + encoded) == Code.OK
 
@@ -311,7 +311,7 @@ def test_requests_equal_protobuf(name: str, choose: st.DataObject):
     fields = arguments(choose.draw, message)
     encoded = getattr(messages, name)(**fields)
     assert encoded == deterministic(message(**fields))
-    assert codecprobe.decode(kind, encoded) == (Code.OK, fields)
+    assert codec_probe.decode(kind, encoded) == (Code.OK, fields)
     assert oracle.encode_message(oracle.MESSAGE_OF_KIND[kind], fields) == encoded
 
 
@@ -340,7 +340,7 @@ def test_put_batch_equals_protobuf():
             batch.puts.add(key=key, value=value, lease=lease)
         encoded = messages.encode_put_batch(keys, values, lease)
         assert encoded == deterministic(batch)
-        assert codecprobe.decode(Kind.PUT_BATCH, encoded) == (Code.OK, request_fields(batch))
+        assert codec_probe.decode(Kind.PUT_BATCH, encoded) == (Code.OK, request_fields(batch))
     puts = [messages.encode_put(k, v) for k, v in zip(keys, values, strict=True)]
     assert messages.encode_batch(puts) == messages.encode_put_batch(keys, values)
 
@@ -417,7 +417,7 @@ def answers(draw: st.DrawFn, depth: int = 3) -> tuple[int, dict[str, Any], Messa
 @given(answers(), FLAGS)
 def test_responses_equal_protobuf(answer: tuple[int, dict[str, Any], Message], late: bool):
     kind, fields, message = answer
-    assert codecprobe.encode_answer(kind, fields, late) == deterministic(message)
+    assert codec_probe.encode_answer(kind, fields, late) == deterministic(message)
 
 
 @pytest.mark.parametrize("size", [0, 100, 119, 120, 121, 125, 126, 127, 128, 16_382, 16_400, 2**21])
@@ -430,22 +430,22 @@ def test_lengths_around_a_longer_prefix(size: int):
         message = rpc_pb2.TxnResponse(responses=[rpc_pb2.ResponseOp(**{OP_NAMES[kind]: message})])
         fields = {"responses": [(kind, fields)]}
         kind = 4
-        assert codecprobe.encode_answer(kind, fields) == deterministic(message)
+        assert codec_probe.encode_answer(kind, fields) == deterministic(message)
 
 
 @settings(max_examples=100, deadline=None, derandomize=True)
 @given(KVS)
 def test_keyvalue_equals_protobuf(kv: kv_pb2.KeyValue):
     raw = deterministic(kv)
-    assert codecprobe.encode_keyvalue(**fields_of(kv)) == raw
-    assert codecprobe.decode_keyvalue(raw) == (Code.OK, fields_of(kv))
+    assert codec_probe.encode_keyvalue(**fields_of(kv)) == raw
+    assert codec_probe.decode_keyvalue(raw) == (Code.OK, fields_of(kv))
     assert oracle.encode_message("KeyValue", fields_of(kv)) == raw
     kv.ClearField("value")
-    assert codecprobe.keys_only(raw) == deterministic(kv)
+    assert codec_probe.keys_only(raw) == deterministic(kv)
 
 
 def test_keys_only_returns_none_for_damaged_input():
-    assert codecprobe.keys_only(b"\x0a\x05k") is None
+    assert codec_probe.keys_only(b"\x0a\x05k") is None
 
 
 @settings(max_examples=100, deadline=None, derandomize=True)
@@ -464,17 +464,17 @@ def test_batch_responses_equal_protobuf(header, refused, first, last, applied):
         last_revision=last,
         applied=applied,
     )
-    encoded = codecprobe.encode_batch_answer(header, refused, first, last, applied)
+    encoded = codec_probe.encode_batch_answer(header, refused, first, last, applied)
     assert encoded == deterministic(message)
 
 
 def test_small_responses_equal_protobuf():
     header = (1, 2, 3, 4)
     expected = rpc_pb2.CompactionResponse(header=header_of(header))
-    assert codecprobe.encode_compact_answer(header) == deterministic(expected)
+    assert codec_probe.encode_compact_answer(header) == deterministic(expected)
     alarms = [rpc_pb2.AlarmMember(memberID=2**64 - 1, alarm=1), rpc_pb2.AlarmMember()]
     answer = rpc_pb2.AlarmResponse(header=header_of(header), alarms=alarms)
-    got = codecprobe.encode_alarm_answer(header, [(2**64 - 1, 1), (0, 0)])
+    got = codec_probe.encode_alarm_answer(header, [(2**64 - 1, 1), (0, 0)])
     assert got == deterministic(answer)
 
 
@@ -560,7 +560,7 @@ CHECKS = [
 
 @pytest.mark.parametrize(("kind", "body", "code"), CHECKS)
 def test_checks(kind: int, body: bytes, code: Code):
-    assert codecprobe.check(kind, body) == code
+    assert codec_probe.check(kind, body) == code
     assert oracle.check(kind, body) == code
 
 
@@ -591,7 +591,7 @@ def test_duplicate_keys_match_the_reference(
 ):
     body = txn(success, failure)
     for limit in (ops_max, 128):
-        assert codecprobe.check(Kind.TXN, body, limit) == oracle.check(Kind.TXN, body, limit)
+        assert codec_probe.check(Kind.TXN, body, limit) == oracle.check(Kind.TXN, body, limit)
 
 
 def test_overlapping_deletes_match_the_reference():
@@ -605,7 +605,7 @@ def test_overlapping_deletes_match_the_reference():
             ops.append(delete(b"p%03d" % begin, b"p%03d" % (begin + width) if width else b""))
         rng.shuffle(ops)
         body = txn(ops)
-        code = Code(codecprobe.check(Kind.TXN, body))
+        code = Code(codec_probe.check(Kind.TXN, body))
         assert code == oracle.check(Kind.TXN, body)
         seen[code] += 1
     assert min(seen.values()) > 50, seen
@@ -615,9 +615,9 @@ def test_huge_transactions_do_not_take_quadratic_time():
     """A pairwise comparison takes minutes for each of these and would hit pytest's timeout."""
     n = 100_000
     flat = [put(b"%d" % i) for i in range(n)] + [delete(b"x%d" % i, b"y") for i in range(n)]
-    assert codecprobe.check(Kind.TXN, txn(flat), n * 2) == Code.OK
+    assert codec_probe.check(Kind.TXN, txn(flat), n * 2) == Code.OK
     siblings = [inner([put(b"%d" % i), delete(b"x%d" % i, b"y")]) for i in range(n)]
-    assert codecprobe.check(Kind.TXN, txn(siblings), n * 2) == Code.OK
+    assert codec_probe.check(Kind.TXN, txn(siblings), n * 2) == Code.OK
 
 
 def test_fuzz():
@@ -628,4 +628,4 @@ def test_fuzz():
         for _ in range(rng.randrange(6)):
             at = rng.randrange(len(data) + 1)
             data[at : at + rng.randrange(3)] = rng.randbytes(rng.randrange(3))
-        fuzz_etcdpb.fuzz(bytes([rng.randrange(256)]) + bytes(data))
+        fuzz_kv_messages.fuzz(bytes([rng.randrange(256)]) + bytes(data))

@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from kvnode._core.watch.watchindex import Interests
+from kvnode._core.watch.watch_index import Interests
 from kvnode.base.codes import Code
 from kvnode.proto import kv_pb2, rpc_pb2
-from tests.ext import codecprobe
+from tests.ext import codec_probe
 from tests.fuzz import fuzz_watch
 
 FILTERS: list[Any] = [0, 1, 2]
@@ -38,7 +38,7 @@ def test_request_decoding_matches_protobuf() -> None:
     for _ in range(500):
         # Concatenated messages are merged when decoded.
         body = b"".join(random_request(rng).SerializeToString() for _ in range(rng.randint(1, 2)))
-        code, kind, fields = codecprobe.decode_watch(body)
+        code, kind, fields = codec_probe.decode_watch(body)
         assert (code, kind, fields) == (Code.OK, *(fuzz_watch.expected(body) or ()))
 
 
@@ -47,13 +47,13 @@ def test_request_decoding_matches_protobuf() -> None:
     b"\x0a\x03\x2a\x01\x80", b"\x12\x01\x08",
 ])
 def test_malformed(body: bytes) -> None:
-    assert codecprobe.decode_watch(body)[0] == Code.MALFORMED
+    assert codec_probe.decode_watch(body)[0] == Code.MALFORMED
     assert fuzz_watch.expected(body) is None
 
 
 def test_a_golden_request() -> None:
     body = bytes.fromhex("0a05" "0a0161" "1802")
-    code, kind, fields = codecprobe.decode_watch(body)
+    code, kind, fields = codec_probe.decode_watch(body)
     assert (code, kind, fields["key"], fields["start_revision"]) == (Code.OK, 1, b"a", 2)
 
 
@@ -78,7 +78,7 @@ def test_response_encoding_matches_protobuf() -> None:
             events.append((deleted, kv.SerializeToString(),
                            None if prev is None else prev.SerializeToString()))
             message.events.add(type=1 if deleted else 0, kv=kv, prev_kv=prev)
-        assert message.SerializeToString() == codecprobe.encode_watch(
+        assert message.SerializeToString() == codec_probe.encode_watch(
             header, watch_id, created=created, canceled=canceled, compact_revision=compact,
             reason=reason, fragment=fragment, events=events,
         )

@@ -10,7 +10,7 @@ import pytest
 from kvnode._core.http2.calls import status_of
 from kvnode.base.codes import STATUS, Code, Grpc
 from kvnode.proto import rpc_pb2 as rpcpb
-from tests.support.onemember import CLUSTER, MEMBER, TERM, OneMember
+from tests.support.one_member import CLUSTER, MEMBER, TERM, OneMember
 
 
 def put(member: OneMember, key: bytes, value: bytes = b"v", **more: object) -> rpcpb.PutResponse:

@@ -8,8 +8,8 @@ from kvnode.base.codes import STATUS, Code, Kind
 from kvnode.base.limits import MIB, OPEN_SCANS_MAX
 from kvnode.proto.rpc_pb2 import TxnResponse
 from tests.oracle.requests import Compact, Compare, Delete, Put, PutBatch, Range, Request, Txn
-from tests.support.onemember import OneMember
-from tests.support.statemachine import LogMaker
+from tests.support.one_member import OneMember
+from tests.support.state_machine import LogMaker
 
 COUNT = Range(b"a/", b"a0", count_only=True)
 

@@ -11,9 +11,9 @@ import h2.events
 import h2.exceptions
 import pytest
 
-from kvnode._core.http2.h2 import Connection
+from kvnode._core.http2.connection import Connection
 from tests.fuzz.fuzz_h2 import fuzz, mutate, session
-from tests.support.h2client import SECOND, SETTINGS_FRAME, Answer, Pair, Server, message
+from tests.support.h2_client import SECOND, SETTINGS_FRAME, Answer, Pair, Server, message
 
 
 @pytest.fixture

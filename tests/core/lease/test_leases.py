@@ -9,11 +9,11 @@ import pytest
 
 from kvnode._core.state.fsck import Checker
 from kvnode._core.state.machine import Machine
-from kvnode._core.storage.storetxn import TREE_LEASE_KEYS, TREE_LEASES
+from kvnode._core.storage.store_txn import TREE_LEASE_KEYS, TREE_LEASES
 from kvnode.base.codes import Code, Kind
 from kvnode.proto import rpc_pb2 as pb
-from tests.ext import codecprobe
-from tests.ext.memstore import MemStore
+from tests.ext import codec_probe
+from tests.ext.memory_store import MemStore
 from tests.fuzz import fuzz_leases
 from tests.oracle.requests import (
     Alarm,
@@ -29,9 +29,9 @@ from tests.oracle.requests import (
     SessionOpen,
     Txn,
 )
-from tests.oracle.statemachine import StateMachine
+from tests.oracle.state_machine import StateMachine
 from tests.support.fsck import check_state
-from tests.support.statemachine import Pair
+from tests.support.state_machine import Pair
 
 ROW = struct.Struct("<QqqqQ")
 KEPT = b"k" * 600
@@ -178,11 +178,11 @@ def test_a_grant_gets_an_id_and_a_minimum_ttl(
     ttl: int, lease: int, wanted: tuple[int, int]
 ) -> None:
     body = pb.LeaseGrantRequest(TTL=ttl, ID=lease).SerializeToString()
-    completed = codecprobe.complete_grant(body, 300, 2)
+    completed = codec_probe.complete_grant(body, 300, 2)
     assert completed.startswith(body)
     read = pb.LeaseGrantRequest.FromString(completed)
     assert wanted == (read.TTL, read.ID)
-    assert codecprobe.parse_lease(Kind.LEASE_GRANT, completed)[:2] == (wanted[1], wanted[0])
+    assert codec_probe.parse_lease(Kind.LEASE_GRANT, completed)[:2] == (wanted[1], wanted[0])
 
 
 def test_fuzz() -> None:

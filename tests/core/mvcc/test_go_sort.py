@@ -1,16 +1,16 @@
-"""gosort leaves ties exactly where Go's sort.Sort leaves them."""
+"""go_sort leaves ties exactly where Go's sort.Sort leaves them."""
 
 from __future__ import annotations
 
 import json
-from pathlib import Path
 
 import pytest
 
-from kvnode._core.mvcc import gosort
+from kvnode._core.mvcc import go_sort
+from tests.support.paths import DATA
 
 # Each row is n, shape, k, descending and the FNV-1a 64 of the permutation from Go 1.26's sort.Sort.
-GOLDEN = json.loads((Path(__file__).parent.parent / "data" / "gosort.json").read_text())
+GOLDEN = json.loads((DATA / "go_sort.json").read_text())
 MASK = (1 << 64) - 1
 
 
@@ -43,7 +43,7 @@ def values_of(n: int, shape: int, k: int) -> list[int]:
 @pytest.mark.parametrize("n", sorted({row[0] for row in GOLDEN}))
 def test_permutation_matches_go(n: int) -> None:
     for _, shape, k, descending, want in (row for row in GOLDEN if row[0] == n):
-        got = gosort.order(values_of(n, shape, k), bool(descending))
+        got = go_sort.order(values_of(n, shape, k), bool(descending))
         h = 14695981039346656037
         for position in got:
             h = (h ^ position) * 1099511628211 & MASK

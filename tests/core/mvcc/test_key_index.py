@@ -10,12 +10,12 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kvnode._core.mvcc import keyindex
-from kvnode._core.storage.lmdbstore import LmdbStore
+from kvnode._core.mvcc import key_index
+from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode._core.storage.store import Store
 from kvnode.base.errors import CorruptionError
-from tests.ext.memstore import MemStore
-from tests.oracle import keyindex as oracle
+from tests.ext.memory_store import MemStore
+from tests.oracle import key_index as oracle
 from tests.support.mvcc_writer import HIST, KEYS, REVS, Writer
 
 PREFIX = b"p" * 511
@@ -59,15 +59,15 @@ def test_thousand_long_keys_keep_full_byte_order(store: Store) -> None:
         else:
             w.write((key, b"again"))
     same_trees(w)
-    assert [k for k, _ in keyindex.scan(w.txn, b"\0", b"\0")] == keys
+    assert [k for k, _ in key_index.scan(w.txn, b"\0", b"\0")] == keys
     for key in keys:
-        assert keyindex.get(w.txn, key) == w.history.keys[key][-1].entry
-        assert keyindex.get(w.txn, key + b"\0") is None or key + b"\0" in w.history.keys
+        assert key_index.get(w.txn, key) == w.history.keys[key][-1].entry
+        assert key_index.get(w.txn, key + b"\0") is None or key + b"\0" in w.history.keys
     for _ in range(300):
         start, end = rng.choice(keys), rng.choice(keys)
         start = rng.choice((start, start + b"\0", start[:-1] or b"\0", PREFIX[:510]))
         end = rng.choice((end, end + b"\0", b"\0", PREFIX + b"\x80"))
-        got = keyindex.scan(w.txn, start, end)
+        got = key_index.scan(w.txn, start, end)
         assert [k for k, _ in got] == w.history.scan(start, end)
     assert got == [(k, w.history.keys[k][-1].entry) for k in w.history.scan(start, end)]
     w.close()
@@ -78,14 +78,14 @@ def test_entries_are_packed(store: Store) -> None:
     w.write((b"a", b"1"))
     assert w.txn.get(KEYS, b"a") == bytes.fromhex("01 02 00 00 01 02")
     main, sub, lease = 2**63 - 1, 2**32 - 1, 2**64 - 1
-    keyindex.write(w.txn, main, sub, b"a", bytes(65534), lease)
-    assert keyindex.get(w.txn, b"a") == (main, sub, 2, 2, lease, False, 2)
+    key_index.write(w.txn, main, sub, b"a", bytes(65534), lease)
+    assert key_index.get(w.txn, b"a") == (main, sub, 2, 2, lease, False, 2)
     packed = oracle.encode(b"a", oracle.Entry(main, 2, 2, lease, sub, 0, 2, 65535))
     assert w.txn.get(KEYS, b"a") == packed
     for damaged in (packed + b"\0", *(packed[:size] for size in range(len(packed)))):
         w.txn.put(KEYS, b"a", damaged)
         with pytest.raises(CorruptionError):
-            keyindex.get(w.txn, b"a")
+            key_index.get(w.txn, b"a")
     w.close()
 
 
@@ -105,11 +105,11 @@ def test_deleting_a_missing_key_leaves_no_trace(store: Store) -> None:
     w.write((b"a", b"1"))
     before = list(w.txn.items(KEYS))
     for key in (b"b", PREFIX, PREFIX + b"x"):
-        assert keyindex.write(w.txn, 9, 0, key, None) is None
+        assert key_index.write(w.txn, 9, 0, key, None) is None
     assert list(w.txn.items(KEYS)) == before
     w.write((b"a", None))
     before = list(w.txn.items(KEYS))
-    assert keyindex.write(w.txn, 9, 0, b"a", None) is None
+    assert key_index.write(w.txn, 9, 0, b"a", None) is None
     assert list(w.txn.items(KEYS)) == before
     w.close()
 
@@ -121,11 +121,11 @@ def test_reading_the_oldest_of_ten_thousand_versions_is_bounded(store: Store, ke
     assert len(list(w.txn.items(HIST))) == 10_000 // 64
     worst = 0
     for revision in [*revisions[:70], *revisions[5000:5070], *revisions[-70:]]:
-        found, steps = keyindex.at(w.txn, key, revision)
+        found, steps = key_index.at(w.txn, key, revision)
         assert found == (revision, 0)
         worst = max(worst, steps)
     assert worst <= 64 + 8 + 2
-    assert keyindex.at(w.txn, key, 1)[0] is None
+    assert key_index.at(w.txn, key, 1)[0] is None
     w.close()
 
 
@@ -134,7 +134,7 @@ def test_history_continues_across_deletes() -> None:
     revisions = [w.write((b"k", None if i % 3 == 2 else b"v")) for i in range(1000)]
     for i, revision in enumerate(revisions):
         want = None if i % 3 == 2 else (revision, 0)
-        assert keyindex.at(w.txn, b"k", revision)[0] == want
+        assert key_index.at(w.txn, b"k", revision)[0] == want
     same_trees(w)
     w.close()
 
@@ -147,9 +147,9 @@ def test_colliding_hashes_are_distinguished() -> None:
     revisions += [w.write((b"k", b"v")) for _ in range(300)]
     name = oracle.hash64(b"k").to_bytes(8, "big") + other.to_bytes(8, "big") + bytes(4)
     w.txn.put(HIST, name, b"")
-    found, steps = keyindex.at(w.txn, b"k", revisions[0])
+    found, steps = key_index.at(w.txn, b"k", revisions[0])
     assert found == (revisions[0], 0)
-    assert keyindex.at(w.txn, b"k", 1)[0] is None
+    assert key_index.at(w.txn, b"k", 1)[0] is None
     assert 64 < steps <= 64 + 8 + 3
     w.close()
 
@@ -159,12 +159,12 @@ def test_missing_record_is_corruption_only_above_the_floor() -> None:
     revisions = [w.write((b"k", v)) for v in (b"1", None, b"2", b"3")]
     tomb, alive = revisions[1], revisions[2]
     w.txn.delete(REVS, tomb.to_bytes(8, "big") + bytes(8))
-    assert keyindex.at(w.txn, b"k", tomb, floor=tomb)[0] is None
+    assert key_index.at(w.txn, b"k", tomb, floor=tomb)[0] is None
     with pytest.raises(CorruptionError):
-        keyindex.at(w.txn, b"k", tomb, floor=tomb - 1)
+        key_index.at(w.txn, b"k", tomb, floor=tomb - 1)
     w.txn.delete(REVS, alive.to_bytes(8, "big") + bytes(8))
     with pytest.raises(CorruptionError):
-        keyindex.at(w.txn, b"k", alive, floor=tomb)
+        key_index.at(w.txn, b"k", alive, floor=tomb)
     w.close()
 
 
@@ -178,12 +178,12 @@ def test_chain_continues_across_a_tombstone_until_it_is_freed() -> None:
         if freed:
             w.free(0, 4)
         w.write((b"k", b"2"))
-        assert keyindex.read(w.txn, 5)[1:3] == (depth, prev)
-        assert keyindex.get(w.txn, b"k")[2:4] == (5, 1)
+        assert key_index.read(w.txn, 5)[1:3] == (depth, prev)
+        assert key_index.get(w.txn, b"k")[2:4] == (5, 1)
         if not freed:
-            assert keyindex.at(w.txn, b"k", 2)[0] == (2, 0)  # a read from before the compaction
+            assert key_index.at(w.txn, b"k", 2)[0] == (2, 0)  # a read from before the compaction
             w.free(0, 4)
-        assert keyindex.at(w.txn, b"k", 4, floor=4)[0] is None
+        assert key_index.at(w.txn, b"k", 4, floor=4)[0] is None
         same_trees(w)
         w.close()
 
@@ -194,12 +194,12 @@ def test_tombstone_exactly_at_the_compact_revision_stays() -> None:
     tomb = w.write((b"k", None))
     w.compact(tomb)
     w.free(0, tomb)
-    assert keyindex.get(w.txn, b"k") == w.history.keys[b"k"][-1].entry
+    assert key_index.get(w.txn, b"k") == w.history.keys[b"k"][-1].entry
     assert [int.from_bytes(k[:8], "big") for k, _ in w.txn.items(REVS)] == [tomb]
     w.write((b"k", b"2"))
     w.compact(tomb + 1)
     w.free(tomb, tomb + 1)
-    assert keyindex.at(w.txn, b"k", tomb + 1, floor=tomb + 1)[0] == (tomb + 1, 0)
+    assert key_index.at(w.txn, b"k", tomb + 1, floor=tomb + 1)[0] == (tomb + 1, 0)
     assert len(list(w.txn.items(REVS))) == 1
     w.close()
 
@@ -231,12 +231,12 @@ def test_histories_at_every_revision(steps: list) -> None:
     h = w.history
     for key in (*h.keys, b"absent"):
         for revision in range(max(1, h.compacted), h.revision + 1):
-            found, _ = keyindex.at(w.txn, key, revision, floor=h.compacted)
+            found, _ = key_index.at(w.txn, key, revision, floor=h.compacted)
             want = h.at(key, revision)
             assert found == (None if want is None else (want.main, want.sub))
     for key, versions in h.keys.items():
         last = versions[-1]
-        assert keyindex.get(w.txn, key) == (None if key in h.freed else last.entry)
+        assert key_index.get(w.txn, key) == (None if key in h.freed else last.entry)
     hist = {k for k, _ in w.txn.items(HIST)}
     assert len(hist) <= sum(v.depth == 0 for versions in h.keys.values() for v in versions)
     w.close()

@@ -9,12 +9,12 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kvnode._core.mvcc import keyindex, ranges
-from kvnode._core.storage.lmdbstore import LmdbStore
+from kvnode._core.mvcc import key_index, ranges
+from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import CorruptionError
 from kvnode.proto import rpc_pb2
-from tests.ext.memstore import MemStore
+from tests.ext.memory_store import MemStore
 from tests.oracle import ranges as oracle
 from tests.oracle.ranges import KV, Answer, Request
 from tests.support.mvcc_writer import KEYS, REVS, Writer
@@ -345,8 +345,8 @@ def test_corruption_returns_an_error_code_and_no_data() -> None:
 def test_reads_inside_a_transaction_see_its_writes() -> None:
     w = Writer(MemStore())
     w.write((b"a", b"old"))
-    keyindex.write(w.txn, 3, 0, b"a", b"new")
-    keyindex.write(w.txn, 3, 1, b"b", b"new")
+    key_index.write(w.txn, 3, 0, b"a", b"new")
+    key_index.write(w.txn, 3, 1, b"b", b"new")
     got = answer_of(*ranges.execute(w.txn, body_of(Request(b"a", b"\0")), 3))
     assert [(kv.key, kv.value, kv.mod) for kv in got.kvs] == [(b"a", b"new", 3), (b"b", b"new", 3)]
     got = answer_of(*ranges.execute(w.txn, body_of(Request(b"a", b"\0", revision=2)), 3))

@@ -7,10 +7,10 @@ import struct
 
 import pytest
 
-from kvnode._core.mvcc import keyindex, records
-from kvnode._core.storage.storetxn import WriteTxn
+from kvnode._core.mvcc import key_index, records
+from kvnode._core.storage.store_txn import WriteTxn
 from kvnode.base.errors import CorruptionError
-from tests.ext.memstore import MemStore
+from tests.ext.memory_store import MemStore
 from tests.fuzz import fuzz_records
 from tests.oracle import records as oracle
 
@@ -28,7 +28,7 @@ def entries(txn: WriteTxn) -> list[tuple[bytes, bytes]]:
 
 def test_the_documented_example() -> None:
     with MemStore().begin_write() as txn:
-        keyindex.write(txn, 2, 0, b"a", b"1")
+        key_index.write(txn, 2, 0, b"a", b"1")
         ((key, value),) = entries(txn)
         assert key == bytes.fromhex("0000000000000002 00000000 00000000")
         assert value == bytes.fromhex(
@@ -41,15 +41,15 @@ def test_the_documented_example() -> None:
 def test_encoding_matches_the_reference(size: int, key_size: int) -> None:
     key, value = noise(key_size, 2), noise(size)
     with MemStore().begin_write() as txn:
-        crc = keyindex.write(txn, 9, 0, key, value, lease=1 << 40)
+        crc = key_index.write(txn, 9, 0, key, value, lease=1 << 40)
         kv = oracle.key_value(key, 9, 9, 1, value, 1 << 40)
         want, want_crc = oracle.encode(oracle.Record(9, 0, 0, 1, (0, 0), kv))
         assert entries(txn) == want
         assert crc == want_crc
         assert oracle.decode(want).kv == kv
         flags = oracle.CHUNKED if len(want) > 1 else 0
-        assert keyindex.read(txn, 9) == (flags, 1, 0, 0, kv)
-        assert keyindex.read(txn, 10) is None
+        assert key_index.read(txn, 9) == (flags, 1, 0, 0, kv)
+        assert key_index.read(txn, 10) is None
 
 
 def test_chunk_boundary_is_exact() -> None:
@@ -57,29 +57,29 @@ def test_chunk_boundary_is_exact() -> None:
     front = len(oracle.key_value(b"k", 9, 9, 1, b"x" * 65000)) - 65000
     for extra, chunks in ((0, 1), (1, 2)):
         with MemStore().begin_write() as txn:
-            keyindex.write(txn, 9, 0, b"k", b"x" * (65536 - front + extra))
+            key_index.write(txn, 9, 0, b"k", b"x" * (65536 - front + extra))
             assert len(entries(txn)) == chunks
 
 
 def test_tombstone_has_key_and_mod_revision() -> None:
     with MemStore().begin_write() as txn:
-        keyindex.write(txn, 2, 0, b"k", b"v")
-        keyindex.write(txn, 3, 4, b"k", None)
-        assert keyindex.read(txn, 3, 4) == (1, 2, 2, 0, oracle.key_value(b"k", mod=3))
+        key_index.write(txn, 2, 0, b"k", b"v")
+        key_index.write(txn, 3, 4, b"k", None)
+        assert key_index.read(txn, 3, 4) == (1, 2, 2, 0, oracle.key_value(b"k", mod=3))
 
 
 def test_free_removes_every_chunk() -> None:
     with MemStore().begin_write() as txn:
-        keyindex.write(txn, 2, 0, b"k", noise(300_000))
-        keyindex.write(txn, 3, 0, b"k", b"small")
+        key_index.write(txn, 2, 0, b"k", noise(300_000))
+        key_index.write(txn, 3, 0, b"k", b"small")
         assert len(entries(txn)) == 6
-        keyindex.free(txn, 3, 0, 3)
+        key_index.free(txn, 3, 0, 3)
         assert [struct.unpack(">QII", k)[0] for k, _ in entries(txn)] == [3]
 
 
 def test_any_changed_byte_is_detected() -> None:
     with MemStore().begin_write() as txn:
-        keyindex.write(txn, 2, 0, b"key", b"some value", lease=5)
+        key_index.write(txn, 2, 0, b"key", b"some value", lease=5)
         ((key, value),) = entries(txn)
         for at in range(len(value)):
             for bit in range(8):
@@ -87,17 +87,17 @@ def test_any_changed_byte_is_detected() -> None:
                 bad[at] ^= 1 << bit
                 txn.put(REVS, key, bytes(bad))
                 with pytest.raises(CorruptionError):
-                    keyindex.read(txn, 2)
+                    key_index.read(txn, 2)
         for n in range(len(value)):
             txn.put(REVS, key, value[:n])
             with pytest.raises(CorruptionError):
-                keyindex.read(txn, 2)
+                key_index.read(txn, 2)
 
 
 def test_corrupt_swapped_and_missing_chunks_are_detected() -> None:
     with MemStore().begin_write() as txn:
-        keyindex.write(txn, 2, 0, b"k", noise(200_000, 3))
-        keyindex.write(txn, 3, 0, b"l", noise(200_000, 4))
+        key_index.write(txn, 2, 0, b"k", noise(200_000, 3))
+        key_index.write(txn, 3, 0, b"l", noise(200_000, 4))
         good = dict(entries(txn))
         first, other = (struct.pack(">QII", main, 0, 1) for main in (2, 3))
         last = struct.pack(">QII", 2, 0, 3)
@@ -113,9 +113,9 @@ def test_corrupt_swapped_and_missing_chunks_are_detected() -> None:
             else:
                 txn.put(REVS, name, bad)
             with pytest.raises(CorruptionError):
-                keyindex.read(txn, 2)
+                key_index.read(txn, 2)
             txn.put(REVS, name, good[name])
-        assert keyindex.read(txn, 2) is not None
+        assert key_index.read(txn, 2) is not None
 
 
 def with_crc(body: bytes) -> bytes:

@@ -8,8 +8,8 @@ from collections.abc import Iterator
 import pytest
 import zmq
 
-from kvnode._core.net.zmqio import SocketIO
-from kvnode.net.zmqlib import functions
+from kvnode._core.net.zmq_io import SocketIO
+from kvnode.net.zmq_library import functions
 
 TIMEOUT_MS = 10_000
 Pair = tuple["zmq.Socket[bytes]", "zmq.Socket[bytes]"]

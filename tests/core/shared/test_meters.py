@@ -15,8 +15,8 @@ from hypothesis import strategies as st
 from kvnode._core.shared import meters
 from kvnode._core.shared.meters import BOUNDS, HISTOGRAM, OPERATIONS, SLOT, Region
 from kvnode.base.codes import Code, Kind
+from tests.support.paths import ROOT
 
-ROOT = Path(__file__).resolve().parents[2]
 WRITER = """
 import sys
 from kvnode._core.shared import meters

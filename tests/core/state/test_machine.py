@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 
 from kvnode._core.state.machine import Machine
-from kvnode._core.storage.lmdbstore import LmdbStore
+from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode._core.storage.store import Store
 from kvnode.base.errors import ConfigError
-from tests.ext.memstore import MemStore
+from tests.ext.memory_store import MemStore
 from tests.oracle.requests import (
     Delete,
     Group,
@@ -24,7 +24,7 @@ from tests.oracle.requests import (
     decode_results,
 )
 from tests.support.fsck import check_state
-from tests.support.statemachine import LogMaker, Pair, contents, encode_entry, regroup
+from tests.support.state_machine import LogMaker, Pair, contents, encode_entry, regroup
 
 SEEDS = range(8)
 

@@ -8,16 +8,16 @@ from pathlib import Path
 import pytest
 
 from kvnode._core.state.machine import Machine
-from kvnode._core.storage.lmdbstore import LmdbStore
-from kvnode._core.storage.storetxn import TREE_KEYS, TREE_META, TREE_REVS, TREE_SESSIONS
+from kvnode._core.storage.lmdb_store import LmdbStore
+from kvnode._core.storage.store_txn import TREE_KEYS, TREE_META, TREE_REVS, TREE_SESSIONS
 from kvnode.base.codes import Kind
 from kvnode.base.errors import CorruptionError, DiskError, NewerFormatError
 from kvnode.base.versions import FORMAT
-from tests.ext.memstore import MemStore
+from tests.ext.memory_store import MemStore
 from tests.fuzz.fuzz_machine import fuzz
 from tests.oracle.requests import Compare, Delete, Group, Put, PutBatch, SessionOpen, Txn
 from tests.support.fsck import check_state
-from tests.support.statemachine import LogMaker, Pair, contents, encode_entry
+from tests.support.state_machine import LogMaker, Pair, contents, encode_entry
 
 
 def seeds() -> list[bytes]:

@@ -8,12 +8,12 @@ import struct
 import pytest
 
 from kvnode._core.mvcc.ranges import RangeReader
-from kvnode._core.storage.storetxn import TREE_HIST, TREE_REVS
+from kvnode._core.storage.store_txn import TREE_HIST, TREE_REVS
 from kvnode.base.codes import Code, Kind
-from tests.ext.memstore import MemStore
+from tests.ext.memory_store import MemStore
 from tests.oracle.requests import Compact, Delete, Group, Put, PutBatch, Range
 from tests.support.fsck import check_state, read_records
-from tests.support.statemachine import KEYS, Pair
+from tests.support.state_machine import KEYS, Pair
 
 
 def put_many(pair: Pair, *items: Put) -> None:

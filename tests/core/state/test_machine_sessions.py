@@ -6,11 +6,11 @@ import random
 
 import pytest
 
-from kvnode._core.storage.storetxn import TREE_KEYS
+from kvnode._core.storage.store_txn import TREE_KEYS
 from kvnode.base.codes import Code, Kind
 from kvnode.base.limits import SESSION_WINDOW
-from tests.ext.memstore import MemStore
-from tests.oracle import keyindex
+from tests.ext.memory_store import MemStore
+from tests.oracle import key_index
 from tests.oracle.requests import (
     Compare,
     Delete,
@@ -28,7 +28,7 @@ from tests.oracle.requests import (
     header,
     sub,
 )
-from tests.support.statemachine import Pair, encode_entry
+from tests.support.state_machine import Pair, encode_entry
 
 
 class Client:
@@ -260,7 +260,7 @@ def retries(window: bool, seed: int) -> tuple[Pair, dict[bytes, int]]:
 def count_duplicates(pair: Pair, writes: dict[bytes, int]) -> int:
     """Counts duplicate writes, using the key versions in the store."""
     with pair.store.begin_read() as txn:
-        versions = {key: keyindex.decode(key, v)[0].version for key, v in txn.items(TREE_KEYS)}
+        versions = {key: key_index.decode(key, v)[0].version for key, v in txn.items(TREE_KEYS)}
     assert versions.keys() == writes.keys()
     return sum(versions[key] - count for key, count in writes.items())
 

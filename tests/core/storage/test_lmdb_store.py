@@ -10,12 +10,12 @@ from pathlib import Path
 
 import pytest
 
-from kvnode._core.storage.lmdbstore import LmdbStore, engine_version
-from kvnode._core.storage.storetxn import TREE_KEYS, StoreError
+from kvnode._core.storage.lmdb_store import LmdbStore, engine_version
+from kvnode._core.storage.store_txn import TREE_KEYS, StoreError
 from kvnode.base.errors import CorruptionError
+from tests.support.paths import ROOT
 
 MIB = 1 << 20
-ROOT = Path(__file__).resolve().parents[2]
 
 
 def fill(store: LmdbStore, name: bytes, count: int, size: int = 1000) -> None:
@@ -54,7 +54,7 @@ def test_full_map_fails_transactions_until_it_is_grown(tmp_path: Path) -> None:
 
 READER = """
 import sys
-from kvnode._core.storage.lmdbstore import LmdbStore
+from kvnode._core.storage.lmdb_store import LmdbStore
 store = LmdbStore(sys.argv[1], 1 << 20, readonly=True)
 held = store.begin_read() if sys.argv[2] == "hold" else None
 print("open", flush=True)
@@ -93,8 +93,8 @@ def test_readers_adopt_a_grown_map(tmp_path: Path, how: str) -> None:
 def test_a_failed_commit_changes_nothing(tmp_path: Path) -> None:
     code = """
 import resource, signal, sys
-from kvnode._core.storage.storetxn import StoreError
-from kvnode._core.storage.lmdbstore import LmdbStore
+from kvnode._core.storage.store_txn import StoreError
+from kvnode._core.storage.lmdb_store import LmdbStore
 signal.signal(signal.SIGXFSZ, signal.SIG_IGN)
 store = LmdbStore(sys.argv[1], 64 << 20)
 resource.setrlimit(resource.RLIMIT_FSIZE, (200_000, resource.RLIM_INFINITY))

@@ -19,12 +19,12 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 
 from kvnode._core.storage.layered_store import LayeredStore
 from kvnode._core.storage.memtable import Memtable
-from kvnode._core.storage.storetxn import TREE_COUNT, TREE_KEYS, TREE_REVS, ReadTxn, StoreError
+from kvnode._core.storage.store_txn import TREE_COUNT, TREE_KEYS, TREE_REVS, ReadTxn, StoreError
 from kvnode.base import failpoint
 from kvnode.base.limits import MIB
 from kvnode.storage.table_registry import TableRegistry
 from tests.ext import table_stress
-from tests.ext.memstore import MemStore
+from tests.ext.memory_store import MemStore
 from tests.oracle.store import OracleStore, OracleTxn
 from tests.support.memtables import flush, read_while_writing, write_oldest
 from tests.support.store_scripts import assert_equal, operations, perform

@@ -9,13 +9,13 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kvnode._core.storage import storetxn
+from kvnode._core.storage import store_txn
 from kvnode._core.storage.layered_store import LayeredStore
-from kvnode._core.storage.lmdbstore import LmdbStore
+from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode._core.storage.store import Store
-from kvnode._core.storage.storetxn import TREE_COUNT, TREE_KEYS, TREE_REVS, StoreError
+from kvnode._core.storage.store_txn import TREE_COUNT, TREE_KEYS, TREE_REVS, StoreError
 from kvnode.storage.table_registry import TableRegistry
-from tests.ext.memstore import MemStore
+from tests.ext.memory_store import MemStore
 from tests.oracle.store import OracleStore
 from tests.support.store_scripts import assert_equal, operations, perform
 
@@ -128,7 +128,7 @@ def test_ended_transactions_and_their_iterators_raise(store) -> None:
     next(items)
     txn.end()
     txn.end()
-    with pytest.raises(storetxn.StoreError, match="ended"):
+    with pytest.raises(store_txn.StoreError, match="ended"):
         txn.get(TREE_KEYS, b"k")
-    with pytest.raises(storetxn.StoreError, match="ended"):
+    with pytest.raises(store_txn.StoreError, match="ended"):
         next(items)

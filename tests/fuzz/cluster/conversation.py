@@ -11,7 +11,7 @@ from random import Random
 
 from tests.fuzz.cluster.target import MIB, Target
 from tests.support.hostile import NUMBERS
-from tests.support.randompb import damage
+from tests.support.random_protobuf import damage
 
 SEND_SECONDS = 0.3
 RESPONSE_SECONDS = 0.01

@@ -10,7 +10,7 @@ import grpc
 
 from kvnode.api.service import RPCS
 from tests.fuzz.cluster.target import Target
-from tests.support import hostile, randompb
+from tests.support import hostile, random_protobuf
 
 # Membership has few methods, but its values travel furthest.
 ADMIN_PATHS = [*RPCS, *[path for path in RPCS if path.endswith(("MemberAdd", "MemberUpdate"))] * 5]
@@ -25,12 +25,12 @@ def hostile_value(rng: Random, field: Any, depth: int) -> Any:
         return rng.choice(hostile.TEXTS).encode()
     if field.enum_type is not None and rng.random() < 0.2:
         return rng.choice((-1, 99, 2**31 - 1))
-    return randompb.value_of(rng, field, depth)
+    return random_protobuf.value_of(rng, field, depth)
 
 
 def hostile_request(rng: Random, path: str) -> Any:
     request = RPCS[path].request()
-    randompb.fill(rng, request, value_of=hostile_value)
+    random_protobuf.fill(rng, request, value_of=hostile_value)
     return request
 
 

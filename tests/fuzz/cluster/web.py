@@ -11,7 +11,7 @@ from google.protobuf.json_format import MessageToJson
 from hpack import Encoder
 from websockets.frames import Opcode
 
-from kvnode.api.jsongateway import PATHS
+from kvnode.api.http.json_gateway import PATHS
 from kvnode.api.service import RPCS
 from kvnode.server.gateway.listener import PREFACE
 from tests.fuzz.cluster.conversation import (
@@ -27,7 +27,7 @@ from tests.fuzz.cluster.requests import hostile_request
 from tests.fuzz.cluster.target import Target
 from tests.fuzz.cluster.zeromq import peer_conversation
 from tests.support import websocket
-from tests.support.h2client import FRAME_BYTES, message
+from tests.support.h2_client import FRAME_BYTES, message
 
 PAGES = ("/health?serializable=true", "/readyz?verbose&exclude=a", "/livez", "/version", "/metrics",
          "/members", "/debug/vars", "//a/../v3?b", "*", "http://a/version")

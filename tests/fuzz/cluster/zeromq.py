@@ -16,10 +16,10 @@ from kvnode._core.raft.codec import decode_message, encode_message
 from kvnode.api.service import RPCS
 from kvnode.base.codes import REQUESTS, USER_NODE, Kind
 from kvnode.base.errors import DecodeError
-from kvnode.base.protowire import encode_fields
-from kvnode.net import frames, native, peers
+from kvnode.base.protobuf_wire import encode_fields
+from kvnode.net import frames, native, peer_frames
 from kvnode.net.members import Member, MemberOp, encode_members
-from kvnode.net.peers import PeerFrame
+from kvnode.net.peer_frames import PeerFrame
 from kvnode.raft import types as raft
 from tests.faults.zmtp import COMMAND, GREETING, MORE, Raw, frame
 from tests.fuzz.cluster.conversation import (
@@ -137,18 +137,18 @@ def peer_payload(rng: Random, target: Target, kind: int) -> bytes:
             return frames.ChangeMember(a, op, member, encode_members([row])).encode()
         case PeerFrame.LEASE_REQUEST | PeerFrame.LEASE_RESPONSE:
             inner = rng.randint(frames.Frame.LEASES, frames.Frame.LEADER)
-            return peers.Forwarded(a, inner, data).encode()
+            return peer_frames.Forwarded(a, inner, data).encode()
         case PeerFrame.CHUNK:
-            return peers.Chunk(a, b, c, rng.choice((d, len(data))), 0, crc32c(data), data).encode()
+            return peer_frames.Chunk(a, b, c, rng.choice((d, len(data))), 0, crc32c(data), data).encode()
         case PeerFrame.CHUNK_ACK:
-            return peers.ChunkAck(a, b, c, d, rng.randrange(4)).encode()
+            return peer_frames.ChunkAck(a, b, c, d, rng.randrange(4)).encode()
         case PeerFrame.REPORT:
-            return peers.Report(rng.random() < 0.2, a, {target.status.raftIndex: b, c: d}).encode()
+            return peer_frames.Report(rng.random() < 0.2, a, {target.status.raftIndex: b, c: d}).encode()
     return data
 
 
 def peer_frame(target: Target, kind: int, payload: bytes) -> bytes:
-    header = peers.Header(kind, target.status.header.cluster_id, target.learner, 0, 1)
+    header = peer_frames.Header(kind, target.status.header.cluster_id, target.learner, 0, 1)
     return frame(header.encode(), MORE) + frame(payload)
 
 

@@ -12,8 +12,8 @@ from typing import Any
 
 import pytest
 
-from kvnode.pipeline.formats import goyaml
-from kvnode.pipeline.formats.goyaml import YamlError, documents
+from kvnode.pipeline.formats import go_yaml
+from kvnode.pipeline.formats.go_yaml import YamlError, documents
 
 SCALARS: dict[str, Any] = {
     # booleans
@@ -139,10 +139,10 @@ def test_depth_is_bounded() -> None:
 
 
 def test_go_numbers() -> None:
-    assert goyaml.json_number(1e20) == 10**20
-    assert isinstance(goyaml.json_number(1e21), float)
+    assert go_yaml.json_number(1e20) == 10**20
+    assert isinstance(go_yaml.json_number(1e21), float)
     with pytest.raises(ValueError, match="JSON"):
-        goyaml.json_number(math.nan)
+        go_yaml.json_number(math.nan)
 
 
 def test_any_bytes_are_read_or_refused() -> None:
@@ -157,5 +157,5 @@ def test_any_bytes_are_read_or_refused() -> None:
 
 
 def test_float_keys_at_the_limits_of_float32() -> None:
-    keys = [goyaml.map_key(number) for number in (1e300, -1e300, 3.4028235e38)]
+    keys = [go_yaml.map_key(number) for number in (1e300, -1e300, 3.4028235e38)]
     assert keys == [".inf", "-.inf", "3.4028235e+38"]

@@ -15,13 +15,13 @@ from kvnode._core.raft.codec import encode_entries
 from kvnode.base.codes import Code
 from kvnode.net.frames import SnapshotMade
 from kvnode.server.applier.defrag import Defragmenter
+from kvnode.server.applier.open_state import StateMap
 from kvnode.server.applier.snapshots import SnapshotCopier
-from kvnode.server.applier.statemap import StateMap
 from kvnode.server.loop import Loop
 from kvnode.storage import generation
 from kvnode.storage.files import DiskFullError
 from kvnode.storage.layout import generations
-from kvnode.storage.outgoing import SnapshotCopy
+from kvnode.storage.snapshot.send import SnapshotCopy
 from kvnode.storage.store import Opened, open_for_write
 from tests.support.copiers import copiers
 from tests.support.opened import apply

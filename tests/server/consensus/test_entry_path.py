@@ -34,16 +34,16 @@ from kvnode.base.clock import monotonic_us
 from kvnode.base.codes import Kind
 from kvnode.base.config import Config
 from kvnode.net.frames import Applied, Frame, Hello, Role
-from kvnode.net.peers import incarnation_of
+from kvnode.net.peer_frames import incarnation_of
 from kvnode.raft.types import Role as RaftRole
 from kvnode.server.applier.pending import Pending
 from kvnode.server.consensus import consensus
 from kvnode.server.consensus.consensus import create_consensus
-from kvnode.server.consensus.opening import Outside
+from kvnode.server.consensus.startup import Outside
 from kvnode.server.loop import Loop
 from kvnode.server.process import Founder, Layout, Start
-from kvnode.storage.disk import RealDisk
 from kvnode.storage.log.log import Log
+from kvnode.storage.log_disk import RealDisk
 from tests.support.process import free_ports
 
 SECONDS_MAX = 30.0

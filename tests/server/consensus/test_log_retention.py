@@ -9,9 +9,9 @@ import pytest
 
 from kvnode.base.ids import MemberID
 from kvnode.raft.configuration import Configuration
-from kvnode.server.consensus import keptlog
-from kvnode.server.consensus.keptlog import KeptLog
-from kvnode.server.consensus.memberlinks import MemberLinks
+from kvnode.server.consensus import log_retention
+from kvnode.server.consensus.log_retention import KeptLog
+from kvnode.server.consensus.member_links import MemberLinks
 from kvnode.server.consensus.snapshots import SILENT_SECONDS, SnapshotTransfers
 
 KEPT = 1 << 20
@@ -21,8 +21,8 @@ class Retention:
     """A log that starts at index 1, and a second member whose progress the test controls."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        monkeypatch.setattr(keptlog, "TAIL_BYTES", KEPT)
-        monkeypatch.setattr(keptlog, "LAGGING_BYTES", KEPT)
+        monkeypatch.setattr(log_retention, "TAIL_BYTES", KEPT)
+        monkeypatch.setattr(log_retention, "LAGGING_BYTES", KEPT)
         self.sent_from: int | None = None
         self.node: Any = SimpleNamespace(
             id=MemberID(1), configuration=Configuration((MemberID(1), MemberID(2))),

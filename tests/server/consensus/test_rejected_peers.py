@@ -11,10 +11,10 @@ import time
 
 import zmq
 
-from kvnode.net.peernet import PeerNet, fetch_cluster
-from kvnode.net.peers import PeerFrame, incarnation_of, later_start, starts_of
+from kvnode.net.peer_frames import PeerFrame, incarnation_of, later_start, starts_of
+from kvnode.net.peer_sockets import PeerNet, fetch_cluster
+from tests.net.test_peer_sockets import CLUSTER, SECONDS_MAX, send, wait
 from tests.support.process import free_ports
-from tests.unit.test_peernet import CLUSTER, SECONDS_MAX, send, wait
 
 
 def nets(start: int) -> tuple[PeerNet, PeerNet]:

@@ -9,10 +9,10 @@ import pytest
 
 from kvnode._core.bytes.crc32c import crc32c
 from kvnode.base.errors import DecodeError
-from kvnode.net.peers import Chunk, ChunkAck, ChunkState
-from kvnode.server.consensus import transfer
-from kvnode.server.consensus.transfer import Outcome, Receiver, Response, Sender
-from kvnode.storage.snapfile import FileName, Tail, decode_tail
+from kvnode.net.peer_frames import Chunk, ChunkAck, ChunkState
+from kvnode.server.consensus import snapshot_transfer
+from kvnode.server.consensus.snapshot_transfer import Outcome, Receiver, Response, Sender
+from kvnode.storage.snapshot.file_format import FileName, Tail, decode_tail
 
 CHUNK = 100
 
@@ -201,7 +201,7 @@ def test_transfer_fails_if_the_file_is_always_corrupt() -> None:
     net.offer(name, content)
     net.disk.expected[name] = b"something else"
     assert net.run() == Outcome.FAILED
-    assert net.sender is not None and net.sender.setbacks > transfer.SETBACKS_MAX
+    assert net.sender is not None and net.sender.setbacks > snapshot_transfer.SETBACKS_MAX
 
 
 def test_rate_limit_is_respected() -> None:
@@ -244,7 +244,7 @@ def test_newer_file_replaces_an_older_one() -> None:
     assert disk.step(receiver) == [(2, ChunkAck(60, 2, 2, 0, ChunkState.WANTED))]
     assert state_of(receiver.on_chunk(1, chunk_of(old), 0.2)) == ChunkState.UNWANTED
     # The sender of the newer file has gone silent, so another leader's older file is accepted.
-    later = transfer.STALE_SECONDS + 1
+    later = snapshot_transfer.STALE_SECONDS + 1
     assert receiver.on_chunk(1, chunk_of(old), later) == []
     assert state_of(disk.step(receiver)) == ChunkState.WANTED
     assert receiver.on_written(new, 100) == [], "events for the previous file must be ignored"

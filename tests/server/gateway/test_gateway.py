@@ -24,7 +24,7 @@ from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.proto import rpc_pb2 as rpcpb
 from kvnode.server.gateway.gateway import Gateway
 from kvnode.server.process import Founder, Layout, Start
-from tests.ext.memstore import MemStore
+from tests.ext.memory_store import MemStore
 from tests.support.binding import HELLO, HELLO_OK, MALFORMED, PING, PONG, Binding, put
 from tests.support.corruption import REFUSAL
 
@@ -252,6 +252,6 @@ def test_http_pages_load_after_start_up_and_before_any_request(gateway: Gateway)
 
 
 def test_http_pages_import_no_large_library() -> None:
-    code = "import sys, kvnode.api.http, kvnode.api.httpstack; print(*sys.modules)"
+    code = "import sys, kvnode.api.http.application, kvnode.api.http.http1; print(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-c", code], text=True, timeout=60).split()
     assert not {"prometheus_client", "uvicorn", "websockets"} & set(loaded)

@@ -16,15 +16,15 @@ import pytest
 import uvloop
 
 from kvnode._core.gateway.admission import Admission
-from kvnode._core.http2.h2 import Http2
+from kvnode._core.http2.connection import Http2
 from kvnode.base.errors import ConfigError
 from kvnode.net.certificates import Certificates
 from kvnode.server.gateway import listener, short_tls_reads
 from kvnode.server.gateway.listener import PREFACE, ClientListener
-from tests.ext.echocalls import CHAT, ECHO, LONG, EchoMethods
+from tests.base.test_config import load
+from tests.ext.echo_calls import CHAT, ECHO, LONG, EchoMethods
 from tests.support.authority import Authority
-from tests.support.h2client import message
-from tests.unit.test_config import load
+from tests.support.h2_client import message
 
 STOPPED: list[Running] = []
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from types import SimpleNamespace
 from typing import Any
 
-from kvnode.server.gateway.openproposals import REPEAT_SECONDS_MAX, OpenProposals
+from kvnode.server.gateway.open_proposals import REPEAT_SECONDS_MAX, OpenProposals
 
 HOUR = 3600
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from kvnode._core.http2.h2 import Http2
+from kvnode._core.http2.connection import Http2
 
 UNARY, STREAM = "/x.S/Unary", "/x.S/Stream"
 RECORDED_MAX = 64

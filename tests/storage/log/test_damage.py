@@ -11,14 +11,14 @@ from random import Random
 
 import pytest
 
-from kvnode._core.log.logrec import CLOSED, find_proof
+from kvnode._core.log.log_records import CLOSED, find_proof
 from kvnode.base.errors import CorruptionError
 from kvnode.storage.log import tools
 from kvnode.storage.log.log import Log
 from kvnode.storage.log.recover import close_segments, list_segments, scan_log
 from kvnode.storage.log.state import LogState
-from tests.support.memdisk import MemDisk, MemFile
-from tests.unit.test_wal import all_entries, entries, make, reopen, save
+from tests.storage.log.test_log import all_entries, entries, make, reopen, save
+from tests.support.memory_disk import MemDisk, MemFile
 
 BIG = 65536
 

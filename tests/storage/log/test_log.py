@@ -1,6 +1,6 @@
 """Tests the log on a simulated disk: rotation, recycling, conflicts, cuts, snapshots and faults.
 
-See test_wal_damage.py for corruption and recovery, and test_wal_disk.py for the real disk.
+See test_damage.py for corruption and recovery, and test_disk.py for the real disk.
 """
 
 from __future__ import annotations
@@ -17,8 +17,8 @@ from kvnode.base.errors import ConfigError, CorruptionError
 from kvnode.storage.log.disk import LogFailedError, NoSpaceError
 from kvnode.storage.log.log import Log
 from kvnode.storage.log.state import LogState
-from tests.oracle.logrec import ListLog
-from tests.support.memdisk import MemDisk
+from tests.oracle.log_records import ListLog
+from tests.support.memory_disk import MemDisk
 
 STATE = LogState(0xC1, 0xA1)
 SMALL = 4096
