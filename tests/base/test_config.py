@@ -9,15 +9,12 @@ import pytest
 
 from kvnode.base import etcd_flags
 from kvnode.base.config import OPTIONS
-from kvnode.base.config_loading import flags_help, load_config, parse_flags
+from kvnode.base.config_loading import flags_help, parse_flags
 from kvnode.base.durations import parse_duration
 from kvnode.base.errors import ConfigError
 from kvnode.base.option_parsers import parse_size
 from kvnode.base.ports import default_zmq_url, parse_url, reachable_zmq_urls, zmq_endpoint
-
-
-def load(*flags: str, **environ: str):  # type: ignore[no-untyped-def]
-    return load_config(flags, environ)
+from tests.support.config import load
 
 
 def test_precedence() -> None:

@@ -17,7 +17,7 @@ from kvnode.base.codes import Code
 from kvnode.cli.cluster_view import draw
 from kvnode.cli.main import run
 from kvnode.proto import kvnodepb_pb2, rpc_pb2
-from tests.cli.test_commands import Done, Run, header, ok
+from tests.support.commands import Done, Run, header, ok
 from tests.support.native_server import CLUSTER, MEMBER, FakeNode, Store
 
 OTHER = 0x2943212F5E2CF73

@@ -11,9 +11,8 @@ import os
 import resource
 import subprocess
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
-from typing import NamedTuple
 
 import pytest
 
@@ -25,16 +24,8 @@ from kvnode.cli.txn import parse_compare, split_words, unquote
 from kvnode.client.results import RolesResult
 from kvnode.proto import rpc_pb2
 from tests.support import etcd
-from tests.support.native_server import CLUSTER, MEMBER, FakeNode
-
-
-class Done(NamedTuple):
-    status: int
-    out: bytes
-    err: str
-
-
-Run = Callable[..., Done]
+from tests.support.commands import Done, Run, header, ok
+from tests.support.native_server import MEMBER, FakeNode
 
 
 @pytest.fixture
@@ -58,18 +49,6 @@ def bare(capsysbinary: pytest.CaptureFixture[bytes], monkeypatch: pytest.MonkeyP
 def kv(node: FakeNode, bare: Run, monkeypatch: pytest.MonkeyPatch) -> Run:
     monkeypatch.setenv("KVNODE_ENDPOINTS", node.endpoint)
     return bare
-
-
-def header(revision: int) -> str:
-    return (
-        f'"header":{{"cluster_id":{CLUSTER},"member_id":{MEMBER},"revision":{revision},'
-        f'"raft_term":2}}'
-    )
-
-
-def ok(done: Done) -> bytes:
-    assert (done.status, done.err) == (0, "")
-    return done.out
 
 
 def test_put_and_get(kv: Run) -> None:

@@ -23,14 +23,14 @@ from kvnode.client.messages import put_request
 from kvnode.proto import rpc_pb2 as rpcpb
 from kvnode.server.consensus.snapshot_transfer import SILENCE_SECONDS
 from tests.cluster.nemesis import LONG_SECONDS, Trial, trial
-from tests.cluster.test_joining import STEP, joining, learner, next_chunk, throttled_cluster
-from tests.cluster.test_read_leases import Reader
-from tests.cluster.test_snapshots import received
 from tests.support.authority import Authority
+from tests.support.catch_up import received
 from tests.support.cluster import Cluster
+from tests.support.joining import STEP, joining, learner, next_chunk, throttled_cluster
 from tests.support.linear import wait_until
 from tests.support.netns import Net
 from tests.support.node import Node
+from tests.support.stale_reads import Reader
 
 FLAGS = ("--flush-interval", "200ms")
 ROUNDS = 15

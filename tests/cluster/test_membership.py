@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import shutil
 import subprocess
-import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -15,9 +14,10 @@ import pytest
 from kvnode.client.client import Client
 from kvnode.proto import rpc_pb2 as rpcpb
 from tests.faults.history import Writers
-from tests.support.cluster import SETTLE_SECONDS, Cluster
+from tests.support.cluster import Cluster
 from tests.support.corruption import page
 from tests.support.etcd import find, why_missing
+from tests.support.membership import add, call, members, remove, votes, wait
 from tests.support.node import Node
 
 FLAGS = ("--flush-interval", "200ms")
@@ -46,43 +46,10 @@ def make(tmp_path: Path) -> Iterator[Callable[..., Cluster]]:
         cluster.fsck()
 
 
-def call(node: Node, name: str, request, response):  # type: ignore[no-untyped-def]
-    with grpc.insecure_channel(node.address) as channel:
-        raw = channel.unary_unary(f"/etcdserverpb.{name}")(
-            request.SerializeToString(), timeout=20)
-    return response.FromString(raw)
-
-
 def refused(node: Node, name: str, request) -> tuple[grpc.StatusCode, str]:  # type: ignore[no-untyped-def]
     with pytest.raises(grpc.RpcError) as caught:
         call(node, name, request, rpcpb.MemberListResponse)
     return caught.value.code(), caught.value.details()
-
-
-def members(node: Node, linearizable: bool = True) -> list[rpcpb.Member]:
-    request = rpcpb.MemberListRequest(linearizable=linearizable)
-    return list(call(node, "Cluster/MemberList", request, rpcpb.MemberListResponse).members)
-
-
-def add(node: Node, url: str, learner: bool = False) -> rpcpb.MemberAddResponse:
-    request = rpcpb.MemberAddRequest(peerURLs=[url], isLearner=learner)
-    return call(node, "Cluster/MemberAdd", request, rpcpb.MemberAddResponse)
-
-
-def remove(node: Node, member: int) -> rpcpb.MemberRemoveResponse:
-    request = rpcpb.MemberRemoveRequest(ID=member)
-    return call(node, "Cluster/MemberRemove", request, rpcpb.MemberRemoveResponse)
-
-
-def wait(what: Callable[[], bool]) -> None:
-    until = time.monotonic() + SETTLE_SECONDS
-    while not what():
-        assert time.monotonic() < until
-        time.sleep(0.02)
-
-
-def votes(node: Node, name: str) -> bool:
-    return any(m.name == name and not m.isLearner for m in members(node))
 
 
 def test_one_member_grows_to_three_and_shrinks_again(make: Callable[..., Cluster]) -> None:

@@ -16,9 +16,9 @@ from typing import Any, NamedTuple
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from tests.node.test_http_node import ask
 from tests.support.cluster import Cluster, EtcdCluster
 from tests.support.etcd import find, why_missing
+from tests.support.http_requests import ask
 from tests.support.paths import ROOT
 
 PAGE = ROOT / "docs" / "etcd.md"

@@ -12,9 +12,9 @@ import grpc
 import pytest
 
 from tests.cluster.nemesis import TOTALS, Trial, trial
-from tests.cluster.test_membership import add, members, remove
 from tests.support.cluster import Cluster
 from tests.support.linear import wait_until
+from tests.support.membership import add, members, remove, voter
 from tests.support.node import Node
 
 FLAGS = ("--flush-interval", "200ms")
@@ -181,12 +181,6 @@ def test_membership_changes_while_leaders_are_killed(tmp_path: Path) -> None:
                 cluster.nodes.remove(joining)
                 joining.kill()
             made.wait_ops()
-
-
-def voter(node: Node, member: int) -> bool:
-    with contextlib.suppress(grpc.RpcError):
-        return any(member == m.ID and not m.isLearner for m in members(node))
-    return False
 
 
 def gone(node: Node, member: int) -> bool:

@@ -10,10 +10,10 @@ import pytest
 
 from kvnode.proto import rpc_pb2 as rpcpb
 from tests.cluster.nemesis import Trial, trial
-from tests.cluster.test_membership import call
 from tests.support.authority import Authority
 from tests.support.cluster import Cluster, MemberNode
 from tests.support.linear import wait_until
+from tests.support.membership import call
 from tests.support.process import free_ports
 
 

@@ -6,63 +6,19 @@ member after the others have acknowledged newer writes, and add them to the chec
 
 from __future__ import annotations
 
-import itertools
 import time
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
-import grpc
 import pytest
 
-from kvnode.client.messages import range_request
-from kvnode.proto import rpc_pb2 as rpcpb
 from tests.cluster.nemesis import Trial, trial
 from tests.support.cluster import Cluster
-from tests.support.linear import KEYS, OK, OPTIONS, blank, shown, wait_until
-from tests.support.node import Node
+from tests.support.linear import wait_until
+from tests.support.stale_reads import Reader
 
 FLAGS = ("--flush-interval", "200ms", "--read-lease")
-ANSWER_SECONDS = 20
 PAUSES = (0.3, 0.7, 0.85, 1.0, 1.3)   # around the lease's end and the first elections
-
-
-class Reader:
-    """Reads from one member over an established connection and adds the results to the history."""
-
-    numbers = itertools.count(100)   # client ids that the load does not use
-
-    def __init__(self, made: Trial, node: Node) -> None:
-        self.history = made.load.history
-        self.channel = grpc.insecure_channel(node.address, OPTIONS)
-        grpc.channel_ready_future(self.channel).result(ANSWER_SECONDS)
-        self.open: list[tuple[dict[str, Any], Any]] = []
-        self.answered = 0
-
-    def ask(self) -> None:
-        """Starts one read of each key without waiting for the responses."""
-        call = self.channel.unary_unary("/etcdserverpb.KV/Range")
-        for key in (f"r/{number}" for number in range(KEYS)):
-            note = blank("get", next(self.numbers), key)
-            note["call"] = time.monotonic_ns()
-            future = call.future(range_request(key), timeout=ANSWER_SECONDS)
-            future.add_done_callback(
-                lambda _, note=note: note.update({"return": time.monotonic_ns()})
-            )
-            self.open.append((note, future))
-
-    def close(self) -> None:
-        """Waits for all reads and records the successful ones."""
-        for note, future in self.open:
-            if future.exception() is not None:
-                continue
-            answer = rpcpb.RangeResponse.FromString(future.result())
-            wait_until("the callback", lambda: "return" in note)  # noqa: B023
-            note |= {"result": OK, "revision": answer.header.revision, "shown": True,
-                     "found": shown(answer.kvs)}
-            self.history.lines.append(note)
-            self.answered += 1
-        self.channel.close()
 
 
 def long_pause(made: Trial, role: str) -> int:

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from kvnode.client.client import Client
-from tests.cluster.test_membership import add, members, votes, wait
 from tests.support.cluster import Cluster
+from tests.support.membership import add, members, votes, wait
 from tests.support.node import CLI
 from tests.support.process import free_ports
 

@@ -10,7 +10,9 @@ import pytest
 
 from kvnode.client.client import Client
 from tests.cluster.nemesis import Trial, trial
-from tests.cluster.test_snapshots import (
+from tests.faults.history import Writers
+from tests.faults.peer_proxy import PeerProxy
+from tests.support.catch_up import (
     WAIT_SECONDS_MAX,
     fill,
     generation,
@@ -18,8 +20,6 @@ from tests.cluster.test_snapshots import (
     short_log_cluster,
     wait_until,
 )
-from tests.faults.history import Writers
-from tests.faults.peer_proxy import PeerProxy
 from tests.support.cluster import Cluster
 
 FLAGS = ("--flush-interval", "200ms")

@@ -2,100 +2,40 @@
 
 from __future__ import annotations
 
-import json
 import os
 import random
 import shutil
 import signal
-import time
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from kvnode.base.codes import Kind
 from kvnode.client.client import Client
-from kvnode.client.messages import put_batch
-from kvnode.storage.layout import RECEIVED
-from kvnode.storage.log.state import parse_name
 from tests.faults.history import Writers
-from tests.support.cluster import Cluster, applied, serving
-from tests.support.node import Node
+from tests.support.catch_up import (
+    FOUNDING,
+    WAIT_SECONDS_MAX,
+    durable,
+    fill,
+    first_index,
+    generation,
+    left_over,
+    received,
+    resume_offset,
+    short_log_cluster,
+    wait_until,
+)
+from tests.support.cluster import Cluster, serving
 
-KEPT_BYTES = 256 * 1024
-FLAGS = ("--flush-interval", "200ms", "--wal-segment-bytes", "65536")
-VALUE = b"v" * 4000
 RANDOM_ROUNDS = 8
-FOUNDING = 5               # once the log starts after this index, an empty member needs a snapshot
-WAIT_SECONDS_MAX = 240.0   # a process restart takes seconds on a busy machine
-
-
-def short_log_cluster(
-    path: Path, *flags: str, hosts: Sequence[tuple[str, Sequence[str]]] = (), **env: str
-) -> Cluster:
-    kept = {"KVNODE_TEST_LOG_KEPT_BYTES": str(KEPT_BYTES), **env}
-    return Cluster(path, 3, *FLAGS, *flags, env=kept, hosts=hosts)
 
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[Cluster]:
     with serving(short_log_cluster(tmp_path)) as made:
         yield made
-
-
-def fill(node: Node, count: int = 600, name: bytes = b"fill") -> None:
-    """Writes enough data to push all previously applied entries out of the node's log."""
-    before, _ = applied(node)
-    with Client(node.endpoint, timeout=60) as client:
-        for at in range(0, count, 20):
-            items = [(b"%s/%06d" % (name, at + i), VALUE) for i in range(20)]
-            client.wait(client.submit(Kind.PUT_BATCH, put_batch(items)))
-    wait_until(lambda: first_index(node) > before + 1)
-
-
-def first_index(node: Node) -> int:
-    """Returns the index of the oldest entry in the log's files."""
-    folder = node.data_dir / "member" / "wal"
-    segments = [parse_name(str(folder), name) for name in os.listdir(folder)]
-    return min(segment.first for segment in segments if segment is not None)
-
-
-def generation(node: Node) -> int:
-    return int((node.data_dir / "member" / "state" / "CURRENT").read_text())
-
-
-def wait_until(done: Callable[[], bool]) -> None:
-    until = time.monotonic() + WAIT_SECONDS_MAX
-    while not done():
-        assert time.monotonic() < until
-        time.sleep(0.01)
-
-
-def received(node: Node) -> int:
-    """Returns how many bytes of an incoming snapshot have arrived, or 0 if there is none."""
-    state = node.data_dir / "member" / "state"
-    try:
-        return sum(f.stat().st_size for p in left_over(node) for f in (state / p).glob("data.mdb"))
-    except FileNotFoundError:
-        return 0
-
-
-def durable(node: Node) -> int:
-    """Returns how many bytes of the incoming snapshot would survive a restart."""
-    marks = [node.data_dir / "member" / "state" / p / RECEIVED for p in left_over(node)]
-    return sum(int(mark.read_text().split()[2]) for mark in marks if mark.exists())
-
-
-def resume_offset(node: Node) -> int:
-    """Returns the offset at which the latest transfer started or resumed."""
-    lines = [line for line in node.tail if '"here"' in line]
-    return int(json.loads(lines[-1])["here"]) if lines else 0
-
-
-def left_over(node: Node) -> list[str]:
-    state = node.data_dir / "member" / "state"
-    return [p.name for p in state.iterdir() if p.name.endswith(".incoming")]
 
 
 def test_follower_that_was_down_too_long_receives_a_snapshot(cluster: Cluster) -> None:

@@ -13,10 +13,9 @@ import grpc
 import pytest
 
 from kvnode.client.client import Client
-from tests.cluster.test_membership import add, remove
-from tests.cluster.test_nemesis import voter
 from tests.support.cluster import Cluster, MemberNode, serving
 from tests.support.linear import wait_until
+from tests.support.membership import add, remove, voter
 
 FLAGS = ("--flush-interval", "200ms")
 WORDS = r"member [0-9a-f]+ has already been bootstrapped, .* is empty.*kvnode member remove"

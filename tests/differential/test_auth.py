@@ -19,7 +19,7 @@ from google.protobuf.message import Message
 from kvnode.api.service import RPCS
 from kvnode.proto import auth_pb2 as authpb
 from kvnode.proto import rpc_pb2 as pb
-from tests.differential.test_handlers import blank
+from tests.differential.responses import blank
 from tests.support.etcd import Etcd, find, why_missing
 from tests.support.node import Node
 from tests.support.users import FLAGS, E, Server

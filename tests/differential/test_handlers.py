@@ -12,13 +12,13 @@ from typing import Any
 
 import grpc
 import pytest
-from google.protobuf.message import Message
 
 from kvnode.api.service import RPCS, SERVICES
 from kvnode.proto import health_pb2, kv_pb2
 from kvnode.proto import rpc_pb2 as pb
 from kvnode.proto import v3election_pb2 as electionpb
 from kvnode.proto import v3lock_pb2 as lockpb
+from tests.differential.responses import blank
 from tests.support.etcd import Etcd, find, why_missing
 from tests.support.node import Node
 
@@ -27,9 +27,6 @@ A, H = "/etcdserverpb.Auth/", "/grpc.health.v1.Health/"
 K, G = "/etcdserverpb.KV/", "/etcdserverpb.Lease/"
 L, V = "/v3lockpb.Lock/", "/v3electionpb.Election/"
 SECONDS = 20
-OWN_FIELDS = {"cluster_id", "member_id", "raft_term", "ID", "peerURLs", "clientURLs", "name",
-              "dbSize", "dbSizeInUse", "leader", "raftIndex", "raftTerm", "raftAppliedIndex",
-              "dbSizeQuota"}  # fmt: skip
 
 
 class Server:
@@ -52,26 +49,6 @@ class Server:
 
     def put(self, key: bytes, value: bytes) -> None:
         self.call("/etcdserverpb.KV/Put", pb.PutRequest(key=key, value=value))
-
-
-def blank(message: Any) -> Any:
-    """Replaces the server-specific fields that are set with placeholders."""
-    if not isinstance(message, Message):
-        return message
-    for field, value in message.ListFields():
-        if field.name in OWN_FIELDS and not isinstance(value, (bytes, Message)):
-            message.ClearField(field.name)
-            if field.is_repeated:
-                getattr(message, field.name).append("set")
-            else:
-                setattr(message, field.name, "set" if isinstance(value, str) else 1)
-        elif field.name == "errors":
-            # Go's text format uses one or two spaces, depending on the build.
-            message.errors[:] = [" ".join(text.split()) for text in value]
-        elif field.type == field.TYPE_MESSAGE and not field.message_type.GetOptions().map_entry:
-            for one in value if field.is_repeated else [value]:
-                blank(one)
-    return message
 
 
 @pytest.fixture(scope="module")

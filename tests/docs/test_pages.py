@@ -20,8 +20,8 @@ from kvnode.api.service import SERVICES
 from kvnode.base.config import OPTIONS, Config, parse_list
 from kvnode.base.etcd_flags import INERT, REFUSED
 from kvnode.cli.main import COMMANDS
-from tests.api.test_metrics import readings
 from tests.support import tables
+from tests.support.metrics import readings
 from tests.support.paths import ROOT
 from tests.support.tables import table
 

@@ -9,7 +9,6 @@ from pathlib import Path
 
 import pytest
 
-from kvnode._core.bytes.crc32c import crc32c
 from kvnode._core.etcd_files.bolt_writer import build
 from kvnode._core.etcd_files.exporter import Exporter
 from kvnode._core.mvcc.hashkv import HashKeys
@@ -30,6 +29,7 @@ from kvnode.storage import scrub
 from tests.fuzz import fuzz_bolt_reader
 from tests.fuzz.fuzz_bolt_reader import opened, with_checksum
 from tests.oracle.requests import Delete, Group
+from tests.support.etcd_logs import log_of, varint
 from tests.support.paths import DATA
 from tests.support.state_machine import LogMaker, Pair, contents, encode_entry
 
@@ -203,27 +203,6 @@ def test_a_saved_file_is_complete_or_absent(tmp_path: Path) -> None:
 
 
 # --- the log --------------------------------------------------------------------------------------
-
-
-def log_of(*records: tuple[int, bytes]) -> bytes:
-    """Builds a log segment from (type, data) records."""
-    out, crc = b"", 0
-    for kind, data in [(4, b""), *records]:
-        crc = crc32c(data, crc)
-        body = bytes([8, kind, 16]) + varint(crc)
-        if data:
-            body += b"\x1a" + varint(len(data)) + data
-        padding = -len(body) % 8
-        head = len(body) | ((0x80 | padding) << 56 if padding else 0)
-        out += struct.pack("<Q", head) + body + bytes(padding)
-    return out
-
-
-def varint(value: int) -> bytes:
-    out = b""
-    while value > 0x7F:
-        out, value = out + bytes([value & 0x7F | 0x80]), value >> 7
-    return out + bytes([value])
 
 
 def entry(index: int, term: int, data: bytes) -> tuple[int, bytes]:

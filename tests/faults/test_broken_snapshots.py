@@ -24,8 +24,8 @@ from kvnode.client.results import SnapshotPart
 from kvnode.etcd_files.saving import save
 from kvnode.etcd_files.source import Source
 from kvnode.server.gateway.snapshot_exports import EXPORTS_MAX
-from tests.etcd_files.test_files import log_of, varint
 from tests.faults.disk_faults import small_disk, why_not
+from tests.support.etcd_logs import log_of, varint
 from tests.support.node import ROOT, Node
 
 MIB = 1 << 20

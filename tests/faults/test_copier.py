@@ -11,7 +11,7 @@ from kvnode.base.errors import UnavailableError
 from kvnode.base.limits import MIB
 from kvnode.client.client import Client
 from kvnode.storage.layout import generations
-from tests.cluster.test_snapshots import wait_until
+from tests.support.catch_up import wait_until
 from tests.support.node import Node
 
 

@@ -25,11 +25,10 @@ from kvnode.storage.files import DiskFullError
 from kvnode.storage.store import flushed_index, open_for_write
 from tests.faults.cut_disk import CutDisk, available
 from tests.faults.disk_faults import fill, small_disk, why_not
-from tests.faults.test_kill import wait_restarted
-from tests.faults.test_memtables import first_in_log, metric
-from tests.faults.test_space import put_within
+from tests.support.kills import wait_restarted
 from tests.support.linear import wait_until
 from tests.support.node import Node
+from tests.support.node_storage import first_in_log, metric, put_within
 from tests.support.opened import apply, content
 from tests.support.store_reader import Reader
 

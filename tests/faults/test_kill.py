@@ -6,9 +6,7 @@ partly applied.
 
 from __future__ import annotations
 
-import os
 import random
-import signal
 import statistics
 import time
 from pathlib import Path
@@ -22,9 +20,10 @@ from kvnode.client.client import Client
 from kvnode.client.messages import put_request
 from tests.faults.flush_points import FLUSH_POINTS, SMALL_TABLES
 from tests.faults.history import Verdict, Writers
+from tests.support.kills import FLAGS, count_orphans, kill_node, wait_restarted
 from tests.support.node import Node
 from tests.support.outcomes import Outcome, outcome_of
-from tests.support.process import alive, descendants
+from tests.support.process import descendants
 
 ROLES = ("gateway", "consensus", "applier")
 RECOVERY_SECONDS_MAX = 10.0   # the goal is under 2 s, but a busy machine takes longer
@@ -40,7 +39,6 @@ SERIAL_POINTS = (
 )
 NODE_POINTS = ("supervisor:started", "supervisor:death", "supervisor:restarted")
 DEFRAG_POINTS = ("applier:defrag-copy", "applier:defrag-switch", "applier:defrag-switched")
-FLAGS = ("--flush-interval", "200ms")
 
 
 def wait_for(what: str, path: Path, seconds: float = 30) -> None:
@@ -61,34 +59,6 @@ class Probe:
         self.client.put(b"probe")
         self.client.get(b"probe")
         return time.monotonic() - killed
-
-
-def wait_restarted(node: Node, role: str, dead: int) -> None:
-    """Waits until the killed process has been replaced, so that the next kill has a target."""
-    until = time.monotonic() + 10
-    while True:
-        found = [p for name, p in node.process_ids().items() if name.startswith(role)]
-        if found and found[0] != dead:
-            return
-        assert time.monotonic() < until, f"{role} was not restarted:\n" + "\n".join(node.tail)
-        time.sleep(0.005)
-
-
-def kill_node(node: Node) -> int:
-    """Kills only the supervisor. Returns how many of its children outlived it by a second."""
-    below = descendants(node.pid)
-    os.kill(node.pid, signal.SIGKILL)
-    orphans = count_orphans(below)
-    node.kill()
-    return orphans
-
-
-def count_orphans(pids: list[int]) -> int:
-    """Returns how many of the processes are still running after one second."""
-    until = time.monotonic() + 1.0
-    while time.monotonic() < until and any(alive(pid) for pid in pids):
-        time.sleep(0.01)
-    return sum(alive(pid) for pid in pids)
 
 
 def figures(name: str, times: list[float]) -> str:

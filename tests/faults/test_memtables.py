@@ -17,14 +17,13 @@ import pytest
 
 from kvnode.base.limits import MIB
 from kvnode.client.client import Client
-from kvnode.storage.log.state import parse_name
 from kvnode.storage.store import flushed_index
 from tests.faults.history import Writers
-from tests.faults.test_kill import wait_restarted
-from tests.support.corruption import page
+from tests.support.kills import wait_restarted
 from tests.support.linear import wait_until
 from tests.support.live_database import SHARED, applied, wait_flushed
 from tests.support.node import Node
+from tests.support.node_storage import first_in_log, metric
 from tests.support.process import memory
 
 TABLES_BYTES = MIB
@@ -56,16 +55,6 @@ def repeating(step: Callable[[], object]) -> Iterator[None]:
         finally:
             ending.set()
         running.result()
-
-
-def metric(node: Node, name: str) -> float:
-    return float(re.findall(rf"^{name} (\S+)", page(node, "/metrics"), re.M)[0])
-
-
-def first_in_log(node: Node) -> int:
-    folder = node.data_dir / "member" / "wal"
-    segments = [parse_name(str(folder), name) for name in os.listdir(folder)]
-    return min(segment.first for segment in segments if segment is not None)
 
 
 def mapped_tables(pid: int) -> dict[str, int]:

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import os
-import time
 from pathlib import Path
 
 from kvnode.base.codes import Code
 from kvnode.base.errors import RequestError
 from kvnode.client.client import Client
 from tests.support.node import Node
+from tests.support.node_storage import put_within
 
 MIB = 1 << 20
 QUOTA = 16 * MIB
@@ -22,19 +22,6 @@ def put_until_refused(client: Client, name: bytes) -> tuple[int, RequestError]:
         except RequestError as error:
             return number, error
     raise AssertionError("never refused")
-
-
-def put_within(client: Client, seconds: float) -> float:
-    """Retries a put until it is accepted and returns the elapsed seconds."""
-    begun = time.monotonic()
-    while True:
-        try:
-            client.put(b"again", b"works")
-            return time.monotonic() - begun
-        except RequestError as error:
-            assert error.code == Code.NO_SPACE, error
-            assert time.monotonic() - begun < seconds, f"refused for {seconds} s"
-        time.sleep(0.02)
 
 
 def test_quota_refuses_and_recovers(tmp_path: Path) -> None:

@@ -20,35 +20,12 @@ from kvnode.net.peer_frames import (
     ChunkAck,
     ChunkState,
     Header,
-    Incoming,
     PeerFrame,
     decode_header,
 )
 from kvnode.net.peer_sockets import PeerNet
+from tests.support.peer_frames import CLUSTER, SECONDS_MAX, send, wait
 from tests.support.process import free_ports
-
-CLUSTER = 7
-SECONDS_MAX = 10.0
-
-
-def wait(net: PeerNet, count: int = 1) -> list[Incoming]:
-    """Receives at least `count` frames."""
-    got: list[Incoming] = []
-    end = time.monotonic() + SECONDS_MAX
-    while len(got) < count:
-        assert time.monotonic() < end, got
-        if not net.pending():
-            select.select([net], [], [], 0.05)
-        got += net.receive()
-    return got
-
-
-def send(net: PeerNet, member: int, payload: bytes, urgent: bool = False) -> None:
-    """Sends once the peer is connected."""
-    end = time.monotonic() + SECONDS_MAX
-    while not net.send(member, PeerFrame.MESSAGE, payload, urgent):
-        assert time.monotonic() < end
-        select.select([net], [], [], 0.01)
 
 
 @pytest.fixture

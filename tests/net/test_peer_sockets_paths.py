@@ -20,7 +20,7 @@ from kvnode.net import peer_sockets
 from kvnode.net.peer_frames import Header, PeerFrame, decode_header, split_reply
 from kvnode.net.peer_sockets import BULK_BYTES, PeerNet
 from kvnode.raft import types
-from tests.net.test_peer_sockets import CLUSTER, SECONDS_MAX, send, wait
+from tests.support.peer_frames import CLUSTER, SECONDS_MAX, send, wait
 from tests.support.process import free_ports, memory
 
 MIB = 1 << 20

@@ -19,10 +19,10 @@ from kvnode.net.certificates import self_signed
 from kvnode.net.peer_endpoints import PeerEndpoints
 from kvnode.net.peer_frames import PeerFrame
 from kvnode.net.peer_sockets import PeerNet, fetch_cluster
-from tests.base.test_config import load
-from tests.net.test_peer_sockets import CLUSTER, SECONDS_MAX, send, wait
 from tests.support.authority import CLIENT, Authority, Certificate
+from tests.support.config import load
 from tests.support.etcd import Etcd, find, why_missing
+from tests.support.peer_frames import CLUSTER, SECONDS_MAX, send, wait
 from tests.support.process import free_ports, memory
 from tests.support.relay import Relay
 

@@ -13,8 +13,7 @@ import itertools
 import json
 import re
 import socket
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -25,16 +24,9 @@ from kvnode.proto import rpc_pb2 as pb
 from tests.support import etcd
 from tests.support.etcd import Etcd
 from tests.support.h2_client import Client
+from tests.support.http_comparison import HEADERS, Answer, body_of, plain, wait_for_version
 from tests.support.node import Node
 from tests.support.process import free_ports
-
-HEADERS = (
-    "content-type", "allow", "access-control-allow-origin", "access-control-allow-methods",
-    "access-control-allow-headers", "x-content-type-options", "grpc-metadata-content-type",
-    "location",
-)
-OWN = frozenset({"cluster_id", "member_id", "raft_term", "ID"})
-Answer = tuple[int, dict[str, str], bytes]
 
 
 @pytest.fixture(scope="module")
@@ -53,12 +45,6 @@ def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[int, int
     node.fsck()
 
 
-def wait_for_version(read: Callable[[], bytes]) -> None:
-    """Waits for etcd to upgrade its storage version after startup. `read` fetches /version."""
-    while json.loads(read())["storage"] != "3.7.0":
-        time.sleep(0.05)
-
-
 def ask(
     port: int, method: str, target: str, body: bytes | None = None,
     headers: dict[str, str] | None = None,
@@ -72,30 +58,6 @@ def ask(
         return response.status, kept, response.read()
     finally:
         connection.close()
-
-
-def plain(value: Any) -> Any:
-    """Removes server-specific fields from a JSON value."""
-    if isinstance(value, dict):
-        return {k: plain(v) for k, v in value.items() if k not in OWN}
-    if isinstance(value, list):
-        return [plain(item) for item in value]
-    if isinstance(value, str) and value.startswith("proto:"):
-        # etcd's message includes a position in the body, and its spacing depends on the build.
-        words = value.replace("\xa0", " ").split(" ")
-        if "(line" in words:
-            at = words.index("(line")
-            del words[at : at + 2]
-            words[at - 1] = words[at - 1].rstrip(":") + ":"
-        return " ".join(filter(None, words))
-    return value
-
-
-def body_of(answer: Answer) -> Any:
-    _, headers, raw = answer
-    if headers.get("content-type") == "application/json":
-        return [plain(json.loads(line)) for line in raw.splitlines() if line]
-    return raw
 
 
 def same(servers: tuple[int, int], method: str, target: str, body: str | None = None,

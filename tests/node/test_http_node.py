@@ -13,6 +13,7 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from kvnode.client.client import Client
+from tests.support.http_requests import ask
 from tests.support.node import Node
 from tests.support.process import free_ports
 
@@ -26,17 +27,6 @@ def node(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Node]:
     yield made
     made.stop()
     made.fsck()
-
-
-def ask(port: int, method: str, target: str, body: bytes | None = None) -> tuple[int, bytes]:
-    """Sends one request on a new connection."""
-    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=30)
-    try:
-        connection.request(method, target, body)
-        response = connection.getresponse()
-        return response.status, response.read()
-    finally:
-        connection.close()
 
 
 def scrape(port: int) -> dict[tuple[str, str], float]:

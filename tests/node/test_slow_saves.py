@@ -18,10 +18,10 @@ from kvnode.client.client import Client
 from kvnode.etcd_files.saving import save
 from kvnode.proto import rpc_pb2 as rpcpb
 from kvnode.server.gateway.snapshot_exports import EXPORTS_MAX
-from tests.cluster.test_snapshots import fill as fill_log
-from tests.cluster.test_snapshots import generation, short_log_cluster
 from tests.faults.disk_faults import fill, small_disk, why_not
 from tests.support import h2_client
+from tests.support.catch_up import fill as fill_log
+from tests.support.catch_up import generation, short_log_cluster
 from tests.support.cluster import serving
 from tests.support.linear import wait_until
 from tests.support.node import Node

@@ -21,8 +21,8 @@ from kvnode.client.client import Client
 from kvnode.client.link import ConnectionLost
 from kvnode.proto import auth_pb2 as authpb
 from kvnode.proto import rpc_pb2 as pb
-from tests.api.test_metrics import values
 from tests.support.binding import WATCH, Binding, watch
+from tests.support.metrics import values
 from tests.support.node import Node
 from tests.support.users import FLAGS, Server, both
 

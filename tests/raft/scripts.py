@@ -40,6 +40,8 @@ status [1], log 1              print the members' state, or a log
 
 from __future__ import annotations
 
+import ast
+
 from kvnode._core.raft.ready import Ready
 from kvnode.base.ids import Index, MemberID
 from kvnode.raft.configuration import (
@@ -421,3 +423,20 @@ class Spy:
 
     def __getattr__(self, name: str) -> object:
         return getattr(self.node, name)
+
+
+def play_lines(script: Script, lines: list[str]) -> tuple[Script, list[str]]:
+    """Runs commands, and returns the cluster (which may be a new one) and the output."""
+    output: list[str] = []
+    for line in lines:
+        words = line.split()
+        if not words or words[0].startswith("#"):
+            continue
+        if words[0] == "cluster":
+            options = dict(word.split("=") for word in words[2:])
+            script = Script(
+                int(words[1]), **{key: ast.literal_eval(v) for key, v in options.items()}
+            )
+        else:
+            output += script.run(words)
+    return script, output

@@ -2,32 +2,14 @@
 
 from __future__ import annotations
 
-import ast
 import os
 from pathlib import Path
 
 import pytest
 
-from tests.raft.scripts import Script
+from tests.raft.scripts import Script, play_lines
 
 SCRIPTS = sorted((Path(__file__).parent / "testdata").glob("*.txt"))
-
-
-def play_lines(script: Script, lines: list[str]) -> tuple[Script, list[str]]:
-    """Runs commands, and returns the cluster (which may be a new one) and the output."""
-    output: list[str] = []
-    for line in lines:
-        words = line.split()
-        if not words or words[0].startswith("#"):
-            continue
-        if words[0] == "cluster":
-            options = dict(word.split("=") for word in words[2:])
-            script = Script(
-                int(words[1]), **{key: ast.literal_eval(v) for key, v in options.items()}
-            )
-        else:
-            output += script.run(words)
-    return script, output
 
 
 def run(text: str) -> str:

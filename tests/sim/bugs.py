@@ -54,8 +54,8 @@ from kvnode.storage.flusher import Flusher
 from kvnode.storage.log.log import Log
 from kvnode.storage.table_registry import TableRegistry
 from tests.ext.memory_store import MemStore
-from tests.raft import test_seeded_bugs as raft_bugs
-from tests.raft.test_seeded_bugs import override, patch_class
+from tests.raft import seeded_bugs as raft_bugs
+from tests.raft.seeded_bugs import override, patch_class
 from tests.sim import applier as appliers
 from tests.sim import databases, faults, folder, readers, watchers
 from tests.sim.gateway import Gateway, Reply

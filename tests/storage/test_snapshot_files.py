@@ -37,10 +37,9 @@ from tests.support.copiers import copiers, copiers_parent
 from tests.support.generations import delete
 from tests.support.opened import apply, content
 from tests.support.paths import ROOT
+from tests.support.snapshot_files import CHUNK, CLUSTER, receive
 from tests.support.store_reader import Reader
 
-CLUSTER = 77
-CHUNK = 10_000
 Content = list[list[tuple[bytes, bytes]]]
 
 
@@ -66,13 +65,6 @@ def create_snapshot(root: Path) -> tuple[OutgoingFile, Content]:
         apply(opened, index)
     opened.close()
     return OutgoingFile(root, name), expected
-
-
-def receive(folder: IncomingFolder, file: OutgoingFile, to: int | None = None) -> None:
-    assert to is None or to <= file.name.size
-    while folder.received < (file.name.size if to is None else to):
-        size = min(CHUNK, file.name.size - folder.received)
-        folder.write(folder.received, file.read(folder.received, size))
 
 
 def create_lagging_member(root: Path) -> None:
@@ -142,7 +134,7 @@ from kvnode.storage.snapshot.receive import IncomingFolder
 from kvnode.storage.snapshot.send import OutgoingFile
 from kvnode.storage.store import open_for_write
 from kvnode.storage.snapshot.file_format import FileName
-from tests.storage.test_snapshot_files import CLUSTER, receive
+from tests.support.snapshot_files import CLUSTER, receive
 failpoint.arm("applier")
 leader, root, size = sys.argv[1:]
 name = FileName(60, 1, 5, int(size))

@@ -18,12 +18,12 @@ from kvnode.base.codes import Code
 from kvnode.base.errors import CorruptionError
 from kvnode.proto import rpc_pb2
 from kvnode.storage import scrub
-from tests.core.mvcc.test_ranges import LONG, answer_of, body_of, in_slices, in_txn
 from tests.ext.memory_store import MemStore
 from tests.oracle import counts as oracle
 from tests.oracle.ranges import MOD, Request, execute
 from tests.oracle.requests import Compact, Delete, Put, PutBatch, Range, Txn
 from tests.support.mvcc_writer import Writer
+from tests.support.ranges import LONG, answer_of, body_of, in_slices, in_txn
 from tests.support.state_machine import run
 
 NAMES = [b"\0", b"\0\0", b"\xff", LONG[:509], LONG[:510], LONG, LONG + b"1", LONG + b"2",

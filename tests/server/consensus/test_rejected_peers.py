@@ -13,7 +13,7 @@ import zmq
 
 from kvnode.net.peer_frames import PeerFrame, incarnation_of, later_start, starts_of
 from kvnode.net.peer_sockets import PeerNet, fetch_cluster
-from tests.net.test_peer_sockets import CLUSTER, SECONDS_MAX, send, wait
+from tests.support.peer_frames import CLUSTER, SECONDS_MAX, send, wait
 from tests.support.process import free_ports
 
 

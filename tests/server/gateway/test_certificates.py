@@ -19,9 +19,9 @@ from kvnode.base.peer_certificate import common_name, is_for
 from kvnode.net import certificates as tls
 from kvnode.net.certificates import Certificates, self_signed
 from kvnode.server.gateway import listener
-from tests.base.test_config import load
-from tests.server.gateway.test_listener import Running
 from tests.support.authority import Authority, Certificate
+from tests.support.config import load
+from tests.support.listener import Running
 
 
 def certificates(ca: Authority, server: Certificate, *flags: str) -> Certificates:

@@ -2,78 +2,23 @@
 
 from __future__ import annotations
 
-import asyncio
 import socket
 import ssl
 import threading
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import grpc
 import pytest
-import uvloop
 
-from kvnode._core.gateway.admission import Admission
-from kvnode._core.http2.connection import Http2
 from kvnode.base.errors import ConfigError
 from kvnode.net.certificates import Certificates
 from kvnode.server.gateway import listener, short_tls_reads
-from kvnode.server.gateway.listener import PREFACE, ClientListener
-from tests.base.test_config import load
-from tests.ext.echo_calls import CHAT, ECHO, LONG, EchoMethods
+from kvnode.server.gateway.listener import PREFACE
 from tests.support.authority import Authority
+from tests.support.config import load
 from tests.support.h2_client import message
-
-STOPPED: list[Running] = []
-
-
-class Running:
-    """A client listener on a free port, with its event loop in a separate thread."""
-
-    def __init__(self, certificates: Certificates | None = None) -> None:
-        self.loop = uvloop.new_event_loop()
-        self.admission = Admission()
-        self.http2 = Http2(admission=self.admission)
-        self.http2.on_work = lambda: self.loop.call_soon(self.http2.flush)
-        methods = EchoMethods(self.http2)
-        self.http2.route(b"/t.T/Echo", methods, ECHO)
-        self.http2.route(b"/t.T/Chat", methods, CHAT, True, True)
-        self.http2.route(b"/t.T/Long", methods, LONG, False, True)
-        self.http1: list[bytes] = []
-        self.listener = ClientListener(self.loop, self.http2, self.on_http1, certificates)
-        sock = socket.create_server(("127.0.0.1", 0))
-        self.port = sock.getsockname()[1]
-        self.loop.run_until_complete(self.listener.listen(sock, certificates is not None))
-        self.listener.start()
-        self.thread = threading.Thread(target=self.loop.run_forever)
-        self.thread.start()
-
-    def on_http1(self, transport: asyncio.Transport, first: bytes) -> None:
-        self.http1.append(first)
-        transport.write(b"HTTP/1.1 204 No Content\r\nConnection: close\r\n\r\n")
-        transport.close()
-
-    def in_loop(self, function: Callable[[], Any]) -> Any:
-        """Calls `function` in the loop's thread and returns its result."""
-
-        async def run() -> Any:
-            return function()
-
-        return asyncio.run_coroutine_threadsafe(run(), self.loop).result(10)
-
-    def wait(self, function: Callable[[], bool]) -> None:
-        """Waits until `function`, called in the loop's thread, returns true."""
-        deadline = time.monotonic() + 20
-        while not self.in_loop(function):
-            assert time.monotonic() < deadline
-
-    def stop(self) -> None:
-        self.loop.call_soon_threadsafe(self.loop.stop)
-        self.thread.join()
-        # A loop that is collected with its servers open closes their descriptors twice.
-        STOPPED.append(self)
+from tests.support.listener import Running
 
 
 @pytest.fixture

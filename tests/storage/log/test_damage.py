@@ -17,7 +17,7 @@ from kvnode.storage.log import tools
 from kvnode.storage.log.log import Log
 from kvnode.storage.log.recover import close_segments, list_segments, scan_log
 from kvnode.storage.log.state import LogState
-from tests.storage.log.test_log import all_entries, entries, make, reopen, save
+from tests.support.logs import all_entries, entries, make, reopen, save
 from tests.support.memory_disk import MemDisk, MemFile
 
 BIG = 65536
