@@ -31,7 +31,7 @@ def alarm_text(alarm: int, member: int) -> str:
 
 def status(node: Node, request: Message, reply: Reply, native: bool = False) -> Message:
     """Describe this member, without a read barrier. Native clients see kvnode's own version."""
-    # The header comes first because it waits until acknowledged writes are in the map.
+    # The header comes first because it waits until acknowledged writes are in the database.
     header = node.header()
     facts = node.facts()
     errors = [] if facts.leader else ["etcdserver: no leader"]
@@ -77,7 +77,7 @@ def list_alarms(node: Node, request: rpcpb.AlarmRequest, reply: Reply) -> Messag
 
 
 def defragment(node: Node, request: Message, reply: Reply, native: bool = False) -> None:
-    """Respond once the new map is in use. Only native clients get a header."""
+    """Respond once the new database is in use. Only native clients get a header."""
 
     def done(code: int, detail: bytes) -> None:
         response = rpcpb.DefragmentResponse(header=node.header() if native else None)

@@ -14,7 +14,7 @@ Names, types, labels and buckets are those of etcd 3.7.1 (`etcd_*`, `grpc_server
   etcd_mvcc_db_open_read_transactions        always 1, since a snapshot lasts only one turn
   etcd_snap_*, etcd_debugging_snap_*         flushes of memtables
   etcd_snap_db_*                             snapshots received from other members
-  etcd_disk_backend_snapshot_*               copies of the map made for other members
+  etcd_disk_backend_snapshot_*               copies of the database made for other members
   etcd_debugging_mvcc_db_compaction_*        the freeing of compacted records
   etcd_network_peer_*                        ZeroMQ messages, without ZeroMQ's own framing
   os_fd_*, process_*                         cover all processes of the node (base/processes)
@@ -190,7 +190,7 @@ def _member(out: Section, readings: Readings) -> None:
     gauge("etcd_server_proposals_committed_total", "The commit index.", facts.committed_index)
     gauge("etcd_server_proposals_applied_total", "The applied index.", facts.applied_index)
     gauge("etcd_server_proposals_pending", "Proposals waiting for a result.", readings.pending)
-    gauge("etcd_mvcc_db_total_size_in_bytes", "Allocated size of the map's file.", facts.db_bytes)
+    gauge("etcd_mvcc_db_total_size_in_bytes", "Allocated size of the database.", facts.db_bytes)
     gauge("etcd_mvcc_db_total_size_in_use_in_bytes", "Size of live pages.", facts.db_used_bytes)
     gauge("etcd_server_quota_backend_bytes", "The quota for live pages.", facts.quota_bytes)
     gauge("etcd_mvcc_db_open_read_transactions", "Open read transactions.", 1)
@@ -283,11 +283,11 @@ def _applier(out: Section) -> None:
               "Time that writes wait for one slice of freeing.", "freeing_slice", MILLISECOND)
     histogram("etcd_debugging_mvcc_db_compaction_total_duration_milliseconds",
               "Time to free all records of a compaction.", "freeing", MILLISECOND)
-    histogram("etcd_disk_backend_commit_duration_seconds", "Time to commit to the map.", "commit")
+    histogram("etcd_disk_backend_commit_duration_seconds", "Time to commit a batch.", "commit")
     histogram("etcd_disk_backend_defrag_duration_seconds", "Time to defragment.", "defrag")
     gauge("etcd_disk_defrag_inflight", "1 during a defragmentation.", "defrag_running")
     histogram("etcd_disk_backend_snapshot_duration_seconds",
-              "Time to copy the map for another member.", "copy")
+              "Time to copy the database for another member.", "copy")
     gauge("etcd_server_snapshot_apply_in_progress_total",
           "1 while a snapshot from another member is being installed.", "installing")
     histogram("etcd_snap_fsync_duration_seconds", "Time to record a flush.", "flush_record")

@@ -59,7 +59,7 @@ class Facts:
     """The state of this member, for Status, the probes and the metrics."""
 
     db_bytes: int
-    """The size of the map's file up to the last page that was ever used."""
+    """The size of the database's file up to the last page that was ever used."""
     db_used_bytes: int
     """The size of the live pages."""
     quota_bytes: int
@@ -75,7 +75,7 @@ class Facts:
     learner: bool = False
     auth_revision: int = 1
     quarantine: str = ""
-    """Why this member's map is being replaced. Empty if the member is not in quarantine."""
+    """Why this member's database is being replaced. Empty if the member is not in quarantine."""
     downgrade: str = ""
     """The version that the cluster is downgraded to, if any."""
     backup: int = 0
@@ -91,7 +91,7 @@ class User(NamedTuple):
 
 
 class Users(Protocol):
-    """The users and roles in this member's map."""
+    """The users and roles in this member's database."""
 
     def state(self) -> tuple[bool, int]:
         """Return whether authentication is enabled, and the auth revision."""
@@ -123,7 +123,7 @@ class Node(Protocol):
     def users(self) -> Users: ...
 
     def members(self) -> Sequence[Member]:
-        """Return all members, according to this member's map."""
+        """Return all members, according to this member's database."""
 
     def change_member(self, op: MemberOp, member: int, row: Member | None, done: Changed) -> None:
         """Send a change to the leader and call `done` once this member has applied it. The node
@@ -141,7 +141,7 @@ class Node(Protocol):
         """Call done(code) once this member has applied every write acknowledged so far."""
 
     def defragment(self, done: Done) -> None:
-        """Rebuild the map and call done(code, detail) once the new map is in use."""
+        """Rebuild the database and call done(code, detail) once the new database is in use."""
 
     def export(self, on_chunk: Callable[[], None]) -> Export | None:
         """Start exporting the current state as an etcd database file followed by its checksum.

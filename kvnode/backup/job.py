@@ -1,7 +1,7 @@
 """Takes a backup of a cluster and schedules the next one. Caller: cli/backup.
 
 The snapshot is first downloaded into a local file (`scratch`). This way a slow object store does
-not pin pages of the member's map, and the snapshot is verified before it is stored.
+not pin pages of the member's database, and the snapshot is verified before it is stored.
 """
 
 from __future__ import annotations

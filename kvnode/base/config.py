@@ -68,7 +68,8 @@ def _option(default: Any, help: str, check: Any = None, parse: Any = None, **mor
 
 
 _own = partial(_option, etcd=False)
-_urls = partial(_option, check=option_parsers.urls_of(*ports.SCHEMES), parse=option_parsers.parse_urls)
+_urls = partial(
+    _option, check=option_parsers.urls_of(*ports.SCHEMES), parse=option_parsers.parse_urls)
 _size = partial(_option, parse=option_parsers.parse_size, unit="bytes")
 _rate = partial(_size, check=option_parsers.check_rate, unit="bytes/s", etcd=False)
 
@@ -77,7 +78,8 @@ _rate = partial(_size, check=option_parsers.check_rate, unit="bytes/s", etcd=Fal
 class Config:
     """A node's configuration. Durations are in seconds and sizes in bytes, unless `unit` is set."""
 
-    name: str = _option("default", "This member's name.", option_parsers.check_name, heading="Member")
+    name: str = _option(
+        "default", "This member's name.", option_parsers.check_name, heading="Member")
     data_dir: str = _option("", "Data directory (default: NAME.kvnode).")
     wal_dir: str = _option(
         "", "Directory for the write-ahead log, to put it on a separate disk. The data directory "

@@ -2,10 +2,10 @@
 
 Blocking: about 50 microseconds per process.
 
-The processes share the pages of the map and of the interpreter, so their resident sizes can't be
-added up. Memory is the sum of their private memory plus the largest file-backed size. About 10 MB
-that a process still shares with the supervisor after the fork count as private. An exact figure
-would make the kernel walk every page of the map.
+The processes share the pages of the database and of the interpreter, so their resident sizes can't
+be added up. Memory is the sum of their private memory plus the largest file-backed size. About 10
+MB that a process still shares with the supervisor after the fork count as private. An exact figure
+would make the kernel walk every page of the database.
 """
 
 from __future__ import annotations

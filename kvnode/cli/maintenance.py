@@ -88,9 +88,9 @@ def _verify_wal(folder: Path) -> bool:
 
 
 def _flushed(folder: Path) -> int:
-    """Returns the index of the map's last flush. The log needs no entries up to that index.
+    """Returns the index of the database's last flush. The log needs no entries up to that index.
 
-    If there is no map next to the log, as with --wal-dir, the log's own start is trusted.
+    If there is no database next to the log, as with --wal-dir, the log's own start is trusted.
     """
     from kvnode.storage.log.recover import list_segments
     from kvnode.storage.log_disk import RealDisk

@@ -91,7 +91,7 @@ def small_buckets(txn: ReadTxn, founders: Iterable[Member]) -> dict[bytes, dict[
         b"cluster": {b"clusterVersion": ETCD_CLUSTER_VERSION.encode()},
         b"members": {f"{member.id:x}".encode(): _member(member) for member in members},
         b"members_removed": {f"{m:x}".encode(): b"removed" for m in decode_table(table).removed},
-        # An alarm with flags only concerns one member's map, so it is not exported.
+        # An alarm with flags only concerns one member's database, so it is not exported.
         b"alarm": {
             rpcpb.AlarmMember(memberID=member, alarm=alarm).SerializeToString(): b""  # type: ignore[arg-type]
             for member, alarm, flags in alarms if not flags

@@ -343,7 +343,7 @@ def self_signed(options: TlsOptions) -> None:
 
 
 def certificate_of(certificate: x509.Certificate) -> Certificate:
-    """Returns the fields of `ssl`'s getpeercert that base/peer_certificate uses. Errors: ValueError."""
+    """Returns the fields of getpeercert() that base/peer_certificate uses. Errors: ValueError."""
     names: list[tuple[str, str]] = []
     try:
         found = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value

@@ -160,7 +160,7 @@ class Feed(Payload, layout="QQ*"):
 
 
 class Head(Payload, layout="QQQQ"):
-    """The position of the map."""
+    """The position of the database."""
 
     applied_index: int
     revision: int
@@ -179,7 +179,7 @@ class Applied(Payload, layout="QQQQQ"):
 
 
 class Defrag(Payload, layout="Q"):
-    """A request to defragment the map."""
+    """A request to defragment the database."""
 
     token: int
 
@@ -231,7 +231,7 @@ class LeaseAnswer(Payload, layout="QQ*"):
 
 
 class SnapshotMake(Payload, layout="QQ"):
-    """A request to copy the map for a lagging member."""
+    """A request to copy the database for a lagging member."""
 
     file: int
     send_rate: int      # bytes per second; 0 for no limit

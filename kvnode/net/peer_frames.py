@@ -1,9 +1,9 @@
 """Frames between the members of a cluster, on the peer port.
 
-net/peer_sockets transports these frames, and server/consensus writes and reads their payloads. A frame
-is a ZeroMQ message of two parts, header and payload. A reply on the same connection joins them into
-one part. The first 40 bytes of the header are the same in every format, so a member can name a
-sender whose format it can't read.
+net/peer_sockets transports these frames, and server/consensus writes and reads their payloads. A
+frame is a ZeroMQ message of two parts, header and payload. A reply on the same connection joins
+them into one part. The first 40 bytes of the header are the same in every format, so a member can
+name a sender whose format it can't read.
 
     0  char[4] "KVP1"
     4  u8   the format that the receiver must be able to read (base/versions), at least 1
@@ -134,7 +134,7 @@ class Header(NamedTuple):
 
 
 class Chunk(Payload, layout="QQQQQI*"):
-    """A part of a snapshot file (storage/snapshot/file_format). Without data, it asks for the progress."""
+    """A part of a snapshot file. Without data, it asks for the progress."""
 
     index: int
     term: int

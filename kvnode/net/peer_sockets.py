@@ -1,7 +1,7 @@
 """The sockets between members: one ROUTER for receiving, and two DEALERs per peer for sending.
 
-`PeerNet` sends frames (net/peer_frames) by member id and checks the sender of each received frame. A
-peer's `urgent` connection carries heartbeats, votes, read rounds and responses. Its `bulk`
+`PeerNet` sends frames (net/peer_frames) by member id and checks the sender of each received frame.
+A peer's `urgent` connection carries heartbeats, votes, read rounds and responses. Its `bulk`
 connection carries entries, proposals and snapshots, so a large entry never delays a heartbeat.
 
 Invariants:

@@ -1,4 +1,4 @@
-"""Decides from a frame's header whether a member accepts it. Used by net/peer_sockets and the simulator.
+"""Decides from a frame's header whether a member accepts it. The simulator uses it too.
 
 A frame is refused if it is from another cluster, for another member, or in a newer format. Its
 sender receives REFUSED with the reason. A member that was removed, or that runs on an older copy of

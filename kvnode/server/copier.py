@@ -1,18 +1,19 @@
-"""The copier: a process that writes one compacting copy of the map, and exits.
+"""The copier: a process that writes one compacting copy of the database, and exits.
 
-Role: the `lmdb` package copies the map into a pipe. The main thread moves the bytes from the pipe
-to the file, at a limited rate. storage/copying describes the request and the answer.
+Role: the `lmdb` package copies the database into a pipe. The main thread moves the bytes from the
+pipe to the file, at a limited rate. storage/copying describes the request and the answer.
 Started by: the supervisor, for each connection to its socket. An idle node has no copier.
 
 It is a process of its own for two reasons. Two bindings of LMDB in one process would drop each
-other's file locks. And LMDB trusts the pages that it reads, so a damaged map may crash the copier.
+other's file locks. And LMDB trusts the pages that it reads, so a damaged database may crash the
+copier.
 
 Invariants:
-  1. The `lmdb` package opens maps only in this process, and kvnode's own binding never does.
+  1. The `lmdb` package opens databases only in this process, and kvnode's own binding never does.
   2. The average rate since the start exceeds the limit by at most one chunk.
   3. With `writes_back`, at most WINDOW_BYTES are written but not yet on the disk. This keeps the
      final sync short, and also any sync of the log that has to wait for this file's data.
-  4. The copy fails rather than use the disk's reserve, or become larger than the map.
+  4. The copy fails rather than use the disk's reserve, or become larger than the database.
   5. The read transaction has ended before the outcome is sent.
 """
 
@@ -51,7 +52,7 @@ _libc = ctypes.CDLL(None, use_errno=True)
 
 
 def check_formats() -> None:
-    """Raises ConfigError unless both bindings use the same formats for maps and reader tables.
+    """Raises ConfigError unless both bindings use the same formats for databases and reader tables.
 
     LMDB keeps both formats within a release series, such as 0.9.
     """
@@ -86,14 +87,14 @@ def serve(link: socket.socket) -> None:
         request = Request.decode(packet)
         os.nice(request.nice)
         try:
-            outcome = Outcome(copy_map(request, descriptors[0], link))
+            outcome = Outcome(copy_database(request, descriptors[0], link))
         except (lmdb.Error, DiskError, OSError) as error:
             outcome = Outcome(failure=str(error).encode(errors="replace"))
         link.send(outcome.encode())
 
 
-def copy_map(request: Request, file: int, link: socket.socket) -> int:
-    """Copies the map to `file` and returns the CRC32C. Errors: lmdb.Error, DiskError, OSError."""
+def copy_database(request: Request, file: int, link: socket.socket) -> int:
+    """Writes the copy to `file` and returns its CRC32C. Errors: lmdb.Error, DiskError, OSError."""
     source = Path(os.fsdecode(request.source))
     data = source / DATA if source.is_dir() else source
     space = DiskSpace(str(data))
@@ -106,7 +107,8 @@ def copy_map(request: Request, file: int, link: socket.socket) -> int:
             if space.low():
                 raise DiskError("the disk is almost full: free up space, or compact first")
             if size + len(chunk) > data.stat().st_size:
-                raise DiskError("the copy is larger than the map: check it with `kvnode verify`")
+                raise DiskError(
+                    "the copy is larger than the database: check it with `kvnode verify`")
             write_at(file, size, chunk)
             if request.writes_back:
                 _write_back(file, size, len(chunk))

@@ -1,12 +1,12 @@
 """Builds a data directory from an etcd database, for `snapshot restore` and `migrate`.
 
-The result looks like a stopped member: it has an identity, a complete map, and a log that
-starts after the map's last entry. The node then starts as usual.
+The result looks like a stopped member: it has an identity, a complete database, and a log that
+starts after the database's last entry. The node then starts as usual.
 
 Invariants:
   1. The directory gets its final name only when all of it is durable. The next run removes the
      leftovers of an interrupted run.
-  2. The whole source is checked while the map is filled. If it is damaged, nothing is kept.
+  2. The whole source is checked while the database is filled. If it is damaged, nothing is kept.
   3. Members that restore the same file with the same --initial-cluster form one cluster. They have
      the same state, and their logs start at the same entry.
 """
@@ -103,7 +103,7 @@ def create_member(
     layout: Layout, identity: Identity, table: MemberTable, fill: Callable[[LmdbStore], None],
     entries: Iterable[Entry] = (),
 ) -> None:
-    """Writes the files of a stopped member. `fill` populates the map, and `entries` from etcd's log
+    """Writes a stopped member's files. `fill` fills the database, and `entries` from etcd's log
     are applied on top. The new log starts after them."""
     applied: list[int] = []
     if len(table.members) == 1:      # No other member has to read its format.

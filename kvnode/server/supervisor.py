@@ -13,9 +13,9 @@ Invariants:
   1. No child outlives the supervisor (PR_SET_PDEATHSIG in each child).
   2. A child that dies is restarted at once. The node stops instead if a child exits with
      EXIT_FATAL, if consensus or the applier has failed RESTARTS_MAX times within RESTARTS_SECONDS,
-     or if the applier has crashed in the map FAULTS_MAX times and can't be quarantined. The node
-     also stops when its member is removed. The exit status is then 0, as in etcd, so that a service
-     manager does not restart it.
+     or if the applier has crashed in the database FAULTS_MAX times and can't be quarantined. The
+     node also stops when its member is removed. The exit status is then 0, as in etcd, so that a
+     service manager does not restart it.
   3. The memtables outlive each child, because the supervisor holds their registry.
   4. Crashes of a gateway never stop or quarantine the member, because a client may be their cause.
      A gateway that keeps crashing is restarted after a pause that doubles each time.
@@ -349,7 +349,7 @@ class Supervisor:
                 return ""
             if child.faults >= FAULTS_MAX:
                 return (
-                    "reading the map crashed repeatedly: its file is damaged. Check it with "
+                    "reading the database crashed repeatedly: its file is damaged. Check it with "
                     "`kvnode verify`, then restore a backup, or remove this member and add it again"
                 )
         if len(child.deaths) >= RESTARTS_MAX:
@@ -357,12 +357,12 @@ class Supervisor:
         return ""
 
     def _quarantine(self, child: Child) -> bool:
-        """Quarantines a map that crashes its readers. Returns False if no other member could
+        """Quarantines a database that crashes its readers. Returns False if no other member could
         replace it, or if it is already quarantined."""
         others = self.counters.get(OTHERS) or len(self.identity.founders) - 1
         if not others or self.counters.get(QUARANTINE):
             return False
-        why = f"reading the map crashed {child.title} repeatedly"
+        why = f"reading the database crashed {child.title} repeatedly"
         log.error(f"this member goes into quarantine: {why}")
         self.counters.set(QUARANTINE, 1)
         try:
@@ -389,7 +389,7 @@ class Supervisor:
             with link:
                 process = Process(main, partial(self._release, "copier"))
         except OSError as error:
-            log.error(f"can't start a process to copy the map: {error}")
+            log.error(f"can't start a process to copy the database: {error}")
             return
         self.copiers.append(process)
         self.poll.register(process.pidfd, select.EPOLLIN)
@@ -399,7 +399,7 @@ class Supervisor:
         self.poll.unregister(process.pidfd)
         self.copiers.remove(process)
         if status := process.wait():
-            log.error("a copier died. If that happens again, check the map with `kvnode verify`",
+            log.error("a copier died. If that recurs, check the database with `kvnode verify`",
                       extra={"fields": {"process": "copier", "status": status}})
         _count_dead_cpu()
 

@@ -1,8 +1,8 @@
 """The table of a cluster's members, which each committed configuration change updates.
 
 It holds what Raft's configuration does not: names, URLs, which learners are promoted automatically,
-and the ids of removed members. The applier stores the table in the map and applies each change.
-Consensus and the gateways read it.
+and the ids of removed members. The applier stores the table in the database and applies each
+change. Consensus and the gateways read it.
 
 Invariants:
   1. The same changes in the same order give the same bytes (net/members).

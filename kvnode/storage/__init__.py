@@ -1,1 +1,1 @@
-"""A node's files: the log, the map with its memtables and generations, and snapshots."""
+"""A node's files: the log, the database with its memtables and generations, and snapshots."""

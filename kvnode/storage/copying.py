@@ -1,4 +1,4 @@
-"""Asks for a compacting copy of the current map, and waits for it.
+"""Asks for a compacting copy of the current database, and waits for it.
 
 Role: the applier's side of a copy. The supervisor starts one copier (server/copier) for each
 connection to its socket. Callers: storage/generation and storage/snapshot/send.
@@ -28,7 +28,7 @@ from kvnode.base.errors import DiskError
 from kvnode.net.payload import Payload
 from kvnode.storage.files import lock_file, private
 from kvnode.storage.layout import DATA, USE_LOCK
-from kvnode.storage.reader_tables import map_link
+from kvnode.storage.reader_tables import database_link
 from kvnode.storage.store import Opened
 
 PACKET_BYTES_MAX = 16384
@@ -40,7 +40,7 @@ class Request(Payload, layout="QBB*"):
     rate: int           # bytes per second; 0 for no limit
     nice: int           # added to the copier's niceness
     writes_back: int    # whether to write the copy to the disk while it grows
-    source: bytes       # the link to the map (storage/reader_tables), or else its folder
+    source: bytes       # the link to the database (storage/reader_tables), or else its folder
 
 
 class Outcome(Payload, layout="I*"):
@@ -50,7 +50,7 @@ class Outcome(Payload, layout="I*"):
     failure: bytes = b""
 
 
-class MapCopy:
+class DatabaseCopy:
     """Starts a copy of `opened` into the empty `folder`. `copiers` is the supervisor's socket.
 
     Errors: OSError.
@@ -59,7 +59,7 @@ class MapCopy:
     def __init__(
         self, copiers: str, opened: Opened, folder: Path, rate: int, nice: int, writes_back: bool
     ) -> None:
-        source = map_link(opened.tables.run, opened.folder) if opened.tables else opened.folder
+        source = database_link(opened.tables.run, opened.folder) if opened.tables else opened.folder
         request = Request(rate, nice, writes_back, os.fsencode(source))
         with ExitStack() as on_error, lock_file(opened.folder / USE_LOCK, exclusive=False) as use:
             self.file = on_error.enter_context(FileIO(folder / DATA, "x", opener=private))

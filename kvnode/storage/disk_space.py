@@ -1,9 +1,9 @@
 """Free disk space, and the reserve that a node keeps.
 
-Role: a node refuses writes before the disk is full, so that neither the map nor the log runs out of
-space in the middle of a commit.
-Callers: consensus (refuses proposals), the applier (waits before opening the map, and sizes the
-memtables), gateways (status), and everything that copies a map.
+Role: a node refuses writes before the disk is full, so that neither the database nor the log runs
+out of space in the middle of a commit.
+Callers: consensus (refuses proposals), the applier (waits before opening the database, and sizes
+the memtables), gateways (status), and everything that copies a database.
 """
 
 from __future__ import annotations

@@ -126,7 +126,7 @@ class LmdbDatabase:
         before = self.store.info()["map_bytes"]
         self.store.grow(before * GROWTH_FACTOR)
         fields = {"from-bytes": before, "to-bytes": self.store.info()["map_bytes"]}
-        log.info("enlarged the map", extra={"fields": fields})
+        log.info("enlarged the database", extra={"fields": fields})
         return True
 
     def check_space(self, error: DiskError) -> None:

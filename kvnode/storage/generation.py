@@ -1,23 +1,23 @@
-"""Generations: a new map is prepared next to the current one and then replaces it.
+"""Generations: a new database is prepared next to the current one and then replaces it.
 
-Role: defragmentation copies the current map, and `install` adopts a snapshot received from another
-member (storage/snapshot/receive). Both then replace CURRENT and delete the old folder.
-Caller: the applier, in the thread that writes the map. Defragmentation works like this:
+Role: defragmentation copies the current database, and `install` adopts a snapshot received from
+another member (storage/snapshot/receive). Both then replace CURRENT and delete the old folder.
+Caller: the applier, in the thread that writes the database. Defragmentation works like this:
 
     builder = GenerationBuilder(...)        # starts the copy; writes to `opened` continue
     new = builder.open()                    # once builder.fileno() is readable
     ...                                     # apply the log to `new` until it has caught up
-    retired = builder.switch()              # `opened` now refers to the new map
+    retired = builder.switch()              # `opened` now refers to the new database
     retired.poll()                          # repeat until the old folder is deleted
 
 While a builder exists, the log must be kept from `builder.keep_from`, because after a crash the
-new map opens at its last flush. Call `abandon` before closing `opened`.
+new database opens at its last flush. Call `abandon` before closing `opened`.
 
 Invariants:
   1. No start uses the new folder before the switch. The next start removes an interrupted build.
-  2. CURRENT is replaced only when the new folder is complete and the new map has
+  2. CURRENT is replaced only when the new folder is complete and the new database has
      applied at least as much as the old one.
-  3. The copy reads a single snapshot of the map, which includes its applied index.
+  3. The copy reads a single snapshot of the database, which includes its applied index.
   4. The old folder is deleted only when no process holds its use.lock.
 
 Another process writes the copy (storage/copying).
@@ -37,7 +37,7 @@ from kvnode.base.errors import CorruptionError, DiskError
 from kvnode.base.failpoint import hit
 from kvnode.base.limits import MIB
 from kvnode.storage import layout
-from kvnode.storage.copying import MapCopy
+from kvnode.storage.copying import DatabaseCopy
 from kvnode.storage.disk_space import require_space
 from kvnode.storage.files import InUseError, fsync_dir, lock_file, remove_durably
 from kvnode.storage.flushed import FLUSHED, seal
@@ -50,14 +50,14 @@ FREE_PAUSE_SECONDS = 0.01
 
 
 class GenerationBuilder(Worker[bool]):
-    """Starts a compacting copy of the current map, at most `bytes_per_second` (0: unlimited).
+    """Starts a compacting copy of the current database, at most `bytes_per_second` (0: unlimited).
 
     `copiers` is the supervisor's socket. Errors: DiskFullError, OSError.
     """
 
     def __init__(self, copiers: str, opened: Opened, bytes_per_second: int = 0) -> None:
         with opened.store.begin_read() as txn:
-            require_space(opened.root, txn.used_bytes(), "a defragmented copy of the map")
+            require_space(opened.root, txn.used_bytes(), "a defragmented copy of the database")
         self.opened = opened
         self.new: Opened | None = None
         self.number = layout.next_generation(opened.root)
@@ -65,7 +65,7 @@ class GenerationBuilder(Worker[bool]):
         self.folder.mkdir(mode=0o700)
         self._start_index = opened.flusher.index
         try:
-            self._copy = MapCopy(copiers, opened, self.folder, bytes_per_second, NICE, True)
+            self._copy = DatabaseCopy(copiers, opened, self.folder, bytes_per_second, NICE, True)
         except OSError:
             opened.remove(self.folder)
             raise
@@ -74,11 +74,11 @@ class GenerationBuilder(Worker[bool]):
 
     @property
     def keep_from(self) -> int:
-        """The index after which the new map may still need the log."""
+        """The index after which the new database may still need the log."""
         return self.new.flusher.index if self.new else self._start_index
 
     def open(self) -> Opened:
-        """Opens the new map. Blocking: until the copy is durable. Errors: DiskError."""
+        """Opens the new database. Blocking: until the copy is durable. Errors: DiskError."""
         self.wait_outcome()
         if isinstance(error := self.collect(), Exception):
             raise DiskError(f"could not build generation {self.number}: {error}")
@@ -87,15 +87,15 @@ class GenerationBuilder(Worker[bool]):
         return self.new
 
     def switch(self) -> Retired:
-        """Makes the new map the current one. Call it between batches. Durability: on return."""
-        assert self.new is not None, "the new map is not open yet"
+        """Makes the new database current. Call it between batches. Durability: on return."""
+        assert self.new is not None, "the new database is not open yet"
         return _switch(self.opened, self.new)
 
     def abandon(self) -> None:
         """Stops the build and removes its folder."""
         self.close()
         if self.new is not None:
-            self.new.close_map()
+            self.new.close_database()
             self.opened.registry.keep_only(self.opened.generation)
         self.opened.remove(self.folder)
 
@@ -164,9 +164,9 @@ def install(opened: Opened, index: int, term: int) -> Retired:
 
 
 class Retired:
-    """A former generation. Its map stays readable until the last reader has closed it.
+    """A former generation. Its database stays readable until the last reader has closed it.
 
-    Unmapping and deleting a large map each take tens of milliseconds, so a thread does both.
+    Unmapping and deleting a large database each take tens of milliseconds, so a thread does both.
     """
 
     def __init__(self, old: Opened) -> None:
@@ -184,7 +184,7 @@ class Retired:
         return False
 
     def _try_delete(self) -> None:
-        self.old.close_map()
+        self.old.close_database()
         folder = self.old.folder
         with suppress(InUseError), lock_file(folder / layout.USE_LOCK, exclusive=True):
             # Without this file the folder can't be mistaken for a usable generation.

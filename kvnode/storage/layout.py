@@ -1,17 +1,17 @@
-"""The files in the state folder, and which generation of the map is current.
+"""The files in the state folder, and which generation of the database is current.
 
     state/
       CURRENT        the number of the current generation, as text; replaced by rename
       QUARANTINE     see storage/quarantine
       writer.lock    locked by the only writer for as long as it runs
       00000001/      a generation
-        data.mdb     the map
+        data.mdb     the database
         lock.mdb     LMDB's reader table; a running node keeps it elsewhere (storage/reader_tables)
         flushed      see storage/flushed
-        use.lock     locked shared by every process that has the map open, and exclusively while
+        use.lock     locked shared by every process that uses the database, and exclusively while
                      a node takes it into use or deletes it
         snapshot     the generation came from another member and is about to become current
-      N-T.incoming/  a snapshot at index N and term T that is being received (storage/snapshot/receive)
+      N-T.incoming/  a snapshot at index N and term T, on its way in (storage/snapshot/receive)
       outgoing/      snapshots for other members (storage/snapshot/send)
 """
 
@@ -98,7 +98,7 @@ def has_snapshot(root: Path, index: int, term: int) -> bool:
 
 
 def remove_folder(folder: Path) -> None:
-    """Removes a snapshot or a generation that is not current. Readers keep their open map."""
+    """Removes a snapshot or a generation that is not current. Readers keep their open database."""
     # Without this file, a half-deleted folder can't be mistaken for a usable one.
     remove_durably(folder / FLUSHED)
     shutil.rmtree(folder, ignore_errors=True)

@@ -1,8 +1,8 @@
-"""The quarantine mark, which records that a member's map is corrupt.
+"""The quarantine mark, which records that a member's database is corrupt.
 
 Role: the file `QUARANTINE` next to CURRENT names a generation that must not be read or written. It
 exists, across restarts, from the moment corruption is found until another member's snapshot has
-replaced the map. Callers: the applier, the supervisor, gateways. It has three lines:
+replaced the database. Callers: the applier, the supervisor, gateways. It has three lines:
 
     the generation and its applied index
     the reason
@@ -47,7 +47,7 @@ class Mark(NamedTuple):
 def write_mark(root: str | Path, index: int, why: str, members: bytes = b"") -> None:
     """Makes every later start of this member begin in quarantine. Durability: on return.
 
-    `members` is the member table, which can't be read from the map during the quarantine.
+    `members` is the member table, which can't be read from the database during the quarantine.
     """
     with suppress(OSError, DiskError):
         index = max(index, flushed_index(root))
@@ -91,10 +91,10 @@ def prepare_repair(root: Path, mark: Mark, registry: TableRegistry) -> FileIO:
 def repair(root: Path, index: int, term: int) -> int:
     """Makes a received snapshot current and ends the quarantine. Returns the new generation.
 
-    No process may have the new map open. Durability: on return.
+    No process may have the new database open. Durability: on return.
     Errors: CorruptionError if the snapshot is missing, OSError.
     """
-    number = adopt(root, index, term, "the damaged map stays until the leader sends another")
+    number = adopt(root, index, term, "the damaged database stays until the leader sends another")
     hit("repair-renamed")
     layout.set_current(root, number)
     hit("repair-switched")

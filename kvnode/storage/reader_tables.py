@@ -1,22 +1,23 @@
-"""Keeps LMDB's reader tables in memory instead of on the map's disk.
+"""Keeps LMDB's reader tables in memory instead of on the database's disk.
 
 Role: every read transaction writes to the reader table, which LMDB normally maps from `lock.mdb`.
 A write to a page that was written back waits for the disk, so a hanging disk would stop all reads,
-even of cached data. A node's processes therefore open maps through links in the run folder. The
-tables are anonymous memory files of the supervisor, which no other program can remove.
+even of cached data. A node's processes therefore open databases through links in the run folder.
+The tables are anonymous memory files of the supervisor, which no other program can remove.
 Callers: server/supervisor creates the files; storage/store and storage/generation create the links.
 
-    RUN/map-00000001        -> DATA/member/state/00000001/data.mdb
-    RUN/map-00000001-lock   -> /proc/SUPERVISOR/fd/N, or lock.mdb next to the map if all files
+    RUN/data-00000001        -> DATA/member/state/00000001/data.mdb
+    RUN/data-00000001-lock   -> /proc/SUPERVISOR/fd/N, or lock.mdb next to the database if all files
                                are in use or /proc is missing
 
 Invariants:
   1. All processes that have a generation open at the same time used the same links. A reader in
      another table would see its pages reused.
-  2. The links are created before the map is opened for writing, and removed after it is closed.
+  2. The links are created before the database is opened for writing, and removed after it is
+     closed.
   3. No two generations share a table.
 
-The maps of a stopped node are opened with their own `lock.mdb`, under exclusive locks.
+The databases of a stopped node are opened with their own `lock.mdb`, under exclusive locks.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ from kvnode.storage.layout import DATA, LOCK
 COUNT = 16
 """The tables per node. This many generations can be open at once with a table in memory."""
 
-_PREFIX, _SUFFIX = "map-", "-lock"
+_PREFIX, _SUFFIX = "data-", "-lock"
 
 
 def create_files() -> list[int]:
@@ -44,8 +45,8 @@ def names_of(descriptors: Sequence[int]) -> list[str]:
     return [f"/proc/{os.getpid()}/fd/{fd}" for fd in descriptors]
 
 
-def map_link(run: str | Path, folder: Path) -> Path:
-    """Returns the link through which a generation's map is opened."""
+def database_link(run: str | Path, folder: Path) -> Path:
+    """Returns the link through which a generation's database is opened."""
     return Path(run) / f"{_PREFIX}{folder.name}"
 
 
@@ -57,9 +58,9 @@ class ReaderTables:
         self.files = tuple(files)
 
     def link(self, folder: Path, fresh: bool) -> Path:
-        """Returns the link to a generation's map, creating it if needed.
+        """Returns the link to a generation's database, creating it if needed.
 
-        `fresh` means that no process has the map open, so existing links are replaced.
+        `fresh` means that no process has the database open, so existing links are replaced.
         """
         if fresh:
             self.unlink(folder)
@@ -67,7 +68,7 @@ class ReaderTables:
         dangling = sorted(link for link in self.run.glob(f"{_PREFIX}*[0-9]") if not link.exists())
         for link in dangling[:-1]:
             self.unlink(Path(link.name.removeprefix(_PREFIX)))
-        link = map_link(self.run, folder)
+        link = database_link(self.run, folder)
         with contextlib.suppress(FileExistsError):
             Path(f"{link}{_SUFFIX}").symlink_to(self._free() or folder.absolute() / LOCK)
         with contextlib.suppress(FileExistsError):
@@ -76,7 +77,7 @@ class ReaderTables:
 
     def unlink(self, folder: Path) -> None:
         """Removes the links of a generation that no process has open."""
-        link = map_link(self.run, folder)
+        link = database_link(self.run, folder)
         link.unlink(missing_ok=True)
         Path(f"{link}{_SUFFIX}").unlink(missing_ok=True)
 

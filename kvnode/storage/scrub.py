@@ -8,7 +8,7 @@ Callers: the applier between batches, `kvnode verify`.
 Invariants:
   1. A slice reads at most SLICE_RANGE_BYTES of records, or SLICE_KEYS entries and the rest of
      their block, in one snapshot. The scrubber pins no pages between slices.
-  2. On average the scrubber reads at most `bytes_per_second`. In a map of B bytes it finds any
+  2. On average the scrubber reads at most `bytes_per_second`. In a database of B bytes it finds any
      corrupt record within about B / bytes_per_second seconds.
   3. verify() changes no data.
 """
@@ -30,7 +30,7 @@ from kvnode.base.limits import QUOTA_BYTES_DEFAULT, SLICE_RANGE_BYTES
 from kvnode.storage import layout
 from kvnode.storage.files import lock_file
 from kvnode.storage.flushed import applied_position
-from kvnode.storage.store import open_map
+from kvnode.storage.store import open_lmdb
 from kvnode.storage.user_records import UserRecords
 
 SLICE_KEYS = 250
@@ -176,7 +176,7 @@ def verify(root: Path) -> Report:
 
     After a crash, the entries since the last flush are only in the log.
     Errors: InUseError if the node is running, DiskError if there is no state, CorruptionError if
-    the map can't be opened.
+    the database can't be opened.
     """
     generation = layout.current_generation(root)
     if generation is None:
@@ -185,7 +185,7 @@ def verify(root: Path) -> Report:
     report = Report(generation)
     with lock_file(root / layout.WRITER_LOCK, True):
         use = lock_file(folder / layout.USE_LOCK, True)
-        with closing(open_map(folder, use, QUOTA_BYTES_DEFAULT, None, readonly=True)) as store:
+        with closing(open_lmdb(folder, use, QUOTA_BYTES_DEFAULT, None, readonly=True)) as store:
             try:
                 _check_store(store, report)
             except StoreError as error:

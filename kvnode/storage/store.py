@@ -31,7 +31,7 @@ from kvnode.storage.disk_space import DiskSpace
 from kvnode.storage.flushed import Flushed, applied_position, read_flushed, seal
 from kvnode.storage.flusher import Flusher, LmdbDatabase, Policy
 from kvnode.storage.layout import CURRENT, DATA, current_generation, folder_of
-from kvnode.storage.reader_tables import ReaderTables, map_link
+from kvnode.storage.reader_tables import ReaderTables, database_link
 from kvnode.storage.table_registry import TableRegistry
 from kvnode.storage.worker import Worker
 
@@ -41,11 +41,11 @@ _RESTORE = f"restore a backup, or {layout.REJOIN}"
 
 
 def map_bytes(quota_bytes: int) -> int:
-    """Returns the address space to reserve: enough that the map rarely has to grow."""
+    """Returns the address space to reserve: enough that the database rarely has to grow."""
     return min(max(MAP_BYTES_MIN, MAP_QUOTA_FACTOR * quota_bytes), MAP_BYTES_MAX)
 
 
-class SharedMap(LmdbStore):
+class SharedDatabase(LmdbStore):
     """An LmdbStore that holds its folder's use.lock until it is closed."""
 
     use: FileIO
@@ -55,13 +55,13 @@ class SharedMap(LmdbStore):
         self.use.close()
 
 
-def open_map(
+def open_lmdb(
     folder: Path, use: FileIO, quota_bytes: int, via: Path | None, readonly: bool = False
-) -> SharedMap:
-    """Opens a folder's map and takes ownership of the lock `use`, even if opening fails.
+) -> SharedDatabase:
+    """Opens a folder's database and takes ownership of the lock `use`, even if opening fails.
 
     `via` is the link of a running node (storage/reader_tables).
-    Errors: CorruptionError if the map has lost something that was flushed, DiskError.
+    Errors: CorruptionError if the database has lost something that was flushed, DiskError.
     """
     with ExitStack() as on_error:
         on_error.callback(use.close)
@@ -70,13 +70,13 @@ def open_map(
         size = map_bytes(quota_bytes)
         if readonly:    # LMDB can't remap while an export reads, so map all that the disk can hold
             size = max(size, min(shutil.disk_usage(folder).total, MAP_BYTES_MAX))
-        store = SharedMap(folder, size, readonly, create=False, via=via)
+        store = SharedDatabase(folder, size, readonly, create=False, via=via)
         store.use = use
         on_error.callback(store.close)
         with store.begin_read() as txn:
             index, _ = applied_position(txn)
         if index < flushed.index:
-            text = f"the map is at index {index}, but {flushed.index} was flushed: {_RESTORE}"
+            text = f"the database is at index {index}, but {flushed.index} was flushed: {_RESTORE}"
             raise CorruptionError(text, str(folder / DATA))
         on_error.pop_all()
     return store
@@ -85,9 +85,9 @@ def open_map(
 def _check_length(path: Path, flushed: Flushed) -> None:
     """Reading a page after the end of the file would kill the process."""
     if not path.exists():
-        raise CorruptionError(f"the map is missing: {_RESTORE}", str(path))
+        raise CorruptionError(f"the database is missing: {_RESTORE}", str(path))
     if (size := path.stat().st_size) < flushed.file_bytes:
-        text = f"the map is shorter than at its last flush ({flushed.file_bytes} bytes)"
+        text = f"the database is shorter than at its last flush ({flushed.file_bytes} bytes)"
         raise CorruptionError(f"{text}: {_RESTORE}", str(path), size)
 
 
@@ -97,7 +97,7 @@ def lock_writer(root: Path) -> FileIO:
 
 
 def flushed_index(root: str | Path) -> int:
-    """Returns the index up to which the map is durable, or 0 if there is no map yet.
+    """Returns the index up to which the database is durable, or 0 if there is no database yet.
 
     Errors: CorruptionError, OSError.
     """
@@ -108,7 +108,7 @@ def flushed_index(root: str | Path) -> int:
 def create_generation(
     root: Path, generation: int, quota_bytes: int, fill: Callable[[LmdbStore], None] | None = None
 ) -> None:
-    """Creates a map, lets `fill` write to it, and seals it. Durability: on return."""
+    """Creates a database, lets `fill` write to it, and seals it. Durability: on return."""
     folder = folder_of(root, generation)
     folder.mkdir(mode=0o700)
     with closing(LmdbStore(folder, map_bytes(quota_bytes))) as store:
@@ -141,7 +141,7 @@ class Opened:
         generation yet, so any other user of it is a stranger. Errors: InUseError, DiskError."""
         use = files.lock_file(self.folder / layout.USE_LOCK, fresh, LOCK_WAIT_SECONDS)
         via = self.tables.link(self.folder, fresh) if self.tables else None
-        database = open_map(self.folder, use, self.quota_bytes, via)
+        database = open_lmdb(self.folder, use, self.quota_bytes, via)
         with ExitStack() as on_error:
             on_error.callback(database.close)
             database.reader_check()
@@ -163,8 +163,8 @@ class Opened:
         if self.tables is not None:
             self.tables.unlink(folder)
 
-    def close_map(self) -> None:
-        """Closes the map but keeps the writer's lock."""
+    def close_database(self) -> None:
+        """Closes the database but keeps the writer's lock."""
         self.flusher.close()
         self.store.close()
 
@@ -175,7 +175,7 @@ class Opened:
 
     def close(self) -> None:
         """Closes without a flush, as a crash would."""
-        self.close_map()
+        self.close_database()
         self.writer_lock.close()
 
 
@@ -188,10 +188,10 @@ def open_for_write(
 ) -> Opened:
     """Opens the current generation, or creates the first one.
 
-    Without `tables`, the reader table is the file next to the map. Without `registry`, no other
-    process can read the memtables.
-    Errors: InUseError (another process writes or still reads the map), CorruptionError, DiskError;
-    ConfigError or NewerFormatError for another storage format.
+    Without `tables`, the reader table is the file next to the database. Without `registry`, no
+    other process can read the memtables.
+    Errors: InUseError (another process writes or still reads the database), CorruptionError,
+    DiskError; ConfigError or NewerFormatError for another storage format.
     """
     root = Path(root)
     root.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -247,26 +247,26 @@ def open_for_read(
 def open_database(
     root: str | Path, quota_bytes: int = QUOTA_BYTES_DEFAULT, run: str | Path | None = None
 ) -> tuple[LmdbStore, int]:
-    """Returns the current map as of its last flush, read-only, and its generation. Close it before
+    """Returns the database as of its last flush, read-only, and its generation. Close it before
     opening another.
 
     If a node is running, `run` must be its run folder (storage/reader_tables).
-    Errors: InUseError while a node takes it into use, DiskError if there is no map yet.
+    Errors: InUseError while a node takes it into use, DiskError if there is no database yet.
     """
     for _ in range(8):
         generation = current_generation(root)
         if generation is None:
-            raise DiskError(f"{root}: no generation yet: the applier has not created the map")
+            raise DiskError(f"{root}: no generation yet: the applier has not created the database")
         folder = folder_of(Path(root), generation)
         try:
             use = files.lock_file(folder / layout.USE_LOCK, False, LOCK_WAIT_SECONDS)
-            via = None if run is None else map_link(run, folder)
+            via = None if run is None else database_link(run, folder)
             if via is not None and not via.is_symlink():
                 use.close()
                 raise DiskError(f"{folder}: no node has it open for writing through {via}")
-            return open_map(folder, use, quota_bytes, via, readonly=True), generation
+            return open_lmdb(folder, use, quota_bytes, via, readonly=True), generation
         except (FileNotFoundError, DiskError):
             # The applier may have switched generations and deleted the folder in the meantime.
             if current_generation(root) == generation:
                 raise
-    raise DiskError(f"{root}: CURRENT changes faster than its map can be opened")
+    raise DiskError(f"{root}: CURRENT changes faster than its database can be opened")

@@ -97,7 +97,7 @@ class FakeNode:
         done(*self.outcome)
 
     def export(self, news) -> None:
-        """Does nothing, because this node has no map."""
+        """Does nothing, because this node has no database."""
 
     def hash_keys(self, revision: int, whole: bool, done) -> None:
         self.hashed.append((revision, whole))

@@ -84,7 +84,7 @@ def test_one_member_grows_to_three_and_shrinks_again(make: Callable[..., Cluster
         assert client.get(b"after").value == b"y"
         client.put(b"without", b"z")
     assert {m.name for m in members(cluster.nodes[0])} == {"n1", "n2"}
-    # It cannot restart: it learns of its removal from its own map or from its peers.
+    # It cannot restart: it learns of its removal from its own database or from its peers.
     gone.kill()
     with pytest.raises(RuntimeError, match="permanently removed from the cluster"):
         gone.start()

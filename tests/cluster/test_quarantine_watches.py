@@ -15,7 +15,7 @@ import pytest
 
 from kvnode.client.client import Client
 from tests.support.cluster import Cluster, checked
-from tests.support.corruption import REFUSAL, flip, follow, load, map_file, member_id, page
+from tests.support.corruption import REFUSAL, database_file, flip, follow, load, member_id, page
 from tests.support.events import Event, Follower
 from tests.support.linear import wait_until
 from tests.support.node import Node
@@ -93,7 +93,7 @@ def test_watches_on_a_member_in_quarantine(tmp_path: Path, who: str) -> None:
         made.settle()
         victim: Node = made.leader() if who == "leader" else made.followers()[0]
         others = [node for node in made.nodes if node is not victim]
-        ident, before = member_id(made, victim), map_file(victim)
+        ident, before = member_id(made, victim), database_file(victim)
         writer = Writer(",".join(node.endpoint for node in others))
         writer.start()
         wait_until("some writes", lambda: len(writer.writes) > 20)
@@ -118,7 +118,7 @@ def test_watches_on_a_member_in_quarantine(tmp_path: Path, who: str) -> None:
             refused = new_watch(channel)
             assert retryable(refused), refused
             course = follow(made, victim, ident, begun)
-            assert map_file(victim) != before
+            assert database_file(victim) != before
             goal = len(writer.writes) + 50
             wait_until("writes after the repair", lambda: len(writer.writes) > goal)
             assert new_watch(channel) is None

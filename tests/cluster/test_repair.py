@@ -24,12 +24,12 @@ from tests.support.corruption import (
     Probe,
     Reader,
     alarmed,
+    database_file,
     disarm,
     flip,
     follow,
     held,
     load,
-    map_file,
     member_id,
     page,
     refusal,
@@ -42,7 +42,7 @@ FLAGS = ("--flush-interval", "100ms", "--scrub-period", "2s")
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[Cluster]:
-    """Three members. At the end, their hashes are compared and each map is verified."""
+    """Three members. At the end, their hashes are compared and each database is verified."""
     with checked(Cluster(tmp_path, 3, *FLAGS)) as made:
         yield made
 
@@ -67,14 +67,14 @@ def test_flipped_bytes_in_a_follower_and_in_the_leader(cluster: Cluster) -> None
     cluster.settle()
     for who in ("follower", "leader"):
         victim = cluster.leader() if who == "leader" else cluster.followers()[0]
-        ident, before = member_id(cluster, victim), map_file(victim)
+        ident, before = member_id(cluster, victim), database_file(victim)
         others = healthy(cluster, victim)
         with Probe(others[0]) as one, Probe(others[1]) as other, Pages(others[1]) as pages:
             with held(victim):
                 flip(victim, 9)
                 wait_quarantined(cluster, victim)
             course = follow(cluster, victim, ident, time.monotonic())
-        assert map_file(victim) != before, "the map was not replaced"
+        assert database_file(victim) != before, "the database was not replaced"
         assert one.served and other.served
         # There is briefly no leader while a corrupt leader transfers leadership.
         assert not [text for text in pages.seen if "CORRUPT" in text], pages.seen
@@ -159,11 +159,11 @@ def test_the_node_is_killed_while_it_is_in_quarantine(cluster: Cluster) -> None:
     for node in others:
         node.signal_processes(signal.SIGCONT, "applier")
     assert mark.exists()
-    before = map_file(victim)
+    before = database_file(victim)
     began = time.monotonic()
     victim.start()
     print(f"\nkilled in quarantine: {wait_serving(cluster, victim, ident, began)}")
-    assert map_file(victim) != before and not mark.exists()
+    assert database_file(victim) != before and not mark.exists()
 
 
 def wait_serving(cluster: Cluster, victim: Node, ident: int, began: float) -> str:
@@ -175,7 +175,7 @@ def wait_serving(cluster: Cluster, victim: Node, ident: int, began: float) -> st
 
 @pytest.mark.slow
 def test_quarantine_marker_cannot_be_written_at_first(cluster: Cluster) -> None:
-    """The corrupt map is not served, even if the applier restarts, and is repaired later."""
+    """The corrupt database is not served, even if the applier restarts, and is repaired later."""
     cluster.start()
     load(cluster.leader())
     cluster.settle()
@@ -198,18 +198,18 @@ def test_quarantine_marker_cannot_be_written_at_first(cluster: Cluster) -> None:
 
 
 @pytest.mark.slow
-def test_repeated_crashes_in_the_map_trigger_a_repair(cluster: Cluster) -> None:
+def test_repeated_crashes_in_the_database_trigger_a_repair(cluster: Cluster) -> None:
     cluster.start()
     load(cluster.leader())
     victim = cluster.followers()[0]
-    ident, before = member_id(cluster, victim), map_file(victim)
+    ident, before = member_id(cluster, victim), database_file(victim)
     for number in range(3):
         pid = victim.process_ids()["applier"]
         os.kill(pid, (signal.SIGSEGV, signal.SIGBUS)[number % 2])
         wait(lambda: victim.process_ids().get("applier", pid) != pid)  # noqa: B023
     began = time.monotonic()
-    print(f"\nthree crashes in the map: {follow(cluster, victim, ident, began)}")
-    assert map_file(victim) != before
+    print(f"\nthree crashes in the database: {follow(cluster, victim, ident, began)}")
+    assert database_file(victim) != before
     assert "crashed applier repeatedly" in "\n".join(victim.tail)
 
 

@@ -20,7 +20,7 @@ from kvnode.client.client import Client
 from kvnode.proto import rpc_pb2 as pb
 from tests.faults.peer_proxy import Flow, PeerProxy
 from tests.support.cluster import Cluster, serving
-from tests.support.live_database import read_map
+from tests.support.live_database import read_database
 from tests.support.node import Node
 from tests.support.users import FLAGS, Server, both
 
@@ -156,12 +156,12 @@ def test_token_expires_when_it_is_idle(made: Setup) -> None:
 
 
 def token_exists(made: Setup) -> bool:
-    """Returns whether any member's map has a token for `idle`, without refreshing the token."""
+    """Returns whether any member has a token for `idle`, without refreshing the token."""
     def has_token(txn: ReadTxn) -> bool:
         return any(int.from_bytes(value[:4], "little") for key, value in txn.items(TREE_AUTH, b"n")
                    if len(key) == 5 and value[4:] == b"idle")
 
-    return any(read_map(node, has_token) for node in made.cluster.nodes)
+    return any(read_database(node, has_token) for node in made.cluster.nodes)
 
 
 def test_no_password_and_no_token_leaves_the_gateway(made: Setup) -> None:

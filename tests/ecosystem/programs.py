@@ -107,7 +107,7 @@ def cached(
 
 
 def go(module: str, program: str) -> Path:
-    """Builds a Go program. `program` is a folder in tests/ecosystem/`module`, or "." for its root."""
+    """Builds the Go `program`: a folder in tests/ecosystem/`module`, or "." for its root."""
     compiler = tool("go", "/usr/local/go/bin")
     version = build([compiler, "version"], HERE)
     source = HERE / module

@@ -104,7 +104,8 @@ def parse_lease(int kind, bytes body not None):
     cdef lease_messages.LeaseCheckpoint point
     cdef lease_messages.LeaseReq req
     cdef kv_rd r = fields_of(body, len(body)).r
-    decoder = lease_messages.decode_lease_grant if kind == KIND_LEASE_GRANT else lease_messages.decode_lease
+    decoder = (lease_messages.decode_lease_grant if kind == KIND_LEASE_GRANT
+               else lease_messages.decode_lease)
     if kind == KIND_LEASE_CHECKPOINT:
         points = []
         while (status := lease_messages.next_checkpoint(&r, &point)) == 1:
@@ -192,7 +193,8 @@ def decode_watch(bytes body not None):
     if code := watch_messages.decode_watch(body, len(body), &q):
         return code, 0, {}
     if q.kind != watch_messages.WATCH_CREATE:
-        return code, q.kind, {"watch_id": q.watch_id} if q.kind == watch_messages.WATCH_CANCEL else {}
+        cancels = q.kind == watch_messages.WATCH_CANCEL
+        return code, q.kind, {"watch_id": q.watch_id} if cancels else {}
     return code, q.kind, {
         "key": bytes_of(q.key), "range_end": bytes_of(q.range_end),
         "start_revision": q.start_revision, "progress_notify": q.progress_notify,

@@ -119,7 +119,7 @@ class CutDisk:
             os.close(fd)
 
     def unmount(self) -> None:
-        """Unmounts, retrying while the threads of a killed process still hold its map."""
+        """Unmounts, retrying while the threads of a killed process still hold its database."""
         until = time.monotonic() + BUSY_SECONDS
         while self.mounted:
             try:

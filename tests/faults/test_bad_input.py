@@ -58,7 +58,7 @@ def no_log(data: Path) -> None:
     shutil.rmtree(member(data) / "wal")
 
 
-def no_map(data: Path) -> None:
+def no_database(data: Path) -> None:
     (member(data) / "state" / "00000001" / "data.mdb").unlink()
 
 
@@ -84,7 +84,7 @@ def damaged_position(data: Path) -> None:
     path.write_bytes(raw[:-1] + bytes([raw[-1] ^ 1]))
 
 
-def short_map(data: Path) -> None:
+def short_database(data: Path) -> None:
     path = member(data) / "state" / "00000001" / "data.mdb"
     os.truncate(path, path.stat().st_size - 4096)
 
@@ -107,13 +107,13 @@ DIRECTORIES: list[tuple[Callable[[Path], None], tuple[str, ...], str]] = [
     (newer, (), r"written by kvnode 9\.9.*use that version"),
     (foreign_owner, (), r"belongs to user id 12345.*run as its owner, or change the owner"),
     (no_log, (), r"there is no log: mount its disk, or restore it, or start with an empty"),
-    (no_map, (), r"data\.mdb.*restore"),
+    (no_database, (), r"data\.mdb.*restore"),
     (no_generation, (), r"CURRENT names generation 1, which is missing: restore"),
     (no_current, (), r"CURRENT is missing.*write its number"),
     (no_identity, (), r"identity\.json is missing.*restore that file"),
     (damaged_identity, (), r"identity\.json is damaged.*restore"),
     (damaged_position, (), r"flushed.*last flush is damaged"),
-    (short_map, (), r"shorter than at its last flush.*restore"),
+    (short_database, (), r"shorter than at its last flush.*restore"),
     (damaged_log, (), r"wal.*(restore|keep a copy)"),
 ]
 

@@ -1,4 +1,4 @@
-"""Both `kvnode verify` and the scrubber of a running node detect flipped bytes in the map."""
+"""Both `kvnode verify` and the scrubber of a running node detect flipped bytes in the database."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ KEYS = 300
 MARK = b"needle-in-the-map-"
 
 
-def map_file(node: Node) -> Path:
+def database_file(node: Node) -> Path:
     return node.data_dir / "member" / "state" / "00000001" / "data.mdb"
 
 
@@ -66,14 +66,14 @@ def test_verify_finds_a_flipped_byte(tmp_path: Path) -> None:
     node.fsck()
     found = 0
     for seed in range(5):
-        offset = flip(map_file(node), seed)
+        offset = flip(database_file(node), seed)
         done = subprocess.run(
             [*CLI, "verify", str(node.data_dir)], capture_output=True, text=True, env=node.env
         )
         assert done.returncode == 1, f"byte {offset}: {done.stdout}"
         assert "damaged" in done.stderr and "key/" in done.stderr, done.stderr
         found += 1
-    print(f"\nflipped bytes of a stopped node's map: {found} of 5 found by verify")
+    print(f"\nflipped bytes of a stopped node's database: {found} of 5 found by verify")
 
 
 def test_scrubber_finds_a_flipped_byte(tmp_path: Path) -> None:
@@ -86,7 +86,7 @@ def test_scrubber_finds_a_flipped_byte(tmp_path: Path) -> None:
     wait_flushed(node)
     with Client(node.endpoint) as client:
         assert not client.status().errors
-        flip(map_file(node), 9)
+        flip(database_file(node), 9)
         begun = time.monotonic()
         while not (errors := client.status().errors):
             assert time.monotonic() - begun < 3 * SCRUB_SECONDS, "the scrubber found no damage"
@@ -112,7 +112,7 @@ def test_scrubber_finds_a_flipped_byte(tmp_path: Path) -> None:
     assert took < 2 * SCRUB_SECONDS
 
 
-def test_repeated_crashes_in_the_map_stop_the_node(tmp_path: Path) -> None:
+def test_repeated_crashes_in_the_database_stop_the_node(tmp_path: Path) -> None:
     """Repeated SIGSEGV or SIGBUS is treated as corruption and does not cause a restart loop."""
     node = Node(tmp_path / "data")
     node.start()
@@ -126,7 +126,7 @@ def test_repeated_crashes_in_the_map_stop_the_node(tmp_path: Path) -> None:
     status = node._process.wait(10)
     output = "\n".join(node.tail)
     node.kill()
-    print(f"\nthree crashes in the map: exit status {status}")
+    print(f"\nthree crashes in the database: exit status {status}")
     assert status == 1
     assert "its file is damaged" in output and "kvnode verify" in output
 

@@ -1,4 +1,4 @@
-"""A map that starts far too small grows during writes, reads, freeing and defragmentation."""
+"""A database that starts far too small grows during writes, reads, freeing and defragmentation."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.support.node import Node
 
 KEYS = 6_000
 MIB = 1 << 20
-GROWN = "enlarged the map"
+GROWN = "enlarged the database"
 
 
 def wait_acknowledged(node: Node, writers: list[Writer], more: int) -> None:

@@ -1,8 +1,9 @@
 """The log reaches back far enough to recover from a crash during or just after defragmentation.
 
 Frequent flushes and small segments make the node trim its log constantly. It must keep the log
-from the new generation's last flush. If only the applier crashes, the current map is kept as it
-is. If the whole node crashes, the log is replayed from the last flush of the map named in CURRENT.
+from the new generation's last flush. If only the applier crashes, the current database is kept as
+it is. If the whole node crashes, the log is replayed from the last flush of the database named in
+CURRENT.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Disk errors in the log and the map: EIO, a full disk and a frozen disk.
+"""Disk errors in the log and the database: EIO, a full disk and a frozen disk.
 
 After a failed log sync, the node acknowledges nothing more and exits with a message. On a full disk
 it refuses writes, serves reads, and recovers automatically when space is available.
@@ -132,7 +132,7 @@ def test_log_errors_are_fatal(tmp_path: Path, call: str, error: str) -> None:
     [("fdatasync,msync,fsync,sync_file_range", "EIO"), ("pwrite64,pwritev,write,writev", "ENOSPC")],
 )
 def test_map_errors_restart_the_applier(tmp_path: Path, call: str, error: str) -> None:
-    """The log has every write, so a new applier reopens the map and applies what is missing."""
+    """The log has every write, so a new applier applies what the database lacks."""
     if reason := why_not("strace"):
         print(f"skipped: {reason}")
         pytest.skip(reason)
@@ -150,7 +150,8 @@ def test_map_errors_restart_the_applier(tmp_path: Path, call: str, error: str) -
     node.stop()
     node.fsck()
     print(
-        f"\n{error} from {call.split(',')[0]} of the map: {len(writer.answered)} acknowledged, "
+        f"\n{error} from {call.split(',')[0]} of the database: "
+        f"{len(writer.answered)} acknowledged, "
         f"{found} found, longest stall {stall * 1000:.0f} ms"
     )
     assert not writer.error, writer.error

@@ -1,8 +1,8 @@
 """After a power cut, a node has every acknowledged write and nothing unexpected.
 
 In each round, a node on a loop-mounted ext4 (cut_disk) serves writers and long reads. The harness
-forces early writeback of random map pages, especially the meta pages. At a random moment the disk
-drops all unsynced data, every process is killed, and the disk is remounted. `KINDS` lists the
+forces early writeback of random database pages, especially the meta pages. At a random moment the
+disk drops all unsynced data, every process is killed, and the disk is remounted. `KINDS` lists the
 situations in which the power is cut.
 
 The node is then restarted and compared with its earlier responses (cut_load). Some rounds also run
@@ -55,7 +55,7 @@ clean     a clean stop and a start, no flush
 before    the applier was killed before its first flush, none since
 crashed   it was killed at a failpoint, and another one has continued
 stopped   the whole node died at a failpoint
-opening   the applier was killed before it had opened the map
+opening   the applier was killed before it had opened the database
 defrag    a new generation is being built, or has just been switched to
 """
 KINDS_AT_POINTS = ("crashed", "stopped")
@@ -63,7 +63,7 @@ EARLY_CUT = {"KVNODE_TEST_EARLY_CUT": "1"}
 
 
 class Provoker(threading.Thread):
-    """Forces early writeback of random pages of the current map."""
+    """Forces early writeback of random pages of the current database."""
 
     def __init__(self, state: Path, seed: int) -> None:
         super().__init__(name="provoker", daemon=True)
@@ -140,7 +140,7 @@ class Bench:
         wait_until(name, (marks / name).exists, WAIT_SECONDS_MAX)
 
     def start_and_kill_applier(self) -> None:
-        """Starts the node and kills its first applier before it can open the map."""
+        """Starts the node and kills its first applier before it can open the database."""
         killed = threading.Event()
 
         def watch() -> None:
@@ -260,7 +260,7 @@ class Bench:
         self.disk.mount()
 
     def replay(self, index: int, digest: int) -> None:
-        """Opens the map as at startup, replays the log to `index` and compares hashes."""
+        """Opens the database as at startup, replays the log to `index` and compares hashes."""
         opened = open_for_write(self.state, policy=Policy(memory_bytes=4 << 30))
         try:
             identity = json.loads((self.data / "member" / "identity.json").read_text())
@@ -361,13 +361,13 @@ def test_a_cut_after_each_failpoint(disk: CutDisk, tmp_path: Path, kind: str) ->
 @pytest.mark.slow
 @pytest.mark.parametrize("bug", ["no sync", "early cut"])
 def test_the_harness_catches_a_broken_node(disk: CutDisk, tmp_path: Path, bug: str) -> None:
-    """Flushes do not sync the map, or the log is cut as soon as its entries are applied."""
+    """Flushes do not sync the database, or the log is cut as soon as its entries are applied."""
     bench = Bench(disk, tmp_path, 5_000, seed=7)
     try:
         bench.preload()
         bench.node.env |= without_sync(tmp_path) if bug == "no sync" else EARLY_CUT
         with pytest.raises(Wrong) as caught:
-            # No round is thorough, because a torn map could crash this process.
+            # No round is thorough, because a torn database could crash this process.
             bench.run(15, 1, 16, ["plain"] if bug == "no sync" else ["before"])
     finally:
         bench.close()

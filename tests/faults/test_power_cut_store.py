@@ -1,4 +1,4 @@
-"""After a power cut, the map opens with exactly the state of a flush, and none is lost.
+"""After a power cut, the database opens with exactly the state of a flush, and none is lost.
 
 Each round starts the writer, and compares its state with the model. The writer then runs with early
 writeback of random and meta pages until the power is cut. Some rounds first stop the writer

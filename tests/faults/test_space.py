@@ -52,7 +52,7 @@ def test_quota_refuses_and_recovers(tmp_path: Path) -> None:
     print(
         f"\nquota of {QUOTA >> 20} MiB: {counts} puts of 100 KB, then NO_SPACE; after delete and "
         f"compaction puts work again in {', '.join(f'{r:.2f}' for r in recoveries)} s; "
-        f"the map has {', '.join(f'{s:.0f}' for s in sizes)} MiB"
+        f"the database has {', '.join(f'{s:.0f}' for s in sizes)} MiB"
     )
     assert status.db_size_in_use < QUOTA
-    assert max(sizes[4:]) < 4 * QUOTA / MIB, "the map grows without bound"
+    assert max(sizes[4:]) < 4 * QUOTA / MIB, "the database grows without bound"

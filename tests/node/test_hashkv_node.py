@@ -1,4 +1,4 @@
-"""Checks that HashKV on a running node does not depend on the physical state of the map."""
+"""Checks that HashKV on a running node does not depend on the physical state of the database."""
 
 from __future__ import annotations
 

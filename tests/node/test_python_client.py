@@ -147,7 +147,7 @@ def test_leases_members_and_maintenance(server: str, style: str) -> None:
         assert (await client.hash()).hash
         assert (await client.hash_kv()).hash_revision == status.revision
         await client.defragment()
-        await client.defragment()       # the previous map may still have readers
+        await client.defragment()       # the previous database may still have readers
         with pytest.raises(RequestError):
             await client.move_leader(member.id + 1)
         with pytest.raises(RequestError):

@@ -1,6 +1,7 @@
 """A client that stops reading pins nothing, and its snapshot survives whatever happens meanwhile.
 
-Most cases run twice: with the snapshot in its spool, and with an export that still reads the map.
+Most cases run twice: with the snapshot in its spool, and with an export that still reads the
+database.
 """
 
 from __future__ import annotations
@@ -153,14 +154,14 @@ def test_compaction_and_defragmentation(tmp_path: Path, env: dict[str, str]) -> 
 
 
 @PHASES
-def test_growth_of_the_map(tmp_path: Path, env: dict[str, str]) -> None:
+def test_growth_of_the_database(tmp_path: Path, env: dict[str, str]) -> None:
     small_map = env | {"KVNODE_TEST_MAP_BYTES": str(16 * MIB)}
     with loaded(tmp_path, small_map, *FLUSHING) as (node, client):
         download, expected = paused(node, env, tmp_path / "a")
         pids = node.process_ids()
         put_mib(client, b"during", 2 * DATA_MIB)
         (data,) = (node.data_dir / "member" / "state").glob("*/data.mdb")
-        wait_until("the file outgrows the map", lambda: data.stat().st_size > 24 * MIB)
+        wait_until("the file outgrows the database", lambda: data.stat().st_size > 24 * MIB)
         put_mib(client, b"after", 1)
         assert client.range(b"during/", prefix=True, count_only=True).count == 2 * DATA_MIB
         assert download.finish(tmp_path / "b") == expected
@@ -193,7 +194,7 @@ def test_a_snapshot_from_the_leader(tmp_path: Path, env: dict[str, str]) -> None
 @SLOW
 @PHASES
 def test_a_new_applier(tmp_path: Path, env: dict[str, str]) -> None:
-    """The gateway has to reopen the same map, which only a complete spool survives."""
+    """The gateway has to reopen the same database, which only a complete spool survives."""
     with loaded(tmp_path, env) as (node, client):
         download, expected = paused(node, env, tmp_path / "a")
         node.kill_process("applier")

@@ -1,4 +1,4 @@
-"""Tests the copier and the applier's side of it, with real maps and real processes."""
+"""Tests the copier and the applier's side of it, with real databases and real processes."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from kvnode.base.errors import ConfigError, DiskError
 from kvnode.base.limits import MIB
 from kvnode.server import copier
 from kvnode.storage import disk_space
-from kvnode.storage.copying import MapCopy, Request
+from kvnode.storage.copying import DatabaseCopy, Request
 from kvnode.storage.files import InUseError, lock_file
 from kvnode.storage.layout import DATA, USE_LOCK
 from kvnode.storage.store import Opened, open_for_write
@@ -50,12 +50,12 @@ def opened(tmp_path: Path) -> Iterator[Opened]:
         yield made
 
 
-def start(opened: Opened, folder: Path, rate: int = 0) -> closing[MapCopy]:
+def start(opened: Opened, folder: Path, rate: int = 0) -> closing[DatabaseCopy]:
     folder.mkdir()
-    return closing(MapCopy(copiers(), opened, folder, rate, 0, True))
+    return closing(DatabaseCopy(copiers(), opened, folder, rate, 0, True))
 
 
-def wait_started(copy: MapCopy) -> None:
+def wait_started(copy: DatabaseCopy) -> None:
     until = time.monotonic() + WAIT_SECONDS
     while not os.fstat(copy.file.fileno()).st_size:
         assert time.monotonic() < until
@@ -143,9 +143,9 @@ def test_two_copies_survive_writes_and_growth(opened: Opened, tmp_path: Path) ->
     assert {folder: content_of(folder) for folder in expected} == expected
 
 
-@pytest.mark.parametrize("end", [MapCopy.stop, MapCopy.close])
+@pytest.mark.parametrize("end", [DatabaseCopy.stop, DatabaseCopy.close])
 def test_an_unwanted_copier_ends_its_transaction_and_exits(
-    opened: Opened, tmp_path: Path, end: Callable[[MapCopy], None]
+    opened: Opened, tmp_path: Path, end: Callable[[DatabaseCopy], None]
 ) -> None:
     """`close` is what the copier sees when the applier dies."""
     with start(opened, tmp_path / "copy", rate=1) as copy:
@@ -197,7 +197,7 @@ def test_a_copy_leaves_the_disks_reserve_alone(
     applier, link = socket.socketpair()
     file = (tmp_path / "copy").open("wb")
     with applier, link, file, pytest.raises(DiskError, match="almost full"):
-        copier.copy_map(Request(0, 0, True, bytes(tmp_path)), file.fileno(), link)
+        copier.copy_database(Request(0, 0, True, bytes(tmp_path)), file.fileno(), link)
     assert (tmp_path / "copy").stat().st_size == 2 * copier.CHUNK_BYTES
 
 

@@ -2,7 +2,7 @@
 
 The process can be slow, stopped or killed, with or without its consensus. The next applier finds
 its memtables, unless the whole node has stopped. `Outside` gives it simulated links and storage
-(`maps`).
+(`databases`).
 """
 
 from __future__ import annotations
@@ -106,7 +106,7 @@ class Outside:
         self.process.connection = connection = Connection(self.process)
         return connection, connection
 
-    def open_map(self) -> databases.Opened:
+    def open_database(self) -> databases.Opened:
         member = self.member
         member.layout.memtables.keep_only(member.generation)
         return databases.Opened(self.process, member.generation, member.database)
@@ -127,10 +127,10 @@ class Outside:
     def write_mark(self, applied: int, why: str, members: bytes) -> None:
         member, served = self.member, self.process.machine.applied_index
         if not member.damaged:
-            raise self.sim.violated(f"{member.id} enters quarantine with an intact map")
+            raise self.sim.violated(f"{member.id} enters quarantine with an intact database")
         if applied < served:
             raise self.sim.violated(f"{member.id} marks index {applied}, but served {served}")
-        member.database = databases.Database(member, MemStore())   # the corrupt map is never used again
+        member.database = databases.Database(member, MemStore())   # drops the corrupt one
         member.gateway.view.close()
         member.mark = Mark(member.generation, applied, why, members)
         self.sim.world.log_step(f"member {member.id} is in quarantine, at {applied}")
@@ -143,7 +143,8 @@ class Outside:
                                     f"quarantine and would go back to {index}")
         store = member.folder.received(index, term)
         failpoint.hit("install")
-        member.generation, member.database = member.generation + 1, databases.Database(member, store)
+        member.generation += 1
+        member.database = databases.Database(member, store)
         member.mark, member.damaged = None, False    # the switch makes the mark obsolete
         self.sim.snapshots += 1
         self.sim.repaired += 1

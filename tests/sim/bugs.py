@@ -42,7 +42,7 @@ from kvnode.raft.node import Node
 from kvnode.raft.pace import Pace
 from kvnode.raft.state import Raft
 from kvnode.raft.types import Message, Role, Snapshot
-from kvnode.server.applier.open_state import StateMap
+from kvnode.server.applier.open_state import OpenState
 from kvnode.server.applier.pending import Entry
 from kvnode.server.consensus import consensus
 from kvnode.server.consensus.consensus import Consensus
@@ -98,8 +98,8 @@ def configuration_lost_on_restart(patch: Patch) -> None:
 
 
 def without(tree: int, prefix: bytes = b"") -> Callable[[bytes], MemStore]:
-    """Returns a version of `folder.map_of` that omits the keys with `prefix` in one tree."""
-    original = folder.map_of
+    """Returns a version of `folder.database_of` that omits the keys with `prefix` in one tree."""
+    original = folder.database_of
 
     def bare(data: bytes) -> MemStore:
         store = original(data)
@@ -114,11 +114,11 @@ def without(tree: int, prefix: bytes = b"") -> Callable[[bytes], MemStore]:
 
 
 def sessions_forgotten_in_a_snapshot(patch: Patch) -> None:
-    patch.setattr(folder, "map_of", without(TREE_SESSIONS))
+    patch.setattr(folder, "database_of", without(TREE_SESSIONS))
 
 
 def stored_bytes_forgotten_in_a_snapshot(patch: Patch) -> None:
-    patch.setattr(folder, "map_of", without(TREE_META, b"stored"))
+    patch.setattr(folder, "database_of", without(TREE_META, b"stored"))
 
 
 def window_switched_off(patch: Patch) -> None:
@@ -345,16 +345,16 @@ def log_cut_above_the_flush(patch: Patch) -> None:
 
 def index_published_before_its_changes(patch: Patch) -> None:
     """Readers can see a batch's applied index before they can see its changes."""
-    original = StateMap.apply
+    original = OpenState.apply
 
-    def apply(state: StateMap, batch: list[Entry], respond: bool) -> object:
+    def apply(state: OpenState, batch: list[Entry], respond: bool) -> object:
         with suppress(StoreError), state.opened.store.begin_write() as txn:
             txn.put(TREE_META, b"applied", APPLIED.pack(*batch[-1][:2]))
             txn.commit()
             readers.observe(state.machine.process.member)   # type: ignore[attr-defined]
         return original(state, batch, respond)
 
-    patch.setattr(StateMap, "apply", apply)
+    patch.setattr(OpenState, "apply", apply)
 
 
 def table_reused_under_a_reader(patch: Patch) -> None:
@@ -430,7 +430,7 @@ def barrier_without_a_round(patch: Patch) -> None:
 
 
 def installed_before_the_record_is_durable(patch: Patch) -> None:
-    """A snapshot replaces the map while a crash could still lose its log record."""
+    """A snapshot replaces the database while a crash could still lose its log record."""
     original = SnapshotTransfers.save
 
     def save(transfers: SnapshotTransfers, number: int, snapshot: Snapshot) -> None:
@@ -456,7 +456,7 @@ def login_survives_a_new_password(patch: Patch) -> None:
 
 
 def users_forgotten_in_a_snapshot(patch: Patch) -> None:
-    patch.setattr(folder, "map_of", without(TREE_AUTH))
+    patch.setattr(folder, "database_of", without(TREE_AUTH))
 
 
 def read_allowed_after_revocation(patch: Patch) -> None:

@@ -32,7 +32,7 @@ SCRUB_SECONDS = 0.5
 
 
 def position(store: MemStore | LayeredStore) -> tuple[int, int]:
-    """Returns a map's applied index and term."""
+    """Returns a database's applied index and term."""
     with store.begin_read() as txn:
         return applied_position(txn)
 
@@ -69,7 +69,7 @@ class Database:
             table.write_to(txn)
             self.map_full = sim.world.chance(0.01)
             if self.map_full:
-                raise StoreError("the map is full")
+                raise StoreError("the database is full")
             if self.member.disk_full:
                 sim.world.faults["flush to a full disk"] += 1
                 raise DiskFullError("the disk is full")
@@ -177,7 +177,7 @@ class Retired:
 class Opened:
     """A generation that is open for writing."""
 
-    folder = "a map in memory"
+    folder = "a database in memory"
 
     def __init__(self, process: ApplierProcess, generation: int, database: Database) -> None:
         self.member = member = process.member
@@ -234,7 +234,7 @@ class GenerationBuilder(Worker):
 
 
 class SnapshotCopy(Worker):
-    """Copies the map for another member. One copy in ten fails."""
+    """Copies the database for another member. One copy in ten fails."""
 
     def __init__(self, process: ApplierProcess, opened: Opened, file: int, send_rate: int) -> None:
         super().__init__(process)
@@ -264,6 +264,7 @@ class Scrubber(scrub.Scrubber):
 
     def slice(self, now: float) -> list[scrub.Finding]:
         if found := super().slice(max(now, self.due_at)):
-            raise self.member.sim.violated(f"the map of {self.member.id} is corrupt: {found[0]}")
+            raise self.member.sim.violated(
+                f"the database of {self.member.id} is corrupt: {found[0]}")
         self.due_at = now + SCRUB_SECONDS
         return [scrub.Finding("keys", b"", "simulated damage")] if self.member.damaged else []

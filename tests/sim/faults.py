@@ -193,7 +193,7 @@ class Faults:
             self.restore_later(applier.thaw)
 
     def damage(self) -> None:
-        """Declares a member's map corrupt. The member must enter quarantine and be repaired."""
+        """Declares a member's database corrupt. It must enter quarantine and be repaired."""
         leader = self.sim.leader()
         if leader is None or not self.can_lose_voter(leader):
             return

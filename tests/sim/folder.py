@@ -1,7 +1,7 @@
 """An in-memory replacement for `storage/snapshot/folder`.
 
-A snapshot file is a sequence of the map's records. The synced part of an incoming file survives a
-power cut. Outgoing files don't survive a restart.
+A snapshot file is a sequence of the database's records. The synced part of an incoming file
+survives a power cut. Outgoing files don't survive a restart.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ RECORD = struct.Struct("<BII")
 
 
 def map_bytes(store: MemStore) -> bytes:
-    """Serializes all records of a map."""
+    """Serializes all records of a database."""
     parts = []
     with store.begin_read() as txn:
         for tree in range(TREE_COUNT):
@@ -32,8 +32,8 @@ def map_bytes(store: MemStore) -> bytes:
     return b"".join(parts)
 
 
-def map_of(data: bytes) -> MemStore:
-    """Rebuilds a map from the output of `map_bytes`."""
+def database_of(data: bytes) -> MemStore:
+    """Rebuilds a database from the output of `map_bytes`."""
     store = MemStore()
     at = 0
     with store.begin_write() as txn:
@@ -102,9 +102,9 @@ class Folder:
         return self.complete and self.name is not None and self.name[:2] == (index, term)
 
     def received(self, index: int, term: int) -> MemStore:
-        """Returns the map of a fully received snapshot."""
+        """Returns the database of a fully received snapshot."""
         assert self.is_ready(index, term), f"no snapshot at {index}, term {term} was received"
-        return map_of(bytes(self.data))
+        return database_of(bytes(self.data))
 
 
 class Incoming:

@@ -65,8 +65,8 @@ class Gateway(Party):
         member.every(REPEAT_US, self.repeat)
 
     @property
-    def has_map(self) -> bool:
-        """False from the start of a quarantine until an applier has opened the new map."""
+    def has_database(self) -> bool:
+        """False from the start of a quarantine until an applier has opened the new database."""
         return self.view.store is not None
 
     def begin(self) -> None:
@@ -75,7 +75,7 @@ class Gateway(Party):
         self.connect_to_applier()
 
     def connect_to_applier(self) -> None:
-        """Opens a new applier's map, and sends HELLO."""
+        """Opens a new applier's database, and sends HELLO."""
         assert self.member.applier is not None
         if not self.member.marked:
             self.view.open()
@@ -171,7 +171,7 @@ class Gateway(Party):
         self, body: bytes, serializable: bool, reply: Reply, user: int = USER_NODE
     ) -> None:
         """Serves a Range. A sole voter uses the shared commit counter instead of a read barrier."""
-        if not self.has_map:
+        if not self.has_database:
             return
         if serializable:
             self.serve(body, reply, user)
@@ -191,14 +191,14 @@ class Gateway(Party):
         self.poll()
 
     def poll(self) -> None:
-        """Schedules `on_head`, because the map may have advanced."""
+        """Schedules `on_head`, because the database may have advanced."""
         if not self.poll_scheduled and (self.waiting or self.hub.streams):
             self.poll_scheduled = True
             self.member.later(self.world.between(20, 300), self.on_head)
 
     def on_head(self) -> None:
         self.poll_scheduled = False
-        if not self.has_map:
+        if not self.has_database:
             return
         applied = self.view.snapshot().applied_index
         self.view.end_snapshot()

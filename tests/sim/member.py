@@ -118,7 +118,7 @@ class Outside:
     def snapshots(self) -> Folder:
         return self.member.folder
 
-    def read_map(self) -> LayeredStore:
+    def read_database(self) -> LayeredStore:
         return self.member.open_for_read()
 
     def peers(self) -> Net:
@@ -195,7 +195,7 @@ class Member:
     # --- lifecycle ------------------------------------------------------------------------------
 
     def start(self, power_lost: bool = True) -> None:
-        """Starts the member. Unless its applier has survived, the map reverts to the last flush."""
+        """Starts the member. Without a surviving applier, it reverts to the last flush."""
         self.starts += 1
         if power_lost:
             self.lose(self.applier)
@@ -209,7 +209,7 @@ class Member:
             self.start_applier()
 
     def start_applier(self) -> None:
-        """Starts a process, which becomes `applier` unless it crashes while it opens the map."""
+        """Starts a process, which becomes `applier` unless it crashes while it opens LMDB."""
         process = ApplierProcess(self)
         process.guard(process.start)
 
@@ -407,7 +407,7 @@ class Member:
             applier.dead = True
 
     def lose_applier(self) -> None:
-        """Kills only the applier, and later starts a new one on the same map."""
+        """Kills only the applier, and later starts a new one on the same database."""
         applier = self.applier
         self.lose(applier)
         self.sim.appliers_lost += 1
@@ -467,7 +467,8 @@ class Member:
 
         self.later(delay, done)
 
-    # --- the map --------------------------------------------------------------------------------
+    # --- the database
+    # --------------------------------------------------------------------------------
 
     def open_for_read(self) -> LayeredStore:
         """Replaces `storage/store.open_for_read`."""

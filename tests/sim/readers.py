@@ -1,4 +1,4 @@
-"""Readers of a member's map, which run beside its applier as other processes would.
+"""Readers of a member's database, which run beside its applier as other processes would.
 
 `View` is the gateway's. `observe` reads through it while the applier is in the middle of a step.
 `SlowReader` keeps one snapshot open while tables are frozen, flushed and dropped.
@@ -14,7 +14,7 @@ from kvnode._core.shared.counters import APPLIED
 from kvnode._core.storage.layered_store import LayeredStore
 from kvnode._core.storage.store_txn import TREE_COUNT, ReadTxn
 from kvnode.base.codes import USER_NODE, Kind
-from kvnode.server.gateway.database_view import MapView
+from kvnode.server.gateway.database_view import DatabaseView
 from tests.oracle.requests import Range
 from tests.sim.clients import Operation
 from tests.sim.world import MS, SECOND
@@ -33,7 +33,7 @@ ALL_KEYS = Range(b"\0", b"\0")
 Content = list[list[tuple[bytes, bytes]]]
 
 
-class View(MapView):
+class View(DatabaseView):
     """The real view, which opens the simulated database."""
 
     def __init__(self, member: Member) -> None:
@@ -49,7 +49,7 @@ class View(MapView):
 def observe(member: Member) -> None:
     """Sometimes reads all keys, for a comparison with the model."""
     sim = member.sim
-    if not (member.up and member.gateway.has_map and sim.world.chance(OBSERVE_CHANCE)):
+    if not (member.up and member.gateway.has_database and sim.world.chance(OBSERVE_CHANCE)):
         return
     view, now = member.gateway.view, sim.world.now
     reader = view.snapshot()
@@ -69,7 +69,7 @@ def content(txn: ReadTxn) -> Content:
 
 
 class SlowReader:
-    """Takes one snapshot after another until consensus exits. It opens the map as consensus does
+    """Takes snapshots until consensus exits. It opens the database as consensus does
     to load the leases."""
 
     def __init__(self, member: Member) -> None:
@@ -81,7 +81,7 @@ class SlowReader:
 
     def begin(self) -> None:
         member = self.member
-        if not member.gateway.has_map:
+        if not member.gateway.has_database:
             self.pause()
             return
         store = member.open_for_read()

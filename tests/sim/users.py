@@ -1,6 +1,6 @@
 """Simulates authentication: clients log in while an administrator changes their permissions.
 
-The gateway uses the real classes on the member's map. `Admission` authorizes reads, and
+The gateway uses the real classes on the member's database. `Admission` authorizes reads, and
 `SimpleTokens` issues, renews and expires tokens. Passwords are stored without bcrypt.
 
 The state machine authorizes writes. At the end, the model (tests/oracle/users) decides each request
@@ -58,7 +58,7 @@ class Users:
         return int(self.host.node.leader)
 
     def tick(self) -> None:
-        if self.gateway.has_map:
+        if self.gateway.has_database:
             self.tokens.tick(self.host.own_clock() / SECOND)
 
     # --- the gateway's own requests -------------------------------------------------------------
@@ -110,7 +110,7 @@ class Users:
     ) -> None:
         """Calls `proceed` with the token's user, or calls `refuse`.
 
-        This member's map may lag, so an unknown token is looked up again after a read barrier.
+        This member's database may lag, so an unknown token is looked up again after a read barrier.
         """
 
         def known() -> bool:

@@ -80,7 +80,7 @@ class Hub:
     def turn(self) -> None:
         """Sends everything that the hub has ready. A slow watcher's stream stays full."""
         member = self.member
-        if not self.streams or not member.gateway.has_map:
+        if not self.streams or not member.gateway.has_database:
             return   # watches stay open during a quarantine and resume after the repair
         world = member.sim.world
         more = True

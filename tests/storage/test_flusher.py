@@ -16,7 +16,7 @@ from kvnode._core.storage.store_txn import TREE_KEYS
 from kvnode.base import failpoint
 from kvnode.base.errors import DiskError
 from kvnode.base.limits import MIB
-from kvnode.server.applier.open_state import MustWaitError, StateMap
+from kvnode.server.applier.open_state import MustWaitError, OpenState
 from kvnode.server.applier.pending import Entry
 from kvnode.storage import flushed, store
 from kvnode.storage.files import DiskFullError
@@ -125,7 +125,7 @@ def test_an_entry_without_room_waits_for_the_flush(opened: Opened, disk_responds
         group = Group([Put(b"%d" % n, bytes(60_000)) for n in range(puts)])
         return [(index, 1, memoryview(encode_entry(index, 1, [group])))]
 
-    state, flusher = StateMap(opened, lambda store: Machine(store, 1, 1)), opened.flusher
+    state, flusher = OpenState(opened, lambda store: Machine(store, 1, 1)), opened.flusher
     state.apply(batch(1, 5), respond=False)
     with pytest.raises(MustWaitError):
         state.apply(batch(2, 14), respond=False)

@@ -80,7 +80,7 @@ def test_crash_after_the_switch_opens_the_copy_and_replays(tmp_path: Path) -> No
     retired = builder.switch()
     apply(opened, 51)
     opened.close()
-    retired.old.close_map()
+    retired.old.close_database()
     again = open_for_write(tmp_path)
     assert again.generation == 2
     assert again.flusher.index == builder.keep_from == 40
@@ -92,7 +92,7 @@ def test_an_interrupted_build_does_no_harm(tmp_path: Path) -> None:
     opened = open_for_write(tmp_path)
     apply(opened, 1)
     builder = GenerationBuilder(copiers(), opened)
-    builder.open().close_map()
+    builder.open().close_database()
     opened.close_clean()
     (tmp_path / "00000009").mkdir()
     (tmp_path / "00000009" / "data.mdb").write_bytes(b"half")

@@ -59,7 +59,7 @@ def receive(root: Path, index: int, term: int) -> Path:
     return folder
 
 
-def test_mark_persists_until_the_map_is_replaced(root: Path) -> None:
+def test_mark_persists_until_the_database_is_replaced(root: Path) -> None:
     assert read_mark(root) is None
     write_mark(root, 7, "two\nlines", b"\x00table")
     assert read_mark(root) == (1, 7, "two lines", b"\x00table")
@@ -148,7 +148,7 @@ enter(Outside(start), "why", b"table")
 
 @pytest.mark.parametrize("writable", [True, False])
 def test_applier_waits_until_its_mark_is_durable(tmp_path: Path, writable: bool) -> None:
-    """Without the mark, the next applier would serve the corrupt map. SIGTERM still stops it."""
+    """Without the mark, the next applier would serve corrupt data. SIGTERM still stops it."""
     fd = os.memfd_create("counters")
     counters = SharedCounters(f"fd:{fd}", create=True)
     state = Path(Layout(str(tmp_path), "").state)
@@ -173,7 +173,7 @@ def test_applier_waits_until_its_mark_is_durable(tmp_path: Path, writable: bool)
 
 
 def test_quarantine_continues_without_a_mark(root: Path, start: Start) -> None:
-    """The applier died before writing the mark, so the corrupt map is still the current one."""
+    """The applier died before writing the mark, so the corrupt database is still current."""
     counters = SharedCounters(start.layout.counters)
     check(Outside(start))
     counters.set(QUARANTINE, 1)

@@ -63,7 +63,7 @@ def test_readers_share_the_in_memory_table_of_the_writer(
     opened.close_clean()
     # A restarted writer process reuses the same links.
     kept = links(run)
-    assert kept["map-00000001-lock"] in files
+    assert kept["data-00000001-lock"] in files
     with Reader(root, run) as reader:
         again = open_for_write(root, tables=tables, registry=opened.registry)
         assert links(run) == kept
@@ -87,11 +87,11 @@ def test_each_generation_has_its_own_table_until_its_readers_close(
         retired = builder.switch()
         made = links(run)
         assert len(set(made.values())) == len(made) == 4
-        assert made[f"map-{number:08d}-lock"] in files, "released tables must be reused"
+        assert made[f"data-{number:08d}-lock"] in files, "released tables must be reused"
         assert reader.entries(TREE_REVS) == 1
         reader.close()
         assert delete(retired)
-        assert sorted(links(run)) == [f"map-{number:08d}", f"map-{number:08d}-lock"]
+        assert sorted(links(run)) == [f"data-{number:08d}", f"data-{number:08d}-lock"]
         reader = Reader(root, run)
         assert reader.generation == number
     reader.close()
@@ -106,7 +106,7 @@ def test_each_generation_has_its_own_table_until_its_readers_close(
 def test_leaked_tables_are_reclaimed(
     tmp_path: Path, run: Path, files: list[str]
 ) -> None:
-    """Simulates a series of appliers that die without releasing the old map's table."""
+    """Simulates a series of appliers that die without releasing the old database's table."""
     tables = ReaderTables(run, files)
     for number in range(1, 2 * COUNT):
         data = tmp_path / f"{number:08d}" / "data.mdb"
@@ -115,13 +115,13 @@ def test_leaked_tables_are_reclaimed(
         link = tables.link(data.parent, fresh=True)
         assert os.readlink(link.with_name(link.name + "-lock")) in files
         shutil.rmtree(data.parent)
-    assert len(links(run)) == 4, "the most recently removed map may still have readers"
+    assert len(links(run)) == 4, "the most recently removed database may still have readers"
 
 
-def test_table_falls_back_to_a_file_next_to_the_map(tmp_path: Path, run: Path) -> None:
+def test_table_falls_back_to_a_file_next_to_the_database(tmp_path: Path, run: Path) -> None:
     root = tmp_path / "state"
     opened = open_for_write(root, tables=ReaderTables(run, ["/proc/0/fd/0"]))
-    assert links(run)["map-00000001-lock"] == str(opened.folder / LOCK)
+    assert links(run)["data-00000001-lock"] == str(opened.folder / LOCK)
     apply(opened, 1)
     opened.flusher.flush_now()
     with Reader(root, run) as reader:
@@ -135,7 +135,7 @@ def test_reader_that_cannot_share_the_table_is_rejected(
 ) -> None:
     root = tmp_path / "state"
     open_for_write(root, tables=ReaderTables(run, files)).close()
-    (run / "map-00000001").unlink()
+    (run / "data-00000001").unlink()
     with pytest.raises(DiskError, match="no node has it open for writing"):
         open_database(root, run=run)
 

@@ -1,4 +1,4 @@
-"""Tests creating, receiving and installing snapshots of real maps, with a crash at each step."""
+"""Tests creating, receiving and installing real snapshots, with a crash at each step."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ Content = list[list[tuple[bytes, bytes]]]
 
 @pytest.fixture
 def snapshot(tmp_path: Path) -> tuple[OutgoingFile, Content]:
-    """Returns a snapshot at index 60 of a map with free pages, and its expected content."""
+    """Returns a snapshot at index 60 of a database with free pages, and its expected content."""
     return create_snapshot(tmp_path / "leader")
 
 
@@ -106,7 +106,7 @@ def test_a_received_file_becomes_the_generation_in_use(
     assert content(opened.store) == expected
     assert opened.generation == current_generation(root) == 2
     assert not folders(root) and not (opened.folder / RECEIVED).exists()
-    assert not delete(retired) and old.exists(), "a reader still has the old map open"
+    assert not delete(retired) and old.exists(), "a reader still has the old database open"
     reader.close()
     assert delete(retired) and not old.exists()
     for index in range(61, 65):
@@ -273,7 +273,7 @@ def test_a_snapshot_in_the_older_format_is_refused(
 
 
 def test_a_snapshot_is_named_after_what_was_copied(tmp_path: Path) -> None:
-    """The map moves on between the request and the start of the copier."""
+    """The database moves on between the request and the start of the copier."""
     opened = open_for_write(tmp_path)
     apply(opened, 1)
     os.kill(copiers_parent(), signal.SIGSTOP)

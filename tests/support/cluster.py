@@ -18,7 +18,7 @@ from kvnode.net.members import decode_members
 from kvnode.net.peer_frames import starts_of
 from kvnode.proto import rpc_pb2 as rpcpb
 from tests.support.etcd import Etcd
-from tests.support.live_database import SHARED, applied, read_map
+from tests.support.live_database import SHARED, applied, read_database
 from tests.support.node import Node
 from tests.support.process import free_ports
 
@@ -148,8 +148,9 @@ class Cluster:
             time.sleep(0.05)
 
     def starts(self, node: Node) -> dict[str, int]:
-        """Returns the start count of each member, as recorded in the map of `node`."""
-        table = decode_members(read_map(node, lambda txn: txn.get(TREE_META, b"members") or b""))
+        """Returns the start count of each member, as recorded in the database of `node`."""
+        table = decode_members(
+            read_database(node, lambda txn: txn.get(TREE_META, b"members") or b""))
         return {str(member.id): starts_of(member.starts) for member in table}
 
     def fsck(self) -> None:

@@ -1,4 +1,4 @@
-"""Starts copiers as the supervisor does, for tests that use a map without a node."""
+"""Starts copiers as the supervisor does, for tests that use a database without a node."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """Corrupts one member of a cluster and observes the effects as a client would.
 
-tests/cluster uses it to flip bytes in a running member's map. It then checks that the alarm is
+tests/cluster uses it to flip bytes in a running member's database. It then checks that the alarm is
 raised, that the corrupt member refuses requests while the others keep serving, and that the member
 is repaired.
 """
@@ -39,15 +39,15 @@ REFUSAL = "etcdserver: corrupt cluster"
 
 
 def load(node: Node, keys: int = KEYS) -> None:
-    """Writes values that are easy to find in the map file."""
+    """Writes values that are easy to find in the database file."""
     with Client(node.endpoint, timeout=60) as client:
         for at in range(0, keys, 50):
             items = [(b"key/%d" % n, MARK + b"%06d" % n + b"x" * 500) for n in range(at, at + 50)]
             client.wait(client.submit(Kind.PUT_BATCH, put_batch(items)))
 
 
-def map_file(node: Node) -> Path:
-    """Returns the path of the current generation's map."""
+def database_file(node: Node) -> Path:
+    """Returns the path of the current generation's database."""
     state = node.data_dir / "member" / "state"
     return state / f"{int((state / 'CURRENT').read_text()):08d}" / "data.mdb"
 
@@ -58,7 +58,7 @@ def held(node: Node) -> Iterator[None]:
 
     If the member finds corruption during the block, it only refuses requests.
     """
-    obstacle = map_file(node).parents[1] / "QUARANTINE.tmp"
+    obstacle = database_file(node).parents[1] / "QUARANTINE.tmp"
     obstacle.mkdir()
     try:
         yield
@@ -72,7 +72,7 @@ def flip(node: Node, seed: int, keys: int = KEYS) -> int:
     Returns the key's number.
     """
     wait_flushed(node)
-    path = map_file(node)
+    path = database_file(node)
     number = random.Random(seed).randrange(keys)
     needle = MARK + b"%06d" % number
     places = []

@@ -61,7 +61,7 @@ class Applier:
 
 @pytest.fixture
 def store() -> MemStore:
-    """Returns an in-memory map."""
+    """Returns an in-memory database."""
     return MemStore()
 
 
@@ -76,7 +76,7 @@ def applier(gateway: Gateway, store: MemStore) -> Applier:
 
 @pytest.fixture
 def gateway(tmp_path: Path, store: MemStore) -> Iterator[Gateway]:
-    """Creates the gateway of one of three members, with an in-memory map and no other process."""
+    """Creates the gateway of one of three members, with an in-memory database."""
     loop = asyncio.new_event_loop()
     counters = os.memfd_create("counters")
     layout = Layout(str(tmp_path), str(tmp_path), counters)

@@ -1,4 +1,4 @@
-"""Helpers for tests of the map's generations."""
+"""Helpers for tests of the database's generations."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Reads the map of a node from a test, with the changes that are still in its memtables.
+"""Reads the database of a node from a test, with the changes that are still in its memtables.
 
 Only a node's own processes can reach its tables. With `SHARED` in its environment, its applier
 also hands their registry to whoever connects to a socket in the run folder (support/patched_node).
@@ -76,7 +76,7 @@ def _read_running(node: Node, look: Callable[[ReadTxn], Result]) -> Result:
         return look(txn)
 
 
-def read_map(node: Node, look: Callable[[ReadTxn], Result]) -> Result:
+def read_database(node: Node, look: Callable[[ReadTxn], Result]) -> Result:
     """Returns `look(txn)`. A node that is not running has only what it has flushed.
 
     Blocking: while the applier restarts, or the member is in quarantine.
@@ -100,7 +100,7 @@ def applied(node: Node) -> tuple[int, int]:
         (digest,) = struct.unpack("<Q", txn.get(TREE_META, b"hash") or bytes(8))
         return applied_position(txn)[0], digest
 
-    return read_map(node, look)
+    return read_database(node, look)
 
 
 def changed_tables(node: Node) -> dict[int, int]:

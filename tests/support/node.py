@@ -1,7 +1,7 @@
 """A kvnode node for tests and benchmarks: real processes on free loopback ports.
 
-It runs `kvnode serve` through tests.support.patched_node, on a data directory that the test supplies.
-Every fixture should end with `fsck`, which runs `kvnode verify`.
+It runs `kvnode serve` through tests.support.patched_node, on a data directory that the test
+supplies. Every fixture should end with `fsck`, which runs `kvnode verify`.
 """
 
 from __future__ import annotations

@@ -12,7 +12,7 @@ long. The node's processes are forked from this one, so they inherit the patches
 | KVNODE_TEST_EARLY_CUT=1 | the log is cut below the applied index, not below the last flush |
 | KVNODE_TEST_LEASE_CHECKPOINT_SECONDS | how often remaining lease TTLs are written to the log |
 | KVNODE_TEST_LOG_KEPT_BYTES | how much of the log is kept for members that are behind |
-| KVNODE_TEST_MAP_BYTES | address space reserved for the map |
+| KVNODE_TEST_MAP_BYTES | address space reserved for the database |
 | KVNODE_TEST_FORMAT=N | base/versions.FORMAT, to simulate a future version of kvnode |
 | KVNODE_TEST_NO_WINDOW=1 | exactly-once execution is disabled |
 | KVNODE_TEST_SHARE_TABLES=1 | the test can read the memtables (support/live_database) |

@@ -1,4 +1,4 @@
-"""Lists the processes that pin pages of a running node's map, from LMDB's reader table."""
+"""Lists the processes that pin pages of a running node's database, from LMDB's reader table."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import ctypes.util
 
 from kvnode.server.process import run_folder
 from kvnode.storage.layout import current_generation, folder_of
-from kvnode.storage.reader_tables import map_link
+from kvnode.storage.reader_tables import database_link
 from tests.support.node import Node
 
 _NOSUBDIR, _RDONLY = 0x4000, 0x20000
@@ -18,7 +18,7 @@ def pinning(node: Node) -> set[int]:
     """Returns the pids that have a read transaction on the current generation, dead or alive."""
     state = node.data_dir / "member" / "state"
     folder = folder_of(state, current_generation(state) or 0)
-    link = map_link(run_folder(str(node.data_dir.absolute())), folder)
+    link = database_link(run_folder(str(node.data_dir.absolute())), folder)
     lmdb, env, rows = ctypes.CDLL(ctypes.util.find_library("lmdb")), ctypes.c_void_p(), []
     assert lmdb.mdb_env_create(ctypes.byref(env)) == 0
     try:

@@ -1,4 +1,4 @@
-"""Reads what a state folder has flushed. It uses a subprocess, because none may open a map twice.
+"""Reads what a state folder has flushed. It uses a subprocess: none may open a database twice.
 
     with Reader(root) as reader:    # for a running node, also pass its run folder
         reader.entries(tree)
@@ -26,7 +26,7 @@ store.close()
 
 
 class Reader:
-    """Opens the map immediately. `generation` is the generation that it reads."""
+    """Opens the database immediately. `generation` is the generation that it reads."""
 
     def __init__(self, root: Path, run: Path | str = "") -> None:
         self.process = subprocess.Popen(

@@ -17,7 +17,8 @@ import setproctitle
 
 LOADED = (
     "tests.support.patched_node", "kvnode.server.supervisor", "kvnode.server.gateway.gateway",
-    "kvnode.server.consensus.consensus", "kvnode.server.applier.applier", "tests.support.live_database",
+    "kvnode.server.consensus.consensus", "kvnode.server.applier.applier",
+    "tests.support.live_database",
 )
 _context = multiprocessing.get_context("forkserver")
 _context.set_forkserver_preload(list(LOADED))

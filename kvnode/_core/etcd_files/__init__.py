@@ -1,1 +1,1 @@
-"""Reads and writes etcd's bbolt files, and converts between their buckets and the map."""
+"""Reads and writes etcd's bbolt files, and converts between their buckets and the database."""

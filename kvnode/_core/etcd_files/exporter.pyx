@@ -1,7 +1,7 @@
-"""Streams one snapshot of the map as an etcd database file.
+"""Streams one snapshot of the database as an etcd database file.
 
-Caller: server/gateway/snapshot_exports, in a separate thread. The input is a read transaction and the small
-buckets, which kvnode/etcd_files/buckets builds.
+Caller: server/gateway/snapshot_exports, in a separate thread. The input is a read transaction and
+the small buckets, which kvnode/etcd_files/buckets builds.
 
 Three buckets come from the store's trees:
 

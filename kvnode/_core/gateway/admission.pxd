@@ -9,7 +9,7 @@ from kvnode._core.shared.codes cimport USER_UNRESOLVED, USER_UNKNOWN
 
 
 cdef inline bint is_unresolved(uint32_t user) noexcept:
-    """Whether the credentials are unknown here, possibly because this member's map lags."""
+    """Whether the credentials are unknown here, possibly because this member's database lags."""
     return USER_UNRESOLVED <= user < USER_UNKNOWN
 
 

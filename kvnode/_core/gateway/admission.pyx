@@ -1,9 +1,9 @@
 """The gate that every client request passes: it identifies the user and checks permissions.
 
 `http2.streams` calls it for each gRPC, JSON and WebSocket message, `native_requests` and
-`server/gateway/native_admin` for native requests. Permissions on keys are checked where the request is
-executed: for reads, watches and leases in the snapshot that serves them (`use_snapshot`), and for
-writes in the state machine. Both use the rules in `_core/auth/grants`.
+`server/gateway/native_admin` for native requests. Permissions on keys are checked where the request
+is executed: for reads, watches and leases in the snapshot that serves them (`use_snapshot`), and
+for writes in the state machine. Both use the rules in `_core/auth/grants`.
 
 Python provides three callbacks:
 - `user_of(token, name)` returns the user of a token, or of a verified certificate's common name;
@@ -13,8 +13,8 @@ Python provides three callbacks:
 
 Invariants:
 1. With authentication off, a message costs one flag test and a read one comparison.
-2. This member's map may lag behind another's, so a refused request is checked again after a read
-   barrier (`Streams.park`).
+2. This member's database may lag behind another's, so a refused request is checked again after a
+   read barrier (`Streams.park`).
 3. A quarantined member cannot identify users. It reports its status to anyone and refuses the rest.
 """
 

@@ -7,7 +7,7 @@ KEEP_ALIVE and KEPT, LEASE_TIMES, LEASE_IDS).
 
 A keep-alive's header carries the revision from before the request was sent. So if the lease expires
 later, no client sees it renewed at a revision that lacks its keys. The keys of LeaseTimeToLive are
-read from this member's map, once it has applied the index in the reply.
+read from this member's database, once it has applied the index in the reply.
 
 Invariants:
 1. Each keep-alive gets one response, unless its stream is gone or ends with an error.
@@ -16,7 +16,7 @@ Invariants:
    safe because it changes nothing but the expiry times of leases.
 4. At most `most` requests are held. A client that does not read its responses loses its stream.
 5. Renewing a lease requires write access to its keys, listing its keys requires read access, and
-   listing all leases requires read access to all their keys. This member's map decides.
+   listing all leases requires read access to all their keys. This member's database decides.
 
 This module deliberately knows nothing of time and quorums. Grants and revokes are in grpc_kv.
 """
@@ -99,7 +99,7 @@ cdef class LeaseCalls(Methods):
         vector[vector[Request]] queued     # by method
         unordered_map[uint64_t, Stream] streams
         dict sent                          # by token: batches that wait for their reply
-        dict replied                       # by token: batches that wait for this member's map
+        dict replied                       # by token: batches that wait for this member's database
         dict callbacks
         uint64_t last_callback
         readonly uint64_t next_token
@@ -180,13 +180,13 @@ cdef class LeaseCalls(Methods):
 
     @property
     def wants_turn(self):
-        """Whether requests are queued or replies are waiting for this member's map."""
+        """Whether requests are queued or replies are waiting for this member's database."""
         return self.awake or len(self.replied) > 0
 
     def take_requests(self, RangeReader reader, uint64_t term):
         """Returns the queued requests as [(KIND_LEASE_*, payload)] to send to consensus.
 
-        `reader` reads this member's map. It is None while there is no map.
+        `reader` reads this member's database. It is None while there is no database.
         """
         cdef Batch batch
         cdef int method

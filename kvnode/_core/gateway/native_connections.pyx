@@ -3,8 +3,8 @@
 
 This is the response writer of the native protocol; `native_requests` reads its requests. A
 connection is a routing id of the ROUTER socket. Its responses are batched into one message per
-turn. The socket belongs to pyzmq, whose libzmq functions are called by address (`net/zmq_library`). It
-is not thread-safe.
+turn. The socket belongs to pyzmq, whose libzmq functions are called by address (`net/zmq_library`).
+It is not thread-safe.
 
 Invariants:
   1. A connection whose unanswered requests exceed its credit is closed.

@@ -1,9 +1,9 @@
 # distutils: language = c++
 """Reads the ZeroMQ messages of native clients and dispatches their requests.
 
-server/gateway/native_port calls `drain`, which validates each message on the ROUTER socket. Key-value
-requests go to `proposer` and streams to `native_streams`. Rare messages (HELLO, administration)
-become events for Python. `conns` sends the responses.
+server/gateway/native_port calls `drain`, which validates each message on the ROUTER socket.
+Key-value requests go to `proposer` and streams to `native_streams`. Rare messages (HELLO,
+administration) become events for Python. `conns` sends the responses.
 
 docs/protocol.md specifies the messages.
 """

@@ -2,15 +2,16 @@
 """Turns a gateway's writes into proposals, and their results into responses.
 
 The proposer validates each write, batches the writes of a turn into one proposal, and matches the
-results to their requests. Reads are passed on to `read_queue`. `native_requests` and `grpc_kv` supply
-the requests; server/gateway owns the sessions, the links and the clock.
+results to their requests. Reads are passed on to `read_queue`. `native_requests` and `grpc_kv`
+supply the requests; server/gateway owns the sessions, the links and the clock.
 
 Invariants:
   1. Slot numbers count up, so a late or repeated result finds no slot and is dropped.
   2. Every proposed request gets exactly one response, unless its client is gone.
   3. Requests without a session use the gateway's own. Consecutive ones from the same user form one
      group with one sequence number.
-  4. A lease grant is completed before it is proposed (`lease_messages`), so the log contains its id.
+  4. A lease grant is completed before it is proposed (`lease_messages`), so the log contains its
+     id.
   5. A proposal is sealed once it exceeds PROPOSAL_BYTES_SOFT. Later requests go into the next.
   6. Unanswered writes contain at most OPEN_SCANS_MAX scans, unless one write has them all. Clients
      with further scans take turns, so the log never holds a long queue of expensive requests.

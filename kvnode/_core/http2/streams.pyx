@@ -15,8 +15,8 @@ Invariants:
      client's limit. on_space follows at LOW_BYTES, or at RESERVE_BYTES / 2 while memory is short.
   3. Everything that a stream holds is charged to its client's account until it is released.
   4. on_gone follows on_open exactly once, unless the method calls `finish` first.
-  5. A message that the gate refuses is parked first, because this member's map may lag behind what
-     the client has seen elsewhere. It is refused only if it fails again after a read barrier.
+  5. A message that the gate refuses is parked first, because this member's database may lag behind
+     what the client has seen elsewhere. It is refused only if it fails again after a read barrier.
 """
 
 import zlib

@@ -29,7 +29,7 @@ cdef struct Zmq:
 
 
 cdef inline zmq_load(Zmq *z, address_of):
-    """Fills the table from `net/zmq_library.functions()`. The names are in the order of its fields."""
+    """Fills a table from `net/zmq_library.functions()`, which are in the order of its fields."""
     names = ("msg_init", "msg_init_size", "msg_init_data", "msg_close", "msg_more", "msg_data",
              "msg_size", "msg_recv", "msg_send", "msg_get", "getsockopt", "errno")
     assert len(names) * sizeof(uintptr_t) == sizeof(Zmq)

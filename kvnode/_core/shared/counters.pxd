@@ -19,7 +19,7 @@ cdef enum:
     COUNTER_LEASES_REVOKED = 163
     COUNTER_LEASES_RENEWED = 164  # keep-alives that renewed a lease
     COUNTER_LEASES_EXPIRED = 165  # revokes proposed because a lease expired
-    COUNTER_QUARANTINE = 176  # 1 while the map awaits replacement; nothing is served
+    COUNTER_QUARANTINE = 176  # 1 while the database awaits replacement; nothing is served
     COUNTER_OTHERS = 177  # number of other members, according to consensus
     # monotonic microseconds until which the gateway needs every entry without delay; the maximum
     # value means always

@@ -94,7 +94,7 @@ cdef enum:
     H_LEASE_TTL = 44              # seconds, not nanoseconds
     H_FREEING = 45
     H_FREEING_SLICE = 46
-    H_COPY = 47                   # copying the map for another member
+    H_COPY = 47                   # copying the database for another member
     H_FLUSH = 48
     H_FLUSH_RECORD = 49           # recording a flush's position
     H_RECEIVED = 50               # receiving a snapshot, until it is durable

@@ -15,7 +15,7 @@ Invariants
     transaction.
  6. Ended read transactions are reset and reused. A snapshot then costs about 0.1 us and does not
     lock LMDB's reader table.
- 7. A process opens a map only once. fcntl locks do not conflict within a process, so a second
+ 7. A process opens a database only once. fcntl locks do not conflict within a process, so a second
     environment would consider the lock file unused and reset it.
 """
 
@@ -45,8 +45,8 @@ TREE_NAMES = (
 assert len(TREE_NAMES) == TREE_COUNT
 
 
-# Maps open in this process, by real path (invariant 7).
-_open_maps = set()
+# Databases open in this process, by real path (invariant 7).
+_open_databases = set()
 
 
 # ---- errors ------------------------------------------------------------------------------------
@@ -138,7 +138,7 @@ cdef int renew(lm_env *e, lm_txn *t) noexcept nogil:
 
 
 cdef int adopt_map(lm_env *e) noexcept nogil:
-    """Remaps after another process grew the map, unless the old mapping is still in use."""
+    """Remaps after another process grew the database, unless the old mapping is still in use."""
     cdef int rc = MDB_MAP_RESIZED
     pthread_mutex_lock(&e.lock)
     if e.active_reads == 1 and not e.writing:
@@ -353,7 +353,7 @@ cdef class LmdbStore(Store):
     map_bytes: address space to reserve; the file grows only as pages are written.
     create: create the trees if the environment is empty (one commit, transaction 1).
     via: a link to data.mdb to open instead. The reader table is then the file `<via>-lock`.
-    Raises StoreError, or CorruptionError if the file is not a kvnode map.
+    Raises StoreError, or CorruptionError if the file is not a kvnode database.
     """
 
     def __cinit__(
@@ -369,9 +369,9 @@ cdef class LmdbStore(Store):
         self.path = os.fspath(path)
         self.readonly = readonly
         real_path = os.path.realpath(self.path)
-        if real_path in _open_maps:
-            raise StoreError(f"{self.path}: this process has the map open already")
-        _open_maps.add(real_path)
+        if real_path in _open_databases:
+            raise StoreError(f"{self.path}: this process has the database open already")
+        _open_databases.add(real_path)
         self.real_path = real_path
         pthread_mutex_init(&self.lm.lock, NULL)
         self.check(mdb_env_create(&self.lm.env), "create environment")
@@ -394,7 +394,7 @@ cdef class LmdbStore(Store):
             cursor_first=lm_cursor_first, cursor_next=lm_cursor_next,
             used_bytes=lm_used_bytes, entries=lm_entries, last_error=lm_last_error,
         )
-        self.find_map()
+        self.find_database()
 
     def open_trees(self, bint create):
         """Opens the trees. Writes only to create them in an empty environment."""
@@ -413,7 +413,7 @@ cdef class LmdbStore(Store):
             if rc:
                 mdb_txn_abort(txn)
                 if rc == MDB_NOTFOUND:
-                    raise CorruptionError(f"the map has no tree {TREE_NAMES[i]!r}", self.path)
+                    raise CorruptionError(f"the database has no tree {TREE_NAMES[i]!r}", self.path)
                 self.check(rc, "open tree")
         self.check(mdb_txn_commit(txn), "open trees")
 
@@ -478,7 +478,7 @@ cdef class LmdbStore(Store):
                 rc = errno
         self.check(rc, "sync")
 
-    def find_map(self):
+    def find_database(self):
         """Looks up the address of the mapping, which LMDB reports only for fixed maps."""
         cdef size_t begin
         path = os.path.join(self.real_path, "data.mdb")
@@ -493,7 +493,7 @@ cdef class LmdbStore(Store):
                     return
 
     def release(self):
-        """Drops the map's pages from this process's resident set. They stay in the page cache, so
+        """Drops LMDB's pages from this process's resident set. They stay in the page cache, so
         the next access costs a minor fault.
 
         Blocking, without the GIL; a new reader waits for at most one chunk. On a read-only store,
@@ -503,7 +503,7 @@ cdef class LmdbStore(Store):
         cdef size_t end
         self.need()
         if self.readonly and self.lm.address == NULL:
-            self.find_map()
+            self.find_database()
         end = <size_t>(self.info()["last_page"] + 1) * self.lm.page_bytes
         with nogil:
             while at < end:
@@ -524,7 +524,7 @@ cdef class LmdbStore(Store):
         return dead
 
     def grow(self, size_t map_bytes):
-        """Enlarges the map; fails while a transaction of this process is active."""
+        """Enlarges the database; fails while a transaction of this process is active."""
         cdef int rc = 0
         cdef bint busy
         self.need()
@@ -535,7 +535,7 @@ cdef class LmdbStore(Store):
             self.lm.address = NULL
             if rc == 0:
                 self.lm.map_full = False
-                self.find_map()
+                self.find_database()
         pthread_mutex_unlock(&self.lm.lock)
         if busy:
             raise StoreError(f"{self.path}: cannot grow the map while transactions are active")
@@ -557,11 +557,11 @@ cdef class LmdbStore(Store):
             mdb_txn_abort(t.txn)
             free(t)
         if self.lm.env != NULL:
-            with nogil:             # unmaps: tens of milliseconds for a large map
+            with nogil:             # unmaps: tens of milliseconds for a large database
                 mdb_env_close(self.lm.env)
             self.lm.env = NULL
-        _open_maps.discard(self.real_path)
-        self.real_path = None       # another store may open the map before __dealloc__ runs
+        _open_databases.discard(self.real_path)
+        self.real_path = None       # another store may open the database before __dealloc__ runs
         snprintf(self.lm.error, sizeof(self.lm.error), b"lmdb: the store is closed")
 
     def __dealloc__(self):

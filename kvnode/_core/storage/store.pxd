@@ -1,8 +1,8 @@
 """The interface between the state machine and its store: a table of C functions.
 
-lmdb_store.pyx implements it over LMDB, and tests/ext/memory_store.pyx in memory. layered_store.pyx puts
-memtables in front of either. A store holds TREE_COUNT ordered trees. Keys are at most ST_KEY_MAX
-bytes long.
+lmdb_store.pyx implements it over LMDB, and tests/ext/memory_store.pyx in memory. layered_store.pyx
+puts memtables in front of either. A store holds TREE_COUNT ordered trees. Keys are at most
+ST_KEY_MAX bytes long.
 
 Functions return ST_OK, ST_NOTFOUND (no such key, or the end of the tree) or ST_FAILED (no space
 or an I/O error; last_error has the message). After ST_FAILED the transaction must be aborted.

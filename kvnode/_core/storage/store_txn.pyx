@@ -34,7 +34,7 @@ TREE_COUNT = st.TREE_COUNT
 
 
 class StoreError(DiskError):
-    """The transaction failed (a full map or an I/O error) and must be aborted."""
+    """The transaction failed (a full database or an I/O error) and must be aborted."""
 
 
 cdef class ReadTxn:

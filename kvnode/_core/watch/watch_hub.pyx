@@ -44,7 +44,9 @@ from kvnode._core.bytes.buf cimport kv_buf_clear, kv_buf_free, kv_slice_cmp
 from kvnode._core.bytes.protobuf_fields cimport put_int_field
 from kvnode._core.bytes.slices cimport slice_of
 from kvnode._core.codec.kv_messages cimport put_header
-from kvnode._core.codec.watch_messages cimport FILTER_NODELETE, FILTER_NOPUT, WatchHead, put_watch_head
+from kvnode._core.codec.watch_messages cimport (
+    FILTER_NODELETE, FILTER_NOPUT, WatchHead, put_watch_head,
+)
 from kvnode._core.mvcc.records cimport (
     REC_CORRUPT, REC_FAILED, REC_KEY_BYTES, REC_NOMEM, REC_OK, Record, decode_record,
     decode_record_key, key_of_kv, record_key,

@@ -65,7 +65,7 @@ class Connection(asyncio.Protocol):
         self.connections = connections
         self.body_bytes_max = body_bytes_max(site.config)
         self.scheme = "https" if transport.get_extra_info("sslcontext") else "http"
-        self.user = named_user(site.config.client_cert_auth, transport.get_extra_info("peer_certificate"))
+        self.user = named_user(site.config.client_cert_auth, transport.get_extra_info("peercert"))
         cost = limits.CONNECTION_BYTES if self.scheme == "http" else limits.TLS_CONNECTION_BYTES
         self.holder = Holder(site.accounts, transport.abort, cost)
         self.buffered = 0

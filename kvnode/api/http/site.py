@@ -1,6 +1,7 @@
 """The interface from the HTTP pages to their gateway, and RPCs that a gateway calls on itself.
 
-`server/gateway/http_site` implements `Site`. Callers: api/http/application, json_gateway, probes, locks.
+`server/gateway/http_site` implements `Site`. Callers: api/http/application, json_gateway, probes,
+locks.
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""The process that runs the state machine and is the only writer of the map."""
+"""The process that runs the state machine and is the only writer of the database."""

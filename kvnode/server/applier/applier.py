@@ -1,4 +1,4 @@
-"""The applier: the process that runs the state machine and is the only writer of the map.
+"""The applier: the process that runs the state machine and is the only writer of the database.
 
 Role: receives entries from consensus, applies the committed ones in batches of one transaction
 each, and sends the results to the gateways that proposed them. A thread flushes the memtables to
@@ -10,7 +10,8 @@ Invariants:
   2. Nothing above the commit index is applied (server/applier/pending).
   3. A new connection to consensus discards all pending entries. Consensus resends from applied + 1.
   4. Nothing is applied after a store error. The process exits, the supervisor restarts it, and
-     consensus resends the entries that are not in the map. A full disk only makes entries wait.
+     consensus resends the entries that are not in the database. A full disk only makes entries
+     wait.
   5. INSTALL arrives only after the log's snapshot record is durable. Entries pending at that point
      are either in the snapshot or were never committed, so they are discarded.
   6. Gateways learn of a new generation before they receive any result from it.
@@ -50,7 +51,7 @@ from kvnode.server.applier import quarantine
 from kvnode.server.applier.consensus_link import ConsensusLink
 from kvnode.server.applier.defrag import Defragmenter, retire
 from kvnode.server.applier.freeing import Freeing, LongReads
-from kvnode.server.applier.open_state import MustWaitError, StateMap
+from kvnode.server.applier.open_state import MustWaitError, OpenState
 from kvnode.server.applier.outside import Outside
 from kvnode.server.applier.pending import Pending
 from kvnode.server.applier.scrubbing import Scrubbing
@@ -69,12 +70,12 @@ REPORT_BYTES = 16 * MIB
 IDLE_SECONDS = 1.0
 BATCH_BYTES_MAX = 8 * MIB
 BATCH_PART = 16             # of the memory for tables, so that a batch normally fits
-RESERVE_PART = 4            # the map is opened once a quarter of the disk's reserve is free
+RESERVE_PART = 4            # the database is opened once a quarter of the disk's reserve is free
 SPACE_POLL_SECONDS = 0.2
 
 
 class Applier:
-    """Opens the map and connects the helpers in this folder to the event loop."""
+    """Opens the database and connects the helpers in this folder to the event loop."""
 
     def __init__(self, start: Start, loop: Loop, outside: Outside) -> None:
         self.config = config = start.config
@@ -83,8 +84,8 @@ class Applier:
         self.outside = outside
         self.incarnation = random_u64()
         self.counters = outside.counters
-        self.opened = outside.open_map()
-        self.state = state = StateMap(self.opened, outside.machine)
+        self.opened = outside.open_database()
+        self.state = state = OpenState(self.opened, outside.machine)
         self.pending = Pending()
         self.batch_bytes_max = min(BATCH_BYTES_MAX, config.memtable_bytes // BATCH_PART)
         self.stalled_us = 0                     # since when writes wait for a flush
@@ -119,7 +120,7 @@ class Applier:
     # --- consensus ------------------------------------------------------------------------------
 
     def on_connect(self) -> None:
-        """Reports the state of the map on a new connection."""
+        """Reports the state of the database on a new connection."""
         self.pending.clear()
         index, term = self.state.machine.applied_index, self.state.machine.applied_term
         hello = Hello(Role.APPLIER, os.getpid(), self.incarnation, index, term)
@@ -149,12 +150,12 @@ class Applier:
             self.defrag.catch_up()    # a restarted consensus has lost the last FETCH
 
     def send_members(self) -> None:
-        """Sends the member table that is stored in the map."""
+        """Sends the member table that is stored in the database."""
         members = frames.Members(self.state.machine.applied_index, self.state.members)
         self.consensus.send(Frame.MEMBERS, members.encode())
 
     def send_lease_count(self) -> None:
-        """Starts a new series of LEASES frames with the number of leases in the map."""
+        """Starts a new series of LEASES frames with the number of leases in the database."""
         self.lease_frames = 0
         self._send_leases(self.state.machine.lease_count(), b"")
 
@@ -299,27 +300,27 @@ class Applier:
             machine.applied_index, machine.revision, compacted, self.opened.generation).encode()
 
     def send_head(self, notified: Collection[int] = ()) -> None:
-        """Sends the map's position to all gateways except those in `notified`."""
+        """Sends the database's position to all gateways except those in `notified`."""
         head = self._head()
         for incarnation, peer in self.gateways.items():
             if incarnation not in notified:
                 self.server.send(peer, Frame.HEAD, head)
 
     def announce(self) -> None:
-        """Notifies consensus and the gateways that the map has changed without a new entry."""
+        """Notifies consensus and the gateways that the database has changed without a new entry."""
         self.send_applied()
         self.send_head()
 
     # --- generations ----------------------------------------------------------------------------
 
     def install(self, position: bytes) -> None:
-        """Replaces the map with a received snapshot. Errors: CorruptionError if it is missing."""
+        """Installs a received snapshot. Errors: CorruptionError if it is missing."""
         index, term = astuple(frames.Install.decode(position))
         applied = self.state.machine.applied_index
         if applied >= index:
             self.consensus.send(Frame.INSTALLED, position)
             return
-        self.defrag.abandon("the map is being replaced by another member's snapshot")
+        self.defrag.abandon("the database is being replaced by another member's snapshot")
         self.copier.stop()
         self.pending.clear()
         meters.put(meters.SLOT["installing"], 1)

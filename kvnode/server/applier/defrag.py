@@ -1,4 +1,4 @@
-"""Defragmentation: flushes, copies the map, catches the copy up from the log, and switches to it.
+"""Defragmentation: copies the flushed database, catches the copy up from the log, and switches.
 
 Caller: server/applier/applier. storage/generation does the disk work.
 
@@ -26,7 +26,7 @@ from kvnode.base.failpoint import hit
 from kvnode.base.limits import MIB
 from kvnode.net.frames import Fetch, Frame, split_entries
 from kvnode.server.applier.consensus_link import ConsensusLink
-from kvnode.server.applier.open_state import MustWaitError, StateMap
+from kvnode.server.applier.open_state import MustWaitError, OpenState
 from kvnode.server.loop import Loop
 from kvnode.storage.files import DiskFullError
 from kvnode.storage.generation import GenerationBuilder, Retired
@@ -51,7 +51,7 @@ def retire(loop: Loop, retired: Retired, then: Callable[[], None] = lambda: None
 class Defragmenter:
     """Runs one defragmentation at a time. Requests that arrive during it share its result."""
 
-    state: StateMap
+    state: OpenState
     loop: Loop
     consensus: ConsensusLink
     new_builder: Callable[[Opened, int], GenerationBuilder]
@@ -59,7 +59,7 @@ class Defragmenter:
     waiting: list[Callable[[Code, bytes], None]] = field(default_factory=list)
     flush: object = None            # identifies the flush that the copy is waiting for
     builder: GenerationBuilder | None = None
-    new: StateMap | None = None     # the copy, while it is catching up
+    new: OpenState | None = None     # the copy, while it is catching up
     retiring: bool = False          # the previous generation is not deleted yet
     started_us: int = 0
     throttle_from: float = 0.0
@@ -118,7 +118,7 @@ class Defragmenter:
             self._finish(Code.UNAVAILABLE, str(error))
             return
         hit("defrag-copied")
-        self.new = StateMap(opened, self.state.load_machine)
+        self.new = OpenState(opened, self.state.load_machine)
         self.throttle_from = self.loop.now + THROTTLE_AFTER_SECONDS
         self.catch_up()
 
@@ -160,7 +160,7 @@ class Defragmenter:
             hit("defrag-caught")
         self.catch_up()
 
-    def _switch(self, new: StateMap) -> None:
+    def _switch(self, new: OpenState) -> None:
         assert self.builder is not None
         assert new.machine.state_hash == self.state.machine.state_hash, "the copy has diverged"
         fields = {"generation": self.builder.number, "live-bytes": self.state.machine.used_bytes()}

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 from kvnode._core.shared.counters import READING, SharedCounters
 from kvnode.base.limits import READING_SECONDS_MAX
-from kvnode.server.applier.open_state import MustWaitError, StateMap
+from kvnode.server.applier.open_state import MustWaitError, OpenState
 from kvnode.server.loop import Loop
 from kvnode.storage.files import DiskFullError
 
@@ -50,7 +50,7 @@ class LongReads:
 class Freeing:
     """Calls `on_done` after the last slice, so that a physical compaction gets its response."""
 
-    state: StateMap
+    state: OpenState
     loop: Loop
     reads: LongReads
     records_max: int

@@ -1,8 +1,8 @@
-"""An open map with its state machine and its member table.
+"""An open database with its state machine and its member table.
 
 Role: applies entries, also those that don't fit into a memtable. The machine is replaced after a
-transaction has failed, and when the map is defragmented or replaced by a snapshot, so callers must
-not keep a reference to it.
+transaction has failed, and when the database is defragmented or replaced by a snapshot, so callers
+must not keep a reference to it.
 Callers: server/applier/applier and its helpers.
 """
 
@@ -35,8 +35,8 @@ class MustWaitError(Exception):
     """A transaction has changed nothing. Repeat it once the flusher lets writes go on."""
 
 
-class StateMap:
-    """All writes to the map go through `write`."""
+class OpenState:
+    """All writes to the database go through `write`."""
 
     def __init__(self, opened: Opened, load_machine: Callable[[Store], Machine]) -> None:
         self.opened = opened
@@ -44,7 +44,7 @@ class StateMap:
         self.load()
 
     def load(self) -> None:
-        """Loads the machine and the encoded member table (empty if none is stored) from the map."""
+        """Loads the machine and the encoded member table, which is empty if none is stored."""
         self.machine = self.load_machine(self.opened.store)
         with self.opened.store.begin_read() as txn:
             self.members = txn.get(TREE_META, b"members") or b""

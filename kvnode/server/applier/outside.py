@@ -30,7 +30,7 @@ class Outside:
         self.listen = lambda: UnixEndpoint.listen(layout.applier_socket)
         self.connect = lambda: UnixEndpoint.connect(layout.consensus_socket)
 
-        self.open_map = lambda: open_for_write(
+        self.open_database = lambda: open_for_write(
             root,
             config.quota_backend_bytes,
             Policy(config.flush_interval, config.memtable_bytes),

@@ -29,7 +29,7 @@ class Pending:
         self.commit_index = self.commit_term = 0
 
     def feed(self, payload: bytes, applied: int) -> None:
-        """Accepts a FEED frame. `applied` is the map's applied index."""
+        """Accepts a FEED frame. `applied` is the database's applied index."""
         feed = Feed.decode(memoryview(payload))
         if entries := split_entries(feed.entries):
             first = entries[0][0]

@@ -1,16 +1,16 @@
 """The applier of a member in quarantine. It only waits for another member's snapshot.
 
 Role: runs instead of `Applier` while the quarantine mark exists (storage/quarantine). It opens no
-map and applies nothing. Its HELLO reports the quarantine, so consensus requests a snapshot from the
-leader (server/consensus/integrity) and sends INSTALL once it has arrived. The snapshot replaces the
-corrupt map, this process exits, and the supervisor starts a normal applier.
+database and applies nothing. Its HELLO reports the quarantine, so consensus requests a snapshot
+from the leader (server/consensus/integrity) and sends INSTALL once it has arrived. The snapshot
+replaces the corrupt database, this process exits, and the supervisor starts a normal applier.
 Started by: server/applier/applier. Owns: `member/state`.
 
 Invariants:
-  1. The corrupt map is never opened, because reading it could crash the process.
+  1. The corrupt database is never opened, because reading it could crash the process.
   2. The snapshot is not older than what this member has served, so the revision never decreases.
-  3. The shared counter QUARANTINE stays set until another map is current, even if a process dies
-     before the mark is durable.
+  3. The shared counter QUARANTINE stays set until another database is current, even if a process
+     dies before the mark is durable.
 """
 
 from __future__ import annotations
@@ -48,14 +48,14 @@ log = logging.getLogger("applier")
 
 LIVENESS_SECONDS = 0.1
 RETRY_SECONDS = 0.2
-_CONSEQUENCE = "it serves no requests until another member's snapshot has replaced its map"
+_CONSEQUENCE = "it serves no requests until another member's snapshot has replaced its database"
 
 
 def enter(outside: Outside, why: str, members: bytes = b"") -> NoReturn:
     """Writes the quarantine mark and exits, so that the next applier starts in quarantine.
 
     Blocking: until the mark is durable or a signal arrives. Without the mark, the next applier
-    would serve the corrupt map.
+    would serve the corrupt database.
     """
     outside.counters.set(QUARANTINE, 1)
     applied = outside.counters.get(APPLIED)
@@ -76,7 +76,7 @@ def enter(outside: Outside, why: str, members: bytes = b"") -> NoReturn:
 def check(outside: Outside) -> Mark | None:
     """Returns the mark if this applier must start in quarantine.
 
-    After a repair, clears the shared counters so that the gateways open the new map.
+    After a repair, clears the shared counters so that the gateways open the new database.
     """
     mark, counters = outside.read_mark(), outside.counters
     if mark is None and counters.get(QUARANTINE):
@@ -114,7 +114,7 @@ class Quarantined:
             self.consensus.send(Frame.MEMBERS, members.encode())
 
     def on_consensus(self, kind: int, payload: bytes) -> None:
-        """On INSTALL, replaces the map and exits. If that fails, the quarantine continues."""
+        """On INSTALL, replaces the database and exits. If that fails, the quarantine continues."""
         if kind != Frame.INSTALL:
             return
         index, term = astuple(Install.decode(payload))
@@ -122,7 +122,7 @@ class Quarantined:
         try:
             fields = {"index": index, "term": term, "instead-of": self.mark.applied}
             fields["generation"] = self.outside.repair(index, term)
-            log.info("replaced the damaged map with a snapshot", extra={"fields": fields})
+            log.info("replaced the damaged database with a snapshot", extra={"fields": fields})
         except CorruptionError as error:
             log.error(str(error))
         sys.exit(EXIT_AGAIN)

@@ -12,7 +12,7 @@ from kvnode._core.shared.counters import DAMAGE
 from kvnode.base.limits import MIB
 from kvnode.net.frames import Frame
 from kvnode.server.applier.consensus_link import ConsensusLink
-from kvnode.server.applier.open_state import StateMap
+from kvnode.server.applier.open_state import OpenState
 from kvnode.server.applier.outside import Outside
 from kvnode.server.loop import Loop
 from kvnode.storage.scrub import Scrubber
@@ -28,7 +28,7 @@ REPORT_SECONDS = 0.5
 class Scrubbing:
     """Checks all stored data about once every `period` seconds."""
 
-    state: StateMap
+    state: OpenState
     loop: Loop
     consensus: ConsensusLink
     outside: Outside
@@ -52,7 +52,8 @@ class Scrubbing:
                 "stored data is damaged: a cluster member repairs itself; restore a single node",
                 extra={"fields": {"finding": str(finding), "path": str(opened.folder)}},
             )
-        # Reading a record maps 16 pages around it, so the whole map would be resident in a minute.
+        # Reading a record maps 16 pages around it, so the whole database would be resident in a
+        # minute.
         if now >= self.release_at:
             self.release_at = now + RELEASE_SECONDS
             opened.flusher.release_pages()

@@ -1,4 +1,4 @@
-"""Copies the map for members that need a snapshot.
+"""Copies the database for members that need a snapshot.
 
 Role: SNAPSHOT_MAKE flushes the memtable, so that the snapshot is recent, and starts a compacting
 copy. SNAPSHOT_MADE reports the name of the complete file, or index 0 if the copy has failed.
@@ -41,7 +41,7 @@ class SnapshotCopier:
         self.file = file
         self.opened.flusher.request(partial(self._on_flushed, file, send_rate))
 
-    def stop(self, why: str = "the map is being replaced or closed") -> None:
+    def stop(self, why: str = "the database is being replaced or closed") -> None:
         """Cancels a requested copy and reports that to consensus."""
         if self.copy is not None:
             self.loop.remove(self.copy.fileno())
@@ -63,7 +63,7 @@ class SnapshotCopier:
     def _on_copied(self, copy: SnapshotCopy, started_us: int) -> None:
         outcome = copy.collect()
         if isinstance(outcome, Exception):
-            self.stop(f"could not copy the map: {outcome}")
+            self.stop(f"could not copy the database: {outcome}")
         elif outcome is not None:
             self.loop.remove(copy.fileno())
             copy.close()

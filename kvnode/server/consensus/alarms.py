@@ -1,6 +1,6 @@
 """Proposes raising and clearing alarms, so that all members apply them at the same index.
 
-For NOSPACE, the applier reports the live bytes of the map, and `state/quota` decides.
+For NOSPACE, the applier reports the live bytes of the database, and `state/quota` decides.
 """
 
 import logging

@@ -98,7 +98,7 @@ class Consensus:
         self.liveness = LivenessWatch(config, loop, node, members)
         self.kept = KeptLog(node, wal, members, self.snapshots, self.disk)
         self.leases = LeaseKeeper(
-            start, loop, node, counters, server, members, self.proposals, outside.read_map
+            start, loop, node, counters, server, members, self.proposals, outside.read_database
         )
         self.membership = Membership(start, loop, node, server, self.gateways, members, self.exit)
         self.entries = EntryPath(
@@ -139,7 +139,7 @@ class Consensus:
             self.snapshots.on_made(message.payload)
         elif kind == Frame.INSTALLED:
             self.snapshots.on_installed(message.payload)
-            self.leases.on_link()     # lease reports restart with the new map
+            self.leases.on_link()     # lease reports restart with the new database
         elif kind == Frame.MARKS:
             self.integrity.on_marks(message.payload)
         elif kind == Frame.DAMAGED:
@@ -185,7 +185,7 @@ class Consensus:
             self.proposals.add(None, alarm)
 
     def on_fetch(self, peer: Peer, fetch: Fetch) -> None:
-        """Send the entries that a new generation of the map needs to catch up."""
+        """Send the entries that a new generation of the database needs to catch up."""
         first, last = fetch.first_index, fetch.last_index
         in_log = self.wal.first_index <= first <= last <= self.wal.last_index
         entries = self.wal.entries(first, last + 1, FETCH_BYTES) if in_log else []

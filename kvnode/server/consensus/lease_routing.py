@@ -2,7 +2,7 @@
 
 Only the leader knows when leases expire. A follower forwards its gateways' requests, and the leader
 answers them like its own (see `leasing`). Each response names an index, and the gateway waits until
-its own map has applied it.
+its own database has applied it.
 
 Invariants:
   1. A member keeps a request until it is answered. It resends the request when the leader changes,

@@ -5,8 +5,8 @@ checkpoints. The applier reports how each batch changed the leases (server/appli
 Other members forward their requests (`lease_routing`).
 
 A new leader loads the table once its applier has sent its first report and has applied the term's
-first entry. It reads one slice per turn from a read-only map, then closes the map so that it pins
-no generation. If there are no leases, it does not open the map.
+first entry. It reads one slice per turn from a read-only database, then closes the database so that
+it pins no generation. If there are no leases, it does not open the database.
 
 Invariants:
   1. A request is answered from a table that contains every change acknowledged before the request's
@@ -55,9 +55,9 @@ class LeaseKeeper:
 
     def __init__(
         self, start: Start, loop: Loop, node: Node, counters: SharedCounters, server: Endpoint,
-        members: MemberLinks, proposals: Proposals, read_map: Callable[[], LayeredStore],
+        members: MemberLinks, proposals: Proposals, read_database: Callable[[], LayeredStore],
     ) -> None:
-        self.read_map = read_map
+        self.read_database = read_database
         self.loop = loop
         self.node = node
         self.counters = counters
@@ -96,7 +96,7 @@ class LeaseKeeper:
             self.empty = False
 
     def on_link(self) -> None:
-        """Drop the table, because the applier or its map has changed and reports start over."""
+        """Drop the table. The applier or its database has changed, so reports start over."""
         self.received = 0
         self._drop()
 
@@ -143,7 +143,7 @@ class LeaseKeeper:
             # There were no leases when the applier connected, and it has reported none since.
             self.lessor.load_done(self.table_index, self.loop.clock_us())
             return
-        self.store = self.read_map()
+        self.store = self.read_database()
         self.snapshot = self.store.begin_read()
         self.table_index, _ = applied_position(self.snapshot)
         self.load_at = bytes(8)
@@ -157,13 +157,13 @@ class LeaseKeeper:
             self.load_at = after
             self.loop.turn_within(0)
             return
-        self._close_map()
+        self._close_database()
         self.lessor.load_done(self.table_index, now)
         self._publish_counts()
         log.info("leases loaded", extra={"fields": {"leases": self.lessor.clock.count,
                  "applied": self.table_index, "term": self.term}})
 
-    def _close_map(self) -> None:
+    def _close_database(self) -> None:
         if self.snapshot is not None:
             self.snapshot.end()
             self.snapshot = None
@@ -172,7 +172,7 @@ class LeaseKeeper:
             self.store = None
 
     def _drop(self) -> None:
-        self._close_map()
+        self._close_database()
         self.lessor.reset()
         self.term = 0
         self.empty = False
@@ -274,5 +274,5 @@ class LeaseKeeper:
         if self.term and self.lessor.loaded:
             for work in self.lessor.final_checkpoints(self.loop.clock_us()):
                 self._propose(work)
-        self._close_map()
+        self._close_database()
         return len(self.proposed)

@@ -12,7 +12,8 @@ Invariants:
      file replaces it until it is installed or Raft has declined it.
   2. The applier receives no entries between a snapshot's record and INSTALL.
   3. Each request to `want` is reported to Raft once, unless this member loses leadership.
-  4. While a file is created or sent, the log is kept from its index on, within `log_retention`'s limit.
+  4. While a file is created or sent, the log is kept from its index on, within `log_retention`'s
+     limit.
 """
 
 from __future__ import annotations
@@ -136,7 +137,7 @@ class SnapshotTransfers:
         members.handlers[PeerFrame.CHUNK_ACK] = decoding(ChunkAck.decode, self.on_ack)
 
     def open(self, applied: int) -> None:
-        """Clean up after the previous process. `applied` is the map's index."""
+        """Clean up after the previous process. `applied` is the database's index."""
         self.incoming = self.folder.clean_up(applied)
 
     def close(self) -> None:
@@ -481,7 +482,7 @@ class SnapshotTransfers:
         return state.snapshot_index
 
     def on_installed(self, payload: bytes) -> None:
-        """Handle INSTALLED: the received snapshot is now the map's current generation."""
+        """Handle INSTALLED: the received snapshot is now the database's current generation."""
         self.installed()
         self.node.on_applied(Index(Install.decode(payload).index))
 

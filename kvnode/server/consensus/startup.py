@@ -84,8 +84,8 @@ class Outside:
         """Return the folder for snapshots that are sent or received."""
         return SnapshotFolder(Path(self.start.layout.state), self.start.cluster)
 
-    def read_map(self) -> LayeredStore:
-        """Opens the current map read-only."""
+    def read_database(self) -> LayeredStore:
+        """Opens the current database read-only."""
         layout, quota_bytes = self.start.layout, self.start.config.quota_backend_bytes
         return open_for_read(layout.state, layout.memtables, quota_bytes, layout.run)[0]
 
@@ -131,7 +131,7 @@ def open_log(start: Start, applied: int, disk: Disk) -> Log:
         )
     elif applied:
         raise CorruptionError(
-            f"the map has applied {applied} entries but there is no log: mount its disk, "
+            f"the database has applied {applied} entries but there is no log: mount its disk, "
             "or restore it, or start with an empty --data-dir", path,
         )
     else:

@@ -23,7 +23,7 @@ async def compact_periodically(mode: str, kept: float, member: Member) -> None:
     codes: asyncio.Queue[int] = asyncio.Queue()
 
     async def wait_revision() -> int:
-        while member.view.reader is None:       # there is no map during a quarantine
+        while member.view.reader is None:       # there is no database during a quarantine
             await asyncio.sleep(1.0)
         return member.header().revision
 

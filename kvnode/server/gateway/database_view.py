@@ -1,4 +1,4 @@
-"""A gateway's read access to the map. Each turn has one snapshot, which is taken on first use.
+"""A gateway's read access to the database. Each turn has one snapshot, which is taken on first use.
 
 Invariants:
   1. A snapshot is released at the end of its turn, so an idle gateway pins no pages.
@@ -22,7 +22,7 @@ from kvnode.storage.store import open_for_read
 WANTED_US = 100_000
 
 
-class MapView:
+class DatabaseView:
     """`store` and `reader` are None before the applier has started, and during a quarantine."""
 
     def __init__(
@@ -66,7 +66,7 @@ class MapView:
         self.store = self.reader = None
 
     def borrow(self) -> LayeredStore:
-        """Return the map for another thread. A new generation does not close it."""
+        """Return the database for another thread. A new generation does not close it."""
         assert self.store is not None
         self.borrowed.append(self.store)
         return self.store
@@ -104,7 +104,7 @@ class MapView:
             self.begin_read().end()
 
     def get(self, tree: int, key: bytes) -> bytes | None:
-        """Return one record, or None if it does not exist or there is no map."""
+        """Return one record, or None if it does not exist or there is no database."""
         if self.store is None:
             return None
         with self.begin_read() as txn:

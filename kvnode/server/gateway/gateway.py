@@ -1,7 +1,7 @@
-"""The gateway process, which serves clients. The supervisor starts it. It only reads the map.
+"""The gateway process, which serves clients. The supervisor starts it. It only reads the database.
 
-The work for each request is compiled. `listener` (gRPC and HTTP) and `native_port` (ZeroMQ) read the
-requests, `_core/gateway/proposer` batches writes and matches their results, and
+The work for each request is compiled. `listener` (gRPC and HTTP) and `native_port` (ZeroMQ) read
+the requests, `_core/gateway/proposer` batches writes and matches their results, and
 `_core/gateway/read_queue` serves reads. This module connects the parts and runs the turns.
 
 `pump` sends a turn's writes to consensus as one proposal (`open_proposals`), and the applier sends
@@ -43,7 +43,7 @@ from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.server.gateway import memory
 from kvnode.server.gateway.cluster import Cluster
 from kvnode.server.gateway.compaction import compact_periodically
-from kvnode.server.gateway.database_view import MapView
+from kvnode.server.gateway.database_view import DatabaseView
 from kvnode.server.gateway.gate import Gate
 from kvnode.server.gateway.hashing import Hashes
 from kvnode.server.gateway.http_site import HttpSite
@@ -99,7 +99,8 @@ class Gateway:
             loop, start.layout.applier_socket, hello,
             self.on_applier, self.on_applier_up, self.on_applier_down, turns.now,
         )
-        self.view = view = MapView(start.layout, config.quota_backend_bytes, counters, start.number)
+        self.view = view = DatabaseView(
+            start.layout, config.quota_backend_bytes, counters, start.number)
 
         self.accounts = accounts = memory.create_accounts(config)
         self.writers = writers = ResponseWriters(accounts)
@@ -251,7 +252,7 @@ class Gateway:
         if self.quarantined:
             self.refuse_reads()
         elif view.reader is not None:
-            self.serve_from_map()
+            self.serve_from_database()
         if requests.pending and requests.deliver():
             self.turns.soon()
         waiting = bool(self.reading.queue.reads_waiting) or not self.watching.watches.idle
@@ -270,8 +271,8 @@ class Gateway:
         if armed:
             hit("flushed")
 
-    def serve_from_map(self) -> None:
-        """Do the part of a turn that needs a snapshot of the map."""
+    def serve_from_database(self) -> None:
+        """Do the part of a turn that needs a snapshot of the database."""
         view = self.view
         self.reading.serve()
         if len(self.compactions):
@@ -288,7 +289,7 @@ class Gateway:
     # --- quarantine -----------------------------------------------------------------------------
 
     def update_quarantine(self) -> None:
-        """Enter or leave quarantine. Proposals stay open and get their results from the new map."""
+        """Enter or leave quarantine. Open proposals get their results from the new database."""
         if self.quarantined == bool(self.counters.get(QUARANTINE)):
             return
         self.quarantined = not self.quarantined
@@ -299,10 +300,10 @@ class Gateway:
             self.serve()    # don't wait for the session, which can't open before the repair
             log.warning("clients are refused: this member is in quarantine")
         else:
-            log.warning("clients are served again: the map has been replaced")
+            log.warning("clients are served again: the database has been replaced")
 
     def refuse_reads(self) -> None:
-        """Fail all requests that need the map, including those that have been served in part."""
+        """Fail all requests that need the database, including those served in part."""
         self.compactions.refuse_all(Code.UNAVAILABLE)
         self.hashes.refuse_all(Code.QUARANTINED)
         self.keep_alives.refuse_all(Code.QUARANTINED)
@@ -354,7 +355,7 @@ class Gateway:
     # --- the applier ----------------------------------------------------------------------------
 
     def on_applier_up(self) -> None:
-        """Open the new applier's map.
+        """Open the new applier's database.
 
         The applier may not know this gateway yet, so proposals are resent later: in `on_applier`,
         when the first HEAD frame arrives.
@@ -372,7 +373,7 @@ class Gateway:
     def on_applier(self, message: Message) -> None:
         if message.kind == Frame.RESULTS:
             self.will_flush = True      # the link runs a turn after its frames
-            self.on_map_changed()
+            self.on_database_changed()
             self.proposals.on_results(message.payload)
             if self.proposer.session_ended:
                 log.warning("the gateway is restarting: its session was evicted by newer sessions")
@@ -386,7 +387,7 @@ class Gateway:
             if armed:
                 hit("results")
         elif message.kind == Frame.HEAD:
-            self.on_map_changed()
+            self.on_database_changed()
             if Head.decode(message.payload).generation != self.view.generation:
                 self.view.open()
             self.view.drop_flushed_tables()
@@ -401,7 +402,7 @@ class Gateway:
         elif message.kind == Frame.DEFRAGGED:
             self.member.on_defragmented(message.payload)
 
-    def on_map_changed(self) -> None:
+    def on_database_changed(self) -> None:
         """Make sure that this turn sees the change."""
         self.watching.has_work = True
         if self.view.is_open:

@@ -12,7 +12,7 @@ from kvnode._core.shared import meters
 from kvnode.api.node import HashDone, HashOfKeys
 from kvnode.base.clock import monotonic_us
 from kvnode.base.codes import Code
-from kvnode.server.gateway.database_view import MapView
+from kvnode.server.gateway.database_view import DatabaseView
 from kvnode.server.gateway.turns import Turns
 
 HASH_WORK = 5_000  # in units of 100 ns, so half of the millisecond that a slice may take
@@ -22,7 +22,7 @@ HASHES_MAX = 64
 class Hashes:
     """A queue of hash requests."""
 
-    def __init__(self, view: MapView, turns: Turns) -> None:
+    def __init__(self, view: DatabaseView, turns: Turns) -> None:
         self.view = view
         self.turns = turns
         self.queue: list[tuple[int, bool, HashDone, int]] = []

@@ -4,8 +4,9 @@ HTTP is served on the client port, unless --listen-client-http-urls gives it por
 
 Invariants:
   1. The HTTP application is not imported before the gateway is ready.
-  2. A scrape sends no request to another process. It reads shared memory and this gateway's map.
-     Gateways share their RPC counters through files in the run folder, every SHARE_SECONDS.
+  2. A scrape sends no request to another process. It reads shared memory and this gateway's
+     database. Gateways share their RPC counters through files in the run folder, every
+     SHARE_SECONDS.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
 """Forwards keep-alives and lease queries to consensus. Caller: server/gateway/gateway.
 
-`_core/gateway/lease_calls` batches the requests of a turn, and this module sends one frame per kind.
+`_core/gateway/lease_calls` batches the requests of a turn, and this module sends one frame per
+kind.
 
 Invariants:
   1. Pending requests are sent again when consensus restarts or the leader changes.
@@ -19,7 +20,7 @@ from kvnode.base.clock import monotonic_us
 from kvnode.base.codes import Code, Kind
 from kvnode.net.frames import Frame
 from kvnode.server.gateway.cluster import Cluster
-from kvnode.server.gateway.database_view import MapView
+from kvnode.server.gateway.database_view import DatabaseView
 from kvnode.server.gateway.links import ReconnectingLink
 from kvnode.server.gateway.turns import Turns
 
@@ -36,7 +37,7 @@ class KeepAlives:
     """The lease RPCs that the lessor serves."""
 
     def __init__(
-        self, http2: Http2, turns: Turns, view: MapView, counters: SharedCounters,
+        self, http2: Http2, turns: Turns, view: DatabaseView, counters: SharedCounters,
         consensus: ReconnectingLink, cluster: Cluster, admission: Admission,
     ) -> None:
         self.turns = turns
@@ -53,7 +54,7 @@ class KeepAlives:
         turns.on_drain.append(self.calls.finish_streams)
 
     def turn(self) -> None:
-        """Send the queued requests, and finish those that were waiting for this gateway's map."""
+        """Send the queued requests, and finish those that waited for the database."""
         calls, view = self.calls, self.view
         if calls.keep_alives and not self.beating:
             self.beating = True

@@ -1,8 +1,8 @@
 """The ports for etcd clients: gRPC and HTTP, with or without TLS.
 
 The listener accepts connections on the supervisor's sockets and inspects their first bytes. HTTP/2
-goes to `_core/http2/connection` and HTTP/1.1 to `api/http/server`. As in etcd, HTTP/2 requests that are not
-gRPC calls are served only with TLS. Callers: server/gateway/gateway, http_site.
+goes to `_core/http2/connection` and HTTP/1.1 to `api/http/server`. As in etcd, HTTP/2 requests that
+are not gRPC calls are served only with TLS. Callers: server/gateway/gateway, http_site.
 
 Invariants:
   1. No client is accepted before the gateway's session is open, except to be refused in quarantine.
@@ -117,7 +117,7 @@ class ProtocolSniffer(asyncio.BufferedProtocol):
             (port.http1_only or listener.http1)(transport, self.first)
             return
         transport.set_write_buffer_limits(WRITE_HIGH, WRITE_LOW)
-        tls, certificate = port.certificates, transport.get_extra_info("peer_certificate")
+        tls, certificate = port.certificates, transport.get_extra_info("peercert")
         user = named_user(tls.options.cert_auth, certificate) if tls else ""
         connection = Connection(listener.http2, transport, web=bool(tls), name=user.encode())
         transport.set_protocol(connection)

@@ -30,7 +30,7 @@ from kvnode.net import members as table
 from kvnode.net.frames import ChangeMember, Defrag, Defragged, Frame, MemberChanged
 from kvnode.proto import rpc_pb2 as rpcpb
 from kvnode.server.gateway.cluster import Cluster
-from kvnode.server.gateway.database_view import MapView
+from kvnode.server.gateway.database_view import DatabaseView
 from kvnode.server.gateway.gate import Gate
 from kvnode.server.gateway.hashing import Hashes
 from kvnode.server.gateway.links import ReconnectingLink
@@ -55,7 +55,7 @@ class Member:
     counters: SharedCounters
     cluster: Cluster
     gate: Gate
-    view: MapView
+    view: DatabaseView
     turns: Turns
     requests: OwnRequests
     consensus: ReconnectingLink
@@ -78,7 +78,7 @@ class Member:
         return table.decode_members(stored) if stored else self.founders
 
     def has_session(self, session: int, user: int) -> bool:
-        """Return whether the map has this user's session. A lagging member may not have it yet."""
+        """Return whether the database has this user's session. A lagging member may lack it."""
         found = self.view.get(TREE_SESSIONS, session.to_bytes(8, "big"))
         return found is not None and int.from_bytes(found[4:8], "little") == user
 

@@ -217,7 +217,7 @@ class ZmqAdmin:
                 respond(Code.UNKNOWN_KIND, b"")
 
         if self.admission.admit(user, need):
-            # This member's map may be lagging, so check again after a read barrier.
+            # This member's database may be lagging, so check again after a read barrier.
             self.member.barrier(_guarded(
                 self.conns, conn, generation,
                 lambda code: execute(code or self.admission.admit(user, need))))

@@ -1,8 +1,8 @@
 """The native port of a gateway: the ROUTER socket of --listen-zmq-urls and its connections.
 
 This module decides when the socket is read. In `_core/gateway`, `native_requests` parses the
-messages, `conns` sends the responses, and `native_sockets` limits what libzmq buffers. `native_admin`
-handles the handshake. Caller: server/gateway/gateway.
+messages, `conns` sends the responses, and `native_sockets` limits what libzmq buffers.
+`native_admin` handles the handshake. Caller: server/gateway/gateway.
 
 Invariants:
   1. No client is read before the gateway's session is open, except to be refused in quarantine.

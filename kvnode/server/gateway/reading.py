@@ -1,4 +1,4 @@
-"""Serves each read once the map contains every write that was acknowledged before it arrived.
+"""Serves each read once the database contains every write that was acknowledged before it arrived.
 
 Queued reads share one barrier, which determines the commit index. A sole voter finds the index in a
 shared counter. Otherwise consensus confirms it with a quorum. Once this member has applied the
@@ -18,7 +18,7 @@ from kvnode._core.shared.counters import COMMIT, SOLE, TERM, SharedCounters
 from kvnode.base.codes import Code
 from kvnode.net.frames import BarrierOk, Frame, ReadBarrier
 from kvnode.server.gateway.cluster import Cluster
-from kvnode.server.gateway.database_view import MapView
+from kvnode.server.gateway.database_view import DatabaseView
 from kvnode.server.gateway.links import ReconnectingLink
 from kvnode.server.gateway.turns import Turns
 
@@ -26,7 +26,7 @@ from kvnode.server.gateway.turns import Turns
 @dataclass
 class Reading:
     queue: ReadQueue
-    view: MapView
+    view: DatabaseView
     counters: SharedCounters
     consensus: ReconnectingLink
     cluster: Cluster

@@ -1,9 +1,10 @@
 """Produces snapshots in etcd's format for clients. Caller: server/gateway/member.
 
-Each export reads one state of the map in a low-priority thread, which holds the GIL only to hand
-over a chunk. Its read transaction pins pages and memtables, so it does not wait for a slow client.
-What the client has not taken in time goes into a spool on the map's disk. The transaction then
-ends, and the client reads the rest from the spool. A fast client causes no disk writes.
+Each export reads one state of the database in a low-priority thread, which holds the GIL only to
+hand over a chunk. Its read transaction pins pages and memtables, so it does not wait for a slow
+client. What the client has not taken in time goes into a spool on the database's disk. The
+transaction then ends, and the client reads the rest from the spool. A fast client causes no disk
+writes.
 
 If the disk has no space for the spool, the export has to wait for its client after all. That is
 when a backup is needed most, so it goes on within the limits of invariant 4.
@@ -16,7 +17,7 @@ Invariants, each with a test in tests/node/test_slow_saves.py:
      writes use up that space, the export fails, which frees the spool.
   4. Without space for a spool, the export fails once that half is used, or when its client has read
      nothing for HTTP_STALL_SECONDS.
-  5. A new generation does not end an export, because `MapView.borrow` keeps the old one open.
+  5. A new generation does not end an export, because `DatabaseView.borrow` keeps the old one open.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ from kvnode.base.errors import CorruptionError, KvnodeError
 from kvnode.base.limits import HTTP_STALL_SECONDS, KIB, MIB
 from kvnode.etcd_files.buckets import small_buckets
 from kvnode.net.members import Member
-from kvnode.server.gateway.database_view import MapView
+from kvnode.server.gateway.database_view import DatabaseView
 from kvnode.server.gateway.spool import Spool
 from kvnode.server.gateway.turns import Turns, lower_thread_priority
 from kvnode.storage.disk_space import DiskSpace
@@ -61,7 +62,8 @@ class Export:
     """A running export. `on_chunk` is called on the loop when `take` may have a chunk."""
 
     def __init__(
-        self, view: MapView, founders: Iterable[Member], turns: Turns, on_chunk: Callable[[], None]
+        self, view: DatabaseView, founders: Iterable[Member], turns: Turns,
+        on_chunk: Callable[[], None],
     ) -> None:
         self.view = view
         self.turns = turns
@@ -75,7 +77,7 @@ class Export:
         self.stopped: _StoppedError | None = None
         self.unsent_bytes = 0
         self.taken_at = time.monotonic()
-        self.map_released = threading.Event()
+        self.database_released = threading.Event()
         self.txn = view.begin_read()
         small = small_buckets(self.txn, founders)
         self.store = view.borrow()
@@ -108,11 +110,11 @@ class Export:
             self.changed.notify()
         self.exporter.stop()
 
-    def release_map(self) -> None:
-        """Fail the export if it still reads the map. Blocking: until its transaction has ended."""
-        if not self.map_released.is_set():
+    def release_database(self) -> None:
+        """Fail the export if it still reads the database. Blocking: until its transaction ends."""
+        if not self.database_released.is_set():
             self.stop(Code.UNAVAILABLE, "the member had to reopen its database")
-            self.map_released.wait()
+            self.database_released.wait()
 
     def _notify(self) -> None:
         self.on_chunk()
@@ -123,7 +125,7 @@ class Export:
     def _run(self) -> None:
         lower_thread_priority()
         try:
-            digest = self._read_map()
+            digest = self._read_database()
             while self.spool.unread:
                 if self._wait_space(time.monotonic() + POLL_SECONDS):
                     self._send(self.spool.pop(CHUNK_BYTES))
@@ -138,7 +140,7 @@ class Export:
             with suppress(OSError):
                 self.spool.close()
 
-    def _read_map(self) -> bytes:
+    def _read_database(self) -> bytes:
         """Send or spool the whole database file, and return its SHA-256."""
         try:
             self.unsent_bytes = self.exporter.plan()
@@ -155,7 +157,7 @@ class Export:
             return digest.digest()
         finally:
             self.txn.end()
-            self.map_released.set()
+            self.database_released.set()
             self.turns.loop.call_soon_threadsafe(self.view.give_back, self.store)
 
     def _send_or_spool(self, data: bytes, due: float) -> None:
@@ -209,12 +211,12 @@ class Export:
 class Exports:
     """The running exports of a gateway."""
 
-    def __init__(self, view: MapView, founders: list[Member], turns: Turns) -> None:
+    def __init__(self, view: DatabaseView, founders: list[Member], turns: Turns) -> None:
         self.view = view
         self.founders = founders
         self.turns = turns
         self.running: list[Export] = []
-        view.stop_threads = self.release_map
+        view.stop_threads = self.release_database
 
     def start(self, on_chunk: Callable[[], None]) -> Export | None:
         """Return None if EXPORTS_MAX are running. A stalled export gives way to a new one."""
@@ -230,6 +232,6 @@ class Exports:
         self.running.append(Export(self.view, self.founders, self.turns, on_chunk))
         return self.running[-1]
 
-    def release_map(self) -> None:
+    def release_database(self) -> None:
         for export in self.running:
-            export.release_map()
+            export.release_database()

@@ -1,4 +1,4 @@
-"""Reads users and roles from this member's map. Callers: server/gateway/users, tokens, signing."""
+"""Reads users and roles from this member's database. Callers: users, tokens, signing."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from kvnode._core.storage.store_txn import TREE_AUTH
 from kvnode.api.node import User
 from kvnode.base.limits import NAME_BYTES_MAX
 from kvnode.proto import auth_pb2 as authpb
-from kvnode.server.gateway.database_view import MapView
+from kvnode.server.gateway.database_view import DatabaseView
 
 
 class StoredUsers:
-    """The record layouts are in `_core/auth/records`. Without a map, nothing is found."""
+    """The record layouts are in `_core/auth/records`. Without a database, nothing is found."""
 
-    def __init__(self, view: MapView) -> None:
+    def __init__(self, view: DatabaseView) -> None:
         self.view = view
 
     def get(self, key: bytes) -> bytes | None:

@@ -18,7 +18,7 @@ from kvnode.base.codes import USER_NOBODY, USER_UNKNOWN, USER_UNRESOLVED, Code
 from kvnode.base.config import Config
 from kvnode.base.limits import NAME_BYTES_MAX
 from kvnode.server.gateway.cluster import Cluster
-from kvnode.server.gateway.database_view import MapView
+from kvnode.server.gateway.database_view import DatabaseView
 from kvnode.server.gateway.own_requests import OwnRequests
 from kvnode.server.gateway.passwords import BYTES_MAX, Passwords
 from kvnode.server.gateway.stored_users import StoredUsers
@@ -33,7 +33,7 @@ class Users(StoredUsers):
     """Implements `api.node.Users`, which documents the methods."""
 
     def __init__(
-        self, admission: Admission, view: MapView, counters: SharedCounters, cluster: Cluster,
+        self, admission: Admission, view: DatabaseView, counters: SharedCounters, cluster: Cluster,
         requests: OwnRequests, turns: Turns, config: Config, number: int,
     ) -> None:
         """`number` identifies this gateway."""

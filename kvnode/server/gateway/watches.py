@@ -1,6 +1,6 @@
 """Drives a gateway's watch hub (`_core/watch/watch_hub`), which has no clock of its own.
 
-The hub gets a turn when the map has changed, requests have arrived, it has unfinished work, or
+The hub gets a turn when the database has changed, requests have arrived, it has unfinished work, or
 progress notifications are due. Caller: server/gateway/gateway.
 
 Invariants:
@@ -19,7 +19,7 @@ from kvnode.base.clock import monotonic_us, random_u64
 from kvnode.base.codes import STATUS, Code
 from kvnode.base.config import Config
 from kvnode.base.limits import GRPC_OVERHEAD_BYTES, WATCH_SLICE_BYTES, WATCH_SLICE_WORK
-from kvnode.server.gateway.database_view import MapView
+from kvnode.server.gateway.database_view import DatabaseView
 from kvnode.server.gateway.turns import Turns
 
 WATCH = b"/etcdserverpb.Watch/Watch"
@@ -36,7 +36,8 @@ class Watching:
     """The Watch service of one gateway."""
 
     def __init__(
-        self, config: Config, http2: Http2, turns: Turns, view: MapView, counters: SharedCounters,
+        self, config: Config, http2: Http2, turns: Turns, view: DatabaseView,
+        counters: SharedCounters,
         cluster_id: int, member_id: int, admission: Admission,
     ) -> None:
         self.turns = turns
@@ -58,7 +59,7 @@ class Watching:
         turns.on_drain.append(self.drain)
 
     def turn(self) -> None:
-        """Run the hub if it has work. The caller has checked that there are streams and a map."""
+        """Run the hub if it has work. The caller checks for streams and a database."""
         watches = self.watches
         if not (self.has_work or watches.wants_turn):
             return

@@ -9,8 +9,8 @@ Let X be the end of the last good record of the last segment.
     one gets its name.
  2. If an intact header after X records a durable offset above X, the bytes at X were once synced.
     That is corruption.
- 3. If the log ends below `known_durable_index`, or starts after the data in the map, acknowledged
-    entries are missing. That is corruption.
+ 3. If the log ends below `known_durable_index`, or starts after the data in the database,
+    acknowledged entries are missing. That is corruption.
  4. Otherwise nothing shows that the bytes at X were synced, so they are a torn tail. Every intact
     header after X is zeroed and synced before anything is appended.
 
@@ -158,7 +158,8 @@ def _scan_open(disk: Disk, segments: list[Segment], known: int) -> Scan:
 
 def _read_head(disk: Disk, segment: Segment) -> Head | None:
     header = log_records.decode_header(disk.read(segment.handle, 0, HEADER_BYTES), 0, segment.seed)
-    if header is None or header[4] != log_records.SEGMENT_HEAD or header[3] > disk.size(segment.handle):
+    if (header is None or header[4] != log_records.SEGMENT_HEAD
+            or header[3] > disk.size(segment.handle)):
         return None
     data = disk.read(segment.handle, 0, log_records.record_bytes(header[3]))
     scanner = Scanner(data, segment.seed, None, EntryTable(), segment.number)

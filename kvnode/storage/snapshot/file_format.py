@@ -1,21 +1,21 @@
-"""The format of a snapshot file: an LMDB map followed by a tail that identifies it.
+"""The format of a snapshot file: an LMDB database followed by a tail that identifies it.
 
 Role: layout only. Callers: storage/snapshot/send writes it, storage/snapshot/receive checks it.
 
-The map comes first, so removing the tail turns a received file into a usable map.
+The database comes first, so removing the tail turns a received file into a usable database.
 
      0  char[8] "KVNSNAP1"
      8  u32  version = 2
-    12  u32  crc32c of the map
+    12  u32  crc32c of the database
     16  u64  applied index
     24  u64  applied term
     32  u64  cluster id
     40  u64  id of the file, random: two copies at one index have different bytes
-    48  u64  bytes of the map
+    48  u64  bytes of the database
     56  u32  zero
     60  u32  crc32c of the preceding 60 bytes
 
-Worked example, a map of 4096 zero bytes, index 5, term 2, cluster 1, file 3:
+Worked example, a database of 4096 zero bytes, index 5, term 2, cluster 1, file 3:
 `4b564e534e415031 02000000 8941f998`, the five numbers, `00000000 128b8aa0`.
 """
 
@@ -45,7 +45,7 @@ class FileName(NamedTuple):
 class Tail(NamedTuple):
     """The fields of the tail."""
 
-    map_crc: int
+    database_crc: int
     index: int  # type: ignore[assignment]
     term: int
     cluster: int

@@ -24,7 +24,7 @@ class SnapshotFolder:
     cluster: int
 
     def clean_up(self, applied: int) -> int:
-        """Removes obsolete snapshots at startup. `applied` is the map's applied index.
+        """Removes obsolete snapshots at startup. `applied` is the database's applied index.
 
         Returns the index of a snapshot that is still being received, or 0.
         """

@@ -15,7 +15,7 @@ durable.
 
 Invariants:
   1. `received` in the file `snapshot` never exceeds what is durable.
-  2. A folder with the file `flushed` holds a complete map that matches the sender's CRC.
+  2. A folder with the file `flushed` holds a complete database that matches the sender's CRC.
   3. There is at most one folder. Starting another file removes the previous one.
 """
 
@@ -152,7 +152,7 @@ class IncomingFolder:
                 raise CorruptionError("the snapshot file is truncated", str(self.path), at)
             crc = crc32c(data, crc)
             at += len(data)
-        if crc != tail.map_crc:
+        if crc != tail.database_crc:
             raise CorruptionError("the snapshot is damaged (CRC)", str(self.path))
         return tail
 
@@ -236,7 +236,7 @@ class IncomingThread(Worker[Event]):
         self.submit(lambda: self._use(None))
 
     def discard(self, applied: int) -> None:
-        """Removes a snapshot that is obsolete because the map has reached `applied`."""
+        """Removes a snapshot that is obsolete because the database has reached `applied`."""
 
         def job() -> None:
             self._use(None)

@@ -1,4 +1,4 @@
-"""Snapshots for other members: a compact copy of the current map, followed by a tail.
+"""Snapshots for other members: a compact copy of the current database, followed by a tail.
 
 Role: `SnapshotCopy` creates the file while writes continue. `OutgoingFile` reads it.
 Callers: server/applier/snapshots creates files; server/consensus/snapshots sends and removes them.
@@ -9,7 +9,7 @@ Invariants:
   1. A file gets its FileName only when it is complete. After that its bytes never change.
   2. The files need not be durable, because every start removes them.
   3. Pages are pinned only during the copy, not while a member reads the file.
-  4. The index and the term are read from the copy, because the map changes meanwhile.
+  4. The index and the term are read from the copy, because the database changes meanwhile.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from pathlib import Path
 
 from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode.base.errors import DiskError
-from kvnode.storage.copying import MapCopy
+from kvnode.storage.copying import DatabaseCopy
 from kvnode.storage.disk_space import require_space
 from kvnode.storage.files import private, write_at
 from kvnode.storage.flushed import applied_position
@@ -57,9 +57,9 @@ def remove_outgoing(root: Path, file: int) -> None:
 
 
 class SnapshotCopy(Worker[FileName]):
-    """Starts a copy of the current map. `collect` returns the complete file's name, or the error.
+    """Starts a copy of the database. `collect` returns the complete file's name, or the error.
 
-    `copiers` is the supervisor's socket. The map is copied at `rate` and will be sent at
+    `copiers` is the supervisor's socket. The database is copied at `rate` and will be sent at
     `send_rate`, both in bytes per second (0: unlimited). Errors: DiskFullError, OSError.
     """
 
@@ -78,7 +78,7 @@ class SnapshotCopy(Worker[FileName]):
         self.folder.parent.mkdir(mode=0o700, exist_ok=True)
         self.folder.mkdir(mode=0o700)
         try:
-            self._copy = MapCopy(copiers, opened, self.folder, rate, NICE, not cached)
+            self._copy = DatabaseCopy(copiers, opened, self.folder, rate, NICE, not cached)
         except OSError:
             remove_outgoing(self.root, file)
             raise

@@ -74,7 +74,7 @@ def settled(applier: Applier, *calls: Call) -> list[tuple[int, str] | None]:
     """Runs the applier until the calls have settled, and returns their final statuses."""
     for _ in range(4):
         applier.turn()
-        applier.gateway.on_map_changed()
+        applier.gateway.on_database_changed()
     return [call.ended for call in calls]
 
 
@@ -148,7 +148,7 @@ def test_every_native_request_passes_the_gate(native: Native, applier: Applier) 
 def test_a_quarantined_member_only_reports_its_status(
     gateway: Gateway, applier: Applier, native: Native, request: pytest.FixtureRequest, seen: bool
 ) -> None:
-    """Without a map the member cannot authenticate users.
+    """Without a database the member cannot authenticate users.
 
     After a restart it does not even know whether authentication is enabled. With `seen`, the
     gateway learned that before the quarantine.

@@ -161,7 +161,7 @@ def test_full_map_keeps_the_last_commit_and_recovers_after_growing(tmp_path: Pat
     with pytest.raises(DiskError):
         for _ in range(100):
             pair.apply([[Group([batch])]])
-    # The model is one entry ahead. The machine retries that entry after the map has grown.
+    # The model is one entry ahead. The machine retries that entry after the database has grown.
     assert store.map_full
     index = pair.open().applied_index
     assert index == pair.model.applied - 1

@@ -176,7 +176,7 @@ def test_invalid_map_file_is_rejected(tmp_path: Path) -> None:
 
 
 def mapped_bytes(path: Path) -> int:
-    """Returns how many bytes of the map in `path` are resident in this process."""
+    """Returns how many bytes of the database in `path` are resident in this process."""
     inside, found = False, 0
     for line in Path("/proc/self/smaps").read_text().splitlines():
         words = line.split(maxsplit=5)

@@ -1,4 +1,4 @@
-"""The applier's defragmenter and snapshot copier over a real map and a real event loop."""
+"""The applier's defragmenter and snapshot copier over a real database and a real event loop."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from kvnode._core.raft.codec import encode_entries
 from kvnode.base.codes import Code
 from kvnode.net.frames import SnapshotMade
 from kvnode.server.applier.defrag import Defragmenter
-from kvnode.server.applier.open_state import StateMap
+from kvnode.server.applier.open_state import OpenState
 from kvnode.server.applier.snapshots import SnapshotCopier
 from kvnode.server.loop import Loop
 from kvnode.storage import generation
@@ -29,7 +29,7 @@ from tests.support.opened import apply
 
 @pytest.fixture
 def opened(tmp_path: Path) -> Iterator[Opened]:
-    """A map whose only entry is still in the memtable."""
+    """A database whose only entry is still in the memtable."""
     with closing(open_for_write(tmp_path)) as made:
         apply(made, 1)
         yield made
@@ -50,7 +50,7 @@ def test_a_failed_copy_is_reported_and_the_applier_continues(
     loop = Loop()
     done = Mock(side_effect=lambda *_: loop.stop())
     builder = partial(generation.GenerationBuilder, copiers())
-    Defragmenter(StateMap(opened, Mock()), loop, Mock(), builder, Mock()).request(done)
+    Defragmenter(OpenState(opened, Mock()), loop, Mock(), builder, Mock()).request(done)
     run(loop, opened)
     code, text = done.call_args.args
     assert code == Code.UNAVAILABLE and b"I/O error" in text
@@ -64,7 +64,7 @@ def test_a_defragmentation_starts_after_its_own_flush(opened: Opened) -> None:
         flushed.append(opened.flusher.index)
         raise DiskFullError("no space")
 
-    defrag = Defragmenter(StateMap(opened, Mock()), Loop(), Mock(), builder, Mock())
+    defrag = Defragmenter(OpenState(opened, Mock()), Loop(), Mock(), builder, Mock())
     defrag.request(done)
     opened.flusher.flush_now()
     defrag.abandon("abandoned")
@@ -80,7 +80,7 @@ def test_a_defragmentation_starts_after_its_own_flush(opened: Opened) -> None:
 
 def test_a_defragmentation_does_not_wait_for_a_flush_that_has_no_space(opened: Opened) -> None:
     opened.flusher.disk_full, done = DiskFullError("full"), Mock()
-    Defragmenter(StateMap(opened, Mock()), Loop(), Mock(), Mock(), Mock()).request(done)
+    Defragmenter(OpenState(opened, Mock()), Loop(), Mock(), Mock(), Mock()).request(done)
     done.assert_called_once_with(Code.NO_SPACE, b"full")
 
 

@@ -114,7 +114,7 @@ def test_the_limit_grows_with_the_size_of_a_snapshot(
 
 
 def test_the_limit_grows_while_a_snapshot_is_created(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Otherwise the copy of a large map would be too old for the log when it is complete."""
+    """Otherwise the copy of a large database would be too old for the log when it is complete."""
     retention = Retention(monkeypatch)
     retention.need(1)
     retention.snapshots.making, retention.snapshots.map_bytes = 7, 10 * KEPT

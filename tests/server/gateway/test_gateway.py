@@ -18,7 +18,9 @@ from kvnode.server.gateway.gateway import Gateway
 from tests.ext.memory_store import MemStore
 from tests.support.binding import HELLO, HELLO_OK, MALFORMED, PING, PONG, Binding, put
 from tests.support.corruption import REFUSAL
-from tests.support.gateway import Applier, Call, quarantine
+from tests.support.gateway import Applier, Call, applier, gateway, quarantine, store
+
+__all__ = ["applier", "gateway", "store"]   # fixtures
 
 RANGE = "/etcdserverpb.KV/Range"
 WATCH, ALIVE = "/etcdserverpb.Watch/Watch", "/etcdserverpb.Lease/LeaseKeepAlive"
@@ -76,7 +78,7 @@ def test_quarantine_ends_calls_in_progress(gateway: Gateway, applier: Applier) -
 def test_ports_open_during_quarantine_and_accept_writes_after_it(
     gateway: Gateway, store: MemStore
 ) -> None:
-    """A gateway that starts in quarantine opens its session once the new map is ready."""
+    """A gateway that starts in quarantine opens its session once the new database is ready."""
     applier = Applier(gateway, store)
     served = []
     gateway.turns.on_serving.append(lambda: served.append(gateway.gate.session_ready))
