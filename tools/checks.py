@@ -47,6 +47,7 @@ IMPORT = re.compile(
     r"^\s*from\s+(kvnode[\w.]*)\s+c?import\s+(\([^)]*\)|[^\n#]+)|^\s*c?import\s+(kvnode[\w.]*)",
     re.MULTILINE,
 )
+TEST_IMPORT = re.compile(r"^\s*(?:from|import) tests\.[\w., ]*\btest_\w+", re.MULTILINE)
 UNSAFE = re.compile(r"\b(recv_pyobj|send_pyobj|pickle\.|marshal\.loads|eval\(|exec\()")
 
 
@@ -128,6 +129,12 @@ def check_helpers() -> list[str]:
     return out
 
 
+def check_test_imports() -> list[str]:
+    """Finds imports of test modules. What tests share belongs in tests/support."""
+    return [f"{path.relative_to(ROOT)}: {found[0].strip()}: imports a test module"
+            for path in sources() for found in TEST_IMPORT.finditer(path.read_text())]
+
+
 def check_sizes() -> list[str]:
     out = []
     for path in sources():
@@ -171,6 +178,7 @@ CHECKS: dict[str, Callable[[], list[str]]] = {
     "layers": check_layers,
     "cycles": check_cycles,
     "helpers": check_helpers,
+    "test-imports": check_test_imports,
     "sizes": check_sizes,
     "outside": check_outside,
 }
