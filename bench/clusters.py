@@ -1,36 +1,33 @@
-"""What only three members show: failover, the cost of TLS between them, and Kubernetes' load."""
+"""What only three members show: failover, catching up, the cost of TLS, and Kubernetes' load."""
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator
-
-import numpy as np
+from functools import partial
 
 from bench.requests import PUTS
 from bench.rows import Options, Row
-from bench.servers import START_SECONDS, Pair, Side, alternate, filled, rate_row, running
+from bench.servers import (
+    START_SECONDS,
+    Metered,
+    Pair,
+    Side,
+    alternate,
+    filled,
+    p99_row,
+    rate_row,
+    running,
+)
 from kvnode.loadgen.objectives import parse_objectives
-from kvnode.loadgen.recorder import Errors, Recorder
 from kvnode.loadgen.results import Run
 from kvnode.loadgen.runner import sweep
-from kvnode.loadgen.turn import Observer
 from kvnode.loadgen.workload import Workload, read_workload
 from tests.support.authority import Authority
-from tests.support.process import Server
+from tests.support.node import Node
 
 FAILOVER_SECONDS = 4.0
 """The length of a turn, and its timeout. etcd needs up to 2 s for an election."""
-
-
-class _Killer(Observer):
-    """Kills a server as soon as the load is being measured."""
-
-    def __init__(self, server: Server) -> None:
-        self._server = server
-
-    def on_samples(self, recorder: Recorder, samples: np.ndarray, errors: Errors) -> None:
-        if recorder.count:
-            self._server.kill()
 
 
 def failover(options: Options) -> Iterator[Row]:
@@ -41,14 +38,35 @@ def failover(options: Options) -> Iterator[Row]:
         leader = side.cluster.leader()
         urls = [f"http://{node.address}" for node in side.cluster.nodes if node is not leader]
         workload = pair.workload(PUTS, rate=500, clients=5000, duration=FAILOVER_SECONDS)
-        side.sandbox.observer = _Killer(leader)
-        gap = side.run(workload, urls=urls, timeout=FAILOVER_SECONDS).turn.longest_gap
-        side.sandbox.observer = Observer()
+        one = side.run_beside(leader.kill, workload, urls=urls, timeout=FAILOVER_SECONDS)
         leader.start(START_SECONDS)
-        return gap * 1000
+        return one.turn.longest_gap * 1000
 
     yield Row("No writes after kill -9 of the leader", "ms",
               *alternate(options, pair.sides, gap_ms), higher=False)
+
+
+def puts_beside_catch_up(options: Options) -> Iterator[Row]:
+    """A follower returns after it has missed a new value for half of the keys."""
+    pair = filled(options, 3)
+
+    def turn(side: Side) -> Metered:
+        away = next(node for node in side.cluster.followers() if node is not side.node)
+        urls = [f"http://{side.cluster.leader().address}"]
+        away.kill()
+        pair.rewrite(side, options.keys // 2, urls=urls)
+        workload = pair.workload(PUTS, rate=500, duration=5 * options.seconds)
+        one = side.run_beside(partial(away.start, START_SECONDS), workload, urls=urls)
+        while _applied(side, away) < _applied(side, side.node):
+            time.sleep(0.1)
+        return one
+
+    yield p99_row("Put p99 at 500/s beside a member that catches up",
+                  alternate(options, pair.sides, turn))
+
+
+def _applied(side: Side, node: Node) -> int:
+    return side.cluster.status(node).raftAppliedIndex
 
 
 def tls(options: Options) -> Iterator[Row]:

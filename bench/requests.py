@@ -76,6 +76,18 @@ def puts_beside_compaction(options: Options) -> Iterator[Row]:
               lambda one: one.turn.operations["compact"].latency(100), higher=False)
 
 
+def puts_beside_defragmentation(options: Options) -> Iterator[Row]:
+    pair = filled(options)
+
+    def turn(side: Side) -> Metered:
+        workload = pair.workload(PUTS, rate=1000, clients=10_000, duration=5 * options.seconds)
+        with side.target.client() as client:
+            return side.run_beside(client.defragment, workload)
+
+    yield p99_row("Put p99 at 1,000/s beside a defragmentation",
+                  alternate(options, pair.sides, turn))
+
+
 def reads(options: Options, members: int = 1, native: bool = False) -> Iterator[Row]:
     results = filled(options, members).run(
         {"read": {"kind": "range"}} | SOME_PUTS, native, full_memtable=True)

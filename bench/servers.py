@@ -9,18 +9,24 @@ import os
 import re
 import time
 from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any, NamedTuple, TypeVar
 from urllib.request import urlopen
 
+import numpy as np
+
 from bench.rows import Options, Row
 from kvnode.base.limits import MEMTABLE_BYTES_DEFAULT
+from kvnode.loadgen.recorder import Errors, Recorder
 from kvnode.loadgen.results import ALL, Turn
 from kvnode.loadgen.sandbox import Sandbox
 from kvnode.loadgen.target import Target
+from kvnode.loadgen.turn import Observer
 from kvnode.loadgen.workload import Workload, build_workload
 from kvnode.storage.flusher import TABLE_PART
 from tests.support.cluster import Cluster, EtcdCluster
@@ -43,6 +49,18 @@ class Metered(NamedTuple):
     device_bytes: int
 
 
+class _Starter(Observer):
+    """Starts an action as soon as the load is being measured."""
+
+    def __init__(self, pool: ThreadPoolExecutor, action: Callable[[], object]) -> None:
+        self._start = partial(pool.submit, action)
+        self.started: Future[object] | None = None
+
+    def on_samples(self, recorder: Recorder, samples: np.ndarray, errors: Errors) -> None:
+        if recorder.count and self.started is None:
+            self.started = self._start()
+
+
 class Side:
     """One running cluster. Its keys stay from one workload to the next."""
 
@@ -62,6 +80,20 @@ class Side:
         if not turn.operations[ALL].count or turn.reached_quota:
             raise RuntimeError(f"{self.name}: {turn.operations[ALL].errors} {turn.notes}")
         return Metered(turn, *(b - a for a, b in zip(before, self._counters(), strict=True)))
+
+    def run_beside(
+        self, action: Callable[[], object], workload: Workload, **target_changes: Any
+    ) -> Metered:
+        """Runs one turn, and `action` in a thread from the end of its warm-up. Waits for both."""
+        with ThreadPoolExecutor(1) as pool:
+            self.sandbox.observer = starter = _Starter(pool, action)
+            try:
+                metered = self.run(workload, **target_changes)
+            finally:
+                self.sandbox.observer = Observer()
+        assert starter.started is not None
+        starter.started.result()
+        return metered
 
     def memtable_bytes(self) -> float:
         """Returns what kvnode has not flushed yet. For etcd it is 0."""
@@ -129,10 +161,10 @@ class Pair:
             "conns": 10, "duration": self.options.seconds, "warm_up": self.options.seconds / 4,
             "seed": self._seed, **fields})
 
-    def rewrite(self, side: Side, keys: int) -> None:
+    def rewrite(self, side: Side, keys: int, **target_changes: Any) -> None:
         """Gives about `keys` random keys a new value."""
         side.run(self.workload({"rewrite": {"kind": "batch", "txn_ops": 100}}, clients=50,
-                               total=keys // 100 + 1, duration=0, warm_up=0))
+                               total=keys // 100 + 1, duration=0, warm_up=0), **target_changes)
 
     def fill_memtable(self, side: Side) -> None:
         """Writes until kvnode's memtable is nearly full. A small store gets fewer writes."""
