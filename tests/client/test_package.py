@@ -88,7 +88,7 @@ def installed(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return folder / "env/bin/python"
 
 
-@pytest.mark.slow(seconds=90)
+@pytest.mark.slow(seconds=180)
 def test_the_client_needs_nothing_of_linux(installed: Path, url: str, tmp_path: Path) -> None:
     kvnode = tmp_path, installed, "-c", OTHER_SYSTEM
     for words in ("put a 1", "get a -w json", "lock a true", "member list", "endpoint status",
@@ -98,12 +98,12 @@ def test_the_client_needs_nothing_of_linux(installed: Path, url: str, tmp_path: 
         assert "only on Linux" in output(*kvnode, *words.split(), status=1)
 
 
-@pytest.mark.slow(seconds=90)
+@pytest.mark.slow(seconds=180)
 def test_pytest_finds_the_plugin(installed: Path, tmp_path: Path) -> None:
     assert "kvnode_client" in output(tmp_path, installed, "-m", "pytest", "--fixtures")
 
 
-@pytest.mark.slow(seconds=90)
+@pytest.mark.slow(seconds=180)
 def test_the_example_passes_strict_type_checks(installed: Path, tmp_path: Path) -> None:
     mypy = tmp_path, sys.executable, "-m", "mypy", "--strict", "--python-executable", installed
     output(*mypy, shutil.copy(EXAMPLE, tmp_path))

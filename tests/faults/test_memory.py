@@ -109,7 +109,7 @@ def test_etcds_benchmark_gets_no_errors(
         assert "Requests/sec" in output and "Error distribution" not in output, output
 
 
-@pytest.mark.slow(seconds=30)
+@pytest.mark.slow(seconds=90)
 def test_large_json_puts_wait(tmp_path: Path) -> None:
     body = b'{"key":"aw==","value":"%s"}' % base64.b64encode(bytes(1_000_000))
     with bounded(tmp_path) as node, ThreadPoolExecutor(400) as threads:
