@@ -5,8 +5,8 @@ A generation is complete only once it has this file.
 Callers: storage/flusher after each flush, and whoever creates a generation.
 
 Invariants:
-  1. The file is written after the database is durable, so the database is never behind it.
-  2. A database that is behind it, or shorter, has lost data and is refused.
+  1. The file is written after the database is durable, so the database is never older.
+  2. A database that is older, or shorter, has lost data and is refused.
 
 Little-endian:
 
