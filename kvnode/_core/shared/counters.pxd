@@ -13,7 +13,7 @@ cdef enum:
     # + gateway number: monotonic microseconds of the gateway's last heartbeat, or 0 if it is not
     # forwarding keep-alives
     COUNTER_GATEWAY_LIVENESS = 80
-    COUNTER_LEASES = 160  # LEASES frames that this applier has sent on its link to consensus
+    COUNTER_LEASES = 160  # the applied index in the last LEASES frame that was sent
     COUNTER_LEASE_COUNT = 161  # live leases; consensus counts the next four since its start
     COUNTER_LEASES_GRANTED = 162
     COUNTER_LEASES_REVOKED = 163

@@ -15,7 +15,7 @@ Invariants:
   5. INSTALL arrives only after the log's snapshot record is durable. Entries pending at that point
      are either in the snapshot or were never committed, so they are discarded.
   6. Gateways learn of a new generation before they receive any result from it.
-  7. Consensus receives a batch's lease changes before gateways receive its results.
+  7. A batch's lease changes are sent, and noted in shared memory, before its results.
 """
 
 from __future__ import annotations
@@ -90,7 +90,6 @@ class Applier:
         self.batch_bytes_max = min(BATCH_BYTES_MAX, config.memtable_bytes // BATCH_PART)
         self.stalled_us = 0                     # since when writes wait for a flush
         self.compact_revision = state.machine.compact_revision
-        self.lease_frames = 0
         self.report_scheduled = False
         self.unreported_bytes = 0
         self.gateways: dict[int, Peer] = {}     # by incarnation
@@ -156,7 +155,6 @@ class Applier:
 
     def send_lease_count(self) -> None:
         """Starts a new series of LEASES frames with the number of leases in the database."""
-        self.lease_frames = 0
         self._send_leases(self.state.machine.lease_count(), b"")
 
     def send_lease_changes(self) -> None:
@@ -165,10 +163,9 @@ class Applier:
             self._send_leases(0, changes)
 
     def _send_leases(self, count: int, changes: bytes) -> None:
-        report = frames.LeaseChanges(self.state.machine.applied_index, count, changes)
-        self.consensus.send(Frame.LEASES, report.encode())
-        self.lease_frames += 1
-        self.counters.set(LEASES, self.lease_frames)    # lets consensus see if it has them all
+        index = self.state.machine.applied_index
+        self.consensus.send(Frame.LEASES, frames.LeaseChanges(index, count, changes).encode())
+        self.counters.set(LEASES, index)    # lets consensus see if it has them all
 
     def send_applied(self) -> None:
         """Reports progress, which consensus uses to truncate the log and to enforce the quota."""

@@ -10,9 +10,9 @@ it pins no generation. If there are no leases, it does not open the database.
 
 Invariants:
   1. A request is answered from a table that contains every change acknowledged before the request's
-     quorum round started. A sole voter needs no round. The table is complete when the number of
-     LEASES frames received reaches the applier's shared counter, because the applier stores that
-     counter before it sends results.
+     quorum round started. A sole voter needs no round. The table is complete when the last LEASES
+     frame has the index in the applier's shared counter, because the applier stores that counter
+     before it sends results. The frame may arrive after them, or be lost with its applier.
   2. Keep-alives that have arrived count before any lease expires. `on_tick` renews them first, even
      if their round is still in progress.
   3. Lease events arrive in apply order and without gaps from the table's index on. They use one
@@ -65,7 +65,7 @@ class LeaseKeeper:
         self.lessor = Lessor(CHECKPOINT_SECONDS)
         self.requests = LeaseRequests(node, server, members)
         self.term = 0                      # the term of the table; 0 without a table
-        self.received = 0                  # LEASES frames from the current applier
+        self.reported: int | None = None   # the index in the current applier's last LEASES frame
         self.empty = False                 # the applier has reported that there are no leases
         self.table_index = 0
         self.next_round = 1
@@ -83,8 +83,8 @@ class LeaseKeeper:
             self.requests.add(peer, kind, LeaseQuery.decode(payload))
             return
         changes = LeaseChanges.decode(payload)
-        self.received += 1
-        if self.received == 1:
+        first, self.reported = self.reported is None, changes.applied_index
+        if first:
             self.empty = changes.count == 0
             self.table_index = changes.applied_index
         elif self.lessor.loaded:
@@ -97,7 +97,7 @@ class LeaseKeeper:
 
     def on_link(self) -> None:
         """Drop the table. The applier or its database has changed, so reports start over."""
-        self.received = 0
+        self.reported = None
         self._drop()
 
     def on_gone(self, peer: Peer) -> None:
@@ -125,7 +125,7 @@ class LeaseKeeper:
         leads = node.role == Role.LEADER and node.term_committed()
         if self.term and (not leads or node.term != self.term):
             self._drop()
-        if not leads or not self.received:
+        if not leads or self.reported is None:
             return False
         if not self.term:
             if self.counters.get(APPLIED) < node.term_first_index:
@@ -208,7 +208,7 @@ class LeaseKeeper:
             self.requests.forward(self.loop.now)
             return
         applied = self.counters.get(APPLIED)   # read first, because it is stored after LEASES
-        complete = self.received >= self.counters.get(LEASES)
+        complete = (self.reported or 0) >= self.counters.get(LEASES)
         sole = self.node.sole_voter
         new_round = False
         answered: set[LeaseRequest] = set()
