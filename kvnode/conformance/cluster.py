@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import os
 import random
-import shutil
 from collections import deque
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
@@ -16,7 +15,6 @@ from kvnode import AsyncClient
 from kvnode.base.errors import CallerError, UnavailableError
 from kvnode.base.ports import parse_url
 from kvnode.server import dev
-from kvnode.server.process import run_folder
 
 MEMBERS = 3
 USER, PASSWORD = "root", "pässword"
@@ -69,7 +67,6 @@ class Cluster:
         with suppress(ProcessLookupError):
             member.process.kill()
         await member.exited.wait()
-        shutil.rmtree(run_folder(str(self.plan.folder / member.name)), ignore_errors=True)
 
     async def settled_revision(self) -> int:
         """Waits until every member has applied all changes so far, and returns the revision."""

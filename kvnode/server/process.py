@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import hashlib
 import json
 import logging
 import os
 import signal
 import sys
-import tempfile
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -34,8 +32,6 @@ EXIT_AGAIN = 80
 EXIT_REMOVED = 81
 """This member was removed from the cluster, so the whole node exits."""
 
-_SOCKET_PATH_MAX = 100
-
 logging.addLevelName(logging.CRITICAL, "FATAL")     # as etcd's log calls it
 
 
@@ -60,12 +56,16 @@ class Layout:
 
 
 def run_folder(data: str) -> str:
-    """Returns the directory for the node's sockets. It is inside the data directory, unless that
-    would make a socket's address too long."""
-    path = os.path.join(data, "run")
-    if len(path) <= _SOCKET_PATH_MAX - 20:
-        return path
-    return f"{tempfile.gettempdir()}/kvnode-{hashlib.sha256(data.encode()).hexdigest()[:16]}"
+    """Returns the directory for the node's sockets."""
+    return os.path.join(data, "run")
+
+
+def short_path(folder: int) -> str:
+    """Returns a path to an open folder, which is valid in this process and in its forks.
+
+    A socket's address has at most 107 bytes, but the data directory's path may be longer.
+    """
+    return f"/proc/self/fd/{folder}"
 
 
 class Founder(NamedTuple):

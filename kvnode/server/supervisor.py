@@ -20,6 +20,7 @@ Invariants:
   4. Crashes of a gateway never stop or quarantine the member, because a client may be their cause.
      A gateway that keeps crashing is restarted after a pause that doubles each time.
   5. A copier is never restarted, and its death only fails its copy.
+  6. A child is restarted only after it has exited. net/process_sockets relies on this.
 """
 
 from __future__ import annotations
@@ -68,6 +69,7 @@ from kvnode.server.process import (
     run_folder,
     set_up_log,
     set_up_process,
+    short_path,
 )
 from kvnode.server.service_manager import ServiceManager
 from kvnode.storage.layout import refuse_other_format
@@ -178,7 +180,8 @@ class Supervisor:
             os.unlink(leftover)
         counters = os.memfd_create("kvnode-counters", os.MFD_CLOEXEC)
         self.tables = create_files()
-        self.layout = Layout(self.data, self.run_folder, counters, tuple(names_of(self.tables)))
+        run = short_path(os.open(self.run_folder, os.O_PATH))
+        self.layout = Layout(self.data, run, counters, tuple(names_of(self.tables)))
         for folder in (self.layout.member, self.layout.state):
             private_folder(folder)
         # Before the identity and the log change, so that the other version can still start.

@@ -12,13 +12,13 @@ import struct
 import threading
 import time
 from collections.abc import Callable
-from contextlib import closing
+from contextlib import ExitStack, closing
 from typing import TYPE_CHECKING, TypeVar
 
 from kvnode._core.storage.memtable import Memtable
 from kvnode._core.storage.store_txn import TREE_META, ReadTxn
 from kvnode.base.errors import DiskError
-from kvnode.server.process import run_folder
+from kvnode.server.process import run_folder, short_path
 from kvnode.storage.flushed import applied_position
 from kvnode.storage.layout import current_generation
 from kvnode.storage.store import open_database, open_for_read
@@ -54,9 +54,11 @@ def _run_folder(node: Node) -> str:
 
 
 def _borrow(node: Node) -> TableRegistry:
-    with socket.socket(socket.AF_UNIX) as link:
+    with socket.socket(socket.AF_UNIX) as link, ExitStack() as stack:
+        run = os.open(_run_folder(node), os.O_PATH)
+        stack.callback(os.close, run)
         link.settimeout(WAIT_SECONDS_MAX)
-        link.connect(os.path.join(_run_folder(node), SOCKET))
+        link.connect(os.path.join(short_path(run), SOCKET))
         fds = socket.recv_fds(link, 1, 1)[1]
     if not fds:
         raise ConnectionError("the applier has exited")
