@@ -33,7 +33,6 @@ OUTSIDE_ALLOWED: dict[str, set[str]] = {
     "base/ports.py": {"socket"},
     "base/processes.py": {"time"},
     "_core/net/event_loop.pyx": {"select"},
-    "_core/net/unixlink.pyx": {"socket"},
 }
 # _core may import only _core and base, plus the value types of the packages listed here.
 UP_ALLOWED = {

@@ -1,54 +1,38 @@
 """Links between the processes of one node: gateway, consensus and applier.
 
-An `Endpoint` either listens and has many peers, or connects and has one. _core/net/unixlink
-implements it with Unix stream sockets, and the simulator implements it in memory.
+An `Endpoint` either listens and has many peers, or connects and has one. net/process_sockets
+implements it with ZeroMQ's ROUTER and DEALER, and the simulator implements it in memory. `receive`
+returns each frame as a `Message`. A message of the kind GONE reports a lost `Peer`.
 
-A frame is an 8-byte little-endian header followed by a payload:
+A frame is one ZeroMQ message with one part:
 
-    0  u32  length of the payload
-    4  u8   kind (net/frames names them)
-    5  u8   version = 1; any other version closes the link
-    6  u16  flags = 0
+    0  u8   kind (net/frames names them, from 1)
+    1       payload
 
-Worked example, kind 6 with 16 bytes of payload: `10000000 06 01 0000` and the payload.
+Worked example, kind 3 with 8 bytes of payload: `03 0700000000000000`.
 
 Invariants:
-  1. A peer's frames arrive complete and in order, or the peer is reported as GONE.
+  1. A peer's frames arrive complete and in order, until the peer is reported as GONE. The frames
+     that a process sends just before it exits may be lost.
   2. `send` never blocks. Bytes that the socket does not accept are queued and counted in `backlog`.
      The callers bound this queue: a gateway stops reading from clients above its open-bytes limit.
   3. A peer is reported as GONE exactly once, after its process exits or its connection breaks.
+     That is after its last delivered frame, and before the first frame of its successor.
 
-Links never retry frames. A peer that reconnects sends HELLO, and the caller decides what to resend.
+Frames on different links have no order, also relative to the shared counters. Links never retry
+frames. A peer that reconnects sends HELLO, and the caller decides what to resend.
 """
 
 from __future__ import annotations
 
 import os
 import stat
-from typing import NamedTuple, Protocol
+from typing import Protocol
 
+from kvnode._core.net.process_links import GONE, Message, Peer
 from kvnode.base.errors import DiskError
 
-GONE = 0
-"""The kind of the message that reports a lost peer. Frame kinds start at 1."""
-
-
-class Peer:
-    """The process at the other end. `backlog` counts the bytes that are queued for it."""
-
-    __slots__ = ("backlog", "key")
-
-    def __init__(self, key: object) -> None:
-        self.key = key
-        self.backlog = 0
-
-
-class Message(NamedTuple):
-    """One frame, or GONE."""
-
-    peer: Peer
-    kind: int
-    payload: bytes
+__all__ = ["GONE", "Endpoint", "Message", "Peer", "private_folder"]
 
 
 class Endpoint(Protocol):

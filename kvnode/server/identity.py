@@ -73,7 +73,7 @@ def found_cluster(config: Config) -> Identity:
 def _query(config: Config, layout: Layout, urls: list[str], seconds: float) -> Any:
     """Returns (cluster ID, encoded member table) from any of `urls`, or None after `seconds`."""
     from kvnode.net.peer_sockets import (
-        fetch_cluster,  # Loads libzmq, which a single node does not need.
+        fetch_cluster,  # Loads libzmq, which most commands do not need.
     )
 
     return fetch_cluster(urls, seconds, PeerEndpoints(config.peer_tls, layout.run))

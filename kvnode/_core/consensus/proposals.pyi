@@ -2,7 +2,7 @@ import builtins
 from collections.abc import Callable
 from typing import TypeAlias
 
-from kvnode.net.link import Peer
+from kvnode._core.net.process_links import Peer
 
 Proposal: TypeAlias = tuple[Peer | None, bytes]
 

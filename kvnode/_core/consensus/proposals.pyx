@@ -4,7 +4,7 @@ Proposals are kept in order of arrival. Each has an origin and a batch (codec/en
 is a gateway's `Peer`, REMOTE, or None for consensus itself.
 """
 
-from kvnode.net.link import Peer
+from kvnode._core.net.process_links import Peer
 
 Proposal = tuple            # (origin, batch)
 REMOTE = Peer("remote")     # forwarded by another member

@@ -1,6 +1,6 @@
 """Fast sending and receiving on a ZeroMQ socket. See zmq_io.pyx."""
 
-from kvnode._core.net.zmq_functions cimport Zmq
+from kvnode._core.net.zmq_functions cimport Zmq, zmq_msg
 
 cdef class SocketIO:
     cdef Zmq z
@@ -9,6 +9,8 @@ cdef class SocketIO:
     cdef int fd
     cdef public bint used      # since it was last found empty; set this after using `socket`
     cdef public int counters   # the first slot of the peer's metrics (_core/shared/meters)
+    cdef bint send_message(self, zmq_msg *m, int flags) except -1
+    cdef bint receive_part(self, zmq_msg *m) except -1
     cdef bint send_part(self, bytes part, int flags) except -1
     cpdef bint send(self, bytes header, bytes payload) except -1
     cpdef bint pending(self)

@@ -1,6 +1,6 @@
 """Sends and receives on a pyzmq socket by calling libzmq directly.
 
-Members exchange many small frames, and pyzmq's overhead per frame exceeds the work of Raft and the
+Members and processes exchange many small frames, and pyzmq's overhead per frame exceeds the work of Raft and the
 log. Payloads are copied, so net/peer_sockets sends large ones through pyzmq. Only the socket's own
 thread may use this class.
 
@@ -37,24 +37,40 @@ cdef class SocketIO:
         self.used = True
         self.counters = M_PEERS + (PEER_ROWS - 1) * PEER_SLOTS
 
-    cdef bint send_part(self, bytes part, int flags) except -1:
-        """Returns False if the queue is full or no peer is connected."""
-        cdef zmq_msg m
-        if self.z.init_size(&m, len(part)) < 0:
-            raise MemoryError
-        memcpy(self.z.data(&m), <const char *> part, len(part))
-        while self.z.send(&m, self.handle, flags | ZMQ_DONTWAIT_) < 0:
+    cdef bint send_message(self, zmq_msg *m, int flags) except -1:
+        """Takes over `m`. Returns False if the queue is full or no peer is connected."""
+        self.used = True
+        while self.z.send(m, self.handle, flags | ZMQ_DONTWAIT_) < 0:
             code = self.z.err()
             if code != EINTR:
-                self.z.close(&m)
+                self.z.close(m)
                 if code == EAGAIN:
                     return False
                 raise OSError(code, os.strerror(code))
         return True
 
+    cdef bint receive_part(self, zmq_msg *m) except -1:
+        """Replaces `m` by the next part of a message. Returns False if the socket is empty."""
+        self.used = True
+        while self.z.recv(m, self.handle, ZMQ_DONTWAIT_) < 0:
+            code = self.z.err()
+            if code == EAGAIN:
+                self.used = False
+                return False
+            if code != EINTR:
+                raise OSError(code, os.strerror(code))
+        return True
+
+    cdef bint send_part(self, bytes part, int flags) except -1:
+        """Like `send_message`, for a copy of `part`."""
+        cdef zmq_msg m
+        if self.z.init_size(&m, len(part)) < 0:
+            raise MemoryError
+        memcpy(self.z.data(&m), <const char *> part, len(part))
+        return self.send_message(&m, flags)
+
     cpdef bint send(self, bytes header, bytes payload) except -1:
         """Sends a message of two parts. Returns False if it was dropped."""
-        self.used = True
         if self.send_part(header, ZMQ_SNDMORE_) and self.send_part(payload, 0):
             meter_add(self.counters + P_SENT, len(header) + len(payload))
             return True
@@ -74,18 +90,17 @@ cdef class SocketIO:
         """Returns the parts of the next message, or None if the socket is empty."""
         cdef zmq_msg m
         cdef list parts = []
-        self.used = True
         self.z.init(&m)
         try:
-            while True:
-                if self.z.recv(&m, self.handle, ZMQ_DONTWAIT_) >= 0:
-                    parts.append((<char *> self.z.data(&m))[:self.z.size(&m)])
-                    if not self.z.more(&m):
-                        return parts
-                elif (code := self.z.err()) == EAGAIN:
-                    self.used = False
-                    return None
-                elif code != EINTR:
-                    raise OSError(code, os.strerror(code))
+            while self.receive_part(&m):
+                parts.append((<char *> self.z.data(&m))[:self.z.size(&m)])
+                if not self.z.more(&m):
+                    return parts
+            return None
         finally:
             self.z.close(&m)
+
+    def close(self) -> None:
+        """Closes the socket. Afterwards, sending and receiving raise OSError."""
+        self.handle = NULL
+        self.socket.close()

@@ -8,9 +8,9 @@ from __future__ import annotations
 from functools import partial
 from pathlib import Path
 
-from kvnode._core.net.unixlink import UnixEndpoint
 from kvnode._core.shared.counters import SharedCounters
 from kvnode._core.state.machine import Machine
+from kvnode.net.process_sockets import Dealer, Router
 from kvnode.server.process import Start
 from kvnode.storage import generation, quarantine
 from kvnode.storage.flusher import Policy
@@ -27,8 +27,8 @@ class Outside:
     def __init__(self, start: Start) -> None:
         config, layout, root = start.config, start.layout, Path(start.layout.state)
         self.counters = SharedCounters(layout.counters)
-        self.listen = lambda: UnixEndpoint.listen(layout.applier_socket)
-        self.connect = lambda: UnixEndpoint.connect(layout.consensus_socket)
+        self.listen = lambda: Router(layout.applier_socket)
+        self.connect = lambda: Dealer.connect(layout.consensus_socket)
 
         self.open_database = lambda: open_for_write(
             root,

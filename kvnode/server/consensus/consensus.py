@@ -22,7 +22,6 @@ from typing import cast
 from kvnode._core.consensus.applier_link import ApplierLink
 from kvnode._core.consensus.entry_path import EntryPath
 from kvnode._core.consensus.proposals import REMOTE, Proposal, Proposals
-from kvnode._core.net.unixlink import UnixEndpoint
 from kvnode._core.raft.codec import encode_entries
 from kvnode._core.shared import meters
 from kvnode._core.shared.counters import COMMIT, CONSENSUS_LIVENESS, TERM, SharedCounters
@@ -44,6 +43,8 @@ from kvnode.net.frames import (
 )
 from kvnode.net.link import GONE, Endpoint, Message, Peer
 from kvnode.net.peer_frames import PeerFrame
+from kvnode.net.peer_sockets import IO_THREADS
+from kvnode.net.process_sockets import Router
 from kvnode.raft.node import Node
 from kvnode.raft.pace import Pace
 from kvnode.raft.types import ReadState, SoftState
@@ -307,7 +308,7 @@ def main(start: Start) -> None:
     """Run the consensus process."""
     set_up_child("consensus", start)
     loop = Loop()
-    server = UnixEndpoint.listen(start.layout.consensus_socket)
+    server = Router(start.layout.consensus_socket, IO_THREADS)
 
     def stop() -> None:
         server.close()

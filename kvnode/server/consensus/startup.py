@@ -10,7 +10,6 @@ import logging
 import random
 from collections.abc import Callable
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from kvnode._core.storage.layered_store import LayeredStore
 from kvnode.base.clock import random_u64
@@ -18,6 +17,8 @@ from kvnode.base.errors import CorruptionError
 from kvnode.base.ids import Index, MemberID, Term
 from kvnode.net.frames import QUARANTINED, Frame, Hello, Role
 from kvnode.net.link import Endpoint, Message
+from kvnode.net.peer_endpoints import PeerEndpoints
+from kvnode.net.peer_sockets import PeerNet
 from kvnode.raft.config import NodeConfig
 from kvnode.raft.configuration import Configuration, decode_configuration, encode_configuration
 from kvnode.raft.errors import CompactedError
@@ -35,9 +36,6 @@ from kvnode.storage.log.state import LogState
 from kvnode.storage.log_disk import RealDisk
 from kvnode.storage.snapshot.folder import SnapshotFolder
 from kvnode.storage.store import open_for_read
-
-if TYPE_CHECKING:
-    from kvnode.net.peer_sockets import PeerNet
 
 log = logging.getLogger("consensus")
 
@@ -91,9 +89,6 @@ class Outside:
 
     def peers(self) -> PeerNet:
         """Create the sockets to other members, and bind the peer port."""
-        from kvnode.net.peer_endpoints import PeerEndpoints
-        from kvnode.net.peer_sockets import PeerNet  # load libzmq only if there are peers
-
         start = self.start
         return PeerNet(
             start.cluster, start.member, start.incarnation, start.config.listen_peer_urls,

@@ -466,4 +466,6 @@ def main(start: Start) -> None:
     loop.run_forever()
     if gateway.failed:
         sys.exit(1)
+    gateway.consensus.close()
+    gateway.applier.close()
     gateway.native.close()

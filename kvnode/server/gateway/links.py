@@ -6,9 +6,9 @@ import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from kvnode._core.net.unixlink import UnixEndpoint
 from kvnode.net.frames import Frame
 from kvnode.net.link import GONE, Endpoint, Message, Peer
+from kvnode.net.process_sockets import Dealer
 
 RECONNECT_SECONDS = 0.003
 
@@ -29,7 +29,7 @@ class ReconnectingLink:
 
     def connect(self) -> None:
         """Connect, retrying until the other process listens."""
-        connected = UnixEndpoint.connect(self.path)
+        connected = Dealer.connect(self.path)
         if connected is None:
             self.loop.call_later(RECONNECT_SECONDS, self.connect)
             return
@@ -52,12 +52,16 @@ class ReconnectingLink:
         self.after_batch()
 
     def _lost(self) -> None:
-        assert self.endpoint is not None
-        self.loop.remove_reader(self.endpoint.fileno())
-        self.endpoint.close()
-        self.endpoint = self.peer = None
+        self.close()
         self.on_down()
-        self.connect()
+        self.loop.call_later(RECONNECT_SECONDS, self.connect)
+
+    def close(self) -> None:
+        """Close the current connection, if there is one."""
+        if self.endpoint is not None:
+            self.loop.remove_reader(self.endpoint.fileno())
+            self.endpoint.close()
+        self.endpoint = self.peer = None
 
     def send(self, kind: int, *parts: bytes) -> bool:
         """Send one frame. Return False if the link is down."""

@@ -21,7 +21,6 @@ import pytest
 import zmq
 
 from kvnode._core.codec.envelope import build_batch
-from kvnode._core.net.unixlink import UnixEndpoint
 from kvnode._core.shared.counters import (
     APPLIED,
     APPLIER_LIVENESS,
@@ -35,6 +34,7 @@ from kvnode.base.codes import Kind
 from kvnode.base.config import Config
 from kvnode.net.frames import Applied, Frame, Hello, Role
 from kvnode.net.peer_frames import incarnation_of
+from kvnode.net.process_sockets import Dealer, Router
 from kvnode.raft.types import Role as RaftRole
 from kvnode.server.applier.pending import Pending
 from kvnode.server.consensus import consensus
@@ -51,7 +51,7 @@ TAG = re.compile(rb"<(\d+)>")
 
 
 class Member:
-    """A member's consensus, with a fake gateway and an applier that records committed entries."""
+    """A member's consensus, with a fake applier that records committed entries and proposes."""
 
     def __init__(
         self, number: int, founders: tuple[Founder, ...], folder: Path, heartbeat: int
@@ -71,7 +71,7 @@ class Member:
         )  # fmt: skip
         self.wal = layout.wal
         self.loop = Loop()
-        server = UnixEndpoint.listen(layout.consensus_socket)
+        server = Router(layout.consensus_socket)
         hello = Hello(Role.APPLIER, 1, 1)
         self.consensus = create_consensus(start, self.loop, server, hello, Outside(start))
         self.calls: SimpleQueue[Callable[[], object]] = SimpleQueue()
@@ -80,10 +80,8 @@ class Member:
         self.turns = 0
         self.loop.at_end(self.on_turn)
         self.thread = Thread(target=self.loop.run)
-        self.applier, self.to_consensus = UnixEndpoint.connect(layout.consensus_socket)
-        self.gateway, self.propose_to = UnixEndpoint.connect(layout.consensus_socket)
+        self.applier, self.to_consensus = Dealer.connect(layout.consensus_socket)
         self.applier.send(self.to_consensus, Frame.HELLO, hello.encode())
-        self.gateway.send(self.propose_to, Frame.HELLO, Hello(Role.GATEWAY, 1, 2).encode())
         self.pending = Pending()
         self.applied = 0
         self.tags: list[int] = []
@@ -122,14 +120,13 @@ class Member:
             "incarnation": 2, "slot": tag, "auth_revision": 0,
             "requests": [(Kind.PUT, b"<%d>" % tag + b"." * size)],
         }])
-        self.gateway.send(self.propose_to, Frame.PROPOSE, batch)
+        self.applier.send(self.to_consensus, Frame.PROPOSE, batch)
 
     def receive(self) -> None:
         """Processes the frames that consensus has sent to the applier."""
         for message in self.applier.receive():
             if message.kind == Frame.FEED:
                 self.pending.feed(message.payload, self.applied)
-        self.gateway.receive()
         if self.pending.due:
             # The shared counter is updated before the commit index is sent.
             assert self.counters.get(COMMIT) & ~SOLE >= self.pending.commit_index
@@ -146,8 +143,7 @@ class Member:
     def stop(self) -> None:
         self.call(self.consensus.close)
         self.thread.join(SECONDS_MAX)
-        for endpoint in (self.applier, self.gateway):
-            endpoint.close()
+        self.applier.close()
         for fd in (self.counters_fd, self.status, self.status_out, self.called, self.caller):
             os.close(fd)
 

@@ -1,0 +1,27 @@
+"""Types of process_links.pyx."""
+
+from typing import NamedTuple
+
+from kvnode._core.net.event_loop import Poller
+from kvnode._core.net.zmq_io import SocketIO
+
+GONE: int
+
+class Peer:
+    backlog: int
+    def __init__(self, key: object) -> None: ...
+    @property
+    def key(self) -> object: ...
+
+class Message(NamedTuple):
+    peer: Peer
+    kind: int
+    payload: bytes
+
+class ProcessLinks(Poller):
+    io: SocketIO
+    peers: dict[object, Peer]
+    inbox: list[Message]
+    def __init__(self, io: SocketIO, routed: bool) -> None: ...
+    def receive(self) -> list[Message]: ...
+    def send(self, peer: Peer, kind: int, *parts: bytes | memoryview) -> None: ...

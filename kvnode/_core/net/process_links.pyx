@@ -1,0 +1,168 @@
+"""The per-frame work of `net/process_sockets`, which owns the sockets and watches the processes.
+
+A single put crosses six endpoints, where pyzmq's overhead would exceed the rest of its work.
+net/link has the frame's layout and the invariants. The subclass provides `on_stranger`,
+`check_peers` and `lose` for the rare cases.
+"""
+
+from cpython.bytes cimport PyBytes_AS_STRING
+from libc.errno cimport EHOSTUNREACH
+from libc.stdint cimport int64_t, uint8_t
+from libc.stdlib cimport free, malloc
+from libc.string cimport memcpy
+
+from kvnode._core.net.event_loop cimport Poller
+from kvnode._core.net.sockets cimport EPOLLIN
+from kvnode._core.net.zmq_functions cimport ZMQ_SNDMORE_, zmq_msg
+from kvnode._core.net.zmq_io cimport SocketIO
+
+from collections import namedtuple
+
+cdef extern from *:
+    """
+    #define kv_shared_add(p, n) __atomic_add_fetch(p, n, __ATOMIC_ACQ_REL)
+    """
+    int64_t kv_shared_add(int64_t *p, int64_t n) noexcept nogil
+
+GONE = 0
+Message = namedtuple("Message", ["peer", "kind", "payload"])
+
+cdef object new_tuple = tuple.__new__       # a named tuple's own constructor is interpreted
+
+# It precedes the bytes of each frame that libzmq holds.
+cdef struct Queued:
+    int64_t *held
+    int64_t size
+
+
+cdef void release(int64_t *held, int64_t size) noexcept nogil:
+    if kv_shared_add(held, -size) == 0:
+        free(held)
+
+
+cdef void free_frame(void *data, void *hint) noexcept nogil:
+    """libzmq calls this in any thread, once it has written or discarded the frame."""
+    cdef Queued *queued = <Queued *> hint
+    release(queued.held, queued.size)
+    free(queued)
+
+
+cdef class Peer:
+    """The process at the other end of a link. `key` is its routing id."""
+
+    cdef readonly object key
+    # The backlog, plus 1 while this object exists. libzmq may hold frames for longer than that, so
+    # whoever subtracts the last byte frees the counter.
+    cdef int64_t *held
+
+    def __cinit__(self):
+        self.held = <int64_t *> malloc(sizeof(int64_t))
+        if self.held == NULL:
+            raise MemoryError
+        self.held[0] = 1
+
+    def __init__(self, key):
+        self.key = key
+
+    def __dealloc__(self):
+        if self.held != NULL:
+            release(self.held, 1)
+
+    @property
+    def backlog(self):
+        """The bytes that are queued for it in this process. Only simulated links set it."""
+        return kv_shared_add(self.held, 0) - 1
+
+    @backlog.setter
+    def backlog(self, size_t size):
+        kv_shared_add(self.held, size - self.backlog)
+
+
+cdef class ProcessLinks(Poller):
+    """Sends and receives frames on a ROUTER if `routed`, and else on a DEALER."""
+
+    cdef readonly SocketIO io
+    cdef bint routed
+    cdef readonly dict peers            # by routing id, which is b"" on a DEALER
+    cdef readonly list inbox            # what the next `receive` returns first
+
+    def __init__(self, SocketIO io not None, bint routed):
+        self.io = io
+        self.routed = routed
+        self.peers = {}
+        self.inbox = []
+        self.poll.register(io.fd, EPOLLIN)
+
+    cdef bint has_pending(self) except -1:
+        return len(self.inbox) > 0 or self.io.pending()
+
+    def receive(self) -> list:
+        """Returns the frames that have arrived, and GONE for each lost peer. Blocking: never."""
+        cdef zmq_msg m
+        self.io.z.init(&m)
+        try:
+            while self.io.receive_part(&m):
+                self.accept(&m)
+        finally:
+            self.io.z.close(&m)
+        if not self.inbox:
+            # This saves a system call per frame. After a death, the descriptor stays readable.
+            self.check_peers()
+        messages, self.inbox = self.inbox, []
+        return messages
+
+    cdef accept(self, zmq_msg *m):
+        """Handles the message whose first part is `m`. libzmq delivers all parts at once."""
+        cdef SocketIO io = self.io
+        cdef bytes route = b""
+        if self.routed:
+            route = (<char *> io.z.data(m))[:io.z.size(m)]
+            io.receive_part(m)
+        cdef char *frame = <char *> io.z.data(m)
+        cdef size_t size = io.z.size(m)
+        if io.z.more(m) or size == 0:
+            while io.z.more(m) and io.receive_part(m):
+                pass
+        elif (peer := self.peers.get(route)) is None:
+            self.on_stranger(route, frame[:size])
+        else:
+            self.inbox.append(new_tuple(Message, (peer, <uint8_t> frame[0], frame[1:size])))
+
+    def send(self, Peer peer not None, uint8_t kind, *parts) -> None:
+        """Queues one frame. It is dropped if the peer is lost, which `receive` reports."""
+        if self.peers.get(peer.key) is not peer:
+            return
+        if not (self.send_route(peer.key) and self.send_frame(peer, kind, parts)):
+            self.lose(peer)
+
+    cdef bint send_route(self, bytes route) except -1:
+        """Starts a message. Returns False if the ROUTER no longer has this connection."""
+        try:
+            return not self.routed or self.io.send_part(route, ZMQ_SNDMORE_)
+        except OSError as error:
+            if error.errno != EHOSTUNREACH:
+                raise
+            return False
+
+    cdef bint send_frame(self, Peer peer, uint8_t kind, tuple parts) except -1:
+        """Joins the parts in memory that counts as backlog until libzmq frees it."""
+        cdef list pieces = [part if type(part) is bytes else bytes(part) for part in parts]
+        cdef Py_ssize_t size = 1, at = 1
+        cdef bytes piece
+        cdef zmq_msg m
+        for piece in pieces:
+            size += len(piece)
+        cdef Queued *queued = <Queued *> malloc(sizeof(Queued) + size)
+        if queued == NULL:
+            raise MemoryError
+        cdef uint8_t *frame = <uint8_t *> (queued + 1)
+        frame[0] = kind
+        for piece in pieces:
+            memcpy(frame + at, PyBytes_AS_STRING(piece), len(piece))
+            at += len(piece)
+        if self.io.z.init_data(&m, frame, size, free_frame, queued) < 0:
+            free(queued)
+            raise MemoryError
+        queued[0] = Queued(peer.held, size)
+        kv_shared_add(peer.held, size)
+        return self.io.send_message(&m, 0)
