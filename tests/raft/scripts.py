@@ -30,7 +30,6 @@ image 1, old 1                 save an image of the disk, or restore it before a
 mute 1, unmute 1               stop or resume heartbeats
 withhold 3, trust 3            enter or leave quarantine
 offer 1 3                      make member 1 offer a snapshot to 3
-hold 1, release 1              start or stop holding the commit index for the next entries
 gone 1 2                       notify member 1 that the process of 2 has exited
 reached 1 2 3                  notify member 1, after its start, that it can reach 2 and 3
 unreachable 1 2                notify member 1 that messages to 2 were lost
@@ -366,16 +365,6 @@ class Script(Cluster):
 
     def do_unmute(self, member: str) -> None:
         self.of(member).node.mute(False)
-
-    def do_hold(self, member: str) -> None:
-        self.of(member).node.commits_held = True
-
-    def do_hold_entries(self, member: str) -> None:
-        self.do_hold(member)
-        self.of(member).node.entries_held = True
-
-    def do_release(self, member: str) -> None:
-        self.of(member).node.commits_held = False
 
     def do_withhold(self, member: str) -> None:
         self.of(member).node.withhold(True)

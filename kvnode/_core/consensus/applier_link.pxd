@@ -8,7 +8,6 @@ cdef class ApplierLink:
     cdef public bint quarantined            # this member's state can't be trusted
     cdef public uint64_t floor              # the applied index when the quarantine started
     cdef public bint installing             # a snapshot is being logged; INSTALL must be sent first
-    cdef bint held                          # entries wait for the next batch (see batching)
     cdef readonly list deferred             # the newest entries, which wait for their commit
     cdef public uint64_t sent_index, sent_commit
     cdef uint64_t sent_term                 # of the entry at `sent_index`, or 0 if unknown
@@ -19,7 +18,6 @@ cdef class ApplierLink:
     cpdef on_applied(self, uint64_t index)
     cpdef bint can_feed(self)
     cdef bint has_space(self) except -1
-    cdef bint holds_back(self, uint64_t committed) noexcept
     cpdef rewind(self, uint64_t first)
     cpdef offer(self, list entries, bint small)
     cdef send_uncommitted(self, list entries)

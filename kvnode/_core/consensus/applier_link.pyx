@@ -73,15 +73,11 @@ cdef class ApplierLink:
             self.unapplied_bytes -= self.unapplied.popleft()[1]
 
     cpdef bint can_feed(self):
-        return self.peer is not None and not (self.installing or self.quarantined or self.held)
+        return self.peer is not None and not (self.installing or self.quarantined)
 
     cdef bint has_space(self) except -1:
         return (<size_t> self.peer.backlog < self.backlog_max
                 and self.unapplied_bytes < <size_t> UNAPPLIED_BYTES)
-
-    cdef bint holds_back(self, uint64_t committed) noexcept:
-        """Returns whether committed entries are waiting for the next batch."""
-        return self.held and self.sent_commit < committed
 
     cpdef rewind(self, uint64_t first):
         """Forgets the entries from index `first` on, because the log has replaced them."""

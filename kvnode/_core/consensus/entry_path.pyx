@@ -19,19 +19,15 @@ Invariants:
      do not wait.
 """
 
-from libc.math cimport INFINITY
 from libc.stdint cimport uint32_t, uint64_t
 
 from kvnode._core.codec.envelope cimport ENV_ITEM, env_check_batch
 from kvnode._core.consensus.applier_link cimport ApplierLink
-from kvnode._core.consensus.batching cimport Batching
 from kvnode._core.consensus.proposals cimport Proposals
 from kvnode._core.log.appender cimport LogEnd
 from kvnode._core.raft.ready cimport Ready
-from kvnode._core.raft.replication cimport FOLLOWER, LEADER, Replication
-from kvnode._core.shared.counters cimport (
-    COUNTER_APPLIED, COUNTER_COMMIT, COUNTER_WANTED, SharedCounters,
-)
+from kvnode._core.raft.replication cimport LEADER, Replication
+from kvnode._core.shared.counters cimport COUNTER_APPLIED, COUNTER_COMMIT, SharedCounters
 
 from kvnode._core.codec.envelope import merge
 from kvnode._core.consensus.applier_link import SEND_BYTES
@@ -92,7 +88,6 @@ cdef class EntryPath:
     cdef SharedCounters counters
     cdef ApplierLink applier
     cdef Proposals proposals
-    cdef Batching batching
     cdef object loop, members, snapshots, kept, disk, leases, membership
     cdef object before, on_role, answer_reads, refuse
     cdef readonly list in_flight        # of Writing
@@ -120,7 +115,6 @@ cdef class EntryPath:
         self.on_role = on_role
         self.answer_reads = answer_reads
         self.refuse = refuse
-        self.batching = Batching()
         self.in_flight = []
         self.quick = True
         self.small_bytes = SMALL_BYTES
@@ -142,13 +136,8 @@ cdef class EntryPath:
         """Ends a turn: proposes one entry, then handles everything that Raft has ready."""
         cdef Replication node = self.node
         cdef ApplierLink applier = self.applier
-        cdef Batching batching = self.batching
-        cdef double now = self.loop.now, due
         reads = node.reads
         if reads.waiting or reads.remote or self.leases.requests.open or self.membership.requests:
-            if reads.remote or node.role_number != LEADER:
-                batching.on_follower_request(now)
-                node.entries_held = False
             self.before()
         if self.proposals.waiting:
             if node.role_number == LEADER:
@@ -156,19 +145,11 @@ cdef class EntryPath:
                     self.propose()
             elif node.leader:
                 self.forward()
-        node.commits_held = batching.holds_followers(node.log.committed, now)
-        applier.held = (node.role_number == FOLLOWER and batching.holds_applier(now)
-                        and self.counters.load(COUNTER_WANTED) < now * 1e6)
         applier.on_applied(self.counters.load(COUNTER_APPLIED))
         self.take_readies()
         if self.snapshots.claimed:
             self.snapshots.turn_ended()
         applier.feed(self.wal, node.log.handed_applying)
-        due = batching.end_turn(
-            node.followers_lag, applier.holds_back(node.log.handed_applying), node.log.committed,
-            now)
-        if due < INFINITY:
-            self.loop.turn_within(due)
 
     cpdef take_readies(self):
         """Handles Readies until Raft has no more."""
@@ -182,7 +163,6 @@ cdef class EntryPath:
         cdef Proposals proposals = self.proposals
         cdef list taken, batches
         cdef size_t size = 0
-        cdef double now = self.loop.now
         if not self.disk.has_ample_space or proposals.bytes > SMALL_BYTES:
             self.refuse(self.disk.take_refused(proposals))
         taken = proposals.first(ENTRY_BYTES)
@@ -196,16 +176,11 @@ cdef class EntryPath:
             self.refuse(taken)
             return
         try:
-            index, _ = self.node.propose(batches[0] if len(batches) == 1 else merge(batches))
+            self.node.propose(batches[0] if len(batches) == 1 else merge(batches))
         except ProposalRefusedError:
             return
         if ARMED:
             hit("proposed")
-        for peer, _ in taken:
-            if peer is REMOTE:
-                self.batching.on_follower_request(now)
-                self.batching.awaited_index = index
-        self.node.entries_held = size <= self.small_bytes and self.batching.holds_entry(now)
         proposals.drop(len(taken))
         if self.leases.proposed:
             self.leases.proposed_to_log(batches)
@@ -215,7 +190,6 @@ cdef class EntryPath:
     cdef forward(self):
         """On a follower, sends the proposals of its own gateways to the leader, once."""
         cdef Proposals proposals = self.proposals
-        self.batching.on_follower_request(self.loop.now)
         proposals.on_gone(REMOTE)
         while proposals.waiting:
             batches = [batch for _, batch in proposals.first(ENTRY_BYTES)]
@@ -285,7 +259,6 @@ cdef class EntryPath:
         for entry in entries:
             size += <size_t> len((<tuple> entry)[3])
         small = size <= self.small_bytes
-        applier.held &= small
         self.write(ready, small)
         if entries:
             applier.offer(entries, small)

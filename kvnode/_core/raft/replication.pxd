@@ -28,9 +28,6 @@ cdef class Replication:
     cdef public uint64_t transferee
     cdef public bint quiet              # send no heartbeats or new entries
     cdef public bint withheld           # this member is in quarantine
-    cdef public bint commits_held       # send a new commit index only together with entries
-    cdef public bint entries_held       # with commits_held: spare followers get no entries either
-    cdef readonly bint followers_lag    # a commit index or entries are being held back
     cdef list uncommitted               # (index, bytes)
     cdef readonly size_t uncommitted_bytes
     cdef readonly object reads

@@ -99,25 +99,21 @@ cdef class Replication:
         self.messages_after_persist.append(message)
 
     cdef int replicate(self) except -1:
-        """Send every follower the entries it lacks, as far as its window allows."""
+        """Send every follower the entries it lacks, as far as its window allows.
+
+        A new commit index travels with those entries. Without any, it gets an APPEND of its own.
+        """
         cdef Progress progress
         cdef uint64_t last = self.log.last_index, committed = self.log.committed
         for member, progress in self.progress.items():
             if progress.state == SNAPSHOT:
-                continue
-            if self.commits_held and self.entries_held and progress.spare \
-                    and progress.state == REPLICATE:
-                self.followers_lag |= progress.next <= last or progress.sent_commit < committed
                 continue
             while not progress.paused and (progress.next <= last or progress.state == PROBE):
                 if not self.send_append(member, progress):
                     break
             if progress.state == REPLICATE \
                     and progress.sent_commit < min(committed, progress.match):
-                if self.commits_held:
-                    self.followers_lag = True
-                else:
-                    self.send_append(member, progress, CONTEXT_COMMIT)
+                self.send_append(member, progress, CONTEXT_COMMIT)
         return 0
 
     cpdef bint send_append(self, member, Progress progress, int context=0) except -1:
@@ -178,7 +174,6 @@ cdef class Replication:
             progress.become_probe()
             progress.become_replicate()
         if advanced:
-            progress.spare = index <= log.committed
             self.maybe_commit()
         if self.transferee == <uint64_t> member and progress.match == log.last_index:
             self.send_timeout_now(member)
@@ -380,7 +375,6 @@ cdef class Replication:
             self.send_forwarded()
         if reads.waiting or reads.remote or reads.forwarded:
             self.advance_reads()
-        self.followers_lag = False
         if self.progress and not self.quiet:
             self.replicate()
             if log.tail:

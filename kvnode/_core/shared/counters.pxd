@@ -21,9 +21,6 @@ cdef enum:
     COUNTER_LEASES_EXPIRED = 165  # revokes proposed because a lease expired
     COUNTER_QUARANTINE = 176  # 1 while the database awaits replacement; nothing is served
     COUNTER_OTHERS = 177  # number of other members, according to consensus
-    # monotonic microseconds until which the gateway needs every entry without delay; the maximum
-    # value means always
-    COUNTER_WANTED = 178
     COUNTER_CONSENSUS_LIVENESS = 179  # monotonic microseconds of consensus' last tick
     COUNTER_STORED_MAX = 184  # from the applier, for the groups that gateways propose (state/quota)
     COUNTER_SHORTAGE = 185  # from the applier: a storage/disk_space.Shortage, while it can't flush

@@ -10,16 +10,13 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from kvnode._core.mvcc.ranges import RangeReader
-from kvnode._core.shared.counters import ALWAYS, READING, WANTED, SharedCounters
+from kvnode._core.shared.counters import READING, SharedCounters
 from kvnode._core.storage.layered_store import LayeredStore
 from kvnode._core.storage.store_txn import ReadTxn, StoreError
-from kvnode.base.clock import monotonic_us
 from kvnode.base.errors import DiskError
 from kvnode.server.process import Layout
 from kvnode.storage.layout import current_generation
 from kvnode.storage.store import open_for_read
-
-WANTED_US = 100_000
 
 
 class DatabaseView:
@@ -42,8 +39,6 @@ class DatabaseView:
         """Ends the read transactions of other threads."""
         self.borrowed: list[LayeredStore] = []
         self.is_open = False
-        self.waiting: bool | None = None
-        self.wanted_us = 0
 
     def open(self) -> None:
         """Open the current generation. A read that fails to start does so too, because the map may
@@ -116,17 +111,6 @@ class DatabaseView:
             self.is_open = False
             assert self.reader is not None
             self.reader.close()
-
-    def want_commits(self) -> None:
-        """Ask consensus not to delay any entry for the next WANTED_US."""
-        self.wanted_us = monotonic_us() + WANTED_US
-        if not self.waiting:
-            self.set_waiting(False)
-
-    def set_waiting(self, waiting: bool) -> None:
-        """Publish whether reads or watches are waiting. Consensus delays no entry if so."""
-        self.waiting = waiting
-        self.counters.set(WANTED, ALWAYS if waiting else self.wanted_us)
 
     def publish_reading(self) -> None:
         """Publish the lowest revision that is being read, so that freeing stays below it."""

@@ -255,10 +255,6 @@ class Gateway:
             self.serve_from_database()
         if requests.pending and requests.deliver():
             self.turns.soon()
-        waiting = bool(self.reading.queue.reads_waiting) or not self.watching.watches.idle
-        waiting |= self.start.config.gateways > 1   # they share WANTED, so none may clear it
-        if waiting != view.waiting:
-            view.set_waiting(waiting)
         blocked = self.writers.flush()
         self.will_flush = False
         self.http2.flush()

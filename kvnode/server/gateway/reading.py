@@ -44,7 +44,6 @@ class Reading:
         """Serve all reads that are ready."""
         queue = self.queue
         if queue.reads_serializable:
-            self.view.want_commits()
             queue.set_term(self.counters.get(TERM))
             queue.serve_serializable(self.view.snapshot())
         if queue.reads_waiting or queue.reads_queued:
