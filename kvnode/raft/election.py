@@ -197,11 +197,23 @@ def _campaign_staggered(r: Raft, without: MemberID, after: int = 0) -> None:
         maybe_campaign(r)
 
 
+def maybe_successor(r: Raft) -> MemberID | None:
+    """Return the voter with the longest log among those that could take over from this leader.
+
+    A voter can't if it is silent, in quarantine, or waiting for a snapshot.
+    """
+    able = [
+        member for member, progress in sorted(r.progress.items())
+        if member in r.configuration.voters and member not in r.quarantined
+        and progress.recent_active and progress.state != SNAPSHOT
+    ]
+    return max(able, key=lambda member: r.progress[member].match, default=None)
+
+
 def give_up_leadership(r: Raft) -> None:
-    """Step down now, and ask the active voter with the longest log to take over."""
-    active = {m for m, p in r.progress.items() if p.recent_active and p.state != SNAPSHOT}
-    if voters := [member for member in r.configuration.voters if member in active]:
-        send_timeout_now(r, max(voters, key=lambda member: r.progress[member].match))
+    """Step down now, and ask the successor to take over."""
+    if successor := maybe_successor(r):
+        send_timeout_now(r, successor)
     r.become_follower(r.term, NO_MEMBER)
 
 

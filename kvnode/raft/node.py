@@ -32,6 +32,7 @@ class Node(Raft):
     __slots__ = ()
 
     campaign = election.maybe_campaign
+    maybe_successor = election.maybe_successor
     report_gone = election.report_gone
     report_reached = election.report_reached
 

@@ -38,6 +38,7 @@ class Raft(Replication):
         "ignored_pre_vote",
         "leader_exited",
         "muted",
+        "quarantined",
         "random_election_ticks",
         "removed",
         "timeout_now_sent",
@@ -68,6 +69,7 @@ class Raft(Replication):
         self.ignored_pre_vote: Message | None = None  # the last one that arrived during the lease
         self.forwarding_bytes = 0
         self.muted = False                            # see `Node.mute`
+        self.quarantined: set[int] = set()            # other members; the caller keeps it current
 
     def send_to(self, member: MemberID, kind: int, **fields: Any) -> None:
         """Queue a message of the current term."""

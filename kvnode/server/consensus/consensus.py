@@ -91,7 +91,7 @@ class Consensus:
         self.space = SpaceWatch(config.quota_backend_bytes, start.member)
         self.applier = applier = ApplierLink(server, loop)
         self.members = members = MemberLinks(loop, outside.peers, node.report_gone)
-        self.handover = Handover(node, members, loop)
+        self.handover = Handover(node, loop)
         self.disk = DiskWatch(wal, outside.space(), counters, self.handover.on_full_disk)
         self.snapshots = SnapshotTransfers(
             start, loop, node, wal, members, applier, counters, outside.snapshots()

@@ -7,7 +7,6 @@ from collections.abc import Callable
 
 from kvnode.raft.node import Node
 from kvnode.raft.types import Role
-from kvnode.server.consensus.member_links import MemberLinks
 from kvnode.server.loop import Loop
 
 log = logging.getLogger("consensus")
@@ -18,23 +17,16 @@ POLL_SECONDS = 0.005
 
 
 class Handover:
-    def __init__(self, node: Node, members: MemberLinks, loop: Loop) -> None:
+    def __init__(self, node: Node, loop: Loop) -> None:
         self.node = node
-        self.members = members
         self.loop = loop
         self.full_disk_at = -FULL_DISK_SECONDS
 
     def start(self) -> bool:
-        """Start a transfer to the active, intact voter with the longest log.
-
-        Return False if there is no such voter, or if this member is not the leader.
-        """
-        progress = self.node.progress
-        intact = set(self.node.configuration.voters) - self.members.quarantined
-        able = [m for m in progress if m in intact and progress[m].recent_active]
-        if able:
-            self.node.transfer_leadership(max(able, key=lambda member: progress[member].match))
-        return bool(able)
+        """Start a transfer. Return False if this member does not lead, or has no successor."""
+        if successor := self.node.maybe_successor():
+            self.node.transfer_leadership(successor)
+        return successor is not None
 
     def before_stop(self, done: Callable[[], None]) -> None:
         """Transfer leadership if possible. Call `done` after that, or after STOP_SECONDS."""

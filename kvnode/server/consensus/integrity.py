@@ -176,7 +176,7 @@ class Integrity:
 
     def set_reports(self, reports: dict[int, tuple[float, Report]]) -> None:
         self.reports = reports
-        self.members.quarantined = {m for m, (_, report) in reports.items() if report.quarantined}
+        self.node.quarantined = {m for m, (_, report) in reports.items() if report.quarantined}
 
     def compare_reports(self) -> None:
         """Compare the recent reports, and send a verdict to each member that is wrong."""
@@ -205,7 +205,7 @@ class Integrity:
 
     def repair_members(self) -> None:
         """Make the alarms match the quarantined members, and offer those members a snapshot."""
-        node, now, quarantined = self.node, self.now, self.members.quarantined
+        node, now, quarantined = self.node, self.now, self.node.quarantined
         for member in quarantined - self.since.keys():
             self.since[member] = now
             log.error("a member is in quarantine: it will be sent a snapshot",

@@ -39,7 +39,6 @@ class MemberLinks:
         self.net: PeerNet | None = None
         self.handlers: dict[int, Handler] = {}  # by PeerFrame
         self.last_seen: dict[int, float] = {}   # the loop's time of each member's latest frame
-        self.quarantined: set[int] = set()      # according to their recent reports
 
     def set_members(self, urls: Mapping[int, Sequence[str]]) -> None:
         """Set the peer URLs of all members. The peer port is bound once there are two."""
