@@ -1,7 +1,7 @@
 """Sends log entries and the commit index to the applier, where server/applier/pending queues them.
 
     a Ready's entries are being synced           -> `offer` may send them before they commit
-    a turn ends                                  -> `feed` sends the rest and the commit index
+    entries commit, or a turn ends               -> `feed` sends the rest and the commit index
     an applier connects or installs a snapshot   -> `resume_after`
 
 A small entry is *deferred*: it waits for its commit, so that one frame carries both. If another

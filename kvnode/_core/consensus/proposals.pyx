@@ -4,7 +4,14 @@ Proposals are kept in order of arrival. Each has an origin and a batch (codec/en
 is a gateway's `Peer`, REMOTE, or None for consensus itself.
 """
 
+from libc.stdint cimport uint32_t, uint64_t
+
+from kvnode._core.codec.envelope cimport ENV_ITEM, env_check_batch
+
 from kvnode._core.net.process_links import Peer
+from kvnode.base import versions
+from kvnode.base.errors import DecodeError
+from kvnode.base.limits import ENTRY_BYTES_MAX
 
 Proposal = tuple            # (origin, batch)
 REMOTE = Peer("remote")     # forwarded by another member
@@ -20,6 +27,19 @@ cdef class Proposals:
         """Appends a proposal."""
         self.waiting.append((peer, batch))
         self.bytes += <size_t> len(batch)
+
+    def add_forwarded(self, bytes batch not None):
+        """Appends another member's proposal.
+
+        Errors: DecodeError if it would spoil its entry or stop the appliers.
+        """
+        cdef uint32_t groups
+        cdef uint64_t requests
+        if env_check_batch(batch, len(batch), &groups, &requests) != ENV_ITEM:
+            raise DecodeError("its proposal is malformed")
+        if batch[0] > versions.FORMAT or len(batch) > ENTRY_BYTES_MAX:
+            raise DecodeError("its proposal has a newer format or is too large")
+        self.add(REMOTE, batch)
 
     cdef list first(self, size_t bytes_max):
         """Returns the first proposals that fit into `bytes_max`, but at least one."""

@@ -7,6 +7,7 @@ cdef class Ready:
     cdef public object configuration            # (index, Configuration), or None
     cdef public object snapshot                 # to install before `entries`, or None
     cdef public list entries
+    cdef public size_t entry_bytes              # of their data
     cdef public list messages
     cdef public list messages_after_persist
     cdef public object committed                # a Span that may be applied, or None

@@ -9,6 +9,7 @@ class Ready:
     configuration: tuple[Index, Configuration] | None
     snapshot: Snapshot | None
     entries: list[Entry]
+    entry_bytes: int
     messages: list[Message]
     messages_after_persist: list[Message]
     committed: Span | None

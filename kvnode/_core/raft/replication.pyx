@@ -124,7 +124,6 @@ cdef class Replication:
         """
         cdef RaftLog log = self.log
         cdef uint64_t previous = progress.next - 1, log_term
-        cdef size_t size = 0
         entries = ()
         try:
             log_term = log.term(previous)
@@ -137,13 +136,11 @@ cdef class Replication:
                 progress.become_snapshot()
                 self.snapshot_requests.append(member)
             return False
-        for entry in entries:
-            size += <size_t> len((<tuple> entry)[3])
         self.send(new_tuple(Message, (
             APPEND, member, self.id, self.term, previous, log_term, log.committed, entries, False,
             0, 0 if entries else context, 0, None,
         )))
-        progress.sent(len(entries), previous + <size_t> len(entries), size)
+        progress.sent(len(entries), previous + <size_t> len(entries), data_bytes(entries))
         progress.sent_commit = max(progress.sent_commit, log.committed)
         return len(entries) > 0
 
@@ -383,6 +380,7 @@ cdef class Replication:
             return None
         cdef Ready ready = Ready()
         ready.entries = log.take_unhanded() if log.handed != log.last_index else []
+        ready.entry_bytes = data_bytes(ready.entries)
         ready.committed = log.take_appliable()
         if log.snapshot is not self.snapshot_handed:
             self.snapshot_handed = ready.snapshot = log.snapshot   # None once it is durable
@@ -433,6 +431,13 @@ cdef class Replication:
             or self.leader != self.leader_handed or self.role_number != self.role_handed
             or bool(self.reads.answered)
         )
+
+
+cdef size_t data_bytes(entries) except? 0:
+    cdef size_t size = 0
+    for entry in entries:
+        size += <size_t> len((<tuple> entry)[3])
+    return size
 
 
 cdef int check_append(tuple m) except -1:

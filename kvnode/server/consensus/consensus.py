@@ -1,7 +1,8 @@
 """The consensus process, which runs Raft and owns the log (`member/wal`).
 
-This module connects the helpers of this folder and dispatches frames to them. The path of each
-entry is in _core/consensus/entry_path. A single voter runs the same code as a cluster.
+This module connects the helpers of this folder and dispatches frames to them. `end_turn` drives
+Raft, with the compiled steps of _core/consensus/entry_path. A single voter runs the same code as a
+cluster.
 
 Invariants:
   1. The log is opened after the applier has reported its applied index, because recovery checks
@@ -9,6 +10,8 @@ Invariants:
   2. The applier receives entries in order and without gaps, and applies only committed ones
      (_core/consensus/applier_link).
   3. If the log fails, the process exits and acknowledges nothing more.
+  4. While a sync is in flight, small proposals wait for the next entry (group commit). Large ones
+     do not wait.
 """
 
 from __future__ import annotations
@@ -22,13 +25,13 @@ from typing import cast
 from kvnode._core.consensus.applier_link import ApplierLink
 from kvnode._core.consensus.entry_path import EntryPath
 from kvnode._core.consensus.proposals import REMOTE, Proposal, Proposals
-from kvnode._core.raft.codec import encode_entries
+from kvnode._core.raft.codec import decode_message, encode_entries
 from kvnode._core.shared import meters
 from kvnode._core.shared.counters import COMMIT, CONSENSUS_LIVENESS, TERM, SharedCounters
 from kvnode.base.codes import Code
-from kvnode.base.errors import CallerError, DiskError
+from kvnode.base.errors import CallerError, DecodeError, DiskError
 from kvnode.base.ids import Index
-from kvnode.base.limits import MIB
+from kvnode.base.limits import GROUP_COMMIT_BYTES, MIB
 from kvnode.net.frames import (
     NOSPACE_ACTIVE,
     Applied,
@@ -42,12 +45,13 @@ from kvnode.net.frames import (
     Role,
 )
 from kvnode.net.link import GONE, Endpoint, Message, Peer
-from kvnode.net.peer_frames import PeerFrame
+from kvnode.net.peer_frames import Incoming, PeerFrame
 from kvnode.net.peer_sockets import IO_THREADS
 from kvnode.net.process_sockets import Router
 from kvnode.raft.node import Node
 from kvnode.raft.pace import Pace
-from kvnode.raft.types import ReadState, SoftState
+from kvnode.raft.types import PROPOSE, SNAPSHOT, ReadState, SoftState
+from kvnode.raft.types import Role as RaftRole
 from kvnode.server.consensus.alarms import SpaceWatch
 from kvnode.server.consensus.disk_monitor import DiskWatch
 from kvnode.server.consensus.handover import Handover
@@ -102,24 +106,24 @@ class Consensus:
             start, loop, node, counters, server, members, self.proposals, outside.read_database
         )
         self.membership = Membership(start, loop, node, server, self.gateways, members, self.exit)
-        self.entries = EntryPath(
-            node, wal, counters, loop, self.proposals, members, applier, self.snapshots, self.kept,
-            self.disk, self.leases, self.membership, self.before_entries, self.on_role,
-            self.answer_reads, self.refuse,
-        )
-        members.handlers[PeerFrame.MESSAGE] = self.entries.on_message
+        self.entries = EntryPath(node, wal, applier, counters, loop, members.send_message)
+        members.handlers[PeerFrame.MESSAGE] = self.on_raft_message
         self.integrity = Integrity(
             start.member, loop, node, members, applier, self.proposals, self.handover,
             self.snapshots, counters,
         )
-        loop.add_source(server, lambda: self.entries.on_server(server, self.on_message))
+        loop.add_source(server, self.receive)
         loop.add(wal.fileno(), self.entries.on_log)
         loop.every(config.heartbeat_interval / 1000, self.on_tick)
         loop.every(SPARES_SECONDS, self.disk.retry_spares)
-        loop.at_end(self.entries.turn)
+        loop.at_end(self.end_turn)
         self.counters.set(CONSENSUS_LIVENESS, loop.clock_us())
 
     # --- this node's other processes ------------------------------------------------------------
+
+    def receive(self) -> None:
+        for message in self.server.receive():
+            self.on_message(message)
 
     def on_message(self, message: Message) -> None:
         """Dispatch a frame from a gateway or the applier."""
@@ -225,15 +229,64 @@ class Consensus:
         self.leases.on_tick()
         self.disk.on_tick()
 
-    def before_entries(self) -> None:
-        """Handle pending reads, lease requests and member requests at the end of a turn."""
+    # --- Raft -----------------------------------------------------------------------------------
+
+    def on_raft_message(self, frame: Incoming) -> None:
+        """Pass another member's message to Raft. Errors: PeerError; LogLostError is fatal."""
+        message = decode_message(frame.payload)
+        if message.sender != frame.sender:
+            raise DecodeError(f"it sent a message as member {message.sender:x}")
+        if message.type == PROPOSE and self.node.role == RaftRole.LEADER:
+            for entry in message.entries:
+                self.proposals.add_forwarded(entry.data)
+        elif message.type != SNAPSHOT or self.snapshots.may_step(message):
+            self.node.step(message)
+
+    def end_turn(self) -> None:
+        """Give Raft the requests of this turn, and then do the work that it returns.
+
+        Every put runs this, so it calls a Python helper only if that has work to do.
+        """
+        node, entries, proposals = self.node, self.entries, self.proposals
         if self.leases.requests.open:
             self.leases.turn()
-        self.membership.turn()
-        if self.node.reads.waiting or self.node.reads.remote:
-            self.pace.before_reads(self.node, self.loop.clock_us())
+        if self.membership.requests:
+            self.membership.turn()
+        if node.reads.waiting or node.reads.remote:
+            self.pace.before_reads(node, self.loop.clock_us())
+        if proposals.waiting and node.leader:
+            if node.role != RaftRole.LEADER:
+                entries.forward(proposals)
+            elif not entries.in_flight or proposals.bytes >= GROUP_COMMIT_BYTES:
+                self.propose()
+        self.take_readies()
+        if self.snapshots.installing is not None:
+            self.snapshots.on_durable(entries.durable_number)
+        if self.snapshots.claimed:
+            self.snapshots.turn_ended()
+        entries.feed_applier()
 
-    # --- callbacks of the entry path ------------------------------------------------------------
+    def propose(self) -> None:
+        """On a leader, append one entry. Refuse the proposals that the disk has no space for."""
+        if refused := self.disk.take_refused(self.proposals) + self.entries.propose(self.proposals):
+            self.refuse(refused)
+        if self.leases.proposed:
+            self.leases.forget_appended()
+
+    def take_readies(self) -> None:
+        """Handle Raft's Readies until it has no more. raft/__init__.py has the rules."""
+        while (ready := self.node.ready()) is not None:
+            if ready.soft_state is not None:
+                self.on_role(ready.soft_state)
+            if ready.snapshot is not None:
+                self.snapshots.save(ready.number, ready.snapshot)
+            self.entries.handle(ready)
+            if ready.entry_bytes and self.members.net is not None:
+                self.kept.on_appended(ready.entries[0].index, ready.entry_bytes)
+            if ready.snapshot_requests:
+                self.snapshots.want(ready.snapshot_requests)
+            if ready.read_states:
+                self.answer_reads(ready.read_states)
 
     def refuse(self, proposals: list[Proposal]) -> None:
         """Refuse proposals for lack of disk space. No member has executed them."""
@@ -266,8 +319,8 @@ class Consensus:
     def stop(self) -> None:
         """Checkpoint the leases, transfer leadership, and then close."""
         for _ in range(self.leases.stop()):
-            self.entries.propose()
-            self.entries.take_readies()
+            self.propose()
+            self.take_readies()
         self.handover.before_stop(self.close)
 
     def exit(self, status: int) -> None:

@@ -17,6 +17,7 @@ from kvnode.storage.log.log import Log
 log = logging.getLogger("consensus")
 
 SLOW_US = 1_000_000
+UNCHECKED_BYTES = 16384
 ESSENTIAL_BYTES = 512
 ESSENTIAL_KINDS = frozenset(kind for kind, row in REQUESTS.items() if row.frees_space)
 _FIRST_KIND_AT = 88  # after the headers of the batch and of its first group
@@ -28,7 +29,7 @@ def is_essential(batch: bytes) -> bool:
 
 
 class DiskWatch:
-    """`has_ample_space` means that small proposals are accepted without a space check."""
+    """`has_ample_space` means that up to UNCHECKED_BYTES are accepted without a space check."""
 
     def __init__(
         self, wal: Log, space: DiskSpace, counters: SharedCounters, hand_over: Callable[[], bool]
@@ -71,6 +72,8 @@ class DiskWatch:
         Below the disk's reserve, only essential proposals are accepted. Below half of it, only
         this process's own proposals are. The applier's `Shortage` has the same two steps.
         """
+        if self.has_ample_space and proposals.bytes <= UNCHECKED_BYTES:
+            return []
         free, reserve = self.space.free(), self.space.reserve
         shortage = self.counters.get(SHORTAGE)
         if free >= reserve and not shortage:

@@ -250,10 +250,10 @@ class LeaseKeeper:
         self.proposals.add(None, work.batch)
         self.proposed[id(work.batch)] = work
 
-    def proposed_to_log(self, batches: list[bytes]) -> None:
-        """Stop tracking batches that have been appended to the log."""
-        for batch in batches:
-            self.proposed.pop(id(batch), None)
+    def forget_appended(self) -> None:
+        """Stop tracking the batches that have left the queue for the log."""
+        waiting = {id(batch) for _, batch in self.proposals.waiting}
+        self.proposed = {key: work for key, work in self.proposed.items() if key in waiting}
 
     def refused(self, batch: bytes) -> None:
         """Make the work of a refused batch due again."""

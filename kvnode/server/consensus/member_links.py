@@ -62,6 +62,10 @@ class MemberLinks:
         """Send a frame; return False if it is dropped. Small `urgent` frames overtake entries."""
         return self.net is not None and self.net.send(member, kind, payload, urgent=urgent)
 
+    def send_message(self, member: int, payload: bytes, urgent: bool) -> bool:
+        """Send an encoded Raft message, like `send`."""
+        return self.send(member, PeerFrame.MESSAGE, payload, urgent)
+
     def receive(self) -> None:
         """Dispatch the received frames, and report the members that have exited."""
         assert self.net is not None
