@@ -31,6 +31,7 @@ from collections.abc import Callable, Mapping, Sequence
 
 import zmq
 
+from kvnode._core.net.peer_header import Header, Incoming, decode_header, split_reply
 from kvnode._core.net.peer_links import PeerLinks
 from kvnode._core.net.zmq_io import SocketIO
 from kvnode._core.shared import meters
@@ -39,7 +40,7 @@ from kvnode.base.errors import ConfigError, DecodeError
 from kvnode.base.limits import ENTRY_BYTES_MAX, MIB
 from kvnode.base.ports import valid_addresses
 from kvnode.net.peer_endpoints import PeerEndpoints
-from kvnode.net.peer_frames import Header, Incoming, PeerFrame, Ping, decode_header, split_reply
+from kvnode.net.peer_frames import PeerFrame, Ping
 from kvnode.net.router import binding
 from kvnode.net.senders import Refusal, Senders
 from kvnode.net.zmq_library import functions

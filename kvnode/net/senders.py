@@ -10,15 +10,9 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
+from kvnode._core.net.peer_header import Header, decode_header, sender_of
 from kvnode.base.errors import DecodeError
-from kvnode.net.peer_frames import (
-    Header,
-    PeerFrame,
-    decode_header,
-    is_older_copy,
-    sender_of,
-    starts_of,
-)
+from kvnode.net.peer_frames import PeerFrame, is_older_copy, starts_of
 
 ALLOWED_AFTER_REMOVAL = (PeerFrame.REMOVED, PeerFrame.OLD_COPY, PeerFrame.MEMBER_RESPONSE)
 """A leader that has removed itself must still respond to that request."""

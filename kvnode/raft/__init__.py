@@ -2,8 +2,9 @@
 
 `node.Node` accepts messages, ticks and proposals, and returns one `Ready` at a time.
 
-Reading order: types, configuration, quorum. Then _core/raft, the compiled path of every entry: log,
-progress, replication, codec. Then state, election, heartbeats, membership, reads, node.
+Reading order: start in _core/raft with the values (types, configuration, config), and the compiled
+path of every entry (log, progress, replication, codec). Then read this package: quorum, state,
+election, heartbeats, membership, reads, node.
 
 The caller's contract
 ---------------------

@@ -14,12 +14,12 @@ its log raises its commit index.
 
 from collections.abc import Mapping, Sequence
 
+from kvnode._core.raft import types
 from kvnode._core.raft.progress import REPLICATE, SNAPSHOT
+from kvnode._core.raft.types import NO_MEMBER, Message, Role
 from kvnode.base.ids import MemberID, Term
-from kvnode.raft import types
 from kvnode.raft.quorum import VoteResult, joint_value, joint_votes
 from kvnode.raft.state import Raft
-from kvnode.raft.types import NO_MEMBER, Message, Role
 
 STAGGER_TICKS = 2       # between the early campaigns of two voters
 RECONNECT_TICKS = 6     # a leader tries to reconnect within half a second

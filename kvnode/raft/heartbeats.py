@@ -8,11 +8,11 @@ Invariants, asserted:
  P4 Entries that a member has acknowledged to the leader of a term stay in its log.
 """
 
+from kvnode._core.raft.errors import LogLostError, MessageError
 from kvnode._core.raft.progress import PROBE, REPLICATE, SNAPSHOT, Progress
+from kvnode._core.raft.types import APPEND_RESPONSE, HEARTBEAT_RESPONSE, Message
 from kvnode.base.ids import Index
-from kvnode.raft.errors import LogLostError, MessageError
 from kvnode.raft.state import Raft
-from kvnode.raft.types import APPEND_RESPONSE, HEARTBEAT_RESPONSE, Message
 
 # The leader's side.
 

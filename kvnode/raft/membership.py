@@ -11,18 +11,18 @@ leading, without counting itself, until a quorum of the others knows of the comm
 would still need its vote. It then asks the best follower to campaign, and steps down.
 """
 
-from kvnode._core.raft.progress import SNAPSHOT
-from kvnode.base.ids import Index, MemberID, Term
-from kvnode.raft.configuration import (
+from kvnode._core.raft.configuration import (
     ChangeType,
     ConfigurationChange,
     Transition,
     apply_change,
     encode_change,
 )
-from kvnode.raft.errors import ConfigurationRefusedError, LearnerNotReadyError
+from kvnode._core.raft.errors import ConfigurationRefusedError, LearnerNotReadyError
+from kvnode._core.raft.progress import SNAPSHOT
+from kvnode._core.raft.types import ENTRY_CONFIGURATION, Role
+from kvnode.base.ids import Index, MemberID, Term
 from kvnode.raft.state import Raft
-from kvnode.raft.types import ENTRY_CONFIGURATION, Role
 
 
 def propose(r: Raft, change: ConfigurationChange) -> tuple[Index, Term]:

@@ -7,20 +7,26 @@ which calls `step_term` and `step_other` for everything except ordinary replicat
 
 from contextlib import suppress
 
-from kvnode._core.raft.progress import REPLICATE, SNAPSHOT
-from kvnode.base.ids import Index, MemberID, Term
-from kvnode.raft import election, heartbeats, membership, reads, types
-from kvnode.raft.config import NodeConfig
-from kvnode.raft.configuration import (
+from kvnode._core.raft import types
+from kvnode._core.raft.config import NodeConfig
+from kvnode._core.raft.configuration import (
     Change,
     ConfigurationChange,
     Transition,
     encode_change,
     first_change,
 )
-from kvnode.raft.errors import MessageError, NotLeaderError, OverloadedError, TransferringError
+from kvnode._core.raft.errors import (
+    MessageError,
+    NotLeaderError,
+    OverloadedError,
+    TransferringError,
+)
+from kvnode._core.raft.progress import REPLICATE, SNAPSHOT
+from kvnode._core.raft.types import NO_MEMBER, Entry, Message, Role, Snapshot
+from kvnode.base.ids import Index, MemberID, Term
+from kvnode.raft import election, heartbeats, membership, reads
 from kvnode.raft.state import Raft
-from kvnode.raft.types import NO_MEMBER, Entry, Message, Role, Snapshot
 
 _FROM_LEADER = frozenset((types.APPEND, types.HEARTBEAT, types.SNAPSHOT))
 _VOTE_REQUESTS = frozenset((types.VOTE, types.PRE_VOTE))

@@ -13,8 +13,8 @@ A lease lasts `election_ticks` - `lease_drift_ticks` of the leader's ticks. With
 safe as long as the ratio between any two clock rates stays below 9 : 8.
 """
 
+from kvnode._core.raft.types import Role
 from kvnode.raft.node import Node
-from kvnode.raft.types import Role
 
 
 def lease_drift_ticks(election_ticks: int) -> int:

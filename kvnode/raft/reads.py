@@ -17,13 +17,13 @@ Invariants:
  R7 (see `state`) is asserted when a round starts.
 """
 
+from kvnode._core.raft import types
+from kvnode._core.raft.errors import CompactedError, MessageError
+from kvnode._core.raft.open_reads import Round
+from kvnode._core.raft.types import NO_MEMBER, Message, ReadState, Role
 from kvnode.base.ids import Index, MemberID, Term
-from kvnode.raft import types
-from kvnode.raft.errors import CompactedError, MessageError
-from kvnode.raft.open_reads import Round
 from kvnode.raft.quorum import joint_value
 from kvnode.raft.state import Raft
-from kvnode.raft.types import NO_MEMBER, Message, ReadState, Role
 
 _LEASE_ROUNDS_MAX = 64
 

@@ -17,14 +17,14 @@ Invariants, asserted here or in the module named:
 
 from typing import Any
 
+from kvnode._core.raft.config import NodeConfig
+from kvnode._core.raft.configuration import Configuration
 from kvnode._core.raft.log import RaftLog
+from kvnode._core.raft.open_reads import Reads
 from kvnode._core.raft.progress import Progress
 from kvnode._core.raft.replication import Replication
+from kvnode._core.raft.types import ENTRY_NORMAL, NO_MEMBER, Message, Role
 from kvnode.base.ids import Index, MemberID, Term
-from kvnode.raft.config import NodeConfig
-from kvnode.raft.configuration import Configuration
-from kvnode.raft.open_reads import Reads
-from kvnode.raft.types import ENTRY_NORMAL, NO_MEMBER, Message, Role
 
 
 class Raft(Replication):

@@ -21,9 +21,7 @@ from contextlib import closing
 from pathlib import Path
 from typing import NamedTuple
 
-from kvnode.base.errors import CallerError
-from kvnode.base.ids import MemberID
-from kvnode.raft.configuration import (
+from kvnode._core.raft.configuration import (
     Change,
     ChangeType,
     Configuration,
@@ -33,7 +31,9 @@ from kvnode.raft.configuration import (
     encode_change,
     encode_configuration,
 )
-from kvnode.raft.types import ENTRY_CONFIGURATION
+from kvnode._core.raft.types import ENTRY_CONFIGURATION
+from kvnode.base.errors import CallerError
+from kvnode.base.ids import MemberID
 from kvnode.server.data_directory import lock, log_folder, refuse_etcd_dir
 from kvnode.server.identity import replace_json
 from kvnode.server.process import Layout

@@ -12,17 +12,11 @@ from dataclasses import replace
 import pytest
 import zmq
 
+from kvnode._core.net.peer_header import Header, decode_header
 from kvnode.base.errors import ConfigError, DecodeError
 from kvnode.base.versions import FORMAT
 from kvnode.net import peer_sockets
-from kvnode.net.peer_frames import (
-    Chunk,
-    ChunkAck,
-    ChunkState,
-    Header,
-    PeerFrame,
-    decode_header,
-)
+from kvnode.net.peer_frames import Chunk, ChunkAck, ChunkState, PeerFrame
 from kvnode.net.peer_sockets import PeerNet
 from tests.support.peer_frames import CLUSTER, SECONDS_MAX, send, wait
 from tests.support.process import free_ports

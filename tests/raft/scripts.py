@@ -41,9 +41,7 @@ from __future__ import annotations
 
 import ast
 
-from kvnode._core.raft.ready import Ready
-from kvnode.base.ids import Index, MemberID
-from kvnode.raft.configuration import (
+from kvnode._core.raft.configuration import (
     EMPTY,
     Change,
     ChangeType,
@@ -52,8 +50,9 @@ from kvnode.raft.configuration import (
     Transition,
     decode_change,
 )
-from kvnode.raft.errors import LogLostError, MessageError, ProposalRefusedError
-from kvnode.raft.types import (
+from kvnode._core.raft.errors import LogLostError, MessageError, ProposalRefusedError
+from kvnode._core.raft.ready import Ready
+from kvnode._core.raft.types import (
     APPEND,
     ENTRY_CONFIGURATION,
     HEARTBEAT,
@@ -64,6 +63,7 @@ from kvnode.raft.types import (
     Message,
     Snapshot,
 )
+from kvnode.base.ids import Index, MemberID
 from tests.raft.cluster import Cluster, Member
 from tests.raft.memory import MemoryStorage
 from tests.raft.names import MESSAGE_NAMES

@@ -11,10 +11,10 @@ import pytest
 from kvnode._core.raft.log import RaftLog
 from kvnode._core.raft.progress import Progress
 from kvnode._core.raft.ready import Ready
+from kvnode._core.raft.types import HardState, Message, Role
 from kvnode.base.ids import Index, MemberID, Term
 from kvnode.raft import election, heartbeats, membership, reads, state
 from kvnode.raft.state import Raft
-from kvnode.raft.types import HardState, Message, Role
 from tests.raft.memory import MemoryStorage
 
 Patch = pytest.MonkeyPatch

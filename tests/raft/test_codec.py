@@ -9,9 +9,17 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvnode._core.raft.codec import decode_message, encode_message
+from kvnode._core.raft.configuration import Configuration
+from kvnode._core.raft.types import (
+    APPEND,
+    HEARTBEAT,
+    MESSAGE_TYPES,
+    SNAPSHOT,
+    Entry,
+    Message,
+    Snapshot,
+)
 from kvnode.base.ids import Index, MemberID, Term
-from kvnode.raft.configuration import Configuration
-from kvnode.raft.types import APPEND, HEARTBEAT, MESSAGE_TYPES, SNAPSHOT, Entry, Message, Snapshot
 from tests.fuzz import fuzz_raft_message
 
 ONE, TWO = MemberID(1), MemberID(2)

@@ -9,9 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvnode.base.errors import DecodeError
-from kvnode.base.ids import MemberID
-from kvnode.raft.configuration import (
+from kvnode._core.raft.configuration import (
     EMPTY,
     Change,
     ChangeType,
@@ -26,7 +24,9 @@ from kvnode.raft.configuration import (
     encode_configuration,
     first_change,
 )
-from kvnode.raft.errors import ConfigurationRefusedError
+from kvnode._core.raft.errors import ConfigurationRefusedError
+from kvnode.base.errors import DecodeError
+from kvnode.base.ids import MemberID
 from kvnode.raft.quorum import VoteResult, joint_value, joint_votes, majority_value
 from tests.fuzz import fuzz_configuration
 

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
+from kvnode._core.raft.types import Role
 from kvnode.base.ids import MemberID
 from kvnode.raft.node import Node
 from kvnode.raft.pace import Pace, lease_drift_ticks
 from kvnode.raft.reads import lease_holds
-from kvnode.raft.types import Role
 from tests.raft.cluster import Cluster
 
 TICK_US = 100_000

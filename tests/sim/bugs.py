@@ -22,8 +22,11 @@ import pytest
 from kvnode._core.auth import users as auth
 from kvnode._core.consensus.applier_link import ApplierLink
 from kvnode._core.consensus.entry_path import EntryPath
+from kvnode._core.raft.config import NodeConfig
+from kvnode._core.raft.configuration import ConfigurationChange
 from kvnode._core.raft.log import RaftLog
 from kvnode._core.raft.ready import Ready
+from kvnode._core.raft.types import Message, Role, Snapshot
 from kvnode._core.shared.counters import COMMIT, SOLE
 from kvnode._core.storage.memtable import Memtable
 from kvnode._core.storage.store_txn import TREE_AUTH, TREE_META, TREE_SESSIONS, StoreError
@@ -36,12 +39,9 @@ from kvnode.net.peer_frames import Chunk, starts_of
 from kvnode.net.senders import Senders
 from kvnode.proto.rpc_pb2 import WatchResponse
 from kvnode.raft import election, reads, state
-from kvnode.raft.config import NodeConfig
-from kvnode.raft.configuration import ConfigurationChange
 from kvnode.raft.node import Node
 from kvnode.raft.pace import Pace
 from kvnode.raft.state import Raft
-from kvnode.raft.types import Message, Role, Snapshot
 from kvnode.server.applier.open_state import OpenState
 from kvnode.server.applier.pending import Entry
 from kvnode.server.consensus import consensus

@@ -15,7 +15,9 @@ from contextlib import ExitStack
 from random import Random
 from typing import TYPE_CHECKING
 
+from kvnode._core.raft.errors import LogLostError
 from kvnode._core.raft.ready import Ready
+from kvnode._core.raft.types import Role
 from kvnode._core.shared.counters import SharedCounters
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.layered_store import LayeredStore
@@ -25,10 +27,8 @@ from kvnode.base.errors import CallerError, DiskError
 from kvnode.base.ids import MemberID
 from kvnode.net.frames import Hello
 from kvnode.net.peer_frames import incarnation_of, starts_of
-from kvnode.raft.errors import LogLostError
 from kvnode.raft.node import Node
 from kvnode.raft.reads import lease_holds
-from kvnode.raft.types import Role
 from kvnode.server.consensus.consensus import Consensus, create_consensus
 from kvnode.server.process import EXIT_REMOVED, Founder, Layout, Start
 from kvnode.storage.log.log import Log

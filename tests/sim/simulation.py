@@ -11,10 +11,10 @@ import logging
 from collections import Counter
 from dataclasses import dataclass
 
+from kvnode._core.raft.configuration import Configuration
+from kvnode._core.raft.types import Role
 from kvnode.base.ids import MemberID
-from kvnode.raft.configuration import Configuration
 from kvnode.raft.quorum import VoteResult, joint_votes
-from kvnode.raft.types import Role
 from kvnode.storage.flusher import Policy
 from tests.oracle.requests import UserChange
 from tests.sim.checks import Checks

@@ -1,8 +1,8 @@
 from collections.abc import Sequence
 from typing import Protocol
 
+from kvnode._core.raft.types import Entry
 from kvnode.net.link import Endpoint, Peer
-from kvnode.raft.types import Entry
 from kvnode.server.loop import Loop
 
 SEND_BYTES: int

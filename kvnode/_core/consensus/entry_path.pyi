@@ -6,8 +6,8 @@ from kvnode._core.log.appender import LogEnd
 from kvnode._core.net.event_loop import EventLoop
 from kvnode._core.raft.ready import Ready
 from kvnode._core.raft.replication import Replication
+from kvnode._core.raft.types import Message
 from kvnode._core.shared.counters import SharedCounters
-from kvnode.raft.types import Message
 
 BULK: frozenset[int]
 

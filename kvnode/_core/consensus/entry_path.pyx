@@ -31,10 +31,10 @@ from kvnode._core.codec.envelope import merge
 from kvnode._core.consensus.applier_link import SEND_BYTES
 from kvnode._core.consensus.proposals import REMOTE
 from kvnode._core.raft.codec import encode_message
+from kvnode._core.raft.configuration import encode_configuration
+from kvnode._core.raft.errors import ProposalRefusedError
+from kvnode._core.raft.types import APPEND, PROPOSE, SNAPSHOT
 from kvnode.base.failpoint import armed, hit
-from kvnode.raft.configuration import encode_configuration
-from kvnode.raft.errors import ProposalRefusedError
-from kvnode.raft.types import APPEND, PROPOSE, SNAPSHOT
 
 cdef enum:
     QUICK_US = 2000           # after a slower sync, the log's thread does the next one

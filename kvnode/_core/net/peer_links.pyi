@@ -1,8 +1,8 @@
 from collections.abc import Callable
 
 from kvnode._core.net.event_loop import Poller
+from kvnode._core.net.peer_header import Header, Incoming
 from kvnode._core.net.zmq_io import SocketIO
-from kvnode.net.peer_frames import Header, Incoming
 
 class PeerLinks(Poller):
     router: SocketIO

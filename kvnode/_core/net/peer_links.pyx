@@ -9,9 +9,9 @@ from kvnode._core.net.sockets cimport EPOLLIN, EVENTS, epoll_event, epoll_wait
 from kvnode._core.net.zmq_io cimport SocketIO
 from kvnode._core.shared.meters cimport P_RECEIVED, meter_add
 
+from kvnode._core.net.peer_header import Incoming, split_reply
 from kvnode._core.shared import connection_errors
 from kvnode.base.errors import PeerError
-from kvnode.net.peer_frames import Incoming, split_reply
 
 cdef enum:
     LARGE_BYTES = 65536           # payloads of at least this size are not copied into libzmq

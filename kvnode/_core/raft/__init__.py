@@ -1,1 +1,1 @@
-"""The compiled part of Raft, which every entry passes through: log, replication and commit."""
+"""Raft's value types, and the compiled part that every entry passes through."""

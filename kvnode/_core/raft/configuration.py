@@ -38,9 +38,9 @@ from collections.abc import Iterable
 from enum import IntEnum
 from typing import Final, NamedTuple
 
+from kvnode._core.raft.errors import ConfigurationRefusedError
 from kvnode.base.errors import DecodeError
 from kvnode.base.ids import MemberID
-from kvnode.raft.errors import ConfigurationRefusedError
 
 _VERSION: Final = 1
 _HEAD: Final = struct.Struct("<BBHHHHH")

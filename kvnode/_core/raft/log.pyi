@@ -1,9 +1,9 @@
 from collections import deque
 
+from kvnode._core.raft.config import LogStorage
+from kvnode._core.raft.configuration import ConfigurationChange
+from kvnode._core.raft.types import Snapshot
 from kvnode.base.ids import Index, Term
-from kvnode.raft.config import LogStorage
-from kvnode.raft.configuration import ConfigurationChange
-from kvnode.raft.types import Snapshot
 
 class Mark:
     tick: int

@@ -1,6 +1,6 @@
 """Raft's view of the log: the entries in storage, plus an in-memory tail.
 
-The storage (`LogStorage` in kvnode/raft/config) is only read here. New entries reach it through
+The storage (`LogStorage` in `config`) is only read here. New entries reach it through
 `Ready`. The tail holds entries until they are durable. A leader keeps them longer for its
 followers, up to `tail_bytes_max`. Terms are stored as runs, so the hot path needs no storage.
 
@@ -26,9 +26,9 @@ The storage decides when to compact. Reading below its `first_index` raises Comp
 from bisect import bisect_right
 from collections import deque
 
-from kvnode.raft.configuration import decode_change
-from kvnode.raft.errors import CompactedError, LogLostError
-from kvnode.raft.types import ENTRY_CONFIGURATION, Entry, Span
+from kvnode._core.raft.configuration import decode_change
+from kvnode._core.raft.errors import CompactedError, LogLostError
+from kvnode._core.raft.types import ENTRY_CONFIGURATION, Entry, Span
 
 cdef int CONFIGURATION = ENTRY_CONFIGURATION
 # Bypasses the constructor of a named tuple, which is slow Python code.

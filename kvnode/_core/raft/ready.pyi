@@ -1,6 +1,6 @@
+from kvnode._core.raft.configuration import Configuration
+from kvnode._core.raft.types import Entry, HardState, Message, ReadState, Snapshot, SoftState, Span
 from kvnode.base.ids import Index, MemberID
-from kvnode.raft.configuration import Configuration
-from kvnode.raft.types import Entry, HardState, Message, ReadState, Snapshot, SoftState, Span
 
 class Ready:
     number: int

@@ -1,11 +1,11 @@
+from kvnode._core.raft.config import NodeConfig
+from kvnode._core.raft.configuration import Configuration
 from kvnode._core.raft.log import RaftLog
+from kvnode._core.raft.open_reads import Reads
 from kvnode._core.raft.progress import Progress
 from kvnode._core.raft.ready import Ready
+from kvnode._core.raft.types import Message, Role
 from kvnode.base.ids import Index, MemberID, Term
-from kvnode.raft.config import NodeConfig
-from kvnode.raft.configuration import Configuration
-from kvnode.raft.open_reads import Reads
-from kvnode.raft.types import Message, Role
 
 class Replication:
     id: MemberID

@@ -17,9 +17,11 @@ Invariants, asserted:
 from kvnode._core.raft.log cimport Mark
 from kvnode._core.raft.progress cimport PROBE, REPLICATE, SNAPSHOT, release_up_to
 
-from kvnode.raft import types
-from kvnode.raft.errors import CompactedError, MessageError, OverloadedError, TransferringError
-from kvnode.raft.types import HardState, Message, Role, SoftState
+from kvnode._core.raft import types
+from kvnode._core.raft.errors import (
+    CompactedError, MessageError, OverloadedError, TransferringError,
+)
+from kvnode._core.raft.types import HardState, Message, Role, SoftState
 
 cdef enum:
     ENTRY_NORMAL = 0

@@ -8,8 +8,8 @@ from collections.abc import Sequence
 from enum import IntEnum
 from typing import Final, NamedTuple
 
+from kvnode._core.raft.configuration import Configuration
 from kvnode.base.ids import Index, MemberID, Term
-from kvnode.raft.configuration import Configuration
 
 NO_MEMBER: Final = MemberID(0)
 

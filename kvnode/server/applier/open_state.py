@@ -11,6 +11,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TypeVar
 
+from kvnode._core.raft.configuration import decode_change
+from kvnode._core.raft.types import ENTRY_CONFIGURATION
 from kvnode._core.shared import meters
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.store import Store
@@ -18,8 +20,6 @@ from kvnode._core.storage.store_txn import TREE_META
 from kvnode.base.errors import DiskError
 from kvnode.base.failpoint import hit
 from kvnode.net.frames import ENTRY
-from kvnode.raft.configuration import decode_change
-from kvnode.raft.types import ENTRY_CONFIGURATION
 from kvnode.server.applier.pending import Entry
 from kvnode.state.members import MemberTable
 from kvnode.storage.files import DiskFullError

@@ -25,7 +25,10 @@ from typing import cast
 from kvnode._core.consensus.applier_link import ApplierLink
 from kvnode._core.consensus.entry_path import EntryPath
 from kvnode._core.consensus.proposals import REMOTE, Proposal, Proposals
+from kvnode._core.net.peer_header import Incoming
 from kvnode._core.raft.codec import decode_message, encode_entries
+from kvnode._core.raft.types import PROPOSE, SNAPSHOT, ReadState, SoftState
+from kvnode._core.raft.types import Role as RaftRole
 from kvnode._core.shared import meters
 from kvnode._core.shared.counters import COMMIT, CONSENSUS_LIVENESS, TERM, SharedCounters
 from kvnode.base.codes import Code
@@ -45,13 +48,11 @@ from kvnode.net.frames import (
     Role,
 )
 from kvnode.net.link import GONE, Endpoint, Message, Peer
-from kvnode.net.peer_frames import Incoming, PeerFrame
+from kvnode.net.peer_frames import PeerFrame
 from kvnode.net.peer_sockets import IO_THREADS
 from kvnode.net.process_sockets import Router
 from kvnode.raft.node import Node
 from kvnode.raft.pace import Pace
-from kvnode.raft.types import PROPOSE, SNAPSHOT, ReadState, SoftState
-from kvnode.raft.types import Role as RaftRole
 from kvnode.server.consensus.alarms import SpaceWatch
 from kvnode.server.consensus.disk_monitor import DiskWatch
 from kvnode.server.consensus.handover import Handover

@@ -11,9 +11,10 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, TypeVar
 
+from kvnode._core.net.peer_header import Incoming
 from kvnode._core.net.peer_links import deliver
 from kvnode.base.ids import MemberID
-from kvnode.net.peer_frames import Incoming, PeerFrame
+from kvnode.net.peer_frames import PeerFrame
 from kvnode.server.loop import Loop
 
 if TYPE_CHECKING:

@@ -12,8 +12,8 @@ from types import SimpleNamespace
 import pytest
 
 from kvnode._core.consensus.applier_link import BACKLOG_BYTES, UNAPPLIED_BYTES, ApplierLink
+from kvnode._core.raft.types import Entry
 from kvnode.net.frames import Feed, Frame, split_entries
-from kvnode.raft.types import Entry
 from kvnode.server.applier.pending import Pending
 
 

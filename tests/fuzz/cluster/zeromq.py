@@ -12,6 +12,8 @@ from random import Random
 
 from kvnode._core.bytes.crc32c import crc32c
 from kvnode._core.codec.envelope import build_batch
+from kvnode._core.net.peer_header import Header
+from kvnode._core.raft import types as raft
 from kvnode._core.raft.codec import decode_message, encode_message
 from kvnode.api.service import RPCS
 from kvnode.base.codes import REQUESTS, USER_NODE, Kind
@@ -20,7 +22,6 @@ from kvnode.base.protobuf_wire import encode_fields
 from kvnode.net import frames, native, peer_frames
 from kvnode.net.members import Member, MemberOp, encode_members
 from kvnode.net.peer_frames import PeerFrame
-from kvnode.raft import types as raft
 from tests.faults.zmtp import COMMAND, GREETING, MORE, Raw, frame
 from tests.fuzz.cluster.conversation import (
     FILLER,
@@ -150,7 +151,7 @@ def peer_payload(rng: Random, target: Target, kind: int) -> bytes:
 
 
 def peer_frame(target: Target, kind: int, payload: bytes) -> bytes:
-    header = peer_frames.Header(kind, target.status.header.cluster_id, target.learner, 0, 1)
+    header = Header(kind, target.status.header.cluster_id, target.learner, 0, 1)
     return frame(header.encode(), MORE) + frame(payload)
 
 

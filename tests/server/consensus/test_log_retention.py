@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
+from kvnode._core.raft.configuration import Configuration
 from kvnode.base.ids import MemberID
-from kvnode.raft.configuration import Configuration
 from kvnode.server.consensus import log_retention
 from kvnode.server.consensus.log_retention import KeptLog
 from kvnode.server.consensus.member_links import MemberLinks

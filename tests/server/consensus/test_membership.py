@@ -5,11 +5,11 @@ from __future__ import annotations
 from types import SimpleNamespace
 from typing import Any
 
+from kvnode._core.raft.configuration import Configuration
 from kvnode.base.config import Config
 from kvnode.base.ids import MemberID
 from kvnode.net.frames import Members
 from kvnode.net.members import Member
-from kvnode.raft.configuration import Configuration
 from kvnode.server.consensus.membership import Membership
 from kvnode.state.members import MemberTable
 
