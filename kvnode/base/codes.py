@@ -285,6 +285,9 @@ MAYBE = frozenset({
 })
 """After these, a write without a session may or may not have been executed."""
 
+FEED_FRAME = 5
+"""`Frame.FEED` of net/frames, which compiled code sends."""
+
 USER_NOBODY = 0
 """The client did not log in."""
 USER_OLD = 0x80000000

@@ -1,13 +1,16 @@
 from collections.abc import Sequence
 from typing import Protocol
 
+from kvnode._core.net.event_loop import EventLoop
 from kvnode._core.raft.types import Entry
-from kvnode.net.link import Endpoint, Peer
-from kvnode.server.loop import Loop
+from kvnode.net.link import Peer
 
 SEND_BYTES: int
 BACKLOG_BYTES: int
 UNAPPLIED_BYTES: int
+
+class _Server(Protocol):
+    def send(self, peer: Peer, kind: int, *parts: bytes) -> None: ...
 
 class Log(Protocol):
     @property
@@ -26,7 +29,7 @@ class ApplierLink:
     sent_index: int
     sent_commit: int
     backlog_max: int
-    def __init__(self, server: Endpoint, loop: Loop) -> None: ...
+    def __init__(self, server: _Server, loop: EventLoop) -> None: ...
     def send(self, kind: int, *parts: bytes) -> bool: ...
     def on_applied(self, index: int) -> None: ...
     def resume_after(self, index: int) -> None: ...

@@ -23,15 +23,14 @@ from libc.stdint cimport uint8_t, uint64_t
 from kvnode._core.bytes.buf cimport kv_store_u64
 
 from kvnode._core.raft.codec import encode_entries
+from kvnode.base.codes import FEED_FRAME
 from kvnode.base.failpoint import armed, hit
 from kvnode.base.limits import MIB
-from kvnode.net.frames import Frame
 
 SEND_BYTES = 4 * MIB
 BACKLOG_BYTES = 32 * MIB
 UNAPPLIED_BYTES = 64 * MIB
 RETRY_SECONDS = 0.002
-cdef int FEED = Frame.FEED
 cdef dict ARMED = armed
 
 
@@ -155,6 +154,6 @@ cdef class ApplierLink:
         if entries:
             self.unapplied.append((self.sent_index, len(encoded)))
             self.unapplied_bytes += len(encoded)
-        self.server.send(self.peer, FEED, header[:16], encoded)
+        self.server.send(self.peer, FEED_FRAME, header[:16], encoded)
         if ARMED and term:
             hit("commit-sent")

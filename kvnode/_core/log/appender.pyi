@@ -3,22 +3,20 @@ from collections.abc import Sequence
 from typing_extensions import Buffer
 
 from kvnode._core.log.log_records import Chunk, Encoder, EntryTable
-from kvnode.storage.log.disk import LogFailedError, Writer
-from kvnode.storage.log.spares import Spares
-from kvnode.storage.log.state import Segment
+from kvnode.base.errors import DiskError
 
 STATE_BYTES: int
 
 class Written:
     offset: int
-    segment: Segment
+    segment: object
     chunk: Chunk
 
 class LogEnd:
     encoder: Encoder
     table: EntryTable
-    writer: Writer
-    segments: list[Segment]
+    writer: object
+    segments: Sequence[object]
     in_flight: list[Written]
     segment_bytes: int
     head_end: int
@@ -28,11 +26,11 @@ class LogEnd:
     term_saved: int
     vote_saved: int
     commit_saved: int
-    failed: LogFailedError | None
+    failed: DiskError | None
     closed: bool
-    spares: Spares
+    spares: object
     def __init__(
-        self, table: EntryTable, segments: list[Segment], writer: Writer, spares: Spares,
+        self, table: EntryTable, segments: Sequence[object], writer: object, spares: object,
         segment_bytes: int, head_end: int,
     ) -> None: ...
     @property

@@ -40,7 +40,7 @@ from kvnode._core.log.log_records import (
 )
 from kvnode.base.errors import ConfigError
 from kvnode.base.limits import SEGMENT_BYTES_DEFAULT
-from kvnode.storage.log.disk import Disk, LogFailedError, NoSpaceError
+from kvnode.storage.log.disk import Disk, LogFailedError, NoSpaceError, Writer
 from kvnode.storage.log.recover import Scan, close_segments, repair, scan_log, write_mark
 from kvnode.storage.log.spares import Spares
 from kvnode.storage.log.state import (
@@ -60,6 +60,10 @@ SEGMENT_BYTES_MIN = 4096
 
 class Log(LogEnd):
     """A member's log. Use `create` or `open` to get one."""
+
+    segments: list[Segment]
+    writer: Writer
+    spares: Spares
 
     def __init__(self, disk: Disk, path: str, scan: Scan, segment_bytes: int, spares: int) -> None:
         self._disk = disk
