@@ -257,6 +257,7 @@ class Consensus:
             self.pace.before_reads(node, self.loop.clock_us())
         if proposals.waiting and node.leader:
             if node.role != RaftRole.LEADER:
+                self.leases.on_role()   # a leader deposed in this turn drops its revocations first
                 entries.forward(proposals)
             elif not entries.in_flight or proposals.bytes >= GROUP_COMMIT_BYTES:
                 self.propose()

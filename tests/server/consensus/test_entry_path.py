@@ -33,6 +33,7 @@ from kvnode._core.shared.counters import (
 from kvnode.base.clock import monotonic_us
 from kvnode.base.codes import Kind
 from kvnode.base.config import Config
+from kvnode.base.ids import Term
 from kvnode.net.frames import Applied, Frame, Hello, Role
 from kvnode.net.peer_frames import incarnation_of
 from kvnode.net.process_sockets import Dealer, Router
@@ -42,6 +43,7 @@ from kvnode.server.consensus.consensus import create_consensus
 from kvnode.server.consensus.startup import Outside
 from kvnode.server.loop import Loop
 from kvnode.server.process import Founder, Layout, Start
+from kvnode.state.lessor import Work
 from kvnode.storage.log.log import Log
 from kvnode.storage.log_disk import RealDisk
 from tests.support.process import free_ports
@@ -269,6 +271,23 @@ def test_a_late_member_learns_of_a_commit_before_the_next_heartbeat(members: Mem
         members.until(lambda: len(second.tags) == tag + 2)  # noqa: B023
         resume.set()
         members.until(lambda: len(late.tags) == tag + 2)  # noqa: B023
+
+
+def test_a_deposed_leader_does_not_forward_its_revocations(members: Members) -> None:
+    """It learns of the next leader in the same turn. That one may keep the leases alive."""
+    leader = members.leader()
+    other = next(member for member in members.all if member is not leader)
+    deposed, forwarded = leader.consensus, SimpleQueue[list[bytes]]()
+
+    def depose() -> None:
+        node = deposed.node
+        deposed.leases.term = node.term
+        deposed.leases._propose(Work(b"revoke", [7], True))
+        node.become_follower(Term(node.term + 1), other.consensus.node.id)
+        deposed.take_readies = lambda: forwarded.put(node.forwarding)  # type: ignore[method-assign]
+
+    leader.call(depose)
+    assert forwarded.get(timeout=SECONDS_MAX) == []
 
 
 @pytest.mark.parametrize("members", [60_000], indirect=True)
