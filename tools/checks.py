@@ -14,6 +14,7 @@ import sys
 import tomllib
 from collections.abc import Callable
 from graphlib import CycleError, TopologicalSorter
+from importlib.util import resolve_name
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[1]
@@ -34,18 +35,10 @@ OUTSIDE_ALLOWED: dict[str, set[str]] = {
     "base/processes.py": {"time"},
     "_core/net/event_loop.pyx": {"select"},
 }
-# _core may import only _core and base, plus the value types of the packages listed here.
-UP_ALLOWED = {
-    "_core/consensus": ("net", "raft"),
-    "_core/net": ("net",),
-    "_core/raft": ("raft",),
-}
 CYTHON = ("kvnode", "tests/ext")
 CYTHON_LINT = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["cython-lint"]
 IMPORT = re.compile(
-    r"^\s*from\s+(kvnode[\w.]*)\s+c?import\s+(\([^)]*\)|[^\n#]+)|^\s*c?import\s+(kvnode[\w.]*)",
-    re.MULTILINE,
-)
+    r"^[ \t]*(?:from +([\w.]+) +)?c?import +(\([^)]*\)|(?:\\\n|[^\n#])+)", re.MULTILINE)
 TEST_IMPORT = re.compile(r"^\s*(?:from|import) tests\.[\w., ]*\btest_\w+", re.MULTILINE)
 UNSAFE = re.compile(r"\b(recv_pyobj|send_pyobj|pickle\.|marshal\.loads|eval\(|exec\()")
 
@@ -67,9 +60,19 @@ def sources() -> list[Path]:
     found = []
     for top in ("kvnode", "tests", "bench", "tools", "examples"):
         for path in sorted((ROOT / top).rglob("*")):
-            if (path.suffix in (".py", ".pyx", ".pxd", ".h") and "node_modules" not in path.parts
-                    and not path.name.endswith("_pb2.py")):
+            if (path.suffix in (".py", ".pyx", ".pxd", ".pyi", ".h")
+                    and "node_modules" not in path.parts and not path.stem.endswith("_pb2")):
                 found.append(path)
+    return found
+
+
+def imported_names(path: Path) -> list[str]:
+    """Returns the full name of everything that a file imports or cimports."""
+    folder = ".".join(path.relative_to(ROOT).parent.parts)
+    found = []
+    for package, names in IMPORT.findall(path.read_text()):
+        prefix = resolve_name(package, folder) + "." if package else ""
+        found += [prefix + name for name in re.sub(r"#.*|\bas +\w+|[(),\\]", " ", names).split()]
     return found
 
 
@@ -96,20 +99,27 @@ def check_layers() -> list[str]:
     return tool("lint-imports", "--no-cache")
 
 
+def check_core() -> list[str]:
+    """Checks that _core imports only itself and base. import-linter reads no Cython or stubs."""
+    return [
+        f"{path.relative_to(ROOT)}: _core must not import {name}"
+        for path in sources() if path.is_relative_to(ROOT / "kvnode/_core")
+        for name in imported_names(path) if re.match(r"kvnode\b(?!\.(_core|base)\b)", name)
+    ]
+
+
 def check_cycles() -> list[str]:
     """Finds import cycles, including those through type-only imports and cimports."""
-    modules: dict[str, str] = {}
+    modules: dict[str, list[str]] = {}
     for path in sources():
         place = path.relative_to(ROOT)
         if place.parts[0] == "kvnode" and path.suffix != ".h":
-            name = ".".join(place.with_suffix("").parts).removesuffix(".__init__")
-            modules[name] = modules.get(name, "") + path.read_text()
-    graph: dict[str, set[str]] = {name: set() for name in modules}
-    for name, text in modules.items():
-        for package, names, whole in IMPORT.findall(text):
-            wanted = {f"{package}.{word}" for word in re.findall(r"\w+", names)} & modules.keys()
-            graph[name] |= wanted or {package or whole}
-        graph[name].discard(name)
+            module = ".".join(place.with_suffix("").parts).removesuffix(".__init__")
+            modules.setdefault(module, []).extend(imported_names(path))
+    graph = {
+        module: {name if name in modules else name.rpartition(".")[0] for name in names} - {module}
+        for module, names in modules.items()
+    }
     try:
         TopologicalSorter(graph).prepare()
     except CycleError as error:
@@ -145,14 +155,14 @@ def check_sizes() -> list[str]:
 
 
 def check_outside() -> list[str]:
-    """Finds I/O imports in SANS_IO modules, upward imports in _core, and unsafe calls."""
+    """Finds I/O imports in SANS_IO modules, and unsafe calls."""
     out = []
     for path in sources():
         place = path.relative_to(ROOT)
         text = path.read_text()
-        if place.parts[0] != "kvnode":
+        if place.parts[0] != "kvnode" or path.suffix == ".pyi":
             continue
-        name, folder = "/".join(place.parts[1:]), "/".join(place.parts[1:3])
+        name = "/".join(place.parts[1:])
         for number, line in enumerate(text.splitlines(), 1):
             match = OUTSIDE.match(line)
             if (
@@ -163,10 +173,6 @@ def check_outside() -> list[str]:
                 out.append(f"{place}:{number}: sans-I/O code must not import {match[1]}")
             if UNSAFE.search(line):
                 out.append(f"{place}:{number}: object serialization, eval and exec are forbidden")
-            if place.parts[1] == "_core":
-                up = re.match(r"^\s*(?:from|import|cimport)\s+kvnode\.(\w+)", line)
-                if up and up[1] not in ("_core", "base", *UP_ALLOWED.get(folder, ())):
-                    out.append(f"{place}:{number}: _core must not import {up[1]}")
     return out
 
 
@@ -175,6 +181,7 @@ CHECKS: dict[str, Callable[[], list[str]]] = {
     "mypy": check_mypy,
     "cython-lint": check_cython,
     "layers": check_layers,
+    "core": check_core,
     "cycles": check_cycles,
     "helpers": check_helpers,
     "test-imports": check_test_imports,

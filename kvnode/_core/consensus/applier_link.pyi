@@ -2,8 +2,8 @@ from collections.abc import Sequence
 from typing import Protocol
 
 from kvnode._core.net.event_loop import EventLoop
+from kvnode._core.net.process_links import Peer
 from kvnode._core.raft.types import Entry
-from kvnode.net.link import Peer
 
 SEND_BYTES: int
 BACKLOG_BYTES: int
