@@ -52,7 +52,7 @@ def read_use(pids: Iterable[int]) -> Use:
             limit = max(resource.prlimit(pid, resource.RLIMIT_NOFILE)[0], 0) or 1 << 30
         except OSError:
             continue
-        cpu += int(fields[11]) + int(fields[12])
+        cpu += sum(map(int, fields[11:15]))     # its own, and that of children that have exited
         status = {name: int(kib) << 10 for name, kib in sizes}
         started = int(fields[19]) / _TICKS
         start = min(start, started) if start else started

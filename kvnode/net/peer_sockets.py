@@ -34,7 +34,7 @@ import zmq
 from kvnode._core.net.peer_header import Header, Incoming, decode_header, split_reply
 from kvnode._core.net.peer_links import PeerLinks
 from kvnode._core.net.zmq_io import SocketIO
-from kvnode._core.shared import meters
+from kvnode._core.shared import meters, metrics
 from kvnode.base.clock import monotonic_us
 from kvnode.base.errors import ConfigError, DecodeError
 from kvnode.base.limits import ENTRY_BYTES_MAX, MIB
@@ -72,7 +72,7 @@ class _PeerSockets:
         self.thread = thread
         self.urgent = SocketIO(library, self._socket(context, QUEUE_URGENT))
         self.bulk = SocketIO(library, self._socket(context, QUEUE_BULK))
-        self.urgent.counters = self.bulk.counters = self.counters = meters.peer_slots(member)
+        self.urgent.series = self.bulk.series = self.series = meters.peer_series(member)
         self._held: deque[tuple[zmq.MessageTracker, int]] = deque()
         self._held_bytes = 0
         events = zmq.EVENT_HANDSHAKE_SUCCEEDED | zmq.EVENT_DISCONNECTED | zmq.EVENT_CLOSED
@@ -97,9 +97,9 @@ class _PeerSockets:
                     (header, payload), zmq.NOBLOCK, copy=False, track=True)
                 held.append((sent, size))
                 self._held_bytes += size
-                self.count("sent", len(header) + size)
+                metrics.PEER_SENT_BYTES.add(len(header) + size, self.series)
                 return True
-        self.count("send_failures")
+        metrics.PEER_SEND_FAILURES.add(1, self.series)
         return False
 
     @staticmethod
@@ -123,7 +123,7 @@ class _PeerSockets:
                 self.lost_us = 0
                 self._set_reached(True)
             elif self.reached:
-                self.count("disconnects")
+                metrics.PEER_DISCONNECTS.add(1, self.series)
                 self._set_reached(False)
                 self.lost_us = monotonic_us()
             elif self.lost_us:
@@ -134,11 +134,7 @@ class _PeerSockets:
 
     def _set_reached(self, reached: bool) -> None:
         self.reached = reached      # the urgent connection is established
-        meters.put(self.counters + meters.PEER["active"], reached)
-
-    def count(self, name: str, n: int = 1) -> None:
-        """Adds to a counter of this peer."""
-        meters.add(self.counters + meters.PEER[name], n)
+        metrics.PEER_ACTIVE.set(reached, self.series)
 
     def close(self) -> None:
         if not self.urgent.socket.closed:
@@ -289,7 +285,7 @@ class PeerNet(PeerLinks):
         """Records a round-trip time."""
         took = monotonic_us() - Ping.decode(frame.payload).sent_us
         if 0 <= took <= ROUND_TRIP_US_MAX:
-            meters.observe_peer(frame.sender, "round_trip", took * 1000)
+            metrics.PEER_ROUND_TRIP_TIME.observe(took * 1000, 1, meters.peer_series(frame.sender))
 
     # --- receiving ------------------------------------------------------------------------------
 
@@ -329,7 +325,7 @@ class PeerNet(PeerLinks):
         sender, why, kind = refusal
         self._warn_once(f"a peer that claims to be member {sender:x} is refused: {why}")
         if (sockets := self._peers.get(sender)) is not None:
-            sockets.count("receive_failures")
+            metrics.PEER_RECEIVE_FAILURES.add(1, sockets.series)
         if route:
             self._send_back(route, sender, kind, why.encode())
 

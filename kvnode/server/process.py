@@ -179,5 +179,4 @@ def set_up_child(role: str, start: Start) -> None:
     set_up_process(role + number, start.config, start.layout)
     regions = {"applier": meters.APPLIER, "consensus": meters.CONSENSUS}
     region = regions.get(role, meters.GATEWAY + start.number)
-    meters.forked()
-    meters.attach(start.layout.counters, region, time.time_ns() // 1000)
+    meters.attach(start.layout.counters, region)

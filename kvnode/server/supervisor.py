@@ -28,7 +28,6 @@ from __future__ import annotations
 import contextlib
 import logging
 import os
-import resource
 import select
 import shutil
 import signal
@@ -42,7 +41,7 @@ from importlib import import_module
 
 import setproctitle
 
-from kvnode._core.shared import meters
+from kvnode._core.shared import meters, metrics
 from kvnode._core.shared.counters import APPLIED, OTHERS, QUARANTINE, SharedCounters
 from kvnode.base import failpoint
 from kvnode.base.clock import random_u64
@@ -159,11 +158,6 @@ def check_certificates(config: Config) -> None:
                         "certificates are neither presented nor requested there")
 
 
-def _count_dead_cpu() -> None:
-    used = resource.getrusage(resource.RUSAGE_CHILDREN)
-    meters.put(meters.SLOT["dead_cpu_us"], int((used.ru_utime + used.ru_stime) * 1e6))
-
-
 class Supervisor:
     """Starts, watches and stops the children."""
 
@@ -192,7 +186,7 @@ class Supervisor:
         self.incarnation = incarnation_of(self.identity.starts, random_u64())
         self.counters = SharedCounters(self.layout.counters, create=True)
         meters.create(self.layout.counters, config.gateways)
-        meters.attach(self.layout.counters, meters.SUPERVISOR, time.time_ns() // 1000)
+        meters.attach(self.layout.counters, meters.SUPERVISOR)
         if config.auth_token != "simple":
             from kvnode.server.gateway.signing import Keys, parse_options
 
@@ -325,8 +319,7 @@ class Supervisor:
         child.start_at = now + pause
         log.warning("a process died, starting it again",
                     extra={"fields": fields | {"pause-seconds": pause}})
-        meters.add(meters.SLOT["restarts"])
-        _count_dead_cpu()
+        metrics.RESTARTS.add()
         failpoint.hit("death")
 
     def restart_due(self) -> float | None:
@@ -404,7 +397,6 @@ class Supervisor:
         if status := process.wait():
             log.error("a copier died. If that recurs, check the database with `kvnode verify`",
                       extra={"fields": {"process": "copier", "status": status}})
-        _count_dead_cpu()
 
     # --- running and stopping -------------------------------------------------------------------
 

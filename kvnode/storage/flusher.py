@@ -30,7 +30,7 @@ from functools import partial
 from pathlib import Path
 from typing import Protocol
 
-from kvnode._core.shared import meters
+from kvnode._core.shared import metrics
 from kvnode._core.storage.layered_store import LayeredStore
 from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode._core.storage.memtable import Memtable
@@ -116,8 +116,10 @@ class LmdbDatabase:
         committed = time.monotonic_ns()
         index = flushed.record(self.store, self.folder).index
         hit("flush-recorded")
-        meters.observe(meters.HISTOGRAM["flush_record"], time.monotonic_ns() - committed)
-        meters.observe(meters.HISTOGRAM["flush"], time.monotonic_ns() - started)
+        recorded = time.monotonic_ns()
+        metrics.FLUSH_RECORD_TIME.observe(recorded - committed)
+        for histogram in (metrics.FLUSH_TIME, metrics.ETCD_FLUSH_TIME):
+            histogram.observe(recorded - started)
         return index
 
     def grow(self) -> bool:
@@ -319,7 +321,7 @@ class Flusher:
         if isinstance(error, DiskFullError):
             if not self.disk_full:
                 log.error(f"the memtable can't be flushed, and stays in memory: {error}")
-            meters.add(meters.SLOT["flush_failures"])
+            metrics.FLUSH_FAILURES.add()
             self.disk_full = error
             self._retry_at = self.clock() + RETRY_SECONDS
             self._free_at_failure = self.database.space.free()

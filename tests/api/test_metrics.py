@@ -7,12 +7,13 @@ from __future__ import annotations
 
 import math
 import os
+import subprocess
+import sys
 import time
 from typing import Any
 
 from prometheus_client.parser import text_string_to_metric_families
 
-from kvnode._core.shared.meters import OPERATIONS, PEER
 from kvnode.api.metrics import render
 from kvnode.base.processes import read_use
 from tests.support.metrics import readings, values
@@ -33,7 +34,9 @@ def test_values_come_from_the_right_meters() -> None:
     assert got["etcd_debugging_mvcc_keys_total", ""] == 12
     assert got["etcd_debugging_lease_renewed_total", ""] == 8
     assert got["etcd_server_id", "server_id=abc"] == 1
-    assert got["process_cpu_seconds_total", ""] == 2
+    assert got["process_cpu_seconds_total", ""] == 1.5
+    assert got["kvnode_write_stall_seconds_total", ""] == 2.5
+    assert got["kvnode_connection_errors_total", ""] == 3
     put = "grpc_method=Put,grpc_service=etcdserverpb.KV,grpc_type=unary"
     assert got["grpc_server_started_total", put] == 15
     assert got["grpc_server_handled_total", f"grpc_code=OK,{put}"] == 13
@@ -53,11 +56,18 @@ def test_values_come_from_the_right_meters() -> None:
     assert got["etcd_server_range_duration_seconds_count", "success=true"] == 7
     for member in ("abc", "def"):
         assert got["etcd_network_known_peers", f"Local=abc,Remote={member}"] == 1
-    assert got["etcd_network_active_peers", "Local=abc,Remote=def"] == 10 + PEER["active"]
-    assert got["etcd_network_peer_sent_bytes_total", "To=def"] == 10 + PEER["sent"]
-    assert got["etcd_network_peer_received_bytes_total", "From=def"] == 10 + PEER["received"]
+    assert got["etcd_network_active_peers", "Local=abc,Remote=def"] == 1
+    assert got["etcd_network_peer_sent_bytes_total", "To=def"] == 11
+    assert got["etcd_network_peer_received_bytes_total", "From=def"] == 12
     trips = "etcd_network_peer_round_trip_time_seconds"
     assert (got[f"{trips}_count", "To=def"], got[f"{trips}_sum", "To=def"]) == (17, 1)
+
+
+def test_series_with_labels_appear_after_their_first_event() -> None:
+    got = values(render(readings()).decode())
+    assert [labels for name, labels in got if name == "etcd_server_range_duration_seconds_count"
+            ] == ["success=true"]
+    assert got["kvnode_logins_refused_total", ""] == 0
 
 
 def test_histogram_buckets_are_cumulative() -> None:
@@ -85,6 +95,10 @@ def test_buckets_match_etcd() -> None:
     families = parsed(render(readings()).decode())
     for name, first, count in (
         ("etcd_disk_wal_fsync_duration_seconds", 0.001, 14),
+        ("etcd_disk_wal_write_duration_seconds", 0.001, 14),
+        ("etcd_disk_backend_defrag_duration_seconds", 0.1, 13),
+        ("etcd_mvcc_hash_duration_seconds", 0.01, 15),
+        ("etcd_mvcc_hash_rev_duration_seconds", 0.01, 15),
         ("etcd_disk_backend_commit_duration_seconds", 0.001, 14),
         ("etcd_server_apply_duration_seconds", 0.0001, 20),
         ("etcd_server_range_duration_seconds", 0.0001, 20),
@@ -93,7 +107,6 @@ def test_buckets_match_etcd() -> None:
             float(s.labels["le"]) for s in families[name].samples if s.name.endswith("_bucket")
         ]
         assert bounds == [*(first * 2**k for k in range(count)), math.inf], name
-    assert len(OPERATIONS) == 9
 
 
 def test_resource_usage_of_this_process() -> None:
@@ -101,3 +114,10 @@ def test_resource_usage_of_this_process() -> None:
     assert use.cpu_seconds > 0 and use.resident_bytes > 1 << 20
     assert 0 < use.descriptors < use.descriptors_max
     assert abs(use.start_seconds - time.time()) < 86400
+
+
+def test_cpu_time_includes_children_that_have_exited() -> None:
+    before = read_use([os.getpid()]).cpu_seconds
+    burn = "import time\nwhile time.process_time() < 0.3: pass"
+    subprocess.run([sys.executable, "-c", burn], check=True)
+    assert read_use([os.getpid()]).cpu_seconds - before > 0.2

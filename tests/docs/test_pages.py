@@ -14,14 +14,13 @@ from pathlib import Path
 
 import pytest
 
+from kvnode._core.shared.metrics import TABLE
 from kvnode.api.http.application import Application
-from kvnode.api.metrics import render
 from kvnode.api.service import SERVICES
 from kvnode.base.config import OPTIONS, Config, parse_list
 from kvnode.base.etcd_flags import INERT, REFUSED
 from kvnode.cli.main import COMMANDS
 from tests.support import tables
-from tests.support.metrics import readings
 from tests.support.paths import ROOT
 from tests.support.tables import table
 
@@ -92,10 +91,7 @@ def rpcs() -> list[str]:
 
 
 def metrics() -> list[str]:
-    text = render(readings()).decode()
-    kinds = dict(re.findall(r"^# TYPE (\S+) (\S+)$", text, re.MULTILINE))
-    helps = re.findall(r"^# HELP (\S+) (.*)$", text, re.MULTILINE)
-    return table("| name | type | |", ([f"`{n}`", kinds[n], h] for n, h in helps))[:-1]
+    return table("| name | type | |", ([f"`{row.name}`", row.kind, row.help] for row in TABLE))[:-1]
 
 
 @pytest.mark.parametrize("make", [rpcs, flags, metrics], ids=lambda make: make.__name__)

@@ -6,34 +6,29 @@ from typing import Any
 
 from prometheus_client.parser import text_string_to_metric_families
 
-from kvnode._core.shared.meters import BOUNDS, HISTOGRAM, PEER, SLOT
-from kvnode.api.metrics import PROBES, Readings
+from kvnode._core.shared import metrics
+from kvnode._core.shared.meters import Histogram, Meter
+from kvnode.api.metrics import PROBE_FAILED, PROBE_SUCCEEDED, Readings
 from kvnode.api.node import Facts
 from kvnode.base.processes import Use
 
 
 class FakeRegion:
-    """A meter region with fixed values."""
+    """A meter region with fixed values. Each keyword names a row of the table."""
 
     def __init__(self, **values: int) -> None:
-        self.values = {SLOT[name]: value for name, value in values.items()}
-        self.observed: dict[int, tuple[list[int], int]] = {}
+        self.cells = {(getattr(metrics, name), 0): [value] for name, value in values.items()}
+        self.peer_series: dict[int, int] = {}
 
-    def get(self, slot: int) -> int:
-        return self.values.get(slot, 0)
+    def store(self, meter: Meter, cells: list[int], **labels: str) -> None:
+        self.cells[meter, meter.series(**labels)] = cells
 
-    def histogram(self, number: int) -> tuple[list[int], int]:
-        return self.observed.get(number, ([0] * (len(BOUNDS[number]) + 1), 0))
+    def read(self, meter: Meter, series: int) -> list[int]:
+        width = len(meter.bounds) + 2 if isinstance(meter, Histogram) else 1
+        return self.cells.get((meter, series), [0] * width)
 
-    def peers(self) -> list[int]:
-        return [0xDEF] if self.values.get(SLOT["has_leader"]) else []
-
-    def peer(self, member: int, name: str) -> int:
-        assert member == 0xDEF
-        return 10 + PEER[name]
-
-    def peer_histogram(self, member: int, name: str) -> tuple[list[int], int]:
-        return [1] * (len(BOUNDS[HISTOGRAM[name]]) + 1), 10**9
+    def peers(self) -> dict[int, int]:
+        return self.peer_series
 
 
 def calls(started: int) -> dict[str, dict[str, Any]]:
@@ -52,21 +47,29 @@ def calls(started: int) -> dict[str, dict[str, Any]]:
 
 
 def readings() -> Readings:
-    applier = FakeRegion(puts=7, deletes=2, txns=1, revision=9, compact_revision=3)
-    applier.observed[HISTOGRAM["apply"]] = ([2, 5] + [0] * 19, 1_000_000)
-    gateways = [FakeRegion(ranges=4, watchers=1), FakeRegion(ranges=6, watchers=2)]
+    applier = FakeRegion(PUTS=7, DELETES=2, TXNS=1, REVISION=9, WRITE_STALL_US=2_500_000)
+    applier.store(metrics.APPLY_TIME, [2, 5] + [0] * 19 + [1_000_000],
+                  version="v3", op="Put", success="true")
+    consensus = FakeRegion(HAS_LEADER=1, IS_LEADER=1, WAL_BYTES=4096, CONNECTION_ERRORS=1)
+    consensus.peer_series[0xDEF] = 4
+    consensus.cells |= {
+        (metrics.PEER_ACTIVE, 4): [1], (metrics.PEER_SENT_BYTES, 4): [11],
+        (metrics.PEER_RECEIVED_BYTES, 4): [12],
+        (metrics.PEER_ROUND_TRIP_TIME, 4): [1] * 17 + [10**9],
+    }
+    gateways = [FakeRegion(RANGES=4, WATCHERS=1, CONNECTION_ERRORS=2),
+                FakeRegion(RANGES=6, WATCHERS=2)]
     for number, gateway in enumerate(gateways):
-        gateway.observed[HISTOGRAM["range"]] = ([3 + number] + [0] * 20, 500_000)
-    probe = SLOT["probes"] + 3 * PROBES.index(("readyz", "linearizable_read"))
-    gateways[0].values |= {probe: 5, probe + 2: 2}
-    gateways[1].values |= {probe + 1: 1, probe + 2: 1}
+        gateway.store(metrics.RANGE_TIME, [3 + number] + [0] * 20 + [500_000], success="true")
+    probe = {"type": "readyz", "name": "linearizable_read"}
+    gateways[0].store(metrics.PROBE_RESULTS, [5], **probe, status="success")
+    gateways[0].store(metrics.LAST_PROBE, [PROBE_SUCCEEDED], **probe)
+    gateways[1].store(metrics.PROBE_RESULTS, [1], **probe, status="error")
+    gateways[1].store(metrics.LAST_PROBE, [PROBE_FAILED], **probe)
     return Readings(
         member_id=0xABC,
         facts=Facts(1000, 500, 1 << 31, 0xABC, 20, 19, 2, backup=1),
-        supervisor=FakeRegion(restarts=1, dead_cpu_us=500_000),
-        applier=applier,
-        consensus=FakeRegion(has_leader=1, is_leader=1, wal_bytes=4096),
-        gateways=gateways,
+        regions=[FakeRegion(RESTARTS=1), applier, consensus, *gateways],
         calls=[calls(10), calls(5)],
         use=Use(1.5, 1 << 20, 1 << 30, 30, 1024, 1.7e9),
         keys=12,

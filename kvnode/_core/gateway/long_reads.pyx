@@ -42,9 +42,8 @@ from kvnode._core.mvcc.read_only_txn cimport (
 )
 from kvnode._core.mvcc.records cimport REC_CORRUPT, REC_NOMEM, REC_NONE, REC_OK
 from kvnode._core.shared.codes cimport *
-from kvnode._core.shared.meters cimport (
-    M_TXNS, meter_add, meter_long_range, meter_now_ns, meter_response,
-)
+from kvnode._core.shared.meters cimport meter_now_ns
+from kvnode._core.shared.request_meters cimport meter_long_range, meter_response
 
 from kvnode.base.limits import RESPONSE_BYTES_MAX
 
@@ -423,7 +422,6 @@ cdef class LongReads:
         else:
             writer.refuse(&r.ref, code)
         if r.is_txn:
-            meter_add(M_TXNS, code == CODE_OK)
             meter_response(KIND_TXN, code != CODE_OK, meter_now_ns() - r.started_ns, 1)
         elif r.mode != LONG_WHOLE:
             meter_long_range(code, meter_now_ns() - r.started_ns)

@@ -34,8 +34,8 @@ from kvnode._core.codec.native cimport (
 )
 from kvnode._core.net.zmq_functions cimport ZMQ_DONTWAIT_, ZMQ_SNDMORE_, ZMQ_SRCFD_, zmq_load
 from kvnode._core.shared.codes cimport CODE_APPLIED, CODE_TIMEOUT
-from kvnode._core.shared.meters cimport M_CLIENTS_ENDED, meter_add
 
+from kvnode._core.shared import metrics
 from kvnode.base.limits import RESPONSE_BYTES_MAX
 
 cdef extern from *:
@@ -176,7 +176,7 @@ cdef class Conns(ResponseWriter):
         if c.out.n >= ZERO_COPY_BYTES:
             self.charge(c)
             if <int64_t> c.out.n > OUT_LIMITS * self.accounts.one_max:
-                meter_add(M_CLIENTS_ENDED, 1)
+                metrics.CLIENTS_ENDED.add()
                 self.disconnect(c)
         return 0
 
@@ -312,7 +312,7 @@ cdef class Conns(ResponseWriter):
         # fault counts only if the ROUTER still knows the sender.
         socket.faults += self.drop_with_error(c, code, text)
         if socket.faults > FAULTS_MAX:
-            meter_add(M_CLIENTS_ENDED, 1)
+            metrics.CLIENTS_ENDED.add()
             socket.end()
         return 0
 

@@ -24,9 +24,8 @@ from kvnode._core.gateway.proposer cimport Proposer, Origin, is_write
 from kvnode._core.gateway.responses cimport RequestHandle
 from kvnode._core.net.zmq_functions cimport ZMQ_DONTWAIT_, zmq_msg
 from kvnode._core.shared.codes cimport *
-from kvnode._core.shared.meters cimport M_CLIENTS_ENDED, meter_add
 
-from kvnode._core.shared import connection_errors
+from kvnode._core.shared import connection_errors, metrics
 
 cdef enum:
     DRAIN_BYTES = 4194304
@@ -183,7 +182,7 @@ cdef class NativeRequests:
             at += item.size
         if c.account.in_bytes > t.accounts.one_max // 2 and t.accounts.full(c.account):
             # Too many of its requests are waiting for it to read responses.
-            meter_add(M_CLIENTS_ENDED, 1)
+            metrics.CLIENTS_ENDED.add()
             t.disconnect(c)
         elif at != n:
             t.fail(c, CODE_MALFORMED, b"bytes after the last item")
@@ -210,7 +209,7 @@ cdef class NativeRequests:
         if item.size > self.max_request:
             return self.conns.refuse(&ref, CODE_REQUEST_TOO_LARGE)
         if self.conns.accounts.over_limit(c.account):
-            meter_add(M_CLIENTS_ENDED, 1)
+            metrics.CLIENTS_ENDED.add()
             self.conns.disconnect(c)
             return 0
         self.conns.holder_of[c.number].add(event_cost(ref.size))

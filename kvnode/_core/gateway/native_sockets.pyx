@@ -16,8 +16,9 @@ Invariants:
 """
 
 from kvnode._core.codec.native cimport CREDIT_BYTES, HELLO_BYTES, HELLO_MS
-from kvnode._core.shared.meters cimport M_CLIENTS_ENDED, meter_add, meter_now_ns
+from kvnode._core.shared.meters cimport meter_now_ns
 
+from kvnode._core.shared import metrics
 from kvnode._core.shared.connection_errors import log
 from kvnode.base.limits import NATIVE_CONNECTION_BYTES
 
@@ -101,7 +102,7 @@ cdef class NativeSocket:
                 CURVE_HANDSHAKE_BYTES if self.table.encrypted else PLAIN_HANDSHAKE_BYTES):
             silent.remove(self)
         if held > UNDELIVERED_MAX or self.read > HELLO_BYTES and self in silent:
-            meter_add(M_CLIENTS_ENDED, 1)
+            metrics.CLIENTS_ENDED.add()
             log.warning("a native client was disconnected: it sent %s", "more than its credit"
                         if self not in silent else "too much before its HELLO was accepted")
             self.end()
@@ -173,7 +174,7 @@ cdef class NativeSockets:
         cdef NativeSocket s
         for s in list(self.open.values()):
             if s.read - s.delivered > size and not s.ended:
-                meter_add(M_CLIENTS_ENDED, 1)
+                metrics.CLIENTS_ENDED.add()
                 log.warning("a native client was disconnected, because clients have exceeded "
                             "--max-all-clients-bytes")
                 s.end()

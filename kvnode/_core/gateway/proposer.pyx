@@ -42,7 +42,8 @@ from kvnode._core.codec.publication cimport fits_format
 from kvnode._core.gateway.read_queue cimport READ_SERIALIZABLE, READ_TXN
 from kvnode._core.shared.codes cimport *
 from kvnode._core.shared.counters cimport COUNTER_STORED_MAX
-from kvnode._core.shared.meters cimport meter_response, meter_now_ns
+from kvnode._core.shared.meters cimport meter_now_ns
+from kvnode._core.shared.request_meters cimport meter_response
 
 from kvnode.base.codes import REQUESTS
 from kvnode.base.errors import DecodeError

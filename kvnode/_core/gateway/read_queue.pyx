@@ -22,7 +22,8 @@ from kvnode._core.mvcc.ranges cimport (
     RANGE_MORE, RangeState, range_counts, range_free, range_init, reader_serve,
 )
 from kvnode._core.shared.codes cimport *
-from kvnode._core.shared.meters cimport meter_response, meter_now_ns, meter_range, meter_ranges
+from kvnode._core.shared.meters cimport meter_now_ns
+from kvnode._core.shared.request_meters cimport meter_range, meter_ranges, meter_response
 
 
 cdef inline size_t set_bytes(ReadSet *s) noexcept nogil:

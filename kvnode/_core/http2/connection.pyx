@@ -47,9 +47,8 @@ from kvnode._core.http2.python_calls cimport PyStreams
 from kvnode._core.http2.streams cimport (
     RESERVE_BYTES, Route, Stream, add_metadata, equals, is_open, metadata_of, missing_input,
 )
-from kvnode._core.shared.meters cimport M_CLIENTS_ENDED, meter_add
 
-from kvnode._core.shared import connection_errors
+from kvnode._core.shared import connection_errors, metrics
 from kvnode.base.limits import CONNECTION_BYTES, TLS_CONNECTION_BYTES
 
 cdef extern from *:
@@ -770,7 +769,7 @@ cdef class Connection:
         """Refuses a call of a client above its memory limit, and disconnects one that persists."""
         self.refusals += 1
         if self.refusals > REFUSALS_MAX and not self.closing:
-            meter_add(M_CLIENTS_ENDED, 1)
+            metrics.CLIENTS_ENDED.add()
             self.disconnect(b"too many unread responses")
         return self.http2.refuse_for_memory(s)
 

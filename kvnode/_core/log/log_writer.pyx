@@ -29,11 +29,14 @@ from collections import deque
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_buf_clear, kv_buf_free, kv_buf_grow
 from kvnode._core.bytes.threads cimport pthread_join, pthread_t, start_thread
-from kvnode._core.shared.meters cimport (
-    H_WAL_FSYNC, H_WAL_WRITE, M_WAL_BYTES, meter_add, meter_now_ns, meter_observe,
-)
+from kvnode._core.shared.meters cimport Counter, Histogram, meter_now_ns
 
+from kvnode._core.shared import metrics
 from kvnode.base.errors import DiskError
+
+cdef Counter WAL_BYTES = metrics.WAL_BYTES
+cdef Histogram WAL_WRITE_TIME = metrics.WAL_WRITE_TIME
+cdef Histogram WAL_FSYNC_TIME = metrics.WAL_FSYNC_TIME
 
 
 cdef extern from "threads.h" nogil:
@@ -115,7 +118,7 @@ cdef int write_and_sync(state_t *s, op_t *ops, size_t n) noexcept nogil:
                     continue
                 return fail(s, "pwritev")
             offset += got
-            meter_add(M_WAL_BYTES, <uint64_t>got)
+            WAL_BYTES.add(<uint64_t>got)
             # Resume after a short write. If the disk is full, the next call fails with ENOSPC.
             while j < k and <size_t>got >= iov[j].iov_len:
                 got -= <ssize_t>iov[j].iov_len
@@ -125,10 +128,10 @@ cdef int write_and_sync(state_t *s, op_t *ops, size_t n) noexcept nogil:
                 iov[j].iov_len -= <size_t>got
         i += k
     cdef uint64_t written = meter_now_ns()
-    meter_observe(H_WAL_WRITE, written - started, 1)
+    WAL_WRITE_TIME.observe(written - started)
     if fdatasync(ops[0].fd) != 0:
         return fail(s, "fdatasync")
-    meter_observe(H_WAL_FSYNC, meter_now_ns() - written, 1)
+    WAL_FSYNC_TIME.observe(meter_now_ns() - written)
     return 0
 
 

@@ -7,11 +7,13 @@ The subclass owns the sockets and documents the invariants. It provides `header_
 from kvnode._core.net.event_loop cimport Poller
 from kvnode._core.net.sockets cimport EPOLLIN, EVENTS, epoll_event, epoll_wait
 from kvnode._core.net.zmq_io cimport SocketIO
-from kvnode._core.shared.meters cimport P_RECEIVED, meter_add
+from kvnode._core.shared.meters cimport Counter
 
 from kvnode._core.net.peer_header import Incoming, split_reply
-from kvnode._core.shared import connection_errors
+from kvnode._core.shared import connection_errors, metrics
 from kvnode.base.errors import PeerError
+
+cdef Counter PEER_RECEIVED_BYTES = metrics.PEER_RECEIVED_BYTES
 
 cdef enum:
     LARGE_BYTES = 65536           # payloads of at least this size are not copied into libzmq
@@ -111,7 +113,7 @@ cdef class PeerLinks(Poller):
         kind, _, sender, _, _ = <tuple> header
         frames.append(new_tuple(Incoming, (sender, kind, parts[1], route)))
         if (peer := self.peers.get(sender)) is not None:
-            meter_add((<SocketIO> peer[0]).counters + P_RECEIVED, len(parts[0]) + len(parts[1]))
+            PEER_RECEIVED_BYTES.add(len(parts[0]) + len(parts[1]), (<SocketIO> peer[0]).series)
 
 
 def deliver(list frames, dict last_seen, double now, dict handlers):

@@ -19,11 +19,14 @@ from libc.string cimport memcpy
 from kvnode._core.net.zmq_functions cimport (
     ZMQ_DONTWAIT_, ZMQ_EVENTS_, ZMQ_POLLIN_, ZMQ_SNDMORE_, zmq_load, zmq_msg,
 )
-from kvnode._core.shared.meters cimport (
-    M_PEERS, P_SEND_FAILURES, P_SENT, PEER_ROWS, PEER_SLOTS, meter_add,
-)
+from kvnode._core.shared.meters cimport Counter
 
 import os
+
+from kvnode._core.shared import meters, metrics
+
+cdef Counter PEER_SENT_BYTES = metrics.PEER_SENT_BYTES
+cdef Counter PEER_SEND_FAILURES = metrics.PEER_SEND_FAILURES
 
 
 cdef class SocketIO:
@@ -35,7 +38,7 @@ cdef class SocketIO:
         self.handle = <void *> <uintptr_t> socket.underlying
         self.fd = socket.FD
         self.used = True
-        self.counters = M_PEERS + (PEER_ROWS - 1) * PEER_SLOTS
+        self.series = meters.NO_PEER
 
     cdef bint send_message(self, zmq_msg *m, int flags) except -1:
         """Takes over `m`. Returns False if the queue is full or no peer is connected."""
@@ -72,9 +75,9 @@ cdef class SocketIO:
     cpdef bint send(self, bytes header, bytes payload) except -1:
         """Sends a message of two parts. Returns False if it was dropped."""
         if self.send_part(header, ZMQ_SNDMORE_) and self.send_part(payload, 0):
-            meter_add(self.counters + P_SENT, len(header) + len(payload))
+            PEER_SENT_BYTES.add(len(header) + len(payload), self.series)
             return True
-        meter_add(self.counters + P_SEND_FAILURES, 1)
+        PEER_SEND_FAILURES.add(1, self.series)
         return False
 
     cpdef bint pending(self):

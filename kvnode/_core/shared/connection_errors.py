@@ -13,7 +13,7 @@ import logging
 from collections import Counter
 from collections.abc import Callable
 
-from kvnode._core.shared import meters
+from kvnode._core.shared import metrics
 from kvnode.base.errors import PeerError
 
 LINES_MAX = 10
@@ -42,7 +42,7 @@ log.addFilter(rate_limit)
 
 def report(error: BaseException) -> None:
     """Counts and logs an error. Anything but a PeerError is a bug, and gets a traceback."""
-    meters.add(meters.SLOT["connection_errors"])
+    metrics.CONNECTION_ERRORS.add()
     if isinstance(error, PeerError):
         log.warning("a connection broke the protocol: %s", error)
     else:

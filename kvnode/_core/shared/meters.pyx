@@ -1,43 +1,38 @@
 """Counters, gauges and histograms that the processes of a node share, for /metrics.
 
-Each process writes its own region, and the process that serves /metrics reads all of them. The
-regions follow the shared counters in the same in-memory file (counters.pyx). A restarted process
-continues where its predecessor stopped, so counters only reset when the whole node restarts.
-Callers: `_core` uses the C functions, server/ uses the Python functions, and api/metrics reads.
+metrics.py lists them. Each process counts in its own region, and the process that serves /metrics
+adds up all regions. The regions follow the shared counters in the same in-memory file
+(counters.pyx). A restarted process continues where its predecessor stopped, so counters only reset
+when the whole node restarts.
 
-Layout: 4096 bytes of shared counters, then regions of METER_CELLS u64 each. Region 0 belongs to
-the supervisor, 1 to the applier, 2 to consensus, and the rest to the gateways.
+Layout: 4096 bytes of shared counters, then regions of REGION_CELLS u64 each. Region 0 belongs to
+the supervisor, 1 to the applier, 2 to consensus, 3 to the relay, and the rest to the gateways.
 
     cell
-      0  magic, 0x313053524554454D ("METERS01" read little-endian)
+      0  magic, 0x323053524554454D ("METERS02" read little-endian)
       1  process id of the writer
-      2  Unix time of its start, microseconds
-     16  counters and gauges, M_* of meters.pxd
-    512  histograms in the order of H_* in meters.pxd. Each has one count per bound in BOUNDS,
-         one count for larger values, and the sum in nanoseconds
+     16  the member id of each peer series, or 0 if it is free
+     32  gauges, one cell per series
+    512  counters and histograms. A histogram's series has one count per bound, one count for
+         larger values, and the sum
 
-For example, the region of process 1234 starts with: 4d 45 54 45 52 53 30 31 d2 04 00 ...
+For example, the region of process 1234 starts with: 4d 45 54 45 52 53 30 32 d2 04 00 ...
 
 Invariants:
   1. One process writes a region; its threads add atomically.
   2. Until `attach`, values go into private memory, so any code may count at any time.
   3. Counting allocates nothing and takes no lock.
+  4. A meter gets its cells when it is created. All processes import the same table, so they agree
+     on the layout, and no compiled code depends on it.
 """
 
 import mmap
 import os
 
+cimport cython
 from libc.stdint cimport uint64_t
 from libc.string cimport memset
-from libc.time cimport time
 from posix.time cimport CLOCK_MONOTONIC, clock_gettime, timespec
-
-from kvnode._core.shared.codes cimport (
-    CODE_LEARNER_NOT_READY, CODE_MEMBER_NOT_FOUND, CODE_MEMBER_NOT_LEARNER, CODE_OK,
-    KIND_LEASE_GRANT, KIND_LEASE_REVOKE, KIND_RANGE, KIND_TXN, KIND_TXN_BATCH,
-)
-
-from kvnode.base.codes import REQUESTS
 
 cdef extern from *:
     """
@@ -50,66 +45,29 @@ cdef extern from *:
     uint64_t kv_meter_load(const uint64_t *p) noexcept nogil
 
 cdef enum:
-    BASE = 4096
-    SLOTS = METER_HEAD
-    HISTOGRAMS = 512
-    KINDS = 128
-    SLOW_APPLY_NS = 100000000
+    BASE_BYTES = 4096
+    PEERS_AT = 16
+    PEER_SERIES = 16              # peers without a series of their own share the last one
+    GAUGES_AT = 32
+    TOTALS_AT = 512
+    REGION_CELLS = 4096
 
-cdef uint64_t MAGIC = 0x313053524554454D
+cdef uint64_t MAGIC = 0x323053524554454D
 
-# Per histogram: the number of bounds, the first bound (each next one doubles), and the first cell.
-cdef int bounds[H_COUNT]
-cdef uint64_t first_ns[H_COUNT]
-cdef int starts[H_COUNT]
-cdef uint64_t ranges[2]        # not yet published: succeeded, failed
-cdef uint64_t freeing_since
-cdef uint64_t own[METER_CELLS]
-cdef uint64_t *region = own
-cdef uint64_t done[KINDS]
-cdef uint64_t refused[KINDS]
-cdef int op_of[KINDS]
+cdef uint64_t private[REGION_CELLS]
+cdef uint64_t *own = private
+cdef Region attached = None       # keeps `own` mapped
+cdef size_t gauges_end = GAUGES_AT
+cdef size_t totals_end = TOTALS_AT
 
-OPERATIONS = (
-    "Put", "DeleteRange", "Txn", "Compaction", "LeaseGrant", "LeaseRevoke", "Alarm", "Range",
-    "unknown",
-)
-"""The values of the `op` label, in the order of the H_APPLY histograms."""
+SUPERVISOR, APPLIER, CONSENSUS, RELAY, GATEWAY = range(5)
+"""Numbers of regions; gateway N is GATEWAY + N."""
 
-PROMOTE_REFUSALS = (CODE_LEARNER_NOT_READY, CODE_MEMBER_NOT_LEARNER, CODE_MEMBER_NOT_FOUND)
-"""The reasons for refusing to promote a learner, in the order of the `not_promoted` slots."""
+NO_PEER = PEER_SERIES - 1
+"""The peer series that is never reported."""
 
-
-cdef void lay_out() noexcept:
-    cdef int h, op, at = HISTOGRAMS
-    for h in range(H_COUNT):
-        bounds[h], first_ns[h] = 20, 100000
-    for h in (H_WAL_FSYNC, H_WAL_WRITE, H_COMMIT, H_FLUSH, H_FLUSH_RECORD,
-              H_RECEIVED_SYNC):
-        bounds[h], first_ns[h] = 14, 1000000
-    for h in range(H_REQUEST, H_REQUEST + 2 * APPLY_OPS):
-        bounds[h], first_ns[h] = 14, 1000000
-    bounds[H_DEFRAG], first_ns[H_DEFRAG] = 13, 100000000
-    bounds[H_LEASE_TTL], first_ns[H_LEASE_TTL] = 24, 1
-    bounds[H_FREEING], first_ns[H_FREEING] = 14, 100000000
-    bounds[H_FREEING_SLICE], first_ns[H_FREEING_SLICE] = 13, 1000000
-    bounds[H_COPY], first_ns[H_COPY] = 17, 10000000
-    bounds[H_RECEIVED], first_ns[H_RECEIVED] = 10, 100000000
-    for h in (H_HASH, H_HASH_KV):
-        bounds[h], first_ns[h] = 15, 10000000
-    for h in range(H_PEERS, H_COUNT, PEER_TIMES):
-        bounds[h + T_ROUND_TRIP], first_ns[h + T_ROUND_TRIP] = 16, 100000
-        for op in (T_SNAPSHOT_SENT, T_SNAPSHOT_RECEIVED):
-            bounds[h + op], first_ns[h + op] = 10, 100000000
-    for h in range(H_COUNT):
-        starts[h] = at
-        at += bounds[h] + 2
-    for h in range(KINDS):
-        op_of[h] = OPERATIONS.index(REQUESTS[h].operation if h in REQUESTS else "unknown")
-    assert at <= METER_CELLS
-
-
-lay_out()
+TABLE = []
+"""Every metric, in the order of creation."""
 
 
 cdef uint64_t meter_now_ns() noexcept nogil:
@@ -118,286 +76,151 @@ cdef uint64_t meter_now_ns() noexcept nogil:
     return <uint64_t>t.tv_sec * 1000000000 + <uint64_t>t.tv_nsec
 
 
-cdef void meter_add(int slot, uint64_t n) noexcept nogil:
-    kv_meter_add(region + SLOTS + slot, n)
+# --- metrics --------------------------------------------------------------------------------------
+
+cdef class Metric:
+    """A metric whose values are computed for each scrape. `kind` is its type in Prometheus."""
+
+    def __init__(self, str kind, str name, str help):
+        self.kind, self.name, self.help = kind, name, help
+        TABLE.append(self)
 
 
-cdef void meter_set(int slot, uint64_t value) noexcept nogil:
-    kv_meter_store(region + SLOTS + slot, value)
+cdef class Meter(Metric):
+    """A metric whose values are counted in the regions, as whole numbers.
+
+    It has one series, or one for each dictionary in `labels`, or one for each peer, whose id goes
+    into the label `peer_label`. /metrics divides the values by `unit`.
+    """
+
+    def __init__(self, str kind, str name, str help, size_t width, labels, str peer_label,
+                 double unit):
+        global gauges_end, totals_end
+        Metric.__init__(self, kind, name, help)
+        self.labels, self.peer_label, self.unit = tuple(labels), peer_label, unit
+        self.width = width
+        self.series_count = PEER_SERIES if peer_label else max(len(self.labels), 1)
+        if isinstance(self, Gauge):
+            self.first_cell = gauges_end
+            gauges_end += width * self.series_count
+        else:
+            self.first_cell = totals_end
+            totals_end += width * self.series_count
+        assert gauges_end <= TOTALS_AT and totals_end <= REGION_CELLS, "enlarge the regions"
+
+    def series(self, **labels) -> int:
+        """Returns the number of the series with these labels. Raises ValueError."""
+        return self.labels.index(labels)
 
 
-cdef void meter_observe(int histogram, uint64_t ns, uint64_t times) noexcept nogil:
-    """Records `times` observations of ns each."""
-    cdef uint64_t *h = region + starts[histogram]
-    cdef uint64_t bound = first_ns[histogram]
-    cdef int i = 0, n = bounds[histogram]
-    while i < n and ns > bound:
-        bound <<= 1
-        i += 1
-    kv_meter_add(h + i, times)
-    kv_meter_add(h + n + 1, ns * times)
+cdef inline uint64_t *cells_of(Meter meter, uint64_t *region, size_t series) except NULL nogil:
+    if series >= meter.series_count:
+        with gil:
+            raise IndexError(f"{meter.name} has no series {series}")
+    return region + meter.first_cell + series * meter.width
 
 
-cdef void meter_request(int kind, int code) noexcept nogil:
-    if code == CODE_OK:
-        done[kind & (KINDS - 1)] += 1
-    else:
-        refused[kind & (KINDS - 1)] += 1
+@cython.final
+cdef class Counter(Meter):
+    """A total that survives the restart of a process."""
+
+    def __init__(self, str name, str help, *, labels=(), str peer_label="", double unit=1,
+                 str kind="counter"):
+        Meter.__init__(self, kind, name, help, 1, labels, peer_label, unit)
+
+    cpdef void add(self, uint64_t n=1, size_t series=0) noexcept nogil:
+        kv_meter_add(cells_of(self, own, series), n)
 
 
-cdef void meter_forget() noexcept nogil:
-    memset(done, 0, sizeof(done))
-    memset(refused, 0, sizeof(refused))
+@cython.final
+cdef class Gauge(Meter):
+    """A current value. It is 0 again after the restart of its process."""
+
+    def __init__(self, str name, str help, *, labels=(), str peer_label=""):
+        Meter.__init__(self, "gauge", name, help, 1, labels, peer_label, 1)
+
+    cpdef void set(self, uint64_t value, size_t series=0) noexcept nogil:
+        kv_meter_store(cells_of(self, own, series), value)
 
 
-cdef void meter_applied(uint64_t ns) noexcept nogil:
-    """The requests share one transaction, so each is recorded with the mean duration."""
-    cdef uint64_t total = 0
-    cdef int kind, at
-    for kind in range(KINDS):
-        total += done[kind] + refused[kind]
-    if total == 0:
-        return
-    ns //= total
-    for kind in range(KINDS):
-        at = H_APPLY + 2 * op_of[kind]
-        if done[kind]:
-            meter_observe(at, ns, done[kind])
-        if refused[kind]:
-            meter_observe(at + 1, ns, refused[kind])
-    meter_add(M_TXNS, done[KIND_TXN] + done[KIND_TXN_BATCH])
-    meter_add(M_LEASES_GRANTED, done[KIND_LEASE_GRANT])
-    meter_add(M_LEASES_REVOKED, done[KIND_LEASE_REVOKE])
-    if ns > SLOW_APPLY_NS:
-        meter_add(M_SLOW_APPLIES, total)
-    meter_forget()
+@cython.final
+cdef class Histogram(Meter):
+    """A distribution with `buckets` upper bounds. They start at `first`, and each one doubles.
+
+    `first` is in the unit of /metrics. By default that is seconds, and values are nanoseconds.
+    """
+
+    def __init__(self, str name, str help, double first, size_t buckets, *, labels=(),
+                 str peer_label="", double unit=1e9):
+        Meter.__init__(self, "histogram", name, help, buckets + 2, labels, peer_label, unit)
+        self.first_bound = round(first * unit)
+
+    @property
+    def bounds(self) -> list:
+        """The upper bounds, in the unit of /metrics."""
+        return [(self.first_bound << i) / self.unit for i in range(self.width - 2)]
+
+    cpdef void observe(self, uint64_t value, uint64_t times=1, size_t series=0) noexcept nogil:
+        """Records `times` observations of `value` each."""
+        cdef uint64_t *cells = cells_of(self, own, series)
+        cdef uint64_t bound = self.first_bound
+        cdef size_t i = 0
+        while i < self.width - 2 and value > bound:
+            bound <<= 1
+            i += 1
+        kv_meter_add(cells + i, times)
+        kv_meter_add(cells + self.width - 1, value * times)
 
 
-cdef void meter_range(int code) noexcept nogil:
-    ranges[code != CODE_OK] += 1
+# --- peers ----------------------------------------------------------------------------------------
+
+def peer_series(uint64_t member) -> int:
+    """Returns a peer's series in all meters that have a `peer_label`, or else NO_PEER."""
+    for series in range(NO_PEER):
+        if own[PEERS_AT + series] == member:
+            return series
+    return NO_PEER
 
 
-cdef void meter_response(int kind, bint failed, uint64_t ns, uint64_t times) noexcept nogil:
-    meter_observe(H_REQUEST + 2 * op_of[kind & (KINDS - 1)] + failed, ns, times)
+def set_peers(members) -> None:
+    """Gives each of these peers a series, and clears those of members that have left."""
+    cdef Meter meter
+    for series in range(NO_PEER):
+        if own[PEERS_AT + series] and own[PEERS_AT + series] not in members:
+            kv_meter_store(own + PEERS_AT + <size_t> series, 0)
+            for meter in [row for row in TABLE if isinstance(row, Meter) and row.peer_label]:
+                memset(cells_of(meter, own, series), 0, meter.width * 8)
+    for member in members:
+        if peer_series(member) == NO_PEER and (free := peer_series(0)) != NO_PEER:
+            kv_meter_store(own + PEERS_AT + <size_t> free, member)
 
 
-cdef void observe_ranges(bint failed, uint64_t ns, uint64_t waited_ns, uint64_t n) noexcept nogil:
-    meter_add(M_RANGES, n)
-    meter_observe(H_RANGE_FAILED if failed else H_RANGE, ns, n)
-    meter_response(KIND_RANGE, failed, waited_ns, n)
-
-
-cdef void meter_ranges(uint64_t ns, uint64_t waited_ns) noexcept nogil:
-    cdef int failed
-    for failed in range(2):
-        if ranges[failed]:
-            observe_ranges(failed, ns // (ranges[0] + ranges[1]), waited_ns, ranges[failed])
-    ranges[0] = ranges[1] = 0
-
-
-cdef void meter_long_range(int code, uint64_t ns) noexcept nogil:
-    observe_ranges(code != CODE_OK, ns, ns, 1)
-
-
-cdef void meter_freed(uint64_t began_ns, uint64_t records, bint more) noexcept nogil:
-    global freeing_since
-    cdef uint64_t now = meter_now_ns()
-    if freeing_since == 0:
-        freeing_since = began_ns
-    meter_observe(H_FREEING_SLICE, now - began_ns, 1)
-    meter_add(M_FREED, records)
-    if not more:
-        meter_observe(H_FREEING, now - freeing_since, 1)
-        meter_set(M_FREED_AT, <uint64_t> time(NULL))
-        freeing_since = 0
-
-
-# --- Python ---------------------------------------------------------------------------------------
-
-SUPERVISOR, APPLIER, CONSENSUS, GATEWAY = 0, 1, 2, 3
-"""Numbers of regions; gateway N is GATEWAY + N."""
-
-BOUNDS = [[first_ns[h] * (1 << i) for i in range(bounds[h])] for h in range(H_COUNT)]
-"""Upper bounds of each histogram in nanoseconds."""
-
-SLOT = {
-    "wal_bytes": M_WAL_BYTES, "leader_changes": M_LEADER_CHANGES, "has_leader": M_HAS_LEADER,
-    "is_leader": M_IS_LEADER, "proposals_failed": M_PROPOSALS_FAILED,
-    "heartbeat_failures": M_HEARTBEAT_FAILURES, "slow_read_indexes": M_SLOW_READ_INDEXES,
-    "read_indexes_failed": M_READ_INDEXES_FAILED, "puts": M_PUTS, "deletes": M_DELETES,
-    "txns": M_TXNS, "revision": M_REVISION, "compact_revision": M_COMPACT_REVISION,
-    "slow_applies": M_SLOW_APPLIES, "defrag_running": M_DEFRAG_RUNNING,
-    "leases_granted": M_LEASES_GRANTED, "leases_revoked": M_LEASES_REVOKED, "ranges": M_RANGES,
-    "health_good": M_HEALTH_GOOD, "health_bad": M_HEALTH_BAD, "probes": M_PROBES,
-    "events": M_EVENTS, "watchers": M_WATCHERS, "watch_streams": M_WATCH_STREAMS,
-    "slow_watchers": M_SLOW_WATCHERS, "pending_events": M_PENDING_EVENTS,
-    "grpc_connections": M_GRPC_CONNECTIONS, "http_requests": M_HTTP_REQUESTS,
-    "clients_ended": M_CLIENTS_ENDED, "logins_refused": M_LOGINS_REFUSED,
-    "hash_comparisons": M_HASH_COMPARISONS, "hash_mismatches": M_HASH_MISMATCHES,
-    "quarantines": M_QUARANTINES, "connection_errors": M_CONNECTION_ERRORS,
-    "restarts": M_RESTARTS, "dead_cpu_us": M_DEAD_CPU_US,
-    "installing": M_INSTALLING, "promoted": M_PROMOTED, "not_promoted": M_NOT_PROMOTED,
-    "put_bytes": M_PUT_BYTES, "freed": M_FREED, "freed_at": M_FREED_AT, "scrapes": M_SCRAPES,
-    "memtables": M_MEMTABLES, "memtable_bytes": M_MEMTABLE_BYTES, "write_stalls": M_WRITE_STALLS,
-    "write_stall_us": M_WRITE_STALL_US, "flush_failures": M_FLUSH_FAILURES,
-    "memtable_bypasses": M_MEMTABLE_BYPASSES,
-}
-"""Counters and gauges by name."""
-
-GAUGES = frozenset((
-    M_HAS_LEADER, M_IS_LEADER, M_REVISION, M_COMPACT_REVISION, M_DEFRAG_RUNNING, M_WATCHERS,
-    M_WATCH_STREAMS, M_SLOW_WATCHERS, M_PENDING_EVENTS, M_GRPC_CONNECTIONS, M_INSTALLING,
-    M_MEMTABLES, M_MEMTABLE_BYTES,
-    *[M_PEERS + row * PEER_SLOTS + slot for row in range(PEER_ROWS)
-      for slot in (P_ACTIVE, P_SNAPSHOT_SENDING, P_SNAPSHOT_RECEIVING)],
-))
-"""The slots that can also decrease. They reset when their process restarts."""
-
-HISTOGRAM = {
-    "wal_fsync": H_WAL_FSYNC, "wal_write": H_WAL_WRITE, "commit": H_COMMIT, "defrag": H_DEFRAG,
-    "range": H_RANGE, "range_failed": H_RANGE_FAILED, "hash": H_HASH, "hash_kv": H_HASH_KV,
-    "apply": H_APPLY, "request": H_REQUEST, "lease_ttl": H_LEASE_TTL, "freeing": H_FREEING,
-    "freeing_slice": H_FREEING_SLICE, "copy": H_COPY, "flush": H_FLUSH,
-    "flush_record": H_FLUSH_RECORD, "received": H_RECEIVED,
-    "received_sync": H_RECEIVED_SYNC, "round_trip": H_PEERS + T_ROUND_TRIP,
-    "snapshot_sent": H_PEERS + T_SNAPSHOT_SENT, "snapshot_received": H_PEERS + T_SNAPSHOT_RECEIVED,
-}
-"""Histograms by name. A per-operation or per-peer name maps to the first of its histograms."""
-
-PEER = {
-    "sent": P_SENT, "received": P_RECEIVED, "send_failures": P_SEND_FAILURES,
-    "receive_failures": P_RECEIVE_FAILURES, "active": P_ACTIVE, "disconnects": P_DISCONNECTS,
-    "snapshots_sent": P_SNAPSHOTS_SENT, "snapshots_unsent": P_SNAPSHOTS_UNSENT,
-    "snapshot_sending": P_SNAPSHOT_SENDING, "snapshots_received": P_SNAPSHOTS_RECEIVED,
-    "snapshots_broken": P_SNAPSHOTS_BROKEN, "snapshot_receiving": P_SNAPSHOT_RECEIVING,
-}
-"""The offsets of counters and gauges within a peer's row, by name."""
-
+# --- regions --------------------------------------------------------------------------------------
 
 def _map(str path, int number, bint create):
     fd = os.dup(int(path[3:])) if path.startswith("fd:") else os.open(path, os.O_RDWR)
     try:
-        size = BASE + (number + 1) * METER_CELLS * 8
+        size = BASE_BYTES + (number + 1) * REGION_CELLS * 8
         if create and os.fstat(fd).st_size < size:
             os.ftruncate(fd, size)
-        return mmap.mmap(fd, METER_CELLS * 8, offset=BASE + number * METER_CELLS * 8)
+        return mmap.mmap(fd, REGION_CELLS * 8, offset=BASE_BYTES + number * REGION_CELLS * 8)
     finally:
         os.close(fd)
 
 
-_attached = None       # keeps this process's Region mapped
-_leader = 0
-
-
-def create(str path, int gateways):
+def create(str path, int gateways) -> None:
     """Extends the file at `path` to hold all regions. The supervisor calls this once."""
     _map(path, GATEWAY + gateways - 1, True).close()
 
 
-def forked():
-    """Detaches a forked child from its parent's region and resets its counts."""
-    global region, _attached, _leader
-    region = own
-    _attached = None
-    _leader = 0
-    memset(own, 0, sizeof(own))
-
-
-def attach(str path, int number, unsigned long long now_us):
-    """Makes this process write to region `number`. `now_us` is Unix time.
-
-    Anything counted so far is carried over.
-    """
-    global region, _attached
-    cdef int i
-    assert _attached is None, "a process writes one region"
-    _attached = Region(path, number)
-    cdef uint64_t *mapped = (<Region> _attached).cells
-    for i in range(METER_HEAD, METER_CELLS):
-        if own[i]:
-            kv_meter_add(mapped + i, own[i])
-    # The previous process's gauges no longer apply.
-    for slot in GAUGES:
-        kv_meter_store(mapped + SLOTS + <int>slot, own[SLOTS + <int>slot])
-    mapped[0] = MAGIC
-    mapped[1] = os.getpid()
-    mapped[2] = now_us
-    region = mapped
-
-
-def add(int slot, unsigned long long n=1):
-    """Adds to a counter of this process."""
-    assert 0 <= slot < HISTOGRAMS - SLOTS
-    meter_add(slot, n)
-
-
-def put(int slot, unsigned long long value):
-    """Sets a gauge of this process."""
-    assert 0 <= slot < HISTOGRAMS - SLOTS
-    meter_set(slot, value)
-
-
-def observe(int histogram, unsigned long long ns, unsigned long long times=1):
-    """Records `times` observations of `ns` each."""
-    assert 0 <= histogram < H_COUNT
-    meter_observe(histogram, ns, times)
-
-
-def record_leader(unsigned long long leader, unsigned long long member):
-    """Records the current leader (0 if none). `member` is this member's id."""
-    global _leader
-    meter_set(M_HAS_LEADER, leader != 0)
-    meter_set(M_IS_LEADER, leader == member)
-    if leader and leader != _leader:
-        meter_add(M_LEADER_CHANGES, 1)
-    _leader = leader
-
-
-def count_request(int kind, int code):
-    """Calls meter_request. For tests."""
-    meter_request(kind, code)
-
-
-def count_applied(unsigned long long ns):
-    """Calls meter_applied."""
-    meter_applied(ns)
-
-
-# --- other members --------------------------------------------------------------------------------
-
-cdef int row_of(const uint64_t *cells, uint64_t member) noexcept:
-    """Returns a member's row in a region, or the last row if it has none."""
-    cdef int row
-    for row in range(PEER_ROWS - 1):
-        if kv_meter_load(cells + SLOTS + M_PEERS + row * PEER_SLOTS + P_MEMBER) == member:
-            return row
-    return PEER_ROWS - 1
-
-
-def set_peers(members) -> None:
-    """Assigns a row to each of these peers, and clears the rows of members that have left."""
-    cdef int row, h
-    cdef uint64_t *slots
-    for row in range(PEER_ROWS - 1):
-        slots = region + SLOTS + M_PEERS + row * PEER_SLOTS
-        if slots[P_MEMBER] and slots[P_MEMBER] not in members:
-            memset(slots, 0, PEER_SLOTS * 8)
-            for h in range(H_PEERS + row * PEER_TIMES, H_PEERS + (row + 1) * PEER_TIMES):
-                memset(region + starts[h], 0, (bounds[h] + 2) * 8)
-    for member in members:
-        row = row_of(region, 0)
-        if row < PEER_ROWS - 1 and row_of(region, member) == PEER_ROWS - 1:
-            meter_set(M_PEERS + row * PEER_SLOTS + P_MEMBER, member)
-
-
-def peer_slots(unsigned long long member) -> int:
-    """Returns the first slot of a peer's row. Add an offset from `PEER` to it."""
-    return M_PEERS + row_of(region, member) * PEER_SLOTS
-
-
-def observe_peer(unsigned long long member, str name, unsigned long long ns) -> None:
-    """Records one observation in a peer's histogram."""
-    meter_observe(<int> HISTOGRAM[name] + row_of(region, member) * PEER_TIMES, ns, 1)
+def attach(str path, int number) -> None:
+    """Makes this process count in region `number`. No other thread may be counting."""
+    global own, attached
+    attached = Region(path, number)
+    own = attached.cells
+    memset(own + GAUGES_AT, 0, (TOTALS_AT - GAUGES_AT) * 8)
+    own[0] = MAGIC
+    own[1] = os.getpid()
 
 
 cdef class Region:
@@ -414,29 +237,12 @@ cdef class Region:
         """The writer's process id, or 0 if no process has attached yet."""
         return kv_meter_load(self.cells + 1) if kv_meter_load(self.cells) == MAGIC else 0
 
-    def peers(self) -> list:
-        """Returns the ids of the peers that have a row."""
-        cdef int row
-        slots = [M_PEERS + row * PEER_SLOTS + P_MEMBER for row in range(PEER_ROWS - 1)]
-        return [member for slot in slots if (member := self.get(slot))]
+    def peers(self) -> dict:
+        """Returns the series of each peer that has one, by member id."""
+        members = [kv_meter_load(self.cells + PEERS_AT + i) for i in range(PEER_SERIES - 1)]
+        return {member: series for series, member in enumerate(members) if member}
 
-    def peer(self, unsigned long long member, str name) -> int:
-        """Returns a peer's counter or gauge."""
-        return self.get(M_PEERS + row_of(self.cells, member) * PEER_SLOTS + <int> PEER[name])
-
-    def peer_histogram(self, unsigned long long member, str name) -> tuple:
-        """Returns a peer's histogram, in the same form as `histogram`."""
-        return self.histogram(<int> HISTOGRAM[name] + row_of(self.cells, member) * PEER_TIMES)
-
-    def get(self, int slot) -> int:
-        """Returns a counter or gauge."""
-        assert 0 <= slot < HISTOGRAMS - SLOTS
-        return kv_meter_load(self.cells + SLOTS + slot)
-
-    def histogram(self, int number) -> tuple:
-        """Returns (the count of each bucket including the overflow bucket, sum in nanoseconds)."""
-        assert 0 <= number < H_COUNT
-        cdef const uint64_t *h = self.cells + starts[number]
-        cdef int i, n = bounds[number]
-        counts = [kv_meter_load(h + i) for i in range(n + 1)]
-        return counts, kv_meter_load(h + n + 1)
+    def read(self, Meter meter not None, size_t series=0) -> list:
+        """Returns the cells of a series: one value, or a histogram's counts and then its sum."""
+        cdef const uint64_t *cells = cells_of(meter, self.cells, series)
+        return [kv_meter_load(cells + i) for i in range(meter.width)]

@@ -73,9 +73,9 @@ from kvnode._core.shared.codes cimport (
     CODE_APPLIED, CODE_MALFORMED, CODE_OK, CODE_OUTCOME_UNKNOWN, CODE_PERMISSION_DENIED,
     KIND_LEASE_GRANT, USER_NODE,
 )
-from kvnode._core.shared.meters cimport (
-    H_LEASE_TTL, M_COMPACT_REVISION, M_DELETES, M_PUTS, M_PUT_BYTES, M_REVISION, meter_add,
-    meter_applied, meter_forget, meter_freed, meter_now_ns, meter_observe, meter_request, meter_set,
+from kvnode._core.shared.meters cimport Counter, Gauge, Histogram, meter_now_ns
+from kvnode._core.shared.request_meters cimport (
+    meter_applied, meter_forget, meter_freed, meter_request,
 )
 from kvnode._core.state.outcomes cimport outcome_requests, put_results
 from kvnode._core.state.requests cimport (
@@ -88,10 +88,18 @@ from kvnode._core.state.sessions cimport (
 from kvnode._core.storage.store cimport TREE_LEASES, TREE_META
 from kvnode._core.storage.store_txn cimport ReadTxn
 
+from kvnode._core.shared import metrics
 from kvnode.base.errors import ConfigError, CorruptionError, DiskError, NewerFormatError
 from kvnode.base.limits import BLOCK_ENTRIES_MAX, REQUEST_WORK_MAX, SESSIONS_PER_USER_MAX
 from kvnode.base.limits import SESSION_WINDOW as WINDOW_OF_LIMITS
 from kvnode.base.versions import FORMAT, FORMAT_OF_BOUNDS
+
+cdef Counter PUTS = metrics.PUTS
+cdef Counter PUT_BYTES = metrics.PUT_BYTES
+cdef Counter DELETES = metrics.DELETES
+cdef Gauge REVISION = metrics.REVISION
+cdef Gauge COMPACT_REVISION = metrics.COMPACT_REVISION
+cdef Histogram LEASE_TTL = metrics.LEASE_TTL
 
 assert WINDOW_OF_LIMITS == SESSION_WINDOW
 
@@ -180,7 +188,7 @@ cdef int execute(Loop *m, const Group *g, kv_buf *out) except -1 nogil:
         if m.responding:
             meter_request(q.kind, code)
             if q.kind == KIND_LEASE_GRANT and code == CODE_OK:
-                meter_observe(H_LEASE_TTL, granted_ttl(&m.x.leases), 1)
+                LEASE_TTL.observe(granted_ttl(&m.x.leases))
         if out != NULL:
             if too_large(out, mark):
                 out.n = mark + RES_REQUEST_BYTES
@@ -413,11 +421,11 @@ cdef int apply_entries(Loop *m, const uint8_t *p, size_t n) except -1 nogil:
     store_state(m)
     must(commit(m))
     if m.responding:
-        meter_add(M_PUTS, m.x.w.puts)
-        meter_add(M_PUT_BYTES, m.x.w.put_bytes)
-        meter_add(M_DELETES, m.x.w.deletes)
-        meter_set(M_REVISION, m.x.w.revision)
-        meter_set(M_COMPACT_REVISION, max(m.x.w.compacted, 0))
+        PUTS.add(m.x.w.puts)
+        PUT_BYTES.add(m.x.w.put_bytes)
+        DELETES.add(m.x.w.deletes)
+        REVISION.set(m.x.w.revision)
+        COMPACT_REVISION.set(max(m.x.w.compacted, 0))
         meter_applied(meter_now_ns() - m.started_ns)
 
 

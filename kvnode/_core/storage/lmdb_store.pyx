@@ -29,11 +29,14 @@ from posix.mman cimport MADV_DONTNEED, madvise
 from posix.unistd cimport fdatasync
 
 from kvnode._core.bytes.buf cimport kv_slice
-from kvnode._core.shared.meters cimport H_COMMIT, meter_now_ns, meter_observe
+from kvnode._core.shared.meters cimport Histogram, meter_now_ns
 from kvnode._core.storage.store cimport ST_FAILED, ST_KEY_MAX, ST_NOTFOUND, ST_OK, kv_store
 
+from kvnode._core.shared import metrics
 from kvnode._core.storage.store_txn import ReadTxn, StoreError, WriteTxn
 from kvnode.base.errors import CorruptionError
+
+cdef Histogram COMMIT_TIME = metrics.COMMIT_TIME
 
 cdef enum:
     IDLE_READS_MAX = 64
@@ -117,7 +120,7 @@ cdef int lm_commit(void *txn) noexcept nogil:
     close_cursors(t)
     cdef uint64_t started = meter_now_ns()
     cdef int rc = mdb_txn_commit(t.txn)
-    meter_observe(H_COMMIT, meter_now_ns() - started, 1)
+    COMMIT_TIME.observe(meter_now_ns() - started)
     free(t)
     e.writing = False
     return fail(e, rc, b"commit") if rc else ST_OK

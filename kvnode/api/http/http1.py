@@ -26,7 +26,7 @@ from typing import Any
 import h11
 
 from kvnode._core.gateway.memory_accounts import Holder
-from kvnode._core.shared import connection_errors, meters
+from kvnode._core.shared import connection_errors, metrics
 from kvnode.api.calls import spawn
 from kvnode.api.http.asgi import (
     App,
@@ -224,7 +224,7 @@ class Connection(asyncio.Protocol):
         """Check a request's headers and start the application. Raises h11.RemoteProtocolError."""
         self.in_headers = False
         self._set_timer()
-        meters.add(meters.SLOT["http_requests"])
+        metrics.HTTP_REQUESTS.add()
         version, target, headers = request.http_version, request.target, list(request.headers)
         if not version.startswith(b"1."):
             raise h11.RemoteProtocolError("unsupported version", 505)

@@ -13,7 +13,7 @@ import asyncio
 
 from kvnode._core.gateway.memory_accounts import Accounts, Holder
 from kvnode._core.http2.web_calls import WebCall
-from kvnode._core.shared import connection_errors, meters
+from kvnode._core.shared import connection_errors, metrics
 from kvnode.api.http.asgi import App, Message, http_scope, request_cost, text_response
 from kvnode.base.limits import HTTP_STALL_SECONDS
 
@@ -75,7 +75,7 @@ class Exchange:
 
 async def serve(call: WebCall, app: App, accounts: Accounts) -> None:
     """Respond to one request. It arrived over TLS, because plain HTTP/2 serves only gRPC."""
-    meters.add(meters.SLOT["http_requests"])
+    metrics.HTTP_REQUESTS.add()
     exchange = Exchange(call)
     scope = http_scope("https", call.method, call.target, call.headers, call.name.decode())
     scope["holder"] = holder = Holder(accounts, exchange.abort)

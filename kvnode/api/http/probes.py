@@ -21,9 +21,10 @@ import json
 from functools import partial
 from urllib.parse import parse_qs
 
+from kvnode._core.shared.metrics import PROBES
 from kvnode.api.http.asgi import TEXT, Page, Response, Scope, text_response
 from kvnode.api.http.site import Site
-from kvnode.api.metrics import ALARMS, PROBES
+from kvnode.api.metrics import ALARMS
 from kvnode.api.node import Facts
 from kvnode.base.codes import STATUS, Code
 from kvnode.proto import rpc_pb2 as rpcpb

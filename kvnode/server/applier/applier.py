@@ -29,7 +29,7 @@ from collections.abc import Collection
 from dataclasses import astuple
 from functools import partial
 
-from kvnode._core.shared import meters
+from kvnode._core.shared import metrics
 from kvnode._core.shared.counters import (
     APPLIED,
     APPLIER_LIVENESS,
@@ -39,6 +39,7 @@ from kvnode._core.shared.counters import (
     SHORTAGE,
     STORED_MAX,
 )
+from kvnode._core.shared.request_meters import count_applied
 from kvnode.base.clock import random_u64
 from kvnode.base.codes import Code
 from kvnode.base.errors import ConfigError, CorruptionError, DiskError, NewerFormatError
@@ -190,8 +191,8 @@ class Applier:
     def publish_tables(self) -> None:
         """Updates the metrics of the memtables."""
         sizes = [table.used_bytes for table in self.opened.store.tables if table.has_changes]
-        meters.put(meters.SLOT["memtables"], len(sizes))
-        meters.put(meters.SLOT["memtable_bytes"], sum(sizes))
+        metrics.MEMTABLES.set(len(sizes))
+        metrics.MEMTABLE_BYTES.set(sum(sizes))
 
     # --- applying -------------------------------------------------------------------------------
 
@@ -212,9 +213,9 @@ class Applier:
         if waits or self.stalled_us:
             now_us = self.loop.clock_us()
             if self.stalled_us:
-                meters.add(meters.SLOT["write_stall_us"], now_us - self.stalled_us)
+                metrics.WRITE_STALL_US.add(now_us - self.stalled_us)
             else:
-                meters.add(meters.SLOT["write_stalls"])
+                metrics.WRITE_STALLS.add()
             self.stalled_us = now_us if waits else 0
         return waits
 
@@ -229,7 +230,7 @@ class Applier:
             self.pending.put_back(batch)
             self.loop.turn_within(0)
             return
-        meters.count_applied((self.loop.clock_us() - started_us) * 1000)
+        count_applied((self.loop.clock_us() - started_us) * 1000)
         hit("committed")
         self.send_lease_changes()
         self.counters.set(APPLIED, self.state.machine.applied_index)
@@ -320,7 +321,7 @@ class Applier:
         self.defrag.abandon("the database is being replaced by another member's snapshot")
         self.copier.stop()
         self.pending.clear()
-        meters.put(meters.SLOT["installing"], 1)
+        metrics.INSTALLING.set(1)
         retire(self.loop, self.outside.install(self.opened, index, term))
         self.state.load()
         self.consensus.send(Frame.INSTALLED, position)
@@ -328,7 +329,7 @@ class Applier:
         self.send_lease_count()
         for peer in self.gateways.values():
             self.server.send(peer, Frame.INSTALLED, position)
-        meters.put(meters.SLOT["installing"], 0)
+        metrics.INSTALLING.set(0)
         generation = self.opened.generation
         fields = {"index": index, "term": term, "instead-of": applied, "generation": generation}
         log.info("installed a snapshot", extra={"fields": fields})

@@ -19,7 +19,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 
-from kvnode._core.shared import meters
+from kvnode._core.shared import metrics
 from kvnode.base.codes import Code
 from kvnode.base.errors import DiskError
 from kvnode.base.failpoint import hit
@@ -89,7 +89,7 @@ class Defragmenter:
             self._finish(Code.NO_SPACE, str(flusher.disk_full))
             return
         self.started_us = self.loop.clock_us()
-        meters.put(meters.SLOT["defrag_running"], 1)
+        metrics.DEFRAG_RUNNING.set(1)
         self.flush = object()
         flusher.request(partial(self._on_flushed, self.flush))
 
@@ -175,7 +175,7 @@ class Defragmenter:
         self.state.machine = new.machine
         self.on_switched()
         log.info("defragmented", extra={"fields": fields})
-        meters.observe(meters.HISTOGRAM["defrag"], (self.loop.clock_us() - self.started_us) * 1000)
+        metrics.DEFRAG_TIME.observe((self.loop.clock_us() - self.started_us) * 1000)
         self._finish(Code.OK, "")
 
     def abandon(self, why: str, code: Code = Code.UNAVAILABLE) -> None:
@@ -190,6 +190,6 @@ class Defragmenter:
 
     def _finish(self, code: Code, text: str) -> None:
         self.flush = self.builder = self.new = None
-        meters.put(meters.SLOT["defrag_running"], 0)
+        metrics.DEFRAG_RUNNING.set(0)
         while self.waiting:
             self.waiting.pop(0)(code, text.encode())

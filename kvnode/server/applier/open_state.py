@@ -13,7 +13,7 @@ from typing import TypeVar
 
 from kvnode._core.raft.configuration import decode_change
 from kvnode._core.raft.types import ENTRY_CONFIGURATION
-from kvnode._core.shared import meters
+from kvnode._core.shared import metrics
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.store import Store
 from kvnode._core.storage.store_txn import TREE_META
@@ -99,7 +99,7 @@ class OpenState:
             flusher.postpone(error)
             raise
         hit("bypassed")
-        meters.add(meters.SLOT["memtable_bypasses"])
+        metrics.MEMTABLE_BYPASSES.add()
         # Only a flush lets the log be cut, and an empty table is never flushed.
         with store.begin_write() as txn:
             txn.put(TREE_META, b"applied", APPLIED.pack(*applied_position(txn)))

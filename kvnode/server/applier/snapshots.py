@@ -12,7 +12,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 
-from kvnode._core.shared import meters
+from kvnode._core.shared import metrics
 from kvnode.base.errors import DiskError
 from kvnode.base.failpoint import hit
 from kvnode.net.frames import Frame, SnapshotMade
@@ -67,7 +67,7 @@ class SnapshotCopier:
         elif outcome is not None:
             self.loop.remove(copy.fileno())
             copy.close()
-            meters.observe(meters.HISTOGRAM["copy"], (self.loop.clock_us() - started_us) * 1000)
+            metrics.COPY_TIME.observe((self.loop.clock_us() - started_us) * 1000)
             hit("snapshot-copied")
             fields = {"index": outcome.index, "bytes": outcome.size}
             log.info("created a snapshot for lagging members", extra={"fields": fields})

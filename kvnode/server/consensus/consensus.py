@@ -29,7 +29,7 @@ from kvnode._core.net.peer_header import Incoming
 from kvnode._core.raft.codec import decode_message, encode_entries
 from kvnode._core.raft.types import PROPOSE, SNAPSHOT, ReadState, SoftState
 from kvnode._core.raft.types import Role as RaftRole
-from kvnode._core.shared import meters
+from kvnode._core.shared import metrics
 from kvnode._core.shared.counters import COMMIT, CONSENSUS_LIVENESS, TERM, SharedCounters
 from kvnode.base.codes import Code
 from kvnode.base.errors import CallerError, DecodeError, DiskError
@@ -200,8 +200,10 @@ class Consensus:
     def on_leader(self, leader: int) -> None:
         """Notify the gateways of a new leader, or of none. They resend their open proposals."""
         self.leader = leader
-        meters.record_leader(leader, self.member)
+        metrics.HAS_LEADER.set(leader != 0)
+        metrics.IS_LEADER.set(leader == self.member)
         if leader:
+            metrics.LEADER_CHANGES.add()
             if self.had_leader:
                 self.proposals.keep(lambda peer, _: peer is None)
             self.had_leader = True

@@ -28,7 +28,7 @@ from dataclasses import astuple
 from kvnode._core.consensus.applier_link import ApplierLink
 from kvnode._core.consensus.proposals import Proposals
 from kvnode._core.raft.types import Role
-from kvnode._core.shared import meters
+from kvnode._core.shared import metrics
 from kvnode._core.shared.counters import OTHERS, SharedCounters
 from kvnode.base.codes import Kind
 from kvnode.base.ids import MemberID
@@ -98,7 +98,7 @@ class Integrity:
             applier.floor = hello.applied_index
             self.why = self.why or "found by this member's own applier"
             if not was:
-                meters.add(meters.SLOT["quarantines"])
+                metrics.QUARANTINES.add()
         elif was:
             self.why = ""
             log.info("this member's state is repaired: it serves requests again",
@@ -186,10 +186,10 @@ class Integrity:
         marks = {m: report.marks for m, (_, report) in self.reports.items()
                  if not report.quarantined}
         found = compare(marks | {self.member: self.marks}, self.node.configuration.voters)
-        meters.add(meters.SLOT["hash_comparisons"], found.compared)
+        metrics.HASH_COMPARISONS.add(found.compared)
         for member, verdict in found.wrong.items():
             index, right, wrong = astuple(verdict)
-            meters.add(meters.SLOT["hash_mismatches"])
+            metrics.HASH_MISMATCHES.add()
             log.error("a member's state differs from the majority's",
                       extra={"fields": {"member": f"{member:x}", "index": index,
                                         "hash": f"{wrong:016x}", "majority": f"{right:016x}"}})

@@ -35,7 +35,7 @@ from kvnode._core.raft.errors import (
     ProposalRefusedError,
 )
 from kvnode._core.raft.types import Role
-from kvnode._core.shared import meters
+from kvnode._core.shared import metrics
 from kvnode.base import versions
 from kvnode.base.codes import Code
 from kvnode.base.errors import ConfigError, NewerFormatError, PeerError
@@ -156,7 +156,7 @@ class Membership:
         for at in [at for at in self.in_log if at <= index]:
             request = self.in_log.pop(at)
             if request.op == MemberOp.PROMOTE:
-                meters.add(meters.SLOT["promoted"])
+                metrics.PROMOTIONS.add()
             request.reply(Code.OK, at, request.member)
         if self.start.member in self.table.removed:
             self.end(WAS_REMOVED)
@@ -266,8 +266,8 @@ class Membership:
             return False   # invariant 1
         code = self.try_change(request)
         if code is not None and code != Code.OK:
-            if request.op == MemberOp.PROMOTE and code in meters.PROMOTE_REFUSALS:
-                meters.add(meters.SLOT["not_promoted"] + meters.PROMOTE_REFUSALS.index(code))
+            if request.op == MemberOp.PROMOTE and code in metrics.PROMOTE_REFUSALS:
+                metrics.PROMOTIONS_REFUSED.add(series=metrics.PROMOTE_REFUSALS.index(code))
             request.reply(code)
         return code is not None
 

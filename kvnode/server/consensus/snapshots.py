@@ -27,8 +27,9 @@ from kvnode._core.consensus.applier_link import ApplierLink
 from kvnode._core.raft.configuration import encode_configuration
 from kvnode._core.raft.errors import CompactedError
 from kvnode._core.raft.types import Message, Role, Snapshot
-from kvnode._core.shared import connection_errors, meters
+from kvnode._core.shared import connection_errors, metrics
 from kvnode._core.shared.counters import APPLIED, SharedCounters
+from kvnode._core.shared.meters import Counter, Gauge, Histogram, peer_series
 from kvnode.base.clock import random_u64
 from kvnode.base.errors import DiskError
 from kvnode.base.failpoint import hit
@@ -61,9 +62,11 @@ KEEP_SECONDS = 10.0       # an unused file is kept this long for the next member
 SILENT_SECONDS = 3.0      # after this long without contact, a receiver gets no extra log kept
 MAKE_SECONDS = 3.0        # the minimum pause before the applier is asked for another file
 
-# Names in `meters`: transfers in progress, successes, failures, and the histogram of durations.
-SEND_METERS = "snapshot_sending", "snapshots_sent", "snapshots_unsent", "snapshot_sent"
-RECEIVE_METERS = "snapshot_receiving", "snapshots_received", "snapshots_broken", "snapshot_received"
+# Transfers in progress, successes, failures, and durations.
+SEND_METERS = (metrics.SNAPSHOT_SENDING, metrics.SNAPSHOTS_SENT,
+               metrics.SNAPSHOT_SEND_FAILURES, metrics.SNAPSHOT_SEND_TIME)
+RECEIVE_METERS = (metrics.SNAPSHOT_RECEIVING, metrics.SNAPSHOTS_RECEIVED,
+                  metrics.SNAPSHOT_RECEIVE_FAILURES, metrics.SNAPSHOT_RECEIVE_TIME)
 
 
 @dataclass(eq=False)
@@ -76,23 +79,24 @@ class _File:
 class _TransferMeters:
     """Updates the per-member metrics for transfers in one direction."""
 
-    def __init__(self, names: tuple[str, str, str, str], clock_us: Callable[[], int]) -> None:
+    def __init__(
+        self, rows: tuple[Gauge, Counter, Counter, Histogram], clock_us: Callable[[], int]
+    ) -> None:
         self.clock_us = clock_us
-        self.running, self.good, self.bad = [meters.PEER[name] for name in names[:3]]
-        self.seconds = names[3]
+        self.running, self.good, self.bad, self.duration = rows
         self.started_us: dict[int, int] = {}
 
     def start(self, member: int) -> None:
         self.started_us[member] = self.clock_us()
-        meters.put(meters.peer_slots(member) + self.running, 1)
+        self.running.set(1, peer_series(member))
 
     def end(self, member: int, good: bool) -> None:
         elapsed_us = self.clock_us() - self.started_us.pop(member)
-        slots = meters.peer_slots(member)
-        meters.put(slots + self.running, 0)
-        meters.add(slots + (self.good if good else self.bad))
+        series = peer_series(member)
+        self.running.set(0, series)
+        (self.good if good else self.bad).add(1, series)
         if good:
-            meters.observe_peer(member, self.seconds, elapsed_us * 1000)
+            self.duration.observe(elapsed_us * 1000, series=series)
 
     def end_all(self, good: bool) -> None:
         for member in list(self.started_us):

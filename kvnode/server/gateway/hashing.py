@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from kvnode._core.mvcc.hashkv import HashKeys
 from kvnode._core.mvcc.ranges import RangeReader
-from kvnode._core.shared import meters
+from kvnode._core.shared import metrics
 from kvnode.api.node import HashDone, HashOfKeys
 from kvnode.base.clock import monotonic_us
 from kvnode.base.codes import Code
@@ -58,8 +58,8 @@ class Hashes:
         if job.step(HASH_WORK):
             self.job = self.reader = None
             if job.code == Code.OK:
-                histogram = meters.HISTOGRAM["hash" if whole else "hash_kv"]
-                meters.observe(histogram, (monotonic_us() - added_us) * 1000)
+                histogram = metrics.HASH_TIME if whole else metrics.HASH_KV_TIME
+                histogram.observe((monotonic_us() - added_us) * 1000)
             if first_slice or job.code != Code.COMPACTED:
                 del self.queue[0]
                 revisions = job.revision, job.compact_revision, job.current_revision

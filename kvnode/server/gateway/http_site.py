@@ -21,7 +21,7 @@ from pathlib import Path
 from kvnode._core.gateway.proposer import Proposer
 from kvnode._core.http2.web_calls import WebCalls
 from kvnode._core.mvcc import counts
-from kvnode._core.shared import meters
+from kvnode._core.shared import meters, metrics
 from kvnode._core.shared.counters import LEASES_EXPIRED, LEASES_RENEWED
 from kvnode._core.watch.watch_hub import WatchHub
 from kvnode.api.calls import spawn
@@ -49,6 +49,7 @@ class HttpSite:
         self.hub = hub
         self.listener = listener
         self.http2 = listener.http2
+        self.events_published = 0
         # The rest of the Site interface.
         self.config = start.config
         self.member_id = start.member
@@ -89,7 +90,7 @@ class HttpSite:
 
     async def metrics(self) -> bytes:
         """Return the body of /metrics. The parts that take milliseconds run in a thread."""
-        meters.add(meters.SLOT["scrapes"])
+        metrics.SCRAPES.add()
         self.publish()
         member, facts, keys = self.member, self.facts(), 0
         if member.view.store is not None and not facts.quarantine:
@@ -98,7 +99,6 @@ class HttpSite:
         members = [] if facts.quarantine else [row.id for row in member.members()]
         calls, pending = [self.http2.counters()], self.proposer.own_open_count
         ends = dict(self.listener.certificates.expiries) if self.listener.certificates else {}
-        supervisor, applier, consensus, *gateways = self.regions
 
         def read_files_and_render() -> bytes:
             if self.config.peer_tls.cert_file:
@@ -112,8 +112,8 @@ class HttpSite:
                     calls.append(json.loads(self._counters_file(number).read_bytes()))
             pids = [os.getppid(), *(region.process_id for region in self.regions[1:])]
             return render(Readings(
-                self.member_id, facts, supervisor, applier, consensus, gateways, calls,
-                read_use(filter(None, pids)), keys, pending, members, ends,
+                self.member_id, facts, self.regions, calls, read_use(filter(None, pids)), keys,
+                pending, members, ends,
                 member.counters.get(LEASES_RENEWED), member.counters.get(LEASES_EXPIRED),
             ))
 
@@ -121,13 +121,14 @@ class HttpSite:
 
     def publish(self) -> None:
         """Copy the counters of the watch hub and of HTTP/2 into this process's region."""
-        slot, hub = meters.SLOT, self.hub
-        meters.put(slot["watchers"], hub.watchers)
-        meters.put(slot["watch_streams"], hub.stream_count)
-        meters.put(slot["slow_watchers"], hub.slow)
-        meters.put(slot["pending_events"], hub.pending)
-        meters.put(slot["events"], hub.events_sent)
-        meters.put(slot["grpc_connections"], self.http2.connections)
+        hub = self.hub
+        metrics.WATCHERS.set(hub.watchers)
+        metrics.WATCH_STREAMS.set(hub.stream_count)
+        metrics.SLOW_WATCHERS.set(hub.slow)
+        metrics.PENDING_EVENTS.set(hub.pending)
+        metrics.EVENTS.add(hub.events_sent - self.events_published)
+        self.events_published = hub.events_sent
+        metrics.GRPC_CONNECTIONS.set(self.http2.connections)
 
     def _counters_file(self, number: int) -> Path:
         return Path(self.start.layout.run, f"calls-{number}.json")

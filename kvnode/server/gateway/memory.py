@@ -17,7 +17,7 @@ from collections.abc import Callable
 
 from kvnode._core.gateway.memory_accounts import Accounts
 from kvnode._core.gateway.native_sockets import NativeSockets
-from kvnode._core.shared import meters
+from kvnode._core.shared import metrics
 from kvnode._core.shared.connection_errors import log
 from kvnode.base.config import Config
 from kvnode.base.limits import KIB, MIB
@@ -161,7 +161,7 @@ class MemoryGuard:
         for holder in sorted(holders, key=lambda holder: holder.size, reverse=True):
             if excess > 0 and holder.evict is not None:
                 excess -= holder.size
-                meters.add(meters.SLOT["clients_ended"])
+                metrics.CLIENTS_ENDED.add()
                 log.warning("a client that held %d KiB was disconnected, because clients have "
                             "reached --max-all-clients-bytes", holder.size // KIB)
                 holder.evict()

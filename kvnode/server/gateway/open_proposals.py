@@ -24,7 +24,7 @@ from dataclasses import dataclass, field
 
 from kvnode._core.gateway.proposer import Proposer
 from kvnode._core.gateway.responses import ResponseWriter
-from kvnode._core.shared import meters
+from kvnode._core.shared import metrics
 from kvnode.base.codes import Code
 from kvnode.base.failpoint import armed, hit
 from kvnode.base.limits import SESSION_WINDOW
@@ -114,7 +114,7 @@ class OpenProposals:
         if self.open[number].repeated:
             self.turns.loop.call_later(FULL_SECONDS, self._resend, number)
             return
-        meters.add(meters.SLOT["proposals_failed"])
+        metrics.PROPOSALS_FAILED.add()
         self.proposer.refuse(batch, refusal.code)
         self.forget_finished()
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from kvnode._core.gateway.admission import Admission
 from kvnode._core.mvcc.ranges import RangeReader
-from kvnode._core.shared import meters
+from kvnode._core.shared import metrics
 from kvnode._core.shared.connection_errors import guarded
 from kvnode._core.shared.counters import QUARANTINE, SharedCounters
 from kvnode.base.codes import USER_NOBODY, USER_UNKNOWN, USER_UNRESOLVED, Code
@@ -95,10 +95,10 @@ class Users(StoredUsers):
 
         def checked(good: bool) -> None:
             if found is not None and found.record.options.no_password:
-                meters.add(meters.SLOT["logins_refused"])
+                metrics.LOGINS_REFUSED.add()
                 done(Code.NO_PASSWORD_USER, "", 0)
             elif not good or found is None:
-                meters.add(meters.SLOT["logins_refused"])
+                metrics.LOGINS_REFUSED.add()
                 done(Code.AUTH_FAILED, "", 0)
             else:
                 self.tokens.issue(

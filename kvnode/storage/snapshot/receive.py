@@ -29,7 +29,7 @@ from contextlib import closing, suppress
 from pathlib import Path
 
 from kvnode._core.bytes.crc32c import crc32c
-from kvnode._core.shared import meters
+from kvnode._core.shared import metrics
 from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode.base.errors import CorruptionError, DecodeError, DiskError
 from kvnode.base.failpoint import hit
@@ -114,7 +114,7 @@ class IncomingFolder:
     def _sync(self, received: int) -> None:
         started = time.monotonic_ns()
         os.fdatasync(self._fd)
-        meters.observe(meters.HISTOGRAM["received_sync"], time.monotonic_ns() - started)
+        metrics.SNAPSHOT_SYNC_TIME.observe(time.monotonic_ns() - started)
         hit("snapshot-synced")
         self._save_progress(received)
 
@@ -136,7 +136,7 @@ class IncomingFolder:
         files.fsync_dir(self.root)
         self.close()
         self.complete = True
-        meters.observe(meters.HISTOGRAM["received"], time.monotonic_ns() - self._started)
+        metrics.SNAPSHOT_SAVE_TIME.observe(time.monotonic_ns() - self._started)
         hit("snapshot-sealed")
 
     def _check(self) -> Tail:

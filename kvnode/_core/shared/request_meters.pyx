@@ -1,0 +1,141 @@
+"""Collects the metrics of requests in private memory, and publishes them once per batch.
+
+Callers: the state machine, and the gateway's proposer and reads. One thread of a process calls it.
+"""
+
+from libc.stdint cimport uint64_t
+from libc.string cimport memset
+from libc.time cimport time
+
+from kvnode._core.shared.codes cimport (
+    CODE_OK, KIND_LEASE_GRANT, KIND_LEASE_REVOKE, KIND_RANGE, KIND_TXN, KIND_TXN_BATCH,
+)
+from kvnode._core.shared.meters cimport Counter, Gauge, Histogram, meter_now_ns
+
+from kvnode._core.shared import metrics
+from kvnode.base.codes import REQUESTS, Request
+
+cdef enum:
+    KINDS = 128
+    SLOW_APPLY_NS = 100000000
+
+cdef Counter TXNS = metrics.TXNS
+cdef Counter RANGES = metrics.RANGES
+cdef Counter LEASES_GRANTED = metrics.LEASES_GRANTED
+cdef Counter LEASES_REVOKED = metrics.LEASES_REVOKED
+cdef Counter SLOW_APPLIES = metrics.SLOW_APPLIES
+cdef Counter FREED = metrics.FREED
+cdef Gauge FREED_AT = metrics.FREED_AT
+cdef Histogram APPLY_TIME = metrics.APPLY_TIME
+cdef Histogram REQUEST_TIME = metrics.REQUEST_TIME
+cdef Histogram RANGE_TIME = metrics.RANGE_TIME
+cdef Histogram FREEING_TIME = metrics.FREEING_TIME
+cdef Histogram FREEING_SLICE_TIME = metrics.FREEING_SLICE_TIME
+
+# In these arrays, the last index is 0 for requests that succeeded and 1 for those that failed.
+cdef uint64_t applied[KINDS][2]         # not published yet
+cdef uint64_t ranges[2]                 # not published yet
+cdef int apply_series[KINDS][2]
+cdef int request_series[KINDS][2]       # -1 if REQUEST_TIME leaves the kind out
+cdef int range_series[2]
+
+cdef uint64_t applied_count             # the sum of `applied`
+cdef uint64_t freeing_since
+
+
+def _find_series():
+    for failed, success in enumerate(("true", "false")):
+        range_series[failed] = RANGE_TIME.series(success=success)
+        for kind in range(KINDS):
+            op = REQUESTS.get(kind, Request()).operation
+            apply_series[kind][failed] = APPLY_TIME.series(version="v3", op=op, success=success)
+            request_series[kind][failed] = (
+                REQUEST_TIME.series(type=op, success=success) if op in metrics.OPERATIONS else -1)
+
+
+_find_series()
+
+
+cdef void meter_request(int kind, int code) noexcept nogil:
+    global applied_count
+    applied[kind & (KINDS - 1)][code != CODE_OK] += 1
+    applied_count += 1
+
+
+cdef void meter_forget() noexcept nogil:
+    global applied_count
+    memset(applied, 0, sizeof(applied))
+    applied_count = 0
+
+
+cdef void meter_applied(uint64_t ns) noexcept nogil:
+    """The requests share one transaction, so each is recorded with the mean duration."""
+    cdef uint64_t left = applied_count
+    cdef int kind, failed
+    if left == 0:
+        return
+    ns //= applied_count
+    for kind in range(KINDS):
+        for failed in range(2):
+            if applied[kind][failed]:
+                APPLY_TIME.observe(ns, applied[kind][failed], apply_series[kind][failed])
+                left -= applied[kind][failed]
+        if left == 0:
+            break
+    TXNS.add(applied[KIND_TXN][0] + applied[KIND_TXN_BATCH][0])
+    LEASES_GRANTED.add(applied[KIND_LEASE_GRANT][0])
+    LEASES_REVOKED.add(applied[KIND_LEASE_REVOKE][0])
+    if ns > SLOW_APPLY_NS:
+        SLOW_APPLIES.add(applied_count)
+    meter_forget()
+
+
+cdef void meter_range(int code) noexcept nogil:
+    ranges[code != CODE_OK] += 1
+
+
+cdef void meter_response(int kind, bint failed, uint64_t ns, uint64_t times) noexcept nogil:
+    cdef int series = request_series[kind & (KINDS - 1)][failed]
+    if series >= 0:
+        REQUEST_TIME.observe(ns, times, series)
+
+
+cdef void observe_ranges(bint failed, uint64_t ns, uint64_t waited_ns, uint64_t n) noexcept nogil:
+    RANGES.add(n)
+    RANGE_TIME.observe(ns, n, range_series[failed])
+    meter_response(KIND_RANGE, failed, waited_ns, n)
+
+
+cdef void meter_ranges(uint64_t ns, uint64_t waited_ns) noexcept nogil:
+    cdef int failed
+    for failed in range(2):
+        if ranges[failed]:
+            observe_ranges(failed, ns // (ranges[0] + ranges[1]), waited_ns, ranges[failed])
+    ranges[0] = ranges[1] = 0
+
+
+cdef void meter_long_range(int code, uint64_t ns) noexcept nogil:
+    observe_ranges(code != CODE_OK, ns, ns, 1)
+
+
+cdef void meter_freed(uint64_t began_ns, uint64_t records, bint more) noexcept nogil:
+    global freeing_since
+    cdef uint64_t now = meter_now_ns()
+    if freeing_since == 0:
+        freeing_since = began_ns
+    FREEING_SLICE_TIME.observe(now - began_ns)
+    FREED.add(records)
+    if not more:
+        FREEING_TIME.observe(now - freeing_since)
+        FREED_AT.set(<uint64_t> time(NULL))
+        freeing_since = 0
+
+
+def count_request(int kind, int code) -> None:
+    """Calls meter_request. For tests."""
+    meter_request(kind, code)
+
+
+def count_applied(uint64_t ns) -> None:
+    """Calls meter_applied."""
+    meter_applied(ns)
