@@ -32,7 +32,6 @@ LIBRARIES = {
     "connection": ["nghttp2"],
     "lmdb_store": ["lmdb"],
     "log_writer": ["pthread"],
-    "tlsrelay": ["pthread"],
 }
 
 flags = ["-O2", "-g1", "-fno-plt", "-fno-strict-aliasing", "-Wno-unused-function"]

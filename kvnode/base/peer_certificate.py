@@ -1,7 +1,7 @@
 """Reads the identity of the other side of a TLS connection from its certificate.
 
-A certificate is the dictionary that `ssl` returns after verifying it: {"subject": ...,
-"subjectAltName": ...}. It is None or {} if no certificate was requested.
+A certificate is the dictionary that net/tls creates after a handshake: {"subject": ...,
+"subjectAltName": ...}, in the form of `ssl`'s getpeercert(). It is None if there is no certificate.
 """
 
 from __future__ import annotations

@@ -1,15 +1,13 @@
 """Loads the certificate files that etcd's TLS flags name, and decides which clients are accepted.
 
-`Certificates` serves the gateway's listeners, and `PeerCertificates` serves net/tls_links. The
+`Certificates` serves the gateway's listeners, and `PeerCertificates` serves the relay. The
 supervisor calls `check` to report unusable files before it starts any process. `self_signed`
 implements --auto-tls and --peer-auto-tls.
 
-Invariants:
-  1. If changed files can't be used, the previous certificates stay in use and a warning is logged.
-  2. Session tickets are disabled when client certificates are required. A ticket would outlive the
-     CA and the revocation list under which its client was accepted.
+Invariant: if changed files can't be used, the previous certificates stay in use and a warning is
+logged.
 
-OpenSSL checks signatures, dates and key usage. This module checks revocation as etcd does: by
+net/trust checks signatures, dates and key usage. This module checks revocation as etcd does: by
 serial number, regardless of the list's signer and age.
 """
 
@@ -20,67 +18,38 @@ import ipaddress
 import logging
 import os
 import re
-import ssl
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, TypeVar
 
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
-from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+from cryptography.x509.oid import NameOID
+from OpenSSL import SSL
 
+from kvnode.base.certificate_errors import EXPLANATIONS, SMALL_CA_KEY, SMALL_KEY, WEAK_DIGEST
 from kvnode.base.ciphers import openssl_list
 from kvnode.base.errors import ConfigError
 from kvnode.base.file_state import file_state
-from kvnode.base.peer_certificate import Certificate, common_name, is_for
+from kvnode.base.peer_certificate import common_name, is_for
 from kvnode.base.ports import SCHEMES, parse_url
 from kvnode.base.tls_options import TlsOptions
+from kvnode.net.tls import CertificateError, Handshake, TlsError, explain, new_context, reason_of
+from kvnode.net.trust import CLIENT, SERVER, UNREADABLE, Trust
 
 log = logging.getLogger("tls")
 
-VERSIONS = {"TLS1.2": ssl.TLSVersion.TLSv1_2, "TLS1.3": ssl.TLSVersion.TLSv1_3}
+VERSIONS = {"TLS1.2": SSL.TLS1_2_VERSION, "TLS1.3": SSL.TLS1_3_VERSION}
 WARN_SECONDS = 30 * 86400.0
 WARN_AGAIN_SECONDS = 86400.0
 LOAD_TIMEOUT_SECONDS = 20.0
 RETRY_SECONDS = 0.5
-CERTIFICATE_ERRORS = ("CERTIFICATE_VERIFY_FAILED", "PEER_DID_NOT_RETURN_A_CERTIFICATE")
 _PEM_CRL = re.compile(b"-----BEGIN X509 CRL-----.+?-----END X509 CRL-----", re.DOTALL)
-
-
-class _Handshake(ssl.SSLObject):
-    """Sends the TLS alert of a failed handshake to the client. Certificate failures are also
-    logged, at most once per second because clients keep retrying."""
-
-    failed = False
-    logged = 0.0
-
-    def do_handshake(self) -> None:
-        try:
-            super().do_handshake()
-        except (ssl.SSLWantReadError, ssl.SSLWantWriteError):
-            raise
-        except ssl.SSLError as error:
-            if self.failed:
-                raise
-            self.failed = True
-            now = time.monotonic()
-            if error.reason in CERTIFICATE_ERRORS and now - _Handshake.logged >= 1:
-                _Handshake.logged = now
-                why = getattr(error, "verify_message", None) or "it sent no certificate"
-                log.warning("a client was refused: %s", why)
-            # After an error the loop closes the connection without sending OpenSSL's alert. If we
-            # ask for more input it sends the alert, and the client closes or times out.
-            raise ssl.SSLWantReadError from error
-
-    def getpeercert(self, binary_form: bool = False) -> Any:
-        """Raises SSLError for a valid certificate whose names can't be decoded. The loop would
-        treat any other exception as a bug in kvnode."""
-        try:
-            return super().getpeercert(binary_form)
-        except ValueError as error:
-            raise ssl.SSLError(str(error)) from None
+_TOO_WEAK = {"ee key too small": SMALL_KEY, "ca key too small": SMALL_CA_KEY,
+             "ca md too weak": WEAK_DIGEST}
+"""OpenSSL's reasons for not loading a chain, and the matching verification errors."""
 
 
 def _files(options: TlsOptions) -> dict[str, str]:
@@ -101,7 +70,7 @@ def expiries_of(options: TlsOptions) -> dict[str, float]:
         if kind in ("server", "ca", "client"):
             try:
                 found = x509.load_pem_x509_certificates(Path(path).read_bytes())
-            except ValueError as error:
+            except UNREADABLE as error:
                 raise ConfigError(f"{path}: {error}") from None
             expiries[kind] = min(one.not_valid_after_utc.timestamp() for one in found)
     return expiries
@@ -122,8 +91,8 @@ class Certificates:
         return [file_state(path) for path in _files(self.options).values()]
 
     def _read(self) -> None:
-        context = self._context(["h2", "http/1.1"])
-        http1 = self._context(["http/1.1"])
+        context = self._context(b"h2", b"http/1.1")
+        http1 = self._context(b"http/1.1")
         revoked = self._revoked()
         expiries = expiries_of(self.options)
         self.context, self.http1 = context, http1
@@ -131,62 +100,54 @@ class Certificates:
         self.revoked = revoked
         self.expiries = expiries
 
-    def _context(self, protocols: list[str]) -> ssl.SSLContext:
+    def _context(self, *protocols: bytes) -> SSL.Context:
         """Creates a server context. Like etcd, it prefers HTTP/2 if a client offers both protocols,
         because proxies send gRPC on such connections."""
-        context = self._new(ssl.PROTOCOL_TLS_SERVER, "")
-        context.set_alpn_protocols(protocols)
-        context.sslobject_class = _Handshake
+
+        def select(_: SSL.Connection, offered: list[bytes]) -> Any:
+            return next((one for one in protocols if one in offered), SSL.NO_OVERLAPPING_PROTOCOLS)
+
+        context = self._new("")
+        context.set_alpn_select_callback(select)
         if self.options.requires_certificates:
-            context.options |= ssl.OP_NO_TICKET
-            context.num_tickets = 0
-            self._trust(context, ssl.Purpose.CLIENT_AUTH)
+            self._trust(context, CLIENT)
         return context
 
-    def _new(self, protocol: int, kind: str) -> ssl.SSLContext:
+    def _new(self, kind: str) -> SSL.Context:
         """Creates a context with the server certificate, or with the client certificate if `kind`
         is "client-"."""
         options = self.options
-        context = ssl.SSLContext(protocol)
-        context.minimum_version = VERSIONS[options.min_version]
-        if options.max_version:
-            context.maximum_version = VERSIONS[options.max_version]
-        if suites := openssl_list(options.cipher_suites):
-            context.set_ciphers(suites)
         cert, key = options.cert_file, options.key_file
         if kind:
             cert, key = options.client_cert_file, options.client_key_file
-        if cert or key:
-            try:
-                context.load_cert_chain(cert, key)
-            except (OSError, ssl.SSLError) as error:
-                flag = f"--{options.prefix}{kind}"
-                raise ConfigError(
-                    f"{flag}cert-file {cert}, {flag}key-file {key}: {error.strerror or error}"
-                ) from None
+        try:
+            context = new_context(cert, key)
+        except (OSError, ValueError, SSL.Error) as error:
+            flag, why = f"--{options.prefix}{kind}", reason_of(error)
+            if why in _TOO_WEAK:
+                why += f": {EXPLANATIONS[_TOO_WEAK[why]].remedy}"
+            raise ConfigError(f"{flag}cert-file {cert}, {flag}key-file {key}: {why}") from None
+        context.set_min_proto_version(VERSIONS[options.min_version])
+        if options.max_version:
+            context.set_max_proto_version(VERSIONS[options.max_version])
+        if suites := openssl_list(options.cipher_suites):
+            context.set_cipher_list(suites.encode())
         return context
 
-    def _trust(self, context: ssl.SSLContext, purpose: ssl.Purpose) -> None:
+    def _trust(self, context: SSL.Context, use: x509.ObjectIdentifier) -> Trust:
         """Requires a certificate that a trusted CA has signed."""
-        context.verify_mode = ssl.CERT_REQUIRED
-        # Every certificate in the file is trusted, including intermediate CAs.
-        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
         path = self.options.trusted_ca_file
-        if not path:
-            context.load_default_certs(purpose)
-            return
         try:
-            context.load_verify_locations(path)
-        except (OSError, ssl.SSLError) as error:
+            return Trust(context, path, use)
+        except (OSError, SSL.Error, *UNREADABLE) as error:
             raise ConfigError(
-                f"--{self.options.prefix}trusted-ca-file {path}: {error.strerror or error}"
-            ) from None
+                f"--{self.options.prefix}trusted-ca-file {path}: {reason_of(error)}") from None
 
-    def _revoked(self) -> frozenset[int]:
-        """Returns the serial numbers of the revoked certificates."""
+    def _revoked(self) -> dict[x509.Name, set[int]]:
+        """Returns the serial numbers of the revoked certificates, by issuer."""
         path = self.options.crl_file
         if not path:
-            return frozenset()
+            return {}
         flag = f"--{self.options.prefix or 'client-'}crl-file"
         try:
             data = Path(path).read_bytes()
@@ -196,7 +157,10 @@ class Certificates:
             raise ConfigError(f"{flag} {path}: {error.strerror}") from None
         except ValueError:
             raise ConfigError(f"{flag} {path}: not a revocation list in DER or PEM") from None
-        return frozenset(one.serial_number for each in lists for one in each)
+        revoked: dict[x509.Name, set[int]] = {}
+        for each in lists:
+            revoked.setdefault(each.issuer, set()).update(one.serial_number for one in each)
+        return revoked
 
     def renew(self) -> bool:
         """Reloads the files if they have changed. Returns True if there are new contexts."""
@@ -228,54 +192,82 @@ class Certificates:
                 log.warning("the certificate in %s %s: replace the file, and it will be reloaded "
                             "automatically", files[kind], when)
 
-    def rejection(self, tls: Any) -> str:
-        """Returns why the client of an SSLObject is rejected after its handshake, or ""."""
-        try:
-            certificate = tls.getpeercert()
-            return self.check_allowed(certificate, lambda: _chain_of(tls)) if certificate else ""
-        except ValueError as error:
-            return f"its certificate can't be read: {error}"
-
-    def check_allowed(
-        self, certificate: Certificate, chain: Callable[[], Iterable[x509.Certificate]]
-    ) -> str:
-        """Returns why a verified certificate is rejected, or "". `chain` loads its chain."""
-        if self.revoked and any(one.serial_number in self.revoked for one in chain()):
-            return "its certificate was revoked"
-        options = self.options
+    def check_allowed(self, handshake: Handshake) -> None:
+        """Raises CertificateError if the other side of a finished handshake is not allowed."""
+        certificate, options = handshake.certificate, self.options
+        if certificate is None:
+            return
+        sent = {one.serial_number for one in handshake.sent} if self.revoked else set()
+        # etcd looks only at the certificates that were sent. The others need the right issuer too.
+        if any(sent & serials for serials in self.revoked.values()) or (self.revoked and any(
+            one.serial_number in self.revoked.get(one.issuer, ()) for one in handshake.path
+        )):
+            raise CertificateError("its certificate was revoked")
         allowed = f"--{options.prefix or 'client-'}cert-allowed"
         if options.allowed_cn and common_name(certificate) not in options.allowed_cn:
-            return f"its certificate's common name is not in {allowed}-cn"
+            raise CertificateError(f"its certificate's common name is not in {allowed}-cn")
         hosts = options.allowed_hostname
         if hosts and not any(is_for(certificate, host) for host in hosts):
-            return f"its certificate matches no host in {allowed}-hostname"
-        return ""
+            raise CertificateError(f"its certificate matches no host in {allowed}-hostname")
+
+    def problems(self) -> Iterator[str]:
+        """Yields the reasons why others would refuse this node's certificate, with remedies."""
+        path, context = self.options.cert_file, self._new("")
+        chain = x509.load_pem_x509_certificates(Path(path).read_bytes())
+        # Clients may trust a CA that this node does not know. Then only the chain is checked.
+        if not (self.options.trusted_ca_file
+                and any(map(self._trust(context, SERVER).knows_issuer, chain))):
+            Trust(context := self._new(""), path, SERVER)
+        client = Handshake(context, "localhost")
+        if error := _rehearse(client, Handshake(self._new(""))):
+            yield f"clients will refuse --cert-file {path}: {error}"
+        elif client.errors:
+            reason, remedy = explain(client.errors[0])
+            yield (f"clients that use OpenSSL, such as curl, will refuse --cert-file {path}: "
+                   f"{reason}; {remedy}")
 
 
 class PeerCertificates(Certificates):
     """The certificates for connections between members."""
 
     def _read(self) -> None:
-        options = self.options
-        outgoing = self._new(ssl.PROTOCOL_TLS_CLIENT, "client-" if options.client_cert_file else "")
-        outgoing.check_hostname = False     # net/tls_links checks the names
-        if options.auto:
-            outgoing.verify_mode = ssl.CERT_NONE
-        else:
-            self._trust(outgoing, ssl.Purpose.SERVER_AUTH)
+        outgoing = self._new("client-" if self.options.client_cert_file else "")
+        if not self.options.auto:
+            self._trust(outgoing, SERVER)
         super()._read()
-        for context in (outgoing, self.context):
-            # A peer that just closes the connection, such as a port probe, is not a failure.
-            context.options |= ssl.OP_IGNORE_UNEXPECTED_EOF
         self.outgoing = outgoing
-        """The context for outgoing connections."""
+        """The context for outgoing connections. The relay checks the host's name."""
+
+    def problems(self) -> Iterator[str]:
+        """Yields the reasons why members with the same CAs would refuse this one."""
+        options = self.options
+        if options.used and (
+            error := _rehearse(Handshake(self.outgoing, "localhost"), Handshake(self._new("")))
+        ):
+            yield f"members will not connect to --peer-cert-file {options.cert_file}: {error}"
+        kind = "client-" if options.client_cert_file else ""
+        if error := _rehearse(Handshake(self._new(kind), "localhost"), Handshake(self.context)):
+            path = options.client_cert_file or options.cert_file
+            yield f"members will refuse connections with --peer-{kind}cert-file {path}: {error}"
+
+
+def _rehearse(client: Handshake, server: Handshake) -> str:
+    """Runs a handshake in memory. Returns why it fails and the remedy, or ""."""
+    try:
+        while not all([client.step(server.output()), server.step(client.output())]):
+            pass
+    except TlsError as error:
+        return "; ".join(filter(None, (str(error), error.remedy)))
+    return ""
 
 
 def check(kind: type[Certificates], options: TlsOptions) -> None:
-    """Raises ConfigError if the files can't be used. With auto TLS, creates them first."""
+    """Raises ConfigError if the files can't be used, and logs a certificate that others would
+    refuse. With auto TLS, creates the files first."""
     if options.auto:
         self_signed(options)
-    kind(options)
+    for problem in kind(options).problems():
+        log.warning(problem)
 
 
 Kind = TypeVar("Kind", bound=Certificates)
@@ -293,17 +285,6 @@ def wait_for(kind: type[Kind], options: TlsOptions) -> Kind:
                 raise
             log.warning("waiting for certificates that can be used: %s", error)
             time.sleep(RETRY_SECONDS)
-
-
-def _chain_of(tls: Any) -> list[x509.Certificate]:
-    """Returns all certificates that a client has sent."""
-    if hasattr(tls, "get_unverified_chain"):
-        chain = tls.get_unverified_chain()
-    else:
-        # This method is private in Python 3.10 to 3.12.
-        chain = [one.public_bytes(2) for one in tls._sslobj.get_unverified_chain() or ()]
-    # A resumed session has only the client's own certificate.
-    return [x509.load_der_x509_certificate(one) for one in chain or [tls.getpeercert(True)]]
 
 
 def self_signed(options: TlsOptions) -> None:
@@ -329,7 +310,7 @@ def self_signed(options: TlsOptions) -> None:
         .not_valid_before(now)
         .not_valid_after(now + years)
         .add_extension(x509.BasicConstraints(True, None), critical=True)
-        .add_extension(x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH]), critical=False)
+        .add_extension(x509.ExtendedKeyUsage([SERVER]), critical=False)
         .add_extension(x509.SubjectAlternativeName(map(_name_of, sorted(hosts))), critical=False)
         .sign(secret, hashes.SHA256())
     )
@@ -340,24 +321,6 @@ def self_signed(options: TlsOptions) -> None:
         with open(path, "wb", opener=lambda p, f: os.open(p, f, 0o600)) as out:
             out.write(data)
     log.warning("created a self-signed certificate: %s", cert)
-
-
-def certificate_of(certificate: x509.Certificate) -> Certificate:
-    """Returns the fields of getpeercert() that base/peer_certificate uses. Errors: ValueError."""
-    names: list[tuple[str, str]] = []
-    try:
-        found = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-        names += [("DNS", name) for name in found.get_values_for_type(x509.DNSName)]
-        names += [("IP Address", str(ip)) for ip in found.get_values_for_type(x509.IPAddress)]
-    except x509.ExtensionNotFound:
-        pass
-    except (x509.DuplicateExtension, x509.UnsupportedGeneralNameType) as error:
-        raise ValueError(str(error)) from None
-    common = certificate.subject.get_attributes_for_oid(NameOID.COMMON_NAME)
-    return {
-        "subject": tuple((("commonName", one.value),) for one in common),
-        "subjectAltName": tuple(names),
-    }
 
 
 def _name_of(host: str) -> x509.GeneralName:

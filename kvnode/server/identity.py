@@ -20,7 +20,7 @@ from __future__ import annotations
 import json
 import socket
 import time
-from contextlib import suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -28,7 +28,7 @@ from typing import Any
 from kvnode import __version__
 from kvnode.base.config import Config
 from kvnode.base.errors import ConfigError, DecodeError, DiskError
-from kvnode.base.ports import SCHEMES, parse_url
+from kvnode.base.ports import SCHEMES, has_tls, parse_url
 from kvnode.net.peer_endpoints import PeerEndpoints
 from kvnode.server.data_directory import place_log
 from kvnode.server.discovery import hash_id, member_id, members_of
@@ -70,13 +70,22 @@ def found_cluster(config: Config) -> Identity:
     return Identity(config.name, own, cluster, tuple(founders))
 
 
-def _query(config: Config, layout: Layout, urls: list[str], seconds: float) -> Any:
+def _relay_for(config: Config, layout: Layout, urls: list[str]) -> AbstractContextManager[None]:
+    """Returns a context in which `_query` can reach `urls`."""
+    if not any(map(has_tls, urls)):
+        return nullcontext()
+    from kvnode.server.relay.relay import temporary_relay  # Loads OpenSSL.
+
+    return temporary_relay(config.peer_tls, layout.run)
+
+
+def _query(layout: Layout, urls: list[str], seconds: float) -> Any:
     """Returns (cluster ID, encoded member table) from any of `urls`, or None after `seconds`."""
     from kvnode.net.peer_sockets import (
         fetch_cluster,  # Loads libzmq, which most commands do not need.
     )
 
-    return fetch_cluster(urls, seconds, PeerEndpoints(config.peer_tls, layout.run))
+    return fetch_cluster(urls, seconds, PeerEndpoints(layout.run))
 
 
 def _decode_members(data: bytes) -> MemberTable:
@@ -99,10 +108,17 @@ def join_cluster(config: Config, layout: Layout) -> Identity:
             "--initial-cluster-state existing: --initial-cluster names no other member; give it "
             "as `kvnode member add` printed it"
         )
+    with _relay_for(config, layout, peers):
+        return _ask_to_join(config, layout, own, peers)
+
+
+def _ask_to_join(
+    config: Config, layout: Layout, own: tuple[str, ...], peers: list[str]
+) -> Identity:
     until = time.monotonic() + JOIN_SECONDS
     while True:
         why = f"no member responded at {', '.join(peers)}"
-        if response := _query(config, layout, peers, REQUEST_SECONDS):
+        if response := _query(layout, peers, REQUEST_SECONDS):
             cluster, table = response[0], _decode_members(response[1])
             if (found := table.holder_of(own)) is not None:
                 _refuse_if_started(table, found.id, config)
@@ -154,8 +170,9 @@ def check_first_start(config: Config, layout: Layout, identity: Identity) -> Non
     urls = [url for f in identity.founders if f.id != identity.member for url in f.peer_urls]
     for url in filter(reachable, urls):
         until, response = time.monotonic() + RESPONSE_SECONDS, None
-        while response is None and time.monotonic() < until:
-            response = _query(config, layout, [url], RETRY_SECONDS)
+        with _relay_for(config, layout, [url]):
+            while response is None and time.monotonic() < until:
+                response = _query(layout, [url], RETRY_SECONDS)
         if response is not None and response[0] == identity.cluster:
             _refuse_if_started(_decode_members(response[1]), identity.member, config)
 

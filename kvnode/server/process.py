@@ -97,6 +97,8 @@ class Start:
     command: list[str]
     alive_seconds: float = 0.0
     """The interval between heartbeats to the supervisor. 0 turns them off."""
+    relay_fds: tuple[int, ...] = ()
+    """The relay's socket for outgoing connections, and then its listeners."""
 
     def ready(
         self, later: Callable[[float, Callable[[], None]], object], users: bool = False
@@ -177,6 +179,6 @@ def set_up_child(role: str, start: Start) -> None:
     """Sets up a child that has metrics. Its `main` calls this first."""
     number = f"-{start.number}" if role == "gateway" else ""
     set_up_process(role + number, start.config, start.layout)
-    regions = {"applier": meters.APPLIER, "consensus": meters.CONSENSUS}
+    regions = {"applier": meters.APPLIER, "consensus": meters.CONSENSUS, "relay": meters.RELAY}
     region = regions.get(role, meters.GATEWAY + start.number)
     meters.attach(start.layout.counters, region)

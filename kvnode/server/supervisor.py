@@ -2,7 +2,8 @@
 
 It is the node's first process, and the only one that an operator or an init system signals. It
 holds the data directory's lock and identity, and creates the run directory and the shared counters.
-It never handles requests or user data. When the applier asks, it also starts a copier.
+It never handles requests or user data. When the applier asks, it also starts a copier. It starts
+the relay if the node has a peer certificate, or else at the first connection to a member with TLS.
 
 The children start concurrently: the applier and consensus open their files independently, and the
 gateways wait for both. The supervisor then prints the banner, and waits for signals and exits. On
@@ -17,8 +18,8 @@ Invariants:
      node also stops when its member is removed. The exit status is then 0, as in etcd, so that a
      service manager does not restart it.
   3. The memtables outlive each child, because the supervisor holds their registry.
-  4. Crashes of a gateway never stop or quarantine the member, because a client may be their cause.
-     A gateway that keeps crashing is restarted after a pause that doubles each time.
+  4. Crashes of a gateway or the relay never stop or quarantine the member, because a stranger may
+     be their cause. One that keeps crashing is restarted after a pause that doubles each time.
   5. A copier is never restarted, and its death only fails its copy.
   6. A child is restarted only after it has exited. net/process_sockets relies on this.
 """
@@ -49,9 +50,10 @@ from kvnode.base.config import Config
 from kvnode.base.config_loading import without_secrets
 from kvnode.base.curve_keys import read_keys
 from kvnode.base.errors import CallerError, ConfigError, DiskError
-from kvnode.base.ports import parse_url
+from kvnode.base.ports import has_tls, parse_url
 from kvnode.net.link import private_folder
 from kvnode.net.listening import open_sockets, real_url, remedy
+from kvnode.net.peer_endpoints import open_requests
 from kvnode.net.peer_frames import incarnation_of
 from kvnode.server import copier
 from kvnode.server.banner import announce
@@ -83,6 +85,7 @@ RESTARTS_SECONDS = 10.0
 FAULTS_MAX = 3
 PAUSE_SECONDS_MIN = 0.05
 PAUSE_SECONDS_MAX = 5.0
+EXPOSED = ("gateway", "relay")
 NO_FAILURES = (-signal.SIGKILL, EXIT_NO_SPACE, EXIT_AGAIN)
 """SIGKILL comes from an operator or the OOM killer, and a full disk may have space again later."""
 
@@ -201,6 +204,9 @@ class Supervisor:
             "metrics": open_sockets(config.listen_metrics_urls, "listen-metrics-urls"),
             "native": open_native_listeners(config),
         }
+        peers = open_sockets(tuple(filter(has_tls, config.listen_peer_urls)), "listen-peer-urls")
+        self.relay_requests = open_requests(self.layout.run)
+        self.relay_sockets = [self.relay_requests, *(s for socks in peers.values() for s in socks)]
         urls = tuple(self.listeners["client"])      # Port 0 is now a real port.
         if config.advertise_client_urls == config.listen_client_urls:
             config = replace(config, advertise_client_urls=urls)
@@ -242,6 +248,7 @@ class Supervisor:
             command=without_secrets(sys.argv),
             # Every child then reports at least twice per watchdog period.
             alive_seconds=self.manager.watchdog_seconds / 4,
+            relay_fds=tuple(sock.fileno() for sock in self.relay_sockets),
         )
         main = import_module(f"kvnode.server.{child.role}.{child.role}").main
         child.process = Process(partial(main, start), partial(self._release, child.role, read_fd))
@@ -266,6 +273,14 @@ class Supervisor:
         if role != "gateway":
             for sock in self._sockets():
                 sock.close()
+        if role != "relay":
+            for sock in self.relay_sockets:
+                sock.close()
+
+    def add_relay(self) -> None:
+        """Adds the relay to the children, without starting it."""
+        self.poll.unregister(self.relay_requests)
+        self.children.append(Child("relay"))
 
     def _close_status(self, child: Child) -> None:
         if child.status_fd >= 0:
@@ -315,7 +330,7 @@ class Supervisor:
             self.stopping = True
             return
         now = time.monotonic()
-        pause = child.back_off(now) if child.role == "gateway" and status not in NO_FAILURES else 0
+        pause = child.back_off(now) if child.role in EXPOSED and status not in NO_FAILURES else 0
         child.start_at = now + pause
         log.warning("a process died, starting it again",
                     extra={"fields": fields | {"pause-seconds": pause}})
@@ -335,7 +350,7 @@ class Supervisor:
         """Returns why restarting the child can't help, or "" if it can."""
         if status == EXIT_FATAL:
             return "a process reported that it can't run, see the line above"
-        if status in NO_FAILURES or child.role == "gateway":
+        if status in NO_FAILURES or child.role in EXPOSED:
             return ""
         now = time.monotonic()
         child.deaths = [t for t in child.deaths if now - t < RESTARTS_SECONDS] + [now]
@@ -409,6 +424,9 @@ class Supervisor:
         signal.signal(signal.SIGHUP, signal.SIG_IGN)
         self.poll.register(wake_read, select.EPOLLIN)
         self.poll.register(self.copy_requests, select.EPOLLIN)
+        self.poll.register(self.relay_requests, select.EPOLLIN)
+        if self.config.peer_tls.cert_file:
+            self.add_relay()
         for child in self.children:
             self.start(child)
             failpoint.hit("started")
@@ -427,6 +445,8 @@ class Supervisor:
                 self.on_copier_exit(process)
             if fd == self.copy_requests.fileno():
                 self.start_copier()
+            if fd == self.relay_requests.fileno():
+                self.add_relay()
             if not self.announced and all(c.ready for c in self.children):
                 self.announced = True
                 took = time.monotonic() - self.started
@@ -443,10 +463,11 @@ class Supervisor:
         self._stop("gateway", deadline - 2.5)
         self._stop("consensus", deadline - 1.5)
         self._stop("applier", deadline)
+        self._stop("relay", deadline)
         for process in self.copiers:
             process.send(signal.SIGKILL)
             process.wait()
-        for sock in self._sockets():
+        for sock in (*self._sockets(), *self.relay_sockets):
             if sock.family == socket.AF_UNIX:
                 with contextlib.suppress(OSError):
                     os.unlink(sock.getsockname())

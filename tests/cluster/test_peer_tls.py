@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+import random
+import shutil
+import stat
+import time
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -9,6 +13,7 @@ import grpc
 import pytest
 
 from kvnode.proto import rpc_pb2 as rpcpb
+from kvnode.server.process import run_folder
 from tests.cluster.nemesis import Trial, trial
 from tests.support.authority import Authority
 from tests.support.cluster import Cluster, MemberNode
@@ -74,3 +79,67 @@ def test_members_are_killed_with_tls(tmp_path: Path) -> None:
             with made.stopped(made.cluster.leader()):
                 made.hold()
                 made.wait_ops()
+
+
+@pytest.mark.slow(seconds=90)
+def test_relays_are_killed_at_any_moment(tmp_path: Path) -> None:
+    flags, rng = Authority(tmp_path).peer_flags(), random.Random(1)
+    with trial("relays killed", lambda: Cluster(tmp_path, 3, *flags, scheme="https")) as made:
+        others = [{k: v for k, v in n.process_ids().items() if k != "relay"}
+                  for n in made.cluster.nodes]
+        for _ in range(12):
+            node = rng.choice(made.cluster.nodes)
+            for _ in range(rng.randint(1, 4)):      # also in a relay's first moments
+                kill_relay(node)
+                made.faults += 1
+                time.sleep(rng.random() / 20)
+            made.wait_ops(20)
+        for node, before in zip(made.cluster.nodes, others, strict=True):
+            assert before.items() <= node.process_ids().items()
+
+
+def kill_relay(node: MemberNode) -> None:
+    """Kills the relay, and waits until the supervisor has started the next one."""
+    wait_until("a relay", lambda: "relay" in node.process_ids())
+    pid = node.kill_process("relay")
+    wait_until("the next relay", lambda: node.process_ids().get("relay", pid) != pid)
+
+
+@pytest.mark.slow(seconds=20)
+def test_a_member_without_certificates_connects_to_one_with_tls(tmp_path: Path) -> None:
+    """Its relay starts on demand, and plain text stays in a folder that no other user can enter."""
+    ca, cluster = Authority(tmp_path), Cluster(tmp_path, 2)
+    secure, plain = cluster.nodes
+    own, url = ca.member(), secure.peer_url.replace("http:", "https:")
+    for node in cluster.nodes:
+        node.argv = [word.replace(secure.peer_url, url) for word in node.argv]
+    secure.argv += [f"--peer-cert-file={own.cert}", f"--peer-key-file={own.key}"]
+    plain.env["SSL_CERT_FILE"] = str(ca.root.cert)      # the system's CAs
+    try:
+        cluster.start()
+        cluster.leader()
+        for node in cluster.nodes:
+            assert "relay" in node.process_ids()
+            run = Path(run_folder(str(node.data_dir)))
+            assert stat.S_IMODE(run.stat().st_mode) == 0o700 and (run / "relay").is_socket()
+    finally:
+        cluster.kill()
+
+
+@pytest.mark.slow(seconds=30)
+def test_a_node_asks_the_others_through_tls_before_it_starts(tmp_path: Path) -> None:
+    """A new member joins, and is refused once it has lost its directory."""
+    cluster = Cluster(tmp_path, 1, *Authority(tmp_path).peer_flags(), scheme="https")
+    try:
+        cluster.start()
+        first, second = cluster.leader(), cluster.new_node("second")
+        request = rpcpb.MemberAddRequest(peerURLs=[second.peer_url], isLearner=True)
+        call(first, "Cluster/MemberAdd", request, rpcpb.MemberAddResponse)
+        second.start()
+        cluster.settle()
+        second.stop()
+        shutil.rmtree(second.data_dir)
+        second.begin()
+        second.wait_line("has already been bootstrapped")
+    finally:
+        cluster.kill()

@@ -78,12 +78,12 @@ class Node(Server):
             except OSError:
                 continue  # the process has exited
             words = title.split()
-            if len(words) > 1 and words[0] == "kvnode:" and words[1].startswith(ROLES):
+            if len(words) > 1 and words[0] == "kvnode:" and words[1].startswith((*ROLES, "relay")):
                 named[words[1]] = pid
         return named
 
     def kill_process(self, role: str) -> int:
-        """Sends SIGKILL to the `gateway`, `consensus` or `applier` process. Returns its pid."""
+        """Sends SIGKILL to the process with one of ROLES, or the `relay`. Returns its pid."""
         pid = next(pid for name, pid in self.process_ids().items() if name.startswith(role))
         os.kill(pid, signal.SIGKILL)
         return pid

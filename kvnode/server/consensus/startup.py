@@ -96,7 +96,7 @@ class Outside:
         start = self.start
         return PeerNet(
             start.cluster, start.member, start.incarnation, start.config.listen_peer_urls,
-            PeerEndpoints(start.config.peer_tls, start.layout.run),
+            PeerEndpoints(start.layout.run),
         )
 
 

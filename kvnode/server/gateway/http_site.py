@@ -104,7 +104,7 @@ class HttpSite:
             if self.config.peer_tls.cert_file:
                 from kvnode.net.certificates import expiries_of  # OpenSSL is loaded only if needed
 
-                with suppress(ConfigError, OSError):        # consensus logs these errors
+                with suppress(ConfigError, OSError):        # the relay logs these errors
                     for kind, end in expiries_of(self.config.peer_tls).items():
                         ends[f"peer-{kind}"] = end
             for number in set(range(self.config.gateways)) - {self.start.number}:

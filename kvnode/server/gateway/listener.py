@@ -30,7 +30,6 @@ from kvnode.api.calls import spawn
 from kvnode.base.limits import CONNECTION_BYTES, TLS_CONNECTION_BYTES
 from kvnode.base.peer_certificate import named_user
 from kvnode.base.ports import has_tls
-from kvnode.server.gateway.short_tls_reads import ShortTlsReads
 
 if TYPE_CHECKING:
     from kvnode.net.certificates import Certificates
@@ -46,6 +45,8 @@ FULL_SECONDS = 0.1
 TCP_NOTSENT_LOWAT = 25
 KEEPALIVE_SECONDS = 15
 FILES_SECONDS = 1.0
+REFUSAL_LOG_SECONDS = 1.0
+EXHAUSTED_READ_BYTES = 256      # the loop reads a socket up to 32 times in a row
 
 Http1 = Callable[[asyncio.Transport, bytes], None]
 """Takes over a connection, given its transport and the bytes already read."""
@@ -81,15 +82,37 @@ class ProtocolSniffer(asyncio.BufferedProtocol):
 
     async def connect(self) -> None:
         """Create the transport, after the TLS handshake if the port has one."""
-        tls = self.port.certificates
+        certificates = self.port.certificates
         try:
-            if tls is None:
-                await self.listener.loop.connect_accepted_socket(lambda: self, self.sock)
-            else:
-                context = tls.http1 if self.port.http1_only else tls.context
-                await ShortTlsReads(self.holder.accounts).accept(self.sock, self, context)
-        except OSError:
+            protocol = self if certificates is None else await self._start_tls(certificates)
+            await self.listener.loop.connect_accepted_socket(lambda: protocol, self.sock)
+        except BaseException as error:
             self.connection_lost(None)
+            self.sock.close()
+            if not isinstance(error, OSError):
+                raise
+
+    async def _start_tls(self, certificates: Certificates) -> asyncio.BaseProtocol:
+        """Run the handshake, and return the protocol for the socket. Raises OSError."""
+        from kvnode.net import tls  # a node without TLS does not load OpenSSL
+
+        handshake = tls.Handshake(
+            certificates.http1 if self.port.http1_only else certificates.context)
+        self.sock.setblocking(False)
+        try:
+            await handshake.run(self.sock, self._check_memory)
+            certificates.check_allowed(handshake)
+        except tls.TlsError as error:
+            if isinstance(error, tls.CertificateError):
+                self.listener.log_refusal(str(error), self.sock)
+            await tls.linger(self.sock)
+            raise
+        return tls.TlsTransport(handshake, self, self.listener.tls_buffer)
+
+    async def _check_memory(self) -> None:
+        self.holder.accounts.check()
+        if self.holder.accounts.exhausted:      # a handshake message can take 128 KiB
+            raise ConnectionAbortedError
 
     def abort(self) -> None:
         with suppress(OSError):
@@ -97,11 +120,6 @@ class ProtocolSniffer(asyncio.BufferedProtocol):
 
     def connection_made(self, transport: Any) -> None:
         self.transport = transport
-        tls = self.port.certificates
-        if tls and (why := tls.rejection(transport.get_extra_info("ssl_object"))):
-            peer = transport.get_extra_info("peername")
-            log.warning("a client was refused: %s", why, extra={"fields": {"remote-addr": peer}})
-            transport.abort()
 
     def get_buffer(self, sizehint: int) -> memoryview:
         return self.listener.http2.short_buffer
@@ -143,6 +161,8 @@ class ClientListener:
         self.sniffing: set[ProtocolSniffer] = set()
         self.ports: list[Port] = []
         self.files_task: asyncio.Task[None] | None = None
+        self.refusals: dict[str, float] = {}
+        """When each reason for refusing a client was last logged."""
 
     async def listen_all(self, urls: dict[str, list[int]], http1_only: Http1 | None = None) -> None:
         """Accept connections on the listening descriptors of each URL."""
@@ -187,6 +207,22 @@ class ClientListener:
                 log.warning("a connection can't be accepted: %s", error.strerror)
                 return self._pause(port)
             spawn(ProtocolSniffer(self, port, sock).connect())
+
+    def tls_buffer(self) -> memoryview:
+        """Return the memory for the next read of a TLS connection."""
+        buffer: memoryview = self.http2.short_buffer
+        return buffer[:EXHAUSTED_READ_BYTES] if self.http2.accounts.exhausted else buffer
+
+    def log_refusal(self, why: str, sock: socket.socket) -> None:
+        """Log a refused certificate. Clients keep retrying, so each reason has a pause."""
+        now = self.loop.time()
+        self.refusals = {k: at for k, at in self.refusals.items() if now - at < REFUSAL_LOG_SECONDS}
+        if why not in self.refusals:
+            self.refusals[why] = now
+            peer = None
+            with suppress(OSError):
+                peer = sock.getpeername()
+            log.warning("a client was refused: %s", why, extra={"fields": {"remote-addr": peer}})
 
     async def watch_files(self, certificates: Certificates) -> None:
         """Switch the TLS ports to new certificates whenever the files change."""

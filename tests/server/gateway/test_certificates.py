@@ -157,7 +157,7 @@ def test_the_reason_for_a_refusal_is_sent_and_logged(
     ca: Authority, caplog: pytest.LogCaptureFixture, days: tuple[float, float] | None,
     message: str, alert: str, monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(tls._Handshake, "logged", 0.0)
+    monkeypatch.setattr(listener, "REFUSAL_LOG_SECONDS", 600.0)
     running = Running(certificates(ca, ca.server()))
     client = ssl.create_default_context(cafile=str(ca.root.cert))
     if days is not None:

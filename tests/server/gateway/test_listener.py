@@ -12,8 +12,9 @@ import grpc
 import pytest
 
 from kvnode.base.errors import ConfigError
+from kvnode.net import tls
 from kvnode.net.certificates import Certificates
-from kvnode.server.gateway import listener, short_tls_reads
+from kvnode.server.gateway import listener
 from kvnode.server.gateway.listener import PREFACE
 from tests.support.authority import Authority
 from tests.support.config import load
@@ -182,7 +183,7 @@ def test_stalled_handshakes_are_closed(
     monkeypatch: pytest.MonkeyPatch, certificate: tuple[Path, Path]
 ) -> None:
     """Clients are served while 1,000 others stall before, during or after their ClientHello."""
-    monkeypatch.setattr(short_tls_reads, "HANDSHAKE_SECONDS", 0.5)
+    monkeypatch.setattr(tls, "HANDSHAKE_SECONDS", 0.5)
     secure = Running(certificates(*certificate))
     first = hello()
     held = []

@@ -2,23 +2,31 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
+import random
 import select
 import shutil
 import socket
 import ssl
+import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 import pytest
+import uvloop
 
-from kvnode.net import tls_links
+from kvnode.base.tls_options import TlsOptions
+from kvnode.net import tls
 from kvnode.net.certificates import self_signed
-from kvnode.net.peer_endpoints import PeerEndpoints
+from kvnode.net.listening import open_sockets
+from kvnode.net.peer_endpoints import PeerEndpoints, open_requests, router_path
 from kvnode.net.peer_frames import PeerFrame
 from kvnode.net.peer_sockets import PeerNet, fetch_cluster
+from kvnode.server.relay import pipe, relay
 from tests.support.authority import CLIENT, Authority, Certificate
 from tests.support.config import load
 from tests.support.etcd import Etcd, find, why_missing
@@ -34,6 +42,39 @@ def ca(tmp_path: Path) -> Authority:
     return Authority(tmp_path)
 
 
+class RunningRelay:
+    """A relay on a thread. Like the supervisor, this object owns the listening sockets."""
+
+    def __init__(self, options: TlsOptions, folder: str) -> None:
+        self.options, self.folder = options, folder
+        (self.listeners,) = open_sockets(options.urls, "listen-peer-urls").values()
+        self.requests = open_requests(folder)
+        self.start()
+
+    def start(self) -> None:
+        self.relay, ready = relay.Relay(self.options, self.folder), threading.Event()
+
+        async def run() -> None:
+            self.task = asyncio.create_task(
+                self.relay.run(self.requests, self.listeners, ready.set))
+            with suppress(asyncio.CancelledError):
+                await self.task
+
+        self.thread = threading.Thread(target=lambda: uvloop.run(run()))
+        self.thread.start()
+        assert ready.wait(SECONDS_MAX)
+
+    def stop(self) -> None:
+        if self.thread.is_alive():
+            self.relay.loop.call_soon_threadsafe(self.task.cancel)
+            self.thread.join()
+
+    def close(self) -> None:
+        self.stop()
+        for sock in (self.requests, *self.listeners):
+            sock.close()
+
+
 class Nets:
     """Peer ports of members 1, 2, ... on https:// URLs."""
 
@@ -41,15 +82,21 @@ class Nets:
         self.folder = folder
         ports = enumerate(free_ports(count), 1)
         self.urls = {member: [f"https://127.0.0.1:{port}"] for member, port in ports}
+        self.relays: dict[int, RunningRelay] = {}
         self.open = ExitStack()
 
     def endpoints(self, member: int, *flags: str) -> PeerEndpoints:
-        """Returns the member's connection settings, with a separate folder for its sockets."""
+        """Starts the member's relay if necessary, with a separate folder for its sockets."""
         folder = self.folder / f"run{member}"
-        folder.mkdir(exist_ok=True)
-        config = load(f"--listen-peer-urls={self.urls[member][0]}", *flags,
-                      f"--data-dir={folder}").config
-        return PeerEndpoints(config.peer_tls, str(folder))
+        if member not in self.relays:
+            folder.mkdir()
+            options = load(f"--listen-peer-urls={self.urls[member][0]}", *flags,
+                           f"--data-dir={folder}").config.peer_tls
+            if options.auto:
+                self_signed(options)
+            self.relays[member] = RunningRelay(options, str(folder))
+            self.open.callback(self.relays[member].close)
+        return PeerEndpoints(str(folder))
 
     def start(self, member: int, *flags: str) -> PeerNet:
         """Starts a member that knows the URLs of all members."""
@@ -64,8 +111,8 @@ class Nets:
 
 
 @pytest.fixture
-def nets(tmp_path: Path) -> Iterator[Nets]:
-    made = Nets(tmp_path)
+def nets(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Nets]:
+    made = Nets(tmp_path_factory.mktemp("n"))     # a socket's path must be short
     with made.open:
         yield made
 
@@ -184,10 +231,10 @@ def test_traffic_is_encrypted(
 
     monkeypatch.setattr(Relay, "_pass_on", lambda self, a, b: pass_on(self, Tap(a), b))  # type: ignore[arg-type]
     secret = b"/registry/secrets/" + bytes(range(65, 91))
-    with Relay(nets.port(2)) as relay:
+    with Relay(nets.port(2)) as tap:
         flags = ca.peer_flags()
         one, two = nets.start(1, *flags), nets.start(2, *flags)
-        one.set_members({2: [f"https://{relay.address}"]})
+        one.set_members({2: [f"https://{tap.address}"]})
         send(one, 2, secret)
         assert wait(two)[0].payload == secret
         assert len(wire) > 1000 and b"KVP1" not in wire and secret not in wire
@@ -197,7 +244,7 @@ def test_certificates_can_be_rotated_during_traffic(
     ca: Authority, nets: Nets, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Rotates the CA in three steps. Open connections survive, and new ones need the new CA."""
-    monkeypatch.setattr(tls_links, "FILES_SECONDS", 0.01)
+    monkeypatch.setattr(relay, "FILES_SECONDS", 0.01)
     (tmp_path / "new").mkdir()
     new, own = Authority(tmp_path / "new", "new"), ca.member()
     trusted = tmp_path / "trusted.pem"
@@ -206,8 +253,7 @@ def test_certificates_can_be_rotated_during_traffic(
     one, two = nets.start(1, *flags), nets.start(2, *flags)
     send(one, 2, b"first")
     wait(two)
-    links = one._endpoints.links
-    assert links is not None
+    links = nets.relays[1].relay
 
     def replace(target: Path, data: bytes) -> None:
         context = links.certificates.context
@@ -226,12 +272,19 @@ def test_certificates_can_be_rotated_during_traffic(
     assert probe(nets.port(1), new.root.cert, ca.member("old"), GREETING) == b""
 
 
-def test_exited_member_is_reported_and_can_reconnect(ca: Authority, nets: Nets) -> None:
+@pytest.mark.parametrize("whole_node", [False, True])
+def test_exited_member_is_reported_and_can_reconnect(
+    ca: Authority, nets: Nets, whole_node: bool
+) -> None:
     flags = ca.peer_flags()
     one, two = nets.start(1, *flags), nets.start(2, *flags)
     send(one, 2, b"x", urgent=True)
     wait(two)
+    if whole_node:
+        nets.relays.pop(2).close()
     two.close()
+    if whole_node:
+        shutil.rmtree(nets.folder / "run2")
     began = time.monotonic()
     while not one.gone:
         assert time.monotonic() < began + SECONDS_MAX
@@ -251,10 +304,71 @@ def test_joining_member_uses_tls(ca: Authority, nets: Nets) -> None:
 
 
 def test_self_signed_certificates(nets: Nets) -> None:
-    for member in (1, 2):
-        options = nets.endpoints(member, "--peer-auto-tls").options
-        assert options is not None
-        self_signed(options)
     one, two = (nets.start(m, "--peer-auto-tls") for m in (1, 2))
     send(one, 2, b"x")
     assert wait(two)[0].payload == b"x"
+
+
+@pytest.mark.parametrize("restarted", [1, 2])
+def test_connections_wait_for_the_next_relay(ca: Authority, nets: Nets, restarted: int) -> None:
+    flags = ca.peer_flags()
+    one, two = nets.start(1, *flags), nets.start(2, *flags)
+    until(lambda: not one.receive() and one.reached() == [2])
+    running = nets.relays[restarted]
+    running.stop()
+    until(lambda: not one.receive() and not one.reached())
+    waiting = running.requests if restarted == 1 else running.listeners[0]
+    assert select.select([waiting], [], [], SECONDS_MAX)[0]
+    running.start()
+    until(lambda: not one.receive() and one.reached() == [2])
+    send(one, 2, b"x", urgent=True)
+    assert wait(two)[0].payload == b"x" and not one.gone
+
+
+def test_the_oldest_handshake_is_dropped(
+    ca: Authority, nets: Nets, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(relay, "HANDSHAKES_MAX", 3)
+    monkeypatch.setattr(tls, "HANDSHAKE_SECONDS", 600.0)
+    nets.endpoints(1, *ca.peer_flags())
+    with (
+        socket.create_connection(("127.0.0.1", nets.port(1)), SECONDS_MAX) as oldest,
+        stalled(nets.port(1), 3),
+    ):
+        assert oldest.recv(1) == b""
+
+
+@contextmanager
+def piped(ca: Authority, nets: Nets) -> Iterator[tuple[socket.socket, socket.socket]]:
+    """Yields a member's TLS connection, and the socket at which libzmq would receive it."""
+    own = ca.member()
+    folder = nets.endpoints(1, *ca.peer_flags(own)).folder
+    context = ssl.create_default_context(cafile=str(ca.root.cert))
+    context.load_cert_chain(own.cert, own.key)
+    with (
+        socket.create_server(router_path(folder), family=socket.AF_UNIX) as router,
+        socket.create_connection(("127.0.0.1", nets.port(1)), SECONDS_MAX) as raw,
+        context.wrap_socket(raw, server_hostname="localhost") as member,
+        router.accept()[0] as local,
+    ):
+        local.settimeout(SECONDS_MAX)
+        yield member, local
+
+
+@pytest.mark.parametrize("outgoing", [False, True])
+def test_all_bytes_arrive_before_the_end(ca: Authority, nets: Nets, outgoing: bool) -> None:
+    data = random.Random(1).randbytes(20 << 20)
+    with piped(ca, nets) as (member, local), ThreadPoolExecutor() as threads:
+        sender, receiver = (local, member) if outgoing else (member, local)
+        threads.submit(lambda: (sender.sendall(data), sender.shutdown(socket.SHUT_WR)))
+        assert b"".join(iter(lambda: receiver.recv(4096), b"")) == data
+
+
+@pytest.mark.parametrize("outgoing", [False, True])
+def test_an_end_that_never_reads_stops_the_sender_and_is_closed(
+    ca: Authority, nets: Nets, monkeypatch: pytest.MonkeyPatch, outgoing: bool
+) -> None:
+    monkeypatch.setattr(pipe, "STALL_SECONDS", 0.2)
+    with piped(ca, nets) as (member, local), pytest.raises((ConnectionError, ssl.SSLError)):
+        for _ in range(64):
+            (local if outgoing else member).sendall(bytes(1 << 20))

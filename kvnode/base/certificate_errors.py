@@ -1,0 +1,38 @@
+"""The reasons for which OpenSSL refuses a certificate, and what an operator can do about each."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+NO_ISSUER, BAD_SIGNATURE, NOT_YET_VALID, EXPIRED = 2, 7, 9, 10
+SELF_SIGNED, SELF_SIGNED_IN_CHAIN, NO_LOCAL_ISSUER, UNVERIFIED_LEAF = 18, 19, 20, 21
+WRONG_PURPOSE, SMALL_KEY, SMALL_CA_KEY, WEAK_DIGEST = 26, 66, 67, 68
+"""OpenSSL's X509_V_ERR_ numbers."""
+
+
+class Explanation(NamedTuple):
+    """OpenSSL's text for an error, and the remedy."""
+
+    reason: str
+    remedy: str
+
+
+_REISSUE = ("reissue it from a current certificate in the CA file, with "
+            "authorityKeyIdentifier=keyid, and append the intermediate CAs to it")
+_STRONGER = "with an RSA key of 2048 bits or more, or an EC key"
+EXPLANATIONS = {
+    NO_ISSUER: Explanation("unable to get issuer certificate", _REISSUE),
+    BAD_SIGNATURE: Explanation("certificate signature failure", _REISSUE),
+    NOT_YET_VALID: Explanation("certificate is not yet valid", "check the clocks"),
+    EXPIRED: Explanation("certificate has expired", "renew it, or its CA"),
+    SELF_SIGNED: Explanation("self-signed certificate", _REISSUE),
+    SELF_SIGNED_IN_CHAIN: Explanation("self-signed certificate in certificate chain", _REISSUE),
+    NO_LOCAL_ISSUER: Explanation("unable to get local issuer certificate", _REISSUE),
+    UNVERIFIED_LEAF: Explanation("unable to verify the first certificate", _REISSUE),
+    WRONG_PURPOSE: Explanation(
+        "unsuitable certificate purpose", "reissue it with keyUsage=digitalSignature and "
+        "extendedKeyUsage=serverAuth,clientAuth, and without nsCertType"),
+    SMALL_KEY: Explanation("EE certificate key too weak", f"reissue it {_STRONGER}"),
+    SMALL_CA_KEY: Explanation("CA certificate key too weak", f"replace the CA by one {_STRONGER}"),
+    WEAK_DIGEST: Explanation("CA signature digest algorithm too weak", "reissue it with SHA-256"),
+}

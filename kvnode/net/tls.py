@@ -1,0 +1,369 @@
+"""TLS on an asyncio loop, with pyOpenSSL: first a `Handshake`, then a `TlsTransport`.
+
+Callers: the gateway's listener and the relay between members. The standard `ssl` module is not
+used, because it has no verification callback (net/trust), and shows the other side's chain only
+since Python 3.13.
+
+Invariants:
+  1. A handshake finishes only if the other side's chain is verified, where the context asks for it.
+  2. A transport holds at most one read of its socket. It reads none while its protocol is paused.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from ipaddress import ip_address
+from typing import Any
+
+from cryptography import x509
+from cryptography.x509.oid import NameOID
+from cryptography.x509.verification import VerificationError
+from OpenSSL import SSL
+
+from kvnode.base.certificate_errors import EXPLANATIONS, Explanation
+from kvnode.base.peer_certificate import Certificate
+from kvnode.net.trust import UNREADABLE, Trust, extension_of
+
+HANDSHAKE_SECONDS = 10.0
+RECORD_BYTES = 16384
+OUTPUT_BYTES = RECORD_BYTES + 1024      # an encrypted record fits
+CIPHERS = "@SECLEVEL=2:ECDH+AESGCM:ECDH+CHACHA20:ECDH+AES:!aNULL:!eNULL:!aDSS:!SHA1:!AESCCM"
+"""The default suites of TLS 1.2, as in Python's `ssl`. Level 2 refuses weak keys and digests."""
+
+
+class TlsError(OSError):
+    """A handshake or a connection has failed. The text says why."""
+
+    def __init__(self, reason: str, remedy: str = "") -> None:
+        super().__init__(reason)
+        self.remedy = remedy
+
+
+class CertificateError(TlsError):
+    """This side refuses the other side's certificate."""
+
+
+def new_context(cert: str = "", key: str = "") -> SSL.Context:
+    """Returns a context for TLS 1.2 or newer that verifies nothing yet. It presents the chain in
+    the PEM file `cert`, if given. Errors: OSError, ValueError, SSL.Error."""
+    context = SSL.Context(SSL.TLS_METHOD)
+    context.set_min_proto_version(SSL.TLS1_2_VERSION)
+    context.set_cipher_list(CIPHERS.encode())
+    context.set_options(
+        SSL.OP_NO_COMPRESSION | SSL.OP_NO_RENEGOTIATION | SSL.OP_CIPHER_SERVER_PREFERENCE)
+    context.set_mode(SSL.MODE_RELEASE_BUFFERS)
+    if cert or key:
+        with open(cert, "rb"), open(key, "rb") as secret:      # OpenSSL would not say why it can't
+            if b"ENCRYPTED" in secret.read():       # OpenSSL would ask for the password
+                raise ValueError("the key has a password: remove it with `openssl pkey`")
+        context.use_certificate_chain_file(cert)
+        context.use_privatekey_file(key)
+        context.check_privatekey()
+    return context
+
+
+def reason_of(error: Exception) -> str:
+    """Returns the text of an error from pyOpenSSL or from reading a file."""
+    if isinstance(error, SSL.Error) and error.args and isinstance(error.args[0], list):
+        return next((reason for *_, reason in error.args[0] if reason), "unknown error")
+    return str(getattr(error, "strerror", None) or error)
+
+
+def explain(error: int) -> Explanation:
+    """Returns the reason and the remedy for one of OpenSSL's verification errors."""
+    names = (name for name, value in vars(SSL.X509VerificationCodes).items() if value == error)
+    reason = next(names, f"error {error}").removeprefix("ERR_").replace("_", " ").lower()
+    return EXPLANATIONS.get(error, Explanation(reason, "reissue it"))
+
+
+def _output(tls: SSL.Connection) -> bytes:
+    """Takes the bytes that OpenSSL wants to send."""
+    data = b""
+    try:
+        while not len(data) % OUTPUT_BYTES:
+            data += tls.bio_read(OUTPUT_BYTES)
+    except SSL.WantReadError:
+        pass
+    return data
+
+
+class Handshake:
+    """One side of a handshake: a client of `server`, or else a server."""
+
+    def __init__(self, context: SSL.Context, server: str = "") -> None:
+        self.results: list[int] = []
+        """OpenSSL's result for each step of the verification. See net/trust."""
+        self.sent: list[x509.Certificate] = []
+        """The certificates that the other side has sent, its own first."""
+        self.path: list[x509.Certificate] = []
+        """The verified certificates from the other side's own to a trusted CA."""
+        self.certificate: Certificate | None = None
+        self.tls = SSL.Connection(context)
+        self.tls.set_app_data(self.results)
+        if not server:
+            self.tls.set_accept_state()
+            return
+        self.tls.set_connect_state()
+        try:
+            ip_address(server)      # TLS does not allow an address as the server name
+        except ValueError:
+            self.tls.set_tlsext_host_name(server.encode("idna"))
+
+    @property
+    def errors(self) -> list[int]:
+        """OpenSSL's verification errors, including those that net/trust has overruled."""
+        return [result for result in self.results if result]
+
+    def output(self) -> bytes:
+        """Takes the bytes to send. After an error, they are the alert."""
+        return _output(self.tls)
+
+    def step(self, data: bytes) -> bool:
+        """Handles received bytes. Returns whether the handshake is finished. Errors: TlsError."""
+        try:
+            if data:
+                self.tls.bio_write(data)
+            self.tls.do_handshake()
+        except SSL.WantReadError:
+            return False
+        except SSL.Error as error:
+            reason = reason_of(error)
+            if reason == "certificate verify failed" and self.errors:
+                raise CertificateError(*explain(self.errors[-1])) from None
+            if reason == "peer did not return a certificate":
+                raise CertificateError("it sent no certificate") from None
+            raise TlsError(reason) from None
+        try:
+            self._read_certificates()
+        except UNREADABLE as error:
+            raise CertificateError(f"its certificate can't be read: {error}") from None
+        return True
+
+    def _read_certificates(self) -> None:
+        if own := self.tls.get_peer_certificate(as_cryptography=True):
+            more = self.tls.get_peer_cert_chain(as_cryptography=True) or ()
+            self.sent = [own, *(one for one in more if one != own)]
+            self.certificate = _fields_of(own)
+        trust: Trust | None = self.tls.get_context().get_app_data()
+        if trust is None:
+            return
+        if not (self.sent and self.results):
+            raise CertificateError("it sent no certificate")
+        if not self.errors:
+            self.path = self.tls.get_verified_chain(as_cryptography=True) or []
+            return
+        try:
+            self.path = trust.verify(self.sent)
+        except VerificationError as error:
+            reason, remedy = explain(self.errors[0])
+            raise CertificateError(f"{reason} ({error!s:.300})", remedy) from None
+
+    async def run(
+        self, sock: socket.socket, before_step: Callable[[], Awaitable[None]] | None = None
+    ) -> None:
+        """Runs the handshake on a non-blocking socket. `before_step` may delay or end it.
+
+        Errors: TlsError, TimeoutError, and ConnectionError if the other side just closes.
+        """
+        loop, data = asyncio.get_running_loop(), b""
+        if sock.family != socket.AF_UNIX:
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        async with asyncio.timeout(HANDSHAKE_SECONDS):
+            while True:
+                try:
+                    finished = self.step(data)
+                except TlsError:
+                    with suppress(OSError):
+                        sock.send(self.output())
+                    raise
+                if data := self.output():
+                    await loop.sock_sendall(sock, data)
+                if finished:
+                    return
+                if not (data := await loop.sock_recv(sock, RECORD_BYTES)):
+                    raise ConnectionResetError("the connection was closed in the TLS handshake")
+                if before_step is not None:
+                    await before_step()
+
+
+async def linger(sock: socket.socket) -> None:
+    """Waits until a refused client closes. Closing first would reset the connection, and the client
+    might not get the alert."""
+    with suppress(OSError):
+        sock.shutdown(socket.SHUT_WR)
+        async with asyncio.timeout(HANDSHAKE_SECONDS):
+            while await asyncio.get_running_loop().sock_recv(sock, RECORD_BYTES):
+                await asyncio.sleep(0)
+
+
+def _fields_of(certificate: x509.Certificate) -> Certificate:
+    """Returns the fields that base/peer_certificate uses. Errors: UNREADABLE."""
+    names: list[tuple[str, str]] = []
+    if found := extension_of(certificate, x509.SubjectAlternativeName):
+        names += [("DNS", name) for name in found.get_values_for_type(x509.DNSName)]
+        names += [("IP Address", str(ip)) for ip in found.get_values_for_type(x509.IPAddress)]
+    common = certificate.subject.get_attributes_for_oid(NameOID.COMMON_NAME)
+    return {
+        "subject": tuple((("commonName", one.value),) for one in common),
+        "subjectAltName": tuple(names),
+    }
+
+
+class TlsTransport(asyncio.BufferedProtocol, asyncio.Transport):
+    """The protocol of a socket whose handshake is finished, and the transport of `protocol`.
+
+    `buffer` returns the memory for the next read of the socket. Connections may share it.
+    """
+
+    def __init__(
+        self, handshake: Handshake, protocol: asyncio.BaseProtocol, buffer: Callable[[], memoryview]
+    ) -> None:
+        self.tls = handshake.tls
+        self.extra = {"sslcontext": self.tls.get_context(), "peercert": handshake.certificate}
+        self.protocol: Any = protocol
+        self.buffer = buffer
+        self.unread = b""       # decrypted, and not yet taken by the protocol
+        self.failure: TlsError | None = None
+        self.paused = False
+        self.ended = self.end_reported = False      # the other side sends no more
+
+    # --- the socket's events --------------------------------------------------------------------
+
+    def connection_made(self, transport: Any) -> None:
+        self.socket: asyncio.Transport = transport
+        self.protocol.connection_made(self)
+        self._decrypt()     # the handshake may have read ahead
+
+    def get_buffer(self, sizehint: int) -> memoryview:
+        self.received = self.buffer()
+        return self.received
+
+    def buffer_updated(self, nbytes: int) -> None:
+        if nbytes and not self.ended:
+            self.tls.bio_write(self.received[:nbytes])
+            self._decrypt()
+
+    def eof_received(self) -> bool:
+        self.ended = True
+        self._deliver()
+        return True
+
+    def pause_writing(self) -> None:
+        self.protocol.pause_writing()
+
+    def resume_writing(self) -> None:
+        self.protocol.resume_writing()
+
+    def connection_lost(self, error: Exception | None) -> None:
+        # Let go of the protocol, so that the connection's memory needs no garbage collection.
+        protocol, self.protocol = self.protocol, asyncio.Protocol()
+        protocol.connection_lost(self.failure or error)
+
+    def _decrypt(self) -> None:
+        try:
+            while True:
+                self.unread += self.tls.recv(RECORD_BYTES)
+        except SSL.WantReadError:
+            self._send(_output(self.tls))
+        except SSL.ZeroReturnError:
+            self.ended = True
+        except SSL.Error as error:
+            self._fail(error)
+        self._deliver()
+
+    def _deliver(self) -> None:
+        while self.unread and not (self.paused or self.is_closing()):
+            data, protocol = self.unread, self.protocol
+            if hasattr(protocol, "data_received"):
+                self.unread = b""
+                protocol.data_received(data)
+            else:
+                target = protocol.get_buffer(len(data))
+                size = min(len(target), len(data))
+                target[:size], self.unread = data[:size], data[size:]
+                protocol.buffer_updated(size)
+        if self.is_closing():
+            return
+        if self.paused:
+            self.socket.pause_reading()
+        elif self.ended and not self.end_reported:
+            self.end_reported = True
+            if not self.protocol.eof_received():
+                self.close()
+
+    def _fail(self, error: SSL.Error) -> None:
+        self.failure = TlsError(reason_of(error))
+        self.abort()
+
+    # --- the protocol's calls -------------------------------------------------------------------
+
+    def write(self, data: bytes | bytearray | memoryview) -> None:
+        if self.is_closing():
+            return
+        rest, records = memoryview(data), []
+        try:
+            while rest:
+                rest = rest[self.tls.send(rest[:RECORD_BYTES]):]
+                records.append(_output(self.tls))
+        except SSL.Error as error:
+            self._fail(error)
+        self._send(b"".join(records))
+
+    def _send(self, data: bytes) -> None:
+        if data and not self.socket.is_closing():
+            self.socket.write(data)
+
+    def pause_reading(self) -> None:
+        self.paused = True
+        if not self.is_closing():
+            self.socket.pause_reading()
+
+    def resume_reading(self) -> None:
+        if self.paused:
+            self.paused = False
+            asyncio.get_running_loop().call_soon(self._resume)
+
+    def _resume(self) -> None:
+        try:
+            self._deliver()
+        except Exception as error:      # report it as the loop does if a read raises
+            self.abort()
+            asyncio.get_running_loop().call_exception_handler({
+                "message": "Fatal error: the protocol could not take decrypted bytes",
+                "exception": error, "transport": self, "protocol": self.protocol})
+        if not (self.paused or self.ended or self.is_closing()):
+            self.socket.resume_reading()
+
+    def can_write_eof(self) -> bool:
+        return True
+
+    def write_eof(self) -> None:
+        """Sends TLS's close_notify."""
+        with suppress(SSL.Error):
+            self.tls.shutdown()
+            self._send(_output(self.tls))
+
+    def close(self) -> None:
+        self.write_eof()
+        self.socket.close()
+
+    def abort(self) -> None:
+        self.socket.abort()
+
+    def is_closing(self) -> bool:
+        return self.socket.is_closing()
+
+    def set_protocol(self, protocol: asyncio.BaseProtocol) -> None:
+        self.protocol = protocol
+
+    def get_extra_info(self, name: str, default: Any = None) -> Any:
+        return self.extra[name] if name in self.extra else self.socket.get_extra_info(name, default)
+
+    def get_write_buffer_size(self) -> int:
+        return self.socket.get_write_buffer_size()
+
+    def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
+        self.socket.set_write_buffer_limits(high, low)

@@ -1,0 +1,1 @@
+"""The relay process, which adds TLS to the connections between members."""

@@ -1,0 +1,88 @@
+"""Copies bytes in both directions between libzmq's socket and a member's TLS connection.
+
+Invariants:
+  1. When one end closes, the earlier bytes are delivered and the other end is closed.
+  2. An end is not read while the other can't write, so a pipe holds about one read per direction.
+  3. An end that takes no bytes is closed after STALL_SECONDS, or LINGER_SECONDS if the other has
+     closed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from typing import Any
+
+from kvnode.net.tls import Handshake, TlsTransport
+
+LINGER_SECONDS = 5.0
+STALL_SECONDS = 30.0
+_BUFFER = memoryview(bytearray(65536))      # for all reads of TLS connections
+
+
+class _End(asyncio.Protocol):
+    """Writes what it reads to the other end. The first end waits until the second is connected."""
+
+    def __init__(self, other: _End | None = None) -> None:
+        self.other = other or self
+        self.loop = asyncio.get_running_loop()
+        self.closed: asyncio.Event = asyncio.Event()
+        self.timer: asyncio.TimerHandle | None = None
+
+    def connection_made(self, transport: Any) -> None:
+        self.transport: asyncio.Transport = transport
+        if self.other is self:
+            transport.pause_reading()
+        elif self.other.transport.is_closing():
+            transport.close()
+        else:
+            self.other.other = self
+            self.other.transport.resume_reading()
+
+    def data_received(self, data: bytes) -> None:
+        if not self.other.transport.is_closing():
+            self.other.transport.write(data)
+
+    def pause_writing(self) -> None:
+        self.other.transport.pause_reading()
+        self._abort_after(STALL_SECONDS)
+
+    def resume_writing(self) -> None:
+        if not self.transport.is_closing():
+            self._abort_after(None)
+            self.other.transport.resume_reading()
+
+    def eof_received(self) -> None:
+        self.other.close()
+        self.close()
+
+    def connection_lost(self, error: Exception | None) -> None:
+        self._abort_after(None)
+        self.closed.set()
+        self.other.close()
+
+    def close(self) -> None:
+        if not self.transport.is_closing():
+            self.transport.close()
+            self._abort_after(LINGER_SECONDS)
+
+    def _abort_after(self, seconds: float | None) -> None:
+        if self.timer is not None:
+            self.timer.cancel()
+        if seconds is not None:
+            self.timer = self.loop.call_later(seconds, self.transport.abort)
+
+
+async def pipe(local: socket.socket, remote: socket.socket, handshake: Handshake) -> None:
+    """Copies until both sockets are closed. `handshake` has finished on `remote`."""
+    loop, member = asyncio.get_running_loop(), _End()
+    libzmq = _End(member)
+    await loop.connect_accepted_socket(
+        lambda: TlsTransport(handshake, member, lambda: _BUFFER), remote)
+    try:
+        await loop.connect_accepted_socket(lambda: libzmq, local)
+        await member.closed.wait()
+        await libzmq.closed.wait()
+    finally:
+        member.transport.abort()
+        member.other.transport.abort()

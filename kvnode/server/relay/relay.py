@@ -1,0 +1,279 @@
+"""The relay process. It carries the ZeroMQ connections between members inside TLS.
+
+    libzmq's DEALER -- RUN/to-N -- relay == TLS == relay -- RUN/peers -- libzmq's ROUTER
+
+RUN is the node's private folder. The supervisor owns the relay's listening sockets, and consensus
+sends each outgoing connection together with its URL (net/peer_endpoints). So the relay has no
+state but its open connections. When it dies, libzmq reconnects and waits for the next relay.
+
+Invariants:
+  1. If a connection is refused or closes, libzmq's end closes at once. libzmq then reconnects, and
+     `PeerNet.gone` works as it does without TLS. After any other failure, such as a timeout or a
+     rejected certificate, libzmq's end stays open for HOLD_SECONDS to limit the retry rate.
+  2. libzmq receives no byte from a member before its certificate is accepted.
+  3. Reloaded files apply only to new connections. Established connections stay open.
+  4. Each turn advances one handshake, so a flood of connections does not delay heartbeats.
+  5. Memory is bounded. Above LINKS_MAX connections, incoming ones are closed. Above HANDSHAKES_MAX,
+     the oldest incoming handshake is dropped.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import signal
+import socket
+from collections.abc import Callable, Coroutine, Iterator, Sequence
+from contextlib import closing, contextmanager, suppress
+from ipaddress import IPv6Address
+from typing import Any
+
+import uvloop
+
+from kvnode._core.shared import connection_errors
+from kvnode.base.peer_certificate import Certificate, is_for
+from kvnode.base.ports import SCHEMES, Address, parse_url
+from kvnode.base.tls_options import TlsOptions
+from kvnode.net.certificates import PeerCertificates, wait_for
+from kvnode.net.peer_endpoints import open_requests, receive_request, router_path
+from kvnode.net.tls import CertificateError, Handshake, TlsError, linger, reason_of
+from kvnode.server.forked import Process
+from kvnode.server.process import Start, set_up_child
+from kvnode.server.relay.pipe import pipe
+
+log = logging.getLogger("peers")
+
+CONNECT_SECONDS = 2.0
+HOLD_SECONDS = 1.5
+FILES_SECONDS = 1.0
+LOOKUP_SECONDS = 5.0
+LOG_SECONDS = 1.0
+LOG_AGAIN_SECONDS = 60.0
+ACCEPT_AGAIN_SECONDS = 0.5
+HANDSHAKES_MAX = 256
+LINKS_MAX = 1024
+
+
+class Relay:
+    """Serves the sockets of a node's run `folder`. Errors: ConfigError for unusable files."""
+
+    def __init__(self, options: TlsOptions, folder: str) -> None:
+        self.options = options
+        self.folder = folder
+        self.certificates = wait_for(PeerCertificates, options)
+        self.tasks: set[asyncio.Task[None]] = set()
+        self.handshakes: dict[socket.socket, None] = {}
+        """The incoming connections in their handshake, oldest first."""
+        self.turn = asyncio.Lock()
+        self.failures: dict[Address, str] = {}
+        """The last logged reason why a connection to each member failed."""
+        self.refused, self.refused_at = ("", ""), -LOG_AGAIN_SECONDS
+        """The last logged refusal as (host, reason), and its time."""
+
+    async def run(
+        self, requests: socket.socket, listeners: Sequence[socket.socket] = (),
+        on_ready: Callable[[], None] = lambda: None,
+    ) -> None:
+        """Serves until it is cancelled. `requests` comes from `open_requests`."""
+        self.loop = asyncio.get_running_loop()
+        for sock in (requests, *listeners):
+            sock.setblocking(False)
+        self.loop.add_reader(requests, self._on_request, requests)
+        for listener in listeners:
+            self._start(self._listen(listener))
+        on_ready()
+        while True:
+            self.certificates.warn()
+            await asyncio.sleep(FILES_SECONDS)
+            self.certificates.renew()
+
+    def _start(self, work: Coroutine[Any, Any, None]) -> None:
+        task = self.loop.create_task(work)
+        self.tasks.add(task)    # the loop holds only a weak reference
+        task.add_done_callback(self._on_done)
+
+    def _on_done(self, task: asyncio.Task[None]) -> None:
+        self.tasks.remove(task)
+        if not task.cancelled() and (error := task.exception()):
+            connection_errors.report(error)
+
+    async def _wait_turn(self) -> None:
+        async with self.turn:
+            await asyncio.sleep(0)
+
+    # --- connections from members ---------------------------------------------------------------
+
+    async def _listen(self, listener: socket.socket) -> None:
+        while True:
+            try:
+                sock, address = await self.loop.sock_accept(listener)
+            except ConnectionError:
+                continue
+            except OSError as error:    # for example, the descriptors have run out
+                connection_errors.log.warning("a connection can't be accepted: %s", error.strerror)
+                await asyncio.sleep(ACCEPT_AGAIN_SECONDS)
+                continue
+            if len(self.tasks) < LINKS_MAX:
+                self._start(self._serve(sock, _host_of(sock.family, address)))
+            else:
+                sock.close()
+
+    async def _serve(self, sock: socket.socket, host: str) -> None:
+        """Passes an incoming connection to libzmq if its certificate is accepted."""
+        with sock, suppress(OSError):   # libzmq may not be listening
+            handshake = Handshake(self.certificates.context)
+            with self._handshaking(sock):
+                try:
+                    await handshake.run(sock, self._wait_turn)
+                    await self._check_client(handshake, host)
+                except TlsError as error:
+                    self._log_refusal(host, str(error))
+                    await linger(sock)
+                    return
+            with socket.socket(socket.AF_UNIX) as local:
+                local.setblocking(False)
+                local.connect(router_path(self.folder))
+                await pipe(local, sock, handshake)
+
+    @contextmanager
+    def _handshaking(self, sock: socket.socket) -> Iterator[None]:
+        if len(self.handshakes) >= HANDSHAKES_MAX:
+            oldest = next(iter(self.handshakes))
+            del self.handshakes[oldest]
+            with suppress(OSError):
+                oldest.shutdown(socket.SHUT_RDWR)
+        self.handshakes[sock] = None
+        try:
+            yield
+        finally:
+            self.handshakes.pop(sock, None)
+
+    def _log_refusal(self, host: str, why: str) -> None:
+        """Logs a refusal, unless one was just logged. Peers keep retrying."""
+        pause = LOG_AGAIN_SECONDS if (host, why) == self.refused else LOG_SECONDS
+        if self.loop.time() >= self.refused_at + pause:
+            self.refused, self.refused_at = (host, why), self.loop.time()
+            connection_errors.log.warning(
+                "a peer was refused: %s", why, extra={"fields": {"remote-addr": host}})
+
+    async def _check_client(self, handshake: Handshake, host: str) -> None:
+        """Raises CertificateError if a member must not connect from the address `host`."""
+        self.certificates.check_allowed(handshake)
+        if handshake.certificate and host and self.options.checks_addresses:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(LOOKUP_SECONDS):
+                    if await self._matches_address(handshake.certificate, host):
+                        return
+            raise CertificateError(f"its certificate is not for {host} "
+                                   "(--peer-skip-client-san-verification turns this check off)")
+
+    async def _matches_address(self, certificate: Certificate, host: str) -> bool:
+        """Applies etcd's rule: the certificate must have no alternative names, or list the address
+        `host`, or list a name that DNS associates with that address."""
+        names = [name for kind, name in certificate["subjectAltName"] if kind == "DNS"]
+        if not certificate["subjectAltName"] or is_for(certificate, host):
+            return True
+        if not names:
+            return False
+        with suppress(OSError):
+            found, more, _ = await asyncio.to_thread(socket.gethostbyaddr, host)
+            if any(is_for(certificate, one) for one in (found, *more)):
+                return True
+        for name in names:
+            with suppress(OSError, UnicodeError):
+                if host in [row[4][0] for row in await _look_up(name, 0)]:
+                    return True
+        return False
+
+    # --- connections to members -----------------------------------------------------------------
+
+    def _on_request(self, requests: socket.socket) -> None:
+        if request := receive_request(requests):
+            local, url = request
+            self._start(self._dial(local, parse_url(url, SCHEMES)))
+
+    async def _dial(self, local: socket.socket, address: Address) -> None:
+        """Connects one of libzmq's sockets to a member, and logs a failure."""
+        with local:
+            try:
+                await self._connect(local, address)
+            except ConnectionError:
+                return
+            except OSError as error:
+                why = "timed out" if isinstance(error, TimeoutError) else reason_of(error)
+                if self.failures.get(address) != why:
+                    log.warning(f"no connection to {address.netloc}: {why}")
+                self.failures[address] = why
+                await asyncio.sleep(HOLD_SECONDS)
+
+    async def _connect(self, local: socket.socket, address: Address) -> None:
+        """Relays between `local` and a member until one of them closes. Errors: OSError."""
+        host = "localhost" if address.is_unix else address.host
+        async with asyncio.timeout(CONNECT_SECONDS):
+            sock = await self._open_socket(address)
+        with sock:
+            handshake = Handshake(self.certificates.outgoing, host)
+            await handshake.run(sock)
+            self.certificates.check_allowed(handshake)
+            if not self.options.auto and not is_for(handshake.certificate or {}, host):
+                raise CertificateError(f"its certificate is not for {host}")
+            self.failures.pop(address, None)
+            await pipe(local, sock, handshake)
+
+    async def _open_socket(self, address: Address) -> socket.socket:
+        """Returns a connected socket, or raises the OSError of the last address tried."""
+        targets: list[tuple[int, Any]] = [(socket.AF_UNIX, address.host)]
+        if not address.is_unix:
+            targets = [(row[0], row[4]) for row in await _look_up(address.host, address.port)]
+        failed = OSError("it has no address")
+        for family, target in targets:
+            sock = socket.socket(family)
+            sock.setblocking(False)
+            try:
+                await self.loop.sock_connect(sock, target)
+                return sock
+            except OSError as error:
+                sock.close()
+                failed = error
+            except BaseException:
+                sock.close()
+                raise
+        raise failed
+
+
+async def _look_up(host: str, port: int) -> Sequence[Any]:
+    """Returns getaddrinfo's rows. An IP address never waits behind the lookups of names."""
+    try:
+        return socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)
+    except socket.gaierror:
+        return await asyncio.to_thread(socket.getaddrinfo, host, port, type=socket.SOCK_STREAM)
+
+
+def _host_of(family: int, address: Any) -> str:
+    """Returns the IP address of an accepted connection, or "" for a Unix socket."""
+    if family == socket.AF_INET6:
+        found = IPv6Address(address[0].partition("%")[0])
+        return str(found.ipv4_mapped or found)
+    return address[0] if family == socket.AF_INET else ""
+
+
+def main(start: Start) -> None:
+    """Run the relay process. It has nothing to save, so SIGTERM just ends it."""
+    set_up_child("relay", start)
+    requests, *listeners = (socket.socket(fileno=fd) for fd in start.relay_fds)
+    relay = Relay(start.config.peer_tls, start.layout.run)
+    uvloop.run(relay.run(requests, listeners, lambda: start.ready(relay.loop.call_later)))
+
+
+@contextmanager
+def temporary_relay(options: TlsOptions, folder: str) -> Iterator[None]:
+    """Runs a relay for outgoing connections, for a node that has not started its processes yet."""
+    with closing(open_requests(folder)) as requests:
+        process = Process(lambda: uvloop.run(Relay(options, folder).run(requests)), lambda: None)
+        try:
+            yield
+        finally:
+            process.send(signal.SIGKILL)
+            process.wait()
+            os.unlink(requests.getsockname())
