@@ -2,6 +2,7 @@
 # make test          builds, then runs the tests
 # make test-slow     runs the slow tests: sanitizers, power cuts, kills, long differential runs
 # make test-clients  runs clients in other languages against kvnode and etcd
+# make test-deploy   tests the files in deploy/, and installs the programs that this needs
 # make bench         compares speed and memory with etcd
 # make bench-large   measures the rows that take long
 # make bench-publish writes the saved rows into README.md and docs/benchmarks.md
@@ -13,7 +14,7 @@
 # make wheel         builds packages in dist/: make wheel PYTHONS="python3.12 python3.13"
 # make lint          runs all style checks; `make test` includes the quick ones
 # make data-rewrite  regenerates expected test outputs and generated tables
-.PHONY: setup run test test-slow test-clients bench bench-large bench-publish bench-core sim sim-many sim-bugs fuzz lint wheel data-rewrite clean
+.PHONY: setup run test test-slow test-clients test-deploy bench bench-large bench-publish bench-core sim sim-many sim-bugs fuzz lint wheel data-rewrite clean
 
 # Tests start many processes, so cache bytecode even if the environment disables it.
 unexport PYTHONDONTWRITEBYTECODE
@@ -31,13 +32,16 @@ lint: setup
 	@$(PY) tools/checks.py
 
 test: setup
-	@$(PY) -m pytest -n 5 -m "not slow and not clients" $(ARGS)
+	@$(PY) -m pytest -n 5 -m "not slow and not clients and not deploy" $(ARGS)
 
 test-slow: setup
-	@$(PY) -m pytest -m slow $(ARGS)
+	@$(PY) -m pytest -m "slow and not deploy" $(ARGS)
 
 test-clients: setup
 	@$(PY) -m pytest -m clients $(ARGS)
+
+test-deploy: setup
+	@$(PY) -m pytest -m deploy -rs $(ARGS)
 
 bench: setup
 	@$(PY) -m bench $(ARGS)

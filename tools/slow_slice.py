@@ -75,7 +75,7 @@ def main() -> int:
     again.deadline = time.monotonic() + options.minutes * 60
     return int(
         pytest.main(
-            ["-vv", "-m", "slow or clients", "-rs", "--durations=10"],
+            ["-vv", "-m", "(slow or clients) and not deploy", "-rs", "--durations=10"],
             plugins=[Slice(options.hash, again.deadline), again],
         )
     )
