@@ -129,10 +129,11 @@ class Forwarded(Payload, layout="QQ*"):
     payload: bytes
 
 
-class Ping(Payload, layout="Q"):
-    """The sender's clock, which PONG echoes."""
+class Ping(Payload, layout="Q*"):
+    """The sender's clock, which PONG echoes, and the sender's peer URLs."""
 
     sent_us: int
+    table: bytes = b""      # net/members, with only the sender
 
 
 class Report(NamedTuple):

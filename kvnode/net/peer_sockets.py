@@ -14,6 +14,8 @@ Invariants:
      tracks which buffers it still holds.
   4. A peer URL comes from the log, so it must never stop this member. A URL that can't be used
      is logged and skipped, and a slow name lookup delays no other peer.
+  5. A member that lags can respond to members that were added meanwhile, because each PING has its
+     sender's URLs. Otherwise it could never catch up while one of those is the leader.
 
 `gone` collects members whose connection closed and whose port then refused the next one, which
 means that the process has exited. The caller empties it. A machine that vanishes is not detected.
@@ -37,8 +39,9 @@ from kvnode._core.net.zmq_io import SocketIO
 from kvnode._core.shared import meters, metrics
 from kvnode.base.clock import monotonic_us
 from kvnode.base.errors import ConfigError, DecodeError
-from kvnode.base.limits import ENTRY_BYTES_MAX, MIB
+from kvnode.base.limits import ENTRY_BYTES_MAX, MEMBERS_MAX, MIB
 from kvnode.base.ports import valid_addresses
+from kvnode.net.members import Member, decode_members, encode_members
 from kvnode.net.peer_endpoints import PeerEndpoints
 from kvnode.net.peer_frames import PeerFrame, Ping
 from kvnode.net.router import binding
@@ -185,6 +188,8 @@ class PeerNet(PeerLinks):
         self.incarnation = incarnation
         self._context: zmq.Context[zmq.Socket[bytes]] = zmq.Context.instance(IO_THREADS)
         self._peers: dict[int, _PeerSockets] = {}
+        self._urls: Mapping[int, Sequence[str]] = {}        # from the member table
+        self._newcomers: dict[int, Sequence[str]] = {}      # from their own PINGs
         self._logged: set[str] = set()
         self._senders = Senders(cluster, member)
         self._format = 1
@@ -211,8 +216,12 @@ class PeerNet(PeerLinks):
     # --- members --------------------------------------------------------------------------------
 
     def set_members(self, urls: Mapping[int, Sequence[str]]) -> None:
-        """Connects to these peer URLs, by member id, and disconnects from all others."""
-        wanted = {m: tuple(u) for m, u in urls.items() if m != self.member and u}
+        """Connects to these peer URLs, by member id, and disconnects from former members."""
+        self._urls = urls
+        self._newcomers = {m: u for m, u in self._newcomers.items()
+                           if m not in urls and m not in self._senders.removed}
+        wanted = {m: tuple(u) for m, u in {**urls, **self._newcomers}.items()
+                  if m != self.member and u}
         for member in [m for m, s in self._peers.items() if wanted.get(m) != s.urls]:
             self.remove_peer(member)
             self._peers.pop(member).close()
@@ -241,6 +250,8 @@ class PeerNet(PeerLinks):
         self._format = format
         self._senders.removed = removed
         self._senders.starts = starts
+        if not removed.isdisjoint(self._newcomers):
+            self.set_members(self._urls)
 
     def reached(self) -> list[int]:
         """Returns the members that are connected."""
@@ -273,13 +284,21 @@ class PeerNet(PeerLinks):
 
     def ping(self) -> None:
         """Sends PING to each member, to measure round-trip times for the metrics."""
-        now = Ping(monotonic_us()).encode()
+        own = Member(self.member, "", tuple(self._urls.get(self.member, ())))
+        ping = Ping(monotonic_us(), encode_members([own])).encode()
         for member in self.reached():
-            self.send(member, PeerFrame.PING, now, urgent=True)
+            self.send(member, PeerFrame.PING, ping, urgent=True)
 
     def on_ping(self, frame: Incoming) -> None:
-        """Echoes a PING."""
-        self.send(frame.sender, PeerFrame.PONG, Ping.decode(frame.payload).encode(), urgent=True)
+        """Echoes a PING, and connects to its sender if that is unknown (invariant 5)."""
+        ping = Ping.decode(frame.payload)
+        if frame.sender not in self._peers and len(self._peers) < MEMBERS_MAX:
+            for row in decode_members(ping.table):
+                if row.id == frame.sender and row.peer_urls:
+                    self._newcomers[row.id] = row.peer_urls
+                    self.set_members(self._urls)
+                    break
+        self.send(frame.sender, PeerFrame.PONG, Ping(ping.sent_us).encode(), urgent=True)
 
     def on_pong(self, frame: Incoming) -> None:
         """Records a round-trip time."""
