@@ -10,11 +10,13 @@ import os
 import tempfile
 import time
 from contextlib import closing
+from pathlib import Path
 from typing import BinaryIO, cast
 
 from kvnode.backup.archive import Archive, Backup
 from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import RequestError, UnavailableError
+from kvnode.base.folders import temporary_folder
 from kvnode.client.client import Client
 from kvnode.client.messages import message
 from kvnode.etcd_files.buckets import read_heads
@@ -26,10 +28,16 @@ PAUSE_SECONDS = 60.0
 PAUSE_SECONDS_MAX = 3600.0
 
 
-def scratch() -> BinaryIO:
-    """Returns an anonymous temporary file in TMPDIR or /var/tmp."""
-    folder = os.environ.get("TMPDIR") or "/var/tmp"
-    return cast(BinaryIO, tempfile.TemporaryFile(dir=folder))
+def scratch(destination: str) -> BinaryIO:
+    """Returns an anonymous temporary file for data that is on its way to a path or a URL.
+
+    It is in TMPDIR, /var/tmp, the destination or /tmp. If none is writable, it is in memory.
+    """
+    near = [] if "://" in destination else [Path(destination), *Path(destination).parents]
+    existing = [str(path) for path in near if os.path.isdir(path)]
+    if folder := temporary_folder("/var/tmp", *existing[:1], "/tmp"):
+        return cast(BinaryIO, tempfile.TemporaryFile(dir=folder))
+    return open(os.memfd_create("kvnode-backup"), "w+b")
 
 
 def source_of(file: BinaryIO) -> Source:
@@ -43,7 +51,7 @@ def take(client: Client, archive: Archive) -> Backup:
     taken = int(time.time())
     # A partitioned member may be stale, so get the current revision with a linearizable read.
     now = client.range(NO_KEY).header
-    with scratch() as file:
+    with scratch(archive.storage.place) as file:
         receive(client.snapshot(), file)
         with closing(source_of(file)) as source:
             found = source.summary()

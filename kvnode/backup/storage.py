@@ -40,6 +40,7 @@ class Folder:
     """A local folder."""
 
     def __init__(self, path: str) -> None:
+        self.place = path
         self.root = Path(path)
 
     def write(self, name: str, data: bytes) -> None:
@@ -84,7 +85,7 @@ class Bucket:
         from obstore.exceptions import BaseError
         from obstore.store import from_url
 
-        self.url = url
+        self.place = url
         self.error = BaseError
         try:
             # Plain HTTP is only used if the environment sets such an endpoint.
@@ -99,7 +100,7 @@ class Bucket:
         except FileNotFoundError:
             raise
         except (self.error, OSError) as error:
-            raise DiskError(f"{self.url}: {_first_line(error)}") from None
+            raise DiskError(f"{self.place}: {_first_line(error)}") from None
 
     def write(self, name: str, data: bytes) -> None:
         with self._errors():

@@ -53,8 +53,9 @@ def take(args: Args) -> None:
     For s3://, set AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION. For a provider other
     than Amazon, also set AWS_ENDPOINT_URL.
 
-    TMPDIR [/var/tmp] needs space for the cluster's data. After an interruption, the next backup
-    skips the parts that are already stored. The exit status is 0 if the backup is verified.
+    TMPDIR [/var/tmp] needs space for the cluster's data. If it is read-only, the backup's folder is
+    used, or /tmp, or memory. After an interruption, the next backup skips the parts that are
+    already stored. The exit status is 0 if the backup is verified.
     """
     positional(args, 0, "backup expects list, verify, restore, or only flags",
                "see `kvnode backup --help`")
@@ -168,10 +169,10 @@ def restore(args: Args) -> None:
     archive = _archive(args.to)
     backup = _wanted(archive.backups(), args)
 
-    def download() -> Source:
+    def download(data_dir: str) -> Source:
         from kvnode.backup.job import scratch, source_of
 
-        with scratch() as file:
+        with scratch(data_dir) as file:
             file.writelines(archive.read(backup))
             return source_of(file)
 

@@ -28,8 +28,8 @@ _BUMP = 1_000_000_000
 
 MEMBER_FLAGS = (
     Flag("name", "Name of the member  [default]", metavar="NAME"),
-    Flag("data-dir", "New data directory  [NAME.kvnode]", metavar="DIR"),
-    Flag("wal-dir", "New directory for the log, to put it on a separate disk", metavar="DIR"),
+    Flag("data-dir", "New or empty data directory  [NAME.kvnode]", metavar="DIR"),
+    Flag("wal-dir", "New or empty directory for the log, on a separate disk", metavar="DIR"),
     Flag("initial-cluster", "Members of the new cluster  [only this one]", metavar="NAME=URL,..."),
     Flag("initial-cluster-token", "Distinguishes clusters with the same addresses  [etcd-cluster]"),
     Flag("initial-advertise-peer-urls", "Peer URLs  [http://localhost:2380]", metavar="URL,..."),
@@ -105,15 +105,20 @@ def restore(args: Args) -> None:
     if args.mark_compacted is False and args.bump_revision:
         raise Fault("--bump-revision requires --mark-compacted", EXIT_ARGS,
                     "--bump-revision 0 leaves the revisions as they are")
-    restore_member(args, path, lambda: Source(path), check=not args.skip_hash_check)
+    restore_member(args, path, lambda _: Source(path), check=not args.skip_hash_check)
 
 
-def restore_member(args: Args, what: str, fetch: Callable[[], Source], check: bool = True) -> None:
-    """Creates the data directory that RESTORE_FLAGS describe. `fetch` opens the snapshot `what`."""
+def restore_member(
+    args: Args, what: str, fetch: Callable[[str], Source], check: bool = True
+) -> None:
+    """Creates the data directory that RESTORE_FLAGS describe.
+
+    `fetch(data directory)` opens the snapshot `what`.
+    """
     from kvnode.server.restoring import new_identity, restore
 
     data_dir, identity = new_identity(member_flags(args))
-    with closing(fetch()) as source:
+    with closing(fetch(data_dir)) as source:
         restore(source, data_dir, identity, args.bump_revision, upto=args.revision, check=check,
                 wal_dir=args.wal_dir)
     write_line(f"Restored {what} into {data_dir}: start it with "

@@ -17,6 +17,7 @@ from typing import Any, BinaryIO
 
 import yaml
 
+from kvnode.base.folders import names_in
 from kvnode.client.client import Client
 from kvnode.client.messages import Data
 from kvnode.pipeline.collector import Collector, Record
@@ -64,7 +65,7 @@ def export(
     format = format or detection.by_name(path) or "jsonl"
     if format not in FORMATS:
         raise PipelineError(f"cannot export as {format}; use --format {', '.join(FORMATS)}")
-    if format == "files" and (not path or (os.path.exists(path) and os.listdir(path))):
+    if format == "files" and (not path or (os.path.exists(path) and names_in(path))):
         raise PipelineError("--format files needs a new or empty folder as its --output")
     prefix = as_folder(prefix)
     collector = Collector(prefix, progress)

@@ -14,6 +14,7 @@ from contextlib import contextmanager
 from itertools import chain
 from typing import BinaryIO
 
+from kvnode.base.folders import LOST_AND_FOUND
 from kvnode.pipeline.collector import Collector
 from kvnode.pipeline.errors import PipelineError, check_switches, place
 from kvnode.pipeline.formats import assignments, detection, documents, dumps, jsonl, manifests
@@ -63,8 +64,8 @@ def read_files(files: Files, out: Collector) -> None:
 
 
 def is_bookkeeping(name: str) -> bool:
-    """Returns whether a name in a folder belongs to git or to Kubernetes' volume mounts."""
-    return name == ".git" or name.startswith("..")
+    """Returns whether a name in a folder belongs to git, the file system or Kubernetes."""
+    return name in (".git", LOST_AND_FOUND) or name.startswith("..")
 
 
 class _FileReader:

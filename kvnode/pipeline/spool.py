@@ -1,4 +1,4 @@
-"""A list of pages that moves to a temporary file when it grows.
+"""A list of pages that moves to a temporary file when it grows, if any folder is writable.
 
 The file has no name and mode 0600, so secrets stay private and kill -9 leaves nothing behind.
 """
@@ -13,6 +13,7 @@ from typing import Generic, TypeVar
 
 import msgspec
 
+from kvnode.base.folders import temporary_folder
 from kvnode.base.limits import PIPELINE_PAGE_BYTES, PIPELINE_SPOOL_BYTES
 
 T = TypeVar("T")
@@ -25,7 +26,9 @@ class Spool(Generic[T]):
         self.item_count = 0
         self._pages: list[tuple[int, int]] = []     # offset and size
         self._decode = msgspec.msgpack.Decoder(page_type).decode
-        self._file = SpooledTemporaryFile(PIPELINE_SPOOL_BYTES)  # noqa: SIM115
+        folder = temporary_folder("/tmp", "/var/tmp", ".")
+        memory_bytes_max = PIPELINE_SPOOL_BYTES if folder else 0    # 0 is no limit
+        self._file = SpooledTemporaryFile(memory_bytes_max, dir=folder)  # noqa: SIM115
         self._page_items = 1000     # follows the sizes that were seen last
         weakref.finalize(self, self._file.close)
 

@@ -7,6 +7,7 @@ Invariants:
   1. Nothing is written into a directory that etcd uses.
   2. The link changes only to a directory that has this member's log.
   3. Two nodes never use one log, even if a data directory was copied with its link.
+  4. A given folder may be a mount point, so it is never renamed or replaced.
 """
 
 from __future__ import annotations
@@ -18,13 +19,15 @@ import os
 from glob import glob
 
 from kvnode.base.errors import ConfigError, DiskError
-from kvnode.net.link import private_folder
 from kvnode.server.process import Layout
 from kvnode.storage.log.log import Log
 from kvnode.storage.log.recover import log_owner
 from kvnode.storage.log_disk import RealDisk
 
 log = logging.getLogger("supervisor")
+
+UNFINISHED = ".unfinished"
+"""The folder in which server/restoring builds a member, inside the data directory."""
 
 _ETCD_SEGMENT = f"{'[0-9a-f]' * 16}-{'[0-9a-f]' * 16}.wal"
 _ETCD_FILES = _ETCD_SEGMENT, f"member/wal/{_ETCD_SEGMENT}", "member/snap/db"
@@ -50,30 +53,42 @@ def lock(fd: int, if_busy: str) -> int:
     return fd
 
 
-def open_data_dir(path: str) -> int:
-    """Creates and locks the data directory. Returns the descriptor that holds the lock."""
-    if os.path.exists(path):
-        info = os.lstat(path)
-        if not os.path.isdir(path):
-            raise ConfigError(f"{path} is not a folder: choose another --data-dir")
-        if info.st_uid != os.getuid():
+def claim_folder(path: str, flag: str) -> None:
+    """Creates the folder that `flag` names, or closes an existing one to other users.
+
+    The top of a volume often belongs to root, and is writable for a group. It is used as it is.
+    Errors: ConfigError, OSError.
+    """
+    if os.path.lexists(path) and not os.path.isdir(path):
+        raise ConfigError(f"{path} is not a folder: choose another --{flag}")
+    os.makedirs(path, mode=0o700, exist_ok=True)
+    info, user = os.stat(path), os.getuid()
+    for owner in {info.st_uid, os.lstat(path).st_uid} - {user}:
+        if owner != 0 or not os.access(path, os.W_OK):
             raise ConfigError(
-                f"{path} belongs to user id {info.st_uid}, this process runs as {os.getuid()}: "
+                f"{path} belongs to user id {owner}, this process runs as {user}: "
                 "run as its owner, or change the owner"
             )
-        if info.st_mode & 0o077:
-            fields = {"path": path}
-            log.warning("data directory was open to others, now 0700", extra={"fields": fields})
-            os.chmod(path, 0o700)
+    if info.st_uid == user and info.st_mode & 0o077:
+        log.warning(f"--{flag} was open to others, now 0700", extra={"fields": {"path": path}})
+        os.chmod(path, 0o700)
+
+
+def open_data_dir(path: str) -> int:
+    """Creates and locks the data directory. Returns the descriptor that holds the lock."""
+    layout = Layout(path, "")
+    if os.path.exists(os.path.join(path, UNFINISHED)) and not os.path.exists(layout.member):
+        raise ConfigError(f"a restore or migration into {path} has not finished: run it again")
     try:
-        os.makedirs(path, mode=0o700, exist_ok=True)
-        fd = os.open(os.path.join(path, "lock"), os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
+        claim_folder(path, "data-dir")
+        fd = os.open(layout.lock, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
     except OSError as error:
         raise ConfigError(f"can't use {path} as --data-dir: {error.strerror}") from None
     pid = os.pread(fd, 32, 0).decode(errors="replace").strip() or "unknown"
     lock(fd, f"{path} is in use by another node (pid {pid}): stop it, or choose another --data-dir")
-    os.ftruncate(fd, 0)
-    os.pwrite(fd, f"{os.getpid()}\n".encode(), 0)
+    with contextlib.suppress(OSError):      # The disk may be full, and only a message needs this.
+        os.ftruncate(fd, 0)
+        os.pwrite(fd, f"{os.getpid()}\n".encode(), 0)
     return fd
 
 
@@ -113,18 +128,18 @@ def place_log(layout: Layout, wal_dir: str, owner: tuple[int, int] | None) -> No
             "backup, or start with an empty --data-dir and --wal-dir"
         )
     if there == here:
-        private_folder(here)
+        claim_folder(here, "wal-dir")
         return
     if owner is not None and (not Log.exists(disk, there) or log_owner(disk, there) != owner):
         raise ConfigError(
             f"{there} does not have the log of {layout.data}: name the folder that has it with "
             "--wal-dir"
         )
-    private_folder(there)
-    _link(layout.wal, there)
+    claim_folder(there, "wal-dir")
+    link_log(layout.wal, there)
 
 
-def _link(path: str, target: str) -> None:
+def link_log(path: str, target: str) -> None:
     """Makes `path` a link to `target`. It may be missing, another link, or an empty directory."""
     if os.path.isdir(path) and not os.path.islink(path):
         os.rmdir(path)

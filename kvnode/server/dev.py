@@ -29,6 +29,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from kvnode.base.errors import CallerError, ConfigError
+from kvnode.base.folders import names_in
 from kvnode.base.ports import CLIENT_PORT, PEER_PORT, ZMQ_PORT
 from kvnode.server.banner import command
 from kvnode.server.data_directory import lock, refuse_etcd_dir
@@ -132,7 +133,7 @@ def _read_plan(path: Path, nodes: int | None, port: int | None) -> Plan:
 
 def _create_plan(path: Path, nodes: int | None, port: int | None) -> Plan:
     folder, nodes, token = path.parent, nodes or NODES_DEFAULT, f"dev-{secrets.token_hex(4)}"
-    if any(folder.iterdir()):
+    if names_in(folder):
         raise CallerError(f"{folder} contains unrelated files: choose another --data-dir")
     plan = Plan(folder, nodes, port or _free_base_port(nodes), token)
     _check_ports(plan)

@@ -4,11 +4,12 @@ The result looks like a stopped member: it has an identity, a complete database,
 starts after the database's last entry. The node then starts as usual.
 
 Invariants:
-  1. The directory gets its final name only when all of it is durable. The next run removes the
-     leftovers of an interrupted run.
+  1. `member` gets its name only when all of it is durable. The next run removes the leftovers of
+     an interrupted run, and a node refuses to start on them.
   2. The whole source is checked while the database is filled. If it is damaged, nothing is kept.
   3. Members that restore the same file with the same --initial-cluster form one cluster. They have
      the same state, and their logs start at the same entry.
+  4. Nothing is written outside the given folders, which may be mount points.
 """
 
 from __future__ import annotations
@@ -27,6 +28,7 @@ from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode._core.storage.store_txn import TREE_META, WriteTxn
 from kvnode.base.config_loading import load_config
 from kvnode.base.errors import CallerError, DiskError
+from kvnode.base.folders import names_in
 from kvnode.base.ids import MemberID
 from kvnode.base.limits import QUOTA_BYTES_DEFAULT
 from kvnode.base.versions import FORMAT
@@ -36,6 +38,7 @@ from kvnode.etcd_files.replay import replay
 from kvnode.etcd_files.source import Source
 from kvnode.etcd_files.wal import Entry
 from kvnode.net.members import Member
+from kvnode.server.data_directory import UNFINISHED, link_log, lock
 from kvnode.server.identity import Identity, found_cluster, write_identity
 from kvnode.server.process import Founder, Layout
 from kvnode.state.members import MemberTable
@@ -47,8 +50,6 @@ from kvnode.storage.log.state import LogState
 from kvnode.storage.log_disk import RealDisk
 from kvnode.storage.store import create_generation
 
-UNFINISHED = ".half"
-
 
 def new_identity(flags: Mapping[str, str | None]) -> tuple[str, Identity]:
     """Returns a founder's data directory and identity for flags of `serve`. Errors: ConfigError."""
@@ -57,46 +58,65 @@ def new_identity(flags: Mapping[str, str | None]) -> tuple[str, Identity]:
     return config.data_dir, replace(found_cluster(config), starts=0)
 
 
-def unused_path(path: str, flag: str) -> Path:
-    """Returns the absolute path, removing an empty directory there. Errors: CallerError if used."""
-    place = Path(os.path.abspath(path))
-    if place.is_dir() and not any(place.iterdir()):
-        place.rmdir()
-    if os.path.lexists(place):
-        raise CallerError(f"{path} exists and is not empty: choose another --{flag}")
-    return place
+@contextlib.contextmanager
+def _unfinished_in(folder: Path, other: Path, flag: str) -> Iterator[Path]:
+    """Yields the folder UNFINISHED inside `folder`, and removes it afterwards.
+
+    `folder` must be missing or empty, except that it may contain `other`. Errors: CallerError.
+    """
+    is_new = not os.path.lexists(folder)
+    if is_new:
+        folder.mkdir(mode=0o700, parents=True)
+    unfinished, allowed = folder / UNFINISHED, {UNFINISHED}
+    if other.is_relative_to(folder):
+        allowed.update(other.relative_to(folder).parts[:1])
+    if not folder.is_dir() or names_in(folder) - allowed:
+        raise CallerError(f"{folder} exists and is not empty: choose another --{flag}")
+    held = lock(os.open(folder, os.O_DIRECTORY), f"{folder} is in use by another process")
+    try:
+        shutil.rmtree(unfinished, ignore_errors=True)
+        unfinished.mkdir(mode=0o700)
+        yield unfinished
+        if is_new:
+            fsync_dir(folder.parent)
+    except DiskError as error:
+        if DiskSpace(str(folder)).low():    # LMDB reports a short write as an I/O error.
+            raise DiskError(f"No space left for {folder}") from error
+        raise
+    finally:
+        shutil.rmtree(unfinished, ignore_errors=True)
+        if is_new and not names_in(folder):
+            folder.rmdir()
+        os.close(held)
 
 
 @contextlib.contextmanager
 def new_data_dir(path: str, wal_dir: str = "") -> Iterator[Layout]:
-    """Yields a temporary directory, and renames it to `path` on success.
+    """Yields a temporary layout inside `path`, and moves its member into place on success.
 
     `wal_dir` is an optional separate directory for the log. Errors: CallerError if either is used.
     """
-    final = unused_path(path, "data-dir")
-    log = unused_path(wal_dir, "wal-dir") if wal_dir else None
-    half = final.with_name(final.name + UNFINISHED)
-    shutil.rmtree(half, ignore_errors=True)
-    os.makedirs(half, mode=0o700)
-    os.mkdir(half / "member", mode=0o700)
-    try:
-        if log is not None:
-            log.mkdir(mode=0o700, parents=True)
-            os.symlink(log, half / "member" / "wal")
-        yield Layout(str(half), "")
-        fsync_dir(half / "member")
-        fsync_dir(half)
-        os.rename(half, final)
-        fsync_dir(final.parent)
-    except BaseException as error:
-        # LMDB reports an I/O error when a full disk cuts a write short.
-        full = isinstance(error, DiskError) and DiskSpace(str(half)).low()
-        shutil.rmtree(half, ignore_errors=True)
-        if log is not None:
-            shutil.rmtree(log, ignore_errors=True)
-        if full:
-            raise DiskError(f"No space left for {path}") from error
-        raise
+    data = Path(path).resolve()
+    log = Path(wal_dir).resolve() if wal_dir else data / "member" / "wal"
+    is_separate = log != data / "member" / "wal"
+    if is_separate and (log == data or log.is_relative_to(data / "member")):
+        raise CallerError(f"{log} can't hold the log of {data}: choose another --wal-dir")
+    with contextlib.ExitStack() as stack:
+        unfinished = stack.enter_context(
+            _unfinished_in(data, log if is_separate else data, "data-dir"))
+        layout = Layout(str(unfinished), "")
+        os.mkdir(layout.member, mode=0o700)
+        if is_separate:
+            os.symlink(stack.enter_context(_unfinished_in(log, data, "wal-dir")), layout.wal)
+        yield layout
+        if is_separate:
+            for file in list((log / UNFINISHED).iterdir()):
+                file.rename(log / file.name)
+            fsync_dir(log)
+            link_log(layout.wal, str(log))
+        fsync_dir(layout.member)
+        os.rename(layout.member, data / "member")
+        fsync_dir(data)
 
 
 def create_member(

@@ -516,7 +516,7 @@ def run(config: Config, warnings: Sequence[str] = ()) -> int:
     _set_title(config)
     try:
         node = Supervisor(config)
-    except (CallerError, DiskError) as error:
+    except (CallerError, DiskError, OSError) as error:
         log.critical(str(error))
         return 2
     return node.run()

@@ -17,12 +17,13 @@ from pathlib import Path
 import grpc
 import pytest
 
-from kvnode.base.errors import KvnodeError
+from kvnode.base.errors import ConfigError, KvnodeError
 from kvnode.cli.main import run
 from kvnode.client.client import Client
 from kvnode.client.results import SnapshotPart
 from kvnode.etcd_files.saving import save
 from kvnode.etcd_files.source import Source
+from kvnode.server.data_directory import open_data_dir
 from kvnode.server.gateway.snapshot_exports import EXPORTS_MAX
 from tests.faults.disk_faults import small_disk, why_not
 from tests.support.etcd_logs import log_of, varint
@@ -85,7 +86,12 @@ def test_a_killed_command(world: World, tmp_path: Path, name: str) -> None:
                           env=os.environ | {"PYTHONPATH": str(ROOT)})
     assert done.returncode == -signal.SIGKILL, done.stderr
     assert [path.stem for path in tmp_path.iterdir()] == ["new"]
-    assert not (tmp_path / "new").exists()
+    if name == "save":
+        assert not (tmp_path / "new").exists()
+    else:
+        assert not (tmp_path / "new" / "member").exists()
+        with pytest.raises(ConfigError, match="has not finished: run it again"):
+            open_data_dir(str(tmp_path / "new"))
     assert run(words) == 0
     assert [path.name for path in tmp_path.iterdir()] == ["new"]
 
