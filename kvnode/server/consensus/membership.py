@@ -332,22 +332,20 @@ class Membership:
     def try_add(self, request: MemberRequest, row: Member) -> Code | None:
         """Check and propose the addition of a member. The result is as for `try_change`."""
         config, table = self.start.config, self.table
+        auto_promote = not row.learner and config.auto_promote
+        code = self.may_add(not row.learner and not auto_promote, request.since)
+        if code != Code.OK:
+            return code
         if request.member in table.members or request.member in table.removed:
             return Code.MEMBER_EXIST
         if table.holder_of(row.peer_urls) is not None:
             return Code.PEER_URL_EXIST
         if len(table.members) >= MEMBERS_MAX:
             return Code.TOO_MANY_LEARNERS
-        auto_promote = not row.learner and config.auto_promote
         learners = [m for m in table.members.values() if m.learner and m.promote == auto_promote]
         limit = LEARNERS_JOINING_MAX if auto_promote else config.max_learners
         if (row.learner or auto_promote) and len(learners) >= limit:
             return Code.TOO_MANY_LEARNERS
-        if not row.learner and not auto_promote and config.strict_reconfig_check:
-            started = len([m for m in table.voters() if m.name])
-            # As in etcd, a cluster with one started member may always grow.
-            if started != 1 and started < (len(table.voters()) + 1) // 2 + 1:
-                return Code.NOT_ENOUGH_STARTED
         if self.members.net is None:
             own = {m.id: m.peer_urls for m in table.members.values()}
             try:
@@ -358,20 +356,34 @@ class Membership:
         kind = ChangeType.ADD_LEARNER if row.learner or auto_promote else ChangeType.ADD_VOTER
         return self.propose(request, kind, row._replace(id=request.member, promote=auto_promote))
 
-    def may_remove(self, member: Member, since: float) -> Code | None:
-        """Check that a quorum of the remaining voters has responded after `since`.
+    def may_add(self, votes: bool, since: float) -> Code | None:
+        """Check that the voters could keep a quorum with one more, who `votes` at once or later.
 
-        Return None if it is too early to tell.
+        As in etcd, a single voter may always add a member. Return None if it is too early to tell.
         """
+        voters = self.table.voters()
+        if len(voters) == 1 or not self.start.config.strict_reconfig_check:
+            return Code.OK
+        quorum = (len(voters) + 1) // 2 + 1
+        if votes and len([m for m in voters if m.name]) < quorum:
+            return Code.NOT_ENOUGH_STARTED
+        return self.check_responding(voters, quorum, since)
+
+    def may_remove(self, member: Member, since: float) -> Code | None:
+        """Check that the remaining voters keep a quorum. Return None if it is too early to tell."""
         if member.learner or not self.start.config.strict_reconfig_check:
             return Code.OK
         rest = [m for m in self.table.voters() if m is not member]
         quorum = len(rest) // 2 + 1
         if len([m for m in rest if m.name]) < quorum:
             return Code.NOT_ENOUGH_STARTED
+        return self.check_responding(rest, quorum, since) if self.active(member.id) else Code.OK
+
+    def check_responding(self, voters: list[Member], quorum: int, since: float) -> Code | None:
+        """Return OK if `quorum` of `voters` have responded after `since`, or None to wait."""
         seen = self.members.last_seen
-        alive = [m for m in rest if m.id == self.start.member or seen.get(m.id, 0.0) > since]
-        if len(alive) >= quorum or not self.active(member.id):
+        alive = [m for m in voters if m.id == self.start.member or seen.get(m.id, 0.0) > since]
+        if len(alive) >= quorum:
             return Code.OK
         return Code.UNHEALTHY if self.loop.now - since > self.timeout else None
 
