@@ -78,7 +78,7 @@ class Kind(IntEnum):
     LEASE_REVOKE = 20, Request(
         _ETCD + "Lease/LeaseRevoke", Need.KEYS, "LeaseRevoke", writes=True, frees_space=True)
     LEASE_CHECKPOINT = 21, Request()
-    QUARANTINE = 22, Request(operation="Alarm")
+    QUARANTINE = 22, Request(operation="Alarm")     # also carries the quota's own NOSPACE
     TOKENS = 23, Request(frees_space=True)
     STATUS = 32, Request(_ETCD + "Maintenance/Status", Need.USER, repeats=True)
     DEFRAG = 33, Request(_ETCD + "Maintenance/Defragment", Need.ROOT)

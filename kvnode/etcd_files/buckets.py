@@ -41,10 +41,10 @@ from kvnode.net.members import Member, decode_members, decode_table
 from kvnode.proto import auth_pb2 as authpb
 from kvnode.proto import rpc_pb2 as rpcpb
 from kvnode.state.members import MemberTable
+from kvnode.state.quota import ALARM, decode_alarms
 
 _TWO = struct.Struct("<QQ")
 _FOUR = struct.Struct("<QQQQ")
-_ALARM = struct.Struct("<QiI")
 _AT_LIMIT = 1 << 63
 _USER_NUMBER_MAX = 1 << 24      # _core/auth/grants has an array that is indexed by these numbers
 _NEWEST = tuple(map(int, ETCD_STORAGE_VERSION.split(".")[:2]))
@@ -85,16 +85,16 @@ def small_buckets(txn: ReadTxn, founders: Iterable[Member]) -> dict[bytes, dict[
         meta[b"scheduledCompactRev"] = _revision(compacted)
         if freed >= compacted:
             meta[b"finishedCompactRev"] = _revision(compacted)
-    alarms = _ALARM.iter_unpack(txn.get(TREE_META, b"alarms") or b"")
+    alarms = decode_alarms(txn.get(TREE_META, b"alarms"))
     return {
         b"meta": meta,
         b"cluster": {b"clusterVersion": ETCD_CLUSTER_VERSION.encode()},
         b"members": {f"{member.id:x}".encode(): _member(member) for member in members},
         b"members_removed": {f"{m:x}".encode(): b"removed" for m in decode_table(table).removed},
-        # An alarm with flags only concerns one member's database, so it is not exported.
+        # An automatic alarm only concerns one member's database, so it is not exported.
         b"alarm": {
             rpcpb.AlarmMember(memberID=member, alarm=alarm).SerializeToString(): b""  # type: ignore[arg-type]
-            for member, alarm, flags in alarms if not flags
+            for member, alarm, automatic in alarms if not automatic
         },
         **_users(txn),
     }
@@ -233,7 +233,7 @@ def _alarms(file: BoltFile) -> bytes:
     except DecodeError:
         raise CorruptionError("an alarm record is malformed", file.path) from None
     rows = sorted({(row.alarm, row.memberID) for row in found})
-    return b"".join(_ALARM.pack(member, alarm, 0) for alarm, member in rows)
+    return b"".join(ALARM.pack(member, alarm, 0) for alarm, member in rows)
 
 
 def check_record(kind: type[authpb.User | authpb.Role], name: bytes, record: bytes) -> None:

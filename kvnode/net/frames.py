@@ -104,7 +104,6 @@ class Role(IntEnum):
 
 
 ENTRY = struct.Struct("<QQII")
-NOSPACE_ACTIVE = 1
 QUARANTINED = 1
 _VERSION = re.compile(r"[0-9]{1,9}\.[0-9]{1,9}\.0")
 
@@ -168,14 +167,14 @@ class Head(Payload, layout="QQQQ"):
     generation: int
 
 
-class Applied(Payload, layout="QQQQQ"):
+class Applied(Payload, layout="QQQQ*"):
     """The applier's progress."""
 
     index: int
     used_bytes: int
     flushed_index: int
     state_hash: int
-    flags: int          # NOSPACE_ACTIVE: this member's alarm is active
+    alarms: bytes       # as state/quota decodes them
 
 
 class Defrag(Payload, layout="Q"):

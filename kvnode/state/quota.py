@@ -9,10 +9,28 @@ QUOTA_CLEAR_PART of the quota. This keeps it from flapping when the store is nea
 
 from __future__ import annotations
 
+import struct
+from typing import NamedTuple
+
 from kvnode.base.limits import QUOTA_CLEAR_PART
 
 ALARM_NOSPACE = 1
 ALARM_CORRUPT = 2
+ALARM = struct.Struct("<QiI")
+
+
+class Alarm(NamedTuple):
+    """An active alarm, as the database stores it."""
+
+    member: int
+    kind: int
+    automatic: int
+    """Whether the nodes raised it, and so will clear it. Any other stays until it is disarmed."""
+
+
+def decode_alarms(stored: bytes | None) -> list[Alarm]:
+    """Decodes the value of "alarms" in TREE_META."""
+    return [Alarm(*row) for row in ALARM.iter_unpack(stored or b"")]
 
 
 def wanted_alarm(used_bytes: int, quota_bytes: int, raised: bool) -> bool | None:

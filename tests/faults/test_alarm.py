@@ -1,4 +1,5 @@
-"""The NOSPACE alarm survives restarts, is not proposed twice and clears automatically."""
+"""The NOSPACE alarm survives restarts, is not proposed twice and clears itself, unless a
+client raised it."""
 
 from __future__ import annotations
 
@@ -31,7 +32,7 @@ def test_alarm_survives_restarts_and_clears_without_further_writes(tmp_path: Pat
     wal = tmp_path / "data" / "member" / "wal"
 
     def alarms() -> int:
-        return first_kinds(wal).count(Kind.ALARM)
+        return first_kinds(wal).count(Kind.QUARANTINE)
 
     for _ in range(2):
         node.start()
@@ -60,3 +61,26 @@ def test_alarm_survives_restarts_and_clears_without_further_writes(tmp_path: Pat
     node.stop()
     assert alarms() == 2
     node.fsck()
+
+
+@pytest.mark.slow(seconds=20)
+def test_a_clients_alarm_stays_until_it_is_disarmed(tmp_path: Path) -> None:
+    node = Node(tmp_path / "data", f"--quota-backend-bytes={QUOTA}", "--flush-interval=100ms")
+    with node, Client(node.endpoint) as client:
+        own = client.status().header.member_id
+        for member in (own, 0, 7):
+            client.alarms("ACTIVATE", "NOSPACE", member)
+            with pytest.raises(RequestError):
+                client.put(b"refused")
+            client.alarms("DEACTIVATE", "NOSPACE", member)
+        fill(client)
+        wait(lambda: client.alarms().alarms)
+        client.alarms("ACTIVATE", "NOSPACE", own)
+        client.compact(client.delete(b"fill/", prefix=True).header.revision, physical=True)
+    with node, Client(node.endpoint) as client:     # a start checks the quota at once
+        client.delete(b"none")
+    with node, Client(node.endpoint) as client:
+        assert client.status().db_size_in_use < QUOTA // 2
+        assert [alarm.member_id for alarm in client.alarms().alarms] == [own]
+        client.alarms("DEACTIVATE", "NOSPACE", own)
+        client.put(b"accepted")

@@ -408,7 +408,9 @@ class Mvcc:
                 self.of_one.discard((alarm, member))
                 self.fold_event(EVENT_ALARM_SET, member, alarm)
             shown = [(alarm, member)]
-        elif action == 2 and (alarm, member) in self.alarms:
+        elif action == 2 and (alarm, member) in (
+            self.of_one if own and alarm == 1 else self.alarms
+        ):
             self.alarms.discard((alarm, member))
             self.of_one.discard((alarm, member))
             self.fold_event(EVENT_ALARM_CLEAR, member, alarm)

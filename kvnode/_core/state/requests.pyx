@@ -262,7 +262,8 @@ cdef int change_alarm(Exec *x, const AlarmReq *r, uint32_t flags, kv_buf *out) e
         i += 1
     cdef bint active = i < n and list[i].alarm == r.alarm and list[i].member == r.member_id
     if r.action == ACTION_DEACTIVATE:
-        if not active:
+        # A client may have raised NOSPACE since the quota decided to clear its own.
+        if not active or (r.alarm == ALARM_NOSPACE and flags and not list[i].flags):
             return CODE_OK
         splice(&x.alarms, i * sizeof(Alarm), sizeof(Alarm), 0)
         fold_event(&x.w.hash, EVENT_ALARM_CLEAR, r.member_id, r.alarm, 0, NULL, 0)
@@ -273,7 +274,7 @@ cdef int change_alarm(Exec *x, const AlarmReq *r, uint32_t flags, kv_buf *out) e
             return CODE_TOO_MANY_REQUESTS
         memcpy(splice(&x.alarms, i * sizeof(Alarm), 0, sizeof(Alarm)), &new, sizeof(Alarm))
         fold_event(&x.w.hash, EVENT_ALARM_SET, r.member_id, r.alarm, flags, NULL, 0)
-    elif list[i].flags and not flags:       # a member's alarm is extended to the whole cluster
+    elif list[i].flags and not flags:       # a client takes over a member's automatic alarm
         list[i].flags = 0
         fold_event(&x.w.hash, EVENT_ALARM_SET, r.member_id, r.alarm, 0, NULL, 0)
     x.alarms_dirty = True

@@ -40,6 +40,7 @@ from kvnode._core.shared.counters import (
     STORED_MAX,
 )
 from kvnode._core.shared.request_meters import count_applied
+from kvnode._core.storage.store_txn import TREE_META
 from kvnode.base.clock import random_u64
 from kvnode.base.codes import Code
 from kvnode.base.errors import ConfigError, CorruptionError, DiskError, NewerFormatError
@@ -59,7 +60,7 @@ from kvnode.server.applier.scrubbing import Scrubbing
 from kvnode.server.applier.snapshots import SnapshotCopier
 from kvnode.server.loop import Loop
 from kvnode.server.process import EXIT_FATAL, EXIT_NO_SPACE, Start, set_up_child
-from kvnode.state.quota import ALARM_NOSPACE, stored_max
+from kvnode.state.quota import stored_max
 from kvnode.storage.disk_space import DiskSpace
 from kvnode.storage.files import DiskFullError
 
@@ -80,7 +81,6 @@ class Applier:
 
     def __init__(self, start: Start, loop: Loop, outside: Outside) -> None:
         self.config = config = start.config
-        self.member = start.member
         self.loop = loop
         self.outside = outside
         self.incarnation = random_u64()
@@ -177,8 +177,9 @@ class Applier:
         machine, keep_from = self.state.machine, self.opened.flusher.index
         if self.defrag.builder is not None:
             keep_from = min(keep_from, self.defrag.builder.keep_from)
-        flags = frames.NOSPACE_ACTIVE if (ALARM_NOSPACE, self.member) in machine.alarms else 0
-        report = machine.applied_index, machine.used_bytes(), keep_from, machine.state_hash, flags
+        with self.opened.store.begin_read() as txn:
+            alarms = txn.get(TREE_META, b"alarms") or b""
+        report = machine.applied_index, machine.used_bytes(), keep_from, machine.state_hash, alarms
         self.consensus.send(Frame.APPLIED, frames.Applied(*report).encode())
 
     def publish_quota(self) -> None:

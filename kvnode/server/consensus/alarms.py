@@ -1,14 +1,16 @@
 """Proposes raising and clearing alarms, so that all members apply them at the same index.
 
 For NOSPACE, the applier reports the live bytes of the database, and `state/quota` decides.
+Only an alarm that the quota raised clears itself. A client's alarm stays until it is disarmed.
 """
 
 import logging
-from dataclasses import dataclass
+from collections.abc import Callable
+from dataclasses import dataclass, field
 
 from kvnode._core.codec.envelope import build_batch
 from kvnode.base.codes import Kind
-from kvnode.state.quota import wanted_alarm
+from kvnode.state.quota import ALARM_NOSPACE, Alarm, wanted_alarm
 
 log = logging.getLogger("consensus")
 
@@ -27,23 +29,34 @@ class SpaceWatch:
 
     quota_bytes: int
     member: int
-    proposed: tuple[bool | None, int] | None = None   # (wanted state, term)
-    was_raised: bool = False
+    is_absent: Callable[[int], bool]
+    """Whether another member is removed or down, so that this one must clear its alarm."""
+    used_bytes: int = 0
+    raised: dict[int, bool] = field(default_factory=dict)   # by member: whether the quota did it
+    proposed: set[tuple[int, bool, int]] = field(default_factory=set)   # (member, on, term)
 
-    def on_used(self, used_bytes: int, raised: bool, term: int) -> bytes | None:
-        """Return a batch to propose if this member's alarm should change from `raised`."""
-        if raised and not self.was_raised:
+    def on_report(self, used_bytes: int, alarms: list[Alarm]) -> None:
+        """Record the applier's live bytes and the active alarms."""
+        raised = {one.member: bool(one.automatic) for one in alarms if one.kind == ALARM_NOSPACE}
+        if raised.get(self.member) and not self.raised.get(self.member):
             log.warning("alarm NOSPACE is active, so writes are refused: compact, or raise "
                         "--quota-backend-bytes", extra={"fields": {"live-bytes": used_bytes}})
-        elif self.was_raised and not raised:
+        elif self.raised and not raised:
             log.info("alarm NOSPACE is cleared")
-        self.was_raised = raised
-        want = wanted_alarm(used_bytes, self.quota_bytes, raised)
-        previous, self.proposed = self.proposed, (want, term)
-        if want is None or previous == self.proposed:
-            return None
-        return alarm_batch(Kind.ALARM, "NOSPACE", self.member, want)
+        self.used_bytes, self.raised = used_bytes, raised
+
+    def take_batches(self, term: int) -> list[bytes]:
+        """Return the batches to propose now."""
+        used, quota, wanted = self.used_bytes, self.quota_bytes, set()
+        if self.member not in self.raised and wanted_alarm(used, quota, raised=False):
+            wanted = {(self.member, True, term)}
+        elif wanted_alarm(used, quota, raised=True) is False:
+            wanted = {(member, False, term) for member, automatic in self.raised.items()
+                      if automatic and (member == self.member or self.is_absent(member))}
+        new, self.proposed = sorted(wanted - self.proposed), wanted
+        # This kind marks the alarm as automatic.
+        return [alarm_batch(Kind.QUARANTINE, "NOSPACE", member, on) for member, on, _ in new]
 
     def forget(self) -> None:
-        """Forget a refused proposal, so that the next report repeats it."""
-        self.proposed = None
+        """Forget refused proposals, so that they are repeated."""
+        self.proposed = set()

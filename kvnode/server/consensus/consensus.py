@@ -36,7 +36,6 @@ from kvnode.base.errors import CallerError, DecodeError, DiskError
 from kvnode.base.ids import Index
 from kvnode.base.limits import GROUP_COMMIT_BYTES, MIB
 from kvnode.net.frames import (
-    NOSPACE_ACTIVE,
     Applied,
     BarrierOk,
     Fetch,
@@ -66,12 +65,14 @@ from kvnode.server.consensus.snapshots import SnapshotTransfers
 from kvnode.server.consensus.startup import Outside, make_node, open_log, wait_for_applier
 from kvnode.server.loop import Loop
 from kvnode.server.process import EXIT_FATAL, Start, set_up_child
+from kvnode.state.quota import decode_alarms
 from kvnode.storage.log.log import Log
 
 log = logging.getLogger("consensus")
 
 FETCH_BYTES = MIB // 8
 SPARES_SECONDS = 1.0
+ABSENT_SECONDS = 5.0
 
 
 class Consensus:
@@ -93,7 +94,7 @@ class Consensus:
         self.leader = 0
         self.had_leader = False
         self.pace = Pace(config.heartbeat_interval * 1000, loop.clock_us())
-        self.space = SpaceWatch(config.quota_backend_bytes, start.member)
+        self.space = SpaceWatch(config.quota_backend_bytes, start.member, self.is_absent)
         self.applier = applier = ApplierLink(server, loop)
         self.members = members = MemberLinks(loop, outside.peers, node.report_gone)
         self.handover = Handover(node, loop)
@@ -186,9 +187,17 @@ class Consensus:
         self.node.on_applied(Index(applied.index))
         self.snapshots.map_bytes = applied.used_bytes
         self.kept.cut(applied.flushed_index)
-        active = bool(applied.flags & NOSPACE_ACTIVE)
-        if alarm := self.space.on_used(applied.used_bytes, active, self.node.term):
-            self.proposals.add(None, alarm)
+        self.space.on_report(applied.used_bytes, decode_alarms(applied.alarms))
+        self.check_quota()
+
+    def check_quota(self) -> None:
+        """Raise or clear the quota's alarms."""
+        for batch in self.space.take_batches(self.node.term):
+            self.proposals.add(None, batch)
+
+    def is_absent(self, member: int) -> bool:
+        """Return whether this member leads, and has not heard from the other for a while."""
+        return self.leader == self.member and not self.members.seen_within(member, ABSENT_SECONDS)
 
     def on_fetch(self, peer: Peer, fetch: Fetch) -> None:
         """Send the entries that a new generation of the database needs to catch up."""
@@ -231,6 +240,7 @@ class Consensus:
         self.integrity.on_tick()
         self.leases.on_tick()
         self.disk.on_tick()
+        self.check_quota()
 
     # --- Raft -----------------------------------------------------------------------------------
 

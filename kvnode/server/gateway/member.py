@@ -7,7 +7,6 @@ still have been executed in that case.
 from __future__ import annotations
 
 import math
-import struct
 from collections.abc import Callable
 from dataclasses import dataclass
 
@@ -39,13 +38,12 @@ from kvnode.server.gateway.snapshot_exports import Export, Exports
 from kvnode.server.gateway.turns import Turns
 from kvnode.server.gateway.users import Users
 from kvnode.server.process import Start
-from kvnode.state.quota import ALARM_CORRUPT
+from kvnode.state.quota import ALARM_CORRUPT, Alarm, decode_alarms
 from kvnode.storage.disk_space import BLOCKED_TEXT, DiskSpace
 from kvnode.storage.quarantine import read_mark
 
 APPLIED_SECONDS = 0.002
 VERSION_SECONDS = 0.05
-_ALARM = struct.Struct("<QiI")
 _ANY_KEY = rpcpb.RangeRequest(key=b"\0", count_only=True).SerializeToString()
 
 
@@ -97,10 +95,10 @@ class Member:
     def facts(self) -> Facts:
         view, counters = self.view, self.counters
         size = used = 0
-        alarms: list[tuple[int, ...]] = []      # (member, alarm, flags)
+        alarms: list[Alarm] = []
         stored, quarantine = b"", ""
         if counters.get(QUARANTINE):
-            alarms = [(self.member_id, ALARM_CORRUPT, 0)]
+            alarms = [Alarm(self.member_id, ALARM_CORRUPT, False)]
             mark = read_mark(view.layout.state)
             quarantine = mark.why if mark is not None else "the repair is almost complete"
         elif view.store is not None:
@@ -108,10 +106,10 @@ class Member:
                 used = txn.used_bytes()
                 pages = view.store.base.info()["last_page"] + 1
                 size = max(used, pages * view.store.base.page_bytes)    # `used` has the memtables
-                alarms = list(_ALARM.iter_unpack(txn.get(TREE_META, b"alarms") or b""))
+                alarms = decode_alarms(txn.get(TREE_META, b"alarms"))
                 stored = txn.get(TREE_META, b"members") or b""
         members = table.decode_table(stored)
-        flagged = [member for member, alarm, flags in alarms if alarm == ALARM_CORRUPT and flags]
+        flagged = [one.member for one in alarms if one.kind == ALARM_CORRUPT and one.automatic]
         warnings = []
         if damage := counters.get(DAMAGE):
             warnings.append(f"damaged data was found {damage} times: see the node's log")

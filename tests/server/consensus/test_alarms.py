@@ -5,41 +5,65 @@ from __future__ import annotations
 from kvnode.base.limits import MIB, QUOTA_CLEAR_PART
 from kvnode.proto import rpc_pb2 as rpcpb
 from kvnode.server.consensus.alarms import SpaceWatch
+from kvnode.state.quota import ALARM_CORRUPT, ALARM_NOSPACE, Alarm
 from tests.oracle.envelope import parse_batch
 
 QUOTA = 100 * MIB
 LOW = int(QUOTA * QUOTA_CLEAR_PART) - 1
+OWN, PRESENT, ABSENT = 7, 8, 9
+RAISED = Alarm(OWN, ALARM_NOSPACE, True)
 
 
-def action(batch: bytes | None) -> str:
-    assert batch is not None
-    ((_, body),) = parse_batch(batch)[0]["requests"]
-    request = rpcpb.AlarmRequest.FromString(body)
-    assert (request.memberID, request.alarm) == (7, rpcpb.NOSPACE)
-    return rpcpb.AlarmRequest.AlarmAction.Name(request.action)
+def new_watch() -> SpaceWatch:
+    return SpaceWatch(QUOTA, OWN, lambda member: member == ABSENT)
+
+
+def actions(watch: SpaceWatch, used_bytes: int, *alarms: Alarm, term: int = 1) -> list[str]:
+    watch.on_report(used_bytes, list(alarms))
+    found = []
+    for batch in watch.take_batches(term):
+        ((_, body),) = parse_batch(batch)[0]["requests"]
+        request = rpcpb.AlarmRequest.FromString(body)
+        assert request.alarm == rpcpb.NOSPACE
+        found.append(f"{request.AlarmAction.Name(request.action)} {request.memberID}")
+    return found
 
 
 def test_nothing_is_proposed_if_the_alarm_is_already_correct() -> None:
-    assert SpaceWatch(QUOTA, 7).on_used(0, False, 1) is None
-    assert SpaceWatch(QUOTA, 7).on_used(QUOTA, True, 1) is None
-    assert SpaceWatch(QUOTA, 7).on_used(LOW + 1, True, 1) is None
+    assert not actions(new_watch(), 0)
+    assert not actions(new_watch(), QUOTA, RAISED)
+    assert not actions(new_watch(), LOW + 1, RAISED)
+    assert not actions(new_watch(), 0, Alarm(OWN, ALARM_CORRUPT, True))
 
 
 def test_each_threshold_crossing_is_proposed_once() -> None:
-    watch = SpaceWatch(QUOTA, 7)
-    assert action(watch.on_used(QUOTA, False, 1)) == "ACTIVATE"
-    assert watch.on_used(QUOTA + 1, False, 1) is None, "the proposal is still in flight"
-    assert watch.on_used(QUOTA + 1, True, 1) is None
-    assert action(watch.on_used(LOW, True, 1)) == "DEACTIVATE"
-    assert watch.on_used(LOW, True, 1) is None
-    assert watch.on_used(LOW, False, 1) is None
-    assert action(watch.on_used(QUOTA, False, 1)) == "ACTIVATE"
+    watch = new_watch()
+    assert actions(watch, QUOTA) == ["ACTIVATE 7"]
+    assert not actions(watch, QUOTA + 1), "the proposal is still in flight"
+    assert not actions(watch, QUOTA + 1, RAISED)
+    assert actions(watch, LOW, RAISED) == ["DEACTIVATE 7"]
+    assert not actions(watch, LOW, RAISED)
+    assert not actions(watch, LOW)
+    assert actions(watch, QUOTA) == ["ACTIVATE 7"]
 
 
 def test_a_proposal_that_may_be_lost_is_repeated() -> None:
-    watch = SpaceWatch(QUOTA, 7)
-    assert action(watch.on_used(QUOTA, False, 1)) == "ACTIVATE"
-    assert action(watch.on_used(QUOTA, False, 2)) == "ACTIVATE", "a new leader may have lost it"
-    assert watch.on_used(QUOTA, False, 2) is None
+    watch = new_watch()
+    assert actions(watch, QUOTA) == ["ACTIVATE 7"]
+    assert actions(watch, QUOTA, term=2) == ["ACTIVATE 7"], "a new leader may have lost it"
+    assert not actions(watch, QUOTA, term=2)
     watch.forget()
-    assert action(watch.on_used(QUOTA, False, 2)) == "ACTIVATE"
+    assert actions(watch, QUOTA, term=2) == ["ACTIVATE 7"]
+
+
+def test_a_clients_alarm_is_never_cleared() -> None:
+    watch, alarms = new_watch(), [Alarm(m, ALARM_NOSPACE, False) for m in (OWN, PRESENT, ABSENT)]
+    assert not actions(watch, 0, *alarms)
+    assert not actions(watch, QUOTA, *alarms)
+    assert actions(watch, QUOTA) == ["ACTIVATE 7"], "it was disarmed above the quota"
+
+
+def test_the_quotas_alarm_of_an_absent_member_is_cleared() -> None:
+    watch, alarms = new_watch(), [Alarm(m, ALARM_NOSPACE, True) for m in (PRESENT, ABSENT)]
+    assert not actions(watch, LOW + 1, *alarms)
+    assert actions(watch, LOW, *alarms) == ["DEACTIVATE 9"]

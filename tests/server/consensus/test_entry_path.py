@@ -139,7 +139,7 @@ class Member:
         self.counters.set(APPLIER_LIVENESS, monotonic_us())
 
     def report_applied(self) -> None:
-        applied = Applied(self.applied, 0, 0, 0, 0)
+        applied = Applied(self.applied, 0, 0, 0, b"")
         self.applier.send(self.to_consensus, Frame.APPLIED, applied.encode())
 
     def stop(self) -> None:
