@@ -5,16 +5,19 @@ are deleted. Go's clientv3 and `etcdctl lock` write the same keys, so they compe
 locks. As in etcd, each step is a call to this node's own services on behalf of the caller.
 
 Invariants:
-  1. If a call ends before its contender holds the name, the contender's key is deleted.
+  1. If a call is cancelled or fails, the contender's key is deleted, even if it was still being
+     written. The exception is a key with the caller's lease that held the name from the start:
+     another call with that lease may already have reported success.
   2. Each holder's key has a higher create revision than that of any earlier holder, so the
      revision can serve as a fencing token.
 """
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Sequence
-from contextlib import aclosing, closing, suppress
-from typing import Any
+import asyncio
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Sequence
+from contextlib import aclosing, asynccontextmanager, closing, suppress
+from typing import Any, NamedTuple
 
 from kvnode.api.calls import Reply, spawn
 from kvnode.api.errors import Refused
@@ -59,6 +62,17 @@ def _leader_of(request: Any) -> electionpb.LeaderKey:
     return request.leader
 
 
+class Place(NamedTuple):
+    """A contender's key, and the transaction that put or found it."""
+
+    own: electionpb.LeaderKey
+    txn: rpcpb.TxnResponse
+
+    @property
+    def is_first(self) -> bool:
+        return self.txn.responses[1].response_range.kvs[0].create_revision == self.own.rev
+
+
 class Contender:
     """One call of either service. Public methods are named after their RPCs and raise Refused."""
 
@@ -68,11 +82,11 @@ class Contender:
 
     async def lock(self, request: lockpb.LockRequest) -> lockpb.LockResponse:
         """Return once the lock is held."""
-        own, txn = await self._enter(request, b"", {"request_range": _first(request.name)})
-        header = txn.header
-        if txn.responses[1].response_range.kvs[0].create_revision != own.rev:
-            header = await self._wait_oldest(own, "mutex: session is expired")
-        return lockpb.LockResponse(header=header, key=own.key)
+        async with self._contending(request, b"") as place:
+            header = place.txn.header
+            if not place.is_first:
+                header = await self._wait_oldest(place.own, "mutex: session is expired")
+        return lockpb.LockResponse(header=header, key=place.own.key)
 
     async def unlock(self, request: lockpb.UnlockRequest) -> lockpb.UnlockResponse:
         deleted = await self._call("KV/DeleteRange", key=request.key)
@@ -80,10 +94,10 @@ class Contender:
 
     async def campaign(self, request: electionpb.CampaignRequest) -> electionpb.CampaignResponse:
         """Return once the candidate leads. Campaigning again with a lease updates its value."""
-        own, txn = await self._enter(request, request.value)
-        if not txn.succeeded and txn.responses[0].response_range.kvs[0].value != request.value:
-            await self.proclaim(electionpb.ProclaimRequest(leader=own, value=request.value))
-        await self._wait_oldest(own, _NOT_LEADER)
+        async with self._contending(request, request.value) as (own, txn):
+            if not txn.succeeded and txn.responses[0].response_range.kvs[0].value != request.value:
+                await self.proclaim(electionpb.ProclaimRequest(leader=own, value=request.value))
+            await self._wait_oldest(own, _NOT_LEADER)
         return electionpb.CampaignResponse(header=txn.header, leader=own)
 
     async def proclaim(self, request: electionpb.ProclaimRequest) -> electionpb.ProclaimResponse:
@@ -143,18 +157,34 @@ class Contender:
         """Return `lease`, or grant a new one if it is 0."""
         return lease or (await self._call("Lease/LeaseGrant", TTL=LEASE_SECONDS)).ID
 
-    async def _enter(
-        self, request: Any, value: bytes, *also: Any
-    ) -> tuple[electionpb.LeaderKey, rpcpb.TxnResponse]:
-        """Put the contender's key, or read it if it exists. `also` runs in the same transaction."""
+    @asynccontextmanager
+    async def _contending(self, request: Any, value: bytes) -> AsyncIterator[Place]:
+        """Take a place in the queue, and give it up if the block does not complete."""
+        entering = spawn(self._enter(request, value))
+        try:
+            yield await asyncio.shield(entering)
+        except BaseException:
+            spawn(self._withdraw(entering, request.lease))
+            raise
+
+    async def _withdraw(self, entering: Awaitable[Place], callers_lease: int) -> None:
+        """Carry out invariant 1. On failure the key expires with its lease."""
+        with suppress(Refused):
+            place = await entering
+            if not (callers_lease and place.is_first):
+                await self.resign(electionpb.ResignRequest(leader=place.own))
+
+    async def _enter(self, request: Any, value: bytes) -> Place:
+        """Put the contender's key, or read it if it exists. Also read the oldest key."""
         lease = await self._lease(request.lease)
         key = b"%s/%x" % (request.name, lease)
         own = electionpb.LeaderKey(name=request.name, key=key, lease=lease)
         put = {"request_put": {"key": key, "value": value, "lease": lease}}
-        txn = await self._if_created(own, [put, *also], [{"request_range": {"key": key}}, *also])
+        oldest = {"request_range": _first(request.name)}
+        txn = await self._if_created(own, [put, oldest], [{"request_range": {"key": key}}, oldest])
         existing = txn.responses[0].response_range.kvs
         own.rev = txn.header.revision if txn.succeeded else existing[0].create_revision
-        return own, txn
+        return Place(own, txn)
 
     async def _puts(self, key: bytes, end: bytes, after: int) -> AsyncGenerator[kvpb.KeyValue]:
         """Yield the puts after a revision, until a key is deleted or the revision is compacted."""
@@ -178,19 +208,10 @@ class Contender:
         Each contender watches only its predecessor, so a release wakes just one of them.
         """
         predecessor = _first(own.name, "DESCEND") | {"max_create_revision": own.rev - 1}
-        try:
-            while (found := await self._call("KV/Range", **predecessor)).kvs:
-                async for _ in self._puts(found.kvs[0].key, b"", found.header.revision):
-                    pass
-            found = await self._call("KV/Range", key=own.key)
-            if not found.kvs or found.kvs[0].create_revision != own.rev:
-                raise Refused(Grpc.UNKNOWN, expired)
-            return found.header
-        except BaseException:
-            spawn(self._withdraw(own))      # invariant 1
-            raise
-
-    async def _withdraw(self, own: electionpb.LeaderKey) -> None:
-        """Delete the key after the call has ended. On failure the key expires with its lease."""
-        with suppress(Refused):
-            await self.resign(electionpb.ResignRequest(leader=own))
+        while (found := await self._call("KV/Range", **predecessor)).kvs:
+            async for _ in self._puts(found.kvs[0].key, b"", found.header.revision):
+                pass
+        found = await self._call("KV/Range", key=own.key)
+        if not found.kvs or found.kvs[0].create_revision != own.rev:
+            raise Refused(Grpc.UNKNOWN, expired)
+        return found.header

@@ -29,6 +29,7 @@ def lock(args: Args) -> None:
     name, *command = args.positional
     out = output(args, "table")
     lost = threading.Event()
+    signal.signal(signal.SIGTERM, signal.default_int_handler)   # so that the key is deleted
     with connect(args) as client, \
             client.lock(os.fsencode(name), ttl=args.ttl, on_lost=lambda _: lost.set()) as held:
         if command:
@@ -53,6 +54,7 @@ def elect(args: Args) -> None:
         raise Fault("no proposal argument but -l not set", EXIT_ARGS)
     out = output(args, "table")
     lost = threading.Event()
+    signal.signal(signal.SIGTERM, signal.default_int_handler)   # so that the key is deleted
     with connect(args) as client:
         election = client.election(name)
         if args.listen:
@@ -68,6 +70,8 @@ def elect(args: Args) -> None:
 def _execute(command: list[str], **variables: str) -> None:
     """Runs a command until it exits. Ctrl-C is left to the command, so the lock stays held."""
     signal.signal(signal.SIGINT, lambda *_: None)
+    # After SIGTERM the command may still be running, so the lock must last for its TTL.
+    signal.signal(signal.SIGTERM, signal.SIG_DFL)
     sys.stdout.flush()
     if status := subprocess.call(command, env=os.environ | variables):
         raise Fault(f"exit status {status}", status)
@@ -81,7 +85,6 @@ def _show_key(out: Output, client: Client, key: bytes) -> None:
 
 def _hold(lost: threading.Event, error: str) -> None:
     """Waits for Ctrl-C or SIGTERM. Fails with `error` if the lock is lost first."""
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
     with suppress(KeyboardInterrupt):
         lost.wait()
         raise Fault(error)

@@ -19,7 +19,7 @@ Invariants:
   3. A Range over many keys runs as a RangeStream, so its response is never in memory as a whole.
   4. Responses are encoded in chunks and large bodies are parsed in a thread, so neither blocks the
      loop.
-  5. A stream is cancelled when its client disconnects.
+  5. A stream, a Lock and a Campaign are cancelled when their client disconnects.
   6. Bodies and responses are charged to the client. A large body waits while memory is short.
 """
 
@@ -50,6 +50,9 @@ THREAD_BYTES = 64 * limits.KIB
 
 SMALL_LIMIT = 10
 """A Range that is limited to this many keys is not streamed."""
+
+WAITING = ("Lock", "Campaign")
+"""The unary calls that may wait for ever. Any other responds to a client that has half-closed."""
 
 _PARSER = ThreadPoolExecutor(1, "json")
 """One thread, because a body takes many times its size while it is parsed."""
@@ -187,6 +190,10 @@ async def parse_stream(kind: type[Message], receive: Receive) -> AsyncIterator[b
             raise Refused(Grpc.RESOURCE_EXHAUSTED, "the message is too large")
 
 
+async def only(request: bytes) -> AsyncIterator[bytes]:
+    yield request
+
+
 def may_be_large(encoded: bytes) -> bool:
     """Return whether a Range may return many keys and uses only options that RangeStream has."""
     request = rpcpb.RangeRequest.FromString(encoded)
@@ -296,7 +303,14 @@ class JsonCall:
             await Response(200, last.encode(), _HEADERS)(self.scope, self.receive, self.send)
 
     async def invoke(self, request: bytes) -> bytes:
-        return await invoke(self.site, self.rpc.path, request, self.metadata, self.timeout)
+        """Return the response of a unary call. Raises Refused or DisconnectedError."""
+        if self.rpc.name not in WAITING:
+            return await invoke(self.site, self.rpc.path, request, self.metadata, self.timeout)
+        responses: asyncio.Queue[bytes] = asyncio.Queue()
+        await self.relay(only(request), responses.put)
+        if responses.empty():
+            raise DisconnectedError
+        return responses.get_nowait()
 
     async def serve_unary(self, request: bytes) -> None:
         if self.rpc.name == "Range" and may_be_large(request):
@@ -324,12 +338,9 @@ class JsonCall:
                 del part.kvs[:]
                 await self.write("]," + json_mapping.encode(part)[1:], more=False)
 
-        async def requests() -> AsyncIterator[bytes]:
-            yield request
-
         self.rpc = RPCS["/etcdserverpb.KV/RangeStream"]
         try:
-            await self.relay(requests(), on_response)
+            await self.relay(only(request), on_response)
         except Refused as refused:
             if not self.started:
                 raise
