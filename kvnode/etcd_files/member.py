@@ -4,6 +4,7 @@ Callers: server/restoring, cli/migrate.
 
     member/snap/db                  the database
     member/snap/<index>.snap.db     a database received from the leader but not yet installed
+    member/snap/*.snap              the members, in etcd 3.5 (etcd_files/membership)
     member/wal                      the log, which may be ahead of the database
 
 etcd writes its database every 100 ms, and does not sync when only the commit index changes. An
@@ -22,14 +23,13 @@ from pathlib import Path
 
 from kvnode.base.errors import CallerError, CorruptionError
 from kvnode.base.limits import MEMBERS_MAX
-from kvnode.etcd_files.buckets import decode_member, read_heads, read_members
+from kvnode.etcd_files import membership
+from kvnode.etcd_files.buckets import read_heads
 from kvnode.etcd_files.source import Source
-from kvnode.etcd_files.wal import Entry, read_log, split
-from kvnode.net.members import Member
+from kvnode.etcd_files.wal import read_log
 from kvnode.state.members import MemberTable
 
 _RECEIVED = re.compile(r"([0-9a-f]{16})\.snap\.db")
-_REMOVE, _UPDATE, _ADD_LEARNER = 1, 2, 3
 
 
 class EtcdMember:
@@ -53,7 +53,7 @@ class EtcdMember:
             self.log = read_log(wal, self.heads.index, received_term)
             if not self.log.cluster:
                 raise CorruptionError("the log does not name its cluster", str(wal))
-            self.members = self._read_members()
+            self.members = self._read_members(snap, wal)
         except BaseException:
             self.source.close()
             raise
@@ -81,46 +81,20 @@ class EtcdMember:
             self.source = source
             self.heads = read_heads(source.file)
 
-    def _read_members(self) -> MemberTable:
-        table = read_members(self.source.file)
-        members, removed = dict(table.members), set(table.removed)
+    def _read_members(self, snap: Path, wal: Path) -> MemberTable:
+        members = membership.from_database(self.source.file)
+        if not self.heads.version and self.source.path == snap / "db":
+            members = membership.from_v2_store(snap, wal, self.heads.index, members) or members
         for entry in self.log.entries:
-            if entry.type == 1:
-                _change(members, removed, entry)
-            elif entry.type:
-                raise CallerError(
-                    f"{self.path}: log entry {entry.position} is a membership change that kvnode "
-                    "does not support; start etcd once more, stop it, and try again"
-                )
-        if len(members) > MEMBERS_MAX:
-            raise CallerError(f"{self.path} has {len(members)} members; the limit is {MEMBERS_MAX}")
-        if removed & members.keys():
+            members.apply(entry)
+        if (count := len(members.rows)) > MEMBERS_MAX:
+            raise CallerError(f"{self.path} has {count} members; the limit is {MEMBERS_MAX}")
+        if members.removed & members.rows.keys():
             raise CorruptionError("a member is listed both as present and as removed", self.path)
-        return MemberTable.of(members.values())._replace(removed=frozenset(removed))
+        return members.table()
 
     def close(self) -> None:
         self.source.close()
-
-
-def _change(members: dict[int, Member], removed: set[int], entry: Entry) -> None:
-    """Applies a raftpb.ConfChange {type = 2, node = 3, context = 4}."""
-    numbers, strings = split(entry.data)
-    number, kind, context = numbers[3], numbers[2], strings[4]
-    if kind == _REMOVE:
-        members.pop(number, None)
-        removed.add(number)
-        return
-    known = members.get(number)
-    if not context:
-        raise CorruptionError(f"log entry {entry.position} is a membership change without a member")
-    row = decode_member(context)
-    if row.id != number:
-        raise CorruptionError(f"log entry {entry.position} names two different members")
-    if known is not None and kind == _UPDATE:
-        row = known._replace(peer_urls=row.peer_urls)
-    elif known is not None:                      # a learner that was promoted
-        row = known._replace(learner=kind == _ADD_LEARNER)
-    members[number] = row._replace(learner=row.learner or kind == _ADD_LEARNER)
 
 
 @contextlib.contextmanager

@@ -28,6 +28,7 @@ from kvnode.proto import kvnodepb_pb2 as kvnodepb
 
 _HEAD = struct.Struct("<QQII")
 _HEADER = 100
+_V2_METHOD = 2      # a request of the v2 API has this field, and its other fields mean other things
 _SESSION = 1
 
 _UNCHECKED = {Kind.COMPACT, Kind.LEASE_GRANT, Kind.ALARM, Kind.LEASE_CHECKPOINT}
@@ -77,7 +78,7 @@ def _groups(store: Store, entry: Entry) -> list[dict[str, Any]]:
     """Returns the entry's request as a single group, or no group if it changes nothing."""
     _, found = split(entry.data)
     number = next((number for number in found if number in KINDS), 0)
-    if not number:
+    if not number or _V2_METHOD in found:
         return []
     wanted = [(KINDS[number], found[number])]
     if KINDS[number] in _UNCHECKED:

@@ -24,7 +24,7 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import NamedTuple
@@ -85,10 +85,14 @@ class EtcdLog:
         return (self.entries[-1].term, self.entries[-1].position) if self.entries else (0, 0)
 
 
-def read_log(folder: Path, after: int, received_term: int = 0) -> EtcdLog:
+def read_log(
+    folder: Path, after: int, received_term: int = 0,
+    wanted: Callable[[Entry], bool] = lambda _: True,
+) -> EtcdLog:
     """Reads the entries whose index is greater than `after`. Errors: CorruptionError, OSError.
 
     `received_term` is the term of a snapshot at `after` that the log may not mention yet, or 0.
+    Entries that are not `wanted` are returned without their data.
     """
     found = sorted(
         (int(match[1], 16), int(match[2], 16), path)
@@ -103,13 +107,15 @@ def read_log(folder: Path, after: int, received_term: int = 0) -> EtcdLog:
         raise CorruptionError("a segment of the log is missing", str(folder))
     log, crc = EtcdLog(), 0
     for _, _, path in segments:
-        crc = _read_segment(log, path, crc, after, path == segments[-1][2])
+        crc = _read_segment(log, path, crc, after, path == segments[-1][2], wanted)
     if received_term:
         log.note_snapshot(after, received_term)
     return log
 
 
-def _read_segment(log: EtcdLog, path: Path, crc: int, after: int, last: bool) -> int:
+def _read_segment(
+    log: EtcdLog, path: Path, crc: int, after: int, last: bool, wanted: Callable[[Entry], bool]
+) -> int:
     """Adds a segment's records to `log` and returns the running CRC."""
     for kind, data, sum_ in _records(path, crc, last):
         crc = sum_
@@ -126,7 +132,8 @@ def _read_segment(log: EtcdLog, path: Path, crc: int, after: int, last: bool) ->
             if place > len(log.entries):
                 raise CorruptionError(f"entries before {index} are missing", str(path))
             del log.entries[place:]
-            log.entries.append(Entry(index, numbers[2], numbers[1], strings[4]))
+            entry = Entry(index, numbers[2], numbers[1], strings[4])
+            log.entries.append(entry if wanted(entry) else entry._replace(data=b""))
         else:
             log.entries.clear()      # invariant 1 also holds for an entry that is already applied
             log.terms[index] = numbers[2]

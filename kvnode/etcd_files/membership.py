@@ -1,0 +1,177 @@
+"""Finds the members of a stopped etcd's cluster. Caller: etcd_files/member.
+
+etcd 3.6 and later keep the members in the database. etcd 3.5 rebuilds them at each start, from the
+v2 store in its latest `.snap` file and the log after it. Its database has only a copy, which may be
+wrong. These are the defects in etcd's changelogs, with the versions that fix them:
+
+    3.5.20          promotions, new peer URLs, names and client URLs never reach the database
+    3.5.22, 3.5.26  removed members stay in the database
+    3.5.24, 3.6.4   a database with a lost promotion passes it on to new members and versions
+    3.5.31, 3.6.12  `member update` records a learner as a voter
+
+Invariants:
+  1. Raft's own configuration decides who votes, wherever it names a member.
+  2. The log also has the changes that etcd refused when it applied them. They are skipped.
+
+A `.snap` file is snappb.Snapshot {crc = 1, data = 2}. Its data is raftpb.Snapshot {v2 store as
+JSON = 1, metadata = 2 {configuration = 1 {voters = 1, learners = 2}, index = 2}}.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterable
+from contextlib import suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+from kvnode._core.auth.records import fields
+from kvnode._core.bytes.crc32c import crc32c
+from kvnode._core.etcd_files.bolt_reader import BoltFile
+from kvnode.base.errors import CallerError, CorruptionError
+from kvnode.etcd_files.buckets import decode_member, read_members
+from kvnode.etcd_files.wal import Entry, read_log, split
+from kvnode.net.members import Member
+from kvnode.state.members import MemberTable
+
+_SNAPSHOT = re.compile(r"[0-9a-f]{16}-([0-9a-f]{16})\.snap")
+_ATTRIBUTES = re.compile(rb"/0/members/([0-9a-f]{1,16})/attributes")
+_REMOVE, _UPDATE, _ADD_LEARNER = 1, 2, 3
+_MALFORMED = ValueError, KeyError, TypeError, AttributeError, RecursionError
+
+
+@dataclass
+class Members:
+    """The members at one position of etcd's log. All methods may raise CorruptionError."""
+
+    rows: dict[int, Member] = field(default_factory=dict)
+    removed: set[int] = field(default_factory=set)
+
+    def table(self) -> MemberTable:
+        return MemberTable.of(self.rows.values())._replace(removed=frozenset(self.removed))
+
+    def set_roles(self, voters: Iterable[object], learners: Iterable[object]) -> None:
+        """Applies Raft's configuration. After a restore, it may name only strangers."""
+        roles = dict.fromkeys(learners, True) | dict.fromkeys(voters, False)
+        self.rows = {number: row._replace(learner=roles.get(number, row.learner))
+                     for number, row in self.rows.items()}
+
+    def apply(self, entry: Entry, ever_added: set[int] | None = None) -> None:
+        """Applies an entry of the log. Errors: also CallerError.
+
+        ever_added: the ids that etcd is known to have accepted, if it has applied this entry.
+        """
+        if entry.type == 0:
+            self._publish(entry)
+        elif entry.type == 1:
+            self._change(entry, ever_added)
+        else:
+            raise CallerError(f"log entry {entry.position} is a membership change that kvnode does "
+                              "not support; start etcd once more, stop it, and try again")
+
+    def _publish(self, entry: Entry) -> None:
+        """Applies a v2 request {method = 2, path = 3, value = 4} that names a member."""
+        _, strings = split(entry.data)
+        path = _ATTRIBUTES.fullmatch(strings[3]) if strings[2] == b"PUT" else None
+        if path and (known := self.rows.get(int(path[1], 16))):
+            row = _member_of(known.id, strings[4])
+            self.rows[row.id] = known._replace(name=row.name, client_urls=row.client_urls)
+
+    def _change(self, entry: Entry, ever_added: set[int] | None) -> None:
+        """Applies a raftpb.ConfChange {type = 2, node = 3, context = 4}."""
+        numbers, strings = split(entry.data)
+        number, kind, context = numbers[3], numbers[2], strings[4]
+        known = self.rows.get(number)
+        if kind == _REMOVE:
+            if self.rows.pop(number, None):
+                self.removed.add(number)
+            return
+        row = decode_member(context)
+        if row.id != number:
+            raise CorruptionError(f"log entry {entry.position} names two different members")
+        others = [other for other in self.rows.values() if other is not known]
+        if number in self.removed or any({*row.peer_urls} & {*one.peer_urls} for one in others):
+            return
+        if kind == _UPDATE:
+            if known:
+                self.rows[number] = known._replace(peer_urls=row.peer_urls)
+        elif json.loads(context).get("isPromote"):
+            if known:
+                self.rows[number] = known._replace(learner=False)
+        elif not known:
+            # The limit on learners is a flag, so only the outcome shows whether it was exceeded.
+            is_second = kind == _ADD_LEARNER and any(other.learner for other in others)
+            if not is_second or ever_added is None or number in ever_added:
+                self.rows[number] = row._replace(learner=kind == _ADD_LEARNER)
+
+
+def _member_of(number: int, *attributes: str | bytes) -> Member:
+    """Merges the JSON objects in which the v2 store describes a member."""
+    try:
+        merged = {key: value for text in attributes for key, value in json.loads(text).items()}
+    except _MALFORMED as error:
+        raise CorruptionError(f"a member record is malformed ({error})") from None
+    return decode_member(json.dumps(merged | {"id": number}).encode())
+
+
+def from_database(file: BoltFile) -> Members:
+    """Returns the members as of the database's last entry. Errors: CorruptionError."""
+    table = read_members(file)
+    members = Members(dict(table.members), set(table.removed))
+    try:
+        roles = json.loads(file.entries(b"meta").get(b"confState", b"{}"))
+        members.set_roles(roles.get("voters") or (), roles.get("learners") or ())
+    except _MALFORMED as error:
+        raise CorruptionError(f"Raft's configuration is malformed ({error})", file.path) from None
+    return members
+
+
+def from_v2_store(snap: Path, wal: Path, index: int, copy: Members) -> Members | None:
+    """Returns the members as of entry `index`, as etcd 3.5 finds them. `copy` is the database's.
+
+    Returns None if no snapshot and log reach that entry. Errors: CallerError, OSError.
+    """
+    files = {int(match[1], 16): path for path in snap.iterdir()
+             if (match := _SNAPSHOT.fullmatch(path.name))}
+    for start in sorted({0, *(at for at in files if at <= index)}, reverse=True):
+        with suppress(CorruptionError):     # etcd also falls back to an older snapshot
+            members = _read_snapshot(files[start]) if start else Members()
+            entries = read_log(wal, start, wanted=_is_about_members).entries[: index - start]
+            if start + len(entries) == index:
+                for entry in entries:
+                    members.apply(entry, {*copy.rows, *copy.removed})
+                return members
+    return None
+
+
+def _is_about_members(entry: Entry) -> bool:
+    return bool(entry.type or _ATTRIBUTES.search(entry.data, 0, 100))
+
+
+def _children(node: Any, *path: str) -> dict[str, Any]:
+    """Returns the contents of a folder of the v2 store, or nothing if it is missing."""
+    for name in path:
+        node = _children(node).get(name, {})
+    return node.get("Children") or {}
+
+
+def _read_snapshot(path: Path) -> Members:
+    numbers, outer = split(path.read_bytes())
+    if crc32c(outer[2]) != numbers[1]:
+        raise CorruptionError("the snapshot is damaged", str(path))
+    _, snapshot = split(outer[2])
+    members = Members()
+    try:
+        root = json.loads(snapshot[1])["Root"]
+        for name, node in _children(root, "0", "members").items():
+            row = _member_of(int(name, 16), *(one["Value"] for one in _children(node).values()))
+            members.rows[row.id] = row
+        for name in _children(root, "0", "removed_members"):
+            members.removed.add(_member_of(int(name, 16)).id)
+    except _MALFORMED as error:
+        raise CorruptionError(f"the v2 store is malformed ({error})", str(path)) from None
+    roles = list(fields(split(snapshot[2])[1][1]))
+    members.set_roles(*([value for tag, value in roles if tag == role] for role in (1, 2)))
+    return members
