@@ -74,7 +74,7 @@ class Trust:
         results.append(0 if ok else error)
         if ok or not self.authorities:
             return bool(ok)
-        if in_doubt and (error in ISSUER_ERRORS or error == errors.EXPIRED and depth):
+        if in_doubt and (error in ISSUER_ERRORS or (error == errors.EXPIRED and depth)):
             return True     # OpenSSL goes on with the wrong issuer
         with suppress(*UNREADABLE):
             return self._may_be_valid(certificate.to_cryptography(), error)
