@@ -151,6 +151,12 @@ class Config:
         1, "Maximum learners, not counting those awaiting automatic promotion.", parse=parse_count)
     auto_promote: bool = _own(
         True, "Let a new member vote only once it has caught up (false: at once, as in etcd).")
+    auto_join: bool = _own(
+        False, "With an empty data directory and --initial-cluster-state existing, wait for a "
+        "quorum and join in place of the member that has these peer URLs. Set it on all members.")
+    founding_configmap: str = _own(
+        "", "Kubernetes ConfigMap that records the founding. An empty data directory founds the "
+        "cluster only once, and joins it afterwards. Needs --auto-join.")
     auto_compaction_mode: str = _option(
         "periodic", "periodic or revision.", one_of("periodic", "revision"))
     auto_compaction_retention: str = _option(
@@ -409,6 +415,10 @@ def _check_together(config: Config) -> None:
             f"{config.name}=PEER-URL, or correct --name"
         )
     _check_peers(members)
+    if config.founding_configmap and not config.auto_join:
+        raise ConfigError("--founding-configmap needs --auto-join")
+    if config.auto_join and not config.auto_promote:
+        raise ConfigError("--auto-join adds members as learners, so it needs --auto-promote")
     config.client_tls.check()
     config.peer_tls.check()
     if bool(config.zmq_key_file) != bool(config.zmq_allowed_keys_file):

@@ -18,6 +18,7 @@ Payloads:
     MEMBER_RESPONSE  MemberChanged
     REMOVED          text. The receiver was removed from the cluster.
     OLD_COPY         text. The receiver runs on an older copy of its data directory.
+    JOIN_REQUEST     ChangeMember, from a node that is not a member yet (server/auto_join)
     REPORT           Report, to the leader
     VERDICT          Verdict, from the leader
 """
@@ -56,6 +57,7 @@ class PeerFrame(IntEnum):
     MEMBER_RESPONSE = 21
     REMOVED = 22
     OLD_COPY = 23
+    JOIN_REQUEST = 24
     REPORT = 30
     VERDICT = 31
 

@@ -366,7 +366,16 @@ class PeerNet(PeerLinks):
 def fetch_cluster(
     urls: Sequence[str], seconds: float, endpoints: PeerEndpoints | None = None
 ) -> tuple[int, bytes] | None:
-    """Returns the cluster id and member table from the first member that responds, or None.
+    """Returns the cluster id and member table from the first member that responds, or None."""
+    header = Header(PeerFrame.CLUSTER_REQUEST, 0, 0, 0, 0)
+    return request(urls, header, b"", PeerFrame.CLUSTER, seconds, endpoints)
+
+
+def request(
+    urls: Sequence[str], header: Header, payload: bytes, response_kind: PeerFrame, seconds: float,
+    endpoints: PeerEndpoints | None,
+) -> tuple[int, bytes] | None:
+    """Sends a frame to each URL. Returns the cluster id and payload of the first response, or None.
 
     The caller is not a member yet. It forks later, so no libzmq thread may outlive this call.
     Blocking: up to `seconds`.
@@ -376,17 +385,16 @@ def fetch_cluster(
         zmq.Context() as context, context.socket(zmq.DEALER) as sock,
     ):
         _set_common(sock)
-        request = Header(PeerFrame.CLUSTER_REQUEST, 0, 0, 0, 0).encode()
         # A DEALER sends round-robin, so each URL gets one request.
         for _ in range(_connect([sock], urls, endpoints)):
-            sock.send_multipart((request, b""))
+            sock.send_multipart((header.encode(), payload))
         until = monotonic_us() + int(seconds * 1e6)
         while (left := until - monotonic_us()) > 0 and sock.poll(left // 1000 + 1):
             parts = split_reply(sock.recv())
             try:
-                header = decode_header(parts[0])
+                response = decode_header(parts[0])
             except DecodeError:
                 continue
-            if header.kind == PeerFrame.CLUSTER:
-                return header.cluster, parts[1]
+            if response.kind == response_kind:
+                return response.cluster, parts[1]
         return None

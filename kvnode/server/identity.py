@@ -20,10 +20,11 @@ from __future__ import annotations
 import json
 import socket
 import time
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from kvnode import __version__
 from kvnode.base.config import Config
@@ -41,8 +42,8 @@ FORMAT = 1
 JOIN_SECONDS = 10.0
 REQUEST_SECONDS = 1.0
 RETRY_SECONDS = 0.2
-CONNECT_SECONDS = 0.5    # a founder that accepts no connection in this time is skipped
-RESPONSE_SECONDS = 3.0   # how long to wait for a founder that did accept a connection
+CONNECT_SECONDS = 0.5    # a member that accepts no connection in this time is skipped
+RESPONSE_SECONDS = 3.0   # how long to wait for a member that did accept a connection
 
 
 @dataclass(frozen=True)
@@ -58,6 +59,14 @@ class Identity:
     starts: int = 1
 
 
+class View(NamedTuple):
+    """What the member at a peer URL knows about its cluster. It may be out of date."""
+
+    url: str
+    cluster: int
+    table: MemberTable
+
+
 def found_cluster(config: Config) -> Identity:
     """Derives a founder's identity from the peer URLs and the token. Equal flags give equal IDs."""
     founders, own = [], 0
@@ -70,8 +79,8 @@ def found_cluster(config: Config) -> Identity:
     return Identity(config.name, own, cluster, tuple(founders))
 
 
-def _relay_for(config: Config, layout: Layout, urls: list[str]) -> AbstractContextManager[None]:
-    """Returns a context in which `_query` can reach `urls`."""
+def relay_for(config: Config, layout: Layout, urls: list[str]) -> AbstractContextManager[None]:
+    """Returns a context in which this process can reach `urls`."""
     if not any(map(has_tls, urls)):
         return nullcontext()
     from kvnode.server.relay.relay import temporary_relay  # Loads OpenSSL.
@@ -108,7 +117,7 @@ def join_cluster(config: Config, layout: Layout) -> Identity:
             "--initial-cluster-state existing: --initial-cluster names no other member; give it "
             "as `kvnode member add` printed it"
         )
-    with _relay_for(config, layout, peers):
+    with relay_for(config, layout, peers):
         return _ask_to_join(config, layout, own, peers)
 
 
@@ -135,10 +144,15 @@ def _ask_to_join(
         time.sleep(RETRY_SECONDS)
 
 
+def has_started(table: MemberTable, member: int) -> bool:
+    """Returns whether the table shows that the member has run before, or was removed."""
+    row = table.members.get(member)
+    return member in table.removed or (row is not None and row.starts > 0)
+
+
 def _refuse_if_started(table: MemberTable, member: int, config: Config) -> None:
     """Raises ConfigError if the member has run before, which was with another directory."""
-    row = table.members.get(member)
-    if member in table.removed or (row is not None and row.starts):
+    if has_started(table, member):
         name, urls = config.name, ",".join(config.initial_advertise_peer_urls)
         raise ConfigError(
             f"member {member:x} has already been bootstrapped, but {config.data_dir} is empty, so "
@@ -162,33 +176,42 @@ def reachable(url: str) -> bool:
     return True
 
 
-def check_first_start(config: Config, layout: Layout, identity: Identity) -> None:
-    """Raises ConfigError if another founder knows that this founder has started before.
+def fetch_views(config: Config, layout: Layout, urls: Iterable[str]) -> Iterator[View]:
+    """Asks each of the peer URLs for its member table, and yields the responses.
 
-    Blocking: RESPONSE_SECONDS for each founder that accepts a connection but does not respond.
+    Blocking: RESPONSE_SECONDS for each URL that accepts a connection but does not respond.
     """
-    urls = [url for f in identity.founders if f.id != identity.member for url in f.peer_urls]
     for url in filter(reachable, urls):
         until, response = time.monotonic() + RESPONSE_SECONDS, None
-        with _relay_for(config, layout, [url]):
+        with relay_for(config, layout, [url]):
             while response is None and time.monotonic() < until:
-                response = _query(layout, [url], RETRY_SECONDS)
-        if response is not None and response[0] == identity.cluster:
-            _refuse_if_started(_decode_members(response[1]), identity.member, config)
+                response = _query(layout, [url], REQUEST_SECONDS)
+        if response is not None:
+            yield View(url, response[0], _decode_members(response[1]))
 
 
-def open_identity(config: Config, layout: Layout) -> Identity:
+def create_identity(config: Config, layout: Layout) -> Identity:
+    """Returns the identity for an empty directory. Errors: ConfigError if the node is refused."""
+    if config.initial_cluster_state == "existing":
+        return join_cluster(config, layout)
+    identity = found_cluster(config)
+    urls = [url for f in identity.founders if f.id != identity.member for url in f.peer_urls]
+    for view in fetch_views(config, layout, urls):
+        if view.cluster == identity.cluster:
+            _refuse_if_started(view.table, identity.member, config)
+    return identity
+
+
+def open_identity(
+    config: Config, layout: Layout, create: Callable[[Config, Layout], Identity] = create_identity
+) -> Identity:
     """Reads the directory's identity, or creates it for an empty directory. Counts this start."""
     path = Path(layout.identity)
     try:
         raw = json.loads(path.read_text())
     except FileNotFoundError:
         place_log(layout, config.wal_dir, None)
-        if config.initial_cluster_state == "existing":
-            identity = join_cluster(config, layout)
-        else:
-            identity = found_cluster(config)
-            check_first_start(config, layout, identity)
+        identity = create(config, layout)
         # The directories may be new, and a power cut must not lose their names.
         fsync_dir(layout.data)
         for parent in Path(layout.data).parents:

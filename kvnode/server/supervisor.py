@@ -184,7 +184,12 @@ class Supervisor:
         # Before the identity and the log change, so that the other version can still start.
         refuse_other_format(self.layout.state)
         check_certificates(config)
-        self.identity = open_identity(config, self.layout)
+        if config.auto_join:
+            from kvnode.server.auto_join import open_member  # Loads libzmq and OpenSSL.
+
+            self.identity = open_member(config, self.layout)
+        else:
+            self.identity = open_identity(config, self.layout)
         self.log_lock_fd = lock_log(self.layout)
         self.incarnation = incarnation_of(self.identity.starts, random_u64())
         self.counters = SharedCounters(self.layout.counters, create=True)

@@ -160,6 +160,8 @@ def test_derived_defaults() -> None:
         (["--peer-cert-allowed-cn=a", "--peer-cert-allowed-hostname=b"], "together"),
         (["--peer-client-cert-file=/c"], "must be set together"),
         (["--discovery=https://discovery.etcd.io/x"], "use --discovery-endpoints"),
+        (["--founding-configmap=c"], "needs --auto-join"),
+        (["--auto-join", "--auto-promote=false"], "needs --auto-promote"),
         (["--discovery-token=t"], "must be set together"),
         (["--discovery-srv=a.example", "--initial-cluster=default=http://a:1"], "choose one of"),
         (["--feature-gates=InitialCorruptChek=true"], "did you mean InitialCorruptCheck"),

@@ -26,7 +26,8 @@ def bad_frames(to: int) -> Iterator[tuple[int, bytes]]:
     row = encode_members([Member(to, "x", ("http://127.0.0.1:1",), starts=1 << 63, format=99)])
     for op, member, table in [(MemberOp.ADD, 5, b""), (MemberOp.ADD, 0, row), (99, to, row),
                               (MemberOp.PUBLISH, to, row), (MemberOp.DOWNGRADE, to, row)]:
-        yield PeerFrame.MEMBER_REQUEST, ChangeMember(1, op, member, table).encode()
+        for kind in (PeerFrame.MEMBER_REQUEST, PeerFrame.JOIN_REQUEST):
+            yield kind, ChangeMember(1, op, member, table).encode()
     for term in (0, 2**64 - 1):
         yield PeerFrame.MESSAGE, encode_message(Message(HEARTBEAT, to, SENDER, term))
     for batch in (b"x", build_batch([], 255)):
@@ -35,7 +36,7 @@ def bad_frames(to: int) -> Iterator[tuple[int, bytes]]:
 
 
 def test_malformed_frames_end_no_process(tmp_path: Path) -> None:
-    with serving(Cluster(tmp_path, 2)) as cluster:
+    with serving(Cluster(tmp_path, 2, "--auto-join")) as cluster:
         before = [node.process_ids() for node in cluster.nodes]
         for node in cluster.nodes:
             ids = cluster.status(node).header

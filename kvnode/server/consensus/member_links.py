@@ -1,6 +1,7 @@
 """Connections to the other members, and the dispatch of their frames to registered handlers.
 
-The peer sockets (net/peer_sockets) are created only when the cluster gets a second member.
+The peer sockets (net/peer_sockets) are created only when the cluster gets a second member,
+unless other nodes may ask to join (--auto-join).
 
 A handler decodes and checks its frame before it changes anything. If it raises PeerError, the frame
 is reported and dropped. Any other exception is a broken invariant, and ends the process.
@@ -41,10 +42,10 @@ class MemberLinks:
         self.handlers: dict[int, Handler] = {}  # by PeerFrame
         self.last_seen: dict[int, float] = {}   # the loop's time of each member's latest frame
 
-    def set_members(self, urls: Mapping[int, Sequence[str]]) -> None:
-        """Set the peer URLs of all members. The peer port is bound once there are two."""
+    def set_members(self, urls: Mapping[int, Sequence[str]], listen: bool = False) -> None:
+        """Set the peer URLs of all members. Bind the peer port if there are two, or if `listen`."""
         if self.net is None:
-            if len(urls) < 2:
+            if len(urls) < 2 and not listen:
                 return
             self.net = self.create_net()
             self.handlers[PeerFrame.PING] = self.net.on_ping

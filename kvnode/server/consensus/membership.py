@@ -134,6 +134,8 @@ class Membership:
         handlers[PeerFrame.MEMBER_REQUEST] = self.on_forwarded
         handlers[PeerFrame.MEMBER_RESPONSE] = self.on_response
         handlers[PeerFrame.CLUSTER_REQUEST] = self.on_cluster_request
+        if start.config.auto_join:
+            handlers[PeerFrame.JOIN_REQUEST] = self.on_join_request
         handlers[PeerFrame.REMOVED] = partial(self.on_rejected, EXIT_REMOVED)
         handlers[PeerFrame.OLD_COPY] = partial(self.on_rejected, EXIT_FATAL)
 
@@ -168,7 +170,8 @@ class Membership:
         voting = {*self.node.configuration.members()}
         self.starts = {member: starts for member, starts in self.starts.items() if member in voting}
         self.starts |= {m.id: m.starts for m in table.values()}
-        self.members.set_members({m.id: m.peer_urls for m in table.values()})
+        urls = {m.id: m.peer_urls for m in table.values()}
+        self.members.set_members(urls, listen=self.start.config.auto_join)
         if self.members.net is not None:
             self.members.net.set_known(self.table.removed - voting, self.starts, self.table.format)
 
@@ -217,6 +220,20 @@ class Membership:
             self.enqueue(change, send)
         else:
             send(MemberChanged(change.token, Code.LEADER_CHANGED).encode())
+
+    def on_join_request(self, frame: Incoming) -> None:
+        """Handle the request of an empty node to remove its predecessor, or to be added."""
+        change = ChangeMember.decode(frame.payload)
+        if change.op not in (MemberOp.REMOVE, MemberOp.ADD):
+            raise PeerError("a node that joins may only remove and add a member")
+        assert self.members.net is not None
+        send = partial(self.members.net.reply, frame, PeerFrame.MEMBER_RESPONSE)
+        if not self.node.leader:
+            send(MemberChanged(change.token, Code.NO_LEADER).encode())
+        elif self.active(change.member):    # a member that runs has not lost its data
+            send(MemberChanged(change.token, Code.MEMBER_EXIST).encode())
+        else:
+            self.enqueue(change, send)
 
     def on_response(self, frame: Incoming) -> None:
         """Pass on the leader's response to a forwarded request."""

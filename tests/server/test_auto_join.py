@@ -1,0 +1,135 @@
+"""Tests when an empty data directory may found a cluster.
+
+A dictionary stands for the founding record here. tests/deploy uses a real API server.
+"""
+
+from __future__ import annotations
+
+import uuid
+from pathlib import Path
+
+import pytest
+
+from kvnode.base.config import Config
+from kvnode.base.config_loading import load_config
+from kvnode.base.errors import UnavailableError
+from kvnode.net.members import Member
+from kvnode.server import auto_join, founding_record
+from kvnode.server.auto_join import NotYetError
+from kvnode.server.identity import Identity, View
+from kvnode.server.process import Layout
+from kvnode.state.members import MemberTable
+
+
+class Record:
+    def __init__(self) -> None:
+        self.delete()
+
+    def delete(self) -> None:
+        self.uid, self.data = str(uuid.uuid4()), {}
+
+    def claim(self, configmap: str, key: str, value: str, force: bool = False) -> str | None:
+        if force:
+            self.data[key] = value
+        return self.uid if self.data.setdefault(key, value) == value else None
+
+
+@pytest.fixture(autouse=True)
+def record(monkeypatch: pytest.MonkeyPatch) -> Record:
+    made = Record()
+    monkeypatch.setattr(founding_record, "claim", made.claim)
+    monkeypatch.setattr(auto_join.signal, "signal", lambda *_: None)
+    monkeypatch.setattr(auto_join, "fetch_views", lambda *_: [])
+    return made
+
+
+def url(number: int) -> str:
+    return f"http://127.0.0.1:{number + 1}"
+
+
+def node(folder: Path, number: int, count: int = 3) -> tuple[Config, Layout]:
+    cluster = ",".join(f"n{other}={url(other)}" for other in range(count))
+    flags = ["--auto-join", "--founding-configmap=record", f"--name=n{number}",
+             f"--initial-cluster={cluster}", f"--initial-advertise-peer-urls={url(number)}"]
+    layout = Layout(str(folder), "")
+    Path(layout.member).mkdir(parents=True, exist_ok=True)
+    return load_config(flags, {}).config, layout
+
+
+def found(folder: Path, number: int, *views: View, count: int = 3) -> Identity:
+    return auto_join.found(*node(folder, number, count), views)
+
+
+def view_of(identity: Identity, starts: int = 0) -> View:
+    rows = [Member(*founder, starts=starts) for founder in identity.founders]
+    return View(url(0), identity.cluster, MemberTable.of(rows))
+
+
+def test_each_founder_gets_one_directory(tmp_path: Path) -> None:
+    founders = [found(tmp_path / f"first{number}", number) for number in range(3)]
+    assert len({one.cluster for one in founders}) == 1
+    assert len({one.member for one in founders}) == 3
+    for number in range(3):
+        assert found(tmp_path / f"first{number}", number) == founders[number]   # after a crash
+        with pytest.raises(NotYetError, match="founded before"):
+            found(tmp_path / f"second{number}", number)
+
+
+def test_a_late_founder_is_accepted_unless_it_was_removed(tmp_path: Path) -> None:
+    first = auto_join.open_member(*node(tmp_path / "0", 0))
+    view = view_of(first)
+    late = found(tmp_path / "1", 1, view)
+    assert late.cluster == first.cluster
+    with pytest.raises(NotYetError):
+        found(tmp_path / "1", 1, view._replace(table=MemberTable(removed=frozenset([late.member]))))
+
+
+def test_a_directory_that_lost_its_identity_does_not_found_again(tmp_path: Path) -> None:
+    config, layout = node(tmp_path, 0)
+    auto_join.open_member(config, layout)
+    Path(layout.identity).unlink()
+    with pytest.raises(NotYetError):
+        found(tmp_path, 0)
+
+
+def test_members_that_are_added_later_do_not_found(tmp_path: Path) -> None:
+    found(tmp_path / "0", 0)
+    with pytest.raises(NotYetError):
+        found(tmp_path / "3", 3, count=5)
+
+
+def test_a_new_record_gives_new_ids(tmp_path: Path, record: Record) -> None:
+    old = found(tmp_path / "old", 0)
+    record.delete()
+    new = found(tmp_path / "new", 0)
+    assert new.cluster != old.cluster and new.member != old.member
+
+
+def test_a_survivor_that_responds_restores_a_deleted_record(tmp_path: Path, record: Record) -> None:
+    survivor = found(tmp_path / "0", 0)
+    record.delete()
+    with pytest.raises(NotYetError):
+        found(tmp_path / "1", 1, view_of(survivor, starts=1))
+    with pytest.raises(NotYetError):
+        found(tmp_path / "2", 2)
+
+
+def test_a_member_that_restarts_restores_a_deleted_record(tmp_path: Path, record: Record) -> None:
+    auto_join.open_member(*node(tmp_path / "0", 0))
+    record.delete()
+    auto_join.open_member(*node(tmp_path / "0", 0))
+    with pytest.raises(NotYetError):
+        found(tmp_path / "1", 1)
+
+
+def test_only_an_empty_directory_needs_the_record(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def unreachable(*_: object) -> None:
+        raise UnavailableError("no API server")
+
+    first = auto_join.open_member(*node(tmp_path / "0", 0))
+    monkeypatch.setattr(founding_record, "claim", unreachable)
+    assert auto_join.open_member(*node(tmp_path / "0", 0)).member == first.member
+    with pytest.raises(UnavailableError):
+        found(tmp_path / "1", 1)
