@@ -18,9 +18,12 @@ CACHE = Path.home() / ".cache" / "kvnode-deploy"
 INSTALL_SECONDS_MAX = 600
 
 CONDA = {
+    "bwrap": "bubblewrap",
     "docker-compose": "docker-compose",
     "helm": "kubernetes-helm",
     "kube-apiserver": "kubernetes-server",
+    "kube-controller-manager": "kubernetes-server",
+    "kube-scheduler": "kubernetes-server",
     "kubectl": "kubernetes-client",
     "prometheus": "prometheus",
 }

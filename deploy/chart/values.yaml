@@ -1,0 +1,64 @@
+# docs/deploy.md explains how to install the chart, and how to recover a cluster.
+
+# 3 or 5. Before you lower it, remove the last two members with `kvnode member remove`.
+members: 3
+
+# Build the image from deploy/Containerfile, and push it to your registry.
+image:
+  repository: kvnode
+  tag: ""                 # default: the chart's appVersion
+  pullSecrets: []         # names
+
+# One volume for each member. Kubernetes does not let an upgrade change these values.
+storage:
+  size: 8Gi               # four times --quota-backend-bytes
+  className: ""           # default: the cluster's
+
+# Names of Secrets with the keys tls.crt, tls.key and ca.crt, as cert-manager writes them.
+tls:
+  serverSecret: ""        # for the client port
+  clientSecret: ""        # for backups, and for the `kvnode` command in a member's pod
+  peerSecret: ""          # between members; it can't be turned on or off after the install
+  requireClientCertificates: true
+
+# A Secret with the keys secret-key and allowed-keys opens the native protocol on port 2382.
+nativeSecret: ""
+
+# More flags of `kvnode serve`, such as {auto-compaction-retention: 1h}.
+flags: {}
+
+backup:
+  to: ""                  # s3://bucket/folder, or a folder under /backups; empty: no backups
+  claim: ""               # an existing PersistentVolumeClaim to mount at /backups
+  schedule: "17 2 * * *"
+  keep: 30
+  envSecret: ""           # variables such as AWS_ACCESS_KEY_ID, ETCDCTL_USER and ETCDCTL_PASSWORD
+  serviceAccountName: ""  # for a cloud's workload identity
+  resources: {}
+
+# Numbers of members, such as [0]. This STOPS THE CLUSTER, and starts an idle pod on the volume of
+# each listed member, in which you can run `kvnode recover` or `kvnode backup restore`.
+maintenance: []
+
+# required: each member needs a node of its own. preferred: members may share a node.
+antiAffinity: required
+nodeSelector: {}
+tolerations: []
+priorityClassName: ""
+podAnnotations: {}
+resources:
+  requests:
+    cpu: 500m
+    memory: 512Mi
+
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 65532
+  runAsGroup: 65532
+  fsGroup: 65532
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile:
+    type: RuntimeDefault
+
+clusterDomain: cluster.local
+listenAddress: 0.0.0.0    # "[::]" if pods have IPv6 addresses

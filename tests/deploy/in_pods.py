@@ -1,0 +1,189 @@
+"""Runs the chart's commands through restarts, the loss of volumes, and the recovery in the docs.
+
+pytest does not collect this file. test_chart_pods runs each test in its own network namespace.
+"""
+
+from __future__ import annotations
+
+import re
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from itertools import count
+from pathlib import Path
+
+import pytest
+import zmq
+
+from kvnode.base.errors import UnavailableError
+from kvnode.client.client import Client
+from kvnode.client.credentials import Credentials
+from tests.deploy.kubernetes import CHART, api_server
+from tests.deploy.pods import Pods
+from tests.support.authority import CLIENT, SERVER, Authority, Certificate
+from tests.support.netns import HUB, Net
+
+VALUES = {
+    "tls": {"serverSecret": "server", "clientSecret": "client", "peerSecret": "peer"},
+    "nativeSecret": "native",
+    "backup": {"to": "/backups", "claim": "backups"},
+}
+FOUNDED = "the cluster was founded before (see the ConfigMap kvnode-founding)"
+
+
+@pytest.fixture
+def pods(tmp_path: Path) -> Iterator[Pods]:
+    """The pods end with the namespace that the test runs in."""
+    net = Net(5)
+    with api_server(tmp_path, HUB) as server:
+        yield Pods(net, server.new_namespace("shop"), tmp_path)
+
+
+@pytest.fixture
+def client(pods: Pods, tmp_path: Path) -> Iterator[Client]:
+    """Installs three members with TLS and authentication. Yields a client of the user root."""
+    ca, peer_ca = Authority(tmp_path), Authority(tmp_path, "peer-ca")
+
+    def create_secret(name: str, certificate: Certificate, ca: Authority = ca) -> None:
+        files = {"tls.crt": certificate.cert, "tls.key": certificate.key, "ca.crt": ca.root.cert}
+        pods.namespace.kubectl("create", "secret", "generic", name,
+                               *(f"--from-file={key}={path}" for key, path in files.items()))
+
+    root = ca.issue("root")
+    create_secret("client", root)
+    create_secret("server", ca.issue("server", uses=(SERVER,), hosts=[*pods.hosts, pods.service]))
+    create_secret("peer", peer_ca.issue("peer", uses=(SERVER, CLIENT), hosts=pods.hosts), peer_ca)
+    (node_public, node_secret), (own_public, own_secret) = zmq.curve_keypair(), zmq.curve_keypair()
+    pods.namespace.kubectl(
+        "create", "secret", "generic", "native",
+        f"--from-literal=secret-key={node_secret.decode()}",
+        f"--from-literal=allowed-keys={own_public.decode()}")
+    pods.namespace.release(VALUES)
+    pods.start(0, 1, 2)
+    pods.wait_ready()
+
+    (tmp_path / "own.curve").write_bytes(own_secret)
+    keys = Credentials(curve_key=tmp_path / "own.curve", curve_server_key=node_public.decode())
+    with Client(f"tcp://{pods.service}:2382", timeout=60, credentials=keys) as native:
+        native.put("first", "1")
+    endpoints = [f"https://{host}:2379" for host in pods.hosts[:3]]
+    credentials = Credentials(ca.root.cert, root.cert, root.key)
+    with Client(endpoints, timeout=60, credentials=credentials) as made:
+        made.user_add("root", "secret")
+        made.user_grant_role("root", "root")
+        made.auth_enable()
+        yield made
+
+
+def voters(client: Client) -> dict[str, int]:
+    members = client.member_list().members
+    assert not any(member.is_learner for member in members)
+    return {member.name: member.id for member in members}
+
+
+@contextmanager
+def writing(client: Client) -> Iterator[None]:
+    """Writes keys during the block. Afterwards, every acknowledged one must be there."""
+    done, acknowledged = threading.Event(), set()
+
+    def write() -> None:
+        for number in count():
+            with suppress(UnavailableError):
+                client.put(key := b"load/%d" % number, b"")
+                acknowledged.add(key)
+            if done.wait(0.02):
+                return
+
+    thread = threading.Thread(target=write)
+    thread.start()
+    try:
+        yield
+    finally:
+        done.set()
+        thread.join()
+    assert acknowledged
+    assert acknowledged <= {row.key for row in client.range("load/", prefix=True).kvs}
+
+
+def check_waiting(pods: Pods, numbers: list[int], why: str) -> None:
+    for number in numbers:
+        pods.members[number].wait_line(f"{FOUNDED}; joining needs a quorum, but {why}")
+        assert not pods.members[number].passes("readinessProbe")
+
+
+@contextmanager
+def maintenance(pods: Pods, number: int) -> Iterator[str]:
+    """Stops the cluster during the block. Yields the pod that has this member's volume."""
+    upgrade = "upgrade", "kvnode", CHART, "--reuse-values"
+    pods.namespace.helm(*upgrade, "--set", f"maintenance={{{number}}}")
+    assert pods.namespace.get("statefulset/kvnode")["spec"]["replicas"] == 0
+    pods.delete(0, 1, 2)
+    yield f"kvnode-maintenance-{number}"
+    pods.lose(*{0, 1, 2} - {number})
+    pods.namespace.helm(*upgrade, "--set-json", "maintenance=[]")
+    pods.start(0, 1, 2)
+    pods.wait_ready()
+
+
+def test_rolling_restart_and_one_lost_volume(pods: Pods, client: Client) -> None:
+    founders = voters(client)
+    with writing(client):
+        pods.namespace.release(VALUES | {"flags": {"auto-compaction-retention": "1h"}})
+        pods.roll()
+        assert voters(client) == founders
+        pods.namespace.helm("rollback", "kvnode")
+        pods.lose(0)
+        pods.start(0)
+        pods.wait_ready()
+        pods.members[0].wait_line("as the learner")
+    now = voters(client)
+    assert now.pop("kvnode-0") != founders.pop("kvnode-0") and now == founders
+
+
+def test_two_lost_volumes(pods: Pods, client: Client) -> None:
+    pods.delete(0)      # The write then needs member 2.
+    client.put("last", "1")
+    pods.lose(0, 1)
+    pods.start(0, 1)
+    check_waiting(pods, [0, 1], f"https://{pods.hosts[2]}:2380 has no leader")
+    assert pods.members[2].passes("livenessProbe")
+    with maintenance(pods, 2) as pod:
+        pods.exec(pod, "kvnode", "recover", "--yes", "/var/lib/kvnode/data")
+    assert len(voters(client)) == 3
+    assert client.get("last") and client.auth_status().enabled
+
+
+def test_three_lost_volumes(pods: Pods, client: Client) -> None:
+    (backup,) = re.findall(r"backup (\S+) is verified", pods.run_backup())
+    pods.lose(0, 1, 2)
+    pods.namespace.helm("uninstall", "kvnode")
+    pods.namespace.release(VALUES)
+    pods.start(0, 1, 2)
+    check_waiting(pods, [0, 1, 2], "no other member responds")
+    with maintenance(pods, 0) as pod:
+        pods.exec(pod, "sh", "-c", "mv /var/lib/kvnode/data /var/lib/kvnode/before && "
+                  f"kvnode backup restore {backup} --from $BACKUPS $MEMBER_FLAGS "
+                  "--initial-cluster-token $(date +%s)")
+    assert len(voters(client)) == 3
+    assert client.get("first") and client.auth_status().enabled
+
+
+def test_growing_and_founding_again(pods: Pods) -> None:
+    """This release has the default values."""
+    pods.namespace.release({})
+    pods.start(0, 1, 2)
+    pods.wait_ready()
+    with Client(f"http://{pods.service}:2379", timeout=60) as client:
+        old = client.put("first", "1").header.cluster_id
+        pods.namespace.release({"members": 5})
+        pods.start(3, 4)
+        pods.wait_ready()
+        assert len(voters(client)) == 5
+
+        pods.lose(0, 1, 2, 3, 4)
+        pods.namespace.release({})
+        pods.start(0, 1, 2)
+        check_waiting(pods, [0, 1, 2], "no other member responds")
+        pods.namespace.kubectl("delete", "configmap/kvnode-founding")
+        pods.wait_ready()
+        assert client.get("first") is None and client.status().header.cluster_id != old

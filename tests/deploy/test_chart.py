@@ -1,0 +1,185 @@
+"""Checks the Helm chart's values, and its objects against a real kube-apiserver."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any
+
+import pytest
+import yaml
+
+from kvnode import __version__
+from kvnode.base.config_loading import load_config
+from kvnode.base.errors import UnavailableError
+from kvnode.server import founding_record
+from tests.deploy.kubernetes import CHART, ApiServer, Namespace, api_server, run
+from tests.deploy.programs import program
+
+pytestmark = pytest.mark.deploy
+
+EVERYTHING = {
+    "members": 5,
+    "image": {"repository": "registry.example/kvnode", "tag": "1", "pullSecrets": ["pull"]},
+    "storage": {"size": "20Gi", "className": "fast"},
+    "tls": {"serverSecret": "server", "clientSecret": "client", "peerSecret": "peer"},
+    "nativeSecret": "native",
+    "flags": {"quota-backend-bytes": 4 << 30, "auto-compaction-retention": "1h", "pre-vote": False},
+    "backup": {"to": "/backups/kvnode", "claim": "backups", "envSecret": "login"},
+    "antiAffinity": "preferred",
+    "nodeSelector": {"disk": "ssd"},
+    "tolerations": [{"key": "storage", "operator": "Exists"}],
+    "priorityClassName": "system-cluster-critical",
+    "podAnnotations": {"prometheus.io/scrape": "true"},
+    "listenAddress": "[::]",
+}
+VALUES = {
+    "defaults": {},
+    "everything": EVERYTHING,
+    "maintenance": EVERYTHING | {"maintenance": [0, 4]},
+    "passwords": {
+        "tls": {"serverSecret": "a", "clientSecret": "b", "requireClientCertificates": False},
+        "backup": {"to": "s3://bucket/kvnode", "serviceAccountName": "default"},
+    },
+}
+
+
+def render(values: object, *flags: str, release: str = "kvnode") -> list[Any]:
+    text = run(program("helm"), "template", release, CHART, "--values=-", *flags,
+               stdin=json.dumps(values))
+    return [found for found in yaml.safe_load_all(text) if found]
+
+
+def of_kind(objects: list[Any], kind: str) -> list[Any]:
+    return [found for found in objects if found["kind"] == kind]
+
+
+def pods_of(objects: list[Any]) -> list[Any]:
+    """Returns the pods among the objects, and one pod of each controller."""
+    pods = of_kind(objects, "Pod")
+    for job in of_kind(objects, "CronJob"):
+        pods.append(job["spec"]["jobTemplate"]["spec"]["template"])
+    (members,) = of_kind(objects, "StatefulSet")
+    member = members["spec"]["template"]
+    member["spec"]["volumes"].append({"name": "data", "persistentVolumeClaim": {"claimName": "a"}})
+    return [*pods, member]
+
+
+@pytest.fixture(scope="module")
+def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ApiServer]:
+    with api_server(tmp_path_factory.mktemp("kubernetes")) as made:
+        yield made
+
+
+@pytest.fixture
+def namespace(server: ApiServer, tmp_path: Path) -> Namespace:
+    return server.new_namespace(re.sub("[^a-z0-9]", "", tmp_path.name))
+
+
+# --- rendering ------------------------------------------------------------------------------------
+
+
+def test_lint() -> None:
+    run(program("helm"), "lint", "--strict", CHART)
+    assert yaml.safe_load((CHART / "Chart.yaml").read_text())["appVersion"] == __version__
+
+
+@pytest.mark.parametrize("values, wrong", [
+    ({"members": 4}, "members"),
+    ({"replicas": 3}, "replicas"),
+    ({"tls": {"serverSecret": "server"}}, "clientSecret"),
+    ({"tls": {"clientSecret": "client"}}, "clientSecret"),
+    ({"backup": {"to": "/backups"}}, "to"),     # It would end with its pod.
+    ({"backup": {"to": "/tmp", "claim": "backups"}}, "to"),
+    ({"flags": {"force-new-cluster": True}}, "force-new-cluster"),
+    ({"flags": {"initial-cluster-state": "new"}}, "initial-cluster-state"),
+    ({"flags": {"-name": "a"}}, "-name"),
+    ({"maintenance": [5]}, "maintenance"),
+])
+def test_the_schema_refuses(values: object, wrong: str) -> None:
+    with pytest.raises(AssertionError, match=rf"(?s)schema.*{wrong}\b"):
+        render(values)
+
+
+def test_an_install_and_an_upgrade_render_the_same() -> None:
+    """Argo CD renders every sync as an install, and without access to the cluster."""
+    assert render(EVERYTHING) == render(EVERYTHING, "--is-upgrade")
+    assert not any("lookup" in path.read_text() for path in (CHART / "templates").iterdir())
+
+
+@pytest.mark.parametrize("name", VALUES)
+def test_kvnode_accepts_the_flags(name: str) -> None:
+    (container,) = pods_of(render(VALUES[name]))[-1]["spec"]["containers"]
+    flags = [flag.replace("$(POD_NAME)", "kvnode-2") for flag in container["args"]]
+    loaded = load_config(flags, {variable["name"]: "x" for variable in container["env"]})
+    assert loaded.warnings == []
+    urls = loaded.config.cluster_members()
+    assert urls["kvnode-2"] == list(loaded.config.initial_advertise_peer_urls)
+    assert len(urls) == VALUES[name].get("members", 3)
+
+
+def test_selectors_match_only_members() -> None:
+    objects = render(VALUES["maintenance"])
+    selectors = [one["spec"]["selector"] for one in objects if "selector" in one.get("spec", ())]
+    labels = [pod["metadata"]["labels"].items() for pod in pods_of(objects)]
+    assert len(selectors) == 4
+    for selector in selectors:
+        wanted = selector.get("matchLabels", selector).items()
+        assert [wanted <= found for found in labels] == [False, False, False, True]
+
+
+# --- the API server -------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("name", VALUES)
+def test_the_api_server_accepts_the_objects_and_their_pods(namespace: Namespace, name: str) -> None:
+    objects = render(VALUES[name], f"--namespace={namespace.name}", release="a" * 53)
+    namespace.create({"apiVersion": "v1", "kind": "List", "items": objects}, "--validate=strict")
+    for pod in pods_of(objects):
+        pod |= {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "pod"}}
+        namespace.create(pod, "--dry-run=server")
+
+
+def test_an_upgrade_cannot_change_the_peer_urls(namespace: Namespace) -> None:
+    namespace.release({})
+    namespace.release({"members": 5, "image": {"tag": "2"}})
+    for values in ({"tls": {"peerSecret": "peer"}}, {"clusterDomain": "other.local"}):
+        with pytest.raises(AssertionError, match="Forbidden: updates to statefulset spec"):
+            namespace.release(values)
+
+
+def test_the_founding_record(
+    namespace: Namespace, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def claim(value: str, key: str = "key", force: bool = False) -> str | None:
+        return founding_record.claim("kvnode-founding", key, value, force)
+
+    namespace.release({})
+    monkeypatch.setattr(founding_record, "SERVICE_ACCOUNT", tmp_path)
+    monkeypatch.setattr(founding_record, "TIMEOUT_SECONDS", 60)
+    for name, value in namespace.write_service_account("kvnode", tmp_path).items():
+        monkeypatch.setenv(name, value)
+
+    with ThreadPoolExecutor(8) as pool:
+        results = dict(zip("abcdefgh", pool.map(claim, "abcdefgh"), strict=True))
+    ((winner, uid),) = [(value, uid) for value, uid in results.items() if uid]
+    assert claim(winner) == claim("other", key="second") == uid
+
+    namespace.release({"members": 5})
+    namespace.helm("rollback", "kvnode")
+    namespace.helm("uninstall", "kvnode")
+    with pytest.raises(UnavailableError, match=r"Unauthorized|forbidden"):
+        claim("late")
+    namespace.release({})
+    namespace.write_service_account("kvnode", tmp_path)
+    assert claim("late") is None
+    assert claim("late", force=True) == uid and claim(winner) is None
+    assert namespace.get("configmap/kvnode-founding")["data"] == {"key": "late", "second": "other"}
+
+    with pytest.raises(UnavailableError, match="forbidden"):
+        founding_record.claim("another", "key", "value")
+    namespace.kubectl("delete", "configmap/kvnode-founding")
+    assert claim("new") not in (None, uid)

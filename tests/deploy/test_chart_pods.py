@@ -1,0 +1,24 @@
+"""Runs each test of in_pods in its own network, mount and PID namespaces."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from tests.deploy.programs import program
+from tests.support.netns import inside, missing
+
+pytestmark = pytest.mark.deploy
+
+
+@pytest.mark.parametrize("name", [
+    "rolling_restart_and_one_lost_volume", "two_lost_volumes", "three_lost_volumes",
+    "growing_and_founding_again",
+])
+def test_pods(name: str) -> None:
+    if reason := missing():
+        pytest.skip(reason)
+    for needed in ("bwrap", "helm", "kube-apiserver", "kubectl"):
+        program(needed)     # Nothing can be installed inside.
+    print(inside(Path(__file__).with_name("in_pods.py"), f"test_{name}"))
