@@ -283,7 +283,7 @@ class Bench:
 
     def preload(self) -> None:
         self.disk.mount()
-        self.start()
+        self.start({"KVNODE_MEMTABLE_BYTES": "144MiB", "KVNODE_FLUSH_INTERVAL": "30s"})
         preload(self.node.endpoint, self.writers, self.keys)
         self.node.stop()
 
