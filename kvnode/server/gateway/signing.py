@@ -9,15 +9,21 @@ changed file can't be read, the old key stays in use.
 
 from __future__ import annotations
 
+import base64
 import logging
 import math
+import re
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 import jwt
+from cryptography import x509
+from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives import serialization
+from jwt.algorithms import HMACAlgorithm
 
 from kvnode._core.gateway.admission import Admission, Login
 from kvnode.base.codes import USER_INVALID, USER_OLD, USER_UNKNOWN, Code
@@ -36,6 +42,39 @@ KNOWN = ("sign-method", "pub-key", "priv-key", "ttl")
 # golang-jwt checks only exp and nbf.
 CHECKS: Any = {"verify_iat": False, "verify_aud": False, "verify_sub": False, "verify_jti": False,
                "verify_iss": False}  # fmt: skip
+_PEM = re.compile(rb"-----BEGIN [^\n]*?-----(.*?)-----END ", re.DOTALL)
+
+
+class _AnySecret(HMACAlgorithm):
+    """Accepts any file as a shared secret, as etcd does. PyJWT refuses a file in PEM, to protect
+    programs that let the token choose its method. Here the operator has chosen it."""
+
+    def prepare_key(self, key: Any) -> bytes:
+        return bytes(key)
+
+
+for _bits in ("256", "384", "512"):
+    jwt.unregister_algorithm(f"HS{_bits}")
+    jwt.register_algorithm(f"HS{_bits}", _AnySecret(getattr(HMACAlgorithm, f"SHA{_bits}")))
+
+
+def _private_key(der: bytes) -> Any:
+    return serialization.load_der_private_key(der, None)
+
+
+def _certified_key(der: bytes) -> Any:
+    return x509.load_der_x509_certificate(der).public_key()
+
+
+def _load_key(name: str, data: bytes, *loaders: Callable[[bytes], Any]) -> Any:
+    """Return the first key in a PEM file. As in etcd, a block's label does not matter.
+    Raises ValueError."""
+    for body in _PEM.findall(data):
+        for load in loaders:
+            with suppress(ValueError, TypeError, UnsupportedAlgorithm, x509.InvalidVersion):
+                return load(base64.b64decode(body))
+    kinds = "private key without a password" if name == "priv-key" else "public key or certificate"
+    raise ValueError(f"{name} contains no {kinds} in PEM")
 
 
 def parse_options(text: str) -> dict[str, str]:
@@ -77,9 +116,10 @@ class Keys:
                 self.sign = self.check = private or None
             else:
                 if private:
-                    self.sign = serialization.load_pem_private_key(private, None)
+                    self.sign = _load_key("priv-key", private, _private_key)
                 if public:
-                    self.check = serialization.load_pem_public_key(public)
+                    self.check = _load_key(
+                        "pub-key", public, serialization.load_der_public_key, _certified_key)
         except (OSError, ValueError, TypeError) as error:
             raise ConfigError(f"--auth-token: a key can't be read: {error}") from None
         if self.sign is not None and not self.method.startswith("HS"):

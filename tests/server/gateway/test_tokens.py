@@ -3,6 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import base64
+import datetime
+import hmac
+import re
 import time
 from functools import cache
 from pathlib import Path
@@ -10,7 +14,8 @@ from typing import Any
 
 import jwt
 import pytest
-from cryptography.hazmat.primitives import serialization
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 
 from kvnode._core.gateway.admission import Admission, Login
@@ -127,11 +132,47 @@ def test_bad_options(text: str) -> None:
         parse_options(text)
 
 
+@pytest.mark.parametrize("method", ["RS256", "PS256", "ES256", "EdDSA"])
+def test_every_form_of_a_key_that_etcd_reads(tmp_path: Path, method: str) -> None:
+    options, key = write_keys(tmp_path, method), key_of(method, "")
+    private, public = Path(options["priv-key"]), Path(options["pub-key"])
+    pem, name, past = serialization.Encoding.PEM, x509.Name([]), datetime.datetime(2001, 1, 1)
+    certificate = x509.CertificateBuilder(name, name, key.public_key(), 1, past, past).sign(
+        key_of("ES256", "issuer"), hashes.SHA256()).public_bytes(pem)
+    privates, publics = [private.read_bytes()], [public.read_bytes(), certificate]
+    if method != "EdDSA":
+        privates.append(key.private_bytes(
+            pem, serialization.PrivateFormat.TraditionalOpenSSL, serialization.NoEncryption()))
+    if method[0] in "RP":
+        publics.append(key.public_key().public_bytes(pem, serialization.PublicFormat.PKCS1))
+    _, token = given(tokens(options))
+    for option, file, forms in (("priv-key", private, privates), ("pub-key", public, publics)):
+        for form in forms:
+            relabeled = re.sub(rb"(BEGIN|END) [A-Z ]+", rb"\1 SOME KEY", form)
+            for data in (form, relabeled, b"Subject: text\r\n" + form + certificate):
+                file.write_bytes(data)
+                alone = tokens({"sign-method": method, option: str(file)})
+                assert alone.login_of(token).user == 5
+                Keys(options)
+
+
+@pytest.mark.parametrize("method", ["HS256", "HS512"])
+def test_any_file_is_a_shared_secret(tmp_path: Path, method: str) -> None:
+    options = write_keys(tmp_path, "ES256") | {"sign-method": method}
+    made = tokens(options)
+    _, token = given(made)
+    signed, _, signature = token.rpartition(b".")
+    wanted = hmac.digest(Path(options["priv-key"]).read_bytes(), signed, f"sha{method[2:]}")
+    assert base64.urlsafe_b64decode(signature + b"==") == wanted
+    assert made.login_of(token).user == 5
+
+
 def test_bad_keys(tmp_path: Path) -> None:
     one, other = [write_keys(tmp_path, "ES256", name) for name in ("", "other")]
     for options in (
         {"sign-method": "RS256"}, {"sign-method": "HS256"}, one | {"sign-method": "RS256"},
         one | {"pub-key": other["pub-key"]}, one | {"priv-key": "/none"},
+        one | {"priv-key": one["pub-key"]}, one | {"pub-key": one["priv-key"]},
     ):
         with pytest.raises(ConfigError, match="--auth-token"):
             Keys(options)
