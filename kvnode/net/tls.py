@@ -267,7 +267,8 @@ class TlsTransport(asyncio.BufferedProtocol, asyncio.Transport):
             while True:
                 self.unread += self.tls.recv(RECORD_BYTES)
         except SSL.WantReadError:
-            self._send(_output(self.tls))
+            if not self.unread:     # otherwise an alert, if there is one, goes with the next write
+                self._send(_output(self.tls))
         except SSL.ZeroReturnError:
             self.ended = True
         except SSL.Error as error:
@@ -303,17 +304,17 @@ class TlsTransport(asyncio.BufferedProtocol, asyncio.Transport):
     def write(self, data: bytes | bytearray | memoryview) -> None:
         if self.is_closing():
             return
-        rest, records = memoryview(data), []
+        at, records = 0, []
         try:
-            while rest:
-                rest = rest[self.tls.send(rest[:RECORD_BYTES]):]
+            while at < len(data):
+                at += self.tls.send(data[at:at + RECORD_BYTES])
                 records.append(_output(self.tls))
         except SSL.Error as error:
             self._fail(error)
         self._send(b"".join(records))
 
     def _send(self, data: bytes) -> None:
-        if data and not self.socket.is_closing():
+        if data and not self.is_closing():
             self.socket.write(data)
 
     def pause_reading(self) -> None:
