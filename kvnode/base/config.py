@@ -138,6 +138,10 @@ class Config:
     discovery_cacert: str = _option("", "CA certificates for verifying the discovery service.")
     discovery_cert: str = _option("", "Client certificate for the discovery service.")
     discovery_key: str = _option("", "Private key for --discovery-cert.")
+    discovery_insecure_transport: bool = _option(
+        True, "Set to false to use TLS for the discovery service, with the system's CAs.")
+    discovery_insecure_skip_tls_verify: bool = _option(
+        False, "Use TLS for the discovery service, but accept any certificate.")
     initial_cluster_state: str = _option("new", "new or existing.", one_of("new", "existing"))
     initial_cluster_token: str = _option("etcd-cluster", "Distinguishes clusters with equal URLs.")
     force_new_cluster: bool = _option(

@@ -34,7 +34,6 @@ INERT = {
         values="""backend-bbolt-freelist-type backend-batch-interval backend-batch-limit
         compaction-sleep-interval bootstrap-defrag-threshold-megabytes"""),
     **_inert("has no effect on how kvnode's members communicate",
-        switches="discovery-insecure-transport discovery-insecure-skip-tls-verify",
         values="""raft-read-timeout raft-write-timeout snapshot-catchup-entries
         proxy proxy-failure-wait proxy-refresh-interval proxy-dial-timeout proxy-write-timeout
         proxy-read-timeout discovery-fallback discovery-dial-timeout discovery-request-timeout

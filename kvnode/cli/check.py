@@ -18,7 +18,7 @@ from kvnode.base.errors import KvnodeError
 from kvnode.cli.fault import EXIT_FEATURE, EXIT_INPUT, Fault
 from kvnode.cli.flags import Args, Flag, switch
 from kvnode.cli.printing import write_line
-from kvnode.cli.session import client_command, connect, credentials, endpoints
+from kvnode.cli.session import client_command, connect, credentials, endpoints, urls
 from kvnode.client.client import Client
 from kvnode.client.messages import put_request
 
@@ -177,7 +177,7 @@ def _memory_bytes(args: Args, endpoint: str) -> float:
     """Reads the member's resident memory from its metrics. Errors: Fault."""
     from urllib.request import urlopen
 
-    url = endpoint if "://" in endpoint else f"http://{endpoint}"
+    (url,) = urls(args, endpoint)
     context = credentials(args).context() if url.startswith("https:") else None
     with urlopen(f"{url}/metrics", timeout=_CLEANUP_SECONDS, context=context) as response:
         for line in response.read().decode().splitlines():

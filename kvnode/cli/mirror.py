@@ -35,6 +35,7 @@ _REPORT_SECONDS = 30.0
     Flag("dest-cert", "Client certificate for the destination"),
     Flag("dest-key", "Private key for --dest-cert"),
     switch("dest-insecure-transport", "Set to false to use TLS for the destination", True),
+    switch("dest-insecure-skip-tls-verify", "Accept any certificate from the destination"),
 )
 def make_mirror(args: Args) -> None:
     """Copies keys to another cluster, then copies each change until Ctrl-C.

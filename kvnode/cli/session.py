@@ -155,7 +155,7 @@ def credentials(args: Args) -> Credentials:
 
 def urls(args: Args, only: str = "") -> list[str]:
     """Returns all endpoints, or those in `only`, each with a scheme."""
-    tls = flag(args, "cacert") or flag(args, "cert") or not _is_on(args, "insecure_transport", True)
+    tls = credentials(args).imply_tls or not _is_on(args, "insecure_transport", True)
     scheme = "https://" if tls else "http://"
     return [url if "://" in url else scheme + url
             for url in (only.split(",") if only else endpoints(args))]

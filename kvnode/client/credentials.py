@@ -43,6 +43,11 @@ class Credentials(NamedTuple):
                 raise wrong_type(f"given a {kind.__name__} as {name}", value)
         return Credentials(**fields)
 
+    @property
+    def imply_tls(self) -> bool:
+        """Whether a field is set that only applies to https:// endpoints."""
+        return bool(self.cacert or self.cert or self.key or self.insecure)
+
     def curve_keys(self) -> tuple[str, str] | None:
         """Returns the client's secret key and the server's key, if any. Errors: CallerError."""
         if not self.curve_key:
@@ -57,18 +62,21 @@ class Credentials(NamedTuple):
 
     def context(self) -> SSLContext:
         """Creates the TLS context for https:// endpoints. Errors: CallerError."""
-        from ssl import CERT_NONE, SSLError, create_default_context
+        import ssl
 
         try:
-            context = create_default_context(cafile=self.cacert or None)
+            context = ssl.create_default_context(cafile=self.cacert or None)
             if self.cert:
                 context.load_cert_chain(self.cert, self.key or None)
-        except (OSError, SSLError) as error:
+        except OSError as error:
             files = ", ".join(filter(None, (self.cacert, self.cert, self.key)))
             raise CallerError(f"cannot load the client certificates ({files}): {error}") from error
+        # As in Go, an intermediate CA can be trusted, and a chain needs no optional extensions.
+        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+        context.verify_flags &= ~ssl.VERIFY_X509_STRICT
         if self.insecure:
             context.check_hostname = False
-            context.verify_mode = CERT_NONE
+            context.verify_mode = ssl.CERT_NONE
         context.set_alpn_protocols(["h2"])
         return context
 

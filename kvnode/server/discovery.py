@@ -26,11 +26,12 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from kvnode.base.config import Config
 from kvnode.base.errors import ConfigError, UnavailableError
-from kvnode.base.ports import SCHEMES, Address, parse_url
+from kvnode.base.ports import SCHEMES, Address, has_tls, parse_url
 from kvnode.net import srv
 
 if TYPE_CHECKING:
     from kvnode.client.client import Client
+    from kvnode.client.credentials import Credentials
 
 log = logging.getLogger("supervisor")
 
@@ -86,14 +87,30 @@ def member_id(urls: Iterable[str], token: str) -> int:
     return hash_id("|".join(sorted(urls)), token)
 
 
+def service_of(config: Config) -> tuple[list[str], Credentials]:
+    """Returns the discovery service's URLs and credentials. Any TLS flag makes HOST:PORT use TLS.
+
+    Errors: ConfigError if a TLS flag is set and a URL has none. etcd would send plain text.
+    """
+    from kvnode.client.credentials import Credentials
+
+    credentials = Credentials(config.discovery_cacert, config.discovery_cert, config.discovery_key,
+                              insecure=config.discovery_insecure_skip_tls_verify)
+    tls = credentials.imply_tls or not config.discovery_insecure_transport
+    scheme = "https://" if tls else "http://"
+    urls = [url if "://" in url else scheme + url for url in config.discovery_endpoints]
+    if tls and (plain := [url for url in urls if not has_tls(url)]):
+        raise ConfigError(f"--discovery-endpoints {plain[0]} would not be encrypted: use https://, "
+                          "or leave out the --discovery-* flags for TLS")
+    return urls, credentials
+
+
 def by_service(config: Config) -> list[Found]:
     """Registers this member. Blocking: until all other members have registered too."""
     from kvnode.client.client import Client  # Most nodes never need the client.
-    from kvnode.client.credentials import Credentials
 
-    endpoints = [url if "://" in url else f"http://{url}" for url in config.discovery_endpoints]
+    endpoints, credentials = service_of(config)
     pause = POLL_SECONDS
-    credentials = Credentials(config.discovery_cacert, config.discovery_cert, config.discovery_key)
     user, _, password = config.discovery_user.partition(":")
     password = config.discovery_password or password
     with Client(endpoints, user=user, password=password, credentials=credentials) as client:

@@ -18,8 +18,10 @@ from kvnode.base.config import complete
 from kvnode.base.errors import CallerError, ConfigError
 from kvnode.client.client import Client
 from kvnode.client.endpoints import discover
-from kvnode.server.discovery import Found, register
+from kvnode.server.discovery import Found, by_service, register, service_of
 from kvnode.server.identity import found_cluster
+from tests.support.authority import Authority
+from tests.support.config import load
 from tests.support.etcd import Etcd, find, why_missing
 from tests.support.node import Node
 from tests.support.process import free_ports
@@ -146,6 +148,39 @@ def test_members_wait_for_each_other() -> None:
 def test_the_cluster_size_must_be_set(size: bytes | None) -> None:
     with pytest.raises(ConfigError, match="put the number of members into /_etcd/registry/t/"):
         find_members(Registry(size), "a")
+
+
+@pytest.mark.parametrize("flag", [
+    "cacert=ca", "cert=c", "key=k", "insecure-transport=false", "insecure-skip-tls-verify"])
+def test_a_tls_flag_never_ends_in_plain_text(flag: str) -> None:
+    def urls(endpoints: str, *flags: str) -> list[str]:
+        return service_of(
+            load("--discovery-token=t", f"--discovery-endpoints={endpoints}", *flags).config)[0]
+
+    assert urls("a:1,https://b:1") == ["http://a:1", "https://b:1"]
+    assert urls("a:1,https://b:1", f"--discovery-{flag}") == ["https://a:1", "https://b:1"]
+    for plain in ("http://b:1", "tcp://b:1"):
+        with pytest.raises(ConfigError, match=f"{plain} would not be encrypted"):
+            urls(f"a:1,{plain}", f"--discovery-{flag}")
+
+
+@pytest.mark.slow(seconds=10)
+def test_the_discovery_service_is_reached_with_tls(tmp_path: Path) -> None:
+    if find("etcd") is None:
+        pytest.skip(why_missing())
+    ca = Authority(tmp_path)
+    own = ca.member()
+    etcd = Etcd(tmp_path / "etcd", f"--cert-file={own.cert}", f"--key-file={own.key}",
+                f"--trusted-ca-file={ca.root.cert}")
+    etcd.argv = [word.replace(f"http://{etcd.address}", f"https://{etcd.address}")
+                 for word in etcd.argv]
+    with etcd:
+        etcd.ctl(f"--cacert={ca.root.cert}", f"--cert={own.cert}", f"--key={own.key}",
+                 "put", "/_etcd/registry/t/_config/size", "1")
+        for trust in (f"--discovery-cacert={ca.root.cert}", "--discovery-insecure-skip-tls-verify"):
+            config = load("--discovery-token=t", f"--discovery-endpoints={etcd.address}", trust,
+                          f"--discovery-cert={own.cert}", f"--discovery-key={own.key}").config
+            assert [member.own for member in by_service(config)] == [True]
 
 
 @pytest.mark.slow(seconds=60)
