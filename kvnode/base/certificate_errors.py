@@ -9,6 +9,11 @@ SELF_SIGNED, SELF_SIGNED_IN_CHAIN, NO_LOCAL_ISSUER, UNVERIFIED_LEAF = 18, 19, 20
 WRONG_PURPOSE, SMALL_KEY, SMALL_CA_KEY, WEAK_DIGEST = 26, 66, 67, 68
 """OpenSSL's X509_V_ERR_ numbers."""
 
+ISSUER_ERRORS = frozenset(
+    {NO_ISSUER, NO_LOCAL_ISSUER, UNVERIFIED_LEAF, SELF_SIGNED, SELF_SIGNED_IN_CHAIN})
+GO_MAY_ACCEPT = ISSUER_ERRORS | {BAD_SIGNATURE, WRONG_PURPOSE}
+"""The errors that a chain can have although etcd accepts it. See net/trust."""
+
 
 class Explanation(NamedTuple):
     """OpenSSL's text for an error, and the remedy."""
@@ -36,3 +41,15 @@ EXPLANATIONS = {
     SMALL_CA_KEY: Explanation("CA certificate key too weak", f"replace the CA by one {_STRONGER}"),
     WEAK_DIGEST: Explanation("CA signature digest algorithm too weak", "reissue it with SHA-256"),
 }
+REMEDIES = {
+    "ee key too small": EXPLANATIONS[SMALL_KEY].remedy,
+    "ca key too small": EXPLANATIONS[SMALL_CA_KEY].remedy,
+    "ca md too weak": EXPLANATIONS[WEAK_DIGEST].remedy,
+}
+"""The remedies if OpenSSL refuses to present a chain, by its reason."""
+
+
+def for_client(reason: str, remedy: str) -> str:
+    """Returns a client's message for refusing a server's certificate. `remedy` may be ""."""
+    advice = f"; if the CA file is right, fix the server's certificate: {remedy}"
+    return reason + advice if remedy else reason

@@ -29,13 +29,14 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 from OpenSSL import SSL
 
-from kvnode.base.certificate_errors import EXPLANATIONS, SMALL_CA_KEY, SMALL_KEY, WEAK_DIGEST
+from kvnode.base.certificate_errors import REMEDIES
 from kvnode.base.ciphers import openssl_list
 from kvnode.base.errors import ConfigError
 from kvnode.base.file_state import file_state
 from kvnode.base.peer_certificate import common_name, is_for
 from kvnode.base.ports import SCHEMES, parse_url
 from kvnode.base.tls_options import TlsOptions
+from kvnode.net.certificate_names import issuer_of
 from kvnode.net.tls import CertificateError, Handshake, TlsError, explain, new_context, reason_of
 from kvnode.net.trust import CLIENT, SERVER, UNREADABLE, Trust
 
@@ -47,9 +48,6 @@ WARN_AGAIN_SECONDS = 86400.0
 LOAD_TIMEOUT_SECONDS = 20.0
 RETRY_SECONDS = 0.5
 _PEM_CRL = re.compile(b"-----BEGIN X509 CRL-----.+?-----END X509 CRL-----", re.DOTALL)
-_TOO_WEAK = {"ee key too small": SMALL_KEY, "ca key too small": SMALL_CA_KEY,
-             "ca md too weak": WEAK_DIGEST}
-"""OpenSSL's reasons for not loading a chain, and the matching verification errors."""
 
 
 def _files(options: TlsOptions) -> dict[str, str]:
@@ -124,8 +122,8 @@ class Certificates:
             context = new_context(cert, key)
         except (OSError, ValueError, SSL.Error) as error:
             flag, why = f"--{options.prefix}{kind}", reason_of(error)
-            if why in _TOO_WEAK:
-                why += f": {EXPLANATIONS[_TOO_WEAK[why]].remedy}"
+            if why in REMEDIES:
+                why += f": {REMEDIES[why]}"
             raise ConfigError(f"{flag}cert-file {cert}, {flag}key-file {key}: {why}") from None
         context.set_min_proto_version(VERSIONS[options.min_version])
         if options.max_version:
@@ -143,7 +141,7 @@ class Certificates:
             raise ConfigError(
                 f"--{self.options.prefix}trusted-ca-file {path}: {reason_of(error)}") from None
 
-    def _revoked(self) -> dict[x509.Name, set[int]]:
+    def _revoked(self) -> dict[bytes, set[int]]:
         """Returns the serial numbers of the revoked certificates, by issuer."""
         path = self.options.crl_file
         if not path:
@@ -157,9 +155,9 @@ class Certificates:
             raise ConfigError(f"{flag} {path}: {error.strerror}") from None
         except ValueError:
             raise ConfigError(f"{flag} {path}: not a revocation list in DER or PEM") from None
-        revoked: dict[x509.Name, set[int]] = {}
+        revoked: dict[bytes, set[int]] = {}
         for each in lists:
-            revoked.setdefault(each.issuer, set()).update(one.serial_number for one in each)
+            revoked.setdefault(issuer_of(each), set()).update(one.serial_number for one in each)
         return revoked
 
     def renew(self) -> bool:
@@ -197,12 +195,11 @@ class Certificates:
         certificate, options = handshake.certificate, self.options
         if certificate is None:
             return
-        sent = {one.serial_number for one in handshake.sent} if self.revoked else set()
-        # etcd looks only at the certificates that were sent. The others need the right issuer too.
-        if any(sent & serials for serials in self.revoked.values()) or (self.revoked and any(
-            one.serial_number in self.revoked.get(one.issuer, ()) for one in handshake.path
-        )):
-            raise CertificateError("its certificate was revoked")
+        for issuer, serials in self.revoked.items():
+            # etcd looks only at the certificates that were sent. The others need the right issuer.
+            issued = [one for one in handshake.path if issuer_of(one) == issuer]
+            if any(one.serial_number in serials for one in (*handshake.sent, *issued)):
+                raise CertificateError("its certificate was revoked")
         allowed = f"--{options.prefix or 'client-'}cert-allowed"
         if options.allowed_cn and common_name(certificate) not in options.allowed_cn:
             raise CertificateError(f"its certificate's common name is not in {allowed}-cn")

@@ -19,13 +19,13 @@ from ipaddress import ip_address
 from typing import Any
 
 from cryptography import x509
-from cryptography.x509.oid import NameOID
 from cryptography.x509.verification import VerificationError
 from OpenSSL import SSL
 
-from kvnode.base.certificate_errors import EXPLANATIONS, Explanation
+from kvnode.base.certificate_errors import EXPLANATIONS, REMEDIES, Explanation
 from kvnode.base.peer_certificate import Certificate
-from kvnode.net.trust import UNREADABLE, Trust, extension_of
+from kvnode.net.certificate_names import names_of
+from kvnode.net.trust import UNREADABLE, Trust
 
 HANDSHAKE_SECONDS = 10.0
 RECORD_BYTES = 16384
@@ -135,18 +135,19 @@ class Handshake:
                 raise CertificateError(*explain(self.errors[-1])) from None
             if reason == "peer did not return a certificate":
                 raise CertificateError("it sent no certificate") from None
-            raise TlsError(reason) from None
+            raise TlsError(reason, REMEDIES.get(reason, "")) from None
         try:
             self._read_certificates()
         except UNREADABLE as error:
-            raise CertificateError(f"its certificate can't be read: {error}") from None
+            raise CertificateError(f"its certificate can't be read: {error}",
+                                   "reissue it with a current tool") from None
         return True
 
     def _read_certificates(self) -> None:
         if own := self.tls.get_peer_certificate(as_cryptography=True):
             more = self.tls.get_peer_cert_chain(as_cryptography=True) or ()
             self.sent = [own, *(one for one in more if one != own)]
-            self.certificate = _fields_of(own)
+            self.certificate = names_of(own)
         trust: Trust | None = self.tls.get_context().get_app_data()
         if trust is None:
             return
@@ -197,19 +198,6 @@ async def linger(sock: socket.socket) -> None:
         async with asyncio.timeout(HANDSHAKE_SECONDS):
             while await asyncio.get_running_loop().sock_recv(sock, RECORD_BYTES):
                 await asyncio.sleep(0)
-
-
-def _fields_of(certificate: x509.Certificate) -> Certificate:
-    """Returns the fields that base/peer_certificate uses. Errors: UNREADABLE."""
-    names: list[tuple[str, str]] = []
-    if found := extension_of(certificate, x509.SubjectAlternativeName):
-        names += [("DNS", name) for name in found.get_values_for_type(x509.DNSName)]
-        names += [("IP Address", str(ip)) for ip in found.get_values_for_type(x509.IPAddress)]
-    common = certificate.subject.get_attributes_for_oid(NameOID.COMMON_NAME)
-    return {
-        "subject": tuple((("commonName", one.value),) for one in common),
-        "subjectAltName": tuple(names),
-    }
 
 
 class TlsTransport(asyncio.BufferedProtocol, asyncio.Transport):

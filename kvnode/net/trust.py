@@ -25,14 +25,11 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 from OpenSSL import SSL, crypto
 
 from kvnode.base import certificate_errors as errors
+from kvnode.net.certificate_names import issuer_of, subject_of
 
 SERVER, CLIENT = ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH
 ANY_USE = ExtendedKeyUsageOID.ANY_EXTENDED_KEY_USAGE
 INTERMEDIATES_MAX = 4
-ISSUER_ERRORS = frozenset({
-    errors.NO_ISSUER, errors.NO_LOCAL_ISSUER, errors.UNVERIFIED_LEAF, errors.SELF_SIGNED,
-    errors.SELF_SIGNED_IN_CHAIN,
-})
 UNREADABLE = (ValueError, x509.InvalidVersion, x509.DuplicateExtension,
               x509.UnsupportedGeneralNameType)
 """What `cryptography` raises for a malformed certificate."""
@@ -57,6 +54,7 @@ class Trust:
                 self.authorities = x509.load_pem_x509_certificates(file.read())
         elif any(system := ssl.get_default_verify_paths()[:2]):
             context.load_verify_locations(*system)
+        self.names = frozenset(map(subject_of, self.authorities))
         store = context.get_cert_store()
         assert store is not None
         store.set_flags(crypto.X509StoreFlags.PARTIAL_CHAIN)    # intermediate CAs are trusted too
@@ -74,7 +72,7 @@ class Trust:
         results.append(0 if ok else error)
         if ok or not self.authorities:
             return bool(ok)
-        if in_doubt and (error in ISSUER_ERRORS or (error == errors.EXPIRED and depth)):
+        if in_doubt and (error in errors.ISSUER_ERRORS or (error == errors.EXPIRED and depth)):
             return True     # OpenSSL goes on with the wrong issuer
         with suppress(*UNREADABLE):
             return self._may_be_valid(certificate.to_cryptography(), error)
@@ -83,16 +81,16 @@ class Trust:
     def _may_be_valid(self, certificate: x509.Certificate, error: int) -> bool:
         """Returns whether Go might accept a certificate for which OpenSSL reports `error`."""
         if error == errors.WRONG_PURPOSE:
-            return ANY_USE in (extension_of(certificate, x509.ExtendedKeyUsage) or ())
-        if error in ISSUER_ERRORS:
-            key_id = extension_of(certificate, x509.AuthorityKeyIdentifier)
+            return ANY_USE in (_extension_of(certificate, x509.ExtendedKeyUsage) or ())
+        if error in errors.ISSUER_ERRORS:
+            key_id = _extension_of(certificate, x509.AuthorityKeyIdentifier)
             names_serial = key_id is not None and key_id.authority_cert_serial_number is not None
             return names_serial or self.knows_issuer(certificate)
         return error == errors.BAD_SIGNATURE
 
     def knows_issuer(self, certificate: x509.Certificate) -> bool:
         """Returns whether a CA in the file has the name of the certificate's issuer."""
-        return any(one.subject == certificate.issuer for one in self.authorities)
+        return issuer_of(certificate) in self.names
 
     def verify(self, sent: Sequence[x509.Certificate]) -> list[x509.Certificate]:
         """Returns the path from `sent[0]` to a trusted CA. Errors: VerificationError."""
@@ -108,7 +106,7 @@ class Trust:
                 usage is None or usage.key_cert_sign, "its key must not sign certificates"),
         ).require_present(
             x509.BasicConstraints, either, lambda _, __, basic: _require(basic.ca, "it is no CA"))
-        intermediates = [one for one in sent[1:] if one.subject != one.issuer][:INTERMEDIATES_MAX]
+        intermediates = [one for one in sent[1:] if subject_of(one) != issuer_of(one)]
         # A client verifier checks no host name. The caller does, and the policies check the use.
         verifier = (
             verification.PolicyBuilder()
@@ -117,7 +115,7 @@ class Trust:
             .extension_policies(ca_policy=authority, ee_policy=leaf)
             .build_client_verifier()
         )
-        return verifier.verify(sent[0], intermediates).chain
+        return verifier.verify(sent[0], intermediates[:INTERMEDIATES_MAX]).chain
 
 
 def _require(condition: bool, otherwise: str) -> None:
@@ -125,7 +123,7 @@ def _require(condition: bool, otherwise: str) -> None:
         raise ValueError(otherwise)
 
 
-def extension_of(certificate: x509.Certificate, kind: type[Extension]) -> Extension | None:
+def _extension_of(certificate: x509.Certificate, kind: type[Extension]) -> Extension | None:
     """Returns a certificate's extension of this kind, if it has one. Errors: UNREADABLE."""
     try:
         return certificate.extensions.get_extension_for_class(kind).value

@@ -48,13 +48,14 @@ class Authority:
         self, name: str, *, uses: Sequence[x509.ObjectIdentifier] = (CLIENT,),
         hosts: Sequence[str] = (), days: tuple[float, float] = (-1, 365), cn: str | None = None,
         is_authority: bool = False, own: bool = False,
-        more: Sequence[x509.ExtensionType] = (),
+        more: Sequence[x509.ExtensionType] = (), key: ec.EllipticCurvePrivateKey | None = None,
+        critical: Sequence[x509.ExtensionType] = (), path_length: int | None = None,
     ) -> Certificate:
         """Issues a certificate and writes NAME.pem and NAME.key.
 
         `days` is the validity period, relative to now. The common name `cn` defaults to NAME.
         """
-        key = ec.generate_private_key(ec.SECP256R1())
+        key = key or ec.generate_private_key(ec.SECP256R1())
         common = name if cn is None else cn
         subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, common)] if common else [])
         now = datetime.datetime.now(datetime.UTC)
@@ -66,15 +67,15 @@ class Authority:
             .serial_number(x509.random_serial_number())
             .not_valid_before(now + datetime.timedelta(days=days[0]))
             .not_valid_after(now + datetime.timedelta(days=days[1]))
-            .add_extension(x509.BasicConstraints(is_authority, None), critical=True)
+            .add_extension(x509.BasicConstraints(is_authority, path_length), critical=True)
         )
         if uses:
             builder = builder.add_extension(x509.ExtendedKeyUsage(list(uses)), critical=False)
         if hosts:
             names = x509.SubjectAlternativeName(map(_host, hosts))
             builder = builder.add_extension(names, critical=False)
-        for extension in more:
-            builder = builder.add_extension(extension, critical=False)
+        for extension in (*more, *critical):
+            builder = builder.add_extension(extension, critical=extension in critical)
         made = builder.sign(key if own else self.root.secret, hashes.SHA256())
         cert, secret = self.folder / f"{name}.pem", self.folder / f"{name}.key"
         cert.write_bytes(made.public_bytes(serialization.Encoding.PEM))

@@ -1,0 +1,130 @@
+"""Certificate chains on which Go and OpenSSL disagree, and similar ones that everybody must refuse.
+
+Every leaf is for both uses on this machine, unless its case is about the use.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from cryptography import x509
+from cryptography.x509.oid import ExtendedKeyUsageOID
+
+from tests.support.authority import Authority, Certificate
+
+ANY = ExtendedKeyUsageOID.ANY_EXTENDED_KEY_USAGE
+
+
+class Chains(NamedTuple):
+    """One file with the CAs of all cases, and the leaves by description."""
+
+    trusted: Path
+    plain: Certificate
+    elsewhere: Certificate
+    """Its CA was renewed, and it is for another host."""
+    good: dict[str, Certificate]
+    bad: dict[str, Certificate]
+
+
+def key_usage(*allowed: str) -> x509.KeyUsage:
+    """Returns an extension that allows only these usages."""
+    names = ("digital_signature content_commitment key_encipherment data_encipherment "
+             "key_agreement key_cert_sign crl_sign encipher_only decipher_only")
+    return x509.KeyUsage(**{name: name in allowed for name in names.split()})
+
+
+class _Maker:
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+        self.root = Authority(folder, "root")
+        self.trusted = [self.root.root]
+        self.count = 0
+
+    def name(self) -> str:
+        self.count += 1
+        return f"c{self.count}"
+
+    def ca(self, parent: Authority | None = None, trust: bool = False, **more: Any) -> Authority:
+        """Returns a new root CA, or an intermediate one below `parent`."""
+        more = {"uses": (), "is_authority": True, "own": parent is None} | more
+        made = (parent or self.root).issue(self.name(), **more)
+        self.trusted += [made] * trust
+        return Authority(self.folder, root=made)
+
+    def renewed(self, old: Authority, parent: Authority | None = None, **more: Any) -> Authority:
+        """Returns a CA with the same name and key."""
+        name = old.root.made.subject.rfc4514_string().removeprefix("CN=")
+        return self.ca(parent, cn=name, key=old.root.secret, **more)
+
+    def leaf(self, issuer: Authority, *sent: Authority, **more: Any) -> Certificate:
+        """Returns a certificate whose file also contains `sent`."""
+        made = issuer.member(self.name(), **more)
+        with made.cert.open("ab") as file:
+            file.writelines(one.root.cert.read_bytes() for one in sent)
+        return made
+
+    def pinned(self, issuer: Authority, *sent: Authority, **more: Any) -> Certificate:
+        """Returns a certificate whose authority key id names the issuer's serial number."""
+        made = issuer.root.made
+        key_id = x509.AuthorityKeyIdentifier(
+            b"id", [x509.DirectoryName(made.issuer)], made.serial_number)
+        return self.leaf(issuer, *sent, more=[key_id], **more)
+
+    def after_renewal(self, **more: Any) -> Authority:
+        """Returns a CA of which only the renewed certificate is trusted."""
+        old = self.ca(days=(-9, -1))
+        self.renewed(old, trust=True, **more)
+        return old
+
+
+def make_chains(folder: Path) -> Chains:
+    """Writes the files of all cases."""
+    m = _Maker(folder)
+    root, old = m.root, m.after_renewal()
+    twins = [m.ca(trust=True, cn="twin") for _ in range(2)]
+    below, for_any = m.ca(root), m.ca(root, uses=(ANY,))
+    key_ids = [x509.SubjectKeyIdentifier(name) for name in (b"new", b"old")]
+    good = {
+        "a renewed CA": m.pinned(old),
+        "a renewed CA, and the old one is sent": m.pinned(old, old),
+        "a renewed intermediate CA": m.pinned(below, m.renewed(below, root)),
+        "a CA renewed with another key id": m.leaf(
+            m.after_renewal(more=key_ids[:1]),
+            more=[x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(key_ids[1])]),
+        "the first of two CAs with one name": m.leaf(twins[0]),
+        "the second of two CAs with one name": m.leaf(twins[1]),
+        "the name of its CA": m.leaf(root, cn="root"),
+        "for any use": m.leaf(root, uses=(ANY,)),
+        "a CA for any use": m.leaf(for_any, for_any),
+        "an extension that is not strict DER": m.leaf(root, more=[x509.UnrecognizedExtension(
+            x509.IssuerAlternativeName.oid, b"\x30\x00")]),
+        "a trusted intermediate CA": m.leaf(m.ca(m.ca(), trust=True)),
+    }
+    mail, no_ca = (ExtendedKeyUsageOID.EMAIL_PROTECTION,), m.ca(old, is_authority=False)
+    late, deep = m.ca(old, days=(-9, -1)), m.ca(m.after_renewal(path_length=0))
+    other = x509.NameConstraints([x509.DNSName("other.example")], None)
+    unknown = x509.UnrecognizedExtension(x509.ObjectIdentifier("1.2.3.4"), b"\x05\x00")
+    forger, for_mail = m.ca(cn="twin"), m.ca(root, uses=mail)
+    bad = {
+        "a third CA with that name": m.leaf(forger),
+        "a third CA with that name, which is sent": m.leaf(forger, forger),
+        "an unknown CA": m.pinned(m.ca()),
+        "an unknown CA, for any use": m.leaf(m.ca(), uses=(ANY,)),
+        "signed by itself, with a CA's name": m.leaf(root, cn="twin", own=True),
+        "expired": m.pinned(old, days=(-9, -1)),
+        "expired, for any use": m.leaf(root, uses=(ANY,), days=(-9, -1)),
+        "for another use": m.pinned(old, uses=mail),
+        "a CA for another use": m.leaf(for_mail, for_mail, uses=(ANY,)),
+        "an unknown critical extension": m.pinned(old, critical=[unknown]),
+        "the renewed CA has expired": m.pinned(m.after_renewal(days=(-9, -1))),
+        "the renewed CA is for another use": m.pinned(m.after_renewal(uses=mail)),
+        "the renewed CA is for other names": m.pinned(m.after_renewal(critical=[other])),
+        "the renewed CA must not sign": m.pinned(m.after_renewal(more=[key_usage("crl_sign")])),
+        "signed by a leaf": m.pinned(m.renewed(no_ca, old), no_ca),
+        "an expired intermediate CA": m.pinned(m.renewed(late, old), late),
+        "a path that is too long": m.pinned(m.renewed(deep, old), deep),
+    }
+    trusted = folder / "trusted.pem"
+    trusted.write_bytes(b"".join(one.cert.read_bytes() for one in m.trusted))
+    return Chains(trusted, m.leaf(root), m.pinned(old, hosts=("n7.example",)), good, bad)
