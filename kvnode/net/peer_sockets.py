@@ -98,6 +98,7 @@ class _PeerSockets:
             with contextlib.suppress(zmq.Again):
                 sent = io.socket.send_multipart(
                     (header, payload), zmq.NOBLOCK, copy=False, track=True)
+                assert sent is not None     # it is tracked
                 held.append((sent, size))
                 self._held_bytes += size
                 metrics.PEER_SENT_BYTES.add(len(header) + size, self.series)

@@ -1,4 +1,4 @@
-from typing import Any
+from kvnode._core.http2.calls import Calls, Methods
 
 ECHO: int
 CHAT: int
@@ -6,6 +6,6 @@ LONG: int
 FLOOD: int
 SHARED: int
 
-class EchoMethods:
+class EchoMethods(Methods):
     log: list[tuple[str, int, int]] | None
-    def __init__(self, calls: Any, log: list[tuple[str, int, int]] | None = None) -> None: ...
+    def __init__(self, calls: Calls, log: list[tuple[str, int, int]] | None = None) -> None: ...

@@ -1,10 +1,16 @@
+from typing import Final
+
 from kvnode._core.http2.calls import Calls, Methods
+
+class Stream:
+    status: Final[tuple[int, str] | None]
+    pending: Final[int]
 
 class LocalCalls(Calls):
     limit: int
     caller: int
-    sent: int
-    sent_bytes: int
+    sent: Final[int]
+    sent_bytes: Final[int]
     def __init__(self, limit: int = ..., discard: bool = False) -> None: ...
     def open(self, methods: Methods, number: int = 0) -> int: ...
     def message(self, handle: int, body: bytes) -> None: ...

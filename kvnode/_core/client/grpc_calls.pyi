@@ -1,18 +1,20 @@
-from typing import Any
+from typing import Any, Final, final
 
 MESSAGE: int
 LOST: int
 UNPROCESSED: int
 
+@final
 class Call:
     paused: bool
     def send(self, body: bytes, last: bool) -> None: ...
     def cancel(self) -> None: ...
     def resume(self) -> None: ...
 
+@final
 class GrpcCalls:
-    draining: bool
-    got_settings: bool
+    draining: Final[bool]
+    got_settings: Final[bool]
     def __init__(self, scheme: bytes, authority: bytes) -> None: ...
     def __len__(self) -> int: ...
     def start(self, path: bytes, waiter: Any, body: bytes | None,

@@ -1,1 +1,1 @@
-# This module only has C functions. See checks.pxd.
+# This module only has C functions. See request_checks.pxd.

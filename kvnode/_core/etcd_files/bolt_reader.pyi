@@ -1,15 +1,17 @@
 from collections.abc import Iterator
 from os import PathLike
+from typing import Final
 
 class BoltFile:
-    path: str
-    page_bytes: int
-    pages: int
-    buckets: dict[bytes, bytes]
+    path: Final[str]
+    page_bytes: Final[int]
+    pages: Final[int]
+    buckets: Final[dict[bytes, bytes]]
     def __init__(self, fd: int, length: int, path: str | PathLike[str] = "") -> None: ...
     def walk(self, name: bytes) -> Walk: ...
     def entries(self, name: bytes) -> dict[bytes, bytes]: ...
 
 class Walk:
+    def __init__(self, file: BoltFile) -> None: ...
     def __iter__(self) -> Iterator[tuple[bytes, bytes, int]]: ...
     def __next__(self) -> tuple[bytes, bytes, int]: ...

@@ -1,20 +1,21 @@
 from collections.abc import Callable
+from typing import Final
 
 from kvnode._core.mvcc.ranges import RangeReader
 
 class Login:
-    user: int
+    user: Final[int]
     used: bool
     def __init__(self, user: int, expires: float = ...) -> None: ...
     def has_expired(self) -> bool: ...
 
 class Admission:
-    on: bool
-    epoch: int
+    on: Final[bool]
+    epoch: Final[int]
     logins: dict[bytes, Login]
     user_of: Callable[[bytes, bytes], int] | None
     newest: Callable[[], RangeReader | int] | None
     on_change: Callable[[], None] | None
-    def use_snapshot(self, reader: RangeReader) -> None: ...
+    def use_snapshot(self, reader: RangeReader | None) -> int: ...
     def admit_read(self, reader: RangeReader, user: int, key: bytes, end: bytes) -> int: ...
     def admit(self, user: int, need: int) -> int: ...

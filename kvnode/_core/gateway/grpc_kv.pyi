@@ -1,17 +1,16 @@
 from collections.abc import Callable
-from typing import Any
+
+from kvnode._core.gateway.proposer import Proposer
+from kvnode._core.gateway.responses import ResponseWriter
+from kvnode._core.http2.calls import Calls, Methods
 
 METHODS: tuple[tuple[bytes, int, bool], ...]
 
-class GrpcResponseWriter:
-    def __init__(self, calls: Any) -> None: ...
+class GrpcResponseWriter(ResponseWriter):
+    def __init__(self, calls: Calls) -> None: ...
 
-class KvMethods:
+class KvMethods(Methods):
     def __init__(
-        self,
-        writer: GrpcResponseWriter,
-        proposer: Any,
-        wake: Callable[[], object],
-        *,
+        self, writer: GrpcResponseWriter, proposer: Proposer, wake: Callable[[], object], *,
         held_bytes_max: int,
     ) -> None: ...

@@ -1,16 +1,19 @@
 from collections.abc import Callable
+from typing import Final
 
 from kvnode._core.gateway.admission import Admission
-from kvnode._core.http2.calls import Calls
+from kvnode._core.http2.calls import Calls, Methods
 from kvnode._core.mvcc.ranges import RangeReader
 
 METHODS: tuple[tuple[bytes, int, bool], ...]
 
-class LeaseCalls:
-    keep_alives: int
-    wants_turn: bool
-    open_count: int
-    next_token: int
+class Batch: ...
+
+class LeaseCalls(Methods):
+    keep_alives: Final[int]
+    wants_turn: Final[bool]
+    open_count: Final[int]
+    next_token: Final[int]
     def __init__(
         self,
         calls: Calls,

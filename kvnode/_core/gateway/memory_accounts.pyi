@@ -1,28 +1,29 @@
 from collections.abc import Callable
+from typing import Final
 
 class Accounts:
-    one_max: int
-    all_max: int
-    in_bytes: int
-    out_bytes: int
-    shared_bytes: int
-    clients: int
-    fixed_bytes: int
-    pending_max: int
+    one_max: Final[int]
+    all_max: Final[int]
+    in_bytes: Final[int]
+    out_bytes: Final[int]
+    shared_bytes: Final[int]
+    clients: Final[int]
+    fixed_bytes: Final[int]
+    pending_max: Final[int]
     overloaded: bool
     exhausted: bool
     measure: Callable[[], None] | None
-    holders: set[Holder]
+    holders: Final[set[Holder]]
     def __init__(self, *, one_max: int = ..., all_max: int = ...) -> None: ...
     def can_connect(self) -> bool: ...
     def check(self) -> int: ...
     def tick(self) -> None: ...
 
 class Holder:
-    accounts: Accounts
-    evict: Callable[[], object] | None
-    size: int
-    over_limit: bool
+    accounts: Final[Accounts]
+    evict: Final[Callable[[], object] | None]
+    size: Final[int]
+    over_limit: Final[bool]
     def __init__(self, accounts: Accounts, evict: Callable[[], object], fixed: int = 0) -> None: ...
     def add(self, n: int) -> None: ...
     def set_buffered(self, n: int) -> None: ...

@@ -1,9 +1,14 @@
 from collections.abc import Callable, Iterable
+from typing import Final
 
 from kvnode._core.gateway.memory_accounts import Accounts
 
+class NativeSocket:
+    def __init__(self, table: NativeSockets, fd: int) -> None: ...
+    def end(self) -> int: ...
+
 class NativeSockets:
-    silent: set[object]
+    silent: Final[set[NativeSocket]]
     def __init__(
         self, accounts: Accounts, events: Callable[[], Iterable[tuple[int, bool]]], encrypted: bool
     ) -> None: ...

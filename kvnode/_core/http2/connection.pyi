@@ -1,17 +1,18 @@
 import asyncio
-from typing import Any
+from collections.abc import Callable
+from typing import Final
 
 from kvnode._core.gateway.admission import Admission
 from kvnode._core.gateway.memory_accounts import Accounts
 from kvnode._core.http2.python_calls import PyStreams
 
 class Http2(PyStreams):
-    buffer: bytearray
-    short_buffer: memoryview
-    connections: int
-    goaways: int
-    reading: bool
-    on_unblocked: Any
+    buffer: Final[bytearray]
+    short_buffer: Final[memoryview]
+    connections: Final[int]
+    goaways: Final[int]
+    reading: Final[bool]
+    on_unblocked: Callable[[], object] | None
     def __init__(
         self,
         *,
@@ -36,3 +37,7 @@ class Connection(asyncio.BufferedProtocol):
         self, http2: Http2, transport: asyncio.Transport, web: bool = False, name: bytes = b""
     ) -> None: ...
     def received(self, data: bytes) -> None: ...
+    def throttle(self) -> int: ...
+    def has_output(self) -> bool: ...
+    def send_headers(self, stream_id: int, headers: list[tuple[bytes, bytes]]) -> None: ...
+    def reset_stream(self, stream_id: int, code: int = ...) -> int: ...

@@ -1,28 +1,39 @@
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
+from typing import Final
 
+from kvnode._core.http2.calls import Methods
 from kvnode._core.http2.streams import Streams
 
 class PyCall:
-    path: str
-    done: bool
+    path: Final[str]
+    done: Final[bool]
     on_message: Callable[[bytes], object] | None
     on_half_close: Callable[[], object] | None
     on_gone: Callable[[], object] | None
     on_writable: Callable[[], object] | None
-    metadata: dict[str, str | bytes]
+    metadata: Final[dict[str, str | bytes]]
     @property
     def user(self) -> int: ...
     def send_window(self) -> int: ...
     def send(self, message: bytes) -> None: ...
     def finish(self, status: int = 0, text: str = "") -> None: ...
 
-class LocalCall:
-    done: bool
+class PyMethod(Methods):
+    def __init__(
+        self, streams: Streams, path: str, handler: Callable[[PyCall], object]
+    ) -> None: ...
+
+class LocalClient: ...
+
+class LocalCall(LocalClient):
+    done: Final[bool]
     def send(self, message: bytes) -> None: ...
     def half_close(self) -> None: ...
     def cancel(self) -> None: ...
+    def evict(self) -> None: ...
     def pause(self) -> None: ...
     def resume(self) -> None: ...
+    def run(self, callback: Callable[..., object], *arguments: object) -> None: ...
 
 class PyStreams(Streams):
     def route_python(
@@ -37,6 +48,6 @@ class PyStreams(Streams):
         path: str,
         on_message: Callable[[bytes], object],
         on_end: Callable[[int, str], object],
-        metadata: Mapping[str, str | bytes] | None = None,
+        metadata: dict[str, str] | dict[str, str | bytes] | None = None,
         user: int = 0,
     ) -> LocalCall: ...

@@ -1,20 +1,27 @@
-from collections.abc import Iterable
-from typing import Any
+from collections.abc import Callable, Iterable
+from typing import Any, Final
 
+from kvnode._core.gateway.admission import Admission
 from kvnode._core.gateway.memory_accounts import Accounts
+from kvnode._core.http2.calls import Calls, Methods
 
-class Streams:
-    on_work: Any
-    on_parked: Any
-    leader: bool
-    max_message_bytes: int
+class Streams(Calls):
+    accounts: Final[Accounts]
+    admission: Final[Admission]
+    max_message_bytes: Final[int]
+    leader: Final[bool]
+    on_work: Callable[[], object] | None
+    on_parked: Callable[[int, int], object] | None
+    def __init__(
+        self, *, accounts: Accounts | None = None, admission: Admission | None = None,
+        max_message_bytes: int = ...,
+    ) -> None: ...
     @property
     def open_streams(self) -> int: ...
-    accounts: Accounts
     def route(
         self,
         path: bytes,
-        methods: Any,
+        methods: Methods,
         number: int,
         client_streams: bool = False,
         server_streams: bool = False,

@@ -1,14 +1,16 @@
 from collections.abc import Callable
+from typing import Final
 
+from kvnode._core.http2.calls import Methods
 from kvnode._core.http2.connection import Http2
 
 class WebCall:
-    method: str
-    target: bytes
-    name: bytes
-    headers: list[tuple[bytes, bytes]]
-    whole: bool
-    gone: bool
+    method: Final[str]
+    target: Final[bytes]
+    name: Final[bytes]
+    headers: Final[list[tuple[bytes, bytes]]]
+    whole: Final[bool]
+    gone: Final[bool]
     on_change: Callable[[], object] | None
     def take(self) -> bytes: ...
     def start(self, status: int, headers: list[tuple[bytes, bytes]]) -> None: ...
@@ -17,5 +19,5 @@ class WebCall:
     def end(self) -> None: ...
     def abort(self) -> None: ...
 
-class WebCalls:
+class WebCalls(Methods):
     def __init__(self, http2: Http2, handler: Callable[[WebCall], object]) -> None: ...

@@ -1,10 +1,11 @@
 from collections.abc import Iterable
+from typing import Final
 
 from kvnode._core.storage.store_txn import ReadTxn
 
 class LeaseClock:
-    count: int
-    renewed: int
+    count: Final[int]
+    renewed: Final[int]
     def __init__(self, checkpoint_seconds: int = 300) -> None: ...
     def clear(self) -> None: ...
     def load(self, txn: ReadTxn, start: bytes, count_max: int, now: int) -> bytes | None: ...

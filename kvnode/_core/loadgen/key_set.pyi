@@ -1,9 +1,11 @@
+from typing import Final
+
 class KeySet:
-    prefix: bytes
-    end: bytes
-    key_bytes: int
-    leases: list[int]
-    created: int
+    prefix: Final[bytes]
+    end: Final[bytes]
+    key_bytes: Final[int]
+    leases: Final[list[int]]
+    created: Final[int]
     def __init__(
         self, prefix: bytes, count: int, key_size: int, value_sizes: tuple[int, int], seed: int,
         verify: bool,

@@ -1,8 +1,10 @@
+from typing import Final
+
 import numpy as np
 
 SAMPLE: np.dtype
 WRONG: str
 
 class Tally:
-    start_ns: int
+    start_ns: Final[int]
     def take(self) -> tuple[np.ndarray, dict[tuple[int, str], int]]: ...

@@ -8,6 +8,7 @@ from kvnode.base.errors import DiskError
 STATE_BYTES: int
 
 class Written:
+    ticket: int
     offset: int
     segment: object
     chunk: Chunk

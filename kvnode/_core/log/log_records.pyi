@@ -1,3 +1,5 @@
+from typing import Final
+
 from typing_extensions import Buffer
 
 HEADER_BYTES: int
@@ -28,8 +30,10 @@ class Chunk(Buffer):
     def __buffer__(self, flags: int, /) -> memoryview: ...
 
 class EntryTable:
-    first: int
-    last: int
+    first: Final[int]
+    floor: Final[int]
+    before_term: Final[int]
+    last: Final[int]
     def __init__(self, first: int = 1, before_term: int = 0, floor: int = 0) -> None: ...
     def __len__(self) -> int: ...
     def term(self, index: int) -> int | None: ...
@@ -40,26 +44,31 @@ class EntryTable:
     def first_in(self, segment: int) -> int: ...
 
 class Encoder:
-    crc: int
+    crc: Final[int]
     durable_offset: int
-    offset: int
+    offset: Final[int]
     def begin(self, seed: int, crc: int, offset: int, durable_offset: int) -> None: ...
     def record(self, kind: int, index: int, term: int, data: Buffer) -> None: ...
+    def entries(
+        self, entries: list[tuple[int, int, int, Buffer]], at: int, table: EntryTable,
+        segment: int, limit: int, fresh: bool,
+    ) -> int: ...
     def take(self) -> Chunk: ...
 
 class Scanner:
-    crc: int
-    offset: int
-    durable_offset: int
+    crc: Final[int]
+    offset: Final[int]
+    durable_offset: Final[int]
     term: int
     vote: int
     commit: int
-    record_offset: int
-    record_index: int
-    record_term: int
-    record_prev: int
-    records: int
-    reason: int
+    record_offset: Final[int]
+    record_index: Final[int]
+    record_term: Final[int]
+    record_length: Final[int]
+    record_prev: Final[int]
+    records: Final[int]
+    reason: Final[int]
     def __init__(
         self, data: Buffer, seed: int, prev_crc: int | None, table: EntryTable, segment: int
     ) -> None: ...

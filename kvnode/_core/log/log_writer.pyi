@@ -1,7 +1,9 @@
+from typing import Final
+
 from typing_extensions import Buffer
 
 class LogWriter:
-    error: tuple[int, str] | None
+    error: Final[tuple[int, str] | None]
     def submit(
         self, handle: int, offset: int, data: Buffer, tail: int = 0, here: bool = False
     ) -> int: ...

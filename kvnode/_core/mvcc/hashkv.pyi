@@ -1,12 +1,14 @@
+from typing import Final
+
 from kvnode._core.mvcc.ranges import RangeReader
 
 class HashKeys:
-    code: int
-    done: bool
-    crc: int
-    revision: int
-    compact_revision: int
-    current_revision: int
+    code: Final[int]
+    done: Final[bool]
+    crc: Final[int]
+    revision: Final[int]
+    compact_revision: Final[int]
+    current_revision: Final[int]
     def __init__(self, reader: RangeReader, revision: int = 0, whole: bool = False) -> None: ...
     @property
     def lowest(self) -> int: ...

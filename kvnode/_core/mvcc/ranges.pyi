@@ -24,8 +24,8 @@ class RangeReader:
     def serve_all(self, kind: int, bodies: list[bytes]) -> None: ...
 
 class LongRange:
-    code: int
-    done: bool
+    code: Final[int]
+    done: Final[bool]
     revision: Final[int]
     work: Final[int]
     def __init__(self, reader: RangeReader, body: bytes, items_bytes_max: int = 0) -> None: ...

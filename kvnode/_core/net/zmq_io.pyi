@@ -1,11 +1,14 @@
 from collections.abc import Callable
-from typing import Any
+
+import zmq
 
 class SocketIO:
-    socket: Any
+    socket: zmq.Socket[bytes]
     used: bool
     series: int
-    def __init__(self, functions: Callable[[str], int | None], socket: Any) -> None: ...
+    def __init__(
+        self, functions: Callable[[str], int | None], socket: zmq.Socket[bytes]
+    ) -> None: ...
     def send(self, header: bytes, payload: bytes) -> bool: ...
     def pending(self) -> bool: ...
     def receive(self) -> list[bytes] | None: ...

@@ -1,16 +1,16 @@
+from typing import Final
+
 from kvnode._core.storage.store import Store
 
-Found = tuple[int, bytes, str]
-
 class Slice:
-    records: int
-    heads: int
-    tombstones: int
-    sparse: int
-    leased: int
-    size: int
-    findings: list[Found]
-    after: bytes | None
+    records: Final[int]
+    heads: Final[int]
+    tombstones: Final[int]
+    sparse: Final[int]
+    leased: Final[int]
+    size: Final[int]
+    findings: Final[list[tuple[int, bytes, str]]]
+    after: Final[bytes | None]
 
 class Checker:
     def __init__(self, store: Store) -> None: ...

@@ -1,4 +1,6 @@
-from typing import Any, Final
+from typing import Final
+
+from typing_extensions import Buffer
 
 from kvnode._core.storage.store import Store
 
@@ -28,7 +30,7 @@ class Machine:
         block_max: int = ...,
     ) -> None: ...
     def apply(
-        self, entries: Any, respond: bool = True, members: bytes | None = None
+        self, entries: Buffer, respond: bool = True, members: bytes | None = None
     ) -> list[tuple[int, bytes]]: ...
     def free_some(self, budget: int, lowest_reading: int | None = None) -> bool: ...
     def hash_marks(self) -> dict[int, int]: ...

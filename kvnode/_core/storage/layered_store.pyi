@@ -1,8 +1,9 @@
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 from mmap import mmap
-from typing import Any, Final, Protocol, TypeVar
+from typing import Final, Protocol, TypeVar
 
+from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode._core.storage.memtable import Memtable
 from kvnode._core.storage.store import Store
 from kvnode._core.storage.store_txn import ReadTxn, WriteTxn
@@ -15,7 +16,7 @@ class _Registry(Protocol):
     def change(self, generation: int, new_files: Callable[[list[int]], list[int]]) -> None: ...
 
 class LayeredStore(Store):
-    base: Final[Any]
+    base: Final[LmdbStore]      # tests also use a store in memory
     tables: Final[tuple[Memtable, ...]]
     memory_bytes: Final[int]
     full: Final[bool]

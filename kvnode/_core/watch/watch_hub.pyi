@@ -1,3 +1,5 @@
+from typing import Final
+
 from kvnode._core.http2.calls import Calls
 
 class WatchHub:
@@ -23,7 +25,7 @@ class WatchHub:
     def pending(self) -> int: ...
     @property
     def next_due_us(self) -> int | None: ...
-    events_sent: int
-    events_read: int
-    watchers: int
-    damaged: int
+    events_sent: Final[int]
+    events_read: Final[int]
+    watchers: Final[int]
+    damaged: Final[int]

@@ -1,0 +1,25 @@
+SOLE: int
+COMMIT: int
+APPLIED: int
+APPLIER_LIVENESS: int
+TERM: int
+GENERATION: int
+DAMAGE: int
+READING: int
+GATEWAY_LIVENESS: int
+LEASES: int
+LEASE_COUNT: int
+LEASES_GRANTED: int
+LEASES_REVOKED: int
+LEASES_RENEWED: int
+LEASES_EXPIRED: int
+QUARANTINE: int
+OTHERS: int
+STORED_MAX: int
+SHORTAGE: int
+CONSENSUS_LIVENESS: int
+
+class SharedCounters:
+    def __init__(self, path: str, create: bool = False) -> None: ...
+    def get(self, slot: int) -> int: ...
+    def set(self, slot: int, value: int) -> None: ...

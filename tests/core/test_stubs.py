@@ -1,0 +1,89 @@
+"""Checks that each .pyi agrees with its Cython module, because mypy sees only the stub."""
+
+from __future__ import annotations
+
+import ast
+import re
+import subprocess
+import sys
+from importlib import import_module
+from pathlib import Path
+
+import pytest
+
+from tests.support.paths import ROOT
+from tools.checks import cython_modules
+
+DEFINITION = re.compile(
+    r"^(?:cdef )?class (?P<owner>\w+)"
+    r"|^(?P<indent> {4})?(?:def|cpdef[\w ]*) (?P<name>\w+)\((?P<parameters>.*?)\)[^\n,()]*:$",
+    re.MULTILINE | re.DOTALL,
+)
+C_TYPE = re.compile(r"(?:\w+(?:\[::1\])? +\*?)+(?=\w+\s*(?:[,=]|$))")
+
+
+def is_harmless(finding: str, modules: list[str]) -> bool:
+    """Returns whether a line of stubtest's output only shows how Cython works."""
+    path, _, problem = finding.partition(" ")
+    owner, _, name = path.rpartition(".")
+    if name in ("__init__", "__buffer__"):      # They stand for __cinit__ and __getbuffer__.
+        return True
+    # Cython adds special names, and stubtest can't tell a module's own constants from its imports.
+    return problem == "is not present in stub" and (
+        name.startswith("__")
+        or (owner in modules and not callable(getattr(import_module(owner), name))))
+
+
+@pytest.mark.slow(seconds=60)
+def test_stubs_have_the_names_of_their_modules() -> None:
+    modules = [".".join(path.relative_to(ROOT).with_suffix("").parts) for path in cython_modules()]
+    done = subprocess.run(
+        [sys.executable, "-m", "mypy.stubtest", "--concise", "--ignore-disjoint-bases",
+         "--mypy-config-file", "pyproject.toml", *modules],
+        cwd=ROOT, capture_output=True, text=True,
+    )
+    assert not done.stderr
+    assert [line for line in done.stdout.splitlines() if not is_harmless(line, modules)] == []
+
+
+def plain(parameters: ast.arguments) -> str:
+    """Returns a list of parameters without types, and with `...` for each default."""
+    for node in ast.walk(parameters):
+        if isinstance(node, ast.arg):
+            node.annotation = None
+    parameters.defaults = [ast.Constant(...) for _ in parameters.defaults]
+    parameters.kw_defaults = [value and ast.Constant(...) for value in parameters.kw_defaults]
+    return ast.unparse(parameters)
+
+
+def parameters_in_module(path: Path) -> dict[str, str]:
+    found, owner = {}, ""
+    for match in DEFINITION.finditer(path.read_text()):
+        if match["owner"]:
+            owner = match["owner"]
+            continue
+        name = match["name"].replace("__cinit__", "__init__")
+        text = C_TYPE.sub("", match["parameters"].replace(" not None", ""))
+        found[f"{owner}.{name}" if match["indent"] else name] = plain(
+            ast.parse(f"def _({text}): ...").body[0].args)
+    return found
+
+
+def parameters_in_stub(path: Path) -> dict[str, str]:
+    module = ast.parse(path.read_text())
+    scopes = {"": module} | {f"{c.name}.": c for c in module.body if isinstance(c, ast.ClassDef)}
+    return {prefix + node.name: plain(node.args) for prefix, scope in scopes.items()
+            for node in scope.body if isinstance(node, ast.FunctionDef)}
+
+
+def test_stubs_have_the_parameters_of_their_modules() -> None:
+    """Reads the source, because compiled functions show stubtest no parameters."""
+    wrong = []
+    for path in cython_modules():
+        stub = parameters_in_stub(path.with_suffix(".pyi"))
+        for name, parameters in parameters_in_module(path).items():
+            stated = stub.get(name, "self" if name.endswith("__init__") else parameters)
+            # A class with `**_` shares its keywords with its bases, and its stub names them all.
+            if stated != parameters and "**_" not in parameters:
+                wrong.append(f"{path.stem}: {name} takes ({parameters}), not ({stated})")
+    assert wrong == []
