@@ -30,13 +30,16 @@ import errno
 import logging
 import os
 import select
+import socket
 import struct
+from contextlib import suppress
 from pathlib import Path
 
 import zmq
 
 from kvnode._core.net.process_links import GONE, Message, Peer, ProcessLinks
 from kvnode._core.net.zmq_io import SocketIO
+from kvnode.base.limits import MIB
 from kvnode.net.router import binding
 from kvnode.net.zmq_library import functions
 
@@ -47,6 +50,8 @@ OPEN = 0
 OPENING = struct.Struct("<BI")
 RECEIVE_FRAMES_MAX = 64     # per peer. Further frames wait at the sender, which counts them.
 NEVER_MS = 1 << 29          # With -1, libzmq would not report every failure to connect.
+SEND_BUFFER_BYTES = 4 * MIB
+_SO_SNDBUFFORCE = 32
 
 
 def _socket(kind: int, io_threads: int = 1) -> zmq.Socket[bytes]:
@@ -104,6 +109,14 @@ class _Links(ProcessLinks):
 
     def on_stranger(self, route: bytes, frame: bytes) -> None:
         """Handles a frame from a connection that has no link."""
+
+    def on_first_frame(self, fd: int) -> None:
+        """Enlarges the kernel's buffer for a connection, because ZMQ_SNDBUF applies only to TCP.
+        With the default of 208 KiB, the two I/O threads take many turns for a large frame."""
+        with suppress(OSError), socket.fromfd(fd, socket.AF_UNIX, socket.SOCK_STREAM) as sock:
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, SEND_BUFFER_BYTES)
+            # This exceeds the system's limit, but it needs privileges.
+            sock.setsockopt(socket.SOL_SOCKET, _SO_SNDBUFFORCE, SEND_BUFFER_BYTES)
 
     def close(self) -> None:
         """Closes the socket, and discards the frames that are still queued."""

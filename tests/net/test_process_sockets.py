@@ -123,7 +123,7 @@ def test_backlog_counts_what_the_peer_has_not_taken(
     dealer, to_router = connect(path, stack)
     dealer.send(to_router, 1)
     ((to_dealer, _, _),) = wait(router, len)
-    count, payload = 3 * RECEIVE_FRAMES_MAX, bytes(MIB // 4)
+    count, payload = 3 * RECEIVE_FRAMES_MAX, bytes(MIB // 4)     # The kernel takes 32 at most.
     for _ in range(count):
         router.send(to_dealer, 2, payload)
     until(lambda: to_dealer.backlog <= 2 * RECEIVE_FRAMES_MAX * (1 + len(payload)))

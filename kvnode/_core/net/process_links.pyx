@@ -2,7 +2,7 @@
 
 A single put crosses six endpoints, where pyzmq's overhead would exceed the rest of its work.
 net/link has the frame's layout and the invariants. The subclass provides `on_stranger`,
-`check_peers` and `lose` for the rare cases.
+`on_first_frame`, `check_peers` and `lose` for the rare cases.
 """
 
 from cpython.bytes cimport PyBytes_AS_STRING
@@ -13,7 +13,7 @@ from libc.string cimport memcpy
 
 from kvnode._core.net.event_loop cimport Poller
 from kvnode._core.net.sockets cimport EPOLLIN
-from kvnode._core.net.zmq_functions cimport ZMQ_SNDMORE_, zmq_msg
+from kvnode._core.net.zmq_functions cimport ZMQ_SNDMORE_, ZMQ_SRCFD_, zmq_msg
 from kvnode._core.net.zmq_io cimport SocketIO
 
 from collections import namedtuple
@@ -51,6 +51,7 @@ cdef class Peer:
     """The process at the other end of a link. `key` is its routing id."""
 
     cdef readonly object key
+    cdef bint has_spoken
     # The backlog, plus 1 while this object exists. libzmq may hold frames for longer than that, so
     # whoever subtracts the last byte frees the counter.
     cdef int64_t *held
@@ -115,6 +116,7 @@ cdef class ProcessLinks(Poller):
         """Handles the message whose first part is `m`. libzmq delivers all parts at once."""
         cdef SocketIO io = self.io
         cdef bytes route = b""
+        cdef Peer peer
         if self.routed:
             route = (<char *> io.z.data(m))[:io.z.size(m)]
             io.receive_part(m)
@@ -126,6 +128,9 @@ cdef class ProcessLinks(Poller):
         elif (peer := self.peers.get(route)) is None:
             self.on_stranger(route, frame[:size])
         else:
+            if not peer.has_spoken:
+                peer.has_spoken = True
+                self.on_first_frame(io.z.get(m, ZMQ_SRCFD_))
             self.inbox.append(new_tuple(Message, (peer, <uint8_t> frame[0], frame[1:size])))
 
     def send(self, Peer peer not None, uint8_t kind, *parts) -> None:
