@@ -1,4 +1,5 @@
-# make run           builds, then starts a node on loopback
+# make run           builds what a node needs, then starts one on loopback
+# make setup         builds everything, with the tools for tests
 # make test          builds, then runs the tests
 # make test-slow     runs the slow tests: sanitizers, power cuts, kills, long differential runs
 # make test-clients  runs clients in other languages against kvnode and etcd
@@ -11,7 +12,7 @@
 # make sim-bugs      checks that the simulator catches a list of injected bugs
 # make sim-many      runs seeds for SECONDS (600) and prints what they covered
 # make fuzz          attacks every listener of a running cluster for SECONDS (600): ARGS=--help
-# make wheel         builds packages in dist/: make wheel PYTHONS="python3.12 python3.13"
+# make wheel         builds a source package and a wheel in dist/
 # make lint          runs all style checks; `make test` includes the quick ones
 # make data-rewrite  regenerates expected test outputs and generated tables
 .PHONY: setup run test test-slow test-clients test-deploy bench bench-large bench-publish bench-core sim sim-many sim-bugs fuzz lint wheel data-rewrite clean
@@ -21,11 +22,13 @@ unexport PYTHONDONTWRITEBYTECODE
 
 VENV := .venv
 PY := $(VENV)/bin/python
+DIST := dist
 
 setup:
-	@sh tools/setup.sh
+	@sh tools/setup.sh dev
 
-run: setup
+run:
+	@sh tools/setup.sh run
 	@exec $(VENV)/bin/kvnode serve $(ARGS)
 
 lint: setup
@@ -68,12 +71,18 @@ sim-bugs: setup
 fuzz: setup
 	@$(PY) -m tests.fuzz.cluster --seconds $(or $(SECONDS),600) --seed $(or $(SEED),0) $(ARGS)
 
+# auditwheel bundles LMDB and nghttp2, and checks that the wheel runs with glibc 2.24.
 wheel: setup
-	@$(PY) tools/wheel.py $(PYTHONS)
+	@plain=$$(mktemp -d) && trap 'rm -r "$$plain"' EXIT \
+	  && $(PY) -m build --quiet --no-isolation --sdist --wheel -o "$$plain" \
+	  && PATH="$(abspath $(VENV))/bin:$$PATH" auditwheel repair --strip \
+	    --plat manylinux_2_24_$$(uname -m) -w $(DIST) "$$plain"/*.whl \
+	  && mv "$$plain"/*.tar.gz $(DIST)
 
 data-rewrite: setup
 	@KVNODE_REWRITE=1 $(PY) -m pytest -q tests/raft tests/state tests/docs/test_pages.py \
 		tests/base/test_codes.py tests/docs/test_protocol_page.py
 
 clean:
-	rm -rf build $(VENV) kvnode/*/*.so
+	rm -rf build kvnode.egg-info $(VENV)
+	find kvnode tests/ext -name '*.so' -delete

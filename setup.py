@@ -1,24 +1,36 @@
 """Builds kvnode's Cython extensions.
 
-KVNODE_EXT=crc32c,log_records   builds only these modules (named without their package)
+KVNODE_EXT=crc32c,ranges   builds only these modules (named without their package)
 KVNODE_CLIENT_ONLY=1       builds only what clients need, as on every system but Linux
+KVNODE_TEST_EXT=0          leaves tests/ext out of an editable or in-place build
 KVNODE_SANITIZE=1          AddressSanitizer and UndefinedBehaviorSanitizer
 KVNODE_SANITIZE=thread     ThreadSanitizer
 KVNODE_COVERAGE=1          line tracing
+CFLAGS=-O0                 overrides the flags below, for C and C++
+
+All kinds of builds share build/cython and build/extensions, and compile only the files that have
+changed. Remove build/extensions after you change the flags.
 """
 
 import glob
+import itertools
 import os
 import runpy
+import shlex
+import shutil
 import sys
 
 from Cython.Build import cythonize
 from setuptools import Extension, setup
+from setuptools.command.build_ext import build_ext
+from setuptools.modified import newer_group
 
 SANITIZE = {"1": "address,undefined", "thread": "thread"}.get(os.environ.get("KVNODE_SANITIZE", ""))
 COVERAGE = os.environ.get("KVNODE_COVERAGE") == "1"
 ONLY = set(filter(None, os.environ.get("KVNODE_EXT", "").split(",")))
 CLIENT_ONLY = sys.platform != "linux" or os.environ.get("KVNODE_CLIENT_ONLY") == "1"
+IN_PLACE = "--inplace" in sys.argv or "editable_wheel" in sys.argv
+JOBS = os.cpu_count() or 1
 
 CLIENT_SOURCES = [
     "kvnode/_core/client/forks.pyx",
@@ -42,11 +54,12 @@ macros: list[tuple[str, str | None]] = [("__throw_bad_array_new_length", "__thro
 if SANITIZE:
     links = [f"-fsanitize={SANITIZE}"]
     flags = ["-O1", "-g", "-fno-omit-frame-pointer", *links]
+flags += shlex.split(os.environ.get("CFLAGS", ""))
 
 sources = glob.glob("kvnode/**/*.pyx", recursive=True)
 if CLIENT_ONLY:
     sources = CLIENT_SOURCES
-elif "--inplace" in sys.argv:
+elif IN_PLACE and os.environ.get("KVNODE_TEST_EXT") != "0":
     sources += glob.glob("tests/ext/*.pyx")    # test extensions are never installed
 
 extensions = []
@@ -68,13 +81,41 @@ for path in sorted(sources):
         )
     )
 
-# Generating metadata or an sdist does not need the C sources.
-if not {"dist_info", "egg_info", "sdist"}.intersection(sys.argv):
+
+class BuildExtensions(build_ext):
+    """Compiles into build/extensions, shows the progress, and copies the results to their place.
+
+    By itself, setuptools compiles each editable installation from scratch in a temporary folder.
+    """
+
+    def build_extensions(self) -> None:
+        destination, self.build_lib = self.build_lib, "build/extensions"
+        built = {one.name: self.get_ext_fullpath(one.name) for one in self.extensions}
+        self.outdated = {
+            one.name for one in self.extensions
+            if self.force or newer_group(one.sources + one.depends, built[one.name], "newer")
+        }
+        self.numbers = itertools.count(1)
+        super().build_extensions()
+        self.build_lib = destination
+        for name, path in built.items():
+            copy = self.get_ext_fullpath(name)
+            os.makedirs(os.path.dirname(copy), exist_ok=True)
+            shutil.copy2(path, copy)
+
+    def build_extension(self, ext: Extension) -> None:
+        if ext.name in self.outdated:
+            sys.stdout.write(f"[{next(self.numbers)}/{len(self.outdated)}] Compiling {ext.name}\n")
+            super().build_extension(ext)
+
+
+def translate() -> list[Extension]:
+    """Generates the protobuf modules and the C sources. Returns the extensions made of those."""
     runpy.run_path("tools/gen_proto.py")["main"]()
-    extensions = cythonize(
+    return cythonize(
         extensions,
         build_dir="build/cython",
-        nthreads=os.cpu_count() or 1,
+        nthreads=JOBS,
         compiler_directives={
             "language_level": 3,
             "boundscheck": False,
@@ -86,4 +127,17 @@ if not {"dist_info", "egg_info", "sdist"}.intersection(sys.argv):
             "linetrace": COVERAGE,
         },
     )
-setup(ext_modules=extensions)
+
+
+# Since Python 3.14, Cython's worker processes import this file.
+if __name__ == "__main__":
+    if "bdist_wheel" in sys.argv:
+        # setuptools would pack all that earlier builds left there, such as deleted modules.
+        for folder in glob.glob("build/lib.*"):
+            shutil.rmtree(folder)
+    only_metadata = {"dist_info", "egg_info", "sdist"}.intersection(sys.argv)
+    setup(
+        ext_modules=extensions if only_metadata else translate(),
+        cmdclass={"build_ext": BuildExtensions},
+        options={"build_ext": {"parallel": JOBS}},
+    )

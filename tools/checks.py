@@ -118,6 +118,16 @@ def check_core() -> list[str]:
     ]
 
 
+def check_lock() -> list[str]:
+    """Checks that uv.lock matches pyproject.toml, and that no mirror's address got into it."""
+    lock = (ROOT / "uv.lock").read_text()
+    hosts = set(re.findall(r'(?:url|registry) = "(?:\w+://)?(/?[^/"]*)', lock))
+    foreign = sorted(hosts - {"pypi.org", "files.pythonhosted.org"})
+    return tool("uv", "lock", "--check", "--offline") + [
+        f"uv.lock names {host}, but must name only PyPI" for host in foreign
+    ]
+
+
 def check_cycles() -> list[str]:
     """Finds import cycles, including those through type-only imports and cimports."""
     modules: dict[str, list[str]] = {}
@@ -193,6 +203,7 @@ CHECKS: dict[str, Callable[[], list[str]]] = {
     "cython-lint": check_cython,
     "layers": check_layers,
     "core": check_core,
+    "lock": check_lock,
     "cycles": check_cycles,
     "helpers": check_helpers,
     "test-imports": check_test_imports,

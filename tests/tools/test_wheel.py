@@ -9,13 +9,13 @@ import os
 import subprocess
 import sys
 import tarfile
+import zipfile
 from pathlib import Path
 
 import pytest
 
 from tests.support.paths import ROOT
 from tests.support.process import Server, free_ports
-from tools import wheel
 
 CLIENT = """
 import sys
@@ -45,11 +45,21 @@ class Installed:
         assert done.returncode == 0, done.stderr
 
 
+@pytest.fixture(scope="module")
+def dist(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """The folder with the output of `make wheel`."""
+    folder = tmp_path_factory.mktemp("dist")
+    subprocess.run(["make", "--assume-old=setup", "wheel", f"VENV={sys.prefix}", f"DIST={folder}"],
+                   cwd=ROOT, check=True)
+    return folder
+
+
 @pytest.mark.slow(seconds=180)
-def test_wheel_provides_server_and_client(tmp_path: Path) -> None:
+def test_wheel_provides_server_and_client(dist: Path, tmp_path: Path) -> None:
+    (made,) = dist.glob("kvnode-*-manylinux*.whl")
+    with zipfile.ZipFile(made) as archive:
+        assert [name for name in archive.namelist() if not name.startswith("kvnode")] == []
     installed = Installed(tmp_path)
-    wheel.build(sys.executable, tmp_path)
-    (made,) = tmp_path.glob("kvnode-*-manylinux*.whl")
     installed.install(str(made))
     alone = installed.run("pip", "list", "--format=freeze").stdout.split()
     names = {line.partition("=")[0] for line in alone}
@@ -77,11 +87,10 @@ def test_wheel_provides_server_and_client(tmp_path: Path) -> None:
         assert got.stdout == "from\npython\n", got.stderr
 
 
-@pytest.mark.slow(seconds=120)
-def test_source_distribution_builds(tmp_path: Path) -> None:
+@pytest.mark.slow(seconds=180)
+def test_source_distribution_builds(dist: Path, tmp_path: Path) -> None:
     """Builds two representative extensions: one in C, and one in C++ that uses a library."""
-    wheel.pack_sources(tmp_path)
-    (packed,) = tmp_path.glob("kvnode-*.tar.gz")
+    (packed,) = dist.glob("kvnode-*.tar.gz")
     with tarfile.open(packed) as archive:
         names = {name.partition("/")[2] for name in archive.getnames()}
     for pattern in ("*.pyx", "*.pxd", "*.h", "*.proto", "*.pyi", "*.py"):

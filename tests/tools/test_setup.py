@@ -1,0 +1,83 @@
+"""Tests tools/setup.sh, setup.py and the lock file on a copy of the sources."""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+import subprocess
+import sys
+import zipfile
+from pathlib import Path
+
+import pytest
+
+from tools import checks
+
+SMALL = {"crc32c": "kvnode._core.bytes.crc32c", "forks": "kvnode._core.client.forks"}
+"""The only extensions of the package that these tests build."""
+
+
+@pytest.fixture
+def tree(tmp_path: Path) -> Path:
+    """The sources, with nothing built."""
+    for folder in ("kvnode", "licenses", "tests/ext", "tools"):
+        shutil.copytree(checks.ROOT / folder, tmp_path / folder,
+                        ignore=shutil.ignore_patterns("*.so", "*_pb2.py*", "__pycache__"))
+    for name in ("LICENSE", "MANIFEST.in", "README.md", "pyproject.toml", "setup.py", "uv.lock"):
+        shutil.copy(checks.ROOT / name, tmp_path)
+    return tmp_path
+
+
+def output(tree: Path, *words: str | Path) -> str:
+    only = ",".join([*SMALL, *(path.stem for path in tree.glob("tests/ext/*.pyx"))])
+    done = subprocess.run(
+        words, cwd=tree, text=True, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
+        env=os.environ | {"KVNODE_EXT": only, "PYTHON": sys.executable, "PYTHONPATH": ""})
+    assert done.returncode == 0, done.stdout
+    return done.stdout
+
+
+def compiled(said: str) -> set[str]:
+    return set(re.findall(r"\[\d+/\d+\] Compiling (\S+)", said))
+
+
+@pytest.mark.slow(seconds=240)
+def test_make_run_builds_only_what_is_needed_and_only_once(tree: Path) -> None:
+    setup, pip = (tree, "sh", "tools/setup.sh", "run"), (tree, ".venv/bin/python", "-m", "pip")
+    assert compiled(output(*setup)) == set(SMALL.values())
+    installed = set(output(*pip, "list").split())
+    assert {"kvnode", "lmdb"} <= installed and "pytest" not in installed
+    assert "kvnode version" in output(tree / "licenses", tree / ".venv/bin/kvnode", "version")
+    assert not list(tree.glob("tests/ext/*.so"))
+    assert output(*setup) == ""
+
+    with open(tree / "kvnode/_core/client/forks.pyx", "a") as source:
+        source.write("ADDED = 7\n")
+    assert compiled(output(*setup)) == {SMALL["forks"]}
+    show = f"import {SMALL['forks']} as changed; print(changed.ADDED)"
+    assert output(tree, ".venv/bin/python", "-c", show) == "7\n"
+
+    # A wheel reuses the extensions, but nothing else that an earlier build left.
+    (left,) = tree.glob("build/lib.*/kvnode")
+    (left / "deleted.py").touch()
+    assert not compiled(output(*pip, "wheel", "-v", "--no-deps", "--no-build-isolation", "."))
+    with zipfile.ZipFile(*tree.glob("*.whl")) as wheel:
+        names = wheel.namelist()
+    assert "kvnode/proto/rpc_pb2.py" in names and "kvnode/deleted.py" not in names
+    assert len([name for name in names if name.endswith(".so")]) == len(SMALL)
+
+
+@pytest.mark.parametrize(("file", "old", "new"), [
+    ("pyproject.toml", '"pyzmq>=', '"six", "pyzmq>='),
+    ("uv.lock", "https://files.pythonhosted.org/", "https://mirror.example/"),
+])
+def test_the_lint_notices_a_bad_lock_file(
+    file: str, old: str, new: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for name in ("pyproject.toml", "uv.lock"):
+        shutil.copy(checks.ROOT / name, tmp_path)
+    monkeypatch.setattr(checks, "ROOT", tmp_path)
+    assert not checks.check_lock()
+    (tmp_path / file).write_text((tmp_path / file).read_text().replace(old, new))
+    assert checks.check_lock()
