@@ -17,6 +17,7 @@ from kvnode.backup.archive import Archive, Backup
 from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import RequestError, UnavailableError
 from kvnode.base.folders import temporary_folder
+from kvnode.base.system_calls import memfd_create
 from kvnode.client.client import Client
 from kvnode.client.messages import message
 from kvnode.etcd_files.buckets import read_heads
@@ -37,7 +38,7 @@ def scratch(destination: str) -> BinaryIO:
     existing = [str(path) for path in near if os.path.isdir(path)]
     if folder := temporary_folder("/var/tmp", *existing[:1], "/tmp"):
         return cast(BinaryIO, tempfile.TemporaryFile(dir=folder))
-    return open(os.memfd_create("kvnode-backup"), "w+b")
+    return open(memfd_create("kvnode-backup"), "w+b")
 
 
 def source_of(file: BinaryIO) -> Source:

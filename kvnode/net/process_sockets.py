@@ -40,6 +40,7 @@ import zmq
 from kvnode._core.net.process_links import GONE, Message, Peer, ProcessLinks
 from kvnode._core.net.zmq_io import SocketIO
 from kvnode.base.limits import MIB
+from kvnode.base.system_calls import pidfd_open
 from kvnode.net.router import binding
 from kvnode.net.zmq_library import functions
 
@@ -66,7 +67,7 @@ def _socket(kind: int, io_threads: int = 1) -> zmq.Socket[bytes]:
 def _watch(pid: int) -> int | None:
     """Returns a pidfd, or None if the process has exited."""
     try:
-        pidfd = os.pidfd_open(pid)
+        pidfd = pidfd_open(pid)
     except OSError as error:
         if error.errno in (errno.ESRCH, errno.EINVAL, errno.ENOENT):    # The id may be a thread's.
             return None

@@ -22,6 +22,8 @@ import traceback
 from collections.abc import Callable
 from typing import NoReturn
 
+from kvnode.base.system_calls import pidfd_open, pidfd_send_signal
+
 HANDLED = (signal.SIGTERM, signal.SIGINT)
 _PR_SET_PDEATHSIG = 1
 
@@ -43,12 +45,12 @@ class Process:
                 _run_child(parent, main, release)
         finally:
             signal.pthread_sigmask(signal.SIG_SETMASK, held)
-        self.pidfd = os.pidfd_open(self.pid)
+        self.pidfd = pidfd_open(self.pid)
 
     def send(self, number: signal.Signals) -> None:
         """Sends a signal, unless the process has exited."""
         with contextlib.suppress(ProcessLookupError):
-            signal.pidfd_send_signal(self.pidfd, number)  # type: ignore[attr-defined]
+            pidfd_send_signal(self.pidfd, number)
 
     def wait(self, seconds: float | None = None) -> int | None:
         """Returns the exit status (negative for a signal), or None if the process is still running.

@@ -51,6 +51,7 @@ from kvnode.base.config_loading import without_secrets
 from kvnode.base.curve_keys import read_keys
 from kvnode.base.errors import CallerError, ConfigError, DiskError
 from kvnode.base.ports import has_tls, parse_url
+from kvnode.base.system_calls import memfd_create
 from kvnode.net.link import private_folder
 from kvnode.net.listening import open_sockets, real_url, remedy
 from kvnode.net.peer_endpoints import open_requests
@@ -175,7 +176,7 @@ class Supervisor:
         private_folder(self.run_folder)
         for leftover in list(os.scandir(self.run_folder)):
             os.unlink(leftover)
-        counters = os.memfd_create("kvnode-counters", os.MFD_CLOEXEC)
+        counters = memfd_create("kvnode-counters")
         self.tables = create_files()
         run = short_path(os.open(self.run_folder, os.O_PATH))
         self.layout = Layout(self.data, run, counters, tuple(names_of(self.tables)))

@@ -27,6 +27,7 @@ import os
 from collections.abc import Sequence
 from pathlib import Path
 
+from kvnode.base.system_calls import memfd_create
 from kvnode.storage.layout import DATA, LOCK
 
 COUNT = 16
@@ -37,7 +38,7 @@ _PREFIX, _SUFFIX = "data-", "-lock"
 
 def create_files() -> list[int]:
     """Creates the empty memory files and returns their descriptors."""
-    return [os.memfd_create("kvnode-readers", os.MFD_CLOEXEC) for _ in range(COUNT)]
+    return [memfd_create("kvnode-readers") for _ in range(COUNT)]
 
 
 def names_of(descriptors: Sequence[int]) -> list[str]:

@@ -13,12 +13,13 @@ from collections.abc import Iterator
 
 from kvnode._core.etcd_files.bolt_reader import BoltFile
 from kvnode.base.errors import CorruptionError
+from kvnode.base.system_calls import memfd_create
 
 
 @contextlib.contextmanager
 def opened(data: bytes) -> Iterator[BoltFile]:
     """Opens `data` as a BoltFile."""
-    fd = os.memfd_create("database")
+    fd = memfd_create("database")
     try:
         os.write(fd, data)
         yield BoltFile(fd, len(data))

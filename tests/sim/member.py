@@ -25,6 +25,7 @@ from kvnode.base import failpoint
 from kvnode.base.config import Config
 from kvnode.base.errors import CallerError, DiskError
 from kvnode.base.ids import MemberID
+from kvnode.base.system_calls import memfd_create
 from kvnode.net.frames import Hello
 from kvnode.net.peer_frames import incarnation_of, starts_of
 from kvnode.raft.node import Node
@@ -249,7 +250,7 @@ class Member:
     def create_shared_memory(self) -> None:
         """Replaces the counters and the registry of memtables, as a new supervisor would."""
         self.close()
-        counters_fd = os.memfd_create("counters")
+        counters_fd = memfd_create("counters")
         self.resources.callback(os.close, counters_fd)
         self.layout = Layout("", "", counters_fd)
         self.resources.callback(self.layout.memtables.close)

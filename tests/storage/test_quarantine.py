@@ -19,6 +19,7 @@ from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode._core.storage.store_txn import TREE_META
 from kvnode.base.config import Config
 from kvnode.base.errors import CorruptionError, DecodeError
+from kvnode.base.system_calls import memfd_create
 from kvnode.net import frames, peer_frames
 from kvnode.server.applier.outside import Outside
 from kvnode.server.applier.quarantine import check
@@ -124,7 +125,7 @@ def test_repair_fails_without_a_complete_snapshot(root: Path) -> None:
 @pytest.fixture
 def start(root: Path) -> Iterator[Start]:
     """Yields an applier's Start for `root`, with generation 1 in the shared counters."""
-    fd = os.memfd_create("counters")
+    fd = memfd_create("counters")
     SharedCounters(f"fd:{fd}", create=True).set(GENERATION, 1)
     data = str(root.parent.parent)
     layout = Layout(data, data, fd)
@@ -149,7 +150,7 @@ enter(Outside(start), "why", b"table")
 @pytest.mark.parametrize("writable", [True, False])
 def test_applier_waits_until_its_mark_is_durable(tmp_path: Path, writable: bool) -> None:
     """Without the mark, the next applier would serve corrupt data. SIGTERM still stops it."""
-    fd = os.memfd_create("counters")
+    fd = memfd_create("counters")
     counters = SharedCounters(f"fd:{fd}", create=True)
     state = Path(Layout(str(tmp_path), "").state)
     with subprocess.Popen(

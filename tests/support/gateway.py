@@ -15,6 +15,7 @@ from kvnode._core.mvcc.ranges import RangeReader
 from kvnode._core.shared.counters import COMMIT, QUARANTINE, SOLE, SharedCounters
 from kvnode._core.state.machine import Machine
 from kvnode.base.config import Config
+from kvnode.base.system_calls import memfd_create
 from kvnode.server.gateway.gateway import Gateway
 from kvnode.server.process import Founder, Layout, Start
 from tests.ext.memory_store import MemStore
@@ -78,7 +79,7 @@ def applier(gateway: Gateway, store: MemStore) -> Applier:
 def gateway(tmp_path: Path, store: MemStore) -> Iterator[Gateway]:
     """Creates the gateway of one of three members, with an in-memory database."""
     loop = asyncio.new_event_loop()
-    counters = os.memfd_create("counters")
+    counters = memfd_create("counters")
     layout = Layout(str(tmp_path), str(tmp_path), counters)
     os.makedirs(layout.state)
     SharedCounters(layout.counters, create=True)

@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-import os
 from concurrent.futures import ThreadPoolExecutor
 
 from kvnode._core.storage.layered_store import LayeredStore
 from kvnode._core.storage.memtable import Memtable
+from kvnode.base.system_calls import memfd_create
 from tests.ext import table_stress
 
 
 def new_table(capacity_bytes: int) -> Memtable:
     """Returns an empty, writable table."""
-    with open(os.memfd_create("table"), "rb") as file:
+    with open(memfd_create("table"), "rb") as file:
         return Memtable(file.fileno(), capacity_bytes)
 
 

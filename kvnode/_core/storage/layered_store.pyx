@@ -40,6 +40,7 @@ from kvnode._core.storage.store cimport (
 )
 
 from kvnode._core.storage.store_txn import ReadTxn, StoreError, WriteTxn
+from kvnode.base.system_calls import memfd_create
 
 cdef extern from * nogil:
     """
@@ -560,7 +561,7 @@ cdef class LayeredStore(Store):
         """Starts a new active table. The previous one is frozen, or dropped if it is empty."""
         cdef int empty = len(self.tables) > 0 and not self.tables[0].has_changes
         assert len(self.tables) - empty < LAYERS_MAX, "too many frozen tables"
-        fd = os.memfd_create("kvnode-memtable", os.MFD_CLOEXEC)
+        fd = memfd_create("kvnode-memtable")
         try:
             active = Memtable(fd, self.memory_bytes, self.seed)
             self.registry.change(self.generation, lambda files: [fd, *files[empty:]])

@@ -16,6 +16,7 @@ from hypothesis import strategies as st
 from kvnode._core.shared import meters, metrics
 from kvnode._core.shared.meters import Histogram, Meter, Region
 from kvnode.base.codes import Code, Kind
+from kvnode.base.system_calls import memfd_create
 from tests.support.paths import ROOT
 
 WRITER = """
@@ -92,7 +93,7 @@ def test_each_peer_has_a_series(path: str) -> None:
 
 
 def test_meters_in_anonymous_memory(tmp_path: Path) -> None:
-    counters = os.memfd_create("counters")
+    counters = memfd_create("counters")
     meters.create(f"fd:{counters}", 1)
     assert Region(f"fd:{counters}", 3).process_id == 0
     os.close(counters)
@@ -123,7 +124,7 @@ def test_names_are_unique() -> None:
 @given(st.lists(st.tuples(st.integers(0, 1 << 40), st.integers(1, 5)), max_size=20))
 def test_buckets(seen: list[tuple[int, int]]) -> None:
     """Uses a forked child's region, because Python cannot read a process's private meters."""
-    with open(os.memfd_create("counters")) as file:
+    with open(memfd_create("counters")) as file:
         path = f"fd:{file.fileno()}"
         meters.create(path, 1)
         region = Region(path, 0)

@@ -22,6 +22,7 @@ from kvnode._core.storage.memtable import Memtable
 from kvnode._core.storage.store_txn import TREE_COUNT, TREE_KEYS, TREE_REVS, ReadTxn, StoreError
 from kvnode.base import failpoint
 from kvnode.base.limits import MIB
+from kvnode.base.system_calls import memfd_create
 from kvnode.storage.table_registry import TableRegistry
 from tests.ext import table_stress
 from tests.ext.memory_store import MemStore
@@ -144,7 +145,7 @@ def test_a_killed_writer_leaves_its_last_commit() -> None:
     """T3. The delay only varies the instruction at which the writer dies."""
     for attempt in range(10):
         ready, say_ready = os.pipe()
-        with open(os.memfd_create("table"), "rb") as file:
+        with open(memfd_create("table"), "rb") as file:
             if (pid := os.fork()) == 0:
                 table = Memtable(file.fileno(), 64 * MIB)
                 os.write(say_ready, b".")

@@ -34,6 +34,7 @@ from kvnode.base.clock import monotonic_us
 from kvnode.base.codes import Kind
 from kvnode.base.config import Config
 from kvnode.base.ids import Term
+from kvnode.base.system_calls import memfd_create
 from kvnode.net.frames import Applied, Frame, Hello, Role
 from kvnode.net.peer_frames import incarnation_of
 from kvnode.net.process_sockets import Dealer, Router
@@ -58,7 +59,7 @@ class Member:
     def __init__(
         self, number: int, founders: tuple[Founder, ...], folder: Path, heartbeat: int
     ) -> None:
-        self.counters_fd = os.memfd_create("counters")
+        self.counters_fd = memfd_create("counters")
         self.status, self.status_out = os.pipe()
         layout = Layout(str(folder), str(folder), self.counters_fd)
         os.makedirs(layout.wal)
