@@ -24,11 +24,11 @@ from kvnode.pipeline.errors import ConflictError, PipelineError, Problem, Source
 from kvnode.pipeline.exports import Exported, export
 from kvnode.pipeline.files import Files
 from kvnode.pipeline.plans import Plan, Result, plan, plan_rollback
-from kvnode.pipeline.revisions import History, Revision, history
+from kvnode.pipeline.revisions import History, Revision, compare_revisions, history
 from kvnode.pipeline.sources import Store
 
 __all__ = [
     "Change", "ConflictError", "Exported", "Files", "History", "PipelineError", "Plan", "Problem",
-    "Result", "Revision", "SourceError", "Store", "Summary", "export", "history", "plan",
-    "plan_rollback",
+    "Result", "Revision", "SourceError", "Store", "Summary", "compare_revisions", "export",
+    "history", "plan", "plan_rollback",
 ]

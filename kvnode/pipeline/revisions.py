@@ -1,4 +1,4 @@
-"""Lists the revisions that changed a prefix, from the history that the store keeps."""
+"""Lists the revisions that changed a prefix, and compares two of them, from the store's history."""
 
 from __future__ import annotations
 
@@ -12,8 +12,13 @@ from kvnode.client.client import Client
 from kvnode.client.messages import Data
 from kvnode.client.results import Event
 from kvnode.pipeline.changes import FIRST_KEYS_MAX, Action, Summary
+from kvnode.pipeline.collector import Collector
+from kvnode.pipeline.comparison import Comparison, Target
+from kvnode.pipeline.errors import PipelineError
 from kvnode.pipeline.keys import Exclusions, as_folder
 from kvnode.pipeline.progress import Progress, no_progress
+from kvnode.pipeline.sources import Store, read_store
+from kvnode.pipeline.store_reader import StoreReader
 
 
 @dataclass(kw_only=True)
@@ -33,15 +38,20 @@ class History:
 
 def history(
     client: Client, *, prefix: Data = "", exclude: Data | Iterable[Data] = (),
-    limit: int | None = None, progress: Progress = no_progress,
+    limit: int | None = None, key: Data = "", start_revision: int = 1,
+    progress: Progress = no_progress,
 ) -> History:
     """Returns the revisions that changed a prefix. It needs read permission on the prefix.
 
     limit: return only so many of the newest revisions.
+    key: list the revisions of this one key, instead of a prefix.
+    start_revision: leave out the revisions before this one, which saves reading them.
     exclude, progress: as for `plan`.
 
     Errors: the client's errors.
     """
+    if key and prefix:
+        raise PipelineError("give either a prefix or a key, not both")
     prefix = as_folder(prefix)
     exclusions = Exclusions(prefix, exclude)
     compacted = 0
@@ -49,7 +59,8 @@ def history(
         revisions: deque[Revision] = deque(maxlen=limit)
         done = 0
         try:
-            for events in client.past_events(prefix, prefix=True, start_revision=compacted or 1):
+            for events in client.past_events(
+                    key or prefix, prefix=not key, start_revision=compacted or start_revision):
                 wanted = (event for event in events if event.kv.key not in exclusions)
                 for number, group in groupby(wanted, lambda event: event.kv.mod_revision):
                     revisions.appendleft(_summarize(number, list(group)))
@@ -59,6 +70,21 @@ def history(
             compacted = error.revision
         else:
             return History(list(revisions), compacted)
+
+
+def compare_revisions(
+    client: Client, *, prefix: Data = "", old: int, new: int, progress: Progress = no_progress
+) -> Summary:
+    """Returns how the keys of a prefix differ between two revisions. Leased keys are left out.
+
+    Errors: PipelineError if a revision is compacted or does not exist, and the client's errors.
+    """
+    prefix = as_folder(prefix)
+    target = Target(prefix, Exclusions(prefix, ()), prune=True, skip_existing=False)
+    collector = Collector(prefix, progress)
+    read_store(Store(client, revision=new), target.exclusions, collector)
+    records = collector.finish().records
+    return Comparison(records, target, StoreReader(client, old), progress).summary
 
 
 def _summarize(revision: int, events: list[Event]) -> Revision:

@@ -21,7 +21,7 @@ class StoreReader:
     After the first read, threads may share it.
     """
 
-    def __init__(self, client: Client, revision: int = 0) -> None:
+    def __init__(self, client: Client, revision: int = 0, keys_only: bool = False) -> None:
         if not isinstance(client, Client):
             raise TypeError(f"expected a client from kvnode.connect, not {type(client).__name__}")
         check_revision("revision", revision)
@@ -29,6 +29,7 @@ class StoreReader:
             raise PipelineError(f"there is no revision {revision}: revisions start at 1")
         self.revision = revision
         self._client = client
+        self._keys_only = keys_only
         self._limit = _FIRST_LIMIT
 
     def pages(self, start: bytes, end: bytes) -> Iterator[list[KeyValue]]:
@@ -61,7 +62,8 @@ class StoreReader:
         """Reads one page. A limit counts keys, so it follows the sizes that were seen last."""
         limit = self._limit
         try:
-            page = self._client.range(start, end, limit=limit, revision=self.revision)
+            page = self._client.range(
+                start, end, limit=limit, revision=self.revision, keys_only=self._keys_only)
         except RequestError as error:
             if error.grpc == Grpc.RESOURCE_EXHAUSTED and limit > _FIRST_LIMIT:
                 self._limit = _FIRST_LIMIT
