@@ -71,3 +71,9 @@ PIPELINE_READ_BYTES = 8 * MIB               # what one read of a store aims for
 PIPELINE_READ_KEYS_MAX = 20_000
 PIPELINE_REQUESTS_MAX = 4                   # reads or writes in flight
 PIPELINE_GUARD_BYTES = 4 * MIB              # further guards of a publication are merged
+
+CONSOLE_PAGE_ENTRIES = 100                  # one page of a folder, a search, revisions or leases
+CONSOLE_PREVIEW_BYTES = 2 * MIB             # values that are read for the previews of one page
+CONSOLE_SCAN_KEYS = 20_000                  # this and the next end one step of a search
+CONSOLE_SCAN_BYTES = 16 * MIB
+CONSOLE_LEASES_MAX = 1000                   # searched for locks; also the keys shown for one lease

@@ -41,6 +41,7 @@ COMMANDS = {
     "txn": ("Key-value", "txn", "txn", "Processes all the requests in one transaction"),
     "watch": ("Key-value", "watch", "watch", "Prints changes of keys or prefixes as they happen"),
     "compaction": ("Key-value", "kv", "compaction", "Compacts the event history"),
+    "ui": ("Key-value", "ui", "ui", "Shows keys, their history and the cluster in a browser"),
     "lease": ("Key-value", "lease", "lease", "Grants, revokes, lists and renews leases"),
     "diff": ("Pipelines", "pipeline", "diff", "Compares files or another store with a prefix"),
     "import": ("Pipelines", "pipeline", "import_command", "Publishes that difference atomically"),

@@ -1,0 +1,17 @@
+"""The console of `kvnode ui`: a web page, and a server on loopback that answers its requests.
+
+It is an ordinary client of kvnode or etcd, and keeps nothing in the store. See docs/console.md.
+
+    server             the routes, and the checks that every request passes
+    keys, history      browsing, searching and editing; revisions, through kvnode.pipeline
+    cluster, traffic   the members, and the charts from their metrics
+    leases             leases and locks
+    access, names      which keys the user may read; how the page spells a key
+    browser            opens the page
+    static/            the page: app.js routes to the views, and api.js calls this server
+"""
+
+from kvnode.base.extras import need
+
+for _package in ("starlette", "uvicorn", "prometheus_client", "jwt", "cryptography", "msgspec"):
+    need("ui", _package, "the console")

@@ -1,0 +1,117 @@
+"""Finds the keys that the user may read, and tells whether they have changed.
+
+A store refuses a whole range if one key in it is forbidden. So the console reads only the parts of
+a folder that the user's roles cover. The store still checks every request.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import jwt
+from cryptography import x509
+
+from kvnode.base.codes import Code
+from kvnode.base.errors import CompactedError, RequestError
+from kvnode.client.client import Client
+from kvnode.client.messages import prefix_range
+
+Json = dict[str, Any]
+NO_END = b"\0"
+
+
+class Span(NamedTuple):
+    """The keys in [start, end). As in etcd's API, the end may be NO_END."""
+
+    start: bytes
+    end: bytes
+
+    @classmethod
+    def of_key(cls, key: bytes) -> Span:
+        return cls(key, key + b"\0")
+
+    def ends_after(self, key: bytes) -> bool:
+        return self.end == NO_END or key < self.end
+
+
+EVERYTHING = Span(*prefix_range(b""))
+
+
+def _end_order(end: bytes) -> tuple[bool, bytes]:
+    return end == NO_END, end
+
+
+def merge(spans: Iterable[Span]) -> list[Span]:
+    """Returns sorted spans that cover the same keys, and that neither touch nor overlap."""
+    merged: list[Span] = []
+    for span in sorted(spans):
+        if merged and (merged[-1].ends_after(span.start) or merged[-1].end == span.start):
+            merged[-1] = Span(merged[-1].start, max(merged[-1].end, span.end, key=_end_order))
+        else:
+            merged.append(span)
+    return merged
+
+
+def user_name(token: str, certificate_path: str) -> str:
+    """Returns the user that a JWT or a certificate names, or "". A simple token names nobody."""
+    with suppress(jwt.InvalidTokenError, OSError, ValueError, IndexError):
+        if token:
+            claims = jwt.decode(token.strip(), options={"verify_signature": False})
+            return str(claims.get("username", ""))
+        subject = x509.load_pem_x509_certificate(Path(certificate_path).read_bytes()).subject
+        return str(subject.get_attributes_for_oid(x509.NameOID.COMMON_NAME)[0].value)
+    return ""
+
+
+class Access:
+    """The read permissions of one user. They are cached, because etcd logs each look-up in Raft."""
+
+    def __init__(self, client: Client, user: str) -> None:
+        self._client = client
+        self._user = user
+        self._readable: list[Span] | None = None
+
+    def forget(self) -> None:
+        """Makes the next call look up the permissions again."""
+        self._readable = None
+
+    def spans(self, prefix: bytes, start: bytes = b"") -> list[Span]:
+        """Returns the readable parts of a prefix from the key `start` on, in order."""
+        if (readable := self._readable) is None:
+            readable = self._readable = self._look_up()
+        first, end = prefix_range(prefix)
+        parts = (Span(max(first, start, span.start), min(end, span.end, key=_end_order))
+                 for span in readable)
+        return [part for part in parts if part.ends_after(part.start)]
+
+    def _look_up(self) -> list[Span]:
+        try:
+            self._client.range(*EVERYTHING, count_only=True)
+        except RequestError as error:
+            if error.code != Code.PERMISSION_DENIED:
+                raise
+            if self._user:      # without a name, each folder just has to be tried
+                return merge(
+                    Span(grant.key, grant.range_end) if grant.range_end else Span.of_key(grant.key)
+                    for role in self._client.user_get(self._user).roles
+                    for grant in self._client.role_get(role).permissions if grant.type != "WRITE")
+        return [EVERYTHING]
+
+
+def maybe_unchanged(client: Client, spans: list[Span], since: int) -> Json | None:
+    """Returns a short response if no key of the spans has changed after the revision `since`.
+
+    The page asks this every second for what it shows. A watch that stayed open would instead have
+    to receive every write to a busy folder, and would occupy one of a browser's six connections.
+    """
+    if not since or not spans:
+        return None
+    revision = client.range(spans[0].start, count_only=True).revision
+    with suppress(CompactedError):
+        if revision == since or (revision > since and not any(
+                next(client.past_events(*span, start_revision=since + 1), None) for span in spans)):
+            return {"unchanged": True, "revision": revision}
+    return None

@@ -1,0 +1,124 @@
+"""Asks each member for its status and its metrics. This needs no quorum.
+
+The user's endpoints are tried first, because a member may advertise a URL that can't be reached
+from here. An advertised URL is used only if it has the same scheme, so that a password never goes
+over a weaker connection than the user chose.
+"""
+
+from __future__ import annotations
+
+import re
+import time
+from collections.abc import Callable, Iterable
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, field
+from threading import Lock
+
+from kvnode.base.errors import KvnodeError, UnavailableError
+from kvnode.client.client import Client
+from kvnode.client.credentials import Credentials
+from kvnode.client.results import Member, StatusResult
+from kvnode.console.access import Json
+from kvnode.console.traffic import Metrics, Traffic, maybe_fetch_metrics
+
+PROBE_SECONDS = 3.0
+
+
+@dataclass
+class _Probe:
+    """What one URL has answered. It has either a status or an error."""
+
+    url: str
+    status: StatusResult | None = None
+    error: KvnodeError | None = None
+    members: list[Member] = field(default_factory=list)
+    metrics: Metrics | None = None
+
+
+class Cluster:
+    """`connect` makes a client for one URL, with the user's login."""
+
+    def __init__(
+        self, urls: list[str], connect: Callable[[str], Client], credentials: Credentials
+    ) -> None:
+        self._urls = urls
+        self._scheme = urls[0].partition(":")[0]
+        self._connect = connect
+        self._credentials = credentials
+        self._clients: dict[str, Client] = {}
+        self._members: list[Member] = []
+        self._traffic = Traffic()
+        self._lock = Lock()
+
+    def close(self) -> None:
+        for client in list(self._clients.values()):
+            client.close()
+
+    def cluster(self) -> Json:
+        """Returns the members, the alarms, the age of the last backup and the charts' points."""
+        with self._lock:
+            probes = self._probe_all(self._urls)
+            self._members = next((one.members for one in probes if one.members), self._members)
+            answered = {one.status.header.member_id for one in probes if one.status}
+            probes += self._probe_all({url for member in self._members if member.id not in answered
+                                       for url in self._advertised(member)} - {*self._urls})
+            found = {one.status.header.member_id: one for one in probes if one.status}
+            if not found:
+                raise probes[0].error or UnavailableError("no member responds")
+            statuses = [one.status for one in found.values() if one.status]
+            metrics = {id: one.metrics for id, one in found.items() if one.metrics}
+            self._traffic.add(time.time(), metrics)
+            # A member that is cut off may still believe in a leader of an earlier term.
+            newest = max(statuses, key=lambda status: (status.raft_term, bool(status.leader)))
+            index = max(status.raft_index for status in statuses)
+            return {
+                "id": f"{newest.header.cluster_id:x}", "term": newest.raft_term,
+                "revision": max(status.revision for status in statuses),
+                "members": [
+                    {"id": f"{member.id:x}", "name": member.name, "learner": member.is_learner,
+                     "leader": member.id == newest.leader and member.id in found,
+                     "url": next(iter(member.client_urls), ""),
+                     **(_state(found[member.id], index) if member.id in found else {})}
+                    for member in sorted(self._members, key=lambda member: member.name)],
+                "alarms": self._alarms(statuses), "points": list(self._traffic.points),
+                "charts": self._traffic.has_figures,
+                "backup_age": min((one.backup_age_seconds for one in metrics.values()
+                                   if one.backup_age_seconds is not None), default=None)}
+
+    def _advertised(self, member: Member) -> list[str]:
+        urls = member.zmq_urls if self._scheme == "tcp" else member.client_urls
+        return [url for url in urls if re.fullmatch(rf"{self._scheme}://[^@,/]+:\d+", url)]
+
+    def _probe_all(self, urls: Iterable[str]) -> list[_Probe]:
+        with ThreadPoolExecutor() as pool:
+            return list(pool.map(self._probe, urls))
+
+    def _probe(self, url: str) -> _Probe:
+        if url not in self._clients:
+            self._clients[url] = self._connect(url)
+        client = self._clients[url]
+        try:
+            status = client.status(timeout=PROBE_SECONDS)
+            members = client.member_list(serializable=True, timeout=PROBE_SECONDS).members
+        except KvnodeError as error:
+            return _Probe(url, error=error)
+        own = {member.id: member.client_urls for member in members}.get(status.header.member_id, [])
+        pages = own if self._scheme == "tcp" else [url]
+        metrics = (maybe_fetch_metrics(page, self._credentials, PROBE_SECONDS) for page in pages)
+        return _Probe(url, status, None, members, next(filter(None, metrics), None))
+
+    def _alarms(self, statuses: list[StatusResult]) -> list[str]:
+        """Takes the alarms from the status, because the Alarm request needs a quorum."""
+        names = {str(member.id): member.name for member in self._members}
+        return sorted({
+            re.sub(r"memberID:\s*(\d+)\s+alarm:\s*(\w+)\s*",
+                   lambda found: f"{found[2]} on {names.get(found[1], 'a former member')}", error)
+            for status in statuses for error in status.errors})
+
+
+def _state(probe: _Probe, newest_index: int) -> Json:
+    status = probe.status
+    assert status is not None
+    return {"url": probe.url, "version": status.version, "size": status.db_size,
+            "used": status.db_size_in_use, "lag": max(0, newest_index - status.raft_applied_index),
+            "quota": status.db_size_quota or (probe.metrics and probe.metrics.quota_bytes)}

@@ -1,0 +1,182 @@
+"""Lists folders, searches, and edits keys. Each public method answers one request of the page.
+
+Invariants:
+  1. A page of a folder costs about one read per entry, however many keys the entries hold.
+  2. A write names the revision that the user saw, and changes nothing if that is out of date.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import groupby, islice
+from typing import NamedTuple
+
+from kvnode.base import limits
+from kvnode.base.errors import CallerError
+from kvnode.client.client import Client
+from kvnode.client.conditions import create_revision, delete, get, mod_revision, put
+from kvnode.client.messages import prefix_end
+from kvnode.client.results import KeyValue, RangeResult
+from kvnode.console.access import Access, Json, Span, maybe_unchanged
+from kvnode.console.names import Key, name_of
+from kvnode.pipeline.store_reader import StoreReader
+
+FIRST = Key(b"")
+_PREVIEW_BYTES = 200
+_PREVIEWS_PER_READ = 10
+
+
+class _Entry(NamedTuple):
+    """A key of a folder, or a subfolder. For a subfolder, `stored` is None."""
+
+    key: bytes
+    stored: KeyValue | None
+    keys: int
+
+
+class Keys:
+    """`since` makes a method return a short response if nothing has changed after that revision."""
+
+    def __init__(self, client: Client, access: Access) -> None:
+        self._client = client
+        self._access = access
+
+    def folder(self, path: Key, start: Key = FIRST, values: bool = False, since: int = 0) -> Json:
+        """Returns a page of a folder's entries from `start` on, and the number of all its keys."""
+        spans = self._access.spans(path)
+        if unchanged := maybe_unchanged(self._client, spans, since):
+            return unchanged
+        count, revision = self._count(spans)
+        parts = (part for span in self._access.spans(path, start)
+                 for part in self._entries(path, span, revision))
+        entries = list(islice(_join(parts), limits.CONSOLE_PAGE_ENTRIES + 1))
+        page, rest = entries[: limits.CONSOLE_PAGE_ENTRIES], entries[limits.CONSOLE_PAGE_ENTRIES :]
+        previews = self._previews([one.key for one in page if one.stored]) if values else {}
+        return {
+            "revision": revision, "count": count, "readable": bool(spans),
+            "next": name_of(rest[0].key) if rest else None,
+            "entries": [{**_describe(one.stored), **previews.get(one.key, {})} if one.stored
+                        else {"path": name_of(one.key), "count": one.keys} for one in page]}
+
+    def key(self, path: Key, revision: int = 0, since: int = 0) -> Json:
+        """Returns a key with its value, now or at a revision. `key` is None if it is absent."""
+        if unchanged := maybe_unchanged(self._client, [Span.of_key(path)], since):
+            return unchanged
+        found = self._client.range(path, revision=revision)
+        return {"revision": found.revision, "key": _with_value(found)}
+
+    def search(self, prefix: Key, text: Key, values: bool = False, start: Key = FIRST) -> Json:
+        """Scans a bounded part of a prefix for keys, or values, that contain a text in any case.
+
+        The page continues at `next`, so it cancels a scan by asking no further. `remaining` is the
+        number of keys from `start` on, and `scanned` of them were looked at.
+        """
+        spans = self._access.spans(prefix, start)
+        remaining, revision = self._count(spans)
+        reader = StoreReader(self._client, revision, keys_only=not values)
+        matches: list[Json] = []
+        scanned, size, wanted, next_name = 0, 0, text.lower(), None
+        for stored in (one for span in spans for page in reader.pages(*span) for one in page):
+            if (len(matches) == limits.CONSOLE_PAGE_ENTRIES or scanned == limits.CONSOLE_SCAN_KEYS
+                    or size > limits.CONSOLE_SCAN_BYTES):
+                next_name = name_of(stored.key)
+                break
+            scanned += 1
+            size += len(stored.value)
+            if wanted in stored.key.lower() or wanted in stored.value.lower():
+                matches.append(_describe(stored) | (_preview(stored.value) if values else {}))
+        return {"matches": matches, "scanned": scanned, "remaining": remaining, "next": next_name}
+
+    def save(self, path: Key, value: bytes | None, seen: int) -> Json:
+        """Writes a key, or deletes it if `value` is None. The key keeps its lease.
+
+        `seen` is the key's mod revision, or 0 for a new key. If the key has another one, `done` is
+        False, and `key` is what the store has now.
+        """
+        change = delete(path) if value is None else put(path, value, ignore_lease=seen != 0)
+        result = self._client.txn(mod_revision(path) == seen, then=[change], otherwise=[get(path)])
+        found = result.responses[0]
+        if not isinstance(found, RangeResult):
+            return {"done": True}
+        # If a response was lost, the second attempt finds the value of the first.
+        current = _with_value(found)
+        return {"done": (current and current["value"]) == value, "key": current}
+
+    def delete_folder(self, path: Key, counted_at: int) -> Json:
+        """Deletes a folder, unless it has got new keys after the revision `counted_at`."""
+        if not path.endswith(b"/"):
+            raise CallerError("only a folder can be deleted, and its name ends with a slash")
+        result = self._client.txn(create_revision(path, prefix=True) < counted_at + 1,
+                                  then=[delete(path, prefix=True)])
+        return {"done": result.succeeded}
+
+    def _count(self, spans: list[Span]) -> tuple[int, int]:
+        """Returns the number of keys in the spans, and the revision at which they were counted."""
+        count = revision = 0
+        for span in spans:
+            found = self._client.range(*span, revision=revision, count_only=True)
+            count, revision = count + found.count, revision or found.revision
+        return count, revision
+
+    def _entries(self, folder: bytes, span: Span, revision: int) -> Iterator[_Entry]:
+        """Yields the entries of a folder within a span, in parts. It skips over large subfolders.
+
+        Each response counts the keys up to the end of the span. So the difference between two
+        responses is the number of keys that were skipped.
+        """
+        def read(start: bytes, limit: int) -> RangeResult:
+            return self._client.range(start, span.end, limit=limit, revision=revision,
+                                      keys_only=True, serializable=True)
+
+        page = read(span.start, limits.CONSOLE_PAGE_ENTRIES + 2)
+        while entries := list(_join(_entry_of(folder, stored) for stored in page.kvs)):
+            yield from entries
+            last, unread = entries[-1], page.count - len(page.kvs)
+            start = last.key + b"\0" if last.stored else prefix_end(last.key)
+            if not unread or not span.ends_after(start):
+                yield last._replace(keys=unread)
+                return
+            # Read few keys while most of them belong to subfolders.
+            page = read(start, min(2 * len(entries), limits.CONSOLE_PAGE_ENTRIES))
+            yield last._replace(keys=unread - page.count)
+
+    def _previews(self, keys: list[bytes]) -> dict[bytes, Json]:
+        """Returns the start of each key's value. It stops early if the values are large."""
+        previews: dict[bytes, Json] = {}
+        for at in range(0, len(keys), _PREVIEWS_PER_READ):
+            if sum(one["size"] for one in previews.values()) > limits.CONSOLE_PREVIEW_BYTES:
+                break
+            result = self._client.txn(then=[*map(get, keys[at : at + _PREVIEWS_PER_READ])])
+            for found in result.responses:
+                assert isinstance(found, RangeResult)
+                previews.update((stored.key, _preview(stored.value)) for stored in found.kvs)
+        return previews
+
+
+def _entry_of(folder: bytes, stored: KeyValue) -> _Entry:
+    slash = stored.key.find(b"/", len(folder))
+    return _Entry(stored.key, stored, 1) if slash < 0 else _Entry(stored.key[: slash + 1], None, 1)
+
+
+def _join(parts: Iterator[_Entry]) -> Iterator[_Entry]:
+    """Adds up the neighbouring parts of each subfolder."""
+    for _, group in groupby(parts, lambda part: part.key):
+        first, *others = group
+        yield first._replace(keys=first.keys + sum(part.keys for part in others))
+
+
+def _describe(stored: KeyValue) -> Json:
+    return {"path": name_of(stored.key), "version": stored.version,
+            "created": stored.create_revision, "modified": stored.mod_revision}
+
+
+def _preview(value: bytes) -> Json:
+    return {"preview": value[:_PREVIEW_BYTES], "size": len(value)}
+
+
+def _with_value(found: RangeResult) -> Json | None:
+    if not found.kvs:
+        return None
+    (stored,) = found.kvs
+    return {**_describe(stored), "value": stored.value,
+            "lease": f"{stored.lease:x}" if stored.lease else None}

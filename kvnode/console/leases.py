@@ -1,0 +1,74 @@
+"""Lists leases and locks. Each public method answers one request of the page.
+
+A store has no list of locks. But a client that wants the lock NAME attaches the key NAME/LEASE to
+its lease (client/lock.py), so the leases lead to the locks. An election looks the same.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+
+from kvnode.base.codes import Code
+from kvnode.base.errors import CallerError, RequestError
+from kvnode.base.limits import CONSOLE_LEASES_MAX, CONSOLE_PAGE_ENTRIES
+from kvnode.client.client import Client
+from kvnode.client.results import TimeToLiveResult
+from kvnode.console.access import Json
+from kvnode.console.names import name_of
+
+_KEYS_PER_LEASE = 5
+_VALUE_BYTES = 100
+
+
+class Leases:
+    """Lease IDs travel as hex, because JavaScript's numbers have only 53 bits."""
+
+    def __init__(self, client: Client) -> None:
+        self._client = client
+
+    def leases(self, id: str = "", skip: int = 0) -> Json:
+        """Returns a page of all leases with their first keys, or one lease with more keys."""
+        if id and not re.fullmatch(r"-?[0-7]?[0-9a-fA-F]{1,15}", id):
+            raise CallerError("a lease ID is a 64-bit number in hex")
+        ids = [int(id, 16)] if id else self._ids()
+        keys_max, end = CONSOLE_LEASES_MAX if id else _KEYS_PER_LEASE, skip + CONSOLE_PAGE_ENTRIES
+        return {"count": len(ids), "next": end if end < len(ids) else None, "leases": [
+            {"id": f"{lease.id:x}", "ttl": lease.ttl, "granted": lease.granted_ttl,
+             "count": len(lease.keys), "keys": [*map(name_of, sorted(lease.keys)[:keys_max])]}
+            for lease in self._read(ids[skip:end])]}
+
+    def locks(self) -> Json:
+        """Returns the locks. The first of a lock's `queue` holds it, and the others wait.
+
+        `unchecked` leases were not searched for locks, because there are too many.
+        """
+        ids = self._ids()
+        folders = {key[: key.rindex(b"/") + 1] for lease in self._read(ids[:CONSOLE_LEASES_MAX])
+                   for key in lease.keys if key.endswith(b"/%x" % lease.id)}
+        locks = []
+        for folder in sorted(folders):
+            found = self._client.range(folder, prefix=True, sort_target="CREATE",
+                                       sort_order="ASCEND", limit=CONSOLE_PAGE_ENTRIES)
+            if found.kvs:
+                locks.append({"name": name_of(folder[:-1]), "count": found.count, "queue": [
+                    {"path": name_of(one.key), "lease": f"{one.lease:x}" if one.lease else None,
+                     "created": one.create_revision, "value": name_of(one.value[:_VALUE_BYTES])}
+                    for one in found.kvs]})
+        return {"locks": locks, "unchecked": max(0, len(ids) - CONSOLE_LEASES_MAX)}
+
+    def _ids(self) -> list[int]:
+        """The store's order is by expiry, so it changes with every renewal."""
+        return sorted(lease.id for lease in self._client.leases().leases)
+
+    def _read(self, ids: list[int]) -> Iterator[TimeToLiveResult]:
+        """Leaves out a lease that has expired, or that has a key which the user may not read."""
+        for id in ids:
+            try:
+                lease = self._client.time_to_live(id, keys=True)
+            except RequestError as error:
+                if error.code != Code.PERMISSION_DENIED:
+                    raise
+            else:
+                if lease.granted_ttl:
+                    yield lease

@@ -1,0 +1,80 @@
+// Calls the server (server.py), and keeps what a view shows up to date.
+import { useEffect, useState } from "./vendor/libraries.js";
+
+const TOKEN = new URLSearchParams(location.search).get("token");
+const POLL_MS = 1000, POLL_MS_MAX = 10_000;
+const SERVER_GONE = 0, OLD_TOKEN = 401, UNAVAILABLE = 503;
+
+const events = new EventTarget();
+// The user, the endpoints and `read_only`. app.js fills it in before the first view appears.
+export const session = {};
+
+async function send(name, query, options) {
+  const fields = Object.entries({ ...query, token: TOKEN }).filter(([, value]) => value != null);
+  const response = await fetch(`/api/${name}?${new URLSearchParams(fields)}`, options).catch(() => {
+    const message = "The console does not respond. Run kvnode ui again, and open the new address.";
+    throw Object.assign(new Error(message), { status: SERVER_GONE });
+  });
+  if (response.ok) return response;
+  throw Object.assign(new Error(await response.text()), { status: response.status });
+}
+
+export async function read(name, query, signal) {
+  return (await send(name, query, { signal })).json();
+}
+
+export async function readFile(name, query) {
+  return (await send(name, query)).blob();
+}
+
+export async function write(name, fields) {
+  const response = await send(name, {}, { method: "POST", body: JSON.stringify(fields) });
+  events.dispatchEvent(new Event("write"));
+  return response.json();
+}
+
+export const isOutage = (error) => [SERVER_GONE, OLD_TOKEN, UNAVAILABLE].includes(error?.status);
+
+// Waits, but only until the next write. A hidden tab waits until it is shown again.
+function pause(ms) {
+  const done = new AbortController(), { signal } = done;
+  return new Promise((resolve) => {
+    const wake = () => document.hidden || resolve();
+    setTimeout(wake, ms);
+    events.addEventListener("write", wake, { signal });
+    document.addEventListener("visibilitychange", wake, { signal });
+  }).then(() => done.abort());
+}
+
+// Returns {data, error} for a request. Both are undefined while it loads. With `live`, it repeats
+// the request for as long as the component exists. During an outage, the last data stays.
+// While a changed request loads, `previous` is the data of the one before.
+export function useData(name, query = {}, { live = true, backOff = true } = {}) {
+  const id = JSON.stringify([name, query]);
+  const [state, setState] = useState({});
+  useEffect(() => {
+    const stop = new AbortController();
+    (async () => {
+      let data, since;
+      do {
+        const started = performance.now();
+        let busy = 0;
+        try {
+          const response = await read(name, { ...query, since }, stop.signal);
+          if (stop.signal.aborted) return;
+          since = response.revision;
+          if (backOff) busy = Math.min(3 * (performance.now() - started), POLL_MS_MAX);
+          if (!response.unchanged) setState({ id, data: (data = response) });
+        } catch (error) {
+          if (stop.signal.aborted) return;
+          since = undefined;
+          setState({ id, error, data: isOutage(error) ? data : undefined });
+        }
+        // A slow request is repeated less often, so that the console is no burden on the store.
+        await pause(Math.max(POLL_MS, busy));
+      } while (live && !stop.signal.aborted);
+    })();
+    return () => stop.abort();
+  }, [id]);
+  return state.id === id ? state : { previous: state.data };
+}

@@ -1,0 +1,122 @@
+// The frame of the page, and the view for the current URL.
+//
+// Views are Preact components, written with htm's templates so that they need no build step.
+// Preact inserts every string as text, and the content security policy forbids any other way.
+import { html, render, useEffect, useRef, useState } from "./vendor/libraries.js";
+import { isOutage, read, session, useData } from "./api.js";
+import { Cluster } from "./cluster.js";
+import { Folder } from "./folder.js";
+import { History } from "./history.js";
+import { Edit, Key, New } from "./key.js";
+import { Leases, Locks } from "./leases.js";
+import { Badge, Button, Empty, Icon } from "./parts.js";
+import { currentRoute, leaving, link } from "./routes.js";
+import { Search } from "./search.js";
+import { Tree } from "./tree.js";
+
+const SECTIONS = { folder: "Keys", cluster: "Cluster", leases: "Leases", locks: "Locks" };
+// `kind` says whether a view's path is a key or a folder. Views without one have no tree.
+const VIEWS = new Map(Object.entries({
+  folder: { View: Folder, kind: "folder" },
+  "folder-history": { View: History, kind: "folder" },
+  new: { View: New, kind: "folder", writes: true },
+  key: { View: Key, kind: "key" },
+  "key-history": { View: History, kind: "key" },
+  edit: { View: Edit, kind: "key", writes: true },
+  search: { View: Search, kind: "search" },
+  cluster: { View: Cluster },
+  leases: { View: Leases },
+  locks: { View: Locks },
+}));
+
+const NotFound = () => html`
+  <${Empty} icon="TriangleAlert" title="There is no such page"><a href="#/">Show the keys</a><//>`;
+const ReadOnly = () => html`
+  <${Empty} icon="Lock" title="This console is read-only">It was started with --read-only.<//>`;
+
+function useRoute() {
+  const [route, setRoute] = useState(currentRoute);
+  useEffect(() => {
+    addEventListener("hashchange", ({ oldURL }) => {
+      if (leaving.unsaved && !confirm("Discard your changes?")) history.pushState(null, "", oldURL);
+      else setRoute(currentRoute());
+    });
+    addEventListener("beforeunload", (event) => leaving.unsaved && event.preventDefault());
+    setRoute(currentRoute());
+  }, []);
+  return route;
+}
+
+const systemIsDark = matchMedia("(prefers-color-scheme: dark)");
+
+function applyTheme() {
+  const theme = localStorage.getItem("theme") ?? (systemIsDark.matches ? "dark" : "light");
+  document.documentElement.dataset.bsTheme = theme;
+}
+
+function switchTheme() {
+  const dark = document.documentElement.dataset.bsTheme === "dark";
+  localStorage.setItem("theme", dark ? "light" : "dark");
+  applyTheme();
+}
+
+function focusSearch(event) {
+  if (event.key !== "/" || event.target.closest("input, dialog, .code")) return;
+  event.preventDefault();
+  document.getElementById("search")?.focus();
+}
+
+function Header({ section, root, onSkip }) {
+  const [state, kind] = isOutage(root.error) ? ["Disconnected", "danger"]
+    : root.data || root.error ? ["Live", "success"] : ["Connecting", "secondary"];
+  const [endpoint, ...others] = session.endpoints;
+  return html`
+    <header>
+      <button class="visually-hidden-focusable btn btn-sm btn-primary" onClick=${onSkip}>
+        Skip to the content</button>
+      <span class="brand"><img src="/static/icon.svg" alt="" />kvnode</span>
+      <nav class="nav me-auto" aria-label="Sections">
+        ${Object.entries(SECTIONS).map(([view, title]) => html`
+          <a class="nav-link" href=${link(view)} aria-current=${view === section && "page"}>
+            ${title}</a>`)}
+      </nav>
+      <span class="text-body-secondary" title=${session.endpoints.join("\n")}>
+        ${endpoint}${others.length > 0 && ` +${others.length}`}</span>
+      ${session.user && html`<span><${Icon} name="User" /> ${session.user}</span>`}
+      ${session.read_only && html`<${Badge} kind="warning">Read-only<//>`}
+      <span role="status"><${Badge} kind=${kind}>${state}<//></span>
+      <${Button} onClick=${switchTheme} aria-label="Switch between light and dark">
+        <span class="in-light"><${Icon} name="Moon" /></span>
+        <span class="in-dark"><${Icon} name="Sun" /></span><//>
+    </header>
+    ${isOutage(root.error) && html`
+      <div class="alert alert-danger text-wrap rounded-0 border-0 m-0 py-2" role="alert">
+        <strong>Disconnected.</strong> What you see may be out of date.
+        <div class="small">${root.error.message}</div>
+        </div>`}`;
+}
+
+function App() {
+  const { view, fields } = useRoute(), { path = "" } = fields, main = useRef(null);
+  const { View, kind, writes } = VIEWS.get(view) ?? { View: NotFound }, page = `${view} ${path}`;
+  const root = useData("folder", { path: "" });     // it also shows whether the store responds
+  useEffect(() => {
+    document.title = `${path || SECTIONS[view] || "Keys"} · kvnode`;
+    if (document.activeElement === document.body) main.current.focus();
+  }, [page]);
+  return html`
+    <${Header} section=${kind ? "folder" : view} root=${root}
+               onSkip=${() => main.current.focus()} />
+    <div class="panes">
+      ${kind && html`<${Tree} root=${root} selected=${{ path, link: link(kind, { path }) }} />`}
+      <main key=${page} ref=${main} tabindex="-1">
+        <${writes && session.read_only ? ReadOnly : View} ...${fields} kind=${kind} />
+      </main>
+    </div>`;
+}
+
+applyTheme();
+systemIsDark.addEventListener("change", applyTheme);
+addEventListener("keydown", focusSearch);
+Object.assign(session, await read("session"));
+render(html`<${App} />`, document.body);

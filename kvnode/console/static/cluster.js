@@ -1,0 +1,103 @@
+// The cluster: its members, alarms and last backup, and charts of its requests.
+import { html, uPlot, useLayoutEffect, useRef } from "./vendor/libraries.js";
+import { useData } from "./api.js";
+import { Alert, Badge, Empty, Loaded, Meter, Table, duration, number, size } from "./parts.js";
+
+const CHART_SECONDS_MIN = 30, NEARLY_FULL = 0.8;
+const COLORS = ["#3b82f6", "#e8890c"], GRAY = "#7d868f";      // readable in light and dark
+const timeRange = (first, last) => [Math.min(first, last - CHART_SECONDS_MIN), last];
+const responds = (member) => "version" in member;
+
+export function Cluster() {
+  return html`
+    <h1 class="h4 mb-3">Cluster</h1>
+    <${Loaded} from=${useData("cluster", {}, { backOff: false })}>${(cluster) => html`
+      ${cluster.alarms.map((alarm) => html`
+        <${Alert} kind="danger"><strong>Alarm:</strong> ${alarm}<//>`)}
+      <${Overview} ...${cluster} />
+      <${Table} head=${["Member", "Role", "Address", "Version", "Lag", "Database and quota"]}>
+        ${cluster.members.map((member) => html`<${Member} key=${member.id} ...${member} />`)}
+      <//>
+      ${cluster.charts ? html`
+        <div class="tiles charts">
+          <${Chart} title="Requests per second" points=${cluster.points}
+                    series=${["reads", "writes"]} />
+          <${Chart} title="Latency in ms" points=${cluster.points} series=${["p50", "p99"]} />
+        </div>` : html`
+        <${Empty} icon="Database" title="No charts yet">
+          No member has reported requests at /metrics on its client port.<//>`}`}<//>`;
+}
+
+function Overview({ members, term, revision, alarms, backup_age: backupAge }) {
+  const tiles = {
+    Members: `${members.filter(responds).length} of ${members.length} up`,
+    Leader: members.find((member) => member.leader)?.name ?? "None",
+    Revision: revision,
+    "Raft term": term,
+    Alarms: alarms.length || "None",
+    "Last backup": backupAge === null ? "None known" : `${duration(backupAge)} ago`,
+  };
+  return html`<dl class="tiles">${Object.entries(tiles).map(([name, value]) => html`
+    <div class="card card-body"><dt>${name}</dt><dd class="fs-5">${value}</dd></div>`)}</dl>`;
+}
+
+function Member(member) {
+  const { name, id, url, version, lag, used, quota } = member;
+  const [role, kind] = !responds(member) ? ["Unreachable", "danger"]
+    : member.leader ? ["Leader", "success"]
+    : [member.learner ? "Learner" : "Follower", "secondary"];
+  return html`
+    <tr>
+      <td><div class="fw-semibold">${name || "Not started"}</div>
+        <div class="small font-monospace text-body-secondary">${id}</div></td>
+      <td><${Badge} kind=${kind}>${role}<//></td>
+      <td>${url}</td>
+      <td>${version}</td>
+      <td>${responds(member) && `${number(lag)} ${lag === 1 ? "entry" : "entries"}`}</td>
+      <td>${responds(member) && html`
+        <div class="small mb-1">${size(used)} used${quota > 0 && ` of ${size(quota)}`}
+          <span class="text-body-secondary">, ${size(member.size)} on disk</span></div>
+        ${quota > 0 && html`
+          <${Meter} label="Quota used" part=${used / quota}
+                    kind=${used / quota > NEARLY_FULL ? "danger" : "primary"} />`}`}</td>
+    </tr>`;
+}
+
+function Chart({ title, points, series }) {
+  const place = useRef(null), chart = useRef(null);
+  useLayoutEffect(() => {
+    const lines = { stroke: `${GRAY}40`, width: 1 };
+    const axis = { stroke: GRAY, grid: lines, ticks: lines };
+    const clock = (seconds) => new Date(1000 * seconds).toLocaleTimeString("en-GB");
+    // Without a cursor, the legend shows the newest point.
+    const legend = (format) => (plot, value, line, at) => {
+      const shown = at === null ? plot.data[line]?.at(-1) : value;
+      return shown == null ? "–" : format(shown);
+    };
+    chart.current = new uPlot({
+      width: place.current.clientWidth, height: 220, padding: [12, 28, 0, 0],
+      cursor: { drag: { x: false } },
+      axes: [{ ...axis, space: 90, size: 32, values: (_, times) => times.map(clock) },
+             { ...axis, size: 56 }],
+      scales: {
+        x: { range: (_, first, last) => timeRange(first ?? Infinity, last ?? Date.now() / 1000) },
+        y: { range: (_, low, high) => [0, 1.1 * high || 1] },
+      },
+      series: [{ label: "time", value: legend(clock) }, ...series.map((label, at) => ({
+        label, stroke: COLORS[at], fill: `${COLORS[at]}18`, width: 2, points: { show: false },
+        value: legend((value) => number(+value.toPrecision(3))),
+      }))],
+    }, [[], ...series.map(() => [])], place.current);
+    const resizing = new ResizeObserver(([{ contentRect: { width } }]) => (
+      chart.current.setSize({ width, height: chart.current.height })));
+    resizing.observe(place.current);
+    return () => (resizing.disconnect(), chart.current.destroy());
+  }, []);
+  useLayoutEffect(() => {
+    chart.current.setData(["time", ...series].map((name) => points.map((point) => point[name])));
+  }, [points]);
+  return html`
+    <section class="card card-body" aria-label=${title}>
+      <h2 class="h6">${title}</h2><div ref=${place} />
+    </section>`;
+}

@@ -1,0 +1,102 @@
+// CodeMirror as a viewer, an editor and a diff.
+//
+// Each one lives in a shadow root. There CodeMirror adopts style sheets instead of adding <style>
+// elements, which the content security policy forbids.
+import {
+  EditorState, EditorView, HighlightStyle, MergeView, defaultKeymap, highlightSpecialChars, history,
+  historyKeymap, html, jsonLanguage, keymap, lineNumbers, syntaxHighlighting, tags, useLayoutEffect,
+  useRef, yamlLanguage,
+} from "./vendor/libraries.js";
+import { Button } from "./parts.js";
+import { FORMATS, HEX_LINE_BYTES, guessFormat, toText } from "./values.js";
+
+const COLORS = syntaxHighlighting(HighlightStyle.define([
+  { tag: tags.propertyName, color: "var(--code-name)" },
+  { tag: tags.string, color: "var(--code-string)" },
+  { tag: [tags.number, tags.bool, tags.null, tags.keyword], color: "var(--code-literal)" },
+  { tag: [tags.comment, tags.meta], color: "var(--bs-secondary-color)" },
+]));
+const MUTED = { background: "var(--bs-tertiary-bg)", color: "var(--bs-secondary-color)" };
+const THEME = EditorView.theme({
+  "&": { height: "var(--editor-height)", maxHeight: "var(--editor-height-max)" },
+  "&.cm-focused": { outline: "none" },
+  ".cm-scroller": { fontFamily: "var(--bs-font-monospace)", fontSize: "13px", lineHeight: "1.6" },
+  ".cm-content": { caretColor: "var(--bs-body-color)" },
+  ".cm-gutters": { ...MUTED, border: 0 },
+  ".cm-lineNumbers .cm-gutterElement": { padding: "0 8px 0 12px" },
+  ".cm-collapsedLines": MUTED,
+  ".cm-collapsedLines:before, .cm-collapsedLines:after": { content: "none" },    // a rare glyph
+  "&.cm-merge-a .cm-changedLine": { backgroundColor: "#f8514920" },
+  "&.cm-merge-b .cm-changedLine": { backgroundColor: "#2ea04320" },
+  "&.cm-merge-a .cm-changedText": { background: "#f8514950" },
+  "&.cm-merge-b .cm-changedText": { background: "#2ea04350" },
+});
+const offset = (line) => ((line - 1) * HEX_LINE_BYTES).toString(16).padStart(6, "0");
+
+function extensions(format, label, editable) {
+  return [
+    THEME, COLORS, highlightSpecialChars(), history(), EditorView.lineWrapping,
+    keymap.of([...defaultKeymap.filter(({ key }) => key !== "Mod-Enter"), ...historyKeymap]),
+    lineNumbers(format === "hex" ? { formatNumber: offset } : {}),
+    { json: jsonLanguage, yaml: yamlLanguage }[format] ?? [],
+    EditorState.lineSeparator.of("\n"),     // so a carriage return stays in the text
+    EditorState.readOnly.of(!editable),
+    EditorView.contentAttributes.of({ "aria-label": label }),
+  ];
+}
+
+// Calls `create` with a shadow root, and again whenever `inputs` change.
+function useShadowView(create, inputs) {
+  const host = useRef(null), view = useRef(null);
+  useLayoutEffect(() => {
+    const root = host.current.shadowRoot ?? host.current.attachShadow({ mode: "open" });
+    view.current = create({ root, parent: root });
+    return () => view.current.destroy();
+  }, inputs);
+  return [host, view];
+}
+
+// With `onChange` it is an editor, and `text` is only the first text of each format.
+export function Code({ text, format, focus, onChange }) {
+  const [host, view] = useShadowView((place) => new EditorView({
+    ...place, doc: text, extensions: [
+      extensions(format, "Value", Boolean(onChange)),
+      EditorView.updateListener.of((update) => update.docChanged && onChange?.(update.state.doc)),
+    ],
+  }), [format]);
+  useLayoutEffect(() => {
+    if (focus) view.current.focus();
+  }, []);
+  useLayoutEffect(() => {
+    const { doc } = view.current.state, { scrollTop } = view.current.scrollDOM;
+    if (onChange || String(doc) === text) return;
+    view.current.dispatch({ changes: { from: 0, to: doc.length, insert: text } });
+    view.current.scrollDOM.scrollTop = scrollTop;
+  }, [text]);
+  return html`<div ref=${host} class="code ${onChange && "editing"}" />`;
+}
+
+// Two values side by side. A value is null if the key does not exist.
+export function Diff({ path, before, after, titles }) {
+  const [host] = useShadowView((place) => {
+    const format = guessFormat(path, before, after);
+    const [a, b] = [before, after].map((value, side) => (
+      { doc: toText(value ?? "", format), extensions: extensions(format, titles[side], false) }));
+    return new MergeView({
+      ...place, a, b, collapseUnchanged: {}, diffConfig: { scanLimit: 5000, timeout: 500 },
+    });
+  }, [before, after]);
+  return html`
+    <div class="diff">
+      <div class="diff-titles">${[before, after].map((value, side) => html`
+        <span>${titles[side]}${value == null && html`<em>: no such key</em>`}</span>`)}</div>
+      <div ref=${host} />
+    </div>`;
+}
+
+export const Formats = ({ format, onlyHex, onPick }) => html`
+  <div class="btn-group" role="group" aria-label="Format">
+    ${Object.entries(FORMATS).map(([name, title]) => html`
+      <${Button} aria-pressed=${name === format} disabled=${onlyHex && name !== "hex"}
+                 onClick=${() => onPick(name)}>${title}<//>`)}
+  </div>`;

@@ -1,0 +1,104 @@
+// A folder: its entries, and the dialogs that export and delete it.
+import { html, useState } from "./vendor/libraries.js";
+import { readFile, session, useData, write } from "./api.js";
+import {
+  Alert, Button, Dialog, Empty, Heading, Icon, Loaded, Table, counted, download, size,
+} from "./parts.js";
+import { ancestors, go, link, parentOf } from "./routes.js";
+import { isFolder, linkTo, nameIn } from "./tree.js";
+import { isBinary, maybeText } from "./values.js";
+
+export function Folder({ path = "", start }) {
+  const folder = useData("folder", { path, start, values: true });
+  const [Open, setOpen] = useState(null), hasKeys = folder.data?.count > 0;
+  return html`
+    <${Heading} kind="folder" path=${path} tab="folder">
+      <${Button} icon="Search" href=${link("search", { prefix: path })}>Search<//>
+      ${hasKeys && html`
+        <${Button} icon="Download" onClick=${() => setOpen(() => Export)}>Export<//>`}
+      ${!session.read_only && html`
+        ${hasKeys && path && html`
+          <${Button} icon="Trash2" onClick=${() => setOpen(() => Delete)}>Delete folder<//>`}
+        <${Button} icon="Plus" kind="primary" href=${link("new", { path })}>New key<//>`}
+    <//>
+    <${Loaded} from=${folder}>${(data) => {
+      if (!data.readable) {
+        return html`<${Empty} icon="Lock" title="Access refused">
+          ${session.user} may not read any key here.<//>`;
+      }
+      if (!data.count) {
+        return html`<${Empty} icon="Folder" title=${path ? "This folder is empty" : "No keys yet"}>
+          Keys appear here as soon as they are written.<//>`;
+      }
+      return html`
+        <${EntryTable} folder=${path} entries=${data.entries} />
+        <div class="toolbar">
+          <span class="text-body-secondary me-auto">${counted(data.count, "key")} in all</span>
+          ${start && html`<${Button} href=${link("folder", { path })}>First page<//>`}
+          ${data.next && html`
+            <${Button} href=${link("folder", { path, start: data.next })}>Next page<//>`}
+        </div>`;
+    }}<//>
+    ${Open && html`<${Open} path=${path} onClose=${() => setOpen(null)} />`}`;
+}
+
+export function EntryTable({ folder, entries, values = true }) {
+  const head = ["Name", ...(values ? ["Value", "Size"] : []), "Revision"];
+  return html`<${Table} head=${head}>${entries.map((entry) => html`
+    <tr key=${linkTo(entry)}>
+      <td><a class="entry name" href=${linkTo(entry)}>
+        <${Icon} name=${isFolder(entry) ? "Folder" : "FileText"} />${nameIn(folder, entry)}</a></td>
+      ${values && html`
+        <td class="preview"><${Preview} ...${entry} /></td>
+        <td class="figure-cell">
+          ${isFolder(entry) ? counted(entry.count, "key") : "size" in entry && size(entry.size)}
+          </td>`}
+      <td class="figure-cell">${entry.modified}</td>
+    </tr>`)}<//>`;
+}
+
+function Preview({ preview }) {
+  if (preview === undefined) return null;
+  const text = maybeText(preview, true);
+  return isBinary(text) ? html`<em>binary</em>` : text || html`<em>empty</em>`;
+}
+
+export function Export({ path, revision, onClose }) {
+  const [format, setFormat] = useState("jsonl");
+  const formats = { jsonl: "JSON Lines, for any data", yaml: "YAML", json: "JSON" };
+  async function save() {
+    const name = ancestors(path).at(-1)?.name.slice(0, -1) || "keys";
+    download(await readFile("export", { path, format, revision }), `${name}.${format}`);
+    onClose();
+  }
+  return html`
+    <${Dialog} title="Export" action="Download" onConfirm=${save} onClose=${onClose}>
+      <p>The file has the keys of <strong class="name">${path || "the whole store"}</strong>
+        ${revision && ` at revision ${revision}`}, except those with a lease.${" "}
+        <code>kvnode import</code> reads it.</p>
+      ${Object.entries(formats).map(([name, title]) => html`
+        <label class="form-check">
+          <input class="form-check-input" type="radio" name="format" checked=${name === format}
+                 onChange=${() => setFormat(name)} />${title}
+        </label>`)}
+    <//>`;
+}
+
+function Delete({ path, onClose }) {
+  const [attempt, setAttempt] = useState(0);
+  const folder = useData("folder", { path, attempt }, { live: false });
+  const { count, revision } = folder.data ?? {};
+  async function remove() {
+    const { done } = await write("delete_folder", { path, counted_at: revision });
+    if (done) go("folder", { path: parentOf(path) });
+    else setAttempt(attempt + 1);
+  }
+  return html`
+    <${Dialog} title="Delete this folder?" kind="danger" onConfirm=${remove} onClose=${onClose}
+               action=${count > 0 && `Delete ${counted(count, "key")}`}>
+      ${attempt > 0 && html`<${Alert}>Keys were added meanwhile, so nothing was deleted.<//>`}
+      <${Loaded} from=${folder}>${() => html`
+        <p class="mb-0">This deletes <strong>${counted(count, "key")}</strong> in${" "}
+          <strong class="name">${path}</strong> and its subfolders.</p>`}<//>
+    <//>`;
+}

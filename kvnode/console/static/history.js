@@ -1,0 +1,160 @@
+// The history of a key or a folder: its revisions, the diff between two of them, and the way back.
+import { html, useState } from "./vendor/libraries.js";
+import { session, useData, write } from "./api.js";
+import { Diff } from "./editor.js";
+import { Export } from "./folder.js";
+import { Review } from "./key.js";
+import { Alert, Badge, Button, Dialog, Empty, Heading, Loaded, number } from "./parts.js";
+import { go, link } from "./routes.js";
+
+const ACTIONS = { added: "success", changed: "warning", deleted: "danger" };
+const PAGE = 100, OPEN_DIFFS = 3;
+const total = (summary) => summary.added + summary.changed + summary.deleted;
+
+// `kind` is "key" or "folder". Without `from` and `to`, it shows the newest change.
+export function History({ kind, path = "", from, to }) {
+  const [limit, setLimit] = useState(PAGE), [dialog, setDialog] = useState(null);
+  const isKey = kind === "key", found = useData("revisions", { path, folder: !isKey, limit });
+  const view = `${kind}-history`, onClose = () => setDialog(null);
+  function compare(event) {
+    event.preventDefault();
+    go(view, { path, ...Object.fromEntries(new FormData(event.target)) });
+  }
+  function content({ revisions, more, compacted }) {
+    const note = compacted > 0 && `The history before revision ${compacted} has been compacted.`;
+    if (!revisions.length && !to) {
+      return html`<${Empty} icon="Undo2" title="No changes">
+        ${note || "Nothing has been written here."}<//>`;
+    }
+    const newer = Number(to ?? revisions[0].revision);
+    const older = Number(from ?? Math.max(newer - 1, compacted, 1));
+    // A rollback to the newest revision would change nothing. There the button undoes the diff.
+    const target = newer >= revisions[0]?.revision ? older : newer;
+    // The list already knows the changes of a single revision. A comparison reads the whole folder.
+    const known = older === newer - 1 && revisions.find((one) => one.revision === newer);
+    const open = (Open, revision) => () => setDialog({ Open, revision });
+    return html`
+      <div class="history">
+        <div>
+          <nav class="list-group" aria-label="Revisions">${revisions.map((one) => html`
+            <a key=${one.revision} class="list-group-item list-group-item-action"
+               href=${link(view, { path, to: one.revision })}
+               aria-current=${one.revision === newer}>
+              <div class="toolbar m-0"><span class="me-auto">Revision ${one.revision}</span>
+                <${Counts} summary=${one} /></div>
+              ${!isKey && html`<div class="small text-body-secondary text-truncate">
+                ${one.keys.slice(0, 5).map((key) => key.path.slice(path.length)).join(", ")}</div>`}
+            </a>`)}
+            ${more && html`
+              <button class="list-group-item list-group-item-action text-primary-emphasis"
+                      onClick=${() => setLimit(limit + PAGE)}>Show older revisions</button>`}
+          </nav>
+          <p class="form-text">${note}</p>
+        </div>
+        <div>
+          <div class="toolbar">
+            <form class="toolbar m-0 me-auto" onSubmit=${compare} key=${`${from} ${to}`}>
+              <${RevisionField} label="From" name="from" defaultValue=${older} />
+              <${RevisionField} label="to" name="to" defaultValue=${newer} />
+              <${Button} type="submit">Compare<//>
+            </form>
+            ${!isKey && html`
+              <${Button} icon="Download" onClick=${open(Export, newer)}>Export ${newer}<//>`}
+            ${path && !session.read_only && html`
+              <${Button} icon="Undo2" onClick=${open(isKey ? RestoreKey : Rollback, target)}>
+                Roll back to ${target}<//>`}
+          </div>
+          ${known && !isKey
+            ? html`<${Changes} folder=${path} summary=${known} ...${{ older, newer }} />`
+            : html`<${isKey ? KeyDiff : FolderDiff} ...${{ path, older, newer }} />`}
+        </div>
+      </div>`;
+  }
+  const done = () => (onClose(), go(view, { path }));
+  return html`
+    <${Heading} kind=${kind} path=${path} tab=${view} />
+    <${Loaded} from=${{ ...found, data: found.data ?? found.previous }}>${content}<//>
+    ${dialog && html`
+      <${dialog.Open} path=${path} revision=${dialog.revision}
+                      onClose=${onClose} onDone=${done} />`}`;
+}
+
+const RevisionField = ({ label, ...rest }) => html`
+  <label class="toolbar m-0">${label}
+    <input type="number" min="1" required class="form-control form-control-sm revision"
+           ...${rest} />
+  </label>`;
+
+const Counts = ({ summary }) => Object.entries(ACTIONS).map(([action, kind]) => (
+  summary[action] > 0 && html`<${Badge} kind=${kind}>${number(summary[action])} ${action}<//>`));
+
+// Returns a key at two revisions as one request. The revision 0 is the current one.
+function useVersions(path, ...revisions) {
+  const both = revisions.map((revision) => useData("key", { path, revision }, { live: false }));
+  return {
+    data: both.every((one) => one.data) && both.map((one) => one.data.key),
+    error: both.find((one) => one.error)?.error,
+  };
+}
+
+function KeyDiff({ path, older, newer, titles = [`Revision ${older}`, `Revision ${newer}`] }) {
+  return html`<${Loaded} from=${useVersions(path, older, newer)}>${([before, after]) => html`
+    <${Diff} path=${path} before=${before?.value} after=${after?.value} titles=${titles} />`}<//>`;
+}
+
+function FolderDiff({ path, older, newer }) {
+  const diff = useData("diff", { path, old: older, new: newer }, { live: false });
+  return html`<${Loaded} from=${diff}>
+    ${(summary) => html`<${Changes} folder=${path} ...${{ summary, older, newer }} />`}<//>`;
+}
+
+function Changes({ summary, ...rest }) {
+  const unlisted = total(summary) - summary.keys.length;
+  if (!total(summary)) {
+    return html`<${Empty} icon="Folder" title="No difference">Keys with a lease are left out.<//>`;
+  }
+  return html`
+    <div class="toolbar"><${Counts} summary=${summary} /></div>
+    ${summary.keys.map((change, at) => html`
+      <${Change} key=${change.path} opened=${at < OPEN_DIFFS} ...${change} ...${rest} />`)}
+    ${unlisted > 0 && html`<p class="form-text">And ${number(unlisted)} more.</p>`}`;
+}
+
+function Change({ folder, path, action, opened, ...rest }) {
+  const [open, setOpen] = useState(opened);
+  return html`
+    <details class="change" open=${open} onToggle=${(event) => setOpen(event.target.open)}>
+      <summary><span class="name me-2">${path.slice(folder.length) || path}</span>
+        <${Badge} kind=${ACTIONS[action]}>${action}<//></summary>
+      ${open && html`<${KeyDiff} path=${path} ...${rest} />`}
+    </details>`;
+}
+
+function RestoreKey({ path, revision, ...rest }) {
+  const versions = useVersions(path, 0, revision), [now, then] = versions.data || [];
+  return versions.data
+    ? html`<${Review} path=${path} stored=${now} value=${then?.value ?? null} ...${rest} />`
+    : html`<${Dialog} wide title="Roll back" ...${rest}><${Loaded} from=${versions} /><//>`;
+}
+
+function Rollback({ path, revision, onDone, onClose }) {
+  const [attempt, setAttempt] = useState(0);
+  const preview = useData("rollback_preview", { path, to: revision, attempt }, { live: false });
+  async function apply() {
+    const fields = { path, to: revision, previewed_at: preview.data.revision };
+    const { done } = await write("rollback", fields);
+    if (done) onDone();
+    else setAttempt(attempt + 1);
+  }
+  return html`
+    <${Dialog} wide title="Roll back to revision ${revision}?" kind="danger" onConfirm=${apply}
+               action=${preview.data && total(preview.data) > 0 && "Roll back"} onClose=${onClose}>
+      ${attempt > 0 && html`
+        <${Alert}>The folder has changed, so nothing was written. This preview is new.<//>`}
+      <p>These changes to <strong class="name">${path}</strong> are written as one new revision.</p>
+      <${Loaded} from=${preview}>${(summary) => html`
+        ${summary.warnings.map((warning) => html`<${Alert}>${warning}<//>`)}
+        <${Changes} folder=${path} summary=${summary} older=${summary.revision} newer=${revision}
+                    titles=${["Now", "After the rollback"]} />`}<//>
+    <//>`;
+}

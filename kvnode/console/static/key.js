@@ -1,0 +1,158 @@
+// A key: its value, its editor, and the review that comes before every write.
+import { html, useEffect, useMemo, useRef, useState } from "./vendor/libraries.js";
+import { session, useData, write } from "./api.js";
+import { Code, Diff, Formats } from "./editor.js";
+import { Alert, Button, Dialog, Empty, Heading, Loaded, download, size } from "./parts.js";
+import { ancestors, folderOf, go, leaving, link } from "./routes.js";
+import {
+  FORMATS, bytesOf, fromText, guessFormat, indented, jsonFault, maybeText, toText,
+} from "./values.js";
+
+export function Key({ path = "", format }) {
+  const found = useData("key", { path }), stored = found.data?.key;
+  const [deleting, setDeleting] = useState(null);
+  const save = () => download(new Blob([bytesOf(stored.value)]), ancestors(path).at(-1).name);
+  return html`
+    <${Heading} kind="key" path=${path} tab="key">
+      ${stored && html`<${Button} icon="Download" onClick=${save}>Download<//>`}
+      ${stored && !session.read_only && html`
+        <${Button} icon="Trash2" onClick=${() => setDeleting(stored)}>Delete<//>
+        <${Button} icon="Pencil" kind="primary" href=${link("edit", { path })}>Edit<//>`}
+    <//>
+    <${Loaded} from=${found}>${() => (stored
+      ? html`<${Value} stored=${stored} wanted=${format} />`
+      : html`<${Empty} icon="FileText" title="This key does not exist">
+          If it was deleted, its history may still have the value.<//>`)}<//>
+    ${deleting && html`
+      <${Review} path=${path} stored=${deleting} value=${null} onClose=${() => setDeleting(null)}
+                 onDone=${() => go("folder", { path: folderOf(path) })} />`}`;
+}
+
+function Value({ stored, wanted }) {
+  const { path, value } = stored;
+  const { format, onlyHex, text, bytes } = useMemo(() => {
+    const onlyHex = maybeText(value) === null;
+    const format = !onlyHex && Object.hasOwn(FORMATS, wanted) ? wanted : guessFormat(path, value);
+    const text = toText(value, format), bytes = atob(value).length;
+    return { format, onlyHex, bytes, text: format === "json" ? indented(text) : text };
+  }, [value, wanted]);
+  const facts = {
+    Size: size(bytes), Version: stored.version, "Created at revision": stored.created,
+    "Changed at revision": stored.modified,
+    Lease: stored.lease && html`
+      <a href=${link("leases", { id: stored.lease })}>${stored.lease}</a>`,
+  };
+  return html`
+    <div class="toolbar">
+      <dl class="facts me-auto">${Object.entries(facts).map(([name, fact]) => fact && html`
+        <div><dt>${name}</dt><dd>${fact}</dd></div>`)}</dl>
+      <${Formats} ...${{ format, onlyHex }} onPick=${(format) => go("key", { path, format })} />
+    </div>
+    <${Code} text=${text} format=${format} />`;
+}
+
+export function Edit({ path = "" }) {
+  const found = useData("key", { path }, { live: false });
+  return html`
+    <${Heading} kind="key" path=${path} />
+    <${Loaded} from=${found}>${({ key }) => html`<${Form} path=${path} stored=${key} />`}<//>`;
+}
+
+export const New = ({ path = "" }) => html`
+  <h1 class="h4 mb-3">New key</h1>
+  <${Form} path=${path} stored=${null} />`;
+
+// `stored` is the key as it was when editing began, or null for a new key.
+function Form({ path: firstPath, stored }) {
+  const [path, setPath] = useState(firstPath);
+  const [{ format, text }, setShown] = useState(() => {
+    const value = stored?.value ?? "", format = guessFormat(path, value);
+    return { format, text: toText(value, format) };
+  });
+  const [review, setReview] = useState(null), [error, setError] = useState(null);
+  const edited = useRef(text), name = useRef(null);
+  useEffect(() => {
+    name.current?.focus();
+    return () => void (leaving.unsaved = false);
+  }, []);
+
+  // Calls `action` with the editor's value, and shows the error of either.
+  function withValue(action) {
+    try {
+      action(fromText(String(edited.current), format));
+      setError(null);
+    } catch (error) {
+      setError(error);
+    }
+  }
+  const pick = (format) => withValue((value) => {
+    const text = toText(value, format);
+    if (text === null) throw new Error("This value is not UTF-8, so it can be edited only as hex.");
+    setShown({ format, text: (edited.current = text) });
+  });
+  function submit(event) {
+    event.preventDefault();
+    withValue((value) => setReview(
+      { value, fault: format === "json" && jsonFault(maybeText(value)) }));
+  }
+  function done() {
+    leaving.unsaved = false;
+    go("key", { path });
+  }
+  function onKeyDown({ key, ctrlKey, metaKey, currentTarget }) {
+    if (key === "Enter" && (ctrlKey || metaKey)) currentTarget.requestSubmit();
+  }
+  return html`
+    <form onSubmit=${submit} onKeyDown=${onKeyDown}>
+      ${!stored && html`
+        <label class="form-label" for="name">Key</label>
+        <input id="name" ref=${name} class="form-control font-monospace" required autocomplete="off"
+               value=${path} onInput=${(event) => setPath(event.target.value)} />
+        <p class="form-text">
+          A slash separates folders. Write any byte as \\xNN, and a backslash as \\\\.</p>`}
+      <div class="toolbar"><span class="me-auto">Value</span>
+        <${Formats} format=${format} onPick=${pick} /></div>
+      <${Code} text=${text} format=${format} focus=${Boolean(stored)} onChange=${(doc) => {
+        edited.current = doc;
+        leaving.unsaved = true;
+      }} />
+      ${error && html`<${Alert} kind="danger">${error.message}<//>`}
+      <div class="toolbar">
+        <${Button} type="submit" kind="primary" title="Ctrl+Enter">Review and save<//>
+        <${Button} href=${link(stored ? "key" : "folder", { path: firstPath })}>Cancel<//>
+      </div>
+    </form>
+    ${review && html`
+      <${Review} path=${path} stored=${stored} value=${review.value} onDone=${done}
+                 onClose=${() => setReview(null)}>
+        ${review.fault && html`<${Alert}>The new value is not valid JSON. ${review.fault}<//>`}
+      <//>`}`;
+}
+
+// Shows a write as a diff, and makes it only if the key is still as the diff shows it.
+// `stored` is null if the key does not exist. `value` is null to delete it.
+export function Review({ path, stored: firstStored, value, onDone, onClose, children }) {
+  const [{ stored, conflict }, setState] = useState({ stored: firstStored });
+  const before = stored?.value ?? null, deletes = value === null;
+  async function save() {
+    const result = await write("save", { path, value, seen: stored?.modified ?? 0 });
+    if (result.done) onDone();
+    else setState({ stored: result.key, conflict: true });
+  }
+  const [title, action] = conflict
+    ? ["Someone else has changed this key", deletes ? "Delete anyway" : "Replace with mine"]
+    : deletes ? ["Delete this key?", "Delete"] : ["Review the change", "Save"];
+  // After a conflict it is a new dialog. So a second Enter can't overwrite anything.
+  return html`
+    <${Dialog} key=${conflict && (stored?.modified ?? 0)} wide title=${title} onConfirm=${save}
+               onClose=${onClose} action=${before !== value && action}
+               kind=${conflict || deletes ? "danger" : "primary"}>
+      ${conflict && html`
+        <${Alert}>Nothing was written. Compare the store's version with yours.<//>`}
+      ${before === value && html`<${Alert} kind="info">There is no difference.<//>`}
+      ${children}
+      <p class="name fw-semibold">${path}</p>
+      <${Diff} path=${path} before=${before} after=${value}
+               titles=${[stored ? `Stored at revision ${stored.modified}` : "Stored", "Yours"]} />
+    <//>`;
+}

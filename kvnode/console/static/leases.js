@@ -1,0 +1,65 @@
+// Leases with their keys, and locks with their holder and waiters.
+import { html } from "./vendor/libraries.js";
+import { useData } from "./api.js";
+import {
+  Alert, Badge, Button, Empty, KeyLink, Loaded, Meter, Table, counted, duration, number,
+} from "./parts.js";
+import { link } from "./routes.js";
+
+const LeaseLink = ({ id, children }) => html`
+  <a class=${!children && "font-monospace"} href=${link("leases", { id })}>${children ?? id}</a>`;
+
+export function Leases({ id, skip }) {
+  return html`
+    <h1 class="h4 mb-3">${id ? `Lease ${id}` : "Leases"}</h1>
+    <${Loaded} from=${useData("leases", { id, skip })}>${({ leases, count, next }) => html`
+      ${leases.length ? html`
+        <${Table} head=${["Lease", "Time left", "Keys"]}>${leases.map((lease) => html`
+          <tr key=${lease.id}>
+            <td><${LeaseLink} id=${lease.id} /></td>
+            <td><div class="small mb-1">
+                ${duration(Math.max(lease.ttl, 0))} of ${duration(lease.granted)}</div>
+              <${Meter} label="Time left" part=${lease.ttl / lease.granted} /></td>
+            <td class="w-50">
+              ${lease.keys.map((path) => html`<div><${KeyLink} path=${path} /></div>`)}
+              ${!lease.count && html`<span class="text-body-secondary">None</span>`}
+              ${lease.count > lease.keys.length && html`
+                <${LeaseLink} id=${lease.id}>
+                  and ${number(lease.count - lease.keys.length)} more<//>`}</td>
+          </tr>`)}<//>` : html`
+        <${Empty} icon="Timer" title=${id ? "This lease has ended" : "No leases"}>
+          A lease deletes its keys when its client stops renewing it.<//>`}
+      <div class="toolbar">
+        ${!id && count > 0 && html`
+          <span class="text-body-secondary me-auto">${counted(count, "lease")}</span>`}
+        ${(id || skip) && html`
+          <${Button} href=${link("leases")}>${id ? "All leases" : "First page"}<//>`}
+        ${next && html`<${Button} href=${link("leases", { skip: next })}>Next page<//>`}
+      </div>`}<//>`;
+}
+
+export function Locks() {
+  return html`
+    <h1 class="h4 mb-3">Locks and elections</h1>
+    <${Loaded} from=${useData("locks")}>${({ locks, unchecked }) => html`
+      ${unchecked > 0 && html`
+        <${Alert}>
+          This list may be incomplete: ${counted(unchecked, "lease")} were not checked.<//>`}
+      ${locks.map(({ name, count, queue }) => html`
+        <section key=${name} class="lock" aria-label=${name}>
+          <div class="toolbar"><h2 class="h6 name m-0">${name}</h2>
+            <span class="text-body-secondary">${number(count - 1)} waiting</span></div>
+          <${Table} head=${["Place", "Key", "Lease", "Value", "Since revision"]}>
+            ${queue.map((one, at) => html`
+            <tr key=${one.path}>
+              <td><${Badge} kind=${at ? "secondary" : "success"}>
+                ${at ? `Waiter ${at}` : "Holder"}<//></td>
+              <td><${KeyLink} path=${one.path} /></td>
+              <td>${one.lease && html`<${LeaseLink} id=${one.lease} />`}</td>
+              <td class="name">${one.value}</td>
+              <td>${one.created}</td>
+            </tr>`)}<//>
+        </section>`)}
+      ${!locks.length && html`<${Empty} icon="Lock" title="No lock is held">
+        Locks and elections appear here with their holder and their waiters.<//>`}`}<//>`;
+}

@@ -1,0 +1,118 @@
+// Small components and formats that several views share. Bootstrap supplies their look.
+import { h, html, icons, useLayoutEffect, useRef, useState } from "./vendor/libraries.js";
+import { ancestors, link } from "./routes.js";
+
+export const number = (value) => value.toLocaleString("en");
+export const counted = (count, noun) => `${number(count)} ${noun}${count === 1 ? "" : "s"}`;
+
+export function size(bytes) {
+  const unit = Math.min(Math.floor(Math.log2(bytes || 1) / 10), 4);
+  return `${+(bytes / 1024 ** unit).toFixed(1)} ${["B", "KiB", "MiB", "GiB", "TiB"][unit]}`;
+}
+
+export function duration(seconds) {
+  const [unit, length] = [["d", 86400], ["h", 3600], ["min", 60]]
+    .find(([, length]) => seconds >= 2 * length) ?? ["s", 1];
+  return `${number(Math.floor(seconds / length))} ${unit}`;
+}
+
+export function download(blob, name) {
+  const href = URL.createObjectURL(blob);
+  Object.assign(document.createElement("a"), { href, download: name }).click();
+  setTimeout(() => URL.revokeObjectURL(href), 60_000);
+}
+
+export const Icon = ({ name }) => html`
+  <svg class="icon" viewBox="0 0 24 24" aria-hidden="true">
+    ${icons[name].map(([tag, attributes]) => h(tag, attributes))}
+  </svg>`;
+
+// A link if it has `href`.
+export function Button({ icon, kind = "quiet", children, ...rest }) {
+  const tag = rest.href ? "a" : "button", type = rest.href ? undefined : "button";
+  return html`<${tag} class="btn btn-sm btn-${kind}" type=${type} ...${rest}>
+    ${icon && html`<${Icon} name=${icon} />`}${children}<//>`;
+}
+
+export const Badge = ({ kind = "secondary", children }) => html`
+  <span class="badge bg-${kind}-subtle text-${kind}-emphasis">${children}</span>`;
+
+export const Alert = ({ kind = "warning", children }) => html`
+  <div class="alert alert-${kind} py-2" role="alert">${children}</div>`;
+
+export const KeyLink = ({ path }) => html`
+  <a class="name" href=${link("key", { path })}>${path}</a>`;
+
+export const Empty = ({ icon, title, children }) => html`
+  <div class="empty"><${Icon} name=${icon} /><h2 class="h6">${title}</h2><p>${children}</p></div>`;
+
+export const Spinner = () => html`
+  <div class="loading" role="status">
+    <span class="spinner-border spinner-border-sm" />Loading…</div>`;
+
+// Shows the state of a request from `useData`. Its child is a function of the data.
+export function Loaded({ from: { data, error }, children }) {
+  if (data) return children(data);
+  if (!error) return html`<${Spinner} />`;
+  const [icon, title] = error.status === 403
+    ? ["Lock", "Access refused"] : ["TriangleAlert", "This could not be loaded"];
+  return html`<${Empty} icon=${icon} title=${title}>${error.message}<//>`;
+}
+
+export const Table = ({ head, children }) => html`
+  <div class="card table-responsive mb-3"><table class="table table-hover align-middle mb-0">
+    <thead><tr>${head.map((title) => html`<th scope="col">${title}</th>`)}</tr></thead>
+    <tbody>${children}</tbody>
+  </table></div>`;
+
+export const Meter = ({ label, part, kind = "primary" }) => html`
+  <div class="progress" role="progressbar" aria-label=${label}
+       aria-valuenow=${Math.round(100 * part)}>
+    <div class="progress-bar bg-${kind}" style=${{ width: `${100 * part}%` }} />
+  </div>`;
+
+// The title of a key or a folder, its buttons, and the tabs between its contents and its history.
+export function Heading({ kind, path, tab, children }) {
+  const parts = [{ name: "All keys", path: "" }, ...ancestors(path)], last = parts.pop();
+  const tabs = { [kind]: kind === "key" ? "Value" : "Contents", [`${kind}-history`]: "History" };
+  return html`
+    <nav aria-label="Path"><ol class="breadcrumb">${parts.map((part) => html`
+      <li class="breadcrumb-item">
+        <a href=${link("folder", { path: part.path })}>${part.name}</a></li>`)}
+    </ol></nav>
+    <div class="toolbar"><h1 class="h4 name me-auto">${last.name}</h1>${children}</div>
+    ${tab && html`<nav class="nav nav-underline border-bottom mb-3">
+      ${Object.entries(tabs).map(([view, title]) => html`
+        <a class="nav-link ${view === tab && "active"}" href=${link(view, { path })}
+           aria-current=${view === tab && "page"}>${title}</a>`)}
+    </nav>`}`;
+}
+
+// A modal question. `onConfirm` may be slow or fail. Without an `action`, it can only be closed.
+export function Dialog({ title, action, kind = "primary", wide, onConfirm, onClose, children }) {
+  const dialog = useRef(null);
+  const [{ busy, error }, setState] = useState({});
+  useLayoutEffect(() => {
+    const element = dialog.current;
+    element.showModal();
+    return () => element.close();     // this returns the focus to where it was
+  }, []);
+  async function confirm(event) {
+    if (busy || event.detail > 1) return;     // a double click must not answer the next question
+    setState({ busy: true });
+    setState(await onConfirm().then(() => ({}), (error) => ({ error })));
+  }
+  return html`
+    <dialog ref=${dialog} class="card shadow ${wide && "wide"}" aria-label=${title}
+            onCancel=${onClose}>
+      <h2 class="card-header h6 py-3">${title}</h2>
+      <div class="card-body">
+        ${error && html`<${Alert} kind="danger">${error.message}<//>`}${children}
+      </div>
+      <div class="card-footer toolbar justify-content-end m-0">
+        <${Button} onClick=${onClose} autofocus>Cancel<//>
+        ${action && html`<${Button} kind=${kind} aria-disabled=${busy} onClick=${confirm}>
+          ${busy && html`<span class="spinner-border spinner-border-sm" />`}${action}<//>`}
+      </div>
+    </dialog>`;
+}

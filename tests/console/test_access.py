@@ -1,0 +1,104 @@
+"""A user who may read only some keys sees exactly those."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import jwt
+import pytest
+
+from kvnode import Client, Credentials
+from kvnode.console.access import Span, merge, user_name
+from tests.support.authority import Authority
+from tests.support.catch_up import wait_until
+from tests.support.console import WAIT_SECONDS, Console
+from tests.support.node import Node
+
+KEYS = ("/db/password", "/shared", "/shared2", "/team/a/1", "/team/a/2", "/team/b/1", "/team/c/1",
+        "zoo/1")
+
+
+def add_ann(client: Client) -> None:
+    for key in KEYS:
+        client.put(key, "v")
+    client.user_add("root", "pw")
+    client.user_grant_role("root", "root")
+    client.user_add("ann", "pw")
+    client.role_add("web")
+    client.user_grant_role("ann", "web")
+    client.role_grant_permission("web", "READWRITE", "/team/a/", prefix=True)
+    client.role_grant_permission("web", "READ", "/team/a/2", "/team/a/5")
+    client.role_grant_permission("web", "READ", "/team/c/", prefix=True)
+    client.role_grant_permission("web", "READ", "/shared")
+    client.role_grant_permission("web", "READ", "z", "\0")
+    client.role_grant_permission("web", "WRITE", "/db/", prefix=True)
+    client.auth_enable()
+
+
+@pytest.fixture
+def root(url: str, store: Client) -> Iterator[Client]:
+    add_ann(store)
+    with Client(url, WAIT_SECONDS, user="root", password="pw") as client:
+        yield client
+
+
+def entries(console: Console, path: str) -> dict[str, int | None]:
+    found = console.get("folder", path=path, values=True)["entries"]
+    return {entry["path"]: entry.get("count") for entry in found}
+
+
+def test_a_user_sees_what_their_roles_may_read(url: str, root: Client) -> None:
+    with Console(url, "--user=ann:pw") as console:
+        assert entries(console, "") == {"/": 4, "zoo/": 1}
+        assert entries(console, "/") == {"/shared": None, "/team/": 3}
+        assert entries(console, "/team/") == {"/team/a/": 2, "/team/c/": 1}
+        assert not console.get("folder", path="/db/")["readable"]
+        found = console.get("search", prefix="", text="1", values=True)["matches"]
+        assert [match["path"] for match in found] == ["/team/a/1", "/team/c/1", "zoo/1"]
+        since = root.put("/db/password", "new").revision - 1
+        assert console.get("folder", path="", since=since)["unchanged"]
+        assert len(console.get("revisions", path="/team/a/", folder=True)["revisions"]) == 2
+        assert console.get("cluster")["members"][0]["leader"]
+        assert console.get("locks")["locks"] == []
+        assert console.post("save", path="/team/a/3", value="", seen=0)["done"]
+        for reply in (console.try_get("key", path="/db/password"),
+                      console.try_post("save", path="/team/c/2", value="", seen=0)):
+            assert (reply.status, reply.body) == (403, b"ann has no permission for this.")
+
+        assert entries(console, "/team/") == {"/team/a/": 3, "/team/c/": 1}
+        root.role_revoke_permission("web", "/team/c/", prefix=True)
+        assert console.try_get("folder", path="/team/").status == 403
+        assert entries(console, "/team/") == {"/team/a/": 3}
+
+    with pytest.raises(RuntimeError, match="authentication failed"):
+        Console(url, "--user=ann:wrong").start()
+
+
+@pytest.mark.slow(seconds=15)
+def test_a_certificate_names_the_user(tmp_path: Path) -> None:
+    authority = Authority(tmp_path)
+    server, ann, ca = authority.server(), authority.issue("ann"), str(authority.root.cert)
+    node = Node(tmp_path / "data", "--bcrypt-cost=4", f"--cert-file={server.cert}",
+                f"--key-file={server.key}", f"--trusted-ca-file={ca}", "--client-cert-auth")
+    url = node.argv[node.argv.index("--listen-client-urls") + 1] = f"https://{node.address}"
+    with node:
+        credentials = Credentials(ca, str(ann.cert), str(ann.key))
+        with Client(url, WAIT_SECONDS, credentials=credentials) as client:
+            add_ann(client)
+        with Console(url, f"--cacert={ca}", f"--cert={ann.cert}", f"--key={ann.key}") as console:
+            assert console.get("session")["user"] == "ann"
+            assert entries(console, "") == {"/": 4, "zoo/": 1}
+            wait_until(lambda: console.get("cluster")["charts"])
+    node.fsck()
+
+
+def test_only_a_jwt_names_its_user() -> None:
+    assert user_name(jwt.encode({"username": "ann"}, "k" * 32), "") == "ann"
+    assert user_name("simple.12", "") == user_name("", "") == ""
+
+
+def test_spans_merge_when_they_touch() -> None:
+    spans = [Span(b"x", b"\0"), Span(b"y", b"z"), Span(b"b", b"c"), Span(b"a", b"b"),
+             Span(b"d", b"g"), Span(b"e", b"f")]
+    assert merge(spans) == [(b"a", b"c"), (b"d", b"g"), (b"x", b"\0")]

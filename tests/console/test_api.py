@@ -1,0 +1,209 @@
+"""What the console's server answers, on kvnode and on etcd."""
+
+from __future__ import annotations
+
+import json
+import random
+from base64 import b64encode
+from collections import Counter
+
+import pytest
+
+from kvnode import Client, Code, RequestError, put
+from kvnode.base.codes import Kind
+from kvnode.base.limits import MIB
+from kvnode.client.messages import message
+from kvnode.console.names import name_of
+from tests.support.catch_up import wait_until
+from tests.support.console import Console
+
+
+def encoded(value: bytes) -> str:
+    return b64encode(value).decode()
+
+
+def put_all(store: Client, keys: list[bytes]) -> None:
+    for at in range(0, len(keys), 100):
+        store.txn(then=[put(key, b"value of " + key) for key in keys[at : at + 100]])
+
+
+def listing(console: Console, folder: bytes) -> list[tuple[str, int | None]]:
+    """Returns all pages of a folder. A subfolder has its number of keys."""
+    entries, start = [], ""
+    while start is not None:
+        page = console.get("folder", path=name_of(folder), start=start)
+        entries += [(entry["path"], entry.get("count")) for entry in page["entries"]]
+        start = page["next"]
+    return entries
+
+
+def test_folders_against_a_model(console: Console, store: Client) -> None:
+    rng = random.Random(1)
+    parts = [b"/", b"/", b"a", b"0", b".", b"\0", b"\xff", b"\\", "é".encode()]
+    keys = sorted({b"".join(rng.choices(parts, k=rng.randint(1, 6))) for _ in range(1500)})
+    put_all(store, keys)
+    for folder in (b"", b"/", b"//", b"a/", b"\xff/", b"\0/", b"nothing/"):
+        inside = [key[len(folder) :].partition(b"/") for key in keys if key.startswith(folder)]
+        counts = Counter((folder + name + slash, bool(slash)) for name, slash, _ in inside)
+        assert listing(console, folder) == [
+            (name_of(path), count if nested else None) for (path, nested), count in counts.items()]
+        assert console.get("folder", path=name_of(folder))["count"] == len(inside)
+
+
+def test_previews_stop_at_large_values(console: Console, store: Client) -> None:
+    for number in range(12):
+        store.put(f"big/{number:02}", b"x" * (MIB // 4))
+    entries = console.get("folder", path="big/", values=True)["entries"]
+    assert (entries[0]["size"], entries[0]["preview"]) == (MIB // 4, encoded(b"x" * 200))
+    assert ["size" in entry for entry in entries] == [True] * 10 + [False] * 2
+
+
+@pytest.mark.parametrize("request_fields", [
+    {"name": "folder", "path": "a/"}, {"name": "key", "path": "a/k"},
+    {"name": "revisions", "path": "a/", "folder": True}], ids=lambda fields: fields["name"])
+def test_a_poll_notices_only_its_own_keys(
+    console: Console, store: Client, request_fields: dict
+) -> None:
+    def poll(since: int) -> dict:
+        return console.get(**request_fields, since=since)
+
+    first = store.put("a/k", "1").revision
+    assert poll(first) == {"unchanged": True, "revision": first}
+    other = store.put("a0", "1").revision
+    assert poll(first) == {"unchanged": True, "revision": other}
+    deleted = store.delete("a/k").revision
+    assert "unchanged" not in poll(other)
+    assert "unchanged" not in poll(deleted + 100)       # as after restoring a backup
+    store.put("a0", "2")
+    store.compact(store.put("a0", "3").revision)
+    assert "unchanged" not in poll(other)
+
+
+def test_search(console: Console, store: Client) -> None:
+    def paths(**fields: object) -> list[str]:
+        return [match["path"] for match in console.get("search", **fields)["matches"]]
+
+    put_all(store, [b"s/%03d" % number for number in range(150)] + [b"t/Caf\xe9"])
+    store.put("u", "The Needle")
+    assert paths(prefix="s/14", text="") == [f"s/14{digit}" for digit in range(10)]
+    assert paths(prefix="", text=r"cAF\xe9") == [r"t/Caf\xe9"]
+    assert paths(prefix="", text="needle") == []
+    assert paths(prefix="", text="needle", values=True) == ["u"]
+    first = console.get("search", prefix="", text="s/")
+    rest = console.get("search", prefix="", text="s/", start=first["next"])
+    assert (first["scanned"], first["remaining"], first["next"]) == (100, 152, "s/100")
+    assert (len(rest["matches"]), rest["scanned"], rest["next"]) == (50, 52, None)
+
+
+def test_a_save_never_overwrites_what_was_not_seen(console: Console, store: Client) -> None:
+    def save(value: bytes | None, seen: int) -> dict:
+        return console.post("save", path=r"k\xff", value=value and encoded(value), seen=seen)
+
+    assert save(b"\x9e\xe9\x65", 0)["done"]     # in base64, this is "null"
+    seen = console.get("key", path=r"k\xff")["key"]
+    assert seen["value"] == "null"
+    lease = store.grant(600).id
+    theirs = store.put(b"k\xff", "theirs", lease=lease).revision
+    for value, revision in ((b"mine", seen["modified"]), (b"mine", 0), (None, seen["modified"])):
+        refused = save(value, revision)
+        assert not refused["done"] and refused["key"]["value"] == encoded(b"theirs")
+    assert store.range("k").revision == theirs
+    assert save(b"mine", theirs)["done"]
+    assert save(b"mine", theirs)["done"]        # as after a lost response
+    stored = store.get(b"k\xff")
+    assert (stored.value, stored.lease, stored.mod_revision) == (b"mine", lease, theirs + 1)
+    assert save(None, theirs + 1)["done"]
+    assert save(b"mine", theirs + 1) == {"done": False, "key": None}
+    store.revoke(lease)
+
+
+def test_deleting_a_folder_spares_uncounted_keys(console: Console, store: Client) -> None:
+    put_all(store, [b"a", b"a/1", b"a/b/2", b"a0"])
+    counted_at = console.get("folder", path="a/")["revision"]
+    added = store.put("a/3").revision
+    assert not console.post("delete_folder", path="a/", counted_at=counted_at)["done"]
+    assert console.post("delete_folder", path="a/", counted_at=added)["done"]
+    assert [kv.key for kv in store.range("", prefix=True).kvs] == [b"a", b"a0"]
+
+
+def test_history_diff_rollback_and_export(console: Console, store: Client) -> None:
+    first = store.txn(then=[put("h/a", "1"), put("h/b", "1")]).revision
+    store.put("h/a", "2")
+    store.put("h/ab", "1")
+    last = store.delete("h/b").revision
+    of_key = console.get("revisions", path="h/a", folder=False)["revisions"]
+    assert [(one["revision"], one["changed"]) for one in of_key] == [(first + 1, 1), (first, 0)]
+    of_folder = console.get("revisions", path="h/", folder=True, limit=3)
+    assert of_folder["more"]
+    assert [one["revision"] for one in of_folder["revisions"]] == [last, last - 1, last - 2]
+    for path in ("h/", ""):
+        assert console.get("diff", path=path, old=first, new=last)["keys"] == [
+            {"action": "changed", "path": "h/a"}, {"action": "added", "path": "h/ab"},
+            {"action": "deleted", "path": "h/b"}]
+    exported = console.try_get("export", path="h/", format="json", revision=first)
+    assert json.loads(exported.body) == {"a": "1", "b": "1"}
+
+    preview = console.get("rollback_preview", path="h/", to=first)
+    assert preview.items() >= {"added": 1, "changed": 1, "deleted": 1, "revision": last}.items()
+    theirs = store.put("h/a", "3").revision
+    assert not console.post("rollback", path="h/", to=first, previewed_at=last)["done"]
+    assert console.post("rollback", path="h/", to=first, previewed_at=theirs)["done"]
+    after = store.range("h/", prefix=True)
+    assert {kv.key: kv.value for kv in after.kvs} == {b"h/a": b"1", b"h/b": b"1"}
+    assert after.revision == theirs + 1
+
+    store.compact(theirs)
+    assert console.get("revisions", path="h/", folder=True)["compacted"] == theirs
+    assert b"compacted" in console.try_get("diff", path="h/", old=first, new=theirs).body
+
+
+@pytest.mark.slow(seconds=15)
+@pytest.mark.parametrize("url", ["native"], indirect=True)
+def test_history_looks_back_past_the_writes_of_others(console: Console, store: Client) -> None:
+    first = store.put("old", "1").revision
+    store.put_batch([("busy", "x")] * 3000)
+    last = store.put("old", "2").revision
+    found = console.get("revisions", path="old", folder=False)["revisions"]
+    assert [one["revision"] for one in found] == [last, first]
+
+
+def test_leases_and_locks(console: Console, store: Client) -> None:
+    holder, waiter, other = (store.grant(600, id).id for id in (0x7FFFFFFFFFFFFFF1, 2, 3))
+    store.put(f"jobs/nightly/{holder:x}", "host-1", lease=holder)
+    store.put(f"jobs/nightly/{waiter:x}", "host-2", lease=waiter)
+    for number in range(7):
+        store.put(f"services/web-{number}", lease=other)
+    leases = console.get("leases")["leases"]
+    assert [(one["id"], one["count"], len(one["keys"]), one["granted"]) for one in leases] == [
+        ("2", 1, 1, 600), ("3", 7, 5, 600), ("7ffffffffffffff1", 1, 1, 600)]
+    assert len(console.get("leases", id="3")["leases"][0]["keys"]) == 7
+    (lock,) = console.get("locks")["locks"]
+    assert (lock["name"], [one["value"] for one in lock["queue"]]) == (
+        "jobs/nightly", ["host-1", "host-2"])
+    for lease in (holder, waiter, other):
+        store.revoke(lease)
+    assert console.get("leases", id="3")["leases"] == console.get("locks")["locks"] == []
+
+
+def test_cluster(console: Console, store: Client) -> None:
+    def has_charted_a_write() -> bool:
+        store.put("k", "v")
+        return any(one["writes"] and one["p99"] for one in console.get("cluster")["points"])
+
+    def shows(name: str, value: object) -> None:
+        wait_until(lambda: console.get("cluster")[name] == value)
+
+    wait_until(has_charted_a_write)
+    (member,) = console.get("cluster")["members"]
+    assert member["leader"] and 0 < member["used"] <= member["quota"]
+    store.alarms("ACTIVATE", "NOSPACE", int(member["id"], 16))
+    shows("alarms", [f"NOSPACE on {member['name']}"])
+    store.alarms("DEACTIVATE", "NOSPACE", int(member["id"], 16))
+    shows("alarms", [])
+    assert console.get("cluster")["backup_age"] is None
+    try:
+        store.call(Kind.RECORD_BACKUP, message(7200))
+    except RequestError as error:
+        assert error.code == Code.UNKNOWN_KIND      # etcd
+    else:
+        wait_until(lambda: (console.get("cluster")["backup_age"] or 0) >= 7200)
