@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import NamedTuple
 
-from bench import clusters, generator, pipelines, python_clients, requests, storage
+from bench import clusters, console, generator, pipelines, python_clients, requests, storage
 from bench.rows import Options, Row
 
 
@@ -54,6 +54,7 @@ LARGE = {
         partial(storage.other_load, part=5, value_size=256, goal=2.5),
     ]),
     "pipelines": Group("Configuration pipelines", [pipelines.rows]),
+    "console": Group("The console", [console.rows]),
     "tls": Group("TLS between three members", [clusters.tls]),
     "kubernetes": Group("Kubernetes on three members", [clusters.kubernetes]),
     "generator_memory": Group("The load generator's memory", [generator.memory]),
