@@ -1,0 +1,147 @@
+# Prometheus alert rules for kvnode. The name of the scrape job must contain "kvnode".
+# Each expression ends in a comparison with a number, which is the threshold to adjust.
+groups:
+  - name: kvnode
+    rules:
+      - alert: KvnodeMemberDown
+        expr: up{job=~".*kvnode.*"} == 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} does not answer scrapes."
+          runbook_url: docs/operations.md#a-member-is-lost
+
+      - alert: KvnodePeerUnreachable
+        expr: etcd_network_active_peers{job=~".*kvnode.*"} == 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has no connection to member {{ $labels.Remote }}."
+          runbook_url: docs/operations.md#a-member-is-lost
+
+      - alert: KvnodeNoLeader
+        expr: etcd_server_has_leader{job=~".*kvnode.*"} == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has no leader, so its requests fail."
+          runbook_url: docs/operations.md#the-quorum-is-lost
+
+      - alert: KvnodeClusterDown
+        expr: max without (instance, pod) (up{job=~".*kvnode.*"}) == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "No member of {{ $labels.job }} answers scrapes."
+          runbook_url: docs/operations.md#the-quorum-is-lost
+
+      - alert: KvnodeQuotaAlmostUsed
+        expr: |-
+          etcd_mvcc_db_total_size_in_use_in_bytes{job=~".*kvnode.*"}
+            / etcd_server_quota_backend_bytes{job=~".*kvnode.*"} > 0.8
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its quota."
+          runbook_url: docs/operations.md#the-disk-is-full
+
+      - alert: KvnodeNoSpaceAlarm
+        expr: etcd_debugging_server_alarms{job=~".*kvnode.*", alarm_type="NOSPACE"} == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} refuses writes, because the alarm NOSPACE is active."
+          runbook_url: docs/operations.md#the-disk-is-full
+
+      - alert: KvnodeFlushesFail
+        expr: increase(kvnode_memtable_flush_failures_total{job=~".*kvnode.*"}[5m]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} has no space to flush a memtable."
+          runbook_url: docs/operations.md#the-disk-is-full
+
+      - alert: KvnodeCertificateExpiresSoon
+        expr: (kvnode_certificate_end_seconds{job=~".*kvnode.*"} - time()) / 86400 < 14
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            The {{ $labels.certificate }} certificate of {{ $labels.instance }}
+            expires in {{ $value | printf "%.0f" }} days.
+          runbook_url: docs/operations.md#a-certificate-has-expired
+
+      - alert: KvnodeSlowDisk
+        expr: |-
+          histogram_quantile(0.99,
+            rate(etcd_disk_wal_fsync_duration_seconds_bucket{job=~".*kvnode.*"}[5m])) > 0.5
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            {{ $labels.instance }} needs {{ $value | humanizeDuration }} to sync its log (p99).
+          runbook_url: docs/operations.md#it-is-slow
+
+      - alert: KvnodeSlowNetwork
+        expr: |-
+          histogram_quantile(0.99,
+            rate(etcd_network_peer_round_trip_time_seconds_bucket{job=~".*kvnode.*"}[5m])) > 0.15
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            A round trip from {{ $labels.instance }} to member {{ $labels.To }}
+            takes {{ $value | humanizeDuration }} (p99).
+          runbook_url: docs/operations.md#it-is-slow
+
+      - alert: KvnodeFrequentElections
+        expr: increase(etcd_server_leader_changes_seen_total{job=~".*kvnode.*"}[15m]) > 4
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            {{ $labels.instance }} saw {{ $value | printf "%.0f" }} leaders in 15 minutes.
+          runbook_url: docs/operations.md#it-is-slow
+
+      - alert: KvnodeRequestsFail
+        expr: |-
+          sum without (grpc_code, grpc_method, grpc_service) (
+            rate(grpc_server_handled_total{job=~".*kvnode.*", grpc_type="unary",
+              grpc_code=~"Unknown|Internal|Unavailable|DataLoss|DeadlineExceeded"}[5m]))
+          / sum without (grpc_code, grpc_method, grpc_service) (
+            rate(grpc_server_handled_total{job=~".*kvnode.*", grpc_type="unary"}[5m])) > 0.05
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} fails {{ $value | humanizePercentage }} of its calls."
+          runbook_url: docs/operations.md#it-is-slow
+
+      - alert: KvnodeCorruptAlarm
+        expr: etcd_debugging_server_alarms{job=~".*kvnode.*", alarm_type="CORRUPT"} == 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The alarm CORRUPT is still active for member {{ $labels.server_id }}."
+          runbook_url: docs/operations.md#data-is-corrupt
+
+      - alert: KvnodeMemberQuarantined
+        expr: increase(kvnode_quarantines_total{job=~".*kvnode.*"}[1h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} had corrupt data in the last hour."
+          runbook_url: docs/operations.md#data-is-corrupt
+
+      - alert: KvnodeProcessRestarts
+        expr: increase(kvnode_process_restarts_total{job=~".*kvnode.*"}[15m]) > 2
+        labels: {severity: warning}
+        annotations:
+          summary: "Processes of {{ $labels.instance }} keep dying."
+          runbook_url: docs/operations.md#a-process-keeps-dying
+
+      - alert: KvnodeBackupOverdue
+        expr: min without (instance, pod) (kvnode_backup_age_seconds{job=~".*kvnode.*"}) / 3600 > 26
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            The last backup of {{ $labels.job }} is {{ $value | printf "%.0f" }} hours old.
+          runbook_url: docs/operations.md#a-backup-is-overdue

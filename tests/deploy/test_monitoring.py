@@ -1,0 +1,167 @@
+"""Tests the alert rules and the dashboard with a real Prometheus that scrapes three members."""
+
+from __future__ import annotations
+
+import json
+import math
+import re
+import subprocess
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+from urllib.parse import urlencode
+
+import pytest
+import yaml
+
+from tests.deploy.programs import program
+from tests.support.authority import Authority
+from tests.support.cluster import Cluster
+from tests.support.http_requests import ask
+from tests.support.node import CLI, Node
+from tests.support.paths import ROOT
+from tests.support.process import Server, free_ports
+
+pytestmark = pytest.mark.deploy
+
+ALERTS = ROOT / "deploy/monitoring/alerts.yml"
+RULES = [rule for group in yaml.safe_load(ALERTS.read_text())["groups"] for rule in group["rules"]]
+DASHBOARD = json.loads((ROOT / "deploy/monitoring/dashboard.json").read_text())
+JOB = "kvnode"
+WAIT_SECONDS_MAX = 180
+
+
+class Prometheus(Server):
+    """A Prometheus that has the unchanged rules, and scrapes a cluster."""
+
+    name = "prometheus"
+
+    def __init__(self, folder: Path, cluster: Cluster) -> None:
+        (self.port,) = free_ports(1)
+        targets = [node.address for node in cluster.nodes]
+        (folder / "prometheus.yml").write_text(yaml.safe_dump({
+            "global": {"evaluation_interval": "1s", "scrape_interval": "2s"},
+            "rule_files": [str(ALERTS)],
+            "scrape_configs": [{"job_name": JOB, "static_configs": [{"targets": targets}]}],
+        }))
+        super().__init__(
+            [str(program("prometheus")), f"--config.file={folder}/prometheus.yml",
+             f"--storage.tsdb.path={folder}/prometheus",
+             f"--web.listen-address=127.0.0.1:{self.port}"],
+            lambda line: "ready to receive web requests" in line,
+        )
+
+    def get(self, path: str, **parameters: str) -> Any:
+        status, body = ask(self.port, "GET", f"/api/v1/{path}?{urlencode(parameters)}")
+        assert status == 200, (parameters, body)
+        return json.loads(body)["data"]
+
+    def has_data(self, query: str) -> bool:
+        rows = self.get("query", query=query)["result"]
+        return any(math.isfinite(float(row["value"][1])) for row in rows)
+
+    def alerts(self, name: str, state: str = "") -> list[dict[str, Any]]:
+        """Returns the active alerts of a rule. `state` selects pending or firing ones."""
+        return [alert for alert in self.get("alerts")["alerts"]
+                if alert["labels"]["alertname"] == name and state in ("", alert["state"])]
+
+
+@pytest.fixture
+def cluster(tmp_path: Path) -> Iterator[Cluster]:
+    made = Cluster(tmp_path, 3, *Authority(tmp_path).peer_flags(), scheme="https")
+    try:
+        made.start()
+        yield made
+    finally:
+        made.kill()
+
+
+@pytest.fixture
+def prometheus(tmp_path: Path, cluster: Cluster) -> Iterator[Prometheus]:
+    server = Prometheus(tmp_path, cluster)
+    try:
+        server.start()
+        yield server
+    finally:
+        server.kill()
+
+
+def wait_for(get: Callable[[], Any]) -> Any:
+    until = time.monotonic() + WAIT_SECONDS_MAX
+    while not (found := get()):
+        assert time.monotonic() < until
+        time.sleep(0.5)
+    return found
+
+
+def call(node: Node, path: str, **request: object) -> None:
+    status, body = ask(node.port, "POST", f"/v3/{path}", json.dumps(request).encode())
+    assert status == 200, body
+
+
+def queries() -> Iterator[str]:
+    """Yields the queries of the panels, and those of the rules without their thresholds."""
+    for panel in DASHBOARD["panels"]:
+        for target in panel.get("targets", []):
+            query = target["expr"].replace("$job", JOB).replace("$__rate_interval", "5m")
+            yield query.removesuffix(" or vector(0)")
+    for rule in RULES:
+        query, thresholds = re.subn(r" (==|<|>) [\d.]+$", "", rule["expr"])
+        assert thresholds == 1, rule["alert"]
+        yield query
+
+
+def test_each_alert_links_to_its_section() -> None:
+    headings = re.findall(r"^## (.+)$", (ROOT / "docs/operations.md").read_text(), re.MULTILINE)
+    links = {f"docs/operations.md#{heading.lower().replace(' ', '-')}" for heading in headings}
+    assert {rule["annotations"]["runbook_url"] for rule in RULES} <= links
+
+
+def test_every_query_returns_data(tmp_path: Path, cluster: Cluster, prometheus: Prometheus) -> None:
+    node = cluster.leader()
+    subprocess.run([*CLI, "--endpoints", f"http://{node.address}", "backup", "--to",
+                    tmp_path / "backups"], check=True, timeout=WAIT_SECONDS_MAX)
+    missing = set(queries())
+    assert len(missing) > len(RULES)
+
+    def wait_for_data(except_for: str | None, load: Callable[[], None]) -> None:
+        until = time.monotonic() + WAIT_SECONDS_MAX
+        while due := [query for query in missing if not except_for or except_for not in query]:
+            assert time.monotonic() < until, due
+            load()
+            time.sleep(1)
+            missing.difference_update(filter(prometheus.has_data, due))
+
+    wait_for_data("_alarms", lambda: call(node, "kv/put", key="YQ=="))
+    # Alarms come last, because they stop writes.
+    for alarm in ("NOSPACE", "CORRUPT"):
+        call(node, "maintenance/alarm", action="ACTIVATE", memberID=9, alarm=alarm)
+    wait_for_data(None, lambda: None)
+    wait_for(lambda: prometheus.alerts("KvnodeNoSpaceAlarm"))
+    wait_for(lambda: prometheus.alerts("KvnodeCorruptAlarm"))
+
+    (variable,) = [one for one in DASHBOARD["templating"]["list"] if one["name"] == "job"]
+    metric, label = re.findall(r"label_values\((\w+), (\w+)\)", variable["query"])[0]
+    assert prometheus.get(f"label/{label}/values", **{"match[]": metric}) == [JOB]
+
+
+def test_killed_members_fire_their_alerts(cluster: Cluster, prometheus: Prometheus) -> None:
+    outages = ("KvnodeMemberDown", "KvnodePeerUnreachable", "KvnodeNoLeader", "KvnodeClusterDown")
+    wait_for(lambda: prometheus.has_data("sum(etcd_network_active_peers) == 6")
+             and not any(map(prometheus.alerts, outages)))
+    first, second, third = cluster.nodes
+    lost = f"{cluster.status(first).header.member_id:x}"
+
+    first.kill()
+    (alert,) = wait_for(lambda: prometheus.alerts("KvnodeMemberDown", "firing"))
+    assert alert["annotations"]["summary"] == f"{first.address} does not answer scrapes."
+    alerts = wait_for(lambda: prometheus.alerts("KvnodePeerUnreachable", "firing"))
+    assert {alert["labels"]["Remote"] for alert in alerts} == {lost}
+    assert not prometheus.alerts("KvnodeNoLeader", "firing")
+    assert not prometheus.alerts("KvnodeClusterDown")
+
+    second.kill()
+    wait_for(lambda: prometheus.alerts("KvnodeNoLeader"))
+    third.kill()
+    wait_for(lambda: prometheus.alerts("KvnodeClusterDown"))
