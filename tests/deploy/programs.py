@@ -25,14 +25,24 @@ CONDA = {
     "kube-controller-manager": "kubernetes-server",
     "kube-scheduler": "kubernetes-server",
     "kubectl": "kubernetes-client",
+    "kubeadm": "kubernetes-server",
     "prometheus": "prometheus",
+    "actionlint": "actionlint",
 }
 """The conda-forge package of each program. It is installed into CACHE."""
 
 DEBIAN_UNPACKED = {"promtool": "prometheus"}
 """These Debian packages are only unpacked into CACHE, because installing them starts services."""
 
-DEBIAN = {"buildah": "buildah", "debootstrap": "debootstrap", "systemd-analyze": "systemd"}
+DEBIAN = {
+    "aardvark-dns": "aardvark-dns",
+    "debootstrap": "debootstrap",
+    "ip": "iproute2",
+    "iptables": "iptables",
+    "netavark": "netavark",
+    "podman": "podman",
+    "runc": "runc",
+}
 """These Debian packages are installed on the system, which needs root."""
 
 
@@ -56,7 +66,8 @@ def program(name: str) -> Path:
 
 
 def _find(name: str) -> str | None:
-    folders = [*os.get_exec_path(), "/usr/sbin", f"{CACHE}/{name}/bin", f"{CACHE}/{name}/usr/bin"]
+    folders = [*os.get_exec_path(), "/usr/sbin", "/usr/lib/podman", f"{CACHE}/{name}/bin",
+               f"{CACHE}/{name}/usr/bin"]
     return shutil.which(name, path=os.pathsep.join(folders))
 
 

@@ -1,0 +1,145 @@
+"""Builds deploy/Containerfile and runs it with Podman, without a registry or a Docker engine.
+
+debootstrap makes the base image. Images stay in a store of their own in the cache, so a second run
+repeats only the steps whose inputs have changed. Containers run in a private network namespace,
+which also holds the bridges and the published ports.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import tempfile
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from tests.deploy.programs import CACHE, program
+from tests.support.process import Server
+
+ROOT = Path(__file__).resolve().parents[2]
+STORE = CACHE / "containers"
+SUITE = "trixie"
+BASE = f"localhost/debian:{SUITE}"
+IMAGE = "localhost/kvnode"
+SECONDS_MAX = 120
+BUILD_SECONDS_MAX = 3600
+
+SETTINGS = {
+    "CONTAINERS_CONF": """
+        [containers]
+        default_ulimits = []
+        log_driver = "k8s-file"
+        [engine]
+        runtime = "runc"    # crun refuses a machine that has cgroups of both versions
+        cgroup_manager = "cgroupfs"
+        events_logger = "file"
+        tmp_dir = "/run/kvnode-containers/engine"
+        [network]
+        network_backend = "netavark"
+        network_config_dir = "/run/kvnode-containers/networks"
+    """,
+    "CONTAINERS_STORAGE_CONF": f"""
+        [storage]
+        driver = "overlay"
+        graphroot = "{STORE}/images"
+        runroot = "/run/kvnode-containers/storage"
+    """,
+}
+"""Podman's configuration files, by the variables that name them."""
+
+HOST_FILES = ("/etc/pip.conf", "/usr/local/share/ca-certificates")
+"""The base image gets these, so that it reaches the same package mirrors as this machine."""
+
+
+def run(*words: str | Path, seconds: int = SECONDS_MAX) -> str:
+    """Runs a command with Podman's settings. Returns its output or raises AssertionError."""
+    done = subprocess.run(words, cwd=ROOT, env=os.environ | _variables(), capture_output=True,
+                          text=True, timeout=seconds)
+    assert done.returncode == 0, f"{words}:\n{done.stdout[-4000:]}{done.stderr[-4000:]}"
+    return done.stdout
+
+
+def _variables() -> dict[str, str]:
+    return {name: str(STORE / name) for name in SETTINGS}
+
+
+def build_image() -> None:
+    """Builds IMAGE from the working tree. Needs root, and several minutes unless it is cached."""
+    for name in ("runc", "podman", "netavark", "aardvark-dns", "iptables"):
+        program(name)
+    STORE.mkdir(exist_ok=True)
+    for name, text in SETTINGS.items():
+        (STORE / name).write_text(text)
+    if not run("podman", "images", "--quiet", BASE):
+        _make_base()
+    build("deploy/Containerfile", IMAGE, BASE)
+
+
+def build(file: str | Path, tag: str, base: str) -> None:
+    """Builds a Containerfile that has the argument BASE."""
+    run("podman", "build", "--isolation=chroot", "--pull-never", "--layers", f"--file={file}",
+        f"--build-arg=BASE={base}", f"--tag={tag}", ".", seconds=BUILD_SECONDS_MAX)
+
+
+def _make_base() -> None:
+    with tempfile.TemporaryDirectory(dir=STORE) as folder:
+        root, archive = Path(folder, "root"), Path(folder, "root.tar")
+        run(program("debootstrap"), "--variant=minbase", SUITE, root, seconds=BUILD_SECONDS_MAX)
+        shutil.rmtree(root / "var/cache/apt")
+        run("cp", "--parents", "-rt", root, "/etc/hosts", *filter(os.path.exists, HOST_FILES))
+        run("tar", "-cf", archive, "-C", root, ".")
+        run("podman", "import", "--change=ENV PATH=/usr/local/bin:/usr/sbin:/usr/bin",
+            archive, BASE)
+
+
+class Host:
+    """A machine with its own network, on which containers run."""
+
+    def __init__(self, namespace: str) -> None:
+        self.enter = ("nsenter", f"--net=/run/netns/{namespace}")
+
+    def run(self, *words: str | Path) -> str:
+        """Runs a command on this machine, and returns its output."""
+        return run(*self.enter, *words)
+
+    def podman(self, *words: str | Path) -> str:
+        return self.run("podman", *words)
+
+    def eventually(self, *words: str | Path) -> str:
+        """Repeats a command until it succeeds, and returns its output."""
+        deadline = time.monotonic() + SECONDS_MAX
+        while True:
+            try:
+                return self.run(*words)
+            except AssertionError:
+                if time.monotonic() > deadline:
+                    raise
+            time.sleep(0.5)
+
+    @contextmanager
+    def docker_api(self, socket: Path) -> Iterator[None]:
+        """Serves Docker's API on a Unix socket."""
+        words = [*self.enter, "podman", "--log-level=info", "system", "service", "--time=0"]
+        with Server([*words, f"unix://{socket}"], lambda line: "listening" in line, _variables()):
+            yield
+
+
+@contextmanager
+def new_host() -> Iterator[Host]:
+    """Yields a Host. Afterwards, prints the logs of its containers and removes them."""
+    namespace = f"kvnode-containers-{os.getpid()}"
+    run(program("ip"), "netns", "add", namespace)
+    host = Host(namespace)
+    try:
+        host.run("ip", "link", "set", "lo", "up")
+        yield host
+    finally:
+        for name in host.podman("ps", "--all", "--format={{.Names}}").split():
+            print(name, host.run("sh", "-c", f"podman logs --tail=40 {name} 2>&1"))
+        host.podman("rm", "--all", "--force", "--time=0")
+        host.podman("volume", "rm", "--all")
+        host.podman("network", "prune", "--force")
+        run("ip", "netns", "delete", namespace)
