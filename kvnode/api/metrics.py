@@ -136,6 +136,7 @@ def _member(page: Page, readings: Readings) -> None:
     add(metrics.KEYS, readings.keys)
     add(metrics.AUTH_REVISION, facts.auth_revision)
     add(metrics.DAMAGE, sum("damage" in warning for warning in facts.warnings))
+    add(metrics.DISK_FULL, facts.disk_full)
     add(metrics.QUARANTINED, bool(facts.quarantine))
     add(metrics.LEASES_RENEWED, readings.leases_renewed)
     add(metrics.LEASES_EXPIRED, readings.leases_expired)

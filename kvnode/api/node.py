@@ -72,6 +72,10 @@ class Facts:
     """The active alarms, as (alarm, member id)."""
     warnings: tuple[str, ...] = ()
     """Other problems for the operator, such as damaged data or a nearly full disk."""
+    disk_full: bool = False
+    """This member refuses writes, because its own disk is short of space."""
+    quorum_full: bool = False
+    """This member refuses writes, because too many other members are short of space."""
     learner: bool = False
     auth_revision: int = 1
     quarantine: str = ""

@@ -40,7 +40,7 @@ class Request(NamedTuple):
     repeats: bool = False
     """A client may send it again if the response is lost."""
     frees_space: bool = False
-    """It is accepted even when the disk is nearly full."""
+    """It is a write that is accepted even when the disk is nearly full."""
     streams: bool = False
     """It gets several responses."""
 
@@ -71,15 +71,15 @@ class Kind(IntEnum):
     PUT_BATCH = 6, Request("/kvnodepb/PutBatch", Need.KEYS, "Put", writes=True)
     PUBLISH = 7, Request("/kvnodepb.Publisher/Publish", Need.KEYS, "Txn", writes=True)
     TXN_BATCH = 8, Request("/kvnodepb/TxnBatch", Need.KEYS, "Txn", writes=True)
-    SESSION_OPEN = 16, Request(frees_space=True)
-    SESSION_CLOSE = 17, Request("/kvnodepb/SessionClose", Need.NOTHING, frees_space=True)
-    ALARM = 18, Request(_ETCD + "Maintenance/Alarm", Need.USER, "Alarm", frees_space=True)
+    SESSION_OPEN = 16, Request()
+    SESSION_CLOSE = 17, Request("/kvnodepb/SessionClose", Need.NOTHING)
+    ALARM = 18, Request(_ETCD + "Maintenance/Alarm", Need.USER, "Alarm")
     LEASE_GRANT = 19, Request(_ETCD + "Lease/LeaseGrant", Need.KEYS, "LeaseGrant", writes=True)
     LEASE_REVOKE = 20, Request(
         _ETCD + "Lease/LeaseRevoke", Need.KEYS, "LeaseRevoke", writes=True, frees_space=True)
     LEASE_CHECKPOINT = 21, Request()
     QUARANTINE = 22, Request(operation="Alarm")     # also carries the quota's own NOSPACE
-    TOKENS = 23, Request(frees_space=True)
+    TOKENS = 23, Request()
     STATUS = 32, Request(_ETCD + "Maintenance/Status", Need.USER, repeats=True)
     DEFRAG = 33, Request(_ETCD + "Maintenance/Defragment", Need.ROOT)
     LEASE_KEEP_ALIVE = 34, Request(_ETCD + "Lease/LeaseKeepAlive", Need.KEYS, repeats=True)
@@ -98,20 +98,17 @@ class Kind(IntEnum):
     USER_LIST = 47, Request(_ETCD + "Auth/UserList", Need.ROOT, repeats=True)
     ROLE_GET = 48, Request(_ETCD + "Auth/RoleGet", Need.USER, repeats=True)
     ROLE_LIST = 49, Request(_ETCD + "Auth/RoleList", Need.ROOT, repeats=True)
-    AUTH_ENABLE = 50, Request(_ETCD + "Auth/AuthEnable", Need.ROOT, frees_space=True)
-    AUTH_DISABLE = 51, Request(_ETCD + "Auth/AuthDisable", Need.ROOT, frees_space=True)
-    USER_ADD = 52, Request(_ETCD + "Auth/UserAdd", Need.ROOT, frees_space=True)
-    USER_DELETE = 53, Request(_ETCD + "Auth/UserDelete", Need.ROOT, frees_space=True)
-    USER_CHANGE_PASSWORD = 54, Request(
-        _ETCD + "Auth/UserChangePassword", Need.ROOT, frees_space=True)
-    USER_GRANT_ROLE = 55, Request(_ETCD + "Auth/UserGrantRole", Need.ROOT, frees_space=True)
-    USER_REVOKE_ROLE = 56, Request(_ETCD + "Auth/UserRevokeRole", Need.ROOT, frees_space=True)
-    ROLE_ADD = 57, Request(_ETCD + "Auth/RoleAdd", Need.ROOT, frees_space=True)
-    ROLE_DELETE = 58, Request(_ETCD + "Auth/RoleDelete", Need.ROOT, frees_space=True)
-    ROLE_GRANT_PERMISSION = 59, Request(
-        _ETCD + "Auth/RoleGrantPermission", Need.ROOT, frees_space=True)
-    ROLE_REVOKE_PERMISSION = 60, Request(
-        _ETCD + "Auth/RoleRevokePermission", Need.ROOT, frees_space=True)
+    AUTH_ENABLE = 50, Request(_ETCD + "Auth/AuthEnable", Need.ROOT)
+    AUTH_DISABLE = 51, Request(_ETCD + "Auth/AuthDisable", Need.ROOT)
+    USER_ADD = 52, Request(_ETCD + "Auth/UserAdd", Need.ROOT)
+    USER_DELETE = 53, Request(_ETCD + "Auth/UserDelete", Need.ROOT)
+    USER_CHANGE_PASSWORD = 54, Request(_ETCD + "Auth/UserChangePassword", Need.ROOT)
+    USER_GRANT_ROLE = 55, Request(_ETCD + "Auth/UserGrantRole", Need.ROOT)
+    USER_REVOKE_ROLE = 56, Request(_ETCD + "Auth/UserRevokeRole", Need.ROOT)
+    ROLE_ADD = 57, Request(_ETCD + "Auth/RoleAdd", Need.ROOT)
+    ROLE_DELETE = 58, Request(_ETCD + "Auth/RoleDelete", Need.ROOT)
+    ROLE_GRANT_PERMISSION = 59, Request(_ETCD + "Auth/RoleGrantPermission", Need.ROOT)
+    ROLE_REVOKE_PERMISSION = 60, Request(_ETCD + "Auth/RoleRevokePermission", Need.ROOT)
     WATCH = 61, Request(_ETCD + "Watch/Watch", Need.WATCH, streams=True)
     RANGE_STREAM = 62, Request(_ETCD + "KV/RangeStream", Need.KEYS, streams=True)
     SNAPSHOT = 63, Request(_ETCD + "Maintenance/Snapshot", Need.ROOT, streams=True)

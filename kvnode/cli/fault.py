@@ -19,7 +19,7 @@ _HINTS = {
     Code.COMPACTED: "that revision no longer exists; read without --rev, or at a later revision",
     Code.FUTURE_REV: "`kvnode get KEY -w json` shows the current revision in its header",
     Code.NO_SPACE: "if `kvnode alarm list` shows NOSPACE, run `kvnode compaction REV` or raise "
-                   "--quota-backend-bytes; otherwise free up disk space",
+                   "--quota-backend-bytes; otherwise a disk is full: see `kvnode endpoint status`",
     Code.REQUEST_TOO_LARGE: "send less at once, or raise the node's --max-request-bytes",
     Code.TOO_MANY_OPS: "split the transaction, or raise the node's --max-txn-ops",
     Code.DUPLICATE_KEY: "one transaction may change a key only once",

@@ -7,6 +7,7 @@ import time
 from pathlib import Path
 
 from kvnode.base.errors import CorruptionError, KvnodeError
+from kvnode.cli.cluster_view import human_bytes
 from kvnode.cli.endpoint import CLUSTER, all_endpoints
 from kvnode.cli.fault import EXIT_ARGS, EXIT_ERROR, EXIT_FEATURE, Fault, hint_for
 from kvnode.cli.flags import Args, Flag, command, positional
@@ -17,9 +18,12 @@ _DEFRAG_SECONDS = 600.0
 _FINDINGS_SHOWN = 20
 
 
-@client_command("", CLUSTER)
+@client_command(
+    "", CLUSTER, Flag("data-dir", "Defragment the files of a stopped node instead", metavar="DIR"))
 def defrag(args: Args) -> int:
     """Defragments the storage of each endpoint's member. kvnode keeps accepting writes."""
+    if args.data_dir:
+        return _defrag_stopped(args.data_dir)
     output(args)
     failed = False
     for endpoint in all_endpoints(args):
@@ -39,6 +43,16 @@ def defrag(args: Args) -> int:
 
 
 # --- offline --------------------------------------------------------------------------------------
+
+
+def _defrag_stopped(data_dir: str) -> int:
+    from kvnode.server.data_directory import refuse_etcd_dir
+    from kvnode.server.offline_defrag import defragment
+
+    refuse_etcd_dir(data_dir)
+    before, after = map(human_bytes, defragment(data_dir))
+    write_line(f"Finished defragmenting {data_dir}: from {before} to {after}")
+    return 0
 
 
 @command("DATA-DIR")

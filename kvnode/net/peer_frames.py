@@ -21,6 +21,7 @@ Payloads:
     JOIN_REQUEST     ChangeMember, from a node that is not a member yet (server/auto_join)
     REPORT           Report, to the leader
     VERDICT          Verdict, from the leader
+    DISK_FULL        empty. It is repeated for as long as the sender's disk is full.
 """
 
 from __future__ import annotations
@@ -60,6 +61,7 @@ class PeerFrame(IntEnum):
     JOIN_REQUEST = 24
     REPORT = 30
     VERDICT = 31
+    DISK_FULL = 32
 
 
 class ChunkState(IntEnum):

@@ -12,7 +12,7 @@ Vote requests and rejections therefore name a committed entry. A receiver that h
 its log raises its commit index.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 
 from kvnode._core.raft import types
 from kvnode._core.raft.progress import REPLICATE, SNAPSHOT
@@ -197,14 +197,14 @@ def _campaign_staggered(r: Raft, without: MemberID, after: int = 0) -> None:
         maybe_campaign(r)
 
 
-def maybe_successor(r: Raft) -> MemberID | None:
+def maybe_successor(r: Raft, but: Collection[int] = ()) -> MemberID | None:
     """Return the voter with the longest log among those that could take over from this leader.
 
-    A voter can't if it is silent, in quarantine, or waiting for a snapshot.
+    A voter can't if it is silent, in quarantine, waiting for a snapshot, or in `but`.
     """
     able = [
         member for member, progress in sorted(r.progress.items())
-        if member in r.configuration.voters and member not in r.quarantined
+        if member in r.configuration.voters and member not in r.quarantined and member not in but
         and progress.recent_active and progress.state != SNAPSHOT
     ]
     return max(able, key=lambda member: r.progress[member].match, default=None)

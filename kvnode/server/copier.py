@@ -9,11 +9,12 @@ other's file locks. And LMDB trusts the pages that it reads, so a damaged databa
 copier.
 
 Invariants:
-  1. The `lmdb` package opens databases only in this process, and kvnode's own binding never does.
+  1. In a node, the `lmdb` package opens databases only in this process, and kvnode's own binding
+     never does.
   2. The average rate since the start exceeds the limit by at most one chunk.
   3. With `writes_back`, at most WINDOW_BYTES are written but not yet on the disk. This keeps the
      final sync short, and also any sync of the log that has to wait for this file's data.
-  4. The copy fails rather than use the disk's reserve, or become larger than the database.
+  4. The copy fails rather than fill the disk, or become larger than the database.
   5. The read transaction has ended before the outcome is sent.
 """
 
@@ -40,7 +41,7 @@ from kvnode.base.failpoint import hit
 from kvnode.base.limits import KIB, MIB
 from kvnode.storage.copying import PACKET_BYTES_MAX, Outcome, Request
 from kvnode.storage.disk_space import DiskSpace
-from kvnode.storage.files import write_at
+from kvnode.storage.files import private, write_at
 from kvnode.storage.layout import DATA
 
 CHUNK_BYTES = 256 * KIB
@@ -104,7 +105,7 @@ def copy_database(request: Request, file: int, link: socket.socket) -> int:
     crc = size = 0
     with contextlib.closing(_chunks(source)) as chunks:
         for chunk in chunks:
-            if space.low():
+            if space.free() < space.margin(size):
                 raise DiskError("the disk is almost full: free up space, or compact first")
             if size + len(chunk) > data.stat().st_size:
                 raise DiskError(
@@ -121,6 +122,15 @@ def copy_database(request: Request, file: int, link: socket.socket) -> int:
     return crc
 
 
+def copy_stopped(folder: Path, target: Path) -> None:
+    """Copies the database of a stopped node to a new file, in this process. Nothing may have the
+    database open meanwhile. Durability: none. Errors: DiskError, OSError."""
+    try:
+        _compact(folder, private(target, os.O_WRONLY | os.O_CREAT | os.O_EXCL))
+    except lmdb.Error as error:
+        raise DiskError(f"{folder} can't be copied: {error}") from None
+
+
 def _chunks(source: Path) -> Generator[memoryview, None, None]:
     """Yields the bytes of a copy. A chunk is valid until the next one is requested."""
     read_end, write_end = os.pipe()
@@ -135,18 +145,18 @@ def _chunks(source: Path) -> Generator[memoryview, None, None]:
         copied.result()
 
 
-def _compact(source: Path, pipe: int) -> None:
-    """Writes a compacting copy to the pipe, and closes it."""
+def _compact(source: Path, output: int) -> None:
+    """Writes a compacting copy to a pipe or a file, and closes it."""
     try:
         # A size of 0 adopts the writer's size.
         with lmdb.open(str(source), 0, subdir=source.is_dir(), readonly=True, create=False) as env:
             while True:
                 try:
-                    return env.copyfd(pipe, compact=True)
+                    return env.copyfd(output, compact=True)
                 except lmdb.MapResizedError:    # it grew before the transaction began
                     env.set_mapsize(0)
     finally:
-        os.close(pipe)
+        os.close(output)
 
 
 def _write_back(file: int, offset: int, size: int) -> None:

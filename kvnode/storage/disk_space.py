@@ -1,9 +1,9 @@
 """Free disk space, and the reserve that a node keeps.
 
-Role: a node refuses writes before the disk is full, so that neither the database nor the log runs
-out of space in the middle of a commit.
-Callers: consensus (refuses proposals), the applier (waits before opening the database, and sizes
-the memtables), gateways (status), and everything that copies a database.
+Role: a node refuses writes before the disk is full, so that deletes and compaction still fit. See
+docs/design/disk-space.md.
+Callers: consensus (the log's disk), the applier (the database's disk), gateways (status), and
+everything that copies a database.
 """
 
 from __future__ import annotations
@@ -17,7 +17,10 @@ from kvnode.storage.files import DiskFullError
 
 RESERVE_BYTES = 64 * MIB
 _RESERVE_PART = 8
-BLOCKED_TEXT = "the disk has no space for recent changes: writes are refused until you free some"
+_COPY_PART = 8      # even the smallest copy leaves this part of the reserve free
+_REMEDY = "writes are refused until you delete keys and compact, or free up space"
+DATABASE_FULL_TEXT = f"the database's disk is almost full: {_REMEDY}"
+QUORUM_FULL_TEXT = f"the disks of too many members are almost full: {_REMEDY}"
 
 
 class Shortage(IntEnum):
@@ -43,20 +46,29 @@ class DiskSpace:
         return info.f_bavail * info.f_frsize
 
     def low(self) -> bool:
-        """Returns whether writes must be refused."""
+        """Returns whether less than the reserve is free."""
         return self.free() < self.reserve
 
     def text(self) -> str:
         """Returns the message for a disk that is almost full."""
-        return (
-            f"the disk under {self.path} is almost full ({self.free() >> 20} MiB free, "
-            f"{self.reserve >> 20} MiB reserved): writes are refused until you free up space"
-        )
+        free = self.free() >> 20
+        return f"the disk under {self.path} is almost full ({free} MiB free): {_REMEDY}"
+
+    def margin(self, copy_bytes: int) -> int:
+        """Returns the bytes that a copy of the database must leave free.
+
+        A small copy may use the reserve, because a defragmentation is how space comes back.
+        """
+        return min(self.reserve, max(copy_bytes, self.reserve // _COPY_PART))
+
+    def fits(self, copy_bytes: int) -> bool:
+        """Returns whether a copy of the database fits."""
+        return self.free() >= copy_bytes + self.margin(copy_bytes)
 
 
 def require_space(root: Path, size: int, purpose: str) -> None:
-    """Raises DiskFullError unless `size` bytes fit on the disk in addition to the reserve."""
-    free = DiskSpace(str(root)).free()
-    if free < size + RESERVE_BYTES:
-        text = f"{purpose} needs {size} bytes plus a reserve, and {free} are free"
-        raise DiskFullError(f"{root}: {text}: free up space, or compact first")
+    """Raises DiskFullError unless a copy of `size` bytes fits on the disk."""
+    space = DiskSpace(str(root))
+    if not space.fits(size):
+        text = f"{purpose} needs {size} bytes plus a reserve, and {space.free()} are free"
+        raise DiskFullError(f"{root}: {text}: free up space, or delete keys and compact first")

@@ -14,6 +14,7 @@ Invariants:
  F5 Writes wait while the tables have no memory left, so the disk's speed bounds the load.
  F6 Tables get smaller as the disk fills up, so that their flushes normally fit.
  F7 A write that finds the disk full gives back the space that it took.
+ F8 New data is refused while a delete of all keys still fits. The file's free pages count as space.
 
 tests/storage/test_flusher.py checks each of them, and tests/faults/test_full_disk.py on real disks.
 """
@@ -30,12 +31,13 @@ from functools import partial
 from pathlib import Path
 from typing import Protocol
 
+from kvnode._core.mvcc import counts
 from kvnode._core.shared import metrics
 from kvnode._core.storage.layered_store import LayeredStore
 from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode._core.storage.memtable import Memtable
 from kvnode._core.storage.paced_writes import PacedWrites
-from kvnode._core.storage.store_txn import StoreError
+from kvnode._core.storage.store_txn import TREE_KEYS, TREE_META, StoreError
 from kvnode.base.errors import DiskError
 from kvnode.base.failpoint import hit
 from kvnode.base.limits import FLUSH_SECONDS, MEMTABLE_BYTES_DEFAULT, MIB
@@ -62,6 +64,11 @@ NEW_FACTOR = 2
 COPIED_FACTOR = 32
 TABLE_BYTES_MIN = 64 * 1024
 FULL_PART = 8               # the disk is full if less than this part of its reserve is free
+# Deleting a key copies its part of the index, and adds two records with its name. Measured: 110
+# bytes for 22 of index, 251 for 70, and 2,002 for 889.
+DELETE_INDEX_FACTOR = 3
+DELETE_KEY_BYTES = 48
+RECOVERY_PART = 4           # writes resume with this part of the reserve to spare
 
 
 @dataclass(frozen=True)
@@ -82,6 +89,12 @@ class Database(Protocol):
 
         Errors: DiskFullError, which may be retried; others are fatal unless `grow` helps.
         """
+
+    def reusable_bytes(self) -> int:
+        """Returns the size of the free pages inside the file."""
+
+    def deletion_bytes(self) -> int:
+        """Returns an estimate of the space that deleting all keys takes."""
 
     def grow(self) -> bool:
         """Enlarges the database if the last write failed for that reason. Returns whether so."""
@@ -109,6 +122,8 @@ class LmdbDatabase:
                 table.write_to(txn)
                 hit("flush-written")
                 txn.commit()
+            if self.space.free() < self.space.reserve + self.deletion_bytes():
+                self._release_free_pages()
         except StoreError as error:
             self.check_space(error)
             raise
@@ -121,6 +136,26 @@ class LmdbDatabase:
         for histogram in (metrics.FLUSH_TIME, metrics.ETCD_FLUSH_TIME):
             histogram.observe(recorded - started)
         return index
+
+    def _release_free_pages(self) -> None:
+        """Lets the next flush reuse what the last one has freed. LMDB waits one more commit."""
+        with self.store.begin_write() as txn:
+            txn.put(TREE_META, b"applied", flushed.APPLIED.pack(*flushed.applied_position(txn)))
+            txn.commit()
+
+    def reusable_bytes(self) -> int:
+        pages = self.store.info()["last_page"] + 1     # first, because a flush may be running
+        with self.store.begin_read() as txn:
+            return max(0, pages * self.store.page_bytes - txn.used_bytes())
+
+    def deletion_bytes(self) -> int:
+        index_bytes = self.store.tree_bytes(TREE_KEYS)
+        with self.store.begin_read() as txn:
+            size = DELETE_INDEX_FACTOR * index_bytes + DELETE_KEY_BYTES * txn.entries(TREE_KEYS)
+            if self.space.free() >= size + 2 * self.space.reserve:
+                return size
+            live, entries = counts.total(txn)       # the index also has the deleted keys
+        return size * live // max(1, entries)
 
     def grow(self) -> bool:
         if not self.store.map_full:
@@ -170,6 +205,8 @@ class Flusher:
         self.running = False
         self.disk_full: DiskFullError | None = None
         """Why the last flush could not be written."""
+        self.retiring_bytes = 0
+        """The size of the previous generation, while it is being deleted."""
         self._failure: Exception | None = None
         self._flushes = 0
         self._draining = False
@@ -181,6 +218,8 @@ class Flusher:
         self._free_at_failure = 0
         self._empty_bytes = store.tables[0].used_bytes
         self._fitting_bytes = self.table_bytes
+        self._room_bytes = math.inf             # for new data, above all reserves
+        self._is_short = False
 
     def fileno(self) -> int:
         """Returns the descriptor that becomes readable when a flush ends."""
@@ -189,6 +228,7 @@ class Flusher:
     def committed(self, log_bytes: int = 0) -> None:
         """Records a transaction that has applied `log_bytes` of entries."""
         self._log_bytes += log_bytes
+        self._room_bytes -= log_bytes
         self._committed_at = self.clock()
         if self._due_at is None:
             self._due_at = self._committed_at + self.seconds
@@ -220,11 +260,17 @@ class Flusher:
         self._postponed_until = now + RETRY_SECONDS
         self._free_at_failure = self.database.space.free()
 
-    def shortage(self) -> Shortage:
-        """Returns which new writes must be refused, because earlier ones wait for disk space."""
-        if self.disk_full or self._is_postponed():
+    def is_blocked(self) -> bool:
+        """Returns whether earlier writes wait for disk space."""
+        return self.disk_full is not None or self._is_postponed()
+
+    def shortage(self, waiting_bytes: int = 0) -> Shortage:
+        """Returns which new writes must be refused. `waiting_bytes` are still to be applied."""
+        needed = self.database.space.reserve // RECOVERY_PART if self._is_short else 0
+        self._is_short = self._room_bytes - waiting_bytes < needed
+        if self.is_blocked():
             return Shortage.ALL if self.must_wait() else Shortage.SOME
-        return Shortage.NONE
+        return Shortage.SOME if self._is_short else Shortage.NONE
 
     def poll(self) -> bool:
         """Starts a flush that is due. Returns whether one has ended well.
@@ -232,7 +278,7 @@ class Flusher:
         Errors: DiskError if a flush has failed. Nothing may be applied after that.
         """
         done = self._collect()
-        if self.clock() >= self._space_at:
+        if done or self.clock() >= self._space_at:
             self._look_at_space()
         while self._requests and self._requests[0][0] <= self._flushes:
             self._requests.pop(0)[1]()
@@ -273,9 +319,17 @@ class Flusher:
         self._space_at = now + SPACE_SECONDS
         if free > self._free_at_failure + MORE_SPACE_BYTES:
             self._retry_at, self._postponed_until = 0.0, min(self._postponed_until, now)
-        budget = (free - self.database.space.reserve // 2) // 2     # for each of two tables
-        with self.store.base.begin_read() as txn:
-            if_all_is_copied = (budget - txn.used_bytes()) // NEW_FACTOR
+        database, reserve = self.database, self.database.space.reserve
+        with self.store.base.begin_read() as stored, self.store.begin_read() as latest:
+            used, unflushed = stored.used_bytes(), latest.used_bytes() - stored.used_bytes()
+        # A running flush has taken space for changes that still count as unflushed.
+        if not self.running or free < reserve // 2:
+            room = free + database.reusable_bytes() + self.retiring_bytes
+            room -= reserve + database.deletion_bytes() + max(0, unflushed)
+            # Free pages may be too scattered for large values, and the log can't use them.
+            self._room_bytes = min(room, 2 * free - reserve)
+        budget = (free - reserve // 2) // 2     # for each of two tables
+        if_all_is_copied = (budget - used) // NEW_FACTOR
         self._fitting_bytes = self._empty_bytes + max(
             if_all_is_copied, budget // (NEW_FACTOR + COPIED_FACTOR), TABLE_BYTES_MIN)
 
@@ -286,7 +340,8 @@ class Flusher:
         if len(self.store.tables) > 1:
             return self.clock() >= self._retry_at
         is_old = self._due_at is not None and self.clock() >= self._due_at
-        wanted = is_old or bool(self._requests) or self._active_is_full()
+        # On a full disk, only a flush shows what a compaction has freed.
+        wanted = is_old or bool(self._requests) or self._active_is_full() or self._is_short
         return wanted and self.store.tables[0].has_changes
 
     def _start(self) -> None:

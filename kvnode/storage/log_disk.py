@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any
 
 from kvnode._core.log.log_writer import LogWriter
 from kvnode.base.limits import KIB, MIB
+from kvnode.storage.disk_space import DiskSpace
 from kvnode.storage.files import fsync_dir, private, write_at
 
 FILL_SYNC_BYTES = 4 * MIB
@@ -73,6 +74,10 @@ class RealDisk:
         except OSError as e:
             if e.errno not in (errno.EOPNOTSUPP, errno.EINVAL):
                 raise
+
+    def can_spare(self, folder: str, size: int) -> bool:
+        space = DiskSpace(folder)
+        return space.free() >= size + 2 * space.reserve
 
     def fill_zeros(self, handle: int, size: int) -> None:
         zeros = memoryview(bytes(FILL_BYTES))

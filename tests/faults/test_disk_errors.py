@@ -20,6 +20,7 @@ from kvnode.client.client import Client
 from tests.faults.cut_disk import CutDisk, available
 from tests.faults.disk_faults import Injector, fill, small_disk, why_not
 from tests.support.node import Node
+from tests.support.node_storage import put_within
 
 MIB = 1 << 20
 
@@ -187,7 +188,7 @@ def test_full_disk_refuses_and_recovers(tmp_path: Path) -> None:
         node.wait_line("almost full")
         client.delete(b"full/0")
         filler.unlink()
-        client.put(b"again", b"works")
+        put_within(client, 60)
         wait_until("the all-clear", lambda: not client.status().errors)
         assert node.process_ids() == pids
         node.stop()
@@ -214,7 +215,7 @@ def test_disk_that_fills_up_at_once(tmp_path: Path) -> None:
         node.kill_process("applier")
         filler.unlink()
         client = Client(node.endpoint, timeout=30)
-        client.put(b"again", b"works")
+        put_within(client, 60)
         acknowledged = len(writer.answered)   # the writer is still running
         found = client.range(b"lone/", prefix=True, count_only=True).count
         node.stop()

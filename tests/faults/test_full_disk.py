@@ -1,4 +1,4 @@
-"""A flush finds the disk full. The node keeps the table and its log, and recovers by itself.
+"""The database fills the disk, or a flush finds it full. The node recovers by itself.
 
 test_disk_errors has the cases in which the log is the first to run out of space.
 """
@@ -10,6 +10,7 @@ import signal
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
+from shutil import disk_usage
 
 import pytest
 
@@ -17,6 +18,8 @@ from kvnode._core.storage.store_txn import TREE_KEYS
 from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import RequestError
 from kvnode.base.limits import MIB
+from kvnode.cli.main import run
+from kvnode.client import conditions
 from kvnode.client.client import Client
 from kvnode.client.messages import delete_range_request
 from kvnode.client.results import decode
@@ -25,6 +28,8 @@ from kvnode.storage.files import DiskFullError
 from kvnode.storage.store import flushed_index, open_for_write
 from tests.faults.cut_disk import CutDisk, available
 from tests.faults.disk_faults import fill, small_disk, why_not
+from tests.support.corruption import page
+from tests.support.full_disk import health, put_until_full
 from tests.support.kills import wait_restarted
 from tests.support.linear import wait_until
 from tests.support.node import Node
@@ -70,8 +75,9 @@ def is_refused(request: Callable[[], object]) -> bool:
     return False
 
 
-def wait_blocked(client: Client) -> None:
-    wait_until("the status", lambda: "no space for recent" in "".join(client.status().errors))
+def wait_blocked(node: Node, client: Client) -> None:
+    wait_until("a failed flush", lambda: metric(node, FAILURES))
+    wait_until("the status", lambda: "almost full" in "".join(client.status().errors))
     wait_until("a refusal", lambda: is_refused(lambda: client.put(b"other")))
 
 
@@ -129,7 +135,7 @@ def block_flush(node: Node, client: Client, disk: Path) -> Path:
     node.signal_processes(signal.SIGSTOP, "applier")    # or it would flush in time
     filler = fill(disk, 18 * MIB)
     node.signal_processes(signal.SIGCONT, "applier")
-    wait_blocked(client)
+    wait_blocked(node, client)
     return filler
 
 
@@ -186,3 +192,82 @@ def test_an_entry_that_fits_nowhere_waits_for_space(disk: Path) -> None:
         assert decode(Kind.DELETE_RANGE, client.wait(deleting)).deleted == keys
         put_within(client, 60)
         assert count(client) == 0
+
+
+def assert_full(node: Node) -> None:
+    wait_until("the report", lambda: health(node) == "NOSPACE: the disk is full")
+    assert metric(node, "kvnode_disk_full") == 1
+    assert not health(node, "?exclude=NOSPACE") and page(node, "/livez").startswith("200")
+
+
+@pytest.mark.slow(seconds=90)
+@pytest.mark.parametrize(("key_bytes", "value_bytes"), [(10, 100_000), (10, 0), (200, 100)])
+def test_deleting_everything_recovers(disk: Path, key_bytes: int, value_bytes: int) -> None:
+    """With small values, the delete takes more space than the keys."""
+    with serving(disk) as (node, client):
+        stored = put_until_full(client, key_bytes, value_bytes)
+        assert_full(node)
+        deleted = client.delete(b"k", prefix=True)
+        assert deleted.deleted == stored
+        client.compact(deleted.header.revision, physical=True)
+        put_within(client, 60)
+        client.compact(deleted.header.revision + 1)     # frees the tombstones too
+        wait_until("the defragmentation", lambda: disk_usage(disk).used < 32 * MIB)
+        client.defragment()
+        assert not health(node) and not metric(node, "kvnode_disk_full")
+        assert metric(node, FAILURES) == 0
+
+
+@pytest.mark.slow(seconds=30)
+def test_a_defragmentation_waits_for_the_compaction(disk: Path) -> None:
+    with serving(disk) as (_, client):
+        fill(disk, 64 * MIB)
+        put_until_full(client, 10, 10_000)
+        client.compact(client.delete(b"k", prefix=True).header.revision)
+        client.defragment()
+        put_within(client, 60)
+
+
+@pytest.mark.slow(seconds=60)
+def test_free_pages_count_when_a_copy_does_not_fit(disk: Path) -> None:
+    with serving(disk) as (node, client):
+        stored = put_until_full(client, 10, 100_000)
+        for turn in range(3):
+            first = client.range(b"k", prefix=True, keys_only=True).kvs[stored // 3].key
+            revision = client.txn(then=[conditions.delete(b"k", first)]).header.revision
+            client.compact(revision, physical=True)
+            put_within(client, 60)
+            assert put_until_full(client, 10, 100_000, b"k%d" % (turn + 1)) > stored // 4
+        assert is_refused(client.defragment) and metric(node, FAILURES) == 0
+
+
+@pytest.mark.slow(seconds=15)
+def test_the_database_has_a_reserve_when_the_log_is_elsewhere(disk: Path, tmp_path: Path) -> None:
+    with serving(disk, f"--wal-dir={tmp_path / 'wal'}") as (node, client):
+        fill(disk, 32 * MIB)
+        put_until_full(client, 10, 100_000)
+        assert_full(node)
+        assert disk_usage(disk).free > 8 * MIB and metric(node, FAILURES) == 0
+
+
+@pytest.mark.slow(seconds=15)
+def test_a_stopped_node_is_defragmented_on_a_full_disk(
+    disk: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
+    node = Node(disk / "data", "--wal-segment-bytes=4MiB")
+    words = ["defrag", "--data-dir", str(node.data_dir)]
+    with node, Client(node.endpoint, timeout=60) as client:
+        client.put_batch([(b"k/%d" % number, VALUE) for number in range(100)])
+        assert run(words) != 0 and "in use by another node" in capfd.readouterr().err
+    filler = fill(disk, 0)
+    assert run(words) != 0 and "free up space" in capfd.readouterr().err
+    filler.unlink()
+    with node, Client(node.endpoint, timeout=60) as client:
+        client.compact(client.delete(b"k/1", b"k0").header.revision, physical=True)
+        revision = client.put(b"last", b"kept").header.revision
+    fill(disk, 0)
+    assert run(words) == 0, capfd.readouterr().err
+    assert disk_usage(disk).free > 9 * MIB
+    node.fsck()
+    with node, Client(node.endpoint, timeout=60) as client:
+        assert count(client) == 1 and client.get(b"last").mod_revision == revision

@@ -43,6 +43,7 @@ def asked_to_take_over(leader: Node) -> list[MemberID]:
 
 def test_the_longest_log_wins(leader: Node) -> None:
     assert leader.maybe_successor() == AHEAD
+    assert leader.maybe_successor(but=[AHEAD]) == LAGGING
     assert asked_to_take_over(leader) == [AHEAD]
     assert leader.maybe_successor() is None, "a follower has no successor"
 

@@ -49,6 +49,9 @@ class Space:
     def free(self) -> int:
         return 0 if self.member.disk_full else 1 << 40
 
+    def fits(self, copy_bytes: int) -> bool:
+        return not self.member.disk_full
+
 
 class Database:
     """A generation's files. Each commit to `store` is durable, and `flushed` follows it."""
@@ -80,6 +83,12 @@ class Database:
         hit("flush-recorded")
         sim.flushes += 1
         return self.flushed
+
+    def reusable_bytes(self) -> int:
+        return 0
+
+    def deletion_bytes(self) -> int:
+        return 0
 
     def grow(self) -> bool:
         was_full, self.map_full = self.map_full, False

@@ -124,7 +124,7 @@ def test_insufficient_space_fails_before_writing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     opened = open_for_write(tmp_path)
-    monkeypatch.setattr(disk_space, "RESERVE_BYTES", 1 << 60)
+    monkeypatch.setattr(disk_space.DiskSpace, "free", lambda _: 1 << 20)
     with pytest.raises(DiskFullError, match="are free"):
         GenerationBuilder(copiers(), opened)
     assert generations(tmp_path) == [1]

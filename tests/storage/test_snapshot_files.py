@@ -329,7 +329,7 @@ def test_insufficient_space_fails_before_writing(
     tmp_path: Path, snapshot: tuple[OutgoingFile, Content], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     file, _ = snapshot
-    monkeypatch.setattr(disk_space, "RESERVE_BYTES", 1 << 60)
+    monkeypatch.setattr(disk_space.DiskSpace, "free", lambda _: 1 << 20)
     with pytest.raises(DiskError, match="free up space"):
         IncomingFolder(tmp_path, CLUSTER, file.name).open()
     assert not folders(tmp_path)

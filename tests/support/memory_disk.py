@@ -228,6 +228,9 @@ class MemDisk:
         file = self.handles[handle]
         file.data.extend(bytes(max(0, size - len(file.data))))
 
+    def can_spare(self, folder: str, size: int) -> bool:
+        return True
+
     def fill_zeros(self, handle: int, size: int) -> None:
         self._call("fill_zeros")
         file = self.handles[handle]

@@ -15,6 +15,7 @@ Invariants:
   5. A proposal is sealed once it exceeds PROPOSAL_BYTES_SOFT. Later requests go into the next.
   6. Unanswered writes contain at most OPEN_SCANS_MAX scans, unless one write has them all. Clients
      with further scans take turns, so the log never holds a long queue of expensive requests.
+  7. While a disk is full, only writes that can't add data are proposed.
 
 envelope.pyx describes the layout of groups and results.
 """
@@ -24,7 +25,7 @@ from libc.stdlib cimport calloc, free, malloc
 from libc.string cimport memcpy, memset
 
 from kvnode._core.bytes.buf cimport (
-    kv_arena_free, kv_arena_init, kv_arena_reset, kv_buf_clear, kv_buf_free, kv_buf_grow,
+    kv_arena, kv_arena_free, kv_arena_init, kv_arena_reset, kv_buf_clear, kv_buf_free, kv_buf_grow,
     kv_buf_trim, kv_put_bytes, kv_rd, kv_rd_init, kv_slice, kv_store_u16, kv_store_u32,
 )
 from kvnode._core.codec.envelope cimport (
@@ -35,13 +36,16 @@ from kvnode._core.codec.envelope cimport (
 )
 from kvnode._core.codec.request_checks cimport Shape, check_range, inspect_request, rules_of_format
 from kvnode._core.codec.kv_messages cimport (
-    CompactReq, PutReq, RangeReq, decode_compact, decode_put, decode_range,
+    CompactReq, PutReq, RangeReq, TxnReq, decode_compact, decode_put, decode_range, decode_txn,
 )
 from kvnode._core.codec.lease_messages cimport lease_grant_complete
 from kvnode._core.codec.publication cimport fits_format
 from kvnode._core.gateway.read_queue cimport READ_SERIALIZABLE, READ_TXN
+from kvnode._core.mvcc.txn_executor cimport txn_has_put
 from kvnode._core.shared.codes cimport *
-from kvnode._core.shared.counters cimport COUNTER_STORED_MAX
+from kvnode._core.shared.counters cimport (
+    COUNTER_LOG_SHORTAGE, COUNTER_QUORUM_SHORTAGE, COUNTER_SHORTAGE, COUNTER_STORED_MAX,
+)
 from kvnode._core.shared.meters cimport meter_now_ns
 from kvnode._core.shared.request_meters cimport meter_response
 
@@ -57,16 +61,35 @@ from kvnode.base.versions import FORMAT_OF_BOUNDS
 cdef enum:
     RELEASE_MAX = 100            # waiting requests released per client and turn
     ARENA_KEEP_REQUEST_BYTES = 65536     # a decoded Txn is up to 36 times its size
+    SHORTAGE_ALL = 2             # storage/disk_space.Shortage
 
 cdef size_t overhead_bytes = GRPC_OVERHEAD_BYTES
 cdef uint8_t format_of_bounds = FORMAT_OF_BOUNDS
 cdef bint[256] writes            # by kind
+cdef bint[256] frees_space
 for _kind, _row in REQUESTS.items():
     writes[<size_t> _kind] = _row.writes
+    frees_space[<size_t> _kind] = _row.frees_space
 
 
 cdef bint is_write(int kind) noexcept nogil:
     return writes[kind & 255]
+
+
+cdef inline uint64_t shortage_of(SharedCounters counters) noexcept:
+    if counters is None:
+        return 0
+    return max(counters.load(COUNTER_SHORTAGE), counters.load(COUNTER_LOG_SHORTAGE),
+               counters.load(COUNTER_QUORUM_SHORTAGE))
+
+
+cdef bint may_add_data(int kind, const uint8_t *p, size_t n, kv_arena *arena) noexcept:
+    """Judges a valid write."""
+    cdef TxnReq txn
+    if kind != KIND_TXN:
+        return not frees_space[kind & 255]
+    kv_arena_reset(arena)
+    return decode_txn(p, n, &txn, arena) != CODE_OK or txn_has_put(&txn)
 
 
 cdef void count_failed(Slot *s, const Group *g) noexcept nogil:
@@ -173,6 +196,9 @@ cdef class Proposer:
             stale = shape.serializable != 0 and shape.linearizable == 0
             self.queue.add_read(ref, READ_TXN | (READ_SERIALIZABLE if stale else 0), p, n)
             return CODE_OK
+        cdef uint64_t shortage = shortage_of(self.counters)
+        if shortage and (shortage == SHORTAGE_ALL or may_add_data(kind, p, n, &self.arena)):
+            return CODE_NO_SPACE
         cdef int scans = min(shape.scans, <size_t> self.scans_max)
         if kind in (KIND_TXN_BATCH, KIND_PUBLISH) and shape.writes == 0:
             scans = self.scans_max       # it needs no write permission, so it always runs alone
@@ -433,6 +459,9 @@ cdef class Proposer:
                 uint32_t user=USER_NODE) -> None:
         """Proposes a request from Python. `own` receives the response under `token`."""
         cdef RequestHandle ref = self.own.handle(0, 0, token, 0, 0, user)
+        if shortage_of(self.counters) == SHORTAGE_ALL:
+            self.own.refuse(&ref, CODE_NO_SPACE)
+            return
         self.accounts.start_write(&ref, False)
         self.add_own(&ref, kind, &body[0] if body.shape[0] else NULL, body.shape[0])
 

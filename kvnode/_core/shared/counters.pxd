@@ -23,7 +23,10 @@ cdef enum:
     COUNTER_OTHERS = 177  # number of other members, according to consensus
     COUNTER_CONSENSUS_LIVENESS = 179  # monotonic microseconds of consensus' last tick
     COUNTER_STORED_MAX = 184  # from the applier, for the groups that gateways propose (state/quota)
-    COUNTER_SHORTAGE = 185  # from the applier: a storage/disk_space.Shortage, while it can't flush
+    # Each of the next three is a storage/disk_space.Shortage. Gateways obey the highest.
+    COUNTER_SHORTAGE = 185  # from the applier, for the database's disk
+    COUNTER_LOG_SHORTAGE = 186  # from consensus, for the log's disk
+    COUNTER_QUORUM_SHORTAGE = 187  # from consensus: the voters that have space are no quorum
     COUNTER_COUNT = 256
 
 cdef class SharedCounters:

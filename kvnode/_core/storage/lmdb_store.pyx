@@ -470,6 +470,19 @@ cdef class LmdbStore(Store):
             "reads": self.lm.active_reads,
         }
 
+    def tree_bytes(self, int tree):
+        """Returns the size of one tree's pages, as of the last commit."""
+        cdef MDB_stat stat
+        cdef void *txn
+        assert 0 <= tree < TREE_COUNT
+        self.need()
+        if lm_begin_read(&self.lm, &txn) != ST_OK:
+            raise StoreError(f"{self.path}: {self.lm.error.decode()}")
+        cdef int rc = mdb_stat((<lm_txn *>txn).txn, self.lm.dbi[tree], &stat)
+        lm_end_read(txn)
+        self.check(rc, "stat")
+        return (stat.ms_branch_pages + stat.ms_leaf_pages) * self.lm.page_bytes
+
     # -- disk
 
     def sync(self):

@@ -1,8 +1,8 @@
 """The health pages /health, /livez and /readyz, with etcd's texts. Caller: api/http/application.
 
 `/health` returns `{"health":"true","reason":""}`, or 503 with the reason `ALARM NOSPACE`,
-`ALARM CORRUPT`, `RAFT NO LEADER` or `RANGE ERROR:...`. `?exclude=NOSPACE` ignores an alarm, and
-`?serializable=true` checks only this member.
+`ALARM CORRUPT`, `NOSPACE: ...` for a full disk, `RAFT NO LEADER` or `RANGE ERROR:...`.
+`?exclude=NOSPACE` ignores that alarm and a full disk. `?serializable=true` checks only this member.
 
 `/livez` and `/readyz` run their checks (`metrics.PROBES`) and return `ok`, or 503 with the list of
 results. `?verbose` always lists the results, and `?exclude=CHECK` skips a check. `/livez/CHECK` and
@@ -78,6 +78,8 @@ async def health(site: Site, scope: Scope) -> Response:
     reason = ""
     if alarms := [name for name in own_alarms(facts) if name not in query.get("exclude", [])]:
         reason = f"ALARM {alarms[0]}"
+    elif (facts.disk_full or facts.quorum_full) and "NOSPACE" not in query.get("exclude", []):
+        reason = f"NOSPACE: {'the disk is' if facts.disk_full else 'too many disks are'} full"
     elif not serializable and not facts.leader:
         reason = "RAFT NO LEADER"
     elif error := await try_read(site, serializable):

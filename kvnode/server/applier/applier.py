@@ -35,6 +35,7 @@ from kvnode._core.shared.counters import (
     APPLIER_LIVENESS,
     GENERATION,
     LEASES,
+    LOG_SHORTAGE,
     OTHERS,
     SHORTAGE,
     STORED_MAX,
@@ -72,7 +73,7 @@ REPORT_BYTES = 16 * MIB
 IDLE_SECONDS = 1.0
 BATCH_BYTES_MAX = 8 * MIB
 BATCH_PART = 16             # of the memory for tables, so that a batch normally fits
-RESERVE_PART = 4            # the database is opened once a quarter of the disk's reserve is free
+OPEN_BYTES = MIB            # the database is opened once this much of its disk is free
 SPACE_POLL_SECONDS = 0.2
 
 
@@ -99,14 +100,14 @@ class Applier:
         self.consensus = ConsensusLink(loop, outside.connect, self.on_connect, self.on_consensus)
         reads = LongReads(self.counters, loop, config.gateways)
         self.freeing = Freeing(state, loop, reads, config.compaction_batch_limit, self.announce)
-        self.defrag = Defragmenter(state, loop, self.consensus, outside.builder, self.on_switched)
+        self.defrag = Defragmenter(state, loop, self.consensus, outside.builder, self.on_switched,
+                                   lambda: self.freeing.slices > 0)
         self.copier = SnapshotCopier(self.opened, loop, self.consensus, outside.copier)
         if config.scrub_period > 0:
             scrubbing = Scrubbing(state, loop, self.consensus, outside, config.scrub_period)
             loop.after(1.0, scrubbing.slice)
         self.use_generation()
-        # This turn starts a flush that is due, and resumes freeing after a long read.
-        loop.every(min(config.flush_interval, IDLE_SECONDS), loop.want_idle)
+        loop.every(min(config.flush_interval, IDLE_SECONDS), self.on_timer)
         loop.at_end(self.turn)
         loop.on_idle(self.freeing.slice)
 
@@ -270,10 +271,22 @@ class Applier:
         if flusher.poll():
             hit("flushed")
             self.announce()     # consensus cuts the log, and the gateways let go of the table
-        shortage = flusher.shortage()
+        shortage = flusher.shortage(self.pending.bytes)
         self.counters.set(SHORTAGE, shortage)
         if shortage:
+            self.loop.turn_within(SPACE_POLL_SECONDS)
+        if flusher.is_blocked():
             self.defrag.abandon("the disk is full", Code.NO_SPACE)
+
+    def on_timer(self) -> None:
+        """Makes space on a full disk. Its turn also starts a due flush, and resumes freeing."""
+        self.loop.want_idle()
+        flusher = self.opened.flusher
+        if flusher.is_blocked():
+            return
+        if self.counters.get(LOG_SHORTAGE):
+            flusher.request(lambda: None)       # so that the log is cut
+        self.defrag.reclaim_space()
 
     # --- gateways -------------------------------------------------------------------------------
 
@@ -353,10 +366,10 @@ class Applier:
 
 
 def wait_for_space(space: DiskSpace) -> None:
-    """Blocks until the disk has space to apply the entries that are already in the log."""
-    if space.free() < space.reserve // RESERVE_PART:
+    """Blocks until the disk has space for the small files that a start writes."""
+    if space.free() < OPEN_BYTES:
         log.error(space.text())
-    while space.free() < space.reserve // RESERVE_PART:
+    while space.free() < OPEN_BYTES:
         time.sleep(SPACE_POLL_SECONDS)
 
 

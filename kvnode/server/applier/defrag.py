@@ -10,6 +10,8 @@ Invariants:
   4. The copy starts after a flush, so it lacks everything that was freed before the request.
   5. Catching up pauses while the copy's memtables are full.
   6. A full disk ends the build, which frees the copy's space.
+  7. A build starts unasked only if the disk is nearly full and the copy at least halves the file.
+  8. If the copy would not fit, the build first waits for a compaction that is being freed.
 """
 
 from __future__ import annotations
@@ -40,6 +42,7 @@ THROTTLE_CHUNKS = 6
 FETCH_TIMEOUT_SECONDS = 2.0     # writes stop waiting if consensus sends no chunk for this long
 POLL_SECONDS = 0.05
 FLUSH_POLL_SECONDS = 0.005
+RECLAIM_SECONDS = 10.0          # between builds that nobody has asked for
 
 
 def retire(loop: Loop, retired: Retired, then: Callable[[], None] = lambda: None) -> None:
@@ -56,6 +59,7 @@ class Defragmenter:
     consensus: ConsensusLink
     new_builder: Callable[[Opened, int], GenerationBuilder]
     on_switched: Callable[[], None]
+    is_freeing: Callable[[], bool]
     waiting: list[Callable[[Code, bytes], None]] = field(default_factory=list)
     flush: object = None            # identifies the flush that the copy is waiting for
     builder: GenerationBuilder | None = None
@@ -65,6 +69,7 @@ class Defragmenter:
     throttle_from: float = 0.0
     throttle_until: float = 0.0
     chunks: int = 0                 # fetched since writes were last allowed
+    reclaim_at: float = 0.0
 
     def throttles(self) -> bool:
         """Returns whether writes must wait. Under full load the copy would never catch up."""
@@ -77,16 +82,34 @@ class Defragmenter:
     def request(self, done: Callable[[Code, bytes], None]) -> None:
         """Calls `done(code, text)` when a compact copy is in use or the attempt has failed."""
         self.waiting.append(done)
-        if self.flush is None and self.builder is None and not self.retiring:
+        if len(self.waiting) == 1 and not self.retiring:
             self._start_next()
+
+    def reclaim_space(self) -> None:
+        """Starts a defragmentation if invariant 7 allows it and the copy fits."""
+        database = self.state.opened.flusher.database
+        space, used = database.space, self.state.machine.used_bytes()
+        if (
+            not (self.waiting or self.retiring or self.is_freeing())
+            and self.loop.now >= self.reclaim_at
+            and space.free() < 2 * space.reserve and space.fits(used)
+            and database.reusable_bytes() > max(used, space.reserve // 2)
+        ):
+            log.info("the disk is nearly full, so the database is defragmented")
+            self.reclaim_at = self.loop.now + RECLAIM_SECONDS
+            self.request(lambda code, text: None)
 
     def _start_next(self) -> None:
         self.retiring = False
+        flusher = self.state.opened.flusher
+        flusher.retiring_bytes = 0
         if not self.waiting:
             return
-        flusher = self.state.opened.flusher
-        if flusher.disk_full:
-            self._finish(Code.NO_SPACE, str(flusher.disk_full))
+        if flusher.is_blocked():
+            self._finish(Code.NO_SPACE, str(flusher.disk_full or "the disk is full"))
+            return
+        if self.is_freeing() and not flusher.database.space.fits(self.state.machine.used_bytes()):
+            self.loop.after(POLL_SECONDS, self._start_next)
             return
         self.started_us = self.loop.clock_us()
         metrics.DEFRAG_RUNNING.set(1)
@@ -164,6 +187,8 @@ class Defragmenter:
         assert self.builder is not None
         assert new.machine.state_hash == self.state.machine.state_hash, "the copy has diverged"
         fields = {"generation": self.builder.number, "live-bytes": self.state.machine.used_bytes()}
+        old_bytes = self.state.machine.used_bytes()
+        old_bytes += self.state.opened.flusher.database.reusable_bytes()
         hit("defrag-switch")
         try:
             retire(self.loop, self.builder.switch(), self._start_next)
@@ -172,6 +197,7 @@ class Defragmenter:
             return
         hit("defrag-switched")
         self.retiring = True
+        self.state.opened.flusher.retiring_bytes = old_bytes
         self.state.machine = new.machine
         self.on_switched()
         log.info("defragmented", extra={"fields": fields})

@@ -18,7 +18,7 @@ Entry = tuple[int, int, memoryview]
 
 
 class Pending:
-    """The queue of one applier."""
+    """The queue of one applier. `bytes` is the size of its entries."""
 
     def __init__(self) -> None:
         self.clear()
@@ -26,7 +26,7 @@ class Pending:
     def clear(self) -> None:
         """Forgets all entries and the commit index."""
         self.entries: list[Entry] = []
-        self.commit_index = self.commit_term = 0
+        self.bytes = self.commit_index = self.commit_term = 0
 
     def feed(self, payload: bytes, applied: int) -> None:
         """Accepts a FEED frame. `applied` is the database's applied index."""
@@ -36,6 +36,9 @@ class Pending:
             last = self.entries[-1][0] if self.entries else applied
             assert first > applied, f"H2: entry {first} replaces applied {applied}"
             assert first <= last + 1, f"H1: entry {first} leaves a gap after {last}"
+            self.bytes += len(feed.entries)
+            if first <= last:
+                self.bytes -= _size(self.entries[first - applied - 1 :])
             self.entries[first - applied - 1 :] = entries
         if feed.commit_index:
             self.commit_index, self.commit_term = feed.commit_index, feed.commit_term
@@ -56,8 +59,14 @@ class Pending:
             size += len(data)
         batch = self.entries[:count]
         del self.entries[:count]
+        self.bytes -= size
         return batch, size
 
     def put_back(self, batch: list[Entry]) -> None:
         """Undoes the last `take`."""
         self.entries[:0] = batch
+        self.bytes += _size(batch)
+
+
+def _size(entries: list[Entry]) -> int:
+    return sum(len(data) for _, _, data in entries)

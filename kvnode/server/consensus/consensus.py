@@ -27,7 +27,7 @@ from kvnode._core.consensus.entry_path import EntryPath
 from kvnode._core.consensus.proposals import REMOTE, Proposal, Proposals
 from kvnode._core.net.peer_header import Incoming
 from kvnode._core.raft.codec import decode_message, encode_entries
-from kvnode._core.raft.types import PROPOSE, SNAPSHOT, ReadState, SoftState
+from kvnode._core.raft.types import APPEND, PROPOSE, SNAPSHOT, ReadState, SoftState
 from kvnode._core.raft.types import Role as RaftRole
 from kvnode._core.shared import metrics
 from kvnode._core.shared.counters import COMMIT, CONSENSUS_LIVENESS, TERM, SharedCounters
@@ -98,7 +98,7 @@ class Consensus:
         self.applier = applier = ApplierLink(server, loop)
         self.members = members = MemberLinks(loop, outside.peers, node.report_gone)
         self.handover = Handover(node, loop)
-        self.disk = DiskWatch(wal, outside.space(), counters, self.handover.on_full_disk)
+        self.disk = DiskWatch(wal, outside.space(), counters, node, members)
         self.snapshots = SnapshotTransfers(
             start, loop, node, wal, members, applier, counters, outside.snapshots()
         )
@@ -240,6 +240,8 @@ class Consensus:
         self.integrity.on_tick()
         self.leases.on_tick()
         self.disk.on_tick()
+        if self.disk.shortage:
+            self.handover.on_full_disk(self.disk.full_peers)
         self.check_quota()
 
     # --- Raft -----------------------------------------------------------------------------------
@@ -252,6 +254,10 @@ class Consensus:
         if message.type == PROPOSE and self.node.role == RaftRole.LEADER:
             for entry in message.entries:
                 self.proposals.add_forwarded(entry.data)
+        elif message.type == APPEND and not self.disk.has_ample_space:
+            if self.disk.has_room_for(sum(len(entry.data) for entry in message.entries)):
+                self.node.step(message)
+                self.take_readies()     # so that the next message sees the room that is left
         elif message.type != SNAPSHOT or self.snapshots.may_step(message):
             self.node.step(message)
 

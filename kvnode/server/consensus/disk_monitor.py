@@ -1,52 +1,69 @@
-"""Monitors the log's disk for lack of space and for stalled writes.
+"""Monitors the log's disk for stalled writes, and all members' disks for lack of space.
 
-The applier reports when it can't flush (storage/flusher). Writes are then refused too.
+The applier reports on the database's disk (storage/flusher). The gateways refuse new writes by the
+shared counters. docs/design/disk-space.md has the rules.
+
+Invariants:
+  1. Writes are refused on a member whose disk is full, and on all members once the voters that
+     have space are no quorum. So a quorum can always delete and compact.
+  2. A follower whose log has no room drops new entries, as a network might, and keeps running.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
 
-from kvnode._core.consensus.proposals import Proposal, Proposals
-from kvnode._core.shared.counters import SHORTAGE, SharedCounters
-from kvnode.base.codes import REQUESTS
-from kvnode.storage.disk_space import BLOCKED_TEXT, DiskSpace, Shortage
+from kvnode._core.consensus.proposals import REMOTE, Proposal, Proposals
+from kvnode._core.net.peer_header import Incoming
+from kvnode._core.shared.counters import LOG_SHORTAGE, QUORUM_SHORTAGE, SHORTAGE, SharedCounters
+from kvnode.net.peer_frames import PeerFrame
+from kvnode.raft.node import Node
+from kvnode.server.consensus.member_links import PING_SECONDS, MemberLinks
+from kvnode.storage.disk_space import DATABASE_FULL_TEXT, DiskSpace, Shortage
 from kvnode.storage.log.log import Log
 
 log = logging.getLogger("consensus")
 
 SLOW_US = 1_000_000
 UNCHECKED_BYTES = 16384
-ESSENTIAL_BYTES = 512
-ESSENTIAL_KINDS = frozenset(kind for kind, row in REQUESTS.items() if row.frees_space)
-_FIRST_KIND_AT = 88  # after the headers of the batch and of its first group
-
-
-def is_essential(batch: bytes) -> bool:
-    """Return whether a proposal is a small request that frees space or opens a session."""
-    return len(batch) <= ESSENTIAL_BYTES and batch[_FIRST_KIND_AT] in ESSENTIAL_KINDS
+FULL_TICKS = 10             # how long a member's DISK_FULL holds
+SEEN_SECONDS = 3 * PING_SECONDS
+DELETES_PART = 4            # of a segment, which is kept for deletes and compaction
+ELECTIONS_PART = 64         # of a segment, which is kept for votes and Raft's own entries
+LARGE_PART = 64             # of the reserve: a larger proposal is assumed to add data
 
 
 class DiskWatch:
     """`has_ample_space` means that up to UNCHECKED_BYTES are accepted without a space check."""
 
     def __init__(
-        self, wal: Log, space: DiskSpace, counters: SharedCounters, hand_over: Callable[[], bool]
+        self, wal: Log, space: DiskSpace, counters: SharedCounters, node: Node, members: MemberLinks
     ) -> None:
         self.wal = wal
-        self.counters = counters
-        self.hand_over = hand_over
         self.space = space
-        self.full = self.slow = self.has_ample_space = False
-
-    def clear_full(self) -> None:
-        if self.full:
-            self.full = False
-            log.info("the disk has free space again: writes are accepted")
+        self.counters = counters
+        self.node = node
+        self.members = members
+        self.shortage = Shortage.NONE       # of this member, on either disk
+        self.full_peers: dict[int, int] = {}    # for how many more ticks each counts as full
+        self.needed_bytes = wal.segment_bytes // ELECTIONS_PART     # for the latest entries
+        self.slow = self.has_ample_space = False
+        members.handlers[PeerFrame.DISK_FULL] = self.on_peer_full
 
     def on_tick(self) -> None:
-        """Log when writes stall or resume, and update `has_ample_space`."""
+        """Check the disk, and tell the gateways and the other members."""
+        self.check_speed()
+        self.check_space()
+        if not self.has_ample_space:
+            self.wal.spares.trim()
+        if self.shortage:
+            for member in self.members.last_seen.keys() - {self.node.id}:
+                self.members.send(member, PeerFrame.DISK_FULL, b"", urgent=True)
+        self.full_peers = {m: left - 1 for m, left in self.full_peers.items() if left}
+        self.check_quorum()
+
+    def check_speed(self) -> None:
+        """Log when writes stall or resume."""
         slow = self.wal.writer.in_flight_age_us() > SLOW_US
         if slow and not self.slow:
             log.error(
@@ -56,34 +73,59 @@ class DiskWatch:
         elif self.slow and not slow:
             log.info("the disk is responding again")
         self.slow = slow
-        self.has_ample_space = (
-            self.space.free() >= 2 * self.space.reserve and not self.counters.get(SHORTAGE))
-        if self.has_ample_space:
-            self.clear_full()
+
+    def check_space(self) -> None:
+        """Update `shortage` and `has_ample_space`."""
+        free, reserve, segment = self.space.free(), self.space.reserve, self.wal.segment_bytes
+        room, of_log = self.wal.room_bytes(), Shortage.NONE
+        if room < self.needed_bytes and free < segment:
+            of_log = Shortage.ALL
+        elif free < reserve // 2 or (room < segment // DELETES_PART and free < segment + reserve):
+            of_log = Shortage.SOME
+        self.counters.set(LOG_SHORTAGE, of_log)
+        shortage = Shortage(max(of_log, self.counters.get(SHORTAGE)))
+        if shortage and not self.shortage:
+            log.error(self.space.text() if of_log else DATABASE_FULL_TEXT)
+        elif self.shortage and not shortage:
+            log.info("the disk has free space again: writes are accepted")
+        self.shortage = shortage
+        self.has_ample_space = free >= 2 * reserve and not shortage
+
+    def on_peer_full(self, frame: Incoming) -> None:
+        if frame.sender in self.members.last_seen:
+            self.full_peers[frame.sender] = FULL_TICKS
+            self.check_quorum()
+
+    def check_quorum(self) -> None:
+        """Carry out the second half of invariant 1."""
+        voters, full = self.node.configuration.voters, self.full_peers
+        able = [m for m in voters if m not in full and (
+            not self.shortage if m == self.node.id else self.members.seen_within(m, SEEN_SECONDS))]
+        is_short = len(able) <= len(voters) // 2 and any(m in full for m in voters)
+        self.counters.set(QUORUM_SHORTAGE, Shortage.SOME if is_short else Shortage.NONE)
 
     def retry_spares(self) -> None:
         """Resume preparing spare segments once a full disk has space again."""
-        if self.wal.spares.error is not None and not self.space.low():
+        if not self.space.low():
             self.wal.spares.retry()
 
-    def take_refused(self, proposals: Proposals) -> list[Proposal]:
-        """Remove and return the proposals that must be refused for lack of space.
+    def has_room_for(self, size: int) -> bool:
+        """Return whether a follower's log can take entries with this much data."""
+        if not size:
+            return True
+        self.needed_bytes = size + self.wal.segment_bytes // ELECTIONS_PART
+        return self.wal.reserve_space(self.needed_bytes)
 
-        Below the disk's reserve, only essential proposals are accepted. Below half of it, only
-        this process's own proposals are. The applier's `Shortage` has the same two steps.
+    def take_refused(self, proposals: Proposals) -> list[Proposal]:
+        """Remove and return the proposals that were on their way when the disk became full.
+
+        Most may use the reserve. Another member's always may, because it can't be told otherwise.
         """
         if self.has_ample_space and proposals.bytes <= UNCHECKED_BYTES:
             return []
-        free, reserve = self.space.free(), self.space.reserve
-        shortage = self.counters.get(SHORTAGE)
-        if free >= reserve and not shortage:
-            self.clear_full()
+        self.check_space()
+        if not self.shortage:
             return []
-        if not self.full:
-            self.full = True
-            log.error(self.space.text() if free < reserve else BLOCKED_TEXT)
-        if self.hand_over():
-            return []   # the proposals wait for a leader that has space
-        has_room = free >= reserve // 2 and shortage != Shortage.ALL
+        bytes_max = self.space.reserve // LARGE_PART
         return proposals.keep(
-            lambda peer, batch: peer is None or (has_room and is_essential(batch)))
+            lambda peer, batch: peer is None or peer is REMOTE or len(batch) <= bytes_max)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 
 from kvnode._core.raft.types import Role
 from kvnode.raft.node import Node
@@ -22,9 +22,9 @@ class Handover:
         self.loop = loop
         self.full_disk_at = -FULL_DISK_SECONDS
 
-    def start(self) -> bool:
+    def start(self, but: Collection[int] = ()) -> bool:
         """Start a transfer. Return False if this member does not lead, or has no successor."""
-        if successor := self.node.maybe_successor():
+        if successor := self.node.maybe_successor(but):
             self.node.transfer_leadership(successor)
         return successor is not None
 
@@ -40,15 +40,9 @@ class Handover:
 
         poll()
 
-    def on_full_disk(self) -> bool:
-        """Try to transfer leadership, and return whether a transfer is in progress.
-
-        Attempts are FULL_DISK_SECONDS apart, because the other disks may be full too.
-        """
-        if self.node.transferee:
-            return True
-        if self.loop.now < self.full_disk_at + FULL_DISK_SECONDS or not self.start():
-            return False
-        self.full_disk_at = self.loop.now
-        log.warning("transferring leadership to another member, whose disk may have free space")
-        return True
+    def on_full_disk(self, also_full: Collection[int]) -> None:
+        """Try to transfer leadership to a member that has space, once in FULL_DISK_SECONDS."""
+        is_due = self.loop.now >= self.full_disk_at + FULL_DISK_SECONDS
+        if is_due and not self.node.transferee and self.start(but=also_full):
+            self.full_disk_at = self.loop.now
+            log.warning("transferring leadership to another member, whose disk has free space")

@@ -16,7 +16,8 @@ from kvnode.server.consensus.member_links import MemberLinks
 from kvnode.server.consensus.snapshots import SnapshotTransfers
 from kvnode.storage.log.log import Log
 
-TAIL_BYTES = 64 * MIB          # always kept in a cluster
+TAIL_BYTES = 64 * MIB           # kept in a cluster
+TIGHT_PART = 4                  # of the tail on a nearly full disk, so that two segments suffice
 LAGGING_BYTES = 512 * MIB       # the most that a leader keeps for lagging followers
 MARK_BYTES = 4 * MIB
 
@@ -59,7 +60,8 @@ class KeptLog:
         node = self.node
         if self.members.net is None or node.configuration.members() == (node.id,):
             return flushed
-        keep = min(flushed, self._index_before(self.tail_bytes))
+        tail_bytes = self.tail_bytes // (1 if self.disk.has_ample_space else TIGHT_PART)
+        keep = min(flushed, self._index_before(tail_bytes))
         needs: dict[int, int] = {m: progress.keep_from() for m, progress in node.progress.items()}
         needed = min([*needs.values(), self.snapshots.keep_from(keep)])
         near = self._index_before(self.mark_bytes)

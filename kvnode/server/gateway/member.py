@@ -14,7 +14,9 @@ from kvnode._core.shared.counters import (
     APPLIED,
     COMMIT,
     DAMAGE,
+    LOG_SHORTAGE,
     QUARANTINE,
+    QUORUM_SHORTAGE,
     SHORTAGE,
     SOLE,
     TERM,
@@ -39,7 +41,7 @@ from kvnode.server.gateway.turns import Turns
 from kvnode.server.gateway.users import Users
 from kvnode.server.process import Start
 from kvnode.state.quota import ALARM_CORRUPT, Alarm, decode_alarms
-from kvnode.storage.disk_space import BLOCKED_TEXT, DiskSpace
+from kvnode.storage.disk_space import DATABASE_FULL_TEXT, QUORUM_FULL_TEXT, DiskSpace
 from kvnode.storage.quarantine import read_mark
 
 APPLIED_SECONDS = 0.002
@@ -64,7 +66,7 @@ class Member:
     def __post_init__(self) -> None:
         self.member_id = self.start.member
         self.founders = [table.Member(*founder) for founder in self.start.founders]
-        self.disk = DiskSpace(self.start.layout.state)
+        self.log_disk = DiskSpace(self.start.layout.wal)
         self.defrags = Callbacks()
         self.changes = Callbacks()
         self.exports = Exports(self.view, self.founders, self.turns)
@@ -113,10 +115,12 @@ class Member:
         warnings = []
         if damage := counters.get(DAMAGE):
             warnings.append(f"damaged data was found {damage} times: see the node's log")
-        if self.disk.low():
-            warnings.append(self.disk.text())
+        if counters.get(LOG_SHORTAGE):
+            warnings.append(self.log_disk.text())
         elif counters.get(SHORTAGE):
-            warnings.append(BLOCKED_TEXT)
+            warnings.append(DATABASE_FULL_TEXT)
+        elif counters.get(QUORUM_SHORTAGE):
+            warnings.append(QUORUM_FULL_TEXT)
         return Facts(
             db_bytes=size,
             db_used_bytes=used,
@@ -129,6 +133,8 @@ class Member:
             term=counters.get(TERM),
             alarms=tuple((alarm, member) for member, alarm, _ in alarms),
             warnings=tuple(warnings),
+            disk_full=bool(counters.get(LOG_SHORTAGE) or counters.get(SHORTAGE)),
+            quorum_full=bool(counters.get(QUORUM_SHORTAGE)),
             quarantine=quarantine,
             quarantined_peers=frozenset(flagged) - {self.member_id},
             downgrade=members.downgrade or "",

@@ -65,6 +65,9 @@ class Disk(Protocol):
     def fill_zeros(self, handle: int, size: int) -> None:
         """Write zeros up to `size` and sync, so that later overwrites change no metadata."""
 
+    def can_spare(self, folder: str, size: int) -> bool:
+        """Return whether the disk would still have ample space after `size` more bytes."""
+
     def rename(self, src: str, dst: str) -> None: ...
     def unlink(self, path: str) -> None: ...
     def fsync_dir(self, path: str) -> None: ...

@@ -279,6 +279,11 @@ class Log(LogEnd):
     def _head_durable(self, segment: Segment) -> bool:
         return segment.head_ticket is not None and segment.head_ticket <= self.done
 
+    def room_bytes(self) -> int:
+        """Return about how much can be appended without more disk space."""
+        rest = max(0, self.segment_bytes - self.encoder.offset)
+        return rest + self.spares.expected() * self.segment_bytes
+
     def try_reserve(self, size: int) -> bool:
         """Reserve space for a record of `size` bytes and some state. Return whether it worked."""
         try:

@@ -9,6 +9,7 @@ Invariants
  1. Cut segments are removed oldest first, and the folder is synced after each. The segments that
     remain after a crash are therefore consecutive.
  2. Jobs run in order in one background thread. The caller waits for them only in `close`.
+ 3. A spare is prepared ahead only while the disk has ample space. Otherwise it comes from a cut.
 """
 
 import re
@@ -50,7 +51,8 @@ class Spares:
     def maintain(self) -> None:
         """Collect finished jobs and prepare missing spares. After an error, wait for `retry`."""
         self._collect(wait=False)
-        while self.error is None and self._expected() < self._keep:
+        while (self.error is None and self.expected() < self._keep
+               and self._disk.can_spare(self._folder, self._bytes)):
             self.jobs.append((True, self._disk.background(self._prepare, self._new_path())))
 
     def retry(self) -> None:
@@ -58,10 +60,16 @@ class Spares:
         self.error = None
         self.maintain()
 
+    def trim(self) -> None:
+        """Delete the recycled spares beyond `keep`, to give their space back."""
+        self._collect(wait=False)
+        while len(self.ready) > self._keep:
+            self.jobs.append((False, self._disk.background(self._delete, *self.ready.pop())))
+
     def retire(self, segments: list[Segment]) -> None:
         """Recycle or delete cut segments, taking over their handles (invariant 1)."""
         for segment in segments:
-            path = self._new_path() if self._expected() <= self._keep else ""
+            path = self._new_path() if self.expected() <= self._keep else ""
             self.jobs.append((bool(path), self._disk.background(self._recycle, segment, path)))
 
     def reserve(self, sizes: list[int]) -> None:
@@ -102,7 +110,8 @@ class Spares:
             except OSError as e:
                 self.error = e
 
-    def _expected(self) -> int:
+    def expected(self) -> int:
+        """Return the number of spares that are ready or on their way."""
         return len(self.ready) + sum(yields_spare for yields_spare, _ in self.jobs)
 
     def _no_space(self, e: OSError) -> NoSpaceError:

@@ -50,7 +50,7 @@ def test_a_failed_copy_is_reported_and_the_applier_continues(
     loop = Loop()
     done = Mock(side_effect=lambda *_: loop.stop())
     builder = partial(generation.GenerationBuilder, copiers())
-    Defragmenter(OpenState(opened, Mock()), loop, Mock(), builder, Mock()).request(done)
+    Defragmenter(OpenState(opened, Mock()), loop, Mock(), builder, Mock(), bool).request(done)
     run(loop, opened)
     code, text = done.call_args.args
     assert code == Code.UNAVAILABLE and b"I/O error" in text
@@ -64,7 +64,7 @@ def test_a_defragmentation_starts_after_its_own_flush(opened: Opened) -> None:
         flushed.append(opened.flusher.index)
         raise DiskFullError("no space")
 
-    defrag = Defragmenter(OpenState(opened, Mock()), Loop(), Mock(), builder, Mock())
+    defrag = Defragmenter(OpenState(opened, Mock()), Loop(), Mock(), builder, Mock(), bool)
     defrag.request(done)
     opened.flusher.flush_now()
     defrag.abandon("abandoned")
@@ -80,7 +80,7 @@ def test_a_defragmentation_starts_after_its_own_flush(opened: Opened) -> None:
 
 def test_a_defragmentation_does_not_wait_for_a_flush_that_has_no_space(opened: Opened) -> None:
     opened.flusher.disk_full, done = DiskFullError("full"), Mock()
-    Defragmenter(OpenState(opened, Mock()), Loop(), Mock(), Mock(), Mock()).request(done)
+    Defragmenter(OpenState(opened, Mock()), Loop(), Mock(), Mock(), Mock(), bool).request(done)
     done.assert_called_once_with(Code.NO_SPACE, b"full")
 
 
@@ -89,7 +89,7 @@ def test_catching_up_waits_while_the_copys_memtables_are_full() -> None:
     state.machine.applied_index, new.machine.applied_index = 9, 5
     new.opened.flusher.disk_full = None
     new.opened.flusher.must_wait.side_effect = [True, False]
-    Defragmenter(state, loop, consensus, Mock(), Mock(), new=new).catch_up()
+    Defragmenter(state, loop, consensus, Mock(), Mock(), bool, new=new).catch_up()
     consensus.send.assert_not_called()
     loop.after.call_args.args[1]()
     consensus.send.assert_called_once()
@@ -99,11 +99,12 @@ def test_catching_up_waits_while_the_copys_memtables_are_full() -> None:
 def test_a_full_disk_ends_the_build_but_not_the_applier(step: str) -> None:
     state, new, builder, done, full = Mock(), Mock(), Mock(), Mock(), DiskFullError("full")
     state.machine.applied_index = 6
+    state.machine.used_bytes = state.opened.flusher.database.reusable_bytes = int
     new.machine = state.machine if step == "switch" else Mock(applied_index=5)
     new.opened.flusher.disk_full = full if step == "flush" else None
     new.apply.side_effect = builder.switch.side_effect = full
     defrag = Defragmenter(
-        state, Mock(now=0.0), Mock(), Mock(), Mock(), [done], builder=builder, new=new)
+        state, Mock(now=0.0), Mock(), Mock(), Mock(), bool, [done], builder=builder, new=new)
     if step == "large entry":
         defrag.on_fetched(encode_entries([(6, 1, 0, b"")]))
     else:

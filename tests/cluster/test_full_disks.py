@@ -1,0 +1,85 @@
+"""Members whose disks fill up report it at once, keep running, and recover by themselves."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from kvnode.base.codes import Code
+from kvnode.base.errors import RequestError
+from kvnode.base.limits import MIB
+from kvnode.client.client import Client
+from tests.faults.disk_faults import fill, small_disk, why_not
+from tests.support.cluster import Cluster, serving
+from tests.support.corruption import page
+from tests.support.full_disk import health, put_until_full
+from tests.support.linear import wait_until
+from tests.support.node import Node
+from tests.support.node_storage import metric
+
+FULL = "NOSPACE: the disk is full"
+
+
+@pytest.fixture
+def cluster(tmp_path: Path) -> Iterator[Cluster]:
+    """Three members with a disk each. At the end, no process may have been restarted."""
+    if reason := why_not("mount"):
+        pytest.skip(reason)
+    with ExitStack() as stack:
+        folders = {n: stack.enter_context(small_disk(tmp_path / str(n), 192)) / "data"
+                   for n in range(3)}
+        made = stack.enter_context(
+            serving(Cluster(tmp_path, 3, "--wal-segment-bytes=4MiB", folders=folders)))
+        pids = [node.process_ids() for node in made.nodes]
+        yield made
+        assert [node.process_ids() for node in made.nodes] == pids
+
+
+def assert_refuses(node: Node, reason: str) -> None:
+    wait_until("the report", lambda: health(node) == reason)
+    assert metric(node, "kvnode_disk_full") == (reason == FULL)
+    assert page(node, "/livez").startswith("200")
+    with Client(f"http://{node.address}") as client, pytest.raises(RequestError) as refused:
+        client.put(b"refused", timeout=60)
+    assert refused.value.code == Code.NO_SPACE
+
+
+def assert_recovers(cluster: Cluster) -> None:
+    wait_until("the all-clear", lambda: not any(map(health, cluster.nodes)))
+    for node in cluster.nodes:
+        with Client(f"http://{node.address}", timeout=60) as client:
+            client.put(b"accepted")
+
+
+@pytest.mark.slow(seconds=40)
+def test_a_full_follower_refuses_and_catches_up_later(cluster: Cluster) -> None:
+    leader, follower = cluster.leader(), cluster.followers()[0]
+    filler = fill(follower.data_dir.parent, 0)
+    assert_refuses(follower, FULL)
+    with Client(leader.endpoint, timeout=60) as client:
+        for number in range(30):    # more than the follower's log can take
+            client.put(b"k/%d" % number, bytes(MIB))
+    assert_refuses(follower, FULL)
+    assert not health(leader)
+    filler.unlink()
+    assert_recovers(cluster)
+
+
+@pytest.mark.slow(seconds=60)
+def test_a_quorum_keeps_its_room_to_delete(cluster: Cluster) -> None:
+    """The leader's disk is larger than the others."""
+    leader, followers = cluster.leader(), cluster.followers()
+    for node in followers:
+        fill(node.data_dir.parent, 100 * MIB)
+    with Client(leader.endpoint, timeout=60) as client:
+        stored = put_until_full(client, 10, 150_000)
+        assert_refuses(leader, "NOSPACE: too many disks are full")
+    assert_refuses(followers[0], FULL)
+    with Client(f"http://{followers[0].address}", timeout=60) as client:
+        deleted = client.delete(b"k", prefix=True)
+        assert deleted.deleted == stored
+        client.compact(deleted.header.revision, physical=True)
+    assert_recovers(cluster)
