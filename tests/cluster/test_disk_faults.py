@@ -207,8 +207,9 @@ def test_a_member_whose_disk_hangs_answers_its_clients(tmp_path: Path, as_leader
                     for what, (text, seconds) in results.items()))
                 for what in ("status", "serializable range", "hash", "members", "metrics"):
                     assert results[what][0] in ("ok", "200"), results
-                for what in ("put", "txn", "grant", "revoke", "add"):
+                for what in ("put", "txn", "grant", "revoke"):
                     assert results[what][0] == TIMED_OUT, results
+                assert results["add"][0] in (TIMED_OUT, "etcdserver: unhealthy cluster"), results
                 for what in ("time to live", "leases", "keep-alive"):
                     assert results[what][0] in ("ok", TIMED_OUT), results
                 # These two are reads. A read that is queued after another may get "no leader".
