@@ -53,6 +53,14 @@ groups:
           summary: "{{ $labels.instance }} refuses writes, because the alarm NOSPACE is active."
           runbook_url: docs/operations.md#the-disk-is-full
 
+      - alert: KvnodeDiskFull
+        expr: kvnode_disk_full{job=~".*kvnode.*"} == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} refuses writes, because its disk is full."
+          runbook_url: docs/operations.md#the-disk-is-full
+
       - alert: KvnodeFlushesFail
         expr: increase(kvnode_memtable_flush_failures_total{job=~".*kvnode.*"}[5m]) > 0
         labels: {severity: critical}
