@@ -186,14 +186,15 @@ def test_leases_and_locks(console: Console, store: Client) -> None:
 
 
 def test_cluster(console: Console, store: Client) -> None:
-    def has_charted_a_write() -> bool:
+    def has_charted_requests() -> bool:
         store.put("k", "v")
-        return any(one["writes"] and one["p99"] for one in console.get("cluster")["points"])
+        store.get("k")
+        return any(all(point.values()) for point in console.get("cluster")["points"])
 
     def shows(name: str, value: object) -> None:
         wait_until(lambda: console.get("cluster")[name] == value)
 
-    wait_until(has_charted_a_write)
+    wait_until(has_charted_requests)
     (member,) = console.get("cluster")["members"]
     assert member["leader"] and 0 < member["used"] <= member["quota"]
     store.alarms("ACTIVATE", "NOSPACE", int(member["id"], 16))

@@ -40,8 +40,9 @@ export function History({ kind, path = "", from, to }) {
             <a key=${one.revision} class="list-group-item list-group-item-action"
                href=${link(view, { path, to: one.revision })}
                aria-current=${one.revision === newer}>
-              <div class="toolbar m-0"><span class="me-auto">Revision ${one.revision}</span>
-                <${Counts} summary=${one} /></div>
+              <div class="toolbar m-0 gap-1 justify-content-end">
+                <span class="me-auto">Revision ${one.revision}</span><${Counts} summary=${one} />
+              </div>
               ${!isKey && html`<div class="small text-body-secondary text-truncate">
                 ${one.keys.slice(0, 5).map((key) => key.path.slice(path.length)).join(", ")}</div>`}
             </a>`)}
