@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from playwright.sync_api import Page
 
 FEW_KEYS = 1000
-REPEATS = 15
+REPEATS = 7
 # Opens an empty view and then the folder. Returns the milliseconds until its rows are painted.
 OPEN_FOLDER = """async () => {
   const shown = async (selector) => {
@@ -83,5 +83,6 @@ def rows(options: Options) -> Iterator[Row]:
     """Yields the rows. Here the baseline is kvnode too."""
     with chromium() as browser:
         for subfolders in (100, 0):
-            yield from layout_rows(options, browser.new_page(), subfolders)
-            browser.contexts[0].close()
+            with browser.new_page() as page:
+                page.set_default_timeout(1000 * WAIT_SECONDS)
+                yield from layout_rows(options, page, subfolders)
