@@ -168,7 +168,7 @@ def test_three_lost_volumes(pods: Pods, client: Client) -> None:
     assert client.get("first") and client.auth_status().enabled
 
 
-def test_growing_and_founding_again(pods: Pods) -> None:
+def test_resizing_and_founding_again(pods: Pods) -> None:
     """This release has the default values."""
     pods.namespace.release({})
     pods.start(0, 1, 2)
@@ -178,10 +178,15 @@ def test_growing_and_founding_again(pods: Pods) -> None:
         pods.namespace.release({"members": 5})
         pods.start(3, 4)
         pods.wait_ready()
-        assert len(voters(client)) == 5
-
-        pods.lose(0, 1, 2, 3, 4)
+        ids = voters(client)
+        for number in (3, 4):
+            client.member_remove(ids.pop(f"kvnode-{number}"))
+            assert pods.members.pop(number).wait_end() == 0
         pods.namespace.release({})
+        pods.roll()
+        assert voters(client) == ids
+
+        pods.lose(0, 1, 2)
         pods.start(0, 1, 2)
         check_waiting(pods, [0, 1, 2], "no other member responds")
         pods.namespace.kubectl("delete", "configmap/kvnode-founding")
