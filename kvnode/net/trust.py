@@ -30,7 +30,7 @@ from kvnode.net.certificate_names import issuer_of, subject_of
 SERVER, CLIENT = ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH
 ANY_USE = ExtendedKeyUsageOID.ANY_EXTENDED_KEY_USAGE
 INTERMEDIATES_MAX = 4
-UNREADABLE = (ValueError, x509.InvalidVersion, x509.DuplicateExtension,
+UNREADABLE = (ValueError, TypeError, x509.InvalidVersion, x509.DuplicateExtension,
               x509.UnsupportedGeneralNameType)
 """What `cryptography` raises for a malformed certificate."""
 

@@ -11,6 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
+from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import rsa
 from OpenSSL import SSL
 
@@ -87,8 +88,12 @@ def test_a_refused_session_cannot_be_resumed(chains: Chains, version: int) -> No
         session = client.tls.get_session()
 
 
-def test_a_stranger_gets_an_alert(chains: Chains, tmp_path: Path) -> None:
-    own = Authority(tmp_path).member()
+@pytest.mark.parametrize("more", [[], [x509.UnrecognizedExtension(
+    x509.ExtensionOID.TLS_FEATURE, b"\x30\x00")]], ids=["well-formed", "malformed"])
+def test_a_stranger_gets_an_alert(
+    chains: Chains, tmp_path: Path, more: list[x509.ExtensionType]
+) -> None:
+    own = Authority(tmp_path).member(more=more)
     client = Handshake(new_context(str(own.cert), str(own.key)), "localhost")
     server = Handshake(members(chains).context)
     with pytest.raises(CertificateError, match=r"^unable to get local issuer certificate$"):
