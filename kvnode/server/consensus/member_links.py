@@ -41,6 +41,7 @@ class MemberLinks:
         self.net: PeerNet | None = None
         self.handlers: dict[int, Handler] = {}  # by PeerFrame
         self.last_seen: dict[int, float] = {}   # the loop's time of each member's latest frame
+        self.listening_since = 0.0
 
     def set_members(self, urls: Mapping[int, Sequence[str]], listen: bool = False) -> None:
         """Set the peer URLs of all members. Bind the peer port if there are two, or if `listen`."""
@@ -48,6 +49,7 @@ class MemberLinks:
             if len(urls) < 2 and not listen:
                 return
             self.net = self.create_net()
+            self.listening_since = self.loop.now
             self.handlers[PeerFrame.PING] = self.net.on_ping
             self.handlers[PeerFrame.PONG] = self.net.on_pong
             self.loop.add_source(self.net, self.receive)
@@ -78,6 +80,14 @@ class MemberLinks:
     def seen_within(self, member: int, seconds: float) -> bool:
         """Return whether a frame from `member` has arrived in the last `seconds`."""
         return self.loop.now - self.last_seen.get(member, 0.0) < seconds
+
+    def has_been_silent(self, member: int, seconds: float) -> bool:
+        """Return whether `member` has sent nothing for `seconds`, while this member was listening.
+
+        Followers hear only each other's PINGs, so the silence must last for at least two of them.
+        """
+        since = max(self.last_seen.get(member, 0.0), self.listening_since)
+        return self.loop.now - since >= max(seconds, 2 * PING_SECONDS)
 
     def close(self) -> None:
         """Release the peer port."""

@@ -230,7 +230,9 @@ class Membership:
         send = partial(self.members.net.reply, frame, PeerFrame.MEMBER_RESPONSE)
         if not self.node.leader:
             send(MemberChanged(change.token, Code.NO_LEADER).encode())
-        elif self.active(change.member):    # a member that runs has not lost its data
+        elif change.op == MemberOp.REMOVE and (     # a member that runs has not lost its data
+                change.member == self.start.member
+                or not self.members.has_been_silent(change.member, self.timeout)):
             send(MemberChanged(change.token, Code.MEMBER_EXIST).encode())
         else:
             self.enqueue(change, send)
