@@ -469,8 +469,8 @@ class Supervisor:
         self._stop("gateway", deadline - 2.5)
         self._stop("consensus", deadline - 1.5)
         self._stop("applier", deadline)
-        self._stop("relay", deadline)
-        for process in self.copiers:
+        relays = [c.process for c in self.children if c.role == "relay" and c.process]
+        for process in (*relays, *self.copiers):
             process.send(signal.SIGKILL)
             process.wait()
         for sock in (*self._sockets(), *self.relay_sockets):

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import os
 import random
 import shutil
+import signal
 import stat
 import time
 from collections.abc import Sequence
@@ -12,11 +14,12 @@ from pathlib import Path
 import grpc
 import pytest
 
+from kvnode.client.client import Client
 from kvnode.proto import rpc_pb2 as rpcpb
 from kvnode.server.process import run_folder
 from tests.cluster.nemesis import Trial, trial
 from tests.support.authority import Authority
-from tests.support.cluster import Cluster, MemberNode
+from tests.support.cluster import Cluster, MemberNode, serving
 from tests.support.linear import wait_until
 from tests.support.membership import call
 from tests.support.process import free_ports
@@ -96,6 +99,17 @@ def test_relays_are_killed_at_any_moment(tmp_path: Path) -> None:
             made.wait_ops(20)
         for node, before in zip(made.cluster.nodes, others, strict=True):
             assert before.items() <= node.process_ids().items()
+
+
+def test_the_relay_survives_a_sigterm_to_all_processes(tmp_path: Path) -> None:
+    """A leader that is stopping needs it to hand over its leadership."""
+    with serving(Cluster(tmp_path, 2, *Authority(tmp_path).peer_flags(), scheme="https")) as made:
+        leader = made.leader()
+        relay = leader.process_ids()["relay"]
+        os.kill(relay, signal.SIGTERM)
+        with Client(leader.endpoint, timeout=60) as client:
+            client.put("key", "needs the other member")
+        assert leader.process_ids()["relay"] == relay
 
 
 def kill_relay(node: MemberNode) -> None:

@@ -259,8 +259,10 @@ def _host_of(family: int, address: Any) -> str:
 
 
 def main(start: Start) -> None:
-    """Run the relay process. It has nothing to save, so SIGTERM just ends it."""
+    """Run the relay process. It has nothing to save, so the supervisor ends it with SIGKILL."""
     set_up_child("relay", start)
+    # systemd may send SIGTERM to all processes, and consensus needs the relay for its handover.
+    signal.signal(signal.SIGTERM, signal.SIG_IGN)
     requests, *listeners = (socket.socket(fileno=fd) for fd in start.relay_fds)
     relay = Relay(start.config.peer_tls, start.layout.run)
     uvloop.run(relay.run(requests, listeners, lambda: start.ready(relay.loop.call_later)))
