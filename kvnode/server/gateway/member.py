@@ -66,7 +66,6 @@ class Member:
     def __post_init__(self) -> None:
         self.member_id = self.start.member
         self.founders = [table.Member(*founder) for founder in self.start.founders]
-        self.log_disk = DiskSpace(self.start.layout.wal)
         self.defrags = Callbacks()
         self.changes = Callbacks()
         self.exports = Exports(self.view, self.founders, self.turns)
@@ -116,7 +115,7 @@ class Member:
         if damage := counters.get(DAMAGE):
             warnings.append(f"damaged data was found {damage} times: see the node's log")
         if counters.get(LOG_SHORTAGE):
-            warnings.append(self.log_disk.text())
+            warnings.append(DiskSpace(self.start.layout.wal).text())
         elif counters.get(SHORTAGE):
             warnings.append(DATABASE_FULL_TEXT)
         elif counters.get(QUORUM_SHORTAGE):
