@@ -1,7 +1,7 @@
 """Gets an identity for an empty data directory without an operator (--auto-join).
 
 The supervisor calls this before any other process runs. The node founds the cluster if the founding
-record allows it. Otherwise it asks a member to remove the one that had its peer URLs, and to add it
+record allows it. Otherwise it asks the leader to remove the member that had its peer URLs, and to add it
 as a learner with a new ID. The leader promotes it when it has caught up. Until one of these
 succeeds, the node waits and logs why.
 
@@ -153,7 +153,7 @@ def _directory_id(layout: Layout) -> str:
 
 
 def join(config: Config, layout: Layout, views: Iterable[View]) -> Identity:
-    """Joins through the first member that can make the changes. Errors: NotYetError."""
+    """Joins through the leader, which alone accepts the changes. Errors: NotYetError."""
     reasons = []
     for view in views:
         try:
@@ -191,6 +191,8 @@ def _change(config: Config, layout: Layout, view: View, change: ChangeMember) ->
     code = Code(MemberChanged.decode(response[1]).code)
     if code == Code.NO_LEADER:
         raise NotYetError("has no leader")
+    if code == Code.LEADER_CHANGED:
+        raise NotYetError("is not the leader")
     if code == Code.MEMBER_EXIST:
         raise NotYetError(f"still hears from member {change.member:x}, which has this peer URL")
     if code != Code.OK:

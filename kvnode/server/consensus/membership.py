@@ -234,6 +234,8 @@ class Membership:
                 change.member == self.start.member
                 or not self.members.has_been_silent(change.member, self.timeout)):
             send(MemberChanged(change.token, Code.MEMBER_EXIST).encode())
+        elif not self.leads():      # a follower may be the only one that is cut off from it
+            send(MemberChanged(change.token, Code.LEADER_CHANGED).encode())
         else:
             self.enqueue(change, send)
 

@@ -20,7 +20,7 @@ def test_start_count_of_a_leaving_member_is_kept_until_the_joint_change_ends() -
     """The member still votes until then, so peers must be able to detect a stale copy of it."""
     reported: list[Any] = []
     net = SimpleNamespace(set_known=lambda *known: reported.append(known))
-    links = SimpleNamespace(handlers={}, net=net, set_members=lambda urls: None)
+    links = SimpleNamespace(handlers={}, net=net, set_members=lambda urls, listen: None)
     node = SimpleNamespace(configuration=Configuration(IDS))
     start = SimpleNamespace(config=Config(), member=1, founders=())
     membership: Any = Membership(start, None, node, None, [], links, None)  # type: ignore[arg-type]
