@@ -10,6 +10,10 @@ Invariants:
      another call with that lease may already have reported success.
   2. Each holder's key has a higher create revision than that of any earlier holder, so the
      revision can serve as a fencing token.
+
+As in etcd, calls with one lease share one key. If a stalled member deletes it for a cancelled call
+only after a retry on another member has won, the retry loses the lock. Writes that are
+guarded by the key then fail.
 """
 
 from __future__ import annotations
