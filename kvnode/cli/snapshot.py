@@ -137,7 +137,8 @@ snapshot = {"save": save, "status": status, "restore": restore}
     "",
     Flag("from", "Data directory of a stopped etcd. For a cluster, give those of a majority, "
          "separated by commas or by repeating the flag", metavar="DIR,...", repeats=True),
-    Flag("from-wal-dir", "Directory of etcd's log, if etcd ran with --wal-dir", metavar="DIR"),
+    Flag("from-wal-dir", "Directory of etcd's log for each --from, if etcd ran with --wal-dir",
+         metavar="DIR,...", repeats=True),
     *MEMBER_FLAGS,
 )
 def migrate(args: Args) -> None:
@@ -154,7 +155,7 @@ def migrate(args: Args) -> None:
     sources = [path for path in getattr(args, "from").split(",") if path]
     if not sources:
         raise Fault("--from is missing", EXIT_ARGS, "give the data directory of a stopped etcd")
-    with best_of(sources, args.from_wal_dir) as best:
+    with best_of(sources, [path for path in args.from_wal_dir.split(",") if path]) as best:
         if args.initial_cluster:
             data_dir, identity = restoring.new_identity(member_flags(args))
         else:

@@ -19,6 +19,7 @@ import contextlib
 import fcntl
 import re
 from collections.abc import Iterator, Sequence
+from itertools import zip_longest
 from pathlib import Path
 
 from kvnode.base.errors import CallerError, CorruptionError
@@ -98,13 +99,17 @@ class EtcdMember:
 
 
 @contextlib.contextmanager
-def best_of(paths: Sequence[str], wal_dir: str = "") -> Iterator[EtcdMember]:
+def best_of(paths: Sequence[str], wal_dirs: Sequence[str] = ()) -> Iterator[EtcdMember]:
     """Opens the member whose log has every acknowledged entry.
 
-    Raises CallerError unless `paths` are a majority of one cluster's voters.
+    `wal_dirs` is empty, or has the log's directory for each path. Raises CallerError unless `paths`
+    are a majority of one cluster's voters.
     """
+    if wal_dirs and len(wal_dirs) != len(paths):
+        raise CallerError("give one --from-wal-dir for each --from, in the same order")
     with contextlib.ExitStack() as stack:
-        found = [stack.enter_context(contextlib.closing(EtcdMember(p, wal_dir))) for p in paths]
+        found = [stack.enter_context(contextlib.closing(EtcdMember(path, wal_dir)))
+                 for path, wal_dir in zip_longest(paths, wal_dirs, fillvalue="")]
         best = max(found, key=lambda member: (member.rank, member.log.member))
         voters = {member.id for member in best.members.voters()}
         here = {member.log.member for member in found}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shutil
 import tarfile
 from pathlib import Path
 
@@ -58,3 +59,13 @@ def test_a_newer_etcd_that_inherited_the_database_has_its_voters(
     monkeypatch.setattr("kvnode.etcd_files.membership.from_v2_store", lambda *_: None)
     with best_of([str(folder / "n1"), str(folder / "n2")]) as best:
         assert len(best.members.voters()) == 3
+
+
+def test_each_member_may_have_its_log_elsewhere(folder: Path, tmp_path: Path) -> None:
+    names = ("n1", "n2")
+    paths = [str(shutil.copytree(folder / name, tmp_path / "data" / name)) for name in names]
+    logs = [str(shutil.move(f"{path}/member/wal", f"{path}-log")) for path in paths]
+    with best_of(paths, logs) as best:
+        assert len(best.members.voters()) == 3
+    with pytest.raises(CallerError, match="for each --from"), best_of(paths, logs[:1]):
+        pass
