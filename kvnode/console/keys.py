@@ -14,7 +14,7 @@ from typing import NamedTuple
 from kvnode.base import limits
 from kvnode.base.errors import CallerError
 from kvnode.client.client import Client
-from kvnode.client.conditions import create_revision, delete, get, mod_revision, put
+from kvnode.client.conditions import delete, get, mod_revision, put
 from kvnode.client.messages import prefix_end
 from kvnode.client.results import KeyValue, RangeResult
 from kvnode.console.access import Access, Json, Span, maybe_unchanged
@@ -103,10 +103,10 @@ class Keys:
         return {"done": (current and current["value"]) == value, "key": current}
 
     def delete_folder(self, path: Key, counted_at: int) -> Json:
-        """Deletes a folder, unless it has got new keys after the revision `counted_at`."""
+        """Deletes a folder, unless a key in it was written after the revision `counted_at`."""
         if not path.endswith(b"/"):
             raise CallerError("only a folder can be deleted, and its name ends with a slash")
-        result = self._client.txn(create_revision(path, prefix=True) < counted_at + 1,
+        result = self._client.txn(mod_revision(path, prefix=True) < counted_at + 1,
                                   then=[delete(path, prefix=True)])
         return {"done": result.succeeded}
 

@@ -122,7 +122,9 @@ def test_deleting_a_folder_spares_uncounted_keys(console: Console, store: Client
     counted_at = console.get("folder", path="a/")["revision"]
     added = store.put("a/3").revision
     assert not console.post("delete_folder", path="a/", counted_at=counted_at)["done"]
-    assert console.post("delete_folder", path="a/", counted_at=added)["done"]
+    changed = store.put("a/1", "edited").revision
+    assert not console.post("delete_folder", path="a/", counted_at=added)["done"]
+    assert console.post("delete_folder", path="a/", counted_at=changed)["done"]
     assert [kv.key for kv in store.range("", prefix=True).kvs] == [b"a", b"a0"]
 
 

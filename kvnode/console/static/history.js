@@ -133,6 +133,10 @@ function Change({ folder, path, action, opened, ...rest }) {
 
 function RestoreKey({ path, revision, ...rest }) {
   const versions = useVersions(path, 0, revision), [now, then] = versions.data || [];
+  if (then?.lease && !now) {
+    return html`<${Dialog} title="This key can't be restored" ...${rest}>
+      It had a lease. Without one it would stay for ever, and might block a lock.<//>`;
+  }
   return versions.data
     ? html`<${Review} path=${path} stored=${now} value=${then?.value ?? null} ...${rest} />`
     : html`<${Dialog} wide title="Roll back" ...${rest}><${Loaded} from=${versions} /><//>`;
