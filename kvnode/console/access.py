@@ -87,6 +87,10 @@ class Access:
                  for span in readable)
         return [part for part in parts if part.ends_after(part.start)]
 
+    def covers(self, prefix: bytes) -> bool:
+        """Returns whether all keys with a prefix are readable."""
+        return self.spans(prefix) == [Span(*prefix_range(prefix))]
+
     def _look_up(self) -> list[Span]:
         try:
             self._client.range(*EVERYTHING, count_only=True)

@@ -13,7 +13,7 @@ from kvnode.base.errors import CallerError
 from kvnode.base.limits import CONSOLE_PAGE_ENTRIES
 from kvnode.client.client import Client
 from kvnode.client.messages import prefix_range
-from kvnode.console.access import Json, Span, maybe_unchanged
+from kvnode.console.access import Access, Json, Span, maybe_unchanged
 from kvnode.console.names import Key, name_of
 from kvnode.pipeline.progress import Progress
 
@@ -24,8 +24,9 @@ _WINDOW_GROWTH = 16
 class History:
     """Each public method answers one request of the page."""
 
-    def __init__(self, client: Client) -> None:
+    def __init__(self, client: Client, access: Access) -> None:
         self._client = client
+        self._access = access
 
     def revisions(
         self, path: Key, folder: bool, progress: Progress, limit: int = CONSOLE_PAGE_ENTRIES,
@@ -38,6 +39,8 @@ class History:
         """
         if not (path or folder):
             raise CallerError("a key can't be empty")
+        if folder and not self._access.covers(path):
+            return {"partial": True}
         span = Span(*prefix_range(path)) if folder else Span.of_key(path)
         if unchanged := maybe_unchanged(self._client, [span], since):
             return unchanged

@@ -54,6 +54,7 @@ class Keys:
         previews = self._previews([one.key for one in page if one.stored]) if values else {}
         return {
             "revision": revision, "count": count, "readable": bool(spans),
+            "whole": self._access.covers(path),
             "next": name_of(rest[0].key) if rest else None,
             "entries": [{**_describe(one.stored), **previews.get(one.key, {})} if one.stored
                         else {"path": name_of(one.key), "count": one.keys} for one in page]}

@@ -8,14 +8,16 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from itertools import islice
 
 from kvnode.base.codes import Code
 from kvnode.base.errors import CallerError, RequestError
-from kvnode.base.limits import CONSOLE_LEASES_MAX, CONSOLE_PAGE_ENTRIES
+from kvnode.base.limits import CONSOLE_LEASES_MAX, CONSOLE_PAGE_ENTRIES, CONSOLE_SCAN_KEYS
 from kvnode.client.client import Client
 from kvnode.client.results import TimeToLiveResult
-from kvnode.console.access import Json
+from kvnode.console.access import Access, Json
 from kvnode.console.names import name_of
+from kvnode.pipeline.store_reader import StoreReader
 
 _KEYS_PER_LEASE = 5
 _VALUE_BYTES = 100
@@ -24,8 +26,9 @@ _VALUE_BYTES = 100
 class Leases:
     """Lease IDs travel as hex, because JavaScript's numbers have only 53 bits."""
 
-    def __init__(self, client: Client) -> None:
+    def __init__(self, client: Client, access: Access) -> None:
         self._client = client
+        self._access = access
 
     def leases(self, id: str = "", skip: int = 0) -> Json:
         """Returns a page of all leases with their first keys, or one lease with more keys."""
@@ -59,7 +62,16 @@ class Leases:
 
     def _ids(self) -> list[int]:
         """The store's order is by expiry, so it changes with every renewal."""
-        return sorted(lease.id for lease in self._client.leases().leases)
+        try:
+            return sorted(lease.id for lease in self._client.leases().leases)
+        except RequestError as error:
+            if error.code != Code.PERMISSION_DENIED:
+                raise
+        # Some lease has a key that the user may not read. So look at the user's own first keys.
+        reader = StoreReader(self._client)
+        keys = (one for span in self._access.spans(b"") for page in reader.pages(*span)
+                for one in page)
+        return sorted({one.lease for one in islice(keys, CONSOLE_SCAN_KEYS)} - {0})
 
     def _read(self, ids: list[int]) -> Iterator[TimeToLiveResult]:
         """Leaves out a lease that has expired, or that has a key which the user may not read."""

@@ -91,7 +91,8 @@ class Console:
         self._urls = [*dict.fromkeys(endpoint.url for endpoint in client.endpoints)]
         self._access = Access(client, user)
         self._cluster = Cluster(self._urls, connect, credentials)
-        keys, history, leases = Keys(client, self._access), History(client), Leases(client)
+        keys, history = Keys(client, self._access), History(client, self._access)
+        leases = Leases(client, self._access)
         methods: dict[str, list[Callable[..., Json | BinaryIO]]] = {
             "GET": [self.session, keys.folder, keys.key, keys.search, history.revisions,
                     history.diff, history.rollback_preview, history.export, self._cluster.cluster,

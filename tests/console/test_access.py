@@ -60,7 +60,14 @@ def test_a_user_sees_what_their_roles_may_read(url: str, root: Client) -> None:
         assert console.get("folder", path="", since=since)["unchanged"]
         assert len(console.get("revisions", path="/team/a/", folder=True)["revisions"]) == 2
         assert console.get("cluster")["members"][0]["leader"]
-        assert console.get("locks")["locks"] == []
+        assert console.get("revisions", path="/team/", folder=True) == {"partial": True}
+        assert [console.get("folder", path=path)["whole"] for path in ("/team/", "/team/a/")] == [
+            False, True]
+        foreign, own = (root.lease_grant(600).id for _ in range(2))
+        root.put("/db/leased", "v", lease=foreign)
+        root.put(f"zoo/lock/{own:x}", lease=own)
+        assert [lock["name"] for lock in console.get("locks")["locks"]] == ["zoo/lock"]
+        assert [lease["id"] for lease in console.get("leases")["leases"]] == [f"{own:x}"]
         assert console.post("save", path="/team/a/3", value="", seen=0)["done"]
         for reply in (console.try_get("key", path="/db/password"),
                       console.try_post("save", path="/team/c/2", value="", seen=0)):

@@ -14,7 +14,7 @@ export function Folder({ path = "", start }) {
   return html`
     <${Heading} kind="folder" path=${path} tab="folder">
       <${Button} icon="Search" href=${link("search", { prefix: path })}>Search<//>
-      ${hasKeys && html`
+      ${hasKeys && folder.data.whole && html`
         <${Button} icon="Download" onClick=${() => setOpen(() => Export)}>Export<//>`}
       ${!session.read_only && html`
         ${hasKeys && path && html`

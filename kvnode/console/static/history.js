@@ -20,7 +20,11 @@ export function History({ kind, path = "", from, to }) {
     event.preventDefault();
     go(view, { path, ...Object.fromEntries(new FormData(event.target)) });
   }
-  function content({ revisions, more, compacted }) {
+  function content({ revisions, more, compacted, partial }) {
+    if (partial) {
+      return html`<${Empty} icon="Lock" title="No history for this folder">
+        ${session.user} may not read all of it. Open one of its subfolders or keys.<//>`;
+    }
     const note = compacted > 0 && `The history before revision ${compacted} has been compacted.`;
     if (!revisions.length && !to) {
       return html`<${Empty} icon="Undo2" title="No changes">
