@@ -1,8 +1,8 @@
 """Gets an identity for an empty data directory without an operator (--auto-join).
 
 The supervisor calls this before any other process runs. The node founds the cluster if the founding
-record allows it. Otherwise it asks the leader to remove the member that had its peer URLs, and to add it
-as a learner with a new ID. The leader promotes it when it has caught up. Until one of these
+record allows it. Otherwise it asks the leader to remove the member that had its peer URLs, and to
+add it as a learner with a new ID. The leader promotes it when it has caught up. Until one of these
 succeeds, the node waits and logs why.
 
 The requests go to the peer port, so they need a member's certificate and no user.

@@ -63,7 +63,7 @@ def test_a_user_sees_what_their_roles_may_read(url: str, root: Client) -> None:
         assert console.get("revisions", path="/team/", folder=True) == {"partial": True}
         assert [console.get("folder", path=path)["whole"] for path in ("/team/", "/team/a/")] == [
             False, True]
-        foreign, own = (root.lease_grant(600).id for _ in range(2))
+        foreign, own = (root.grant(600).id for _ in range(2))
         root.put("/db/leased", "v", lease=foreign)
         root.put(f"zoo/lock/{own:x}", lease=own)
         assert [lock["name"] for lock in console.get("locks")["locks"]] == ["zoo/lock"]
