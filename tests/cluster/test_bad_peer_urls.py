@@ -43,7 +43,8 @@ def test_a_learner_with_an_unusable_url_is_only_unreachable(tmp_path: Path) -> N
             for url in reversed(PEER_URLS):
                 client.member_update(learner, [url])
         cluster.settle()
-        assert [node.process_ids() for node in cluster.nodes] == before
+        for node, processes in zip(cluster.nodes, before, strict=True):
+            assert processes.items() <= node.process_ids().items()  # an https URL adds a relay
         cluster.stop()
         cluster.start()
         with Client(cluster.leader().endpoint, timeout=30) as client:
