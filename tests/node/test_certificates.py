@@ -16,7 +16,7 @@ from kvnode.base.codes import Code
 from kvnode.base.errors import RequestError, UnavailableError
 from kvnode.client.client import Client
 from kvnode.client.credentials import Credentials
-from tests.support.authority import SERVER, Authority, Certificate
+from tests.support.authority import SERVER, Authority, Certificate, client_context
 from tests.support.etcd import Etcd, find, why_missing
 from tests.support.node import Node
 from tests.support.process import free_ports
@@ -77,7 +77,7 @@ def fetch(
     `tls13` selects TLS 1.3, where the rejection arrives after the client's handshake.
     """
     own = pki.clients[name]
-    context = ssl.create_default_context(cafile=str(pki.ca.root.cert))
+    context = client_context(pki.ca.root.cert)
     context.set_ecdh_curve("prime256v1")    # the fastest curve
     if not tls13:
         context.maximum_version = ssl.TLSVersion.TLSv1_2

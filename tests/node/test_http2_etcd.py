@@ -6,7 +6,6 @@ Responses are compared as in test_http_etcd. Both servers must also work behind 
 from __future__ import annotations
 
 import json
-import ssl
 import subprocess
 from base64 import b64encode
 from collections.abc import Iterator
@@ -20,6 +19,7 @@ import pytest
 
 from kvnode.proto import rpc_pb2 as pb
 from tests.support import etcd
+from tests.support.authority import client_context
 from tests.support.etcd import Etcd
 from tests.support.h2_client import Answer, Client, message
 from tests.support.http_comparison import HEADERS, body_of, plain, wait_for_version
@@ -237,7 +237,7 @@ def test_separate_urls_for_http_and_metrics(tmp_path: Path) -> None:
     if etcd.find("etcd") is None:
         pytest.skip(etcd.why_missing())
     cert, key = certificate(tmp_path)
-    trust = ssl.create_default_context(cafile=str(cert))
+    trust = client_context(cert)
     for make in (Node, Etcd):
         http, metrics = free_ports(2)
         server = make(

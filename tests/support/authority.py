@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import datetime
 import ipaddress
+import ssl
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -27,6 +28,16 @@ class Certificate:
     key: Path
     made: x509.Certificate
     secret: ec.EllipticCurvePrivateKey
+
+
+def client_context(cafile: Path | str) -> ssl.SSLContext:
+    """Returns a context that trusts `cafile`, and behaves the same on every version of Python.
+
+    Since 3.13, Python's default demands extensions that many certificates lack, such as ours.
+    """
+    context = ssl.create_default_context(cafile=cafile)
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    return context
 
 
 def _host(name: str) -> x509.GeneralName:

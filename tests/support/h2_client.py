@@ -24,6 +24,7 @@ import h2.settings
 
 from kvnode._core.http2.connection import Connection, Http2
 from tests.ext.echo_calls import CHAT, ECHO, FLOOD, LONG, SHARED, EchoMethods
+from tests.support.authority import client_context
 
 START = 1_000_000_000
 SECOND = 1_000_000
@@ -260,7 +261,7 @@ class Client(Pair):
     def __init__(self, port: int, cafile: Path | None = None, **options: Any) -> None:
         self.sock = socket.create_connection(("127.0.0.1", port), timeout=20)
         if cafile is not None:
-            context = ssl.create_default_context(cafile=str(cafile))
+            context = client_context(cafile)
             context.set_alpn_protocols(["h2", "http/1.1"])
             self.sock = context.wrap_socket(self.sock, server_hostname="localhost")
             assert self.sock.selected_alpn_protocol() == "h2"  # type: ignore[attr-defined]

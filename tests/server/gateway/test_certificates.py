@@ -19,7 +19,7 @@ from kvnode.base.peer_certificate import common_name, is_for
 from kvnode.net import certificates as tls
 from kvnode.net.certificates import Certificates, self_signed
 from kvnode.server.gateway import listener
-from tests.support.authority import Authority, Certificate
+from tests.support.authority import Authority, Certificate, client_context
 from tests.support.config import load
 from tests.support.listener import Running
 
@@ -86,7 +86,7 @@ def test_certificates_are_replaced_under_load(
 
     def presented() -> int:
         """Returns the serial number of the certificate that a new connection receives."""
-        client = ssl.create_default_context(cafile=str(both))
+        client = client_context(both)
         client.load_cert_chain(old.cert, old.key)
         with (
             socket.create_connection(("127.0.0.1", running.port)) as raw,
@@ -159,7 +159,7 @@ def test_the_reason_for_a_refusal_is_sent_and_logged(
 ) -> None:
     monkeypatch.setattr(listener, "REFUSAL_LOG_SECONDS", 600.0)
     running = Running(certificates(ca, ca.server()))
-    client = ssl.create_default_context(cafile=str(ca.root.cert))
+    client = client_context(ca.root.cert)
     if days is not None:
         own = ca.issue("late", days=days)
         client.load_cert_chain(own.cert, own.key)
@@ -278,7 +278,7 @@ def test_self_signed(tmp_path: Path) -> None:
     first = Path(cert).read_bytes()
     self_signed(options)
     assert Path(cert).read_bytes() == first
-    context = ssl.create_default_context(cafile=cert)
+    context = client_context(cert)
     (known,) = context.get_ca_certs()
     names = {"subjectAltName": [(kind, value) for kind, value in _names(cert)]}
     assert is_for(names, "127.0.0.1") and is_for(names, "n1.example") and is_for(names, "localhost")

@@ -16,7 +16,7 @@ from kvnode.net import tls
 from kvnode.net.certificates import Certificates
 from kvnode.server.gateway import listener
 from kvnode.server.gateway.listener import PREFACE
-from tests.support.authority import Authority
+from tests.support.authority import Authority, client_context
 from tests.support.config import load
 from tests.support.h2_client import message
 from tests.support.listener import Running
@@ -158,7 +158,7 @@ def test_tls(secure: Running, certificate: tuple[Path, Path]) -> None:
 def test_alpn(
     secure: Running, certificate: tuple[Path, Path], offer: list[str], chosen: str
 ) -> None:
-    client = ssl.create_default_context(cafile=str(certificate[0]))
+    client = client_context(certificate[0])
     client.set_alpn_protocols(offer)
     with (
         socket.create_connection(("127.0.0.1", secure.port)) as raw,

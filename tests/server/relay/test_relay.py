@@ -27,7 +27,7 @@ from kvnode.net.peer_endpoints import PeerEndpoints, open_requests, router_path
 from kvnode.net.peer_frames import PeerFrame
 from kvnode.net.peer_sockets import PeerNet, fetch_cluster
 from kvnode.server.relay import pipe, relay
-from tests.support.authority import CLIENT, Authority, Certificate
+from tests.support.authority import CLIENT, Authority, Certificate, client_context
 from tests.support.config import load
 from tests.support.etcd import Etcd, find, why_missing
 from tests.support.peer_frames import CLUSTER, SECONDS_MAX, send, wait
@@ -119,7 +119,7 @@ def nets(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Nets]:
 
 def probe(port: int, trusted: Path, own: Certificate | None, hello: bytes) -> bytes:
     """Sends `hello` to a peer port. Returns the first response byte, or nothing if rejected."""
-    context = ssl.create_default_context(cafile=str(trusted))
+    context = client_context(trusted)
     if own is not None:
         context.load_cert_chain(own.cert, own.key)
     try:
@@ -343,7 +343,7 @@ def piped(ca: Authority, nets: Nets) -> Iterator[tuple[socket.socket, socket.soc
     """Yields a member's TLS connection, and the socket at which libzmq would receive it."""
     own = ca.member()
     folder = nets.endpoints(1, *ca.peer_flags(own)).folder
-    context = ssl.create_default_context(cafile=str(ca.root.cert))
+    context = client_context(ca.root.cert)
     context.load_cert_chain(own.cert, own.key)
     with (
         socket.create_server(router_path(folder), family=socket.AF_UNIX) as router,
