@@ -5,6 +5,7 @@ The 60-second idle timeout is tested in tests/server/gateway/test_gateway.py.
 
 from __future__ import annotations
 
+import os
 import shutil
 import signal
 import subprocess
@@ -112,10 +113,15 @@ def test_session_can_be_resumed_until_it_is_closed(connect: Connect, binding: Bi
     assert values(binding.ask(RANGE, get(b"resumed"))) == [b"1"]
 
 
-def test_nothing_is_accepted_before_hello_ok(binding: Binding) -> None:
-    binding.send(HELLO, kvnodepb.Hello(version_max=1, want_session=True).SerializeToString())
-    binding.send(PING)
-    assert binding.error() == (MALFORMED, b"the first message must be HELLO")
+def test_nothing_is_accepted_before_hello_ok(node: Node, binding: Binding) -> None:
+    applier = node.process_ids()["applier"]
+    os.kill(applier, signal.SIGSTOP)        # so that the session can't be opened yet
+    try:
+        binding.send(HELLO, kvnodepb.Hello(version_max=1, want_session=True).SerializeToString())
+        binding.send(PING)
+        assert binding.error() == (MALFORMED, b"the first message must be HELLO")
+    finally:
+        os.kill(applier, signal.SIGCONT)
 
 
 def test_a_second_hello_changes_the_session(binding: Binding) -> None:

@@ -32,7 +32,8 @@ def test_two_nodes_with_long_paths(tmp_path: Path) -> None:
                 assert client.put(b"key").header.revision == 2
                 client.defragment()
             run, pids = node.data_dir / "run", node.process_ids()
-            names = {"copier", *(f"{role}.{pids[role]}" for role in ("consensus", "applier"))}
+            names = {"copier", "relay"}
+            names |= {f"{role}.{pids[role]}" for role in ("consensus", "applier")}
             assert {address.rpartition("/")[2] for address in bound_addresses(node)} == names
             assert all((run / name).is_socket() for name in names)
             assert stat.S_IMODE(run.stat().st_mode) == 0o700
