@@ -12,7 +12,7 @@ from kvnode._core.http2.python_calls import PyStreams
 from kvnode.api import auth, cluster, locks, maintenance, reflection
 from kvnode.api.calls import Handler, Reply, serve
 from kvnode.api.errors import Refused
-from kvnode.api.health import Health
+from kvnode.api.grpc_health import Health
 from kvnode.api.http.site import Caller
 from kvnode.api.node import Done, Node
 from kvnode.api.service import RPCS

@@ -197,7 +197,7 @@ class Supervisor:
         meters.create(self.layout.counters, config.gateways)
         meters.attach(self.layout.counters, meters.SUPERVISOR)
         if config.auth_token != "simple":
-            from kvnode.server.gateway.signing import Keys, parse_options
+            from kvnode.server.gateway.jwt_tokens import Keys, parse_options
 
             Keys(parse_options(config.auth_token))
         for path in filter(None, (config.zmq_key_file, config.zmq_allowed_keys_file)):

@@ -1,4 +1,4 @@
-"""Reads users and roles from this member's database. Callers: users, tokens, signing."""
+"""Reads users and roles from this member's database. Callers: users, tokens, jwt_tokens."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """Authentication in a gateway: logs users in, and resolves tokens and certificates to users.
 
 `_core/gateway/admission` calls it to identify clients, and the handlers in `api/auth` call it to
-read users and roles. Tokens are issued by `tokens` or by `signing`.
+read users and roles. Tokens are issued by `tokens` or by `jwt_tokens`.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from kvnode.server.gateway.tokens import SimpleTokens
 from kvnode.server.gateway.turns import Turns
 
 if TYPE_CHECKING:
-    from kvnode.server.gateway.signing import SignedTokens
+    from kvnode.server.gateway.jwt_tokens import SignedTokens
 
 
 class Users(StoredUsers):
@@ -47,7 +47,7 @@ class Users(StoredUsers):
             self.tokens = SimpleTokens(
                 admission, self, cluster, requests, config.auth_token_ttl, expires=number == 0)
         else:
-            from kvnode.server.gateway.signing import SignedTokens, parse_options  # costs 20 MiB
+            from kvnode.server.gateway.jwt_tokens import SignedTokens, parse_options  # costs 20 MiB
 
             self.tokens = SignedTokens(admission, self, parse_options(config.auth_token))
         admission.user_of = self.user_of
