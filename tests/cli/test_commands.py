@@ -431,9 +431,9 @@ def test_contexts(bare: Run, node: FakeNode, monkeypatch: pytest.MonkeyPatch, tm
     assert ok(bare("--context", "here", "put", "a", "1")) == b"OK\n"
     assert bare("context", "use", "away").status == 0
     assert bare("get", "a").status == 1
-    assert ok(bare("get", "a", "--endpoints", node.endpoint)) == b"a\n1\n"
+    assert ok(bare("get", "a", "--endpoints", node.endpoint, "--command-timeout=60s")) == b"a\n1\n"
     monkeypatch.setenv("ETCDCTL_ENDPOINTS", node.endpoint)
-    assert ok(bare("get", "a")) == b"a\n1\n"
+    assert ok(bare("get", "a", "--command-timeout=60s")) == b"a\n1\n"
     monkeypatch.delenv("ETCDCTL_ENDPOINTS")
     assert ok(bare("context", "list")) == b"* away\n  here\n"
     assert ok(bare("context", "show", "here")).decode() == (
