@@ -50,7 +50,7 @@ class _AnySecret(HMACAlgorithm):
     programs that let the token choose its method. Here the operator has chosen it."""
 
     def prepare_key(self, key: Any) -> bytes:
-        return bytes(key)
+        return key.encode() if isinstance(key, str) else bytes(key)
 
 
 for _bits in ("256", "384", "512"):
