@@ -49,7 +49,7 @@ LARGE = {
     "compaction": Group("Compaction", [requests.puts_beside_compaction], continues=True),
     "defragmentation": Group(
         "Defragmentation", [requests.puts_beside_defragmentation], continues=True),
-    "catch_up": Group("Catching up", [clusters.puts_beside_catch_up]),
+    "catch_up": Group("Catching up", [clusters.puts_beside_catch_up], continues=True),
     "many_keys": Group("Many keys", [
         partial(storage.other_load, part=5, value_size=256, goal=2.5),
     ]),
