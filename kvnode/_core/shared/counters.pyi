@@ -17,6 +17,8 @@ QUARANTINE: int
 OTHERS: int
 STORED_MAX: int
 SHORTAGE: int
+LOG_SHORTAGE: int
+QUORUM_SHORTAGE: int
 CONSENSUS_LIVENESS: int
 
 class SharedCounters:
