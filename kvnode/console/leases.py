@@ -12,7 +12,12 @@ from itertools import islice
 
 from kvnode.base.codes import Code
 from kvnode.base.errors import CallerError, RequestError
-from kvnode.base.limits import CONSOLE_LEASES_MAX, CONSOLE_PAGE_ENTRIES, CONSOLE_SCAN_KEYS
+from kvnode.base.limits import (
+    CONSOLE_LEASES_MAX,
+    CONSOLE_PAGE_ENTRIES,
+    CONSOLE_SCAN_BYTES,
+    CONSOLE_SCAN_KEYS,
+)
 from kvnode.client.client import Client
 from kvnode.client.results import TimeToLiveResult
 from kvnode.console.access import Access, Json
@@ -61,17 +66,26 @@ class Leases:
         return {"locks": locks, "unchecked": max(0, len(ids) - CONSOLE_LEASES_MAX)}
 
     def _ids(self) -> list[int]:
-        """The store's order is by expiry, so it changes with every renewal."""
+        """Returns sorted IDs, because the store's order changes with every renewal."""
         try:
             return sorted(lease.id for lease in self._client.leases().leases)
         except RequestError as error:
             if error.code != Code.PERMISSION_DENIED:
                 raise
-        # Some lease has a key that the user may not read. So look at the user's own first keys.
-        reader = StoreReader(self._client)
+        # The store refuses the list if any lease has a key that the user may not read.
+        return sorted(self._ids_of_readable_keys())
+
+    def _ids_of_readable_keys(self) -> set[int]:
+        """Returns the leases of the user's first keys. It reads as much as one step of a search."""
+        reader, ids, size = StoreReader(self._client), set(), 0
         keys = (one for span in self._access.spans(b"") for page in reader.pages(*span)
                 for one in page)
-        return sorted({one.lease for one in islice(keys, CONSOLE_SCAN_KEYS)} - {0})
+        for stored in islice(keys, CONSOLE_SCAN_KEYS):
+            ids.add(stored.lease)
+            size += len(stored.value)
+            if size > CONSOLE_SCAN_BYTES:
+                break
+        return ids - {0}
 
     def _read(self, ids: list[int]) -> Iterator[TimeToLiveResult]:
         """Leaves out a lease that has expired, or that has a key which the user may not read."""

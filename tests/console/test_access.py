@@ -9,7 +9,8 @@ import jwt
 import pytest
 
 from kvnode import Client, Credentials
-from kvnode.console.access import Span, merge, user_name
+from kvnode.console.access import Access, Span, merge, user_name
+from kvnode.console.leases import Leases
 from tests.support.authority import Authority
 from tests.support.catch_up import wait_until
 from tests.support.console import WAIT_SECONDS, Console
@@ -41,6 +42,10 @@ def root(url: str, store: Client) -> Iterator[Client]:
     add_ann(store)
     with Client(url, WAIT_SECONDS, user="root", password="pw") as client:
         yield client
+        client.auth_disable()       # the next test uses the same server
+        for user in ("root", "ann"):
+            client.user_delete(user)
+        client.role_delete("web")
 
 
 def entries(console: Console, path: str) -> dict[str, int | None]:
@@ -80,6 +85,19 @@ def test_a_user_sees_what_their_roles_may_read(url: str, root: Client) -> None:
 
     with pytest.raises(RuntimeError, match="authentication failed"):
         Console(url, "--user=ann:wrong").start()
+
+
+def test_the_search_for_leases_stops_after_large_values(
+    url: str, root: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("kvnode.console.leases.CONSOLE_SCAN_BYTES", 1000)
+    foreign, early, late = (root.grant(600).id for _ in range(3))
+    root.put("/db/leased", lease=foreign)
+    root.put("/team/a/large", "v" * 2000, lease=early)
+    root.put("zoo/late", lease=late)
+    with Client(url, WAIT_SECONDS, user="ann", password="pw") as ann:
+        found = Leases(ann, Access(ann, "ann")).leases()["leases"]
+    assert [lease["id"] for lease in found] == [f"{early:x}"]
 
 
 @pytest.mark.slow(seconds=15)
