@@ -228,16 +228,24 @@ class Membership:
             raise PeerError("a node that joins may only remove and add a member")
         assert self.members.net is not None
         send = partial(self.members.net.reply, frame, PeerFrame.MEMBER_RESPONSE)
-        if not self.node.leader:
-            send(MemberChanged(change.token, Code.NO_LEADER).encode())
-        elif change.op == MemberOp.REMOVE and (     # a member that runs has not lost its data
-                change.member == self.start.member
-                or not self.members.has_been_silent(change.member, self.timeout)):
-            send(MemberChanged(change.token, Code.MEMBER_EXIST).encode())
-        elif not self.leads():      # a follower may be the only one that is cut off from it
-            send(MemberChanged(change.token, Code.LEADER_CHANGED).encode())
-        else:
+        code = self.may_join(change)
+        if code == Code.OK:
             self.enqueue(change, send)
+        else:
+            send(MemberChanged(change.token, code).encode())
+
+    def may_join(self, change: ChangeMember) -> Code:
+        """Check that this member leads, and that a member to remove is no longer running.
+
+        Only the leader decides, because a follower may be cut off from a member that works well.
+        """
+        if not self.node.leader:
+            return Code.NO_LEADER
+        is_running = (change.member == self.start.member
+                      or not self.members.has_been_silent(change.member, self.timeout))
+        if change.op == MemberOp.REMOVE and is_running:
+            return Code.MEMBER_EXIST
+        return Code.OK if self.leads() else Code.LEADER_CHANGED
 
     def on_response(self, frame: Incoming) -> None:
         """Pass on the leader's response to a forwarded request."""
@@ -378,9 +386,10 @@ class Membership:
         return self.propose(request, kind, row._replace(id=request.member, promote=auto_promote))
 
     def may_add(self, votes: bool, since: float) -> Code | None:
-        """Check that the voters could keep a quorum with one more, who `votes` at once or later.
+        """Check that enough voters respond to form a quorum of the larger cluster.
 
-        As in etcd, a single voter may always add a member. Return None if it is too early to tell.
+        `votes` is False for a learner. As in etcd, a single voter may always add a member. Return
+        None if it is too early to tell.
         """
         voters = self.table.voters()
         if len(voters) == 1 or not self.start.config.strict_reconfig_check:
