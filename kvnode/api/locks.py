@@ -11,9 +11,9 @@ Invariants:
   2. Each holder's key has a higher create revision than that of any earlier holder, so the
      revision can serve as a fencing token.
 
-As in etcd, calls with one lease share one key. If a stalled member deletes it for a cancelled call
-only after a retry on another member has won, the retry loses the lock. Writes that are
-guarded by the key then fail.
+As in etcd, calls with the same lease share one key. So a stalled member may delete the key of a
+cancelled call after its retry has won on another member. The retry then loses the lock, and writes
+that the key guards fail.
 """
 
 from __future__ import annotations

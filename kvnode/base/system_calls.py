@@ -30,7 +30,7 @@ def pidfd_open(pid: int) -> int:
 
 
 def pidfd_send_signal(pidfd: int, number: int) -> None:
-    """Sends a signal to the process behind `pidfd`, never to another one that got its pid."""
+    """Sends a signal to the process of `pidfd`, never to another one that got its pid."""
     _call(_PIDFD_SEND_SIGNAL, pidfd, number, 0, 0)
 
 

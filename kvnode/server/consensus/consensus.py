@@ -185,7 +185,7 @@ class Consensus:
     def on_applied(self, applied: Applied) -> None:
         """Record the applier's progress, cut the log below its last flush, and check the quota."""
         self.node.on_applied(Index(applied.index))
-        self.snapshots.map_bytes = applied.used_bytes
+        self.snapshots.database_bytes = applied.used_bytes
         self.kept.cut(applied.flushed_index)
         self.space.on_report(applied.used_bytes, decode_alarms(applied.alarms))
         self.check_quota()

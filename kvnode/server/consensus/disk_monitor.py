@@ -97,7 +97,7 @@ class DiskWatch:
             self.check_quorum()
 
     def check_quorum(self) -> None:
-        """Carry out the second half of invariant 1."""
+        """Make the gateways refuse writes if the voters that have space are no quorum."""
         voters, full = self.node.configuration.voters, self.full_peers
         able = [m for m in voters if m not in full and (
             not self.shortage if m == self.node.id else self.members.seen_within(m, SEEN_SECONDS))]
@@ -119,7 +119,8 @@ class DiskWatch:
     def take_refused(self, proposals: Proposals) -> list[Proposal]:
         """Remove and return the proposals that were on their way when the disk became full.
 
-        Most may use the reserve. Another member's always may, because it can't be told otherwise.
+        Only large ones from this member's gateways are refused. The rest use the reserve, because
+        a refusal can't be sent to another member's gateway.
         """
         if self.has_ample_space and proposals.bytes <= UNCHECKED_BYTES:
             return []

@@ -121,7 +121,7 @@ class SnapshotTransfers:
         self.transfers: dict[int, tuple[Sender, _File]] = {}
         self.files: list[_File] = []
         self.making = 0                     # id of the file that the applier was asked to create
-        self.map_bytes = 0                  # about the size that this file will have
+        self.database_bytes = 0             # about the size that this file will have
         self.not_before = 0.0
         self.fed: dict[int, int] = {}       # file size for each receiver that has not caught up yet
         self.thread: IncomingThread | None = None
@@ -316,7 +316,7 @@ class SnapshotTransfers:
             if (member in self.transfers or needs.get(member, near) < near)
             and self.members.seen_within(member, SILENT_SECONDS)
         }
-        return 2 * max([self.map_bytes if self.making else 0, *self.fed.values()])
+        return 2 * max([self.database_bytes if self.making else 0, *self.fed.values()])
 
     def on_tick(self) -> None:
         """Check timeouts, and delete the files that are no longer useful."""

@@ -117,7 +117,7 @@ def test_the_limit_grows_while_a_snapshot_is_created(monkeypatch: pytest.MonkeyP
     """Otherwise the copy of a large database would be too old for the log when it is complete."""
     retention = Retention(monkeypatch)
     retention.need(1)
-    retention.snapshots.making, retention.snapshots.map_bytes = 7, 10 * KEPT
+    retention.snapshots.making, retention.snapshots.database_bytes = 7, 10 * KEPT
     for _ in range(1500):
         retention.append(10_000)
         retention.kept()
