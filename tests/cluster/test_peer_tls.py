@@ -150,6 +150,8 @@ def test_a_node_asks_the_others_through_tls_before_it_starts(tmp_path: Path) -> 
         request = rpcpb.MemberAddRequest(peerURLs=[second.peer_url], isLearner=True)
         call(first, "Cluster/MemberAdd", request, rpcpb.MemberAddResponse)
         second.start()
+        member = str(cluster.status(second).header.member_id)
+        wait_until("its start is recorded", lambda: cluster.starts(first).get(member))
         cluster.settle()
         second.stop()
         shutil.rmtree(second.data_dir)
