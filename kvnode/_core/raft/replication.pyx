@@ -103,7 +103,8 @@ cdef class Replication:
     cdef int replicate(self) except -1:
         """Send every follower the entries it lacks, as far as its window allows.
 
-        A new commit index travels with those entries. Without any, it gets an APPEND of its own.
+        A new commit index travels with those entries. It gets an APPEND of its own only if it
+        covers the whole log, because otherwise a higher one is about to follow.
         """
         cdef Progress progress
         cdef uint64_t last = self.log.last_index, committed = self.log.committed
@@ -113,7 +114,7 @@ cdef class Replication:
             while not progress.paused and (progress.next <= last or progress.state == PROBE):
                 if not self.send_append(member, progress):
                     break
-            if progress.state == REPLICATE \
+            if progress.state == REPLICATE and committed == last \
                     and progress.sent_commit < min(committed, progress.match):
                 self.send_append(member, progress, CONTEXT_COMMIT)
         return 0
