@@ -13,7 +13,7 @@ import pytest
 
 from kvnode.storage.log.log import Log
 from kvnode.storage.log.state import LogState
-from kvnode.storage.log_disk import RealDisk
+from kvnode.storage.real_disk import RealDisk
 
 
 @pytest.fixture

@@ -94,7 +94,7 @@ def _verify_state(state: Path) -> bool:
 
 def _verify_wal(folder: Path) -> bool:
     from kvnode.storage.log import tools
-    from kvnode.storage.log_disk import RealDisk
+    from kvnode.storage.real_disk import RealDisk
 
     result = tools.verify(RealDisk(), str(folder), _flushed(folder))
     (write_line if result.ok else report)(f"wal:   {result.text()}")
@@ -107,7 +107,7 @@ def _flushed(folder: Path) -> int:
     If there is no database next to the log, as with --wal-dir, the log's own start is trusted.
     """
     from kvnode.storage.log.recover import list_segments
-    from kvnode.storage.log_disk import RealDisk
+    from kvnode.storage.real_disk import RealDisk
     from kvnode.storage.store import flushed_index
 
     state = folder.parent / "state"
@@ -126,7 +126,7 @@ def wal_dump(args: Args) -> None:
     DIR is the data directory of a stopped node, or the wal folder in it.
     """
     from kvnode.storage.log import tools
-    from kvnode.storage.log_disk import RealDisk
+    from kvnode.storage.real_disk import RealDisk
 
     if args.write_out not in ("simple", "json"):
         raise Fault("unsupported output format", EXIT_FEATURE, "use -w simple or -w json")

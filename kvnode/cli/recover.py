@@ -23,14 +23,14 @@ def recover(args: Args) -> None:
     to start. Then start that member as before, and add new members with `kvnode member add`.
     Writes that only the lost members had are lost.
     """
-    from kvnode.server import recovering
+    from kvnode.server import quorum_recovery
 
     if not args.positional:
         raise Fault("a data directory is needed", EXIT_ARGS, "give those of all surviving members")
     usable = []
     for path in args.positional:
         try:
-            usable.append(recovering.read_survivor(path))
+            usable.append(quorum_recovery.read_survivor(path))
         except KvnodeError as error:
             report(f"{path}: not usable: {error}")
     if not usable:
@@ -74,7 +74,7 @@ def recover(args: Args) -> None:
             raise Fault("nothing was changed", EXIT_INTERRUPTED, "pass --yes to confirm") from None
         if reply.strip().lower() not in ("y", "yes"):
             raise Fault("nothing was changed", EXIT_INTERRUPTED)
-    index = recovering.recover(best, others)
+    index = quorum_recovery.recover(best, others)
     write_line(
         f"Recovered: entry {index} makes member {best.member:x} the only one. Start it on "
         f"{best.path} with its usual flags, then add members with `kvnode member add`"

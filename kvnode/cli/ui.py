@@ -31,7 +31,7 @@ def ui(args: Args) -> None:
     It works with kvnode and etcd, and runs until you press Ctrl-C. The address that it prints has a
     secret token. Anybody on this machine who knows it can act as your user.
     """
-    from kvnode.console import access, browser, server
+    from kvnode.console import access, open_browser, server
 
     positional(args, 0, "ui takes no arguments")
     credentials = session.credentials(args)
@@ -51,5 +51,5 @@ def ui(args: Args) -> None:
             write_line(f"The console is at {url}")
             sys.stdout.flush()
             if not args.no_browser:
-                stack.enter_context(browser.opened(url))
+                stack.enter_context(open_browser.opened(url))
             console.serve(listener)

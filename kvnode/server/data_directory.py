@@ -22,7 +22,7 @@ from kvnode.base.errors import ConfigError, DiskError
 from kvnode.server.process import Layout
 from kvnode.storage.log.log import Log
 from kvnode.storage.log.recover import log_owner
-from kvnode.storage.log_disk import RealDisk
+from kvnode.storage.real_disk import RealDisk
 
 log = logging.getLogger("supervisor")
 

@@ -17,7 +17,7 @@ import setproctitle
 from kvnode._core.shared import meters
 from kvnode.base import failpoint
 from kvnode.base.config import Config, Rotation
-from kvnode.server.log_file import LogFile
+from kvnode.server.log_outputs import LogFile
 from kvnode.storage.table_registry import TableRegistry
 
 EXIT_FATAL = 78

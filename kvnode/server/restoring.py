@@ -47,7 +47,7 @@ from kvnode.storage.files import fsync_dir
 from kvnode.storage.layout import set_current
 from kvnode.storage.log.log import Log
 from kvnode.storage.log.state import LogState
-from kvnode.storage.log_disk import RealDisk
+from kvnode.storage.real_disk import RealDisk
 from kvnode.storage.store import create_generation
 
 

@@ -16,7 +16,7 @@ from kvnode.server.data_directory import lock_log, log_folder, place_log
 from kvnode.server.process import Layout
 from kvnode.storage.log.log import Log
 from kvnode.storage.log.state import LogState
-from kvnode.storage.log_disk import RealDisk
+from kvnode.storage.real_disk import RealDisk
 from tests.support import etcd
 
 ETCD_DIRECTORY_HINT = "--data-dir NEW`, or choose another --"

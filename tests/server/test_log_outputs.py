@@ -16,7 +16,7 @@ import pytest
 from kvnode.base.config import Config, Rotation
 from kvnode.base.config_loading import load_config
 from kvnode.base.errors import ConfigError
-from kvnode.server.log_file import LogFile
+from kvnode.server.log_outputs import LogFile
 from kvnode.server.process import log_handler, set_up_log
 
 

@@ -1,6 +1,6 @@
 """An in-memory disk for the log that simulates crashes, power cuts and I/O errors.
 
-It has the interface of kvnode/storage/log_disk.py. The writer queues writes until `step()`, or runs
+It has the interface of storage/real_disk.py. The writer queues writes until `step()`, or runs
 them immediately if `lazy` is False. After a power cut, each file keeps its synced data plus a
 random subset of the sectors written since. The folder keeps a random prefix of its unsynced
 changes.

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from kvnode._core.log.log_records import read_entries
 from kvnode.storage.log.recover import list_segments, scan_log
-from kvnode.storage.log_disk import RealDisk
+from kvnode.storage.real_disk import RealDisk
 
 CHUNK_BYTES = 8 << 20
 FIRST_KIND_AT = 88  # after the batch header and the first group header

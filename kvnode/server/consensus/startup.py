@@ -32,12 +32,12 @@ from kvnode.raft.pace import lease_drift_ticks
 from kvnode.server.consensus.membership import first_table
 from kvnode.server.loop import Loop
 from kvnode.server.process import Start
-from kvnode.server.recovering import become_sole_member, is_sole_member
+from kvnode.server.quorum_recovery import become_sole_member, is_sole_member
 from kvnode.storage.disk_space import DiskSpace
 from kvnode.storage.log.disk import Disk
 from kvnode.storage.log.log import Log
 from kvnode.storage.log.state import LogState
-from kvnode.storage.log_disk import RealDisk
+from kvnode.storage.real_disk import RealDisk
 from kvnode.storage.snapshot.folder import SnapshotFolder
 from kvnode.storage.store import open_for_read
 

@@ -46,7 +46,7 @@ from kvnode.server.loop import Loop
 from kvnode.server.process import Founder, Layout, Start
 from kvnode.state.lessor import Work
 from kvnode.storage.log.log import Log
-from kvnode.storage.log_disk import RealDisk
+from kvnode.storage.real_disk import RealDisk
 from tests.support.process import free_ports
 
 SECONDS_MAX = 30.0

@@ -19,7 +19,7 @@ from kvnode.storage.log import tools
 from kvnode.storage.log.disk import LogFailedError
 from kvnode.storage.log.log import Log
 from kvnode.storage.log.state import LogState
-from kvnode.storage.log_disk import RealDisk
+from kvnode.storage.real_disk import RealDisk
 
 STATE = LogState(1, 2)
 
@@ -124,7 +124,7 @@ def test_files_and_modes(tmp_path: Path) -> None:
 
 CHILD = """
 import os, select, sys
-from kvnode.storage.log_disk import RealDisk
+from kvnode.storage.real_disk import RealDisk
 from kvnode.storage.log.log import Log
 from kvnode.storage.log.state import LogState
 log = Log.create(RealDisk(), sys.argv[1], LogState(1, 2), segment_bytes=16384)
@@ -166,7 +166,7 @@ def test_kill_9_keeps_vote_and_entries(tmp_path: Path, lines: int) -> None:
 
 LIMITED = """
 import os, resource, select, signal, sys
-from kvnode.storage.log_disk import RealDisk
+from kvnode.storage.real_disk import RealDisk
 from kvnode.storage.log.disk import LogFailedError
 from kvnode.storage.log.log import Log
 from kvnode.storage.log.state import LogState

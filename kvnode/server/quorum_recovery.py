@@ -38,7 +38,7 @@ from kvnode.server.data_directory import lock, log_folder, refuse_etcd_dir
 from kvnode.server.identity import replace_json
 from kvnode.server.process import Layout
 from kvnode.storage.log.log import Log
-from kvnode.storage.log_disk import RealDisk
+from kvnode.storage.real_disk import RealDisk
 from kvnode.storage.store import flushed_index
 
 
