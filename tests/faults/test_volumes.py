@@ -17,6 +17,7 @@ from kvnode.server.data_directory import open_data_dir
 from kvnode.server.dev import open_plan
 from kvnode.server.restoring import new_data_dir
 from tests.faults.disk_faults import small_disk, why_not
+from tests.support.etcd import Etcd, find, why_missing
 from tests.support.node import CLI, Node
 
 USER = 12345
@@ -76,6 +77,19 @@ def test_backup_and_restore(volume: Volumes) -> None:
     assert list(wal.glob("*.wal"))
     for path in (backups, data, wal, other):
         assert (path / "lost+found").is_dir() and path.stat().st_uid == 0
+
+
+@pytest.mark.slow(seconds=40)
+def test_migrate(volume: Volumes, tmp_path: Path) -> None:
+    if find("etcd") is None:
+        pytest.skip(why_missing())
+    old = Etcd(tmp_path / "etcd")
+    with old:
+        old.ctl("put", "key", "value")
+    node = Node(volume("data"), "--name=peer", prefix=CONTAINER)
+    contained(node, "migrate", "--from", old.data_dir, "--data-dir", node.data_dir)
+    with node, Client(node.endpoint, timeout=60) as client:
+        assert client.get(b"key").value == b"value"
 
 
 @pytest.mark.slow(seconds=40)
