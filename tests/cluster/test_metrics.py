@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 import re
+import signal
 import time
 from collections.abc import Callable
 from fnmatch import fnmatch
@@ -165,6 +166,31 @@ def test_counts_match_etcd(pages: tuple[str, str]) -> None:
 
     ours, theirs = map(counts, pages)
     assert ours == theirs
+
+
+@pytest.mark.slow(seconds=40)
+def test_late_heartbeats_and_failed_reads_are_counted(tmp_path: Path) -> None:
+    cluster = Cluster(tmp_path, MEMBERS)
+    try:
+        cluster.start()
+        leader, (follower,) = cluster.leader(), cluster.followers()
+
+        def count(name: str) -> float:
+            page = ask(leader.port, "GET", "/metrics")[1].decode()
+            return float(re.findall(rf"(?m)^etcd_server_{name}_total (\S+)", page)[0])
+
+        late = count("heartbeat_send_failures")
+        leader.signal_processes(signal.SIGSTOP, "consensus")
+        time.sleep(0.25)    # more than two heartbeat intervals
+        leader.signal_processes(signal.SIGCONT, "consensus")
+        wait_for(lambda: count("heartbeat_send_failures") > late)
+
+        follower.kill()
+        while not count("read_indexes_failed"):
+            assert ask(leader.port, "POST", "/v3/kv/range", b'{"key": "YQ=="}')[0] == 503
+        assert count("slow_read_indexes")
+    finally:
+        cluster.kill()
 
 
 @pytest.mark.slow

@@ -107,9 +107,11 @@ PROMOTIONS = Counter("etcd_server_learner_promote_successes", "Learners promoted
 PROMOTIONS_REFUSED = Counter(
     "etcd_server_learner_promote_failures", "Promotions refused as leader.",
     labels=[{"Reason": STATUS[code][1]} for code in PROMOTE_REFUSALS])
-HEARTBEAT_FAILURES = Counter("etcd_server_heartbeat_send_failures_total", "Late heartbeats.")
-SLOW_READ_INDEXES = Counter("etcd_server_slow_read_indexes_total", "Slow read barriers.")
-READ_INDEXES_FAILED = Counter("etcd_server_read_indexes_failed_total", "Failed read barriers.")
+HEARTBEAT_FAILURES = Counter(
+    "etcd_server_heartbeat_send_failures_total", "Heartbeats sent more than an interval late.")
+SLOW_READ_INDEXES = Counter("etcd_server_slow_read_indexes_total", "Read barriers that timed out.")
+READ_INDEXES_FAILED = Counter(
+    "etcd_server_read_indexes_failed_total", "Read barriers that failed for lack of a leader.")
 WAL_FSYNC_TIME = Histogram(
     "etcd_disk_wal_fsync_duration_seconds", "Time to sync the log.", first=0.001, buckets=14)
 WAL_WRITE_TIME = Histogram(

@@ -4,7 +4,7 @@ While the applier has work but makes no progress, a leader sends no heartbeats, 
 elect a new one. Consensus also stops updating CONSENSUS_LIVENESS. The gateway's `Cluster.leader`
 then reports no leader, so that clients move to another member.
 
-This module also triggers the early election after startup.
+This module also triggers the early election after startup, and counts late heartbeats.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ import logging
 
 from kvnode._core.consensus.applier_link import ApplierLink
 from kvnode._core.raft.types import Role
+from kvnode._core.shared import metrics
 from kvnode._core.shared.counters import APPLIED, APPLIER_LIVENESS, SharedCounters
 from kvnode.base.config import Config
 from kvnode.base.ids import MemberID
@@ -34,12 +35,17 @@ class LivenessWatch:
         self.timeout_us = config.election_timeout * 500   # half an election timeout
         self.progress = (0, 0)
         self.progress_us = 0
+        self.late_us = 2 * config.heartbeat_interval * 1000
+        self.tick_us = loop.clock_us()
 
     def on_tick(self, counters: SharedCounters, applier: ApplierLink) -> None:
         now, node, net = self.loop.clock_us(), self.node, self.members.net
+        is_late, self.tick_us = now - self.tick_us > self.late_us, now
         if net is None:
             self.progress_us = now
             return
+        if is_late and node.role == Role.LEADER:
+            metrics.HEARTBEAT_FAILURES.add()
         if self.starting:
             self.starting = not node.report_reached([MemberID(member) for member in net.reached()])
         applied = counters.get(APPLIED)

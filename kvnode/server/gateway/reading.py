@@ -14,6 +14,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from kvnode._core.gateway.read_queue import ReadQueue
+from kvnode._core.shared import metrics
 from kvnode._core.shared.counters import COMMIT, SOLE, TERM, SharedCounters
 from kvnode.base.codes import Code
 from kvnode.net.frames import BarrierOk, Frame, ReadBarrier
@@ -98,7 +99,10 @@ class Reading:
         if self.queue.reads_waiting and now - self.since > timeout:
             self.requested = False
             self.queue.refuse_waiting(Code.TIMEOUT)
-            if not self.cluster.leader() and self.queue.reads_queued:
-                self.queue.start_barrier()
-                self.queue.refuse_waiting(Code.NO_LEADER)
+            metrics.SLOW_READ_INDEXES.add()
+            if not self.cluster.leader():
+                metrics.READ_INDEXES_FAILED.add()
+                if self.queue.reads_queued:
+                    self.queue.start_barrier()
+                    self.queue.refuse_waiting(Code.NO_LEADER)
             self.turns.soon()
