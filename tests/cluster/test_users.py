@@ -107,16 +107,19 @@ def retry_as_root(made: Setup, name: str, request: Message, *already: Code) -> N
                 server.log_in("root")
 
 
-def revoked_under_load(made: Setup, user: str) -> None:
-    """Checks that none of the user's writes succeed after the revocation is acknowledged."""
+def revoked_under_load(made: Setup, user: str, fault: threading.Timer | None = None) -> None:
+    """Checks that none of the user's writes succeed after the revocation is acknowledged.
+
+    `fault` is started once the user exists.
+    """
     made.servers[0].log_in("root")
     made.servers[0].make_user(user, both(b"w"))
     made.servers[0].log_in(user)
     until, seen = threading.Event(), [list[object]() for _ in made.servers]
     writers = [threading.Thread(target=writes_of, args=(server, user, until, one))
                for server, one in zip(made.servers, seen, strict=True)]
-    for writer in writers:
-        writer.start()
+    for thread in filter(None, [*writers, fault]):
+        thread.start()
     while not all(len(one) > 20 for one in seen):
         time.sleep(0.01)
     revoke = pb.AuthUserRevokeRoleRequest(name=user, role=user)
@@ -216,6 +219,5 @@ def test_a_revocation_while_members_and_processes_die(made: Setup) -> None:
     """Revocation holds under load, across leader changes and restarts of each process."""
     for turn, role in enumerate(["gateway", "consensus", "applier", ""] * 3):
         timer = threading.Timer(0.1 * (turn % 5), restart, (leader_of(made), role))
-        timer.start()
-        revoked_under_load(made, f"hurt{turn}")
+        revoked_under_load(made, f"hurt{turn}", timer)
         timer.join()
