@@ -2,7 +2,7 @@
 """Answers a physical compaction only after the compacted revisions have been freed.
 
 This writer sits in front of the request's own. Errors pass through at once. A successful response
-waits until this member's database shows that freeing has reached the revision. The applier advances
+waits until this member's database shows that freeing has finished the revision. The applier advances
 that mark (TREE_META "compact") between batches and notifies the gateways when a pass ends.
 `proposer` wraps the requests, and the gateway calls `turn` with its snapshots.
 
@@ -60,7 +60,7 @@ cdef class CompactionWaiters(ResponseWriter):
         """Answers the compactions whose revisions are freed in the reader's snapshot."""
         executed, self.executed = self.executed, []
         for original, revision, body in executed:
-            if reader.heads.freed >= revision:
+            if reader.heads.freed_wholly >= revision:
                 self.forward(original, CODE_OK, STATE_EXECUTED, body)
             else:
                 self.executed.append((original, revision, body))

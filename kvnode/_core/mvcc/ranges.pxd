@@ -90,11 +90,15 @@ cdef int range_execute(const kv_store *ops, void *txn, const RangeReq *req, int6
                        int64_t compacted, int64_t floor, const RespHeader *h, kv_buf *buf,
                        kv_buf *out, int *code) noexcept nogil
 
+cdef enum:
+    AT_LIMIT_BIT = 63        # of the cursor's sub in "compact"
+
 # A snapshot's "rev", "compact" and "applied" values from TREE_META.
 ctypedef struct Heads:
     uint64_t revision
     uint64_t compacted
-    uint64_t freed
+    uint64_t freed           # reads below this revision may miss records
+    uint64_t freed_wholly    # all that a compaction at this revision discards is gone
     uint64_t applied_index
     uint64_t applied_term
     uint64_t auth_epoch      # auth revision << 1 | whether authentication is on

@@ -632,7 +632,9 @@ cdef int read_heads(const kv_store *ops, void *txn, Heads *heads) noexcept nogil
     cdef int rc = (read_numbers(ops, txn, "rev", rev, 1, 2)
                    or read_numbers(ops, txn, "compact", compact, 4, 4)
                    or read_numbers(ops, txn, "applied", applied, 2, 2))
+    cdef bint pass_ended = compact[2] == <uint64_t>1 << AT_LIMIT_BIT
     heads[0] = Heads(revision=rev[0], compacted=compact[0], freed=compact[3],
+                     freed_wholly=compact[1] if pass_ended or not compact[1] else compact[1] - 1,
                      applied_index=applied[0], applied_term=applied[1], auth_epoch=rev[1])
     return rc
 

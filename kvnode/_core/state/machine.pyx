@@ -63,7 +63,7 @@ from kvnode._core.codec.kv_messages cimport RespHeader
 from kvnode._core.lease.leases cimport LeaseEvent
 from kvnode._core.mvcc.counts cimport counter_flush
 from kvnode._core.mvcc.freeing cimport free_slice, freeing_pending
-from kvnode._core.mvcc.ranges cimport Heads, read_heads, read_numbers
+from kvnode._core.mvcc.ranges cimport AT_LIMIT_BIT, Heads, read_heads, read_numbers
 from kvnode._core.mvcc.records cimport REC_CORRUPT, check_memory, exists, must, raise_for
 from kvnode._core.mvcc.txn_executor cimport too_large
 from kvnode._core.mvcc.writer cimport (
@@ -112,7 +112,7 @@ cdef enum:
 
 # A flag in the stored cursor sub. The cursor is in the last revision of its pass, whose tombstones
 # are examined but kept.
-cdef uint64_t AT_LIMIT = <uint64_t>1 << 63
+cdef uint64_t AT_LIMIT = <uint64_t>1 << AT_LIMIT_BIT
 cdef uint8_t format_of_bounds = FORMAT_OF_BOUNDS
 
 

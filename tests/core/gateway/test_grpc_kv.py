@@ -412,3 +412,20 @@ def test_a_physical_compaction_waits_for_freeing() -> None:
     assert rpcpb.CompactionResponse.FromString(call.messages[0]).header.revision == 101
     again = member.call("KV/Compact", body)
     assert (again.status, again.text) == STATUS[Code.COMPACTED]
+
+
+@pytest.mark.parametrize("puts_after", [0, 1])
+def test_a_physical_compaction_waits_for_all_of_a_large_delete(puts_after: int) -> None:
+    member = filled(50)
+    member.call("KV/DeleteRange",
+                rpcpb.DeleteRangeRequest(key=b"k", range_end=b"l").SerializeToString())
+    for _ in range(puts_after):
+        put(member, b"later")
+    body = rpcpb.CompactionRequest(revision=member.machine.revision, physical=True)
+    call = member.start("KV/Compact", body.SerializeToString())
+    member.run()
+    while member.machine.free_some(10):
+        member.run()
+        assert call.status is None
+    member.run()
+    assert call.status == 0
