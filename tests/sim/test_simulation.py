@@ -83,9 +83,14 @@ def test_bug_is_caught(bug: Callable[[Patch], None]) -> None:
     print(f"\n{bug.__name__}: {found[0]} seeds, {found[1]}")
 
 
-@pytest.mark.slow(seconds=200)   # some bugs need dozens of seeds
-@pytest.mark.parametrize(
-    "bug", [b for b in BUGS if b not in FAST_BUGS], ids=lambda bug: bug.__name__
-)
+# These have needed 50 to 130 seeds.
+RARE_BUGS = [bugs.installed_before_the_record_is_durable, bugs.lease_with_excessive_drift,
+             bugs.no_guard_after_a_restart]
+
+
+@pytest.mark.parametrize("bug", [
+    pytest.param(bug, id=bug.__name__,
+                 marks=pytest.mark.slow(seconds=900 if bug in RARE_BUGS else 200))
+    for bug in BUGS if bug not in FAST_BUGS])
 def test_remaining_bug_is_caught(bug: Callable[[Patch], None]) -> None:
     test_bug_is_caught(bug)
