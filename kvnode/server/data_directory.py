@@ -62,16 +62,21 @@ def claim_folder(path: str, flag: str) -> None:
     if os.path.lexists(path) and not os.path.isdir(path):
         raise ConfigError(f"{path} is not a folder: choose another --{flag}")
     os.makedirs(path, mode=0o700, exist_ok=True)
-    info, user = os.stat(path), os.getuid()
-    for owner in {info.st_uid, os.lstat(path).st_uid} - {user}:
+    _check_owner(path)
+    info = os.stat(path)
+    if info.st_uid == os.getuid() and info.st_mode & 0o077:
+        log.warning(f"--{flag} was open to others, now 0700", extra={"fields": {"path": path}})
+        os.chmod(path, 0o700)
+
+
+def _check_owner(path: str) -> None:
+    user = os.getuid()
+    for owner in {os.stat(path).st_uid, os.lstat(path).st_uid} - {user}:
         if owner != 0 or not os.access(path, os.W_OK):
             raise ConfigError(
                 f"{path} belongs to user id {owner}, this process runs as {user}: "
                 "run as its owner, or change the owner"
             )
-    if info.st_uid == user and info.st_mode & 0o077:
-        log.warning(f"--{flag} was open to others, now 0700", extra={"fields": {"path": path}})
-        os.chmod(path, 0o700)
 
 
 def open_data_dir(path: str) -> int:
@@ -80,6 +85,9 @@ def open_data_dir(path: str) -> int:
     if os.path.exists(os.path.join(path, UNFINISHED)) and not os.path.exists(layout.member):
         raise ConfigError(f"a restore or migration into {path} has not finished: run it again")
     try:
+        # Root could write into another user's member, which that user could then no longer open.
+        if os.getuid() == 0 and os.path.exists(layout.member):
+            _check_owner(layout.member)
         claim_folder(path, "data-dir")
         fd = os.open(layout.lock, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
     except OSError as error:

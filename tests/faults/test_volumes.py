@@ -105,6 +105,15 @@ def test_export_and_import_without_a_temporary_folder(volume: Volumes, tmp_path:
         assert client.range(b"b/", prefix=True, count_only=True).count == count
 
 
+def test_root_leaves_the_member_of_another_user_alone(volume: Volumes) -> None:
+    data = volume("data")
+    (data / "member").mkdir()
+    os.chown(data / "member", USER, USER)
+    with pytest.raises(ConfigError, match=f"belongs to user id {USER}"):
+        open_data_dir(str(data))
+    assert data.stat().st_mode & 0o777 == 0o775 and listing(data) == {"lost+found", "member"}
+
+
 def test_dev_accepts_a_new_volume(tmp_path: Path) -> None:
     (tmp_path / "lost+found").mkdir()
     os.close(open_plan(tmp_path, 1, None)[1])
