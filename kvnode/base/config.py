@@ -220,7 +220,8 @@ class Config:
     compaction_batch_limit: int = _option(
         1000, "Maximum records per compaction step.", parse=parse_count, fit=within(1, unset=1000))
     wal_segment_bytes: int = _size(
-        limits.SEGMENT_BYTES_DEFAULT, "Size of a WAL file.", between(64 << 10, 1 << 30), etcd=False)
+        limits.SEGMENT_BYTES_DEFAULT, "Size of a WAL file, at most an eighth of its disk.",
+        between(64 << 10, 1 << 30), etcd=False)
     flush_interval: float = _own(
         limits.FLUSH_SECONDS, "Time after which changes are written from the memtable to the "
         "database. They are durable in the WAL before that.", between(0.01, 3600), unit="s")

@@ -30,7 +30,7 @@ from kvnode.base.config_loading import load_config
 from kvnode.base.errors import CallerError, DiskError
 from kvnode.base.folders import names_in
 from kvnode.base.ids import MemberID
-from kvnode.base.limits import QUOTA_BYTES_DEFAULT
+from kvnode.base.limits import QUOTA_BYTES_DEFAULT, SEGMENT_BYTES_DEFAULT
 from kvnode.base.versions import FORMAT
 from kvnode.etcd_files.buckets import fill_store, read_heads
 from kvnode.etcd_files.member import EtcdMember
@@ -149,11 +149,12 @@ def create_member(
         tuple(MemberID(member.id) for member in members if not member.learner),
         learners=tuple(MemberID(member.id) for member in members if member.learner),
     )
+    os.makedirs(layout.wal, mode=0o700, exist_ok=True)
     Log.create(RealDisk(), layout.wal, LogState(
         identity.cluster, identity.member, term=term, commit=index,
         configuration=encode_configuration(configuration), configuration_index=index,
         snapshot_index=index, snapshot_term=term,
-    )).close()
+    ), segment_bytes=DiskSpace(layout.wal).segment_bytes(SEGMENT_BYTES_DEFAULT)).close()
     write_identity(layout, identity)
 
 

@@ -37,7 +37,8 @@ class DiskSpace:
     def __init__(self, path: str) -> None:
         self.path = path
         info = os.statvfs(path)
-        self.reserve = min(RESERVE_BYTES, info.f_blocks * info.f_frsize // _RESERVE_PART)
+        self._part_bytes = info.f_blocks // _RESERVE_PART * info.f_frsize
+        self.reserve = min(RESERVE_BYTES, self._part_bytes)
         """Bytes kept free for entries already in the log, deletes and compaction."""
 
     def free(self) -> int:
@@ -48,6 +49,10 @@ class DiskSpace:
     def low(self) -> bool:
         """Returns whether less than the reserve is free."""
         return self.free() < self.reserve
+
+    def segment_bytes(self, wanted: int) -> int:
+        """Returns the size for the log's segments. A small disk must have room for the next one."""
+        return min(wanted, self._part_bytes) or wanted      # some file systems report no size
 
     def text(self) -> str:
         """Returns the message for a disk that is almost full."""

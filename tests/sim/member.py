@@ -103,6 +103,9 @@ class Space:
     def low(self) -> bool:
         return False
 
+    def segment_bytes(self, wanted: int) -> int:
+        return wanted
+
 
 class Outside:
     """Replaces `server/consensus/startup.Outside`."""

@@ -362,7 +362,7 @@ def create_consensus(
     start: Start, loop: Loop, server: Endpoint, hello: Hello, outside: Outside
 ) -> Consensus:
     """Open the log and start Raft, given the applier's `hello`. A sole voter campaigns at once."""
-    wal = open_log(start, hello.applied_index, outside.disk)
+    wal = open_log(start, hello.applied_index, outside.disk, outside.space())
     node = make_node(start, wal, hello, outside.random)
     consensus = Consensus(start, loop, server, wal, node, outside)
     consensus.snapshots.open(hello.applied_index)

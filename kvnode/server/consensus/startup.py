@@ -119,10 +119,10 @@ def wait_for_applier(
     loop.add_source(server, receive)
 
 
-def open_log(start: Start, applied: int, disk: Disk) -> Log:
+def open_log(start: Start, applied: int, disk: Disk, space: DiskSpace) -> Log:
     """Open or create the log. Raises CorruptionError if it does not reach the `applied` index."""
     path = start.layout.wal
-    segment_bytes = start.config.wal_segment_bytes
+    segment_bytes = space.segment_bytes(start.config.wal_segment_bytes)
     if Log.exists(disk, path):
         wal = Log.open(
             disk, path, known_durable_index=applied, cluster_id=start.cluster,
