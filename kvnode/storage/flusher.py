@@ -12,7 +12,8 @@ Invariants:
  F3 A table is dropped only after its flush. If the disk is full it stays, and is tried again.
  F4 Any other failure is fatal: the disk may have lost what it had accepted.
  F5 Writes wait while the tables have no memory left, so the disk's speed bounds the load.
- F6 Tables get smaller as the disk fills up, so that their flushes normally fit.
+ F6 Tables get smaller as the disk fills up, so that their flushes normally fit, and so that F8
+    need not count the keys in them.
  F7 A write that finds the disk full gives back the space that it took.
  F8 New data is refused while a delete of all keys still fits. The file's free pages count as space.
 
@@ -57,7 +58,8 @@ RETRY_SECONDS = 10.0
 MORE_SPACE_BYTES = MIB
 QUIET_SECONDS = 1.0
 HANG_SECONDS = 20.0
-SPACE_SECONDS = 0.1         # between two looks at the free space
+SPACE_SECONDS = 0.1         # between two looks at the free space, or SPACE_BYTES of entries
+SPACE_BYTES = MIB
 # The disk space that a flush takes per byte of its table: new pages may be half empty, and each
 # change of about 128 bytes may copy a page of 4 KiB.
 NEW_FACTOR = 2
@@ -65,9 +67,13 @@ COPIED_FACTOR = 32
 TABLE_BYTES_MIN = 64 * 1024
 FULL_PART = 8               # the disk is full if less than this part of its reserve is free
 # Deleting a key copies its part of the index, and adds two records with its name. Measured: 110
-# bytes for 22 of index, 251 for 70, and 2,002 for 889.
-DELETE_INDEX_FACTOR = 3
-DELETE_KEY_BYTES = 48
+# bytes for 22 of index, 251 for 70, and 2,002 for 889. A compaction at the delete's revision keeps
+# the tombstones, so a defragmentation then copies the index and one of those records.
+DELETE_INDEX_FACTOR = 3 + 2
+DELETE_KEY_BYTES = 48 + 40
+# The index's size is known only after a flush. These bound what unflushed keys add to the estimate.
+KEY_BYTES_MAX = DELETE_INDEX_FACTOR * 1024
+ROOM_PART = 12              # of the room, for a table that may have keys without values
 RECOVERY_PART = 4           # writes resume with this part of the reserve to spare
 
 
@@ -94,7 +100,7 @@ class Database(Protocol):
         """Returns the size of the free pages inside the file."""
 
     def deletion_bytes(self) -> int:
-        """Returns an estimate of the space that deleting all keys takes."""
+        """Returns an estimate of the space for deleting all keys, and defragmenting after that."""
 
     def grow(self) -> bool:
         """Enlarges the database if the last write failed for that reason. Returns whether so."""
@@ -212,6 +218,7 @@ class Flusher:
         self._draining = False
         self._requests: list[tuple[int, Callable[[], None]]] = []   # by the flush they wait for
         self._log_bytes = 0                     # of the entries in the active table
+        self._unseen_bytes = 0                  # of the entries since the last look at the space
         self._due_at: float | None = None       # None while the active table is empty
         self._committed_at = self._started_at = self._retry_at = self._space_at = 0.0
         self._postponed_until = -math.inf
@@ -228,6 +235,7 @@ class Flusher:
     def committed(self, log_bytes: int = 0) -> None:
         """Records a transaction that has applied `log_bytes` of entries."""
         self._log_bytes += log_bytes
+        self._unseen_bytes += log_bytes
         self._room_bytes -= log_bytes
         self._committed_at = self.clock()
         if self._due_at is None:
@@ -278,7 +286,7 @@ class Flusher:
         Errors: DiskError if a flush has failed. Nothing may be applied after that.
         """
         done = self._collect()
-        if done or self.clock() >= self._space_at:
+        if done or self.clock() >= self._space_at or self._unseen_bytes >= SPACE_BYTES:
             self._look_at_space()
         while self._requests and self._requests[0][0] <= self._flushes:
             self._requests.pop(0)[1]()
@@ -316,12 +324,13 @@ class Flusher:
 
     def _look_at_space(self) -> None:
         now, free = self.clock(), self.database.space.free()
-        self._space_at = now + SPACE_SECONDS
+        self._space_at, self._unseen_bytes = now + SPACE_SECONDS, 0
         if free > self._free_at_failure + MORE_SPACE_BYTES:
             self._retry_at, self._postponed_until = 0.0, min(self._postponed_until, now)
         database, reserve = self.database, self.database.space.reserve
         with self.store.base.begin_read() as stored, self.store.begin_read() as latest:
             used, unflushed = stored.used_bytes(), latest.used_bytes() - stored.used_bytes()
+            new_keys = latest.entries(TREE_KEYS) - stored.entries(TREE_KEYS)
         # A running flush has taken space for changes that still count as unflushed.
         if not self.running or free < reserve // 2:
             room = free + database.reusable_bytes() + self.retiring_bytes
@@ -330,8 +339,11 @@ class Flusher:
             self._room_bytes = min(room, 2 * free - reserve)
         budget = (free - reserve // 2) // 2     # for each of two tables
         if_all_is_copied = (budget - used) // NEW_FACTOR
-        self._fitting_bytes = self._empty_bytes + max(
-            if_all_is_copied, budget // (NEW_FACTOR + COPIED_FACTOR), TABLE_BYTES_MIN)
+        fitting = max(if_all_is_copied, budget // (NEW_FACTOR + COPIED_FACTOR))
+        for_keys = max(self._room_bytes, reserve // RECOVERY_PART)
+        if new_keys * KEY_BYTES_MAX > for_keys / 2:
+            fitting = min(fitting, int(for_keys // ROOM_PART))
+        self._fitting_bytes = self._empty_bytes + max(fitting, TABLE_BYTES_MIN)
 
     def _is_postponed(self) -> bool:
         return self.clock() < self._postponed_until

@@ -178,7 +178,7 @@ def test_a_restart_while_a_table_waits_for_space(disk: Path, end: str) -> None:
 def test_an_entry_that_fits_nowhere_waits_for_space(disk: Path) -> None:
     """The delete is too large for the tables, and then for the disk."""
     with serving(disk, "--memtable-bytes=4MiB") as (node, client):
-        keys = 30_000
+        keys = 20_000
         for first in range(0, keys, 500):
             client.put_batch([(b"k/%0400d" % n, b"") for n in range(first, first + 500)])
         filler = fill(disk, 18 * MIB)
@@ -201,7 +201,8 @@ def assert_full(node: Node) -> None:
 
 
 @pytest.mark.slow(seconds=90)
-@pytest.mark.parametrize(("key_bytes", "value_bytes"), [(10, 100_000), (10, 0), (200, 100)])
+@pytest.mark.parametrize(
+    ("key_bytes", "value_bytes"), [(10, 100_000), (10, 0), (50, 256), (400, 1)])
 def test_deleting_everything_recovers(disk: Path, key_bytes: int, value_bytes: int) -> None:
     """With small values, the delete takes more space than the keys."""
     with serving(disk) as (node, client):
@@ -210,12 +211,21 @@ def test_deleting_everything_recovers(disk: Path, key_bytes: int, value_bytes: i
         deleted = client.delete(b"k", prefix=True)
         assert deleted.deleted == stored
         client.compact(deleted.header.revision, physical=True)
+        client.defragment()     # it copies the tombstones, which this compaction has to keep
         put_within(client, 60)
-        client.compact(deleted.header.revision + 1)     # frees the tombstones too
-        wait_until("the defragmentation", lambda: disk_usage(disk).used < 32 * MIB)
+        client.compact(deleted.header.revision + 1, physical=True)
         client.defragment()
+        wait_until("the removal of the old file", lambda: disk_usage(disk).used < 8 * MIB)
         assert not health(node) and not metric(node, "kvnode_disk_full")
         assert metric(node, FAILURES) == 0
+
+
+@pytest.mark.slow(seconds=30)
+def test_the_default_log_segment_does_not_fill_a_small_disk(disk: Path) -> None:
+    with serving(disk, "--wal-segment-bytes=64MiB") as (_, client):
+        for _ in range(2 * DISK_MIB):
+            wait_until("a put", lambda: not is_refused(lambda: client.put(b"k", bytes(MIB))))
+            client.compact(client.get(b"k").mod_revision, physical=True)
 
 
 @pytest.mark.slow(seconds=30)
