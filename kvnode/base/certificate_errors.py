@@ -6,12 +6,14 @@ from typing import NamedTuple
 
 NO_ISSUER, BAD_SIGNATURE, NOT_YET_VALID, EXPIRED = 2, 7, 9, 10
 SELF_SIGNED, SELF_SIGNED_IN_CHAIN, NO_LOCAL_ISSUER, UNVERIFIED_LEAF = 18, 19, 20, 21
-WRONG_PURPOSE, SMALL_KEY, SMALL_CA_KEY, WEAK_DIGEST = 26, 66, 67, 68
+PATH_TOO_LONG, WRONG_PURPOSE, SMALL_KEY, SMALL_CA_KEY, WEAK_DIGEST = 25, 26, 66, 67, 68
 """OpenSSL's X509_V_ERR_ numbers."""
 
 ISSUER_ERRORS = frozenset(
     {NO_ISSUER, NO_LOCAL_ISSUER, UNVERIFIED_LEAF, SELF_SIGNED, SELF_SIGNED_IN_CHAIN})
-GO_MAY_ACCEPT = ISSUER_ERRORS | {BAD_SIGNATURE, WRONG_PURPOSE}
+CA_ERRORS = frozenset({EXPIRED, PATH_TOO_LONG})
+"""If the CA that OpenSSL has selected has one of these errors, another CA may still be valid."""
+GO_MAY_ACCEPT = ISSUER_ERRORS | CA_ERRORS | {BAD_SIGNATURE, WRONG_PURPOSE}
 """The errors that a chain can have although etcd accepts it. See net/trust."""
 
 
@@ -29,11 +31,13 @@ EXPLANATIONS = {
     NO_ISSUER: Explanation("unable to get issuer certificate", _REISSUE),
     BAD_SIGNATURE: Explanation("certificate signature failure", _REISSUE),
     NOT_YET_VALID: Explanation("certificate is not yet valid", "check the clocks"),
-    EXPIRED: Explanation("certificate has expired", "renew it, or its CA"),
+    EXPIRED: Explanation(
+        "certificate has expired", "renew it, or reissue it from a CA that has not expired"),
     SELF_SIGNED: Explanation("self-signed certificate", _REISSUE),
     SELF_SIGNED_IN_CHAIN: Explanation("self-signed certificate in certificate chain", _REISSUE),
     NO_LOCAL_ISSUER: Explanation("unable to get local issuer certificate", _REISSUE),
     UNVERIFIED_LEAF: Explanation("unable to verify the first certificate", _REISSUE),
+    PATH_TOO_LONG: Explanation("path length constraint exceeded", _REISSUE),
     WRONG_PURPOSE: Explanation(
         "unsuitable certificate purpose", "reissue it with keyUsage=digitalSignature and "
         "extendedKeyUsage=serverAuth,clientAuth, and without nsCertType"),

@@ -72,8 +72,8 @@ class Trust:
         results.append(0 if ok else error)
         if ok or not self.authorities:
             return bool(ok)
-        if in_doubt and (error in errors.ISSUER_ERRORS or (error == errors.EXPIRED and depth)):
-            return True     # OpenSSL goes on with the wrong issuer
+        if (depth and error in errors.CA_ERRORS) or (in_doubt and error in errors.ISSUER_ERRORS):
+            return True     # OpenSSL may have selected the wrong issuer
         with suppress(*UNREADABLE):
             return self._may_be_valid(certificate.to_cryptography(), error)
         return False

@@ -140,7 +140,8 @@ def test_usable_certificates_are_not_reported(
     assert caplog.messages == []
 
 
-@pytest.mark.parametrize("name", ["a renewed CA", "for any use"])
+@pytest.mark.parametrize("name", [
+    "a renewed CA", "a renewed CA, and the old one is kept", "for any use"])
 def test_a_certificate_that_openssl_refuses_is_reported(
     chains: Chains, caplog: pytest.LogCaptureFixture, name: str
 ) -> None:
@@ -164,6 +165,13 @@ def test_an_unusable_certificate_is_reported(
     own = ca.member(**made)
     start(own, ca.root.cert, prefix)
     assert all(text in caplog.messages[0] for text in (*texts, f"--{prefix}cert-file {own.cert}"))
+
+
+def test_an_expired_ca_is_reported(chains: Chains, caplog: pytest.LogCaptureFixture) -> None:
+    start(chains.bad["the only CA has expired"], chains.trusted, "")
+    (message,) = caplog.messages
+    assert message.startswith("clients will refuse")
+    assert "certificate has expired" in message and "; renew it" in message
 
 
 def test_a_small_key_is_reported(tmp_path: Path) -> None:

@@ -85,15 +85,22 @@ def make_chains(folder: Path) -> Chains:
     twins = [m.ca(trust=True, cn="twin") for _ in range(2)]
     below, for_any = m.ca(root), m.ca(root, uses=(ANY,))
     key_ids = [x509.SubjectKeyIdentifier(name) for name in (b"new", b"old")]
+    kept, ended = m.ca(trust=True, days=(-9, -1)), m.ca(root, days=(-9, -1))
+    m.renewed(kept, trust=True)
+    short, long = (m.ca(trust=True, cn="path", path_length=length) for length in (0, None))
+    below_short, below_long = m.ca(short), m.ca(long)
     good = {
         "a renewed CA": m.pinned(old),
         "a renewed CA, and the old one is sent": m.pinned(old, old),
+        "a renewed CA, and the old one is kept": m.pinned(kept),
+        "an expired and a renewed intermediate CA": m.pinned(ended, ended, m.renewed(ended, root)),
         "a renewed intermediate CA": m.pinned(below, m.renewed(below, root)),
         "a CA renewed with another key id": m.leaf(
             m.after_renewal(more=key_ids[:1]),
             more=[x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(key_ids[1])]),
         "the first of two CAs with one name": m.leaf(twins[0]),
         "the second of two CAs with one name": m.leaf(twins[1]),
+        "another CA with that name allows no intermediate": m.leaf(below_long, below_long),
         "the name of its CA": m.leaf(root, cn="root"),
         "for any use": m.leaf(root, uses=(ANY,)),
         "a CA for any use": m.leaf(for_any, for_any),
@@ -121,6 +128,9 @@ def make_chains(folder: Path) -> Chains:
         "the renewed CA is for another use": m.pinned(m.after_renewal(uses=mail)),
         "the renewed CA is for other names": m.pinned(m.after_renewal(critical=[other])),
         "the renewed CA must not sign": m.pinned(m.after_renewal(more=[key_usage("crl_sign")])),
+        "the only CA has expired": m.leaf(m.ca(trust=True, days=(-9, -1))),
+        "expired, and the old CA is kept": m.pinned(kept, days=(-9, -1)),
+        "its own CA allows no intermediate": m.leaf(below_short, below_short),
         "signed by a leaf": m.pinned(m.renewed(no_ca, old), no_ca),
         "an expired intermediate CA": m.pinned(m.renewed(late, old), late),
         "a path that is too long": m.pinned(m.renewed(deep, old), deep),
