@@ -9,7 +9,8 @@ issuer. Caller: net/tls.
 Invariants:
   1. A chain is accepted only if one of the two libraries has verified all of it.
   2. Every other error ends the handshake with OpenSSL's alert.
-  3. The second verification takes bounded time, whatever a stranger sends.
+  3. The second verification takes bounded time, whatever a stranger sends. It looks at
+     INTERMEDIATES_MAX certificates, and `cryptography` limits the number of signature checks.
 """
 
 from __future__ import annotations
@@ -106,7 +107,6 @@ class Trust:
                 usage is None or usage.key_cert_sign, "its key must not sign certificates"),
         ).require_present(
             x509.BasicConstraints, either, lambda _, __, basic: _require(basic.ca, "it is no CA"))
-        intermediates = [one for one in sent[1:] if subject_of(one) != issuer_of(one)]
         # A client verifier checks no host name. The caller does, and the policies check the use.
         verifier = (
             verification.PolicyBuilder()
@@ -115,7 +115,7 @@ class Trust:
             .extension_policies(ca_policy=authority, ee_policy=leaf)
             .build_client_verifier()
         )
-        return verifier.verify(sent[0], intermediates[:INTERMEDIATES_MAX]).chain
+        return verifier.verify(sent[0], list(sent[1:1 + INTERMEDIATES_MAX])).chain
 
 
 def _require(condition: bool, otherwise: str) -> None:

@@ -89,6 +89,7 @@ def make_chains(folder: Path) -> Chains:
     m.renewed(kept, trust=True)
     short, long = (m.ca(trust=True, cn="path", path_length=length) for length in (0, None))
     below_short, below_long = m.ca(short), m.ca(long)
+    successor, forged = m.ca(root, cn="root"), m.ca(cn="root")
     good = {
         "a renewed CA": m.pinned(old),
         "a renewed CA, and the old one is sent": m.pinned(old, old),
@@ -102,6 +103,7 @@ def make_chains(folder: Path) -> Chains:
         "the second of two CAs with one name": m.leaf(twins[1]),
         "another CA with that name allows no intermediate": m.leaf(below_long, below_long),
         "the name of its CA": m.leaf(root, cn="root"),
+        "a new CA with the name of the one that signed it": m.leaf(successor, successor),
         "for any use": m.leaf(root, uses=(ANY,)),
         "a CA for any use": m.leaf(for_any, for_any),
         "an extension that is not strict DER": m.leaf(root, more=[x509.UnrecognizedExtension(
@@ -116,6 +118,8 @@ def make_chains(folder: Path) -> Chains:
     bad = {
         "a third CA with that name": m.leaf(forger),
         "a third CA with that name, which is sent": m.leaf(forger, forger),
+        "CAs with that name that sign each other": m.leaf(
+            forged, *(m.renewed(forged) for _ in range(20))),
         "an unknown CA": m.pinned(m.ca()),
         "an unknown CA, for any use": m.leaf(m.ca(), uses=(ANY,)),
         "signed by itself, with a CA's name": m.leaf(root, cn="twin", own=True),
