@@ -98,7 +98,8 @@ class Trust:
         either = verification.Criticality.AGNOSTIC
         any_certificate = verification.ExtensionPolicy.permit_all().may_be_present(
             x509.ExtendedKeyUsage, either, lambda _, __, uses: _require(
-                uses is None or self.use in uses or ANY_USE in uses, "it is for another use"))
+                uses is None or self.use in uses or ANY_USE in uses, "it is for another use"),
+        ).may_be_present(x509.CertificatePolicies, either, None)    # as in OpenSSL and Go
         leaf = any_certificate.may_be_present(
             x509.KeyUsage, either, lambda _, __, usage: _require(
                 usage is None or usage.digital_signature, "its key must not sign"))

@@ -90,6 +90,9 @@ def make_chains(folder: Path) -> Chains:
     short, long = (m.ca(trust=True, cn="path", path_length=length) for length in (0, None))
     below_short, below_long = m.ca(short), m.ca(long)
     successor, forged = m.ca(root, cn="root"), m.ca(cn="root")
+    policies = x509.CertificatePolicies(
+        [x509.PolicyInformation(x509.ObjectIdentifier("1.2.3.4"), None)])
+    with_policies = m.ca(root, critical=[policies])
     good = {
         "a renewed CA": m.pinned(old),
         "a renewed CA, and the old one is sent": m.pinned(old, old),
@@ -105,6 +108,8 @@ def make_chains(folder: Path) -> Chains:
         "the name of its CA": m.leaf(root, cn="root"),
         "a new CA with the name of the one that signed it": m.leaf(successor, successor),
         "for any use": m.leaf(root, uses=(ANY,)),
+        "for any use, with critical policies": m.leaf(
+            with_policies, with_policies, uses=(ANY,), critical=[policies]),
         "a CA for any use": m.leaf(for_any, for_any),
         "an extension that is not strict DER": m.leaf(root, more=[x509.UnrecognizedExtension(
             x509.IssuerAlternativeName.oid, b"\x30\x00")]),
