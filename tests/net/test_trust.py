@@ -174,6 +174,20 @@ def test_an_expired_ca_is_reported(chains: Chains, caplog: pytest.LogCaptureFixt
     assert "certificate has expired" in message and "; renew it" in message
 
 
+def test_an_intermediate_ca_with_a_new_key_id_must_be_in_the_ca_file(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    ca = Authority(tmp_path)
+    below = ca.issue("below", uses=(), is_authority=True, more=[x509.SubjectKeyIdentifier(b"new")])
+    own = Authority(tmp_path, root=below).member(
+        more=[x509.AuthorityKeyIdentifier(b"old", None, None)])
+    own.cert.write_bytes(own.cert.read_bytes() + below.cert.read_bytes())
+    start(own, below.cert, "peer-")
+    assert caplog.messages == []
+    start(own, ca.root.cert, "peer-")
+    assert "local issuer certificate; reissue it" in caplog.messages[0]
+
+
 def test_a_small_key_is_reported(tmp_path: Path) -> None:
     ca = Authority(tmp_path)
     own = ca.member(key=rsa.generate_private_key(65537, 1024))
