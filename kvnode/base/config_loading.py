@@ -16,7 +16,15 @@ from typing import Any, NamedTuple
 
 from kvnode.base.config import OPTIONS, Config, complete, parse_flag
 from kvnode.base.errors import ConfigError
-from kvnode.base.etcd_flags import FEATURE_GATES, INERT, OLD_PREFIX, REFUSED, SECTIONS, section_flag
+from kvnode.base.etcd_flags import (
+    FEATURE_GATES,
+    INERT,
+    OLD_PREFIX,
+    REFUSED,
+    REFUSED_KEYS,
+    SECTIONS,
+    section_flag,
+)
 
 CONFIG_FILE = "config-file"
 PREFIXES = ("KVNODE_", "ETCD_")
@@ -203,18 +211,21 @@ def _read_file(path: str, warnings: list[str]) -> dict[str, Any]:
         return [(str(key), value) for key, value in (mapping or {}).items()]
 
     def add(key: str, name: str, value: Any) -> None:
-        if name not in _TYPES or name == CONFIG_FILE:
+        if key.lower() in SECTIONS:
+            for inner, item in items(value, f'"{key}" '):
+                add(f"{key}: {inner}", section_flag(key.lower(), inner.lower()), item)
+        elif name in REFUSED_KEYS:
+            if value:
+                raise ConfigError(
+                    f'--config-file {path}: "{key}" is not supported: {REFUSED_KEYS[name]}')
+        elif name not in _TYPES or name == CONFIG_FILE:
             warnings.append(f'{path}: unknown key "{key}" is ignored{_suggest(name, "{}")}')
         elif value not in (None, ""):
             values[name] = value
 
     values: dict[str, Any] = {}
     for key, value in items(_parse_file(path)):
-        if key.lower() in SECTIONS:
-            for inner, item in items(value, f'"{key}" '):
-                add(f"{key}: {inner}", section_flag(key.lower(), inner.lower()), item)
-        else:
-            add(key, key.lower().removeprefix(OLD_PREFIX), value)
+        add(key, key.lower().removeprefix(OLD_PREFIX), value)
     return values
 
 

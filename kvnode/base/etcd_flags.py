@@ -68,6 +68,10 @@ SECTIONS = {
     "client-transport-security": "",
     "peer-transport-security": "peer-",
     "socket-options": "socket-",
+    "discovery-config": "discovery-config-",
+    "discovery-config: client": "discovery-client-",
+    "discovery-config: client: secure": "discovery-secure-",
+    "discovery-config: client: auth": "discovery-auth-",
 }
 """The sections of etcd's config file, and the prefix that turns their keys into flag names."""
 
@@ -76,7 +80,20 @@ _SECTION_KEYS = {
     "peer-allowed-hostname": "peer-cert-allowed-hostname",
     "allowed-hostname": "client-cert-allowed-hostname",
     "allowed-cn": "client-cert-allowed-cn",
+    "discovery-config-token": "discovery-token",
+    **{f"discovery-client-{key}": f"discovery-{key}" for key in (
+        "endpoints", "dial-timeout", "request-timeout", "keepalive-time", "keepalive-timeout")},
+    **{f"discovery-secure-{key}": f"discovery-{key}" for key in (
+        "cert", "key", "cacert", "insecure-transport", "insecure-skip-tls-verify")},
+    "discovery-auth-username": "discovery-user",
+    "discovery-auth-password": "discovery-password",
 }
+
+REFUSED_KEYS = {
+    "discovery-secure-server-name": "use that name in https:// endpoints",
+    "discovery-auth-token": "use username and password",
+}
+"""Keys that have no flag and are unsafe to ignore, with the remedy. A server name turns on TLS."""
 
 
 def section_flag(section: str, key: str) -> str:

@@ -243,6 +243,9 @@ def test_etcd_flag_table_is_complete() -> None:
         ("max-txn-ops: true", "must be an integer"),
         ("name: on", "must be text"),
         ("client-transport-security: /x", "must be a mapping"),
+        ("discovery-config: {client: {secure: true}}", 'client: secure" must be a mapping'),
+        ("discovery-config: {client: {secure: {server-name: x}}}", 'name" is not supported'),
+        ("discovery-config: {client: {auth: {token: x}}}", 'token" is not supported'),
         ("peer-transport-security: {allowed-cn: x, allowed-hostname: y}", "peer-cert-allowed"),
     ],
 )
@@ -304,6 +307,24 @@ def test_a_file_section_sets_the_corresponding_flags(tmp_path: Path) -> None:
     assert (config.cert_file, config.key_file) == ("/c", "/other")
     assert (config.client_cert_auth, config.trusted_ca_file) == (True, "/ca")
     assert config.client_cert_allowed_cn == ("a", "b")
+
+
+def test_the_discovery_section_sets_the_discovery_flags(tmp_path: Path) -> None:
+    file = tmp_path / "c.yaml"
+    file.write_text(
+        "discovery-config:\n  token: t\n  Client:\n    endpoints: ['a:1', 'b:2']\n"
+        "    dial-timeout: 2000000000\n    max-request-bytes: 5\n"
+        "    auth: {username: u, password: p, token: ''}\n"
+        "    secure: {cert: /c, key: /k, cacert: /ca, server-name: '', insecure-transport: false,"
+        " insecure-skip-tls-verify: true}\n"
+    )
+    flags = ("token=t endpoints=a:1,b:2 user=u password=p cert=/c key=/k cacert=/ca "
+             "insecure-transport=false insecure-skip-tls-verify")
+    loaded = load("--config-file", str(file))
+    assert loaded.config == load(*(f"--discovery-{flag}" for flag in flags.split())).config
+    assert len(loaded.warnings) == 2
+    file.write_text("discovery-config: {client: {insecure-skip-tls-verify: true}}")     # misplaced
+    assert load("--config-file", str(file)).config == load().config
 
 
 @pytest.mark.parametrize(
