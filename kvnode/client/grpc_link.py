@@ -36,7 +36,7 @@ PAUSE_SECONDS_MAX = 1.0
 TIMED_OUT = -4
 """A status in addition to those of `grpc_calls`: the deadline passed before a response arrived."""
 
-_MEMBER_SPECIFIC = frozenset({Code.NOT_FOR_LEARNER, Code.CORRUPT, Code.NOT_LEADER})
+_MEMBER_SPECIFIC = frozenset({Code.NOT_FOR_LEARNER, Code.CORRUPT, Code.NOT_LEADER, Code.UNHEALTHY})
 """Refusals that concern one member. They are final once every endpoint has sent one."""
 _TRY_ELSEWHERE = AGAIN | MAYBE | _MEMBER_SPECIFIC
 

@@ -66,6 +66,15 @@ def test_an_unexecuted_request_is_retried_on_another_member(
         assert client.endpoint == second.endpoint
 
 
+def test_a_change_that_every_member_refuses_is_not_repeated(
+    stub: Callable[[Answer], GrpcStub]
+) -> None:
+    servers = [stub(script((14, "etcdserver: unhealthy cluster"))) for _ in range(2)]
+    with Client([one.endpoint for one in servers]) as client, pytest.raises(RequestError) as error:
+        client.member_add(["http://127.0.0.1:1"])
+    assert error.value.code == Code.UNHEALTHY
+
+
 def test_goaway(stub: Callable[[Answer], GrpcStub]) -> None:
     """The caller does not notice a proxy that closes the connection after each call."""
     server = stub(lambda path, token, body: "goaway")
