@@ -149,7 +149,8 @@ def test_every_form_of_a_key_that_etcd_reads(tmp_path: Path, method: str) -> Non
     for option, file, forms in (("priv-key", private, privates), ("pub-key", public, publics)):
         for form in forms:
             relabeled = re.sub(rb"(BEGIN|END) [A-Z ]+", rb"\1 SOME KEY", form)
-            for data in (form, relabeled, b"Subject: text\r\n" + form + certificate):
+            headers = form.replace(b"\n", b"\r\nComment: made at 1:00\r\nBy: x\n\n", 1)
+            for data in (form, relabeled, headers, b"Subject: text\r\n" + form + certificate):
                 file.write_bytes(data)
                 alone = tokens({"sign-method": method, option: str(file)})
                 assert alone.login_of(token).user == 5
