@@ -8,6 +8,7 @@ import subprocess
 import sys
 import threading
 from contextlib import suppress
+from typing import Any
 
 from kvnode.cli.fault import EXIT_ARGS, Fault
 from kvnode.cli.flags import Args, number, positional, switch
@@ -29,7 +30,7 @@ def lock(args: Args) -> None:
     name, *command = args.positional
     out = output(args, "table")
     lost = threading.Event()
-    signal.signal(signal.SIGTERM, signal.default_int_handler)   # so that the key is deleted
+    _on_termination(signal.default_int_handler)   # so that the key is deleted
     with connect(args) as client, \
             client.lock(os.fsencode(name), ttl=args.ttl, on_lost=lambda _: lost.set()) as held:
         if command:
@@ -54,7 +55,7 @@ def elect(args: Args) -> None:
         raise Fault("no proposal argument but -l not set", EXIT_ARGS)
     out = output(args, "table")
     lost = threading.Event()
-    signal.signal(signal.SIGTERM, signal.default_int_handler)   # so that the key is deleted
+    _on_termination(signal.default_int_handler)   # so that the key is deleted
     with connect(args) as client:
         election = client.election(name)
         if args.listen:
@@ -67,11 +68,18 @@ def elect(args: Args) -> None:
             _hold(lost, "elect: session expired")
 
 
+def _on_termination(handler: Any) -> None:
+    """Sets the handler for SIGTERM, and for SIGHUP unless it is ignored, as under nohup."""
+    signal.signal(signal.SIGTERM, handler)
+    if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:
+        signal.signal(signal.SIGHUP, handler)
+
+
 def _execute(command: list[str], **variables: str) -> None:
     """Runs a command until it exits. Ctrl-C is left to the command, so the lock stays held."""
     signal.signal(signal.SIGINT, lambda *_: None)
-    # After SIGTERM the command may still be running, so the lock must last for its TTL.
-    signal.signal(signal.SIGTERM, signal.SIG_DFL)
+    # After a signal the command may still be running, so the lock must last for its TTL.
+    _on_termination(signal.SIG_DFL)
     sys.stdout.flush()
     if status := subprocess.call(command, env=os.environ | variables):
         raise Fault(f"exit status {status}", status)
@@ -84,7 +92,7 @@ def _show_key(out: Output, client: Client, key: bytes) -> None:
 
 
 def _hold(lost: threading.Event, error: str) -> None:
-    """Waits for Ctrl-C or SIGTERM. Fails with `error` if the lock is lost first."""
+    """Waits for Ctrl-C, SIGTERM or SIGHUP. Fails with `error` if the lock is lost first."""
     with suppress(KeyboardInterrupt):
         lost.wait()
         raise Fault(error)

@@ -151,10 +151,12 @@ def test_the_python_client_leaves_at_every_step(node: Node, client: Client, name
 
 
 @pytest.mark.slow(seconds=10)
-def test_the_command_leaves_at_sigterm(node: Node, client: Client, name: bytes) -> None:
-    words = [*CLI, "lock", name.decode(), "--ttl=600", "--endpoints", node.endpoint]
+@pytest.mark.parametrize("kind", [signal.SIGTERM, signal.SIGHUP])
+def test_the_command_leaves_at_a_signal(node: Node, client: Client, name: bytes, kind: int) -> None:
+    words = ["env", "--default-signal=HUP",     # the tests may run under nohup
+             *CLI, "lock", name.decode(), "--ttl=600", "--endpoints", node.endpoint]
     with client.lock(name), subprocess.Popen(words, env=node.env) as command:
         wait_until("the key", lambda: count(client, name) == 2)
-        command.terminate()
+        command.send_signal(kind)
         command.wait(60)
         assert count(client, name) == 1
