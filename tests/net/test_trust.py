@@ -212,6 +212,7 @@ def server(
     made.argv = [word.replace(f"http://{made.address}", f"https://{made.address}")
                  for word in made.argv]
     with made:
+        reach(made, chains, 20)     # etcd stops if its files change while it starts to listen
         yield made
 
 
