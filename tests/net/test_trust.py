@@ -22,7 +22,7 @@ from kvnode.client.credentials import Credentials
 from kvnode.net.certificates import Certificates, PeerCertificates, check
 from kvnode.net.tls import CertificateError, Handshake, TlsError, new_context
 from tests.support.authority import SERVER, Authority, Certificate
-from tests.support.chains import Chains, key_usage, make_chains
+from tests.support.chains import ANY, Chains, key_usage, make_chains
 from tests.support.config import load
 from tests.support.etcd import Etcd, find, why_missing
 from tests.support.node import Node
@@ -104,9 +104,12 @@ def test_a_stranger_gets_an_alert(
 
 
 @pytest.mark.parametrize("sent", [False, True])
-def test_a_revoked_intermediate_ca_is_refused(tmp_path: Path, sent: bool) -> None:
+@pytest.mark.parametrize("uses", [(), (ANY,)], ids=["verified once", "verified twice"])
+def test_a_revoked_intermediate_ca_is_refused(
+    tmp_path: Path, sent: bool, uses: tuple[x509.ObjectIdentifier, ...]
+) -> None:
     ca = Authority(tmp_path)
-    below = Authority(tmp_path, root=ca.issue("below", uses=(), is_authority=True))
+    below = Authority(tmp_path, root=ca.issue("below", uses=uses, is_authority=True))
     own, trusted = below.member("below-member"), below.root.cert
     if sent:
         own.cert.write_bytes(own.cert.read_bytes() + trusted.read_bytes())
