@@ -17,7 +17,7 @@ import pytest
 from tests.support.paths import ROOT
 
 TESTS = [
-    "tests/core", "tests/etcd_files/test_files.py", "tests/net/test_link.py",
+    "tests/core", "tests/etcd_files/test_files.py", "tests/net/test_process_sockets.py",
     "tests/server/gateway/test_gateway.py", "tests/state/test_lessor.py",
     "tests/storage/log/test_disk.py", "tests/storage/test_flusher.py",
 ]
