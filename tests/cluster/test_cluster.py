@@ -156,6 +156,7 @@ def test_all_members_killed_at_once_and_started_again(cluster: Cluster) -> None:
     assert verdict.ok, f"{verdict}\n{verdict.notes}"
 
 
+@pytest.mark.slow(seconds=20)
 def test_proposals_stay_pending_without_a_quorum(cluster: Cluster) -> None:
     grpc_put(cluster.nodes[0], b"before", b"1")
     alone = cluster.leader()

@@ -9,6 +9,8 @@ import signal
 import subprocess
 from pathlib import Path
 
+import pytest
+
 from kvnode.client.client import Client
 from tests.support.node import CLI, ROOT, Node
 from tests.support.process import Server, alive, free_base_port
@@ -38,6 +40,7 @@ class Dev(Server):
         return line.partition("=")[2]
 
 
+@pytest.mark.slow(seconds=30)
 def test_a_cluster_in_one_terminal(tmp_path: Path) -> None:
     folder, base = tmp_path / "dev.kvnode", free_base_port(24)
     made = Dev(folder, "--base-port", str(base))

@@ -40,6 +40,7 @@ def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Cluster]
         made.fsck()
 
 
+@pytest.mark.slow(seconds=20)
 def test_output_of_member_add_starts_a_member(cluster: Cluster, tmp_path: Path) -> None:
     first = cluster.nodes[0]
 

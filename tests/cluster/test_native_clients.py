@@ -30,6 +30,7 @@ def endpoints_from(cluster: Cluster, first: Node) -> list[str]:
     return [node.endpoint for node in (first, *others)]
 
 
+@pytest.mark.slow(seconds=20)
 def test_client_survives_failover_and_reports_a_lost_quorum(
     cluster: Cluster,
 ) -> None:

@@ -30,6 +30,7 @@ def fill(cluster: Cluster, count: int) -> None:
             client.put(b"k/%03d" % number, b"v")
 
 
+@pytest.mark.slow(seconds=30)
 def test_survivor_continues_and_old_members_are_rejected(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path, 3, "--flush-interval", "200ms")
     first, survivor, last = cluster.nodes

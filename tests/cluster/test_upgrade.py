@@ -25,6 +25,7 @@ def formats(node: Node) -> set[int]:
     }
 
 
+@pytest.mark.slow(seconds=20)
 def test_a_new_format_is_written_once_all_members_read_it(tmp_path: Path) -> None:
     before = {FORMAT: "1"}
     with trial("upgraded", lambda: Cluster(tmp_path, 3, env=before), clients=2) as made:

@@ -68,6 +68,7 @@ def put(server: Server, key: bytes, user: str) -> object:
     return answer.header.revision if isinstance(answer, Message) else answer
 
 
+@pytest.mark.slow(seconds=20)
 def test_acknowledged_auth_changes_are_visible_on_all_members(made: Setup) -> None:
     for turn in range(6):
         one, other, third = [made.servers[(turn + n) % 3] for n in range(3)]

@@ -53,6 +53,7 @@ def entries(console: Console, path: str) -> dict[str, int | None]:
     return {entry["path"]: entry.get("count") for entry in found}
 
 
+@pytest.mark.slow(seconds=20)
 def test_a_user_sees_what_their_roles_may_read(url: str, root: Client) -> None:
     with Console(url, "--user=ann:pw") as console:
         assert entries(console, "") == {"/": 4, "zoo/": 1}

@@ -191,6 +191,7 @@ class Liar:
         return answers
 
 
+@pytest.mark.slow(seconds=10)
 @pytest.mark.parametrize(
     "lie", [_count, _order, _version, _more, _prev, _revision, _nested, _attached]
 )

@@ -141,6 +141,7 @@ def downgrade_scenario(server: Server) -> Iterator[Any]:
     yield ask(cancel), wait_for("3.7.0"), ask(validate, "3.6")
 
 
+@pytest.mark.slow(seconds=20)
 def test_downgrades_match_etcd(pair: tuple[Server, Server]) -> None:
     """Must run first: etcd exits on a downgrade once its log contains an unknown alarm."""
     assert_alike(pair, downgrade_scenario)

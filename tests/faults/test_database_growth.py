@@ -6,6 +6,8 @@ import os
 import time
 from pathlib import Path
 
+import pytest
+
 from kvnode.client.client import Client
 from tests.faults.cut_load import Checker, Reader, Writer, preload
 from tests.support.node import Node
@@ -26,6 +28,7 @@ def wait_acknowledged(node: Node, writers: list[Writer], more: int) -> None:
         time.sleep(0.005)
 
 
+@pytest.mark.slow(seconds=30)
 def test_growth_under_load(tmp_path: Path) -> None:
     node = Node(
         tmp_path / "data", "--flush-interval", "100ms",

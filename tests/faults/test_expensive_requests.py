@@ -60,6 +60,7 @@ def send_batch(binding: Binding, batch: PutBatch) -> BatchResponse:
     return BatchResponse.FromString(response.body)
 
 
+@pytest.mark.slow(seconds=20)
 @pytest.mark.parametrize(("attack", "times"), [
     (Txn((), (COUNT,) * 128), 400),
     (Txn((), (Txn((ALL_EXIST,) * 64),) * 64), 40),

@@ -84,6 +84,7 @@ def test_ten_thousand_resets(target: Target) -> None:
     target.check("10,000 rapid resets")
 
 
+@pytest.mark.slow(seconds=10)
 @pytest.mark.parametrize(("name", "frame"), [
     ("PING", PING), ("SETTINGS", SETTINGS),
     ("empty DATA", bytes.fromhex("000000000000000001")),
@@ -215,6 +216,7 @@ def test_watchers_that_stop_reading(target: Target) -> None:
         target.check("20 watchers that stop reading 64 MiB of events", growth_max=120 * MIB)
 
 
+@pytest.mark.slow(seconds=30)
 def test_stalled_handshakes_do_not_delay_other_clients(target: Target) -> None:
     """Neither a TLS hello on a plaintext port nor a partial preface delays other clients."""
     hello = bytes.fromhex("16030100c8010000c40303") + bytes(30)

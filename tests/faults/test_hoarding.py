@@ -74,6 +74,7 @@ def small(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
     node.fsck()
 
 
+@pytest.mark.slow(seconds=20)
 def test_no_attack_fills_the_memory(small: Node) -> None:
     """Runs all attacks at once, each until the node stops accepting its data."""
     before = small.memory().pss_anon

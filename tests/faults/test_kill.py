@@ -195,6 +195,7 @@ def test_some_named_points(tmp_path: Path) -> None:
     )
 
 
+@pytest.mark.slow(seconds=10)
 @pytest.mark.parametrize(("point", "nth"), SERIAL_POINTS)
 def test_failpoints_with_one_request_at_a_time(tmp_path: Path, point: str, nth: int) -> None:
     """Kills a process while one client sends one request at a time.

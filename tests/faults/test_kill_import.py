@@ -53,6 +53,7 @@ def import_with_kills(folder: Path, records: int, victims: list[str], atomic: bo
     node.fsck()
 
 
+@pytest.mark.slow(seconds=20)
 def test_import_under_kills(tmp_path: Path) -> None:
     import_with_kills(tmp_path, 2000, list(VICTIMS), atomic=False)
 

@@ -53,6 +53,7 @@ def cut_connections(folder: Path, answers: int, seed: int, window: bool = True) 
     return verdict
 
 
+@pytest.mark.slow(seconds=10)
 @pytest.mark.parametrize("hop", HOPS)
 def test_dropped_inside_the_node(tmp_path: Path, hop: str) -> None:
     verdict = drop_messages(tmp_path, HOPS[hop], answers=1000, seed=5)

@@ -94,6 +94,7 @@ def pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Server, Ser
         assert node.process_ids() == pids, "a process died"
 
 
+@pytest.mark.slow(seconds=20)
 @pytest.mark.parametrize("name", sorted(BODIES))
 def test_every_rpc(pair: tuple[Server, Server], name: str) -> None:
     ours, theirs = pair

@@ -5,6 +5,8 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
+import pytest
+
 from kvnode.base.codes import Code
 from kvnode.base.errors import RequestError
 from kvnode.client.client import Client
@@ -24,6 +26,7 @@ def put_until_refused(client: Client, name: bytes) -> tuple[int, RequestError]:
     raise AssertionError("never refused")
 
 
+@pytest.mark.slow(seconds=30)
 def test_quota_refuses_and_recovers(tmp_path: Path) -> None:
     node = Node(
         tmp_path / "data", "--quota-backend-bytes", str(QUOTA), "--flush-interval", "100ms"

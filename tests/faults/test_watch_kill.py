@@ -144,6 +144,7 @@ def watch_through_kills(folder: Path, kills: int, seed: int, roles: tuple[str, .
     )
 
 
+@pytest.mark.slow(seconds=10)
 @pytest.mark.parametrize("role", [*ROLES, "node"])
 def test_a_resumed_watch_has_no_gap_and_no_repeat(tmp_path: Path, role: str) -> None:
     roles = (role,) if role != "node" else (*ROLES, "node")

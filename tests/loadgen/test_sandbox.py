@@ -60,6 +60,7 @@ class Disturbance(Observer):
         self.stopped = recorder.count > self._before + self._requests
 
 
+@pytest.mark.slow(seconds=20)
 @pytest.mark.parametrize("way", ["grpc", "native", ETCD])
 def test_each_built_in_workload_is_correct_and_leaves_nothing(tmp_path: Path, way: str) -> None:
     server = Etcd(tmp_path) if needs_etcd(way) else Node(tmp_path)
@@ -139,6 +140,7 @@ def test_the_generator_says_when_it_was_the_limit(node: Node) -> None:
     assert turn.generator_limited and "The generator was the limit" in turn.notes[0]
 
 
+@pytest.mark.slow(seconds=10)
 @pytest.mark.parametrize("way", ["grpc", "native", ETCD])
 def test_the_load_goes_on_when_the_leader_dies(tmp_path: Path, way: str) -> None:
     cluster = EtcdCluster(tmp_path) if needs_etcd(way) else Cluster(tmp_path)
@@ -197,6 +199,7 @@ def skip_second_version(response: Any) -> None:
         response.events.remove(event)
 
 
+@pytest.mark.slow(seconds=10)
 @pytest.mark.parametrize(("method", "lie", "complaint"), [
     ("Range", lambda r: damage(r.kvs), "a value was never written to its key"),
     ("Range", lambda r: age(r.kvs), "a value is stale"),

@@ -62,6 +62,7 @@ def test_routing_id_in_use(node: Node, new_socket: NewSocket) -> None:
             assert native.decode_header(socket.recv()).opcode == Opcode.HELLO_OK
 
 
+@pytest.mark.slow(seconds=70)
 @pytest.mark.parametrize("mistake", ["socket type", "port", "keys"])
 def test_failed_handshake(node: Node, new_socket: NewSocket, mistake: str) -> None:
     events = zmq.EVENT_DISCONNECTED | zmq.EVENT_HANDSHAKE_SUCCEEDED

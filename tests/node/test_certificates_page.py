@@ -28,6 +28,7 @@ def section(title: str) -> str:
     return PAGE.read_text().partition(f"\n{title}")[2].partition("\n## ")[0]
 
 
+@pytest.mark.slow(seconds=30)
 def test_members(tmp_path: Path) -> None:
     """Three members serve clients over TLS, protect their native ports, and survive losing one."""
     text, ports = section("## Certificates between members\n"), free_ports(9)

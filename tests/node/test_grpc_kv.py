@@ -257,6 +257,7 @@ def test_large_response_uses_bounded_memory(large: tuple[Node, int, int]) -> Non
             assert seen == keys == part.count
 
 
+@pytest.mark.slow(seconds=30)
 def test_a_client_that_does_not_read(tmp_path: Path) -> None:
     """A stalled client uses little memory, blocks no other client, and later gets all its data."""
     node = Node(tmp_path / "data")

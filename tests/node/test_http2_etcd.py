@@ -232,6 +232,7 @@ def check_proxy(port: int, cert: Path) -> None:
     assert int(got["kvs"][0]["mod_revision"]) == revision
 
 
+@pytest.mark.slow(seconds=20)
 def test_separate_urls_for_http_and_metrics(tmp_path: Path) -> None:
     """The separate listeners use TLS, and the client port then serves only gRPC."""
     if etcd.find("etcd") is None:

@@ -357,6 +357,7 @@ CONNECTIONS = (
 UPGRADES = ("", "Upgrade: h2c", "Upgrade: websocket")
 
 
+@pytest.mark.slow(seconds=10)
 @pytest.mark.parametrize("single", [False, True], ids=["whole", "byte by byte"])
 @pytest.mark.parametrize("version", ["1.0", "1.1"])
 def test_framing_headers_match_etcd(

@@ -142,6 +142,7 @@ def test_clean_restart_preserves_remaining_ttls(one: Node) -> None:
         assert client.time_to_live(7).ttl >= 28, "the crash lost a keep-alive"
 
 
+@pytest.mark.slow(seconds=20)
 @pytest.mark.parametrize("victim", ["node", "consensus", "applier"])
 def test_crash_preserves_checkpointed_ttls(one: Node, victim: str) -> None:
     with Client(one.endpoint) as client:

@@ -156,6 +156,7 @@ def test_leases_members_and_maintenance(server: str, style: str) -> None:
     run(case, style, server)
 
 
+@pytest.mark.slow(seconds=20)
 @pytest.mark.parametrize("style", STYLES)
 def test_stale_tokens_are_renewed_transparently(server: str, style: str) -> None:
     """Adding a user invalidates all tokens. A client with a password or a token callback recovers

@@ -16,6 +16,7 @@ CONSOLE = re.compile(r"^```console\n(.*?)^```", re.S | re.M)
 PYTHON = re.compile(r"^```python\n(.*?)^```\n\n```text\n(.*?)^```", re.S | re.M)
 
 
+@pytest.mark.slow(seconds=30)
 @pytest.mark.parametrize("page", ["docs/pipelines.md", "README.md"])
 def test_examples_print_the_documented_output(page: str, tmp_path: Path) -> None:
     text = (ROOT / page).read_text()

@@ -82,6 +82,7 @@ def packages(request: pytest.FixtureRequest) -> list[bytes]:
     return lines
 
 
+@pytest.mark.slow(seconds=10)
 def test_debian_package_index(store: StoreUnderTest, packages: list[bytes]) -> None:
     path = Path("apt.jsonl")
     path.write_bytes(b"".join(packages))

@@ -94,6 +94,7 @@ def test_the_quota_holds_across_entries_and_spares_deletes(machine: Machine) -> 
     assert run(machine, Txn((), (Delete(b"big"),)), 1)[0] == Code.OK
 
 
+@pytest.mark.slow(seconds=10)
 @pytest.mark.parametrize("work_max", [60, 150, 400, 1150, 1400, 2500])
 def test_verdicts_do_not_depend_on_freeing_or_replay(work_max: int) -> None:
     pair, maker = Pair(MemStore(), work_max=work_max), LogMaker(work_max)

@@ -73,6 +73,7 @@ def test_readers_share_the_in_memory_table_of_the_writer(
     again.close()
 
 
+@pytest.mark.slow(seconds=30)
 def test_each_generation_has_its_own_table_until_its_readers_close(
     tmp_path: Path, run: Path, files: list[str]
 ) -> None:

@@ -173,6 +173,7 @@ def test_garbage_ends_with_a_status() -> None:
         assert member.call(method, bytes(body)).status is not None
 
 
+@pytest.mark.slow(seconds=10)
 @pytest.mark.parametrize("order", [1, 2])
 @pytest.mark.parametrize("target", range(5))
 def test_sorted_and_filtered_streams_match_the_range(order: int, target: int) -> None:

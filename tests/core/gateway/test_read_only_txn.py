@@ -37,6 +37,7 @@ def random_read(maker: LogMaker, depth: int = 0) -> Txn:
     return Txn(compares, branch(), branch())
 
 
+@pytest.mark.slow(seconds=20)
 @pytest.mark.parametrize("seed", range(3))
 def test_responses_equal_the_appliers_while_keys_change(seed: int) -> None:
     member, maker = OneMember(), LogMaker(seed)

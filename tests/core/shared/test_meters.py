@@ -120,6 +120,7 @@ def test_names_are_unique() -> None:
     assert len({row.name for row in metrics.TABLE}) == len(metrics.TABLE)
 
 
+@pytest.mark.slow(seconds=30)
 @settings(max_examples=50, deadline=None, derandomize=True)   # a fork each
 @given(st.lists(st.tuples(st.integers(0, 1 << 40), st.integers(1, 5)), max_size=20))
 def test_buckets(seen: list[tuple[int, int]]) -> None:

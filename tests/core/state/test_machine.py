@@ -91,6 +91,7 @@ def test_a_crash_loses_only_what_was_not_committed(seed: int) -> None:
     check_state(pair.store, pair.model.mvcc)
 
 
+@pytest.mark.slow(seconds=10)
 @pytest.mark.parametrize("seed", SEEDS)
 def test_same_log_same_state(seed: int, tmp_path: Path) -> None:
     """Batching, member ID, restarts, responding and freeing do not affect the state."""

@@ -132,6 +132,7 @@ def test_bad_options(text: str) -> None:
         parse_options(text)
 
 
+@pytest.mark.slow(seconds=10)
 @pytest.mark.parametrize("method", ["RS256", "PS256", "ES256", "EdDSA"])
 def test_every_form_of_a_key_that_etcd_reads(tmp_path: Path, method: str) -> None:
     options, key = write_keys(tmp_path, method), key_of(method, "")
