@@ -42,7 +42,7 @@ KNOWN = ("sign-method", "pub-key", "priv-key", "ttl")
 # golang-jwt checks only exp and nbf.
 CHECKS: Any = {"verify_iat": False, "verify_aud": False, "verify_sub": False, "verify_jti": False,
                "verify_iss": False}  # fmt: skip
-_PEM = re.compile(rb"-----BEGIN [^\n]*?-----\s*(?:[^\n:]*:[^\n]*\n)*(.*?)-----END ", re.DOTALL)
+_PEM = re.compile(rb"-----BEGIN [^\n]*?-----\s*+(?:[^\n:]*:[^\n]*\n)*+(.*?)-----END ", re.DOTALL)
 """Matches a block's body, without header lines such as `Comment: x`."""
 
 
