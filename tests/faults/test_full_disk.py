@@ -202,7 +202,7 @@ def assert_full(node: Node) -> None:
 
 @pytest.mark.slow(seconds=90)
 @pytest.mark.parametrize(
-    ("key_bytes", "value_bytes"), [(10, 100_000), (10, 0), (50, 256), (400, 1)])
+    ("key_bytes", "value_bytes"), [(10, 100_000), (10, 0), (50, 256), (200, 100), (400, 1)])
 def test_deleting_everything_recovers(disk: Path, key_bytes: int, value_bytes: int) -> None:
     """With small values, the delete takes more space than the keys."""
     with serving(disk) as (node, client):
@@ -218,6 +218,23 @@ def test_deleting_everything_recovers(disk: Path, key_bytes: int, value_bytes: i
         wait_until("the removal of the old file", lambda: disk_usage(disk).used < 8 * MIB)
         assert not health(node) and not metric(node, "kvnode_disk_full")
         assert metric(node, FAILURES) == 0
+
+
+@pytest.mark.slow(seconds=90)
+@pytest.mark.parametrize(
+    ("key_bytes", "value_bytes", "free_mib"), [(10, 100_000, 96), (10, 0, 32), (200, 100, 32)])
+def test_writes_resume_without_a_defrag_command(
+    disk: Path, key_bytes: int, value_bytes: int, free_mib: int
+) -> None:
+    """The node defragments by itself only while less than two reserves are free. With small
+    values, the room that it keeps for the tombstones is larger than that."""
+    with serving(disk) as (_, client):
+        put_until_full(client, key_bytes, value_bytes)
+        revision = client.delete(b"k", prefix=True).header.revision
+        client.compact(revision, physical=True)
+        put_within(client, 60)
+        client.compact(revision + 1)     # frees the tombstones too
+        wait_until("free space", lambda: disk_usage(disk).free > free_mib * MIB)
 
 
 @pytest.mark.slow(seconds=30)
