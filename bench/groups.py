@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import NamedTuple
 
-from bench import clusters, console, generator, pipelines, python_clients, requests, storage
+from bench import clusters, console, generator, pipelines, python_clients, quiet, requests, storage
 from bench.rows import Options, Row
 
 
@@ -55,6 +55,7 @@ LARGE = {
     ]),
     "pipelines": Group("Configuration pipelines", [pipelines.rows]),
     "console": Group("The console", [console.rows]),
+    "idle": Group("Idle servers", [partial(quiet.idle_cpu, members=count) for count in (1, 3)]),
     "tls": Group("TLS between three members", [clusters.tls]),
     "kubernetes": Group("Kubernetes on three members", [clusters.kubernetes]),
     "generator_memory": Group("The load generator's memory", [generator.memory]),

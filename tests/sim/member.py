@@ -271,7 +271,7 @@ class Member:
             name=f"m{self.id}", heartbeat_interval=TICK_MS,
             election_timeout=TICK_MS * ELECTION_TICKS, pre_vote=self.sim.pre_vote,
             read_lease=self.sim.lease, wal_segment_bytes=SEGMENT_BYTES,
-            compaction_batch_limit=5, flush_interval=self.sim.policy.seconds,
+            compaction_batch_limit=5, flush_interval=self.sim.policy.seconds, scrub_period=1.0,
             initial_election_tick_advance=self.sim.world.chance(0.5),
         )
         return Start(

@@ -134,11 +134,15 @@ cdef class Accounts:
             resume()
         return 0
 
-    def tick(self) -> None:
-        """Resumes paused connections, so that stalled ones can't block them. Call every 10 ms."""
+    def tick(self) -> bool:
+        """Resumes paused connections, so that stalled ones can't block them.
+
+        Returns whether some are still paused. While they are, call it every 10 ms.
+        """
         for _ in range(not self.progressed if self.congested() else ADMIT_MAX):
             self.admit_next()
         self.progressed = False
+        return bool(self.paused)
 
     # --- requests that wait ---------------------------------------------------------------------
 

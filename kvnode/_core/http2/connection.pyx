@@ -80,7 +80,7 @@ cdef enum:
     STRIKES_MAX = 2
     READ_US = 2000                 # a connection is read for this long, then the others
     LINGER_US = 1000000
-    SWEEP_US = 500000
+    SWEEP_US = 400000
     IDLE_PING_US = 7200000000
 
 cdef const char **STATUS_TEXT = [
@@ -387,7 +387,7 @@ cdef class Http2(PyStreams):
         return 0
 
     def tick(self) -> None:
-        """Enforces deadlines, sends keep-alive pings, closes connections. Call every 10-100 ms."""
+        """Enforces deadlines, sends keep-alive pings, closes connections. Call it periodically."""
         cdef uint64_t now = self.now()
         self.expire(now)
         if now - self.swept_us >= SWEEP_US:

@@ -26,7 +26,7 @@ REPORT_SECONDS = 0.5
 
 @dataclass
 class Scrubbing:
-    """Checks all stored data about once every `period` seconds."""
+    """Checks all stored data about once every `period` seconds. A small store is done sooner."""
 
     state: OpenState
     loop: Loop
@@ -34,18 +34,21 @@ class Scrubbing:
     outside: Outside
     period: float
     scrubber: Scrubber | None = None
+    next_pass_at: float = 0.0
     findings: int = 0
     last_finding: str = ""
     report_at: float = 0.0
     release_at: float = 0.0
 
     def slice(self) -> None:
-        """Checks one slice and schedules the next. Starts over when the generation has changed."""
-        opened, now = self.state.opened, self.loop.now
-        if self.scrubber is None or self.scrubber.store is not opened.store:
+        """Checks one slice and schedules the next. A new generation starts a new pass."""
+        opened, now, scrubber = self.state.opened, self.loop.now, self.scrubber
+        if scrubber is None or scrubber.store is not opened.store or (
+                scrubber.passes and now >= self.next_pass_at):
             rate = max(BYTES_PER_SECOND_MIN, int(self.state.machine.used_bytes() / self.period) + 1)
-            self.scrubber = self.outside.scrubber(opened.store, rate, now)
-        for finding in self.scrubber.slice(now):
+            scrubber = self.scrubber = self.outside.scrubber(opened.store, rate, now)
+            self.next_pass_at = now + self.period
+        for finding in () if scrubber.passes else scrubber.slice(now):
             self.findings += 1
             self.last_finding = str(finding)
             log.error(
@@ -61,4 +64,6 @@ class Scrubbing:
             self.report_at = now + REPORT_SECONDS
             self.outside.counters.set(DAMAGE, self.findings)
             self.consensus.send(Frame.DAMAGED, self.last_finding.encode(errors="replace"))
-        self.loop.after(max(0.005, self.scrubber.due_at - now), self.slice)
+        due_at = self.next_pass_at if scrubber.passes else scrubber.due_at
+        pause_max = REPORT_SECONDS if self.findings else RELEASE_SECONDS
+        self.loop.after(min(max(0.005, due_at - now), pause_max), self.slice)

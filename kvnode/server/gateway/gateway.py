@@ -183,7 +183,7 @@ class Gateway:
         guard = memory.MemoryGuard(
             self.accounts, limit, self.native.sockets, self.native.discard, self.turns.soon,
             memory.ProcessMemory(spare=limit // 16))
-        self.turns.every(memory.TICK_SECONDS, guard.tick)
+        guard.run(self.loop)
         self.turns.every(TICK_SECONDS, self.tick)
 
     def open_session(self) -> None:

@@ -5,7 +5,7 @@ kind.
 
 Invariants:
   1. Pending requests are sent again when consensus restarts or the leader changes.
-  2. From its first keep-alive on, the gateway writes a heartbeat every HEARTBEAT_SECONDS. The
+  2. From its first keep-alive on, the gateway writes a heartbeat every QUIET_SECONDS. The
      lessor pauses its clock while the heartbeat is missing (state/lessor.py).
   3. Without lease requests, a turn only checks a flag.
 """
@@ -22,9 +22,8 @@ from kvnode.net.frames import Frame
 from kvnode.server.gateway.cluster import Cluster
 from kvnode.server.gateway.database_view import DatabaseView
 from kvnode.server.gateway.links import ReconnectingLink
-from kvnode.server.gateway.turns import Turns
+from kvnode.server.gateway.turns import QUIET_SECONDS, Turns
 
-HEARTBEAT_SECONDS = 0.2
 FRAME_OF = {
     Kind.LEASE_KEEP_ALIVE: Frame.KEEP_ALIVE,
     Kind.LEASE_TIME_TO_LIVE: Frame.LEASE_TIMES,
@@ -59,7 +58,7 @@ class KeepAlives:
         if calls.keep_alives and not self.beating:
             self.beating = True
             slot = GATEWAY_LIVENESS + view.number
-            self.turns.every(HEARTBEAT_SECONDS, lambda: self.counters.set(slot, monotonic_us()))
+            self.turns.every(QUIET_SECONDS, lambda: self.counters.set(slot, monotonic_us()))
         reader = view.snapshot()
         for kind, payload in calls.take_requests(reader, self.counters.get(TERM)):
             self.consensus.send(FRAME_OF[Kind(kind)], payload)

@@ -30,6 +30,7 @@ from kvnode.api.calls import spawn
 from kvnode.base.limits import CONNECTION_BYTES, TLS_CONNECTION_BYTES
 from kvnode.base.peer_certificate import named_user
 from kvnode.base.ports import has_tls
+from kvnode.server.gateway.turns import QUIET_SECONDS, seconds_to_next
 
 if TYPE_CHECKING:
     from kvnode.net.certificates import Certificates
@@ -38,7 +39,6 @@ PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 WRITE_HIGH = 131072
 WRITE_LOW = 32768
 UNSENT_BYTES = 131072
-TICK_SECONDS = 0.02
 FIRST_BYTES_SECONDS = 20.0
 ACCEPT_MAX = 64
 FULL_SECONDS = 0.1
@@ -228,7 +228,7 @@ class ClientListener:
         """Switch the TLS ports to new certificates whenever the files change."""
         while True:
             certificates.warn()
-            await asyncio.sleep(FILES_SECONDS)
+            await asyncio.sleep(seconds_to_next(FILES_SECONDS, self.loop))
             certificates.renew()
 
     def start(self) -> None:
@@ -239,7 +239,7 @@ class ClientListener:
 
     def tick(self) -> None:
         self.http2.tick()
-        self.loop.call_later(TICK_SECONDS, self.tick)
+        self.loop.call_later(seconds_to_next(QUIET_SECONDS, self.loop), self.tick)
 
     def drain(self) -> None:
         """Stop accepting connections. `http2.drain` closes the established ones."""

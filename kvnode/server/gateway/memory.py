@@ -8,6 +8,7 @@ the largest accounts. docs/design/memory.md lists what a client can make the gat
 
 from __future__ import annotations
 
+import asyncio
 import ctypes
 import gc
 import os
@@ -20,15 +21,19 @@ from kvnode._core.gateway.native_sockets import NativeSockets
 from kvnode._core.shared import metrics
 from kvnode._core.shared.connection_errors import log
 from kvnode.base.config import Config
-from kvnode.base.limits import KIB, MIB
+from kvnode.base.limits import GIB, KIB, MIB
+from kvnode.server.gateway.turns import QUIET_SECONDS, seconds_to_next
 
 # Parts of the limit.
 ACCOUNTED = 0.625       # the accounts; a fifth as much again is for requests in execution
 COLLECT_AT = 0.5        # free memory is returned to the system
 EVICT_AT = 0.95
 EVICT_TO = 0.8
+BUSY_AT = 1 / 32        # below the least charge at which the accounts make a client wait
 
-TICK_SECONDS = 0.01
+TICK_SECONDS = 0.01     # while clients hold much memory, and for BUSY_SECONDS after that
+BUSY_SECONDS = 1.0
+FILL_BYTES_PER_SECOND = 1.5 * GIB   # libzmq's thread can buffer this much without waking the loop
 ROUND_SECONDS = 0.02    # evicted clients have this long to free their memory
 RELEASED_SECONDS = 1.0  # memory that clients have released is returned after this long
 GROWTH_BYTES = 4 * MIB
@@ -92,7 +97,38 @@ class MemoryGuard:
         self.used = self.used_at_recount = self.used_at_collect = 0
         self.fine_at = self.evicted_at = self.near_peak_at = 0.0
         self.charged_peak = 0
+        self.busy_until = 0.0
+        self.on_busy: Callable[[], object] = lambda: None
         accounts.measure = self.measure
+
+    def run(self, loop: asyncio.AbstractEventLoop) -> None:
+        """Call `tick` from now on, as often as `pause_seconds` says."""
+
+        def on_timer() -> None:
+            self.tick()
+            schedule()
+
+        def schedule() -> None:
+            nonlocal timer
+            timer.cancel()
+            timer = loop.call_later(seconds_to_next(self.pause_seconds(), loop), on_timer)
+
+        timer = loop.call_soon(on_timer)
+        self.on_busy = schedule
+
+    def pause_seconds(self) -> float:
+        """Return the time between ticks. It is too short for libzmq to fill the free memory."""
+        if self.now() < self.busy_until:
+            return TICK_SECONDS
+        seconds = QUIET_SECONDS
+        while seconds * FILL_BYTES_PER_SECOND > self.limit - self.used and seconds > TICK_SECONDS:
+            seconds /= 2
+        return max(seconds, TICK_SECONDS)
+
+    def stay_busy(self) -> None:
+        was_quiet, self.busy_until = self.now() >= self.busy_until, self.now() + BUSY_SECONDS
+        if was_quiet:
+            self.on_busy()
 
     def measure(self) -> None:
         """Update `exhausted`. This also runs in the middle of long turns, during which libzmq goes
@@ -102,7 +138,11 @@ class MemoryGuard:
         self.used = size - self.base
         self.used_at_recount = min(self.used_at_recount, self.used)
         self.used_at_collect = min(self.used_at_collect, self.used)
-        self.accounts.exhausted = self.used > EVICT_AT * self.limit
+        accounts = self.accounts
+        accounts.exhausted = self.used > EVICT_AT * self.limit
+        charged = accounts.in_bytes + accounts.out_bytes + accounts.shared_bytes
+        if charged > BUSY_AT * self.limit or accounts.overloaded or accounts.exhausted:
+            self.stay_busy()
         if self.used > self.used_at_recount + GROWTH_BYTES:
             self.used_at_recount = self.used
             self.sockets.recount()
@@ -110,8 +150,9 @@ class MemoryGuard:
                 self.sockets.end_above(SMALL_BYTES)
 
     def tick(self) -> None:
-        """Call this every TICK_SECONDS."""
-        self.accounts.tick()
+        """Resume the clients that wait, return free memory, or evict clients."""
+        if self.accounts.tick():
+            self.stay_busy()
         self.measure()
         if self.accounts.exhausted:
             self.sockets.recount()

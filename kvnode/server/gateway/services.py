@@ -21,14 +21,13 @@ from kvnode.base.codes import STATUS, Code, Grpc, Kind
 from kvnode.base.config import Config
 from kvnode.base.limits import GRPC_OVERHEAD_BYTES, MIB, PUBLISH_MESSAGE_BYTES_MAX
 from kvnode.server.gateway.cluster import Cluster
-from kvnode.server.gateway.turns import Turns
+from kvnode.server.gateway.turns import QUIET_SECONDS, Turns
 
 log = logging.getLogger("gateway")
 
 # This is rarely reached, because clients are no longer read above the lower PENDING_BYTES_MAX.
 HELD_BYTES_MAX = 160 * MIB
 SLOW_SECONDS = 1.0
-LEADER_SECONDS = 0.1
 STREAMS_SECONDS = 0.2
 
 
@@ -79,7 +78,7 @@ class Services:
 
     def start(self) -> None:
         self.turns.every(SLOW_SECONDS, self.log_slow_calls)
-        self.turns.every(LEADER_SECONDS, self.check_leader)
+        self.turns.every(QUIET_SECONDS, self.check_leader)
 
     def wake(self) -> None:
         """Schedule a turn for new requests. A socket read does so itself when it finishes."""

@@ -8,6 +8,8 @@ import threading
 from collections.abc import Callable, Coroutine
 
 NICE = 10
+QUIET_SECONDS = 0.25
+"""The shortest period of an idle gateway's timers. A wake-up costs about 0.1 ms of CPU."""
 
 Hook = Callable[[], object]
 
@@ -15,6 +17,12 @@ Hook = Callable[[], object]
 def lower_thread_priority() -> None:
     """Let the loop take precedence over the calling thread. On Linux, niceness is per thread."""
     os.setpriority(os.PRIO_PROCESS, threading.get_native_id(), NICE)
+
+
+def seconds_to_next(period: float, loop: asyncio.AbstractEventLoop) -> float:
+    """Return the time until the clock's next multiple of `period`, so that timers share wake-ups."""
+    period_ms = max(1, round(period * 1000))
+    return (period_ms - round(loop.time() * 1000) % period_ms) / 1000
 
 
 class Turns:
@@ -49,7 +57,7 @@ class Turns:
     def every(self, seconds: float, work: Hook) -> None:
         """Call `work` now and then periodically."""
         work()
-        self.loop.call_later(seconds, self.every, seconds, work)
+        self.loop.call_later(seconds_to_next(seconds, self.loop), self.every, seconds, work)
 
     def while_serving(self, work: Callable[[], Coroutine[None, None, None]]) -> None:
         """Run `work` as a task from `on_serving` until `on_drain`. Its exceptions are fatal."""
