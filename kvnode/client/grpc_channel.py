@@ -17,14 +17,12 @@ import asyncio
 import os
 from collections.abc import Callable
 from functools import partial
-from importlib.util import find_spec
 from socket import gaierror
 from ssl import SSLCertVerificationError, SSLContext, SSLError
 from typing import Any
 
 from kvnode._core.client.grpc_calls import MESSAGE, UNPROCESSED, Call, GrpcCalls
-from kvnode.base.certificate_errors import EXPLANATIONS, GO_MAY_ACCEPT, for_client
-from kvnode.client.credentials import Credentials
+from kvnode.base.certificate_errors import EXPLANATIONS
 from kvnode.client.endpoints import Endpoint, look_up
 from kvnode.client.futures import wait_next
 from kvnode.client.link import ConnectionLost, Stream
@@ -46,8 +44,7 @@ Classify = Callable[[int, bytes], Exception]
 class GrpcChannel(asyncio.BufferedProtocol):
     """A connection to an http:// or https:// endpoint. Call `open` once before using it."""
 
-    def __init__(self, endpoint: Endpoint, credentials: Credentials) -> None:
-        self._credentials = credentials
+    def __init__(self, endpoint: Endpoint) -> None:
         self.endpoint = endpoint.url
         self.close_reason = ""      # empty until the connection is closed
         self._loop = asyncio.get_running_loop()
@@ -89,13 +86,6 @@ class GrpcChannel(asyncio.BufferedProtocol):
                     lambda: self, address.host, address.port, ssl=context,
                     server_hostname=self._address.host if context else None)
                 return
-            except SSLCertVerificationError as error:
-                if not (error.verify_code in GO_MAY_ACCEPT and self._credentials.cacert
-                        and find_spec("OpenSSL")):
-                    raise
-                from kvnode.client.second_handshake import connect
-
-                return await connect(self, self._address.host, address, self._credentials)
             except OSError as error:
                 if address is addresses[-1] or isinstance(error, SSLError):
                     raise
@@ -255,7 +245,8 @@ class GrpcChannel(asyncio.BufferedProtocol):
 def _describe(error: Exception | None) -> str:
     """Says why a connection failed. asyncio's own text leaves out the system's reason."""
     if isinstance(error, SSLCertVerificationError) and error.verify_code in EXPLANATIONS:
-        return for_client(str(error.strerror), EXPLANATIONS[error.verify_code].remedy)
+        return (f"{error.strerror}; if the CA file is right, fix the server's certificate: "
+                f"{EXPLANATIONS[error.verify_code].remedy}")
     if isinstance(error, OSError) and error.errno:
         from_system = not isinstance(error, (SSLError, gaierror))
         return os.strerror(error.errno) if from_system else str(error.strerror)

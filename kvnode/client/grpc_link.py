@@ -254,7 +254,7 @@ class GrpcLink(Link):
 
     async def _open(self) -> GrpcChannel:
         endpoint = self._endpoints[0]
-        channel = GrpcChannel(endpoint, self._credentials)
+        channel = GrpcChannel(endpoint)
         context = None
         if endpoint.scheme == "https":
             context = self._context = self._context or self._credentials.context()

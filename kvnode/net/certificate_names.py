@@ -20,6 +20,9 @@ ENCODINGS = {b"\x14": "latin-1", b"\x1c": "utf-32-be", b"\x1e": "utf-16-be"}
 """The string types that are not UTF-8, by tag."""
 ISSUER, SUBJECT = 1, 3
 """Positions among the signed fields that are sequences."""
+UNREADABLE = (ValueError, TypeError, x509.InvalidVersion, x509.DuplicateExtension,
+              x509.UnsupportedGeneralNameType)
+"""What `cryptography` raises for a malformed certificate."""
 
 
 @asn1.sequence

@@ -7,7 +7,7 @@ implements --auto-tls and --peer-auto-tls.
 Invariant: if changed files can't be used, the previous certificates stay in use and a warning is
 logged.
 
-net/trust checks signatures, dates and key usage. This module checks revocation as etcd does: by
+OpenSSL checks signatures, dates and key usage. This module checks revocation as etcd does: by
 serial number, regardless of the list's signer and age.
 """
 
@@ -20,13 +20,15 @@ import os
 import re
 import time
 from collections.abc import Iterator
+from itertools import product, starmap
 from pathlib import Path
 from typing import Any, TypeVar
 
 from cryptography import x509
+from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
-from cryptography.x509.oid import NameOID
+from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from OpenSSL import SSL
 
 from kvnode.base.certificate_errors import REMEDIES
@@ -36,9 +38,15 @@ from kvnode.base.file_state import file_state
 from kvnode.base.peer_certificate import common_name, is_for
 from kvnode.base.ports import SCHEMES, parse_url
 from kvnode.base.tls_options import TlsOptions
-from kvnode.net.certificate_names import issuer_of
-from kvnode.net.tls import CertificateError, Handshake, TlsError, explain, new_context, reason_of
-from kvnode.net.trust import CLIENT, SERVER, UNREADABLE, Trust
+from kvnode.net.certificate_names import UNREADABLE, issuer_of, subject_of
+from kvnode.net.tls import (
+    CertificateError,
+    Handshake,
+    TlsError,
+    new_context,
+    reason_of,
+    require_certificate,
+)
 
 log = logging.getLogger("tls")
 
@@ -60,18 +68,19 @@ def _files(options: TlsOptions) -> dict[str, str]:
     return {kind: path for kind, path in named.items() if path}
 
 
+def _certificates_in(path: str) -> list[x509.Certificate]:
+    """Returns the certificates in a PEM file, or none for "". Errors: OSError, ConfigError."""
+    try:
+        return x509.load_pem_x509_certificates(Path(path).read_bytes()) if path else []
+    except UNREADABLE as error:
+        raise ConfigError(f"{path}: {error}") from None
+
+
 def expiries_of(options: TlsOptions) -> dict[str, float]:
     """Returns the earliest expiry in the "server", "ca" and "client" files, in seconds since 1970.
     Errors: OSError, ConfigError."""
-    expiries = {}
-    for kind, path in _files(options).items():
-        if kind in ("server", "ca", "client"):
-            try:
-                found = x509.load_pem_x509_certificates(Path(path).read_bytes())
-            except UNREADABLE as error:
-                raise ConfigError(f"{path}: {error}") from None
-            expiries[kind] = min(one.not_valid_after_utc.timestamp() for one in found)
-    return expiries
+    return {kind: min(one.not_valid_after_utc.timestamp() for one in _certificates_in(path))
+            for kind, path in _files(options).items() if kind in ("server", "ca", "client")}
 
 
 class Certificates:
@@ -108,7 +117,7 @@ class Certificates:
         context = self._new("")
         context.set_alpn_select_callback(select)
         if self.options.requires_certificates:
-            self._trust(context, CLIENT)
+            self._trust(context)
         return context
 
     def _new(self, kind: str) -> SSL.Context:
@@ -132,12 +141,12 @@ class Certificates:
             context.set_cipher_list(suites.encode())
         return context
 
-    def _trust(self, context: SSL.Context, use: x509.ObjectIdentifier) -> Trust:
+    def _trust(self, context: SSL.Context) -> None:
         """Requires a certificate that a trusted CA has signed."""
         path = self.options.trusted_ca_file
         try:
-            return Trust(context, path, use)
-        except (OSError, SSL.Error, *UNREADABLE) as error:
+            require_certificate(context, path)
+        except (OSError, SSL.Error) as error:
             raise ConfigError(
                 f"--{self.options.prefix}trusted-ca-file {path}: {reason_of(error)}") from None
 
@@ -209,19 +218,23 @@ class Certificates:
 
     def problems(self) -> Iterator[str]:
         """Yields the reasons why others would refuse this node's certificate, with remedies."""
-        path, context = self.options.cert_file, self._new("")
-        chain = x509.load_pem_x509_certificates(Path(path).read_bytes())
+        path, ca_file = self.options.cert_file, self.options.trusted_ca_file
+        issuers = set(map(issuer_of, _certificates_in(path)))
         # Clients may trust a CA that this node does not know. Then only the chain is checked.
-        if not (self.options.trusted_ca_file
-                and any(map(self._trust(context, SERVER).knows_issuer, chain))):
-            Trust(context := self._new(""), path, SERVER)
-        client = Handshake(context, "localhost")
-        if error := _rehearse(client, Handshake(self._new(""))):
-            yield f"clients will refuse --cert-file {path}: {error}"
-        elif client.errors:
-            reason, remedy = explain(client.errors[0])
-            yield (f"clients that use OpenSSL, such as curl, will refuse --cert-file {path}: "
-                   f"{reason}; {remedy}")
+        known = not issuers.isdisjoint(map(subject_of, _certificates_in(ca_file)))
+        require_certificate(context := self._new(""), ca_file if known else path)
+        if error := _rehearse(Handshake(context, "localhost"), Handshake(self._new(""))):
+            yield f"clients such as kvnode and curl will refuse --cert-file {path}: {error}"
+
+    def ambiguous_authorities(self) -> Iterator[str]:
+        """Yields a warning if OpenSSL may select the wrong CA for others' certificates."""
+        path = self.options.trusted_ca_file
+        names = [subject_of(one) for one in set(_certificates_in(path))]
+        if len(set(names)) < len(names):
+            yield (f"--{self.options.prefix}trusted-ca-file {path} has two CAs with one name. Only "
+                   "one of them is tried, so a certificate without an authority key id may be "
+                   "refused: remove the CA that is no longer needed, or issue certificates with "
+                   "authorityKeyIdentifier=keyid")
 
 
 class PeerCertificates(Certificates):
@@ -230,7 +243,7 @@ class PeerCertificates(Certificates):
     def _read(self) -> None:
         outgoing = self._new("client-" if self.options.client_cert_file else "")
         if not self.options.auto:
-            self._trust(outgoing, SERVER)
+            self._trust(outgoing)
         super()._read()
         self.outgoing = outgoing
         """The context for outgoing connections. The relay checks the host's name."""
@@ -263,8 +276,37 @@ def check(kind: type[Certificates], options: TlsOptions) -> None:
     refuse. With auto TLS, creates the files first."""
     if options.auto:
         self_signed(options)
-    for problem in kind(options).problems():
+    certificates = kind(options)
+    for problem in (*certificates.problems(), *certificates.ambiguous_authorities()):
         log.warning(problem)
+
+
+def check_separation(clients: TlsOptions, members: TlsOptions) -> None:
+    """Warns if the peer port accepts certificates that were not issued for members."""
+    if members.allowed_cn or members.allowed_hostname:
+        return
+    remedy = ("A member can read and change everything, without a login. Give the members a CA of "
+              "their own, or list them in --peer-cert-allowed-cn or --peer-cert-allowed-hostname")
+    if not members.trusted_ca_file:
+        log.warning("--peer-trusted-ca-file is not set, so any certificate from one of the "
+                    f"system's CAs can act as a member. {remedy}")
+        return
+    pairs = product(_certificates_in(members.trusted_ca_file),
+                    _certificates_in(clients.trusted_ca_file if clients.used else ""))
+    if any(starmap(_vouches_for, pairs)):
+        log.warning(f"--peer-trusted-ca-file {members.trusted_ca_file} accepts the certificates of "
+                    f"--trusted-ca-file {clients.trusted_ca_file}, so EVERY CLIENT CAN ACT AS A "
+                    f"MEMBER. {remedy}")
+
+
+def _vouches_for(trusted: x509.Certificate, other: x509.Certificate) -> bool:
+    """Returns whether the CA `other` is `trusted`, a renewal of it, or was signed by it."""
+    try:
+        if trusted.public_key() != other.public_key():
+            other.verify_directly_issued_by(trusted)
+    except (InvalidSignature, UnsupportedAlgorithm, *UNREADABLE):
+        return trusted == other
+    return True
 
 
 Kind = TypeVar("Kind", bound=Certificates)
@@ -307,7 +349,7 @@ def self_signed(options: TlsOptions) -> None:
         .not_valid_before(now)
         .not_valid_after(now + years)
         .add_extension(x509.BasicConstraints(True, None), critical=True)
-        .add_extension(x509.ExtendedKeyUsage([SERVER]), critical=False)
+        .add_extension(x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH]), False)
         .add_extension(x509.SubjectAlternativeName(map(_name_of, sorted(hosts))), critical=False)
         .sign(secret, hashes.SHA256())
     )

@@ -1,33 +1,42 @@
 """TLS on an asyncio loop, with pyOpenSSL: first a `Handshake`, then a `TlsTransport`.
 
 Callers: the gateway's listener and the relay between members. The standard `ssl` module is not
-used, because it has no verification callback (net/trust), and shows the other side's chain only
-since Python 3.13.
+used, because it shows the other side's chain only since Python 3.13.
 
 Invariants:
-  1. A handshake finishes only if the other side's chain is verified, where the context asks for it.
+  1. OpenSSL alone verifies the other side's chain, and its verdict is final.
   2. A transport holds at most one read of its socket. It reads none while its protocol is paused.
+  3. A handshake never blocks the loop, and the handshakes of one address occupy one thread. OpenSSL
+     decodes every key in a chain before it verifies anything. That took 127 ms for a certificate of
+     500 bytes with a chosen elliptic curve.
 """
 
 from __future__ import annotations
 
 import asyncio
 import socket
-from collections.abc import Awaitable, Callable
+import ssl
+import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from ipaddress import ip_address
 from typing import Any
+from weakref import WeakValueDictionary
 
 from cryptography import x509
-from cryptography.x509.verification import VerificationError
-from OpenSSL import SSL
+from OpenSSL import SSL, crypto
 
 from kvnode.base.certificate_errors import EXPLANATIONS, REMEDIES, Explanation
+from kvnode.base.limits import HANDSHAKE_BYTES_MAX, HANDSHAKE_THREADS
 from kvnode.base.peer_certificate import Certificate
-from kvnode.net.certificate_names import names_of
-from kvnode.net.trust import UNREADABLE, Trust
+from kvnode.base.sources import host_of, source_of
+from kvnode.net.certificate_names import UNREADABLE, names_of
 
 HANDSHAKE_SECONDS = 10.0
+SLOW_READ_SECONDS = 0.0005
+"""A read that takes longer to decrypt is its connection's last in this turn. The loop would read up
+to 32 times in a row, and 16 KiB of key updates take 12 ms."""
 RECORD_BYTES = 16384
 OUTPUT_BYTES = RECORD_BYTES + 1024      # an encrypted record fits
 CIPHERS = "@SECLEVEL=2:ECDH+AESGCM:ECDH+CHACHA20:ECDH+AES:!aNULL:!eNULL:!aDSS:!SHA1:!AESCCM"
@@ -65,6 +74,29 @@ def new_context(cert: str = "", key: str = "") -> SSL.Context:
     return context
 
 
+def require_certificate(context: SSL.Context, path: str) -> None:
+    """Makes `context` require a certificate from the CAs in the PEM file `path`, or from the
+    system's if that is "". Errors: OSError, SSL.Error."""
+    if path:
+        with open(path, "rb"):      # OpenSSL would not say why it can't
+            context.load_verify_locations(path)
+    elif any(system := ssl.get_default_verify_paths()[:2]):
+        context.load_verify_locations(*system)
+    store = context.get_cert_store()
+    assert store is not None
+    store.set_flags(crypto.X509StoreFlags.PARTIAL_CHAIN)    # intermediate CAs are trusted too
+    context.set_verify(SSL.VERIFY_PEER | SSL.VERIFY_FAIL_IF_NO_PEER_CERT, _record_error)
+    # A resumed session would outlive the CA and the revocation list that it was accepted under.
+    context.set_options(SSL.OP_NO_TICKET)
+    context.set_session_cache_mode(SSL.SESS_CACHE_OFF)
+
+
+def _record_error(tls: SSL.Connection, _: crypto.X509, error: int, depth: int, ok: int) -> bool:
+    """Keeps the reason for a refusal, which pyOpenSSL shows only here."""
+    tls.set_app_data(error)
+    return bool(ok)
+
+
 def reason_of(error: Exception) -> str:
     """Returns the text of an error from pyOpenSSL or from reading a file."""
     if isinstance(error, SSL.Error) and error.args and isinstance(error.args[0], list):
@@ -90,19 +122,37 @@ def _output(tls: SSL.Connection) -> bytes:
     return data
 
 
+class HandshakeThreads:
+    """Runs the handshakes of one loop. Each address gets one thread at a time."""
+
+    def __init__(self) -> None:
+        self.threads = ThreadPoolExecutor(HANDSHAKE_THREADS, "handshakes")  # started on demand
+        self.free = asyncio.Semaphore(HANDSHAKE_THREADS)
+        self.turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+
+    async def step(self, handshake: Handshake, data: bytes, source: str) -> bool:
+        """Returns `handshake.step(data)`. `source` is the other side's `source_of`."""
+        async with self.turns.setdefault(source, asyncio.Lock()), self.free:
+            result = asyncio.wrap_future(self.threads.submit(handshake.step, data))
+            try:
+                await asyncio.wait([result])
+            except asyncio.CancelledError:      # a thread can't be interrupted
+                await asyncio.gather(result, return_exceptions=True)
+                raise
+            return result.result()
+
+
 class Handshake:
     """One side of a handshake: a client of `server`, or else a server."""
 
     def __init__(self, context: SSL.Context, server: str = "") -> None:
-        self.results: list[int] = []
-        """OpenSSL's result for each step of the verification. See net/trust."""
+        self.allowance_bytes = HANDSHAKE_BYTES_MAX
         self.sent: list[x509.Certificate] = []
         """The certificates that the other side has sent, its own first."""
         self.path: list[x509.Certificate] = []
-        """The verified certificates from the other side's own to a trusted CA."""
+        """The certificates from the other side's own to a trusted CA, if one is required."""
         self.certificate: Certificate | None = None
         self.tls = SSL.Connection(context)
-        self.tls.set_app_data(self.results)
         if not server:
             self.tls.set_accept_state()
             return
@@ -112,30 +162,32 @@ class Handshake:
         except ValueError:
             self.tls.set_tlsext_host_name(server.encode("idna"))
 
-    @property
-    def errors(self) -> list[int]:
-        """OpenSSL's verification errors, including those that net/trust has overruled."""
-        return [result for result in self.results if result]
-
     def output(self) -> bytes:
         """Takes the bytes to send. After an error, they are the alert."""
         return _output(self.tls)
 
     def step(self, data: bytes) -> bool:
         """Handles received bytes. Returns whether the handshake is finished. Errors: TlsError."""
+        allowed, rest = data[:self.allowance_bytes], data[self.allowance_bytes:]
+        self.allowance_bytes -= len(allowed)
         try:
-            if data:
-                self.tls.bio_write(data)
+            if allowed:
+                self.tls.bio_write(allowed)
             self.tls.do_handshake()
         except SSL.WantReadError:
-            return False
+            if self.allowance_bytes:
+                return False
+            raise CertificateError(f"its handshake is larger than {HANDSHAKE_BYTES_MAX} bytes",
+                                   "use a shorter chain, or fewer names") from None
         except SSL.Error as error:
+            if number := self.tls.get_app_data():
+                raise CertificateError(*explain(number)) from None
             reason = reason_of(error)
-            if reason == "certificate verify failed" and self.errors:
-                raise CertificateError(*explain(self.errors[-1])) from None
             if reason == "peer did not return a certificate":
                 raise CertificateError("it sent no certificate") from None
             raise TlsError(reason, REMEDIES.get(reason, "")) from None
+        if rest:
+            self.tls.bio_write(rest)
         try:
             self._read_certificates()
         except UNREADABLE as error:
@@ -148,34 +200,24 @@ class Handshake:
             more = self.tls.get_peer_cert_chain(as_cryptography=True) or ()
             self.sent = [own, *(one for one in more if one != own)]
             self.certificate = names_of(own)
-        trust: Trust | None = self.tls.get_context().get_app_data()
-        if trust is None:
-            return
-        if not (self.sent and self.results):
-            raise CertificateError("it sent no certificate")
-        if not self.errors:
             self.path = self.tls.get_verified_chain(as_cryptography=True) or []
-            return
-        try:
-            self.path = trust.verify(self.sent)
-        except VerificationError as error:
-            reason, remedy = explain(self.errors[0])
-            raise CertificateError(f"{reason} ({error!s:.300})", remedy) from None
 
     async def run(
-        self, sock: socket.socket, before_step: Callable[[], Awaitable[None]] | None = None
+        self, sock: socket.socket, threads: HandshakeThreads,
+        before_step: Callable[[], None] = lambda: None,
     ) -> None:
-        """Runs the handshake on a non-blocking socket. `before_step` may delay or end it.
+        """Runs the handshake on a connected, non-blocking socket. `before_step` may raise.
 
-        Errors: TlsError, TimeoutError, and ConnectionError if the other side just closes.
+        Errors: TlsError, TimeoutError, and another OSError if the other side just closes.
         """
+        source = source_of(host_of(sock.getpeername()))
         loop, data = asyncio.get_running_loop(), b""
         if sock.family != socket.AF_UNIX:
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         async with asyncio.timeout(HANDSHAKE_SECONDS):
             while True:
                 try:
-                    finished = self.step(data)
+                    finished = await threads.step(self, data, source) if data else self.step(data)
                 except TlsError:
                     with suppress(OSError):
                         sock.send(self.output())
@@ -186,8 +228,7 @@ class Handshake:
                     return
                 if not (data := await loop.sock_recv(sock, RECORD_BYTES)):
                     raise ConnectionResetError("the connection was closed in the TLS handshake")
-                if before_step is not None:
-                    await before_step()
+                before_step()
 
 
 async def linger(sock: socket.socket) -> None:
@@ -251,6 +292,7 @@ class TlsTransport(asyncio.BufferedProtocol, asyncio.Transport):
         protocol.connection_lost(self.failure or error)
 
     def _decrypt(self) -> None:
+        started = time.perf_counter()
         try:
             while True:
                 self.unread += self.tls.recv(RECORD_BYTES)
@@ -261,6 +303,9 @@ class TlsTransport(asyncio.BufferedProtocol, asyncio.Transport):
             self.ended = True
         except SSL.Error as error:
             self._fail(error)
+        if time.perf_counter() - started > SLOW_READ_SECONDS and not self.is_closing():
+            self.socket.pause_reading()
+            asyncio.get_running_loop().call_soon(self._resume)
         self._deliver()
 
     def _deliver(self) -> None:

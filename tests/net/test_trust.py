@@ -1,4 +1,4 @@
-"""The ports, the relay and the client accept the same chains as etcd and etcdctl."""
+"""The ports, the relay and the client accept etcd's chains, except for the documented kinds."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ import ssl
 import subprocess
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -16,13 +17,13 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 from OpenSSL import SSL
 
 from kvnode.base.errors import ConfigError, UnavailableError
-from kvnode.client import grpc_channel
 from kvnode.client.client import Client
 from kvnode.client.credentials import Credentials
 from kvnode.net.certificates import Certificates, PeerCertificates, check
 from kvnode.net.tls import CertificateError, Handshake, TlsError, new_context
+from kvnode.server.supervisor import check_certificates
 from tests.support.authority import SERVER, Authority, Certificate
-from tests.support.chains import ANY, Chains, key_usage, make_chains
+from tests.support.chains import Chains, key_usage, make_chains
 from tests.support.config import load
 from tests.support.etcd import Etcd, find, why_missing
 from tests.support.node import Node
@@ -39,7 +40,8 @@ def flags(own: Certificate, trusted: Path, prefix: str = "") -> list[str]:
 
 
 def accepted(chains: Chains, accepts: Callable[[Certificate], bool]) -> set[str]:
-    return {name for name, own in (chains.good | chains.bad).items() if accepts(own)}
+    cases = chains.good | chains.only_go | chains.bad
+    return {name for name, own in cases.items() if accepts(own)}
 
 
 def shake(client: Handshake, server: Handshake) -> None:
@@ -69,23 +71,21 @@ def test_between_members(chains: Chains, outgoing: bool, version: int) -> None:
 
 
 @pytest.mark.parametrize("version", [SSL.TLS1_2_VERSION, SSL.TLS1_3_VERSION])
-def test_a_refused_session_cannot_be_resumed(chains: Chains, version: int) -> None:
-    """OpenSSL has finished the handshake when the second verification refuses the chain."""
-    ours, forged = members(chains).context, chains.bad["a third CA with that name"]
-    theirs = new_context(str(forged.cert), str(forged.key))
+def test_a_session_cannot_be_resumed(chains: Chains, version: int) -> None:
+    """The chain of a resumed session would not be verified again."""
+    ours = members(chains).context
+    theirs = new_context(str(chains.plain.cert), str(chains.plain.key))
     theirs.set_max_proto_version(version)
-    session = None
-    for _ in range(2):
-        client, server = Handshake(theirs, "localhost"), Handshake(ours)
-        if session is not None:
-            client.tls.set_session(session)
-        with pytest.raises(CertificateError, match="signature failure"):
-            shake(client, server)
-        if tickets := server.output():
-            client.tls.bio_write(tickets)
-            with suppress(SSL.WantReadError):
-                client.tls.recv(1)
-        session = client.tls.get_session()
+    client, server = Handshake(theirs, "localhost"), Handshake(ours)
+    shake(client, server)
+    if tickets := server.output():
+        client.tls.bio_write(tickets)
+        with suppress(SSL.WantReadError):
+            client.tls.recv(1)
+    again, server = Handshake(theirs, "localhost"), Handshake(ours)
+    again.tls.set_session(client.tls.get_session())
+    shake(again, server)
+    assert server.path
 
 
 @pytest.mark.parametrize("more", [[], [x509.UnrecognizedExtension(
@@ -104,12 +104,9 @@ def test_a_stranger_gets_an_alert(
 
 
 @pytest.mark.parametrize("sent", [False, True])
-@pytest.mark.parametrize("uses", [(), (ANY,)], ids=["verified once", "verified twice"])
-def test_a_revoked_intermediate_ca_is_refused(
-    tmp_path: Path, sent: bool, uses: tuple[x509.ObjectIdentifier, ...]
-) -> None:
+def test_a_revoked_intermediate_ca_is_refused(tmp_path: Path, sent: bool) -> None:
     ca = Authority(tmp_path)
-    below = Authority(tmp_path, root=ca.issue("below", uses=uses, is_authority=True))
+    below = Authority(tmp_path, root=ca.issue("below", uses=(), is_authority=True))
     own, trusted = below.member("below-member"), below.root.cert
     if sent:
         own.cert.write_bytes(own.cert.read_bytes() + trusted.read_bytes())
@@ -133,6 +130,10 @@ def start(own: Certificate, trusted: Path, prefix: str) -> None:
     check(*((PeerCertificates, config.peer_tls) if prefix else (Certificates, config.client_tls)))
 
 
+def about(own: Certificate, caplog: pytest.LogCaptureFixture) -> list[str]:
+    return [message for message in caplog.messages if f"cert-file {own.cert}" in message]
+
+
 def test_usable_certificates_are_not_reported(
     chains: Chains, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -140,24 +141,73 @@ def test_usable_certificates_are_not_reported(
         start(own, chains.trusted, "peer-")
     start(chains.plain, chains.trusted, "")
     start(Authority(tmp_path).server(), chains.trusted, "")     # clients may know its CA
-    assert caplog.messages == []
+    assert all("has two CAs with one name" in message for message in caplog.messages)
 
 
-@pytest.mark.parametrize("name", [
-    "a renewed CA", "a renewed CA, and the old one is kept", "for any use"])
-def test_a_certificate_that_openssl_refuses_is_reported(
-    chains: Chains, caplog: pytest.LogCaptureFixture, name: str
+@pytest.mark.parametrize("prefix", ["", "peer-"])
+def test_a_certificate_that_only_etcd_accepts_is_reported(
+    chains: Chains, caplog: pytest.LogCaptureFixture, prefix: str
 ) -> None:
-    start(chains.good[name], chains.trusted, "")
+    for name, own in chains.only_go.items():
+        start(own, chains.trusted, prefix)
+        remedy = ("anyExtendedKeyUsage is not enough" if "any use" in name else
+                  "remove the expired one" if "kept" in name or "expired" in name else
+                  "authorityKeyIdentifier=keyid")
+        assert remedy in about(own, caplog)[0], name
+
+
+def test_two_cas_with_one_name_are_reported(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    """The node's own certificate is fine, but those from the other CA are refused."""
+    ca, trusted = Authority(tmp_path), tmp_path / "trusted.pem"
+    trusted.write_bytes(ca.root.cert.read_bytes() * 2)
+    start(ca.member(), trusted, "")
+    assert caplog.messages == []
+    twin = ca.issue("twin", cn="ca", uses=(), is_authority=True, own=True)
+    trusted.write_bytes(ca.root.cert.read_bytes() + twin.cert.read_bytes())
+    start(ca.member(), trusted, "")
     (message,) = caplog.messages
-    assert f"curl, will refuse --cert-file {chains.good[name].cert}" in message
-    assert "reissue it" in message
+    assert message.startswith(f"--trusted-ca-file {trusted} has two CAs with one name")
+
+
+@pytest.mark.parametrize(("clients", "more", "warns"), [
+    ("same", "", True), ("renewed", "", True), ("below", "", True), ("bundle", "", True),
+    ("other", "", False), ("twin", "", False),
+    ("same", "--peer-cert-allowed-cn=member", False),
+    ("same", "--peer-cert-allowed-hostname=localhost", False),
+])
+def test_one_ca_for_both_ports_is_reported(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, clients: str, more: str, warns: bool
+) -> None:
+    ca = Authority(tmp_path)
+    made = partial(ca.issue, uses=(), is_authority=True, own=True)
+    files = {
+        "same": [ca.root], "renewed": [made("renewed", cn="ca", key=ca.root.secret)],
+        "below": [made("below", own=False)], "bundle": [made("first"), ca.root],
+        "other": [made("other")], "twin": [made("twin", cn="ca")],
+    }[clients]
+    trusted = tmp_path / "clients.pem"
+    trusted.write_bytes(b"".join(one.cert.read_bytes() for one in files))
+    check_certificates(load(
+        "--listen-client-urls=https://127.0.0.1:1", "--listen-peer-urls=https://127.0.0.1:2",
+        *flags(ca.server(), trusted), *ca.peer_flags(), *more.split()).config)
+    assert ("EVERY CLIENT CAN ACT AS A MEMBER" in caplog.text) == warns
+
+
+def test_the_systems_cas_for_members_are_reported(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    check_certificates(load(
+        "--listen-peer-urls=https://127.0.0.1:2", *Authority(tmp_path).peer_flags()[:3]).config)
+    assert "one of the system's CAs can act as a member" in caplog.text
 
 
 @pytest.mark.parametrize(("prefix", "made", "texts"), [
-    ("", {"more": [key_usage("crl_sign")]}, ["clients will refuse", "keyUsage=digitalSignature"]),
-    ("", {"days": (-9, -1)}, ["clients will refuse", "has expired; renew it"]),
+    ("", {"more": [key_usage("crl_sign")]}, ["curl will refuse", "keyUsage=digitalSignature"]),
+    ("", {"days": (-9, -1)}, ["curl will refuse", "has expired; renew it"]),
     ("peer-", {"uses": (SERVER,)}, ["members will refuse", "serverAuth,clientAuth"]),
+    ("peer-", {"hosts": [f"n{number}.example" for number in range(3000)]}, ["fewer names"]),
     ("peer-", {"own": True}, ["members will not connect", "self-signed certificate; reissue"]),
 ])
 def test_an_unusable_certificate_is_reported(
@@ -171,13 +221,13 @@ def test_an_unusable_certificate_is_reported(
 
 
 def test_an_expired_ca_is_reported(chains: Chains, caplog: pytest.LogCaptureFixture) -> None:
-    start(chains.bad["the only CA has expired"], chains.trusted, "")
-    (message,) = caplog.messages
-    assert message.startswith("clients will refuse")
+    start(own := chains.bad["the only CA has expired"], chains.trusted, "")
+    (message,) = about(own, caplog)
+    assert message.startswith("clients such as kvnode and curl will refuse")
     assert "certificate has expired" in message and "; renew it" in message
 
 
-def test_an_intermediate_ca_with_a_new_key_id_must_be_in_the_ca_file(
+def test_an_intermediate_ca_with_a_new_key_id_is_reported(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     ca = Authority(tmp_path)
@@ -185,10 +235,10 @@ def test_an_intermediate_ca_with_a_new_key_id_must_be_in_the_ca_file(
     own = Authority(tmp_path, root=below).member(
         more=[x509.AuthorityKeyIdentifier(b"old", None, None)])
     own.cert.write_bytes(own.cert.read_bytes() + below.cert.read_bytes())
-    start(own, below.cert, "peer-")
-    assert caplog.messages == []
-    start(own, ca.root.cert, "peer-")
-    assert "local issuer certificate; reissue it" in caplog.messages[0]
+    for trusted in (below, ca.root):
+        caplog.clear()
+        start(own, trusted.cert, "peer-")
+        assert "local issuer certificate; reissue it" in caplog.messages[0]
 
 
 def test_a_small_key_is_reported(tmp_path: Path) -> None:
@@ -239,7 +289,8 @@ def test_the_client_port(chains: Chains, server: Node | Etcd) -> None:
             return sock.recv(4) == b"HTTP"
         return False
 
-    assert accepted(chains, accepts) == set(chains.good)
+    more = chains.only_go if isinstance(server, Etcd) else {}
+    assert accepted(chains, accepts) == set(chains.good | more)
 
 
 def reach(server: Node | Etcd, chains: Chains, seconds: float) -> None:
@@ -264,22 +315,19 @@ def test_the_client(chains: Chains, server: Etcd, tmp_path: Path) -> None:
         present(own, tmp_path)
         assert etcdctl(20).returncode == 0, name
         reach(server, chains, 20)
-    for name, own in chains.bad.items():
+    for name, own in (chains.only_go | chains.bad).items():
         present(own, tmp_path)
-        assert etcdctl(1).returncode != 0, name
+        assert (etcdctl(1 if name in chains.bad else 20).returncode != 0) == (name in chains.bad)
         with pytest.raises(UnavailableError):
             reach(server, chains, 0.5)
 
 
 @pytest.mark.slow(seconds=20)
 @pytest.mark.parametrize("server", [Etcd], indirect=True)
-def test_the_client_explains_a_refusal(
-    chains: Chains, server: Etcd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_the_client_explains_a_refusal(chains: Chains, server: Etcd, tmp_path: Path) -> None:
     present(chains.elsewhere, tmp_path)
-    with pytest.raises(UnavailableError, match="its certificate is not for localhost"):
+    with pytest.raises(UnavailableError, match="not valid for 'localhost'"):
         reach(server, chains, 3)
-    present(chains.good["for any use"], tmp_path)
-    monkeypatch.setattr(grpc_channel, "find_spec", lambda _: None)
+    present(chains.only_go["for any use"], tmp_path)
     with pytest.raises(UnavailableError, match="reissue it with keyUsage"):
         reach(server, chains, 3)

@@ -22,8 +22,10 @@ class Chains(NamedTuple):
     trusted: Path
     plain: Certificate
     elsewhere: Certificate
-    """Its CA was renewed, and it is for another host."""
+    """It is for another host."""
     good: dict[str, Certificate]
+    only_go: dict[str, Certificate]
+    """etcd accepts these, and OpenSSL does not. docs/etcd.md lists their kinds."""
     bad: dict[str, Certificate]
 
 
@@ -93,7 +95,7 @@ def make_chains(folder: Path) -> Chains:
     policies = x509.CertificatePolicies(
         [x509.PolicyInformation(x509.ObjectIdentifier("1.2.3.4"), None)])
     with_policies = m.ca(root, critical=[policies])
-    good = {
+    only_go = {
         "a renewed CA": m.pinned(old),
         "a renewed CA, and the old one is sent": m.pinned(old, old),
         "a renewed CA, and the old one is kept": m.pinned(kept),
@@ -102,7 +104,6 @@ def make_chains(folder: Path) -> Chains:
         "a CA renewed with another key id": m.leaf(
             m.after_renewal(more=key_ids[:1]),
             more=[x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(key_ids[1])]),
-        "the first of two CAs with one name": m.leaf(twins[0]),
         "the second of two CAs with one name": m.leaf(twins[1]),
         "another CA with that name allows no intermediate": m.leaf(below_long, below_long),
         "the name of its CA": m.leaf(root, cn="root"),
@@ -111,6 +112,9 @@ def make_chains(folder: Path) -> Chains:
         "for any use, with critical policies": m.leaf(
             with_policies, with_policies, uses=(ANY,), critical=[policies]),
         "a CA for any use": m.leaf(for_any, for_any),
+    }
+    good = {
+        "the first of two CAs with one name": m.leaf(twins[0]),
         "an extension that is not strict DER": m.leaf(root, more=[x509.UnrecognizedExtension(
             x509.IssuerAlternativeName.oid, b"\x30\x00")]),
         "a trusted intermediate CA": m.leaf(m.ca(m.ca(), trust=True)),
@@ -146,4 +150,4 @@ def make_chains(folder: Path) -> Chains:
     }
     trusted = folder / "trusted.pem"
     trusted.write_bytes(b"".join(one.cert.read_bytes() for one in m.trusted))
-    return Chains(trusted, m.leaf(root), m.pinned(old, hosts=("n7.example",)), good, bad)
+    return Chains(trusted, m.leaf(root), m.leaf(root, hosts=("n7.example",)), good, only_go, bad)

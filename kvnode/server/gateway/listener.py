@@ -21,6 +21,7 @@ import asyncio
 import socket
 from collections.abc import Callable
 from contextlib import suppress
+from functools import cached_property
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from kvnode._core.gateway.memory_accounts import Holder
@@ -34,6 +35,7 @@ from kvnode.server.gateway.turns import QUIET_SECONDS, seconds_to_next
 
 if TYPE_CHECKING:
     from kvnode.net.certificates import Certificates
+    from kvnode.net.tls import HandshakeThreads
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 WRITE_HIGH = 131072
@@ -100,7 +102,7 @@ class ProtocolSniffer(asyncio.BufferedProtocol):
             certificates.http1 if self.port.http1_only else certificates.context)
         self.sock.setblocking(False)
         try:
-            await handshake.run(self.sock, self._check_memory)
+            await handshake.run(self.sock, self.listener.handshake_threads, self._check_memory)
             certificates.check_allowed(handshake)
         except tls.TlsError as error:
             if isinstance(error, tls.CertificateError):
@@ -109,7 +111,7 @@ class ProtocolSniffer(asyncio.BufferedProtocol):
             raise
         return tls.TlsTransport(handshake, self, self.listener.tls_buffer)
 
-    async def _check_memory(self) -> None:
+    def _check_memory(self) -> None:
         self.holder.accounts.check()
         if self.holder.accounts.exhausted:      # a handshake message can take 128 KiB
             raise ConnectionAbortedError
@@ -207,6 +209,12 @@ class ClientListener:
                 log.warning("a connection can't be accepted: %s", error.strerror)
                 return self._pause(port)
             spawn(ProtocolSniffer(self, port, sock).connect())
+
+    @cached_property
+    def handshake_threads(self) -> HandshakeThreads:
+        from kvnode.net.tls import HandshakeThreads
+
+        return HandshakeThreads()
 
     def tls_buffer(self) -> memoryview:
         """Return the memory for the next read of a TLS connection."""

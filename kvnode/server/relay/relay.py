@@ -12,9 +12,9 @@ Invariants:
      rejected certificate, libzmq's end stays open for HOLD_SECONDS to limit the retry rate.
   2. libzmq receives no byte from a member before its certificate is accepted.
   3. Reloaded files apply only to new connections. Established connections stay open.
-  4. Each turn advances one handshake, so a flood of connections does not delay heartbeats.
+  4. Handshakes run in threads, so strangers do not delay heartbeats.
   5. Memory is bounded. Above LINKS_MAX connections, incoming ones are closed. Above HANDSHAKES_MAX,
-     the oldest incoming handshake is dropped.
+     the address with the most incoming handshakes loses its oldest one.
 """
 
 from __future__ import annotations
@@ -24,9 +24,9 @@ import logging
 import os
 import signal
 import socket
+from collections import Counter
 from collections.abc import Callable, Coroutine, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
-from ipaddress import IPv6Address
 from typing import Any
 
 import uvloop
@@ -34,10 +34,18 @@ import uvloop
 from kvnode._core.shared import connection_errors
 from kvnode.base.peer_certificate import Certificate, is_for
 from kvnode.base.ports import SCHEMES, Address, parse_url
+from kvnode.base.sources import host_of, source_of
 from kvnode.base.tls_options import TlsOptions
 from kvnode.net.certificates import PeerCertificates, wait_for
 from kvnode.net.peer_endpoints import open_requests, receive_request, router_path
-from kvnode.net.tls import CertificateError, Handshake, TlsError, linger, reason_of
+from kvnode.net.tls import (
+    CertificateError,
+    Handshake,
+    HandshakeThreads,
+    TlsError,
+    linger,
+    reason_of,
+)
 from kvnode.server.forked import Process
 from kvnode.server.process import Start, set_up_child
 from kvnode.server.relay.pipe import pipe
@@ -63,9 +71,9 @@ class Relay:
         self.folder = folder
         self.certificates = wait_for(PeerCertificates, options)
         self.tasks: set[asyncio.Task[None]] = set()
-        self.handshakes: dict[socket.socket, None] = {}
-        """The incoming connections in their handshake, oldest first."""
-        self.turn = asyncio.Lock()
+        self.handshakes: dict[asyncio.Task[None], str] = {}
+        """The sources of the incoming connections in their handshake, oldest first."""
+        self.threads = HandshakeThreads()
         self.failures: dict[Address, str] = {}
         """The last logged reason why a connection to each member failed."""
         self.refused, self.refused_at = ("", ""), -LOG_AGAIN_SECONDS
@@ -98,10 +106,6 @@ class Relay:
         if not task.cancelled() and (error := task.exception()):
             connection_errors.report(error)
 
-    async def _wait_turn(self) -> None:
-        async with self.turn:
-            await asyncio.sleep(0)
-
     # --- connections from members ---------------------------------------------------------------
 
     async def _listen(self, listener: socket.socket) -> None:
@@ -115,7 +119,7 @@ class Relay:
                 await asyncio.sleep(ACCEPT_AGAIN_SECONDS)
                 continue
             if len(self.tasks) < LINKS_MAX:
-                self._start(self._serve(sock, _host_of(sock.family, address)))
+                self._start(self._serve(sock, host_of(address)))
             else:
                 sock.close()
 
@@ -123,9 +127,9 @@ class Relay:
         """Passes an incoming connection to libzmq if its certificate is accepted."""
         with sock, suppress(OSError):   # libzmq may not be listening
             handshake = Handshake(self.certificates.context)
-            with self._handshaking(sock):
+            with self._handshaking(source_of(host)):
                 try:
-                    await handshake.run(sock, self._wait_turn)
+                    await handshake.run(sock, self.threads)
                     await self._check_client(handshake, host)
                 except TlsError as error:
                     self._log_refusal(host, str(error))
@@ -137,17 +141,19 @@ class Relay:
                 await pipe(local, sock, handshake)
 
     @contextmanager
-    def _handshaking(self, sock: socket.socket) -> Iterator[None]:
+    def _handshaking(self, source: str) -> Iterator[None]:
         if len(self.handshakes) >= HANDSHAKES_MAX:
-            oldest = next(iter(self.handshakes))
+            ((busiest, _),) = Counter(self.handshakes.values()).most_common(1)
+            oldest = next(task for task, its in self.handshakes.items() if its == busiest)
             del self.handshakes[oldest]
-            with suppress(OSError):
-                oldest.shutdown(socket.SHUT_RDWR)
-        self.handshakes[sock] = None
+            oldest.cancel()
+        task = asyncio.current_task()
+        assert task is not None
+        self.handshakes[task] = source
         try:
             yield
         finally:
-            self.handshakes.pop(sock, None)
+            self.handshakes.pop(task, None)
 
     def _log_refusal(self, host: str, why: str) -> None:
         """Logs a refusal, unless one was just logged. Peers keep retrying."""
@@ -214,7 +220,7 @@ class Relay:
             sock = await self._open_socket(address)
         with sock:
             handshake = Handshake(self.certificates.outgoing, host)
-            await handshake.run(sock)
+            await handshake.run(sock, self.threads)
             self.certificates.check_allowed(handshake)
             if not self.options.auto and not is_for(handshake.certificate or {}, host):
                 raise CertificateError(f"its certificate is not for {host}")
@@ -248,14 +254,6 @@ async def _look_up(host: str, port: int) -> Sequence[Any]:
         return socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)
     except socket.gaierror:
         return await asyncio.to_thread(socket.getaddrinfo, host, port, type=socket.SOCK_STREAM)
-
-
-def _host_of(family: int, address: Any) -> str:
-    """Returns the IP address of an accepted connection, or "" for a Unix socket."""
-    if family == socket.AF_INET6:
-        found = IPv6Address(address[0].partition("%")[0])
-        return str(found.ipv4_mapped or found)
-    return address[0] if family == socket.AF_INET else ""
 
 
 def main(start: Start) -> None:

@@ -325,17 +325,19 @@ def test_connections_wait_for_the_next_relay(ca: Authority, nets: Nets, restarte
     assert wait(two)[0].payload == b"x" and not one.gone
 
 
-def test_the_oldest_handshake_is_dropped(
+def test_the_busiest_address_loses_its_oldest_handshake(
     ca: Authority, nets: Nets, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(relay, "HANDSHAKES_MAX", 3)
     monkeypatch.setattr(tls, "HANDSHAKE_SECONDS", 600.0)
     nets.endpoints(1, *ca.peer_flags())
     with (
+        socket.create_connection(("127.0.0.1", nets.port(1)), 1, ("127.0.0.2", 0)) as other,
         socket.create_connection(("127.0.0.1", nets.port(1)), SECONDS_MAX) as oldest,
         stalled(nets.port(1), 3),
     ):
         assert oldest.recv(1) == b""
+        assert not select.select([other], [], [], 0)[0]
 
 
 @contextmanager

@@ -1,0 +1,22 @@
+"""Says where a connection comes from, so that strangers can be made to take turns."""
+
+from __future__ import annotations
+
+from ipaddress import IPv6Address, IPv6Network
+from typing import Any
+
+
+def host_of(address: Any) -> str:
+    """Returns the IP address in a result of `accept` or `getpeername`, or "" for a Unix socket."""
+    if not isinstance(address, tuple):
+        return ""
+    host: str = address[0]
+    if ":" not in host:
+        return host
+    found = IPv6Address(host.partition("%")[0])
+    return str(found.ipv4_mapped or found)
+
+
+def source_of(host: str) -> str:
+    """Returns `host`, or its /64 network for IPv6, where one machine can use all of that."""
+    return str(IPv6Network((host, 64), strict=False)) if ":" in host else host
