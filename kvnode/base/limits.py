@@ -4,7 +4,6 @@ KIB = 1 << 10
 MIB = 1 << 20
 GIB = 1 << 30
 
-KEY_BYTES_MAX = 4096                        # until all members read FORMAT_OF_LONG_KEYS
 CLIENT_BYTES_DEFAULT = 64 * MIB             # --max-client-bytes
 CLIENTS_BYTES_DEFAULT = 512 * MIB           # --max-all-clients-bytes
 PENDING_BYTES_MAX = 96 * MIB                # requests in execution; above this no client is read

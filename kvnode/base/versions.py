@@ -19,18 +19,6 @@ ETCD_STORAGE_VERSION = "3.7.0"
 API_VERSION = "3.7"
 """The API version as etcdctl prints it."""
 
-FORMAT_OF_USERS = 2
-"""The first format with requests that change users and roles."""
-
-FORMAT_OF_LONG_KEYS = 3
-"""The first format in which keys may be longer than KEY_BYTES_MAX."""
-
-FORMAT_OF_BOUNDS = 4
-"""The first format that bounds the work of a request, and in which groups carry the quota."""
-
-FORMAT_OF_PUBLISH = 5
-"""The first format in which PUBLISH has deletes, guards and limits."""
-
-FORMAT = 5
+FORMAT = 1
 """The newest format of log entries, and of frames between members, that this kvnode reads. It reads
 all older ones, too. It writes the format that every member reads (`state/members`)."""

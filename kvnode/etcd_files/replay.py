@@ -20,7 +20,6 @@ from kvnode._core.storage.store_txn import TREE_AUTH, TREE_META, ReadTxn
 from kvnode.base.codes import Kind
 from kvnode.base.errors import CorruptionError
 from kvnode.base.limits import RESTORED_COUNTER_MAX
-from kvnode.base.versions import FORMAT_OF_LONG_KEYS
 from kvnode.etcd_files.buckets import check_record
 from kvnode.etcd_files.wal import Entry, split
 from kvnode.proto import auth_pb2 as authpb
@@ -49,7 +48,10 @@ or concern member versions."""
 
 
 def replay(machine: Machine, store: Store, entries: Iterable[Entry]) -> None:
-    """Applies the entries after the applied index. Blocking. Errors: CorruptionError, DiskError."""
+    """Applies the entries after the applied index. Blocking. Errors: CorruptionError, DiskError.
+
+    `machine` must have no bound on work (work_max=0), because etcd has acknowledged these requests.
+    """
     # In a gateway session, each group is checked against its own user's permissions.
     opening = kvnodepb.SessionOpen(session=_SESSION, gateway=True).SerializeToString()
     groups: list[dict[str, Any]] = [{"requests": [(Kind.SESSION_OPEN, opening)]}]
@@ -61,8 +63,7 @@ def replay(machine: Machine, store: Store, entries: Iterable[Entry]) -> None:
                                   "follow the previous one")
         if entry.type == 0 and entry.data:
             groups += _groups(store, entry)
-        # Later formats bound the work of a request, but etcd has acknowledged these.
-        data = build_batch(groups, FORMAT_OF_LONG_KEYS) if groups else b""
+        data = build_batch(groups) if groups else b""
         head = _HEAD.pack(entry.position, entry.term, 0, len(data))
         machine.apply(head + data, respond=False)
         groups = []

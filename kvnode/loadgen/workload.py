@@ -18,7 +18,7 @@ from msgspec import Meta, Struct
 from kvnode._core.loadgen.requests import KINDS
 from kvnode.base.durations import parse_duration
 from kvnode.base.errors import ConfigError
-from kvnode.base.limits import KEY_BYTES_MAX, MIB
+from kvnode.base.limits import MIB
 from kvnode.base.option_parsers import parse_size
 
 BUILT_IN = {path.stem: path for path in sorted(Path(__file__).parent.glob("workloads/*.yaml"))}
@@ -42,7 +42,7 @@ class Keys(Struct, forbid_unknown_fields=True):
     """A set of keys with a common prefix."""
 
     count: Annotated[int, Meta(ge=1, le=1_000_000_000)] = 10_000
-    key_size: Annotated[int, Meta(ge=0, le=KEY_BYTES_MAX)] = 0
+    key_size: Annotated[int, Meta(ge=0, le=4096)] = 0
     value_size: Span = 256
     preload: bool = True
     leases: Count = 0

@@ -31,7 +31,6 @@ from kvnode.base.errors import CallerError, DiskError
 from kvnode.base.folders import names_in
 from kvnode.base.ids import MemberID
 from kvnode.base.limits import QUOTA_BYTES_DEFAULT, SEGMENT_BYTES_DEFAULT
-from kvnode.base.versions import FORMAT
 from kvnode.etcd_files.buckets import fill_store, read_heads
 from kvnode.etcd_files.member import EtcdMember
 from kvnode.etcd_files.replay import replay
@@ -126,13 +125,10 @@ def create_member(
     """Writes a stopped member's files. `fill` fills the database, and `entries` from etcd's log
     are applied on top. The new log starts after them."""
     applied: list[int] = []
-    if len(table.members) == 1:      # No other member has to read its format.
-        rows = [row._replace(format=FORMAT) for row in table.members.values()]
-        table = MemberTable.of(rows)._replace(removed=table.removed, format=FORMAT)
 
     def complete(store: LmdbStore) -> None:
         fill(store)
-        machine = Machine(store, identity.member, identity.cluster)
+        machine = Machine(store, identity.member, identity.cluster, work_max=0)
         replay(machine, store, entries)
         txn = WriteTxn(store)
         txn.put(TREE_META, b"members", table.encode())

@@ -2,17 +2,23 @@
 
 from __future__ import annotations
 
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
-from kvnode.base.versions import FORMAT as NEWEST
+from kvnode import Client
+from kvnode.base.codes import Code, Kind
+from kvnode.base.limits import MIB
+from kvnode.base.versions import FORMAT
 from tests.cluster.nemesis import trial
-from tests.support.cluster import Cluster
+from tests.oracle.requests import Publish, Put, Range, Txn
+from tests.support.binding import Binding
+from tests.support.cluster import Cluster, serving
 from tests.support.node import Node
 from tests.support.wal_entries import wal_entries
 
-FORMAT = "KVNODE_TEST_FORMAT"   # tests/support/patched_node
+READS = "KVNODE_TEST_FORMAT"   # tests/support/patched_node
 
 
 def formats(node: Node) -> set[int]:
@@ -27,20 +33,34 @@ def formats(node: Node) -> set[int]:
 
 @pytest.mark.slow(seconds=20)
 def test_a_new_format_is_written_once_all_members_read_it(tmp_path: Path) -> None:
-    before = {FORMAT: "1"}
-    with trial("upgraded", lambda: Cluster(tmp_path, 3, env=before), clients=2) as made:
+    with trial("upgraded", lambda: Cluster(tmp_path, 3), clients=2) as made:
         for node in made.cluster.nodes:
             made.faults += 1
             node.stop()
-            assert formats(node) == {1}
-            del node.env[FORMAT]
+            assert formats(node) == {FORMAT}
+            node.env[READS] = str(FORMAT + 1)
             node.start()
             made.wait_ops(60)
     for node in made.cluster.nodes:
-        assert formats(node) == {1, NEWEST}
+        assert formats(node) == {FORMAT, FORMAT + 1}
 
     old = made.cluster.nodes[0]
-    old.env[FORMAT] = "1"
-    message = f"has format {NEWEST}, this kvnode reads formats up to 1"
+    del old.env[READS]
+    message = f"has format {FORMAT + 1}, this kvnode reads formats up to {FORMAT}"
     with pytest.raises(RuntimeError, match=message):
         old.start()
+
+
+def test_a_founder_that_never_starts_switches_nothing_off(tmp_path: Path) -> None:
+    cluster = Cluster(tmp_path, 3)
+    del cluster.nodes[2]
+    with serving(cluster), Client(cluster.endpoints, timeout=60) as client:
+        client.put("k" * 5000, "v")
+        client.user_add("al")
+        client.put("big", bytes(MIB))
+        with closing(Binding(cluster.nodes[0].endpoint)) as binding:
+            binding.hello()
+            assert binding.ask(Kind.PUBLISH, Publish(deletes=(b"k",)).encode()).code == Code.OK
+            by_value = Range(b"big", target=4, limit=1, keys_only=True)
+            costly = Txn((), (Put(b"mark"), *[by_value] * 64))
+            assert binding.ask(Kind.TXN, costly.encode()).code == Code.TOO_MUCH_WORK

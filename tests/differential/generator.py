@@ -10,7 +10,6 @@ Some are 511 bytes or longer and differ only at the end. There are few values, s
 These cases are omitted because they cannot be compared with etcd 3.7.1:
 - A put with ignore_value or ignore_lease in the same transaction as a from-key delete. etcd's
   overlap check misses the delete, and applying the transaction panics the server.
-- Keys over 4096 bytes.
 - Lease expiry. Every lease lasts at least TTL_SECONDS, which is longer than a run.
 """
 

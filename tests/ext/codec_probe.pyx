@@ -12,7 +12,7 @@ from kvnode._core.bytes.buf cimport (
 from kvnode._core.bytes.protobuf_fields cimport Fields, fields_of, next_field
 from kvnode._core.bytes.slices cimport bytes_of, empty_buf, slice_of, take_bytes
 from kvnode._core.codec cimport envelope as env, lease_messages, watch_messages
-from kvnode._core.codec.request_checks cimport check_request, rules_of_format
+from kvnode._core.codec.request_checks cimport check_request
 from kvnode._core.codec.kv_messages cimport *
 from kvnode._core.codec.watch_messages cimport WatchHead
 from kvnode._core.shared.codes cimport *
@@ -40,7 +40,6 @@ def check(int kind, bytes body not None, int64_t max_txn_ops=128, Py_ssize_t tim
     """Returns the code of check_request. Benchmarks repeat it `times` times."""
     cdef Arena arena = Arena()
     cdef int code = CODE_OK
-    rules_of_format(env.ENV_FORMAT_FIRST)     # the limit is global, and other tests change it
     for _ in range(times):
         kv_arena_reset(&arena.a)
         code = check_request(kind, body, len(body), max_txn_ops, &arena.a)

@@ -1,4 +1,4 @@
-"""Publish over gRPC and ZeroMQ: permissions, upgrades, and the largest publication."""
+"""Publish over gRPC and ZeroMQ: permissions, limits, and the largest publication."""
 
 from __future__ import annotations
 
@@ -12,7 +12,6 @@ import pytest
 from kvnode import Client
 from kvnode.base.codes import Code, Kind, code_of
 from kvnode.base.limits import PUBLISH_BYTES_MAX, PUBLISH_CHANGES_MAX
-from kvnode.base.versions import FORMAT_OF_PUBLISH
 from kvnode.proto import auth_pb2 as authpb
 from kvnode.proto import rpc_pb2 as pb
 from kvnode.proto.kvnodepb_pb2 import PublishRequest
@@ -66,14 +65,6 @@ def test_each_put_obeys_max_request_bytes(tmp_path: Path) -> None:
         for send in (over_grpc, over_zmq):
             for size, code in {9999: Code.OK, 10000: Code.REQUEST_TOO_LARGE}.items():
                 assert send(node, Publish((Put(b"a", bytes(9999)), Put(b"b", bytes(size))))) == code
-
-
-def test_fields_that_a_member_would_ignore_are_refused(tmp_path: Path) -> None:
-    with Node(tmp_path / "data", env={"KVNODE_TEST_FORMAT": str(FORMAT_OF_PUBLISH - 1)}) as node:
-        for send in (over_grpc, over_zmq):
-            assert send(node, Publish((Put(b"k"),))) == Code.OK
-            for request in (Publish(), Publish((Put(b"k"),), revision=1), Publish((), (b"k",))):
-                assert send(node, request) == Code.UNKNOWN_KIND
 
 
 @pytest.mark.parametrize(("count", "key_bytes"), [

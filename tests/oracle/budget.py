@@ -21,7 +21,7 @@ class Visit(NamedTuple):
 
 @dataclass
 class Budget:
-    work_max: int = 0       # 0 in a format without bounds
+    work_max: int = 0       # 0: no bounds
     stored_max: int = 0
     stored: int = 0
     costs: list[int] = field(default_factory=list)   # of the current request's operations

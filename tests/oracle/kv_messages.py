@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import Any
 
 from kvnode.base.codes import Code, Kind
-from kvnode.base.limits import KEY_BYTES_MAX, TXN_DEPTH_MAX
+from kvnode.base.limits import TXN_DEPTH_MAX
 
 Fields = dict[str, Any]
 
@@ -77,6 +77,15 @@ SCHEMA: dict[str, dict[int, tuple[str, Any, bool]]] = {
         6: ("lease", "int", False),
     },
     "PutBatch": {1: ("items", ["Put"], False)},
+    "Publish": {
+        1: ("puts", ["Put"], False),
+        2: ("deletes", ["bytes"], False),
+        3: ("revision", "int", False),
+        4: ("guards", ["Guard"], False),
+        5: ("excluded", ["KeyPattern"], False),
+    },
+    "Guard": {1: ("key", "bytes", False), 2: ("range_end", "bytes", False)},
+    "KeyPattern": {1: ("parts", ["bytes"], False)},
     "TxnBatch": {1: ("items", ["Txn"], False)},
     "Session": {
         1: ("session", "uint", False),
@@ -194,7 +203,7 @@ def decode_message(message: str, data: bytes, depth: int = 1, into: Fields | Non
         if wire != (0 if kind in ("int", "uint", "enum", "bool") else 2):
             continue
         if isinstance(kind, list):
-            out[name].append(decode_message(kind[0], value, depth))
+            out[name].append(value if kind == ["bytes"] else decode_message(kind[0], value, depth))
             continue
         if oneof and name not in out:
             for other, _, other_oneof in schema.values():
@@ -331,16 +340,27 @@ def check_intervals(ops: list[Fields]) -> tuple[set[bytes], list[tuple[bytes, by
     return puts, deletes
 
 
-def long_keys(fields: Any) -> bool:
-    """Returns whether any key or range end in the request is too long."""
-    if isinstance(fields, list):
-        return any(long_keys(item) for item in fields)
-    for name, value in fields.items():
-        if name in ("key", "range_end") and len(value) > KEY_BYTES_MAX:
-            return True
-        if isinstance(value, (list, dict)) and long_keys(value):
-            return True
-    return False
+def check_publication(data: bytes) -> None:
+    """It omits the limits on the numbers of changes and patterns."""
+    try:
+        request = decode_message("Publish", data)
+    except Malformed:
+        raise Refused(Code.MALFORMED) from None
+    revision, guards = request["revision"], request["guards"]
+    refuse_if(revision < 0 or (revision == 0 and bool(guards)), Code.MALFORMED)
+    seen = set()
+    for change in request["puts"] + request["deletes"]:
+        put = change if isinstance(change, dict) else decode_message("Put", b"") | {"key": change}
+        check_put(put)
+        refuse_if(put["key"] in seen, Code.DUPLICATE_KEY)
+        seen.add(put["key"])
+    last_end = b""
+    for guard in guards:
+        key, end = guard["key"], guard["range_end"]
+        refuse_if(not key, Code.EMPTY_KEY)
+        if end:
+            refuse_if(last_end == b"\0" or key < last_end or b"\0" != end <= key, Code.MALFORMED)
+            last_end = end
 
 
 def too_many_ops(txn: dict[str, Any], txn_ops_max: int) -> bool:
@@ -369,18 +389,8 @@ def check(kind: int, data: bytes, txn_ops_max: int = 128) -> Code:
             check_intervals(fields["failure"])
         elif kind == Kind.TXN_BATCH:
             refuse_if(any(too_many_ops(txn, txn_ops_max) for txn in fields), Code.TOO_MANY_OPS)
-            return Code.OK
         elif kind == Kind.PUBLISH:
-            seen = set()
-            for put in fields:
-                check_put(put)
-                refuse_if(len(put["key"]) > KEY_BYTES_MAX, Code.KEY_TOO_LONG)
-                refuse_if(put["key"] in seen, Code.DUPLICATE_KEY)
-                seen.add(put["key"])
-            return Code.OK
-        else:
-            return Code.OK
-        refuse_if(long_keys(fields), Code.KEY_TOO_LONG)
+            check_publication(data)
     except Refused as refused:
         return refused.code
     return Code.OK

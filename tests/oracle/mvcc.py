@@ -4,9 +4,9 @@ Every key keeps its full history as a list. Compaction only updates a number, an
 freed. Requests are the values of tests/oracle/requests.py. Responses are bytes, so a differential
 test compares what a client would see. The model deliberately has no index or cache.
 
-The model shares two of kvnode's differences from etcd. Keys over 4096 bytes are refused. A
-transaction that deletes a key and then uses ignore_value or ignore_lease on it is refused up front,
-whereas etcd misses this case and panics in its apply loop.
+The model shares one of kvnode's differences from etcd. A transaction that deletes a key and then
+uses ignore_value or ignore_lease on it is refused up front, whereas etcd misses this case and
+panics in its apply loop.
 """
 
 from __future__ import annotations
@@ -17,7 +17,6 @@ from dataclasses import dataclass, field
 
 from kvnode._core.bytes.crc32c import crc32c
 from kvnode.base.codes import Code, Kind
-from kvnode.base.limits import KEY_BYTES_MAX
 from tests.oracle.budget import (
     Budget,
     Visit,
@@ -145,22 +144,10 @@ def check_duplicates(ops: tuple) -> tuple[set[bytes], list[Delete]]:
     return puts, dels
 
 
-def check_lengths(req: Put | Range | Delete | Txn) -> None:
-    if isinstance(req, Txn):
-        for compare in req.compare:
-            if len(compare.key) > KEY_BYTES_MAX or len(compare.end) > KEY_BYTES_MAX:
-                raise Refused(Code.KEY_TOO_LONG)
-        for op in req.success + req.failure:
-            check_lengths(op)
-    elif len(req.key) > KEY_BYTES_MAX or len(getattr(req, "end", b"")) > KEY_BYTES_MAX:
-        raise Refused(Code.KEY_TOO_LONG)
-
-
 def check_txn(req: Txn, max_ops: int) -> None:
     check_ops(req, max_ops)
     check_duplicates(req.success)
     check_duplicates(req.failure)
-    check_lengths(req)
 
 
 def has_put(req: Txn) -> bool:
@@ -340,7 +327,6 @@ class Mvcc:
 
     def put(self, req: Put) -> tuple[bytes, bytes]:
         check_put(req)
-        check_lengths(req)
         self.check_alarms(writes=True)
         self.charge_space(self.admit_put(req))
         writer = Writer(self.revision + 1)
@@ -351,7 +337,6 @@ class Mvcc:
     def delete(self, req: Delete) -> tuple[bytes, bytes]:
         if not req.key:
             raise Refused(Code.EMPTY_KEY)
-        check_lengths(req)
         self.check_alarms(writes=False)
         writer = Writer(self.revision + 1)
         deleted, rest = self.do_delete(writer, req)
@@ -361,7 +346,6 @@ class Mvcc:
 
     def range_request(self, req: Range) -> tuple[bytes, bytes]:
         check_range(req)
-        check_lengths(req)
         self.check_alarms(writes=False)
         body = self.range(req, self.revision, self.head(self.revision))
         return body, self.outcome(req.kind, True)
@@ -432,24 +416,6 @@ class Mvcc:
             except Refused as refusal:
                 refused.append((index, int(refusal.code)))
         return self.batch_answer(req.kind, before, applied, refused)
-
-    def batch_one(self, req: PutBatch) -> tuple[bytes, bytes]:
-        keys: set[bytes] = set()
-        for item in req.items:
-            assert isinstance(item, Put)
-            check_put(item)
-            check_lengths(item)
-            if item.key in keys:
-                raise Refused(Code.DUPLICATE_KEY)
-            keys.add(item.key)
-        self.check_alarms(writes=True)
-        self.charge_space(sum(self.admit_put(item) for item in req.items))
-        before = self.revision
-        writer = Writer(self.revision + 1)
-        for item in req.items:
-            self.do_put(writer, item)
-        self.revision += writer.sub > 0
-        return self.batch_answer(req.kind, before, len(req.items), [])
 
     def batch_answer(
         self, kind: Kind, before: int, applied: int, refused: list[tuple[int, int]]

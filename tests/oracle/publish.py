@@ -1,4 +1,4 @@
-"""Reference implementation of kvnode/_core/mvcc/publish, for valid requests within the limits.
+"""Reference implementation of kvnode/_core/mvcc/publish, for valid guards and deletes.
 
 It does not count keys. It compares the covered keys with their history, which is what a guard's
 count stands for.
@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 
 from kvnode.base.codes import Code
-from tests.oracle.mvcc import Mvcc, Refused, Writer
+from tests.oracle.mvcc import Mvcc, Refused, Writer, check_put
 from tests.oracle.requests import Delete, Guard, KeyValue, Publish
 
 
@@ -33,6 +33,12 @@ def conflicts(mvcc: Mvcc, req: Publish) -> bool:
 
 
 def publish(mvcc: Mvcc, req: Publish) -> tuple[bytes, bytes]:
+    keys: set[bytes] = set()
+    for put in req.puts:
+        check_put(put)
+        if put.key in keys:
+            raise Refused(Code.DUPLICATE_KEY)
+        keys.add(put.key)
     mvcc.check_alarms(writes=bool(req.puts))
     if req.revision and conflicts(mvcc, req):
         raise Refused(Code.CONFLICT)

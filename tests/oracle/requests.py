@@ -174,7 +174,7 @@ class Compact:
 
 @dataclass(frozen=True)
 class PutBatch:
-    """A PUT_BATCH, a TXN_BATCH, or a PUBLISH from before FORMAT_OF_PUBLISH."""
+    """A PUT_BATCH, a TXN_BATCH, or a PUBLISH that has only puts."""
 
     items: tuple[Put | Txn, ...]
     kind: Kind = Kind.PUT_BATCH

@@ -8,6 +8,7 @@ storage, so tests model a crash by copying the model.
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from typing import cast
 
 from kvnode.base.codes import USER_NODE, Code, Kind
 from kvnode.base.limits import SESSION_WINDOW, SESSIONS_PER_USER_MAX
@@ -179,8 +180,9 @@ class StateMachine:
         if isinstance(request, Publish):
             return publish(mvcc, request)
         if isinstance(request, PutBatch):
-            one = request.kind == Kind.PUBLISH
-            return mvcc.batch_one(request) if one else mvcc.batch(request)
+            if request.kind == Kind.PUBLISH:
+                return publish(mvcc, Publish(cast(tuple[Put, ...], request.items)))
+            return mvcc.batch(request)
         if isinstance(request, Alarm):
             return mvcc.alarm(request.action, request.member, request.alarm, request.kind)
         if isinstance(request, LeaseGrant):

@@ -8,7 +8,6 @@ import pytest
 
 from kvnode._core.state.machine import Machine
 from kvnode.base.codes import Code, Kind
-from kvnode.base.versions import FORMAT_OF_BOUNDS
 from kvnode.proto.kvnodepb_pb2 import BatchResponse
 from tests.ext.memory_store import MemStore
 from tests.oracle.requests import (
@@ -31,13 +30,18 @@ ALL_KEYS = Compare(b"a/", target=0, result=3, number=9, end=b"a0")
 MARK = Put(b"mark")
 
 
+def filled(work_max: int) -> Machine:
+    store = MemStore()
+    unbounded = Machine(store, 1, 1, work_max=0)
+    run(unbounded, LeaseGrant(LEASE, 60))
+    puts = (*(Put(b"a/%04d" % n, lease=LEASE) for n in range(KEYS)), Put(b"big", bytes(100_000)))
+    run(unbounded, PutBatch(puts))
+    return Machine(store, 1, 1, work_max=work_max)
+
+
 @pytest.fixture
 def machine() -> Machine:
-    made = Machine(MemStore(), 1, 1, work_max=WORK_MAX)
-    run(made, LeaseGrant(LEASE, 60))
-    puts = (*(Put(b"a/%04d" % n, lease=LEASE) for n in range(KEYS)), Put(b"big", bytes(100_000)))
-    run(made, PutBatch(puts), format=1)
-    return made
+    return filled(WORK_MAX)
 
 
 @pytest.mark.parametrize("txn", [
@@ -54,7 +58,7 @@ def test_too_much_work_is_refused_without_effect(machine: Machine, txn: Txn) -> 
     before = machine.revision, machine.state_hash, machine.stored_bytes
     assert run(machine, txn)[0] == Code.TOO_MUCH_WORK
     assert (machine.revision, machine.state_hash, machine.stored_bytes) == before
-    assert run(machine, txn, format=FORMAT_OF_BOUNDS - 1)[0] == Code.OK, "old logs must replay"
+    assert run(filled(work_max=0), txn)[0] == Code.OK, "etcd's logs must replay"
 
 
 @pytest.mark.parametrize("large", [

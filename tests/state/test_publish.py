@@ -10,8 +10,7 @@ import pytest
 
 from kvnode._core.state.machine import Machine
 from kvnode.base.codes import Code, Kind
-from kvnode.base.limits import MIB, PUBLISH_BYTES_MAX, PUBLISH_CHANGES_MAX, REQUEST_WORK_MAX
-from kvnode.base.versions import FORMAT_OF_PUBLISH
+from kvnode.base.limits import MIB, PUBLISH_BYTES_MAX, PUBLISH_CHANGES_MAX
 from tests.ext.memory_store import MemStore
 from tests.oracle.publish import conflicts, covered
 from tests.oracle.requests import (
@@ -40,8 +39,7 @@ def machine() -> Machine:
 
 @pytest.mark.parametrize("seed", range(3))
 def test_guards_find_exactly_the_changes_that_the_history_shows(seed: int) -> None:
-    rng, pair = random.Random(seed), Pair(MemStore(), work_max=REQUEST_WORK_MAX)
-    pair.format = FORMAT_OF_PUBLISH
+    rng, pair = random.Random(seed), Pair(MemStore())
     mvcc = pair.model.mvcc
     pair.apply([[Group([LeaseGrant(1, 60), SessionOpen(7)])]])
     verdicts: Counter[bool] = Counter()
@@ -94,8 +92,9 @@ def test_replaced_and_deleted_values_count(machine: Machine) -> None:
 
 
 def test_guards_cover_any_number_of_keys_but_patterns_cost_work() -> None:
-    machine = Machine(MemStore(), 1, 1, work_max=500)
-    run(machine, Publish(tuple(Put(b"a%d" % n) for n in range(2000))), format=1)
+    store = MemStore()
+    run(Machine(store, 1, 1), Publish(tuple(Put(b"a%d" % n) for n in range(2000))))
+    machine = Machine(store, 1, 1, work_max=500)
     request = Publish(PUT, (), 2, (Guard(b"a", b"b", 2000),), (b"*x",) * 32)
     assert run(machine, replace(request, excluded=(b"*x",) * 64))[0] == Code.TOO_MUCH_WORK
     assert run(machine, replace(request, guards=(Guard(b"x"),) * 50))[0] == Code.TOO_MUCH_WORK
@@ -108,10 +107,6 @@ def test_only_puts_need_space(machine: Machine) -> None:
     run(machine, Alarm(1, 1, 1))
     assert run(machine, Publish(PUT))[0] == Code.NO_SPACE
     assert run(machine, Publish(deletes=(b"k",)))[0] == Code.OK
-
-
-def test_an_older_format_knows_only_the_puts(machine: Machine) -> None:
-    assert run(machine, Publish(PUT, (b"k",), 9), format=FORMAT_OF_PUBLISH - 1)[0] == Code.OK
 
 
 def test_damaged_bodies_are_refused_or_applied_whole(machine: Machine) -> None:

@@ -24,7 +24,7 @@ from kvnode._core.storage.store_txn import (
     TREE_SESSIONS,
 )
 from kvnode.base.codes import Kind
-from kvnode.base.versions import FORMAT, FORMAT_OF_BOUNDS
+from kvnode.base.limits import REQUEST_WORK_MAX
 from tests.oracle import key_index
 from tests.oracle.requests import (
     Alarm,
@@ -51,27 +51,26 @@ from tests.oracle.state_machine import StateMachine
 Entry = tuple[int, int, list[Group] | None]
 
 
-def encode_entry(index: int, term: int, groups: list[Group] | None, format: int = 1) -> bytes:
-    data = b"\xff\xff" if groups is None else encode_batch(groups, format)
+def encode_entry(index: int, term: int, groups: list[Group] | None) -> bytes:
+    data = b"\xff\xff" if groups is None else encode_batch(groups)
     return struct.pack("<QQII", index, term, 0, len(data)) + data
 
 
-def run(machine: Machine, request: Request, stored_max: int = 0,
-        format: int = FORMAT) -> tuple[int, bytes]:
+def run(machine: Machine, request: Request, stored_max: int = 0) -> tuple[int, bytes]:
     """Applies one request, and returns its code and response."""
     group = Group([request], stored_max=stored_max)
-    ((_, data),) = machine.apply(encode_entry(machine.applied_index + 1, 1, [group], format))
+    ((_, data),) = machine.apply(encode_entry(machine.applied_index + 1, 1, [group]))
     code, _, body = decode_results(data)[0].results[0]
     return code, body
 
 
 class Pair:
-    """A Machine and its model, compared after each call. `work_max` turns the bounds on."""
+    """A Machine and its model, compared after each call."""
 
     def __init__(
-        self, store: Store, *, window: bool = True, sessions_max: int = 4096, work_max: int = 0
+        self, store: Store, *, window: bool = True, sessions_max: int = 4096,
+        work_max: int = REQUEST_WORK_MAX,
     ) -> None:
-        self.format = FORMAT_OF_BOUNDS if work_max else 1
         self.store = store
         self.window = window
         self.sessions_max = sessions_max
@@ -97,7 +96,7 @@ class Pair:
         for entry in entries:
             for result in self.model.apply(*entry):
                 expected.setdefault(result.incarnation, []).append(result)
-        got = self.machine.apply(b"".join(encode_entry(*entry, self.format) for entry in entries))
+        got = self.machine.apply(b"".join(encode_entry(*entry) for entry in entries))
         answers = {incarnation: decode_results(data) for incarnation, data in got}
         if answers != expected:
             explain(entries, expected, answers)
@@ -108,7 +107,7 @@ class Pair:
         """Resumes from the older state in `store` and replays the rest in random batches."""
         self.store = store
         self.open()
-        for part in regroup(self.entries[self.machine.applied_index :], rng, self.format):
+        for part in regroup(self.entries[self.machine.applied_index :], rng):
             self.machine.apply(part, respond=rng.random() < 0.5)
         self.compare_heads()
 
@@ -131,12 +130,12 @@ class Pair:
             pass
 
 
-def regroup(entries: Sequence[Entry], rng: random.Random, format: int = 1) -> Iterator[bytes]:
+def regroup(entries: Sequence[Entry], rng: random.Random) -> Iterator[bytes]:
     """Yields the encoded entries in batches of random length."""
     at = 0
     while at < len(entries):
         count = rng.choice([1, 1, 2, 5, 40])
-        yield b"".join(encode_entry(*entry, format) for entry in entries[at : at + count])
+        yield b"".join(encode_entry(*entry) for entry in entries[at : at + count])
         at += count
 
 

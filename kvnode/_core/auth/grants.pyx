@@ -294,8 +294,6 @@ cdef int check_publication(Check *c, kv_slice body) noexcept nogil:
     cdef PutReq put
     cdef Guard guard
     cdef int code = decode_publication(body, &p)
-    if p.legacy:
-        return check_batch(c, KIND_PUT, body)
     cdef DeleteReq delete = DeleteReq(NO_END, NO_END, p.revision != 0)
     while code == CODE_OK and next_put(&p.puts, &put):
         put.prev_kv |= p.revision != 0

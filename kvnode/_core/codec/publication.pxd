@@ -1,6 +1,6 @@
 """Declarations of publication.pyx. Slices point into the body. Decoders return CODE_*."""
 
-from libc.stdint cimport int64_t, uint8_t
+from libc.stdint cimport int64_t
 
 from kvnode._core.bytes.buf cimport kv_slice
 from kvnode._core.codec.kv_messages cimport PutReq
@@ -25,18 +25,12 @@ cdef struct Items:
     size_t count
 
 cdef struct Publication:
-    bint legacy               # from before FORMAT_OF_PUBLISH: it has only puts, and no limits
     int64_t revision
     Items puts
     Items deletes
     Items guards
     size_t excluded_n
     KeyPattern excluded[PATTERNS_MAX]
-
-# Selects the meaning of a publication in an entry format.
-cdef void publications_of_format(uint8_t format) noexcept nogil
-# Whether this body can be proposed in that format without losing a part of its meaning.
-cdef bint fits_format(kv_slice body) noexcept nogil
 
 cdef int decode_publication(kv_slice body, Publication *out) noexcept nogil
 # These return False at the end of the list.

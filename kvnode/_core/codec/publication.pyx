@@ -16,32 +16,12 @@ from kvnode._core.bytes.protobuf_fields cimport (
 from kvnode._core.codec.kv_messages cimport decode_put
 from kvnode._core.shared.codes cimport CODE_OK, CODE_TOO_MANY_OPS
 
-from kvnode.base.versions import FORMAT_OF_PUBLISH
-
 cdef enum:
     FIELD_PUTS = 1
     FIELD_DELETES = 2
     FIELD_REVISION = 3
     FIELD_GUARDS = 4
     FIELD_EXCLUDED = 5
-
-cdef uint8_t format_of_publish = FORMAT_OF_PUBLISH
-cdef bint legacy = True
-
-
-cdef void publications_of_format(uint8_t format) noexcept nogil:
-    global legacy
-    legacy = format < format_of_publish
-
-
-cdef bint fits_format(kv_slice body) noexcept nogil:
-    cdef Fields f = fields_of(body.p, body.n)
-    if not legacy:
-        return True
-    while next_field(&f):
-        if delimited_number(&f) != FIELD_PUTS:
-            return False
-    return body.n != 0        # clients send an empty request to ask whether all fields work
 
 
 cdef int decode_guard(kv_slice body, Guard *out) noexcept nogil:
@@ -75,15 +55,12 @@ cdef int decode_publication(kv_slice body, Publication *out) noexcept nogil:
     cdef PutReq put
     cdef Guard guard
     cdef int code = CODE_OK
-    out.legacy = legacy
     out.revision = out.excluded_n = 0
     out.puts = out.deletes = out.guards = Items(body, 0)
     while code == CODE_OK and next_field(&f):
         if delimited_number(&f) == FIELD_PUTS:
             out.puts.count += 1
             code = decode_put(f.data.p, f.data.n, &put)
-        elif legacy:
-            continue
         elif delimited_number(&f) == FIELD_DELETES:
             out.deletes.count += 1
         elif delimited_number(&f) == FIELD_GUARDS:

@@ -1,6 +1,6 @@
 """Validates requests in the same order as etcd (api/v3rpc). See request_checks.pyx.
 
-The checks return a CODE_* from codes.pxd. CODE_KEY_TOO_LONG has the lowest priority.
+The checks return a CODE_* from codes.pxd.
 """
 
 from libc.stdint cimport int64_t, uint8_t
@@ -15,9 +15,6 @@ ctypedef struct Shape:
     size_t scans              # compares, Ranges and deletes with a range_end; guards
     size_t serializable       # Ranges inside transactions that allow stale data
     size_t linearizable       # all other Ranges there, and nested transactions
-
-# Selects the rules of an entry format: the length of keys, and the fields of a publication.
-cdef void rules_of_format(uint8_t format) noexcept nogil
 
 cdef int check_put(const PutReq *r) noexcept nogil
 cdef int check_range(const RangeReq *r) noexcept nogil

@@ -13,30 +13,14 @@ from kvnode._core.codec.kv_messages cimport (
 )
 from kvnode._core.codec.lease_messages cimport check_lease_request
 from kvnode._core.codec.publication cimport (
-    Guard, Items, decode_publication, next_delete, next_guard, next_put, publications_of_format,
+    Guard, Items, decode_publication, next_delete, next_guard, next_put,
 )
 from kvnode._core.codec.txn_check cimport KeySet, check_intervals, keyset_add, new_keyset
 from kvnode._core.shared.codes cimport *
 
-from kvnode.base.limits import KEY_BYTES_MAX, PUBLISH_CHANGES_MAX
-from kvnode.base.versions import FORMAT_OF_LONG_KEYS
+from kvnode.base.limits import PUBLISH_CHANGES_MAX
 
 cdef size_t changes_max = PUBLISH_CHANGES_MAX
-cdef size_t short_key_max = KEY_BYTES_MAX
-cdef uint8_t long_keys = FORMAT_OF_LONG_KEYS
-cdef size_t key_bytes_max = short_key_max
-
-
-cdef void rules_of_format(uint8_t format) noexcept nogil:
-    global key_bytes_max
-    key_bytes_max = ~<size_t>0 if format >= long_keys else short_key_max
-    publications_of_format(format)
-
-
-cdef inline int check_keys(kv_slice key, kv_slice range_end) noexcept nogil:
-    if key.n == 0:
-        return CODE_EMPTY_KEY
-    return CODE_KEY_TOO_LONG if max(key.n, range_end.n) > key_bytes_max else CODE_OK
 
 
 cdef int check_put(const PutReq *r) noexcept nogil:
@@ -46,7 +30,7 @@ cdef int check_put(const PutReq *r) noexcept nogil:
         return CODE_VALUE_PROVIDED
     if r.ignore_lease and r.lease != 0:
         return CODE_LEASE_PROVIDED
-    return CODE_KEY_TOO_LONG if r.key.n > key_bytes_max else CODE_OK
+    return CODE_OK
 
 
 cdef int check_range(const RangeReq *r) noexcept nogil:
@@ -56,22 +40,14 @@ cdef int check_range(const RangeReq *r) noexcept nogil:
         return CODE_INVALID_SORT
     if r.sort_target < SORT_BY_KEY or r.sort_target > SORT_BY_VALUE:
         return CODE_INVALID_SORT
-    return check_keys(r.key, r.range_end)
-
-
-cdef int check_delete_range(const DeleteReq *r) noexcept nogil:
-    return check_keys(r.key, r.range_end)
-
-
-cdef inline int defer_long_key(int code, int *deferred) noexcept nogil:
-    """Moves CODE_KEY_TOO_LONG to *deferred, so that etcd's own errors take precedence."""
-    if code != CODE_KEY_TOO_LONG:
-        return code
-    deferred[0] = code
     return CODE_OK
 
 
-cdef inline int check_op(const Op *op, int64_t max_ops, int *deferred) noexcept nogil:
+cdef int check_delete_range(const DeleteReq *r) noexcept nogil:
+    return CODE_OK if r.key.n else CODE_EMPTY_KEY
+
+
+cdef inline int check_op(const Op *op, int64_t max_ops) noexcept nogil:
     if op.kind == OP_PUT:
         return check_put(op.body.put_req)
     if op.kind == OP_RANGE:
@@ -79,31 +55,28 @@ cdef inline int check_op(const Op *op, int64_t max_ops, int *deferred) noexcept 
     if op.kind == OP_DELETE_RANGE:
         return check_delete_range(op.body.delete_req)
     if op.kind == OP_TXN:
-        return check_level(op.body.txn_req, max_ops, deferred)
+        return check_level(op.body.txn_req, max_ops)
     return CODE_KEY_NOT_FOUND
 
 
-cdef int check_level(const TxnReq *r, int64_t max_ops, int *deferred) noexcept nogil:
+cdef int check_level(const TxnReq *r, int64_t max_ops) noexcept nogil:
     """As in etcd, a level counts as its longest list, and nested levels get the rest of max_ops."""
     cdef int64_t ops_left = max_ops - <int64_t>max(r.compare_n, r.success_n, r.failure_n)
     cdef int code = CODE_TOO_MANY_OPS if ops_left < 0 else CODE_OK
     cdef size_t i
     for i in range(r.compare_n):
-        code = code or defer_long_key(
-            check_keys(r.compare[i].key, r.compare[i].range_end), deferred)
+        code = code or (CODE_OK if r.compare[i].key.n else CODE_EMPTY_KEY)
     for i in range(r.success_n):
-        code = code or defer_long_key(check_op(r.success + i, ops_left, deferred), deferred)
+        code = code or check_op(r.success + i, ops_left)
     for i in range(r.failure_n):
-        code = code or defer_long_key(check_op(r.failure + i, ops_left, deferred), deferred)
+        code = code or check_op(r.failure + i, ops_left)
     return code
 
 
 cdef int check_txn(const TxnReq *r, int64_t max_ops, kv_arena *arena) noexcept nogil:
-    cdef int deferred = CODE_OK
-    return (check_level(r, max_ops, &deferred)
+    return (check_level(r, max_ops)
             or check_intervals(r.success, r.success_n, arena)
-            or check_intervals(r.failure, r.failure_n, arena)
-            or deferred)
+            or check_intervals(r.failure, r.failure_n, arena))
 
 
 cdef void add_ops(Shape *shape, const Op *ops, size_t n) noexcept nogil:
@@ -136,7 +109,7 @@ cdef int check_txn_batch(const uint8_t *p, size_t n, int64_t max_ops, size_t max
     """Checks the limits that are flags. The applier cannot, because flags differ by member."""
     cdef Fields f = fields_of(p, n)
     cdef TxnReq txn
-    cdef int code, deferred, limit_code = CODE_OK
+    cdef int code, limit_code = CODE_OK
     while next_repeated(&f, 1):
         if f.data.n > max_bytes:
             return CODE_REQUEST_TOO_LARGE
@@ -144,7 +117,7 @@ cdef int check_txn_batch(const uint8_t *p, size_t n, int64_t max_ops, size_t max
         code = decode_txn(f.data.p, f.data.n, &txn, arena)
         if code != CODE_OK:
             return code
-        if check_level(&txn, max_ops, &deferred) == CODE_TOO_MANY_OPS:
+        if check_level(&txn, max_ops) == CODE_TOO_MANY_OPS:
             limit_code = CODE_TOO_MANY_OPS
         add_txn(shape, &txn)
     return decode_status(&f) or limit_code
@@ -183,7 +156,7 @@ cdef int check_publication(const Publication *p, kv_arena *arena) noexcept nogil
     cdef PutReq put
     cdef kv_slice key
     cdef int code = CODE_OK
-    if puts.count + deletes.count > changes_max and not p.legacy:
+    if puts.count + deletes.count > changes_max:
         return CODE_TOO_MANY_OPS
     if p.revision < 0 or (p.revision == 0 and p.guards.count):
         return CODE_MALFORMED

@@ -26,7 +26,7 @@ from libc.string cimport memcpy, memset
 
 from kvnode._core.bytes.buf cimport (
     kv_arena, kv_arena_free, kv_arena_init, kv_arena_reset, kv_buf_clear, kv_buf_free, kv_buf_grow,
-    kv_buf_trim, kv_put_bytes, kv_rd, kv_rd_init, kv_slice, kv_store_u16, kv_store_u32,
+    kv_buf_trim, kv_put_bytes, kv_rd, kv_rd_init, kv_store_u16, kv_store_u32,
 )
 from kvnode._core.codec.envelope cimport (
     ENV_FORMAT_FIRST, ENV_ITEM, FLAG_CLIENT_SESSION, STATE_REFUSED, Group, Request, Result,
@@ -34,12 +34,11 @@ from kvnode._core.codec.envelope cimport (
     env_open_group, env_read_head, env_requests, env_set_groups, res_next, res_next_group,
     res_results,
 )
-from kvnode._core.codec.request_checks cimport Shape, check_range, inspect_request, rules_of_format
+from kvnode._core.codec.request_checks cimport Shape, check_range, inspect_request
 from kvnode._core.codec.kv_messages cimport (
     CompactReq, PutReq, RangeReq, TxnReq, decode_compact, decode_put, decode_range, decode_txn,
 )
 from kvnode._core.codec.lease_messages cimport lease_grant_complete
-from kvnode._core.codec.publication cimport fits_format
 from kvnode._core.gateway.read_queue cimport READ_SERIALIZABLE, READ_TXN
 from kvnode._core.mvcc.txn_executor cimport txn_has_put
 from kvnode._core.shared.codes cimport *
@@ -55,7 +54,6 @@ from kvnode.base.limits import (
     GRPC_OVERHEAD_BYTES, OPEN_SCANS_MAX, PROPOSAL_BYTES_SOFT, PUBLISH_MESSAGE_BYTES_MAX,
     RESPONSE_BYTES_MAX,
 )
-from kvnode.base.versions import FORMAT_OF_BOUNDS
 
 
 cdef enum:
@@ -64,7 +62,6 @@ cdef enum:
     SHORTAGE_ALL = 2             # storage/disk_space.Shortage
 
 cdef size_t overhead_bytes = GRPC_OVERHEAD_BYTES
-cdef uint8_t format_of_bounds = FORMAT_OF_BOUNDS
 cdef bint[256] writes            # by kind
 cdef bint[256] frees_space
 for _kind, _row in REQUESTS.items():
@@ -174,9 +171,6 @@ cdef class Proposer:
         if not is_write(kind):
             return CODE_UNKNOWN_KIND
         if kind == KIND_PUBLISH:
-            if not fits_format(kv_slice(p, n)):
-                self.writers.of(ref).refuse(ref, CODE_UNKNOWN_KIND)
-                return CODE_OK           # returning the code would pass the request on
             bytes_max = PUBLISH_MESSAGE_BYTES_MAX
         # Like etcd, report an invalid request as invalid even if it is also a little too large.
         if n > bytes_max + overhead_bytes:
@@ -371,7 +365,7 @@ cdef class Proposer:
         g.incarnation = self.incarnation
         g.slot = s.number
         g.user = refs[0].user
-        if self.counters is not None and self.format >= format_of_bounds:
+        if self.counters is not None:
             g.stored_max = self.counters.load(COUNTER_STORED_MAX)
         return env_open_group(&self.batch, &g)
 
@@ -473,11 +467,10 @@ cdef class Proposer:
             self.own.refuse(&ref, code)
 
     def write_format(self, uint8_t format) -> None:
-        """Switches to a format that all members can read, and allows its features."""
+        """Switches to a format that all members can read."""
         if format != self.format:
             self.seal()
         self.format = format
-        rules_of_format(format)
 
     def set_session(self, uint64_t session) -> None:
         """Sets the gateway's own session once it is registered. Its sequences start at 1."""

@@ -23,7 +23,7 @@ cdef enum:
     RECORD_OVERHEAD_BYTES = 64
 
 ctypedef struct Budget:
-    uint64_t work_max         # per request; 0: the entry's format has no bounds
+    uint64_t work_max         # per request; 0: no bounds, for the replay of etcd's log
     uint64_t work             # of the current request
     uint64_t largest          # the work of its most expensive operation
     bint shared               # by the items of a batch

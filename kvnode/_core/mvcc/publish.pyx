@@ -128,7 +128,7 @@ cdef int check_change(Writer *w, const Publication *p, kv_slice key, const PutRe
     size[0] += key.n + old.n
     if put != NULL:
         size[0] += old.n if put.ignore_value else put.value.n
-    return CODE_REQUEST_TOO_LARGE if size[0] > bytes_max and not p.legacy else CODE_OK
+    return CODE_REQUEST_TOO_LARGE if size[0] > bytes_max else CODE_OK
 
 
 cdef int check_changes(Writer *w, Budget *budget, const Publication *p) except -1 nogil:

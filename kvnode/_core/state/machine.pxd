@@ -27,7 +27,6 @@ ctypedef struct Loop:
     uint64_t applied_term
     bint window               # off only in tests
     uint8_t format            # the newest entry format that it can apply
-    uint64_t work_max         # per request, in the formats that have bounds
     uint64_t saved_stored     # the value of "stored" in TREE_META
     bint responding            # whether to encode results and update metrics
     kv_slice members          # the member table to store with the entries; empty if unchanged

@@ -53,7 +53,6 @@ from kvnode._core.bytes.buf cimport (
     kv_rd, kv_rd_init,
 )
 from kvnode._core.bytes.slices cimport slice_of
-from kvnode._core.codec.request_checks cimport rules_of_format
 from kvnode._core.codec.envelope cimport (
     ENV_GROUP_BYTES, ENV_ITEM, FLAG_CLIENT_SESSION, RES_REQUEST_BYTES, STATE_EXECUTED,
     STATE_REPEATED, Group, Request, env_check_batch, env_code, env_next_group, env_next_request,
@@ -92,7 +91,7 @@ from kvnode._core.shared import metrics
 from kvnode.base.errors import ConfigError, CorruptionError, DiskError, NewerFormatError
 from kvnode.base.limits import BLOCK_ENTRIES_MAX, REQUEST_WORK_MAX, SESSIONS_PER_USER_MAX
 from kvnode.base.limits import SESSION_WINDOW as WINDOW_OF_LIMITS
-from kvnode.base.versions import FORMAT, FORMAT_OF_BOUNDS
+from kvnode.base.versions import FORMAT
 
 cdef Counter PUTS = metrics.PUTS
 cdef Counter PUT_BYTES = metrics.PUT_BYTES
@@ -113,7 +112,6 @@ cdef enum:
 # A flag in the stored cursor sub. The cursor is in the last revision of its pass, whose tombstones
 # are examined but kept.
 cdef uint64_t AT_LIMIT = <uint64_t>1 << AT_LIMIT_BIT
-cdef uint8_t format_of_bounds = FORMAT_OF_BOUNDS
 
 
 # --- results --------------------------------------------------------------------------------------
@@ -262,8 +260,6 @@ cdef int apply_batch(Loop *m, const uint8_t *p, size_t n) except -1 nogil:
     kv_rd_init(&r, p, n)
     if env_read_head(&r, &left) == ENV_ITEM and p[0] > m.format:
         raise_newer(m, p[0])
-    rules_of_format(p[0])
-    m.x.budget.work_max = m.work_max if p[0] >= format_of_bounds else 0
     cdef int rc = env_check_batch(p, n, &groups, &requests)
     if rc != ENV_ITEM:
         return refuse_entry(m, p, n, env_code(rc))
@@ -443,7 +439,7 @@ cdef class Machine:
         m.x.head = RespHeader(cluster_id, member_id, 0, 0)
         m.window = window
         m.format = format
-        m.work_max = work_max
+        m.x.budget.work_max = work_max
         m.x.w.counter.block_max = block_max
         try:
             start(m)

@@ -192,7 +192,7 @@ cdef int do_publish(Exec *x, kv_slice body) except -1 nogil:
     cdef Publication p
     cdef int code = decode_publication(body, &p) or check_publication(&p, &x.arena)
     check_memory(x.arena.err)
-    code = code or alarm_code(x, p.legacy or p.puts.count != 0) or publish(&x.w, &x.budget, &p)
+    code = code or alarm_code(x, p.puts.count != 0) or publish(&x.w, &x.budget, &p)
     if code == CODE_OK:
         put_batch_outcome(x, x.w.revision, p.puts.count + p.deletes.count, 0)
     return code

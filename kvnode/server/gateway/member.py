@@ -6,7 +6,6 @@ still have been executed in that case.
 
 from __future__ import annotations
 
-import math
 from collections.abc import Callable
 from dataclasses import dataclass
 
@@ -25,8 +24,7 @@ from kvnode._core.shared.counters import (
 from kvnode._core.storage.store_txn import TREE_META, TREE_SESSIONS
 from kvnode.api.node import Changed, Done, Facts, HashDone
 from kvnode.base.clock import random_u64
-from kvnode.base.codes import Code, Kind
-from kvnode.base.versions import FORMAT_OF_USERS
+from kvnode.base.codes import Code
 from kvnode.net import members as table
 from kvnode.net.frames import ChangeMember, Defrag, Defragged, Frame, MemberChanged
 from kvnode.proto import rpc_pb2 as rpcpb
@@ -45,7 +43,6 @@ from kvnode.storage.disk_space import DATABASE_FULL_TEXT, QUORUM_FULL_TEXT, Disk
 from kvnode.storage.quarantine import read_mark
 
 APPLIED_SECONDS = 0.002
-VERSION_SECONDS = 0.05
 _ANY_KEY = rpcpb.RangeRequest(key=b"\0", count_only=True).SerializeToString()
 
 
@@ -153,23 +150,14 @@ class Member:
 
     # --- requests to the node's other processes -------------------------------------------------
 
-    def propose(
-        self, kind: int, body: bytes, done: Done, user: int, until: float = math.inf
-    ) -> None:
-        """`until` is the deadline for all members to report a version that supports the request."""
-        loop, timeout = self.turns.loop, self.cluster.timeout
+    def propose(self, kind: int, body: bytes, done: Done, user: int) -> None:
         if self.gate.closed:
             done(Code.QUARANTINED, b"")
-        elif kind < Kind.AUTH_ENABLE or self.cluster.format >= FORMAT_OF_USERS:
+        else:
             token = self.requests.propose(kind, body, done, user)
             if self.cluster.several:
-                loop.call_later(timeout, self._time_out, self.requests.pending, token, b"")
-        elif loop.time() >= until:
-            done(Code.UNAVAILABLE, b"a member's version does not support users: upgrade it")
-        else:
-            # Members that have just started report their version shortly.
-            until = min(until, loop.time() + timeout)
-            loop.call_later(VERSION_SECONDS, self.propose, kind, body, done, user, until)
+                self.turns.loop.call_later(
+                    self.cluster.timeout, self._time_out, self.requests.pending, token, b"")
         self.turns.soon()
 
     def _time_out(self, pending: Callbacks, token: int, result: object) -> None:

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from kvnode._core.codec import messages
 from kvnode.base.codes import Code, Kind
-from kvnode.base.limits import KEY_BYTES_MAX, TXN_DEPTH_MAX
+from kvnode.base.limits import TXN_DEPTH_MAX
 from kvnode.proto import kv_pb2, kvnodepb_pb2, rpc_pb2
 from tests.ext import codec_probe
 from tests.fuzz import fuzz_kv_messages
@@ -501,20 +501,19 @@ def inner(success: list[bytes] = [], failure: list[bytes] = []) -> bytes:  # noq
     return messages.encode_op(4, txn(success, failure))
 
 
-LONG = b"k" * (KEY_BYTES_MAX + 1)
+LONG = b"k" * 5000
 CHECKS = [
     (Kind.PUT, messages.encode_put(b"", b"v"), Code.EMPTY_KEY),
     (Kind.PUT, messages.encode_put(b"k", b"v", ignore_value=True), Code.VALUE_PROVIDED),
     (Kind.PUT, messages.encode_put(b"k", b"", 3, ignore_lease=True), Code.LEASE_PROVIDED),
     (Kind.PUT, messages.encode_put(b"", b"v", ignore_value=True), Code.EMPTY_KEY),
     (Kind.PUT, messages.encode_put(LONG, b"v", ignore_value=True), Code.VALUE_PROVIDED),
-    (Kind.PUT, messages.encode_put(LONG, b""), Code.KEY_TOO_LONG),
-    (Kind.PUT, messages.encode_put(LONG[1:], b""), Code.OK),
+    (Kind.PUT, messages.encode_put(LONG, b""), Code.OK),
     (Kind.RANGE, messages.encode_range(b""), Code.EMPTY_KEY),
     (Kind.RANGE, messages.encode_range(b"k", sort_order=3), Code.INVALID_SORT),
     (Kind.RANGE, messages.encode_range(b"k", sort_order=-1), Code.INVALID_SORT),
     (Kind.RANGE, messages.encode_range(b"k", sort_target=5), Code.INVALID_SORT),
-    (Kind.RANGE, messages.encode_range(b"k", LONG), Code.KEY_TOO_LONG),
+    (Kind.RANGE, messages.encode_range(b"k", LONG), Code.OK),
     (Kind.DELETE_RANGE, messages.encode_delete_range(b"", b"z"), Code.EMPTY_KEY),
     (Kind.TXN, txn(), Code.OK),
     (Kind.TXN, txn([b""]), Code.KEY_NOT_FOUND),
@@ -542,8 +541,8 @@ CHECKS = [
     (Kind.TXN, txn([inner([delete(b"a")]), inner([put(b"a")])]), Code.DUPLICATE_KEY),
     (Kind.TXN, txn([inner([delete(b"a")], [put(b"a")])]), Code.OK),
     (Kind.TXN, txn([put(LONG), put(b"a"), put(b"a")]), Code.DUPLICATE_KEY),
-    (Kind.TXN, txn([put(LONG)]), Code.KEY_TOO_LONG),
-    (Kind.TXN, txn([inner([], [get(b"a", range_end=LONG)])]), Code.KEY_TOO_LONG),
+    (Kind.TXN, txn([put(LONG)]), Code.OK),
+    (Kind.TXN, txn([inner([], [get(b"a", range_end=LONG)])]), Code.OK),
     (Kind.COMPACT, messages.encode_compact(5), Code.OK),
     (Kind.PUT_BATCH, messages.encode_put_batch([b"", b"a", b"a"], [b""] * 3), Code.OK),
     (Kind.PUBLISH, messages.encode_put_batch([b"a", b"b"], [b""] * 2), Code.OK),
