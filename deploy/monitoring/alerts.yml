@@ -145,6 +145,21 @@ groups:
           summary: "Processes of {{ $labels.instance }} keep dying."
           runbook_url: docs/operations.md#a-process-keeps-dying
 
+      - alert: KvnodeProcessHangs
+        expr: kvnode_process_silence_seconds{job=~".*kvnode.*"} > 15
+        labels: {severity: critical}
+        annotations:
+          summary: "The {{ $labels.process }} of {{ $labels.instance }} makes no progress."
+          runbook_url: docs/operations.md#a-process-hangs
+
+      - alert: KvnodeWritesWaitForDisk
+        expr: rate(kvnode_write_stall_seconds_total{job=~".*kvnode.*"}[2m]) > 0.9
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Writes on {{ $labels.instance }} keep waiting for the database's disk."
+          runbook_url: docs/operations.md#it-is-slow
+
       - alert: KvnodeBackupOverdue
         expr: min without (instance, pod) (kvnode_backup_age_seconds{job=~".*kvnode.*"}) / 3600 > 26
         for: 10m

@@ -125,6 +125,8 @@ def _member(page: Page, readings: Readings) -> None:
     add(metrics.CLUSTER_VERSION, 1, cluster_version=version)
     add(metrics.SERVER_VERSION, 1, server_version=ETCD_VERSION)
     add(metrics.SERVER_ID, 1, server_id=local)
+    add(metrics.HAS_LEADER, facts.leader != 0)
+    add(metrics.IS_LEADER, facts.leader == readings.member_id)
     add(metrics.IS_LEARNER, facts.learner)
     add(metrics.COMMITTED_INDEX, facts.committed_index)
     add(metrics.APPLIED_INDEX, facts.applied_index)
@@ -143,6 +145,8 @@ def _member(page: Page, readings: Readings) -> None:
     add(metrics.SCRAPES_IN_FLIGHT, 1)
     for alarm, member in facts.alarms:
         add(metrics.ALARMS, 1, server_id=f"{member:x}", alarm_type=ALARMS.get(alarm, str(alarm)))
+    for title, seconds in facts.silences.items():
+        add(metrics.SILENCE, round(seconds, 1), process=title)
     for kind, end in readings.certificates.items():
         add(metrics.CERTIFICATE_END, end, certificate=kind)
     for member in readings.members:

@@ -6,8 +6,8 @@ its `done` callback later, once, on the same loop.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
 from typing import NamedTuple, Protocol
 
 from kvnode.net.members import Member, MemberOp
@@ -86,6 +86,14 @@ class Facts:
     """The Unix time of the cluster's last backup, or 0 if none is known."""
     quarantined_peers: frozenset[int] = frozenset()
     """Other members whose CORRUPT alarm does not affect this member's health."""
+    silences: Mapping[str, float] = field(default_factory=dict)
+    """The seconds since each of this node's processes last made progress, by its title."""
+
+
+def describe_stalls(silences: Mapping[str, float], seconds_max: float) -> str:
+    """Return a text that names the processes that have been silent for too long, or ""."""
+    return "; ".join(f"the process {title} has made no progress for {seconds:.0f} s"
+                     for title, seconds in silences.items() if seconds > seconds_max)
 
 
 class User(NamedTuple):

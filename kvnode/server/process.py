@@ -8,8 +8,7 @@ import os
 import signal
 import sys
 import time
-from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import NamedTuple
 
 import setproctitle
@@ -17,6 +16,7 @@ import setproctitle
 from kvnode._core.shared import meters
 from kvnode.base import failpoint
 from kvnode.base.config import Config, Rotation
+from kvnode.server.heartbeats import Heartbeats
 from kvnode.server.log_outputs import LogFile
 from kvnode.storage.table_registry import TableRegistry
 
@@ -95,27 +95,16 @@ class Start:
     http_listeners: dict[str, list[int]]
     metrics_listeners: dict[str, list[int]]
     command: list[str]
-    alive_seconds: float = 0.0
-    """The interval between heartbeats to the supervisor. 0 turns them off."""
+    heartbeats: Heartbeats = field(default_factory=Heartbeats)
     relay_fds: tuple[int, ...] = ()
     """The relay's socket for outgoing connections, and then its listeners."""
 
-    def ready(
-        self, later: Callable[[float, Callable[[], None]], object], users: bool = False
-    ) -> None:
-        """Notifies the supervisor that this process is ready, and starts sending heartbeats.
+    def ready(self, users: bool = False) -> None:
+        """Notifies the supervisor that this process is ready.
 
-        later: schedules a callback after some seconds, on the process's main loop.
         users: whether clients have to log in. The banner reports this.
         """
-
-        def alive() -> None:
-            os.write(self.status_fd, b".")
-            later(self.alive_seconds, alive)
-
         os.write(self.status_fd, b"ready, with users\n" if users else b"ready\n")
-        if self.alive_seconds:
-            later(self.alive_seconds, alive)
 
 
 class JsonFormatter(logging.Formatter):

@@ -22,6 +22,7 @@ Invariants:
      be their cause. One that keeps crashing is restarted after a pause that doubles each time.
   5. A copier is never restarted, and its death only fails its copy.
   6. A child is restarted only after it has exited. net/process_sockets relies on this.
+  7. A child that hangs is reported, and never killed (server/heartbeats).
 """
 
 from __future__ import annotations
@@ -39,6 +40,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from importlib import import_module
+from math import inf
 
 import setproctitle
 
@@ -60,6 +62,7 @@ from kvnode.server import copier
 from kvnode.server.banner import announce
 from kvnode.server.data_directory import lock_log, open_data_dir, refuse_etcd_dir
 from kvnode.server.forked import Process
+from kvnode.server.heartbeats import INTERVAL_SECONDS, Heartbeats
 from kvnode.server.identity import open_identity
 from kvnode.server.process import (
     EXIT_AGAIN,
@@ -100,7 +103,6 @@ class Child:
     process: Process | None = None
     status_fd: int = -1
     ready: bool = False
-    alive: bool = False
     deaths: list[float] = field(default_factory=list)
     faults: int = 0
     start_at: float = 0.0
@@ -230,6 +232,10 @@ class Supervisor:
         self.exit_status = 0
         self.started = time.monotonic()
         self.manager = ServiceManager(os.environ)
+        interval = min(INTERVAL_SECONDS, self.manager.watchdog_seconds / 4 or INTERVAL_SECONDS)
+        titles = ["supervisor", *(child.title for child in self.children), "relay"]
+        self.heartbeats = Heartbeats(titles, interval)
+        self.check_at = 0.0
 
     def _sockets(self) -> list[socket.socket]:
         return [s for urls in self.listeners.values() for socks in urls.values() for s in socks]
@@ -254,8 +260,7 @@ class Supervisor:
             http_listeners=_descriptors(self.listeners["http"]),
             metrics_listeners=_descriptors(self.listeners["metrics"]),
             command=without_secrets(sys.argv),
-            # Every child then reports at least twice per watchdog period.
-            alive_seconds=self.manager.watchdog_seconds / 4,
+            heartbeats=self.heartbeats,
             relay_fds=tuple(sock.fileno() for sock in self.relay_sockets),
         )
         main = import_module(f"kvnode.server.{child.role}.{child.role}").main
@@ -301,19 +306,25 @@ class Supervisor:
         data = os.read(child.status_fd, 64)
         if b"ready" in data:
             child.ready = True
+            self.heartbeats.expect(child.title)
             self.has_users |= b"users" in data
             if child.role == "consensus" and self.config.force_new_cluster:
                 # Repeating it after a restart would remove the members that have joined since.
                 self.config = replace(self.config, force_new_cluster=False)
         if not data:
             self._close_status(child)
-            return
-        # A restarting child is exempt from heartbeats, because opening its files may take long.
-        child.alive = True
-        if self.announced and all(c.alive or not c.ready for c in self.children):
-            self.manager.notify("WATCHDOG=1")
-            for each in self.children:
-                each.alive = False
+
+    def check_progress(self) -> float:
+        """Looks at the heartbeats if that is due. Returns the seconds until it is due again."""
+        now, heartbeats = time.monotonic(), self.heartbeats
+        if now >= self.check_at:
+            self.check_at = now + heartbeats.interval
+            heartbeats.beat("supervisor")
+            heartbeats.report()
+            on_time = max(heartbeats.silences().values()) < 2 * heartbeats.interval
+            if on_time and self.announced and self.manager.watchdog_seconds:
+                self.manager.notify("WATCHDOG=1")
+        return self.check_at - now
 
     def on_death(self, child: Child) -> None:
         """Restarts a child that has exited, or stops the node."""
@@ -340,19 +351,21 @@ class Supervisor:
         now = time.monotonic()
         pause = child.back_off(now) if child.role in EXPOSED and status not in NO_FAILURES else 0
         child.start_at = now + pause
+        if child.role in EXPOSED or status == EXIT_NO_SPACE:
+            self.heartbeats.excuse(child.title)     # restarting the whole node would not help
         log.warning("a process died, starting it again",
                     extra={"fields": fields | {"pause-seconds": pause}})
         metrics.RESTARTS.add()
         failpoint.hit("death")
 
-    def restart_due(self) -> float | None:
+    def restart_due(self) -> float:
         """Restarts the children whose pause is over. Returns the seconds until the next is due."""
         now = time.monotonic()
         for child in self.children:
             if child.process is None and child.start_at <= now:
                 self.start(child)
                 failpoint.hit("restarted")
-        return min((c.start_at - now for c in self.children if c.process is None), default=None)
+        return min((c.start_at - now for c in self.children if c.process is None), default=inf)
 
     def _reason_to_stop(self, child: Child, status: int) -> str:
         """Returns why restarting the child can't help, or "" if it can."""
@@ -439,8 +452,9 @@ class Supervisor:
             self.start(child)
             failpoint.hit("started")
         while not self.stopping:
+            seconds = min(self.restart_due(), self.check_progress())
             # Take one event per turn, because a restarted child reuses descriptor numbers.
-            if not (events := self.poll.poll(self.restart_due(), maxevents=1)):
+            if not (events := self.poll.poll(seconds, maxevents=1)):
                 continue
             ((fd, _),) = events
             self.stopping = fd == wake_read

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import math
 import re
+import signal
 import subprocess
 import time
 from collections.abc import Callable, Iterator
@@ -144,6 +145,15 @@ def test_every_query_returns_data(tmp_path: Path, cluster: Cluster, prometheus: 
     (variable,) = [one for one in DASHBOARD["templating"]["list"] if one["name"] == "job"]
     metric, label = re.findall(r"label_values\((\w+), (\w+)\)", variable["query"])[0]
     assert prometheus.get(f"label/{label}/values", **{"match[]": metric}) == [JOB]
+
+
+def test_a_hung_process_fires_its_alert(cluster: Cluster, prometheus: Prometheus) -> None:
+    node = cluster.followers()[0]
+    node.signal_processes(signal.SIGSTOP, "applier")
+    (alert,) = wait_for(lambda: prometheus.alerts("KvnodeProcessHangs", "firing"))
+    assert alert["annotations"]["summary"] == f"The applier of {node.address} makes no progress."
+    node.signal_processes(signal.SIGCONT, "applier")
+    wait_for(lambda: not prometheus.alerts("KvnodeProcessHangs"))
 
 
 def test_killed_members_fire_their_alerts(cluster: Cluster, prometheus: Prometheus) -> None:

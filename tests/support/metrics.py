@@ -50,7 +50,7 @@ def readings() -> Readings:
     applier = FakeRegion(PUTS=7, DELETES=2, TXNS=1, REVISION=9, WRITE_STALL_US=2_500_000)
     applier.store(metrics.APPLY_TIME, [2, 5] + [0] * 19 + [1_000_000],
                   version="v3", op="Put", success="true")
-    consensus = FakeRegion(HAS_LEADER=1, IS_LEADER=1, WAL_BYTES=4096, CONNECTION_ERRORS=1)
+    consensus = FakeRegion(WAL_BYTES=4096, CONNECTION_ERRORS=1)
     consensus.peer_series[0xDEF] = 4
     consensus.cells |= {
         (metrics.PEER_ACTIVE, 4): [1], (metrics.PEER_SENT_BYTES, 4): [11],
@@ -68,7 +68,7 @@ def readings() -> Readings:
     gateways[1].store(metrics.LAST_PROBE, [PROBE_FAILED], **probe)
     return Readings(
         member_id=0xABC,
-        facts=Facts(1000, 500, 1 << 31, 0xABC, 20, 19, 2, backup=1),
+        facts=Facts(1000, 500, 1 << 31, 0xABC, 20, 19, 2, backup=1, silences={"applier": 1.5}),
         regions=[FakeRegion(RESTARTS=1), applier, consensus, *gateways],
         calls=[calls(10), calls(5)],
         use=Use(1.5, 1 << 20, 1 << 30, 30, 1024, 1.7e9),

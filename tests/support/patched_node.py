@@ -10,6 +10,7 @@ long. The node's processes are forked from this one, so they inherit the patches
 | KVNODE_TEST_EXPORT_BYTES_PER_SECOND | the rate below which a snapshot's client gets a spool |
 | KVNODE_TEST_EXPORT_STALL_SECONDS | when a snapshot's client counts as stalled |
 | KVNODE_TEST_EARLY_CUT=1 | the log is cut below the applied index, not below the last flush |
+| KVNODE_TEST_HEARTBEAT_SPEED=N | a process counts as stalled or hung N times sooner |
 | KVNODE_TEST_LEASE_CHECKPOINT_SECONDS | how often remaining lease TTLs are written to the log |
 | KVNODE_TEST_LOG_KEPT_BYTES | how much of the log is kept for members that are behind |
 | KVNODE_TEST_MAP_BYTES | address space reserved for the database |
@@ -95,6 +96,16 @@ def format(text: str) -> None:
     outside.Machine = partial(outside.Machine, format=int(text))  # type: ignore[misc,assignment]
 
 
+def heartbeat_speed(text: str) -> None:
+    from kvnode.server import supervisor
+    from kvnode.server.heartbeats import Heartbeats
+
+    keep = Heartbeats.silences
+    supervisor.INTERVAL_SECONDS /= int(text)
+    Heartbeats.silences = lambda self: {    # type: ignore[method-assign]
+        title: seconds * int(text) for title, seconds in keep(self).items()}
+
+
 def lease_checkpoint_seconds(text: str) -> None:
     from kvnode.server.consensus import leasing
 
@@ -136,7 +147,8 @@ CHANGES: dict[str, Callable[[str], None]] = {
     f"KVNODE_TEST_{change.__name__.upper()}": change
     for change in (
         apply_bug, connection_bug, early_cut, export_bytes_per_second, export_stall_seconds, format,
-        lease_checkpoint_seconds, log_kept_bytes, map_bytes, no_window, share_tables,
+        heartbeat_speed, lease_checkpoint_seconds, log_kept_bytes, map_bytes, no_window,
+        share_tables,
     )
 }
 

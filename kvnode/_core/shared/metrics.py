@@ -97,11 +97,15 @@ IP_RECEIVED_BYTES = Metric(
 IP_SENT_BYTES = Metric(
     "counter", "process_network_transmit_bytes_total", "IP bytes sent in this network namespace.")
 RESTARTS = Counter("kvnode_process_restarts_total", "Restarts of the node's processes.")
+SILENCE = Metric(
+    "gauge", "kvnode_process_silence_seconds",
+    "Time since each process last made progress. It is normally below 3.")
 
 # --- consensus ------------------------------------------------------------------------------------
 
-HAS_LEADER = Gauge("etcd_server_has_leader", "1 if a leader is known.")
-IS_LEADER = Gauge("etcd_server_is_leader", "1 if this member is the leader.")
+HAS_LEADER = Metric(
+    "gauge", "etcd_server_has_leader", "1 if a leader is known, and this member is not stalled.")
+IS_LEADER = Metric("gauge", "etcd_server_is_leader", "1 if this member is the leader.")
 LEADER_CHANGES = Counter("etcd_server_leader_changes_seen_total", "Leader changes seen.")
 PROMOTIONS = Counter("etcd_server_learner_promote_successes", "Learners promoted as leader.")
 PROMOTIONS_REFUSED = Counter(

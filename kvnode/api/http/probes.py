@@ -12,6 +12,7 @@ Invariants:
   1. Linearizable checks use the same barrier as a client's Range, so they fail when the member
      can't serve such a read. They work on a learner, too.
   2. A check fails after etcd's request timeout, which is 5 s plus two election timeouts.
+  3. Every check that reads also fails once a process has made no progress for HUNG_SECONDS.
 """
 
 from __future__ import annotations
@@ -25,8 +26,9 @@ from kvnode._core.shared.metrics import PROBES
 from kvnode.api.http.asgi import TEXT, Page, Response, Scope, text_response
 from kvnode.api.http.site import Site
 from kvnode.api.metrics import ALARMS
-from kvnode.api.node import Facts
+from kvnode.api.node import Facts, describe_stalls
 from kvnode.base.codes import STATUS, Code
+from kvnode.base.limits import HUNG_SECONDS
 from kvnode.proto import rpc_pb2 as rpcpb
 
 REQUEST_SECONDS = 5.0
@@ -56,6 +58,8 @@ async def try_read(site: Site, serializable: bool) -> str:
 
     etcd reads the first of all keys instead, but counting a large range is slow.
     """
+    if hung := describe_stalls(site.facts().silences, HUNG_SECONDS):
+        return hung
     request = rpcpb.RangeRequest(key=b"\0", keys_only=True, serializable=serializable)
     outcome: asyncio.Future[int] = asyncio.Future()
     site.read(request.SerializeToString(), lambda code, _: outcome.set_result(code))

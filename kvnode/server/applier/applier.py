@@ -377,7 +377,8 @@ def serve(start: Start, loop: Loop, applier: Applier | quarantine.Quarantined) -
     """Runs the event loop until SIGTERM."""
     loop.on_signal(applier.stop, signal.SIGTERM)
     applier.consensus.connect()
-    start.ready(loop.after)
+    start.heartbeats.keep_beating("applier", loop.after)
+    start.ready()
     loop.run()
 
 

@@ -209,8 +209,6 @@ class Consensus:
     def on_leader(self, leader: int) -> None:
         """Notify the gateways of a new leader, or of none. They resend their open proposals."""
         self.leader = leader
-        metrics.HAS_LEADER.set(leader != 0)
-        metrics.IS_LEADER.set(leader == self.member)
         if leader:
             metrics.LEADER_CHANGES.add()
             if self.had_leader:
@@ -391,7 +389,9 @@ def main(start: Start) -> None:
         nonlocal stop
         consensus = create_consensus(start, loop, server, hello, Outside(start))
         stop = consensus.stop   # type: ignore[assignment]
-        start.ready(loop.after)
+        start.heartbeats.keep_beating(
+            "consensus", loop.after, lambda: consensus.wal.writer.in_flight_age_us() / 1e6)
+        start.ready()
         for message in messages:
             consensus.on_message(message)
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from kvnode._core.shared.counters import CONSENSUS_LIVENESS, SharedCounters
 from kvnode.base.clock import monotonic_us
+from kvnode.base.limits import STALLED_SECONDS
 from kvnode.net.frames import Members
 from kvnode.net.members import decode_table
 from kvnode.server.process import Start
@@ -30,10 +31,10 @@ class Cluster:
 
     def leader(self) -> int:
         """Return the leader's id, or 0 if there is none. Also return 0 if this member's consensus
-        or applier is stalled, so that clients move to another member."""
-        stalled = self.several and (
-            monotonic_us() - self.counters.get(CONSENSUS_LIVENESS) > self.stall_us
-        )
+        or applier is stalled, so that clients move to another member. A single member's clients
+        have nowhere to go, so it waits longer."""
+        stall_us = self.stall_us if self.several else max(self.stall_us, STALLED_SECONDS * 1e6)
+        stalled = monotonic_us() - self.counters.get(CONSENSUS_LIVENESS) > stall_us
         return 0 if stalled else self.reported_leader
 
     def leads_elsewhere(self) -> bool:

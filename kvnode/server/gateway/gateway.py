@@ -184,6 +184,7 @@ class Gateway:
             self.accounts, limit, self.native.sockets, self.native.discard, self.turns.soon,
             memory.ProcessMemory(spare=limit // 16))
         guard.run(self.loop)
+        self.start.heartbeats.keep_beating(f"gateway-{self.start.number}", self.loop.call_later)
         self.turns.every(TICK_SECONDS, self.tick)
 
     def open_session(self) -> None:
@@ -218,7 +219,7 @@ class Gateway:
         """Report readiness once the session is open and this member has its final role."""
         if self.gate.session_ready and not self.cluster.is_joining and not self.is_ready:
             self.is_ready = True
-            self.start.ready(self.loop.call_later, users=self.users.state()[0])
+            self.start.ready(users=self.users.state()[0])
 
     # --- turns ----------------------------------------------------------------------------------
 

@@ -22,9 +22,10 @@ from kvnode._core.shared.counters import (
     SharedCounters,
 )
 from kvnode._core.storage.store_txn import TREE_META, TREE_SESSIONS
-from kvnode.api.node import Changed, Done, Facts, HashDone
+from kvnode.api.node import Changed, Done, Facts, HashDone, describe_stalls
 from kvnode.base.clock import random_u64
 from kvnode.base.codes import Code
+from kvnode.base.limits import STALLED_SECONDS
 from kvnode.net import members as table
 from kvnode.net.frames import ChangeMember, Defrag, Defragged, Frame, MemberChanged
 from kvnode.proto import rpc_pb2 as rpcpb
@@ -117,6 +118,9 @@ class Member:
             warnings.append(DATABASE_FULL_TEXT)
         elif counters.get(QUORUM_SHORTAGE):
             warnings.append(QUORUM_FULL_TEXT)
+        silences = self.start.heartbeats.silences()
+        if stalled := describe_stalls(silences, STALLED_SECONDS):
+            warnings.append(stalled)
         return Facts(
             db_bytes=size,
             db_used_bytes=used,
@@ -135,6 +139,7 @@ class Member:
             quarantined_peers=frozenset(flagged) - {self.member_id},
             downgrade=members.downgrade or "",
             backup=members.backup,
+            silences=silences,
         )
 
     def export(self, on_chunk: Callable[[], None]) -> Export | None:

@@ -20,7 +20,7 @@ def lower_thread_priority() -> None:
 
 
 def seconds_to_next(period: float, loop: asyncio.AbstractEventLoop) -> float:
-    """Return the time until the clock's next multiple of `period`, so that timers share wake-ups."""
+    """Return the time until the next multiple of `period`, so that timers share wake-ups."""
     period_ms = max(1, round(period * 1000))
     return (period_ms - round(loop.time() * 1000) % period_ms) / 1000
 

@@ -263,7 +263,12 @@ def main(start: Start) -> None:
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
     requests, *listeners = (socket.socket(fileno=fd) for fd in start.relay_fds)
     relay = Relay(start.config.peer_tls, start.layout.run)
-    uvloop.run(relay.run(requests, listeners, lambda: start.ready(relay.loop.call_later)))
+
+    def on_ready() -> None:
+        start.heartbeats.keep_beating("relay", relay.loop.call_later)
+        start.ready()
+
+    uvloop.run(relay.run(requests, listeners, on_ready))
 
 
 @contextmanager

@@ -1,0 +1,86 @@
+"""A process that makes no progress shows in the log, the metrics, Status and the health checks."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import signal
+from collections.abc import Iterator
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+from kvnode.base.limits import HUNG_SECONDS
+from tests.support.cluster import Cluster, serving
+from tests.support.http_requests import ask
+from tests.support.linear import wait_until
+from tests.support.node import Node
+
+FAST = {"KVNODE_TEST_HEARTBEAT_SPEED": "50"}
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    with serving(Cluster(tmp_path_factory.mktemp("hung"), 3, env=FAST)) as made:
+        yield made
+
+
+def metric(node: Node, series: str) -> float:
+    page = ask(node.port, "GET", "/metrics")[1].decode()
+    return float(re.findall(rf"(?m)^{re.escape(series)} (\S+)$", page)[0])
+
+
+def is_blamed(node: Node, title: str, page: str = "/livez") -> bool:
+    status, text = ask(node.port, "GET", page)
+    return status == 503 and f"the process {title} has made no progress" in text.decode()
+
+
+def is_live(node: Node) -> bool:
+    return ask(node.port, "GET", "/livez")[0] == 200
+
+
+@pytest.mark.parametrize("title", ["applier", "consensus", "supervisor"])
+def test_a_stopped_process_of_an_idle_follower_is_reported(cluster: Cluster, title: str) -> None:
+    node = cluster.followers()[0]
+    pids = node.process_ids()
+    pid = pids.get(title, node.pid)
+    os.kill(pid, signal.SIGSTOP)
+    try:
+        for page in ("/livez", "/health?serializable=true"):
+            wait_until(f"{page} fails", partial(is_blamed, node, title, page))
+        assert metric(node, f'kvnode_process_silence_seconds{{process="{title}"}}') > HUNG_SECONDS
+        assert any(title in error for error in cluster.status(node).errors)
+        if title != "supervisor":
+            wait_until("the log names it", lambda: any(
+                "no progress" in line and f'"process":"{title}"' in line
+                for line in list(node.tail)))
+        if title == "consensus":
+            wait_until("no leader", lambda: not metric(node, "etcd_server_has_leader"))
+    finally:
+        os.kill(pid, signal.SIGCONT)
+    wait_until("it recovers", lambda: is_live(node) and metric(node, "etcd_server_has_leader"))
+    assert node.process_ids() == pids
+
+
+@pytest.mark.slow(seconds=70)
+def test_an_applier_that_is_killed_at_each_start_fails_livez(tmp_path: Path) -> None:
+    def kill_and_check() -> bool:
+        with contextlib.suppress(StopIteration, ProcessLookupError):
+            node.kill_process("applier")
+        return is_blamed(node, "applier")
+
+    with Node(tmp_path / "data") as node:
+        wait_until("/livez fails", kill_and_check, 3 * HUNG_SECONDS)
+        wait_until("it recovers", lambda: is_live(node))
+    node.fsck()
+
+
+@pytest.mark.slow(seconds=15)
+def test_a_single_node_with_a_stopped_consensus_reports_no_leader(tmp_path: Path) -> None:
+    with Node(tmp_path / "data") as node:
+        node.signal_processes(signal.SIGSTOP, "consensus")
+        wait_until("no leader", lambda: not metric(node, "etcd_server_has_leader"))
+        node.signal_processes(signal.SIGCONT, "consensus")
+        wait_until("a leader", lambda: metric(node, "etcd_server_is_leader"))
