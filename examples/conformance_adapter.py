@@ -10,8 +10,6 @@ from base64 import b64decode, b64encode
 
 import kvnode
 
-OUTCOME_UNKNOWN = 24
-
 
 def reply(id, **fields):
     line = json.dumps({"id": id, **fields}, default=lambda data: b64encode(data).decode())
@@ -61,7 +59,9 @@ class Adapter:
         try:
             await getattr(self, op)(id, **fields)
         except kvnode.UncertainError as error:
-            reply(id, error=str(error), code=OUTCOME_UNKNOWN)
+            reply(id, error=str(error), code=kvnode.Code.OUTCOME_UNKNOWN)
+        except kvnode.AppliedError as error:
+            reply(id, error=str(error), code=kvnode.Code.APPLIED, revision=error.revision)
         except Exception as error:
             reply(id, error=repr(error), code=getattr(error, "code", 0))
 

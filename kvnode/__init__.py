@@ -11,18 +11,19 @@ The exported names are imported on first use.
 __version__ = "0.1.0"
 
 __all__ = [
-    "AsyncClient", "AsyncElection", "AsyncLeadership", "AsyncLease", "AsyncLock", "AsyncMirror",
-    "AsyncTransaction", "AsyncWatch", "CallerError", "Client", "Code", "CompactedError",
-    "Condition", "Credentials", "Election", "Event", "KeyValue", "KvnodeError", "Leadership",
-    "Lease", "Lock", "LockLostError", "Mirror", "Operation", "RequestError", "Transaction",
-    "UnavailableError", "UncertainError", "Watch", "connect", "create_revision", "delete",
-    "discover", "get", "lease", "mod_revision", "put", "txn", "value", "version",
+    "AppliedError", "AsyncClient", "AsyncElection", "AsyncLeadership", "AsyncLease", "AsyncLock",
+    "AsyncMirror", "AsyncTransaction", "AsyncWatch", "CallerError", "Client", "Code",
+    "CompactedError", "Condition", "Credentials", "Election", "Event", "KeyValue", "KvnodeError",
+    "Leadership", "Lease", "Lock", "LockLostError", "Mirror", "Operation", "RequestError",
+    "Transaction", "UnavailableError", "UncertainError", "Watch", "connect", "create_revision",
+    "delete", "discover", "get", "lease", "mod_revision", "put", "txn", "value", "version",
 ]
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from kvnode.base.codes import Code
     from kvnode.base.errors import (
+        AppliedError,
         CallerError,
         CompactedError,
         KvnodeError,

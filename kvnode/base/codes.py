@@ -191,11 +191,11 @@ class Code(IntEnum):
     UNKNOWN_KIND = 22, Grpc.UNIMPLEMENTED, "kvnode: unknown request kind"
     UNKNOWN_FLAGS = 23, Grpc.INVALID_ARGUMENT, "kvnode: unknown request flags"
     OUTCOME_UNKNOWN = 24, Grpc.FAILED_PRECONDITION, (
-        "kvnode: outcome unknown: session or sequence is no longer kept, nothing was executed")
+        "kvnode: the session or sequence is gone: an earlier attempt may have been executed")
     WINDOW_EXCEEDED = 25, Grpc.RESOURCE_EXHAUSTED, (
         "kvnode: sequence is beyond the session's window, nothing was executed")
     APPLIED = 26, Grpc.UNAVAILABLE, (
-        "kvnode: applied by an earlier attempt whose answer is no longer known")
+        "kvnode: the write was executed, but its response is lost")
     AUTH_OLD_REVISION = 27, Grpc.INVALID_ARGUMENT, "etcdserver: revision of auth store is old"
     PERMISSION_DENIED = 28, Grpc.PERMISSION_DENIED, "etcdserver: permission denied"
     TOO_MANY_SESSIONS = 29, Grpc.RESOURCE_EXHAUSTED, "kvnode: too many sessions"
@@ -256,6 +256,7 @@ _BY_STATUS = {row: code for code, row in STATUS.items()}
 NEAREST = {
     Grpc.OK: Code.OK,
     Grpc.CANCELLED: Code.CANCELLED,
+    Grpc.DEADLINE_EXCEEDED: Code.TIMEOUT,
     Grpc.UNAVAILABLE: Code.UNAVAILABLE,
     Grpc.UNIMPLEMENTED: Code.UNKNOWN_KIND,
     Grpc.RESOURCE_EXHAUSTED: Code.TOO_MANY_REQUESTS,

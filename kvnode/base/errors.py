@@ -86,8 +86,34 @@ class UnavailableError(PeerError):
     """No node responded in time, and nothing was changed."""
 
 
-class UncertainError(UnavailableError):
-    """The response to a write was lost. It may or may not have run, and it is not retried."""
+class UncertainError(PeerError):
+    """The outcome of a write is unknown. It may have been executed, or may still be.
+
+    It is not an UnavailableError, because a program may repeat a write after that one.
+    """
+
+
+class AppliedError(PeerError):
+    """A write was executed once, but its response is lost. Don't repeat it.
+
+    `revision` is what the response's `revision` would have been. For a transaction, `succeeded`
+    says whether its conditions held, and so which branch was executed. Otherwise it is None.
+    """
+
+    def __init__(self, revision: int, succeeded: bool | None = None) -> None:
+        self.revision = revision
+        self.succeeded = succeeded
+        branch = "" if succeeded is None else f", conditions {'held' if succeeded else 'failed'}"
+        super().__init__(f"{STATUS[Code.APPLIED][1]}: revision {revision}{branch}")
+
+    @classmethod
+    def maybe_of_text(cls, text: str) -> AppliedError | None:
+        """Returns the error that has this message, which is also its text over gRPC."""
+        rest = text.removeprefix(f"{STATUS[Code.APPLIED][1]}: revision ")
+        revision, _, branch = rest.partition(", conditions ")
+        if rest == text or not revision.isdecimal():
+            return None
+        return cls(int(revision), branch == "held" if branch else None)
 
 
 class DiskError(KvnodeError):

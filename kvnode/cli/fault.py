@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from kvnode.base.codes import Code
-from kvnode.base.errors import RequestError, UnavailableError
+from kvnode.base.errors import AppliedError, RequestError, UnavailableError, UncertainError
 
 EXIT_ERROR = 1
 EXIT_CONNECTION = 2
@@ -25,8 +25,6 @@ _HINTS = {
     Code.DUPLICATE_KEY: "one transaction may change a key only once",
     Code.KEY_NOT_FOUND: "--ignore-value and --ignore-lease need a key that exists",
     Code.LEASE_NOT_FOUND: "the lease has expired or was never granted; put without --lease",
-    Code.OUTCOME_UNKNOWN: "read the key to see whether the write was executed",
-    Code.APPLIED: "the write was executed once; read the key to see its result",
     Code.CORRUPT: "stop the node and run `kvnode verify DATA-DIR`",
     Code.USER_EMPTY: "authentication is on: log in with --user NAME",
     Code.PERMISSION_DENIED: "`kvnode user get NAME --detail` shows what a user may do",
@@ -47,6 +45,10 @@ def hint_for(error: Exception) -> str:
     """Returns the next step to take after an error from the client, or "" if there is none."""
     if isinstance(error, RequestError):
         return _HINTS.get(error.code, "")
+    if isinstance(error, AppliedError):
+        return "don't repeat the command; `kvnode get KEY --rev REVISION` shows what it wrote"
+    if isinstance(error, UncertainError):
+        return "check whether the change was made before you repeat the command"
     if isinstance(error, UnavailableError):
         if "without CURVE keys" in str(error):
             return ("if the node has --zmq-key-file, pass --curve-key and --curve-server-key; "

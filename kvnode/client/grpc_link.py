@@ -20,14 +20,14 @@ from ssl import SSLContext
 from typing import Any
 
 from kvnode._core.client.grpc_calls import LOST, UNPROCESSED
-from kvnode.base.codes import AGAIN, MAYBE, REQUESTS, Code, Kind
-from kvnode.base.errors import CallerError, RequestError, UncertainError
+from kvnode.base.codes import AGAIN, MAYBE, REQUESTS, Code, Grpc, Kind
+from kvnode.base.errors import AppliedError, CallerError, RequestError
 from kvnode.client import messages
 from kvnode.client.credentials import TOKEN_REFUSED, Credentials, Login
 from kvnode.client.endpoints import Endpoint
 from kvnode.client.futures import Deadlines, resolve
 from kvnode.client.grpc_channel import GrpcChannel, GrpcStream
-from kvnode.client.link import CLOSED, FAILURES_RESET_SECONDS, IN_DOUBT, ConnectionLost, Link
+from kvnode.client.link import CLOSED, FAILURES_RESET_SECONDS, ConnectionLost, Link, uncertain_if
 from kvnode.client.results import AuthenticateResult
 
 PAUSE_SECONDS = 0.05
@@ -39,6 +39,10 @@ TIMED_OUT = -4
 _MEMBER_SPECIFIC = frozenset({Code.NOT_FOR_LEARNER, Code.CORRUPT, Code.NOT_LEADER, Code.UNHEALTHY})
 """Refusals that concern one member. They are final once every endpoint has sent one."""
 _TRY_ELSEWHERE = AGAIN | MAYBE | _MEMBER_SPECIFIC
+_FAILURES = frozenset({Grpc.UNKNOWN, Grpc.INTERNAL, Grpc.DATA_LOSS})
+"""With an unknown text, these statuses don't say whether a write was executed."""
+_INTERRUPTED = "context deadline exceeded", "context canceled"
+"""etcd may send these with the status UNKNOWN, when it stops waiting for a request's result."""
 
 _LEADER = (b"hasleader", b"true")
 """Metadata that makes a member without a leader refuse at once instead of waiting for one."""
@@ -76,17 +80,21 @@ class GrpcLink(Link):
     async def call(
         self, kind: Kind, body: bytes, timeout: float | None = None, repeats: bool = False
     ) -> bytes:
-        path, safe, wants_leader = _rpc(kind)
-        safe |= repeats
+        path, reads, wants_leader = _rpc(kind)
+        safe = reads or repeats
+        in_doubt = False        # it is a write, and an attempt may have been executed
         loop = self.loop
         deadline = None if timeout is None else loop.time() + timeout
         refused_by: set[str] = set()
         while True:
             channel = self._channel
             if channel is None or not self._logged_in or not channel.fresh():
-                channel = await self._wait_channel(deadline)
+                try:
+                    channel = await self._wait_channel(deadline)
+                except Exception as failure:
+                    raise uncertain_if(in_doubt, failure) from failure.__cause__
                 if channel is None:
-                    raise self.timeout_error(False)
+                    raise self.timeout_error(in_doubt)
             token = self._token
             response = loop.create_future()
             call = channel.call(path, body, token + _LEADER if wants_leader else token, response)
@@ -107,12 +115,16 @@ class GrpcLink(Link):
             if status == TIMED_OUT:
                 if kind == Kind.LEASE_KEEP_ALIVE:
                     self._leave(channel, silent=channel.last_received == heard_at)
-                raise self.timeout_error(not safe)
+                raise self.timeout_error(not reads)
             error = self._classify(channel, status, payload, token, refused_by)
-            if isinstance(error, RequestError):
+            if isinstance(error, AppliedError):
                 raise error
-            if error.in_doubt and not safe:
-                raise UncertainError(f"{error}; {IN_DOUBT}")
+            if isinstance(error, RequestError):
+                unexplained = error.grpc in _FAILURES and not _is_refusal(error)
+                raise uncertain_if(in_doubt or (unexplained and not reads), error)
+            in_doubt |= error.in_doubt and not reads
+            if in_doubt and not safe:
+                raise uncertain_if(True, error)
             if safe and len(refused_by) == len(self._endpoints):
                 wants_leader = False        # a serializable read works without a leader
 
@@ -142,11 +154,11 @@ class GrpcLink(Link):
     def _classify(
         self, channel: GrpcChannel, status: int, payload: bytes, token: tuple[bytes, ...],
         refused_by: set[str],
-    ) -> RequestError | ConnectionLost:
+    ) -> RequestError | AppliedError | ConnectionLost:
         """Returns the error of a failed call or stream.
 
-        A RequestError is final. ConnectionLost means that another member or a new token may help,
-        and the next call will use that member or token.
+        ConnectionLost means that another member or a new token may help, and the next call will use
+        that member or token. The others are final.
         """
         text = payload.decode("utf-8", "replace")
         if status in (LOST, UNPROCESSED):
@@ -156,6 +168,10 @@ class GrpcLink(Link):
             from urllib.parse import unquote
 
             text = unquote(text)
+        if applied := AppliedError.maybe_of_text(text):
+            return applied
+        if status == Grpc.CANCELLED or text in _INTERRUPTED:
+            status = Grpc.UNAVAILABLE
         error = RequestError.of_grpc(status, text)
         if error.code in TOKEN_REFUSED and (self._login.user or self._login.token):
             if not self._login.renews:
@@ -280,13 +296,18 @@ class GrpcLink(Link):
                 token = AuthenticateResult.decode(payload).token
             else:
                 error = self._classify(channel, status, payload, (), set())
-                if error.code != Code.AUTH_NOT_ENABLED:
+                if getattr(error, "code", None) != Code.AUTH_NOT_ENABLED:
                     raise error
                 token = ""
         else:
             token = await login.fetch_token()
         self._token = (b"token", token.encode()) if token else ()
         self._logged_in = True
+
+
+def _is_refusal(error: RequestError) -> bool:
+    """Whether the text is one of kvnode's codes, or says that the request could not be decoded."""
+    return error.code is not Code.MALFORMED or "unmarshal" in error.text
 
 
 def _rpc(kind: Kind) -> tuple[bytes, bool, bool]:

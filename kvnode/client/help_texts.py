@@ -38,7 +38,8 @@ PARAMETERS = {
 }
 REQUEST_ERRORS = """\
 Errors: RequestError if the server refuses; its `code` says why. UnavailableError if no member
-responds in time. Its subclass UncertainError means that a write may have been executed."""
+responds in time. After both, nothing was changed. UncertainError if a write may have been executed.
+AppliedError if it was, but its response is lost."""
 ARGUMENT_ERRORS = "A bad argument raises TypeError or ValueError."
 
 

@@ -16,9 +16,9 @@ from contextlib import suppress
 from typing import Any, Self
 
 from kvnode.base.codes import Code, Kind
-from kvnode.base.errors import CallerError, PeerError, RequestError
+from kvnode.base.errors import CallerError, PeerError, RequestError, UncertainError
 from kvnode.client.arguments import public
-from kvnode.client.link import Link
+from kvnode.client.link import Link, not_done
 from kvnode.client.messages import message
 from kvnode.client.resource import AsyncResource
 
@@ -77,9 +77,12 @@ class AsyncLease(AsyncResource):
             if self.lost:
                 raise RequestError(Code.LEASE_NOT_FOUND)
         else:
-            # If a retry grants a second lease, the first one simply expires.
-            granted = await self._link.request(
-                Kind.LEASE_GRANT, message(self.ttl), self._timeout, repeats=True)
+            # A lease whose response is lost has no keys, and simply expires.
+            try:
+                granted = await self._link.request(
+                    Kind.LEASE_GRANT, message(self.ttl), self._timeout, repeats=True)
+            except UncertainError as error:
+                raise not_done("the lease was not opened", error) from error
             self.id = granted.id
             self._renewed(started, granted.ttl)
         self._task = self._link.spawn(self._keep_alive())

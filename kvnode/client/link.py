@@ -44,6 +44,16 @@ class ConnectionLost(PeerError):
         super().__init__(text)
 
 
+def uncertain_if(in_doubt: bool, error: Exception) -> Exception:
+    """Returns `error`, or an UncertainError with its text if a write may have been executed."""
+    return UncertainError(f"{error}; {IN_DOUBT}") if in_doubt else error
+
+
+def not_done(what: str, error: UncertainError) -> UnavailableError:
+    """Returns the error for a step that has failed, whatever became of the write that it sent."""
+    return UnavailableError(f"{what}: {error}".replace(f"; {IN_DOUBT}", ""))
+
+
 class Receiver(Protocol):
     """Takes the outcome of a call, as a future does."""
 
@@ -142,7 +152,8 @@ class Link:
         repeats: executing the request twice is harmless, so it is resent if it gets lost.
 
         Errors: RequestError if the node refused it. UncertainError if a write may have been
-        executed. UnavailableError if no response arrived in time and nothing was changed.
+        executed. AppliedError if it was, but its response is lost. UnavailableError if no response
+        arrived in time and nothing was changed.
         Durability: when a write returns, it is on disk on a quorum and has been applied.
         """
         raise NotImplementedError
@@ -205,8 +216,8 @@ class Link:
         untried = len(self._endpoints) > 1 and self._failures < len(self._endpoints)
         return CONNECT_SECONDS_FIRST if untried else CONNECT_SECONDS
 
-    def timeout_error(self, in_doubt: bool) -> UnavailableError:
-        """Returns the error for a call that timed out. in_doubt: it is a write and was sent."""
+    def timeout_error(self, in_doubt: bool) -> PeerError:
+        """Returns the error for a call that timed out. in_doubt: a write may be executed."""
         text = f"no response from {', '.join(sorted(one.url for one in self._endpoints))} in time; "
         reason = f": {self._last_error}" if self._last_error else ""
         if in_doubt:

@@ -20,10 +20,17 @@ from contextlib import suppress
 from typing import Any, Literal, Self
 
 from kvnode.base.codes import Code, Kind
-from kvnode.base.errors import CompactedError, LockLostError, RequestError
+from kvnode.base.errors import (
+    AppliedError,
+    CompactedError,
+    LockLostError,
+    RequestError,
+    UncertainError,
+)
 from kvnode.client.arguments import public
 from kvnode.client.conditions import create_revision, put
 from kvnode.client.lease import AsyncLease
+from kvnode.client.link import not_done
 from kvnode.client.messages import (
     Condition,
     Data,
@@ -175,18 +182,23 @@ class AsyncLock(ClientPart):
             except RequestError as error:
                 if error.code is not Code.LEASE_NOT_FOUND:
                     raise
+            except UncertainError as error:     # if the key was written, it ends with its lease
+                raise not_done("the lock was not acquired", error) from error
 
     async def _enqueue(self) -> tuple[int, bool]:
-        """Puts the key with a new lease. Returns its revision, and whether it is the oldest key."""
+        """Puts the key with a new lease. Returns its revision, and whether it is known to lead."""
         self._lease = AsyncLease(
             self._link, self._ttl, 0, self._on_lease_lost, self._watches.timeout)
         await self._lease.open()
         self.key = b"%b/%x" % (self.name, self._lease.id)
-        _, own, oldest = (await self._txn([], [
-            put(self.key, self.value, lease=self._lease.id),
-            op_range(range_request(self.key, keys_only=True)),
-            op_range(oldest_request(self.name)),
-        ], self._watches.timeout)).responses
+        try:
+            _, own, oldest = (await self._txn([], [
+                put(self.key, self.value, lease=self._lease.id),
+                op_range(range_request(self.key, keys_only=True)),
+                op_range(oldest_request(self.name)),
+            ], self._watches.timeout)).responses
+        except AppliedError as applied:
+            return applied.revision, False
         assert isinstance(own, RangeResult) and isinstance(oldest, RangeResult)
         created = own.kvs[0].create_revision
         return created, oldest.kvs[0].create_revision == created
@@ -234,7 +246,7 @@ class AsyncLeadership(AsyncLock):
         """Changes the leader's value.
 
         Errors: LockLostError if this program is no longer the leader. UnavailableError if no member
-        responds in time.
+        responds in time. UncertainError if the value may have been changed.
         """
         if self._lease is None:
             raise LockLostError(self.name)

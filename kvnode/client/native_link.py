@@ -39,11 +39,11 @@ from kvnode.base.protocol import VERSION, Opcode, State
 from kvnode.client.credentials import TOKEN_REFUSED, Credentials, Login
 from kvnode.client.endpoints import Endpoint
 from kvnode.client.futures import reject, resolve
-from kvnode.client.link import CLOSED, IN_DOUBT, ConnectionLost, Link, Receiver
+from kvnode.client.link import CLOSED, IN_DOUBT, ConnectionLost, Link, Receiver, uncertain_if
 from kvnode.client.messages import message
 from kvnode.client.native_connection import NativeConnection
 from kvnode.client.native_stream import NativeStream
-from kvnode.client.sequences import NEVER, READS, WRITES, Request, Session
+from kvnode.client.sequences import NEVER, READS, WRITES, Request, Session, applied_error
 from kvnode.net import native
 
 MESSAGE_BYTES = 256 << 10
@@ -418,8 +418,7 @@ class NativeLink(Link):
         for waiter in self._hello_waiters:
             reject(waiter, error)
         for request in self._queue:
-            uncertain = request.in_doubt and request.kind not in READS
-            self._fail(request, UncertainError(f"{error}; {IN_DOUBT}") if uncertain else error)
+            self._fail(request, uncertain_if(request.in_doubt, error))
         self._hello_waiters.clear()
         self._queue.clear()
 
@@ -436,7 +435,7 @@ class NativeLink(Link):
         again: list[Request] = []
         for request in self._sent.values():
             if request.repeats:
-                request.in_doubt = True
+                request.in_doubt = request.kind not in READS
                 request.resend_at = NEVER
                 again.append(request)
             else:
@@ -472,9 +471,10 @@ class NativeLink(Link):
                 cost = request.cost
                 if cost > self._credit:
                     queue.popleft()
-                    self._fail(request, RequestError(Code.REQUEST_TOO_LARGE, (
+                    error = RequestError(Code.REQUEST_TOO_LARGE, (
                         f"{len(request.body)} bytes, this connection's credit is {self._credit} "
-                        f"bytes")))
+                        f"bytes"))
+                    self._fail(request, uncertain_if(request.in_doubt, error))
                     continue
                 if size + cost > space and (batch or self._inflight_bytes + cost > self._credit):
                     break
@@ -551,7 +551,7 @@ class NativeLink(Link):
             return
         if (code in AGAIN or try_others) and request.repeats:
             # The sequence number was not used up, so resend the same request after a pause.
-            request.in_doubt |= code in MAYBE
+            request.in_doubt |= code in MAYBE and request.kind not in READS
             request.resend_at = NEVER
             self._queue.appendleft(request)
             self._last_error = STATUS[Code(code)][1]
@@ -565,6 +565,9 @@ class NativeLink(Link):
                 request.attempts = 0
                 self._queue.append(request)
                 return
+        if code == Code.APPLIED:
+            self._fail(request, applied_error(request.kind, body))
+            return
         detail = body.decode("utf-8", "replace")
         if code == Code.OUTCOME_UNKNOWN or (request.kind not in READS and (
             code in MAYBE or (code in OUTCOME_NOT_CHECKED and request.in_doubt)
@@ -584,7 +587,8 @@ class NativeLink(Link):
 
     def _give_up(self, request: Request) -> None:
         """Fails a request whose deadline has passed or whose client was closed."""
-        self._fail(request, self.timeout_error(request.attempts > 0 and request.kind not in READS))
+        unanswered = self._sent.get(request.id) is request and request.kind not in READS
+        self._fail(request, self.timeout_error(request.in_doubt or unanswered))
         self._abandon(request)
 
     def _abandon(self, request: Request) -> None:

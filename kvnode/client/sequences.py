@@ -7,7 +7,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from kvnode.base.codes import REQUESTS
+from kvnode.base.codes import REQUESTS, Kind
+from kvnode.base.errors import AppliedError, DecodeError
+from kvnode.client.results import TxnResult
 from kvnode.net import native
 
 WRITES = frozenset(kind for kind, row in REQUESTS.items() if row.writes)
@@ -30,7 +32,7 @@ class Request:
         self.id = 0
         self.sequence = 0
         self.attempts = 0
-        self.in_doubt = False   # an unanswered attempt may have been executed
+        self.in_doubt = False   # it is a write, and an earlier attempt may have been executed
         self.resend_at = NEVER  # when to send it again on another connection
         self.repeats = repeats  # it is safe to resend after an unanswered attempt
 
@@ -63,3 +65,12 @@ class Session:
         while self.lowest < self.next and self.lowest not in self.open:
             self.lowest += 1
         return self.lowest
+
+
+def applied_error(kind: int, body: bytes) -> AppliedError:
+    """Returns the error for the code APPLIED. `body` is what is left of the response."""
+    try:
+        left = TxnResult.decode(body)
+    except DecodeError:
+        return AppliedError(0)
+    return AppliedError(left.revision, left.succeeded if kind == Kind.TXN else None)

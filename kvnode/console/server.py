@@ -36,7 +36,7 @@ from starlette.staticfiles import StaticFiles
 from starlette.types import Message, Receive, Scope, Send
 
 from kvnode.base.codes import Code
-from kvnode.base.errors import CallerError, KvnodeError, RequestError, UnavailableError
+from kvnode.base.errors import CallerError, KvnodeError, PeerError, RequestError
 from kvnode.base.limits import MIB
 from kvnode.client.client import Client
 from kvnode.client.credentials import Credentials
@@ -176,7 +176,7 @@ class Console:
             self._access.forget()       # the user's roles may have changed
             user = self._user or "Your user"
             return PlainTextResponse(f"{user} has no permission for this.", 403)
-        return PlainTextResponse(str(error), 503 if isinstance(error, UnavailableError) else 400)
+        return PlainTextResponse(str(error), 503 if isinstance(error, PeerError) else 400)
 
 
 async def _arguments(request: Request, signature: inspect.Signature) -> dict[str, Any]:

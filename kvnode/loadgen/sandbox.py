@@ -21,7 +21,7 @@ from msgspec.structs import replace
 from kvnode._core.loadgen.key_set import KeySet
 from kvnode._core.loadgen.requests import overhead_bytes
 from kvnode.base.codes import AGAIN, MAYBE, Code
-from kvnode.base.errors import CallerError, KvnodeError, RequestError, UnavailableError
+from kvnode.base.errors import CallerError, KvnodeError, PeerError, RequestError
 from kvnode.base.limits import MIB
 from kvnode.loadgen.connections import reserve_descriptors
 from kvnode.loadgen.quota import QUOTA_PART, Quota, QuotaError
@@ -188,7 +188,7 @@ def _insist(request: Callable[[], object]) -> None:
         try:
             request()
             return
-        except (RequestError, UnavailableError) as error:
+        except (RequestError, PeerError) as error:
             code = getattr(error, "code", Code.UNAVAILABLE)
             if code in (Code.LEASE_NOT_FOUND, Code.COMPACTED):
                 return

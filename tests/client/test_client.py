@@ -235,7 +235,7 @@ def test_write_without_session_is_sent_once(node: FakeNode) -> None:
         client.status()
         node.drop_answers = 1
         pending = client.submit(Kind.PUT, put_body(b"k"))
-        with pytest.raises(UnavailableError, match="may have been executed"):
+        with pytest.raises(UncertainError, match="may have been executed"):
             client.wait(pending)
         assert outcome_of(pending) is Outcome.UNKNOWN
         assert node.store.keys[b"k"].version == 1
@@ -319,11 +319,9 @@ def test_ended_session_after_a_lost_response_leaves_the_outcome_unknown(
 
 
 def test_the_applied_code_is_reported(node: FakeNode, client: Client) -> None:
-    node.refuse_next = [Code.APPLIED]
+    node.refuse_next = [Code.APPLIED]       # with a body that is not a response
     pending = client.submit(Kind.PUT, put_body(b"k"))
-    with pytest.raises(RequestError) as refused:
-        client.wait(pending)
-    assert refused.value.code is Code.APPLIED
+    assert "was executed" in str(pending.exception())
     assert outcome_of(pending) is Outcome.APPLIED
 
 
@@ -586,7 +584,7 @@ def test_the_client_disconnects_from_a_silent_node() -> None:
     with FakeNode(heartbeat_ms=40) as node, Client(node.endpoint, timeout=0.5) as client:
         client.status()
         node.mute = True
-        with pytest.raises(UnavailableError, match=r"no response"):
+        with pytest.raises(UncertainError, match=r"no response"):
             client.defragment()
         node.mute = False
         client.status()

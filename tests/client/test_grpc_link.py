@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from kvnode.base.codes import Code, Kind
-from kvnode.base.errors import RequestError, UnavailableError, UncertainError
+from kvnode.base.errors import AppliedError, RequestError, UnavailableError, UncertainError
 from kvnode.client import background, grpc_channel
 from kvnode.client.client import Client
 from kvnode.client.grpc_link import GrpcLink
@@ -202,6 +202,49 @@ def test_errors_carry_the_servers_text(stub: Callable[[Answer], GrpcStub]) -> No
         assert caught.value.grpc == 9
         with pytest.raises(UncertainError, match="404"):
             client.put("k")
+
+
+@pytest.mark.parametrize("reply", [
+    (4, "context deadline exceeded"), (2, "context deadline exceeded"), (1, "context canceled"),
+    (1, "grpc: the client connection is closing"), (14, "etcdserver: leader changed"),
+    (14, "etcdserver: request timed out, possibly due to previous leader failure"),
+    (14, "upstream connect error"),
+])
+def test_an_interrupted_call_is_not_a_refusal(
+    stub: Callable[[Answer], GrpcStub], reply: Reply
+) -> None:
+    with Client(stub(script(reply, b"", reply)).endpoint) as client:
+        assert client.get("k") is None
+        with pytest.raises(UncertainError):
+            client.put("k")
+
+
+@pytest.mark.parametrize("status", [2, 13, 15])
+def test_an_unexplained_failure_is_not_a_refusal(
+    stub: Callable[[Answer], GrpcStub], status: int
+) -> None:
+    server = stub(script((status, "something broke")))
+    with Client(server.endpoint) as client, pytest.raises(UncertainError, match="something broke"):
+        client.put("k")
+
+
+@pytest.mark.parametrize("second", [None, (7, "etcdserver: permission denied")])
+def test_a_repeated_write_stays_in_doubt(stub: Callable[[Answer], GrpcStub], second: Reply) -> None:
+    server = stub(script(b"", "close", second))
+    with Client(server.endpoint) as client:
+        client.get("k")
+        with pytest.raises(UncertainError):
+            client.call(Kind.PUT, message("k"), timeout=0.3, repeats=True)
+
+
+@pytest.mark.parametrize("succeeded", [None, True, False])
+def test_an_executed_write_without_its_response(
+    stub: Callable[[Answer], GrpcStub], succeeded: bool | None
+) -> None:
+    server = stub(script((14, str(AppliedError(52, succeeded)))))
+    with Client(server.endpoint) as client, pytest.raises(AppliedError) as caught:
+        client.txn()
+    assert (caught.value.revision, caught.value.succeeded) == (52, succeeded)
 
 
 def test_tokens(stub: Callable[[Answer], GrpcStub]) -> None:

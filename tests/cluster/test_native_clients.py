@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.base.errors import UnavailableError
+from kvnode.base.errors import UnavailableError, UncertainError
 from kvnode.client.client import Client
 from tests.support.cluster import Cluster, serving
 from tests.support.node import Node
@@ -58,7 +58,7 @@ def test_client_survives_failover_and_reports_a_lost_quorum(
         message = r"nothing was changed.*this member sees no leader"
         with pytest.raises(UnavailableError, match=message):
             client.get("k", timeout=2)
-        with pytest.raises(UnavailableError):
+        with pytest.raises((UnavailableError, UncertainError)):
             client.put("k", "3", timeout=0.5)
         assert client.get("k", serializable=True).value == b"2"
         assert len(client.member_list(serializable=True).members) == 3

@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 import zmq
 
-from kvnode.base.errors import UnavailableError
+from kvnode.base.errors import UnavailableError, UncertainError
 from kvnode.client.client import Client
 from kvnode.client.credentials import Credentials
 from tests.deploy.kubernetes import CHART, api_server
@@ -88,7 +88,7 @@ def writing(client: Client) -> Iterator[None]:
 
     def write() -> None:
         for number in count():
-            with suppress(UnavailableError):
+            with suppress(UnavailableError, UncertainError):
                 client.put(key := b"load/%d" % number, b"")
                 acknowledged.add(key)
             if done.wait(0.02):

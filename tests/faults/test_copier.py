@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.base.errors import UnavailableError
+from kvnode.base.errors import UncertainError
 from kvnode.base.limits import MIB
 from kvnode.client.client import Client
 from kvnode.storage.layout import generations
@@ -23,7 +23,7 @@ def test_a_killed_copier_fails_one_defragmentation(tmp_path: Path) -> None:
         assert len(pids) == 1 + len(node.process_ids()), "an idle node has no copier"
         for number in range(8):
             client.put(b"%d" % number, os.urandom(MIB))
-        with pytest.raises(UnavailableError, match="copier ended"):
+        with pytest.raises(UncertainError, match="copier ended"):
             client.defragment(timeout=60)
         node.wait_line("a copier died")
         assert generations(state) == [1]

@@ -326,7 +326,7 @@ def test_requests_without_a_session_are_answered(tmp_path: Path) -> None:
                 assert all(outcome_of(p) is Outcome.EXECUTED for p in sent)
                 wait_restarted(node, "applier", dead)
             versions = sum(kv.version for kv in client.range(b"n/", prefix=True).kvs)
-    except UnavailableError as error:
+    except (UnavailableError, UncertainError) as error:
         raise AssertionError("\n".join(node.tail)) from error
     finally:
         node.stop()

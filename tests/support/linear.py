@@ -36,7 +36,7 @@ from typing import Any
 import grpc
 
 from kvnode.base.codes import Code, Kind
-from kvnode.base.errors import RequestError, UnavailableError, UncertainError
+from kvnode.base.errors import AppliedError, RequestError, UnavailableError, UncertainError
 from kvnode.client.client import Client
 from kvnode.client.messages import (
     compare,
@@ -135,9 +135,9 @@ class NativeCaller:
         try:
             return OK, decode(kind, self.client.call(kind, body))
         except RequestError as error:
-            assert error.code in (Code.APPLIED, Code.NO_SPACE), error
-            return (OPEN if error.code is Code.APPLIED else NOT), None
-        except UncertainError:
+            assert error.code is Code.NO_SPACE, error
+            return NOT, None
+        except (AppliedError, UncertainError):
             return OPEN, None
         except UnavailableError:
             return NOT, None

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from enum import Enum, auto
 
-from kvnode.base.codes import Code
-from kvnode.base.errors import RequestError, UnavailableError, UncertainError
+from kvnode.base.errors import AppliedError, RequestError, UnavailableError, UncertainError
 from kvnode.client import background
 
 Pending = background.Pending[bytes]
@@ -31,7 +30,9 @@ def outcome_of(pending: Pending) -> Outcome:
     if error is None:
         return Outcome.EXECUTED
     if isinstance(error, RequestError):
-        return Outcome.APPLIED if error.code is Code.APPLIED else Outcome.REFUSED
+        return Outcome.REFUSED
+    if isinstance(error, AppliedError):
+        return Outcome.APPLIED
     if isinstance(error, UncertainError):
         return Outcome.UNKNOWN
     assert isinstance(error, UnavailableError), error
