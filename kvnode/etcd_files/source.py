@@ -41,6 +41,19 @@ class Source:
             self.close()
             raise
 
+    def checksum(self) -> bytes:
+        """Returns the SHA-256 that the file ends with, unverified. It is empty if there is none."""
+        return os.pread(self._fd, _DIGEST_BYTES, self.bytes)
+
+    def digest(self) -> bytes:
+        """Computes the SHA-256 of the database. Blocking, without the GIL."""
+        digest = hashlib.sha256()
+        at = 0
+        while chunk := os.pread(self._fd, min(MIB, self.bytes - at), at):
+            digest.update(chunk)
+            at += len(chunk)
+        return digest.digest()
+
     def check(self) -> None:
         """Verifies the file's checksum. Blocking, without the GIL. Errors: CorruptionError."""
         if not self.has_checksum:
@@ -48,12 +61,7 @@ class Source:
                 "the snapshot has no checksum: it is truncated or was copied from a data "
                 "directory. To restore a copy, use --skip-hash-check", str(self.path), self.bytes,
             )
-        digest = hashlib.sha256()
-        at = 0
-        while chunk := os.pread(self._fd, min(MIB, self.bytes - at), at):
-            digest.update(chunk)
-            at += len(chunk)
-        if digest.digest() != os.pread(self._fd, _DIGEST_BYTES, self.bytes):
+        if self.digest() != self.checksum():
             raise CorruptionError(
                 "the snapshot is damaged: it does not match its checksum; use another snapshot",
                 str(self.path),

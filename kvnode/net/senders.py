@@ -11,6 +11,7 @@ from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
 from kvnode._core.net.peer_header import Header, decode_header, sender_of
+from kvnode._core.shared import metrics
 from kvnode.base.errors import DecodeError
 from kvnode.net.peer_frames import PeerFrame, is_older_copy, starts_of
 
@@ -19,6 +20,7 @@ ALLOWED_AFTER_REMOVAL = (PeerFrame.REMOVED, PeerFrame.OLD_COPY, PeerFrame.MEMBER
 
 WAS_REMOVED = "the member has been permanently removed from the cluster"
 """This is etcd's text. Scripts search the log for it and then add the member again."""
+OTHER_DATA = "Their data differ: see docs/operations.md#a-member-belongs-to-another-cluster"
 
 
 class Refusal(NamedTuple):
@@ -45,12 +47,14 @@ class Senders:
             header = decode_header(head)
         except DecodeError as error:
             return Refusal(sender_of(head), str(error))
+        if self.cluster and header.cluster not in (0, self.cluster):
+            metrics.CLUSTER_MISMATCHES.add()
         if header.kind in (PeerFrame.REFUSED, PeerFrame.CLUSTER_REQUEST):
             return header
         if self.cluster and header.cluster != self.cluster:
             # Bitnami's start script searches the log for etcd's text "cluster ID mismatch".
             return Refusal(header.sender, f"cluster ID mismatch: cluster {header.cluster:x} is not "
-                                          f"this member's cluster {self.cluster:x}")
+                                          f"this member's cluster {self.cluster:x}. {OTHER_DATA}")
         if header.target not in (0, self.member):
             return Refusal(header.sender,
                            f"a frame for member {header.target:x} came to member {self.member:x}")

@@ -8,7 +8,8 @@ Invariants:
      an interrupted run, and a node refuses to start on them.
   2. The whole source is checked while the database is filled. If it is damaged, nothing is kept.
   3. Members that restore the same file with the same --initial-cluster form one cluster. They have
-     the same state, and their logs start at the same entry.
+     the same state, and their logs start at the same entry. Raft never compares that state, so
+     the cluster's ID is derived from it, and keeps all other members out.
   4. Nothing is written outside the given folders, which may be mount points.
 """
 
@@ -38,6 +39,7 @@ from kvnode.etcd_files.source import Source
 from kvnode.etcd_files.wal import Entry
 from kvnode.net.members import Member
 from kvnode.server.data_directory import UNFINISHED, link_log, lock
+from kvnode.server.discovery import hash_id
 from kvnode.server.identity import Identity, found_cluster, write_identity
 from kvnode.server.process import Founder, Layout
 from kvnode.state.members import MemberTable
@@ -165,6 +167,8 @@ def restore(
     Errors: CallerError, CorruptionError, DiskError, OSError. No files are left after an error.
     """
     read_heads(source.file)
+    content = source.checksum() if check else source.digest()
+    identity = _starting_with(identity, content.hex(), bump, upto)
     table = founders_of(identity)
     with new_data_dir(data_dir, wal_dir) as layout, ThreadPoolExecutor(1) as background:
         checked = background.submit(source.check) if check else None
@@ -177,6 +181,11 @@ def restore(
                     checked.result()    # A checksum error is clearer than its consequences.
 
         create_member(layout, identity, table, fill)
+
+
+def _starting_with(identity: Identity, *state: object) -> Identity:
+    """Returns the identity with a cluster ID that also depends on the cluster's first state."""
+    return replace(identity, cluster=hash_id(f"{identity.cluster:x}", *map(str, state)))
 
 
 def founders_of(identity: Identity) -> MemberTable:
@@ -201,7 +210,11 @@ def migrate(
 ) -> None:
     """Creates `data_dir` for a member that continues a stopped etcd cluster, with its revisions,
     leases and history. Errors: the same as `restore`."""
-    table = best.members if keeps_members else founders_of(identity)
+    table = best.members
+    if not keeps_members:
+        table = founders_of(identity)
+        last = max(best.log.rank, (best.heads.term, best.heads.index))
+        identity = _starting_with(identity, best.log.cluster, *last)
     with new_data_dir(data_dir, wal_dir) as layout:
         create_member(layout, identity, table, lambda store: fill_store(store, best.source.file),
                       best.log.entries)

@@ -162,6 +162,8 @@ PEER_RECEIVED_BYTES = Counter(
     "etcd_network_peer_received_bytes_total", "Bytes received from a member.", peer_label="From")
 PEER_RECEIVE_FAILURES = Counter(
     "etcd_network_peer_received_failures_total", "Incoming messages rejected.", peer_label="From")
+CLUSTER_MISMATCHES = Counter(
+    "kvnode_cluster_id_mismatches_total", "Messages from members of another cluster.")
 SNAPSHOTS_RECEIVED = Counter(
     "etcd_network_snapshot_receive_success", "Snapshots received.", peer_label="From")
 SNAPSHOT_RECEIVE_FAILURES = Counter(
