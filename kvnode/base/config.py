@@ -145,8 +145,9 @@ class Config:
     initial_cluster_state: str = _option("new", "new or existing.", one_of("new", "existing"))
     initial_cluster_token: str = _option("etcd-cluster", "Distinguishes clusters with equal URLs.")
     force_new_cluster: bool = _option(
-        False, "After a loss of quorum, remove all other members from this member's cluster. "
-        "`kvnode recover` does the same, and chooses the best survivor.")
+        False, "After a loss of quorum, remove all other members from this member's cluster, and "
+        "raise and compact the revision. `kvnode recover` does the same, and chooses the best "
+        "survivor.")
     pre_vote: bool = _option(True, "Check that an election can be won before raising the term.")
     initial_election_tick_advance: bool = _option(
         True, "Elect a leader as soon as a quorum has started, without waiting for a timeout.")

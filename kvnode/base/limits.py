@@ -65,6 +65,7 @@ SNAPSHOT_CHUNKS_MAX = 16                    # unacknowledged chunks per transfer
 MEMBERS_MAX = 64                            # each takes 4 of libzmq's 1,023 sockets
 LEARNERS_JOINING_MAX = 16                   # learners awaiting automatic promotion
 RESTORED_COUNTER_MAX = 1 << 62              # a revision, index or term needs room to grow
+REVISION_BUMP = 1_000_000_000               # after lost writes; part of the log's format
 SNAPSHOT_FILES_MAX = 2                      # kept for lagging members
 
 PIPELINE_RUN_BYTES = 16 * MIB               # records of a source that are sorted in memory at once

@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 
 from kvnode.base.errors import KvnodeError
+from kvnode.base.limits import REVISION_BUMP
 from kvnode.cli.fault import EXIT_ARGS, EXIT_INTERRUPTED, Fault
 from kvnode.cli.flags import Args, command, switch
 from kvnode.cli.printing import report, write_line
@@ -21,7 +22,8 @@ def recover(args: Args) -> None:
     Give the data directories of all surviving members; copy them from other machines if needed.
     The member with the most recent log keeps all its entries. The others are fenced, so they refuse
     to start. Then start that member as before, and add new members with `kvnode member add`.
-    Writes that only the lost members had are lost.
+    Writes that only the lost members had are lost. The revision is raised and compacted, so that
+    watchers notice.
     """
     from kvnode.server import quorum_recovery
 
@@ -43,10 +45,12 @@ def recover(args: Args) -> None:
         raise Fault(f"these are not different members of one cluster: {ids}", EXIT_ARGS)
     voters = best.voters or (best.member,)
     here = present.intersection(voters)
-    if len(here) > len(voters) // 2 and not args.force:
+    is_quorum = len(here) > len(voters) // 2
+    if is_quorum and not args.force:
         raise Fault(
             f"{len(here)} of {len(voters)} voters are here, a quorum: nothing is lost",
-            EXIT_ARGS, "start them as they are, or use --force",
+            EXIT_ARGS, "start them as they are. If their addresses have changed, or their data "
+            "differ, use --force (see docs/operations.md)",
         )
     for s in (best, *others):
         mark = "continues" if s is best else "fenced"
@@ -56,7 +60,9 @@ def recover(args: Args) -> None:
         )
     absent = [f"{member:x}" for member in voters if member not in here]
     write_line(f"\nAbsent: {len(absent)} of {len(voters)} voters ({', '.join(absent) or 'none'}).")
-    write_line(f"Lost: any writes that they acknowledged after entry {best.last_index}.")
+    write_line("Lost: no acknowledged write, because these members are a quorum." if is_quorum else
+               f"Lost: any writes that they acknowledged after entry {best.last_index}.")
+    write_line(f"Lost: the history. The revision is raised by {REVISION_BUMP:,} and compacted.")
     if best.last_index > best.commit:
         write_line(
             f"Kept: entries {best.commit + 1} to {best.last_index}, which are not known to be "
@@ -77,5 +83,6 @@ def recover(args: Args) -> None:
     index = quorum_recovery.recover(best, others)
     write_line(
         f"Recovered: entry {index} makes member {best.member:x} the only one. Start it on "
-        f"{best.path} with its usual flags, then add members with `kvnode member add`"
+        f"{best.path} with its usual flags. If its address has changed, run `kvnode member "
+        f"update {best.member:x} --peer-urls URL`. Then add members with `kvnode member add`"
     )

@@ -13,6 +13,7 @@ from shlex import quote
 from typing import TYPE_CHECKING
 
 from kvnode.base.errors import KvnodeError
+from kvnode.base.limits import REVISION_BUMP
 from kvnode.cli import formats
 from kvnode.cli.cluster_view import human_bytes, row_lines
 from kvnode.cli.fault import EXIT_ARGS, EXIT_INTERRUPTED, Fault, hint_for
@@ -24,7 +25,6 @@ if TYPE_CHECKING:
     from kvnode.etcd_files.source import Source
 
 _STATUS_HEAD = ("hash", "revision", "total keys", "total size", "version")
-_BUMP = 1_000_000_000
 
 MEMBER_FLAGS = (
     Flag("name", "Name of the member  [default]", metavar="NAME"),
@@ -39,19 +39,28 @@ RESTORE_FLAGS = (
     *MEMBER_FLAGS,
     number("revision", "Restore the state as of this revision  [the newest]", 0, least=0),
     number("bump-revision", "Raise the revision by this much and compact up to it, so that "
-           f"watchers notice the restore (0 = do neither)  [{_BUMP}]", _BUMP, least=0),
+           f"watchers notice the restore (0 = do neither)  [{REVISION_BUMP}]",
+           REVISION_BUMP, least=0),
 )
 
 
-@client_command("FILE")
+@client_command(
+    "FILE", Flag("data-dir", "Read the files of a stopped member instead", metavar="DIR"))
 def save(args: Args) -> None:
     """Saves a snapshot of the member at the endpoint.
 
     kvnode snapshot save --endpoints 10.0.0.1:2379 backup.db
+    kvnode snapshot save --data-dir /var/lib/kvnode backup.db       needs no quorum and no login
     """
     from kvnode.etcd_files.saving import save as save_file
 
     (path,) = positional(args, 1, "snapshot save expects one argument <filename>")
+    if args.data_dir:
+        from kvnode.server.offline_snapshot import save_stopped
+
+        revision = save_stopped(args.data_dir, Path(path))
+        write_line(f"Snapshot saved at {path}\nRevision {revision}")
+        return
     urls = endpoints(args)
     if len(urls) != 1:
         raise Fault("snapshot must be requested to one selected node, not multiple "
@@ -97,7 +106,8 @@ def restore(args: Args) -> None:
     """Creates a member's data directory from a snapshot.
 
     Afterwards, start the node with the same member flags. To restore several members, run it on
-    each machine with the same file and --initial-cluster.
+    each machine with the same file, --initial-cluster and revision flags. They form a new cluster,
+    which no member of the old one can join. To replace one lost member, use `kvnode member add`.
     """
     from kvnode.etcd_files.source import Source
 

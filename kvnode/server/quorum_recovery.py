@@ -10,14 +10,16 @@ committed, including entries that were never acknowledged.
 Invariants:
   1. No entry of the log is replaced. One entry is appended and synced.
   2. The other members are removed. If they return, they are notified and exit (net/peer_sockets).
+  3. The same entry raises the revision and compacts up to it. So no revision gets a second
+     meaning, and a watch that resumes fails instead of missing events.
 """
 
 from __future__ import annotations
 
 import json
 import os
-from collections.abc import Iterable
-from contextlib import closing
+from collections.abc import Iterable, Iterator
+from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
@@ -27,19 +29,27 @@ from kvnode._core.raft.configuration import (
     Configuration,
     ConfigurationChange,
     Transition,
+    apply_change,
+    decode_change,
     decode_configuration,
     encode_change,
     encode_configuration,
 )
+from kvnode._core.raft.errors import ConfigurationRefusedError
 from kvnode._core.raft.types import ENTRY_CONFIGURATION
 from kvnode.base.errors import CallerError
 from kvnode.base.ids import MemberID
-from kvnode.server.data_directory import lock, log_folder, refuse_etcd_dir
+from kvnode.base.limits import MIB
+from kvnode.server.data_directory import lock_log, log_folder, open_data_dir, refuse_etcd_dir
 from kvnode.server.identity import replace_json
 from kvnode.server.process import Layout
 from kvnode.storage.log.log import Log
+from kvnode.storage.quarantine import MARK, read_mark
 from kvnode.storage.real_disk import RealDisk
 from kvnode.storage.store import flushed_index
+
+_USE_SNAPSHOT = ("if no other member survived, save its data with `kvnode snapshot save "
+                 "--data-dir`, and restore that")
 
 
 def is_sole_member(wal: Log, member: int) -> bool:
@@ -78,29 +88,60 @@ class Survivor(NamedTuple):
     voters: tuple[int, ...]
 
 
-def read_survivor(path: str) -> Survivor:
-    """Reads a stopped member's directory. Errors: KvnodeError if it can't be used."""
+@contextmanager
+def stopped_log(path: str) -> Iterator[Log]:
+    """Locks a stopped member's data directory, and yields its log. Errors: KvnodeError, OSError."""
     layout = Layout(os.path.abspath(path), "")
     refuse_etcd_dir(path)
+    if not os.path.exists(layout.identity):
+        raise CallerError(f"{path} is not a member's data directory: {layout.identity} is missing")
+    with ExitStack() as stack:
+        stack.callback(os.close, open_data_dir(path))
+        stack.callback(os.close, lock_log(layout))
+        if mark := read_mark(layout.state):
+            raise CallerError(f"{path} is in quarantine ({mark.why}): use another member, or "
+                              f"delete {layout.state}/{MARK} if you trust this one")
+        known = flushed_index(layout.state)
+        yield stack.enter_context(
+            closing(Log.open(RealDisk(), log_folder(layout), known_durable_index=known)))
+
+
+def entries_after(wal: Log, index: int) -> Iterator[tuple[int, int, int, bytes]]:
+    """Yields (index, term, type, data) of each entry after `index`. Errors: CorruptionError."""
+    while index < wal.last_index:
+        entries = wal.entries(index + 1, wal.last_index + 1, MIB)
+        yield from entries
+        index += len(entries)
+
+
+def _last_configuration(wal: Log) -> Configuration:
+    """Returns the configuration that results if the whole log counts as committed."""
+    configuration = decode_configuration(wal.state.configuration)
+    after = max(wal.state.configuration_index, wal.first_index - 1)
+    for _, _, kind, data in entries_after(wal, after):
+        if kind == ENTRY_CONFIGURATION:
+            with suppress(ConfigurationRefusedError):   # A founder has the first change already.
+                configuration = apply_change(configuration, decode_change(data))
+    return configuration
+
+
+def read_survivor(path: str) -> Survivor:
+    """Reads a stopped member's directory. Errors: KvnodeError if it can't be used."""
     try:
-        raw = json.loads(Path(layout.identity).read_text())
-        identity = str(raw["name"]), int(raw["member"], 16), int(raw["cluster"], 16)
-        if raw.get("fenced"):
-            raise CallerError(f"it is fenced: {raw['fenced']}")
-        fd = os.open(layout.lock, os.O_RDWR | os.O_CREAT, 0o600)
-        os.close(lock(fd, f"{layout.data} is in use by a running node: stop it first"))
-        wal = _open(layout)
+        with stopped_log(path) as wal:
+            raw = json.loads(Path(Layout(path, "").identity).read_text())
+            name, member, cluster = raw["name"], int(raw["member"], 16), int(raw["cluster"], 16)
+            if raw.get("fenced"):
+                raise CallerError(f"it is fenced: {raw['fenced']}; {_USE_SNAPSHOT}")
+            if member not in _last_configuration(wal).members():
+                raise CallerError(f"member {member:x} was removed from its cluster, or had not "
+                                  f"finished joining it; {_USE_SNAPSHOT}")
+            last_term = wal.term(wal.last_index) or wal.state.snapshot_term
+            voters = decode_configuration(wal.state.configuration).all_voters()
+            return Survivor(
+                path, name, member, cluster, last_term, wal.last_index, wal.state.commit, voters)
     except (OSError, KeyError, ValueError) as error:
         raise CallerError(f"it is not a member's data directory ({error})") from None
-    with closing(wal):
-        last_term = wal.term(wal.last_index) or wal.state.snapshot_term
-        voters = decode_configuration(wal.state.configuration).all_voters()
-        return Survivor(path, *identity, last_term, wal.last_index, wal.state.commit, voters)
-
-
-def _open(layout: Layout) -> Log:
-    known = flushed_index(layout.state)
-    return Log.open(RealDisk(), log_folder(layout), known_durable_index=known)
 
 
 def recover(best: Survivor, others: Iterable[Survivor]) -> int:
@@ -110,8 +151,8 @@ def recover(best: Survivor, others: Iterable[Survivor]) -> int:
     """
     fence = (f"the cluster was recovered from member {best.member:x} ({best.name}): remove this "
              "directory, and add the member again")
-    for other in others:
-        path = Layout(os.path.abspath(other.path), "").identity
-        replace_json(path, json.loads(Path(path).read_text()) | {"fenced": fence})
-    with closing(_open(Layout(os.path.abspath(best.path), ""))) as wal:
+    with stopped_log(best.path) as wal:
+        for other in others:
+            path = Layout(os.path.abspath(other.path), "").identity
+            replace_json(path, json.loads(Path(path).read_text()) | {"fenced": fence})
         return become_sole_member(wal, best.member)

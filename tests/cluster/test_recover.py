@@ -8,10 +8,11 @@ from pathlib import Path
 
 import pytest
 
+from kvnode.base.errors import CompactedError
 from kvnode.client.client import Client
-from tests.support.cluster import Cluster
-from tests.support.membership import add, members, votes, wait
-from tests.support.node import CLI
+from tests.support.cluster import Cluster, checked
+from tests.support.membership import add, members, remove, votes, wait
+from tests.support.node import CLI, Node
 from tests.support.process import free_ports
 
 WRITABLE_SECONDS_MAX = 60.0
@@ -28,6 +29,53 @@ def fill(cluster: Cluster, count: int) -> None:
     with Client(cluster.endpoints, timeout=20) as client:
         for number in range(count):
             client.put(b"k/%03d" % number, b"v")
+
+
+def check_no_revision_is_reused(node: Node, seen: int) -> None:
+    """A client has seen the revision `seen`, and resumes its watch."""
+    with Client(node.endpoint, timeout=20) as client:
+        assert client.put(b"again", b"1").header.revision > seen
+        with pytest.raises(CompactedError), client.watch(b"k", start_revision=seen + 1) as watch:
+            next(iter(watch))
+
+
+@pytest.mark.slow(seconds=20)
+@pytest.mark.parametrize("how", ["recover", "flag"])
+def test_the_revisions_of_lost_writes_are_not_reused(tmp_path: Path, how: str) -> None:
+    with checked(Cluster(tmp_path, 3)) as cluster:
+        cluster.start()
+        fill(cluster, 1)
+        cluster.settle()
+        survivor = cluster.followers()[0]
+        survivor.kill()
+        fill(cluster, 50)
+        cluster.kill()
+        if how == "flag":
+            survivor.argv.append("--force-new-cluster")
+        else:
+            assert recover(cluster, str(survivor.data_dir), "--yes").returncode == 0
+        cluster.nodes[:] = [survivor]
+        survivor.start()
+        check_no_revision_is_reused(survivor, 52)
+        joining = cluster.new_node("n3")    # It gets the same state from the log.
+        add(survivor, joining.peer_url)
+        joining.start()
+        check_no_revision_is_reused(joining, 52)
+
+
+@pytest.mark.slow(seconds=20)
+def test_a_removed_member_is_not_recovered(tmp_path: Path) -> None:
+    cluster = Cluster(tmp_path, 3)
+    try:
+        cluster.start()
+        removed = cluster.leader()      # Only a leader is sure to have its removal in its log.
+        remove(removed, cluster.status(removed).header.member_id)
+        removed.wait_end()
+        result = recover(cluster, str(removed.data_dir), "--yes")
+        assert result.returncode == 1 and "removed" in result.stderr
+        assert "snapshot save --data-dir" in result.stderr and not result.stdout
+    finally:
+        cluster.kill()
 
 
 @pytest.mark.slow(seconds=30)

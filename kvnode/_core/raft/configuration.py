@@ -63,6 +63,7 @@ class Transition(IntEnum):
 
     REPLACE discards the old configuration without the agreement of its members. It can't be
     proposed. Recovery writes it into the log of a stopped member that has lost its quorum for good.
+    Applying it also raises and compacts the revision (_core/state/machine).
     """
 
     AUTO = 0
@@ -221,6 +222,11 @@ def encode_change(change: ConfigurationChange) -> bytes:
     """Encode the data of an ENTRY_CONFIGURATION."""
     head = _CHANGE_HEAD.pack(_VERSION, change.transition, len(change.changes), len(change.context))
     return head + b"".join(_CHANGE.pack(*item) for item in change.changes) + change.context
+
+
+def is_replacement(data: bytes) -> bool:
+    """Return whether the data of an ENTRY_CONFIGURATION has the transition REPLACE."""
+    return data[:2] == bytes((_VERSION, Transition.REPLACE))
 
 
 def decode_change(data: bytes) -> ConfigurationChange:

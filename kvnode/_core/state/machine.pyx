@@ -5,7 +5,8 @@ which also stores the applied index and term, the revision, the state hash and t
 were used. requests.pyx executes the requests, without the GIL and without Python objects.
 
 The input is a sequence of entries, each u64 index, u64 term, u32 type, u32 length, data. An entry
-of type 0 with data is a batch (see envelope.pyx). Any other entry only advances the applied index.
+of type 0 with data is a batch (see envelope.pyx). The entry with which a recovery replaces the
+members raises the revision and compacts up to it. Any other entry only advances the applied index.
 
 The state machine keeps these values in TREE_META. Numbers are little-endian u64:
 
@@ -66,7 +67,7 @@ from kvnode._core.mvcc.ranges cimport AT_LIMIT_BIT, Heads, read_heads, read_numb
 from kvnode._core.mvcc.records cimport REC_CORRUPT, check_memory, exists, must, raise_for
 from kvnode._core.mvcc.txn_executor cimport too_large
 from kvnode._core.mvcc.writer cimport (
-    EVENT_MALFORMED, EVENT_OUTCOME, EVENT_REPEATED, Writer, fold_event,
+    EVENT_COMPACT, EVENT_MALFORMED, EVENT_OUTCOME, EVENT_REPEATED, Writer, fold_event,
 )
 from kvnode._core.shared.codes cimport (
     CODE_APPLIED, CODE_MALFORMED, CODE_OK, CODE_OUTCOME_UNKNOWN, CODE_PERMISSION_DENIED,
@@ -87,9 +88,11 @@ from kvnode._core.state.sessions cimport (
 from kvnode._core.storage.store cimport TREE_LEASES, TREE_META
 from kvnode._core.storage.store_txn cimport ReadTxn
 
+from kvnode._core.raft.configuration import is_replacement
 from kvnode._core.shared import metrics
 from kvnode.base.errors import ConfigError, CorruptionError, DiskError, NewerFormatError
 from kvnode.base.limits import BLOCK_ENTRIES_MAX, REQUEST_WORK_MAX, SESSIONS_PER_USER_MAX
+from kvnode.base.limits import REVISION_BUMP
 from kvnode.base.limits import SESSION_WINDOW as WINDOW_OF_LIMITS
 from kvnode.base.versions import FORMAT
 
@@ -105,6 +108,7 @@ assert WINDOW_OF_LIMITS == SESSION_WINDOW
 cdef enum:
     ENTRY_HEAD_BYTES = 24
     ENTRY_NORMAL = 0
+    ENTRY_CONFIGURATION = 1
     OUT_KEEP = 4 << 20         # larger result buffers are released after use
     OUTS_KEEP = 64
 
@@ -267,6 +271,16 @@ cdef int apply_batch(Loop *m, const uint8_t *p, size_t n) except -1 nogil:
         apply_group(m, &g)
 
 
+cdef int apply_configuration(Loop *m, const uint8_t *p, size_t n) except -1 with gil:
+    """After a recovery, skips the revisions that clients may have seen in writes that are lost."""
+    if is_replacement(p[:n]):
+        m.x.w.revision += <int64_t>REVISION_BUMP
+        m.x.w.compacted = m.x.w.revision
+        m.x.compact_dirty = True
+        m.x.budget.stored = 0
+        fold_event(&m.x.w.hash, EVENT_COMPACT, m.x.w.revision, 0, 0, NULL, 0)
+
+
 cdef bint entries_fit(const Loop *m, const uint8_t *p, size_t n) noexcept nogil:
     """Checks invariant 1 before anything is changed."""
     cdef uint64_t index = m.applied_index, term = m.applied_term
@@ -410,6 +424,8 @@ cdef int apply_entries(Loop *m, const uint8_t *p, size_t n) except -1 nogil:
         m.x.head.raft_term = kv_load_u64(p + 8)
         if kv_load_u32(p + 16) == ENTRY_NORMAL and size:
             apply_batch(m, p + ENTRY_HEAD_BYTES, size)
+        elif kv_load_u32(p + 16) == ENTRY_CONFIGURATION:
+            apply_configuration(m, p + ENTRY_HEAD_BYTES, size)
         m.applied_index = m.x.index
         m.applied_term = m.x.head.raft_term
         mark_hash(m)

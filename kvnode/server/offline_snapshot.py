@@ -1,0 +1,63 @@
+"""Saves a snapshot from the files of a stopped member. Caller: cli/snapshot.
+
+It needs no quorum and no login, and also reads a member that was removed or fenced. The snapshot
+has what `kvnode recover` would keep: the database, and all later entries of the log.
+
+Invariant: the database does not change. The entries may be uncommitted, so they are applied to a
+private memtable that is never flushed.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from contextlib import closing
+from pathlib import Path
+
+from kvnode._core.etcd_files.exporter import Exporter
+from kvnode._core.state.machine import Machine
+from kvnode._core.storage.layered_store import LayeredStore
+from kvnode.base.clock import random_u64
+from kvnode.base.errors import CallerError
+from kvnode.base.limits import MIB
+from kvnode.etcd_files.buckets import small_buckets
+from kvnode.net.frames import ENTRY
+from kvnode.server.process import Layout
+from kvnode.server.quorum_recovery import entries_after, stopped_log
+from kvnode.storage.log.log import Log
+from kvnode.storage.store import open_database
+from kvnode.storage.table_registry import TableRegistry
+from kvnode.storage.whole_file import whole_file
+
+TABLE_BYTES = 8192 * MIB    # of address space; only the changes after the last flush take memory
+
+
+def save_stopped(data_dir: str, path: Path) -> int:
+    """Writes the snapshot to `path`, and returns its revision.
+
+    Blocking. Durability: on return. Errors: CallerError, DiskError, OSError; these leave no file.
+    """
+    with stopped_log(data_dir) as wal, closing(TableRegistry()) as registry:
+        database, generation = open_database(Layout(data_dir, "").state)
+        store = LayeredStore(database, registry, generation, TABLE_BYTES, random_u64())
+        with closing(store):
+            revision = _apply_log(store, wal)
+            with store.begin_read() as txn, whole_file(path) as file:
+                exporter = Exporter(txn, small_buckets(txn, ()), database.release)
+                exporter.plan()
+                digest = hashlib.sha256()
+                while pages := exporter.read(MIB):
+                    digest.update(pages)
+                    file.write(pages)
+                file.write(digest.digest())
+    return revision
+
+
+def _apply_log(store: LayeredStore, wal: Log) -> int:
+    """Applies the entries that the database lacks, and returns the revision after them."""
+    machine = Machine(store, wal.state.member_id, wal.state.cluster_id)
+    if machine.applied_index < wal.state.snapshot_index or not wal.last_index:
+        raise CallerError("this member was stopped while it received the cluster's data: use "
+                          "another member, or let this one run until it has installed them")
+    for index, term, kind, data in entries_after(wal, machine.applied_index):
+        machine.apply(ENTRY.pack(index, term, kind, len(data)) + data, respond=False)
+    return machine.revision
