@@ -28,7 +28,7 @@ from tests.support.catch_up import received
 from tests.support.cluster import Cluster
 from tests.support.joining import STEP, joining, learner, next_chunk, throttled_cluster
 from tests.support.linear import wait_until
-from tests.support.netns import Net
+from tests.support.netns import Net, shared_net
 from tests.support.node import Node
 from tests.support.stale_reads import Reader
 
@@ -39,7 +39,7 @@ ERROR_SECONDS_MAX = 10.0   # etcd's 5 s plus two election timeouts, checked once
 
 @pytest.fixture(scope="module")
 def net() -> Net:
-    return Net(5)
+    return shared_net()
 
 
 def three(net: Net, path: Path) -> Callable[[], Cluster]:

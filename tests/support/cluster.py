@@ -19,6 +19,7 @@ from kvnode.net.peer_frames import starts_of
 from kvnode.proto import rpc_pb2 as rpcpb
 from tests.support.etcd import Etcd
 from tests.support.live_database import SHARED, applied, read_database
+from tests.support.netns import default_hosts
 from tests.support.node import Node
 from tests.support.process import free_ports
 
@@ -46,7 +47,7 @@ class Cluster:
     ) -> None:
         self.scheme = scheme
         self.folder, self.flags, self.env = folder, flags, {**SHARED, **(env or {})}
-        self.hosts = list(hosts) or [("127.0.0.1", ())] * count
+        self.hosts = list(hosts) or default_hosts() or [("127.0.0.1", ())] * count
         self.folders = dict(folders or {})
         urls = {
             f"n{i}": f"{scheme}://{self.hosts[i][0]}:{port}"

@@ -3,7 +3,10 @@
 tests/cluster uses it to inject real network faults. `inside` runs a test in new network, mount and
 PID namespaces (unshare). The bridge and all processes are isolated there, and they disappear
 however the test ends. Within it, `Net` gives each member a namespace and an address, and drops or
-throttles traffic with iptables.
+throttles traffic with iptables. `Net.shape` limits the bandwidth and adds a delay, and
+tests/support/name_server adds DNS.
+
+Any test that starts a `Cluster` can run on slow links: pass a `speed` to `inside`.
 
 The test and its clients are attached to the bridge. They can reach even a partitioned member,
 unless `hide` was called for it.
@@ -15,7 +18,12 @@ Invariants:
 
 from __future__ import annotations
 
+import ast
+import fcntl
+import functools
+import json
 import os
+import struct
 import subprocess
 import sys
 from collections.abc import Sequence
@@ -23,10 +31,14 @@ from pathlib import Path
 
 from tests.faults.disk_faults import why_not
 from tests.support.paths import ROOT
+from tests.support.switch import Speed
 
 HUB = "10.99.0.254"
 CHAIN = "FAULT"
 INSIDE = "KVNODE_INSIDE_NETNS"
+SPEED = "KVNODE_NETNS_SPEED"
+FAST = Speed(100_000)
+_TUNSETIFF, _TUN_WITHOUT_HEADER = 0x400454CA, 0x1001
 _SETUP = 'mkdir -p /run/netns && mount -t tmpfs tmpfs /run/netns && exec "$@"'
 
 
@@ -42,8 +54,17 @@ def missing() -> str:
     return f"iptables: {done.stderr.strip()}" if done.returncode else ""
 
 
-def inside(file: Path, name: str, seconds: int = 600) -> str:
-    """Runs one test in an isolated network. Returns its output or raises AssertionError."""
+def names_in(file: Path) -> list[str]:
+    """Returns the names of a file's tests, without importing it."""
+    return [node.name for node in ast.parse(file.read_text()).body
+            if isinstance(node, ast.FunctionDef) and node.name.startswith("test_")]
+
+
+def inside(file: Path, name: str, seconds: int = 600, speed: Speed | None = None) -> str:
+    """Runs one test in an isolated network. Returns its output or raises AssertionError.
+
+    With a `speed`, the test's clusters run on `shared_net`, and all links have that speed.
+    """
     words = [
         "unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc",
         "sh", "-c", _SETUP, "sh",
@@ -52,7 +73,7 @@ def inside(file: Path, name: str, seconds: int = 600) -> str:
     ]  # fmt: skip
     done = subprocess.run(
         words, cwd=ROOT, capture_output=True, text=True, timeout=seconds + 30,
-        env=os.environ | {INSIDE: "1"},
+        env=os.environ | {INSIDE: "1"} | ({SPEED: str(speed)} if speed else {}),
     )
     assert done.returncode == 0, f"{done.stdout[-6000:]}\n{done.stderr[-2000:]}"
     return done.stdout
@@ -72,6 +93,8 @@ class Net:
         assert os.environ.get(INSIDE), "this test must be run through netns.inside"
         self.count = count
         self.faults = 0
+        self._devices: dict[str, int] = {}
+        self._switch: subprocess.Popen[bytes] | None = None
         run("ip", "link", "set", "lo", "up")
         run("ip", "link", "add", "hub", "type", "bridge")
         run("ip", "addr", "add", f"{HUB}/24", "dev", "hub")
@@ -142,6 +165,48 @@ class Net:
                 self._rule(member, "-s", self.address(sender), "-j", "DROP")
 
     def restore(self) -> None:
-        """Removes all faults."""
+        """Removes all faults. The speed of the links stays."""
         for member in range(self.count):
             self._in(member, "iptables", "-w", "-F", CHAIN)
+
+    def shape(self, members: Speed, clients: Speed = FAST) -> None:
+        """Sets the speed of the links between members, and of those between them and the test."""
+        if self._switch is None:
+            self._add_devices()
+        else:
+            self._switch.kill()
+            self._switch.wait()
+        given = {"devices": self._devices, "hub": HUB, "members": members, "clients": clients}
+        self._switch = subprocess.Popen(    # it ends with the PID namespace
+            [sys.executable, "-m", "tests.support.switch", json.dumps(given)],
+            cwd=ROOT, pass_fds=list(self._devices.values()))
+
+    def _add_devices(self) -> None:
+        """Gives each host a TUN device, and routes its packets there instead of to the bridge."""
+        for address, prefix in (*self.hosts, (HUB, ())):
+            self._devices[address] = device = os.open("/dev/net/tun", os.O_RDWR)
+            fcntl.ioctl(device, _TUNSETIFF, struct.pack("16sH22x", b"wire", _TUN_WITHOUT_HEADER))
+            if prefix:
+                run("ip", "link", "set", "wire", "netns", prefix[-1])
+            run(*prefix, "ip", "link", "set", "wire", "mtu", "9000", "up")
+            for half in ("10.99.0.0/25", "10.99.0.128/25"):     # these beat the bridge's /24
+                run(*prefix, "ip", "route", "add", half, "dev", "wire", "src", address)
+
+    def received_bytes(self, member: int) -> int:
+        """Returns how much a member has received since the first `shape`, also from clients."""
+        said = run("ip", "-n", f"m{member}", "-json", "-statistics", "link", "show", "wire")
+        return int(json.loads(said)[0]["stats64"]["rx"]["bytes"])
+
+
+@functools.cache
+def shared_net() -> Net:
+    """Returns this test run's network for five members, at the speed that `inside` was given."""
+    net = Net(5)
+    if speed := os.environ.get(SPEED):
+        net.shape(Speed.parse(speed), Speed.parse(speed))
+    return net
+
+
+def default_hosts() -> list[tuple[str, Sequence[str]]]:
+    """Returns the hosts of `shared_net` if `inside` was given a speed, and otherwise none."""
+    return shared_net().hosts if SPEED in os.environ else []

@@ -1,0 +1,132 @@
+"""Tests that slow links and slow DNS make a cluster slow, and nothing worse.
+
+pytest does not collect this file. test_networks runs each test in its own network namespace. The
+tests count bytes and terms. They print their times, which depend on the machine.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+
+from kvnode.client.client import Client
+from tests.support.authority import Authority
+from tests.support.catch_up import fill, generation, short_log_cluster
+from tests.support.cluster import Cluster, serving
+from tests.support.linear import wait_until
+from tests.support.netns import FAST, Net, shared_net
+from tests.support.node import Node
+from tests.support.switch import Speed
+
+MB = 1_000_000
+ONCE = 1.25         # times the data: this leaves room for keys, headers and heartbeats
+TIMEOUT = 150.0
+
+
+@pytest.fixture
+def net() -> Net:
+    shared_net().shape(FAST)
+    return shared_net()
+
+
+def three(net: Net, path: Path, tls: bool = False) -> Cluster:
+    hosts, ca = net.hosts[:3], Authority(path)
+    flags = ca.peer_flags(ca.member(hosts=[address for address, _ in hosts])) if tls else []
+    return Cluster(path, 3, *flags, hosts=hosts, scheme="https" if tls else "http")
+
+
+@contextlib.contextmanager
+def sent_once(net: Net, cluster: Cluster, size: int, entrance: Node) -> Iterator[None]:
+    """Checks that the block's `size` bytes reach each member once, without an election.
+
+    A follower that is the `entrance` gets them twice: from the client, and from the leader.
+    """
+    leader, begun = cluster.leader(), time.monotonic()
+    term, before = cluster.status(leader).raftTerm, [net.received_bytes(m) for m in range(3)]
+    yield
+    cluster.settle()
+    times = [(net.received_bytes(m) - before[m]) / size - (node is entrance is not leader)
+             for m, node in enumerate(cluster.nodes)]
+    print(f"\n{size / MB:g} MB took {time.monotonic() - begun:.1f} s, and arrived "
+          f"{', '.join(f'{one:.2f}' for one in times)} times")
+    assert max(times) < ONCE
+    assert cluster.status(leader).raftTerm == term
+    assert not [line for node in cluster.nodes for line in list(node.tail) if "the disk" in line]
+
+
+def import_through_each_role(net: Net, cluster: Cluster, size: int, *speeds: Speed) -> None:
+    """Meanwhile another client writes, and a lease of 3 s is kept alive through a follower."""
+    puts = {b"k/%06d" % n: os.urandom(10_000) for n in range(size // 10_000)}
+    with serving(cluster), ThreadPoolExecutor() as pool:
+        leader, follower = cluster.leader(), cluster.followers()[0]
+        with Client(follower.endpoint, timeout=TIMEOUT) as other, other.lease(3) as lease:
+            for speed in speeds:
+                net.shape(speed)
+                for entrance in (leader, follower):
+                    with (sent_once(net, cluster, size, entrance),
+                          Client(entrance.endpoint, timeout=TIMEOUT) as client):
+                        published = pool.submit(client.publish, puts)
+                        while not published.done():
+                            other.put("other", "v", lease=lease.id)
+                            time.sleep(0.2)
+                        published.result()
+                    client_of_leader = Client(leader.endpoint, timeout=TIMEOUT)
+                    with client_of_leader:
+                        client_of_leader.delete("k/", prefix=True)
+
+
+def test_large_import(net: Net, tmp_path: Path) -> None:
+    import_through_each_role(net, three(net, tmp_path), 30 * MB, Speed(100), Speed(50, 80))
+
+
+def test_large_import_with_tls(net: Net, tmp_path: Path) -> None:
+    import_through_each_role(net, three(net, tmp_path, True), 30 * MB, Speed(100), Speed(50, 80))
+
+
+def test_import_on_a_very_slow_link(net: Net, tmp_path: Path) -> None:
+    import_through_each_role(net, three(net, tmp_path, True), 3 * MB, Speed(2, 80))
+
+
+def test_more_writes_than_the_link_carries(net: Net, tmp_path: Path) -> None:
+    """Hundreds of small entries wait for the link, far longer than any timer."""
+    with serving(three(net, tmp_path)) as cluster, ThreadPoolExecutor(400) as pool:
+        net.shape(Speed(10, 20))
+        for entrance in (cluster.leader(), cluster.followers()[0]):
+            with (sent_once(net, cluster, 400 * 20_000, entrance),
+                  Client(entrance.endpoint, timeout=TIMEOUT) as client):
+                puts = []
+                for n in range(400):
+                    puts.append(pool.submit(client.put, b"k/%d" % n, bytes(20_000)))
+                    time.sleep(0.003)       # so that each gets an entry of its own
+                for put in puts:
+                    put.result()
+
+
+def test_catching_up_from_the_log(net: Net, tmp_path: Path) -> None:
+    with serving(three(net, tmp_path)) as cluster:
+        leader, late = cluster.leader(), cluster.followers()[0]
+        late.stop()
+        with Client(leader.endpoint, timeout=TIMEOUT) as client:
+            for size in (10, 1, 1, 8):
+                client.publish({b"%d/%d" % (size, n): bytes(MB // 10) for n in range(10 * size)})
+        net.shape(Speed(10, 80))
+        with sent_once(net, cluster, 20 * MB, leader):
+            late.start()
+
+
+def test_catching_up_from_a_snapshot(net: Net, tmp_path: Path) -> None:
+    """One chunk takes two seconds."""
+    with serving(short_log_cluster(tmp_path, hosts=net.hosts[:3])) as cluster:
+        leader, late = cluster.leader(), cluster.followers()[0]
+        late.stop()
+        fill(leader, 1000)
+        net.shape(Speed(2, 80))
+        with sent_once(net, cluster, 1000 * 4096, leader):
+            late.begin()
+            wait_until("the snapshot", lambda: generation(late) > 1)
