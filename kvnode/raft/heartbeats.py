@@ -24,13 +24,15 @@ def on_heartbeat_response(r: Raft, message: Message) -> None:
     progress.known_commit = max(progress.known_commit, message.commit)
     if message.index > progress.match:
         _raise_match(r, message, progress)
-    if progress.state == SNAPSHOT:
+    # Each read causes a heartbeat. An APPEND for each would fill the queue of a slow link.
+    if progress.state == SNAPSHOT or (progress.state == REPLICATE and r.now < progress.check_after):
         return
     progress.paused = False
     unacknowledged = progress.match < r.log.last_index and progress.next > progress.match + 1
     if progress.state == PROBE or unacknowledged:
         # If the window is full, this APPEND is empty. Its rejection reveals the lost entries.
         r.send_append(message.sender, progress)
+        progress.check_after = r.now + 1
 
 
 def _raise_match(r: Raft, message: Message, progress: Progress) -> None:

@@ -75,7 +75,7 @@ cdef class EntryPath:
     cdef readonly uint64_t durable_number   # of the last Ready that has been synced
     cdef bint quick                         # the last sync took less than QUICK_US
     cdef public size_t small_bytes
-    cdef set unreachable                    # members whose bulk connection dropped a message
+    cdef set unreachable                    # members whose bulk connection dropped entries
 
     def __init__(self, Replication node not None, LogEnd wal not None, ApplierLink applier not None,
                  SharedCounters counters not None, loop, send_to):
@@ -153,11 +153,15 @@ cdef class EntryPath:
         self.applier.feed(self.wal, self.node.log.handed_applying)
 
     cpdef send(self, list messages):
-        """Sends Raft messages to other members. A message is dropped if its queue is full."""
+        """Sends Raft messages to other members. A message is dropped if its queue is full.
+
+        Only dropped entries are reported. An empty APPEND may find the queue full of entries that
+        are still on their way, and these must not be sent again.
+        """
         for message in messages:
             bulk = (<tuple> message)[0] in BULK
             to = (<tuple> message)[1]
-            if not self.send_to(to, encode_message(message), not bulk) and bulk:
+            if not self.send_to(to, encode_message(message), not bulk) and message.entries:
                 self.unreachable.add(to)
 
     cpdef write(self, Ready ready, bint small):

@@ -16,6 +16,7 @@ cdef class Progress:
     cdef public uint64_t sent_commit    # the last commit index sent to it
     cdef public uint64_t known_commit   # the commit index that it has reported
     cdef public uint64_t acked_round    # the newest read round that it has responded to
+    cdef public uint64_t check_after    # the first tick at which to look for lost entries again
     cdef readonly list window           # (last index, bytes) of each unacknowledged APPEND
     cdef readonly size_t window_bytes, window_messages_max, window_bytes_max
     cpdef bint window_full(self)

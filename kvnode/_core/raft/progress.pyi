@@ -14,6 +14,7 @@ class Progress:
     sent_commit: int
     known_commit: int
     acked_round: int
+    check_after: int
     window: list[tuple[int, int]]
     window_bytes: int
     window_messages_max: int

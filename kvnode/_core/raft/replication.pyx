@@ -123,16 +123,21 @@ cdef class Replication:
         """Send one APPEND, and return whether it carried entries.
 
         It is empty if the window is full or there are no new entries. If the entries have been
-        compacted, a snapshot is requested instead.
+        compacted, a snapshot is requested instead. A probe is repeated until it is answered, which
+        takes long on a slow link. So it carries no entry but the empty one that starts the term.
         """
         cdef RaftLog log = self.log
         cdef uint64_t previous = progress.next - 1, log_term
         entries = ()
         try:
             log_term = log.term(previous)
-            if progress.next <= log.last_index \
-                    and not (progress.state == REPLICATE and progress.window_full()):
-                entries = log.entries(progress.next, self.message_bytes_max)
+            if progress.state == REPLICATE:
+                if progress.next <= log.last_index and not progress.window_full():
+                    entries = log.entries(progress.next, self.message_bytes_max)
+            elif progress.next == self.term_first_index:
+                entries = log.entries(progress.next, 0)[:1]
+            elif progress.next < min(log.tail_first, <uint64_t> log.storage.first_index):
+                raise CompactedError(f"entry {progress.next} is no longer in the log")
         except CompactedError:
             # An unresponsive member would not receive the snapshot either.
             if progress.recent_active:
