@@ -434,6 +434,16 @@ cdef class Proposer:
         sealed, self.sealed = self.sealed, []
         return sealed
 
+    def take_marker(self) -> tuple:
+        """Returns (number, batch) of a proposal without requests, which finishes like any other.
+        It needs no session, so it is available even if the session's window is full."""
+        cdef RequestHandle ref = self.own.handle(0, 0, 0, 0, 0, USER_NODE)
+        self.seal()
+        self.accounts.start_write(&ref, False)
+        self.open_group(&ref, 1, Origin(0, 0, 0), 0)
+        self.seal()
+        return self.sealed.pop()
+
     @property
     def queued_bytes(self) -> int:
         """The size of the current, unsealed proposal."""

@@ -4,8 +4,12 @@ A proposal or its result can be lost, so it is sent again when:
   - the gateway reconnects to consensus (`Gateway.on_consensus_up`);
   - the leader changes (`Gateway.on_leader`);
   - an applier sends its first HEAD frame, or has installed a snapshot (`Gateway.on_applier`);
-  - its result is overdue and another member leads (`tick`);
+  - another member leads, and a marker has overtaken it (`tick`);
   - a resent copy is refused because the disk is full (`on_refused`).
+
+A late result proves no loss, because the link may be slow. So the gateway first sends a marker,
+which is an empty proposal. Proposals and results stay in order. Once the marker has its result,
+the earlier proposals without one are lost.
 
 In a cluster, gRPC clients get an error after etcd's request timeout, but the proposal stays open
 until its outcome is known. Caller: server/gateway/gateway.
@@ -66,6 +70,10 @@ class OpenProposals:
     open: dict[int, Proposal] = field(default_factory=dict)
     progress_at: float = 0.0
     stuck: bool = False
+    marker: int | None = None
+    """The number of the open marker."""
+    suspects: set[int] = field(default_factory=set)
+    """The proposals that were last sent before the marker."""
 
     def send_queued(self) -> None:
         """Send the queued writes to consensus."""
@@ -89,6 +97,10 @@ class OpenProposals:
     def forget_finished(self) -> None:
         for number in self.proposer.take_finished():
             self.open.pop(number, None)
+            if number == self.marker:
+                self.marker = None
+                for lost in sorted(self.suspects):
+                    self._resend(lost)
 
     def send_again(self) -> None:
         """Resend all open proposals in order. Executed ones get their results from the windows."""
@@ -96,8 +108,10 @@ class OpenProposals:
             self._resend(number)
 
     def _resend(self, number: int) -> None:
+        self.suspects.discard(number)
         if proposal := self.open.get(number):
             proposal.repeated = True
+            proposal.sent_at = self.turns.loop.time()
             self.consensus.send(Frame.PROPOSE, proposal.batch)
 
     def on_refused(self, payload: bytes) -> None:
@@ -130,27 +144,44 @@ class OpenProposals:
             self.turns.soon()
 
     def tick(self, serving: bool) -> None:
-        """Resend proposals that may be lost, and log when writes are stuck. Called once a second.
+        """Look for lost proposals, and log when writes are stuck. Called once a second.
 
         Nothing is logged before `serving`, since the other processes may still be opening files.
         """
         now = self.turns.loop.time()
         if self.cluster.several:
-            for number, proposal in self.open.items():
+            for proposal in self.open.values():
                 if now - proposal.created_at > self.cluster.timeout:
                     self._give_up(proposal, Code.TIMEOUT)
-                overdue = now - proposal.sent_at > proposal.resend_after
-                if overdue and self.cluster.leads_elsewhere():
-                    proposal.sent_at = now
-                    proposal.resend_after = min(2 * proposal.resend_after, REPEAT_SECONDS_MAX)
-                    self._resend(number)
+            if self.cluster.leads_elsewhere():
+                self._maybe_send_marker(now)
         stuck = serving and bool(self.open) and now - self.progress_at > STUCK_SECONDS
         if stuck and not self.stuck:
-            why = (f"the disk under {self.disk} may be stalled" if self.cluster.reported_leader
-                   else "there is no leader; check that a majority of the members is running")
-            log.error(
-                f"nothing was acknowledged for {STUCK_SECONDS:g} s though writes are waiting: {why}"
-            )
+            log.error(f"nothing was acknowledged for {STUCK_SECONDS:g} s though writes are "
+                      f"waiting: {self._why_stuck()}")
         elif self.stuck and not stuck:
             log.info("writes are acknowledged again")
         self.stuck = stuck
+
+    def _maybe_send_marker(self, now: float) -> None:
+        """Send a marker if a result is overdue. An open one is repeated, since it may be lost."""
+        overdue = [one for one in self.open.values() if now - one.sent_at > one.resend_after]
+        for proposal in overdue:
+            proposal.sent_at = now
+            proposal.resend_after = min(2 * proposal.resend_after, REPEAT_SECONDS_MAX)
+        if overdue and self.marker is not None:
+            self._resend(self.marker)
+        elif overdue:
+            self.suspects = set(self.open)
+            self.marker, batch = self.proposer.take_marker()
+            self.open[self.marker] = Proposal(batch, now, now, clients_wait=False)
+            self.consensus.send(Frame.PROPOSE, batch)
+
+    def _why_stuck(self) -> str:
+        if not self.cluster.reported_leader:
+            return "there is no leader; check that a majority of the members is running"
+        # In a cluster, consensus reports a slow disk itself, unless it is blocked too.
+        if not (self.cluster.several and self.cluster.leader()):
+            return f"the disk under {self.disk} may be stalled"
+        return ("they are not replicated yet; a large write may be crossing a slow link between "
+                "the members, or a member is slow")

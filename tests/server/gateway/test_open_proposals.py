@@ -1,32 +1,74 @@
-"""Tests that unanswered proposals are resent at bounded intervals."""
+"""Tests that a follower's gateway resends the proposals that are lost, and no others."""
 
 from __future__ import annotations
 
+import itertools
 from types import SimpleNamespace
 from typing import Any
+
+import pytest
 
 from kvnode.server.gateway.open_proposals import REPEAT_SECONDS_MAX, OpenProposals
 
 HOUR = 3600
 
 
+class Follower:
+    """Stands in for the rest of a gateway, with the time in whole seconds."""
+
+    def __init__(self) -> None:
+        self.now = 0
+        self.sent: list[tuple[int, bytes]] = []
+        self.numbers = itertools.count(1)
+        self.proposer: Any = SimpleNamespace(
+            own_open_count=0, give_up=lambda *_: None,
+            take_marker=lambda: (next(self.numbers), b"marker"))
+        consensus: Any = SimpleNamespace(send=lambda _, batch: self.sent.append((self.now, batch)))
+        cluster: Any = SimpleNamespace(
+            several=True, timeout=7.0, reported_leader=2, leader=lambda: 2,
+            leads_elsewhere=lambda: True)
+        turns: Any = SimpleNamespace(loop=SimpleNamespace(time=lambda: self.now), soon=lambda: None)
+        nobody: Any = None
+        self.proposals = OpenProposals(self.proposer, nobody, consensus, cluster, turns, "")
+
+    def propose(self, batch: bytes) -> int:
+        number = next(self.numbers)
+        self.proposer.take_proposals = lambda: [(number, batch)]
+        self.proposals.send_queued()
+        return number
+
+    def finish(self, *numbers: int | None) -> None:
+        self.proposer.take_finished = lambda: numbers
+        self.proposals.forget_finished()
+
+    def wait(self, seconds: int) -> None:
+        for _ in range(seconds):
+            self.now += 1
+            self.proposals.tick(True)
+
+    def times_of(self, batch: bytes) -> list[int]:
+        return [now for now, sent in self.sent if sent == batch]
+
+
 def test_lost_proposal_is_resent_with_bounded_backoff() -> None:
-    now = [0.0]
-    sent: list[float] = []
-    proposer: Any = SimpleNamespace(
-        own_open_count=0, take_proposals=lambda: [(5, b"")], give_up=lambda *_: None
-    )
-    consensus: Any = SimpleNamespace(send=lambda *_: sent.append(now[0]))
-    cluster: Any = SimpleNamespace(
-        several=True, timeout=7.0, reported_leader=2, leads_elsewhere=lambda: True
-    )
-    loop = SimpleNamespace(time=lambda: now[0])
-    turns: Any = SimpleNamespace(loop=loop, soon=lambda: None)
-    nobody: Any = None
-    proposals = OpenProposals(proposer, nobody, consensus, cluster, turns, "")
-    proposals.send_queued()
-    for second in range(1, HOUR):
-        now[0] = float(second)
-        proposals.tick(True)
-    pauses = [b - a for a, b in zip(sent, [*sent[1:], HOUR], strict=True)]
+    follower = Follower()
+    follower.propose(b"lost")
+    for _ in range(HOUR):
+        follower.wait(1)
+        if follower.proposals.marker:
+            follower.finish(follower.proposals.marker)
+    sent = follower.times_of(b"lost")
+    pauses = [b - a for a, b in itertools.pairwise([*sent, HOUR])]
     assert pauses[0] <= 3 and max(pauses) <= REPEAT_SECONDS_MAX + 1
+
+
+def test_slow_proposal_is_sent_once(caplog: pytest.LogCaptureFixture) -> None:
+    follower = Follower()
+    slow = follower.propose(b"slow")
+    follower.wait(100)
+    follower.propose(b"after the marker")
+    follower.finish(slow, follower.proposals.marker)
+    assert follower.times_of(b"slow") == [0] and follower.times_of(b"after the marker") == [100]
+    markers = follower.times_of(b"marker")      # they may be lost too
+    assert max(b - a for a, b in itertools.pairwise([*markers, 100])) <= REPEAT_SECONDS_MAX + 1
+    assert "slow link" in caplog.text and "disk" not in caplog.text
