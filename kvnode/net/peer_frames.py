@@ -67,7 +67,7 @@ class PeerFrame(IntEnum):
 class ChunkState(IntEnum):
     """The state of a snapshot transfer at its receiver."""
 
-    WANTED = 0      # continue at offset `received`
+    WANTED = 0      # continue at offset `arrived`
     COMPLETE = 1    # received, verified and durable
     UNWANTED = 2    # the receiver does not need this snapshot
 
@@ -95,7 +95,7 @@ def later_start(reported: int, known: int) -> int:
     return known if is_older_copy(reported, known) else reported
 
 
-class Chunk(Payload, layout="QQQQQI*"):
+class Chunk(Payload, layout="QQQQQQI*"):
     """A part of a snapshot file. Without data, it asks for the progress."""
 
     index: int
@@ -103,6 +103,7 @@ class Chunk(Payload, layout="QQQQQI*"):
     file: int
     size: int
     offset: int
+    round: int          # goes up each time that the sender suspects a loss
     crc: int            # of the data; the receiver verifies it
     data: bytes
 
@@ -111,13 +112,15 @@ class Chunk(Payload, layout="QQQQQI*"):
             raise DecodeError("Chunk goes beyond its file")
 
 
-class ChunkAck(Payload, layout="QQQQB"):
+class ChunkAck(Payload, layout="QQQQQQB"):
     """Reports how much of a snapshot file has been received."""
 
     index: int
     term: int
     file: int
-    received: int       # bytes without a gap
+    received: int       # bytes without a gap that are written
+    arrived: int        # the same, including those that wait for the disk
+    round: int          # of the latest Chunk
     state: int          # ChunkState
 
     def check(self) -> None:

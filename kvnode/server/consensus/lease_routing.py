@@ -30,6 +30,7 @@ ANSWER_FRAMES: dict[int, Frame] = {
 VALUES_PER_ID: dict[int, int] = {Frame.KEEP_ALIVE: 1, Frame.LEASE_TIMES: 2}
 REQUEST_BYTES = 256     # the memory of a request without its ids
 RETRY_SECONDS = 1.0
+URGENT_BYTES_MAX = 60_000   # a larger frame could delay heartbeats
 
 
 @dataclass(slots=True, eq=False)
@@ -95,7 +96,12 @@ class LeaseRequests:
                     request.number = self.last_number = self.last_number + 1
                 request.sent_to, request.sent_at = leader, now
                 forwarded = Forwarded(request.number, request.kind, request.query.encode())
-                self.members.send(leader, PeerFrame.LEASE_REQUEST, forwarded.encode())
+                self.send(leader, PeerFrame.LEASE_REQUEST, forwarded)
+
+    def send(self, member: int, kind: PeerFrame, forwarded: Forwarded) -> None:
+        """Send a frame. A small one overtakes entries, so no lease expires during a large write."""
+        urgent = len(forwarded.payload) <= URGENT_BYTES_MAX
+        self.members.send(member, kind, forwarded.encode(), urgent)
 
     def on_forwarded(self, frame: Incoming) -> None:
         """Queue another member's request if this member is the leader."""
@@ -109,7 +115,7 @@ class LeaseRequests:
         kind = ANSWER_FRAMES[request.kind]
         if isinstance(request.origin, int):
             forwarded = Forwarded(request.number, kind, answer.encode())
-            self.members.send(request.origin, PeerFrame.LEASE_RESPONSE, forwarded.encode())
+            self.send(request.origin, PeerFrame.LEASE_RESPONSE, forwarded)
         else:
             self.server.send(request.origin, kind, answer.encode())
 

@@ -1,7 +1,9 @@
 """The protocol for transferring a snapshot file, without network, disk or clock.
 
 The sender starts with a probe (a CHUNK without data), and the response reports how many bytes the
-receiver already has. The same probe resumes a transfer after a loss or a restart.
+receiver already has. The same probe resumes a transfer after a loss or a restart. It travels after
+the earlier chunks, and starts a new round. Only a response of that round shows what was lost, so a
+slow link causes no chunk to be sent twice.
 
 Sender:   probes -> sends, with at most `chunks_max` chunks unacknowledged -> COMPLETE. The outcome
           is FAILED if the receiver is silent, makes no progress, or declines the file.
@@ -29,7 +31,7 @@ from kvnode.base.limits import SNAPSHOT_CHUNK_BYTES, SNAPSHOT_CHUNKS_MAX
 from kvnode.net.peer_frames import Chunk, ChunkAck, ChunkState
 from kvnode.storage.snapshot.file_format import FileName
 
-RETRY_SECONDS = 1.0      # unacknowledged chunks count as lost after this time
+RETRY_SECONDS = 1.0      # a probe follows chunks that are unacknowledged for this long
 SILENCE_SECONDS = 20.0   # the timeout without any response
 STUCK_SECONDS = 120.0    # the timeout with responses but no progress
 STALE_SECONDS = 10.0
@@ -60,6 +62,7 @@ class Sender:
         self.setbacks = 0
         self._window = self.chunk_bytes * self.chunks_max
         self._probing = True
+        self._round = 1
         self._at = 0
         self._contact_at = self._progress_at = self.started
         self._sent_at = self.started - RETRY_SECONDS
@@ -72,18 +75,21 @@ class Sender:
             self.outcome = Outcome.COMPLETE
         elif ack.state == ChunkState.UNWANTED:
             self.outcome = Outcome.FAILED
-        elif self._probing:
+        elif self._probing and ack.round == self._round:
             if ack.received != self.received:
                 self._progress_at = now
             self.setbacks += ack.received < self.received
             if self.setbacks > SETBACKS_MAX:
                 self.outcome = Outcome.FAILED
             self._probing = False
-            self.received = self._at = min(ack.received, self.name.size)
+            self.received = min(ack.received, self.name.size)
+            self._at = min(max(ack.arrived, ack.received), self.name.size)
         elif ack.received > self.received:
             self.received = min(ack.received, self.name.size)
             self._at = max(self._at, self.received)
-            self._progress_at = self._sent_at = now
+            self._progress_at = now
+            if not self._probing:
+                self._sent_at = now
 
     def tick(self, now: float) -> None:
         """Check the timeouts, and either fail or probe again."""
@@ -92,9 +98,10 @@ class Sender:
         if now - self._contact_at > SILENCE_SECONDS or now - self._progress_at > STUCK_SECONDS:
             self.outcome = Outcome.FAILED
         elif (self._at > self.received or self.received == self.name.size) and (
-            now - self._sent_at > RETRY_SECONDS
+            now - self._sent_at > RETRY_SECONDS and not self._probing
         ):
             self._probing = True
+            self._round += 1
 
     def take(self, now: float) -> Chunk | None:
         """Return the next chunk or probe to send, or None if there is none now."""
@@ -105,11 +112,11 @@ class Sender:
             if now - self._sent_at < RETRY_SECONDS:
                 return None
             self._sent_at = now
-            return Chunk(index, term, file, size, 0, 0, b"")
+            return Chunk(index, term, file, size, 0, self._round, 0, b"")
         if self._at >= size or self._at - self.received >= self._window or self.due_in(now) > 0:
             return None
         data = self.read(self._at, min(self.chunk_bytes, size - self._at))
-        chunk = Chunk(index, term, file, size, self._at, crc32c(data), data)
+        chunk = Chunk(index, term, file, size, self._at, self._round, crc32c(data), data)
         self._at += len(data)
         self.sent_bytes += len(data)
         self._sent_at = now
@@ -164,6 +171,7 @@ class Receiver:
         self._phase = _Phase.OPENING
         self._queued = 0
         self._written = 0
+        self._round = 0
         self._contact_at = 0.0
         self._claimed = False
 
@@ -191,11 +199,11 @@ class Receiver:
         name = FileName(chunk.index, chunk.term, chunk.file, chunk.size)
         if name != self.name:
             if not self._may_replace(name, now):
-                return [(sender, ChunkAck(*name[:3], 0, ChunkState.UNWANTED))]
+                return [(sender, ChunkAck(*name[:3], 0, 0, chunk.round, ChunkState.UNWANTED))]
             self.name, self._phase = name, _Phase.OPENING
             self._queued = self._written = 0
             self._disk.begin(name)
-        self.sender, self._contact_at = sender, now
+        self.sender, self._contact_at, self._round = sender, now, chunk.round
         if self._phase == _Phase.OPENING:
             return []
         if self._phase == _Phase.RECEIVING and chunk.data and chunk.offset == self._queued:
@@ -222,7 +230,8 @@ class Receiver:
     def _ack(self) -> list[Response]:
         assert self.name is not None
         state = ChunkState.COMPLETE if self._phase == _Phase.COMPLETE else ChunkState.WANTED
-        return [(self.sender, ChunkAck(*self.name[:3], self._written, state))]
+        ack = ChunkAck(*self.name[:3], self._written, self._queued, self._round, state)
+        return [(self.sender, ack)]
 
     # --- results from the disk; those for a file that has been replaced are ignored --------------
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from collections import deque
 from dataclasses import replace
 
 import pytest
@@ -211,6 +212,28 @@ def test_rate_limit_is_respected() -> None:
     assert net.run() == Outcome.COMPLETE and 3.5 < net.now < 5.0
 
 
+@pytest.mark.parametrize("chunk_seconds", [0.3, 1.5, 15])
+def test_a_slow_link_carries_each_chunk_once(chunk_seconds: float) -> None:
+    net = Net(7, loss=0.0)
+    name, content = file(7, 20 * CHUNK)
+    net.offer(name, content)
+    sender, link, free_at = net.sender, deque[tuple[float, Chunk]](), 0.0
+    assert sender is not None
+    while sender.outcome == Outcome.RUNNING:
+        now = net.now = net.now + 0.1
+        sender.tick(now)
+        while chunk := sender.take(now):
+            free_at = max(free_at, now) + chunk_seconds * len(chunk.data) / CHUNK
+            link.append((free_at, chunk))
+        responses = net.disk.step(net.receiver)
+        while link and link[0][0] <= now:
+            responses += net.receiver.on_chunk(1, link.popleft()[1], now)
+        for _, ack in responses:
+            sender.on_ack(ack, now)
+    assert (sender.outcome, sender.sent_bytes) == (Outcome.COMPLETE, len(content))
+    assert net.now < 1.2 * 20 * chunk_seconds + 1
+
+
 def test_transfer_times_out_without_a_receiver() -> None:
     sender = Sender(FileName(1, 1, 1, 500), lambda at, n: b"x" * n, 0.0, chunk_bytes=CHUNK)
     asked = 0
@@ -226,7 +249,7 @@ def test_transfer_times_out_without_a_receiver() -> None:
 
 
 def chunk_of(name: FileName, data: bytes = b"", offset: int = 0) -> Chunk:
-    return Chunk(*name, offset, crc32c(data), data)
+    return Chunk(*name, offset, 1, crc32c(data), data)
 
 
 def state_of(answers: list[Response]) -> ChunkState:
@@ -241,7 +264,7 @@ def test_newer_file_replaces_an_older_one() -> None:
     assert receiver.on_chunk(1, chunk_of(old), 0.0) == []
     disk.step(receiver)
     assert receiver.on_chunk(2, chunk_of(new), 0.1) == []
-    assert disk.step(receiver) == [(2, ChunkAck(60, 2, 2, 0, ChunkState.WANTED))]
+    assert disk.step(receiver) == [(2, ChunkAck(60, 2, 2, 0, 0, 1, ChunkState.WANTED))]
     assert state_of(receiver.on_chunk(1, chunk_of(old), 0.2)) == ChunkState.UNWANTED
     # The sender of the newer file has gone silent, so another leader's older file is accepted.
     later = snapshot_transfer.STALE_SECONDS + 1
@@ -295,11 +318,11 @@ def test_out_of_order_and_corrupt_chunks_are_not_written() -> None:
 
 
 def test_layouts() -> None:
-    chunk = Chunk(1, 2, 3, 500, 7, 9, b"abc")
+    chunk = Chunk(1, 2, 3, 500, 7, 8, 9, b"abc")
     assert Chunk.decode(chunk.encode()) == chunk
     with pytest.raises(DecodeError, match="beyond"):
         Chunk.decode(replace(chunk, offset=498).encode())
-    ack = ChunkAck(1, 2, 3, 4, ChunkState.COMPLETE)
+    ack = ChunkAck(1, 2, 3, 4, 5, 6, ChunkState.COMPLETE)
     assert ChunkAck.decode(ack.encode()) == ack
     tail = Tail(crc32c(bytes(4096)), 5, 2, 1, 3, 4096)
     raw = tail.encode()
