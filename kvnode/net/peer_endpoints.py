@@ -24,7 +24,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 
 from kvnode.base.errors import ConfigError
-from kvnode.base.ports import SCHEMES, has_tls, parse_url, zmq_endpoint
+from kvnode.base.ports import SCHEMES, has_tls, parse_url, valid_addresses, zmq_endpoint
 
 BACKLOG = 64
 URL_BYTES_MAX = 65536
@@ -34,6 +34,20 @@ ACCEPT_AGAIN_SECONDS = 0.1
 # libzmq gives other characters a meaning, such as `;` and `*`, and Python's resolver raises
 # UnicodeError for an empty or long label.
 _HOST_NAME = re.compile(r"(?=.{1,254}$)([\w-]{1,63}(\.|$))+", re.ASCII)
+
+
+def host_to_look_up(url: str) -> str | None:
+    """Returns the host of a URL if it is a valid name, and no relay looks it up."""
+    for address in valid_addresses([url]):
+        if address.scheme == "http" and address.needs_dns and _HOST_NAME.fullmatch(address.host):
+            return address.host
+    return None
+
+
+def with_host(url: str, host: str) -> str:
+    """Returns a valid TCP URL with another host."""
+    address = parse_url(url, SCHEMES)
+    return f"{address.scheme}://{address._replace(host=host).netloc}"
 
 
 def router_path(folder: str) -> str:

@@ -9,13 +9,15 @@ Invariants:
      peer is not connected. Raft tolerates lost frames.
   2. A refused frame (net/senders) is not delivered. The reason goes to its sender and is logged
      once.
-  3. Queues are bounded. A connection holds QUEUE_URGENT or QUEUE_BULK frames. A peer's large frames
-     total at most BULK_BYTES, unless there is only one. libzmq counts only messages, so this module
-     tracks which buffers it still holds.
+  3. Queues are bounded. A connection holds QUEUE_FRAMES frames. A peer's large frames exceed
+     BULK_BYTES by at most one frame. libzmq counts only messages, so this module tracks which ones
+     it still holds. Both bounds are above Raft's window, so a slow link drops no entry.
   4. A peer URL comes from the log, so it must never stop this member. A URL that can't be used
-     is logged and skipped, and a slow name lookup delays no other peer.
+     is logged and skipped. libzmq gets no host names, because its thread would block in DNS.
   5. A member that lags can respond to members that were added meanwhile, because each PING has its
      sender's URLs. Otherwise it could never catch up while one of those is the leader.
+  6. A connection that moves PART_BYTES in DEAD_MS stays open. libzmq sees life only in complete
+     parts of a message, so a large payload is sent in parts.
 
 `gone` collects members whose connection closed and whose port then refused the next one, which
 means that the process has exited. The caller empties it. A machine that vanishes is not detected.
@@ -27,6 +29,8 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import select
+import socket
 import struct
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
@@ -39,19 +43,20 @@ from kvnode._core.net.zmq_io import SocketIO
 from kvnode._core.shared import meters, metrics
 from kvnode.base.clock import monotonic_us
 from kvnode.base.errors import ConfigError, DecodeError
-from kvnode.base.limits import ENTRY_BYTES_MAX, MEMBERS_MAX, MIB
-from kvnode.base.ports import valid_addresses
+from kvnode.base.limits import ENTRY_BYTES_MAX, KIB, MEMBERS_MAX, MIB
 from kvnode.net.members import Member, decode_members, encode_members
-from kvnode.net.peer_endpoints import PeerEndpoints
+from kvnode.net.peer_endpoints import PeerEndpoints, host_to_look_up, with_host
 from kvnode.net.peer_frames import PeerFrame, Ping
+from kvnode.net.resolver import Resolver, addresses_of
 from kvnode.net.router import binding
 from kvnode.net.senders import Refusal, Senders
 from kvnode.net.zmq_library import functions
 
 log = logging.getLogger("peers")
 
-QUEUE_URGENT = 1024
-QUEUE_BULK = 64
+QUEUE_FRAMES = 1024
+QUEUE_REPLIES = 64
+PART_BYTES = 64 * KIB
 BULK_BYTES = 32 * MIB
 MESSAGE_BYTES_MAX = ENTRY_BYTES_MAX + MIB
 HEARTBEAT_MS = 1000
@@ -60,8 +65,9 @@ CONNECT_TIMEOUT_MS = 2000
 REFUSED_US = 1_000_000
 ACCEPTED_MAX = 1000
 URLS_MAX = 8        # per member; further URLs are not used, because each costs descriptors
-IO_THREADS = 8
+ADDRESS_ROUNDS = 5  # calls of `ping` before the next address of a name is tried
 ROUND_TRIP_US_MAX = 600_000_000
+_MORE = int(zmq.NOBLOCK | zmq.SNDMORE)
 _EVENT = struct.Struct("=H")
 
 
@@ -69,35 +75,51 @@ class _PeerSockets:
     """The connections to one peer."""
 
     def __init__(self, context: zmq.Context[zmq.Socket[bytes]], member: int, urls: tuple[str, ...],
-                 endpoints: PeerEndpoints, library: Callable[[str], int | None],
-                 thread: int) -> None:
+                 endpoints: PeerEndpoints, library: Callable[[str], int | None]) -> None:
         self.urls = urls
-        self.thread = thread
-        self.urgent = SocketIO(library, self._socket(context, QUEUE_URGENT))
-        self.bulk = SocketIO(library, self._socket(context, QUEUE_BULK))
+        self.named = {url: host for url in urls[:URLS_MAX] if (host := host_to_look_up(url))}
+        self.rounds = 0        # calls of `ping` while the peer was not connected
+        self._endpoints = endpoints
+        self._dialed: dict[str, str] = {}     # the current endpoint of each named URL
+        self.urgent = SocketIO(library, self._socket(context))
+        self.bulk = SocketIO(library, self._socket(context))
         self.urgent.series = self.bulk.series = self.series = meters.peer_series(member)
         self._held: deque[tuple[zmq.MessageTracker, int]] = deque()
         self._held_bytes = 0
         events = zmq.EVENT_HANDSHAKE_SUCCEEDED | zmq.EVENT_DISCONNECTED | zmq.EVENT_CLOSED
         self.monitor = SocketIO(library, self.urgent.socket.get_monitor_socket(events))
-        sockets = self.urgent.socket, self.bulk.socket
-        for sock in sockets:
-            sock.setsockopt(zmq.AFFINITY, 1 << thread)
+        self._sockets = self.urgent.socket, self.bulk.socket
         # The monitor must exist first, or it would miss these connections.
-        _connect(sockets, urls[:URLS_MAX], endpoints)
+        _connect(self._sockets, [u for u in urls[:URLS_MAX] if u not in self.named], endpoints)
         self._set_reached(False)
         self.lost_us = 0      # when the connection closed; 0 once the next attempt has finished
 
+    def dial(self, url: str, addresses: Sequence[str]) -> None:
+        """Connects to one of the addresses of a named URL, instead of the previous one."""
+        address = addresses[self.rounds // ADDRESS_ROUNDS % len(addresses)]
+        endpoint, old = self._endpoints.for_connect(with_host(url, address)), self._dialed.get(url)
+        if endpoint != old:
+            self._dialed[url] = endpoint
+            self.urgent.used = self.bulk.used = True
+            for sock in self._sockets:
+                if old is not None:
+                    with contextlib.suppress(zmq.ZMQError):     # another URL had it too
+                        sock.disconnect(old)
+                sock.connect(endpoint)
+
     def send_large(self, io: SocketIO, header: bytes, payload: bytes) -> bool:
-        """Sends a frame without copying its payload. Returns False if the queue is full."""
+        """Sends a frame in parts (invariant 6). Returns False if the queue is full."""
         held, size = self._held, len(payload)
         while held and held[0][0].done:
             self._held_bytes -= held.popleft()[1]
-        if not held or self._held_bytes + size <= BULK_BYTES:
+        if self._held_bytes < BULK_BYTES:
             io.used = True
+            view = memoryview(payload)
+            ends = range(size % PART_BYTES or PART_BYTES, size, PART_BYTES)
             with contextlib.suppress(zmq.Again):
-                sent = io.socket.send_multipart(
-                    (header, payload), zmq.NOBLOCK, copy=False, track=True)
+                for part in (header, *(view[max(0, end - PART_BYTES) : end] for end in ends)):
+                    io.socket.send(part, _MORE)
+                sent = io.socket.send(payload[-PART_BYTES:], zmq.NOBLOCK, copy=False, track=True)
                 assert sent is not None     # it is tracked
                 held.append((sent, size))
                 self._held_bytes += size
@@ -107,10 +129,10 @@ class _PeerSockets:
         return False
 
     @staticmethod
-    def _socket(context: zmq.Context[zmq.Socket[bytes]], queue: int) -> zmq.Socket[bytes]:
+    def _socket(context: zmq.Context[zmq.Socket[bytes]]) -> zmq.Socket[bytes]:
         sock = context.socket(zmq.DEALER)
         _set_common(sock)
-        sock.setsockopt(zmq.SNDHWM, queue)
+        sock.setsockopt(zmq.SNDHWM, QUEUE_FRAMES)
         sock.setsockopt(zmq.IMMEDIATE, 1)
         sock.setsockopt(zmq.RECONNECT_IVL, 10)   # doubles up to the maximum
         sock.setsockopt(zmq.RECONNECT_IVL_MAX, 500)
@@ -167,7 +189,7 @@ def _connect(
 
 def _set_common(sock: zmq.Socket[bytes]) -> None:
     sock.setsockopt(zmq.LINGER, 0)
-    sock.setsockopt(zmq.RCVHWM, QUEUE_URGENT)
+    sock.setsockopt(zmq.RCVHWM, QUEUE_FRAMES)
     sock.setsockopt(zmq.MAXMSGSIZE, MESSAGE_BYTES_MAX)
     sock.setsockopt(zmq.HEARTBEAT_IVL, HEARTBEAT_MS)
     sock.setsockopt(zmq.HEARTBEAT_TIMEOUT, DEAD_MS)
@@ -187,7 +209,7 @@ class PeerNet(PeerLinks):
         self.cluster = cluster
         self.member = member
         self.incarnation = incarnation
-        self._context: zmq.Context[zmq.Socket[bytes]] = zmq.Context.instance(IO_THREADS)
+        self._context: zmq.Context[zmq.Socket[bytes]] = zmq.Context.instance()
         self._peers: dict[int, _PeerSockets] = {}
         self._urls: Mapping[int, Sequence[str]] = {}        # from the member table
         self._newcomers: dict[int, Sequence[str]] = {}      # from their own PINGs
@@ -196,8 +218,7 @@ class PeerNet(PeerLinks):
         self._format = 1
         self._router = self._context.socket(zmq.ROUTER)
         _set_common(self._router)
-        self._router.setsockopt(zmq.SNDHWM, QUEUE_BULK)
-        self._router.setsockopt(zmq.AFFINITY, 1)
+        self._router.setsockopt(zmq.SNDHWM, QUEUE_REPLIES)
         self._endpoints = endpoints or PeerEndpoints()
         with binding(self._router):
             for endpoint, url in {self._endpoints.for_bind(url): url for url in urls}.items():
@@ -213,6 +234,9 @@ class PeerNet(PeerLinks):
         self._library = functions()
         super().__init__(SocketIO(self._library, self._router))
         self.gone: set[int] = set()
+        self._resolver = Resolver(addresses_of, self._wake)
+        self._answered, self._answering = socket.socketpair()    # a byte for each finished lookup
+        self.poll.register(self._answered, select.EPOLLIN)
 
     # --- members --------------------------------------------------------------------------------
 
@@ -230,18 +254,31 @@ class PeerNet(PeerLinks):
         for member, peer_urls in wanted.items():
             if member not in self._peers:
                 peer = _PeerSockets(self._context, member, peer_urls, self._endpoints,
-                                    self._library, self._thread_for(peer_urls))
+                                    self._library)
                 self._peers[member] = peer
                 self.add_peer(member, peer.urgent, peer.bulk, peer.monitor)
+                self._start_lookups(peer)
         self._endpoints.keep(url for urls in wanted.values() for url in urls)
 
-    def _thread_for(self, urls: Sequence[str]) -> int:
-        """Chooses one of libzmq's I/O threads. A thread blocks while it looks up a name, so a peer
-        with a name gets the least used one. All other sockets share thread 0."""
-        if not any(at.scheme == "http" and at.needs_dns for at in valid_addresses(urls)):
-            return 0
-        used = [peer.thread for peer in self._peers.values()]
-        return min(range(1, int(self._context.get(zmq.IO_THREADS))), key=used.count, default=0)
+    def _start_lookups(self, peer: _PeerSockets) -> None:
+        for host in peer.named.values():
+            self._resolver.start(host)
+
+    def _wake(self) -> None:
+        """Makes the owner's thread call `on_wake`. Any thread may call this."""
+        with contextlib.suppress(OSError):      # this object has been closed
+            self._answering.send(b"!", socket.MSG_DONTWAIT)
+
+    def on_wake(self) -> None:
+        """Called by `receive` after a lookup. Dials the members that are not connected."""
+        self._answered.recv(4096)
+        for peer in self._peers.values():
+            for url, host in () if peer.reached else peer.named.items():
+                answer = self._resolver.last(host)
+                if answer and answer.found:
+                    peer.dial(url, answer.found)
+                elif answer:
+                    self._warn_once(f"no connection to {url}: DNS has no address for {host}")
 
     def set_known(self, removed: frozenset[int], starts: Mapping[int, int], format: int) -> None:
         """Sets the ids of removed members, each member's last known incarnation, and the format
@@ -261,7 +298,7 @@ class PeerNet(PeerLinks):
     # --- sending --------------------------------------------------------------------------------
 
     def send_large(self, member: int, io: SocketIO, header: bytes, payload: bytes) -> bool:
-        """Called by `send` for a payload that is too large to copy."""
+        """Called by `send` for a payload of at least PART_BYTES."""
         return self._peers[member].send_large(io, header, payload)
 
     def header_of(self, member: int, kind: int) -> bytes:
@@ -284,7 +321,12 @@ class PeerNet(PeerLinks):
     # --- round trips ----------------------------------------------------------------------------
 
     def ping(self) -> None:
-        """Sends PING to each member, to measure round-trip times for the metrics."""
+        """Sends PING to each connected member, to measure round-trip times for the metrics. Looks
+        up the names of the others again, because they may have moved. Call it once a second."""
+        for peer in self._peers.values():
+            if not peer.reached:
+                peer.rounds += 1
+                self._start_lookups(peer)
         own = Member(self.member, "", tuple(self._urls.get(self.member, ())))
         ping = Ping(monotonic_us(), encode_members([own])).encode()
         for member in self.reached():
@@ -323,10 +365,17 @@ class PeerNet(PeerLinks):
             log.warning("lost TCP streaming connection with remote peer",
                         extra={"fields": {"remote-peer-id": f"{member:x}"}})
 
+    def join(self, parts: list[bytes]) -> list[bytes]:
+        """Called by `receive` for more than two parts. Malformed ones stay as they are."""
+        sizes = [len(part) for part in parts[1:]]
+        if set(sizes[1:]) != {PART_BYTES} or sum(sizes) > MESSAGE_BYTES_MAX:
+            return parts
+        return [parts[0], b"".join(parts[1:])]
+
     def check(self, route: bytes, parts: list[bytes]) -> Header | None:
         """Called by `receive` for a header that is not cached. Returns None to drop the frame."""
         if len(parts) != 2:
-            self._refuse(route, Refusal(0, "a frame must have two parts"))
+            self._refuse(route, Refusal(0, "a frame must have a header and a payload"))
             return None
         header = self._senders.check(parts[0])
         if isinstance(header, Refusal):
@@ -362,6 +411,8 @@ class PeerNet(PeerLinks):
         self._router.close(0)
         self._endpoints.close()
         self.poll.close()
+        self._answered.close()
+        self._answering.close()
 
 
 def fetch_cluster(

@@ -55,12 +55,11 @@ SEND_BUFFER_BYTES = 4 * MIB
 _SO_SNDBUFFORCE = 32
 
 
-def _socket(kind: int, io_threads: int = 1) -> zmq.Socket[bytes]:
-    sock: zmq.Socket[bytes] = zmq.Context.instance(io_threads).socket(kind)
+def _socket(kind: int) -> zmq.Socket[bytes]:
+    sock: zmq.Socket[bytes] = zmq.Context.instance().socket(kind)
     sock.setsockopt(zmq.SNDHWM, 0)      # It counts frames. The callers limit the bytes instead.
     sock.setsockopt(zmq.RCVHWM, RECEIVE_FRAMES_MAX)
     sock.setsockopt(zmq.LINGER, 0)
-    sock.setsockopt(zmq.AFFINITY, 1)    # The other I/O threads may block in DNS (net/peer_sockets).
     return sock
 
 
@@ -128,16 +127,13 @@ class _Links(ProcessLinks):
 
 
 class Router(_Links):
-    """Listens under the name `path`, and replaces what an earlier process has left there.
+    """Listens under the name `path`, and replaces what an earlier process has left there."""
 
-    io_threads: for the process's ZeroMQ context, if this is its first socket.
-    """
-
-    def __init__(self, path: str, io_threads: int = 1) -> None:
+    def __init__(self, path: str) -> None:
         self.path = Path(path)
         self._remove_files()
         address = Path(f"{path}.{os.getpid()}")
-        sock = _socket(zmq.ROUTER, io_threads)
+        sock = _socket(zmq.ROUTER)
         with binding(sock):
             sock.bind(f"ipc://{address}")
         address.chmod(0o600)

@@ -184,8 +184,8 @@ def _change(config: Config, layout: Layout, view: View, change: ChangeMember) ->
     """Returns once the change is committed. Errors: NotYetError."""
     header = Header(PeerFrame.JOIN_REQUEST, view.cluster, 0, 0, 0)
     with relay_for(config, layout, [view.url]):
-        response = request([view.url], header, change.encode(), PeerFrame.MEMBER_RESPONSE,
-                           CHANGE_SECONDS, PeerEndpoints(layout.run))
+        response = request([view.route.url], header, change.encode(), PeerFrame.MEMBER_RESPONSE,
+                           CHANGE_SECONDS + view.route.extra_seconds, PeerEndpoints(layout.run))
     if response is None:
         raise NotYetError("has not confirmed the change (does it run with --auto-join?)")
     code = Code(MemberChanged.decode(response[1]).code)

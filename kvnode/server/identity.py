@@ -18,9 +18,11 @@ Invariants:
 from __future__ import annotations
 
 import json
+import logging
 import socket
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -29,8 +31,9 @@ from typing import Any, NamedTuple
 from kvnode import __version__
 from kvnode.base.config import Config
 from kvnode.base.errors import ConfigError, DecodeError, DiskError
+from kvnode.base.limits import MEMBERS_MAX
 from kvnode.base.ports import SCHEMES, has_tls, parse_url
-from kvnode.net.peer_endpoints import PeerEndpoints
+from kvnode.net.peer_endpoints import PeerEndpoints, with_host
 from kvnode.server.data_directory import place_log
 from kvnode.server.discovery import hash_id, member_id, members_of
 from kvnode.server.process import Founder, Layout
@@ -38,12 +41,14 @@ from kvnode.state.members import MemberTable
 from kvnode.storage.files import fsync_dir
 from kvnode.storage.whole_file import whole_file
 
+log = logging.getLogger("supervisor")
+
 FORMAT = 1
 JOIN_SECONDS = 10.0
-REQUEST_SECONDS = 1.0
 RETRY_SECONDS = 0.2
-CONNECT_SECONDS = 0.5    # a member that accepts no connection in this time is skipped
+CONNECT_SECONDS = 2.0    # a member that accepts no connection in this time is skipped
 RESPONSE_SECONDS = 3.0   # how long to wait for a member that did accept a connection
+SLOWNESS_FACTOR = 4      # with TLS, a request repeats the lookup and the round trip several times
 
 
 @dataclass(frozen=True)
@@ -59,12 +64,22 @@ class Identity:
     starts: int = 1
 
 
+class Route(NamedTuple):
+    """A way to a member that has just accepted a connection."""
+
+    url: str
+    """Without TLS it has an address instead of a name, because libzmq would block in DNS."""
+    extra_seconds: float = 0.0
+    """The time to add to a request's limit, because DNS or the network is slow."""
+
+
 class View(NamedTuple):
     """What the member at a peer URL knows about its cluster. It may be out of date."""
 
     url: str
     cluster: int
     table: MemberTable
+    route: Route
 
 
 def found_cluster(config: Config) -> Identity:
@@ -88,15 +103,6 @@ def relay_for(config: Config, layout: Layout, urls: list[str]) -> AbstractContex
     return temporary_relay(config.peer_tls, layout.run)
 
 
-def _query(layout: Layout, urls: list[str], seconds: float) -> Any:
-    """Returns (cluster ID, encoded member table) from any of `urls`, or None after `seconds`."""
-    from kvnode.net.peer_sockets import (
-        fetch_cluster,  # Loads libzmq, which most commands do not need.
-    )
-
-    return fetch_cluster(urls, seconds, PeerEndpoints(layout.run))
-
-
 def _decode_members(data: bytes) -> MemberTable:
     try:
         return MemberTable.decode(data)
@@ -107,7 +113,7 @@ def _decode_members(data: bytes) -> MemberTable:
 def join_cluster(config: Config, layout: Layout) -> Identity:
     """Requests this member's identity from the others, which know it by its peer URLs.
 
-    Blocking: up to JOIN_SECONDS, while no member responds or knows this one yet.
+    Blocking: while no member responds or knows this one yet. No attempt starts after JOIN_SECONDS.
     """
     own = tuple(sorted(config.initial_advertise_peer_urls))
     others = [member for member in members_of(config) if not member.own]
@@ -117,8 +123,7 @@ def join_cluster(config: Config, layout: Layout) -> Identity:
             "--initial-cluster-state existing: --initial-cluster names no other member; give it "
             "as `kvnode member add` printed it"
         )
-    with relay_for(config, layout, peers):
-        return _ask_to_join(config, layout, own, peers)
+    return _ask_to_join(config, layout, own, peers)
 
 
 def _ask_to_join(
@@ -127,8 +132,7 @@ def _ask_to_join(
     until = time.monotonic() + JOIN_SECONDS
     while True:
         why = f"no member responded at {', '.join(peers)}"
-        if response := _query(layout, peers, REQUEST_SECONDS):
-            cluster, table = response[0], _decode_members(response[1])
+        for _, cluster, table, _ in fetch_views(config, layout, peers):
             if (found := table.holder_of(own)) is not None:
                 _refuse_if_started(table, found.id, config)
                 founders = tuple(
@@ -162,32 +166,39 @@ def _refuse_if_started(table: MemberTable, member: int, config: Config) -> None:
         )
 
 
-def reachable(url: str) -> bool:
-    """Returns whether the URL accepts connections."""
-    address = parse_url(url, SCHEMES)
+def maybe_route(url: str) -> Route | None:
+    """Returns None unless the URL accepts connections. Blocking: on DNS, and on the connection."""
+    address, begun = parse_url(url, SCHEMES), time.monotonic()
     try:
         if address.is_unix:
             with socket.socket(socket.AF_UNIX) as sock:
                 sock.connect(address.host)
-        else:
-            socket.create_connection((address.host, address.port), timeout=CONNECT_SECONDS).close()
-    except (OSError, UnicodeError):     # The host name may be malformed.
-        return False
-    return True
+            return Route(url)
+        with socket.create_connection((address.host, address.port), CONNECT_SECONDS) as sock:
+            direct = url if has_tls(url) else with_host(url, sock.getpeername()[0])
+    except (OSError, UnicodeError) as error:     # The host name may be malformed.
+        if isinstance(error, socket.gaierror) and error.errno == socket.EAI_AGAIN:
+            log.warning(f"DNS did not answer for {address.host}: check this machine's name server")
+        return None
+    return Route(direct, SLOWNESS_FACTOR * (time.monotonic() - begun))
 
 
-def fetch_views(config: Config, layout: Layout, urls: Iterable[str]) -> Iterator[View]:
+def fetch_views(config: Config, layout: Layout, urls: Sequence[str]) -> Iterator[View]:
     """Asks each of the peer URLs for its member table, and yields the responses.
 
-    Blocking: RESPONSE_SECONDS for each URL that accepts a connection but does not respond.
+    Blocking: at least RESPONSE_SECONDS for each URL that accepts a connection but does not respond.
     """
-    for url in filter(reachable, urls):
-        until, response = time.monotonic() + RESPONSE_SECONDS, None
-        with relay_for(config, layout, [url]):
-            while response is None and time.monotonic() < until:
-                response = _query(layout, [url], REQUEST_SECONDS)
-        if response is not None:
-            yield View(url, response[0], _decode_members(response[1]))
+    from kvnode.net.peer_sockets import fetch_cluster  # Most commands do not need libzmq.
+
+    with ThreadPoolExecutor(MEMBERS_MAX) as threads:    # They end before this process forks.
+        routes = list(threads.map(maybe_route, urls))
+    for url, route in zip(urls, routes, strict=True):
+        if route is not None:
+            with relay_for(config, layout, [url]):
+                response = fetch_cluster(
+                    [route.url], RESPONSE_SECONDS + route.extra_seconds, PeerEndpoints(layout.run))
+            if response is not None:
+                yield View(url, response[0], _decode_members(response[1]), route)
 
 
 def create_identity(config: Config, layout: Layout) -> Identity:

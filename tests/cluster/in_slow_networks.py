@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import shutil
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -18,8 +19,10 @@ import pytest
 from kvnode.client.client import Client
 from tests.support.authority import Authority
 from tests.support.catch_up import fill, generation, short_log_cluster
-from tests.support.cluster import Cluster, serving
+from tests.support.cluster import Cluster, MemberNode, checked, serving
 from tests.support.linear import wait_until
+from tests.support.membership import add
+from tests.support.name_server import NameServer
 from tests.support.netns import FAST, Net, shared_net
 from tests.support.node import Node
 from tests.support.switch import Speed
@@ -27,6 +30,7 @@ from tests.support.switch import Speed
 MB = 1_000_000
 ONCE = 1.25         # times the data: this leaves room for keys, headers and heartbeats
 TIMEOUT = 150.0
+NAMES = {f"n{m}.test": [Net.address(m)] for m in range(4)}
 
 
 @pytest.fixture
@@ -76,9 +80,7 @@ def import_through_each_role(net: Net, cluster: Cluster, size: int, *speeds: Spe
                             other.put("other", "v", lease=lease.id)
                             time.sleep(0.2)
                         published.result()
-                    client_of_leader = Client(leader.endpoint, timeout=TIMEOUT)
-                    with client_of_leader:
-                        client_of_leader.delete("k/", prefix=True)
+                    other.delete("k/", prefix=True)
 
 
 def test_large_import(net: Net, tmp_path: Path) -> None:
@@ -129,4 +131,75 @@ def test_catching_up_from_a_snapshot(net: Net, tmp_path: Path) -> None:
         net.shape(Speed(2, 80))
         with sent_once(net, cluster, 1000 * 4096, leader):
             late.begin()
-            wait_until("the snapshot", lambda: generation(late) > 1)
+            wait_until("the snapshot", lambda: generation(late) > 1, TIMEOUT)
+
+
+def named(net: Net, path: Path, scheme: str) -> Cluster:
+    """Returns three members that know each other by name. Their certificate has no address."""
+    ca = Authority(path)
+    flags = ca.peer_flags(ca.member(hosts=list(NAMES))) if scheme == "https" else []
+    cluster = Cluster(path, 3, *flags, hosts=net.hosts[:4], scheme=scheme)
+    for node in cluster.nodes:
+        use_names(node)
+    return cluster
+
+
+def use_names(node: MemberNode) -> None:
+    for name, (address,) in NAMES.items():
+        node.peer_url = node.peer_url.replace(address, name)
+        for flag in ("--initial-advertise-peer-urls", "--initial-cluster"):
+            at = node.argv.index(flag) + 1
+            node.argv[at] = node.argv[at].replace(address, name)
+
+
+def form_and_grow(net: Net, path: Path, scheme: str, delay: float) -> None:
+    """A member joins, and one that has lost its directory is still recognized."""
+    with (NameServer(NAMES, delay, reverse_delay=None).serving(path),
+          checked(named(net, path, scheme)) as cluster):
+        begun = time.monotonic()
+        cluster.start()
+        print(f"\nDNS answers after {delay} s: formed in {time.monotonic() - begun:.1f} s")
+        for node in cluster.nodes if delay else ():
+            node.wait_line("DNS answered after")
+        late = cluster.new_node("late")
+        use_names(late)
+        add(cluster.leader(), late.peer_url)
+        late.start()
+        cluster.settle()
+        assert not [line for node in cluster.nodes for line in list(node.tail) if "skip" in line]
+        wiped = cluster.nodes.pop(0)
+        wiped.stop()
+        shutil.rmtree(wiped.data_dir)
+        with pytest.raises(RuntimeError, match="already been bootstrapped"):
+            wiped.start()
+
+
+def test_slow_dns(net: Net, tmp_path: Path) -> None:
+    form_and_grow(net, tmp_path, "http", 2.5)
+
+
+def test_slow_dns_with_tls(net: Net, tmp_path: Path) -> None:
+    form_and_grow(net, tmp_path, "https", 2.5)
+
+
+def test_no_reverse_dns_and_a_long_round_trip(net: Net, tmp_path: Path) -> None:
+    net.shape(Speed(50, 300))
+    form_and_grow(net, tmp_path, "https", 0)
+
+
+def test_silent_dns(net: Net, tmp_path: Path) -> None:
+    """The cluster forms once DNS is back. Later it reconnects without DNS."""
+    with (NameServer(NAMES, None, None).serving(tmp_path) as dns,
+          checked(named(net, tmp_path, "https")) as cluster):
+        for node in cluster.nodes:
+            node.begin()
+        for node in cluster.nodes:
+            node.wait_line("DNS did not answer (")
+        dns.delay = 0
+        with Client(cluster.endpoints, timeout=TIMEOUT) as client:
+            client.put("k", "v")
+            for node in cluster.nodes:
+                node.wait_line('"ready"')
+            dns.delay = None
+            cluster.leader().kill_process("consensus")
+            client.put("k", "w")

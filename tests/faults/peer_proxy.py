@@ -46,7 +46,7 @@ QUEUE_BYTES = 4 << 20      # reading pauses when this much is queued for the rec
 def frames(data: bytearray) -> Iterator[tuple[bool, bytes]]:
     """Removes complete messages and commands from `data`. Yields (is a message, bytes)."""
     while True:
-        at = 0
+        at, inside = 0, False
         while True:
             if len(data) < at + 2:
                 return
@@ -57,21 +57,24 @@ def frames(data: bytearray) -> Iterator[tuple[bool, bytes]]:
             at += 1 + wide + int.from_bytes(data[at + 1 : at + 1 + wide], "big")
             if len(data) < at:
                 return
-            if flags & COMMAND or not flags & MORE:
+            inside = inside or not flags & COMMAND      # a PING may come between two parts
+            if not (inside and flags & (COMMAND | MORE)):
                 break
         yield not flags & COMMAND, bytes(data[:at])
         del data[:at]
 
 
 def body(message: bytes) -> tuple[bytes, bytes]:
-    """Returns the header and payload of a two-frame message (see net/peer_frames)."""
+    """Returns the header and payload of a message (see net/peer_frames)."""
     parts, at = [], 0
     while at < len(message):
-        wide = 8 if message[at] & LONG else 1
+        flags = message[at]
+        wide = 8 if flags & LONG else 1
         begin = at + 1 + wide
         at = begin + int.from_bytes(message[at + 1 : begin], "big")
-        parts.append(message[begin:at])
-    return parts[0], parts[-1]
+        if not flags & COMMAND:
+            parts.append(message[begin:at])
+    return parts[0], b"".join(parts[1:])
 
 
 def name_of(message: bytes) -> str:

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import logging
+import random
 import select
 import socket
 import time
 from collections.abc import Iterator
+from contextlib import closing
 from dataclasses import replace
 
 import pytest
@@ -17,9 +19,11 @@ from kvnode.base.errors import ConfigError, DecodeError
 from kvnode.base.versions import FORMAT
 from kvnode.net import peer_sockets
 from kvnode.net.peer_frames import Chunk, ChunkAck, ChunkState, PeerFrame
-from kvnode.net.peer_sockets import PeerNet
+from kvnode.net.peer_sockets import PART_BYTES, PeerNet
+from kvnode.net.resolver import Answer
 from tests.support.peer_frames import CLUSTER, SECONDS_MAX, send, wait
 from tests.support.process import free_ports
+from tests.support.slow_link import SlowLink
 
 
 @pytest.fixture
@@ -71,6 +75,50 @@ def test_frames_arrive_with_their_sender(pair: tuple[PeerNet, PeerNet, object]) 
         (1, PeerFrame.MESSAGE, b"bulk" * 100_000), (1, PeerFrame.MESSAGE, b"urgent")}
     send(two, 1, b"back")
     assert wait(one)[0].payload == b"back"
+
+
+@pytest.mark.parametrize("size", [PART_BYTES - 1, PART_BYTES, PART_BYTES + 1, 3 * PART_BYTES])
+def test_a_payload_in_parts_arrives_whole(pair: tuple[PeerNet, PeerNet, object], size: int) -> None:
+    payload = random.Random(size).randbytes(size)
+    send(pair[0], 2, payload)
+    assert wait(pair[1])[0].payload == payload
+
+
+def test_a_frame_may_take_longer_than_the_timer_for_dead_peers(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(peer_sockets, "HEARTBEAT_MS", 100)
+    monkeypatch.setattr(peer_sockets, "DEAD_MS", 1000)
+    (port,) = free_ports(1)
+    with (
+        closing(PeerNet(CLUSTER, 1, 11, ())) as one,
+        closing(PeerNet(CLUSTER, 2, 12, [f"http://127.0.0.1:{port}"])) as two,
+        SlowLink(port, 4_000_000) as link,
+    ):
+        one.set_members({2: [f"http://{link.address}"]})
+        send(one, 2, bytes(6_000_000))
+        assert len(wait(two)[0].payload) == 6_000_000
+
+
+def test_a_name_is_looked_up_until_one_of_its_addresses_responds(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    answers = [Answer(["127.0.0.2", "127.0.0.1"]), Answer(["127.0.0.3"]), Answer(()),
+               Answer((), "no response")]
+    monkeypatch.setattr(
+        peer_sockets, "addresses_of", lambda _: answers.pop() if answers[1:] else answers[0])
+    (port,) = free_ports(1)
+    with (
+        closing(PeerNet(CLUSTER, 1, 11, ())) as one,
+        closing(PeerNet(CLUSTER, 2, 12, [f"http://127.0.0.1:{port}"])),
+    ):
+        one.set_members({2: [f"http://two.test:{port}"]})
+        end = time.monotonic() + SECONDS_MAX
+        while not one.receive() and not one.reached():
+            assert time.monotonic() < end
+            if not select.select([one], [], [], 0.02)[0]:
+                one.ping()
+    assert "DNS failed (no response)" in caplog.text
 
 
 def test_every_established_connection_is_reported() -> None:
@@ -190,9 +238,9 @@ def test_layouts() -> None:
     assert header.encode().hex() == "4b56503101050000" + "".join(
         f"{n:02x}" + "00" * 7 for n in (1, 2, 3, 4))
     assert decode_header(header.encode()) == header
-    chunk = Chunk(1, 2, 7, 9, 3, 5, b"sixbyt")
+    chunk = Chunk(1, 2, 7, 9, 3, 1, 5, b"sixbyt")
     assert Chunk.decode(chunk.encode()) == chunk
-    ack = ChunkAck(1, 2, 7, 3, ChunkState.UNWANTED)
+    ack = ChunkAck(1, 2, 7, 3, 4, 1, ChunkState.UNWANTED)
     assert ChunkAck.decode(ack.encode()) == ack
     for broken in (replace(chunk, offset=4).encode(), b"", bytes(35)):
         with pytest.raises(DecodeError):

@@ -16,7 +16,7 @@ from kvnode.base.errors import UnavailableError
 from kvnode.net.members import Member
 from kvnode.server import auto_join, founding_record
 from kvnode.server.auto_join import NotYetError
-from kvnode.server.identity import Identity, View
+from kvnode.server.identity import Identity, Route, View
 from kvnode.server.process import Layout
 from kvnode.state.members import MemberTable
 
@@ -62,7 +62,7 @@ def found(folder: Path, number: int, *views: View, count: int = 3) -> Identity:
 
 def view_of(identity: Identity, starts: int = 0) -> View:
     rows = [Member(*founder, starts=starts) for founder in identity.founders]
-    return View(url(0), identity.cluster, MemberTable.of(rows))
+    return View(url(0), identity.cluster, MemberTable.of(rows), Route(url(0)))
 
 
 def test_each_founder_gets_one_directory(tmp_path: Path) -> None:

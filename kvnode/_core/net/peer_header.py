@@ -1,8 +1,9 @@
 """The header of a frame between members. net/peer_frames has the kinds and their payloads.
 
-A frame is a ZeroMQ message of two parts, header and payload. A reply on the same connection joins
-them into one part. The first 40 bytes of the header are the same in every format, so a member can
-name a sender whose format it can't read.
+A frame is a ZeroMQ message of two parts, header and payload. A large payload continues in further
+parts of exactly 64 KiB. A reply on the same connection has header and payload in one part. The
+first 40 bytes of the header are the same in every format, so a member can name a sender whose
+format it can't read.
 
     0  char[4] "KVP1"
     4  u8   the format that the receiver must be able to read (base/versions), at least 1

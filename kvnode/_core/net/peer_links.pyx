@@ -1,7 +1,8 @@
 """The per-frame work of `net/peer_sockets.PeerNet`: choosing the socket and caching headers.
 
 The subclass owns the sockets and documents the invariants. It provides `header_of`, `send_large`,
-`check` and `on_monitor` for the rare cases.
+`join`, `check`, `on_monitor` and `on_wake` for the rare cases. It may register one descriptor of
+its own with `poll`, for `on_wake`.
 """
 
 from kvnode._core.net.event_loop cimport Poller
@@ -16,7 +17,7 @@ from kvnode.base.errors import PeerError
 cdef Counter PEER_RECEIVED_BYTES = metrics.PEER_RECEIVED_BYTES
 
 cdef enum:
-    LARGE_BYTES = 65536           # payloads of at least this size are not copied into libzmq
+    LARGE_BYTES = 65536           # payloads of at least this size go to `send_large`
     RECEIVE_MAX = 512
 
 cdef object new_tuple = tuple.__new__       # a named tuple's own constructor is interpreted
@@ -90,7 +91,10 @@ cdef class PeerLinks(Poller):
         cdef SocketIO io
         cdef int i, _count
         for i in range(epoll_wait(self.poll_fd, events, EVENTS, 0)):
-            (<SocketIO> self.sockets[events[i].data.fd]).used = True
+            if (io := self.sockets.get(events[i].data.fd)) is not None:
+                io.used = True
+            else:
+                self.on_wake()
         for io in self.sources:
             for _count in range(RECEIVE_MAX):
                 # Querying an idle socket would cost several system calls.
@@ -107,6 +111,8 @@ cdef class PeerLinks(Poller):
 
     cdef accept(self, route, list parts, list frames):
         """Appends a message to `frames` unless its header is refused."""
+        if len(parts) > 2:
+            parts = self.join(parts)
         header = self.accepted.get(parts[0]) if len(parts) == 2 else None
         if header is None and (header := self.check(route, parts)) is None:
             return

@@ -1,8 +1,8 @@
 """Sends and receives on a pyzmq socket by calling libzmq directly.
 
 Members and a node's processes exchange many small frames, and pyzmq's overhead per frame exceeds
-the work of Raft and the log. `send` copies payloads, so net/peer_sockets sends large ones through
-pyzmq. Only the socket's own thread may use this class.
+the work of Raft and the log. net/peer_sockets sends large payloads through pyzmq, which can track
+them. Only the socket's own thread may use this class.
 
 Invariants:
   1. `send` never blocks, and queues a whole message or nothing. libzmq accepts the first part only

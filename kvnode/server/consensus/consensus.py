@@ -48,7 +48,6 @@ from kvnode.net.frames import (
 )
 from kvnode.net.link import GONE, Endpoint, Message, Peer
 from kvnode.net.peer_frames import PeerFrame
-from kvnode.net.peer_sockets import IO_THREADS
 from kvnode.net.process_sockets import Router
 from kvnode.raft.node import Node
 from kvnode.raft.pace import Pace
@@ -379,7 +378,7 @@ def main(start: Start) -> None:
     """Run the consensus process."""
     set_up_child("consensus", start)
     loop = Loop()
-    server = Router(start.layout.consensus_socket, IO_THREADS)
+    server = Router(start.layout.consensus_socket)
 
     def stop() -> None:
         server.close()

@@ -58,7 +58,7 @@ class MemberLinks:
         self.last_seen = {member: self.last_seen.get(member, 0.0) for member in urls}
 
     def ping(self) -> None:
-        """Measure the round-trip time to each member."""
+        """Measure the round-trip time to each member, and look for those that are not connected."""
         if self.net is not None:
             self.net.ping()
 

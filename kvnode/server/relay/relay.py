@@ -15,12 +15,15 @@ Invariants:
   4. Handshakes run in threads, so strangers do not delay heartbeats.
   5. Memory is bounded. Above LINKS_MAX connections, incoming ones are closed. Above HANDSHAKES_MAX,
      the address with the most incoming handshakes loses its oldest one.
+  6. A lookup outlives the connection that needed it, and its answer serves the next attempt. So
+     DNS may be slower than libzmq's limit for a handshake.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import os
 import signal
 import socket
@@ -38,6 +41,7 @@ from kvnode.base.sources import host_of, source_of
 from kvnode.base.tls_options import TlsOptions
 from kvnode.net.certificates import PeerCertificates, wait_for
 from kvnode.net.peer_endpoints import open_requests, receive_request, router_path
+from kvnode.net.resolver import Answer, Resolver, addresses_of, is_address, names_of
 from kvnode.net.tls import (
     CertificateError,
     Handshake,
@@ -55,7 +59,9 @@ log = logging.getLogger("peers")
 CONNECT_SECONDS = 2.0
 HOLD_SECONDS = 1.5
 FILES_SECONDS = 1.0
-LOOKUP_SECONDS = 5.0
+LOOKUP_SECONDS = 30.0       # for a resolver that hangs; normally it gives up earlier
+FRESH_SECONDS = 0.5         # a lookup that takes longer is replaced by the previous answer
+VOUCHES_SECONDS = 60.0      # how long an answer can vouch for a peer's address
 LOG_SECONDS = 1.0
 LOG_AGAIN_SECONDS = 60.0
 ACCEPT_AGAIN_SECONDS = 0.5
@@ -74,6 +80,7 @@ class Relay:
         self.handshakes: dict[asyncio.Task[None], str] = {}
         """The sources of the incoming connections in their handshake, oldest first."""
         self.threads = HandshakeThreads()
+        self.addresses, self.names = Resolver(addresses_of), Resolver(names_of)
         self.failures: dict[Address, str] = {}
         """The last logged reason why a connection to each member failed."""
         self.refused, self.refused_at = ("", ""), -LOG_AGAIN_SECONDS
@@ -167,30 +174,34 @@ class Relay:
         """Raises CertificateError if a member must not connect from the address `host`."""
         self.certificates.check_allowed(handshake)
         if handshake.certificate and host and self.options.checks_addresses:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(LOOKUP_SECONDS):
-                    if await self._matches_address(handshake.certificate, host):
-                        return
-            raise CertificateError(f"its certificate is not for {host} "
-                                   "(--peer-skip-client-san-verification turns this check off)")
+            await self._check_address(handshake.certificate, host)
 
-    async def _matches_address(self, certificate: Certificate, host: str) -> bool:
+    async def _check_address(self, certificate: Certificate, host: str) -> None:
         """Applies etcd's rule: the certificate must have no alternative names, or list the address
-        `host`, or list a name that DNS associates with that address."""
-        names = [name for kind, name in certificate["subjectAltName"] if kind == "DNS"]
+        `host`, or list a name that DNS associates with that address. Errors: CertificateError."""
         if not certificate["subjectAltName"] or is_for(certificate, host):
-            return True
-        if not names:
-            return False
-        with suppress(OSError):
-            found, more, _ = await asyncio.to_thread(socket.gethostbyaddr, host)
-            if any(is_for(certificate, one) for one in (found, *more)):
-                return True
-        for name in names:
-            with suppress(OSError, UnicodeError):
-                if host in [row[4][0] for row in await _look_up(name, 0)]:
-                    return True
-        return False
+            return
+        names = [name for kind, name in certificate["subjectAltName"] if kind == "DNS"]
+        lookups = [(self.addresses, name) for name in names if "*" not in name]
+        lookups += [(self.names, host)] if names else []
+        # They run side by side, because many name servers drop reverse lookups.
+        tasks = [asyncio.create_task(_look_up(*one, VOUCHES_SECONDS)) for one in lookups]
+        failure = ""
+        try:
+            for task in asyncio.as_completed(tasks):
+                answer = await task
+                failure = failure or answer.failure
+                if any(one == host or (not is_address(one) and is_for(certificate, one))
+                       for one in answer.found):
+                    return
+        finally:
+            for running in tasks:
+                running.cancel()
+        if failure:
+            raise CertificateError(f"DNS did not say whether {host} has a name in its certificate "
+                                   f"({failure}): check this machine's name server")
+        raise CertificateError(f"its certificate is not for {host} "
+                               "(--peer-skip-client-san-verification turns this check off)")
 
     # --- connections to members -----------------------------------------------------------------
 
@@ -216,9 +227,7 @@ class Relay:
     async def _connect(self, local: socket.socket, address: Address) -> None:
         """Relays between `local` and a member until one of them closes. Errors: OSError."""
         host = "localhost" if address.is_unix else address.host
-        async with asyncio.timeout(CONNECT_SECONDS):
-            sock = await self._open_socket(address)
-        with sock:
+        with await self._open_socket(address) as sock:
             handshake = Handshake(self.certificates.outgoing, host)
             await handshake.run(sock, self.threads)
             self.certificates.check_allowed(handshake)
@@ -231,13 +240,15 @@ class Relay:
         """Returns a connected socket, or raises the OSError of the last address tried."""
         targets: list[tuple[int, Any]] = [(socket.AF_UNIX, address.host)]
         if not address.is_unix:
-            targets = [(row[0], row[4]) for row in await _look_up(address.host, address.port)]
-        failed = OSError("it has no address")
+            targets = [(socket.AF_INET6 if ":" in one else socket.AF_INET, (one, address.port))
+                       for one in await self._addresses_of(address.host)]
+        failed = OSError(f"DNS has no address for {address.host}")
         for family, target in targets:
             sock = socket.socket(family)
             sock.setblocking(False)
             try:
-                await self.loop.sock_connect(sock, target)
+                async with asyncio.timeout(CONNECT_SECONDS):
+                    await self.loop.sock_connect(sock, target)
                 return sock
             except OSError as error:
                 sock.close()
@@ -247,13 +258,26 @@ class Relay:
                 raise
         raise failed
 
+    async def _addresses_of(self, host: str) -> Sequence[str]:
+        """Errors: OSError if DNS does not answer."""
+        if is_address(host):
+            return [host]
+        answer = await _look_up(self.addresses, host)
+        if answer.failure:
+            raise OSError(f"DNS did not answer ({answer.failure})")
+        return answer.found
 
-async def _look_up(host: str, port: int) -> Sequence[Any]:
-    """Returns getaddrinfo's rows. An IP address never waits behind the lookups of names."""
-    try:
-        return socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)
-    except socket.gaierror:
-        return await asyncio.to_thread(socket.getaddrinfo, host, port, type=socket.SOCK_STREAM)
+
+async def _look_up(resolver: Resolver, key: str, age_seconds_max: float = math.inf) -> Answer:
+    """Returns a new answer, or the previous one if DNS is slow or fails."""
+    lookup = asyncio.wrap_future(resolver.start(key))
+    previous = resolver.last(key, age_seconds_max)
+    if previous and not previous.found:     # the name may have been added since
+        previous = None
+    await asyncio.wait([lookup], timeout=FRESH_SECONDS if previous else LOOKUP_SECONDS)
+    if lookup.done() and not lookup.result().failure:
+        return lookup.result()
+    return previous or (lookup.result() if lookup.done() else Answer((), "timed out"))
 
 
 def main(start: Start) -> None:
