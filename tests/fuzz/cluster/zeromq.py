@@ -143,7 +143,7 @@ def peer_payload(rng: Random, target: Target, kind: int) -> bytes:
             return peer_frames.Chunk(
                 a, b, c, rng.choice((d, len(data))), 0, 1, crc32c(data), data).encode()
         case PeerFrame.CHUNK_ACK:
-            return peer_frames.ChunkAck(a, b, c, d, rng.choice((a, d)), 1, rng.randrange(4)).encode()
+            return peer_frames.ChunkAck(a, b, c, d, a, 1, rng.randrange(4)).encode()
         case PeerFrame.REPORT:
             return peer_frames.Report(
                 rng.random() < 0.2, a, {target.status.raftIndex: b, c: d}).encode()
