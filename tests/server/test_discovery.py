@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import socket
 import threading
+import time
 from collections.abc import Iterator
 from pathlib import Path
 from types import SimpleNamespace
@@ -18,6 +19,7 @@ from kvnode.base.config import complete
 from kvnode.base.errors import CallerError, ConfigError
 from kvnode.client.client import Client
 from kvnode.client.endpoints import discover
+from kvnode.net import srv
 from kvnode.server.discovery import Found, by_service, register, service_of
 from kvnode.server.identity import found_cluster
 from tests.support.authority import Authority
@@ -54,6 +56,7 @@ def name_server() -> Iterator[None]:
                     answer.answer.append(dns.rrset.from_text(name, 1, "IN", "SRV", *RECORDS[name]))
                 else:
                     answer.set_rcode(dns.rcode.NXDOMAIN)
+                time.sleep(2.5 if name.endswith(".slow.example.") else 0)
                 sock.sendto(answer.to_wire(), client)
 
         resolver = dns.resolver.Resolver(configure=False)
@@ -207,3 +210,8 @@ def test_a_cluster_forms_with_etcd_as_the_discovery_service(tmp_path: Path) -> N
         finally:
             for node in nodes:
                 node.stop()
+
+
+@pytest.mark.slow(seconds=5)
+def test_a_slow_name_server_is_waited_for() -> None:
+    assert srv.lookup("etcd-server", "slow.example") == []
