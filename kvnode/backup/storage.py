@@ -88,8 +88,9 @@ class Bucket:
         self.place = url
         self.error = BaseError
         try:
-            # Plain HTTP is only used if the environment sets such an endpoint.
-            self.store = from_url(url, client_options={"allow_http": True})
+            # Plain HTTP is only used if the environment sets such an endpoint. The timeout covers a
+            # whole request. With the default of 30 s, no part would arrive below 2.2 Mbit/s.
+            self.store = from_url(url, client_options={"allow_http": True, "timeout": "10m"})
         except (BaseError, ValueError) as error:
             raise CallerError(f"{url}: {_first_line(error)}") from None
 
