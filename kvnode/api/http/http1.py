@@ -150,7 +150,16 @@ class Connection(asyncio.Protocol):
     def pause_writing(self) -> None:
         self.charge(self.buffered)
         self.writable.clear()
-        self.stall_timer = self.loop.call_later(limits.HTTP_STALL_SECONDS, self.transport.abort)
+        self._check_stall()
+
+    def _check_stall(self, unsent_before: int | None = None) -> None:
+        """Close the connection if the client has read nothing since the last check."""
+        unsent = self.transport.get_write_buffer_size()
+        if unsent_before is not None and unsent >= unsent_before:
+            self.transport.abort()
+        else:
+            self.stall_timer = self.loop.call_later(
+                limits.HTTP_STALL_SECONDS, self._check_stall, unsent)
 
     def resume_writing(self) -> None:
         self.charge(self.buffered)

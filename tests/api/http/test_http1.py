@@ -6,6 +6,8 @@ import asyncio
 import dataclasses
 import json
 from collections.abc import Awaitable, Callable
+from functools import partial
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -14,6 +16,7 @@ import websockets
 from kvnode._core.gateway.memory_accounts import Accounts, Holder
 from kvnode.api.errors import Refused
 from kvnode.api.http.asgi import DisconnectedError
+from kvnode.api.http.http1 import Connection
 from kvnode.api.http.json_gateway import PATHS, may_be_large, parse
 from kvnode.api.service import RPCS
 from kvnode.base import limits
@@ -344,6 +347,19 @@ def test_idle_connections_end_and_pipelined_requests_keep_their_order(
         assert statuses == [b"200", b"404", b"200"]
 
     serve(case)
+
+
+def test_a_client_that_reads_slowly_is_not_cut_off() -> None:
+    """The test plays the timer, and the transport's buffer shrinks between its calls."""
+    sizes, aborted, timers = iter([900, 600, 300, 300]), [], []
+    connection: Any = Connection.__new__(Connection)
+    connection.loop = SimpleNamespace(call_later=lambda _, *call: timers.append(partial(*call)))
+    connection.transport = SimpleNamespace(
+        get_write_buffer_size=lambda: next(sizes), abort=lambda: aborted.append(len(timers)))
+    connection._check_stall()
+    for timer in timers:
+        timer()
+    assert aborted == [3]
 
 
 def test_a_client_that_does_not_read_is_cut_off(monkeypatch: pytest.MonkeyPatch) -> None:
