@@ -20,9 +20,11 @@ import (
 )
 
 const (
-	firstAttemptTimeout = 2 * time.Second
-	lastAttemptTimeout  = 16 * time.Second
-	retryPause          = 50 * time.Millisecond
+	// It doubles each time that all endpoints have been too slow.
+	firstHelloTimeout = time.Second
+	helloDoublingsMax = 3
+	closeTimeout      = 2 * time.Second
+	retryPause        = 50 * time.Millisecond
 )
 
 // Config says where and how to connect.
@@ -39,9 +41,10 @@ type Client struct {
 	goroutines sync.WaitGroup
 	current    atomic.Pointer[connection]
 
-	dialing   chan struct{} // a lock that a context can interrupt; it guards the fields below
-	addresses []string      // the first is the next to try
-	token     string
+	dialing       chan struct{} // a lock that a context can interrupt; it guards the fields below
+	addresses     addresses
+	helloTimeouts int // since a member last responded
+	token         string
 }
 
 // New returns a client, which connects at its first call. Close it after use.
@@ -55,7 +58,7 @@ func New(config Config) (*Client, error) {
 		if err != nil || parsed.Scheme != "tcp" || parsed.Port() == "" {
 			return nil, fmt.Errorf("kvnode: write the endpoint %q as tcp://HOST:PORT", endpoint)
 		}
-		c.addresses = append(c.addresses, parsed.Host)
+		c.addresses.endpoints = append(c.addresses.endpoints, parsed)
 	}
 	c.alive, c.end = context.WithCancel(context.Background())
 	return c, nil
@@ -66,7 +69,9 @@ func (c *Client) Close() {
 	if conn := c.current.Load(); conn != nil {
 		// A failure is harmless, because the cluster evicts unused sessions.
 		body, _ := proto.Marshal(&kvnodepb.SessionClose{Session: conn.session.id})
-		conn.call(c.alive, request{kind: kindSessionClose, body: body}, firstAttemptTimeout)
+		ctx, cancel := context.WithTimeout(c.alive, closeTimeout)
+		defer cancel()
+		conn.call(ctx, request{kind: kindSessionClose, body: body, patience: 1})
 	}
 	c.end()
 	c.dialing <- struct{}{}
@@ -95,12 +100,22 @@ func (c *Client) connect(ctx context.Context) (*connection, error) {
 		}
 		session, hello.Session = conn.session, conn.session.id
 	}
-	address := c.addresses[0]
-	c.addresses = append(c.addresses[1:], address)
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(c.alive, cancel)()
+	address, err := c.addresses.next(ctx)
+	if err != nil {
+		return nil, err
+	}
+	doublings := min(c.helloTimeouts/len(c.config.Endpoints), helloDoublingsMax)
+	ctx, cancel = context.WithTimeout(ctx, firstHelloTimeout<<doublings)
+	defer cancel()
 	socket, err := dial(ctx, address, hello)
+	if ctx.Err() != nil {
+		c.helloTimeouts++
+	} else if codeOf(err) != ErrUnavailable {
+		c.helloTimeouts = 0
+	}
 	if err != nil {
 		if errors.Is(err, ErrInvalidAuthToken) {
 			c.token = ""
@@ -132,8 +147,8 @@ func (c *Client) retry(ctx context.Context, attempt func(*connection) error) (er
 		if !codes[codeOf(err)].retry && !needsLogin {
 			return err
 		}
-		// A missed deadline counts against the member. A cancellation does not.
-		if conn != nil && ctx.Err() != context.Canceled {
+		// A caller that gives up says nothing about the member, unless that is silent too.
+		if conn != nil && (ctx.Err() == nil || conn.socket.silent.Load() > 1) {
 			conn.retire()
 		}
 		select {
@@ -147,7 +162,6 @@ func (c *Client) retry(ctx context.Context, attempt func(*connection) error) (er
 // A call is one request through all its attempts.
 type call struct {
 	request
-	timeout       time.Duration
 	session       *session // that the sequence belongs to
 	maybeExecuted bool
 }
@@ -163,13 +177,13 @@ func (c *call) attempt(ctx context.Context, conn *connection) (body []byte, err 
 		}
 		c.session = conn.session
 	}
-	body, err = conn.call(ctx, c.request, c.timeout)
+	body, err = conn.call(ctx, c.request)
 	code := codeOf(err)
 	c.maybeExecuted = c.maybeExecuted || c.kind.write && codes[code].maybe
-	switch code {
-	case ErrTimeout:
-		c.timeout = min(2*c.timeout, lastAttemptTimeout)
-	case ErrOutcomeUnknown: // The next HELLO opens a new session.
+	if context.Cause(conn.alive) == errTooSlow {
+		c.patience *= 2
+	}
+	if code == ErrOutcomeUnknown { // The next HELLO opens a new session.
 		err = connectionLost(errors.New("the session has ended"))
 	}
 	return body, err
@@ -189,7 +203,7 @@ func do[R proto.Message](ctx context.Context, c *Client, k kind, in proto.Messag
 	if err != nil {
 		return none, err
 	}
-	call := call{request: request{kind: k, body: body}, timeout: firstAttemptTimeout}
+	call := call{request: request{kind: k, body: body, patience: 1}}
 	defer call.releaseSequence()
 	var lastAttempt error
 	err = c.retry(ctx, func(conn *connection) error {

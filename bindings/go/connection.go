@@ -1,6 +1,7 @@
 package kvnode
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"sync"
@@ -9,11 +10,15 @@ import (
 )
 
 const (
-	// A gateway responds for up to 1.6 s after LEAVING.
-	retireTimeout = 2 * time.Second
 	// No more requests are added to a message of this size.
 	messageBytes = 1 << 20
+	// The limits of "Heartbeats" in docs/protocol.md.
+	silentHeartbeats = 3
+	latePongs        = 2
+	bytesPerPong     = 2 << 20
 )
+
+var errTooSlow = errors.New("the member did not respond in time")
 
 // A connection matches responses to requests, and keeps within the credit. It resends nothing.
 type connection struct {
@@ -30,12 +35,15 @@ type connection struct {
 	waiting            []*exchange // requests that have not been sent
 	control            []message   // messages that need no credit
 	credit, creditUsed uint64
+	pings              uint32
+	timed              *exchange // the oldest request at the last PING
 }
 
 // An exchange is a request and its unread responses. A stream's window bounds their size.
 type exchange struct {
 	request
 	creditUsed uint64
+	pongs      int // that have overtaken its response
 	responses  []response
 	arrived    signal
 }
@@ -58,6 +66,7 @@ func newConnection(ctx context.Context, group *sync.WaitGroup, s *socket, in *se
 	c.alive, c.end = context.WithCancelCause(ctx)
 	group.Go(func() { c.end(c.readLoop()) })
 	group.Go(func() { c.end(c.writeLoop()) })
+	group.Go(func() { c.end(c.heartbeatLoop()) })
 	group.Go(func() { <-c.alive.Done(); s.close() })
 	return c
 }
@@ -66,15 +75,13 @@ func (c *connection) usable() bool {
 	return !c.retired.Load() && c.alive.Err() == nil
 }
 
-// retire directs new requests elsewhere, and gives pending ones time to finish.
+// retire directs new requests elsewhere. The connection ends once its requests have finished.
 func (c *connection) retire() {
-	if !c.retired.Swap(true) {
-		time.AfterFunc(retireTimeout, func() { c.end(errors.New("the client left this member")) })
-	}
+	c.retired.Store(true)
 }
 
 // call makes one attempt at a request, and returns the response's body.
-func (c *connection) call(ctx context.Context, r request, timeout time.Duration) ([]byte, error) {
+func (c *connection) call(ctx context.Context, r request) ([]byte, error) {
 	limit := c.socket.limits.MaxRequestBytes
 	if r.kind.batch {
 		limit = c.socket.limits.MaxBatchBytes
@@ -82,8 +89,6 @@ func (c *connection) call(ctx context.Context, r request, timeout time.Duration)
 	if uint64(len(r.body)) > limit {
 		return nil, ErrRequestTooLarge
 	}
-	ctx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
 	response, err := c.next(ctx, c.start(r))
 	return response.body, err
 }
@@ -113,12 +118,14 @@ func (c *connection) next(ctx context.Context, e *exchange) (response, error) {
 	select {
 	case <-e.arrived:
 	case <-c.alive.Done():
-		return response{}, connectionLost(context.Cause(c.alive))
 	case <-ctx.Done():
 		return response{}, ErrTimeout
 	}
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
+	if len(e.responses) == 0 {
+		return response{}, connectionLost(context.Cause(c.alive))
+	}
 	r := e.responses[0]
 	if e.responses = e.responses[1:]; len(e.responses) > 0 {
 		e.arrived.notify()
@@ -131,7 +138,7 @@ func (c *connection) next(ctx context.Context, e *exchange) (response, error) {
 	return r, nil
 }
 
-// sendControl queues PING, CANCEL or TAKEN.
+// sendControl queues CANCEL or TAKEN.
 func (c *connection) sendControl(opcode byte, numbers ...uint32) {
 	m := message{opcode: opcode}
 	for _, number := range numbers {
@@ -143,14 +150,70 @@ func (c *connection) sendControl(opcode byte, numbers ...uint32) {
 	c.wake.notify()
 }
 
-func (c *connection) writeLoop() error {
-	heartbeats := time.Tick(c.socket.heartbeat())
+func (c *connection) heartbeatLoop() error {
 	for {
 		select {
 		case <-c.alive.Done():
 			return nil
-		case <-heartbeats:
-			c.sendControl(opPing)
+		case <-time.After(c.socket.heartbeat()):
+			if err := c.onHeartbeat(); err != nil {
+				return err
+			}
+		}
+	}
+}
+
+// onHeartbeat sends PING, unless the connection is idle. It returns an error to end the connection.
+func (c *connection) onHeartbeat() error {
+	c.mutex.Lock()
+	defer c.mutex.Unlock()
+	c.timed = c.oldestRequest()
+	if c.timed == nil && c.retired.Load() {
+		return errors.New("the client left this member")
+	}
+	if len(c.pending) == 0 {
+		return nil
+	}
+	limit := silentHeartbeats
+	if c.timed != nil {
+		limit *= c.timed.patience
+	}
+	if int(c.socket.silent.Add(1)) >= limit {
+		return errTooSlow
+	}
+	c.pings++
+	c.control = append(c.control, message{opcode: opPing, payload: little.AppendUint32(nil, c.pings)})
+	c.wake.notify()
+	return nil
+}
+
+// oldestRequest returns nil if only streams are open.
+func (c *connection) oldestRequest() (oldest *exchange) {
+	for id, e := range c.pending {
+		// Only requests that have been sent use credit. Ids wrap around.
+		if e.creditUsed > 0 && (oldest == nil || c.lastID-id > c.lastID-oldest.id) {
+			oldest = e
+		}
+	}
+	return oldest
+}
+
+// onPong counts a PONG against the oldest request, unless a slow link has delayed the PONG too.
+func (c *connection) onPong(payload []byte) error {
+	e := c.timed
+	if e != nil && c.pending[e.id] == e && bytes.Equal(payload, little.AppendUint32(nil, c.pings)) {
+		if e.pongs++; e.pongs >= (latePongs+len(e.body)/bytesPerPong)*e.patience {
+			return errTooSlow
+		}
+	}
+	return nil
+}
+
+func (c *connection) writeLoop() error {
+	for {
+		select {
+		case <-c.alive.Done():
+			return nil
 		case <-c.wake:
 			for _, m := range c.takeOutgoing() {
 				if err := c.socket.send(m); err != nil {
@@ -187,7 +250,7 @@ func (c *connection) takeOutgoing() []message {
 
 func (c *connection) readLoop() error {
 	for {
-		m, err := c.socket.receive(3 * c.socket.heartbeat())
+		m, err := c.socket.receive()
 		if err == nil {
 			err = c.handle(m)
 		}
@@ -204,6 +267,8 @@ func (c *connection) handle(m message) error {
 	switch m.opcode {
 	case opLeaving:
 		c.retire()
+	case opPong:
+		return c.onPong(m.payload)
 	case opCredit:
 		c.credit = little.Uint64(m.payload)
 	case opResponses:

@@ -10,6 +10,7 @@ const (
 	headerBytes       = 32
 	requestItemBytes  = 24
 	responseItemBytes = 16
+	pieceBytes        = 16 << 10
 )
 
 const (
@@ -18,12 +19,14 @@ const (
 	opRequests  = 3
 	opResponses = 4
 	opPing      = 5
+	opPong      = 6
 	opGoodbye   = 7
 	opError     = 8
 	opCredit    = 9
 	opCancel    = 11
 	opTaken     = 12
 	opLeaving   = 13
+	opPiece     = 14
 )
 
 const (
@@ -44,6 +47,7 @@ var (
 	kindTxn            = kind{number: 4, write: true}
 	kindCompact        = kind{number: 5, write: true}
 	kindPutBatch       = kind{number: 6, write: true, batch: true}
+	kindPublish        = kind{number: 7, write: true, batch: true}
 	kindSessionClose   = kind{number: 17}
 	kindLeaseGrant     = kind{number: 19, write: true}
 	kindLeaseRevoke    = kind{number: 20, write: true}
@@ -69,6 +73,7 @@ type request struct {
 	window   uint32
 	sequence uint64
 	body     []byte
+	patience int // a factor for its time limits
 }
 
 type response struct {

@@ -38,6 +38,11 @@ func (c *Client) PutBatch(ctx context.Context, r *kvnodepb.PutBatch) (*kvnodepb.
 	return do(ctx, c, kindPutBatch, r, new(kvnodepb.BatchResponse))
 }
 
+// Publish applies many puts and deletes at one revision, or none of them.
+func (c *Client) Publish(ctx context.Context, r *kvnodepb.PublishRequest) (*kvnodepb.BatchResponse, error) {
+	return do(ctx, c, kindPublish, r, new(kvnodepb.BatchResponse))
+}
+
 // LeaseGrant creates a lease. Its TTL is in seconds.
 func (c *Client) LeaseGrant(ctx context.Context, r *pb.LeaseGrantRequest) (*pb.LeaseGrantResponse, error) {
 	return do(ctx, c, kindLeaseGrant, r, new(pb.LeaseGrantResponse))

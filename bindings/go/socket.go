@@ -3,7 +3,9 @@ package kvnode
 import (
 	"context"
 	"net"
+	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/go-zeromq/zmq4"
@@ -13,24 +15,22 @@ import (
 	"kvnode/kvnodepb"
 )
 
-const helloTimeout = 5 * time.Second
-
 // A socket is a DEALER on one TCP connection, so it never reconnects by itself.
 type socket struct {
 	tcp     net.Conn
 	dealer  *zmq4.Conn
 	limits  kvnodepb.HelloOk
 	sending sync.Mutex
+	pieces  []byte       // the start of a long message
+	silent  atomic.Int32 // heartbeats since anything arrived
 }
 
-// dial connects to host:port, sends HELLO and waits for HELLO_OK.
+// dial connects to host:port, sends HELLO and waits for HELLO_OK until ctx ends.
 func dial(ctx context.Context, address string, hello *kvnodepb.Hello) (*socket, error) {
 	payload, err := proto.Marshal(hello)
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, helloTimeout)
-	defer cancel()
 	tcp, err := new(net.Dialer).DialContext(ctx, "tcp", address)
 	if err != nil {
 		return nil, connectionLost(err)
@@ -38,6 +38,7 @@ func dial(ctx context.Context, address string, hello *kvnodepb.Hello) (*socket, 
 	keepOpen := context.AfterFunc(ctx, func() { tcp.Close() })
 	s := &socket{tcp: tcp}
 	if err = s.greet(payload); err != nil {
+		tcp.Close()
 		if codeOf(err) == 0 {
 			err = connectionLost(err)
 		}
@@ -55,7 +56,7 @@ func (s *socket) greet(hello []byte) (err error) {
 		return err
 	}
 	for {
-		m, err := s.receive(helloTimeout)
+		m, err := s.receive()
 		if err != nil {
 			return err
 		}
@@ -65,23 +66,49 @@ func (s *socket) greet(hello []byte) (err error) {
 	}
 }
 
+// send writes a message, in pieces if it is long.
 func (s *socket) send(m message) error {
 	s.sending.Lock()
 	defer s.sending.Unlock()
-	return s.dealer.SendMsg(zmq4.NewMsg(m.encode()))
+	whole := m.encode()
+	if len(whole) <= pieceBytes {
+		return s.dealer.SendMsg(zmq4.NewMsg(whole))
+	}
+	for bytes := range slices.Chunk(whole, pieceBytes) {
+		piece := message{opcode: opPiece, count: uint32(len(whole)), payload: bytes}
+		if err := s.dealer.SendMsg(zmq4.NewMsg(piece.encode())); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// receiveWhole returns the next message, which may arrive in pieces.
+func (s *socket) receiveWhole() (message, error) {
+	for {
+		received, err := s.dealer.RecvMsg()
+		if err != nil {
+			return message{}, err
+		}
+		if received.Type == zmq4.CmdMsg {
+			continue
+		}
+		s.silent.Store(0)
+		m, err := decodeMessage(received.Bytes())
+		if m.opcode != opPiece {
+			return m, err
+		}
+		if s.pieces = append(s.pieces, m.payload...); len(s.pieces) >= int(m.count) {
+			whole := s.pieces
+			s.pieces = nil
+			return decodeMessage(whole)
+		}
+	}
 }
 
 // receive returns the next message. It returns ERROR as an error.
-func (s *socket) receive(timeout time.Duration) (message, error) {
-	s.tcp.SetReadDeadline(time.Now().Add(timeout))
-	received, err := s.dealer.RecvMsg()
-	for err == nil && received.Type == zmq4.CmdMsg {
-		received, err = s.dealer.RecvMsg()
-	}
-	if err != nil {
-		return message{}, err
-	}
-	m, err := decodeMessage(received.Bytes())
+func (s *socket) receive() (message, error) {
+	m, err := s.receiveWhole()
 	if m.opcode == opError {
 		err = Code(little.Uint32(m.payload)).explained(m.payload[4:])
 	}

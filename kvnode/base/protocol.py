@@ -37,7 +37,7 @@ HEADER = (
     Field("u8", "opcode", "opcode"),
     Field("u8", "flags", "flags, 0"),
     Field("u16", "", "0"),
-    Field("u32", "count", "count: items that follow in REQUESTS and RESPONSES"),
+    Field("u32", "count", "count: items that follow in REQUESTS and RESPONSES; a length in PIECE"),
     Field("u32", "", "0"),
     Field("u64", "session", "session, 0 = none (REQUESTS, GOODBYE)"),
     Field("u64", "lowest", "lowest open sequence (REQUESTS)"),
@@ -92,6 +92,8 @@ class Opcode(IntEnum):
     CANCEL = 11
     TAKEN = 12
     LEAVING = 13
+    PIECE = 14
+    RECEIVING = 15
 
 
 MESSAGES: dict[Opcode, tuple[str, str]] = {
@@ -108,6 +110,8 @@ MESSAGES: dict[Opcode, tuple[str, str]] = {
     Opcode.CANCEL: ("client", "u32 id of the request to cancel; see Streams"),
     Opcode.TAKEN: ("client", "u32 id of a stream, u32 bytes consumed from it; see Streams"),
     Opcode.LEAVING: ("gateway", "nothing; the gateway is stopping: see The end of a connection"),
+    Opcode.PIECE: ("both", "the next bytes of a message of `count` bytes; see Long messages"),
+    Opcode.RECEIVING: ("gateway", "nothing; a PIECE has arrived: see Long messages"),
 }
 """The sender of each message, and the content after its header."""
 
@@ -187,7 +191,8 @@ class Limit(IntEnum):
     """Fixed numbers of the protocol."""
 
     PART_BYTES = 256 << 10
-    HEARTBEAT_MS = 10_000
+    PIECE_BYTES = 16 << 10
+    HEARTBEAT_MS = 1_000
     HELLO_MS = 5_000
     SILENT_MS = 60_000
     CREDIT_BYTES = 64 << 20
@@ -197,6 +202,7 @@ class Limit(IntEnum):
 
 LIMITS = {
     Limit.PART_BYTES: "largest body of one response in a stream",
+    Limit.PIECE_BYTES: "a longer message is sent in pieces of this size",
     Limit.HEARTBEAT_MS: "the value of heartbeat_ms in HelloOk",
     Limit.HELLO_MS: "a connection is closed if no HELLO arrives within this time",
     Limit.SILENT_MS: "a connection is closed after this much silence, unless a response is due",

@@ -1,13 +1,12 @@
-"""A client's connection to etcd's gRPC API, with TLS and keepalive pings.
+"""A client's connection to etcd's gRPC API, with TLS and heartbeats.
 
 It moves bytes between an asyncio transport and `_core/client/grpc_calls`.
 Caller: grpc_link, which opens a new channel when this one is lost.
 
 Invariants:
   1. Every call gets a final status, even if the connection is lost or silent.
-  2. A server that is silent for QUIET_SECONDS during a call is pinged, at most once every
-     PING_SECONDS: etcd closes connections that ping more often than every 5 seconds, or that keep
-     pinging without an open call. The channel closes if a ping takes PING_TIMEOUT_SECONDS.
+  2. While calls are open, the server gets a probe at each heartbeat, and more inside a long
+     request. The channel closes only if no byte arrives for several heartbeats.
   3. The unread bytes of a stream are bounded, because `GrpcStream` makes the server wait.
 """
 
@@ -15,7 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from functools import partial
 from socket import gaierror
 from ssl import SSLCertVerificationError, SSLContext, SSLError
@@ -23,16 +22,15 @@ from typing import Any
 
 from kvnode._core.client.grpc_calls import MESSAGE, UNPROCESSED, Call, GrpcCalls
 from kvnode.base.certificate_errors import EXPLANATIONS
-from kvnode.client.endpoints import Endpoint, look_up
+from kvnode.base.protocol import Limit
+from kvnode.client.endpoints import Endpoint
 from kvnode.client.futures import wait_next
 from kvnode.client.link import ConnectionLost, Stream
 
 READ_BYTES = 256 << 10
 FRESH_SECONDS = 0.01
 """After a longer pause the program may have blocked its loop, and missed a disconnection."""
-QUIET_SECONDS = 1.0
-PING_SECONDS = 5.5
-PING_TIMEOUT_SECONDS = 5.0
+HEARTBEAT_SECONDS = 1.0
 
 UNREAD_BYTES_MAX = 4 << 20
 """A stream with more unread bytes than this makes the server wait."""
@@ -42,9 +40,13 @@ Classify = Callable[[int, bytes], Exception]
 
 
 class GrpcChannel(asyncio.BufferedProtocol):
-    """A connection to an http:// or https:// endpoint. Call `open` once before using it."""
+    """A connection to an http:// or https:// endpoint. Call `open` once before using it.
 
-    def __init__(self, endpoint: Endpoint) -> None:
+    silence_limit: returns the number of heartbeats for which the server may be silent.
+    """
+
+    def __init__(self, endpoint: Endpoint, silence_limit: Callable[[], int]) -> None:
+        self._silence_limit = silence_limit
         self.endpoint = endpoint.url
         self.close_reason = ""      # empty until the connection is closed
         self._loop = asyncio.get_running_loop()
@@ -52,21 +54,26 @@ class GrpcChannel(asyncio.BufferedProtocol):
         self._transport: Any = None
         self._buffer = memoryview(bytearray(READ_BYTES))
         self._writable = False
-        self._address = endpoint
-        self._calls = GrpcCalls(endpoint.scheme.encode(), endpoint.authority.encode())
+        self._host = endpoint.host
+        self._calls = GrpcCalls(
+            endpoint.scheme.encode(), endpoint.authority.encode(), Limit.PIECE_BYTES)
         self._flush_scheduled = False
         self._retiring = False
-        self._pinged_at = 0.0
-        self._answered = asyncio.Event()    # set if anything has arrived since the last ping
-        self._answered.set()
+        self._silent_heartbeats = 0
+        self._answered = asyncio.Event()    # set whenever anything arrives
         self._keepalive: Any = None
 
     # --- opening and closing ----------------------------------------------------------------------
 
-    async def open(self, context: SSLContext | None) -> None:
+    async def open(
+        self, find_address: Callable[[], Awaitable[Endpoint]], context: SSLContext | None
+    ) -> None:
         """Connects, and waits for the server's first frame. Errors: ConnectionLost."""
         try:
-            await self._connect(context)
+            address = await find_address()
+            await self._loop.create_connection(
+                lambda: self, address.host, address.port, ssl=context,
+                server_hostname=self._host if context else None)
             while not self._calls.got_settings and not self.close_reason:
                 await wait_next(self._answered)
         except OSError as error:
@@ -76,19 +83,6 @@ class GrpcChannel(asyncio.BufferedProtocol):
             raise
         if self.close_reason:
             raise ConnectionLost(self.close_reason)
-
-    async def _connect(self, context: SSLContext | None) -> None:
-        """Tries each address of the host. Errors: OSError."""
-        addresses = await look_up(self._address)
-        for address in addresses:
-            try:
-                await self._loop.create_connection(
-                    lambda: self, address.host, address.port, ssl=context,
-                    server_hostname=self._address.host if context else None)
-                return
-            except OSError as error:
-                if address is addresses[-1] or isinstance(error, SSLError):
-                    raise
 
     def close(self, reason: str = "the client was closed") -> None:
         """Closes the connection and fails its open calls."""
@@ -116,7 +110,7 @@ class GrpcChannel(asyncio.BufferedProtocol):
     def fresh(self) -> bool:
         """Whether a call can start without `check`."""
         if len(self._calls):
-            return self.usable
+            return self.usable and self._silent_heartbeats < 2      # no probe is overdue
         return self.usable and self._loop.time() < self.last_received + FRESH_SECONDS
 
     def retire(self) -> None:
@@ -140,13 +134,14 @@ class GrpcChannel(asyncio.BufferedProtocol):
         return stream
 
     async def check(self) -> None:
-        """Pings after an idle period, so that a dead connection does not leave a write in doubt."""
-        if self.fresh() or not self.usable or self._loop.time() < self.last_received + PING_SECONDS:
+        """Probes a quiet server, so that a dead connection does not leave a write in doubt."""
+        quiet = self._loop.time() - self.last_received
+        if self.fresh() or not self.usable or quiet < HEARTBEAT_SECONDS:
             return
-        self._ping()
-        timer = self._loop.call_later(QUIET_SECONDS, self._fail, "no response to a ping")
+        self._probe()
+        timer = self._loop.call_later(HEARTBEAT_SECONDS, self._give_up_if_idle)
         try:
-            await self._answered.wait()
+            await wait_next(self._answered)
         finally:
             timer.cancel()
 
@@ -158,8 +153,7 @@ class GrpcChannel(asyncio.BufferedProtocol):
             waiter(UNPROCESSED, b"the connection accepts no more calls")
             return None
         if self._keepalive is None:
-            self.last_received = max(self.last_received, self._loop.time())
-            self._keepalive = self._loop.call_later(QUIET_SECONDS, self._check_liveness)
+            self._keepalive = self._loop.call_later(HEARTBEAT_SECONDS, self._on_heartbeat)
         if len(self._calls) == 1:
             self._flush()       # nothing else can share its packet
         else:
@@ -204,7 +198,7 @@ class GrpcChannel(asyncio.BufferedProtocol):
         return self._buffer
 
     def buffer_updated(self, size: int) -> None:
-        self.last_received = self._loop.time()
+        self.last_received, self._silent_heartbeats = self._loop.time(), 0
         try:
             events = self._calls.receive(self._buffer[:size])
         except ValueError as error:
@@ -219,26 +213,26 @@ class GrpcChannel(asyncio.BufferedProtocol):
 
     # --- keepalive --------------------------------------------------------------------------------
 
-    def _check_liveness(self) -> None:
-        """While calls are open, pings a quiet server, and closes if the ping times out."""
+    def _on_heartbeat(self) -> None:
         self._keepalive = None
-        if self.close_reason or not self._calls:
+        if not self._calls and not self._silent_heartbeats:
             return
-        now = self._loop.time()
-        due = max(self.last_received + QUIET_SECONDS, self._pinged_at + PING_SECONDS)
-        if self._answered.is_set() and now >= due:
-            self._ping()
-        if not self._answered.is_set():
-            due = self._pinged_at + PING_TIMEOUT_SECONDS
-            if now >= due:
-                self._fail(f"silent for {now - self.last_received:.1f} s")
-        if not self.close_reason:
-            self._keepalive = self._loop.call_at(due, self._check_liveness)
+        self._silent_heartbeats += 1
+        if self._silent_heartbeats >= self._silence_limit():
+            self._give_up()
+        else:
+            self._keepalive = self._loop.call_later(HEARTBEAT_SECONDS, self._on_heartbeat)
+            self._probe()
 
-    def _ping(self) -> None:
-        self._pinged_at = self._loop.time()
-        self._answered.clear()
-        self._calls.ping()
+    def _give_up_if_idle(self) -> None:
+        if not self._calls:
+            self._give_up()
+
+    def _give_up(self) -> None:
+        self._fail(f"silent for {self._loop.time() - self.last_received:.1f} s")
+
+    def _probe(self) -> None:
+        self._calls.probe()
         self._flush()
 
 

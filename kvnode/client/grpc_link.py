@@ -7,14 +7,15 @@ Invariants:
   1. A write is resent only if it was certainly not executed: its connection accepted no more calls,
      or it was refused before it was proposed (no leader, an expired token).
   2. Wherever a call waits, its deadline ends the wait.
-  3. Endpoints are tried in turn. The pause doubles after each failed round, up to
+  3. Addresses are tried in turn. The pause doubles after each failed round, up to
      PAUSE_SECONDS_MAX. Nothing is tried while no call is waiting.
-  4. A member that misses one renewal of a lease is left. Pings would take longer than a lease has.
+  4. A member that misses one renewal of a lease is left. A short lease can't wait for heartbeats.
 """
 
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Sequence
 from ssl import SSLContext
 from typing import Any
@@ -85,7 +86,7 @@ class GrpcLink(Link):
         in_doubt = False        # it is a write, and an attempt may have been executed
         loop = self.loop
         deadline = None if timeout is None else loop.time() + timeout
-        refused_by: set[str] = set()
+        refusals: Counter[str] = Counter()
         while True:
             channel = self._channel
             if channel is None or not self._logged_in or not channel.fresh():
@@ -116,7 +117,7 @@ class GrpcLink(Link):
                 if kind == Kind.LEASE_KEEP_ALIVE:
                     self._leave(channel, silent=channel.last_received == heard_at)
                 raise self.timeout_error(not reads)
-            error = self._classify(channel, status, payload, token, refused_by)
+            error = self._classify(channel, status, payload, token, refusals)
             if isinstance(error, AppliedError):
                 raise error
             if isinstance(error, RequestError):
@@ -125,7 +126,7 @@ class GrpcLink(Link):
             in_doubt |= error.in_doubt and not reads
             if in_doubt and not safe:
                 raise uncertain_if(True, error)
-            if safe and len(refused_by) == len(self._endpoints):
+            if safe and self._addresses.all_refused(refusals):
                 wants_leader = False        # a serializable read works without a leader
 
     async def stream(self, kind: Kind) -> GrpcStream:
@@ -136,7 +137,7 @@ class GrpcLink(Link):
         metadata = token + _LEADER if kind is Kind.WATCH else token
         return channel.stream(
             path, metadata, kind is not Kind.WATCH,
-            lambda status, payload: self._classify(channel, status, payload, token, set()))
+            lambda status, payload: self._classify(channel, status, payload, token, Counter()))
 
     def forget_token(self) -> None:
         if self._login.renews:
@@ -153,7 +154,7 @@ class GrpcLink(Link):
 
     def _classify(
         self, channel: GrpcChannel, status: int, payload: bytes, token: tuple[bytes, ...],
-        refused_by: set[str],
+        refusals: Counter[str],
     ) -> RequestError | AppliedError | ConnectionLost:
         """Returns the error of a failed call or stream.
 
@@ -181,18 +182,18 @@ class GrpcLink(Link):
                 self._count_failure(text)
         elif error.code in _TRY_ELSEWHERE:
             self._fail_over(channel, text)
-            refused_by.add(channel.endpoint)
-            if error.code in _MEMBER_SPECIFIC and len(refused_by) == len(self._endpoints):
+            refusals[channel.endpoint] += 1
+            if error.code in _MEMBER_SPECIFIC and self._addresses.all_refused(refusals):
                 return error
         else:
             return error
         return ConnectionLost(text, error.code, in_doubt=error.code in MAYBE)
 
     def _fail_over(self, channel: GrpcChannel, reason: str) -> None:
-        """Retires a channel, so that new calls go to the next endpoint."""
+        """Retires a channel, so that new calls go to the next address."""
         if channel is self._channel:
             self._channel = None
-            self._endpoints.rotate(-1)
+            self._addresses.advance()
             self._count_failure(reason)
         channel.retire()
 
@@ -200,7 +201,7 @@ class GrpcLink(Link):
         """Leaves a member that missed a renewal. If it is silent, watches and calls leave too."""
         reason = f"{channel.endpoint}: a lease was not renewed in time"
         self._fail_over(channel, reason)
-        if silent and len(self._endpoints) > 1:
+        if silent and len(self._addresses) > 1:
             channel.close(reason)
 
     def _count_failure(self, reason: str) -> None:
@@ -210,7 +211,7 @@ class GrpcLink(Link):
         self._failed_at = now
         self._last_error = reason
         self._failures += 1
-        rounds, rest = divmod(self._failures, len(self._endpoints))
+        rounds, rest = divmod(self._failures, len(self._addresses))
         if rest == 0 and rounds > 1:
             self._resume_at = now + min(PAUSE_SECONDS * 2.0 ** min(rounds, 10), PAUSE_SECONDS_MAX)
             self._outage.note(now, reason)
@@ -261,7 +262,7 @@ class GrpcLink(Link):
                 if self._channel is not None:
                     self._fail_over(self._channel, str(error))
                 else:
-                    self._endpoints.rotate(-1)
+                    self._addresses.advance()
                     self._count_failure(str(error))
             except Exception as error:
                 outcome = error
@@ -269,17 +270,18 @@ class GrpcLink(Link):
             resolve(ready, outcome)
 
     async def _open(self) -> GrpcChannel:
-        endpoint = self._endpoints[0]
-        channel = GrpcChannel(endpoint)
+        endpoint = self._addresses.endpoint
+        channel = GrpcChannel(endpoint, self._silence_limit)
         context = None
         if endpoint.scheme == "https":
             context = self._context = self._context or self._credentials.context()
         timeout = self._connect_timeout()
         try:
             async with asyncio.timeout(timeout):
-                await channel.open(context)
+                await channel.open(self._addresses.current, context)
         except TimeoutError:
-            raise ConnectionLost(f"{endpoint.url}: cannot connect in {timeout:g} s") from None
+            raise self._connect_timed_out(f"cannot connect in {timeout:g} s") from None
+        self._connect_timeouts = 0
         self._channels = [one for one in self._channels if not one.close_reason]
         self._channels.append(channel)
         return channel
@@ -295,7 +297,7 @@ class GrpcLink(Link):
             if status == 0:
                 token = AuthenticateResult.decode(payload).token
             else:
-                error = self._classify(channel, status, payload, (), set())
+                error = self._classify(channel, status, payload, (), Counter())
                 if getattr(error, "code", None) != Code.AUTH_NOT_ENABLED:
                     raise error
                 token = ""

@@ -18,14 +18,16 @@ from typing import Any, Protocol
 from kvnode._core.client.forks import current_process
 from kvnode.base.codes import Kind
 from kvnode.base.errors import CallerError, PeerError, UnavailableError, UncertainError
+from kvnode.client.addresses import Addresses
 from kvnode.client.credentials import Credentials, Login
 from kvnode.client.endpoints import Endpoint
 from kvnode.client.futures import wait_next
 from kvnode.client.results import decode
 
-CONNECT_SECONDS = 2.0
-CONNECT_SECONDS_FIRST = 1.0
-"""The connect timeout while there are endpoints that have not been tried."""
+CONNECT_SECONDS = 1.0, 2.0, 4.0, 8.0
+"""The time for connecting. It grows each time that all addresses have been too slow."""
+SILENT_HEARTBEATS = 3
+"""A member is lost if nothing arrives from it before this many heartbeats."""
 FAILURES_RESET_SECONDS = 10.0
 """After this long without a failure, the next failure counts as the first."""
 IN_DOUBT = "the request may have been executed"
@@ -124,7 +126,8 @@ class Link:
         self.loop = asyncio.get_running_loop()
         self.process = current_process()
         self.tasks: set[asyncio.Task[Any]] = set()
-        self._endpoints = deque(endpoints)      # the first is in use or is tried next
+        self._addresses = Addresses(endpoints, self.spawn)
+        self._connect_timeouts = 0              # since a member last responded
         self._credentials = credentials
         self._login = login
         self._closed = False
@@ -213,12 +216,27 @@ class Link:
             raise CallerError("this object was opened before a fork: open it again in the child")
 
     def _connect_timeout(self) -> float:
-        untried = len(self._endpoints) > 1 and self._failures < len(self._endpoints)
-        return CONNECT_SECONDS_FIRST if untried else CONNECT_SECONDS
+        """Returns the seconds for the next handshake. An only member gets more from the start."""
+        count = len(self._addresses)
+        rounds = self._connect_timeouts // count + (count == 1)
+        return CONNECT_SECONDS[min(rounds, len(CONNECT_SECONDS) - 1)]
+
+    def _connect_timed_out(self, reason: str) -> ConnectionLost:
+        """Counts a handshake that took too long, and returns its error."""
+        self._connect_timeouts += 1
+        endpoint = self._addresses.endpoint
+        if not self._addresses.resolved:
+            reason = f"DNS has not answered for {endpoint.host}"
+        return ConnectionLost(f"{endpoint.url}: {reason}")
+
+    def _silence_limit(self) -> int:
+        """Returns the heartbeats for which a member may be silent. An only member gets more."""
+        return SILENT_HEARTBEATS * (2 if len(self._addresses) == 1 else 1)
 
     def timeout_error(self, in_doubt: bool) -> PeerError:
         """Returns the error for a call that timed out. in_doubt: a write may be executed."""
-        text = f"no response from {', '.join(sorted(one.url for one in self._endpoints))} in time; "
+        urls = sorted(one.url for one in self._addresses.endpoints)
+        text = f"no response from {', '.join(urls)} in time; "
         reason = f": {self._last_error}" if self._last_error else ""
         if in_doubt:
             return UncertainError(f"{text}{IN_DOUBT}{reason}")

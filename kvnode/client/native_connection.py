@@ -1,6 +1,7 @@
 """A native-protocol connection to one endpoint: a ZeroMQ DEALER, with or without CURVE keys.
 
-It sends and delivers whole messages and detects a lost connection. It knows nothing about requests.
+It sends and delivers whole messages, which travel in pieces if they are long, and it detects a
+closed connection. It knows nothing about requests.
 Caller: `native_link`, which opens a new connection after any failure.
 
 Invariants:
@@ -16,14 +17,17 @@ from __future__ import annotations
 
 import asyncio
 import weakref
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from math import inf
 
 import zmq
 from zmq.utils.monitor import parse_monitor_message
 
-from kvnode.client.endpoints import Endpoint, look_up
+from kvnode.base.errors import DecodeError
+from kvnode.client.endpoints import Endpoint
 from kvnode.client.link import ConnectionLost
+from kvnode.net import native
 
 READ_MESSAGES_MAX = 64
 """The limit for one turn of the loop, so that other callbacks get to run."""
@@ -44,24 +48,28 @@ _FAILURES: dict[int, str] = {
 class NativeConnection:
     """Calls `on_message` for each message, and `on_lost` at most once.
 
+    address: finds the address of `endpoint` to connect to, or raises OSError.
     curve_keys: the client's secret key and the server's public key, or None for no encryption.
     Errors: ConnectionLost if the process has no descriptors left.
     """
 
     def __init__(
-        self, endpoint: Endpoint, curve_keys: tuple[str, str] | None,
-        on_message: Callable[[bytes], None], on_lost: Callable[[ConnectionLost], None],
+        self, endpoint: Endpoint, address: Callable[[], Awaitable[Endpoint]],
+        curve_keys: tuple[str, str] | None, on_message: Callable[[bytes], None],
+        on_lost: Callable[[ConnectionLost], None],
     ) -> None:
         self.endpoint = endpoint.url
         self._loop = loop = asyncio.get_running_loop()
         self.last_sent = self.last_received = loop.time()
+        self.last_piece = -inf              # when a piece last arrived at either end
+        self.silent_heartbeats = 0          # the caller counts them, and any input resets them
+        self._joiner = native.Joiner()
         self._encrypted = curve_keys is not None
         self._on_message = on_message
         self._on_lost = on_lost
         self._closed = False
         self._connected = False
         self._early: list[bytes] = []       # messages that wait for ZeroMQ's handshake
-        self._addresses: list[str] = []     # the first is in use
         try:
             self._socket = _new_dealer(curve_keys)
             self._monitor = self._socket.get_monitor_socket(
@@ -73,13 +81,11 @@ class NativeConnection:
         self._finalizer.atexit = False
         loop.add_reader(self._socket.fileno(), self.read)
         loop.add_reader(self._monitor.fileno(), self._read_events)
-        self._opening = loop.create_task(self._open(endpoint))
+        self._opening = loop.create_task(self._open(address))
 
-    async def _open(self, endpoint: Endpoint) -> None:
+    async def _open(self, address: Callable[[], Awaitable[Endpoint]]) -> None:
         try:
-            # libzmq would try only the first address of a name.
-            self._addresses = [address.url for address in await look_up(endpoint)]
-            self._socket.connect(self._addresses[0])
+            self._socket.connect((await address()).url)
         except (OSError, zmq.ZMQError) as error:
             self._fail(f"cannot connect: {error.strerror}")
         self._read_events()
@@ -91,7 +97,8 @@ class NativeConnection:
             self._early.append(message)
             return
         with suppress(zmq.Again):       # the connection is gone, which the monitor reports
-            self._socket.send(message, zmq.DONTWAIT)
+            for piece in native.split(message):
+                self._socket.send(piece, zmq.DONTWAIT)
         if _readable(self._socket):
             self._loop.call_soon(self.read)
 
@@ -102,8 +109,16 @@ class NativeConnection:
                 return
             # A message is one frame. The decoder rejects the parts of a multi-frame message.
             message = self._socket.recv()
-            self.last_received = self._loop.time()
-            self._on_message(message)
+            self.last_received, self.silent_heartbeats = self._loop.time(), 0
+            try:
+                whole = self._joiner.add(message)
+            except DecodeError as error:
+                self._lose(str(error))
+                return
+            if whole is None:
+                self.last_piece = self.last_received
+            else:
+                self._on_message(whole)
         self._loop.call_soon(self.read)
 
     def close(self, goodbye: bytes = b"") -> None:
@@ -126,9 +141,6 @@ class NativeConnection:
                 self._connected = True
                 while self._early:
                     self.send(self._early.pop(0))
-            elif event == zmq.EVENT_CONNECT_RETRIED and len(self._addresses) > 1:
-                self._socket.disconnect(self._addresses.pop(0))
-                self._socket.connect(self._addresses[0])
             elif event == zmq.EVENT_CONNECT_RETRIED or self._connected or self._encrypted:
                 self._fail(_FAILURES[event])
             else:
@@ -137,6 +149,9 @@ class NativeConnection:
     def _fail(self, reason: str) -> None:
         while not self._closed and _readable(self._socket):
             self.read()     # messages that arrived before the failure
+        self._lose(reason)
+
+    def _lose(self, reason: str) -> None:
         if not self._closed:
             self.close()
             self._on_lost(ConnectionLost(f"{self.endpoint}: {reason}"))

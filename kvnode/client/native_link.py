@@ -18,12 +18,14 @@ Invariants:
      doubt. It is resent in a new session. With an attempt in doubt, its outcome stays unknown.
   6. The timer runs only while requests or streams are open, so an idle client sends no PING. Its
      next request reconnects if the gateway may have dropped the connection.
+  7. Only the caller's deadline ends a transfer that is moving. A gateway is lost if nothing arrives
+     from it, and a response is late if PONGs overtake it ("Heartbeats" in docs/protocol.md).
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Sequence
 from typing import Any
 
@@ -35,11 +37,19 @@ from kvnode.base.errors import (
     UnavailableError,
     UncertainError,
 )
-from kvnode.base.protocol import VERSION, Opcode, State
+from kvnode.base.protocol import VERSION, Limit, Opcode, State
 from kvnode.client.credentials import TOKEN_REFUSED, Credentials, Login
 from kvnode.client.endpoints import Endpoint
 from kvnode.client.futures import reject, resolve
-from kvnode.client.link import CLOSED, IN_DOUBT, ConnectionLost, Link, Receiver, uncertain_if
+from kvnode.client.link import (
+    CLOSED,
+    IN_DOUBT,
+    SILENT_HEARTBEATS,
+    ConnectionLost,
+    Link,
+    Receiver,
+    uncertain_if,
+)
 from kvnode.client.messages import message
 from kvnode.client.native_connection import NativeConnection
 from kvnode.client.native_stream import NativeStream
@@ -52,15 +62,12 @@ BURST_REQUESTS = 256
 """This many requests are sent without waiting for the end of the turn. The node then executes them
 while the program makes the next ones. Otherwise each side would be idle while the other works."""
 
-ATTEMPT_SECONDS = 1.0
-"""An unanswered request is resent on a new connection after this long. The time doubles with each
-attempt, up to 8 times this. The bytes in flight extend it, at ATTEMPT_BYTES_PER_SECOND."""
-ATTEMPT_BYTES_PER_SECOND = 16 << 20
-
-HEARTBEAT_SECONDS = 5.0
-"""The heartbeat interval until a gateway announces its own."""
-STALE_HEARTBEATS = 2
-"""A gateway may drop a client that has sent nothing for more heartbeats than this."""
+LATE_PONGS = 2
+"""A request is resent on a new connection after this many PONGs have overtaken its response."""
+BYTES_PER_PONG = 2 << 20
+"""A large request takes long to replicate, so it may wait one more PONG for each so many bytes."""
+STALE_SECONDS = Limit.SILENT_MS / 3000
+"""An idle connection is replaced after this long, well before the gateway would drop it."""
 BACKOFF_SECONDS = (0.02, 0.05, 0.1, 0.2, 0.4, 0.8, 1.6)
 
 TRY_ELSEWHERE = AGAIN - {Code.AUTH_OLD_REVISION}
@@ -88,12 +95,14 @@ class NativeLink(Link):
         self._name = name
         self._uses_session = session
         self._connection: NativeConnection | None = None
-        self._refusing: set[str] = set()    # endpoints that sent a MEMBER_SPECIFIC refusal
+        self._refusals: Counter[str] = Counter()    # MEMBER_SPECIFIC ones, by endpoint
         self._handshaken = False            # the last HELLO was answered
         self._late = False                  # we left the last connection because it was too slow
         self._hello_deadline = NEVER
-        self._heartbeat = HEARTBEAT_SECONDS
-        self._pinged_at = 0.0
+        self._heartbeat = Limit.HEARTBEAT_MS / 1000
+        self._heartbeat_at = NEVER
+        self._pings = 0
+        self._timed: Request | None = None  # the oldest resendable request at the last PING
         self._credit = 0
         self._switching = False             # switch endpoints as soon as no request can get lost
         self._draining = False              # the gateway is shutting down: send it nothing new
@@ -107,7 +116,7 @@ class NativeLink(Link):
         self._last_id = 0
         self._streams: dict[int, NativeStream] = {}
         self._hello_waiters: list[Any] = []
-        self._next_due = NEVER              # no request times out or is resent before this time
+        self._next_due = NEVER              # no request times out before this time
         self._scheduled = False
         self._timer: Any = None
         self._timer_at = NEVER
@@ -116,7 +125,7 @@ class NativeLink(Link):
 
     @property
     def endpoint(self) -> str:
-        return self._endpoints[0].url if self._handshaken else ""
+        return self._addresses.endpoint.url if self._handshaken else ""
 
     async def call(
         self, kind: int, body: bytes, timeout: float | None = None, repeats: bool = False
@@ -222,7 +231,7 @@ class NativeLink(Link):
                 self._resume_at = 0.0
                 raise ConnectionLost(f"{connection.endpoint}: {self._last_error}")
             if connection is not None and waiting and not (self._sent or self._streams) and (
-                now - connection.last_sent > STALE_HEARTBEATS * self._heartbeat
+                now - connection.last_sent > STALE_SECONDS
             ):
                 self._disconnect(None)
                 connection = None
@@ -237,7 +246,7 @@ class NativeLink(Link):
                 if self._needs_session and not self._session.number:
                     self._start_handshake()
                 elif not self._draining:
-                    self._send_queue(connection, now)
+                    self._send_queue(connection)
         except (ConnectionLost, DecodeError) as error:
             self._fail_over(error)
         self._set_timer()
@@ -248,13 +257,16 @@ class NativeLink(Link):
             return not self._sent
         return self._switching and all(request.repeats for request in self._sent.values())
 
+    def _expects_input(self) -> bool:
+        return self._handshaken and bool(self._sent or self._streams or self._abandoned)
+
     def _set_timer(self) -> None:
         """Schedules the next check for timeouts, unless an earlier check is scheduled."""
-        when = min(self._next_due, self._hello_deadline)
+        if self._heartbeat_at == NEVER and self._expects_input():
+            self._heartbeat_at = self.loop.time() + self._heartbeat
+        when = min(self._next_due, self._hello_deadline, self._heartbeat_at)
         if self._resume_at and (self._queue or self._hello_waiters):
             when = min(when, self._resume_at)
-        if self._connection is not None and (self._sent or self._streams):
-            when = min(when, self.loop.time() + self._heartbeat / 4)
         if when < self._timer_at:
             if self._timer is not None:
                 self._timer.cancel()
@@ -285,37 +297,55 @@ class NativeLink(Link):
                 self._give_up(request)
                 continue
             self._next_due = min(self._next_due, request.deadline)
-            if request.resend_at <= now:
-                late = True
-            else:
-                self._next_due = min(self._next_due, request.resend_at)
-        if late and self._connection is not None:
-            self._late = True
-            raise ConnectionLost(f"{self._connection.endpoint}: a request was not answered in time")
+        connection = self._connection
+        # A renewal that waits for a long message says nothing about the member.
+        if late and connection and now > connection.last_piece + 2 * self._heartbeat:
+            raise self._too_late()
 
     def _check_liveness(self, connection: NativeConnection, now: float) -> None:
-        """Pings a quiet gateway, and gives up on a silent one within one heartbeat interval."""
-        if not self._handshaken:
+        """Gives up on a silent gateway, and sends the heartbeat's PING."""
+        if now >= self._hello_deadline:
+            # The response to a repeated HELLO may have to wait for other messages.
+            self._hello_deadline = connection.last_received + self._connect_timeout()
             if now >= self._hello_deadline:
-                raise ConnectionLost(f"{connection.endpoint}: no response to HELLO")
-        elif not (self._sent or self._streams):
+                raise self._connect_timed_out("no response to HELLO")
+        if now < self._heartbeat_at:
             return
-        elif self._pinged_at > connection.last_received:
-            if now - self._pinged_at >= self._heartbeat / 2:
-                raise ConnectionLost(f"{connection.endpoint}: no response to PING")
-        elif now - min(connection.last_received, connection.last_sent) >= self._heartbeat / 4:
-            self._pinged_at = now
-            connection.send(native.encode_message(Opcode.PING))
+        self._heartbeat_at = NEVER
+        if not self._expects_input():
+            return
+        self._timed = oldest = next((one for one in self._sent.values() if one.repeats), None)
+        connection.silent_heartbeats += 1
+        limit = SILENT_HEARTBEATS * oldest.patience if oldest else self._silence_limit()
+        if connection.silent_heartbeats >= limit:
+            if oldest:
+                oldest.patience *= 2
+            raise ConnectionLost(f"{connection.endpoint}: no response to PING")
+        self._pings += 1
+        connection.send(native.encode_message(Opcode.PING, b"%d" % self._pings))
+
+    def _on_pong(self, body: bytes) -> None:
+        """Counts a PONG against the oldest request, unless a slow link has delayed the PONG too."""
+        request = self._timed
+        if request and self._sent.get(request.id) is request and body == b"%d" % self._pings:
+            request.pongs += 1
+            if request.pongs >= (LATE_PONGS + request.cost // BYTES_PER_PONG) * request.patience:
+                request.patience *= 2
+                raise self._too_late()
+
+    def _too_late(self) -> ConnectionLost:
+        self._late = True
+        return ConnectionLost(f"{self._addresses.endpoint.url}: a request was not answered in time")
 
     # --- connections ------------------------------------------------------------------------------
 
     def _connect(self) -> None:
         self._connection = NativeConnection(
-            self._endpoints[0], self._curve_keys, self._on_message, self._fail_over)
+            self._addresses.endpoint, self._addresses.current, self._curve_keys, self._on_message,
+            self._fail_over)
         self._inflight_bytes = 0
         self._abandoned.clear()
         self._switching = self._draining = False
-        self._pinged_at = 0.0
         self._start_handshake()
 
     def _start_handshake(self) -> None:
@@ -347,10 +377,15 @@ class NativeLink(Link):
         try:
             header = native.decode_header(message)
             opcode = header.opcode
+            self._connect_timeouts = 0
             if opcode == Opcode.RESPONSES:
                 self._on_responses(native.decode_responses(message, header.items))
             elif opcode == Opcode.HELLO_OK:
                 self._on_hello_ok(native.decode_hello_ok(message))
+            elif opcode == Opcode.PONG:
+                self._on_pong(message[native.HEADER_BYTES :])
+            elif opcode == Opcode.RECEIVING and self._connection is not None:
+                self._connection.last_piece = self._connection.last_received
             elif opcode == Opcode.CREDIT:
                 self._credit = native.decode_credit(message)
             elif opcode == Opcode.LEAVING:
@@ -359,18 +394,18 @@ class NativeLink(Link):
                 self._schedule()
             elif opcode == Opcode.ERROR:
                 code, text = native.decode_error(message)
-                raise ConnectionLost(f"{self._endpoints[0].url}: {text}", code)
+                raise ConnectionLost(f"{self._addresses.endpoint.url}: {text}", code)
         except (ConnectionLost, DecodeError) as error:
             self._fail_over(error)
 
     def _on_hello_ok(self, limits: native.HelloOk) -> None:
         if limits.version != VERSION:
-            raise DecodeError(f"{self._endpoints[0].url} chose version {limits.version} of the "
-                              f"protocol, which this client does not speak")
+            raise DecodeError(f"{self._addresses.endpoint.url} chose version {limits.version} of "
+                              f"the protocol, which this client does not speak")
         self._handshaken = True
         self._hello_deadline = NEVER
         if self._late and not limits.leader:
-            self._last_error = f"{self._endpoints[0].url}: this member sees no leader"
+            self._last_error = f"{self._addresses.endpoint.url}: this member sees no leader"
         self._late = False
         self._token = limits.token or self._token
         self._credit = limits.credit_bytes or MESSAGE_BYTES
@@ -386,15 +421,15 @@ class NativeLink(Link):
         self._schedule()
 
     def _fail_over(self, error: Exception) -> None:
-        """Drops the connection and moves on to the next endpoint."""
+        """Drops the connection and moves on to the next address."""
         if self._closed:
             return
         in_handshake = not self._handshaken
         self._last_error = str(error)
         self._disconnect(ConnectionLost(str(error), getattr(error, "code", 0)))
-        self._endpoints.rotate(-1)
+        self._addresses.advance()
         self._failures += 1
-        rounds, rest = divmod(self._failures, len(self._endpoints))
+        rounds, rest = divmod(self._failures, len(self._addresses))
         if rest == 0:
             self._resume_at = self.loop.time() + _backoff(rounds)
             self._outage.note(self.loop.time(), self._last_error)
@@ -426,7 +461,8 @@ class NativeLink(Link):
         """Closes the connection. Requeues the sent requests that may be resent; fails the rest."""
         connection, self._connection = self._connection, None
         self._handshaken = False
-        self._hello_deadline = NEVER
+        self._hello_deadline = self._heartbeat_at = NEVER
+        self._timed = None
         if connection is not None and not self._closed:
             connection.close()
         streams, self._streams = self._streams, {}
@@ -436,7 +472,6 @@ class NativeLink(Link):
         for request in self._sent.values():
             if request.repeats:
                 request.in_doubt = request.kind not in READS
-                request.resend_at = NEVER
                 again.append(request)
             else:
                 self._fail(request, UncertainError(f"{error or self._last_error}; {IN_DOUBT}"))
@@ -451,13 +486,13 @@ class NativeLink(Link):
             if request.sequence and request.in_doubt:
                 self._fail(request, UncertainError(f"the session has ended; {IN_DOUBT}"))
             if request.sequence:
-                request.sequence, request.repeats, request.resend_at = 0, False, NEVER
+                request.sequence, request.repeats = 0, False
         self._session = Session()
         self._session_lost = False
 
     # --- sending ----------------------------------------------------------------------------------
 
-    def _send_queue(self, connection: NativeConnection, now: float) -> None:
+    def _send_queue(self, connection: NativeConnection) -> None:
         """Packs and sends as many requests as the credit and the session's window allow."""
         queue, session = self._queue, self._session
         while queue and not self._session_lost:
@@ -489,13 +524,10 @@ class NativeLink(Link):
             items = [(r.id, r.kind, r.sequence, r.body) for r in batch]
             connection.send(native.encode_requests(session.number, session.advance(), items))
             self._inflight_bytes += size
-            base = now + self._inflight_bytes / ATTEMPT_BYTES_PER_SECOND
             for request in batch:
-                if request.sequence or request.repeats:
+                if request.sequence:
                     request.repeats = True
-                    request.resend_at = base + ATTEMPT_SECONDS * (1 << min(request.attempts, 3))
-                    if request.resend_at < self._next_due:
-                        self._next_due = request.resend_at
+                request.pongs = 0
                 request.attempts += 1
                 self._sent[request.id] = request
 
@@ -539,11 +571,11 @@ class NativeLink(Link):
     def _on_refusal(self, request: Request, code: int, body: bytes) -> None:
         try_others = code in MEMBER_SPECIFIC
         if try_others:
-            self._refusing.add(self._endpoints[0].url)
-            try_others = len(self._refusing) < len(set(self._endpoints))
+            self._refusals[self._addresses.endpoint.url] += 1
+            try_others = not self._addresses.all_refused(self._refusals)
         elif code not in AGAIN:
             self._failures = 0
-            self._refusing.clear()
+            self._refusals.clear()
         if code in TOKEN_REFUSED and self._login.renews:
             self._queue.appendleft(request)     # it was not executed: resend it after a new login
             self._resume_at = self.loop.time() + _backoff(request.attempts)
@@ -552,10 +584,9 @@ class NativeLink(Link):
         if (code in AGAIN or try_others) and request.repeats:
             # The sequence number was not used up, so resend the same request after a pause.
             request.in_doubt |= code in MAYBE and request.kind not in READS
-            request.resend_at = NEVER
             self._queue.appendleft(request)
             self._last_error = STATUS[Code(code)][1]
-            if len(self._endpoints) > 1 and (try_others or code in TRY_ELSEWHERE):
+            if len(self._addresses) > 1 and (try_others or code in TRY_ELSEWHERE):
                 self._switching = True
             self._resume_at = self.loop.time() + _backoff(request.attempts)
             return

@@ -21,7 +21,7 @@ class Request:
     """One call. `future` receives the encoded response or the error."""
 
     __slots__ = ("attempts", "body", "cost", "deadline", "future", "id", "in_doubt", "kind",
-                 "repeats", "resend_at", "sequence")  # fmt: skip
+                 "patience", "pongs", "repeats", "sequence")  # fmt: skip
 
     def __init__(self, kind: int, body: bytes, future: Any, deadline: float, repeats: bool) -> None:
         self.kind = kind
@@ -33,7 +33,8 @@ class Request:
         self.sequence = 0
         self.attempts = 0
         self.in_doubt = False   # it is a write, and an earlier attempt may have been executed
-        self.resend_at = NEVER  # when to send it again on another connection
+        self.pongs = 0          # PINGs that were sent after this attempt, but answered before it
+        self.patience = 1       # a factor for its time limits, doubled whenever it misses one
         self.repeats = repeats  # it is safe to resend after an unanswered attempt
 
 

@@ -14,7 +14,7 @@ from google.protobuf.message import DecodeError
 
 from kvnode.base import protocol
 from kvnode.base.codes import Code, Kind
-from kvnode.base.protocol import MAGIC, Opcode, State
+from kvnode.base.protocol import MAGIC, Limit, Opcode, State
 from kvnode.conformance.rules import Rule, Violation
 from kvnode.proto import kvnodepb_pb2, rpc_pb2
 
@@ -154,6 +154,41 @@ def decode(data: bytes) -> Frame:
     if frame.encode() != data:
         raise Violation(Rule.ZEROS, frame, dump(data))
     return frame
+
+
+def split(data: bytes) -> list[bytes]:
+    """Returns an encoded frame, or its pieces if it is long."""
+    if len(data) <= Limit.PIECE_BYTES:
+        return [data]
+    head = HEADER.pack(MAGIC, Opcode.PIECE, 0, 0, len(data), 0, 0, 0)
+    starts = range(0, len(data), Limit.PIECE_BYTES)
+    return [head + data[at : at + Limit.PIECE_BYTES] for at in starts]
+
+
+class Joiner:
+    """Decodes the frames of one sender, and joins its pieces."""
+
+    def __init__(self) -> None:
+        self.pieces = bytearray()
+        self.size = 0
+
+    def add(self, data: bytes) -> Frame | None:
+        """Returns None if more pieces must follow. Errors: Violation."""
+        is_piece = len(data) >= HEADER.size and data[4] == Opcode.PIECE
+        if len(data) > Limit.PIECE_BYTES + HEADER.size * is_piece:
+            raise Violation(Rule.PIECES, f"first a piece of {dump(split(data)[0])}", dump(data))
+        if not is_piece:
+            return decode(data)
+        size = HEADER.unpack_from(data)[4]
+        self.size = self.size or size
+        self.pieces += data[HEADER.size :]
+        if size != self.size or len(self.pieces) > size:
+            expected = f"pieces with the count {self.size}, and as many bytes in all"
+            raise Violation(Rule.PIECE_COUNT, expected, dump(data))
+        if len(self.pieces) < size:
+            return None
+        whole, self.pieces, self.size = bytes(self.pieces), bytearray(), 0
+        return decode(whole)
 
 
 def dump(data: bytes) -> str:

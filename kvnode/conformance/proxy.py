@@ -3,11 +3,13 @@
 The proxy is not a ZeroMQ peer, because a ROUTER can't cut one connection. It relays the handshake
 unchanged, and only finds the boundaries of frames (https://rfc.zeromq.org/spec/23): after a
 greeting of 64 bytes, each frame is a byte of flags, a big-endian length and a body.
+It joins the pieces of a long message before the faults see it, and splits it again afterwards.
 """
 
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
 from copy import deepcopy
@@ -27,16 +29,21 @@ MORE, LONG, COMMAND = 1, 2, 4
 
 
 class Connection:
-    """One connection of the binding to the member with the index `member`."""
+    """One connection of the binding to the member with the index `member`.
+
+    Each piece takes `piece_seconds` to pass.
+    """
 
     gateway: asyncio.StreamWriter
 
     def __init__(
         self, number: int, member: int, binding: asyncio.StreamWriter, referee: Referee,
-        transcript: Transcript,
+        transcript: Transcript, piece_seconds: float,
     ) -> None:
         self.number, self.member, self.binding = number, member, binding
         self.referee, self.transcript = referee, transcript
+        self.piece_seconds = piece_seconds
+        self._unwritten: deque[bytes] = deque()
 
     @property
     def closed(self) -> bool:
@@ -47,12 +54,22 @@ class Connection:
         if not self.closed:
             self.referee.on_delivered(frame)
             self.record("got", frame)
-            self.binding.write(_framed(frame.encode()))
+            idle = not self._unwritten
+            self._unwritten += frames.split(frame.encode())
+            if idle:
+                self._write()
+
+    def _write(self) -> None:
+        while self._unwritten and not self.closed:
+            self.binding.write(_framed(self._unwritten.popleft()))
+            if self._unwritten and self.piece_seconds:
+                asyncio.get_running_loop().call_later(self.piece_seconds, self._write)
+                return
 
     def forward(self, frame: Frame) -> None:
         """Sends a frame to the member, unless the connection is closed."""
         if not self.gateway.is_closing():
-            self.gateway.write(_framed(frame.encode()))
+            self.gateway.writelines(map(_framed, frames.split(frame.encode())))
 
     def cut(self, by: str = "the proxy") -> None:
         if not self.closed:
@@ -60,7 +77,7 @@ class Connection:
             self.binding.close()
 
     def record(self, verb: str, frame: Frame) -> None:
-        heartbeat = frame.opcode in (Opcode.PING, Opcode.PONG)
+        heartbeat = frame.opcode in (Opcode.PING, Opcode.PONG, Opcode.RECEIVING)
         self.transcript.add(f"#{self.number} {verb}", frame.summary(), routine=heartbeat)
 
 
@@ -83,6 +100,8 @@ class Proxy:
     def __init__(self, transcript: Transcript) -> None:
         self.transcript = transcript
         self.faults: list[Fault] = []
+        self.piece_seconds = 0.0
+        """Slows down the connections that are opened later."""
         self.connections: list[Connection] = []
         self.sent: list[Message] = []
         """What the binding has sent, before any fault."""
@@ -111,7 +130,8 @@ class Proxy:
         self, member: int, port: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
         number = len(self.connections) + 1
-        connection = Connection(number, member, writer, Referee(self.writes), self.transcript)
+        connection = Connection(
+            number, member, writer, Referee(self.writes), self.transcript, self.piece_seconds)
         self.connections.append(connection)
         self.transcript.add(f"#{number} opened", f"to member {member + 1}")
         self.transcript.start(self._relay_binding(connection, reader, port))
@@ -127,6 +147,10 @@ class Proxy:
         self.transcript.start(self._relay_gateway(connection, responses))
         try:
             async for frame in _read_frames(binding, connection.gateway):
+                if frame is None:
+                    connection.deliver(Frame(Opcode.RECEIVING))
+                    await asyncio.sleep(connection.piece_seconds)
+                    continue
                 connection.record("sent", frame)
                 connection.referee.check(frame)
                 self.sent.append(Message(connection, frame, from_binding=True))
@@ -139,6 +163,8 @@ class Proxy:
 
     async def _relay_gateway(self, connection: Connection, gateway: asyncio.StreamReader) -> None:
         async for frame in _read_frames(gateway, connection.binding):
+            if frame is None:
+                continue
             for response in frame.responses:
                 if request := connection.referee.pending.get(response.id):
                     response.kind = request.kind
@@ -158,8 +184,12 @@ class Proxy:
 
 async def _read_frames(
     source: asyncio.StreamReader, target: asyncio.StreamWriter
-) -> AsyncIterator[Frame]:
-    """Yields frames until the connection ends. ZeroMQ's own traffic goes straight to `target`."""
+) -> AsyncIterator[Frame | None]:
+    """Yields frames until the connection ends, and None for each piece that is not the last.
+
+    ZeroMQ's own traffic goes straight to `target`.
+    """
+    joiner = frames.Joiner()
     with suppress(OSError, asyncio.IncompleteReadError):
         left = GREETING_BYTES
         while left and (part := await source.read(left)):   # The peers take turns to send parts.
@@ -179,7 +209,7 @@ async def _read_frames(
                 raise Violation(Rule.ONE_FRAME, "from a DEALER socket, one frame of "
                                 + frames.dump(b"".join([*parts, data])), f"a frame of {actual}")
             else:
-                yield frames.decode(data)
+                yield joiner.add(data)
 
 
 def _framed(data: bytes, flags: int = 0) -> bytes:

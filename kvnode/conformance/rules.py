@@ -71,8 +71,12 @@ class Rule(Enum):
         "sequence to find out.")
     SESSION_ENDED = "Sessions", 8, "The outcomes of its pending writes are then unknown."
     CREDIT = "Credit", 0, "A connection may have at most `credit_bytes` of pending requests."
-    PING = "Heartbeats", 0, "sends PING when it has sent nothing for `heartbeat_ms`"
-    SILENCE = "Heartbeats", 0, "The client considers the gateway lost after 3 intervals of silence."
+    PIECES = "Long messages", 0, "Both sides send a message of more than 16 KiB in pieces."
+    PIECE_COUNT = "Long messages", 0, "Its `count` is the length of the whole message"
+    SLOW = "Heartbeats", 0, "Only the caller's deadline may end a transfer that is moving."
+    PING = "Heartbeats", 1, "the client sends a PING every `heartbeat_ms`"
+    SILENCE = "Heartbeats", 2, "The gateway is lost if nothing has arrived for 3 intervals."
+    LATE = "Heartbeats", 3, "It is late once 2 PONGs have overtaken its response."
     LEAVING = "The end of a connection", 0, (
         "The client sends new requests to another member, and closes the connection once it has "
         "its responses.")

@@ -201,6 +201,7 @@ class NativeConnection(Connection):
 
     def _open(self) -> None:
         self.calls = NativeCalls()
+        self._joiner = native.Joiner()
         self._ping_at = time.monotonic() + PING_SECONDS
         dealer: zmq.Socket[bytes] = _zmq_context(os.getpid()).socket(zmq.DEALER)
         self._socket = dealer
@@ -228,7 +229,8 @@ class NativeConnection(Connection):
 
     def _send(self, message: bytes) -> None:
         try:
-            self._socket.send(message, zmq.DONTWAIT)
+            for piece in native.split(message):
+                self._socket.send(piece, zmq.DONTWAIT)
             self.has_input = True
         except zmq.Again:
             self.drop(_CLOSED)
@@ -244,10 +246,12 @@ class NativeConnection(Connection):
 
     def receive(self) -> None:
         """Reads one message, and adds the outcomes of calls to `events`."""
-        if not _readable(self._socket):
-            return
-        message = self._socket.recv()
         try:
+            message = None
+            while message is None:
+                if not _readable(self._socket):
+                    return
+                message = self._joiner.add(self._socket.recv())
             match native.decode_header(message).opcode:
                 case Opcode.RESPONSES:
                     self.calls.receive(message, self.events)

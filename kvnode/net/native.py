@@ -27,7 +27,7 @@ from typing import Any, NamedTuple
 from kvnode.base import protocol
 from kvnode.base.errors import DecodeError
 from kvnode.base.protobuf_wire import decode_fields, encode_fields
-from kvnode.base.protocol import MAGIC, VERSION, Opcode
+from kvnode.base.protocol import MAGIC, VERSION, Limit, Opcode
 
 __all__ = ["VERSION", "Opcode"]
 
@@ -40,6 +40,7 @@ RESPONSE_BYTES = RESPONSE.size
 _U32 = struct.Struct("<I")
 _CREDIT = struct.Struct("<Q")
 _TAKEN = struct.Struct("<II")
+_PIECE = bytes([Opcode.PIECE])
 
 
 class Header(NamedTuple):
@@ -214,6 +215,43 @@ def decode_credit(message: bytes) -> int:
         raise DecodeError("CREDIT has a wrong length")
     (credit_bytes,) = _CREDIT.unpack_from(message, HEADER_BYTES)
     return int(credit_bytes)
+
+
+# --- long messages --------------------------------------------------------------------------------
+
+
+def split(message: bytes) -> list[bytes]:
+    """Returns what to send for a message: itself, or its PIECE messages if it is long."""
+    size, step = len(message), int(Limit.PIECE_BYTES)
+    if size <= step:
+        return [message]
+    head, view = encode_message(Opcode.PIECE, count=size), memoryview(message)
+    return [head + view[at : at + step] for at in range(0, size, step)]
+
+
+class Joiner:
+    """Joins the PIECE messages that arrive on one connection."""
+
+    def __init__(self) -> None:
+        self._pieces: list[memoryview] = []
+        self._size = 0
+
+    def add(self, message: bytes) -> bytes | None:
+        """Takes any message. Returns a whole message, or None if more pieces must follow.
+
+        Errors: DecodeError.
+        """
+        if message[4:5] != _PIECE:
+            return message
+        whole_size = decode_header(message).items
+        self._pieces.append(memoryview(message)[HEADER_BYTES:])
+        self._size += len(message) - HEADER_BYTES
+        if self._size < whole_size:
+            return None
+        if self._size > whole_size:
+            raise DecodeError("pieces are longer than their message")
+        pieces, self._pieces, self._size = self._pieces, [], 0
+        return b"".join(pieces)
 
 
 # --- HELLO ----------------------------------------------------------------------------------------

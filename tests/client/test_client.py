@@ -18,6 +18,7 @@ from kvnode.client.client import Client
 from kvnode.client.conditions import delete, get, put, value, version
 from kvnode.client.endpoints import parse_endpoints
 from kvnode.proto import kvnodepb_pb2, rpc_pb2
+from tests.support import native_server
 from tests.support.native_server import CLUSTER, FakeNode, Store
 from tests.support.outcomes import Outcome, outcome_of
 
@@ -36,7 +37,7 @@ def client(node: FakeNode) -> Iterator[Client]:
 
 @pytest.fixture(autouse=True)
 def quick_attempts(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(native_link, "ATTEMPT_SECONDS", 0.15)
+    monkeypatch.setattr(native_server, "HEARTBEAT_MS", 75)
 
 
 def put_body(key: bytes, value: bytes = b"v") -> bytes:
@@ -569,7 +570,7 @@ def test_garbage_closes_only_the_connection(node: FakeNode, client: Client) -> N
 
 
 def test_heartbeats_while_waiting() -> None:
-    with FakeNode(heartbeat_ms=1000) as node, Client(node.endpoint) as client:
+    with FakeNode(heartbeat_ms=250) as node, Client(node.endpoint) as client:
         client.status()
         node.hold.clear()
         pending = client.submit(Kind.DEFRAG, b"")

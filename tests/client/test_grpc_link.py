@@ -99,8 +99,7 @@ def test_a_closed_connection_is_noticed_before_a_write(
 
 def test_silence(stub: Callable[[Answer], GrpcStub], monkeypatch: pytest.MonkeyPatch) -> None:
     """The client fails over from a member that responds to neither calls nor pings."""
-    monkeypatch.setattr(grpc_channel, "QUIET_SECONDS", 0.02)
-    monkeypatch.setattr(grpc_channel, "PING_TIMEOUT_SECONDS", 0.05)
+    monkeypatch.setattr(grpc_channel, "HEARTBEAT_SECONDS", 0.05)
 
     def freeze(path: str, token: str, body: bytes) -> Reply:
         time.sleep(1)

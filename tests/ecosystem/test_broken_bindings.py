@@ -63,20 +63,30 @@ BUGS = {
         "resending/lost-response", Rule.RESEND,
         REQUEUE, REQUEUE + "for (const request of this.#unsent) request.sequence = 0n;"),
     "waits for ever": Bug(
-        "resending/late-response", Rule.RECONNECT,
-        "this.close(), request.attemptMs", "{}", "PUT sequence=1"),
+        "resending/late-response", Rule.LATE,
+        "++attempt.pongs", "0", "PUT sequence=1"),
     "releases open sequences": Bug(
         "resending/lowest-open", Rule.LOWEST_OPEN, "return lowest;", "return this.#lastSequence;"),
     "resends in a new session": Bug(
         "resending/busy-session-ends", Rule.RESEND, "if (request.attemptsInDoubt > 0)", "if (0)"),
     "stays with one member": Bug(
-        "failover/killed-member", Rule.RECONNECT, "turn % endpoints.length", "0", "command 4"),
+        "failover/killed-member", Rule.RECONNECT, "this.#turn++", "0", "command 4"),
     "gives up without a leader": Bug("failover/no-leader", Rule.AGAIN, "Code.NO_LEADER,", ""),
     "ignores LEAVING": Bug("failover/leaving", Rule.LEAVING, "case Opcode.LEAVING:", "case null:"),
     "sends no PING": Bug(
-        "failover/heartbeat", Rule.PING, "this.send(Opcode.PING)", "{}", "PING"),
+        "failover/heartbeat", Rule.PING, "this.#onHeartbeat(), limits", "{}, limits", "PING"),
     "tolerates silence": Bug(
-        "failover/silent-member", Rule.SILENCE, "3 * limits.heartbeat_ms", "1e9", "revision"),
+        "failover/silent-member", Rule.SILENCE, "++this.#silentHeartbeats", "0", "revision"),
+    "sends long messages whole": Bug(
+        "framing/large-value", Rule.PIECES, "frame.length <= PIECE_BYTES", "true"),
+    "hears only whole messages": Bug(
+        "slow/response", Rule.SLOW,
+        "this.#silentHeartbeats = 0;\n        const message = join(frame);",
+        "const message = join(frame); if (message) this.#silentHeartbeats = 0;"),
+    "times each attempt": Bug(
+        "slow/request", Rule.SLOW, "this.#creditUsed += item.length;",
+        "this.#creditUsed += item.length; setTimeout("
+        "() => this.#pending.has(request.id) && this.#giveUp(), 2000 * request.patience);"),
     "does not join parts": Bug(
         "watch/split-message", Rule.JOIN, "if (continues) return;", "", "revision"),
     "sends no TAKEN": Bug(
@@ -94,7 +104,7 @@ BUGS = {
     "ignores progress": Bug(
         "compaction/idle-watch", Rule.PROGRESS, "header.revision >= start", "false"),
     "rejects unknown opcodes": Bug(
-        "unknown/opcode", Rule.UNKNOWN_OPCODE, "case Opcode.ERROR:", "case 6: break; default:"),
+        "unknown/opcode", Rule.UNKNOWN_OPCODE, "case Opcode.ERROR:", "case 15: break; default:"),
     "reads the opcode with the flags": Bug(
         "unknown/flags", Rule.UNKNOWN_FLAGS, "readUInt8(4)", "readUInt32LE(4)", "command 2"),
 }

@@ -18,18 +18,23 @@ import pytest
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.proto import rpc_pb2 as rpcpb
 from tests.support.binding import (
+    ERROR,
     HELLO,
     LEASE_KEEP_ALIVE,
     MALFORMED,
     MEMBER_ADD,
     MESSAGE,
     OUTCOME_UNKNOWN,
+    PIECE,
     PING,
+    PONG,
     PUT,
     PUT_BATCH,
     RANGE,
+    RECEIVING,
     REQUEST,
     REQUESTS,
+    RESPONSES,
     SESSION_CLOSE,
     TXN,
     WATCH,
@@ -219,6 +224,38 @@ def test_requests_after_a_protocol_error_are_dropped(connect: Connect, binding: 
     assert again.hello(session).session == session
     assert again.ask(PUT, before, sequence=1)[:2] == (0, 1)
     assert values(again.ask(RANGE, get(b"after"))) == []
+
+
+def test_long_messages_travel_in_pieces(binding: Binding) -> None:
+    binding.hello()
+    value = os.urandom(100_000)
+    body = put(b"pieces", value)
+    whole = MESSAGE.pack(b"KVN1", REQUESTS, 0, 0, 1, 0, 0, 0) + REQUEST.pack(
+        1, len(body), PUT, 0, 0, 0, 0) + body
+    binding.send(PIECE, whole[:10], len(whole))
+    binding.send(PING)
+    assert [binding.receive()[0] for _ in range(2)] == [RECEIVING, PONG]
+    binding.send(PIECE, whole[10:], len(whole))
+    while binding.receive()[0] != RESPONSES:
+        pass
+    binding.request((2, RANGE, 0, get(b"pieces")))
+    first = binding.socket.recv()
+    assert (first[4], len(first)) == (PIECE, MESSAGE.size + 16384)
+    binding.pieces += first[MESSAGE.size :]
+    assert values(binding.answer(2)) == [value]
+
+
+@pytest.mark.parametrize("pieces", [
+    [(b"", 0)], [(b"ab", 1)], [(b"a", 1 << 30)], [(b"a", 50), (b"b", 60)], [(b"a", 1)],
+    [(MESSAGE.pack(b"KVN1", PIECE, 0, 0, 99, 0, 0, 0), MESSAGE.size)],
+])
+def test_wrong_pieces_end_the_connection(binding: Binding, pieces: list[tuple[bytes, int]]) -> None:
+    binding.hello()
+    for body, count in pieces:
+        binding.send(PIECE, body, count)
+    while (message := binding.receive())[0] == RECEIVING:
+        pass
+    assert message[0] == ERROR and message[2][0] == MALFORMED
 
 
 def test_session_survives_a_gateway_crash(node: Node, connect: Connect, binding: Binding) -> None:

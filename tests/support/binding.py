@@ -18,7 +18,7 @@ MESSAGE = struct.Struct("<4sBBHIIQQ")
 REQUEST = struct.Struct("<IIBBHIQ")
 RESPONSE = struct.Struct("<IIBBHI")
 HELLO, HELLO_OK, REQUESTS, RESPONSES, PING, PONG, GOODBYE, ERROR = range(1, 9)
-UNKNOWN, CANCEL, TAKEN, LEAVING = range(10, 14)
+UNKNOWN, CANCEL, TAKEN, LEAVING, PIECE, RECEIVING = range(10, 16)
 PUT, RANGE, TXN, PUT_BATCH, SESSION_CLOSE = 1, 2, 4, 6, 17
 LEASE_KEEP_ALIVE, MEMBER_ADD, WATCH, RANGE_STREAM = 34, 37, 61, 62
 MALFORMED, OUTCOME_UNKNOWN = 20, 24
@@ -47,6 +47,7 @@ class Binding:
         self.monitor = self.socket.get_monitor_socket(zmq.EVENT_DISCONNECTED)
         self.socket.connect(endpoint)
         self.session = 0
+        self.pieces = bytearray()
         self.answers: dict[int, deque[Response]] = defaultdict(deque)
 
     def close(self) -> None:
@@ -67,6 +68,12 @@ class Binding:
     def receive(self) -> tuple[int, int, bytes]:
         """Returns the opcode, count and body of the next message."""
         message = self.socket.recv()
+        while message[4] == PIECE:
+            self.pieces += message[MESSAGE.size :]
+            if len(self.pieces) < MESSAGE.unpack_from(message)[4]:
+                message = self.socket.recv()
+            else:
+                message, self.pieces = bytes(self.pieces), bytearray()
         magic, opcode, _, _, count, _, _, _ = MESSAGE.unpack_from(message)
         assert magic == b"KVN1"
         return opcode, count, message[MESSAGE.size :]

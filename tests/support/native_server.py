@@ -7,7 +7,7 @@ need. The node counts every execution, checks the protocol strictly, and can inj
 from __future__ import annotations
 
 import threading
-from collections import Counter
+from collections import Counter, defaultdict
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -19,6 +19,7 @@ from kvnode.net.native import HelloOk, Opcode
 from kvnode.proto import kv_pb2, kvnodepb_pb2, rpc_pb2
 
 CLUSTER, MEMBER, TERM = 14841639068965178418, 10276657743932975437, 2
+HEARTBEAT_MS = 1000
 NEW_MEMBER = rpc_pb2.Member(ID=0x43FA087022D9EAB6, peerURLs=["http://127.0.0.1:23804"])
 CHANGES: dict[int, tuple[Any, Any]] = {
     Kind.MEMBER_ADD: (rpc_pb2.MemberAddRequest, rpc_pb2.MemberAddResponse),
@@ -227,7 +228,8 @@ class FakeNode:
 
     def __init__(self, store: Store | None = None, **limits: int) -> None:
         self.store = store or Store()
-        self.limits = {"window": 64, "credit_bytes": 1 << 20, "heartbeat_ms": 2000, **limits}
+        self.limits = {"window": 64, "credit_bytes": 1 << 20, "heartbeat_ms": HEARTBEAT_MS,
+                       **limits}
         self.drop_answers = 0  # number of response messages to drop
         self.mute = False  # receives everything but sends nothing
         self.refuse_next: list[Code] = []  # error codes for the next requests
@@ -247,6 +249,7 @@ class FakeNode:
         self._stop = False
         self._held: list[tuple[bytes, native.Request, int]] = []
         self._inflight: Counter[bytes] = Counter()
+        self._joiners: dict[bytes, native.Joiner] = defaultdict(native.Joiner)
         self._session_of: dict[bytes, int] = {}
         self._context = zmq.Context()
         self._socket = self._context.socket(zmq.ROUTER)
@@ -274,7 +277,8 @@ class FakeNode:
                 self._release()
             if self._socket.poll(5):
                 peer, *frames = self._socket.recv_multipart()
-                self._on_message(peer, frames[0])
+                if (message := self._joiners[peer].add(frames[0])) is not None:
+                    self._on_message(peer, message)
         self._socket.close(0)
 
     def _send(self, peer: bytes, message: bytes) -> None:
@@ -287,7 +291,7 @@ class FakeNode:
             self._on_hello(peer, native.decode_hello(message))
         elif header.opcode == Opcode.PING:
             self.pings += 1
-            self._send(peer, native.encode_message(Opcode.PONG))
+            self._send(peer, native.encode_message(Opcode.PONG, message[native.HEADER_BYTES :]))
         elif header.opcode == Opcode.GOODBYE:
             self.goodbyes.append(header.session)
         elif header.opcode == Opcode.REQUESTS:

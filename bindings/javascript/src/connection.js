@@ -3,24 +3,32 @@
 import { Dealer } from 'zeromq';
 import { KvnodeError } from './errors.js';
 import {
-  Opcode, REQUEST_HEAD_BYTES, decodeFrame, decodeResponses, encodeFrame, encodeRequest,
+  Opcode, REQUEST_HEAD_BYTES, decodeResponses, encodeFrame, encodeRequest, encodeUint32, joiner,
+  split,
 } from './frames.js';
 import { decode, encode } from './messages.js';
 
-const HELLO_MS = 5000;
-const LEAVING_MS = 2000;
+// The limits of "Heartbeats" in docs/protocol.md.
+const SILENT_HEARTBEATS = 3, LATE_PONGS = 2, BYTES_PER_PONG = 2 << 20;
+const IDLE_HEARTBEATS = 10; // An idle connection uses only one in so many.
 
 export class Connection {
   limits = null; // The HelloOk, once it has arrived.
+  timedOut = false; // HELLO was not answered in time.
   #socket;
+  #isBusy;
   #leaving = false;
   #credit = 0;
-  #pending = new Map(); // The credit and the timer of each request without a response, by id.
+  #pending = new Map(); // The attempts without a response, by id, oldest first.
   #creditUsed = 0;
-  #silence;
-  #heartbeat;
+  #timer;
+  #heartbeats = 0;
+  #silentHeartbeats = 0;
+  #timed; // The oldest attempt at the last PING.
 
-  constructor(curve) {
+  /** `isBusy` returns whether the client has any requests or streams. */
+  constructor(curve, isBusy) {
+    this.#isBusy = isBusy;
     // libzmq must not reconnect by itself (-1), because the new connection would lack a HELLO. It
     // needs no high-water mark (0), because the credit limits what we send.
     this.#socket = new Dealer({
@@ -31,22 +39,24 @@ export class Connection {
   }
 
   /** Yields the responses in each frame from HELLO_OK on, until the connection ends. */
-  async* run(endpoint, hello) {
+  async* run(nextAddress, hello, helloMs) {
     try {
-      this.#socket.ipv6 = endpoint.includes('[');
-      this.#socket.connect(endpoint);
+      const address = await nextAddress();
+      this.#socket.ipv6 = address.includes('[');
+      this.#socket.connect(address);
       this.send(Opcode.HELLO, [encode('Hello', hello)]);
-      this.#silence = setTimeout(() => this.close(), HELLO_MS);
+      this.#timer = setTimeout(() => { this.timedOut = true; this.close(); }, helloMs);
+      const join = joiner();
       for await (const [frame] of this.#socket) {
-        this.#silence.refresh();
-        const responses = this.#receive(decodeFrame(frame));
+        this.#silentHeartbeats = 0;
+        const message = join(frame);
+        if (!message) continue;
+        const responses = this.#receive(message);
         if (this.limits) yield responses;
         if (this.#leaving && this.#pending.size === 0) return;
       }
     } finally {
-      clearTimeout(this.#silence);
-      clearInterval(this.#heartbeat);
-      for (const { late } of this.#pending.values()) clearTimeout(late);
+      clearTimeout(this.#timer);
       this.close();
     }
   }
@@ -58,8 +68,7 @@ export class Connection {
   /** Returns the request as an item of REQUESTS. A late response ends the connection. */
   admit(request) {
     const item = encodeRequest(request);
-    const late = setTimeout(() => this.close(), request.attemptMs);
-    this.#pending.set(request.id, { credit: item.length, late });
+    this.#pending.set(request.id, { request, credit: item.length, pongs: 0 });
     this.#creditUsed += item.length;
     return item;
   }
@@ -70,7 +79,8 @@ export class Connection {
 
   async send(...frame) {
     try {
-      await this.#socket.send(encodeFrame(...frame));
+      // All pieces are queued at once, so that those of two frames can't mix.
+      await Promise.all(Array.from(split(encodeFrame(...frame)), part => this.#socket.send(part)));
     } catch {
       this.#socket.close(); // The next connection resends the requests.
     }
@@ -78,7 +88,6 @@ export class Connection {
 
   /** Accepts no more requests, and closes once the pending ones have their responses. */
   leave() {
-    if (!this.#leaving) setTimeout(() => this.close(), LEAVING_MS).unref();
     this.#leaving = true;
   }
 
@@ -93,6 +102,9 @@ export class Connection {
         return this.#onResponses(decodeResponses(body, count));
       case Opcode.HELLO_OK:
         this.#onHelloOk(decode('HelloOk', body));
+        break;
+      case Opcode.PONG:
+        this.#onPong(body);
         break;
       case Opcode.CREDIT:
         this.#credit = Number(body.readBigUInt64LE());
@@ -109,17 +121,37 @@ export class Connection {
   #onHelloOk(limits) {
     this.limits = limits;
     this.#credit = Number(limits.credit_bytes);
-    this.#heartbeat = setInterval(() => this.send(Opcode.PING), limits.heartbeat_ms);
-    clearTimeout(this.#silence);
-    this.#silence = setTimeout(() => this.close(), 3 * limits.heartbeat_ms);
+    clearTimeout(this.#timer);
+    this.#timer = setInterval(() => this.#onHeartbeat(), limits.heartbeat_ms);
+  }
+
+  #onHeartbeat() {
+    this.#heartbeats += 1;
+    if (!this.#isBusy() && this.#pending.size === 0 && this.#heartbeats % IDLE_HEARTBEATS) return;
+    [this.#timed] = this.#pending.values();
+    const patience = this.#timed?.request.patience ?? 1;
+    if (++this.#silentHeartbeats >= SILENT_HEARTBEATS * patience) this.#giveUp();
+    else this.send(Opcode.PING, [encodeUint32(this.#heartbeats)]);
+  }
+
+  // Counts a PONG against the oldest request, unless a slow link has delayed the PONG too.
+  #onPong(body) {
+    const attempt = this.#timed;
+    if (!this.#pending.has(attempt?.request.id)) return;
+    if (!body.equals(encodeUint32(this.#heartbeats))) return;
+    const limit = LATE_PONGS + Math.floor(attempt.credit / BYTES_PER_PONG);
+    if (++attempt.pongs >= limit * attempt.request.patience) this.#giveUp();
+  }
+
+  #giveUp() {
+    if (this.#timed) this.#timed.request.patience *= 2;
+    this.close();
   }
 
   #onResponses(responses) {
     for (const { id } of responses) {
-      const { credit = 0, late } = this.#pending.get(id) ?? {};
+      this.#creditUsed -= this.#pending.get(id)?.credit ?? 0;
       this.#pending.delete(id);
-      this.#creditUsed -= credit;
-      clearTimeout(late);
     }
     return responses;
   }

@@ -1,11 +1,11 @@
 // The byte layouts of docs/protocol.md.
 
 export const Opcode = {
-  HELLO: 1, HELLO_OK: 2, REQUESTS: 3, RESPONSES: 4, PING: 5, GOODBYE: 7, ERROR: 8, CREDIT: 9,
-  CANCEL: 11, TAKEN: 12, LEAVING: 13,
+  HELLO: 1, HELLO_OK: 2, REQUESTS: 3, RESPONSES: 4, PING: 5, PONG: 6, GOODBYE: 7, ERROR: 8,
+  CREDIT: 9, CANCEL: 11, TAKEN: 12, LEAVING: 13, PIECE: 14,
 };
 export const REQUEST_HEAD_BYTES = 24;
-const HEADER_BYTES = 32, RESPONSE_HEAD_BYTES = 16;
+const HEADER_BYTES = 32, RESPONSE_HEAD_BYTES = 16, PIECE_BYTES = 16 << 10;
 const MESSAGE_CONTINUES = 4;
 
 export function encodeFrame(opcode, parts = [], session = 0n, lowestOpen = 0n) {
@@ -16,6 +16,31 @@ export function encodeFrame(opcode, parts = [], session = 0n, lowestOpen = 0n) {
   header.writeBigUInt64LE(session, 16);
   header.writeBigUInt64LE(lowestOpen, 24);
   return Buffer.concat([header, ...parts]);
+}
+
+/** Yields what to send for a frame: itself, or its pieces if it is long. */
+export function* split(frame) {
+  if (frame.length <= PIECE_BYTES) return yield frame;
+  for (let offset = 0; offset < frame.length; offset += PIECE_BYTES) {
+    const piece = encodeFrame(Opcode.PIECE, [frame.subarray(offset, offset + PIECE_BYTES)]);
+    piece.writeUInt32LE(frame.length, 8);
+    yield piece;
+  }
+}
+
+/** Returns a function that decodes a frame. It returns null if more pieces must follow. */
+export function joiner() {
+  const pieces = [];
+  let bytes = 0;
+  return frame => {
+    const message = decodeFrame(frame);
+    if (message.opcode !== Opcode.PIECE) return message;
+    pieces.push(message.body);
+    bytes += message.body.length;
+    if (bytes < message.count) return null;
+    bytes = 0;
+    return decodeFrame(Buffer.concat(pieces.splice(0)));
+  };
 }
 
 export function encodeRequest({ id, kind, window = 0, sequence, body }) {
@@ -34,7 +59,7 @@ export function encodeUint32(number) {
   return bytes;
 }
 
-export function decodeFrame(frame) {
+function decodeFrame(frame) {
   if (frame.length < HEADER_BYTES || frame.toString('latin1', 0, 4) !== 'KVN1') {
     throw new Error('the server is not kvnode');
   }

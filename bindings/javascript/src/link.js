@@ -5,12 +5,14 @@
 // a sequence number that the cluster remembers.
 
 import { setTimeout as sleep } from 'node:timers/promises';
+import { Addresses } from './addresses.js';
 import { Connection } from './connection.js';
 import { Code, INCONCLUSIVE, KvnodeError, MAYBE, RETRY } from './errors.js';
 import { Opcode, encodeUint32 } from './frames.js';
 
 const PAUSE_MS = 100; // Between connection attempts, to avoid flooding the cluster.
-const FIRST_ATTEMPT_MS = 2000, LAST_ATTEMPT_MS = 16_000;
+// The time for a handshake doubles each time that all endpoints have been too slow.
+const FIRST_HELLO_MS = 1000, LAST_HELLO_MS = 8000;
 const FRAME_BYTES = 1 << 20; // No more requests are added to a frame of this size.
 
 export class Link {
@@ -30,7 +32,7 @@ export class Link {
 
   constructor(endpoints, login, curve) {
     this.#login = login;
-    this.#connection = new Connection(curve); // Invalid keys throw here, for the caller to see.
+    this.#connection = this.#newConnection(curve); // Invalid keys throw here, for the caller to see.
     this.#stayConnected(endpoints, curve);
   }
 
@@ -40,7 +42,7 @@ export class Link {
     do this.#lastId = (this.#lastId + 1) >>> 0; while (this.#requests.has(this.#lastId));
     const expire = () => this.#giveUp(request, new KvnodeError(Code.TIMEOUT, this.#lastFailure));
     Object.assign(request, {
-      id: this.#lastId, sequence: 0n, attemptsInDoubt: 0, attemptMs: 0,
+      id: this.#lastId, sequence: 0n, attemptsInDoubt: 0, patience: 1,
       deadline: setTimeout(expire, timeout),
     });
     this.#requests.set(request.id, request);
@@ -68,15 +70,23 @@ export class Link {
     this.#connection.close();
   }
 
+  #newConnection(curve) {
+    return new Connection(curve, () => this.#requests.size > 0);
+  }
+
   async #stayConnected(endpoints, curve) {
+    const addresses = new Addresses(endpoints);
+    let timeouts = 0; // Of handshakes, since a member last responded.
     for (let turn = 0; !this.#closed; turn++) {
-      const endpoint = endpoints[turn % endpoints.length];
+      const helloMs = FIRST_HELLO_MS * 2 ** Math.floor(timeouts / endpoints.length);
       try {
-        if (turn > 0) this.#connection = new Connection(curve);
-        await this.#useConnection(endpoint);
-        if (!this.#connection.limits) this.#lastFailure = `no response from ${endpoint}`;
+        if (turn > 0) this.#connection = this.#newConnection(curve);
+        await this.#useConnection(addresses, Math.min(helloMs, LAST_HELLO_MS));
+        if (!this.#connection.limits) this.#lastFailure = `no response from ${addresses.endpoint}`;
+        timeouts = this.#connection.limits ? 0 : timeouts + this.#connection.timedOut;
       } catch (error) {
-        this.#lastFailure = `${endpoint}: ${error.message}`;
+        this.#lastFailure = `${addresses.endpoint}: ${error.message}`;
+        if (error instanceof KvnodeError) timeouts = 0;
         if (error.code === Code.INVALID_AUTH_TOKEN) this.#token = '';
         if (error instanceof KvnodeError && !RETRY.has(error.code)) this.#giveUpAll(error);
       }
@@ -85,13 +95,13 @@ export class Link {
     }
   }
 
-  async #useConnection(endpoint) {
+  async #useConnection(addresses, helloMs) {
     const hello = {
       version_min: 1, version_max: 1, client_name: 'kvnode-js', want_session: true,
       session: this.session, ...(this.#token ? { token: this.#token } : this.#login),
     };
     let greeted = false;
-    for await (const responses of this.#connection.run(endpoint, hello)) {
+    for await (const responses of this.#connection.run(() => addresses.next(), hello, helloMs)) {
       if (!greeted) this.#onHelloOk(this.#connection.limits);
       greeted = true;
       for (const response of responses) this.#onResponse(response);
@@ -152,7 +162,6 @@ export class Link {
     this.#unsent.delete(request);
     Object.assign(request, { connection, parts: [] });
     if (request.kind.write) request.attemptsInDoubt += 1;
-    request.attemptMs = Math.min(2 * request.attemptMs || FIRST_ATTEMPT_MS, LAST_ATTEMPT_MS);
   }
 
   #onResponse({ id, code, continues, body }) {

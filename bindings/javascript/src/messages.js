@@ -13,6 +13,7 @@ export const KINDS = {
   TXN: kind(4, 'Txn', { write: true }),
   COMPACT: kind(5, 'Compaction', { write: true }),
   PUT_BATCH: { number: 6, request: 'PutBatch', response: 'BatchResponse', write: true },
+  PUBLISH: { number: 7, request: 'PublishRequest', response: 'BatchResponse', write: true },
   SESSION_CLOSE: { number: 17, request: 'SessionClose' },
   LEASE_GRANT: kind(19, 'LeaseGrant', { write: true }),
   LEASE_REVOKE: kind(20, 'LeaseRevoke', { write: true }),

@@ -15,6 +15,8 @@ An event is (waiter, status, payload), where `waiter` is the object that was pas
 Invariants:
   1. Each call gets exactly one final status. A cancelled call gets no further events.
   2. The server stops sending on a paused stream after STREAM_WINDOW bytes. Other calls continue.
+  3. With `probe_bytes`, a probe follows each so many bytes of output. So a server that is slowly
+     receiving a long request is never silent.
 """
 
 cimport cython
@@ -214,17 +216,20 @@ cdef class GrpcCalls:
     cdef list events
     cdef object error
     cdef kv_buf scratch
+    cdef size_t probe_bytes
+    cdef size_t unprobed          # bytes of output since the last probe
     cdef readonly bint draining
     """The connection accepts no more calls."""
     cdef readonly bint got_settings
     """The server's first frame has arrived, so it speaks HTTP/2."""
 
-    def __cinit__(self, bytes scheme not None, bytes authority not None):
+    def __cinit__(self, bytes scheme not None, bytes authority not None, size_t probe_bytes=0):
         cdef nghttp2_session_callbacks *callbacks = NULL
         cdef nghttp2_option *option = NULL
         cdef nghttp2_settings_entry[2] settings
         self.scheme = scheme
         self.authority = authority
+        self.probe_bytes = probe_bytes
         self.calls = set()
         self.events = []
         self.provider.read_callback = read_data
@@ -297,6 +302,9 @@ cdef class GrpcCalls:
             if n <= 0:
                 break
             kv_put_bytes(&self.scratch, p, n)
+            self.unprobed += n
+            if 0 < self.probe_bytes <= self.unprobed:
+                self.probe()
         if self.scratch.err:
             raise MemoryError
         return PyBytes_FromStringAndSize(<char *> self.scratch.p, self.scratch.n)
@@ -324,9 +332,13 @@ cdef class GrpcCalls:
         self.events = []
         return events
 
-    def ping(self) -> None:
-        """Queues an HTTP/2 PING."""
-        nghttp2_submit_ping(self.session, NGHTTP2_FLAG_NONE, NULL)
+    cpdef probe(self):
+        """Queues an empty SETTINGS frame, which the server acknowledges at once.
+
+        A PING would do the same, but gRPC servers disconnect a client that pings every second.
+        """
+        self.unprobed = 0
+        nghttp2_submit_settings(self.session, NGHTTP2_FLAG_NONE, NULL, 0)
 
     cdef int remove(self, Call call) except -1:
         nghttp2_session_set_stream_user_data(self.session, call.id, NULL)

@@ -28,6 +28,8 @@ cdef enum:
     OP_CANCEL = 11
     OP_TAKEN = 12
     OP_LEAVING = 13
+    OP_PIECE = 14
+    OP_RECEIVING = 15
 
 cdef enum:
     RESPONSE_EXECUTED = 0
@@ -37,7 +39,8 @@ cdef enum:
 
 cdef enum:
     PART_BYTES = 262144
-    HEARTBEAT_MS = 10000
+    PIECE_BYTES = 16384
+    HEARTBEAT_MS = 1000
     HELLO_MS = 5000
     SILENT_MS = 60000
     CREDIT_BYTES = 67108864

@@ -20,17 +20,22 @@ cdef cppclass Conn:
     bint blocked           # the socket did not accept its responses; each turn retries
     bint active            # in Conns.active
     Account *account
-    int64_t queued         # bytes of large responses that libzmq holds
+    int64_t queued         # bytes of large messages that libzmq holds
     int64_t charged        # response bytes charged to the account
     uint32_t user
     uint64_t session
     uint64_t inflight      # bytes of unanswered requests
     uint64_t credit
-    uint64_t blocked_us
+    uint64_t blocked_us    # when it was last able to send
+    uint64_t receiving_us  # when RECEIVING was last sent
     uint64_t seen_us
     uint32_t streams       # open streams (native_streams)
     uint32_t responses     # in `out`
     kv_buf out
+    kv_buf long_out        # the message that is being sent in pieces
+    size_t long_sent       # its bytes that libzmq has accepted
+    kv_buf long_in         # the pieces that have arrived of the client's next message
+    uint32_t long_in_size  # the length of that message
 
 
 cdef inline uint64_t key_of(const Conn *c) noexcept:
@@ -70,6 +75,9 @@ cdef class Conns(ResponseWriter):
     cdef int64_t stream_space(self, Conn *c) noexcept
     cdef bint send_frame(self, zmq_msg *m, int flags) noexcept
     cdef bint send_ident(self, Conn *c) noexcept
+    cdef bint send_counted(self, Conn *c, int op, uint32_t count, const uint8_t *p,
+                           size_t n) noexcept
+    cdef bint send_pieces(self, Conn *c) noexcept
     cdef bint send_responses(self, Conn *c) noexcept
     cdef bint send_plain(self, Conn *c, int op, bytes body) noexcept
     cdef int fail(self, Conn *c, int code, bytes text) except -1

@@ -13,6 +13,8 @@ Invariants:
      client with too many waiting requests is disconnected.
   4. A routing id is never reused, and no client can choose one (net/router). So a login belongs to
      one TCP connection.
+  5. No message exceeds PIECE_BYTES and a header. libzmq delivers only whole messages, so a client
+     couldn't tell a long one on a slow link from a dead gateway.
 
 docs/protocol.md specifies the messages.
 """
@@ -30,7 +32,8 @@ from kvnode._core.bytes.buf cimport (
 from kvnode._core.codec.envelope cimport STATE_EXECUTED, STATE_REPEATED
 from kvnode._core.codec.native cimport (
     RESPONSE_BYTES, RESPONSE_EXECUTED, RESPONSE_REPEATED, HEADER_BYTES, HELLO_MS,
-    OP_RESPONSES, OP_ERROR, OP_HELLO_OK, OP_LEAVING, SILENT_MS, write_response, write_header,
+    OP_RESPONSES, OP_ERROR, OP_HELLO_OK, OP_LEAVING, OP_PIECE, PIECE_BYTES, SILENT_MS,
+    write_response, write_header,
 )
 from kvnode._core.net.zmq_functions cimport ZMQ_DONTWAIT_, ZMQ_SNDMORE_, ZMQ_SRCFD_, zmq_load
 from kvnode._core.shared.codes cimport CODE_APPLIED, CODE_TIMEOUT
@@ -48,10 +51,11 @@ cdef extern from *:
     int64_t kv_count(int64_t *p, int64_t n) noexcept nogil
 
 cdef enum:
-    ZERO_COPY_BYTES = 16384
+    CHARGE_BYTES = 16384         # a larger batch is charged before the end of the turn
+    COUNTED_BYTES = 4096         # the socket's high-water mark bounds smaller messages
     OUT_KEEP_BYTES = 65536
     STREAMS_BYTES = 1048576      # a connection's streams pause above this much unsent output
-    QUEUED_MAX = 33554432        # bytes that libzmq may hold for one connection
+    QUEUED_MAX = 1572864         # bytes in libzmq per connection; less than the high-water mark
     FAULTS_MAX = 100             # a client is disconnected after this many errors
     OUT_LIMITS = 4               # one long read may exceed the client's limit by this factor
 
@@ -63,8 +67,14 @@ cdef struct Sent:
 cdef void free_data(void *data, void *hint) noexcept nogil:
     cdef Sent *sent = <Sent *> hint
     kv_count(sent.queued, -sent.n)
-    free(sent)
-    free(data)
+    free(sent)                   # the data follows it in the same block
+
+
+cdef void free_buffers(Conn *c) noexcept:
+    kv_buf_free(&c.out)
+    kv_buf_free(&c.long_out)
+    kv_buf_free(&c.long_in)
+    c.long_sent = 0
 
 
 cdef class Conns(ResponseWriter):
@@ -84,7 +94,7 @@ cdef class Conns(ResponseWriter):
     def __dealloc__(self):
         cdef Conn *c
         for c in self.conns:
-            kv_buf_free(&c.out)
+            free_buffers(c)
             del c
 
     cdef Conn *conn_of(self, zmq_msg *ident, zmq_msg *body) except? NULL:
@@ -138,7 +148,7 @@ cdef class Conns(ResponseWriter):
     cdef bint charge(self, Conn *c) noexcept:
         """Charges the unsent responses to the account. Returns whether libzmq holds any."""
         cdef int64_t queued = kv_count(&c.queued, 0)
-        cdef int64_t unsent = <int64_t> c.out.n + queued
+        cdef int64_t unsent = <int64_t> (c.out.n + c.long_out.n) + queued
         self.accounts.count_out(c.account, unsent - c.charged)
         c.charged = unsent
         return queued > 0
@@ -173,7 +183,7 @@ cdef class Conns(ResponseWriter):
         if n:
             memcpy(d, p, n)
         c.inflight -= ref.size
-        if c.out.n >= ZERO_COPY_BYTES:
+        if c.out.n >= CHARGE_BYTES:
             self.charge(c)
             if <int64_t> c.out.n > OUT_LIMITS * self.accounts.one_max:
                 metrics.CLIENTS_ENDED.add()
@@ -182,7 +192,8 @@ cdef class Conns(ResponseWriter):
 
     cdef int64_t stream_space(self, Conn *c) noexcept:
         """Returns the bytes that the connection's streams may send now. If <= 0, they must wait."""
-        return STREAMS_BYTES - <int64_t> c.out.n - kv_count(&c.queued, 0)
+        cdef int64_t unsent = c.out.n + c.long_out.n - c.long_sent
+        return STREAMS_BYTES - unsent - kv_count(&c.queued, 0)
 
     def respond_to_request(self, uint32_t number, uint32_t generation, uint32_t rid, uint32_t size,
                            int code, bytes body=b"") -> None:
@@ -205,7 +216,7 @@ cdef class Conns(ResponseWriter):
             c.out.n = body_at
         write_response(c.out.p + self.open_at, ref.id, code, 0, c.out.n - body_at)
         c.inflight -= ref.size
-        if c.out.n >= ZERO_COPY_BYTES:
+        if c.out.n >= CHARGE_BYTES:
             self.charge(c)
         return 0
 
@@ -221,7 +232,7 @@ cdef class Conns(ResponseWriter):
         cdef bint retry = False
         todo.swap(self.active)
         for c in todo:
-            if c.used and c.responses:
+            if c.used and (c.responses or c.long_out.n):
                 if not c.blocked:
                     c.blocked_us = self.now_us
                 c.blocked = not self.send_responses(c)
@@ -246,34 +257,63 @@ cdef class Conns(ResponseWriter):
         kv_store_u32(d + 1, c.rid)
         return self.send_frame(&m, ZMQ_SNDMORE_)
 
-    cdef bint send_responses(self, Conn *c) noexcept:
-        """Sends the batch. Returns False if the socket is full or the client is gone."""
+    cdef bint send_counted(self, Conn *c, int op, uint32_t count, const uint8_t *p,
+                           size_t n) noexcept:
+        """Sends a header and a copy of n bytes, which count in `queued` while libzmq holds them.
+        Returns False if the socket is full or the client is gone."""
         cdef zmq_msg m
-        cdef int64_t queued = kv_count(&c.queued, 0)
-        if c.out.err:
-            self.drop(c)
-            return False
-        if queued and queued + <int64_t> c.out.n > QUEUED_MAX:
+        cdef Sent *sent = NULL
+        if kv_count(&c.queued, 0) > QUEUED_MAX:
             return False
         if not self.send_ident(c):
             if self.z.err() != EAGAIN:
                 self.drop(c)
             return False
-        write_header(c.out.p, OP_RESPONSES, c.responses)
-        c.responses = 0
-        cdef Sent *sent = <Sent *> malloc(sizeof(Sent)) if c.out.n >= ZERO_COPY_BYTES else NULL
+        if n >= COUNTED_BYTES:
+            sent = <Sent *> malloc(sizeof(Sent) + HEADER_BYTES + n)
         if sent != NULL:
-            sent[0] = Sent(&c.queued, c.out.n)
+            sent[0] = Sent(&c.queued, HEADER_BYTES + n)
             kv_count(&c.queued, sent.n)
-            self.z.init_data(&m, c.out.p, c.out.n, free_data, sent)
-            kv_buf_init(&c.out)
+            self.z.init_data(&m, sent + 1, sent.n, free_data, sent)
         else:
-            self.z.init_size(&m, c.out.n)
-            memcpy(self.z.data(&m), c.out.p, c.out.n)
-            kv_buf_trim(&c.out, OUT_KEEP_BYTES)
+            self.z.init_size(&m, HEADER_BYTES + n)
+        memcpy(write_header(<uint8_t *> self.z.data(&m), op, count), p, n)
+        c.blocked_us = self.now_us
         if not self.send_frame(&m, 0):
             self.drop(c)
         return c.used
+
+    cdef bint send_pieces(self, Conn *c) noexcept:
+        """Sends the rest of `long_out`. Returns False if the socket is full or the client gone."""
+        cdef size_t n
+        while c.long_sent < c.long_out.n:
+            n = min(c.long_out.n - c.long_sent, <size_t> PIECE_BYTES)
+            if not self.send_counted(c, OP_PIECE, c.long_out.n, c.long_out.p + c.long_sent, n):
+                return False
+            c.long_sent += n
+        kv_buf_free(&c.long_out)
+        c.long_sent = 0
+        return True
+
+    cdef bint send_responses(self, Conn *c) noexcept:
+        """Sends the batch. Returns False if the socket is full or the client is gone."""
+        if c.out.err:
+            self.drop(c)
+            return False
+        if c.long_out.n and not self.send_pieces(c):
+            return False
+        if c.responses and c.out.n > PIECE_BYTES:
+            write_header(c.out.p, OP_RESPONSES, c.responses)
+            c.long_out = c.out
+            kv_buf_init(&c.out)
+            c.responses = 0
+            return self.send_pieces(c)
+        if c.responses and not self.send_counted(
+                c, OP_RESPONSES, c.responses, c.out.p + HEADER_BYTES, c.out.n - HEADER_BYTES):
+            return False
+        kv_buf_trim(&c.out, OUT_KEEP_BYTES)
+        c.responses = 0
+        return True
 
     cdef bint send_plain(self, Conn *c, int op, bytes body) noexcept:
         """Sends a message without items at once. It is lost if the socket is full. Returns False
@@ -329,7 +369,7 @@ cdef class Conns(ResponseWriter):
         c.used = False
         self.by_rid.erase(c.rid)
         self.unused.push_back(c)
-        kv_buf_free(&c.out)
+        free_buffers(c)
         if c.streams:
             c.streams = 0
             self.ended.push_back(key_of(c))

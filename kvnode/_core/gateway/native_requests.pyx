@@ -11,11 +11,11 @@ docs/protocol.md specifies the messages.
 from libc.errno cimport EINTR
 from libc.stdint cimport INT64_MAX, int64_t, uint8_t, uint32_t, uint64_t
 
-from kvnode._core.bytes.buf cimport kv_load_u32
+from kvnode._core.bytes.buf cimport kv_buf, kv_buf_free, kv_buf_init, kv_load_u32, kv_put_bytes
 from kvnode._core.codec.native cimport (
     HEADER_BYTES, ITEM_BYTES, OP_CANCEL, OP_GOODBYE, OP_HELLO, OP_PING, OP_PONG, OP_REQUESTS,
-    HELLO_BYTES, PING_BYTES, OP_ERROR, OP_TAKEN, OP_UNKNOWN, Header, Item, read_header,
-    write_header,
+    HELLO_BYTES, PING_BYTES, OP_ERROR, OP_TAKEN, OP_UNKNOWN, OP_PIECE, OP_RECEIVING, Header, Item,
+    read_header, write_header,
 )
 from kvnode._core.gateway.native_connections cimport Conn, Conns, event_cost
 from kvnode._core.gateway.native_sockets cimport NativeSocket
@@ -26,10 +26,12 @@ from kvnode._core.net.zmq_functions cimport ZMQ_DONTWAIT_, zmq_msg
 from kvnode._core.shared.codes cimport *
 
 from kvnode._core.shared import connection_errors, metrics
+from kvnode.base.limits import ENTRY_BYTES_MAX
 
 cdef enum:
     DRAIN_BYTES = 4194304
     CHECK_ITEMS = 1024         # memory is checked after this many items of a message
+    RECEIVING_US = 100000      # the shortest time between two RECEIVING messages
 
 
 cdef bytes error_for_req():
@@ -83,7 +85,7 @@ cdef class NativeRequests:
             count += 1
             total += size
             c = t.conn_of(&ident, &body)
-            if c != NULL and <int64_t> c.inflight + size > pending_max:
+            if c != NULL and <int64_t> (c.inflight + c.long_in.n) + size > pending_max:
                 t.disconnect(c)
             elif c != NULL:
                 try:
@@ -138,8 +140,11 @@ cdef class NativeRequests:
             t.fail(c, CODE_MALFORMED, b"the first message must be HELLO")
         elif h.opcode == OP_REQUESTS:
             self.on_requests(c, h, p, n)
+        elif h.opcode == OP_PIECE:
+            self.on_piece(c, h.count, p, n)
         elif h.opcode == OP_PING:
-            t.send_plain(c, OP_PONG, p[:n])
+            if not c.blocked:                    # a PONG must not overtake responses
+                t.send_plain(c, OP_PONG, p[:n])
         elif h.opcode == OP_GOODBYE:
             t.drop(c)
         elif h.opcode == OP_CANCEL and n < 4 or h.opcode == OP_TAKEN and n < 8:
@@ -152,6 +157,34 @@ cdef class NativeRequests:
         else:
             t.send_plain(c, OP_UNKNOWN, int(h.opcode).to_bytes(4, "little"))
         return 0
+
+    cdef int on_piece(self, Conn *c, uint32_t size, const uint8_t *p, size_t n) except -1:
+        """Collects n more bytes of a message of `size` bytes, and handles it when it is whole."""
+        cdef Conns t = self.conns
+        if c.long_in.n == 0:
+            c.long_in_size = size
+        if size != c.long_in_size or c.long_in.n + n > size or size > ENTRY_BYTES_MAX:
+            return t.fail(c, CODE_MALFORMED, b"the count of a PIECE must be the length of the "
+                          b"whole message, which must fit into the credit")
+        kv_put_bytes(&c.long_in, p, n)
+        if c.long_in.err:
+            raise MemoryError
+        t.holder_of[c.number].add(n)
+        if t.now_us > c.receiving_us + RECEIVING_US:
+            c.receiving_us = t.now_us
+            t.send_plain(c, OP_RECEIVING, b"")
+        if c.long_in.n < size:
+            return 0
+        cdef kv_buf whole = c.long_in            # it must outlive a connection that is dropped
+        kv_buf_init(&c.long_in)
+        t.holder_of[c.number].add(-<int64_t> size)
+        cdef const Header *h = read_header(whole.p, size)
+        try:
+            if h == NULL or h.opcode != OP_REQUESTS:
+                return t.fail(c, CODE_MALFORMED, b"pieces must add up to a REQUESTS message")
+            return self.on_requests(c, h, whole.p + HEADER_BYTES, size - HEADER_BYTES)
+        finally:
+            kv_buf_free(&whole)
 
     cdef int on_requests(self, Conn *c, const Header *h, const uint8_t *p, size_t n) except -1:
         cdef Conns t = self.conns

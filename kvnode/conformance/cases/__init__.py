@@ -12,7 +12,9 @@ from inspect import iscoroutinefunction
 from kvnode.base.errors import CallerError
 from kvnode.conformance.trial import Case
 
-GROUPS = "framing", "login", "batches", "resending", "failover", "watch", "compaction", "unknown"
+GROUPS = (
+    "framing", "login", "batches", "resending", "failover", "slow", "watch", "compaction",
+    "unknown")
 ALL: dict[str, Case] = {
     f"{group}/{name.replace('_', '-')}": case
     for group in GROUPS

@@ -23,7 +23,7 @@ async def lost_response(trial: Trial) -> None:
 
 async def late_response(trial: Trial) -> None:
     """A put gets no response, although the member responds to PING."""
-    await _resent_after(trial, Rule.RECONNECT, Once(is_response(Kind.PUT), faults.drop))
+    await _resent_after(trial, Rule.LATE, Once(is_response(Kind.PUT), faults.drop))
 
 
 async def maybe_executed(trial: Trial) -> None:

@@ -74,7 +74,7 @@ class ZmqServer:
         context: zmq.Context[zmq.Socket[bytes]] = zmq.Context.instance()
         sock = context.socket(zmq.ROUTER)
         sock.setsockopt(zmq.LINGER, 200)
-        sock.setsockopt(zmq.SNDHWM, 64)
+        sock.setsockopt(zmq.SNDHWM, 256)    # the pieces of a response leave room for other messages
         sock.setsockopt(zmq.RCVHWM, 1024)
         sock.setsockopt(zmq.MAXMSGSIZE, ENTRY_BYTES_MAX)
         sock.setsockopt(zmq.TCP_KEEPALIVE, 1)

@@ -59,8 +59,9 @@ class Port:
     async def _accepts(self, keys: Any) -> bool:
         loop = asyncio.get_running_loop()
         ended = loop.create_future()
+        (endpoint,) = parse_endpoints(self.endpoint)
         client = NativeConnection(
-            *parse_endpoints(self.endpoint), keys, lambda message: None,
+            endpoint, lambda: asyncio.sleep(0, endpoint), keys, lambda message: None,
             lambda error: resolve(ended, False))
         loop.add_reader(int(self.socket.FD), self._look, ended)
         try:

@@ -1,0 +1,26 @@
+// Goes through each address of each endpoint in turn. One name may stand for several members, and
+// libzmq would try only the first.
+
+import dns from 'node:dns/promises';
+
+export class Addresses {
+  endpoint; // The one that was looked up last.
+  #endpoints;
+  #turn = 0;
+  #untried = [];
+
+  constructor(endpoints) {
+    this.#endpoints = endpoints;
+  }
+
+  /** Returns the tcp:// URL to try. */
+  async next() {
+    if (this.#untried.length === 0) {
+      this.endpoint = this.#endpoints[this.#turn++ % this.#endpoints.length];
+      const [, host, port] = this.endpoint.match(/^tcp:\/\/\[?(.+?)\]?:(\d+)$/);
+      this.#untried = (await dns.lookup(host, { all: true })).map(
+        ({ address, family }) => `tcp://${family === 6 ? `[${address}]` : address}:${port}`);
+    }
+    return this.#untried.shift();
+  }
+}

@@ -1,0 +1,89 @@
+"""The order in which a link tries the members: each address of each endpoint in turn.
+
+One DNS name may stand for several members. A frozen member still accepts TCP connections, so only
+the link can tell that an address has failed. Caller: `link`.
+
+Invariants:
+  1. A name is looked up again whenever its turn starts.
+  2. A lookup outlives the connection attempt that started it, and the next attempt uses its result.
+     So slow DNS delays the first connection, but doesn't prevent it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from collections import Counter, deque
+from collections.abc import Callable, Coroutine, Sequence
+from typing import Any
+
+from kvnode.client.endpoints import Endpoint, look_up
+
+REFRESH_SECONDS = 0.25
+"""If DNS takes longer, the addresses from the previous lookup are used."""
+
+
+class Addresses:
+    """`spawn` starts a task that ends with the link."""
+
+    def __init__(
+        self, endpoints: Sequence[Endpoint],
+        spawn: Callable[[Coroutine[Any, Any, Any]], asyncio.Task[Any]],
+    ) -> None:
+        self.endpoints = deque(endpoints)       # the first is in use or is tried next
+        self._spawn = spawn
+        self._known: dict[Endpoint, list[Endpoint]] = {}
+        self._lookups: dict[Endpoint, asyncio.Task[OSError | None]] = {}
+        self._untried: list[Endpoint] = []      # of the first endpoint; the first is in use
+        self._left: Endpoint | None = None      # the address that failed last
+
+    def __len__(self) -> int:
+        """Returns the number of addresses. A name that has not been resolved counts as one."""
+        return sum(map(self._count, self.endpoints))
+
+    def _count(self, endpoint: Endpoint) -> int:
+        return len(self._known.get(endpoint, ())) or 1
+
+    @property
+    def endpoint(self) -> Endpoint:
+        """The endpoint that is in use or is tried next."""
+        return self.endpoints[0]
+
+    @property
+    def resolved(self) -> bool:
+        """Whether the address of `endpoint` is known."""
+        return bool(self._untried)
+
+    def all_refused(self, refusals: Counter[str]) -> bool:
+        """Whether each endpoint's URL has as many refusals as the endpoint has addresses."""
+        return all(refusals[one.url] >= self._count(one) for one in self.endpoints)
+
+    async def current(self) -> Endpoint:
+        """Returns the address to connect to. Errors: OSError if the name can't be resolved."""
+        endpoint = self.endpoint
+        if not self._untried:
+            lookup = self._lookups.get(endpoint)
+            if lookup is None or lookup.done():
+                lookup = self._lookups[endpoint] = self._spawn(self._look_up(endpoint))
+            await asyncio.wait(
+                [lookup], timeout=REFRESH_SECONDS if endpoint in self._known else None)
+            if endpoint not in self._known:
+                raise await lookup or AssertionError
+            self._untried = sorted(self._known[endpoint], key=lambda one: one == self._left)
+        return self._untried[0]
+
+    def advance(self) -> None:
+        """Moves on to the next address, after the current one has failed."""
+        if self._untried:
+            self._left = self._untried.pop(0)
+        if not self._untried:
+            self.endpoints.rotate(-1)
+
+    async def _look_up(self, endpoint: Endpoint) -> OSError | None:
+        try:
+            self._known[endpoint] = await look_up(endpoint)
+        except OSError as error:
+            if error.errno != socket.EAI_AGAIN:     # the old addresses outlast an outage of DNS
+                self._known.pop(endpoint, None)
+            return error
+        return None
