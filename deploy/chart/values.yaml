@@ -24,8 +24,10 @@ tls:
 # A Secret with the keys secret-key and allowed-keys opens the native protocol on port 2382.
 nativeSecret: ""
 
-# More flags of `kvnode serve`, such as {auto-compaction-retention: 1h}.
-flags: {}
+# More flags of `kvnode serve`.
+flags:
+  # Older history is discarded, or else it would fill the quota. "0" leaves that to the clients.
+  auto-compaction-retention: 1h
 
 backup:
   to: ""                  # s3://bucket/folder, or a folder under /backups; empty: no backups

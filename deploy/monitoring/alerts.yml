@@ -35,6 +35,13 @@ groups:
           summary: "No member of {{ $labels.job }} answers scrapes."
           runbook_url: docs/operations.md#the-quorum-is-lost
 
+      - alert: KvnodeClusterIdMismatch
+        expr: increase(kvnode_cluster_id_mismatches_total{job=~".*kvnode.*"}[5m]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} hears from a member with another cluster's data."
+          runbook_url: docs/operations.md#a-member-belongs-to-another-cluster
+
       - alert: KvnodeQuotaAlmostUsed
         expr: |-
           etcd_mvcc_db_total_size_in_use_in_bytes{job=~".*kvnode.*"}
@@ -167,4 +174,14 @@ groups:
         annotations:
           summary: >-
             The last backup of {{ $labels.job }} is {{ $value | printf "%.0f" }} hours old.
+          runbook_url: docs/operations.md#a-backup-is-overdue
+
+      - alert: KvnodeNoBackup
+        expr: |-
+          (count without (instance, pod) (kvnode_backup_age_seconds{job=~".*kvnode.*"})
+            or 0 * count without (instance, pod) (up{job=~".*kvnode.*"})) == 0
+        for: 26h
+        labels: {severity: warning}
+        annotations:
+          summary: "No backup of {{ $labels.job }} has ever succeeded."
           runbook_url: docs/operations.md#a-backup-is-overdue

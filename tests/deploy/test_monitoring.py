@@ -119,6 +119,30 @@ def test_each_alert_links_to_its_section() -> None:
     assert {rule["annotations"]["runbook_url"] for rule in RULES} <= links
 
 
+@pytest.mark.parametrize("alert, series, quiet_at, fires_at", [
+    ("KvnodeNoBackup", {"kvnode_backup_age_seconds": "_x1700 0+60x100"}, ["25h", "29h"], "27h"),
+    ("KvnodeBackupOverdue", {"kvnode_backup_age_seconds": "0+60x1800"}, ["25h"], "27h"),
+    ("KvnodeClusterIdMismatch", {"kvnode_cluster_id_mismatches_total": "0x60 0+60x60 3600x60"},
+     ["50m", "150m"], "65m"),
+])
+def test_when_an_alert_fires(
+    tmp_path: Path, alert: str, series: dict[str, str], quiet_at: list[str], fires_at: str
+) -> None:
+    """promtool evaluates the rules on one sample a minute."""
+    query = f'count(ALERTS{{alertname="{alert}", alertstate="firing"}})'
+    firing = [{"labels": "{}", "value": 1}]
+    (tmp_path / "test.yml").write_text(yaml.safe_dump({"rule_files": [str(ALERTS)], "tests": [{
+        "interval": "1m",
+        "input_series": [{"series": f'{name}{{job="{JOB}", instance="a"}}', "values": values}
+                         for name, values in (series | {"up": "1x1800"}).items()],
+        "promql_expr_test": [
+            {"expr": query, "eval_time": at, "exp_samples": firing if at == fires_at else []}
+            for at in (*quiet_at, fires_at)],
+    }]}))
+    subprocess.run([program("promtool"), "test", "rules", tmp_path / "test.yml"], check=True,
+                   timeout=WAIT_SECONDS_MAX)
+
+
 def test_every_query_returns_data(tmp_path: Path, cluster: Cluster, prometheus: Prometheus) -> None:
     node = cluster.leader()
     subprocess.run([*CLI, "--endpoints", f"http://{node.address}", "backup", "--to",
