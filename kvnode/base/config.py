@@ -161,7 +161,8 @@ class Config:
         "quorum and join in place of the member that has these peer URLs. Set it on all members.")
     founding_configmap: str = _own(
         "", "Kubernetes ConfigMap that records the founding. An empty data directory founds the "
-        "cluster only once, and joins it afterwards. Needs --auto-join.")
+        "cluster only once, and joins it afterwards. A member of another cluster does not serve. "
+        "Needs --auto-join.")
     auto_compaction_mode: str = _option(
         "periodic", "periodic or revision.", one_of("periodic", "revision"))
     auto_compaction_retention: str = _option(

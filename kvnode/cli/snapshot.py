@@ -23,6 +23,7 @@ from kvnode.cli.session import client_command, connect, endpoints, output
 
 if TYPE_CHECKING:
     from kvnode.etcd_files.source import Source
+    from kvnode.server.identity import Identity
 
 _STATUS_HEAD = ("hash", "revision", "total keys", "total size", "version")
 
@@ -35,8 +36,11 @@ MEMBER_FLAGS = (
     Flag("initial-advertise-peer-urls", "Peer URLs  [http://localhost:2380]", metavar="URL,..."),
 )
 """The flags of `serve` that identify the new member."""
+_RECORD = Flag("founding-configmap", "Name the new cluster in this Kubernetes ConfigMap, so that "
+               "members with older data don't serve", metavar="NAME")
 RESTORE_FLAGS = (
     *MEMBER_FLAGS,
+    _RECORD,
     number("revision", "Restore the state as of this revision  [the newest]", 0, least=0),
     number("bump-revision", "Raise the revision by this much and compact up to it, so that "
            f"watchers notice the restore (0 = do neither)  [{REVISION_BUMP}]",
@@ -129,9 +133,22 @@ def restore_member(
 
     data_dir, identity = new_identity(member_flags(args))
     with closing(fetch(data_dir)) as source:
-        restore(source, data_dir, identity, args.bump_revision, upto=args.revision, check=check,
-                wal_dir=args.wal_dir)
-    write_line(f"Restored {what} into {data_dir}: start it with "
+        identity = restore(source, data_dir, identity, args.bump_revision, upto=args.revision,
+                           check=check, wal_dir=args.wal_dir)
+    _finish(args, f"Restored {what}", data_dir, identity)
+
+
+def _finish(args: Args, done: str, data_dir: str, identity: Identity) -> None:
+    """Records the new cluster if that is wanted, and says how to start the member."""
+    if args.founding_configmap:
+        from kvnode.server.founding_record import claim_cluster
+
+        try:
+            claim_cluster(args.founding_configmap, identity.cluster, force=True)
+        except KvnodeError as error:
+            raise Fault(f"{data_dir} is complete, but {error}",
+                        hint="delete that directory, and run the command again") from None
+    write_line(f"{done} into {data_dir}: start it with "
                f"`kvnode serve --name {quote(identity.name)} --data-dir {quote(data_dir)}`")
 
 
@@ -150,6 +167,7 @@ snapshot = {"save": save, "status": status, "restore": restore}
     Flag("from-wal-dir", "Directory of etcd's log for each --from, if etcd ran with --wal-dir",
          metavar="DIR,...", repeats=True),
     *MEMBER_FLAGS,
+    _RECORD,
 )
 def migrate(args: Args) -> None:
     """Converts the data of a stopped etcd: keys and their history, leases, users and alarms.
@@ -174,9 +192,8 @@ def migrate(args: Args) -> None:
                 raise Fault(f"the member's name {identity.name!r} can't name a directory",
                             EXIT_ARGS, "choose one with --data-dir")
             data_dir = args.data_dir or f"{identity.name}.kvnode"
-        restoring.migrate(best, data_dir, identity, wal_dir=args.wal_dir,
-                          keeps_members=not args.initial_cluster)
+        identity = restoring.migrate(best, data_dir, identity, wal_dir=args.wal_dir,
+                                     keeps_members=not args.initial_cluster)
         entries = len(best.log.entries)
-    write_line(f"Migrated {best.path}, including {entries} entries of its log, into {data_dir}: "
-               "start it with "
-               f"`kvnode serve --name {quote(identity.name)} --data-dir {quote(data_dir)}`")
+    _finish(args, f"Migrated {best.path}, including {entries} entries of its log,", data_dir,
+            identity)

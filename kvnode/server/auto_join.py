@@ -17,7 +17,10 @@ Invariants:
   4. A crash at any step is harmless. The next start repeats the claim, or replaces the learner
      that was added but never started.
   5. A request names the member to remove by its ID, so a late request can't remove the successor.
-  6. A directory that has an identity starts even if the record can't be reached.
+  6. A directory that has an identity starts even if the record can't be reached, unless the record
+     named another cluster when it was last read.
+  7. Only one cluster serves. A member waits while the record names another cluster, or while
+     another cluster responds at a member's URL. Only a restore replaces the cluster in the record.
 """
 
 from __future__ import annotations
@@ -27,9 +30,11 @@ import secrets
 import signal
 import sys
 import time
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
+from typing import TypeVar
 
 from kvnode._core.net.peer_header import Header
 from kvnode.base import failpoint
@@ -55,6 +60,7 @@ from kvnode.server.identity import (
     relay_for,
 )
 from kvnode.server.process import Founder, Layout
+from kvnode.storage.files import remove_durably, write_durably
 from kvnode.storage.whole_file import whole_file
 
 log = logging.getLogger("supervisor")
@@ -62,48 +68,85 @@ log = logging.getLogger("supervisor")
 PAUSE_SECONDS = 1.0
 CHANGE_SECONDS = 10.0       # a member drops a request after this time
 LOG_AGAIN_SECONDS = 60.0
+T = TypeVar("T")
 
 
 class NotYetError(Exception):
-    """The reason why an attempt to get an identity has failed. A later one may succeed."""
+    """The reason why this member can't start yet. A later attempt may succeed."""
 
 
 def open_member(config: Config, layout: Layout) -> Identity:
-    """Like `open_identity`, for --auto-join. Blocking: until an empty directory has an identity."""
+    """Like `open_identity`, for --auto-join. Blocking: until the member may start."""
     # The first process of a container ignores a signal that has no handler.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
     waits = config.founding_configmap or config.initial_cluster_state == "existing"
     identity = open_identity(config, layout, wait_for_identity if waits else create_identity)
     if config.founding_configmap:
         _directory_id_path(layout).unlink(missing_ok=True)
-        try:    # The record may have been deleted, or this may be a restored cluster.
-            _claim_cluster(config, identity.cluster, force=True)
-        except PeerError as error:
-            log.warning(str(error))
+        _retry(partial(check_cluster, config, layout, identity.cluster),
+               f"this member has the data of cluster {identity.cluster:x}, and does not serve")
     return identity
 
 
 def wait_for_identity(config: Config, layout: Layout) -> Identity:
     """Tries to found or join the cluster until that succeeds."""
-    urls = [url for member in members_of(config) if not member.own for url in member.peer_urls]
-    may_found = config.initial_cluster_state == "new"
-    logged, log_again_at = "", 0.0
-    while True:
-        # After a restart, DNS may still lead to an address that another cluster has got since.
-        views = [view for view in fetch_views(config, layout, urls)
-                 if view.table.holder_of([view.url])]
-        reasons = []
-        for attempt in (found, join) if may_found else (join,):
+
+    def attempt() -> Identity:
+        views, reasons = _other_members(config, layout), []
+        for way in (found, join) if config.initial_cluster_state == "new" else (join,):
             try:
-                return attempt(config, layout, views)
+                return way(config, layout, views)
             except (NotYetError, PeerError) as error:
                 reasons.append(str(error))
-        why = "; ".join(reasons)
-        if why != logged or time.monotonic() > log_again_at:
-            log.warning(f"the data directory is empty, and this member waits to join: {why}. If "
-                        "the quorum is lost for good, see docs/deploy.md")
-            logged, log_again_at = why, time.monotonic() + LOG_AGAIN_SECONDS
+        raise NotYetError(
+            f"{'; '.join(reasons)}. If the quorum is lost for good, see docs/deploy.md")
+
+    return _retry(attempt, "the data directory is empty, and this member waits to join")
+
+
+def _retry(attempt: Callable[[], T], what: str) -> T:
+    """Repeats `attempt` while it raises NotYetError, and logs `what` with the reason."""
+    logged, log_again_at = "", 0.0
+    while True:
+        try:
+            return attempt()
+        except NotYetError as error:
+            if str(error) != logged or time.monotonic() > log_again_at:
+                log.warning(f"{what}: {error}")
+                logged, log_again_at = str(error), time.monotonic() + LOG_AGAIN_SECONDS
         time.sleep(PAUSE_SECONDS)
+
+
+def _other_members(config: Config, layout: Layout) -> list[View]:
+    """Returns the views of the other members of --initial-cluster that respond."""
+    urls = [url for member in members_of(config) if not member.own for url in member.peer_urls]
+    # After a restart, DNS may still lead to an address that another cluster has got since.
+    return [view for view in fetch_views(config, layout, urls) if view.table.holder_of([view.url])]
+
+
+def check_cluster(config: Config, layout: Layout, cluster: int) -> None:
+    """Raises NotYetError unless a directory of this cluster may serve (invariants 6 and 7)."""
+    configmap, refused = config.founding_configmap, Path(layout.member, "other-cluster")
+    try:    # This also writes a record that was deleted.
+        if _claim_cluster(config, cluster):
+            remove_durably(refused)
+        elif not refused.exists():
+            write_durably(refused, b"")
+    except PeerError as error:
+        log.warning(str(error))
+    others = [view for view in _other_members(config, layout) if view.cluster != cluster]
+    for view in others:     # It counts this request in its metric of mismatches.
+        with relay_for(config, layout, [view.url]):
+            request([view.url], Header(PeerFrame.CLUSTER_REQUEST, cluster, 0, 0, 0), b"",
+                    PeerFrame.CLUSTER, PAUSE_SECONDS, PeerEndpoints(layout.run))
+    if refused.exists():
+        raise NotYetError(
+            f"cluster ID mismatch: the ConfigMap {configmap} names another cluster, as it does "
+            "after a restore. Delete this member's volume, and it joins that cluster. To keep this "
+            "data instead, see docs/deploy.md#a-forgotten-claim")
+    if others:
+        raise NotYetError(f"cluster ID mismatch: {others[0].url} serves cluster "
+                          f"{others[0].cluster:x}. Stop that member, and delete its volume")
 
 
 # --- founding -------------------------------------------------------------------------------------
@@ -122,7 +165,7 @@ def found(config: Config, layout: Layout, views: Iterable[View]) -> Identity:
     identity = found_cluster(replace(config, initial_cluster_token=uid))
     for view in views:
         if view.cluster != identity.cluster:    # It is older than the record.
-            _claim_cluster(config, view.cluster, force=True)
+            _claim_cluster(config, view.cluster)
             raise refusal
         if has_started(view.table, identity.member):
             raise refusal
@@ -132,8 +175,8 @@ def found(config: Config, layout: Layout, views: Iterable[View]) -> Identity:
     return identity
 
 
-def _claim_cluster(config: Config, cluster: int, force: bool = False) -> bool:
-    return bool(founding_record.claim(config.founding_configmap, "cluster", f"{cluster:x}", force))
+def _claim_cluster(config: Config, cluster: int) -> bool:
+    return founding_record.claim_cluster(config.founding_configmap, cluster)
 
 
 def _directory_id_path(layout: Layout) -> Path:

@@ -1,9 +1,11 @@
-"""The record that a cluster was founded, kept in a Kubernetes ConfigMap. Caller: server/auto_join.
+"""The record that a cluster was founded, kept in a Kubernetes ConfigMap.
+
+Callers: server/auto_join, and cli/snapshot after a restore.
 
 The members create the ConfigMap themselves. It belongs to no release and to no volume, so it
 outlives an upgrade, a rollback, an uninstall and the loss of all volumes. Its data:
 
-    cluster        the cluster's ID
+    cluster        the ID of the only cluster whose members may serve
     founder.NAME   the random ID of the data directory that may be the founder NAME
 
 Each value is written with server-side apply, by a field manager that is named after the value. The
@@ -47,6 +49,11 @@ def claim(configmap: str, key: str, value: str, force: bool = False) -> str | No
     except (OSError, http.client.HTTPException, ValueError, KeyError) as error:
         why = f"{type(error).__name__}: {error}"
     raise UnavailableError(f"the ConfigMap {configmap} can't be written ({why})")
+
+
+def claim_cluster(configmap: str, cluster: int, force: bool = False) -> bool:
+    """Like `claim`, for the cluster's ID. Returns whether the record now names this cluster."""
+    return claim(configmap, "cluster", f"{cluster:x}", force) is not None
 
 
 def _patch(resource: str, body: object) -> tuple[int, dict]:

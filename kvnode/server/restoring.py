@@ -159,11 +159,12 @@ def create_member(
 def restore(
     source: Source, data_dir: str, identity: Identity, bump: int, *, upto: int = 0,
     check: bool = True, wal_dir: str = "",
-) -> None:
+) -> Identity:
     """Creates `data_dir` for a member of a new cluster that starts with the snapshot's state.
 
     bump: raises the revision by this much and compacts up to it; 0 does neither.
     upto: the revision to restore; 0 is the newest.
+    Returns the identity that was stored, which has another cluster ID than `identity`.
     Errors: CallerError, CorruptionError, DiskError, OSError. No files are left after an error.
     """
     read_heads(source.file)
@@ -181,6 +182,7 @@ def restore(
                     checked.result()    # A checksum error is clearer than its consequences.
 
         create_member(layout, identity, table, fill)
+    return identity
 
 
 def _starting_with(identity: Identity, *state: object) -> Identity:
@@ -207,9 +209,9 @@ def same_identity(best: EtcdMember, name: str) -> Identity:
 
 def migrate(
     best: EtcdMember, data_dir: str, identity: Identity, *, keeps_members: bool, wal_dir: str = ""
-) -> None:
+) -> Identity:
     """Creates `data_dir` for a member that continues a stopped etcd cluster, with its revisions,
-    leases and history. Errors: the same as `restore`."""
+    leases and history. The result and the errors are those of `restore`."""
     table = best.members
     if not keeps_members:
         table = founders_of(identity)
@@ -218,3 +220,4 @@ def migrate(
     with new_data_dir(data_dir, wal_dir) as layout:
         create_member(layout, identity, table, lambda store: fill_store(store, best.source.file),
                       best.log.entries)
+    return identity

@@ -18,9 +18,10 @@ import zmq
 from kvnode.base.errors import UnavailableError, UncertainError
 from kvnode.client.client import Client
 from kvnode.client.credentials import Credentials
-from tests.deploy.kubernetes import CHART, api_server
+from tests.deploy.kubernetes import CHART, SECONDS_MAX, api_server
 from tests.deploy.pods import Pods
 from tests.support.authority import CLIENT, SERVER, Authority, Certificate
+from tests.support.linear import wait_until
 from tests.support.netns import HUB, Net
 
 VALUES = {
@@ -112,23 +113,36 @@ def check_waiting(pods: Pods, numbers: list[int], why: str) -> None:
 
 
 @contextmanager
-def maintenance(pods: Pods, number: int) -> Iterator[str]:
-    """Stops the cluster during the block. Yields the pod that has this member's volume."""
+def stopped(pods: Pods, number: int) -> Iterator[str]:
+    """Stops the cluster. Yields the pod that has this member's volume. Starts no pod afterwards."""
     upgrade = "upgrade", "kvnode", CHART, "--reuse-values"
     pods.namespace.helm(*upgrade, "--set", f"maintenance={{{number}}}")
     assert pods.namespace.get("statefulset/kvnode")["spec"]["replicas"] == 0
     pods.delete(0, 1, 2)
     yield f"kvnode-maintenance-{number}"
-    pods.lose(*{0, 1, 2} - {number})
     pods.namespace.helm(*upgrade, "--set-json", "maintenance=[]")
+
+
+@contextmanager
+def maintenance(pods: Pods, number: int) -> Iterator[str]:
+    """Like `stopped`, but then deletes the other volumes and starts the cluster."""
+    with stopped(pods, number) as pod:
+        yield pod
+    pods.lose(*{0, 1, 2} - {number})
     pods.start(0, 1, 2)
     pods.wait_ready()
+
+
+def restore(pods: Pods, pod: str, backup: str) -> None:
+    pods.exec(pod, "sh", "-c", "mv /var/lib/kvnode/data /var/lib/kvnode/before && "
+              f"kvnode backup restore {backup} --from $BACKUPS $MEMBER_FLAGS "
+              "--initial-cluster-token $(date +%s)")
 
 
 def test_rolling_restart_and_one_lost_volume(pods: Pods, client: Client) -> None:
     founders = voters(client)
     with writing(client):
-        pods.namespace.release(VALUES | {"flags": {"auto-compaction-retention": "1h"}})
+        pods.namespace.release(VALUES | {"flags": {"auto-compaction-retention": "2h"}})
         pods.roll()
         assert voters(client) == founders
         pods.namespace.helm("rollback", "kvnode")
@@ -161,11 +175,31 @@ def test_three_lost_volumes(pods: Pods, client: Client) -> None:
     pods.start(0, 1, 2)
     check_waiting(pods, [0, 1, 2], "no other member responds")
     with maintenance(pods, 0) as pod:
-        pods.exec(pod, "sh", "-c", "mv /var/lib/kvnode/data /var/lib/kvnode/before && "
-                  f"kvnode backup restore {backup} --from $BACKUPS $MEMBER_FLAGS "
-                  "--initial-cluster-token $(date +%s)")
+        restore(pods, pod, backup)
     assert len(voters(client)) == 3
     assert client.get("first") and client.auth_status().enabled
+
+
+def test_a_restore_with_forgotten_claims(pods: Pods, client: Client) -> None:
+    (backup,) = re.findall(r"backup (\S+) is verified", pods.run_backup())
+    client.put("first", "after the backup")
+    with stopped(pods, 0) as pod:
+        restore(pods, pod, backup)
+    pods.start(1, 2)    # They are a quorum of the old cluster, and start first.
+    for number in (1, 2):
+        pods.members[number].wait_line("the ConfigMap kvnode-founding names another cluster")
+        assert not pods.members[number].passes("readinessProbe")
+    pods.start(0)
+    pods.members[0].wait_ready()
+    assert client.get("first").value == b"1"
+    counted = re.compile(r"^kvnode_cluster_id_mismatches_total [1-9]", re.MULTILINE)
+    wait_until("a mismatch", lambda: counted.search(pods.members[0].get("metrics", "/metrics", 60)),
+               SECONDS_MAX)
+    pods.delete(1, 2)
+    pods.lose(1, 2)
+    pods.start(1, 2)
+    pods.wait_ready()
+    assert len(voters(client)) == 3
 
 
 def test_resizing_and_founding_again(pods: Pods) -> None:

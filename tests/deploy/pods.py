@@ -45,14 +45,18 @@ class Pod(Server):
         super().__init__(argv, lambda line: True)
         self.container, self.address = container, address
 
+    def get(self, port: str, path: str, seconds: float) -> str:
+        """Returns a page from the container's port with this name. Errors: OSError."""
+        ports = {row["name"]: row["containerPort"] for row in self.container["ports"]}
+        direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+        with direct.open(f"http://{self.address}:{ports[port]}{path}", timeout=seconds) as page:
+            return page.read().decode()
+
     def passes(self, probe: str) -> bool:
         """Runs one of the container's probes."""
         spec = self.container[probe]
-        ports = {port["name"]: port["containerPort"] for port in self.container["ports"]}
-        url = f"http://{self.address}:{ports[spec['httpGet']['port']]}{spec['httpGet']['path']}"
-        direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
         try:
-            direct.open(url, timeout=spec["timeoutSeconds"]).close()
+            self.get(spec["httpGet"]["port"], spec["httpGet"]["path"], spec["timeoutSeconds"])
         except OSError:
             assert self.running(), "\n".join(self.tail)
             return False

@@ -121,6 +121,28 @@ def test_kvnode_accepts_the_flags(name: str) -> None:
     assert len(urls) == VALUES[name].get("members", 3)
 
 
+@pytest.mark.parametrize("flags, retention", [
+    ({}, "1h"), ({"pre-vote": False}, "1h"), ({"auto-compaction-retention": "0"}, "0"),
+])
+def test_history_is_compacted_unless_that_is_turned_off(flags: object, retention: str) -> None:
+    (container,) = pods_of(render({"flags": flags}))[-1]["spec"]["containers"]
+    assert f"--auto-compaction-retention={retention}" in container["args"]
+
+
+@pytest.mark.parametrize("account", ["", "cloud"])
+def test_only_a_maintenance_pod_among_the_tools_may_write_the_record(account: str) -> None:
+    values = {"backup": {"to": "s3://bucket", "serviceAccountName": account}}
+    objects = render(values | {"maintenance": [0]})
+    maintenance, backup, _ = (pod["spec"] for pod in pods_of(objects))
+    (binding,) = of_kind(objects, "RoleBinding")
+    assert maintenance["serviceAccountName"] in [row["name"] for row in binding["subjects"]]
+    assert maintenance["serviceAccountName"] == (account or "kvnode")
+    assert maintenance["automountServiceAccountToken"]
+    assert not backup["automountServiceAccountToken"]
+    assert backup.get("serviceAccountName", "") == account
+    assert len(of_kind(render(values), "RoleBinding")[0]["subjects"]) == 1
+
+
 def test_selectors_match_only_members() -> None:
     objects = render(VALUES["maintenance"])
     selectors = [one["spec"]["selector"] for one in objects if "selector" in one.get("spec", ())]

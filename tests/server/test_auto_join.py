@@ -122,12 +122,44 @@ def test_a_member_that_restarts_restores_a_deleted_record(tmp_path: Path, record
         found(tmp_path / "1", 1)
 
 
+def unreachable(*_: object) -> None:
+    raise UnavailableError("no API server")
+
+
+def test_after_a_restore_the_old_members_do_not_serve(
+    tmp_path: Path, record: Record, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    member = node(tmp_path / "1", 1)
+    old = auto_join.open_member(*member)
+    founding_record.claim_cluster("record", 7, force=True)
+    with pytest.raises(NotYetError):    # An empty member does not undo the restore either.
+        found(tmp_path / "2", 2, view_of(old)._replace(cluster=8))
+    for claim in (record.claim, unreachable):
+        monkeypatch.setattr(founding_record, "claim", claim)
+        with pytest.raises(NotYetError, match="names another cluster"):
+            auto_join.check_cluster(*member, old.cluster)
+    assert record.data["cluster"] == "7"
+
+    record.data["cluster"] = f"{old.cluster:x}"     # The operator chooses the old data.
+    for claim in (record.claim, unreachable):
+        monkeypatch.setattr(founding_record, "claim", claim)
+        auto_join.check_cluster(*member, old.cluster)
+
+
+def test_a_member_does_not_serve_next_to_another_cluster(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    member = node(tmp_path, 1)
+    own = auto_join.open_member(*member)
+    monkeypatch.setattr(auto_join, "fetch_views", lambda *_: [view_of(own)._replace(cluster=7)])
+    monkeypatch.setattr(auto_join, "PAUSE_SECONDS", 0)
+    with pytest.raises(NotYetError, match="serves cluster 7"):
+        auto_join.check_cluster(*member, own.cluster)
+
+
 def test_only_an_empty_directory_needs_the_record(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def unreachable(*_: object) -> None:
-        raise UnavailableError("no API server")
-
     first = auto_join.open_member(*node(tmp_path / "0", 0))
     monkeypatch.setattr(founding_record, "claim", unreachable)
     assert auto_join.open_member(*node(tmp_path / "0", 0)).member == first.member

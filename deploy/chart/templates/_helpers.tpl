@@ -129,8 +129,9 @@ env (more variables) and claim (a member's volume).
 {{- $secrets := dict "client" $root.Values.tls.clientSecret -}}
 {{ include "kvnode.pod" $root }}
 restartPolicy: Never
-automountServiceAccountToken: false
-{{- with $backup.serviceAccountName }}
+{{- /* A restore on a member's volume writes the founding record. */}}
+automountServiceAccountToken: {{ not (empty .claim) }}
+{{- with $backup.serviceAccountName | default (and .claim (include "kvnode.name" $root)) }}
 serviceAccountName: {{ quote . }}
 {{- end }}
 containers:
