@@ -111,7 +111,7 @@ MESSAGES: dict[Opcode, tuple[str, str]] = {
     Opcode.TAKEN: ("client", "u32 id of a stream, u32 bytes consumed from it; see Streams"),
     Opcode.LEAVING: ("gateway", "nothing; the gateway is stopping: see The end of a connection"),
     Opcode.PIECE: ("both", "the next bytes of a message of `count` bytes; see Long messages"),
-    Opcode.RECEIVING: ("gateway", "nothing; a PIECE has arrived: see Long messages"),
+    Opcode.RECEIVING: ("gateway", "nothing; see Long messages and Heartbeats"),
 }
 """The sender of each message, and the content after its header."""
 

@@ -6,13 +6,18 @@ import os
 import signal
 import time
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
+from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import UnavailableError, UncertainError
+from kvnode.base.protocol import Opcode
 from kvnode.client.client import Client
+from tests.support.binding import Binding, put
 from tests.support.cluster import Cluster, serving
+from tests.support.linear import wait_until
 from tests.support.node import Node
 
 WAIT_SECONDS = 60.0
@@ -28,6 +33,24 @@ def endpoints_from(cluster: Cluster, first: Node) -> list[str]:
     """Returns all endpoints, starting with `first`, which the client uses until it fails."""
     others = [node for node in cluster.nodes if node is not first]
     return [node.endpoint for node in (first, *others)]
+
+
+@pytest.mark.slow(seconds=15)
+def test_a_large_write_becomes_late_only_without_a_leader(tmp_path: Path) -> None:
+    """The follower is stopped, so the leader holds the write until it steps down."""
+    with serving(Cluster(tmp_path, 2, "--election-timeout=3000")) as cluster:
+        leader, (follower,) = cluster.leader(), cluster.followers()
+        with closing(Binding(leader.endpoint)) as client:
+            client.hello()
+            follower.signal_processes(signal.SIGSTOP, "consensus")
+            client.request((1, Kind.PUT, 0, put(b"k", bytes(300_000))))
+            client.send(Opcode.PING)
+            assert client.receive()[0] == Opcode.RECEIVING
+            wait_until("no leader", lambda: not cluster.status(leader).leader)
+            client.send(Opcode.PING)
+            assert client.receive()[0] == Opcode.PONG
+            follower.signal_processes(signal.SIGCONT, "consensus")
+            assert client.answer(1).code == Code.OK
 
 
 @pytest.mark.slow(seconds=20)

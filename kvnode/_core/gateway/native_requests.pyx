@@ -32,6 +32,7 @@ cdef enum:
     DRAIN_BYTES = 4194304
     CHECK_ITEMS = 1024         # memory is checked after this many items of a message
     RECEIVING_US = 100000      # the shortest time between two RECEIVING messages
+    COSTLY_BYTES = 262144      # open requests of this size are too costly to resend on a guess
 
 
 cdef bytes error_for_req():
@@ -42,20 +43,25 @@ cdef bytes error_for_req():
 
 
 cdef class NativeRequests:
-    """Turns the messages on the socket of `conns` into requests."""
+    """Turns the messages on the socket of `conns` into requests.
+
+    `leader()` returns 0 unless this member works and has a leader.
+    """
 
     cdef:
         Conns conns
         Proposer proposer
         NativeStreams streams
         uint64_t max_request
+        object leader
 
     def __cinit__(self, Conns conns not None, NativeStreams streams not None,
-                  Proposer proposer not None, *, max_request_bytes):
+                  Proposer proposer not None, *, max_request_bytes, leader):
         self.conns = conns
         self.streams = streams
         self.proposer = proposer
         self.max_request = max_request_bytes
+        self.leader = leader
 
     def drain(self, uint64_t now_us, int most=4096, int64_t pending_max=INT64_MAX) -> int:
         """Processes up to `most` messages, or about DRAIN_BYTES, and returns their number.
@@ -143,7 +149,10 @@ cdef class NativeRequests:
         elif h.opcode == OP_PIECE:
             self.on_piece(c, h.count, p, n)
         elif h.opcode == OP_PING:
-            if not c.blocked:                    # a PONG must not overtake responses
+            if c.inflight >= COSTLY_BYTES and self.leader():
+                # They may be crossing a slow link between members. PONGs would make them late.
+                t.send_plain(c, OP_RECEIVING, b"")
+            elif not c.blocked:                  # a PONG must not overtake responses
                 t.send_plain(c, OP_PONG, p[:n])
         elif h.opcode == OP_GOODBYE:
             t.drop(c)

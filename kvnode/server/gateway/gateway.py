@@ -153,7 +153,7 @@ class Gateway:
         self.native = ZmqServer(
             start.listeners, turns, self.pump, writers, proposer, http2, config.max_request_bytes,
             ZmqKeys(config.zmq_key_file, config.zmq_allowed_keys_file)
-            if config.zmq_key_file else None,
+            if config.zmq_key_file else None, cluster.leader,
         )
         self.admin = ZmqAdmin(
             self.native.conns, member, self.keep_alives.calls, admission, accounts, batch_max

@@ -43,7 +43,7 @@ class ZmqServer:
     def __init__(
         self, listeners: dict[str, int], turns: Turns, pump: Callable[[], None],
         writers: ResponseWriters, proposer: Proposer, http2: Http2, max_request_bytes: int,
-        keys: ZmqKeys | None,
+        keys: ZmqKeys | None, leader: Callable[[], int],
     ) -> None:
         """`listeners` maps URLs to descriptors. `pump` runs a turn without reading this socket.
         Native streams are local calls of `http2`. Without `keys`, any client may connect."""
@@ -64,7 +64,7 @@ class ZmqServer:
         streams = NativeStreams(http2, self.conns)
         writers.add(streams)
         self.messages = NativeRequests(
-            self.conns, streams, proposer, max_request_bytes=max_request_bytes
+            self.conns, streams, proposer, max_request_bytes=max_request_bytes, leader=leader
         )
         turns.on_serving.append(self.serve)
         turns.on_drain.append(self.leave)
