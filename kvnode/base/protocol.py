@@ -59,8 +59,8 @@ RESPONSE = (
     Field("u32", "id", "id of the request"),
     Field("u32", "size", "length of the body"),
     Field("u8", "code", "code: 0, or why the request was refused"),
-    Field("u8", "state", "state bits: 1 repeated (see Sessions); 2 more responses follow, "
-                         "4 the message continues in the next one (see Streams)"),
+    Field("u8", "state", "state bits: 1 repeated, 8 a final refusal (see Sessions); 2 more "
+                         "responses follow, 4 the message continues in the next one (see Streams)"),
     Field("u16", "", "0"),
     Field("u32", "", "0"),
 )
@@ -74,6 +74,7 @@ class State(IntFlag):
     REPEATED = 1
     MORE = 2
     PART = 4
+    FINAL = 8
 
 
 class Opcode(IntEnum):

@@ -77,9 +77,6 @@ MEMBER_SPECIFIC = frozenset({Code.NOT_FOR_LEARNER, Code.CORRUPT})
 LOGIN_REFUSED = frozenset({Code.USER_EMPTY, Code.AUTH_FAILED, Code.NO_PASSWORD_USER,
                            Code.INVALID_AUTH_TOKEN})  # fmt: skip
 """Refusals of the user, which are the same at every endpoint."""
-OUTCOME_NOT_CHECKED = MEMBER_SPECIFIC | TOKEN_REFUSED | {
-    Code.NO_SPACE, Code.TOO_MANY_REQUESTS, Code.PERMISSION_DENIED}
-"""Refusals that the node sends without checking whether an earlier attempt was executed."""
 
 
 class NativeLink(Link):
@@ -546,7 +543,7 @@ class NativeLink(Link):
                 continue
             self._inflight_bytes -= request.cost
             if code:
-                self._on_refusal(request, code, body)
+                self._on_refusal(request, code, state, body)
                 continue
             self._failures = 0
             if request.sequence:
@@ -568,7 +565,7 @@ class NativeLink(Link):
                 self._switching = True
         stream.on_response(code, state, body)
 
-    def _on_refusal(self, request: Request, code: int, body: bytes) -> None:
+    def _on_refusal(self, request: Request, code: int, state: int, body: bytes) -> None:
         try_others = code in MEMBER_SPECIFIC
         if try_others:
             self._refusals[self._addresses.endpoint.url] += 1
@@ -600,15 +597,12 @@ class NativeLink(Link):
             self._fail(request, applied_error(request.kind, body))
             return
         detail = body.decode("utf-8", "replace")
-        if code == Code.OUTCOME_UNKNOWN or (request.kind not in READS and (
-            code in MAYBE or (code in OUTCOME_NOT_CHECKED and request.in_doubt)
-        )):
-            text = STATUS[Code(code)][1]
-            self._fail(request, UncertainError(f"{text}: {detail}" if detail else text))
-        elif code in set(Code):
-            self._fail(request, RequestError(Code(code), detail))
-        else:
-            self._fail(request, UnavailableError(f"unknown refusal code {code}: {detail}"))
+        error = (RequestError(Code(code), detail) if code in set(Code)
+                 else UnavailableError(f"unknown refusal code {code}: {detail}"))
+        # Only a final refusal, which the session has stored, covers the earlier attempts too.
+        final = request.sequence != 0 and bool(state & State.FINAL)
+        maybe = code == Code.OUTCOME_UNKNOWN or (code in MAYBE and request.kind not in READS)
+        self._fail(request, uncertain_if(maybe or (request.in_doubt and not final), error))
 
     # --- failed requests --------------------------------------------------------------------------
 

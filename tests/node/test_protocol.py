@@ -146,8 +146,8 @@ def test_a_second_hello_changes_the_session(binding: Binding) -> None:
 def test_retry_returns_the_original_error(binding: Binding) -> None:
     binding.hello(want=True)
     lost = rpcpb.PutRequest(key=b"leased", lease=77).SerializeToString()
-    assert binding.ask(PUT, lost, sequence=1)[:2] == (LEASE_NOT_FOUND, 0)
-    assert binding.ask(PUT, put(b"leased", b"1"), sequence=1)[:2] == (LEASE_NOT_FOUND, 1)
+    assert binding.ask(PUT, lost, sequence=1)[:2] == (LEASE_NOT_FOUND, 8)
+    assert binding.ask(PUT, put(b"leased", b"1"), sequence=1)[:2] == (LEASE_NOT_FOUND, 8 | 1)
     assert binding.ask(PUT, put(b"leased", b"1"), sequence=2)[:2] == (0, 0)
 
 
@@ -291,7 +291,10 @@ def test_response_size_limit(binding: Binding) -> None:
     txn.success.add().request_range.ParseFromString(everything)
     txn.success.add().request_put.ParseFromString(put(b"read", b"all"))
     given_up = binding.ask(TXN, txn.SerializeToString())
-    assert (given_up.code, given_up.body) == (APPLIED, b"")
+    left = rpcpb.TxnResponse.FromString(given_up.body)
+    assert (given_up.code, left.succeeded, len(left.responses)) == (APPLIED, True, 0)
+    assert left.header.revision == rpcpb.RangeResponse.FromString(
+        binding.ask(RANGE, get(b"read")).body).kvs[0].mod_revision
     assert values(binding.ask(RANGE, get(b"read"))) == [b"all"]
 
 

@@ -481,7 +481,9 @@ class Mvcc:
     def outcome(self, kind: int, partial: bool, tail: bytes = b"") -> bytes:
         partial = partial or len(tail) > OUTCOME_BYTES_MAX
         head = varint(0) + varint(kind << 1 | partial) + varint(self.revision)
-        return head if partial else head + tail
+        if partial:
+            tail = tail[:1] if kind == Kind.TXN else b""
+        return head + tail
 
     # --- transactions
 

@@ -249,7 +249,7 @@ class StateMachine:
             return code, kind, b""
         head = sub(1, self.mvcc.head(revision))
         if partial:
-            return Code.APPLIED, kind, head
+            return Code.APPLIED, kind, head + num(2, read() if kind == Kind.TXN else 0)
         if kind == Kind.DELETE_RANGE:
             return 0, kind, head + num(2, read())
         if kind == Kind.LEASE_GRANT:

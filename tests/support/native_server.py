@@ -394,7 +394,7 @@ class FakeNode:
         try:
             body = self.store.execute(request.kind, request.body)
         except Refused as refused:
-            return request.id, refused.code, 0, b""
+            return request.id, refused.code, 8, b""
         self.store.executed[session, request.sequence] += 1
         if request.sequence and outcomes is not None:
             outcomes[request.sequence] = body

@@ -36,6 +36,7 @@ cdef enum:
     RESPONSE_REPEATED = 1
     RESPONSE_MORE = 2
     RESPONSE_PART = 4
+    RESPONSE_FINAL = 8
 
 cdef enum:
     PART_BYTES = 262144

@@ -12,7 +12,9 @@ Invariants:
 
 from libc.stdint cimport uint8_t, uint64_t
 
-from kvnode._core.bytes.buf cimport kv_buf, kv_put_bytes
+from kvnode._core.bytes.buf cimport (
+    kv_buf, kv_get_varint, kv_put_bytes, kv_rd, kv_rd_init, kv_rd_left,
+)
 from kvnode._core.codec.request_checks cimport check_range
 from kvnode._core.codec.kv_messages cimport RangeReq, decode_range
 from kvnode._core.gateway.proposer cimport Proposer
@@ -20,6 +22,9 @@ from kvnode._core.gateway.read_queue cimport READ_SERIALIZABLE, READ_STREAM
 from kvnode._core.gateway.responses cimport RequestHandle, ResponseWriter, call_of
 from kvnode._core.http2.calls cimport Call, Calls, Methods
 from kvnode._core.shared.codes cimport *
+
+from kvnode.base.codes import Code
+from kvnode.base.errors import AppliedError
 
 cdef enum:
     RANGE_STREAM = 64            # the other methods are numbered by their KIND_*
@@ -37,6 +42,20 @@ METHODS = (
 )
 """(path, number, whether the server streams)."""
 
+cdef int applied_status = Code.APPLIED.status[0]
+
+
+cdef bytes applied_text(int kind, const uint8_t *p, size_t n):
+    """Returns the text for APPLIED, given the response's header and `succeeded`."""
+    cdef kv_rd r
+    kv_rd_init(&r, p, n)
+    fields = {}
+    while kv_rd_left(&r) and not r.bad:
+        tag = kv_get_varint(&r)
+        fields[tag] = kv_get_varint(&r)      # the header's length is followed by its own varints
+    succeeded = n > 2 + <size_t> p[1] if kind == KIND_TXN and n > 1 else None
+    return str(AppliedError(fields.get(0x18, 0), succeeded)).encode()
+
 
 cdef class GrpcResponseWriter(ResponseWriter):
     """Writes responses to gRPC streams. A RequestHandle's id is the method's number."""
@@ -51,6 +70,8 @@ cdef class GrpcResponseWriter(ResponseWriter):
 
     cdef int respond(self, const RequestHandle *ref, int code, int state, const uint8_t *p,
                      size_t n) except -1:
+        if code == CODE_APPLIED:
+            return self.calls.finish(call_of(ref), applied_status, applied_text(ref.id, p, n))
         if code == CODE_OK and self.alive(ref):
             kv_put_bytes(self.calls.begin_message(call_of(ref)), p, n)
             self.calls.end_message(call_of(ref))

@@ -61,7 +61,6 @@ cdef class Conns(ResponseWriter):
         list login_of               # likewise the Login of its token, or None
         list holder_of              # likewise its Holder
         uint64_t now_us
-        size_t response_max
         readonly uint64_t sends     # send attempts on the socket
         list events
         vector[uint64_t] ended      # keys of connections that closed with open streams

@@ -29,17 +29,16 @@ from libc.string cimport memcpy
 from kvnode._core.bytes.buf cimport (
     kv_buf_free, kv_buf_grow, kv_buf_init, kv_buf_trim, kv_load_u32, kv_store_u32,
 )
-from kvnode._core.codec.envelope cimport STATE_EXECUTED, STATE_REPEATED
+from kvnode._core.codec.envelope cimport STATE_EXECUTED, STATE_REFUSED, STATE_REPEATED
 from kvnode._core.codec.native cimport (
-    RESPONSE_BYTES, RESPONSE_EXECUTED, RESPONSE_REPEATED, HEADER_BYTES, HELLO_MS,
+    RESPONSE_BYTES, RESPONSE_EXECUTED, RESPONSE_FINAL, RESPONSE_REPEATED, HEADER_BYTES, HELLO_MS,
     OP_RESPONSES, OP_ERROR, OP_HELLO_OK, OP_LEAVING, OP_PIECE, PIECE_BYTES, SILENT_MS,
     write_response, write_header,
 )
 from kvnode._core.net.zmq_functions cimport ZMQ_DONTWAIT_, ZMQ_SNDMORE_, ZMQ_SRCFD_, zmq_load
-from kvnode._core.shared.codes cimport CODE_APPLIED, CODE_TIMEOUT
+from kvnode._core.shared.codes cimport CODE_APPLIED, CODE_OK, CODE_TIMEOUT
 
 from kvnode._core.shared import metrics
-from kvnode.base.limits import RESPONSE_BYTES_MAX
 
 cdef extern from *:
     """
@@ -89,7 +88,6 @@ cdef class Conns(ResponseWriter):
         self.holder_of = []
         self.login_of = []
         self.events = []
-        self.response_max = RESPONSE_BYTES_MAX
 
     def __dealloc__(self):
         cdef Conn *c
@@ -174,12 +172,10 @@ cdef class Conns(ResponseWriter):
         cdef Conn *c = self.find(ref.conn, ref.generation)
         if c == NULL:
             return 0
-        if n > self.response_max:
-            # Such reads are refused earlier, so this is a write. Report only that it was executed.
-            code = CODE_APPLIED
-            n = 0
-        cdef uint8_t *d = self.add_response(
-            c, ref.id, code, RESPONSE_REPEATED if state == STATE_REPEATED else RESPONSE_EXECUTED, n)
+        cdef int bits = RESPONSE_REPEATED if state == STATE_REPEATED else RESPONSE_EXECUTED
+        if code != CODE_OK and code != CODE_APPLIED and state != STATE_REFUSED:
+            bits |= RESPONSE_FINAL       # the applier has refused it, and stored that outcome
+        cdef uint8_t *d = self.add_response(c, ref.id, code, bits, n)
         if n:
             memcpy(d, p, n)
         c.inflight -= ref.size
@@ -201,7 +197,7 @@ cdef class Conns(ResponseWriter):
         cdef RequestHandle ref = self.handle(number, generation, rid, size, 0, 0)
         if self.alive(&ref):
             self.holder_of[number].add(-event_cost(size))
-        self.respond(&ref, code, STATE_EXECUTED, body, len(body))
+        self.respond(&ref, code, STATE_REFUSED if code else STATE_EXECUTED, body, len(body))
 
     cdef kv_buf *open_response(self, const RequestHandle *ref) except NULL:
         cdef Conn *c = self.conns[ref.conn]

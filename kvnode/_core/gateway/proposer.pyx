@@ -89,6 +89,12 @@ cdef bint may_add_data(int kind, const uint8_t *p, size_t n, kv_arena *arena) no
     return decode_txn(p, n, &txn, arena) != CODE_OK or txn_has_put(&txn)
 
 
+cdef size_t summary_bytes(const uint8_t *p, size_t n) noexcept nogil:
+    """Returns how much of a response goes with APPLIED: its header and `succeeded`."""
+    cdef size_t size = min(n, 2 + <size_t> p[1]) if n > 1 else 0      # a header is under 128 bytes
+    return size + 2 if size + 2 <= n and p[size] == 0x10 and p[size + 1] == 1 else size
+
+
 cdef void count_failed(Slot *s, const Group *g) noexcept nogil:
     """Counts the requests of a group as failed, unless that has been done already."""
     cdef uint64_t took = meter_now_ns() - s.since_ns
@@ -536,7 +542,7 @@ cdef class Proposer:
         self.accounts.end_write(ref, n)
         if ref.account and (<int64_t> n > self.response_max or self.accounts.above_share(n)):
             # The write was executed, but its response is too large to hold.
-            return self.writers.of(ref).respond(ref, CODE_APPLIED, state, NULL, 0)
+            return self.writers.of(ref).respond(ref, CODE_APPLIED, state, p, summary_bytes(p, n))
         return self.writers.of(ref).respond(ref, code, state, p, n)
 
     cdef int end_slot(self, Slot *s) except -1:

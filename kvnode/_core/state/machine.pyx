@@ -55,7 +55,7 @@ from kvnode._core.bytes.buf cimport (
 )
 from kvnode._core.bytes.slices cimport slice_of
 from kvnode._core.codec.envelope cimport (
-    ENV_GROUP_BYTES, ENV_ITEM, FLAG_CLIENT_SESSION, RES_REQUEST_BYTES, STATE_EXECUTED,
+    ENV_GROUP_BYTES, ENV_ITEM, FLAG_CLIENT_SESSION, STATE_EXECUTED,
     STATE_REPEATED, Group, Request, env_check_batch, env_code, env_next_group, env_next_request,
     env_read_head, env_requests, res_close, res_open, res_open_group, res_refuse_group,
 )
@@ -70,7 +70,7 @@ from kvnode._core.mvcc.writer cimport (
     EVENT_COMPACT, EVENT_MALFORMED, EVENT_OUTCOME, EVENT_REPEATED, Writer, fold_event,
 )
 from kvnode._core.shared.codes cimport (
-    CODE_APPLIED, CODE_MALFORMED, CODE_OK, CODE_OUTCOME_UNKNOWN, CODE_PERMISSION_DENIED,
+    CODE_MALFORMED, CODE_OK, CODE_OUTCOME_UNKNOWN, CODE_PERMISSION_DENIED,
     KIND_LEASE_GRANT, USER_NODE,
 )
 from kvnode._core.shared.meters cimport Counter, Gauge, Histogram, meter_now_ns
@@ -173,7 +173,7 @@ cdef inline uint64_t granted_ttl(const kv_buf *leases) noexcept nogil:
 cdef int execute(Loop *m, const Group *g, kv_buf *out) except -1 nogil:
     """Executes the group's requests in order and leaves its outcome in m.outcome."""
     cdef bint internal = g.session == 0 or g.user == USER_NODE
-    cdef size_t at = 0, mark = 0
+    cdef size_t at = 0, mark = 0, outcome_at
     cdef uint32_t left, user = 0 if g.user == USER_NODE else g.user
     cdef Request q
     cdef kv_rd r
@@ -186,15 +186,17 @@ cdef int execute(Loop *m, const Group *g, kv_buf *out) except -1 nogil:
     while env_next_request(&r, &left, &q) == ENV_ITEM:
         if out != NULL:
             mark = res_open(out, at, q.kind)
+        outcome_at = m.outcome.n
         code = exec_request(&m.x, &q, user, internal, out, &m.outcome)
         if m.responding:
             meter_request(q.kind, code)
             if q.kind == KIND_LEASE_GRANT and code == CODE_OK:
                 LEASE_TTL.observe(granted_ttl(&m.x.leases))
-        if out != NULL:
-            if too_large(out, mark):
-                out.n = mark + RES_REQUEST_BYTES
-                code = CODE_APPLIED
+        if out != NULL and too_large(out, mark):
+            out.n = mark                # respond as to a retry
+            put_results(m.x.head, kv_slice(m.outcome.p + outcome_at, m.outcome.n - outcome_at),
+                        out, at)
+        elif out != NULL:
             res_close(out, at, mark, <uint8_t>code)
 
 

@@ -3,7 +3,8 @@
 machine.pyx calls it when a (session, sequence) arrives again. A refused request gets the same code
 again. A complete outcome gives the same response, with the stored revision and the current term.
 A partial one (prev_kv, ranges, lists) gives CODE_APPLIED and only a header, with the revision at
-which the request was applied. The store is never read, so no result is computed twice.
+which the request was applied, and for a transaction `succeeded`. The store is never read, so no
+result is computed twice.
 
 Invariant: outcome_requests accepts exactly the outcomes that put_results can read within bounds.
 """
@@ -61,6 +62,8 @@ cdef bint skip_request(kv_rd *r) noexcept nogil:
     cdef uint64_t _i, n
     kind >>= 1
     kv_get_varint(r)
+    if code == CODE_OK and partial and kind == KIND_TXN:
+        kv_get_varint(r)
     if r.bad:
         return 0
     if code != CODE_OK or partial:
@@ -163,7 +166,7 @@ cdef void put_results(RespHeader h, kv_slice outcome, kv_buf *out, size_t group_
         mark = res_open(out, group_at, <uint8_t>(kind >> 1))
         if code == CODE_OK and kind & 1:
             code = CODE_APPLIED
-            put_header(out, &h)
+            txn_begin(out, &h, kind >> 1 == KIND_TXN and kv_get_varint(&r) != 0)
         elif code == CODE_OK:
             put_response(&r, kind >> 1, &h, out)
         res_close(out, group_at, mark, <uint8_t>code)

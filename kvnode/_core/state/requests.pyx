@@ -18,7 +18,7 @@ Outcome of one request, all varints:
     PUBLISH, batch  first revision (0 if nothing changed), applied, n, then n times index, code
 
 `partial` means that the response cannot be rebuilt from the outcome. This applies to ranges,
-prev_kv, lists of alarms, and anything above OUTCOME_BYTES_MAX.
+prev_kv, lists of alarms, and anything above OUTCOME_BYTES_MAX. A partial TXN keeps `succeeded`.
 Example: a put at revision 5 without prev_kv: 00 02 05.
 
 Invariants:
@@ -410,6 +410,8 @@ cdef int exec_request(Exec *x, const Request *q, uint32_t user, bint internal, k
     kv_put_varint(outcome, x.w.revision)
     if code == CODE_OK and not partial:
         kv_put_bytes(outcome, x.tail.p, x.tail.n)
+    elif partial and q.kind == KIND_TXN:
+        kv_put_bytes(outcome, x.tail.p, 1)
     if code != CODE_OK and out != NULL:
         out.n = at
     check_memory(x.tail.err or outcome.err or (out != NULL and out.err != 0))

@@ -105,7 +105,8 @@ def test_retry_with_a_partial_outcome_gets_applied_and_the_revision() -> None:
     again = client.send(*requests, sequence=1)
     assert [code for code, _, _ in again.results] == [Code.APPLIED] * 3
     assert [body for _, _, body in again.results] == [
-        sub(1, header(revision, 1, 1, 1)) for revision in (2, 3, 4)
+        sub(1, header(revision, 1, 1, 1)) + succeeded
+        for revision, succeeded in [(2, b""), (3, b"\x10\x01"), (4, b"")]
     ]
 
 
