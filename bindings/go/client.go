@@ -2,7 +2,7 @@
 //
 // Requests and responses are etcd's messages. A call is retried on each member in turn until its
 // context ends, and a write is executed at most once. A failed write was not executed, unless
-// its error is ErrApplied (it was) or ErrOutcomeUnknown (it may have been).
+// its error is an AppliedError (it was) or ErrOutcomeUnknown (it may have been).
 package kvnode
 
 import (
@@ -177,8 +177,11 @@ func (c *call) attempt(ctx context.Context, conn *connection) (body []byte, err 
 		}
 		c.session = conn.session
 	}
-	body, err = conn.call(ctx, c.request)
+	response, err := conn.call(ctx, c.request)
 	code := codeOf(err)
+	if code == ErrApplied || response.state&stateFinal != 0 {
+		c.maybeExecuted = false // This is the outcome of all attempts.
+	}
 	c.maybeExecuted = c.maybeExecuted || c.kind.write && codes[code].maybe
 	if context.Cause(conn.alive) == errTooSlow {
 		c.patience *= 2
@@ -186,7 +189,7 @@ func (c *call) attempt(ctx context.Context, conn *connection) (body []byte, err 
 	if code == ErrOutcomeUnknown { // The next HELLO opens a new session.
 		err = connectionLost(errors.New("the session has ended"))
 	}
-	return body, err
+	return response.body, err
 }
 
 func (c *call) releaseSequence() {
@@ -205,15 +208,14 @@ func do[R proto.Message](ctx context.Context, c *Client, k kind, in proto.Messag
 	}
 	call := call{request: request{kind: k, body: body, patience: 1}}
 	defer call.releaseSequence()
-	var lastAttempt error
-	err = c.retry(ctx, func(conn *connection) error {
-		body, lastAttempt = call.attempt(ctx, conn)
-		return lastAttempt
+	err = c.retry(ctx, func(conn *connection) (err error) {
+		body, err = call.attempt(ctx, conn)
+		return err
 	})
 	if err == nil {
 		return out, proto.Unmarshal(body, out)
 	}
-	if call.maybeExecuted && (err != lastAttempt || codes[codeOf(err)].inconclusive) {
+	if call.maybeExecuted {
 		err = errors.Join(ErrOutcomeUnknown, err)
 	}
 	return none, err

@@ -80,17 +80,16 @@ func (c *connection) retire() {
 	c.retired.Store(true)
 }
 
-// call makes one attempt at a request, and returns the response's body.
-func (c *connection) call(ctx context.Context, r request) ([]byte, error) {
+// call makes one attempt at a request.
+func (c *connection) call(ctx context.Context, r request) (response, error) {
 	limit := c.socket.limits.MaxRequestBytes
 	if r.kind.batch {
 		limit = c.socket.limits.MaxBatchBytes
 	}
 	if uint64(len(r.body)) > limit {
-		return nil, ErrRequestTooLarge
+		return response{}, ErrRequestTooLarge
 	}
-	response, err := c.next(ctx, c.start(r))
-	return response.body, err
+	return c.next(ctx, c.start(r))
 }
 
 func (c *connection) start(r request) *exchange {
@@ -130,8 +129,8 @@ func (c *connection) next(ctx context.Context, e *exchange) (response, error) {
 	if e.responses = e.responses[1:]; len(e.responses) > 0 {
 		e.arrived.notify()
 	}
-	if r.code == ErrApplied { // Its body is not text.
-		return r, r.code
+	if r.code == ErrApplied {
+		return r, applied(r.body)
 	} else if r.code != 0 {
 		return r, r.code.explained(r.body)
 	}

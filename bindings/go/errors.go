@@ -3,6 +3,9 @@ package kvnode
 import (
 	"errors"
 	"fmt"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/protobuf/proto"
 )
 
 // Code is an error from the table "Codes" in docs/protocol.md. Test for one with errors.Is.
@@ -38,33 +41,52 @@ const (
 // ErrClosed is returned by calls on a closed Client.
 var ErrClosed = errors.New("kvnode: the client is closed")
 
+// ErrStoreReplaced ends a watch when the endpoints serve another cluster, or an older state.
+var ErrStoreReplaced = errors.New("kvnode: the store was replaced or restored")
+
+// AppliedError reports a write that was executed once, but whose response is lost. Don't repeat
+// the write. The error matches ErrApplied.
+type AppliedError struct {
+	Revision  int64 // from the header of the lost response
+	Succeeded bool  // for a transaction: whether its conditions held
+}
+
+func (e *AppliedError) Error() string { return fmt.Sprintf("%v (revision %d)", ErrApplied, e.Revision) }
+func (e *AppliedError) Unwrap() error { return ErrApplied }
+
+// applied returns the error for the code ErrApplied. The body is what is left of the response.
+func applied(body []byte) error {
+	var left pb.TxnResponse
+	proto.Unmarshal(body, &left) // The write was executed, even if the body is unreadable.
+	return &AppliedError{Revision: left.Header.GetRevision(), Succeeded: left.Succeeded}
+}
+
 var codes = map[Code]struct {
-	text         string
-	retry        bool // another connection may succeed
-	maybe        bool // a write may have been executed
-	inconclusive bool // it says nothing about an earlier attempt
+	text  string
+	retry bool // another connection may succeed
+	maybe bool // a write may have been executed
 }{
 	ErrEmptyKey:         {text: "the key is empty"},
 	ErrCompacted:        {text: "the revision has been compacted"},
-	ErrNoSpace:          {text: "the database is full", inconclusive: true},
+	ErrNoSpace:          {text: "the database is full"},
 	ErrLeaseNotFound:    {text: "the lease does not exist"},
 	ErrRequestTooLarge:  {text: "the request is too large"},
-	ErrTooManyRequests:  {text: "the member is overloaded", inconclusive: true},
+	ErrTooManyRequests:  {text: "the member is overloaded"},
 	ErrTimeout:          {text: "the request timed out", retry: true, maybe: true},
 	ErrNoLeader:         {text: "the member has no leader", retry: true},
 	ErrStopped:          {text: "the member is stopping", retry: true, maybe: true},
-	ErrCorrupt:          {text: "the cluster is corrupt", inconclusive: true},
+	ErrCorrupt:          {text: "the cluster is corrupt"},
 	ErrOutcomeUnknown:   {text: "the write may or may not have been executed"},
 	ErrApplied:          {text: "the write was executed, but its response is lost"},
 	ErrAuthOldRevision:  {text: "the permissions have changed", retry: true},
-	ErrPermissionDenied: {text: "permission denied", inconclusive: true},
+	ErrPermissionDenied: {text: "permission denied"},
 	ErrUnavailable:      {text: "the member is unavailable", retry: true, maybe: true},
 	ErrUnhealthy:        {text: "the cluster is unhealthy", retry: true},
 	ErrNotLeader:        {text: "the member is not the leader", retry: true},
 	ErrLeaderChanged:    {text: "the leader has changed", retry: true, maybe: true},
 	ErrNotForLearner:    {text: "the member is a learner", retry: true},
 	ErrQuarantined:      {text: "the member is quarantined", retry: true},
-	ErrUserEmpty:        {text: "the cluster requires a user and a password", inconclusive: true},
+	ErrUserEmpty:        {text: "the cluster requires a user and a password"},
 	ErrAuthFailed:       {text: "the user or the password is wrong"},
 	ErrInvalidAuthToken: {text: "the login has expired", retry: true},
 }

@@ -32,6 +32,7 @@ const (
 const (
 	stateMore      = 2
 	stateContinues = 4
+	stateFinal     = 8
 )
 
 // A kind is a row of the protocol's table of requests.

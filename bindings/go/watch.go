@@ -15,7 +15,7 @@ const watchWindowBytes = 1 << 20
 
 // Watch yields one response with Created set, and then every event once and in order, across
 // lost connections. It starts and ends with the loop over it, and an error is its last item.
-// After ErrCompacted, read the keys again and start a new watch.
+// After ErrCompacted or ErrStoreReplaced, read the keys again and start a new watch.
 func (c *Client) Watch(ctx context.Context, r *pb.WatchCreateRequest) iter.Seq2[*pb.WatchResponse, error] {
 	return func(yield func(*pb.WatchResponse, error) bool) {
 		w := watch{create: proto.CloneOf(r), yield: yield}
@@ -30,6 +30,8 @@ func (c *Client) Watch(ctx context.Context, r *pb.WatchCreateRequest) iter.Seq2[
 type watch struct {
 	create  *pb.WatchCreateRequest // StartRevision is where to resume
 	created bool
+	cluster uint64 // the cluster's ID, once a member has responded
+	seen    int64  // the highest revision that the store is known to have had
 	yield   func(*pb.WatchResponse, error) bool
 }
 
@@ -44,6 +46,9 @@ func (w *watch) follow(ctx context.Context, conn *connection) error {
 	defer conn.sendControl(opCancel, stream.id)
 	for {
 		r, err := nextWatchResponse(ctx, conn, stream)
+		if err == nil && r.Created && !r.Canceled {
+			err = w.checkStore(ctx, conn, r.Header)
+		}
 		switch {
 		case ctx.Err() != nil:
 			return ctx.Err()
@@ -62,11 +67,34 @@ func (w *watch) follow(ctx context.Context, conn *connection) error {
 		case !r.Created || w.create.StartRevision == 0:
 			w.create.StartRevision = max(w.create.StartRevision, r.Header.GetRevision()+1)
 		}
+		w.seen = max(w.seen, r.Header.GetRevision())
 		if (len(r.Events) > 0 || !w.created) && !w.yield(r, nil) {
 			return nil
 		}
 		w.created = true
 	}
+}
+
+// checkStore returns ErrStoreReplaced if the member has another history than the watch has seen.
+func (w *watch) checkStore(ctx context.Context, conn *connection, header *pb.ResponseHeader) error {
+	if w.cluster != 0 && w.cluster != header.GetClusterId() {
+		return fmt.Errorf("%w (its cluster ID has changed)", ErrStoreReplaced)
+	}
+	w.cluster = header.GetClusterId()
+	if header.GetRevision() >= w.seen {
+		return nil
+	}
+	// The member may just lag. A linearizable read returns the store's revision.
+	body, _ := proto.Marshal(&pb.RangeRequest{Key: w.create.Key, CountOnly: true})
+	r, err := conn.call(ctx, request{kind: kindRange, body: body, patience: 1})
+	var now pb.RangeResponse
+	if err == nil {
+		err = proto.Unmarshal(r.body, &now)
+	}
+	if err == nil && now.Header.GetRevision() < w.seen {
+		return fmt.Errorf("%w (its revision has gone back)", ErrStoreReplaced)
+	}
+	return err
 }
 
 // nextWatchResponse joins the parts of the stream's next message.

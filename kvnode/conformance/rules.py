@@ -51,6 +51,9 @@ class Rule(Enum):
         "A watch whose revision has been compacted is cancelled with `compact_revision`")
     PROGRESS = "Streams", 6, (
         "Set `progress_notify`, so that an idle watch doesn't resume from an old revision.")
+    REPLACED = "Streams", 8, (
+        "The watch must fail if the cluster ID has changed, or if a linearizable RANGE confirms "
+        "that the revision has gone back.")
     NO_SESSION = "Sessions", 0, "A write without a session (sequence 0) must not be resent."
     NUMBERING = "Sessions", 1, "The client numbers each session's writes 1, 2, 3, and so on."
     OWN_SESSION = "Sessions", 1, "The REQUESTS header carries the session"
@@ -63,12 +66,16 @@ class Rule(Enum):
         "If the connection is lost or a response is late, the client reconnects to any member and "
         "resumes the session in HELLO.")
     RESEND = "Sessions", 4, "It resends every pending write with the same sequence, kind and body."
-    APPLIED = "Sessions", 5, "the write was executed once, but its full response is gone."
+    APPLIED = "Sessions", 5, (
+        "Report this as an outcome of its own, with the revision: neither as a refusal nor as "
+        "unknown.")
     NEW_SESSION = "Sessions", 6, (
         "If it was the only attempt, the write can be sent in a new session.")
     MAYBE = "Sessions", 7, (
         "After a code marked *maybe*, the write may have been executed. Resend it with the same "
         "sequence to find out.")
+    FINAL = "Sessions", 7, "A refusal with state bit 8 is final"
+    IN_DOUBT = "Sessions", 7, "Any other refusal says nothing about an earlier attempt"
     SESSION_ENDED = "Sessions", 8, "The outcomes of its pending writes are then unknown."
     CREDIT = "Credit", 0, "A connection may have at most `credit_bytes` of pending requests."
     PIECES = "Long messages", 0, "Both sides send a message of more than 16 KiB in pieces."

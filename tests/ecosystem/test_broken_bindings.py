@@ -69,6 +69,18 @@ BUGS = {
         "resending/lowest-open", Rule.LOWEST_OPEN, "return lowest;", "return this.#lastSequence;"),
     "resends in a new session": Bug(
         "resending/busy-session-ends", Rule.RESEND, "if (request.attemptsInDoubt > 0)", "if (0)"),
+    "hides the revision of an executed write": Bug(
+        "resending/applied", Rule.APPLIED, "revision: header?.revision, ", ""),
+    "takes any refusal for final": Bug(
+        "resending/refused-retry", Rule.IN_DOUBT, "if (final) request", "request"),
+    "takes no refusal for final": Bug(
+        "resending/lost-refusal", Rule.FINAL, "if (final) request", "if (false) request"),
+    "ignores the cluster ID": Bug(
+        "restore/other-cluster", Rule.REPLACED, "||= cluster_id", "= cluster_id", "ends the watch"),
+    "ignores an older state": Bug(
+        "restore/older-state", Rule.REPLACED, "revision >= seen", "true", "ends the watch"),
+    "fails on a member that lags": Bug(
+        "restore/lagging-member", Rule.REPLACED, "header.revision < seen", "header.revision"),
     "stays with one member": Bug(
         "failover/killed-member", Rule.RECONNECT, "this.#turn++", "0", "command 4"),
     "gives up without a leader": Bug("failover/no-leader", Rule.AGAIN, "Code.NO_LEADER,", ""),

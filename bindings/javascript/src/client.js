@@ -4,7 +4,7 @@ import { Link } from './link.js';
 import { KINDS, decode, encode } from './messages.js';
 import { Watch } from './watch.js';
 
-export { Code, KvnodeError } from './errors.js';
+export { Code, KvnodeError, StoreReplacedError } from './errors.js';
 export { prefixEnd } from './messages.js';
 
 const CLOSE_MS = 2000;

@@ -16,14 +16,10 @@ export const RETRY = new Set([
   Code.NOT_FOR_LEARNER, Code.QUARANTINED, Code.INVALID_AUTH_TOKEN,
 ]);
 
-// These say nothing about an earlier attempt of a write.
-export const INCONCLUSIVE = new Set([
-  Code.NO_SPACE, Code.TOO_MANY_REQUESTS, Code.CORRUPT, Code.PERMISSION_DENIED, Code.USER_EMPTY,
-]);
-
 /**
  * A request failed. A write was not executed, unless `code` is APPLIED (it was) or OUTCOME_UNKNOWN
- * (it may have been).
+ * (it may have been). With APPLIED, `revision` is the write's revision, and `succeeded` says whether
+ * the conditions of a transaction held.
  */
 export class KvnodeError extends Error {
   name = 'KvnodeError';
@@ -33,4 +29,9 @@ export class KvnodeError extends Error {
     super(`${name}: ${detail || 'see Codes in docs/protocol.md'}`);
     this.code = code;
   }
+}
+
+/** Ends a watch when the endpoints serve another cluster, or an older state. Read the keys again. */
+export class StoreReplacedError extends Error {
+  name = 'StoreReplacedError';
 }

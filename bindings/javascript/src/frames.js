@@ -6,7 +6,7 @@ export const Opcode = {
 };
 export const REQUEST_HEAD_BYTES = 24;
 const HEADER_BYTES = 32, RESPONSE_HEAD_BYTES = 16, PIECE_BYTES = 16 << 10;
-const MESSAGE_CONTINUES = 4;
+const MESSAGE_CONTINUES = 4, FINAL_REFUSAL = 8;
 
 export function encodeFrame(opcode, parts = [], session = 0n, lowestOpen = 0n) {
   const header = Buffer.alloc(HEADER_BYTES);
@@ -76,6 +76,7 @@ export function decodeResponses(items, count) {
       id: items.readUInt32LE(offset),
       code: items.readUInt8(offset + 8),
       continues: Boolean(items.readUInt8(offset + 9) & MESSAGE_CONTINUES),
+      final: Boolean(items.readUInt8(offset + 9) & FINAL_REFUSAL),
       body: items.subarray(offset + RESPONSE_HEAD_BYTES, end),
     });
     offset = end;

@@ -7,8 +7,9 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import { Addresses } from './addresses.js';
 import { Connection } from './connection.js';
-import { Code, INCONCLUSIVE, KvnodeError, MAYBE, RETRY } from './errors.js';
+import { Code, KvnodeError, MAYBE, RETRY } from './errors.js';
 import { Opcode, encodeUint32 } from './frames.js';
+import { decode } from './messages.js';
 
 const PAUSE_MS = 100; // Between connection attempts, to avoid flooding the cluster.
 // The time for a handshake doubles each time that all endpoints have been too slow.
@@ -164,10 +165,11 @@ export class Link {
     if (request.kind.write) request.attemptsInDoubt += 1;
   }
 
-  #onResponse({ id, code, continues, body }) {
+  #onResponse({ id, code, continues, final, body }) {
     const request = this.#requests.get(id);
     if (!request) return; // It has timed out or was cancelled.
-    if (code) return this.refused(request, code, code === Code.APPLIED ? '' : body.toString());
+    if (code === Code.APPLIED) return this.#applied(request, body);
+    if (code) return this.refused(request, code, body.toString(), final);
     request.parts.push(body);
     if (continues) return;
     request.deliver(Buffer.concat(request.parts.splice(0)));
@@ -175,8 +177,15 @@ export class Link {
     else this.forget(request);
   }
 
-  /** Resends the request on the next connection or fails it, as the code demands. */
-  refused(request, code, detail) {
+  #applied(request, body) {
+    const { header, succeeded } = decode('TxnResponse', body); // Other kinds keep only the header.
+    const error = new KvnodeError(Code.APPLIED, 'the write was executed, but its response is lost');
+    this.forget(request);
+    request.fail(Object.assign(error, { revision: header?.revision, succeeded }));
+  }
+
+  /** Resends the request or fails it, as the code demands. A `final` refusal covers all attempts. */
+  refused(request, code, detail, final = false) {
     const error = new KvnodeError(code, detail);
     if (request.kind.write && !MAYBE.has(code)) request.attemptsInDoubt -= 1;
     const needsLogin = code === Code.USER_EMPTY && this.#login.user;
@@ -185,7 +194,7 @@ export class Link {
       this.#lastFailure = error.message;
       this.#connection.leave();
     } else {
-      if (!INCONCLUSIVE.has(code)) request.attemptsInDoubt = 0;
+      if (final) request.attemptsInDoubt = 0;
       this.#giveUp(request, error);
     }
   }

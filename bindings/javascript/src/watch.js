@@ -1,7 +1,8 @@
-import { Code, KvnodeError } from './errors.js';
-import { WATCH, decode, encode } from './messages.js';
+import { Code, KvnodeError, StoreReplacedError } from './errors.js';
+import { KINDS, WATCH, decode, encode } from './messages.js';
 
 const WINDOW_BYTES = 1 << 20; // Bytes of events that are buffered for a slow reader.
+const CHECK_MS = 2 ** 31 - 1; // A watch outlasts any outage, and so does the check of its store.
 
 function codeOf(cancelReason) {
   if (cancelReason.endsWith('invalid auth token')) return Code.INVALID_AUTH_TOKEN;
@@ -13,6 +14,8 @@ export class Watch {
   #link;
   #stream; // The link sends its body again on each new connection.
   #wanted; // A WatchCreateRequest that starts at the next unseen revision.
+  #cluster = 0n; // The cluster's ID, once a member has responded.
+  #seen = 0n; // The highest revision that the store is known to have had.
   #unread = [];
   #cancelled = false;
   #failure = null;
@@ -77,12 +80,32 @@ export class Watch {
       return this.#fail(new KvnodeError(Code.COMPACTED, detail));
     }
     if (canceled) return this.#link.refused(this.#stream, codeOf(cancel_reason), cancel_reason);
+    if (created) this.#checkStore(header);
+    if (this.#failure) return;
+    if (header.revision > this.#seen) this.#seen = header.revision;
     const start = this.#wanted.start_revision;
     if (events.length > 0) this.#resumeAt(events.at(-1).kv.mod_revision + 1n);
     // A watch of past revisions gets `created` before its old events, so it must not skip ahead.
     else if (created ? !start : header.revision >= start) this.#resumeAt(header.revision + 1n);
     this.#unread.push({ events, bytes, connection: this.#stream.connection });
     this.#wake();
+  }
+
+  // Fails the watch if the member has another history than the watch has seen.
+  #checkStore({ cluster_id, revision }) {
+    const seen = this.#seen;
+    const replaced = why => this.#fail(new StoreReplacedError(`the store was replaced: ${why}`));
+    if (cluster_id !== (this.#cluster ||= cluster_id)) return replaced('its cluster ID has changed');
+    if (revision >= seen) return;
+    // The member may just lag. A linearizable read returns the store's revision.
+    this.#link.add({
+      kind: KINDS.RANGE,
+      body: encode('RangeRequest', { key: this.#wanted.key, count_only: true }),
+      deliver: bytes => {
+        if (decode('RangeResponse', bytes).header.revision < seen) replaced('its revision went back');
+      },
+      fail: error => this.#fail(error),
+    }, CHECK_MS);
   }
 
   #fail(error) {

@@ -46,7 +46,8 @@ for await (const line of createInterface({ input: process.stdin })) {
   const command = JSON.parse(line);
   operations[command.op](command).then(
     fields => reply(command.id, fields),
-    error => reply(command.id, { error: error.message, code: error.code }),
+    ({ message, code, revision }) => (
+      reply(command.id, { error: message, code, revision: revision && Number(revision) })),
   );
 }
 process.exit();

@@ -14,7 +14,7 @@ from kvnode.conformance.trial import Case
 
 GROUPS = (
     "framing", "login", "batches", "resending", "failover", "slow", "watch", "compaction",
-    "unknown")
+    "restore", "unknown")
 ALL: dict[str, Case] = {
     f"{group}/{name.replace('_', '-')}": case
     for group in GROUPS

@@ -56,8 +56,26 @@ async def applied(trial: Trial) -> None:
     await trial.store.put(key, b"old")
     trial.inject(Once(is_response(Kind.PUT), faults.drop_and_cut))
     await trial.connect(Rule.APPLIED)
-    await trial.expect(trial.start_put(b"new", key=key, prev_kv=True).id, code=Code.APPLIED)
-    await trial.stored(key, b"new", writes=2)
+    reply = await trial.reply(trial.start_put(b"new", key=key, prev_kv=True).id)
+    trial.compare(reply, code=Code.APPLIED, revision=await trial.stored(key, b"new", writes=2))
+
+
+async def refused_retry(trial: Trial) -> None:
+    """A put is executed and its response is lost. A member with lower limits refuses the retry."""
+    trial.inject(lost := Once(is_response(Kind.PUT), faults.drop_and_cut))
+    trial.inject(when(lambda message: bool(lost.message) and is_request(Kind.PUT)(message),
+                      faults.refuse(Code.REQUEST_TOO_LARGE)))
+    await trial.connect(Rule.IN_DOUBT)
+    put = trial.start_put()
+    await trial.expect(put.id, code=Code.OUTCOME_UNKNOWN)
+    await trial.stored(put.key, put.value)
+
+
+async def lost_refusal(trial: Trial) -> None:
+    """A put is refused and that response is lost, so the retry gets a final refusal."""
+    trial.inject(Once(is_response(Kind.PUT), faults.drop_and_cut))
+    await trial.connect(Rule.FINAL)
+    await trial.expect(trial.start_put(lease=404).id, code=Code.LEASE_NOT_FOUND)
 
 
 async def idle_session_ends(trial: Trial) -> None:

@@ -35,6 +35,9 @@ func reply(id int, fields object, err error) {
 	if err != nil {
 		code, _ := errors.AsType[kvnode.Code](err)
 		fields = object{"error": err.Error(), "code": code}
+		if applied, ok := errors.AsType[*kvnode.AppliedError](err); ok {
+			fields["revision"] = applied.Revision
+		}
 	}
 	fields["id"] = id
 	printing.Lock()
