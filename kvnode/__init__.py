@@ -15,8 +15,9 @@ __all__ = [
     "AsyncMirror", "AsyncTransaction", "AsyncWatch", "CallerError", "Client", "Code",
     "CompactedError", "Condition", "Credentials", "Election", "Event", "KeyValue", "KvnodeError",
     "Leadership", "Lease", "Lock", "LockLostError", "Mirror", "Operation", "RequestError",
-    "Transaction", "UnavailableError", "UncertainError", "Watch", "connect", "create_revision",
-    "delete", "discover", "get", "lease", "mod_revision", "put", "txn", "value", "version",
+    "StoreReplacedError", "Transaction", "UnavailableError", "UncertainError", "Watch", "connect",
+    "create_revision", "delete", "discover", "get", "lease", "mod_revision", "put", "txn", "value",
+    "version",
 ]
 
 TYPE_CHECKING = False
@@ -29,6 +30,7 @@ if TYPE_CHECKING:
         KvnodeError,
         LockLostError,
         RequestError,
+        StoreReplacedError,
         UnavailableError,
         UncertainError,
     )

@@ -116,6 +116,13 @@ class AppliedError(PeerError):
         return cls(int(revision), branch == "held" if branch else None)
 
 
+class StoreReplacedError(PeerError):
+    """The endpoints now serve another cluster, or an older state. Read the keys again."""
+
+    def __init__(self, why: str) -> None:
+        super().__init__(f"the store was replaced or restored: {why}")
+
+
 class DiskError(KvnodeError):
     """The disk failed or holds something that must not be trusted."""
 

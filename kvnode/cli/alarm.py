@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from kvnode.cli.fault import EXIT_ARGS, Fault
+from kvnode.cli.fault import EXIT_ARGS, Fault, partly_done
 from kvnode.cli.flags import Args, positional
 from kvnode.cli.session import client_command, request
 from kvnode.client.client import Client
@@ -26,7 +26,8 @@ def disarm(args: Args) -> None:
     def disarm_all(client: Client) -> AlarmResult:
         disarmed = []
         for active in client.alarms().alarms:
-            disarmed += client.alarms("DEACTIVATE", active.alarm, active.member_id).alarms
+            with partly_done(f"{len(disarmed)} of the alarms were disarmed"):
+                disarmed += client.alarms("DEACTIVATE", active.alarm, active.member_id).alarms
         return AlarmResult(header=Header.decode(b""), alarms=disarmed)
 
     positional(args, 0, "alarm disarm command accepts no arguments")

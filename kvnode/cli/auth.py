@@ -11,7 +11,7 @@ from typing import Any
 
 from kvnode.base.codes import Code
 from kvnode.base.errors import RequestError
-from kvnode.cli.fault import EXIT_ARGS, Fault
+from kvnode.cli.fault import EXIT_ARGS, Fault, partly_done
 from kvnode.cli.flags import Args, Command, Flag, positional, switch
 from kvnode.cli.printing import write_line
 from kvnode.cli.session import client_command, connect, output, request
@@ -227,10 +227,11 @@ def enable(args: Args) -> None:
         except RequestError as error:
             if error.code != Code.ROOT_ROLE_NOT_EXIST:
                 raise
-            if ROOT not in client.role_list().roles:
-                client.role_add(ROOT)
-            client.user_grant_role(ROOT, ROOT)
-            client.auth_enable()
+            with partly_done("authentication is still off, but root may have got its role"):
+                if ROOT not in client.role_list().roles:
+                    client.role_add(ROOT)
+                client.user_grant_role(ROOT, ROOT)
+                client.auth_enable()
     write_line("Authentication Enabled")
 
 

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
+
 from kvnode.base.codes import Code
 from kvnode.base.errors import AppliedError, RequestError, UnavailableError, UncertainError
 
@@ -41,12 +44,22 @@ class Fault(Exception):
         super().__init__(text)
 
 
+@contextmanager
+def partly_done(what: str) -> Iterator[None]:
+    """Wraps a series of writes, so that a timeout says `what` instead of "nothing was changed"."""
+    try:
+        yield
+    except UnavailableError as error:
+        text = str(error).replace("nothing was changed", what)
+        raise Fault(text, hint=hint_for(error)) from None
+
+
 def hint_for(error: Exception) -> str:
     """Returns the next step to take after an error from the client, or "" if there is none."""
     if isinstance(error, RequestError):
         return _HINTS.get(error.code, "")
     if isinstance(error, AppliedError):
-        return "don't repeat the command; `kvnode get KEY --rev REVISION` shows what it wrote"
+        return "don't repeat the command; `kvnode get KEY --rev N` reads a key at revision N"
     if isinstance(error, UncertainError):
         return "check whether the change was made before you repeat the command"
     if isinstance(error, UnavailableError):

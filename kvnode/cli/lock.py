@@ -16,12 +16,15 @@ from kvnode.cli.output import Output
 from kvnode.cli.session import client_command, connect, output
 from kvnode.client.client import Client
 
+_LOST = "its key was deleted, or its lease was not renewed in time; another program may hold it now"
+
 
 @client_command("NAME [-- COMMAND...]", number("ttl", "TTL of the lock in seconds  [10]", 10))
 def lock(args: Args) -> None:
     """Acquires a named lock, and holds it while COMMAND runs or until Ctrl-C.
 
     COMMAND gets ETCD_LOCK_KEY and ETCD_LOCK_REV in its environment. Its exit status is passed on.
+    If the lock is lost, COMMAND gets SIGTERM and the exit status is 1.
 
     kvnode lock jobs -- ./nightly.sh --all
     """
@@ -34,7 +37,8 @@ def lock(args: Args) -> None:
     with connect(args) as client, \
             client.lock(os.fsencode(name), ttl=args.ttl, on_lost=lambda _: lost.set()) as held:
         if command:
-            _execute(command, ETCD_LOCK_KEY=os.fsdecode(held.key), ETCD_LOCK_REV=str(held.revision))
+            _execute(command, lost, ETCD_LOCK_KEY=os.fsdecode(held.key),
+                     ETCD_LOCK_REV=str(held.revision))
         else:
             _show_key(out, client, held.key)
             _hold(lost, "session expired")
@@ -75,14 +79,18 @@ def _on_termination(handler: Any) -> None:
         signal.signal(signal.SIGHUP, handler)
 
 
-def _execute(command: list[str], **variables: str) -> None:
+def _execute(command: list[str], lost: threading.Event, **variables: str) -> None:
     """Runs a command until it exits. Ctrl-C is left to the command, so the lock stays held."""
     signal.signal(signal.SIGINT, lambda *_: None)
     # After a signal the command may still be running, so the lock must last for its TTL.
     _on_termination(signal.SIG_DFL)
     sys.stdout.flush()
-    if status := subprocess.call(command, env=os.environ | variables):
-        raise Fault(f"exit status {status}", status)
+    with subprocess.Popen(command, env=os.environ | variables) as process:
+        threading.Thread(target=lambda: lost.wait() and process.terminate(), daemon=True).start()
+    if lost.is_set():
+        raise Fault("the lock was lost while the command ran", hint=_LOST)
+    if process.returncode:
+        raise Fault(f"exit status {process.returncode}", process.returncode)
 
 
 def _show_key(out: Output, client: Client, key: bytes) -> None:
@@ -95,4 +103,4 @@ def _hold(lost: threading.Event, error: str) -> None:
     """Waits for Ctrl-C, SIGTERM or SIGHUP. Fails with `error` if the lock is lost first."""
     with suppress(KeyboardInterrupt):
         lost.wait()
-        raise Fault(error)
+        raise Fault(error, hint=_LOST)

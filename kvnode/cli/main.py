@@ -90,6 +90,8 @@ _ABOUT = """kvnode: a replicated key-value store for the configuration of other 
 Client flags can also be set in the environment: KVNODE_ENDPOINTS, or etcdctl's ETCDCTL_ENDPOINTS.
 """
 _HELP = frozenset({"-h", "-help", "--help", "help"})
+_WRITERS = {"put", "del", "txn", "compaction", "lease", "member", "alarm", "user", "role", "auth"}
+_IN_FLIGHT = "a change that was already sent may still be made: check before you repeat it"
 
 
 def load(name: str) -> Command | dict[str, Command]:
@@ -116,7 +118,7 @@ def run(arguments: Sequence[str]) -> int:
     except Fault as error:
         status = _fail(str(error), error.hint, error.status)
     except KeyboardInterrupt:
-        status = _fail("interrupted", "", EXIT_INTERRUPTED)
+        status = _fail("interrupted", _IN_FLIGHT if name in _WRITERS else "", EXIT_INTERRUPTED)
     except BrokenPipeError:
         # The reader has closed the pipe. Discard the remaining output.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())

@@ -11,7 +11,7 @@ import subprocess
 import sys
 from functools import partial
 
-from kvnode.base.errors import RequestError
+from kvnode.base.errors import RequestError, StoreReplacedError
 from kvnode.cli.fault import EXIT_ARGS, EXIT_INPUT, EXIT_INTERRUPTED, Fault
 from kvnode.cli.flags import Args, Command, number, switch
 from kvnode.cli.formats import quote
@@ -139,7 +139,7 @@ async def _print(watch: _Printed, out: Output, words: list[str]) -> None:
                     "ETCD_WATCH_KEY": quote(event.kv.key),
                     "ETCD_WATCH_VALUE": quote(event.kv.value),
                 })
-    except RequestError as error:
+    except (RequestError, StoreReplacedError) as error:
         report(f"watch was canceled ({error})")
 
 

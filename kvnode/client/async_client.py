@@ -172,8 +172,9 @@ class AsyncClient(Operations):
         timeout: how many seconds each read waits for an event. None waits without a limit.
 
         Errors: UnavailableError if no member responds at the start. RequestError if the server
-        refuses. A read raises CompactedError if the history that it needs is gone, and TimeoutError
-        if no event arrives in time. After a TimeoutError, the next read continues without a gap.
+        refuses. A read raises CompactedError if the history that it needs is gone,
+        StoreReplacedError if the store was replaced or restored, and TimeoutError if no event
+        arrives in time. After a TimeoutError, the next read continues without a gap.
         """
         from kvnode.client.watch import AsyncWatch
 
@@ -219,7 +220,7 @@ class AsyncClient(Operations):
 
         name: the lock's name, as bytes or str. Its keys start with NAME/.
         ttl: the lock is freed this many seconds after its holder dies.
-        on_lost: called with the lock when it may no longer be held.
+        on_lost: called with the lock when its lease may have expired, or its key was deleted.
 
         Errors: TypeError or ValueError for a bad argument.
         """

@@ -188,7 +188,7 @@ class Lock(_Wrapper[AsyncLock]):
     key = _Forwarded[bytes]("The key that stands for this holder in the store.")
     value = _Forwarded[bytes]("The value of that key.")
     revision = _Forwarded[int]("The revision that created that key, or 0 if the lock is not held.")
-    held = _Forwarded[bool]("Whether the lock is certain to be held now.")
+    held = _Forwarded[bool]("Whether the lock is held, as far as this client can know.")
     condition = _Forwarded[Condition]("A condition for `txn` that is true while the lock is held.")
 
     @same_help(AsyncLock.acquire)

@@ -10,6 +10,7 @@ Invariants:
   1. A client acquires the lock only if one transaction finds its key and no older key. A client
      that loses its lease while waiting starts again.
   2. Each lock object has its own lease, so two objects in one program also exclude each other.
+  3. The holder watches its key. If someone deletes the key, the lock is lost for good.
 """
 
 from __future__ import annotations
@@ -25,6 +26,7 @@ from kvnode.base.errors import (
     CompactedError,
     LockLostError,
     RequestError,
+    StoreReplacedError,
     UncertainError,
 )
 from kvnode.client.arguments import public
@@ -46,6 +48,8 @@ from kvnode.client.watch import AsyncWatch, WatchStream
 
 ATTEMPT_SECONDS_MIN = 1.0
 """The time for finding out whether a lock is free, even if the caller's timeout is shorter."""
+PAUSE_SECONDS = 1.0
+"""A holder that can't watch its key reads it this often."""
 
 
 @public
@@ -75,12 +79,13 @@ class AsyncLock(ClientPart):
         self._on_lost = on_lost
         self._lease: AsyncLease | None = None
         self._waits_for: AsyncWatch | None = None
+        self._watching: asyncio.Task[None] | None = None    # watches the key while it is held
         self._turn = asyncio.Lock()     # held by the task that holds or is acquiring the lock
         self._held_by_parent = False
 
     @property
     def held(self) -> bool:
-        """Whether the lock is certain to be held now."""
+        """Whether the lock's lease is certain to exist, and no deletion of its key has arrived."""
         return self.revision != 0 and self._lease is not None and self._lease.alive
 
     @property
@@ -158,6 +163,9 @@ class AsyncLock(ClientPart):
 
     async def _drop(self) -> None:
         self.revision = 0
+        if self._watching is not None:
+            self._watching.cancel()
+            self._watching = None
         lease, self._lease, self._waits_for = self._lease, None, None
         if lease is not None:
             await lease.close()     # this deletes the key
@@ -166,7 +174,7 @@ class AsyncLock(ClientPart):
         """Starts again in a forked child, without the lock."""
         self._held_by_parent = self.revision != 0
         self.revision = 0
-        self._lease = self._waits_for = None
+        self._lease = self._waits_for = self._watching = None
         self._turn = asyncio.Lock()
         self._watches, self._link = watches, watches.link
 
@@ -177,8 +185,10 @@ class AsyncLock(ClientPart):
             try:
                 created, first = await self._enqueue()
                 async with asyncio.timeout_at(deadline):
-                    if first or await self._wait_until_oldest(created):
-                        self.revision = created
+                    held_at = created if first else await self._wait_until_oldest(created)
+                if held_at:
+                    self.revision = created
+                    self._watching = self._link.spawn(self._watch_key(held_at))
             except RequestError as error:
                 if error.code is not Code.LEASE_NOT_FOUND:
                     raise
@@ -203,8 +213,8 @@ class AsyncLock(ClientPart):
         created = own.kvs[0].create_revision
         return created, oldest.kvs[0].create_revision == created
 
-    async def _wait_until_oldest(self, created: int) -> bool:
-        """Waits until there is no older key. Returns False if our own key is gone."""
+    async def _wait_until_oldest(self, created: int) -> int:
+        """Waits until there is no older key. Returns that revision, or 0 if our key is gone."""
         own = create_revision(self.key) == created
         prefix = self.name + b"/"
         before = op_range(range_request(
@@ -214,15 +224,33 @@ class AsyncLock(ClientPart):
         while True:
             response = await self._txn([own], [before])
             if not response.succeeded or self._lease is None or self._lease.lost:
-                return False
+                return 0
             older = response.responses[0]
             assert isinstance(older, RangeResult)
             if not older.kvs:
-                return True
+                return response.revision
             self._waits_for = AsyncWatch(
                 self._watches, older.kvs[0].key, start_revision=response.revision + 1, puts=False)
             await wait_change(self._waits_for)
             self._waits_for = None
+
+    async def _watch_key(self, held_at: int) -> None:
+        """Gives up the lease and calls `on_lost` once the key is deleted after `held_at`."""
+        while held_at:
+            watch = AsyncWatch(self._watches, self.key, start_revision=held_at + 1, puts=False)
+            try:
+                if await wait_change(watch):
+                    break
+            except Exception:       # this includes the errors of a token function
+                await asyncio.sleep(PAUSE_SECONDS)
+            with suppress(Exception):
+                found = await self._link.request(Kind.RANGE, range_request(self.key))
+                exists = found.kvs and found.kvs[0].create_revision == self.revision
+                held_at = found.revision if exists else 0
+        assert self._lease is not None
+        if self._on_lost is not None and not self._lease.lost:
+            self._link.loop.call_soon(self._on_lost, self)
+        await self._lease.close()   # `held` is False before the callback runs
 
     def _on_lease_lost(self, lease: AsyncLease) -> None:
         if self._waits_for is not None:
@@ -256,11 +284,12 @@ class AsyncLeadership(AsyncLock):
         self.value = as_bytes(value)
 
 
-async def wait_change(watch: AsyncWatch) -> None:
-    """Waits until an event arrives, an event may have been compacted, or the watch is closed."""
+async def wait_change(watch: AsyncWatch) -> bool:
+    """Waits for an event. Returns False if one may have been missed, or the watch was closed."""
     async with watch:
-        with suppress(CompactedError):
-            await watch.take()
+        with suppress(CompactedError, StoreReplacedError):
+            return bool(await watch.take())
+    return False
 
 
 def oldest_request(name: bytes) -> bytes:

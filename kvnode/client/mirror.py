@@ -6,8 +6,8 @@ Invariants:
   1. No thread sees half of a revision, because one call of dict.update applies it. That call sets
      deleted keys to None, and they are removed afterwards. Readers take no lock, which a fork or
      a signal handler could find held.
-  2. If the history that a mirror needs was compacted, it reads the range again and reports the
-     differences as events.
+  2. If the history that a mirror needs was compacted, or the store was replaced, it reads the range
+     again and reports the differences as events.
 """
 
 from __future__ import annotations
@@ -21,12 +21,12 @@ from typing import Any, Self, TypeVar, overload
 from weakref import WeakSet
 
 from kvnode.base.codes import Kind
-from kvnode.base.errors import CompactedError
+from kvnode.base.errors import CompactedError, StoreReplacedError
 from kvnode.client.arguments import public
 from kvnode.client.futures import wait_next
 from kvnode.client.messages import Data, as_bytes, prefix_range, range_request
 from kvnode.client.resource import AsyncResource
-from kvnode.client.results import Event, KeyValue
+from kvnode.client.results import Event, Header, KeyValue
 from kvnode.client.watch import AsyncWatch, WatchStream, event_timeout
 
 PAGE_KEYS = 1000
@@ -35,6 +35,7 @@ PAUSE_SECONDS = 5.0
 """The pause after an error. Even a refusal is retried, because permissions may be restored."""
 
 T = TypeVar("T")
+log = logging.getLogger("kvnode")
 
 
 class MirrorView(Mapping[Data, bytes]):
@@ -128,8 +129,7 @@ class AsyncMirror(MirrorView, AsyncResource):
     async def open(self) -> Self:
         """Reads the keys, and starts to follow their changes. Idempotent."""
         if self._task is None or self._task.done():
-            await self._load(self._watches.timeout)
-            self._start(current=True)
+            self._start(await self._load(self._watches.timeout))
             try:
                 await self._wait_started()
             except BaseException:
@@ -158,9 +158,9 @@ class AsyncMirror(MirrorView, AsyncResource):
 
     # --- following the store ----------------------------------------------------------------------
 
-    def _start(self, current: bool) -> None:
+    def _start(self, loaded: Header | None) -> None:
         self._started = asyncio.Event()
-        self._task = self._link.spawn(self._follow(current))
+        self._task = self._link.spawn(self._follow(loaded))
         self._task.add_done_callback(self._on_stopped)
 
     def _stop_soon(self) -> None:
@@ -185,16 +185,17 @@ class AsyncMirror(MirrorView, AsyncResource):
         for reader in self._readers:
             reader._changed = asyncio.Event()
         if self._task is not None and not self._task.done():
-            self._start(current=False)
+            self._start(None)
 
-    async def _follow(self, current: bool) -> None:
+    async def _follow(self, loaded: Header | None) -> None:
+        """`loaded` is the result of `_load`, or None if the range must be read first."""
         logged = ""
         while True:
             try:
-                if not current:
-                    await self._load()
+                loaded = loaded or await self._load()
                 self._watch = AsyncWatch(
                     self._watches, self._key, self._range_end, self._revision + 1)
+                self._watch._note(loaded)
                 async with self._watch:
                     await self._watch._wait_connected()
                     self._started.set()
@@ -203,29 +204,32 @@ class AsyncMirror(MirrorView, AsyncResource):
                         self._apply(events, events[-1].kv.mod_revision)
             except CompactedError:
                 pass
+            except StoreReplacedError as error:
+                log.warning("the mirror of %r reloads: %s", self._key, error)
             except Exception as error:      # this includes the errors of a token function
                 self._started.set()
                 if logged != str(error):
                     logged = str(error)
-                    logging.getLogger("kvnode").warning(
-                        "the mirror of %r is not current: %s", self._key, error)
+                    log.warning("the mirror of %r is not current: %s", self._key, error)
                 await asyncio.sleep(PAUSE_SECONDS)
-            current = False
+            loaded = None
 
-    async def _load(self, timeout: float | None = None) -> None:
-        """Reads the whole range as of one revision and applies the differences."""
+    async def _load(self, timeout: float | None = None) -> Header:
+        """Reads the range at one revision, applies the differences, and returns the header."""
         found: dict[bytes, KeyValue] = {}
         key, revision, more = self._key, 0, True
+        headers: list[Header] = []
         while more:
             body = range_request(key, self._range_end, limit=PAGE_KEYS, revision=revision)
             page = await self._link.request(Kind.RANGE, body, timeout)
             found.update((kv.key, kv) for kv in page.kvs)
-            revision = revision or page.revision
+            headers.append(page.header)
+            revision = headers[0].revision
             more = page.more
             key = page.kvs[-1].key + b"\0" if more else key
-        events = [
+        events = [      # a replaced store may have another value at the same revision
             Event(type="PUT", kv=kv, prev_kv=None) for key, kv in found.items()
-            if (old := self._kvs.get(key)) is None or old.mod_revision != kv.mod_revision
+            if self._kvs.get(key) != kv
         ]
         events += [
             Event(type="DELETE", prev_kv=None, kv=KeyValue(
@@ -233,6 +237,7 @@ class AsyncMirror(MirrorView, AsyncResource):
             for key in self._kvs.keys() - found.keys()
         ]
         self._apply(events, revision)
+        return headers[0]
 
     def _apply(self, events: list[Event], revision: int) -> None:
         """Applies whole revisions and passes their events to the readers of changes."""

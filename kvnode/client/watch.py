@@ -9,6 +9,8 @@ Invariants:
   2. Only whole revisions are delivered, although a large response arrives in fragments that may
      end inside a revision.
   3. Each creation on a stream has a new ID, so late events for an earlier one are recognized.
+  4. A watch never resumes in another history. It fails if the cluster ID has changed, or if a
+     linearizable read confirms that the store is behind a revision that the watch has seen.
 """
 
 from __future__ import annotations
@@ -22,13 +24,19 @@ from typing import Any, Self
 from weakref import WeakValueDictionary
 
 from kvnode.base.codes import STATUS, Code, Grpc, Kind
-from kvnode.base.errors import CallerError, CompactedError, PeerError, RequestError
+from kvnode.base.errors import (
+    CallerError,
+    CompactedError,
+    PeerError,
+    RequestError,
+    StoreReplacedError,
+)
 from kvnode.client.arguments import public
 from kvnode.client.futures import wait_next
 from kvnode.client.link import CLOSED, ConnectionLost, Link, Stream
 from kvnode.client.messages import message, range_request
 from kvnode.client.resource import AsyncResource
-from kvnode.client.results import Event, WatchResult
+from kvnode.client.results import Event, Header, WatchResult
 
 WAITING_BYTES_MAX = 64 << 20
 """A watch buffers this much for a slow reader. Then it pauses until everything has been read."""
@@ -59,6 +67,7 @@ class WatchStream:
         self._last_id = 0
         self._refusals = 0      # since the last successful creation
         self._stream: Stream | None = None
+        self._confirmed = 0     # the store's revision, if it was read since the stream was opened
         self._task: Any = None
 
     def add(self, watch: AsyncWatch) -> None:
@@ -125,11 +134,12 @@ class WatchStream:
         timer = self.link.loop.call_later(PROGRESS_SECONDS, poll_progress)
         self._stream = stream
         self._creating.clear()
+        self._confirmed = 0
         try:
             for watch in list(self._watches.values()):
                 self._create(watch, stream)
             while (body := await stream.receive()) is not None:
-                self._on_response(WatchResult.decode(body), len(body))
+                await self._on_response(WatchResult.decode(body), len(body))
         finally:
             timer.cancel()
             if self._stream is stream:
@@ -142,7 +152,7 @@ class WatchStream:
         self._creating.append(watch.id)
         stream.send(watch._request())
 
-    def _on_response(self, response: WatchResult, size: int) -> None:
+    async def _on_response(self, response: WatchResult, size: int) -> None:
         if response.created:
             # The response to a refused creation has no watch ID, so match by order.
             watch = self._watches.get(self._creating.popleft())
@@ -161,11 +171,27 @@ class WatchStream:
                 raise ConnectionLost(error.text)    # all watches resume on a new stream
             watch._end(error)
         elif response.created:
-            watch.created_at = response.revision
-            watch._changed.set()
             self._refusals = 0
+            await self._on_created(watch, response.header)
         else:
             watch._on_events(response, size)
+
+    async def _on_created(self, watch: AsyncWatch, header: Header) -> None:
+        """Lets a watch continue, unless the member has another history than the watch has seen."""
+        id = watch.id
+        try:
+            watch._note(header)
+            if max(header.revision, self._confirmed) < watch._seen:     # the member may just lag
+                self._confirmed = (await watch._read_header(None)).revision
+                if self._confirmed < watch._seen:
+                    raise StoreReplacedError(
+                        f"its revision has gone back from {watch._seen} to {self._confirmed}")
+        except (StoreReplacedError, RequestError) as error:
+            if watch.id == id:
+                watch._end(error)
+        if watch.id == id:      # it has not ended meanwhile
+            watch.created_at = header.revision
+            watch._changed.set()
 
 
 @asynccontextmanager
@@ -195,8 +221,9 @@ class AsyncWatch(AsyncResource, AsyncIterator[Event]):
     Each event is delivered once and in revision order, even if connections break. No event is
     missed after the watch is opened. Closing it ends the iteration, also for a waiting reader.
 
-    Errors while reading: CompactedError if the history that it needs is gone, and RequestError if
-    the node refuses the watch. After a TimeoutError, the watch can be read again.
+    Errors while reading: CompactedError if the history that it needs is gone, StoreReplacedError if
+    the store was replaced or restored, and RequestError if the node refuses the watch. After a
+    TimeoutError, the watch can be read again.
     """
 
     def __init__(
@@ -212,6 +239,8 @@ class AsyncWatch(AsyncResource, AsyncIterator[Event]):
         self._options = puts, deletes, prev_kv
         self._timeout = timeout
         self._next = start_revision
+        self._cluster_id = 0
+        self._seen = 0          # the highest revision that the store is known to have had
         self._events: deque[Event] = deque()
         self._partial: list[Event] = []     # events of a revision that the next fragment continues
         self._waiting_bytes = 0
@@ -232,9 +261,8 @@ class AsyncWatch(AsyncResource, AsyncIterator[Event]):
     async def open(self) -> Self:
         """Fixes the revision at which the watch starts. Idempotent."""
         if not self._next:
-            response = await self._link.request(
-                Kind.RANGE, range_request(self._key, count_only=True), self._stream.timeout)
-            self._next = self._next or response.revision + 1
+            header = await self._read_header(self._stream.timeout)
+            self._next = self._next or header.revision + 1
         return self
 
     async def close(self) -> None:
@@ -252,12 +280,27 @@ class AsyncWatch(AsyncResource, AsyncIterator[Event]):
         timeout: how many seconds to wait. None uses the watch's timeout.
 
         Errors: TimeoutError if no event arrives in time; the watch stays open. CompactedError if
-        the history that it needs is gone. RequestError if the server refuses the watch.
+        the history that it needs is gone. StoreReplacedError if the store was replaced or restored.
+        RequestError if the server refuses the watch.
         """
         await self._wait(timeout)
         events = list(self._events)
         self._events.clear()
         return events
+
+    async def _read_header(self, timeout: float | None) -> Header:
+        """Returns the header of a linearizable read."""
+        probe = range_request(self._key, count_only=True)
+        return self._note((await self._link.request(Kind.RANGE, probe, timeout)).header)
+
+    def _note(self, header: Header) -> Header:
+        """Records which store responded. Errors: StoreReplacedError if it is another cluster."""
+        known, found = self._cluster_id, header.cluster_id
+        if known and found and known != found:
+            raise StoreReplacedError(f"its cluster ID has changed from {known:x} to {found:x}")
+        self._cluster_id = known or found
+        self._seen = max(self._seen, header.revision)
+        return header
 
     def _end(self, error: BaseException | None = None) -> None:
         """Closes the watch, or makes it raise `error` after the buffered events."""
@@ -314,6 +357,7 @@ class AsyncWatch(AsyncResource, AsyncIterator[Event]):
             self._on_progress(response.revision)
             return
         self._waiting_bytes += size
+        self._seen = max(self._seen, response.revision)
         events = self._partial
         events += response.events
         whole = len(events)
@@ -333,6 +377,7 @@ class AsyncWatch(AsyncResource, AsyncIterator[Event]):
     def _on_progress(self, revision: int) -> None:
         """Records that all events up to `revision` have arrived."""
         self._next = max(self._next, revision + 1)
+        self._seen = max(self._seen, revision)
 
     def _move_to(self, stream: WatchStream) -> None:
         """Continues on the stream of a forked child."""

@@ -12,7 +12,7 @@ from itertools import groupby, islice
 from typing import NamedTuple
 
 from kvnode.base import limits
-from kvnode.base.errors import CallerError
+from kvnode.base.errors import AppliedError, CallerError
 from kvnode.client.client import Client
 from kvnode.client.conditions import delete, get, mod_revision, put
 from kvnode.client.messages import prefix_end
@@ -95,8 +95,13 @@ class Keys:
         False, and `key` is what the store has now.
         """
         change = delete(path) if value is None else put(path, value, ignore_lease=seen != 0)
-        result = self._client.txn(mod_revision(path) == seen, then=[change], otherwise=[get(path)])
-        found = result.responses[0]
+        try:
+            (found,) = self._client.txn(
+                mod_revision(path) == seen, then=[change], otherwise=[get(path)]).responses
+        except AppliedError as applied:
+            if applied.succeeded:
+                return {"done": True}
+            found = self._client.range(path)
         if not isinstance(found, RangeResult):
             return {"done": True}
         # If a response was lost, the second attempt finds the value of the first.

@@ -12,7 +12,8 @@ export const session = {};
 async function send(name, query, options) {
   const fields = Object.entries({ ...query, token: TOKEN }).filter(([, value]) => value != null);
   const response = await fetch(`/api/${name}?${new URLSearchParams(fields)}`, options).catch(() => {
-    const message = "The console does not respond. Run kvnode ui again, and open the new address.";
+    const message = "The console does not respond. Run kvnode ui again, and open the new address."
+      + (options?.method === "POST" ? " Then check whether the change was made." : "");
     throw Object.assign(new Error(message), { status: SERVER_GONE });
   });
   if (response.ok) return response;
