@@ -137,3 +137,8 @@ class CorruptionError(DiskError):
         self.path = path
         self.offset = offset
         super().__init__(f"{path}: offset {offset}: {text}" if path else text)
+
+
+def reason_of(error: BaseException) -> str:
+    """Returns why a request failed, for a message about a job whose other requests did write."""
+    return str(error).replace("; nothing was changed", "")

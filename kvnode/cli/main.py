@@ -11,6 +11,7 @@ standard output. Errors go to standard error, with the cause and the next step.
     0 done   1 refused or no response   2 a lease request failed   3 bad txn or watch input
     4 unsupported value of a flag   5 interrupted   6 input or output failed   128 wrong arguments
 
+Commands that write in several steps add 7, unknown whether it was written, and 8, partly written.
 `diff` follows diff(1) instead: 1 means different, so every error is 2.
 """
 
@@ -31,7 +32,7 @@ from kvnode.cli.fault import (
     hint_for,
 )
 from kvnode.cli.flags import Command, by_spelling, columns
-from kvnode.cli.printing import report
+from kvnode.cli.printing import discard_output, report
 from kvnode.cli.session import GLOBAL
 
 COMMANDS = {
@@ -120,8 +121,7 @@ def run(arguments: Sequence[str]) -> int:
     except KeyboardInterrupt:
         status = _fail("interrupted", _IN_FLIGHT if name in _WRITERS else "", EXIT_INTERRUPTED)
     except BrokenPipeError:
-        # The reader has closed the pipe. Discard the remaining output.
-        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+        discard_output()        # the reader has closed the pipe
         status = EXIT_IO
     except OSError as error:
         what = f"{error.filename}: {error.strerror}" if error.filename else str(error)

@@ -5,9 +5,12 @@ from __future__ import annotations
 import os
 import threading
 import time
+from contextlib import suppress
 from dataclasses import dataclass
 from itertools import groupby
 
+from kvnode.base.errors import AppliedError, KvnodeError, UncertainError, reason_of
+from kvnode.cli.fault import EXIT_INTERRUPTED, EXIT_PARTIAL, EXIT_UNKNOWN, Fault
 from kvnode.cli.flags import Args, Flag, number, positional, refuse_both, switch
 from kvnode.cli.printing import write_line
 from kvnode.cli.session import client_command, connect
@@ -41,7 +44,8 @@ def make_mirror(args: Args) -> None:
     """Copies keys to another cluster, then copies each change until Ctrl-C.
 
     Each revision is applied atomically if it fits into --max-txn-ops. The number of copied changes
-    is printed every 30 seconds.
+    is printed every 30 seconds. When it stops, it says where to continue. It exits with 7 if the
+    outcome of its last write is unknown, and with 8 if it fails after it has copied something.
 
     kvnode make-mirror --prefix /config/ http://backup:2379
     """
@@ -55,10 +59,16 @@ def make_mirror(args: Args) -> None:
     with connect(args) as source, connect(there) as target:
         copy = _Copy(target, old, new, args.max_txn_ops)
         threading.Thread(target=copy.report, daemon=True).start()
-        start = args.rev if args.rev > 0 else copy.all_keys(source) + 1
-        with source.watch(old, prefix=True, start_revision=start) as changes:
-            while events := changes.take():
-                copy.changes(events)
+        try:
+            copy.follow(source, args.rev)
+        except KeyboardInterrupt:
+            raise copy.failure("interrupted", EXIT_INTERRUPTED) from None
+        except UncertainError as error:
+            raise copy.failure(str(error), EXIT_UNKNOWN) from None
+        except KvnodeError as error:
+            if not copy.count:
+                raise
+            raise copy.failure(reason_of(error), EXIT_PARTIAL) from None
 
 
 @dataclass
@@ -69,15 +79,31 @@ class _Copy:
     _old: bytes
     _new: bytes
     _operations_max: int
-    _count: int = 0
+    count: int = 0
+    """The number of changes that were certainly copied."""
+    _next_revision: int = 0
+    """The first revision that is not completely copied, or 0 during the initial copy."""
+
+    def follow(self, source: Client, start: int) -> None:
+        """Copies the changes from the revision `start` on. Without one, all keys come first."""
+        self._next_revision = start if start > 0 else self._all_keys(source) + 1
+        with source.watch(self._old, prefix=True, start_revision=self._next_revision) as changes:
+            while events := changes.take():
+                self._changes(events)
+
+    def failure(self, reason: str, status: int) -> Fault:
+        """Returns an error that says how far the copy has come."""
+        hint = (f"earlier revisions are copied; continue with --rev {self._next_revision}"
+                if self._next_revision else "the initial copy is incomplete; run the command again")
+        return Fault(f"{reason} (changes copied so far: {self.count:,})", status, hint)
 
     def report(self) -> None:
         """Prints the number of copied changes at regular intervals. Never returns."""
         while True:
             time.sleep(_REPORT_SECONDS)
-            write_line(str(self._count))
+            write_line(str(self.count))
 
-    def all_keys(self, source: Client) -> int:
+    def _all_keys(self, source: Client) -> int:
         """Copies the existing keys, and returns the revision at which they were read."""
         key, end = prefix_range(self._old)
         revision = 0
@@ -95,13 +121,14 @@ class _Copy:
                 return revision
             key = page.kvs[-1].key + b"\0"
 
-    def changes(self, events: list[Event]) -> None:
+    def _changes(self, events: list[Event]) -> None:
         """Copies events, with one transaction per revision."""
-        for _, group in groupby(events, lambda event: event.kv.mod_revision):
+        for revision, group in groupby(events, lambda event: event.kv.mod_revision):
             self._write([
                 put(self._renamed(event.kv.key), event.kv.value) if event.type == "PUT"
                 else delete(self._renamed(event.kv.key)) for event in group
             ])
+            self._next_revision = revision + 1
 
     def _renamed(self, key: bytes) -> bytes:
         return self._new + key.removeprefix(self._old)
@@ -109,5 +136,6 @@ class _Copy:
     def _write(self, operations: list[Operation]) -> None:
         for at in range(0, len(operations), self._operations_max):
             part = operations[at : at + self._operations_max]
-            self._target.txn(then=part)
-            self._count += len(part)
+            with suppress(AppliedError):
+                self._target.txn(then=part)
+            self.count += len(part)

@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 import os
 import shlex
+import signal
 import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -15,7 +16,15 @@ from io import BufferedReader
 from typing import TYPE_CHECKING, cast
 
 from kvnode.base.limits import REQUEST_BYTES_CEILING, REQUEST_BYTES_DEFAULT
-from kvnode.cli.fault import EXIT_ARGS, EXIT_INPUT, EXIT_IO, Fault
+from kvnode.cli.fault import (
+    EXIT_ARGS,
+    EXIT_INPUT,
+    EXIT_INTERRUPTED,
+    EXIT_IO,
+    EXIT_PARTIAL,
+    EXIT_UNKNOWN,
+    Fault,
+)
 from kvnode.cli.flags import Args, Flag, choice, number, positional, switch
 from kvnode.cli.printing import report
 from kvnode.cli.session import GLOBAL, client_command, connect, output
@@ -97,8 +106,8 @@ def import_command(args: Args) -> int:
     It reads the whole source, and then writes the keys that differ in one revision. After any
     failure, run the same command again.
 
-    Exit status: 0 done; 1 refused, or no response; 3 invalid or skipped records; 5 interrupted;
-    6 a file can't be read.
+    Exit status: 0 done; 1 not done; 3 invalid or skipped records; 5 interrupted; 6 a file can't
+    be read; 7 unknown whether it was written; 8 partly written.
     """
     with _session(args) as (client, display):
         plan = _plan_import(args, client, display)
@@ -114,7 +123,8 @@ def rollback(args: Args) -> None:
 
     kvnode rollback --prefix /shop/ --to 41 --dry-run
 
-    Keys that were created since are deleted, unless they are leased or excluded.
+    Keys that were created since are deleted, unless they are leased or excluded. The exit
+    statuses are those of `kvnode import`.
     """
     from kvnode import pipeline
 
@@ -237,13 +247,32 @@ def _write_rejects(plan: Plan, path: str) -> None:
 
 
 def _apply(args: Args, plan: Plan, display: Display) -> None:
+    from kvnode.pipeline import PartialWriteError, UnknownOutcomeError
+
     safeguards = {"atomic": not args.no_atomic, "yes": args.yes, "if_revision": args.if_revision}
     if args.dry_run:
         display.diff(plan, args.show_values)
         plan.check(**safeguards)
-    else:
-        result = plan.apply(**safeguards, max_rate=args.max_rate, save_previous=args.save_previous)
-        display.result(result, _undo_command(args, result))
+        return
+    again = "run the same command again to finish"
+    # A cancelled CI job gets SIGTERM, and its log should say what was written.
+    handler = signal.signal(signal.SIGTERM, signal.default_int_handler)
+    succeeded = False
+    try:
+        plan.apply(**safeguards, max_rate=args.max_rate, save_previous=args.save_previous)
+        succeeded = True
+    except UnknownOutcomeError as error:
+        raise Fault(str(error), EXIT_UNKNOWN, f"`kvnode history` shows what was written after "
+                    f"revision {plan.revision}; {again}") from None
+    except PartialWriteError as error:
+        raise Fault(str(error), EXIT_PARTIAL, again) from None
+    except KeyboardInterrupt as error:
+        (outcome,) = getattr(error, "__notes__", ["nothing was written"])
+        raise Fault(f"interrupted; {outcome}", EXIT_INTERRUPTED, again) from None
+    finally:
+        signal.signal(signal.SIGTERM, handler)
+        if (result := plan.result) and (succeeded or result.total or result.unknown):
+            display.result(result, _undo_command(args, result))
 
 
 def _undo_command(args: Args, result: Result) -> str | None:

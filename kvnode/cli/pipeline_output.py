@@ -11,7 +11,7 @@ from difflib import unified_diff
 from itertools import islice
 from typing import Any
 
-from kvnode.cli.printing import report, write_line
+from kvnode.cli.printing import discard_output, report, write_line
 from kvnode.pipeline import Change, Exported, History, Plan, Result, Summary
 from kvnode.pipeline.keys import printable
 
@@ -75,14 +75,26 @@ class Display:
                    f"to delete, {plan.unchanged:,} unchanged; compared at revision {plan.revision}")
 
     def result(self, result: Result, undo_command: str | None) -> None:
-        """Prints what an import or a rollback did."""
+        """Prints what was written. A failure to print must not look like a failure to write."""
         self.remove_bar()
+        try:
+            self._write_result(result, undo_command)
+            sys.stdout.flush()
+        except OSError as error:
+            discard_output()
+            report(f"Warning: cannot print the result ({error.strerror}): {_counts_text(result)}; "
+                   f"revision {result.revision}")
+
+    def _write_result(self, result: Result, undo_command: str | None) -> None:
         if self._as_json:
             write_line(json.dumps({
                 "revision": result.revision, "previous_revision": result.previous_revision,
-                **_counts(result), "unchanged": result.unchanged, "undo": undo_command,
+                "revisions": result.revisions, **_counts(result), "unchanged": result.unchanged,
+                "unknown": result.unknown, "undo": undo_command,
                 "first_keys": _first_keys(result)}))
             return
+        if result.unknown and not result.total:
+            return      # "0 added" could be false
         self._write_keys(result, len(result.first_keys))
         write_line(f"{_counts_text(result)}, {result.unchanged:,} unchanged; "
                    f"revision {result.revision}")

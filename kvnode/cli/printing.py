@@ -33,3 +33,8 @@ def duration(seconds: float) -> str:
 
 def _shorten(nanoseconds: int, size: int) -> str:
     return f"{nanoseconds / size:.9f}".rstrip("0").rstrip(".")
+
+
+def discard_output() -> None:
+    """Sends the rest of standard output to /dev/null, after a write to it has failed."""
+    os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())

@@ -11,6 +11,7 @@ The data flows through these modules:
     collector, spool           check and sort its records, in bounded memory
     store_reader, comparison   read the store at one revision, and find the changes
     plans, writer              check the safeguards, and write the changes
+    lost_writes                find out what became of a write without a response
 """
 
 from kvnode.base.extras import need
@@ -19,16 +20,23 @@ for _package in ("msgspec", "yaml", "dotenv", "javaproperties"):
     need("import", _package, "a configuration pipeline")
 
 # ruff: noqa: E402
-from kvnode.pipeline.changes import Change, Summary
-from kvnode.pipeline.errors import ConflictError, PipelineError, Problem, SourceError
+from kvnode.pipeline.changes import Change, Result, Summary
+from kvnode.pipeline.errors import (
+    ConflictError,
+    PartialWriteError,
+    PipelineError,
+    Problem,
+    SourceError,
+    UnknownOutcomeError,
+)
 from kvnode.pipeline.exports import Exported, export
 from kvnode.pipeline.files import Files
-from kvnode.pipeline.plans import Plan, Result, plan, plan_rollback
+from kvnode.pipeline.plans import Plan, plan, plan_rollback
 from kvnode.pipeline.revisions import History, Revision, compare_revisions, history
 from kvnode.pipeline.sources import Store
 
 __all__ = [
-    "Change", "ConflictError", "Exported", "Files", "History", "PipelineError", "Plan", "Problem",
-    "Result", "Revision", "SourceError", "Store", "Summary", "compare_revisions", "export",
-    "history", "plan", "plan_rollback",
+    "Change", "ConflictError", "Exported", "Files", "History", "PartialWriteError", "PipelineError",
+    "Plan", "Problem", "Result", "Revision", "SourceError", "Store", "Summary",
+    "UnknownOutcomeError", "compare_revisions", "export", "history", "plan", "plan_rollback",
 ]

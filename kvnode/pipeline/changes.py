@@ -47,6 +47,24 @@ class Summary:
         return self.added + self.changed + self.deleted
 
 
+@dataclass(kw_only=True)
+class Result(Summary):
+    """What `Plan.apply` did. It counts only the changes that were certainly written."""
+
+    unchanged: int
+    """The number of keys in the source that needed no write."""
+    unknown: int
+    """The number of changes that may or may not have been written. It is 0 after a success."""
+    revisions: list[int] = field(repr=False)
+    """The revisions that it wrote, in order."""
+    revision: int
+    """The last of `revisions`, or the compared revision if there are none."""
+    previous_revision: int
+    """The revision before the first write. It equals `revision` if nothing was written."""
+    prefix: bytes
+    """The plan's prefix, or else the folder that holds all changes, if there is one."""
+
+
 def count_changes(summary: Summary, changes: list[Change]) -> None:
     """Adds changes to a summary."""
     replaced = [change for change in changes if change.previous is not None]

@@ -3,16 +3,36 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
 
-from kvnode.base.errors import CallerError
+from kvnode.base.errors import CallerError, KvnodeError, UncertainError
+
+if TYPE_CHECKING:
+    from kvnode.pipeline.changes import Result
 
 
 class PipelineError(CallerError):
-    """A pipeline refused to continue. The message says why, and what to do."""
+    """A pipeline refused to continue, and wrote nothing. The message says why, and what to do."""
 
 
 class ConflictError(PipelineError):
     """Someone else changed the compared keys."""
+
+
+class PartialWriteError(KvnodeError):
+    """Only some of the changes were written. `result` counts them."""
+
+    def __init__(self, text: str, result: Result) -> None:
+        super().__init__(text)
+        self.result = result
+
+
+class UnknownOutcomeError(UncertainError):
+    """Some changes may or may not have been written. `result.unknown` is their number."""
+
+    def __init__(self, text: str, result: Result) -> None:
+        super().__init__(text)
+        self.result = result
 
 
 @dataclass(frozen=True, slots=True)

@@ -5,17 +5,26 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import replace
 from itertools import count
 from pathlib import Path
 
+from kvnode.base.errors import reason_of
 from kvnode.base.limits import REQUEST_BYTES_DEFAULT
 from kvnode.client.client import Client
 from kvnode.client.messages import Data
-from kvnode.pipeline.changes import Change, Summary
+from kvnode.pipeline.changes import Change, Result, Summary
 from kvnode.pipeline.collector import Collector, Contents
 from kvnode.pipeline.comparison import Comparison, Target
-from kvnode.pipeline.errors import ConflictError, PipelineError, check_revision, check_switches
+from kvnode.pipeline.errors import (
+    ConflictError,
+    PartialWriteError,
+    PipelineError,
+    UnknownOutcomeError,
+    check_revision,
+    check_switches,
+)
 from kvnode.pipeline.exports import export, private_file
 from kvnode.pipeline.files import PathName
 from kvnode.pipeline.formats import detection
@@ -27,20 +36,6 @@ from kvnode.pipeline.store_reader import StoreReader
 from kvnode.pipeline.writer import Writer, check_atomic_size
 
 RETRIES_MAX = 5
-
-
-@dataclass(kw_only=True)
-class Result(Summary):
-    """What `Plan.apply` did."""
-
-    unchanged: int
-    """The number of keys in the source that were not written."""
-    revision: int
-    """The revision that has all the changes."""
-    previous_revision: int
-    """The revision to roll back to. It equals `revision` if nothing was written."""
-    prefix: bytes
-    """The prefix to roll back: the plan's, or else the folder that holds all changes, if any."""
 
 
 def plan(
@@ -110,6 +105,7 @@ class Plan:
     leased: how many keys were left out of the source because they have a lease.
     skipped: the invalid records that were left out.
     warnings: remarks on input that was accepted.
+    result: what the last `apply` wrote, even if it failed or was interrupted. None before that.
     """
 
     def __init__(
@@ -124,6 +120,7 @@ class Plan:
         self.revision = self._comparison.revision
         self.summary = self._comparison.summary
         self.unchanged = self._unchanged(self.summary)
+        self.result: Result | None = None
         self.leased = contents.leased
         self.skipped = contents.problems
         self.warnings = contents.warnings + self._comparison.warnings()
@@ -157,41 +154,57 @@ class Plan:
         save_previous: before the first write, export the prefix to this JSONL file, with mode 0600.
             Without a prefix, the file gets the values that are replaced.
 
-        Errors: ConflictError; PipelineError if a safeguard refuses; OSError; the client's errors.
-        After an error, planning and applying again completes the import.
+        Errors: PartialWriteError if only some changes were written. UnknownOutcomeError if it is
+        unknown whether some were. After any other error nothing was written: ConflictError,
+        PipelineError if a safeguard refuses, OSError, and the client's errors. After a
+        KeyboardInterrupt, see `result`. Planning and applying again completes the import.
         """
         if max_rate is not None and (atomic or max_rate <= 0):
             raise PipelineError("--max-rate must be more than 0. It needs --no-atomic, because an "
                                 "atomic import is a single write")
-        comparison = self._comparison
+        comparison, earlier = self._comparison, Summary()
         writer = Writer(self._client, self._target.exclusions, self._progress)
-        for retry in range(RETRIES_MAX + 1):
-            if retry:
-                comparison = self._compare()
-            self._check(comparison, atomic, yes, if_revision)
-            if save_previous is not None and not writer.written.total:
-                self._save_previous(comparison, os.fspath(save_previous), atomic)
-            try:
-                if not atomic:
-                    writer.write_in_batches(comparison, max_rate)
-                elif comparison.summary.total:
-                    writer.write_atomically(comparison)
-            except ConflictError:
-                continue
-            return Result(**vars(writer.written), unchanged=self._unchanged(writer.written),
-                          revision=writer.revision or comparison.revision,
-                          previous_revision=writer.revision_before or comparison.revision,
-                          prefix=self.prefix or writer.common_folder())
-        raise ConflictError(
-            f"someone else changed the compared keys during each of {RETRIES_MAX + 1} attempts, "
-            f"and {writer.written.total:,} changes were written; try again, or use --exclude")
+
+        def finish() -> Result:
+            unchanged = self._unchanged(comparison.summary, earlier)
+            self.result = writer.finish(self.prefix, comparison.revision, unchanged)
+            return self.result
+
+        try:
+            for retry in range(RETRIES_MAX + 1):
+                if retry:
+                    comparison, earlier = self._compare(), replace(writer.written)
+                self._check(comparison, atomic, yes, if_revision)
+                if save_previous is not None and not writer.written.total:
+                    self._save_previous(comparison, os.fspath(save_previous), atomic)
+                with suppress(ConflictError):
+                    if not atomic:
+                        writer.write_in_batches(comparison, max_rate)
+                    elif comparison.summary.total:
+                        writer.write_atomically(comparison)
+                    return finish()
+                if writer.doubt:
+                    raise writer.doubt
+            raise ConflictError(f"someone else changed the compared keys during each of "
+                                f"{RETRIES_MAX + 1} attempts; try again, or use --exclude")
+        except BaseException as error:
+            result = finish()
+            if not (result.total or result.unknown):
+                raise
+            outcome = _outcome(result, earlier.total + comparison.summary.total)
+            if not isinstance(error, Exception):
+                error.add_note(outcome)
+                raise
+            kind = UnknownOutcomeError if result.unknown else PartialWriteError
+            raise kind(f"{outcome}: {reason_of(writer.doubt or error)}", result) from error
 
     def _compare(self, revision: int = 0) -> Comparison:
         reader = StoreReader(self._client, revision)
         return Comparison(self._contents.records, self._target, reader, self._progress)
 
-    def _unchanged(self, summary: Summary) -> int:
-        return max(0, self._contents.records.item_count - summary.added - summary.changed)
+    def _unchanged(self, *summaries: Summary) -> int:
+        puts = sum(summary.added + summary.changed for summary in summaries)
+        return max(0, self._contents.records.item_count - puts)
 
     def _check(
         self, comparison: Comparison, atomic: bool, yes: bool, if_revision: int | None
@@ -255,6 +268,15 @@ class Plan:
                 exported = self.prefix and change.key not in exclusions
                 if change.previous is not None and not exported:
                     file.write(encode_line(self.prefix, change.key, change.previous))
+
+
+def _outcome(result: Result, planned: int) -> str:
+    """Says what a failed `apply` has written."""
+    parts = [f"{result.total:,} of {planned:,} changes were written"] if result.total else []
+    if result.unknown:
+        parts.append(f"{result.unknown:,} change{'s' * (result.unknown > 1)} may or may not have "
+                     "been written, and may still be")
+    return "; ".join(parts)
 
 
 def is_mass_deletion(deleted: int, existing: int) -> bool:

@@ -58,6 +58,12 @@ class StoreReader:
             yield page.kvs
             keys = keys[bisect_right(keys, page.kvs[-1].key) :] if page.more else []
 
+    def find(self, keys: list[bytes]) -> dict[bytes, KeyValue]:
+        """Returns those of the sorted `keys` that exist."""
+        wanted = set(keys)
+        return {stored.key: stored for page in self.pages_around(keys) for stored in page
+                if stored.key in wanted}
+
     def _read(self, start: bytes, end: bytes) -> RangeResult:
         """Reads one page. A limit counts keys, so it follows the sizes that were seen last."""
         limit = self._limit

@@ -1,33 +1,49 @@
 """Writes the changes of a comparison: in one request, or in many.
 
 A request is a Publish on kvnode, and a Txn on etcd. Either one is refused if a key that it changes
-has changed since the comparison. So sending it twice is harmless.
+has been put since the comparison.
+
+Invariants:
+  1. A change counts as unknown from before it is sent until its outcome is certain. So no error or
+     interrupt, on any thread, can hide it.
+  2. A request without a response is sent again only if the history shows that it was not executed.
+     If the first copy arrives after all, the second makes it conflict. The exception is a request
+     that only adds keys, if someone deletes all of them between the two copies.
 """
 
 from __future__ import annotations
 
 import os
 import time
-from bisect import bisect_left
 from collections import deque
 from collections.abc import Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import suppress
+from copy import deepcopy
 from threading import Lock
 
 from kvnode.base import limits
 from kvnode.base.codes import Code
-from kvnode.base.errors import RequestError, UncertainError
+from kvnode.base.errors import (
+    AppliedError,
+    CallerError,
+    KvnodeError,
+    RequestError,
+    UnavailableError,
+    UncertainError,
+    reason_of,
+)
 from kvnode.client.client import Client
 from kvnode.client.conditions import delete, mod_revision, put
 from kvnode.client.messages import RangeGuard
-from kvnode.pipeline.changes import Change, Summary, count_changes
+from kvnode.pipeline.changes import Change, Result, Summary, count_changes
 from kvnode.pipeline.comparison import Comparison
 from kvnode.pipeline.errors import ConflictError, PipelineError
 from kvnode.pipeline.keys import Exclusions
+from kvnode.pipeline.lost_writes import find_write
 from kvnode.pipeline.progress import Progress
-from kvnode.pipeline.store_reader import StoreReader
 
-_SENDS_MAX = 5
+_RESENDS_MAX = 4
 _PACED_BATCH_SECONDS = 0.1
 _NO_ATOMIC = "Nothing was written. With --no-atomic it is written in several revisions"
 
@@ -50,19 +66,28 @@ class Writer:
 
     def __init__(self, client: Client, exclusions: Exclusions, progress: Progress) -> None:
         self.written = Summary()
-        self.revision_before = 0    # a revision that has none of the writes
-        self.revision = 0           # a revision that has all of them
+        self.doubt: UncertainError | None = None    # why an outcome has stayed unknown
+        self._unknown = 0
+        self._revisions: list[int] = []
         self._outer_keys: list[bytes] = []      # the first and last of each request
         self._client = client
         self._exclusions = exclusions
         self._progress = progress
         self._can_publish = True    # until the server says otherwise
+        self._finished = False
         self._lock = Lock()
 
-    def common_folder(self) -> bytes:
-        """Returns the deepest folder that holds all written keys, or b"" if there is none."""
-        start = os.path.commonprefix(self._outer_keys) or b""  # noqa: RUF071
-        return start[: start.rfind(b"/") + 1]
+    def finish(self, prefix: bytes, compared_at: int, unchanged: int) -> Result:
+        """Returns what has been written. No write starts after this."""
+        with self._lock:
+            self._finished = True
+            revisions = sorted(self._revisions)
+            start = os.path.commonprefix(self._outer_keys) or b""  # noqa: RUF071
+            return Result(
+                **vars(deepcopy(self.written)), unchanged=unchanged, unknown=self._unknown,
+                revisions=revisions, revision=revisions[-1] if revisions else compared_at,
+                previous_revision=revisions[0] - 1 if revisions else compared_at,
+                prefix=prefix or start[: start.rfind(b"/") + 1])
 
     def write_atomically(self, comparison: Comparison) -> None:
         """Writes all changes in one revision."""
@@ -119,32 +144,59 @@ class Writer:
     def _write(
         self, changes: list[Change], compared_at: int, guards: Sequence[RangeGuard] = ()
     ) -> None:
-        """Writes changes in one revision. After a lost response, it checks before it resends."""
-        lost: list[UncertainError] = []
-        while len(lost) < _SENDS_MAX:
-            refused = False
-            try:
-                if revision := self._send(changes, compared_at, guards):
-                    return self._record(changes, revision)
-                refused = True      # perhaps because an earlier copy has arrived meanwhile
-            except UncertainError as error:
-                lost.append(error)
-            if lost and (revision := self._revision_with(changes)):
-                return self._record(changes, self._written_at(changes[0], compared_at, revision))
-            if refused:
-                raise ConflictError("someone else has changed the compared keys")
-        raise lost[-1]
+        """Writes changes in one revision, and records the outcome."""
+        with self._lock:
+            if self._finished:
+                return
+            self._unknown += len(changes)
+        try:
+            revision = self._send(changes, compared_at, guards)
+        except UncertainError as error:
+            revision = self._settle(error, changes, compared_at, guards)
+        except (CallerError, UnavailableError):
+            self._record(changes, 0)
+            raise
+        self._record(changes, revision)
+        if not revision:
+            raise ConflictError("someone else has changed the compared keys")
+
+    def _settle(
+        self, lost: UncertainError, changes: list[Change], compared_at: int,
+        guards: Sequence[RangeGuard],
+    ) -> int:
+        """Like `_send`, for a request whose response was lost. Errors: only UncertainError."""
+        try:
+            for _ in range(_RESENDS_MAX):
+                if revision := find_write(self._client, changes, compared_at):
+                    return revision
+                with suppress(UncertainError):
+                    # The cause of a conflict may be an earlier copy that has just arrived.
+                    return (self._send(changes, compared_at, guards)
+                            or find_write(self._client, changes, compared_at))
+        except KvnodeError as error:    # it says nothing about the earlier copies
+            lost = UncertainError(f"{lost}. Finding out failed: {reason_of(error)}")
+        self.doubt = lost
+        raise lost
 
     def _record(self, changes: list[Change], revision: int) -> None:
-        before = revision - 1
+        """Records that changes were written at a revision. 0 means that they were not."""
         with self._lock:
-            count_changes(self.written, changes)
-            self.revision_before = min(self.revision_before or before, before)
-            self.revision = max(self.revision, revision)
-            self._outer_keys += changes[0].key, changes[-1].key
+            if revision:
+                self._revisions.append(revision)
+                self._outer_keys += changes[0].key, changes[-1].key
+                count_changes(self.written, changes)
+            self._unknown -= len(changes)
 
     def _send(self, changes: list[Change], compared_at: int, guards: Sequence[RangeGuard]) -> int:
         """Sends one request. Returns the new revision, or 0 for a conflict."""
+        try:
+            return self._request(changes, compared_at, guards)
+        except AppliedError as error:
+            return 0 if error.succeeded is False else error.revision
+
+    def _request(
+        self, changes: list[Change], compared_at: int, guards: Sequence[RangeGuard]
+    ) -> int:
         puts = {change.key: change.value for change in changes if change.value is not None}
         deletes = [change.key for change in changes if change.value is None]
         if self._can_publish:
@@ -162,25 +214,6 @@ class Writer:
             *(mod_revision(change.key) == change.mod_revision for change in changes),
             then=[*map(put, puts, puts.values()), *map(delete, deletes)])
         return result.revision if result.succeeded else 0
-
-    def _written_at(self, change: Change, compared_at: int, seen_at: int) -> int:
-        """Finds the revision of a change, so that its undo includes no writes of others."""
-        def has_change(revision: int) -> bool:
-            try:
-                return self._revision_with([change], revision) != 0
-            except PipelineError:       # compacted, so no rollback can go there
-                return False
-
-        return bisect_left(range(seen_at), True, compared_at + 1, key=has_change)
-
-    def _revision_with(self, changes: list[Change], revision: int = 0) -> int:
-        """Returns the given or the current revision if it has all these changes, or else 0."""
-        wanted = {change.key: change.value for change in changes}
-        found: dict[bytes, bytes | None] = dict.fromkeys(wanted)
-        reader = StoreReader(self._client, revision)
-        for page in reader.pages_around(list(wanted)):
-            found.update((stored.key, stored.value) for stored in page if stored.key in wanted)
-        return reader.revision if found == wanted else 0
 
 
 def _is_too_large(error: RequestError) -> bool:

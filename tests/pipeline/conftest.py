@@ -40,4 +40,4 @@ def store(
     monkeypatch.setenv("KVNODE_ENDPOINTS", url)
     with kvnode.connect(url, timeout=60) as client:
         client.delete("", prefix=True)
-        yield StoreUnderTest(url, client, capfd)
+        yield StoreUnderTest(url, client, capfd, request.param == "etcd")

@@ -22,6 +22,7 @@ class StoreUnderTest:
     url: str
     client: Client
     capture: pytest.CaptureFixture[str]
+    is_etcd: bool
 
     @property
     def revision(self) -> int:

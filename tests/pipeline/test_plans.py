@@ -197,7 +197,7 @@ def test_it_compares_again_five_times(store: StoreUnderTest) -> None:
         if stage == "writing":
             store.client.put("/p/new", "x")
 
-    with pytest.raises(ConflictError, match="0 changes were written"):
+    with pytest.raises(ConflictError, match="each of 6 attempts"):
         plan_prune(store, progress=interfere).apply()
     assert store.contents() == {"/p/new": "x"} and store.client.get("/p/new").version == 6
 

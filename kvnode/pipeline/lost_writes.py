@@ -1,0 +1,54 @@
+"""Finds out whether a write was executed, after its response was lost. Caller: writer.
+
+The current values can't tell, because someone may have edited the keys since. The history can: the
+write is the revision that took all its keys from their compared state to their new one.
+"""
+
+from __future__ import annotations
+
+from kvnode.base.errors import CompactedError
+from kvnode.client.client import Client
+from kvnode.client.results import KeyValue
+from kvnode.pipeline.changes import Change
+from kvnode.pipeline.errors import PipelineError
+from kvnode.pipeline.store_reader import StoreReader
+
+_Stored = dict[bytes, KeyValue]
+
+
+def find_write(client: Client, changes: list[Change], compared_at: int) -> int:
+    """Returns the revision that made these sorted changes, or 0 if there is none so far.
+
+    Errors: PipelineError if a compaction has removed the evidence, and the client's errors.
+    """
+    def read(revision: int) -> _Stored:
+        return StoreReader(client, revision).find([change.key for change in changes])
+
+    try:
+        for events in client.past_events(changes[0].key, start_revision=compared_at + 1):
+            for revision in (event.kv.mod_revision for event in events):
+                if (_has_changes(read(revision), changes, revision)
+                        and _untouched(read(revision - 1), changes) == changes):
+                    return revision
+        return 0
+    except (CompactedError, PipelineError):
+        stored = read(0)
+    # Without the history, only the keys that nobody has changed since can tell.
+    if any(change.mod_revision for change in _untouched(stored, changes)):
+        return 0
+    revision = max((one.mod_revision for one in stored.values()), default=0)
+    if revision and _has_changes(stored, changes, revision):
+        return revision
+    raise PipelineError(f"the history after revision {compared_at} has been compacted")
+
+
+def _has_changes(stored: _Stored, changes: list[Change], revision: int) -> bool:
+    """Returns whether `revision` put all the new values, and the keys to delete are gone."""
+    return {key: (one.value, one.mod_revision) for key, one in stored.items()} == {
+        change.key: (change.value, revision) for change in changes if change.value is not None}
+
+
+def _untouched(stored: _Stored, changes: list[Change]) -> list[Change]:
+    """Returns the changes whose keys are as they were compared."""
+    return [change for change in changes if change.mod_revision == (
+        stored[change.key].mod_revision if change.key in stored else 0)]
