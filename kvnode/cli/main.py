@@ -47,6 +47,7 @@ COMMANDS = {
     "diff": ("Pipelines", "pipeline", "diff", "Compares files or another store with a prefix"),
     "import": ("Pipelines", "pipeline", "import_command", "Publishes that difference atomically"),
     "history": ("Pipelines", "pipeline", "history", "Lists the revisions that changed a prefix"),
+    "revert": ("Pipelines", "pipeline", "revert", "Undoes the changes of a revision"),
     "rollback": ("Pipelines", "pipeline", "rollback", "Returns a prefix to an earlier revision"),
     "export": ("Pipelines", "pipeline", "export", "Writes a prefix as JSONL, YAML, JSON or files"),
     "lock": ("Concurrency", "lock", "lock", "Acquires a named lock"),

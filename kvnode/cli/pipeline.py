@@ -1,19 +1,20 @@
-"""The commands `diff`, `import`, `history`, `rollback` and `export`, over `kvnode.pipeline`.
+"""The commands `diff`, `import`, `history`, `revert`, `rollback` and `export`.
 
-That package is imported only when a command runs, because it needs the `import` extra.
+`kvnode.pipeline` is imported only when a command runs, because it needs the `import` extra.
 """
 
 from __future__ import annotations
 
-import json
 import os
+import re
 import shlex
 import signal
 import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from io import BufferedReader
-from typing import TYPE_CHECKING, cast
+from itertools import groupby
+from typing import TYPE_CHECKING, Any, cast
 
 from kvnode.base.limits import REQUEST_BYTES_CEILING, REQUEST_BYTES_DEFAULT
 from kvnode.cli.fault import (
@@ -26,7 +27,6 @@ from kvnode.cli.fault import (
     Fault,
 )
 from kvnode.cli.flags import Args, Flag, choice, number, positional, switch
-from kvnode.cli.printing import report
 from kvnode.cli.session import GLOBAL, client_command, connect, output
 
 if TYPE_CHECKING:
@@ -36,6 +36,14 @@ if TYPE_CHECKING:
 
 _CALL_SECONDS = 30.0
 _NOT_IN_UNDO = ("password", "auth_jwt_token", "write_out")
+
+
+def _parse_max_deletes(text: str) -> str:
+    from kvnode.pipeline.deletions import parse_limit
+
+    parse_limit(text)
+    return text
+
 
 _TARGET_FLAGS = (
     Flag("prefix", "The folder of keys to work on, such as /shop/", parse=os.fsencode),
@@ -50,6 +58,7 @@ _SOURCE_FLAGS = (
     Flag("format", "jsonl, yaml, json, toml, env, properties, manifests, files, consul or etcdctl"
          "  [by extension and content]", None, "WORD"),
     switch("strip-newline", "With --format files, drop the newline at the end of each file"),
+    switch("allow-encrypted", "Publish encrypted files and Git LFS pointers as they are"),
     switch("override", "If a key is given twice, let the later value win"),
     choice("on-error", "What to do with an invalid record: fail or skip  [fail]", ("fail", "skip")),
     number("max-record-bytes", f"Maximum size of a key plus its value  [{REQUEST_BYTES_DEFAULT}]",
@@ -62,18 +71,23 @@ _SOURCE_FLAGS = (
     Flag("from-key", "Private key for --from-cert", "", "FILE"),
 )
 _SHOW_VALUES = switch("show-values", "Show old and new values in a diff; they may be secret")
+_SAFEGUARD_FLAGS = (
+    Flag("max-deletes", "The most keys to delete: a number, or a share such as 25%  [for a prune: "
+         "a fifth, or up to 10 if half of the keys stay]", None, "LIMIT", parse=_parse_max_deletes),
+    switch("allow-empty-source", "Let a source without any key prune the whole prefix"),
+    switch("no-atomic", "Write in several revisions, which allows changes of any size"),
+)
 _WRITE_FLAGS = (
+    *_SAFEGUARD_FLAGS,
     switch("dry-run", "Print the diff and check the safeguards, but write nothing"),
     _SHOW_VALUES,
-    switch("yes y", "Allow deleting more than a fifth of the keys, or pruning from a pipe"),
     number("if-revision", "Write only if the keys are as they were at this revision", None, 1),
-    switch("no-atomic", "Write in several revisions, which allows changes of any size"),
     number("max-rate", "With --no-atomic, the maximum changes per second", None, 1),
     Flag("save-previous", "Export the prefix to this file before the first write", None, "FILE"),
 )
 
 
-@client_command("[PATH|-]...", *_TARGET_FLAGS, *_SOURCE_FLAGS, _SHOW_VALUES)
+@client_command("[PATH|-]...", *_TARGET_FLAGS, *_SOURCE_FLAGS, *_SAFEGUARD_FLAGS, _SHOW_VALUES)
 def diff(args: Args) -> int:
     """Lists the keys that `kvnode import` would add (+), change (~) and delete (-).
 
@@ -82,19 +96,26 @@ def diff(args: Args) -> int:
 
     It needs only read permission. Pass the revision that it prints to `import --if-revision`.
 
-    Exit status: 0 no difference; 1 different; 2 an error, or records were skipped.
+    Exit status: 0 no difference; 1 different; 2 an error, records were skipped, or `import` with
+    these flags would refuse.
     """
+    from kvnode.pipeline import PipelineError
+
     with _session(args) as (client, display):
         plan = _plan_import(args, client, display)
         display.diff(plan, args.show_values)
     if plan.skipped:
         raise Fault("the diff is incomplete, because invalid records were skipped")
+    try:
+        plan.check(**_safeguards(args))
+    except PipelineError as error:
+        raise Fault(f"`kvnode import` would refuse this: {error}") from None
     return 1 if plan.summary.total else 0
 
 
 @client_command(
     "[PATH|-]...", *_TARGET_FLAGS, *_SOURCE_FLAGS, *_WRITE_FLAGS,
-    Flag("rejects", "File for skipped records  [rejects.jsonl]", "rejects.jsonl", "FILE"),
+    Flag("rejects", "List the skipped records in this file, outside the source", None, "FILE"),
 )
 def import_command(args: Args) -> int:
     """Publishes files, folders, standard input (-) or another store under a prefix.
@@ -111,10 +132,30 @@ def import_command(args: Args) -> int:
     """
     with _session(args) as (client, display):
         plan = _plan_import(args, client, display)
-        if plan.skipped and not args.dry_run:
-            _write_rejects(plan, args.rejects)
+        if args.rejects is not None and not args.dry_run:
+            plan.save_skipped(args.rejects)
         _apply(args, plan, display)
     return EXIT_INPUT if plan.skipped else 0
+
+
+@client_command("REVISION|FIRST-LAST...", *_TARGET_FLAGS, *_WRITE_FLAGS)
+def revert(args: Args) -> None:
+    """Undoes the changes of a revision, by writing a new one.
+
+    kvnode revert 42 --prefix /shop/
+    kvnode revert 42-57 60 --prefix /shop/ --no-atomic
+
+    It touches only the keys that these revisions changed, and refuses if one of them has changed
+    since. A range includes both ends. The exit statuses are those of `kvnode import`.
+    """
+    from kvnode import pipeline
+
+    revisions = [*map(_parse_revisions, args.positional or [""])]
+    with _session(args) as (client, display):
+        plan = pipeline.plan_revert(client, revisions, prefix=args.prefix, exclude=_patterns(args),
+                                    progress=display.progress)
+        display.remarks(plan)
+        _apply(args, plan, display)
 
 
 @client_command("", number("to", "The revision to return to"), *_TARGET_FLAGS, *_WRITE_FLAGS)
@@ -193,6 +234,14 @@ def _patterns(args: Args) -> list[bytes]:
     return [] if args.exclude is None else os.fsencode(args.exclude).split(b",")
 
 
+def _parse_revisions(text: str) -> range:
+    match = re.fullmatch(r"([0-9]{1,18})(?:-([0-9]{1,18}))?", text)
+    if match and (revisions := range(int(match[1]), int(match[2] or match[1]) + 1)):
+        return revisions
+    raise Fault(f'expected a revision such as 42, or a range such as 42-57, but got "{text}"',
+                EXIT_ARGS, "`kvnode history` lists the revisions")
+
+
 def _plan_import(args: Args, client: Client, display: Display) -> Plan:
     from kvnode import pipeline
 
@@ -207,7 +256,8 @@ def _plan_import(args: Args, client: Client, display: Display) -> Plan:
             raise Fault("no source is given", EXIT_ARGS, "name a file or a folder, or use --from")
         else:
             source = pipeline.Files(*args.positional or ["-"], format=args.format,
-                                    strip_newline=args.strip_newline)
+                                    strip_newline=args.strip_newline,
+                                    allow_encrypted=args.allow_encrypted)
         try:
             plan = pipeline.plan(
                 client, source, prefix=args.prefix, prune=args.prune, exclude=_patterns(args),
@@ -236,20 +286,15 @@ def _connect_source(args: Args) -> Client:
     return connect(Args(**flags), timeout=_CALL_SECONDS)
 
 
-def _write_rejects(plan: Plan, path: str) -> None:
-    from kvnode.pipeline.exports import private_file
-
-    with private_file(path) as file:
-        for problem in plan.skipped:
-            row = {name: getattr(problem, name) for name in ("source", "line", "reason", "record")}
-            file.write(json.dumps(row).encode() + b"\n")
-    report(f"Note: {len(plan.skipped):,} skipped, and listed in {path}")
+def _safeguards(args: Args) -> dict[str, Any]:
+    return {"atomic": not args.no_atomic, "max_deletes": args.max_deletes,
+            "allow_empty_source": args.allow_empty_source}
 
 
 def _apply(args: Args, plan: Plan, display: Display) -> None:
     from kvnode.pipeline import PartialWriteError, UnknownOutcomeError
 
-    safeguards = {"atomic": not args.no_atomic, "yes": args.yes, "if_revision": args.if_revision}
+    safeguards = _safeguards(args) | {"if_revision": args.if_revision}
     if args.dry_run:
         display.diff(plan, args.show_values)
         plan.check(**safeguards)
@@ -276,19 +321,17 @@ def _apply(args: Args, plan: Plan, display: Display) -> None:
 
 
 def _undo_command(args: Args, result: Result) -> str | None:
-    """Returns the rollback for a result, with the same connection flags but without secrets."""
-    from kvnode.pipeline.plans import is_mass_deletion
-
-    if not result.total or not result.prefix:
+    """Returns the revert for a result, with the same connection flags but without secrets."""
+    if not result.total:
         return None
-    words = ["kvnode", "rollback", "--prefix", os.fsdecode(result.prefix),
-             "--to", str(result.previous_revision), "--if-revision", str(result.revision)]
-    for pattern in _patterns(args):
-        words += ["--exclude", os.fsdecode(pattern)]
+    words = ["kvnode", "revert"]
+    for _, run in groupby(enumerate(result.revisions), lambda pair: pair[1] - pair[0]):
+        first, *others = (revision for _, revision in run)      # consecutive revisions
+        words.append(f"{first}-{others[-1]}" if others else str(first))
+    if result.prefix and b"\0" not in result.prefix:    # no argument can hold a NUL
+        words += ["--prefix", os.fsdecode(result.prefix)]
     if args.no_atomic:
         words.append("--no-atomic")
-    if is_mass_deletion(result.added, result.added + result.changed + result.unchanged):
-        words.append("--yes")
     for flag in GLOBAL:
         if (value := getattr(args, flag.name)) is not None and flag.name not in _NOT_IN_UNDO:
             shown = value.partition(":")[0] if flag.name == "user" else value

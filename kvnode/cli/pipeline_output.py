@@ -100,9 +100,6 @@ class Display:
                    f"revision {result.revision}")
         if undo_command:
             write_line(f"To undo: {undo_command}")
-        elif result.total:
-            write_line("These keys share no prefix. To undo, roll back each of their prefixes "
-                       f"to revision {result.previous_revision}.")
 
     def history(self, history: History) -> None:
         """Prints each revision with its first keys."""

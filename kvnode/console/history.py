@@ -19,6 +19,8 @@ from kvnode.pipeline.progress import Progress
 
 _FIRST_WINDOW = 1024
 _WINDOW_GROWTH = 16
+_ANY_DELETIONS: Json = {"max_deletes": "100%", "allow_empty_source": True}
+"""The user confirms a preview of exactly the changes that are written."""
 
 
 class History:
@@ -67,14 +69,14 @@ class History:
     def rollback_preview(self, path: Key, to: int, progress: Progress) -> Json:
         """Returns what a rollback would change, and the revision that it was compared with."""
         plan = pipeline.plan_rollback(self._client, prefix=path, to=to, progress=progress)
-        plan.check(yes=True)
+        plan.check(**_ANY_DELETIONS)
         return {"revision": plan.revision, "warnings": plan.warnings, **_summary(plan.summary)}
 
     def rollback(self, path: Key, to: int, previewed_at: int) -> Json:
         """Makes exactly the changes of a preview, in one revision. Otherwise `done` is False."""
         plan = pipeline.plan_rollback(self._client, prefix=path, to=to)
         try:
-            plan.apply(yes=True, if_revision=previewed_at)
+            plan.apply(**_ANY_DELETIONS, if_revision=previewed_at)
         except pipeline.ConflictError:
             return {"done": False}
         return {"done": True}

@@ -10,7 +10,8 @@ The data flows through these modules:
     sources, files, formats/   read and parse the source
     collector, spool           check and sort its records, in bounded memory
     store_reader, comparison   read the store at one revision, and find the changes
-    plans, writer              check the safeguards, and write the changes
+    reversal                   or find the changes that undo some revisions
+    plans, deletions, writer   check the safeguards, and write the changes
     lost_writes                find out what became of a write without a response
 """
 
@@ -31,12 +32,13 @@ from kvnode.pipeline.errors import (
 )
 from kvnode.pipeline.exports import Exported, export
 from kvnode.pipeline.files import Files
-from kvnode.pipeline.plans import Plan, plan, plan_rollback
+from kvnode.pipeline.plans import Plan, plan, plan_revert, plan_rollback
 from kvnode.pipeline.revisions import History, Revision, compare_revisions, history
 from kvnode.pipeline.sources import Store
 
 __all__ = [
     "Change", "ConflictError", "Exported", "Files", "History", "PartialWriteError", "PipelineError",
     "Plan", "Problem", "Result", "Revision", "SourceError", "Store", "Summary",
-    "UnknownOutcomeError", "compare_revisions", "export", "history", "plan", "plan_rollback",
+    "UnknownOutcomeError", "compare_revisions", "export", "history", "plan", "plan_revert",
+    "plan_rollback",
 ]

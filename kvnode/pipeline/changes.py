@@ -14,13 +14,15 @@ FIRST_KEYS_MAX = 100
 
 
 class Change(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """A key whose value differs. `value` is None to delete it. `previous` is None if it is new."""
+    """A key that differs. `value` is None to delete it. `previous` is None if it is new."""
 
     key: bytes
     value: bytes | None
     previous: bytes | None = None
     mod_revision: int = 0
     """The revision that wrote `previous`, or 0."""
+    lease: int = 0
+    """The lease that the key gets. Only a revert gives one back."""
 
     @property
     def action(self) -> Action:

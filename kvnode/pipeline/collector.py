@@ -6,16 +6,18 @@ Records with the same key keep the order in which they were read.
 
 from __future__ import annotations
 
+import os
 import sys
 from bisect import bisect_right
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from operator import attrgetter
+from pathlib import Path
 
 import msgspec
 
 from kvnode.base.limits import PIPELINE_RUN_BYTES
-from kvnode.pipeline.errors import Problem, SourceError, place
+from kvnode.pipeline.errors import PipelineError, Problem, SourceError, place
 from kvnode.pipeline.keys import key_below, printable
 from kvnode.pipeline.progress import Progress, no_progress
 from kvnode.pipeline.spool import Spool
@@ -49,6 +51,12 @@ class Contents:
     """The files and folders that were named, with links resolved."""
     piped: bool = False
     """Whether a part came from a pipe, whose writer may have failed unnoticed."""
+
+    def check_outside(self, path: str | os.PathLike[str], flag: str) -> None:
+        """Raises PipelineError if the next run would read the output file `path` as its source."""
+        if any(map(Path(path).resolve().is_relative_to, self.paths)):
+            raise PipelineError(f"the next run could read {path} as a part of the source; "
+                                f"give {flag} a path outside the source")
 
 
 class Collector:
@@ -133,16 +141,21 @@ class Collector:
         for record in ordered[1:]:
             if record.key != unique[-1].key:
                 unique.append(record)
-            elif self.override:
-                unique[-1] = record
             else:
-                places = (place(self._file_names[one.file], one.line, one.column)
-                          for one in (unique[-1], record))
-                self.contents.problems.append(Problem(
-                    self._file_names[record.file], record.line,
-                    f"the key {printable(record.key)} is given twice, at {' and '.join(places)}; "
-                    "remove one, or let the later one win with --override"))
+                unique[-1] = self._on_duplicate(unique[-1], record)
         return unique
+
+    def _on_duplicate(self, earlier: Record, later: Record) -> Record:
+        """Returns the record to keep for a key that is given twice."""
+        if self.override:
+            return later
+        places = (place(self._file_names[one.file], one.line, one.column)
+                  for one in (earlier, later))
+        self.contents.problems.append(Problem(
+            self._file_names[later.file], later.line,
+            f"the key {printable(later.key)} is given twice, at {' and '.join(places)}; "
+            "remove one, or let the later one win with --override"))
+        return earlier
 
 
 def _batches(runs: list[Iterator[list[Record]]]) -> Iterator[list[Record]]:

@@ -25,8 +25,8 @@ from kvnode.pipeline.store_reader import StoreReader
 
 _GUARD_OVERHEAD_BYTES = 32
 _STAYS_LEASED = "not written, and has a lease in the store, so it is deleted when that expires"
-_LOSES_LEASE = "leased in the store; writing it removes the lease, and a rollback deletes the key"
-_EXCLUDED = "excluded, but in the source, so it is written; the undo command leaves it"
+_LOSES_LEASE = "leased in the store; writing it removes the lease"
+_EXCLUDED = "excluded, but in the source, so it is written"
 
 _Section = tuple[list[Record], Iterator[list[KeyValue]]]
 """A page of the source, and the stored pages to compare it with. Iterating reads them."""
@@ -95,6 +95,11 @@ class Comparison:
         if target.prune:
             self.guards.append(RangeGuard(*prefix_range(target.prefix), self.prunable))
         self.revision = reader.revision
+        self.unchanged = records.item_count - self.summary.added - self.summary.changed
+
+    def guards_of(self, changes: list[Change]) -> list[RangeGuard]:
+        """Returns the guards that any request with these changes needs, atomic or not."""
+        return []
 
     def warnings(self) -> list[str]:
         """Names the keys of the source that seem to belong to someone else."""
@@ -122,12 +127,12 @@ class Comparison:
                 if not (protected := stored.lease or key in exclusions):
                     covered.append(key)
                 if record is not None and record.key == key:
-                    if differs := record.value != stored.value and not target.skip_existing:
+                    if (record.value != stored.value or stored.lease) and not target.skip_existing:
                         changes.append(Change(key, record.value, stored.value, stored.mod_revision))
                     if protected:
                         self.guards.append(RangeGuard(key, b"", 1))
                     if stored.lease:
-                        self._warn(key, _LOSES_LEASE if differs else _STAYS_LEASED)
+                        self._warn(key, _STAYS_LEASED if target.skip_existing else _LOSES_LEASE)
                     record = next(remaining, None)
                 elif target.prune and not protected:
                     changes.append(Change(key, None, stored.value, stored.mod_revision))

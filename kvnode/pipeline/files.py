@@ -7,17 +7,27 @@ cannot be read is an error, because a prune would take its keys for deleted.
 from __future__ import annotations
 
 import os
+import re
 import stat
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from itertools import chain
+from pathlib import Path
 from typing import BinaryIO
 
 from kvnode.base.folders import LOST_AND_FOUND
 from kvnode.pipeline.collector import Collector
 from kvnode.pipeline.errors import PipelineError, check_switches, place
-from kvnode.pipeline.formats import assignments, detection, documents, dumps, jsonl, manifests
+from kvnode.pipeline.formats import (
+    assignments,
+    detection,
+    documents,
+    dumps,
+    jsonl,
+    manifests,
+    stand_ins,
+)
 from kvnode.pipeline.formats.resources import Resources
 
 PathName = str | os.PathLike[str]
@@ -38,15 +48,18 @@ class Files:
     format: jsonl, yaml, json, toml, env, properties, manifests, files, consul or etcdctl. By
         default, each file's extension and content decide.
     strip_newline: for the format `files`, drop one newline at the end of each value.
+    allow_encrypted: read encrypted files and pointers, such as those of Git LFS, as they are.
     """
 
     def __init__(
-        self, *paths: PathName, format: str | None = None, strip_newline: bool = False
+        self, *paths: PathName, format: str | None = None, strip_newline: bool = False,
+        allow_encrypted: bool = False,
     ) -> None:
-        check_switches(strip_newline=strip_newline)
+        check_switches(strip_newline=strip_newline, allow_encrypted=allow_encrypted)
         self.paths = [os.fspath(path) for path in paths]
         self.format = format
         self.strip_newline = strip_newline
+        self.allow_encrypted = allow_encrypted
         if format not in (None, *FORMATS):
             raise PipelineError(f"unknown format {format}; use one of {', '.join(FORMATS)}")
         if strip_newline and format != "files":
@@ -57,7 +70,7 @@ class Files:
 
 def read_files(files: Files, out: Collector) -> None:
     """Passes all records of the files to `out`."""
-    reader = _FileReader(files.format, files.strip_newline, out)
+    reader = _FileReader(files, out)
     for path in files.paths:
         reader.read_path(path)
         out.contents.paths.append(os.path.realpath(path))
@@ -68,10 +81,20 @@ def is_bookkeeping(name: str) -> bool:
     return name in (".git", LOST_AND_FOUND) or name.startswith("..")
 
 
+def _is_submodule(folder: str) -> bool:
+    """Returns whether a .gitmodules file above a folder lists it."""
+    for parent in Path(folder).parents:
+        with suppress(OSError):
+            listed = re.findall(rb'(?m)^[ \t]*path[ \t]*=[ \t]*"?([^"\r\n]*)',
+                                (parent / ".gitmodules").read_bytes())
+            return os.fsencode(os.path.relpath(folder, parent)) in map(bytes.strip, listed)
+    return False
+
+
 class _FileReader:
-    def __init__(self, format: str | None, strip_newline: bool, out: Collector) -> None:
-        self._format = format
-        self._strip_newline = strip_newline
+    def __init__(self, files: Files, out: Collector) -> None:
+        self._files = files
+        self._format = files.format
         self._out = out
         self._resources = Resources()
 
@@ -109,6 +132,9 @@ class _FileReader:
         names, subfolders = [], []
         with self._reporting(folder):
             names = sorted(name for name in os.listdir(folder) if not is_bookkeeping(name))
+            if not names and _is_submodule(real_path):
+                self._out.unreadable(folder, "this git submodule is not checked out; "
+                                     "run `git submodule update --init`")
         for name in names:
             path = os.path.join(folder, name)
             # A folder named .env is usually a Python environment.
@@ -148,19 +174,23 @@ class _FileReader:
         out.begin(path)
         first_line = file.readline()
         format = self._format or detection.by_name(path) or detection.by_first_line(first_line)
-        if format is None:
+        data = first_line if format in (None, "jsonl") else first_line + file.read()
+        if not self._files.allow_encrypted and (reason := stand_ins.explain(data)):
+            out.unreadable(path, f"this file is {reason}, or add --allow-encrypted to publish it "
+                           "as it is")
+        elif format is None:
             out.unreadable(path, f"the format is unknown; give --format ({', '.join(FORMATS)})")
         elif format == "files":
-            value = first_line + file.read()
-            if self._strip_newline and value.endswith(b"\n"):
-                value = value[:-1].removesuffix(b"\r")
-            out.add(os.fsencode(name), value)
-        elif first_line.startswith(detection.UTF16_BOMS):
+            if self._files.strip_newline and data.endswith(b"\n"):
+                data = data[:-1].removesuffix(b"\r")
+            out.add(os.fsencode(name), data)
+        elif data.startswith(detection.UTF16_BOMS):
             out.reject(1, "not UTF-8 text: save the file as UTF-8")
         elif format == "jsonl":
-            jsonl.read_jsonl(chain([first_line.removeprefix(detection.BOM)], file), out)
+            jsonl.read_jsonl(chain([data.removeprefix(detection.BOM)], file), out)
         else:
-            self._parse(first_line.removeprefix(detection.BOM) + file.read(), format, name)
+            data = data.removeprefix(detection.BOM)
+            self._parse(data, format, name)
 
     def _parse(self, data: bytes, format: str, name: str) -> None:
         if not self._format and format in ("yaml", "json"):

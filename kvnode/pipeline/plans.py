@@ -1,14 +1,13 @@
-"""Plans an import or a rollback, checks its safeguards, and applies it."""
+"""Plans an import, a rollback or a revert, checks its safeguards, and applies it."""
 
 from __future__ import annotations
 
+import json
 import os
 import sys
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from dataclasses import replace
-from itertools import count
-from pathlib import Path
 
 from kvnode.base.errors import reason_of
 from kvnode.base.limits import REQUEST_BYTES_DEFAULT
@@ -17,6 +16,7 @@ from kvnode.client.messages import Data
 from kvnode.pipeline.changes import Change, Result, Summary
 from kvnode.pipeline.collector import Collector, Contents
 from kvnode.pipeline.comparison import Comparison, Target
+from kvnode.pipeline.deletions import MaxDeletes, check_limit, check_prune
 from kvnode.pipeline.errors import (
     ConflictError,
     PartialWriteError,
@@ -25,12 +25,12 @@ from kvnode.pipeline.errors import (
     check_revision,
     check_switches,
 )
-from kvnode.pipeline.exports import export, private_file
+from kvnode.pipeline.exports import private_file
 from kvnode.pipeline.files import PathName
-from kvnode.pipeline.formats import detection
-from kvnode.pipeline.formats.jsonl import encode_line
 from kvnode.pipeline.keys import Exclusions, as_folder, printable
 from kvnode.pipeline.progress import Progress, no_progress
+from kvnode.pipeline.reversal import Reversal, Revisions, read_steps
+from kvnode.pipeline.saved_copy import SavedCopy
 from kvnode.pipeline.sources import Source, Store, read_source
 from kvnode.pipeline.store_reader import StoreReader
 from kvnode.pipeline.writer import Writer, check_atomic_size
@@ -95,8 +95,26 @@ def plan_rollback(
                 progress=progress)
 
 
+def plan_revert(
+    client: Client, revisions: Revisions, *, prefix: Data = "", exclude: Data | Iterable[Data] = (),
+    progress: Progress = no_progress,
+) -> Plan:
+    """Plans to undo what some revisions did under a prefix. It touches no other keys.
+
+    revisions: a number, a range, or several of them, such as `Result.revisions`.
+    prefix, exclude, progress: as for `plan`. It needs read permission on the prefix.
+
+    Errors: ConflictError if one of the keys has changed since. PipelineError if the revisions
+    changed no key, or the one before them is compacted. The client's errors.
+    """
+    prefix = as_folder(prefix)
+    target = Target(prefix, Exclusions(prefix, exclude), prune=False, skip_existing=False)
+    steps = read_steps(client, revisions, target, progress)
+    return Plan(client, steps, target, 0, progress, Reversal)
+
+
 class Plan:
-    """The difference between a source and its target. `plan` and `plan_rollback` create it.
+    """The difference between a source and its target. The three `plan` functions create it.
 
     prefix: the target's prefix.
     revision: the revision that was compared.
@@ -109,8 +127,10 @@ class Plan:
     """
 
     def __init__(
-        self, client: Client, contents: Contents, target: Target, revision: int, progress: Progress
+        self, client: Client, contents: Contents, target: Target, revision: int, progress: Progress,
+        comparing: type[Comparison] = Comparison,
     ) -> None:
+        self._comparing = comparing
         self._client = client
         self._contents = contents
         self._target = target
@@ -119,7 +139,7 @@ class Plan:
         self.prefix = target.prefix
         self.revision = self._comparison.revision
         self.summary = self._comparison.summary
-        self.unchanged = self._unchanged(self.summary)
+        self.unchanged = self._comparison.unchanged
         self.result: Result | None = None
         self.leased = contents.leased
         self.skipped = contents.problems
@@ -132,14 +152,27 @@ class Plan:
         """Yields all changes, sorted by key."""
         return iter(self._comparison.changes)
 
+    def save_skipped(self, path: PathName) -> None:
+        """Lists `skipped` in a JSONL file with mode 0600.
+
+        Errors: PipelineError if the file would be a part of the source; OSError.
+        """
+        self._contents.check_outside(path, "--rejects")
+        with private_file(path) as file:
+            for one in self.skipped:
+                row = {name: getattr(one, name) for name in ("source", "line", "reason", "record")}
+                file.write(json.dumps(row).encode() + b"\n")
+
     def check(
-        self, *, atomic: bool = True, yes: bool = False, if_revision: int | None = None
+        self, *, atomic: bool = True, max_deletes: MaxDeletes = None,
+        allow_empty_source: bool = False, if_revision: int | None = None,
     ) -> None:
         """Raises the error of a safeguard that would stop `apply`. It writes nothing."""
-        self._check(self._comparison, atomic, yes, if_revision)
+        self._check(self._comparison, atomic, max_deletes, allow_empty_source, if_revision)
 
     def apply(
-        self, *, atomic: bool = True, yes: bool = False, if_revision: int | None = None,
+        self, *, atomic: bool = True, max_deletes: MaxDeletes = None,
+        allow_empty_source: bool = False, if_revision: int | None = None,
         max_rate: float | None = None, save_previous: PathName | None = None,
     ) -> Result:
         """Writes the changes. If compared keys have changed, it compares again, up to five times.
@@ -147,7 +180,9 @@ class Plan:
         A plan without changes returns its own revision, and does not compare again.
 
         atomic: all changes become visible at one revision. False allows any size.
-        yes: allow pruning more than a fifth of the keys, or pruning from a pipe.
+        max_deletes: the most keys to delete: a number, or a share such as "25%". By default a prune
+            may delete a fifth of the keys, or up to 10 if half of them stay. From a pipe, none.
+        allow_empty_source: let a source without any key prune the whole prefix.
         if_revision: write only if the compared keys are as they were at this revision. Pass
             `plan.revision` to write exactly the changes of this plan, or none.
         max_rate: the most changes per second. It needs atomic=False.
@@ -164,19 +199,26 @@ class Plan:
                                 "atomic import is a single write")
         comparison, earlier = self._comparison, Summary()
         writer = Writer(self._client, self._target.exclusions, self._progress)
+        copy = None
+        if save_previous is not None:
+            self._contents.check_outside(save_previous, "--save-previous")
+            copy = SavedCopy(os.fspath(save_previous), self._client, self._target, self._progress)
 
         def finish() -> Result:
-            unchanged = self._unchanged(comparison.summary, earlier)
+            unchanged = self.unchanged if earlier.total else comparison.unchanged
             self.result = writer.finish(self.prefix, comparison.revision, unchanged)
+            if copy:
+                copy.finish(self.result, atomic)
             return self.result
 
         try:
             for retry in range(RETRIES_MAX + 1):
                 if retry:
                     comparison, earlier = self._compare(), replace(writer.written)
-                self._check(comparison, atomic, yes, if_revision)
-                if save_previous is not None and not writer.written.total:
-                    self._save_previous(comparison, os.fspath(save_previous), atomic)
+                self._check(comparison, atomic, max_deletes, allow_empty_source, if_revision,
+                            earlier.deleted)
+                if copy and not earlier.total:
+                    copy.save(comparison)
                 with suppress(ConflictError):
                     if not atomic:
                         writer.write_in_batches(comparison, max_rate)
@@ -200,35 +242,24 @@ class Plan:
 
     def _compare(self, revision: int = 0) -> Comparison:
         reader = StoreReader(self._client, revision)
-        return Comparison(self._contents.records, self._target, reader, self._progress)
-
-    def _unchanged(self, *summaries: Summary) -> int:
-        puts = sum(summary.added + summary.changed for summary in summaries)
-        return max(0, self._contents.records.item_count - puts)
+        return self._comparing(self._contents.records, self._target, reader, self._progress)
 
     def _check(
-        self, comparison: Comparison, atomic: bool, yes: bool, if_revision: int | None
+        self, comparison: Comparison, atomic: bool, max_deletes: MaxDeletes,
+        allow_empty_source: bool, if_revision: int | None, deleted_before: int = 0,
     ) -> None:
-        check_switches(atomic=atomic, yes=yes)
+        check_switches(atomic=atomic, allow_empty_source=allow_empty_source)
         if if_revision is not None:
             self._check_review(comparison, atomic, if_revision)
-        if self._target.prune and not yes:
-            self._check_prune(comparison)
+        deleted = deleted_before + comparison.summary.deleted
+        existing = self._contents.records.item_count
+        if self._target.prune:
+            existing = deleted_before + comparison.prunable
+            check_prune(deleted, existing, self._contents, max_deletes, allow_empty_source)
+        if max_deletes is not None:
+            check_limit(deleted, existing, max_deletes)
         if atomic:
             check_atomic_size(comparison)
-
-    def _check_prune(self, comparison: Comparison) -> None:
-        deleted = comparison.summary.deleted
-        if self._contents.piped:
-            reason = "a pipe that breaks looks like a shorter source, so pruning from it is risky"
-        elif deleted and not self._contents.records.item_count:
-            reason = f"the source is empty, so all {deleted:,} keys would be deleted"
-        elif is_mass_deletion(deleted, comparison.prunable):
-            reason = (f"{deleted:,} of {comparison.prunable:,} keys would be deleted, "
-                      "which is more than a fifth")
-        else:
-            return
-        raise PipelineError(f"{reason}; if that is intended, add --yes")
 
     def _check_review(self, comparison: Comparison, atomic: bool, revision: int) -> None:
         check_revision("if_revision", revision)
@@ -245,30 +276,6 @@ class Plan:
             raise ConflictError(f"the target has changed since revision {revision}; "
                                 "review a new `kvnode diff`, and use its revision")
 
-    def _save_previous(self, comparison: Comparison, path: str, atomic: bool) -> None:
-        """A repeated run must not destroy the copy from before the first one."""
-        if detection.by_name(path) not in (None, "jsonl"):
-            raise PipelineError(f"--save-previous writes JSONL, but {path} would be read back as "
-                                "another format; let its name end in .jsonl")
-        if any(map(Path(path).resolve().is_relative_to, self._contents.paths)):
-            raise PipelineError(f"the next run could read the old values in {path} as new ones; "
-                                "give --save-previous a path outside the source")
-        if os.path.isfile(path):
-            if not comparison.summary.total:
-                return
-            if not atomic:      # the store may hold half of an interrupted run
-                backups = (f"{path}.~{number}~" for number in count(1))
-                os.rename(path, next(name for name in backups if not os.path.exists(name)))
-        exclusions = self._target.exclusions
-        with private_file(path) as file:
-            if self.prefix:
-                export(self._client, file, prefix=self.prefix, revision=comparison.revision,
-                       exclude=exclusions.as_given, progress=self._progress)
-            for change in comparison.changes:
-                exported = self.prefix and change.key not in exclusions
-                if change.previous is not None and not exported:
-                    file.write(encode_line(self.prefix, change.key, change.previous))
-
 
 def _outcome(result: Result, planned: int) -> str:
     """Says what a failed `apply` has written."""
@@ -277,8 +284,3 @@ def _outcome(result: Result, planned: int) -> str:
         parts.append(f"{result.unknown:,} change{'s' * (result.unknown > 1)} may or may not have "
                      "been written, and may still be")
     return "; ".join(parts)
-
-
-def is_mass_deletion(deleted: int, existing: int) -> bool:
-    """Returns whether deleting so many of the existing keys needs --yes."""
-    return 5 * deleted > existing

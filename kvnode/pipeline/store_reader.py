@@ -28,7 +28,7 @@ class StoreReader:
         if revision < 0:
             raise PipelineError(f"there is no revision {revision}: revisions start at 1")
         self.revision = revision
-        self._client = client
+        self.client = client
         self._keys_only = keys_only
         self._limit = _FIRST_LIMIT
 
@@ -68,7 +68,7 @@ class StoreReader:
         """Reads one page. A limit counts keys, so it follows the sizes that were seen last."""
         limit = self._limit
         try:
-            page = self._client.range(
+            page = self.client.range(
                 start, end, limit=limit, revision=self.revision, keys_only=self._keys_only)
         except RequestError as error:
             if error.grpc == Grpc.RESOURCE_EXHAUSTED and limit > _FIRST_LIMIT:

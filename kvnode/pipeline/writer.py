@@ -93,7 +93,7 @@ class Writer:
         """Writes all changes in one revision."""
         self._progress("writing", 0, comparison.summary.total)
         try:
-            self._write(list(comparison.changes), comparison.revision, comparison.guards)
+            self._write(list(comparison.changes), comparison, comparison.guards)
         except RequestError as error:
             if not _is_too_large(error):
                 raise
@@ -116,7 +116,7 @@ class Writer:
                         time.sleep(max(0.0, due - time.monotonic()))
                     if len(pending) == limits.PIPELINE_REQUESTS_MAX:
                         pending.popleft().result()
-                    pending.append(pool.submit(self._write_or_split, batch, comparison.revision))
+                    pending.append(pool.submit(self._write_or_split, batch, comparison))
                     self._progress("writing", self.written.total, total)
                 while pending:
                     pending.popleft().result()
@@ -131,20 +131,21 @@ class Writer:
             changes = [change for change in page if (change.value is None) is deleting]
             yield from (changes[at : at + size] for at in range(0, len(changes), size))
 
-    def _write_or_split(self, changes: list[Change], compared_at: int) -> None:
+    def _write_or_split(self, changes: list[Change], comparison: Comparison) -> None:
         """A server does not tell its limits, so a batch that it refuses is cut in half."""
         try:
-            self._write(changes, compared_at)
+            self._write(changes, comparison)
         except RequestError as error:
             if len(changes) == 1 or not _is_too_large(error):
                 raise
-            self._write_or_split(changes[: len(changes) // 2], compared_at)
-            self._write_or_split(changes[len(changes) // 2 :], compared_at)
+            self._write_or_split(changes[: len(changes) // 2], comparison)
+            self._write_or_split(changes[len(changes) // 2 :], comparison)
 
     def _write(
-        self, changes: list[Change], compared_at: int, guards: Sequence[RangeGuard] = ()
+        self, changes: list[Change], comparison: Comparison, guards: Sequence[RangeGuard] = ()
     ) -> None:
         """Writes changes in one revision, and records the outcome."""
+        compared_at, guards = comparison.revision, [*guards, *comparison.guards_of(changes)]
         with self._lock:
             if self._finished:
                 return
@@ -199,7 +200,8 @@ class Writer:
     ) -> int:
         puts = {change.key: change.value for change in changes if change.value is not None}
         deletes = [change.key for change in changes if change.value is None]
-        if self._can_publish:
+        leases = {change.key: change.lease for change in changes if change.lease}
+        if self._can_publish and not leases:    # `publish` takes no leases
             try:
                 return self._client.publish(
                     puts, deletes, compared_at=compared_at, guards=guards,
@@ -212,7 +214,8 @@ class Writer:
                 self._can_publish = False
         result = self._client.txn(
             *(mod_revision(change.key) == change.mod_revision for change in changes),
-            then=[*map(put, puts, puts.values()), *map(delete, deletes)])
+            then=[*(put(key, value, lease=leases.get(key, 0)) for key, value in puts.items()),
+                  *map(delete, deletes)])
         return result.revision if result.succeeded else 0
 
 

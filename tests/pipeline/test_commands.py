@@ -32,8 +32,8 @@ def test_diff_import_and_undo(store: StoreUnderTest) -> None:
     keys = "- /app/gone\n~ /app/password\n+ /app/port\n"
     diff = f"{keys}1 to add, 1 to change, 1 to delete, 0 unchanged; compared at revision {start}\n"
     assert store.run("diff a.yml --prefix /app --prune", 1) == diff
-    assert store.run("import a.yml --prefix /app --prune --yes --dry-run") == diff
-    printed = store.run("import a.yml --prefix /app --prune --yes")
+    assert store.run("import a.yml --prefix /app --prune --dry-run") == diff
+    printed = store.run("import a.yml --prefix /app --prune")
     assert printed.startswith(
         f"{keys}1 added, 1 changed, 1 deleted, 0 unchanged; revision {start + 1}\n")
     store.run("diff a.yml --prefix /app --prune")
@@ -58,7 +58,7 @@ def test_an_invalid_source_writes_nothing_and_leaves_no_state(store: StoreUnderT
     printed = store.refused("import c --prefix /p/", 3)
     assert [line.split(": ")[0] for line in printed.splitlines()[1:]] == [
         "c/a.env:4", "c/b.jsonl:1", "c/b.jsonl:3"]
-    store.run("import c --prefix /q/ --on-error skip", 3)
+    store.run("import c --prefix /q/ --on-error skip --rejects rejects.jsonl", 3)
     assert list(store.contents()) == ["/q/a/k0", "/q/a/k1", "/q/a/k2", "/q/x"]
     rows = [json.loads(line) for line in Path("rejects.jsonl").read_text().splitlines()]
     assert [row["record"] for row in rows] == ["typo", "{", "}"] and mode("rejects.jsonl") == 0o600
@@ -67,15 +67,30 @@ def test_an_invalid_source_writes_nothing_and_leaves_no_state(store: StoreUnderT
 
 @on_one_store
 @pytest.mark.parametrize(("command", "status", "text"), [
-    ("import 8.env --prefix '' --prune --yes", 1, "needs a --prefix"),
+    ("import 8.env --prefix '' --prune", 1, "needs a --prefix"),
     ("import 8.env --prefix /p/ --prune --on-error skip", 1, "skipped records"),
-    ("import 7.env --prefix /p/ --prune", 1, "3 of 10 keys"),
-    ("import 7.env --prefix /p/ --prune --dry-run", 1, "--yes"),
+    ("import 4.env --prefix /p/ --prune", 1, "6 of 10 keys"),
+    ("import 4.env --prefix /p/ --prune --dry-run", 1, "--max-deletes 6"),
+    ("diff 4.env --prefix /p/ --prune", 2, "would refuse this: 6 of 10 keys"),
+    ("diff 0.env --prefix /p/ --prune --max-deletes 100%", 2, "the source is empty"),
+    ("import 8.env --prefix /p/ --prune --max-deletes 1", 1, "--max-deletes is 1"),
+    ("import 8.env --prefix /p/ --prune --max-deletes 19.9%", 1, "2 of 10 keys"),
+    ("import 8.env --prefix /p/ --prune --max-deletes 0.2", 1, "such as 25%"),
+    ("import 8.env --prefix /p/ --prune --yes", 1, "unknown flag"),
+    ("import 0.env --prefix /p/ --prune --max-deletes 100%", 1, "--allow-empty-source"),
+    ("import 0.env --prefix /p/ --prune --allow-empty-source --max-deletes 9", 1, "10 of 10"),
+    ("import 4.env --prefix /p/ --prune --allow-empty-source", 1, "6 of 10"),
+    ("import . --override --on-error skip --rejects r.jsonl", 1, "outside the source"),
+    ("revert", 128, "expected a revision"),
+    ("revert 9-5", 128, "expected a revision"),
+    ("revert 5..9", 128, "such as 42-57"),
+    ("revert 0", 1, "no revision 0"),
+    ("revert 2-99999999999999", 1, "does not exist yet"),
     ("import 0.env --prefix /p/ --prune", 1, "the source is empty"),
     ("import - --format env --prefix /p/ --prune", 1, "pipe"),
     ("import - --prefix /p/", 6, "--format"),
-    ("import 8.env typo --prefix /p/ --prune --yes", 6, "typo: no such file"),
-    ("import --from 127.0.0.1:1 --command-timeout 50ms --prefix /p/ --prune -y", 1, "127.0.0.1:1"),
+    ("import 8.env typo --prefix /p/ --prune", 6, "typo: no such file"),
+    ("import --from 127.0.0.1:1 --command-timeout 50ms --prefix /p/ --prune", 1, "127.0.0.1:1"),
     ("import 8.env --format csv", 1, "unknown format"),
     ("import 8.env --max-rate 5", 1, "--no-atomic"),
     ("import 8.env --save-previous typo/copy", 6, "typo"),
@@ -89,11 +104,11 @@ def test_an_invalid_source_writes_nothing_and_leaves_no_state(store: StoreUnderT
     ("diff 8.env --endpoints 127.0.0.1:1 --command-timeout 50ms", 2, "is the node up"),
 ])
 def test_refusals(store: StoreUnderTest, command: str, status: int, text: str) -> None:
-    write_files(".", {f"{count}.env": env(count) for count in (0, 7, 8, 10)})
+    write_files(".", {f"{count}.env": env(count) for count in (0, 4, 8, 10)})
     store.run("import 10.env --prefix /p/")
     assert text in store.refused(command, status, stdin=env(9))
     assert "2 deleted" in store.run("import 8.env --prefix /p/ --prune")
-    assert "8 deleted" in store.run("import 0.env --prefix /p/ --prune --yes")
+    assert "8 deleted" in store.run("import 0.env --prefix /p/ --prune --allow-empty-source")
 
 
 @on_one_store
@@ -109,7 +124,7 @@ def test_prune_and_undo_leave_the_keys_of_others(store: StoreUnderTest) -> None:
     store.client.put("/app/worker", "1", lease=lease)
     store.put({"/app/team/a": "1", "/app/old": "1"})
     write_files(".", {"a.env": "new=1"})
-    printed = store.run("import a.env --prefix /app/ --prune --exclude 'team/**' --yes")
+    printed = store.run("import a.env --prefix /app/ --prune --exclude 'team/**' --max-deletes 1")
     assert list(store.contents()) == ["/app/new", "/app/team/a", "/app/worker"]
     store.put({"/app/team/a": "2", "/app/team/b": "2"})
     store.client.revoke(lease)
@@ -121,8 +136,9 @@ def test_prune_and_undo_leave_the_keys_of_others(store: StoreUnderTest) -> None:
 def test_a_forgotten_source_is_not_an_empty_one(store: StoreUnderTest) -> None:
     """In CI, `kvnode import $UNSET` has no path, and nothing on standard input."""
     store.run("import --prefix /p/ --format env", stdin="a=1")
-    assert "no source" in store.refused("import --prefix /p/ --prune --yes", 128)
-    assert "1 deleted" in store.run("import - --prefix /p/ --prune --yes")
+    assert "no source" in store.refused("import --prefix /p/ --prune --allow-empty-source", 128)
+    assert "is empty" in store.refused("import - --prefix /p/ --prune --max-deletes 100%")
+    assert "1 deleted" in store.run("import - --prefix /p/ --prune --allow-empty-source")
 
 
 def test_an_excluded_key_that_is_replaced_can_be_restored(store: StoreUnderTest) -> None:
@@ -134,13 +150,34 @@ def test_an_excluded_key_that_is_replaced_can_be_restored(store: StoreUnderTest)
     assert "Warning: /p/k0: excluded" in printed
 
 
-def test_a_leased_key_of_the_source_gets_a_warning(store: StoreUnderTest) -> None:
+def test_a_key_of_the_source_loses_its_lease(store: StoreUnderTest) -> None:
     lease = store.client.grant(600).id
     for key, value in {"k0": "1", "k1": "1", "k2": "other"}.items():
         store.client.put(key, value, lease=lease)
-    kept, replaced, *_ = store.run("import - --format env", stdin=env(3)).splitlines()
-    assert kept.startswith("Warning: k0 and 1 more: ") and "expires" in kept
-    assert replaced.startswith("Warning: k2: ") and "removes the lease" in replaced
+    kept = store.run("import - --format env --skip-existing", stdin=env(3))
+    assert kept.startswith("Warning: k0 and 2 more: ") and "expires" in kept
+    assert "3 to change" in store.run("diff - --format env", 1, stdin=env(3))
+    replaced = store.run("import - --format env", stdin=env(3))
+    assert replaced.startswith("Warning: k0 and 2 more: ") and "removes the lease" in replaced
+    store.client.revoke(lease)
+    assert store.contents() == {"k0": "1", "k1": "1", "k2": "1"}
+
+
+@pytest.mark.parametrize(("stored", "allowed"), [(1, 0), (4, 2), (30, 10), (100, 20)])
+@on_one_store
+def test_the_default_limit_of_deletions(store: StoreUnderTest, stored: int, allowed: int) -> None:
+    write_files(".", {"all.env": env(stored), "ok.env": env(stored - allowed),
+                      "short.env": env(stored - allowed - 1) + "new=1"})
+    store.run("import all.env --prefix /p/")
+    store.refused("import short.env --prefix /p/ --prune")
+    assert f"{allowed} deleted" in store.run("import ok.env --prefix /p/ --prune")
+
+
+@on_one_store
+def test_skipped_records_leave_no_file_in_the_source(store: StoreUnderTest) -> None:
+    write_files(".", {"a.env": "a=1\ntypo"})
+    assert "Skipped: ./a.env:2" in store.run("import . --on-error skip", 3)
+    assert os.listdir() == ["a.env"]
 
 
 @on_one_store
@@ -150,13 +187,6 @@ def test_the_saved_copy_never_becomes_the_source(store: StoreUnderTest, paths: s
     write_files("c", {"a.jsonl": '{"key":"a","value":"new"}'})
     assert "outside the source" in store.refused(f"import {paths} --prefix /p/")
     assert os.listdir("c") == ["a.jsonl"] and "new" in Path("c/a.jsonl").read_text()
-
-
-def test_undo_is_refused_after_a_later_change(store: StoreUnderTest) -> None:
-    printed = store.run("import -", stdin='{"key":"/a/b/c","value":"1"}')
-    assert "--prefix /a/b/ " in printed
-    store.put({"/a/b/d": "1"})
-    assert "has changed since revision" in store.undo(printed, 1)
 
 
 def test_skip_existing_keeps_an_operators_value(store: StoreUnderTest) -> None:
@@ -197,7 +227,7 @@ def test_history_rollback_and_compaction(store: StoreUnderTest) -> None:
     first = store.contents()
     for _ in range(2):      # the second run must keep the copy
         store.run("import 2.env --prefix /h/ --save-previous copy.jsonl")
-    assert "--yes" in store.refused(f"rollback --prefix /h/ --to {start + 1}")
+    assert "2 of 7" in store.refused(f"rollback --prefix /h/ --to {start + 1} --max-deletes 1")
     store.client.delete("/h/k0")
     store.put({"/h2": "1"})
     listed = json.loads(store.run("history --prefix /h -w json"))["revisions"]
@@ -208,7 +238,7 @@ def test_history_rollback_and_compaction(store: StoreUnderTest) -> None:
         f"revision {start + 3}: 0 added, 0 changed, 1 deleted\n  - /h/k0\n")
     store.client.compact(store.revision)
     assert "has been compacted" in store.refused(f"rollback --prefix /h/ --to {start + 1}")
-    store.run("import copy.jsonl --prefix /h/ --prune --yes")
+    store.run("import copy.jsonl --prefix /h/ --prune")
     assert store.contents() == first | {"/h2": "1"} and mode("copy.jsonl") == 0o600
 
 
@@ -251,9 +281,14 @@ def test_permission_on_the_imported_keys_is_enough(store: StoreUnderTest) -> Non
         assert "permission denied" in store.run("import a.yml --prefix / --user reader:secret", 1)
         store.run("import a.yml --prefix / --user writer:secret")
         store.run("diff a.yml --prefix / --user reader:secret")
-    printed = store.run("import a.yml --prefix /a/ --prune --yes --user writer:secret")
+    printed = store.run("import a.yml --prefix /a/ --prune --max-deletes 2 --user writer:secret")
     assert "secret" not in printed
     store.undo(printed + " --password secret")
+    Path("copy").write_text("older")
+    store.run("import a.yml --prefix /a/ --save-previous copy --user reader:secret", 1)
+    assert Path("copy").read_text() == "older" and sorted(os.listdir()) == ["a.yml", "copy"]
+    store.run("import a.yml --prefix /a/ --save-previous copy --user writer:secret")
+    assert '"key"' in Path("copy").read_text() and sorted(os.listdir()) == ["a.yml", "copy"]
     assert "2 added" in store.run("history --prefix /c/ --user reader:secret")
     assert "permission denied" in store.run("history --prefix /b/ --user reader:secret", 1)
 

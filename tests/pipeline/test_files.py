@@ -115,3 +115,43 @@ def test_sorting_through_temporary_files(override: bool, monkeypatch: pytest.Mon
     expected = sorted(dict(given if override else reversed(given)).items())
     assert [(record.key, record.value) for record in contents.records] == expected
     assert len(contents.problems) == (0 if override else len(given) - len(expected))
+
+
+SOPS_MAC = "ENC[AES256_GCM,data:p673w==,iv:YY=,tag:UQ=,type:str]"
+
+
+@pytest.mark.parametrize("format", [None, "files"])
+@pytest.mark.parametrize(("name", "text", "reason"), [
+    ("a.properties", "version https://git-lfs.github.com/spec/v1\noid sha256:4d\nsize 9\n", "LFS"),
+    ("a.jsonl", "version https://git-lfs.github.com/spec/v1\noid sha256:4d\nsize 9\n", "LFS"),
+    ("a.properties", "/annex/objects/SHA256E-s9--4d.properties\n", "git-annex"),
+    ("a.properties", b"\0GITCRYPT\0\x9a\xf1=\n\x07", "git-crypt"),
+    ("a.properties", "$ANSIBLE_VAULT;1.1;AES256\n6231\n", "Ansible"),
+    ("a.properties", "age-encryption.org/v1\n-> X25519 a\n", "age"),
+    ("a.env", "U2FsdGVkX1+abc=\n", "transcrypt"),
+    ("a.yml", f"a: x\nsops:\n    mac: {SOPS_MAC}\n", "SOPS"),
+    ("a.json", f'{{"a": "x", "sops": {{"mac": "{SOPS_MAC}"}}}}', "SOPS"),
+    ("a.env", f"a=x\nsops_mac={SOPS_MAC}\n", "SOPS"),
+])
+def test_a_file_that_is_not_really_there(
+    name: str, text: str | bytes, reason: str, format: str | None, tmp_path: Path
+) -> None:
+    write_files(tmp_path, {name: text})
+    with pytest.raises(SourceError, match=reason):      # although invalid records are skipped
+        read(Files(tmp_path, format=format))
+    assert pairs(read(Files(tmp_path, format="files", allow_encrypted=True)))
+
+
+@pytest.mark.parametrize("text", ["a=1\n\x9a\0\xf1", "a=1\n<<<<<<< HEAD\nb=1\n=======\nb=2"])
+def test_junk_is_not_a_properties_file(text: str) -> None:
+    contents = read_text(text, "a.properties")
+    assert [problem.line for problem in contents.problems] == [2] and not pairs(contents)
+
+
+def test_a_submodule_that_is_not_checked_out(tmp_path: Path) -> None:
+    write_files(tmp_path, {".gitmodules": '[submodule "x"]\n\tpath = c/shared\n', "c/a.env": "a=1"})
+    (tmp_path / "c/empty").mkdir()
+    assert pairs(read(Files(tmp_path / "c")))
+    (tmp_path / "c/shared").mkdir()
+    with pytest.raises(SourceError, match="c/shared: this git submodule"):
+        read(Files(tmp_path / "c"))

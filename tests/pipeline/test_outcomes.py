@@ -33,11 +33,12 @@ STORED = {"/p/a": "old", "/p/b": "old", "/p/c": "old", "/p/same": "1"}
 FILES = {"mixed.env": "a=new\nb=new\nd=new\nsame=1", "adds.env": "A=new\nB=new",
          "deletes.env": "same=1"}
 WRITES = {      # the command, its first key, and how many changes it makes
-    "import": ("import mixed.env --prefix /p/ --prune --yes", "/p/a", 4),
+    "import": ("import mixed.env --prefix /p/ --prune --max-deletes 9", "/p/a", 4),
     "adds": ("import adds.env --prefix /p/", "/p/A", 2),
-    "deletes": ("import deletes.env --prefix /p/ --prune --yes", "/p/a", 3),
-    "batches": ("import mixed.env --prefix /p/ --prune --yes --no-atomic", "/p/a", 4),
-    "rollback": ("rollback --prefix /p/ --to {before} --yes", "/p/a", 4),
+    "deletes": ("import deletes.env --prefix /p/ --prune --max-deletes 9", "/p/a", 3),
+    "batches": ("import mixed.env --prefix /p/ --prune --max-deletes 9 --no-atomic", "/p/a", 4),
+    "rollback": ("rollback --prefix /p/ --to {before} --max-deletes 9", "/p/a", 4),
+    "revert": ("revert {before}-{now} --prefix /p/", "/p/a", 4),
 }
 OTHERS: dict[str, Callable[[Client, str], object]] = {
     "idle": lambda client, key: None,
@@ -69,7 +70,8 @@ def check_report(store: StoreUnderTest, write: str, what: str, member: bool, oth
     events: list[kvnode.Event] = []
     with client.watch("", prefix=True) as watch:
         with losing(store, Loss(what, member, meanwhile)) as url:
-            status = run([*command.format(before=before).split(), "--endpoints", url, "-wjson"])
+            status = run([*command.format(before=before, now=store.revision).split(), "-wjson",
+                          "--endpoints", url])
         out, err = store.capture.readouterr()
         end = client.put("/end", "").revision
         while watch.revision < end:
@@ -100,7 +102,7 @@ def test_reports_match_the_store(store: StoreUnderTest) -> None:
         check_report(store, *case)
 
 
-@pytest.mark.slow(seconds=70)
+@pytest.mark.slow(seconds=90)
 def test_reports_match_the_store_after_every_loss(store: StoreUnderTest) -> None:
     write_files(".", FILES)
     for case in CASES:
@@ -250,3 +252,20 @@ def test_make_mirror_says_where_it_stopped(store: StoreUnderTest, what: str, sta
         printed = store.run(f"{words} {url}", status)
     assert f"--rev {second + (status == PARTIAL)}" in printed and "nothing was" not in printed
     assert "/n/a" in store.contents() and "/n/c" not in store.contents()
+
+
+@on_one_store
+@pytest.mark.parametrize("atomic", [True, False])
+@pytest.mark.parametrize("error", [RequestError(Code.NO_SPACE), RequestError(Code.CONFLICT),
+                                   UncertainError("lost")])
+def test_a_failed_import_keeps_the_last_saved_copy(
+    store: StoreUnderTest, atomic: bool, error: Exception, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store.put({"a": "0"})
+    Path("copy").write_text("older")
+    fail_writes(monkeypatch, *[error] * 9)
+    with pytest.raises(kvnode.KvnodeError):
+        pipeline.plan(store.client, {"a": "1"}).apply(atomic=atomic, save_previous="copy")
+    assert {path.name: path.read_text() for path in Path().iterdir()} == (
+        {"copy.~1~": "older", "copy": '{"key":"a","value":"0"}\n'}
+        if isinstance(error, UncertainError) else {"copy": "older"})

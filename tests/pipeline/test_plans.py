@@ -21,6 +21,7 @@ from tests.pipeline.store import StoreUnderTest, on_kvnode, on_one_store
 STORED = {"/p/edited": "1", "/p/pruned": "1", "/p/same": "1"}
 SOURCE = {"edited": "2", "new": "2", "same": "1"}
 PUBLISHED = {f"/p/{name}": value for name, value in SOURCE.items()}
+ANY = {"max_deletes": "100%", "allow_empty_source": True}
 Interference = Callable[[Client], object]
 OF_CHANGED_KEYS: list[Interference] = [
     lambda client: client.put("/p/edited", "x"), lambda client: client.delete("/p/edited"),
@@ -55,8 +56,8 @@ def test_kinds_of_source(store: StoreUnderTest) -> None:
 def test_text_from_a_template_is_not_taken_for_true(store: StoreUnderTest) -> None:
     with pytest.raises(TypeError, match="prune"):
         pipeline.plan(store.client, SOURCE, prefix="/p/", prune="False")
-    with pytest.raises(TypeError, match="yes"):
-        plan_prune(store).apply(yes="no")
+    with pytest.raises(TypeError, match="allow_empty_source"):
+        plan_prune(store).apply(allow_empty_source="no")
     with pytest.raises(TypeError, match="strip_newline"):
         pipeline.Files("a", format="files", strip_newline="False")
 
@@ -94,7 +95,7 @@ def test_a_store_that_loses_its_leader_is_not_a_short_source(
     store.put({f"/p/{number}": "1" for number in range(3)})
     monkeypatch.setattr(store_reader, "_FIRST_LIMIT", 1)
     monkeypatch.setattr(Client, "range", lose_leader)
-    printed = store.refused(f"import --from {store.url} --from-prefix /p/ --prefix /q/ --prune -y")
+    printed = store.refused(f"import --from {store.url} --from-prefix /p/ --prefix /q/ --prune")
     assert "no leader" in printed
 
 
@@ -104,8 +105,8 @@ def check_conflict(store: StoreUnderTest, interfere: Interference) -> None:
     interfere(store.client)
     revision = store.revision
     with pytest.raises(ConflictError):
-        plan.apply(yes=True, if_revision=plan.revision)
-    assert plan.apply(yes=True).revision == revision + 1
+        plan.apply(**ANY, if_revision=plan.revision)
+    assert plan.apply(**ANY).revision == revision + 1
     assert store.contents() == PUBLISHED
 
 
@@ -128,7 +129,7 @@ def test_if_revision_sees_any_change_since_the_review(
     reviewed = plan_prune(store).revision
     interfere(store.client)
     with pytest.raises(ConflictError):
-        plan_prune(store).apply(yes=True, if_revision=reviewed)
+        plan_prune(store).apply(**ANY, if_revision=reviewed)
 
 
 @on_one_store
@@ -159,11 +160,11 @@ def test_random_stores_against_a_model(
         doomed = prunable()
         expected = {key: value for key, value in store.contents().items() if key not in doomed}
         try:
-            plan.apply(yes=True, if_revision=plan.revision)
+            plan.apply(**ANY, if_revision=plan.revision)
             assert touched not in compared | doomed
         except ConflictError:
             assert touched in compared | doomed
-            plan.apply(yes=True)
+            plan.apply(**ANY)
         assert store.contents() == expected | source
 
 
@@ -206,7 +207,7 @@ def test_it_compares_again_five_times(store: StoreUnderTest) -> None:
 def test_safeguards_hold_for_a_repeated_comparison(store: StoreUnderTest) -> None:
     plan = plan_prune(store)
     store.put({"/p/created": "1"})
-    with pytest.raises(PipelineError, match="--yes"):
+    with pytest.raises(PipelineError, match="the default limit"):
         plan.apply()
 
 
@@ -227,7 +228,7 @@ def test_a_lost_response(
     with monkeypatch.context() as patch:
         patch.setattr(Client, "publish", losing_once(Client.publish))
         patch.setattr(Client, "txn", losing_once(Client.txn))
-        result = plan_prune(store).apply(yes=True)
+        result = plan_prune(store).apply(**ANY)
     assert (result.total, result.previous_revision, result.revision) == (3, before, before + 1)
     assert store.contents() == PUBLISHED
 
@@ -248,7 +249,7 @@ def test_the_undo_after_a_lost_response_spares_the_writes_of_others(
     before = store.client.put("/p/earlier" if source else "/earlier", "1").revision
     monkeypatch.setattr(Client, "publish", losing(Client.publish))
     monkeypatch.setattr(Client, "txn", losing(Client.txn))
-    result = plan.apply(yes=True)
+    result = plan.apply(**ANY)
     assert (result.previous_revision, result.revision) == (before, before + 1)
 
 
@@ -258,13 +259,13 @@ def test_the_same_call_completes_an_interrupted_import(store: StoreUnderTest) ->
             raise KeyboardInterrupt
 
     store.put(STORED)
-    options = {"atomic": False, "yes": True, "if_revision": store.revision, "save_previous": "old"}
+    options = {"atomic": False, **ANY, "if_revision": store.revision, "save_previous": "old"}
     with pytest.raises(KeyboardInterrupt):
         plan_prune(store, progress=interrupt).apply(**options)
     assert store.contents() == STORED | PUBLISHED, "deletions come last"
     assert plan_prune(store).apply(**options).total == 1
     assert store.contents() == PUBLISHED
-    pipeline.plan(store.client, "old.~1~", prefix="/p/", prune=True).apply(yes=True)
+    pipeline.plan(store.client, "old.~1~", prefix="/p/", prune=True).apply(**ANY)
     assert store.contents() == STORED
 
 
@@ -315,4 +316,5 @@ def test_the_largest_publication(store: StoreUnderTest) -> None:
         assert len(mirror) == count and {value[:1] for value in mirror.values()} == {b"b"}
     assert len(events) == count and {event.prev_kv.value for event in events} == {b"a" * size}
     assert pipeline.history(client, prefix="/p/", limit=1).revisions[0].changed == count
-    assert pipeline.plan_rollback(client, prefix="/p/", to=first.revision).apply().changed == count
+    back = pipeline.plan_rollback(client, prefix="/p/", to=first.revision).apply()
+    assert back.changed == pipeline.plan_revert(client, back.revisions).apply().changed == count

@@ -6,11 +6,15 @@ Names and values are stored as written. `${X}` is not expanded, and dots stay do
 from __future__ import annotations
 
 import io
+import re
 
 import javaproperties
 from dotenv.parser import parse_stream
 
 from kvnode.pipeline.collector import Collector
+
+_NOT_PROPERTIES = re.compile(rb"\0|^<{7} ", re.MULTILINE)
+"""The parser accepts any bytes, and would make keys of these."""
 
 
 def read_env(data: bytes, folder: bytes, out: Collector) -> None:
@@ -29,6 +33,10 @@ def read_env(data: bytes, folder: bytes, out: Collector) -> None:
 
 def read_properties(data: bytes, folder: bytes, out: Collector) -> None:
     """Reads a .properties file into keys below `folder`. Like Java, it tries UTF-8 first."""
+    if junk := _NOT_PROPERTIES.search(data):
+        what = "binary data" if junk[0] == b"\0" else "an unresolved merge conflict"
+        out.reject(data.count(b"\n", 0, junk.start()) + 1, f"not a .properties file: {what}")
+        return
     try:
         text = data.decode()
     except UnicodeDecodeError:

@@ -1,0 +1,163 @@
+"""Finds the changes that undo some revisions, as `git revert` does. Caller: plans.
+
+For each key that those revisions changed, the history gives its state before and after them. The
+key is restored only if it still has the second state. As in git, states are compared and not
+revisions. So reverts can be stacked, and a repeated revert does nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from functools import cache
+from itertools import chain, groupby
+
+import msgspec
+
+from kvnode.base.errors import CompactedError
+from kvnode.client.client import Client
+from kvnode.client.messages import RangeGuard
+from kvnode.client.results import Event, KeyValue
+from kvnode.pipeline.changes import Change
+from kvnode.pipeline.collector import Collector, Contents, Record
+from kvnode.pipeline.comparison import Comparison, Target
+from kvnode.pipeline.errors import ConflictError, PipelineError, check_revision
+from kvnode.pipeline.keys import printable
+from kvnode.pipeline.progress import Progress
+from kvnode.pipeline.spool import Spool
+from kvnode.pipeline.store_reader import StoreReader
+
+Revisions = int | Iterable[int | range]
+
+_State = tuple[bytes, int] | None
+"""A key's value and lease, or None if the key does not exist."""
+_NAMED_KEYS_MAX = 20
+_LEASE_ENDED = "had a lease that has ended since, so its old value is not restored"
+
+
+class _Step(msgspec.Struct, array_like=True, gc=False):
+    """What the revisions did to a key. A record holds it as its value."""
+
+    before: _State
+    after: _State
+    disturbed: bool = False
+    """Whether another revision changed the key between two of them."""
+
+
+_decode_step = msgspec.msgpack.Decoder(_Step).decode
+
+
+class _StepCollector(Collector):
+    def _on_duplicate(self, earlier: Record, later: Record) -> Record:
+        first, last = _decode_step(earlier.value), _decode_step(later.value)
+        disturbed = first.disturbed or last.disturbed or first.after != last.before
+        later.value = msgspec.msgpack.encode(_Step(first.before, last.after, disturbed))
+        return later
+
+
+def read_steps(
+    client: Client, revisions: Revisions, target: Target, progress: Progress
+) -> Contents:
+    """Returns a record for each key of the target that the revisions changed."""
+    ranges = _ranges(revisions)
+    ends = [end for one in ranges for end in (one[0], one[-1])]
+    first, last = min(ends), max(ends)
+    if first < 1:
+        raise PipelineError(f"there is no revision {first}: revisions start at 1")
+    for revision in (last, max(1, first - 1)):      # reports a future or a compacted revision
+        StoreReader(client, revision, keys_only=True).find([target.prefix or b"\0"])
+    wanted = set(chain(*ranges))
+    collector = _StepCollector(target.prefix, progress)
+    collector.begin("<history>")
+    for revision, group in groupby(_events(client, target.prefix, first, last), _revision_of):
+        if revision not in wanted:
+            continue
+        after = {event.kv.key: _state(event.kv if event.type == "PUT" else None)
+                 for event in group if event.kv.key not in target.exclusions}
+        before = StoreReader(client, revision - 1).find(sorted(after))
+        for key, state in after.items():
+            collector.add_key(key, msgspec.msgpack.encode(_Step(_state(before.get(key)), state)))
+    contents = collector.finish()
+    if not contents.records.item_count:
+        where = f" under {printable(target.prefix)}" if target.prefix else ""
+        raise PipelineError(f"there is nothing to revert: no key{where} was changed then; "
+                            "`kvnode history` lists the revisions")
+    return contents
+
+
+def _ranges(revisions: Revisions) -> list[range]:
+    """Returns at least one range. None is empty."""
+    ranges = []
+    is_many = isinstance(revisions, Iterable) and not isinstance(revisions, range | str | bytes)
+    for one in revisions if is_many else [revisions]:  # type: ignore[union-attr]
+        if not isinstance(one, range):
+            check_revision("a revision", one)
+            one = range(one, one + 1)
+        ranges += [one] if one else []
+    if not ranges:
+        raise PipelineError("a revert needs a revision; `kvnode history` lists them")
+    return ranges
+
+
+def _events(client: Client, prefix: bytes, first: int, last: int) -> Iterator[Event]:
+    try:
+        for events in client.past_events(prefix, prefix=True, start_revision=first):
+            for event in events:
+                if _revision_of(event) > last:
+                    return
+                yield event
+    except CompactedError as error:
+        raise PipelineError(f"revision {first} has just been compacted") from error
+
+
+def _revision_of(event: Event) -> int:
+    return event.kv.mod_revision
+
+
+def _state(stored: KeyValue | None) -> _State:
+    return None if stored is None else (stored.value, stored.lease)
+
+
+class Reversal(Comparison):
+    """Compares the records of `read_steps` with the store. Errors: ConflictError."""
+
+    def __init__(
+        self, records: Spool[Record], target: Target, reader: StoreReader, progress: Progress
+    ) -> None:
+        self._has_ended = cache(lambda lease: reader.client.time_to_live(lease).ttl < 0)
+        self._conflicts: list[str] = []
+        self._conflict_count = 0
+        super().__init__(records, target, reader, progress)
+        self.unchanged = records.item_count - self.summary.total
+        if self._conflicts:
+            more = self._conflict_count - len(self._conflicts)
+            raise ConflictError("\n".join([
+                "these keys have changed since; revert the later changes first, or leave the keys "
+                "out with --exclude", *self._conflicts, *[f"... and {more:,} more"] * (more > 0)]))
+
+    def guards_of(self, changes: list[Change]) -> list[RangeGuard]:
+        """Without a guard, a Publish would put a key that someone has deleted meanwhile."""
+        return [RangeGuard(change.key, b"", 1) for change in changes if change.action == "changed"]
+
+    def _compare(self, records: list[Record], pages: Iterator[list[KeyValue]]) -> None:
+        keys = {record.key for record in records}
+        found = {stored.key: stored for page in pages for stored in page if stored.key in keys}
+        changes = []
+        for record in records:
+            key, step, stored = record.key, _decode_step(record.value), found.get(record.key)
+            wanted, written_at = step.before, stored.mod_revision if stored else 0
+            self.last_modified = max(self.last_modified, written_at)
+            if wanted and wanted[1] and self._has_ended(wanted[1]):
+                self._warn(key, _LEASE_ENDED)
+                wanted = None
+            if _state(stored) == wanted:
+                continue
+            if _state(stored) == step.after and not step.disturbed:
+                value, lease = wanted or (None, 0)
+                changes.append(Change(key, value, stored and stored.value, written_at, lease))
+                continue
+            self._conflict_count += 1
+            if len(self._conflicts) < _NAMED_KEYS_MAX:
+                what = ("changed between the revisions" if step.disturbed
+                        else f"changed at revision {written_at}" if stored else "deleted")
+                self._conflicts.append(f"{printable(key)}: {what}")
+        self._add(changes)
