@@ -22,6 +22,8 @@ Payloads:
     REPORT           Report, to the leader
     VERDICT          Verdict, from the leader
     DISK_FULL        empty. It is repeated for as long as the sender's disk is full.
+    STARTED          Started, until the receiver has recorded it (server/consensus/starts)
+    START_ACCEPTED   StartAccepted
 """
 
 from __future__ import annotations
@@ -37,7 +39,8 @@ from kvnode.net.payload import Payload
 _REPORT = struct.Struct("<BQ")
 _MARK = struct.Struct("<QQ")
 MARKS_MAX = 1024
-_START_BITS = 32
+START_BYTES = 4     # of a start's random number
+_START_BITS = 8 * START_BYTES
 
 
 @unique
@@ -62,6 +65,8 @@ class PeerFrame(IntEnum):
     REPORT = 30
     VERDICT = 31
     DISK_FULL = 32
+    STARTED = 33
+    START_ACCEPTED = 34
 
 
 class ChunkState(IntEnum):
@@ -76,6 +81,11 @@ def incarnation_of(starts: int, number: int) -> int:
     """Combines a data directory's start count with a random number. The number distinguishes
     copies of the directory, which have the same count."""
     return starts << _START_BITS | number & (1 << _START_BITS) - 1
+
+
+def incarnation_after(starts: bytes) -> int:
+    """Returns the incarnation of the last start, given the random numbers of all starts."""
+    return incarnation_of(len(starts) // START_BYTES, int.from_bytes(starts[-START_BYTES:], "big"))
 
 
 def starts_of(incarnation: int) -> int:
@@ -93,6 +103,26 @@ def is_older_copy(incarnation: int, known: int) -> bool:
 def later_start(reported: int, known: int) -> int:
     """Returns the incarnation to remember after a member has reported one."""
     return known if is_older_copy(reported, known) else reported
+
+
+class Started(Payload, layout="QB*"):
+    """All starts of the sender's data directory."""
+
+    incarnation: int
+    record: int         # whether the receiver should remember this start, or only check it
+    starts: bytes       # their random numbers, oldest first
+
+    def includes(self, known: int) -> bool:
+        """Returns whether the incarnation `known` is one of these starts, or 0."""
+        until_known = self.starts[: starts_of(known) * START_BYTES]
+        return known in (self.incarnation, incarnation_after(until_known))
+
+
+class StartAccepted(Payload, layout="QB"):
+    """The response to a Started that includes the start which the responder knows."""
+
+    incarnation: int
+    recorded: int
 
 
 class Chunk(Payload, layout="QQQQQQI*"):

@@ -88,6 +88,7 @@ class _PeerSockets:
         self._held_bytes = 0
         events = zmq.EVENT_HANDSHAKE_SUCCEEDED | zmq.EVENT_DISCONNECTED | zmq.EVENT_CLOSED
         self.monitor = SocketIO(library, self.urgent.socket.get_monitor_socket(events))
+        self.monitor.receive()      # Its descriptor signals only after a read has found nothing.
         self._sockets = self.urgent.socket, self.bulk.socket
         # The monitor must exist first, or it would miss these connections.
         _connect(self._sockets, [u for u in urls[:URLS_MAX] if u not in self.named], endpoints)

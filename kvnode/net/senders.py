@@ -23,6 +23,15 @@ WAS_REMOVED = "the member has been permanently removed from the cluster"
 OTHER_DATA = "Their data differ: see docs/operations.md#a-member-belongs-to-another-cluster"
 
 
+def older_copy_text(member: int, incarnation: int, known: int) -> str:
+    """Explains why a directory that lacks the start `known` is refused."""
+    starts, last = starts_of(incarnation), starts_of(known)
+    but = (f"the cluster knows of {last}" if last > starts else "and so was another copy"
+           if last == starts else f"but start {last} was made from another copy")
+    return (f"the data directory of member {member:x} is an older copy: it was started {starts} "
+            f"times, {but}")
+
+
 class Refusal(NamedTuple):
     """Why a frame is refused, and the kind of frame that reports this to its sender."""
 
@@ -70,7 +79,5 @@ class Senders:
         known = self.starts.get(sender, 0)
         if not is_older_copy(header.incarnation, known):
             return None
-        starts, last = starts_of(header.incarnation), starts_of(known)
-        but = f"the cluster knows of {last}" if last > starts else "and so was another copy"
-        return Refusal(sender, f"the data directory of member {sender:x} is an older copy: it was "
-                               f"started {starts} times, {but}", PeerFrame.OLD_COPY)
+        return Refusal(
+            sender, older_copy_text(sender, header.incarnation, known), PeerFrame.OLD_COPY)

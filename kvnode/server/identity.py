@@ -1,54 +1,64 @@
-"""The identity of a data directory: its member ID, its cluster ID and its number of starts.
+"""The identity of a data directory: its member ID, its cluster ID and its starts.
 
 The supervisor reads or creates `member/identity.json` before any other process runs. A founding
 member derives its identity from the flags. A joining member requests it from the cluster.
 
-The start count exposes an old copy of a directory, which has forgotten votes and acknowledgements.
-Peers refuse a member whose count is lower than the one they know. Each start also has a random
-number, so they can refuse a different start with the same count.
+Each start adds a random number to the file. Peers refuse a directory that lacks a start which they
+know, because it is an old copy (server/consensus/starts).
 
 Invariants:
-  1. The new start count is durable before this node sends anything.
+  1. The new start is durable before this node sends anything.
   2. A directory with a log but without an identity is refused.
   3. An empty directory does not get the identity of a member that is known to have started, because
      that member's votes and acknowledgements are lost. Only members that respond can be consulted.
      If none responds, there is no quorum to harm until another member starts.
+  4. A refusal that depends on another member is stored in the directory, so it holds for every
+     later start too.
 """
 
 from __future__ import annotations
 
 import json
 import logging
+import secrets
 import socket
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, nullcontext, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from kvnode import __version__
 from kvnode.base.config import Config
-from kvnode.base.errors import ConfigError, DecodeError, DiskError
+from kvnode.base.errors import CallerError, ConfigError, DecodeError, DiskError
 from kvnode.base.limits import MEMBERS_MAX
 from kvnode.base.ports import SCHEMES, has_tls, parse_url
 from kvnode.net.peer_endpoints import PeerEndpoints, with_host
+from kvnode.net.peer_frames import START_BYTES
+from kvnode.net.senders import WAS_REMOVED
 from kvnode.server.data_directory import place_log
 from kvnode.server.discovery import hash_id, member_id, members_of
 from kvnode.server.process import Founder, Layout
 from kvnode.state.members import MemberTable
-from kvnode.storage.files import fsync_dir
+from kvnode.storage.files import fsync_dir, read_numbers, write_durably
 from kvnode.storage.whole_file import whole_file
 
 log = logging.getLogger("supervisor")
 
-FORMAT = 1
+FORMAT = 2
 JOIN_SECONDS = 10.0
 RETRY_SECONDS = 0.2
 CONNECT_SECONDS = 2.0    # a member that accepts no connection in this time is skipped
 RESPONSE_SECONDS = 3.0   # how long to wait for a member that did accept a connection
 SLOWNESS_FACTOR = 4      # with TLS, a request repeats the lookup and the round trip several times
+UNUSABLE = ("Its data directory can't be used any more. To rejoin, remove the directory and add "
+            "the member again (`kvnode member add`)")
+
+
+class RemovedError(CallerError):
+    """The directory belongs to a member that was removed from its cluster."""
 
 
 @dataclass(frozen=True)
@@ -61,7 +71,8 @@ class Identity:
     founders: tuple[Founder, ...]
     """The cluster's initial members or, if this member joined later, the members at that time."""
     joined: bool = False
-    starts: int = 1
+    starts: bytes = b""
+    """The random number of each start, oldest first."""
 
 
 class Route(NamedTuple):
@@ -134,7 +145,7 @@ def _ask_to_join(
         why = f"no member responded at {', '.join(peers)}"
         for _, cluster, table, _ in fetch_views(config, layout, peers):
             if (found := table.holder_of(own)) is not None:
-                _refuse_if_started(table, found.id, config)
+                _refuse_if_started([table], found.id, config, layout)
                 founders = tuple(
                     Founder(m.id, m.name or config.name if m.id == found.id else m.name,
                             m.peer_urls)
@@ -154,9 +165,13 @@ def has_started(table: MemberTable, member: int) -> bool:
     return member in table.removed or (row is not None and row.starts > 0)
 
 
-def _refuse_if_started(table: MemberTable, member: int, config: Config) -> None:
+def _refuse_if_started(
+    tables: Iterable[MemberTable], member: int, config: Config, layout: Layout
+) -> None:
     """Raises ConfigError if the member has run before, which was with another directory."""
-    if has_started(table, member):
+    refused = Path(layout.member, "refused-member")
+    if read_numbers(refused) == [member] or any(has_started(table, member) for table in tables):
+        write_durably(refused, b"%d\n" % member)
         name, urls = config.name, ",".join(config.initial_advertise_peer_urls)
         raise ConfigError(
             f"member {member:x} has already been bootstrapped, but {config.data_dir} is empty, so "
@@ -207,16 +222,15 @@ def create_identity(config: Config, layout: Layout) -> Identity:
         return join_cluster(config, layout)
     identity = found_cluster(config)
     urls = [url for f in identity.founders if f.id != identity.member for url in f.peer_urls]
-    for view in fetch_views(config, layout, urls):
-        if view.cluster == identity.cluster:
-            _refuse_if_started(view.table, identity.member, config)
+    tables = (v.table for v in fetch_views(config, layout, urls) if v.cluster == identity.cluster)
+    _refuse_if_started(tables, identity.member, config, layout)
     return identity
 
 
 def open_identity(
     config: Config, layout: Layout, create: Callable[[Config, Layout], Identity] = create_identity
 ) -> Identity:
-    """Reads the directory's identity, or creates it for an empty directory. Counts this start."""
+    """Reads the directory's identity, or creates it for an empty directory. Adds this start."""
     path = Path(layout.identity)
     try:
         raw = json.loads(path.read_text())
@@ -233,14 +247,15 @@ def open_identity(
     else:
         identity = read_identity(config, raw)
         place_log(layout, config.wal_dir, (identity.cluster, identity.member))
+    identity = replace(identity, starts=identity.starts + secrets.token_bytes(START_BYTES))
     write_identity(layout, identity)
     return identity
 
 
 def read_identity(config: Config, raw: dict[str, Any]) -> Identity:
-    """Returns the stored identity with this start counted. Errors: ConfigError, DiskError."""
+    """Returns the stored identity. Errors: ConfigError, DiskError, RemovedError."""
     version = raw.get("format", 0)
-    if not isinstance(version, int) or version > FORMAT:
+    if version != FORMAT:
         raise DiskError(
             f"{config.data_dir} was written by kvnode {raw.get('version')} (format "
             f"{raw.get('format')}), this is {__version__} (format {FORMAT}): use that version"
@@ -250,13 +265,15 @@ def read_identity(config: Config, raw: dict[str, Any]) -> Identity:
             f'{config.data_dir} belongs to member "{raw["name"]}", not "{config.name}": '
             f"start with --name {raw['name']}, or choose another --data-dir"
         )
-    if fence := raw.get("fenced"):
-        raise DiskError(f"{config.data_dir} is fenced: {fence}")
+    if raw.get("fenced") == WAS_REMOVED:
+        raise RemovedError(f"{WAS_REMOVED}: it does not start. {UNUSABLE}")
+    if why := raw.get("fenced"):
+        raise DiskError(f"{config.data_dir} is fenced: {why}")
     member, cluster = int(raw["member"], 16), int(raw["cluster"], 16)
     founders = [
         Founder(int(id, 16), name, tuple(urls)) for id, name, urls in raw.get("founders", ())
     ] or [Founder(member, config.name, tuple(config.cluster_members()[config.name]))]
-    starts = raw.get("starts", 0) + 1
+    starts = bytes.fromhex(raw["starts"])
     return Identity(config.name, member, cluster, tuple(founders), bool(raw.get("joined")), starts)
 
 
@@ -270,8 +287,13 @@ def write_identity(layout: Layout, identity: Identity) -> None:
         "cluster": f"{identity.cluster:x}",
         "founders": [[f"{f.id:x}", f.name, f.peer_urls] for f in identity.founders],
         "joined": identity.joined,
-        "starts": identity.starts,
+        "starts": identity.starts.hex(" ", START_BYTES),
     })
+
+
+def fence(layout: Layout, why: str) -> None:
+    """Makes every later start of this directory fail with this reason. Durability: on return."""
+    replace_json(layout.identity, json.loads(Path(layout.identity).read_text()) | {"fenced": why})
 
 
 def replace_json(path: str, value: object) -> None:

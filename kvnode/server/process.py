@@ -98,6 +98,8 @@ class Start:
     heartbeats: Heartbeats = field(default_factory=Heartbeats)
     relay_fds: tuple[int, ...] = ()
     """The relay's socket for outgoing connections, and then its listeners."""
+    starts: bytes = b""
+    """The random numbers of all starts of the data directory. See server/consensus/starts."""
 
     def ready(self, users: bool = False) -> None:
         """Notifies the supervisor that this process is ready.

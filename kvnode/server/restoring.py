@@ -20,7 +20,6 @@ import os
 import shutil
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import replace
 from pathlib import Path
 
 from kvnode._core.raft.configuration import Configuration, encode_configuration
@@ -56,7 +55,7 @@ def new_identity(flags: Mapping[str, str | None]) -> tuple[str, Identity]:
     """Returns a founder's data directory and identity for flags of `serve`. Errors: ConfigError."""
     given = [f"--{name.replace('_', '-')}={value}" for name, value in flags.items() if value]
     config = load_config(given, {}).config
-    return config.data_dir, replace(found_cluster(config), starts=0)
+    return config.data_dir, found_cluster(config)
 
 
 @contextlib.contextmanager
@@ -204,7 +203,7 @@ def same_identity(best: EtcdMember, name: str) -> Identity:
         names = ", ".join(row.name or f"{row.id:x}" for row in rows)
         raise CallerError(f'--name "{name}" must match exactly one of the members: {names}')
     founders = tuple(Founder(row.id, row.name, row.peer_urls) for row in rows)
-    return Identity(own[0].name, own[0].id, best.log.cluster, founders, starts=0)
+    return Identity(own[0].name, own[0].id, best.log.cluster, founders)
 
 
 def migrate(

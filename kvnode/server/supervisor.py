@@ -47,7 +47,6 @@ import setproctitle
 from kvnode._core.shared import meters, metrics
 from kvnode._core.shared.counters import APPLIED, OTHERS, QUARANTINE, SharedCounters
 from kvnode.base import failpoint
-from kvnode.base.clock import random_u64
 from kvnode.base.config import Config
 from kvnode.base.config_loading import without_secrets
 from kvnode.base.curve_keys import read_keys
@@ -57,13 +56,13 @@ from kvnode.base.system_calls import memfd_create
 from kvnode.net.link import private_folder
 from kvnode.net.listening import open_sockets, real_url, remedy
 from kvnode.net.peer_endpoints import open_requests
-from kvnode.net.peer_frames import incarnation_of
+from kvnode.net.peer_frames import incarnation_after
 from kvnode.server import copier
 from kvnode.server.banner import announce
 from kvnode.server.data_directory import lock_log, open_data_dir, refuse_etcd_dir
 from kvnode.server.forked import Process
 from kvnode.server.heartbeats import INTERVAL_SECONDS, Heartbeats
-from kvnode.server.identity import open_identity
+from kvnode.server.identity import RemovedError, open_identity
 from kvnode.server.process import (
     EXIT_AGAIN,
     EXIT_FATAL,
@@ -196,7 +195,6 @@ class Supervisor:
         else:
             self.identity = open_identity(config, self.layout)
         self.log_lock_fd = lock_log(self.layout)
-        self.incarnation = incarnation_of(self.identity.starts, random_u64())
         self.counters = SharedCounters(self.layout.counters, create=True)
         meters.create(self.layout.counters, config.gateways)
         meters.attach(self.layout.counters, meters.SUPERVISOR)
@@ -252,7 +250,7 @@ class Supervisor:
             cluster=self.identity.cluster,
             founders=self.identity.founders,
             joined=self.identity.joined,
-            incarnation=self.incarnation,
+            incarnation=incarnation_after(self.identity.starts),
             number=child.number,
             status_fd=write_fd,
             listeners={url: sock.fileno() for url, (sock,) in self.listeners["native"].items()},
@@ -262,6 +260,7 @@ class Supervisor:
             command=without_secrets(sys.argv),
             heartbeats=self.heartbeats,
             relay_fds=tuple(sock.fileno() for sock in self.relay_sockets),
+            starts=self.identity.starts,
         )
         main = import_module(f"kvnode.server.{child.role}.{child.role}").main
         child.process = Process(partial(main, start), partial(self._release, child.role, read_fd))
@@ -538,6 +537,10 @@ def run(config: Config, warnings: Sequence[str] = ()) -> int:
     _set_title(config)
     try:
         node = Supervisor(config)
+    except RemovedError as error:       # Invariant 2 applies, as in `on_death`.
+        log.error(str(error))
+        ServiceManager(os.environ).notify("READY=1")
+        return 0
     except (CallerError, DiskError, OSError) as error:
         log.critical(str(error))
         return 2

@@ -130,9 +130,10 @@ def test_data_directories(
     shutil.copytree(used, data)
     damage(data)
     before = {p: p.read_bytes() for p in member(data).rglob("*") if p.is_file()}
-    text = fails(data, *flags)
-    assert re.search(said, text, re.S), text
-    assert "Traceback" not in text, text
+    for _ in range(2):      # A service manager tries again.
+        text = fails(data, *flags)
+        assert re.search(said, text, re.S), text
+        assert "Traceback" not in text, text
     for path, content in before.items():
         if path.name == "data.mdb" or "wal" in path.parts:
             assert path.read_bytes() == content, f"{path} was changed"

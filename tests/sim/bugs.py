@@ -32,10 +32,9 @@ from kvnode._core.storage.memtable import Memtable
 from kvnode._core.storage.store_txn import TREE_AUTH, TREE_META, TREE_SESSIONS, StoreError
 from kvnode.base.codes import USER_NODE, Code, Kind
 from kvnode.base.ids import Index
-from kvnode.net import senders
 from kvnode.net.frames import BarrierOk, Frame, ReadBarrier
 from kvnode.net.link import Message as LinkMessage
-from kvnode.net.peer_frames import Chunk, starts_of
+from kvnode.net.peer_frames import Chunk, Started, is_older_copy
 from kvnode.net.senders import Senders
 from kvnode.proto.rpc_pb2 import WatchResponse
 from kvnode.raft import election, reads, state
@@ -44,7 +43,7 @@ from kvnode.raft.pace import Pace
 from kvnode.raft.state import Raft
 from kvnode.server.applier.open_state import OpenState
 from kvnode.server.applier.pending import Entry
-from kvnode.server.consensus import consensus
+from kvnode.server.consensus import consensus, starts
 from kvnode.server.consensus.consensus import Consensus
 from kvnode.server.consensus.snapshot_transfer import Outcome, Receiver, Response, Sender
 from kvnode.server.consensus.snapshots import SnapshotTransfers
@@ -185,15 +184,25 @@ def quarantine_lost_on_restart(patch: Patch) -> None:
         node, withheld and node.now > 0))
 
 
+class AnyStart(Started, layout="QB*"):
+    def includes(self, known: int) -> bool:
+        return True
+
+
+class HigherCount(Started, layout="QB*"):
+    def includes(self, known: int) -> bool:
+        return not is_older_copy(self.incarnation, known)
+
+
 def older_copy_not_refused(patch: Patch) -> None:
-    """The start count of a frame's sender is not checked."""
+    """The starts of a frame's sender are not checked."""
+    patch.setattr(starts, "Started", AnyStart)
     patch.setattr(Senders, "fatal_refusal", lambda known, header: None)
 
 
-def equal_start_count_not_refused(patch: Patch) -> None:
-    """A copy is refused only if its start count is lower, not if it is equal."""
-    patch.setattr(senders, "is_older_copy", lambda incarnation, known: (
-        starts_of(incarnation) < starts_of(known)))
+def higher_start_count_not_refused(patch: Patch) -> None:
+    """A copy is accepted once it has been started more often than the original."""
+    patch.setattr(starts, "Started", HigherCount)
 
 
 def start_counts_not_recorded(patch: Patch) -> None:
@@ -493,7 +502,7 @@ BUGS: list[Callable[[Patch], None]] = [
     quarantined_leads,
     quarantine_lost_on_restart,
     older_copy_not_refused,
-    equal_start_count_not_refused,
+    higher_start_count_not_refused,
     start_counts_not_recorded,
     window_switched_off,
     log_cut_above_the_flush,

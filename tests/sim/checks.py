@@ -40,7 +40,7 @@ from kvnode.base.codes import USER_NODE, Code, Kind
 from kvnode.base.ids import MemberID
 from kvnode.base.limits import REQUEST_WORK_MAX
 from kvnode.net.members import decode_members
-from kvnode.net.peer_frames import starts_of
+from kvnode.net.peer_frames import Started, starts_of
 from kvnode.proto import rpc_pb2 as pb
 from kvnode.raft.quorum import VoteResult, joint_votes
 from tests.ext.codec_probe import parse_batch
@@ -191,7 +191,7 @@ class Checks:
             self.fail(f"{member.id} acknowledges {message.index} in quarantine, beyond {upto}")
 
     def on_frame(self, member: Member, source: Member, count: int) -> None:
-        """Checks a frame that `member` has accepted.
+        """Checks a Raft message that `member` has accepted.
 
         A member must refuse an older copy of a data directory once it has applied a later start of
         that directory. Before then it can't detect the copy, so the simulator removes the copy.
@@ -200,7 +200,7 @@ class Checks:
             return
         known = max((n for index, n in self.published[source.id]
                      if index <= member.machine.applied_index), default=0)
-        if count != known and starts_of(count) <= starts_of(known):
+        if not Started(count, False, source.history).includes(known):
             self.fail(f"{member.id} accepts a frame from start {starts_of(count)} of {source.id}, "
                       f"although it has applied a different start {starts_of(known)}")
         raise Crashed(lambda: self.sim.on_stale(source, "undetected"))

@@ -215,7 +215,7 @@ class Faults:
         member = self.world.random.choice(followers)
         self.old_disks += 1
         image = (member.disk.crash(False), member.database.clone())
-        last, incarnation = member.wal.last_index, member.incarnation
+        last, history = member.wal.last_index, member.history
         if self.world.chance(0.6):
             # Restart the member once or twice, so that the image has an outdated start count.
             for delay in (SECOND // 2, 3 * SECOND)[self.world.chance(0.5) :]:
@@ -234,11 +234,13 @@ class Faults:
             durable = max(member.wal.durable_index, member.wal.state.snapshot_index)
             if durable <= last:
                 return
-            member.older = incarnation != member.incarnation
+            member.older = history != member.history
             self.count("older copy" if member.older else "old disk")
             member.crash(power=False)
             member.disk, member.database = image
-            member.incarnation = incarnation
+            member.history = history
+            for _ in range(self.world.between(0, 3)):   # The copy was started, and reached nobody.
+                member.add_start()
             member.folder.empty()
             member.stale = True
             self.world.after(200 * MS, lambda: member.start(power_lost=True))

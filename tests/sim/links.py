@@ -126,7 +126,7 @@ class Net:
             return
         if verdict.kind == PeerFrame.REFUSED:
             raise self.member.sim.violated(f"{source.id} refuses {self.member.id}: {payload!r}")
-        if verdict.kind not in (PeerFrame.REMOVED, PeerFrame.OLD_COPY):
+        if verdict.kind == PeerFrame.MESSAGE:
             self.member.sim.checks.on_frame(self.member, source, verdict.incarnation)
         self.inbox.append(Incoming(verdict.sender, verdict.kind, payload, b""))
         self.member.loop.ready(NET)

@@ -27,7 +27,7 @@ from kvnode.base.errors import CallerError, DiskError
 from kvnode.base.ids import MemberID
 from kvnode.base.system_calls import memfd_create
 from kvnode.net.frames import Hello
-from kvnode.net.peer_frames import incarnation_of, starts_of
+from kvnode.net.peer_frames import START_BYTES, incarnation_after
 from kvnode.raft.node import Node
 from kvnode.raft.reads import lease_holds
 from kvnode.server.consensus.consensus import Consensus, create_consensus
@@ -107,6 +107,25 @@ class Space:
         return wanted
 
 
+class StartFiles:
+    """Replaces `server/consensus/starts.StartFiles`. It loses fences: safety must not need them."""
+
+    def __init__(self, member: Member) -> None:
+        self.member = member
+
+    def load(self) -> dict[int, int]:
+        return dict(self.member.known_starts)
+
+    def save(self, known: dict[int, int]) -> None:
+        self.member.known_starts = dict(known)
+
+    def fence(self, why: str) -> None:
+        pass
+
+    def close(self) -> None:
+        pass
+
+
 class Outside:
     """Replaces `server/consensus/startup.Outside`."""
 
@@ -122,6 +141,9 @@ class Outside:
     def snapshots(self) -> Folder:
         return self.member.folder
 
+    def start_files(self) -> StartFiles:
+        return StartFiles(self.member)
+
     def read_database(self) -> LayeredStore:
         return self.member.open_for_read()
 
@@ -132,8 +154,8 @@ class Outside:
 class Member:
     """A member, which may be running or down.
 
-    `disk`, `database`, `folder`, `incarnation` and the quarantine `mark` survive a crash.
-    `counters`, `layout` and `resources` belong to one run of the node.
+    `disk`, `database`, `folder`, `history`, `known_starts` and the quarantine `mark` survive a
+    crash. `counters`, `layout` and `resources` belong to one run of the node.
     """
 
     consensus: Consensus
@@ -154,7 +176,9 @@ class Member:
         self.resources = ExitStack()
         self.waiting = False    # consensus has started and waits for the applier's HELLO
         self.up = self.gone = self.stale = self.older = False
-        self.starts = self.incarnation = 0
+        self.starts = 0
+        self.history = b""      # the numbers of the data directory's starts
+        self.known_starts: dict[int, int] = {}
         self.damaged = False
         self.mark: Mark | None = None
         self.applier: ApplierProcess | None = None   # can outlive consensus
@@ -171,6 +195,10 @@ class Member:
     @property
     def node(self) -> Node:
         return self.consensus.node
+
+    @property
+    def incarnation(self) -> int:
+        return incarnation_after(self.history)
 
     @property
     def wal(self) -> Log:
@@ -207,10 +235,13 @@ class Member:
         self.loop = Loop(self)
         self.server = Server(self.loop)
         if self.applier is None or self.applier.dead:
-            # Every start gets a unique incarnation, even across copies of the disk.
-            self.incarnation = incarnation_of(starts_of(self.incarnation) + 1, self.starts)
+            self.add_start()
             self.create_shared_memory()
             self.start_applier()
+
+    def add_start(self) -> None:
+        """Gives the directory a start whose number is unique, even across copies of the disk."""
+        self.history += self.starts.to_bytes(START_BYTES, "big")
 
     def start_applier(self) -> None:
         """Starts a process, which becomes `applier` unless it crashes while it opens LMDB."""
@@ -277,7 +308,7 @@ class Member:
         return Start(
             config, self.layout, self.id, CLUSTER_ID,
             tuple(Founder(m, f"m{m}", (f"http://m{m}:2380",)) for m in known),
-            joined, self.incarnation, 0, -1, {}, {}, {}, {}, ["kvnode"],
+            joined, self.incarnation, 0, -1, {}, {}, {}, {}, ["kvnode"], starts=self.history,
         )
 
     def own_clock(self) -> int:

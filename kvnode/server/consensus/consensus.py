@@ -27,6 +27,7 @@ from kvnode._core.consensus.entry_path import EntryPath
 from kvnode._core.consensus.proposals import REMOTE, Proposal, Proposals
 from kvnode._core.net.peer_header import Incoming
 from kvnode._core.raft.codec import decode_message, encode_entries
+from kvnode._core.raft.errors import LogLostError
 from kvnode._core.raft.types import APPEND, PROPOSE, SNAPSHOT, ReadState, SoftState
 from kvnode._core.raft.types import Role as RaftRole
 from kvnode._core.shared import metrics
@@ -61,6 +62,7 @@ from kvnode.server.consensus.log_retention import KeptLog
 from kvnode.server.consensus.member_links import MemberLinks
 from kvnode.server.consensus.membership import Membership
 from kvnode.server.consensus.snapshots import SnapshotTransfers
+from kvnode.server.consensus.starts import Starts
 from kvnode.server.consensus.startup import Outside, make_node, open_log, wait_for_applier
 from kvnode.server.loop import Loop
 from kvnode.server.process import EXIT_FATAL, Start, set_up_child
@@ -106,7 +108,10 @@ class Consensus:
         self.leases = LeaseKeeper(
             start, loop, node, counters, server, members, self.proposals, outside.read_database
         )
-        self.membership = Membership(start, loop, node, server, self.gateways, members, self.exit)
+        self.starts = Starts(start, loop, node, members, outside.start_files())
+        self.membership = Membership(
+            start, loop, node, server, self.gateways, members, self.starts, self.exit
+        )
         self.entries = EntryPath(node, wal, applier, counters, loop, members.send_message)
         members.handlers[PeerFrame.MESSAGE] = self.on_raft_message
         self.integrity = Integrity(
@@ -228,7 +233,9 @@ class Consensus:
     def on_tick(self) -> None:
         """Run the periodic work. Called once per heartbeat interval."""
         now = self.loop.clock_us()
-        self.pace.on_timer(self.node, now)
+        self.starts.on_tick()
+        if not self.starts.waiting:
+            self.pace.on_timer(self.node, now)
         self.liveness.on_tick(self.counters, self.applier)
         if not self.node.muted:
             self.counters.set(CONSENSUS_LIVENESS, now)
@@ -245,6 +252,8 @@ class Consensus:
 
     def on_raft_message(self, frame: Incoming) -> None:
         """Pass another member's message to Raft. Errors: PeerError; LogLostError is fatal."""
+        if frame.sender not in self.members.admitted:
+            return
         message = decode_message(frame.payload)
         if message.sender != frame.sender:
             raise DecodeError(f"it sent a message as member {message.sender:x}")
@@ -256,7 +265,11 @@ class Consensus:
                 self.node.step(message)
                 self.take_readies()     # so that the next message sees the room that is left
         elif message.type != SNAPSHOT or self.snapshots.may_step(message):
-            self.node.step(message)
+            try:
+                self.node.step(message)
+            except LogLostError as error:
+                self.starts.files.fence(str(error))     # the next leader may not notice it
+                raise
 
     def end_turn(self) -> None:
         """Give Raft the requests of this turn, and then do the work that it returns.
@@ -350,6 +363,7 @@ class Consensus:
         self.snapshots.close()
         self.counters.set(COMMIT, 0)
         self.wal.close()
+        self.starts.files.close()
         self.members.close()
         self.server.close()
         self.loop.stop()
@@ -358,14 +372,13 @@ class Consensus:
 def create_consensus(
     start: Start, loop: Loop, server: Endpoint, hello: Hello, outside: Outside
 ) -> Consensus:
-    """Open the log and start Raft, given the applier's `hello`. A sole voter campaigns at once."""
+    """Open the log and start Raft, given the applier's `hello`. A sole member leads at once."""
     wal = open_log(start, hello.applied_index, outside.disk, outside.space())
     node = make_node(start, wal, hello, outside.random)
     consensus = Consensus(start, loop, server, wal, node, outside)
     consensus.snapshots.open(hello.applied_index)
     consensus.membership.connect()
-    if consensus.node.sole:
-        consensus.node.campaign()
+    consensus.starts.on_tick()
     log.info(
         "log opened",
         extra={"fields": {"first": wal.first_index, "last": wal.last_index,

@@ -47,7 +47,8 @@ class LivenessWatch:
         if is_late and node.role == Role.LEADER:
             metrics.HEARTBEAT_FAILURES.add()
         if self.starting:
-            self.starting = not node.report_reached([MemberID(member) for member in net.reached()])
+            reached = [MemberID(m) for m in net.reached() if m in self.members.admitted]
+            self.starting = not (reached and node.report_reached(reached))
         applied = counters.get(APPLIED)
         progress = (applied, counters.get(APPLIER_LIVENESS))
         idle = applier.peer is not None and applier.sent_commit <= applied

@@ -41,6 +41,7 @@ class MemberLinks:
         self.net: PeerNet | None = None
         self.handlers: dict[int, Handler] = {}  # by PeerFrame
         self.last_seen: dict[int, float] = {}   # the loop's time of each member's latest frame
+        self.admitted: set[int] = set()         # whom Raft may talk to (server/consensus/starts)
         self.listening_since = 0.0
 
     def set_members(self, urls: Mapping[int, Sequence[str]], listen: bool = False) -> None:
@@ -68,7 +69,7 @@ class MemberLinks:
 
     def send_message(self, member: int, payload: bytes, urgent: bool) -> bool:
         """Send an encoded Raft message, like `send`."""
-        return self.send(member, PeerFrame.MESSAGE, payload, urgent)
+        return member in self.admitted and self.send(member, PeerFrame.MESSAGE, payload, urgent)
 
     def receive(self) -> None:
         """Dispatch the received frames, and report the members that have exited."""

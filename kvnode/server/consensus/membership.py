@@ -46,9 +46,11 @@ from kvnode.net.frames import ChangeMember, Frame, MemberChanged, Members
 from kvnode.net.link import Endpoint, Peer
 from kvnode.net.members import Member, MemberOp, encode_members
 from kvnode.net.peer_frames import PeerFrame, later_start
-from kvnode.net.senders import WAS_REMOVED
+from kvnode.net.senders import WAS_REMOVED, older_copy_text
 from kvnode.raft.node import Node
 from kvnode.server.consensus.member_links import MemberLinks
+from kvnode.server.consensus.starts import Starts
+from kvnode.server.identity import UNUSABLE
 from kvnode.server.loop import Loop
 from kvnode.server.process import EXIT_FATAL, EXIT_REMOVED, Start
 from kvnode.state.members import MemberTable
@@ -107,7 +109,7 @@ def zmq_urls(start: Start, own: Member) -> tuple[str, ...]:
 class Membership:
     def __init__(
         self, start: Start, loop: Loop, node: Node, server: Endpoint, gateways: list[Peer],
-        members: MemberLinks, end: Callable[[int], None],
+        members: MemberLinks, starts: Starts, end: Callable[[int], None],
     ) -> None:
         """`gateways` is kept up to date by the caller. `end(status)` exits the process."""
         self.start = start
@@ -116,11 +118,11 @@ class Membership:
         self.server = server
         self.gateways = gateways
         self.members = members
+        self.starts = starts
         self.end_process = end
         self.table = founders(start)
         self.table_index = 0
         self.checked_index = 0      # the last table_index with this member's current attributes
-        self.starts: dict[int, int] = {}            # see `Senders.starts`
         self.requests: deque[MemberRequest] = deque()
         self.in_log: dict[int, MemberRequest] = {}  # proposed in this term, by index
         self.term = 0
@@ -162,18 +164,22 @@ class Membership:
             request.reply(Code.OK, at, request.member)
         if self.start.member in self.table.removed:
             self.end(WAS_REMOVED)
+        own = self.table.members.get(self.start.member)
+        if own is not None and not self.starts.own().includes(own.starts):
+            self.end(older_copy_text(own.id, self.start.incarnation, own.starts), EXIT_FATAL)
 
     def connect(self) -> None:
         """Update the peer sockets to match the table."""
         table = self.table.members
         # A member that a joint change removes from the table votes until the joint phase ends.
-        voting = {*self.node.configuration.members()}
-        self.starts = {member: starts for member, starts in self.starts.items() if member in voting}
-        self.starts |= {m.id: m.starts for m in table.values()}
+        removed = self.table.removed - {*self.node.configuration.members()}
+        for member in removed:
+            self.starts.known.pop(member, None)
+        self.starts.learn({m.id: m.starts for m in table.values()})
         urls = {m.id: m.peer_urls for m in table.values()}
         self.members.set_members(urls, listen=self.start.config.auto_join)
         if self.members.net is not None:
-            self.members.net.set_known(self.table.removed - voting, self.starts, self.table.format)
+            self.members.net.set_known(removed, self.starts.known, self.table.format)
 
     def send_table(self, peer: Peer) -> None:
         members = Members(self.table_index, self.table.encode())
@@ -195,13 +201,16 @@ class Membership:
         self.end(frame.payload[:300].decode(errors="replace"), status)
 
     def end(self, why: str, status: int = EXIT_REMOVED) -> None:
-        """Exit for good, after a delay in which the last messages are sent."""
+        """Fence the directory and exit. A removed member first sends its last messages."""
         if self.ending:
             return
         self.ending = why
-        log.error(f"{why}: it stops. Its data directory can't be used any more. To rejoin, remove "
-                  "the directory and add the member again (`kvnode member add`)")
-        self.loop.after(GOODBYE_SECONDS, partial(self.end_process, status))
+        log.error(f"{why}: it stops. {UNUSABLE}")
+        self.starts.files.fence(why if why == WAS_REMOVED else f"{why}. {UNUSABLE}")
+        if status == EXIT_REMOVED:
+            self.loop.after(GOODBYE_SECONDS, partial(self.end_process, status))
+        else:
+            self.end_process(status)
 
     # --- requests -------------------------------------------------------------------------------
 

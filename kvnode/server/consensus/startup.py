@@ -30,6 +30,7 @@ from kvnode.net.peer_sockets import PeerNet
 from kvnode.raft.node import Node
 from kvnode.raft.pace import lease_drift_ticks
 from kvnode.server.consensus.membership import first_table
+from kvnode.server.consensus.starts import StartFiles
 from kvnode.server.loop import Loop
 from kvnode.server.process import Start
 from kvnode.server.quorum_recovery import become_sole_member, is_sole_member
@@ -85,6 +86,10 @@ class Outside:
     def snapshots(self) -> SnapshotFolder:
         """Return the folder for snapshots that are sent or received."""
         return SnapshotFolder(Path(self.start.layout.state), self.start.cluster)
+
+    def start_files(self) -> StartFiles:
+        """Return the files that record other members' starts, and this directory's fence."""
+        return StartFiles(self.start.layout)
 
     def read_database(self) -> LayeredStore:
         """Opens the current database read-only."""

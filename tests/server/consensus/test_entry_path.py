@@ -114,7 +114,8 @@ class Member:
             for io in (peer.urgent, peer.bulk):
                 writable.append(io.socket.poll(0, zmq.POLLOUT))
                 io.used = True      # the poll may have consumed an edge-triggered event
-        if len(writable) == 4 and all(writable):
+        self.consensus.starts.on_tick()
+        if len(writable) == 4 and all(writable) and len(self.consensus.members.admitted) == 2:
             connected.set()
 
     def propose(self, tag: int, size: int = 10) -> None:
