@@ -1,4 +1,4 @@
-"""A small file-backed ext4 file system that loses power on demand.
+"""A small file-backed ext4 file system that loses power, or fails its writes, on demand.
 
 EXT4_IOC_SHUTDOWN without a log flush drops all unsynced data, as a power cut does. It does not
 simulate torn sectors or reordering inside the device. It needs root and loop mounts, and
@@ -14,6 +14,7 @@ import shutil
 import struct
 import subprocess
 import time
+from collections.abc import Iterator
 from pathlib import Path
 
 from tests.support.linear import wait_until
@@ -21,6 +22,7 @@ from tests.support.linear import wait_until
 EXT4_IOC_SHUTDOWN = 0x8004587D
 NO_LOG_FLUSH = 2
 BUSY_SECONDS = 20.0
+TOOLS = ("mkfs.ext4", "mount", "umount", "chattr")
 SKIP_SYNC = r"""
 #include <stdio.h>
 #include <string.h>
@@ -54,7 +56,7 @@ def available(folder: Path) -> str:
     """Returns why power cuts cannot be simulated here, or an empty string if they can."""
     if os.geteuid() != 0:
         return "power cuts need root (loop mounts)"
-    missing = [name for name in ("mkfs.ext4", "mount", "umount") if shutil.which(name) is None]
+    missing = [name for name in TOOLS if shutil.which(name) is None]
     if missing:
         return f"power cuts need {', '.join(missing)}"
     disk = CutDisk(folder / "probe", 16)
@@ -117,6 +119,21 @@ class CutDisk:
             fcntl.ioctl(fd, EXT4_IOC_SHUTDOWN, struct.pack("I", NO_LOG_FLUSH))
         finally:
             os.close(fd)
+
+    @contextlib.contextmanager
+    def failing(self) -> Iterator[None]:
+        """Makes the block device fail every write with EIO. The kernel reacts as for a real disk.
+
+        The journal is kept idle meanwhile, because ext4 turns read-only if a commit fails.
+        """
+        run("mount", "-o", "remount,commit=600", str(self.path))
+        with contextlib.suppress(OSError):      # It reports an earlier failure once more.
+            run("sync", "-f", str(self.path))
+        run("chattr", "+i", str(self.image))
+        try:
+            yield
+        finally:
+            run("chattr", "-i", str(self.image))
 
     def unmount(self) -> None:
         """Unmounts, retrying while the threads of a killed process still hold its database."""

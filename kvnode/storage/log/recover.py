@@ -29,7 +29,7 @@ from dataclasses import dataclass
 
 from kvnode._core.log import log_records
 from kvnode._core.log.log_records import CLOSED, HEADER_BYTES, EntryTable, Scanner
-from kvnode.base.errors import CorruptionError, DecodeError
+from kvnode.base.errors import CorruptionError, DecodeError, DiskError
 from kvnode.storage.log.disk import Disk
 from kvnode.storage.log.state import (
     SUFFIX,
@@ -55,6 +55,7 @@ class Scan:
     crc: int = 0                      # that record's header CRC
     head_end: int = 0
     durable_offset: int = 0           # the bytes below it are proven to be synced
+    unproven: bytes = b""             # the checked bytes from there to `end`
     reason: int = CLOSED              # why the scan ended
     zero_end: int = 0                 # the end of the last intact header after `end`
     headless: Segment | None = None   # a final segment whose head was never synced
@@ -131,8 +132,14 @@ def close_segments(disk: Disk, segments: list[Segment]) -> None:
 
 
 def read_segment(disk: Disk, segment: Segment) -> memoryview:
-    """Return the whole content of an open segment."""
-    return memoryview(disk.read(segment.handle, 0, disk.size(segment.handle)))
+    """Return the whole content of an open segment. Raises DiskError."""
+    try:
+        return memoryview(disk.read(segment.handle, 0, disk.size(segment.handle)))
+    except OSError as e:
+        raise DiskError(
+            f"{segment.path} can't be read ({e.strerror}): check the disk. If a write has failed "
+            "before, mount the file system again or reboot"
+        ) from e
 
 
 def _scan_open(disk: Disk, segments: list[Segment], known: int) -> Scan:
@@ -196,6 +203,7 @@ def _replay(disk: Disk, segments: list[Segment], heads: list[Head]) -> Scan:
         if following is None:
             if scan.reason != CLOSED and scan.reason not in log_records.TORN_REASONS:
                 raise _corrupt(problem, segment.path, scan.end)
+            scan.unproven = data[scan.durable_offset : scan.end].tobytes()
             scan.zero_end = _check_never_synced(segment, data, scan.end, problem)
         elif (scan.end, scan.crc) != (following.previous_end, following.previous_crc):   # rule 1
             problem += ", though the next segment proves that records were synced here"
@@ -245,7 +253,8 @@ def repair(disk: Disk, folder: str, scan: Scan) -> None:
     """Remove a torn tail and make all scanned records durable. Call it before appending.
 
     Records that are not proven durable are rewritten, not just synced. After a failed sync in an
-    earlier process, the kernel may hold pages that look clean but never reached the disk.
+    earlier process, the kernel may hold pages that look clean but never reached the disk. It may
+    drop them at any moment, so a second read could return other bytes than the scan has checked.
     """
     if scan.headless is not None:
         close_segments(disk, [scan.headless])
@@ -255,9 +264,8 @@ def repair(disk: Disk, folder: str, scan: Scan) -> None:
     active = scan.segments[-1]
     if scan.reason == CLOSED and scan.zero_end <= scan.end + HEADER_BYTES:
         return
-    if size := scan.end - scan.durable_offset:
-        unproven = disk.read(active.handle, scan.durable_offset, size)
-        disk.pwrite(active.handle, scan.durable_offset, unproven)
+    if scan.unproven:
+        disk.pwrite(active.handle, scan.durable_offset, scan.unproven)
     if scan.zero_end > scan.end:
         disk.pwrite(active.handle, scan.end, bytes(scan.zero_end - scan.end))
     disk.fdatasync(active.handle)
