@@ -41,7 +41,7 @@ from kvnode.base.errors import CallerError
 from kvnode.base.ids import MemberID
 from kvnode.base.limits import MIB
 from kvnode.server.data_directory import lock_log, log_folder, open_data_dir, refuse_etcd_dir
-from kvnode.server.identity import replace_json
+from kvnode.server.identity import fence
 from kvnode.server.process import Layout
 from kvnode.storage.log.log import Log
 from kvnode.storage.quarantine import MARK, read_mark
@@ -149,10 +149,9 @@ def recover(best: Survivor, others: Iterable[Survivor]) -> int:
 
     Fencing comes first, so that an interruption can't leave two clusters that both start.
     """
-    fence = (f"the cluster was recovered from member {best.member:x} ({best.name}): remove this "
-             "directory, and add the member again")
+    why = (f"the cluster was recovered from member {best.member:x} ({best.name}): remove this "
+           "directory, and add the member again")
     with stopped_log(best.path) as wal:
         for other in others:
-            path = Layout(os.path.abspath(other.path), "").identity
-            replace_json(path, json.loads(Path(path).read_text()) | {"fenced": fence})
+            fence(Layout(os.path.abspath(other.path), ""), why)
         return become_sole_member(wal, best.member)

@@ -27,12 +27,11 @@ from kvnode.storage.snapshot.receive import IncomingFolder
 from kvnode.storage.store import open_for_write
 from kvnode.storage.whole_file import whole_file
 from tests.faults.cut_disk import CutDisk, available
-from tests.storage.test_snapshot_files import create_snapshot
 from tests.support.generations import delete
 from tests.support.linear import wait_until
 from tests.support.node import Node
 from tests.support.opened import applied, apply, content
-from tests.support.snapshot_files import CLUSTER
+from tests.support.snapshot_files import CLUSTER, create_snapshot
 
 
 @pytest.fixture

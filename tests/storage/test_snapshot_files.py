@@ -37,34 +37,14 @@ from tests.support.copiers import copiers, copiers_parent
 from tests.support.generations import delete
 from tests.support.opened import apply, content
 from tests.support.paths import ROOT
-from tests.support.snapshot_files import CHUNK, CLUSTER, receive
+from tests.support.snapshot_files import CHUNK, CLUSTER, Content, create_snapshot, receive
 from tests.support.store_reader import Reader
-
-Content = list[list[tuple[bytes, bytes]]]
 
 
 @pytest.fixture
 def snapshot(tmp_path: Path) -> tuple[OutgoingFile, Content]:
     """Returns a snapshot at index 60 of a database with free pages, and its expected content."""
     return create_snapshot(tmp_path / "leader")
-
-
-def create_snapshot(root: Path) -> tuple[OutgoingFile, Content]:
-    opened = open_for_write(root)
-    for index in range(1, 61):
-        apply(opened, index, 600)
-        if index % 20 == 0:
-            opened.flusher.flush_now()
-    copy = SnapshotCopy(copiers(), CLUSTER, 0, opened, 5)
-    assert select.select([copy.fileno()], [], [], 30)[0]
-    name = copy.collect()
-    assert isinstance(name, FileName) and name[:3] == (60, 1, 5)
-    copy.close()
-    expected = content(opened.store)
-    for index in range(61, 70):
-        apply(opened, index)
-    opened.close()
-    return OutgoingFile(root, name), expected
 
 
 def create_lagging_member(root: Path) -> None:

@@ -96,7 +96,7 @@ class Starts:
         self.known = files.load()       # see `Senders.starts`
         self.checked: set[int] = set()  # the members that have accepted the first round
         self.waiting = True             # for the first round (invariant 2)
-        self.since = loop.now
+        self.since = loop.now           # the first response restarts the wait
         members.handlers[PeerFrame.STARTED] = self.on_started
         members.handlers[PeerFrame.START_ACCEPTED] = decoding(
             StartAccepted.decode, self.on_accepted)
@@ -123,7 +123,9 @@ class Starts:
         start = self.start
         # A member that has just joined has no configuration yet.
         members = {*self.node.configuration.members()} or {row.id for row in start.founders}
-        timeouts = (self.loop.now - self.since) * 1000 / start.config.election_timeout
+        # Until one responds, this member's own network or DNS may be what is slow.
+        waited = self.loop.now - self.since if self.checked or self.node.sole else 0
+        timeouts = waited * 1000 / start.config.election_timeout
         return all(timeouts >= (CONNECTED_TIMEOUTS if member in reached else 1)
                    for member in members - self.checked - {start.member})
 
@@ -137,6 +139,8 @@ class Starts:
         net = self.members.net
         if accepted.incarnation != self.start.incarnation or not net or member not in net.reached():
             return
+        if not self.checked:
+            self.since = self.loop.now
         self.checked.add(member)
         if accepted.recorded and not self.waiting:
             self.members.admitted.add(member)

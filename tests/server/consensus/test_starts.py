@@ -76,7 +76,8 @@ def net(tmp_path: Path) -> Any:
     net = Network(tmp_path)
     net.start(1)
     net.start(3, ORIGINAL)
-    net.tick(1)
+    net.tick()
+    net.tick(1.1)
     net.stop(3)
     net.start(1)
     net.start(2)
@@ -88,6 +89,7 @@ def net(tmp_path: Path) -> Any:
 def test_a_copy_is_admitted_by_nobody_if_one_member_knows(net: Network, unseen: int) -> None:
     copy = net.start(3, b"1111" + b"copy" * unseen)
     net.silent = 1
+    net.tick(60)        # The wait begins with the first response.
     net.tick(2.5)
     assert copy.waiting and copy.checked == {2}
     net.silent = 0
@@ -100,12 +102,14 @@ def test_a_copy_is_admitted_by_nobody_if_one_member_knows(net: Network, unseen: 
 
 def test_a_member_that_is_down_or_silent_delays_a_start_only_for_a_while(net: Network) -> None:
     member, net.silent = net.start(3, ORIGINAL), 2
+    net.tick()
     net.tick(2.5)
     assert not member.members.admitted and not member.members.send_message(1, b"", True)
     net.tick(1)
     assert member.members.admitted == {1}
     net.stop(2)
     member = net.start(3, ORIGINAL)
+    net.tick()
     net.tick(0.9)
     assert not member.members.admitted
     net.tick(0.2)
