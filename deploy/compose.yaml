@@ -3,7 +3,8 @@
 #     docker compose -f deploy/compose.yaml up --build --wait
 #     docker compose -f deploy/compose.yaml exec kvnode-1 kvnode member list
 #
-# There is no TLS and there are no users, so the client ports are published only on loopback.
+# There is no TLS and there are no users, so the client ports are published only on loopback. Any
+# container in the members' network can act as a member: see docs/security.md.
 name: kvnode
 
 x-member: &member

@@ -18,7 +18,7 @@ storage:
 tls:
   serverSecret: ""        # for the client port
   clientSecret: ""        # for backups, and for the `kvnode` command in a member's pod
-  peerSecret: ""          # between members; it can't be turned on or off after the install
+  peerSecret: ""          # between members, from a CA of their own; set it at the install
   requireClientCertificates: true
 
 # A Secret with the keys secret-key and allowed-keys opens the native protocol on port 2382.

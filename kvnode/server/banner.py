@@ -56,6 +56,17 @@ def native_port_warning(config: Config, listeners: list[str], users: bool) -> st
             "set --zmq-key-file and --zmq-allowed-keys-file")
 
 
+def peer_port_warning(config: Config) -> str:
+    """Returns a warning if other machines can act as members without a certificate, or ""."""
+    peers = config.peer_tls
+    free = [url for url in peers.urls
+            if not is_local(url) and not (has_tls(url) and peers.requires_certificates)]
+    if not free:
+        return ""
+    return (f"whoever reaches {' '.join(free)} can act as a member, which needs no login: use "
+            "https:// peer URLs with --peer-trusted-ca-file, or a firewall")
+
+
 def security(config: Config, listeners: list[str], users: bool) -> str:
     """Describes who can access the node, in capitals if it is open to other machines.
 
@@ -88,7 +99,8 @@ def announce(
     users: bool,
 ) -> None:
     """Prints the banner on standard output, or logs it if the log format is JSON."""
-    if warning := native_port_warning(config, listeners, users):
+    warnings = native_port_warning(config, listeners, users), peer_port_warning(config)
+    for warning in filter(None, warnings):
         log.warning(warning)
     if config.log_json:
         log.info(READY)

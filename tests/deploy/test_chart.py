@@ -143,6 +143,18 @@ def test_only_a_maintenance_pod_among_the_tools_may_write_the_record(account: st
     assert len(of_kind(render(values), "RoleBinding")[0]["subjects"]) == 1
 
 
+def test_a_client_certificate_does_not_make_a_member() -> None:
+    """cert-manager's users often have one issuer for all certificates."""
+    def allowed(values: object) -> list[str]:
+        (container,) = pods_of(render(values))[-1]["spec"]["containers"]
+        return [flag for flag in container["args"] if flag.startswith("--peer-cert-allowed")]
+
+    assert allowed(EVERYTHING) == [
+        "--peer-cert-allowed-hostname=kvnode-0.kvnode-members.default.svc.cluster.local"]
+    own = {"flags": {"peer-cert-allowed-cn": "member"}}
+    assert allowed(EVERYTHING | own) == ["--peer-cert-allowed-cn=member"]
+
+
 def test_selectors_match_only_members() -> None:
     objects = render(VALUES["maintenance"])
     selectors = [one["spec"]["selector"] for one in objects if "selector" in one.get("spec", ())]

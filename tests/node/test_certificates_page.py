@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import socket
 import ssl
 import subprocess
 import sys
@@ -64,6 +65,14 @@ def test_members(tmp_path: Path) -> None:
         page = urlopen(f"{url}/metrics", timeout=20, context=context).read().decode()
         assert 'kvnode_certificate_end_seconds{certificate="peer-server"}' in page
         assert "OK\ngreeting\nhello\n" in run(use)
+        peer_port = int(re.search(r"peer-urls=\S+:(\d+)", members[0])[1])   # type: ignore[index]
+        context.load_verify_locations(tmp_path / "peer-ca.crt")
+        with (
+            socket.create_connection(("127.0.0.1", peer_port), 20) as raw,
+            pytest.raises(ssl.SSLError, match="UNKNOWN_CA"),    # alice is not a member
+            context.wrap_socket(raw, server_hostname="localhost") as alice,
+        ):
+            alice.recv(1)
         assert "--curve-key" in run(f"kvnode --endpoints {native} --command-timeout 1s get a", 1)
         servers[0].stop()
         degraded = degraded.replace("endpoint health", "endpoint health --command-timeout 2s")

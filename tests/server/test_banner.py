@@ -131,3 +131,16 @@ def test_a_native_port_that_bypasses_certificates_is_reported(
     assert native[0] in caplog.text and "--zmq-key-file" in caplog.text
     assert native[0] in banner.security(config, native, False)
     assert not banner.native_port_warning(config, native, True)
+
+
+@pytest.mark.parametrize(("url", "ca", "warns"), [
+    ("http://127.0.0.1:2", "", False), ("https://0.0.0.0:2", "ca.crt", False),
+    ("http://0.0.0.0:2", "", True), ("http://10.0.0.1:2", "ca.crt", True),
+    ("https://10.0.0.1:2", "", True),
+])
+def test_a_peer_port_that_needs_no_certificate_is_reported(
+    caplog: pytest.LogCaptureFixture, url: str, ca: str, warns: bool
+) -> None:
+    config = Config(listen_peer_urls=(url,), peer_trusted_ca_file=ca)
+    banner.announce(config, 0xA, 0xB, "/tmp/data", [], 0.1, True)
+    assert (f"whoever reaches {url} can act as a member" in caplog.text) == warns

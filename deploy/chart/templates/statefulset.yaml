@@ -75,6 +75,10 @@ spec:
             - --peer-key-file=/etc/kvnode/peer/tls.key
             - --peer-trusted-ca-file=/etc/kvnode/peer/ca.crt
             - --peer-client-cert-auth
+            {{- if not (hasKey .Values.flags "peer-cert-allowed-cn") }}
+            # Otherwise a client would count as a member, if one CA has signed both certificates.
+            - --peer-cert-allowed-hostname={{ include "kvnode.host" (list . (printf "%s-0" $name)) }}
+            {{- end }}
             {{- end }}
             {{- if .Values.nativeSecret }}
             - --listen-zmq-urls=tcp://{{ $listen }}:2382
