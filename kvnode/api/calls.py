@@ -22,6 +22,7 @@ from kvnode.api.errors import Refused, refusal
 from kvnode.api.node import Node
 from kvnode.api.service import RPCS
 from kvnode.base.codes import Code, Grpc
+from kvnode.base.sources import Peer
 
 Handler = Callable[..., Message | None]
 
@@ -54,6 +55,10 @@ class Reply:
         self.call = call
         self.on_disconnect: Callable[[], object] = lambda: None
         call.on_gone = self._disconnected
+
+    def peer(self) -> Peer:
+        """Return the address of the client's connection."""
+        return self.call.peer
 
     def _disconnected(self) -> None:
         self.open = False

@@ -10,6 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple, Protocol
 
+from kvnode.base.sources import Peer
 from kvnode.net.members import Member, MemberOp
 from kvnode.proto import auth_pb2 as authpb
 from kvnode.proto import rpc_pb2 as rpcpb
@@ -122,7 +123,9 @@ class Users(Protocol):
         """Call done(hash) later, or return False if too many passwords are queued. Raises
         ValueError if the password is too long."""
 
-    def log_in(self, name: str, password: str, done: Callable[[int, str, int], None]) -> None:
+    def log_in(
+        self, name: str, password: str, peer: Peer, done: Callable[[int, str, int], None]
+    ) -> None:
         """Call done(code, token, user number). The caller must have waited for a read barrier."""
 
 

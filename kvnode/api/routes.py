@@ -6,6 +6,7 @@ message of the matching RPC and goes to the same handler, so both protocols beha
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 
 from kvnode._core.http2.python_calls import PyStreams
@@ -17,6 +18,7 @@ from kvnode.api.http.site import Caller
 from kvnode.api.node import Done, Node
 from kvnode.api.service import RPCS
 from kvnode.base.codes import REQUESTS, Code, Kind
+from kvnode.base.sources import Peer
 
 HANDLERS: dict[int, Handler] = {
     Kind.STATUS: maintenance.status,
@@ -78,9 +80,13 @@ def attach(router: PyStreams, node: Node, caller: Caller) -> Health:
 class NativeReply(Reply):
     """The response side of a native request, which is always unary."""
 
-    def __init__(self, done: Done, user: int) -> None:
+    def __init__(self, done: Done, user: int, peer: Callable[[], Peer]) -> None:
         self.done = done
         self.user = user
+        self._peer = peer
+
+    def peer(self) -> Peer:
+        return self._peer()
 
     def end(self, response: bytes, code: int = Code.OK) -> None:
         if self.open:
@@ -91,6 +97,9 @@ class NativeReply(Reply):
         self.end(refused.detail.encode(), refused.code)
 
 
-def serve_native(node: Node, kind: int, body: bytes, done: Done, user: int) -> None:
+def serve_native(
+    node: Node, kind: int, body: bytes, done: Done, user: int, peer: Callable[[], Peer]
+) -> None:
     """Handle a request of a kind in NATIVE_HANDLERS. `done` is called once, whatever the body."""
-    NativeReply(done, user).handle(REQUESTS[kind].rpc, partial(NATIVE_HANDLERS[kind], node), body)
+    handler = partial(NATIVE_HANDLERS[kind], node)
+    NativeReply(done, user, peer).handle(REQUESTS[kind].rpc, handler, body)

@@ -5,9 +5,12 @@ from __future__ import annotations
 from ipaddress import IPv6Address, IPv6Network
 from typing import Any
 
+Peer = tuple[Any, ...] | str | bytes | None
+"""What `accept` or `getpeername` has returned, or None if the connection is gone."""
 
-def host_of(address: Any) -> str:
-    """Returns the IP address in a result of `accept` or `getpeername`, or "" for a Unix socket."""
+
+def host_of(address: Peer) -> str:
+    """Returns the IP address of a connection, or "" if it has none."""
     if not isinstance(address, tuple):
         return ""
     host: str = address[0]

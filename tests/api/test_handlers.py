@@ -38,7 +38,7 @@ class FakeUsers:
     def names(self, roles: bool) -> list[str]:
         return []
 
-    def log_in(self, name: str, password: str, done) -> None:
+    def log_in(self, name: str, password: str, peer, done) -> None:
         done(Code.AUTH_NOT_ENABLED, "", 0)
 
     def hash_password(self, password: str, done) -> bool:
@@ -250,7 +250,7 @@ def test_invalid_member_urls_are_refused(node, router, urls):
 def native_call(node, kind, request):
     answers = []
     body = request if isinstance(request, bytes) else request.SerializeToString()
-    serve_native(node, kind, body, lambda code, body: answers.append((code, body)), 0)
+    serve_native(node, kind, body, lambda code, body: answers.append((code, body)), 0, lambda: None)
     assert len(answers) == 1
     return answers[0]
 

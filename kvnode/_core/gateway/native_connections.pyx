@@ -19,7 +19,9 @@ Invariants:
 docs/protocol.md specifies the messages.
 """
 
+from contextlib import suppress
 from functools import partial
+from socket import socket as PythonSocket
 
 from libc.errno cimport EAGAIN
 from libc.stdint cimport uintptr_t
@@ -383,6 +385,18 @@ cdef class Conns(ResponseWriter):
     def is_open(self, uint32_t number, uint32_t generation) -> bool:
         """Returns whether this connection can still get responses."""
         return self.find(number, generation) != NULL
+
+    def peer(self, uint32_t number, uint32_t generation):
+        """Returns the client's address as `getpeername` does, or None if it is gone."""
+        cdef NativeSocket client = self.socket_of[number]
+        self.sockets.poll()
+        if self.conns[number].generation == generation and client.fd >= 0:
+            with suppress(OSError):
+                borrowed = PythonSocket(fileno=client.fd)
+                try:
+                    return borrowed.getpeername()
+                finally:
+                    borrowed.detach()
 
     def evict(self, uint32_t number) -> None:
         """Disconnects a client, because the gateway is out of memory."""

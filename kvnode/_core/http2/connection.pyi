@@ -5,6 +5,7 @@ from typing import Final
 from kvnode._core.gateway.admission import Admission
 from kvnode._core.gateway.memory_accounts import Accounts
 from kvnode._core.http2.python_calls import PyStreams
+from kvnode.base.sources import Peer
 
 class Http2(PyStreams):
     buffer: Final[bytearray]
@@ -33,8 +34,10 @@ class Http2(PyStreams):
     def tick(self) -> None: ...
 
 class Connection(asyncio.BufferedProtocol):
+    peer: Final[Peer]
     def __init__(
-        self, http2: Http2, transport: asyncio.Transport, web: bool = False, name: bytes = b""
+        self, http2: Http2, transport: asyncio.Transport, web: bool = False, name: bytes = b"",
+        peer: Peer = None,
     ) -> None: ...
     def received(self, data: bytes) -> None: ...
     def throttle(self) -> int: ...

@@ -83,6 +83,10 @@ cdef enum:
     SWEEP_US = 400000
     IDLE_PING_US = 7200000000
 
+OLD_CLIENT = ("a call was refused: etcd's Go client 3.5.0 sends an invalid :authority header "
+              "(#initially=...). Rebuild the program with client 3.5.1 or newer, or let it connect "
+              "through `etcd grpc-proxy`")
+
 cdef const char **STATUS_TEXT = [
     b"0", b"1", b"2", b"3", b"4", b"5", b"6", b"7", b"8", b"9", b"10", b"11", b"12", b"13", b"14",
     b"15", b"16"]
@@ -125,6 +129,19 @@ cdef int cb_header(nghttp2_session *session, const nghttp2_frame *frame, const u
         return 0
     try:
         return (<Connection> user).on_header(s, kv_slice(name, n), kv_slice(value, m))
+    except BaseException as error:
+        return defer_error(user, error)
+
+
+cdef int cb_error(nghttp2_session *session, int code, const char *text, size_t n,
+                  void *user) noexcept:
+    """Explains a refusal whose client sees only PROTOCOL_ERROR. nghttp2 can't be made to accept
+    this header while it validates any, and it reports the header only in this text."""
+    try:
+        if b"name: [:authority], value: [#initially=" in text[:n]:
+            connection_errors.log.warning(
+                OLD_CLIENT, extra={"fields": {"remote-addr": (<Connection> user).peer}})
+        return 0
     except BaseException as error:
         return defer_error(user, error)
 
@@ -216,6 +233,7 @@ if nghttp2_session_callbacks_new(&callbacks) or nghttp2_option_new(&option):
     raise MemoryError
 nghttp2_session_callbacks_set_on_begin_headers_callback(callbacks, cb_begin_headers)
 nghttp2_session_callbacks_set_on_header_callback(callbacks, cb_header)
+nghttp2_session_callbacks_set_error_callback2(callbacks, cb_error)
 nghttp2_session_callbacks_set_on_frame_recv_callback(callbacks, cb_frame)
 nghttp2_session_callbacks_set_on_data_chunk_recv_callback(callbacks, cb_data)
 nghttp2_session_callbacks_set_on_stream_close_callback(callbacks, cb_close)
@@ -402,13 +420,14 @@ cdef class Connection:
     """One HTTP/2 connection, as an asyncio BufferedProtocol.
 
     With `web` it also serves requests that are not gRPC calls (web_calls). `name` is the user that
-    the client's certificate names.
+    the client's certificate names, and `peer` is its address.
     """
 
     cdef Http2 http2
     cdef nghttp2_session *session      # NULL once the connection is lost
     cdef object transport
     cdef bytes name
+    cdef readonly object peer
     cdef bint web
     cdef Holder holder
     cdef Account *account
@@ -445,7 +464,8 @@ cdef class Connection:
     cdef bytes last_path
     cdef Route *last_route
 
-    def __cinit__(self, Http2 http2 not None, transport, bint web=False, bytes name not None=b""):
+    def __cinit__(self, Http2 http2 not None, transport, bint web=False, bytes name not None=b"",
+                  peer=None):
         cdef nghttp2_settings_entry[3] settings = [
             nghttp2_settings_entry(NGHTTP2_SETTINGS_INITIAL_WINDOW_SIZE, STREAM_WINDOW),
             nghttp2_settings_entry(NGHTTP2_SETTINGS_MAX_HEADER_LIST_SIZE, http2.header_bytes_max),
@@ -454,6 +474,7 @@ cdef class Connection:
         self.http2 = http2
         self.transport = transport
         self.name = name
+        self.peer = peer
         self.web = web and http2.web_route != NULL
         self.resets_left = RESETS_BURST
         self.read_us = self.resets_us = http2.now()

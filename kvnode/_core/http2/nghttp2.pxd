@@ -56,6 +56,8 @@ cdef extern from "<nghttp2/nghttp2.h>":
     ctypedef int (*nghttp2_on_header_callback)(
         nghttp2_session *, const nghttp2_frame *, const uint8_t *, size_t, const uint8_t *, size_t,
         uint8_t, void *) noexcept
+    ctypedef int (*nghttp2_error_callback2)(
+        nghttp2_session *, int, const char *, size_t, void *) noexcept
     ctypedef int (*nghttp2_send_data_callback)(
         nghttp2_session *, nghttp2_frame *, const uint8_t *, size_t, nghttp2_data_source *,
         void *) noexcept
@@ -74,6 +76,8 @@ cdef extern from "<nghttp2/nghttp2.h>":
         nghttp2_session_callbacks *, nghttp2_on_frame_recv_callback)
     void nghttp2_session_callbacks_set_on_header_callback(
         nghttp2_session_callbacks *, nghttp2_on_header_callback)
+    void nghttp2_session_callbacks_set_error_callback2(
+        nghttp2_session_callbacks *, nghttp2_error_callback2)
     void nghttp2_session_callbacks_set_send_data_callback(
         nghttp2_session_callbacks *, nghttp2_send_data_callback)
 

@@ -69,6 +69,16 @@ cdef class PyCall:
         """The calling user (gateway/admission), or 0 for an anonymous call."""
         return self.method.streams.user(self.call)
 
+    @property
+    def peer(self):
+        """The client's address as `getpeername` returns it, or None once the call has ended."""
+        cdef Stream *s = self.method.streams.find(self.call)
+        if s == NULL:
+            return None
+        if s.conn != NULL:
+            return (<object> s.conn).peer
+        return getattr((<PyStreams> self.method.streams).local_clients[s.call.number], "peer", None)
+
     def send_window(self) -> int:
         """Returns the bytes that the call can still accept. If <= 0, wait for on_writable."""
         return self.method.streams.space(self.call)
@@ -219,6 +229,7 @@ cdef class LocalCall(LocalClient):
     cdef bint paused
     cdef bint draining
     cdef readonly bint done
+    cdef readonly object peer
 
     def send(self, bytes message not None) -> None:
         """Sends one request message."""
@@ -300,15 +311,17 @@ cdef class PyStreams(Streams):
                    metadata=True)
 
     def open_local(self, str path not None, on_message, on_end, dict metadata=None,
-                   uint32_t user=0) -> LocalCall:
+                   uint32_t user=0, peer=None) -> LocalCall:
         """Calls a routed method as `user`, or as the owner of a token in `metadata`.
 
+        `peer` is the address of the client for which the call is made.
         Flushes call `on_message(bytes)` for each response and finally `on_end(status, text)`.
         """
         cdef LocalCall c = LocalCall()
         c.on_message = on_message
         c.on_end = on_end
         c.chunks = []
+        c.peer = peer
         c.holder = Holder(self.accounts, c.evict)
         cdef Stream *s = c.start(self, path.encode(), c.holder.account)
         if s != NULL:

@@ -3,11 +3,13 @@ from typing import Final
 
 from kvnode._core.http2.calls import Methods
 from kvnode._core.http2.connection import Http2
+from kvnode.base.sources import Peer
 
 class WebCall:
     method: Final[str]
     target: Final[bytes]
     name: Final[bytes]
+    peer: Final[Peer]
     headers: Final[list[tuple[bytes, bytes]]]
     whole: Final[bool]
     gone: Final[bool]

@@ -267,6 +267,8 @@ CLIENTS_ENDED = Counter(
     "Clients disconnected for holding too much memory or ignoring errors.")
 LOGINS_REFUSED = Counter(
     "kvnode_logins_refused_total", "Logins refused for a wrong user name or password.")
+LOGINS_DROPPED = Counter(
+    "kvnode_logins_dropped_total", "Logins refused unchecked, because too many were waiting.")
 CONNECTION_ERRORS = Counter(
     "kvnode_connection_errors_total",
     "Errors that ended a call or a connection of a client or peer.")

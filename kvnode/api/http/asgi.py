@@ -1,6 +1,7 @@
 """ASGI types, and the request and response helpers that all HTTP endpoints share.
 
-Each scope has a "holder": the `Holder` that is charged for the memory of the request.
+Each scope has a "holder": the `Holder` that is charged for the memory of the request. Its
+"client" is the address of the connection.
 """
 
 from __future__ import annotations

@@ -66,6 +66,7 @@ class Connection(asyncio.Protocol):
         self.body_bytes_max = body_bytes_max(site.config)
         self.scheme = "https" if transport.get_extra_info("sslcontext") else "http"
         self.user = named_user(site.config.client_cert_auth, transport.get_extra_info("peercert"))
+        self.peer = transport.get_extra_info("peername")
         cost = limits.CONNECTION_BYTES if self.scheme == "http" else limits.TLS_CONNECTION_BYTES
         self.holder = Holder(site.accounts, transport.abort, cost)
         self.buffered = 0
@@ -270,7 +271,7 @@ class Connection(asyncio.Protocol):
         keep_alive = b"keep-alive" in connection if http10 else b"close" not in connection
         expects = self.reader.they_are_waiting_for_100_continue and (length > 0 or chunked)
         scope = http_scope(self.scheme, request.method.decode(), target, headers, self.user)
-        scope["holder"] = self.holder
+        scope.update(client=self.peer, holder=self.holder)
         self.exchange = Exchange(self, scope, http10, keep_alive, expects)
         spawn(self.exchange.run(app, request_cost(target, headers)))
 
@@ -290,7 +291,7 @@ class Connection(asyncio.Protocol):
         """Start the WebSocket protocol. It parses the headers again, and resumes reading."""
 
         async def app(scope: Scope, receive: Receive, send: Send) -> None:
-            scope.update(common_name=self.user, holder=self.holder)
+            scope.update(common_name=self.user, client=self.peer, holder=self.holder)
             await self.app(scope, receive, send)
 
         self.connections.discard(self)

@@ -78,6 +78,7 @@ async def serve(call: WebCall, app: App, accounts: Accounts) -> None:
     metrics.HTTP_REQUESTS.add()
     exchange = Exchange(call)
     scope = http_scope("https", call.method, call.target, call.headers, call.name.decode())
+    scope["client"] = call.peer
     scope["holder"] = holder = Holder(accounts, exchange.abort)
     holder.add(request_cost(call.target, call.headers))
     try:

@@ -305,7 +305,8 @@ class JsonCall:
     async def invoke(self, request: bytes) -> bytes:
         """Return the response of a unary call. Raises Refused or DisconnectedError."""
         if self.rpc.name not in WAITING:
-            return await invoke(self.site, self.rpc.path, request, self.metadata, self.timeout)
+            return await invoke(self.site, self.rpc.path, request, self.metadata, self.timeout,
+                                peer=self.scope["client"])
         responses: asyncio.Queue[bytes] = asyncio.Queue()
         await self.relay(only(request), responses.put)
         if responses.empty():

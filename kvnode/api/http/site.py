@@ -19,6 +19,7 @@ from kvnode.api.errors import Refused
 from kvnode.api.node import Done, Facts
 from kvnode.base.codes import Grpc
 from kvnode.base.config import Config
+from kvnode.base.sources import Peer
 
 DEADLINE = "context deadline exceeded"
 TIMEOUT_SECONDS_MIN = 1e-6      # a shorter timeout expires immediately, as it does over gRPC
@@ -66,7 +67,7 @@ class AsyncCall:
 
     def __init__(
         self, caller: Caller, path: str, metadata: dict[str, str] | None = None, user: int = 0,
-        queue_bytes: float = math.inf,
+        queue_bytes: float = math.inf, peer: Peer = None,
     ) -> None:
         self.request_turn = caller.request_turn
         self.queue_bytes = queue_bytes
@@ -75,7 +76,7 @@ class AsyncCall:
         self.paused = self.interrupted = False
         self.status: tuple[Grpc, str] | None = None
         self.changed = asyncio.Event()
-        self.call = caller.open_local(path, self._on_message, self._on_end, metadata, user)
+        self.call = caller.open_local(path, self._on_message, self._on_end, metadata, user, peer)
         self.request_turn()
 
     def _on_message(self, message: bytes) -> None:
@@ -129,12 +130,12 @@ class AsyncCall:
 
 async def invoke(
     caller: Caller, path: str, request: bytes, metadata: dict[str, str] | None = None,
-    timeout: float | None = None, user: int = 0,
+    timeout: float | None = None, user: int = 0, peer: Peer = None,
 ) -> bytes:
     """Call a unary RPC and return its response. Raises Refused, also after `timeout` seconds."""
     if timeout is not None and timeout < TIMEOUT_SECONDS_MIN:
         raise Refused(Grpc.DEADLINE_EXCEEDED, DEADLINE)
-    with closing(AsyncCall(caller, path, metadata, user)) as call:
+    with closing(AsyncCall(caller, path, metadata, user, peer=peer)) as call:
         call.send(request)
         call.half_close()
         try:

@@ -139,7 +139,8 @@ class ProtocolSniffer(asyncio.BufferedProtocol):
         transport.set_write_buffer_limits(WRITE_HIGH, WRITE_LOW)
         tls, certificate = port.certificates, transport.get_extra_info("peercert")
         user = named_user(tls.options.cert_auth, certificate) if tls else ""
-        connection = Connection(listener.http2, transport, web=bool(tls), name=user.encode())
+        connection = Connection(listener.http2, transport, web=bool(tls), name=user.encode(),
+                                peer=transport.get_extra_info("peername"))
         transport.set_protocol(connection)
         connection.received(self.first)
 

@@ -74,6 +74,7 @@ class Handshake:
             # The client can request the status. For anything else it must log in again later.
             self.find_session(USER_INVALID)
         else:
+            self.peer = self.conns.peer(self.conn, self.generation)
             self.member.barrier(self.guarded(self.log_in))
 
     def log_in(self, code: int) -> None:
@@ -83,7 +84,7 @@ class Handshake:
         if code:
             self.reject(code, "can't look up the user")
         elif not hello.token:
-            users.log_in(hello.user, hello.password, self.guarded(self.on_login))
+            users.log_in(hello.user, hello.password, self.peer, self.guarded(self.on_login))
         elif user >= USER_OLD:
             self.reject(Code.INVALID_AUTH_TOKEN)
         else:
@@ -210,7 +211,8 @@ class ZmqAdmin:
             elif kind in FRAME_OF:
                 self.leases.submit(kind, body, respond, user)
             elif kind in NATIVE_HANDLERS:
-                serve_native(self.member, kind, body, respond, user)
+                serve_native(self.member, kind, body, respond, user,
+                             partial(self.conns.peer, conn, generation))
             elif kind == Kind.SESSION_CLOSE:
                 self.member.requests.propose(kind, body, respond, user)
             else:

@@ -1,7 +1,7 @@
 """Hashes and checks passwords with bcrypt. Caller: server/gateway/users.
 
 A check deliberately costs about 50 ms of CPU, so it runs in a low-priority thread without the GIL.
-At most PASSWORDS_WAITING_MAX passwords are queued.
+Logins wait in `login_queue`. New passwords, which only root can set, don't wait for them.
 
 Invariants:
   1. A wrong password and an unknown user take the same time.
@@ -14,9 +14,10 @@ import asyncio
 import os
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any
+from functools import partial
 
 from kvnode.base.limits import PASSWORDS_WAITING_MAX
+from kvnode.server.gateway.login_queue import Attempt, LoginQueue
 from kvnode.server.gateway.turns import lower_thread_priority
 
 BYTES_MAX = 72
@@ -30,9 +31,10 @@ class Passwords:
     def __init__(self, loop: asyncio.AbstractEventLoop, cost: int) -> None:
         self.loop = loop
         self.cost = cost if COST_MIN <= cost <= COST_MAX else COST_DEFAULT
-        self.waiting = 0
-        workers = max(1, (os.cpu_count() or 2) // 2)    # they are started on demand
-        self.threads = ThreadPoolExecutor(workers, "passwords", lower_thread_priority)
+        self.logins = LoginQueue()
+        self.hashing = 0
+        self.free_threads = max(1, (os.cpu_count() or 2) // 2)      # they are started on demand
+        self.threads = ThreadPoolExecutor(self.free_threads, "passwords", lower_thread_priority)
         self.dummy_hash = b""
 
     def create_hash(self, password: str, done: Callable[[bytes], None]) -> bool:
@@ -40,13 +42,37 @@ class Passwords:
         encoded = password.encode()
         if len(encoded) > BYTES_MAX:
             raise ValueError("bcrypt: password length exceeds 72 bytes")
-        return self._run(lambda: self._hash(encoded), done)
+        if self.hashing >= PASSWORDS_WAITING_MAX:
+            return False
 
-    def check(self, password: str, stored: bytes | None, done: Callable[[bool], None]) -> bool:
-        """Call done(whether the password matches) later, or return False if the queue is full.
-        `stored` is None for an unknown user."""
-        encoded = password.encode()[:BYTES_MAX]
-        return self._run(lambda: self._check(encoded, stored), done)
+        def hashed(result: asyncio.Future[bytes]) -> None:
+            self.hashing -= 1
+            done(result.result())
+
+        self.hashing += 1
+        self.loop.run_in_executor(self.threads, self._hash, encoded).add_done_callback(hashed)
+        return True
+
+    def check(self, attempt: Attempt) -> None:
+        """Call `attempt.done`, now or later. Its password has at most BYTES_MAX bytes."""
+        dropped = self.logins.add(attempt)
+        self._check_next()
+        if dropped is not None:
+            dropped.done(None)
+
+    def _check_next(self) -> None:
+        if self.free_threads and self.logins.size:
+            self.free_threads -= 1
+            attempt = self.logins.take()
+            self.loop.run_in_executor(
+                self.threads, self._check, attempt.password, attempt.stored,
+            ).add_done_callback(partial(self._on_checked, attempt))
+
+    def _on_checked(self, attempt: Attempt, result: asyncio.Future[bool]) -> None:
+        self.free_threads += 1
+        self.logins.checked(attempt, result.result())
+        self._check_next()
+        attempt.done(result.result())
 
     def _hash(self, password: bytes) -> bytes:
         import bcrypt
@@ -62,14 +88,3 @@ class Passwords:
             return bcrypt.checkpw(password, stored or self.dummy_hash) and stored is not None
         except ValueError:
             return False    # a client stored something that is not a bcrypt hash
-
-    def _run(self, work: Callable[[], Any], done: Callable[[Any], None]) -> bool:
-        def finished(future: asyncio.Future[Any]) -> None:
-            self.waiting -= 1
-            done(future.result())
-
-        if self.waiting >= PASSWORDS_WAITING_MAX:
-            return False
-        self.waiting += 1
-        self.loop.run_in_executor(self.threads, work).add_done_callback(finished)
-        return True

@@ -17,8 +17,10 @@ from kvnode._core.shared.counters import QUARANTINE, SharedCounters
 from kvnode.base.codes import USER_NOBODY, USER_UNKNOWN, USER_UNRESOLVED, Code
 from kvnode.base.config import Config
 from kvnode.base.limits import NAME_BYTES_MAX
+from kvnode.base.sources import Peer
 from kvnode.server.gateway.cluster import Cluster
 from kvnode.server.gateway.database_view import DatabaseView
+from kvnode.server.gateway.login_queue import Attempt
 from kvnode.server.gateway.own_requests import OwnRequests
 from kvnode.server.gateway.passwords import BYTES_MAX, Passwords
 from kvnode.server.gateway.stored_users import StoredUsers
@@ -85,7 +87,9 @@ class Users(StoredUsers):
             return found.number if found is not None else USER_UNKNOWN
         return USER_NOBODY
 
-    def log_in(self, name: str, password: str, done: Callable[[int, str, int], None]) -> None:
+    def log_in(
+        self, name: str, password: str, peer: Peer, done: Callable[[int, str, int], None]
+    ) -> None:
         if not self.state()[0]:
             done(Code.AUTH_NOT_ENABLED, "", 0)
             return
@@ -93,8 +97,11 @@ class Users(StoredUsers):
         name, password = name[: NAME_BYTES_MAX + 1], password[:BYTES_MAX]
         found = self.user(name)
 
-        def checked(good: bool) -> None:
-            if found is not None and found.record.options.no_password:
+        def checked(good: bool | None) -> None:
+            if good is None:
+                metrics.LOGINS_DROPPED.add()
+                done(Code.TOO_MANY_REQUESTS, "", 0)
+            elif found is not None and found.record.options.no_password:
                 metrics.LOGINS_REFUSED.add()
                 done(Code.NO_PASSWORD_USER, "", 0)
             elif not good or found is None:
@@ -108,14 +115,14 @@ class Users(StoredUsers):
         def issued(code: int, token: str, number: int) -> None:
             latest = self.user(name)
             if latest is not None and latest.number != number:
-                self.log_in(name, password, done)       # the password has changed meanwhile
+                self.log_in(name, password, peer, done)     # the password has changed meanwhile
             else:
                 done(code, token, number)
 
         stored = found.record.password if found is not None else None
         on_checked = guarded(checked, lambda: done(Code.UNAVAILABLE, "", 0))
-        if not self.passwords.check(password, stored or None, on_checked):
-            done(Code.TOO_MANY_REQUESTS, "", 0)
+        self.passwords.check(
+            Attempt(peer, name, password.encode()[:BYTES_MAX], stored or None, on_checked))
 
     def hash_password(self, password: str, done: Callable[[bytes], None]) -> bool:
         def hashed(result: bytes) -> None:

@@ -25,6 +25,7 @@ from kvnode.base.errors import ConfigError
 from kvnode.proto import auth_pb2 as authpb
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.server.gateway.jwt_tokens import METHODS, Keys, SignedTokens, parse_options
+from kvnode.server.gateway.login_queue import Attempt
 from kvnode.server.gateway.passwords import Passwords
 from kvnode.server.gateway.tokens import SimpleTokens, digest
 
@@ -213,17 +214,19 @@ def test_passwords() -> None:
     async def run() -> None:
         made, loop = Passwords(asyncio.get_running_loop(), 4), asyncio.get_running_loop()
 
-        async def ask(work: Any, *given: Any) -> Any:
+        async def check(password: str, stored: bytes | None) -> Any:
             done = loop.create_future()
-            assert work(*given, done.set_result)
+            made.check(Attempt(None, "al", password.encode(), stored, done.set_result))
             return await done
 
-        stored = await ask(made.create_hash, "é" * 36)
+        hashed = loop.create_future()
+        assert made.create_hash("é" * 36, hashed.set_result)
+        stored = await hashed
         assert stored.startswith(b"$2a$04$")
-        assert await ask(made.check, "é" * 36, stored)
-        assert not await ask(made.check, "e", stored)
-        assert not await ask(made.check, "e", None) and made.dummy_hash
-        assert not await ask(made.check, "e", b"no hash")
+        assert await check("é" * 36, stored)
+        assert not await check("e", stored)
+        assert not await check("e", None) and made.dummy_hash
+        assert not await check("e", b"no hash")
         with pytest.raises(ValueError, match="72 bytes"):
             made.create_hash("x" * 73, print)
 
