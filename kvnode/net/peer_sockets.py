@@ -16,6 +16,7 @@ Invariants:
      is logged and skipped. libzmq gets no host names, because its thread would block in DNS.
   5. A member that lags can respond to members that were added meanwhile, because each PING has its
      sender's URLs. Otherwise it could never catch up while one of those is the leader.
+     Such a newcomer is forgotten when its PINGs stop, so made-up ones don't keep the slots.
   6. A connection that moves PART_BYTES in DEAD_MS stays open. libzmq sees life only in complete
      parts of a message, so a large payload is sent in parts.
 
@@ -64,6 +65,7 @@ DEAD_MS = 4000
 CONNECT_TIMEOUT_MS = 2000
 REFUSED_US = 1_000_000
 ACCEPTED_MAX = 1000
+NEWCOMER_ROUNDS = 10        # of this member's pings, without one from the newcomer
 URLS_MAX = 8        # per member; further URLs are not used, because each costs descriptors
 ADDRESS_ROUNDS = 5  # calls of `ping` before the next address of a name is tried
 ROUND_TRIP_US_MAX = 600_000_000
@@ -214,6 +216,7 @@ class PeerNet(PeerLinks):
         self._peers: dict[int, _PeerSockets] = {}
         self._urls: Mapping[int, Sequence[str]] = {}        # from the member table
         self._newcomers: dict[int, Sequence[str]] = {}      # from their own PINGs
+        self._missed_pings: dict[int, int] = {}             # of the newcomers
         self._logged: set[str] = set()
         self._senders = Senders(cluster, member)
         self._format = 1
@@ -324,6 +327,7 @@ class PeerNet(PeerLinks):
     def ping(self) -> None:
         """Sends PING to each connected member, to measure round-trip times for the metrics. Looks
         up the names of the others again, because they may have moved. Call it once a second."""
+        self._forget_silent_newcomers()
         for peer in self._peers.values():
             if not peer.reached:
                 peer.rounds += 1
@@ -333,9 +337,17 @@ class PeerNet(PeerLinks):
         for member in self.reached():
             self.send(member, PeerFrame.PING, ping, urgent=True)
 
+    def _forget_silent_newcomers(self) -> None:
+        self._missed_pings = {m: self._missed_pings.get(m, 0) + 1 for m in self._newcomers}
+        if silent := [m for m, missed in self._missed_pings.items() if missed > NEWCOMER_ROUNDS]:
+            for member in silent:
+                del self._newcomers[member]
+            self.set_members(self._urls)
+
     def on_ping(self, frame: Incoming) -> None:
         """Echoes a PING, and connects to its sender if that is unknown (invariant 5)."""
         ping = Ping.decode(frame.payload)
+        self._missed_pings.pop(frame.sender, None)
         if frame.sender not in self._peers and len(self._peers) < MEMBERS_MAX:
             for row in decode_members(ping.table):
                 if row.id == frame.sender and row.peer_urls:

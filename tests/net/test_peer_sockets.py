@@ -18,9 +18,11 @@ from kvnode._core.net.peer_header import Header, decode_header
 from kvnode.base.errors import ConfigError, DecodeError
 from kvnode.base.versions import FORMAT
 from kvnode.net import peer_sockets
-from kvnode.net.peer_frames import Chunk, ChunkAck, ChunkState, PeerFrame
+from kvnode.net.members import Member, encode_members
+from kvnode.net.peer_frames import Chunk, ChunkAck, ChunkState, PeerFrame, Ping
 from kvnode.net.peer_sockets import PART_BYTES, PeerNet
 from kvnode.net.resolver import Answer
+from tests.support.linear import wait_until
 from tests.support.peer_frames import CLUSTER, SECONDS_MAX, send, wait
 from tests.support.process import free_ports
 from tests.support.slow_link import SlowLink
@@ -119,6 +121,36 @@ def test_a_name_is_looked_up_until_one_of_its_addresses_responds(
             if not select.select([one], [], [], 0.02)[0]:
                 one.ping()
     assert "DNS failed (no response)" in caplog.text
+
+
+def test_newcomers_that_stop_pinging_give_up_their_slots(
+    pair: tuple[PeerNet, PeerNet, dict[int, list[str]]], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(peer_sockets, "MEMBERS_MAX", 4)
+    one, two, urls = pair
+    one.set_members({1: urls[1]})       # it lags, and does not know member 2
+
+    def ping_from(member: int, url: str) -> None:
+        ping = Ping(0, encode_members([Member(member, "", (url,))])).encode()
+        with closing(PeerNet(CLUSTER, member, 1, ())) as sender:
+            sender.set_members({1: urls[1]})
+            send(sender, 1, ping, urgent=True)
+            one.on_ping(*wait(one))
+
+    for made_up in range(100, 105):
+        ping_from(made_up, "http://127.0.0.1:1")
+    for _ in range(peer_sockets.NEWCOMER_ROUNDS + 1):
+        ping_from(2, urls[2][0])
+        one.ping()
+    ping_from(2, urls[2][0])
+    send(one, 2, b"hello")
+    while b"hello" not in [frame.payload for frame in wait(two)]:
+        pass
+    wait_until("the connection", lambda: not one.receive() and one.reached() == [2])
+    for _ in range(peer_sockets.NEWCOMER_ROUNDS + 1):       # a real one keeps its slot
+        ping_from(2, urls[2][0])
+        one.ping()
+        assert one.reached() == [2]
 
 
 def test_every_established_connection_is_reported() -> None:
