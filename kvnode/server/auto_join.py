@@ -137,7 +137,7 @@ def check_cluster(config: Config, layout: Layout, cluster: int) -> None:
     others = [view for view in _other_members(config, layout) if view.cluster != cluster]
     for view in others:     # It counts this request in its metric of mismatches.
         with relay_for(config, layout, [view.url]):
-            request([view.url], Header(PeerFrame.CLUSTER_REQUEST, cluster, 0, 0, 0), b"",
+            request([view.route.url], Header(PeerFrame.CLUSTER_REQUEST, cluster, 0, 0, 0), b"",
                     PeerFrame.CLUSTER, PAUSE_SECONDS, PeerEndpoints(layout.run))
     if refused.exists():
         raise NotYetError(

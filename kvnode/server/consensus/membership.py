@@ -38,6 +38,7 @@ from kvnode._core.raft.types import Role
 from kvnode._core.shared import metrics
 from kvnode.base import versions
 from kvnode.base.codes import Code
+from kvnode.base.config import Config
 from kvnode.base.errors import ConfigError, NewerFormatError, PeerError
 from kvnode.base.ids import MemberID
 from kvnode.base.limits import LEARNERS_JOINING_MAX, MEMBERS_MAX
@@ -106,6 +107,16 @@ def zmq_urls(start: Start, own: Member) -> tuple[str, ...]:
     return reachable_zmq_urls(start.listeners, own.peer_urls, start.config.advertise_client_urls)
 
 
+def warn_if_moved(start: Start, table: MemberTable) -> None:
+    """Log a warning if the flags give this member other peer URLs than the cluster has stored."""
+    row, given = table.members.get(start.member), start.config.initial_advertise_peer_urls
+    if row and given != Config.initial_advertise_peer_urls and set(given) != set(row.peer_urls):
+        log.warning(
+            f"the other members connect to {','.join(row.peer_urls)}, not to {','.join(given)}: "
+            "--initial-advertise-peer-urls counts only for an empty data directory. If this member "
+            "has moved, see docs/operations.md#the-addresses-have-changed")
+
+
 class Membership:
     def __init__(
         self, start: Start, loop: Loop, node: Node, server: Endpoint, gateways: list[Peer],
@@ -153,6 +164,8 @@ class Membership:
                 raise NewerFormatError("this cluster's data", self.table.format, versions.FORMAT)
             if self.table.format > known:
                 log.info(f"all members read format {self.table.format}: it is written from now on")
+        if not self.table_index:
+            warn_if_moved(self.start, self.table)
         self.table_index = index
         self.connect()
         for peer in self.gateways:

@@ -1,0 +1,362 @@
+"""Follows each section of docs/operations.md on a cluster with TLS and passwords.
+
+The shell blocks run as they are written, with this cluster's addresses, ids and paths in place of
+the examples. The tests take the steps that the page gives in prose.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+import signal
+import subprocess
+import sys
+import textwrap
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from itertools import count
+from pathlib import Path
+
+import pytest
+
+from kvnode.base.errors import KvnodeError, RequestError
+from kvnode.client.client import Client
+from kvnode.client.credentials import Credentials
+from tests.support.authority import Authority
+from tests.support.cluster import Cluster, MemberNode
+from tests.support.membership import wait
+from tests.support.paths import ROOT
+from tests.support.process import free_ports
+
+PAGE = (ROOT / "docs/operations.md").read_text()
+BLOCKS = {
+    section.partition("\n")[0]: [
+        textwrap.dedent(block) for block in re.findall(r"```sh\n(.*?)```", section, re.DOTALL)]
+    for section in re.split(r"^##? ", PAGE, flags=re.MULTILINE)[1:]
+}
+EXPORTS, FIRST_LOOK, HEALTH_PAGES = BLOCKS["Handling an outage"]
+LOST_ID, HEALTHY_ID, DATA_DIR = "2f5225878c2ecb2d", "8e9e05c52164694d", "/var/lib/kvnode"
+END_JOBS = "trap 'kill $(jobs -p) 2>/dev/null || true' EXIT\n"
+SECONDS_MAX = 120
+
+slow = pytest.mark.slow(seconds=30)
+
+
+def flag(node: MemberNode, name: str, value: str | None = None) -> str:
+    """Returns a flag's value, after setting it if `value` is given."""
+    at = node.argv.index(name) + 1
+    node.argv[at] = value or node.argv[at]
+    return node.argv[at]
+
+
+class Operator:
+    """Three members, and a shell in `folder`. The clients' certificate names no user."""
+
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+        self.ca, self.peer_ca = Authority(folder), Authority(folder, "peer-ca")
+        server, client = self.ca.server(), self.ca.issue("client")
+        self.credentials = Credentials(self.ca.root.cert, client.cert, client.key)
+        for name in ("ca", "client", "server"):
+            (folder / f"{name}.crt").symlink_to(f"{name}.pem")
+        (folder / "root-password").write_text("secret\n")
+        self.cluster = Cluster(
+            folder, 3, *self.peer_ca.peer_flags(), f"--cert-file={server.cert}",
+            f"--key-file={server.key}", f"--trusted-ca-file={self.ca.root.cert}",
+            "--client-cert-auth", "--bcrypt-cost=4", "--quota-backend-bytes=4000000",
+            scheme="https")
+        self.nodes = self.cluster.nodes
+        for node in self.nodes:
+            flag(node, "--listen-client-urls", f"https://{node.address}")
+            flag(node, "--listen-zmq-urls", "off")
+
+    def client(self, *nodes: MemberNode, **login: str) -> Client:
+        return Client([f"https://{node.address}" for node in nodes or self.nodes], timeout=60,
+                      credentials=self.credentials, **login)
+
+    def root(self, *nodes: MemberNode) -> Client:
+        return self.client(*nodes, user="root", password="secret")
+
+    def start(self) -> None:
+        self.cluster.start()
+        with self.client() as client:
+            client.put("KEY", "the value")
+            client.user_add("root", "secret")
+            client.user_grant_role("root", "root")
+            client.auth_enable()
+        self.ids = {}
+        for node in self.nodes:
+            with self.root(node) as client:     # The read waits until this member has everything.
+                self.ids[node] = f"{client.range('KEY').header.member_id:x}"
+
+    def run(self, block: str, own: dict[str, object] | None = None, check: bool = True) -> str:
+        """Runs a block after the page's exports, and returns its output. It answers yes."""
+        real = {f"10.0.0.{n}:2379": node.address for n, node in enumerate(self.nodes, 1)}
+        real |= {example: str(value) for example, value in (own or {}).items()}
+        script = re.sub("|".join(map(re.escape, real)), lambda m: real[m[0]], EXPORTS + block)
+        path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
+        done = subprocess.run(
+            ["timeout", str(SECONDS_MAX), "bash", "-ec" if check else "-c", END_JOBS + script],
+            cwd=self.folder, input="y\n", text=True, stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            env=os.environ | {"PATH": path, "no_proxy": "*", "KVNODE_COMMAND_TIMEOUT": "60s"})
+        assert not check or done.returncode == 0, f"{script}\n{done.stdout}"
+        return done.stdout
+
+    def metric(self, node: MemberNode, name: str) -> float:
+        """Scrapes a member as Prometheus does, without a login. A missing metric is -1."""
+        page = self.run("curl -sSf --cacert ca.crt --cert client.crt --key client.key "
+                        f"https://{node.address}/metrics")
+        return min(map(float, re.findall(rf"^{name}(?:{{.*}})? (\S+)$", page, re.M)), default=-1)
+
+    def add_again(self, node: MemberNode, remove: bool = False) -> None:
+        """Adds a member with an empty directory, as in "A member is lost"."""
+        (block,) = BLOCKS["A member is lost"]
+        node.kill()
+        shutil.rmtree(node.data_dir, ignore_errors=True)
+        printed = self.run(block if remove else block.splitlines()[-1], {
+            LOST_ID: self.ids[node], " n3 ": f" {flag(node, '--name')} ",
+            "https://10.0.0.3:2380": node.peer_url})
+        flag(node, "--initial-cluster", re.findall(r'ETCD_INITIAL_CLUSTER="(.*)"', printed)[0])
+        flag(node, "--initial-cluster-state", "existing")
+        node.start()
+        with self.root(node) as client:
+            eventually(lambda: not any(row.is_learner for row in client.member_list().members))
+
+    def check_over(self) -> None:
+        """Every member is healthy, votes, accepts a put and has the first key."""
+        self.run(FIRST_LOOK)
+        assert self.run(HEALTH_PAGES).count('"health":"true"') == 3
+        assert not self.run("kvnode alarm list")
+        rows = self.run("kvnode member list").splitlines()
+        assert [", started, " in row and row.endswith("false") for row in rows] == [True] * 3
+        for node in self.nodes:
+            assert any(node.peer_url in row for row in rows)
+            with self.root(node) as client:
+                client.put("again", "1")
+                assert client.get("KEY").value == b"the value"
+
+
+def eventually(condition: Callable[[], object]) -> None:
+    def holds() -> bool:
+        with suppress(KvnodeError):
+            return bool(condition())
+        return False
+
+    wait(holds)
+
+
+def logged(text: str, node: MemberNode) -> None:
+    """Waits for a line that the page names as a symptom."""
+    assert text in " ".join(PAGE.split())
+    node.wait_line(text)
+
+
+@pytest.fixture
+def operator(tmp_path: Path) -> Iterator[Operator]:
+    for tool in ("curl", "openssl"):
+        if not shutil.which(tool):
+            pytest.skip(f"{tool} is missing")
+    made = Operator(tmp_path)
+    try:
+        made.start()
+        yield made
+        made.check_over()
+        made.cluster.stop()
+    finally:
+        made.cluster.kill()
+    made.cluster.fsck()
+
+
+def test_each_section_has_a_test() -> None:
+    """tests/deploy/test_monitoring.py covers the last section."""
+    _, *sections, last = BLOCKS
+    assert last == "Alerts and dashboard"
+    assert {f"test_{name.lower().replace(' ', '_')}" for name in sections} <= globals().keys()
+
+
+@slow
+def test_a_member_is_lost(operator: Operator) -> None:
+    lost, other, _ = operator.nodes     # The first endpoint is down while the commands run.
+    lost.kill()
+    logged("lost TCP streaming connection with remote peer", other)
+    assert operator.metric(other, "etcd_network_active_peers") == 0
+    shutil.rmtree(lost.data_dir)
+    with pytest.raises(RuntimeError, match="has already been bootstrapped"):
+        lost.start()
+    operator.add_again(lost, remove=True)
+
+
+@slow
+def test_the_quorum_is_lost(operator: Operator) -> None:
+    read_a_copy, rebuild = BLOCKS["The quorum is lost"]
+    *lost, survivor = operator.nodes
+    with operator.root(survivor) as client:
+        client.get("KEY")
+        for node in lost:
+            node.kill()
+        wait(lambda: operator.metric(survivor, "etcd_server_has_leader") == 0)
+        logged("this member has no leader", survivor)
+        assert "RAFT NO LEADER" in operator.run(HEALTH_PAGES)
+        assert client.get("KEY", serializable=True).value == b"the value"
+    survivor.kill()
+    own = {DATA_DIR: survivor.data_dir, "12379": free_ports(1)[0]}
+    assert "KEY\nthe value\n" in operator.run(read_a_copy, own)
+    assert "Recovered" in operator.run(rebuild, own)
+    operator.run("kvnode snapshot status before.db")
+    survivor.start()
+    for node in lost:
+        operator.add_again(node)
+
+
+def move(operator: Operator, *nodes: MemberNode) -> None:
+    """Gives these members new peer URLs in the flags of all members."""
+    for node in nodes:
+        node.peer_url = f"https://127.0.0.1:{free_ports(1)[0]}"
+        flag(node, "--listen-peer-urls", flag(node, "--initial-advertise-peer-urls", node.peer_url))
+    members = ",".join(f"{flag(node, '--name')}={node.peer_url}" for node in operator.nodes)
+    for node in operator.nodes:
+        flag(node, "--initial-cluster", members)
+
+
+@pytest.mark.slow(seconds=45)
+def test_the_addresses_have_changed(operator: Operator) -> None:
+    rebuild, update = BLOCKS["The addresses have changed"]
+
+    def store_url(node: MemberNode) -> None:
+        own = {HEALTHY_ID: operator.ids[node], "https://10.0.1.1:2380": node.peer_url}
+        operator.run(update, own)
+
+    one = operator.nodes[1]
+    move(operator, one)
+    store_url(one)
+    one.stop()
+    one.start()
+    operator.check_over()
+
+    operator.cluster.kill()
+    move(operator, *operator.nodes)
+    one.begin()
+    logged("the other members connect to", one)
+    one.kill()
+    own = {f"n{n}.kvnode": node.data_dir for n, node in enumerate(operator.nodes, 1)}
+    assert "addresses have changed" in operator.run(rebuild.replace("--force", ""), own, False)
+    printed = operator.run(rebuild, own)
+    assert "Lost: no acknowledged write" in printed
+    (best,) = [node for node in operator.nodes if f"Start it on {node.data_dir} " in printed]
+    best.start()
+    store_url(best)
+    for node in operator.nodes:
+        if node is not best:
+            operator.add_again(node)
+
+
+@slow
+def test_a_member_belongs_to_another_cluster(operator: Operator) -> None:
+    other, _, restored = operator.nodes
+    restored.stop()
+    names = "--name", "--data-dir", "--initial-cluster", "--initial-advertise-peer-urls"
+    operator.run(f"kvnode snapshot save --data-dir {restored.data_dir} s.db; "
+                 f"rm -r {restored.data_dir}; kvnode snapshot restore s.db "
+                 + " ".join(f"{name}={flag(restored, name)}" for name in names))
+    restored.begin()
+    for node in (restored, other):
+        logged("cluster ID mismatch", node)
+    assert operator.metric(other, "kvnode_cluster_id_mismatches_total") > 0
+    operator.add_again(restored, remove=True)
+
+
+@slow
+def test_the_disk_is_full(operator: Operator) -> None:
+    """This fills the quota. test_full_disks.py fills real disks."""
+    (compact,) = BLOCKS["The disk is full"]
+    with operator.root() as client:
+        with pytest.raises(RequestError, match="database space exceeded"):
+            for number in count():
+                client.put(f"big/{number}", bytes(200_000))
+        eventually(lambda: "ALARM NOSPACE" in operator.run(HEALTH_PAGES))
+        assert "NOSPACE" in operator.run("kvnode alarm list")
+        operator.run(f"kvnode del --prefix big/\n{compact}kvnode defrag")
+        eventually(lambda: operator.run(HEALTH_PAGES).count('"health":"true"') == 3)
+
+
+@slow
+def test_a_certificate_has_expired(operator: Operator) -> None:
+    (end_date,) = BLOCKS["A certificate has expired"]
+    operator.ca.server(days=(-2, -1))
+    wait(lambda: operator.run(HEALTH_PAGES).count("certificate has expired") == 3)
+    assert "certificate verify failed: certificate has expired" in operator.run(
+        "kvnode endpoint health --command-timeout 5s", check=False)
+    assert "notAfter" in operator.run(end_date)
+    operator.ca.server()
+    wait(lambda: "expired" not in operator.run(HEALTH_PAGES))
+
+    operator.ca.issue("client", days=(-2, -1))
+    operator.run(HEALTH_PAGES)
+    logged("a client was refused: certificate has expired", operator.nodes[0])
+    operator.ca.issue("client")
+
+    operator.peer_ca.member(days=(-2, -1))
+    operator.nodes[2].stop()
+    operator.nodes[2].begin()
+    operator.nodes[2].wait_line(
+        f"no connection to {operator.nodes[0].peer_url[8:]}: certificate has expired")
+    operator.peer_ca.member()
+    wait(lambda: operator.nodes[2].ready_seconds > 0)
+
+
+@slow
+def test_it_is_slow(operator: Operator) -> None:
+    (move_leader,) = BLOCKS["It is slow"]
+    section = PAGE[PAGE.index("## It is slow"):PAGE.index("## Data is corrupt")]
+    node = next(n for n in operator.nodes if not operator.metric(n, "etcd_server_is_leader"))
+    for name in re.findall(r"`((?:etcd|grpc|process)_\w+)`", section):
+        wait(lambda name=name: operator.metric(node, f"{name}(?:_count)?") >= 0)
+    operator.run(move_leader, {HEALTHY_ID: operator.ids[node]})
+    wait(lambda: operator.metric(node, "etcd_server_is_leader") == 1)
+
+
+@slow
+def test_data_is_corrupt(operator: Operator) -> None:
+    """The alarm stops the whole cluster, as it does if no majority agrees on the data."""
+    verify, disarm = BLOCKS["Data is corrupt"]
+    intact, *others = operator.nodes
+    with operator.root(intact) as client:
+        client.alarms("ACTIVATE", "CORRUPT")
+    assert "etcdserver: corrupt cluster" in operator.run("kvnode put a b", check=False)
+    assert "CORRUPT" in operator.run("kvnode alarm list")
+    operator.cluster.stop()
+    own = {DATA_DIR: intact.data_dir}
+    operator.run(verify + BLOCKS["The quorum is lost"][1], own)
+    intact.start()
+    operator.run(disarm)
+    for node in others:
+        operator.add_again(node)
+
+
+@slow
+def test_a_process_keeps_dying(operator: Operator) -> None:
+    node = operator.nodes[0]
+    node.kill_process("gateway")
+    logged("a process died, starting it again", node)
+    assert operator.metric(node, "kvnode_process_restarts_total") == 1
+
+
+@slow
+def test_a_process_hangs(operator: Operator) -> None:
+    node = operator.nodes[2]
+    node.signal_processes(signal.SIGSTOP, "applier")
+    logged("a process has made no progress", node)
+    (command,) = re.findall(r"`(ps -o .*?)`", PAGE)
+    assert re.search(r"^T\S* +kvnode: applier", operator.run(command), re.MULTILINE)
+    node.kill()
+    node.start()
+
+
+@slow
+def test_a_backup_is_overdue(operator: Operator) -> None:
+    (backup,) = BLOCKS["A backup is overdue"]
+    assert operator.metric(operator.nodes[2], "kvnode_backup_age_seconds") == -1
+    operator.run(backup, {"/var/backups/kvnode": operator.folder / "backups"})
+    wait(lambda: operator.metric(operator.nodes[2], "kvnode_backup_age_seconds") >= 0)
