@@ -6,7 +6,17 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import NamedTuple
 
-from bench import clusters, console, generator, pipelines, python_clients, quiet, requests, storage
+from bench import (
+    clusters,
+    console,
+    generator,
+    pipelines,
+    python_clients,
+    quiet,
+    requests,
+    sizing,
+    storage,
+)
 from bench.rows import Options, Row
 
 
@@ -56,6 +66,9 @@ LARGE = {
     "pipelines": Group("Configuration pipelines", [pipelines.rows]),
     "console": Group("The console", [console.rows]),
     "idle": Group("Idle servers", [partial(quiet.idle_cpu, members=count) for count in (1, 3)]),
+    "sizing": Group("Under a memory limit", [
+        partial(sizing.under_limit, limit_mib=mib) for mib in (160, 512, 2048)
+    ]),
     "tls": Group("TLS between three members", [clusters.tls]),
     "kubernetes": Group("Kubernetes on three members", [clusters.kubernetes]),
     "generator_memory": Group("The load generator's memory", [generator.memory]),

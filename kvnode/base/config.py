@@ -20,7 +20,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, NamedTuple
 
-from kvnode.base import limits, option_parsers, ports
+from kvnode.base import limits, memory_plan, option_parsers, ports
 from kvnode.base.ciphers import check_suites
 from kvnode.base.durations import parse_duration
 from kvnode.base.errors import ConfigError
@@ -112,6 +112,10 @@ class Config:
         100, "Time between the leader's heartbeats.", between(1, 10_000), unit="ms")
     election_timeout: int = _option(
         1000, "Time without a leader before an election starts.", between(5, 50_000), unit="ms")
+    memory_limit_bytes: int = _size(
+        0, "Memory for the whole node (default: its cgroup's limit; 0 = none). Below 1.7 GiB, it "
+        "lowers the defaults of --memtable-bytes and of the next two flags.", between(0),
+        etcd=False)
     max_client_bytes: int = _size(
         limits.CLIENT_BYTES_DEFAULT, "Memory limit for one client's pending requests and unread "
         "responses. Exceeding it disconnects the client.", between(4 << 20, 64 << 30), etcd=False)
@@ -283,6 +287,30 @@ class Config:
         return not sys.stderr.isatty() if self.log_format == "auto" else self.log_format == "json"
 
     @property
+    def fixed_memory_bytes(self) -> int:
+        """The memory of the node's processes without their buffers."""
+        uses_crypto = self.client_tls.used or self.peer_tls.used or self.auth_token != "simple"
+        return memory_plan.fixed_bytes(self.gateways, uses_crypto)
+
+    @property
+    def buffers(self) -> memory_plan.Buffers:
+        """The sizes that fit --memory-limit-bytes. Flags override those that have one."""
+        if not self.memory_limit_bytes:
+            return memory_plan.Buffers()
+        return memory_plan.buffers_within(self.memory_limit_bytes - self.fixed_memory_bytes)
+
+    @property
+    def one_client_bytes(self) -> int:
+        """The memory that one client may hold. A few of the largest requests always fit."""
+        return max(self.max_client_bytes, 4 * self.max_request_bytes)
+
+    @property
+    def gateway_clients_bytes(self) -> int:
+        """The memory that clients may add to one gateway. The largest request always fits."""
+        share = self.max_all_clients_bytes // self.gateways
+        return max(share, self.max_client_bytes, 16 * self.max_request_bytes)
+
+    @property
     def client_urls(self) -> tuple[str, ...]:
         """All URLs that serve gRPC or HTTP."""
         return *self.listen_client_urls, *self.listen_client_http_urls, *self.listen_metrics_urls
@@ -394,7 +422,23 @@ def complete(settings: Mapping[str, Any]) -> Config:
         quota_backend_bytes=config.quota_backend_bytes or limits.QUOTA_BYTES_DEFAULT,
     )
     _check_together(config)
-    return config
+    return _fit_memory(config, settings)
+
+
+def _fit_memory(config: Config, settings: Mapping[str, Any]) -> Config:
+    """Lowers the defaults to fit the memory limit. Errors: ConfigError if the node can't fit."""
+    least = config.fixed_memory_bytes + memory_plan.BUFFERS_BYTES_MIN
+    if 0 < config.memory_limit_bytes < least:
+        raise ConfigError(
+            f"the memory limit is {config.memory_limit_bytes // limits.MIB} MiB, but this node "
+            f"needs at least {least // limits.MIB} MiB: raise the limit of its container or unit. "
+            "--memory-limit-bytes overrides the limit that the node assumes"
+        )
+    buffers = config.buffers
+    defaults = {"memtable-bytes": buffers.memtable, "max-all-clients-bytes": buffers.clients,
+                "max-client-bytes": buffers.client}
+    unset = defaults.keys() - settings.keys()
+    return dataclasses.replace(config, **{name.replace("-", "_"): defaults[name] for name in unset})
 
 
 def _native_urls(config: Config, explicit: bool) -> tuple[str, ...]:

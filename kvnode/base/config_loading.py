@@ -25,6 +25,7 @@ from kvnode.base.etcd_flags import (
     SECTIONS,
     section_flag,
 )
+from kvnode.base.limits import MIB
 
 CONFIG_FILE = "config-file"
 PREFIXES = ("KVNODE_", "ETCD_")
@@ -69,8 +70,13 @@ def without_secrets(command: Sequence[str]) -> list[str]:
     return shown
 
 
-def load_config(arguments: Sequence[str], environ: Mapping[str, str]) -> Loaded:
-    """Reads all sources. Errors: ConfigError, which names the wrong value and its origin."""
+def load_config(
+    arguments: Sequence[str], environ: Mapping[str, str], cgroup_bytes: int = 0
+) -> Loaded:
+    """Reads all sources. `cgroup_bytes` is the default of --memory-limit-bytes.
+
+    Errors: ConfigError, which names the wrong value and its origin.
+    """
     warnings: list[str] = []
     layers: dict[str, dict[str, Any]] = {"flag": parse_flags(arguments)}
     layers |= _read_variables(environ, warnings)
@@ -80,6 +86,8 @@ def load_config(arguments: Sequence[str], environ: Mapping[str, str]) -> Loaded:
         layers[f"file {path}"] = _read_file(path, warnings)
         if unread:
             warnings.append(f"{', '.join(unread)}: not used, --config-file is read instead")
+    if cgroup_bytes:
+        layers["cgroup"] = {"memory-limit-bytes": cgroup_bytes}
     values: dict[str, Any] = {}
     origin = dict.fromkeys(OPTIONS, "default")
     for name in OPTIONS:
@@ -98,7 +106,20 @@ def load_config(arguments: Sequence[str], environ: Mapping[str, str]) -> Loaded:
             origin[name] = "default, derived"
         elif name in values and not option.acts and values[name] != option.default:
             warnings.append(f"--{name} ({origin[name]}) is kept, but has no effect in this version")
+    _check_memory(config, warnings)
     return Loaded(config, origin, warnings)
+
+
+def _check_memory(config: Config, warnings: list[str]) -> None:
+    """Warns if flags let the node outgrow its memory limit."""
+    clients = config.gateways * config.gateway_clients_bytes
+    buffers = config.buffers._replace(memtable=config.memtable_bytes, clients=clients)
+    most = config.fixed_memory_bytes + buffers.total
+    if 0 < config.memory_limit_bytes < most:
+        warnings.append(
+            f"the memory limit is {config.memory_limit_bytes // MIB} MiB, but under load this node "
+            f"can take {most // MIB} MiB: raise the limit, or lower --memtable-bytes, "
+            "--max-all-clients-bytes, --max-request-bytes or --gateways")
 
 
 def _parse(name: str, raw: object, source: str, warnings: list[str]) -> Any:

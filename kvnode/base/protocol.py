@@ -207,7 +207,7 @@ LIMITS = {
     Limit.HEARTBEAT_MS: "the value of heartbeat_ms in HelloOk",
     Limit.HELLO_MS: "a connection is closed if no HELLO arrives within this time",
     Limit.SILENT_MS: "a connection is closed after this much silence, unless a response is due",
-    Limit.CREDIT_BYTES: "the value of credit_bytes in HelloOk",
+    Limit.CREDIT_BYTES: "credit_bytes in HelloOk, unless the node has less memory for a client",
     Limit.HELLO_BYTES: "most that a client may send before HELLO_OK, and the largest HELLO",
     Limit.PING_BYTES: "largest body of a PING",
 }

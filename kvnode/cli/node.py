@@ -91,10 +91,11 @@ def _split(arguments: list[str]) -> tuple[bool, bool, list[str]]:
 
 
 def _load(arguments: list[str]) -> Any:
+    from kvnode.base.cgroup import memory_limit_bytes
     from kvnode.base.config_loading import load_config
 
     try:
-        return load_config(arguments, os.environ)
+        return load_config(arguments, os.environ, memory_limit_bytes())
     except ConfigError as error:
         raise Fault(str(error), hint="`kvnode serve --help` lists all flags; "
                     "`kvnode config show --origin` shows where values come from") from None

@@ -352,6 +352,8 @@ class Supervisor:
         child.start_at = now + pause
         if child.role in EXPOSED or status == EXIT_NO_SPACE:
             self.heartbeats.excuse(child.title)     # restarting the whole node would not help
+        if status == -signal.SIGKILL and self.config.memory_limit_bytes:
+            fields["hint"] = "the node may have reached its memory limit: see docs/sizing.md"
         log.warning("a process died, starting it again",
                     extra={"fields": fields | {"pause-seconds": pause}})
         metrics.RESTARTS.add()

@@ -13,7 +13,7 @@ Invariants:
  F4 Any other failure is fatal: the disk may have lost what it had accepted.
  F5 Writes wait while the tables have no memory left, so the disk's speed bounds the load.
  F6 Tables get smaller as the disk fills up, so that their flushes normally fit, and so that F8
-    need not count the keys in them.
+    need not count the keys in them. With little memory, they get smaller as the database grows.
  F7 A write that finds the disk full gives back the space that it took.
  F8 New data is refused while a delete of all keys still fits. The file's free pages count as space.
 
@@ -41,7 +41,7 @@ from kvnode._core.storage.paced_writes import PacedWrites
 from kvnode._core.storage.store_txn import TREE_KEYS, TREE_META, StoreError
 from kvnode.base.errors import DiskError
 from kvnode.base.failpoint import hit
-from kvnode.base.limits import FLUSH_SECONDS, MEMTABLE_BYTES_DEFAULT, MIB
+from kvnode.base.limits import FLUSH_PAGES_BYTES, FLUSH_SECONDS, MEMTABLE_BYTES_DEFAULT, MIB
 from kvnode.storage import flushed
 from kvnode.storage.disk_space import DiskSpace, Shortage
 from kvnode.storage.files import DiskFullError
@@ -79,10 +79,17 @@ RECOVERY_PART = 4           # writes resume with this part of the reserve to spa
 
 @dataclass(frozen=True)
 class Policy:
-    """All tables together take at most `memory_bytes`. A change is flushed after `seconds`."""
+    """All tables together take at most `memory_bytes`, and the pages that a flush changes take
+    `pages_bytes`. A change is flushed after `seconds`."""
 
     seconds: float = FLUSH_SECONDS
     memory_bytes: int = MEMTABLE_BYTES_DEFAULT
+    pages_bytes: int = FLUSH_PAGES_BYTES
+
+    @property
+    def has_little_memory(self) -> bool:
+        """Whether a commit can outgrow `pages_bytes` before LMDB starts to write pages early."""
+        return self.pages_bytes < FLUSH_PAGES_BYTES
 
 
 class Database(Protocol):
@@ -198,13 +205,13 @@ class Flusher:
     """
 
     def __init__(
-        self, store: LayeredStore, database: Database, index: int, seconds: float,
+        self, store: LayeredStore, database: Database, index: int, policy: Policy,
         thread: Worker[int], clock: Callable[[], float] = time.monotonic,
     ) -> None:
         self.store = store
         self.database = database
         self.index = index
-        self.seconds = seconds
+        self.policy = policy
         self.thread = thread
         self.clock = clock
         self.table_bytes = int(store.memory_bytes * TABLE_PART)
@@ -239,7 +246,7 @@ class Flusher:
         self._room_bytes -= log_bytes
         self._committed_at = self.clock()
         if self._due_at is None:
-            self._due_at = self._committed_at + self.seconds
+            self._due_at = self._committed_at + self.policy.seconds
 
     def request(self, then: Callable[[], None]) -> None:
         """Flushes all that has been committed so far. A later poll() calls `then`."""
@@ -338,6 +345,8 @@ class Flusher:
             # Free pages may be too scattered for large values, and the log can't use them.
             self._room_bytes = min(room, 2 * free - reserve)
         budget = (free - reserve // 2) // 2     # for each of two tables
+        if self.policy.has_little_memory:
+            budget = min(budget, self.policy.pages_bytes)
         if_all_is_copied = (budget - used) // NEW_FACTOR
         fitting = max(if_all_is_copied, budget // (NEW_FACTOR + COPIED_FACTOR))
         for_keys = max(self._room_bytes, reserve // RECOVERY_PART)

@@ -152,7 +152,7 @@ class Opened:
                 database, self.registry, self.generation, self.policy.memory_bytes, random_u64())
             self.flusher = Flusher(
                 self.store, LmdbDatabase(database, self.folder, DiskSpace(str(self.root))),
-                layout.require_flushed(self.folder).index, self.policy.seconds,
+                layout.require_flushed(self.folder).index, self.policy,
                 Worker("flush", FLUSH_NICE))
             on_error.pop_all()
         fcntl.flock(use, fcntl.LOCK_SH)

@@ -196,7 +196,7 @@ class Opened:
         self.store = LayeredStore(
             database.store, member.layout.memtables, generation, policy.memory_bytes, seed)
         thread: Any = FlushThread(process)
-        self.flusher = Flusher(self.store, database, database.flushed, policy.seconds, thread,
+        self.flusher = Flusher(self.store, database, database.flushed, policy, thread,
                                lambda: member.own_clock() / SECOND)
         member.resources.callback(self.store.close)
         member.resources.callback(self.flusher.close)

@@ -53,6 +53,8 @@ class Peak:
 
     rss: int = 0
     pss_anon: int = 0
+    unevictable: int = 0
+    """Anonymous and shared memory. The OOM killer acts when this reaches a limit."""
 
 
 _block_reservation = contextlib.ExitStack()
@@ -270,6 +272,7 @@ class Server:
                 with contextlib.suppress(OSError):
                     now = self.memory()
                     peak.pss_anon = max(peak.pss_anon, now.pss_anon)
+                    peak.unevictable = max(peak.unevictable, now.pss_anon + now.pss_shmem)
                     peak.rss = max(peak.rss, now.rss)
                 if ended.wait(seconds):
                     return

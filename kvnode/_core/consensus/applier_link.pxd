@@ -13,7 +13,7 @@ cdef class ApplierLink:
     cdef uint64_t sent_term                 # of the entry at `sent_index`, or 0 if unknown
     cdef public size_t backlog_max
     cdef object unapplied                   # (last index, bytes) of each frame of entries
-    cdef size_t unapplied_bytes
+    cdef size_t unapplied_bytes, unapplied_max
 
     cpdef on_applied(self, uint64_t index)
     cpdef bint can_feed(self)

@@ -6,7 +6,7 @@
 
 A small entry is *deferred*: it waits for its commit, so that one frame carries both. If another
 entry follows first, both are sent uncommitted. Entries are sent while less than `backlog_max` bytes
-are queued on the link, and less than UNAPPLIED_BYTES wait in the applier, as they do while its
+are queued on the link, and less than `unapplied_max` wait in the applier, as they do while its
 memtables are full. They are read from the log whether they are durable or not.
 
 Invariants:
@@ -25,11 +25,9 @@ from kvnode._core.bytes.buf cimport kv_store_u64
 from kvnode._core.raft.codec import encode_entries
 from kvnode.base.codes import FEED_FRAME
 from kvnode.base.failpoint import armed, hit
-from kvnode.base.limits import MIB
+from kvnode.base.limits import MIB, QUEUE_BYTES
 
 SEND_BYTES = 4 * MIB
-BACKLOG_BYTES = 32 * MIB
-UNAPPLIED_BYTES = 64 * MIB
 RETRY_SECONDS = 0.002
 cdef dict ARMED = armed
 
@@ -45,10 +43,11 @@ cdef inline object last_of(entries):
 cdef class ApplierLink:
     """Consensus' end of the link to the applier. It outlives restarts of the applier."""
 
-    def __init__(self, server, loop):
+    def __init__(self, server, loop, size_t unapplied_max=QUEUE_BYTES):
         self.server = server
         self.loop = loop
-        self.backlog_max = BACKLOG_BYTES
+        self.unapplied_max = unapplied_max
+        self.backlog_max = unapplied_max // 2
         self.deferred = []
         self.unapplied = deque()
 
@@ -76,7 +75,7 @@ cdef class ApplierLink:
 
     cdef bint has_space(self) except -1:
         return (<size_t> self.peer.backlog < self.backlog_max
-                and self.unapplied_bytes < <size_t> UNAPPLIED_BYTES)
+                and self.unapplied_bytes < self.unapplied_max)
 
     cpdef rewind(self, uint64_t first):
         """Forgets the entries from index `first` on, because the log has replaced them."""

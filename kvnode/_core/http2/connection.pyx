@@ -73,6 +73,7 @@ cdef enum:
     STREAM_WINDOW = 1048576
     NARROW_WINDOW = 2048
     CONN_WINDOW = 8388608
+    CONN_WINDOW_PART = 8           # of a client's memory, if that is less
     RESETS_BURST = 2000
     RESETS_PER_SECOND = 200
     USELESS_FRAMES_MAX = 10000
@@ -485,7 +486,9 @@ cdef class Connection:
         self.account = self.holder.account
         http2.conns[self] = None
         nghttp2_submit_settings(self.session, NGHTTP2_FLAG_NONE, settings, 3)
-        nghttp2_session_set_local_window_size(self.session, NGHTTP2_FLAG_NONE, 0, CONN_WINDOW)
+        # A client may send this much before it learns that it must wait.
+        window = min(http2.accounts.one_max // CONN_WINDOW_PART, <int64_t> CONN_WINDOW)
+        nghttp2_session_set_local_window_size(self.session, NGHTTP2_FLAG_NONE, 0, window)
         self.throttle()
         if http2.draining:
             self.start_shutdown()

@@ -8,6 +8,7 @@ Callers: server/applier/applier and its helpers.
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable
 from typing import TypeVar
 
@@ -25,6 +26,8 @@ from kvnode.state.members import MemberTable
 from kvnode.storage.files import DiskFullError
 from kvnode.storage.flushed import APPLIED, applied_position
 from kvnode.storage.store import Opened
+
+log = logging.getLogger("applier")
 
 _TYPE_OFFSET = 16   # in an entry's header
 
@@ -91,6 +94,9 @@ class OpenState:
 
     def _bypass(self, transaction: Callable[[Machine], Result]) -> Result:
         store, flusher = self.opened.store, self.opened.flusher
+        if flusher.policy.has_little_memory:
+            log.warning("a write is too large for the memtables, and may need 400 bytes of memory "
+                        "per key. If the node is killed now, raise its memory limit")
         try:
             hit("bypassing")
             result = store.bypass(lambda: self._write_to_database(transaction))

@@ -33,7 +33,7 @@ class Outside:
         self.open_database = lambda: open_for_write(
             root,
             config.quota_backend_bytes,
-            Policy(config.flush_interval, config.memtable_bytes),
+            Policy(config.flush_interval, config.memtable_bytes, config.buffers.flush_pages),
             ReaderTables(layout.run, layout.tables),
             layout.memtables,
         )

@@ -96,7 +96,7 @@ class Consensus:
         self.had_leader = False
         self.pace = Pace(config.heartbeat_interval * 1000, loop.clock_us())
         self.space = SpaceWatch(config.quota_backend_bytes, start.member, self.is_absent)
-        self.applier = applier = ApplierLink(server, loop)
+        self.applier = applier = ApplierLink(server, loop, config.buffers.queue)
         self.members = members = MemberLinks(loop, outside.peers, node.report_gone)
         self.handover = Handover(node, loop)
         self.disk = DiskWatch(wal, outside.space(), counters, node, members)

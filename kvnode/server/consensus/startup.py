@@ -23,6 +23,7 @@ from kvnode._core.storage.layered_store import LayeredStore
 from kvnode.base.clock import random_u64
 from kvnode.base.errors import CorruptionError
 from kvnode.base.ids import Index, MemberID, Term
+from kvnode.base.limits import MIB
 from kvnode.net.frames import QUARANTINED, Frame, Hello, Role
 from kvnode.net.link import Endpoint, Message
 from kvnode.net.peer_endpoints import PeerEndpoints
@@ -172,6 +173,8 @@ def make_node(start: Start, wal: Log, hello: Hello, rng: random.Random) -> Node:
             applied=Index(applied),
             election_ticks=ticks,
             pre_vote=config.pre_vote,
+            tail_bytes_max=config.buffers.queue,
+            window_bytes_max=max(MIB, config.buffers.queue // 4),
             read_lease=config.read_lease,
             lease_drift_ticks=lease_drift_ticks(ticks),
         )

@@ -179,7 +179,7 @@ class Gateway:
         self.consensus.connect()
         self.applier.connect()
         self.native.run()
-        limit = memory.memory_limit(self.start.config)
+        limit = self.start.config.gateway_clients_bytes
         guard = memory.MemoryGuard(
             self.accounts, limit, self.native.sockets, self.native.discard, self.turns.soon,
             memory.ProcessMemory(spare=limit // 16))

@@ -43,15 +43,9 @@ GIVE_UP_SECONDS = 10.0
 M_TRIM_THRESHOLD, M_MMAP_THRESHOLD = -1, -3
 
 
-def memory_limit(config: Config) -> int:
-    """Return the bytes that clients may add to one gateway. The largest request always fits."""
-    share = config.max_all_clients_bytes // config.gateways
-    return max(share, config.max_client_bytes, 16 * config.max_request_bytes)
-
-
 def create_accounts(config: Config) -> Accounts:
-    one_max = max(config.max_client_bytes, 4 * config.max_request_bytes)
-    return Accounts(one_max=one_max, all_max=int(ACCOUNTED * memory_limit(config)))
+    all_max = int(ACCOUNTED * config.gateway_clients_bytes)
+    return Accounts(one_max=config.one_client_bytes, all_max=all_max)
 
 
 class ProcessMemory:

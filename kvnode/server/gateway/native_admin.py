@@ -142,6 +142,7 @@ class Handshake:
 
     def accept(self, session: int) -> None:
         config, cluster = self.member.start.config, self.member.cluster
+        credit = min(Limit.CREDIT_BYTES, config.one_client_bytes)
         body = kvnodepb.HelloOk(
             version=VERSION,
             server_version=__version__,
@@ -150,15 +151,15 @@ class Handshake:
             session=session,
             window=SESSION_WINDOW,
             max_request_bytes=config.max_request_bytes,
-            credit_bytes=Limit.CREDIT_BYTES,
+            credit_bytes=credit,
             max_txn_ops=config.max_txn_ops,
             heartbeat_ms=Limit.HEARTBEAT_MS,
             leader=cluster.leader(),
-            max_batch_bytes=min(self.batch_bytes_max, Limit.CREDIT_BYTES - ITEM_BYTES),
+            max_batch_bytes=min(self.batch_bytes_max, credit - ITEM_BYTES),
             token=self.token,
         ).SerializeToString()
         self.conns.accept_hello(
-            self.conn, self.generation, session, self.user, self.login, Limit.CREDIT_BYTES, body
+            self.conn, self.generation, session, self.user, self.login, credit, body
         )
 
 

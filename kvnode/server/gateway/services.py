@@ -70,7 +70,8 @@ class Services:
         proposer.complete_grants(random_u64(), lease_ttl_min(config))
         for path, number, streams in METHODS:
             http2.route(path, self.kv, number, False, streams)
-        http2.allow_large(Kind.PUBLISH.request.rpc, PUBLISH_MESSAGE_BYTES_MAX)
+        publish_bytes_max = min(PUBLISH_MESSAGE_BYTES_MAX, config.one_client_bytes)
+        http2.allow_large(Kind.PUBLISH.request.rpc, publish_bytes_max)
         health = attach(http2, node, self)
         http2.keep_open(ALWAYS_SERVED)
         turns.on_drain += [health.drain, self.drain]

@@ -11,8 +11,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from kvnode._core.consensus.applier_link import BACKLOG_BYTES, UNAPPLIED_BYTES, ApplierLink
+from kvnode._core.consensus.applier_link import ApplierLink
 from kvnode._core.raft.types import Entry
+from kvnode.base.limits import QUEUE_BYTES
 from kvnode.net.frames import Feed, Frame, split_entries
 from kvnode.server.applier.pending import Pending
 
@@ -70,8 +71,8 @@ class Harness:
 
 def test_entries_wait_in_the_log_while_the_applier_holds_too_many() -> None:
     harness = Harness()
-    harness.append(1, 1, [bytes(UNAPPLIED_BYTES)], False)
-    harness.append(1, 2, [bytes(UNAPPLIED_BYTES)], False)   # a replaced entry no longer counts
+    harness.append(1, 1, [bytes(QUEUE_BYTES)], False)
+    harness.append(1, 2, [bytes(QUEUE_BYTES)], False)   # a replaced entry no longer counts
     harness.append(2, 2, [b"two"], False)
     harness.committed = 2
     harness.feed()
@@ -121,7 +122,7 @@ def test_large_and_consecutive_entries_are_sent_early() -> None:
 def test_a_full_backlog_delays_entries_but_not_the_commit_index() -> None:
     harness = Harness()
     harness.append(1, 1, [b"one"], False)
-    harness.peer.backlog = BACKLOG_BYTES
+    harness.peer.backlog = harness.link.backlog_max
     harness.append(2, 1, [b"two"], False)
     harness.committed = 2
     harness.feed()
@@ -133,7 +134,7 @@ def test_a_full_backlog_delays_entries_but_not_the_commit_index() -> None:
 
 def test_entries_sent_early_leave_no_gap() -> None:
     harness = Harness()
-    harness.peer.backlog = BACKLOG_BYTES
+    harness.peer.backlog = harness.link.backlog_max
     harness.append(1, 1, [b"one"], False)
     harness.peer.backlog = 0
     harness.append(2, 1, [b"two"], False)
@@ -173,7 +174,7 @@ def test_only_the_committed_log_is_applied(seed: int) -> None:
             harness.pending.clear()   # a new applier connects
             harness.link.resume_after(len(harness.applied))
         elif what > 0.9:
-            harness.peer.backlog = BACKLOG_BYTES - harness.peer.backlog
+            harness.peer.backlog = harness.link.backlog_max - harness.peer.backlog
         elif what < 0.8:
             harness.committed = rng.randint(harness.committed, len(harness.log))
         harness.feed()

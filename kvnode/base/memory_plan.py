@@ -1,0 +1,57 @@
+"""Divides a node's memory limit among its buffers. docs/sizing.md has the measurements.
+
+The processes themselves take a fixed amount. If the rest is too small for all buffers at their
+usual sizes, each of them shrinks by the same factor.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from kvnode.base.limits import (
+    CLIENT_BYTES_DEFAULT,
+    CLIENTS_BYTES_DEFAULT,
+    FLUSH_PAGES_BYTES,
+    MEMTABLE_BYTES_DEFAULT,
+    MIB,
+    QUEUE_BYTES,
+)
+
+NODE_BYTES = 64 * MIB           # the supervisor, consensus, the applier and a copier
+GATEWAY_BYTES = 16 * MIB
+CRYPTO_BYTES = 24 * MIB         # OpenSSL and the relay
+BUFFERS_BYTES_MIN = 48 * MIB
+TABLE_COPIES = 1.5              # a flushed table stays until its last reader has left it
+QUEUES = 6                      # for the applier, for followers, and the entries in transit
+CLIENT_PART = 4                 # of the memory for all clients, for one of them
+
+
+class Buffers(NamedTuple):
+    """The sizes of a node's buffers in bytes."""
+
+    memtable: int = MEMTABLE_BYTES_DEFAULT
+    clients: int = CLIENTS_BYTES_DEFAULT
+    flush_pages: int = FLUSH_PAGES_BYTES
+    queue: int = QUEUE_BYTES
+
+    @property
+    def client(self) -> int:
+        """The memory for one client."""
+        return min(CLIENT_BYTES_DEFAULT, self.clients // CLIENT_PART)
+
+    @property
+    def total(self) -> int:
+        """The memory that they take if all are full."""
+        tables = int(TABLE_COPIES * self.memtable)
+        return tables + self.clients + self.flush_pages + QUEUES * self.queue
+
+
+def fixed_bytes(gateways: int, uses_crypto: bool) -> int:
+    """Returns the memory of a node's processes without their buffers."""
+    return NODE_BYTES + gateways * GATEWAY_BYTES + uses_crypto * CRYPTO_BYTES
+
+
+def buffers_within(size: int) -> Buffers:
+    """Returns the largest buffers that fit in `size` bytes, but at most the usual ones."""
+    usual = Buffers()
+    return Buffers(*(part * min(size, usual.total) // usual.total for part in usual))

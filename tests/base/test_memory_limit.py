@@ -1,0 +1,63 @@
+"""A node finds its memory limit, and fits its buffers to it."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from kvnode.base.cgroup import memory_limit_bytes
+from kvnode.base.config import Config
+from kvnode.base.config_loading import load_config
+from kvnode.base.errors import ConfigError
+from kvnode.base.limits import GIB, MIB
+
+
+@pytest.mark.parametrize(("groups", "files", "limit"), [
+    ("0::/", {"memory.max": "160"}, 160),
+    ("0::/", {"memory.max": "max", "memory.high": "max"}, 0),
+    ("0::/a/b", {"a/b/memory.max": "max", "a/memory.max": "300", "c/memory.max": "1"}, 300),
+    ("0::/a:b", {"a:b/memory.max": "300", "a:b/memory.high": "200"}, 200),
+    ("4:cpu,memory:/a\n0::/", {"memory/a/memory.limit_in_bytes": "500"}, 500),
+    ("4:memory:/docker/7f", {"memory/memory.limit_in_bytes": "500"}, 500),
+    ("4:memory:/", {"memory/memory.limit_in_bytes": "9223372036854771712"}, 0),
+    ("4:cpu:/a", {"memory/a/memory.limit_in_bytes": "500"}, 0),
+])
+def test_the_lowest_limit_of_the_own_cgroup_and_its_parents(
+    tmp_path: Path, groups: str, files: dict[str, str], limit: int
+) -> None:
+    assert memory_limit_bytes(tmp_path) == 0
+    paths = {f"sys/fs/cgroup/{name}": text for name, text in files.items()}
+    for name, text in {"proc/self/cgroup": groups, **paths}.items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(f"{text}\n")
+    assert memory_limit_bytes(tmp_path) == limit
+
+
+@pytest.mark.parametrize("limit", [160 * MIB, 512 * MIB, GIB])
+def test_the_defaults_fit_the_limit(limit: int) -> None:
+    config, origin, warnings = load_config([], {}, limit)
+    assert not warnings and origin["memory-limit-bytes"] == "cgroup"
+    assert config.memtable_bytes + config.gateway_clients_bytes < limit / 2
+
+
+@pytest.mark.parametrize(("flags", "limit"), [
+    ([], 0), ([], 2 * GIB), (["--memory-limit-bytes=0"], 100 * MIB)])
+def test_enough_memory_changes_no_default(flags: list[str], limit: int) -> None:
+    config, usual = load_config(flags, {}, limit).config, Config()
+    assert config.buffers == usual.buffers
+    for name in ("memtable_bytes", "max_client_bytes", "max_all_clients_bytes"):
+        assert getattr(config, name) == getattr(usual, name)
+
+
+@pytest.mark.parametrize("flag", ["--memtable-bytes=144MiB", "--max-request-bytes=10MiB"])
+def test_a_flag_that_does_not_fit_is_kept_with_a_warning(flag: str) -> None:
+    (warning,) = load_config([flag], {}, 256 * MIB).warnings
+    assert "the memory limit is 256 MiB, but under load this node can take" in warning
+
+
+@pytest.mark.parametrize(("flags", "limit", "least"), [
+    ([], 100, 128), (["--gateways=4"], 160, 176)])
+def test_a_node_that_cannot_fit_says_so(flags: list[str], limit: int, least: int) -> None:
+    with pytest.raises(ConfigError, match=f"is {limit} MiB, but this node needs at least {least} "):
+        load_config(flags, {}, limit * MIB)

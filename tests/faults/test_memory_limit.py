@@ -1,0 +1,67 @@
+"""A node stays below its memory limit under load, and while it catches up."""
+
+from __future__ import annotations
+
+import random
+import subprocess
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+import pytest
+
+from kvnode.base.errors import RequestError
+from kvnode.base.limits import MIB
+from kvnode.client.client import Client
+from tests.support.cluster import Cluster, serving
+from tests.support.node import CLI, Node
+
+LIMIT = 160 * MIB
+FLAG = f"--memory-limit-bytes={LIMIT}"
+LARGE_PUTS = ("bench", "put", "--val-size=100000", "--key-space-size=500", "--clients=2000",
+              "--total=3000", "--command-timeout=120s")
+
+
+@contextmanager
+def within_limit(*nodes: Node) -> Iterator[None]:
+    with ExitStack() as stack:
+        peaks = [stack.enter_context(node.watch_memory()) for node in nodes]
+        yield
+    assert max(peak.unevictable for peak in peaks) < LIMIT
+
+
+def load(endpoint: str) -> None:
+    subprocess.run([*CLI, "--endpoints", endpoint, *LARGE_PUTS], check=True, timeout=300)
+
+
+@pytest.mark.slow(seconds=40)
+def test_a_node_under_load(tmp_path: Path) -> None:
+    rng = random.Random(1)
+    with Node(tmp_path / "data", FLAG) as node, within_limit(node):
+        load(f"http://{node.address}")
+        with Client(node.endpoint, timeout=120) as client:
+            for _ in range(100):    # random keys make each flush change pages all over the index
+                client.put_batch((rng.randbytes(100), b"v") for _ in range(5000))
+    node.fsck()
+
+
+@pytest.mark.slow(seconds=40)
+def test_a_member_that_catches_up(tmp_path: Path) -> None:
+    with serving(Cluster(tmp_path, 3, FLAG)) as cluster:
+        leader, (away, other) = cluster.leader(), cluster.followers()
+        away.kill()
+        with within_limit(leader, other):
+            load(f"http://{other.address}")
+        away.begin()
+        with within_limit(*cluster.nodes):
+            away.wait_line('"ready"')
+            cluster.settle()
+
+
+def test_a_request_that_does_not_fit_is_refused(tmp_path: Path) -> None:
+    with Node(tmp_path / "data", FLAG) as node:
+        for endpoint in (node.endpoint, f"http://{node.address}"):
+            with Client(endpoint) as client:
+                with pytest.raises(RequestError, match=r"too large|larger than max"):
+                    client.publish({b"%d" % n: bytes(MIB) for n in range(10)})
+                assert client.get(b"0") is None
