@@ -36,6 +36,7 @@ HANDLERS: dict[int, Handler] = {
     Kind.MEMBER_UPDATE: cluster.member_update,
     Kind.MEMBER_PROMOTE: cluster.member_promote,
     **{kind: partial(auth.propose, kind) for kind in auth.CHANGES},
+    Kind.END_SESSIONS: partial(auth.propose, Kind.END_SESSIONS),
     Kind.USER_ADD: auth.user_add,
     Kind.USER_CHANGE_PASSWORD: auth.user_change_password,
     Kind.AUTH_STATUS: auth.status,

@@ -80,6 +80,7 @@ class Kind(IntEnum):
     LEASE_CHECKPOINT = 21, Request()
     QUARANTINE = 22, Request(operation="Alarm")     # also carries the quota's own NOSPACE
     TOKENS = 23, Request()
+    END_SESSIONS = 24, Request("/kvnodepb.Sessions/End", Need.ROOT)
     STATUS = 32, Request(_ETCD + "Maintenance/Status", Need.USER, repeats=True)
     DEFRAG = 33, Request(_ETCD + "Maintenance/Defragment", Need.ROOT)
     LEASE_KEEP_ALIVE = 34, Request(_ETCD + "Lease/LeaseKeepAlive", Need.KEYS, repeats=True)
@@ -187,7 +188,7 @@ class Code(IntEnum):
     STOPPED = 18, Grpc.UNAVAILABLE, "etcdserver: server stopped"
     CORRUPT = 19, Grpc.DATA_LOSS, "etcdserver: corrupt cluster"
     MALFORMED = 20, Grpc.INTERNAL, "kvnode: request body is not a valid message of its kind"
-    KEY_TOO_LONG = 21, Grpc.INVALID_ARGUMENT, "kvnode: key is longer than 4096 bytes"
+    RESERVED = 21, Grpc.INTERNAL, "kvnode: this code is never sent"
     UNKNOWN_KIND = 22, Grpc.UNIMPLEMENTED, "kvnode: unknown request kind"
     UNKNOWN_FLAGS = 23, Grpc.INVALID_ARGUMENT, "kvnode: unknown request flags"
     OUTCOME_UNKNOWN = 24, Grpc.FAILED_PRECONDITION, (

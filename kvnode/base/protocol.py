@@ -171,6 +171,7 @@ BODIES: dict[Kind, Body] = {
                          "each has its own revision"),
     Kind.SESSION_OPEN: Body("kvnodepb.SessionOpen"),
     Kind.SESSION_CLOSE: Body("kvnodepb.SessionClose", text="ends a session"),
+    Kind.END_SESSIONS: Body(text="ends the sessions of one user, or of all"),
     Kind.LEASE_CHECKPOINT: Body("etcdserverpb.LeaseCheckpointRequest"),
     Kind.QUARANTINE: Body("etcdserverpb.AlarmRequest"),
     Kind.TOKENS: Body("kvnodepb.TokenChanges"),

@@ -1,4 +1,4 @@
-"""The `user`, `role` and `auth` commands, compatible with etcdctl."""
+"""The `user`, `role` and `auth` commands, compatible with etcdctl, and `session`."""
 
 from __future__ import annotations
 
@@ -255,3 +255,20 @@ def status(args: Args) -> None:
 
 
 auth = {"enable": enable, "disable": disable, "status": status}
+
+
+# --- session --------------------------------------------------------------------------------------
+
+
+@client_command("[USER]", switch("all", "End the sessions of all users"))
+def session_end(args: Args) -> None:
+    """Ends the sessions of a user's native clients, and frees the outcomes stored in them.
+
+    The clients open new sessions. A write whose response they have missed is reported as unknown.
+    """
+    names = positional(args, 0 if args.all else 1, "session end needs either a user or --all")
+    request(args, lambda client: client.end_sessions(names[0] if names else None),
+            lambda response: [f"Sessions ended: {response.ended}"])
+
+
+session = {"end": session_end}

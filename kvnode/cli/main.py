@@ -64,6 +64,7 @@ COMMANDS = {
     "auth": ("Authentication", "auth", "auth", "Enables or disables authentication"),
     "role": ("Authentication", "auth", "role", "Manages roles and their permissions"),
     "user": ("Authentication", "auth", "user", "Manages users and their roles"),
+    "session": ("Authentication", "auth", "session", "Ends the sessions of native clients"),
     "serve": ("Node", "node", "serve_command", "Runs a node in the foreground"),
     "dev": ("Node", "node", "dev", "Runs a cluster on loopback in one terminal"),
     "config": ("Node", "node", "config", "Shows the configuration of a node"),

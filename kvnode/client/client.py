@@ -250,6 +250,7 @@ class Client:
     hash = _blocking(Operations.hash)
     hash_kv = _blocking(Operations.hash_kv)
     snapshot = _iterating(Operations.snapshot)
+    end_sessions = _blocking(Operations.end_sessions)
     move_leader = _blocking(Operations.move_leader)
     alarms = _blocking(Operations.alarms)
     downgrade = _blocking(Operations.downgrade)

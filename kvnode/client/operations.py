@@ -379,6 +379,15 @@ class Operations:
         """
         return await self._request(Kind.MOVE_LEADER, message(id), timeout)
 
+    async def end_sessions(
+        self, user: str | None, *, timeout: float | None = None
+    ) -> results.EndSessionsResult:
+        """Ends sessions of native clients, and frees their stored outcomes. etcd lacks this.
+
+        user: the name of their user, or None for all sessions.
+        """
+        return await self._request(Kind.END_SESSIONS, message(user, user is None), timeout)
+
     async def alarms(
         self, action: str = "GET", alarm: str = "NONE", member: Unsigned = 0, *,
         timeout: float | None = None,

@@ -301,6 +301,12 @@ class MoveLeaderResult(Response):
     """The leadership was transferred."""
 
 
+class EndSessionsResult(Response):
+    """The number of sessions that were ended."""
+
+    ended: int
+
+
 class HashResult(Response):
     """A hash of the member's whole storage."""
 
@@ -394,7 +400,7 @@ RESULTS: dict[int, type[Response]] = {
     Kind.ALARM: AlarmResult, Kind.DOWNGRADE: DowngradeResult, Kind.HASH: HashResult,
     Kind.HASH_KV: HashKVResult, Kind.SNAPSHOT: SnapshotPart, Kind.AUTH_STATUS: AuthStatusResult,
     Kind.AUTHENTICATE: AuthenticateResult, Kind.USER_GET: UserResult, Kind.USER_LIST: UsersResult,
-    Kind.ROLE_GET: RoleResult, Kind.ROLE_LIST: RolesResult,
+    Kind.ROLE_GET: RoleResult, Kind.ROLE_LIST: RolesResult, Kind.END_SESSIONS: EndSessionsResult,
     **dict.fromkeys((
         Kind.AUTH_ENABLE, Kind.AUTH_DISABLE, Kind.USER_ADD, Kind.USER_DELETE,
         Kind.USER_CHANGE_PASSWORD, Kind.USER_GRANT_ROLE, Kind.USER_REVOKE_ROLE, Kind.ROLE_ADD,

@@ -233,6 +233,16 @@ class SessionClose:
 
 
 @dataclass(frozen=True)
+class EndSessions:
+    user: str = ""
+    all: bool = False
+    kind = Kind.END_SESSIONS
+
+    def encode(self) -> bytes:
+        return raw(1, self.user.encode()) + num(2, self.all)
+
+
+@dataclass(frozen=True)
 class Alarm:
     action: int  # 0 get, 1 activate, 2 deactivate
     member: int = 0
@@ -295,7 +305,7 @@ class Poison:
 
 Request = (
     Put | Range | Delete | Txn | Compact | PutBatch
-    | Publish | SessionOpen | SessionClose | Alarm | Poison
+    | Publish | SessionOpen | SessionClose | EndSessions | Alarm | Poison
     | LeaseGrant | LeaseRevoke | LeaseCheckpoint | UserChange
 )
 

@@ -7,11 +7,13 @@ storage, so tests model a crash by copying the model.
 
 from __future__ import annotations
 
+from collections import Counter
+from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import cast
+from typing import NamedTuple, cast
 
-from kvnode.base.codes import USER_NODE, Code, Kind
-from kvnode.base.limits import SESSION_WINDOW, SESSIONS_PER_USER_MAX
+from kvnode.base import limits
+from kvnode.base.codes import USER_NOBODY, USER_NODE, Code, Kind
 from tests.oracle.mvcc import (
     EVENT_AUTH,
     EVENT_CLOSE,
@@ -28,6 +30,7 @@ from tests.oracle.requests import (
     Alarm,
     Compact,
     Delete,
+    EndSessions,
     Group,
     GroupResult,
     LeaseCheckpoint,
@@ -50,6 +53,16 @@ from tests.oracle.requests import (
 )
 from tests.oracle.users import Users
 
+GATEWAYS = -1       # the owner of all gateways' sessions
+
+
+class SessionLimits(NamedTuple):
+    sessions_per_user: int = limits.SESSIONS_PER_USER_MAX
+    sessions: int = limits.SESSIONS_MAX
+    bytes_per_session: int = limits.OUTCOME_BYTES_PER_SESSION_MAX
+    bytes_per_user: int = limits.OUTCOME_BYTES_PER_USER_MAX
+    bytes: int = limits.OUTCOME_BYTES_TOTAL_MAX
+
 
 @dataclass
 class Session:
@@ -59,6 +72,14 @@ class Session:
     highest: int = 0
     last_index: int = 0
     outcomes: dict[int, list[bytes]] = field(default_factory=dict)  # by sequence, one per request
+
+    @property
+    def owner(self) -> int:
+        return GATEWAYS if self.gateway else self.user
+
+    @property
+    def size(self) -> int:
+        return sum(12 + sum(map(len, outcome)) for outcome in self.outcomes.values())
 
 
 class Ignored(Exception):
@@ -74,7 +95,7 @@ class StateMachine:
     sessions: dict[int, Session] = field(default_factory=dict)
     applied: int = 0
     window: bool = True
-    sessions_max: int = SESSIONS_PER_USER_MAX
+    limits: SessionLimits = field(default_factory=SessionLimits)
     users: Users = field(default_factory=Users)
 
     def apply(self, index: int, term: int, groups: list[Group] | None) -> list[GroupResult]:
@@ -114,14 +135,15 @@ class StateMachine:
     def find(self, group: Group) -> Session:
         session = self.sessions.get(group.session)
         if session is None:
-            raise Ignored(Code.OUTCOME_UNKNOWN)
+            login = self.users.may(group.user, SessionOpen(0)) if group.client else Code.OK
+            raise Ignored(login or Code.OUTCOME_UNKNOWN)
         # The requests of many users go through a gateway's session.
         if session.gateway == group.client or (group.client and session.user != group.user):
             raise Ignored(Code.PERMISSION_DENIED)
         lowest = max(session.lowest, group.lowest)
         if group.sequence < lowest:
             raise Ignored(Code.OUTCOME_UNKNOWN)
-        if group.sequence - lowest >= SESSION_WINDOW:
+        if group.sequence - lowest >= limits.SESSION_WINDOW:
             raise Ignored(Code.WINDOW_EXCEEDED)
         return session
 
@@ -138,6 +160,38 @@ class StateMachine:
         self.mvcc.fold_event(
             EVENT_OUTCOME, group.session, group.sequence, session.lowest, b"".join(outcomes)
         )
+        while not session.gateway and session.size > self.limits.bytes_per_session:
+            self.evict_outcomes(group.session, min(session.outcomes))
+        while self.usage(by_size=True)[session.owner] > self.limits.bytes_per_user:
+            self.evict_outcomes(self.least_recent(session.owner, with_outcomes=True))
+        while (user := self.user_above(self.limits.bytes, by_size=True)) is not None:
+            self.evict_outcomes(self.least_recent(user, with_outcomes=True))
+
+    # --- limits
+
+    def usage(self, by_size: bool) -> Counter[int]:
+        found: Counter[int] = Counter()
+        for session in self.sessions.values():
+            found[session.owner] += session.size if by_size else 1
+        return found
+
+    def user_above(self, total: int, by_size: bool) -> int | None:
+        """Returns the user who holds most, if all users together hold more than `total`."""
+        usage = self.usage(by_size)
+        del usage[GATEWAYS]
+        return max(sorted(usage), key=usage.__getitem__) if usage.total() > total else None
+
+    def least_recent(self, owner: int, with_outcomes: bool = False) -> int:
+        return min((session.last_index, id_) for id_, session in self.sessions.items()
+                   if session.owner == owner and (session.outcomes or not with_outcomes))[1]
+
+    def evict_outcomes(self, id_: int, last: int | None = None) -> None:
+        session = self.sessions[id_]
+        session.lowest = (session.highest if last is None else last) + 1
+        session.outcomes = {n: kept for n, kept in session.outcomes.items() if n >= session.lowest}
+        if session.lowest == 1 << 64:
+            del self.sessions[id_]
+        self.mvcc.fold_event(EVENT_EVICT, id_, session.lowest % (1 << 64))
 
     def repeat(self, group: Group, session: Session) -> list[tuple[int, int, bytes]]:
         outcomes = session.outcomes[group.sequence]
@@ -191,6 +245,8 @@ class StateMachine:
             return mvcc.lease_revoke(request.lease)
         if isinstance(request, LeaseCheckpoint):
             return mvcc.lease_checkpoint(request.points)
+        if isinstance(request, EndSessions):
+            return self.end_sessions(request)
         if isinstance(request, SessionOpen):
             self.open(group.user, request)
         elif isinstance(request, SessionClose):
@@ -208,6 +264,24 @@ class StateMachine:
         if code:
             raise Refused(code)
         self.mvcc.fold_event(EVENT_AUTH, request.kind, self.users.epoch, 0, request.body)
+        if request.kind in (Kind.USER_DELETE, Kind.USER_CHANGE_PASSWORD):
+            numbers = {USER_NOBODY, *(user.number for user in self.users.users.values())}
+            self.end(lambda user: user not in numbers)
+
+    def end_sessions(self, request: EndSessions) -> tuple[bytes, bytes]:
+        if request.all and request.user:
+            raise Refused(Code.MALFORMED)
+        if not request.all and request.user not in self.users.users:
+            raise Refused(Code.USER_NOT_FOUND)
+        ended = self.end(lambda user: request.all or user == self.users.users[request.user].number)
+        body = sub(1, self.mvcc.head(self.mvcc.revision)) + num(2, ended)
+        return body, self.mvcc.outcome(request.kind, False, varint(ended))
+
+    def end(self, selects: Callable[[int], bool]) -> int:
+        ended = sorted(id_ for id_, s in self.sessions.items() if not s.gateway and selects(s.user))
+        for id_ in ended:
+            self.close(self.sessions[id_].user, id_)
+        return len(ended)
 
     def open(self, user: int, request: SessionOpen) -> None:
         if request.session == 0:
@@ -217,16 +291,16 @@ class StateMachine:
             if known.user != user or known.gateway != request.gateway:
                 raise Refused(Code.PERMISSION_DENIED)
             return
-        peers = {
-            id_: s
-            for id_, s in self.sessions.items()
-            if s.gateway == request.gateway and (s.user == user or s.gateway)
-        }
-        if len(peers) >= self.sessions_max:
-            oldest = min(peers, key=lambda id_: (peers[id_].last_index, id_))
+        session = Session(user, request.gateway, last_index=self.applied)
+        pays: int | None = None
+        if self.usage(by_size=False)[session.owner] >= self.limits.sessions_per_user:
+            pays = session.owner
+        elif not session.gateway:
+            pays = self.user_above(self.limits.sessions - 1, by_size=False)
+        if pays is not None:
+            oldest = self.least_recent(pays)
             del self.sessions[oldest]
             self.mvcc.fold_event(EVENT_EVICT, oldest)
-        session = Session(user, request.gateway, last_index=self.applied)
         self.sessions[request.session] = session
         self.mvcc.fold_event(EVENT_OPEN, request.session, user, request.gateway)
 
@@ -250,7 +324,7 @@ class StateMachine:
         head = sub(1, self.mvcc.head(revision))
         if partial:
             return Code.APPLIED, kind, head + num(2, read() if kind == Kind.TXN else 0)
-        if kind == Kind.DELETE_RANGE:
+        if kind in (Kind.DELETE_RANGE, Kind.END_SESSIONS):
             return 0, kind, head + num(2, read())
         if kind == Kind.LEASE_GRANT:
             return 0, kind, head + num(2, read()) + num(3, read())

@@ -13,7 +13,7 @@ from kvnode.base.codes import USER_NOBODY, Code, Kind
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.proto import rpc_pb2 as pb
 from tests.oracle.grants import permits
-from tests.oracle.requests import Delete, Put, Range, Request, Txn
+from tests.oracle.requests import Delete, Put, Range, Request, SessionOpen, Txn
 
 ROOT = "root"
 Right = tuple[int, bytes, bytes]    # type, key, range_end
@@ -51,7 +51,7 @@ class Users:
         if not found:
             return Code.INVALID_AUTH_TOKEN
         roles = found[0].roles
-        if ROOT in roles:
+        if ROOT in roles or isinstance(request, SessionOpen):
             return Code.OK
         rights = [(kind, key, end) for role in roles
                   for (key, end), kind in self.roles.get(role, {}).items()]
@@ -86,6 +86,10 @@ class Users:
             return Code.USER_ALREADY_EXIST
         self.users[name] = User(self.number())
         return Code.OK
+
+    def user_delete(self, body: bytes) -> Code:
+        gone = self.users.pop(pb.AuthUserDeleteRequest.FromString(body).name, None)
+        return Code.USER_NOT_FOUND if gone is None else Code.OK
 
     def user_change_password(self, body: bytes) -> Code:
         name = pb.AuthUserChangePasswordRequest.FromString(body).name
@@ -158,6 +162,7 @@ def covered(rights: list[Right], request: Request) -> bool:
 
 CHANGES = {
     Kind.USER_ADD: Users.user_add,
+    Kind.USER_DELETE: Users.user_delete,
     Kind.USER_CHANGE_PASSWORD: Users.user_change_password,
     Kind.USER_GRANT_ROLE: Users.user_grant_role,
     Kind.USER_REVOKE_ROLE: Users.user_revoke_role,

@@ -31,6 +31,7 @@ from tests.oracle.requests import (
     Compact,
     Compare,
     Delete,
+    EndSessions,
     Group,
     LeaseCheckpoint,
     LeaseGrant,
@@ -46,7 +47,7 @@ from tests.oracle.requests import (
     decode_results,
     encode_batch,
 )
-from tests.oracle.state_machine import StateMachine
+from tests.oracle.state_machine import SessionLimits, StateMachine
 
 Entry = tuple[int, int, list[Group] | None]
 
@@ -65,16 +66,16 @@ def run(machine: Machine, request: Request, stored_max: int = 0) -> tuple[int, b
 
 
 class Pair:
-    """A Machine and its model, compared after each call."""
+    """A Machine and its model, compared after each call. `limits` are SessionLimits."""
 
     def __init__(
-        self, store: Store, *, window: bool = True, sessions_max: int = 4096,
-        work_max: int = REQUEST_WORK_MAX,
+        self, store: Store, *, window: bool = True, work_max: int = REQUEST_WORK_MAX,
+        **limits: int,
     ) -> None:
         self.store = store
         self.window = window
-        self.sessions_max = sessions_max
-        self.model = StateMachine(window=window, sessions_max=sessions_max)
+        self.limits = SessionLimits(**limits)
+        self.model = StateMachine(window=window, limits=self.limits)
         self.model.mvcc.budget.work_max = work_max
         self.entries: list[Entry] = []
         self.machine = self.open()
@@ -82,7 +83,7 @@ class Pair:
     def open(self) -> Machine:
         """Opens or reopens the machine on its store. The model is unchanged."""
         self.machine = Machine(
-            self.store, 1, 1, window=self.window, sessions_per_user=self.sessions_max,
+            self.store, 1, 1, window=self.window, session_limits=self.limits,
             work_max=self.model.mvcc.budget.work_max, block_max=3,
         )
         return self.machine
@@ -327,7 +328,7 @@ class LogMaker:
         if self.flip(0.3):
             return self.poison()
         if self.flip(0.1):
-            return SessionClose(session)
+            return SessionClose(session) if session else EndSessions(all=True)
         return SessionOpen(session, self.flip(0.2))
 
     def request(self) -> Request:

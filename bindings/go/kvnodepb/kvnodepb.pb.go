@@ -917,11 +917,116 @@ func (x *RecordBackupResponse) GetHeader() *etcdserverpb.ResponseHeader {
 	return nil
 }
 
+// Exactly one field must be set.
+type EndSessionsRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	User          string                 `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`
+	All           bool                   `protobuf:"varint,2,opt,name=all,proto3" json:"all,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *EndSessionsRequest) Reset() {
+	*x = EndSessionsRequest{}
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *EndSessionsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*EndSessionsRequest) ProtoMessage() {}
+
+func (x *EndSessionsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use EndSessionsRequest.ProtoReflect.Descriptor instead.
+func (*EndSessionsRequest) Descriptor() ([]byte, []int) {
+	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *EndSessionsRequest) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
+func (x *EndSessionsRequest) GetAll() bool {
+	if x != nil {
+		return x.All
+	}
+	return false
+}
+
+type EndSessionsResponse struct {
+	state         protoimpl.MessageState       `protogen:"open.v1"`
+	Header        *etcdserverpb.ResponseHeader `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Ended         int64                        `protobuf:"varint,2,opt,name=ended,proto3" json:"ended,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *EndSessionsResponse) Reset() {
+	*x = EndSessionsResponse{}
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *EndSessionsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*EndSessionsResponse) ProtoMessage() {}
+
+func (x *EndSessionsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use EndSessionsResponse.ProtoReflect.Descriptor instead.
+func (*EndSessionsResponse) Descriptor() ([]byte, []int) {
+	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *EndSessionsResponse) GetHeader() *etcdserverpb.ResponseHeader {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *EndSessionsResponse) GetEnded() int64 {
+	if x != nil {
+		return x.Ended
+	}
+	return 0
+}
+
 // Registers a session under the number its gateway chose.
 type SessionOpen struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Session uint64                 `protobuf:"varint,1,opt,name=session,proto3" json:"session,omitempty"`
-	// The gateway's own session, which is never evicted.
+	// The gateway's own session.
 	Gateway       bool   `protobuf:"varint,2,opt,name=gateway,proto3" json:"gateway,omitempty"`
 	ClientName    string `protobuf:"bytes,3,opt,name=client_name,json=clientName,proto3" json:"client_name,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -930,7 +1035,7 @@ type SessionOpen struct {
 
 func (x *SessionOpen) Reset() {
 	*x = SessionOpen{}
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[13]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -942,7 +1047,7 @@ func (x *SessionOpen) String() string {
 func (*SessionOpen) ProtoMessage() {}
 
 func (x *SessionOpen) ProtoReflect() protoreflect.Message {
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[13]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -955,7 +1060,7 @@ func (x *SessionOpen) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionOpen.ProtoReflect.Descriptor instead.
 func (*SessionOpen) Descriptor() ([]byte, []int) {
-	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{13}
+	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *SessionOpen) GetSession() uint64 {
@@ -988,7 +1093,7 @@ type SessionClose struct {
 
 func (x *SessionClose) Reset() {
 	*x = SessionClose{}
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[14]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1000,7 +1105,7 @@ func (x *SessionClose) String() string {
 func (*SessionClose) ProtoMessage() {}
 
 func (x *SessionClose) ProtoReflect() protoreflect.Message {
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[14]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1013,7 +1118,7 @@ func (x *SessionClose) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionClose.ProtoReflect.Descriptor instead.
 func (*SessionClose) Descriptor() ([]byte, []int) {
-	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{14}
+	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *SessionClose) GetSession() uint64 {
@@ -1037,7 +1142,7 @@ type Token struct {
 
 func (x *Token) Reset() {
 	*x = Token{}
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[15]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1049,7 +1154,7 @@ func (x *Token) String() string {
 func (*Token) ProtoMessage() {}
 
 func (x *Token) ProtoReflect() protoreflect.Message {
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[15]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1062,7 +1167,7 @@ func (x *Token) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Token.ProtoReflect.Descriptor instead.
 func (*Token) Descriptor() ([]byte, []int) {
-	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{15}
+	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Token) GetSha256() []byte {
@@ -1105,7 +1210,7 @@ type TokenChanges struct {
 
 func (x *TokenChanges) Reset() {
 	*x = TokenChanges{}
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[16]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1117,7 +1222,7 @@ func (x *TokenChanges) String() string {
 func (*TokenChanges) ProtoMessage() {}
 
 func (x *TokenChanges) ProtoReflect() protoreflect.Message {
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[16]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1130,7 +1235,7 @@ func (x *TokenChanges) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokenChanges.ProtoReflect.Descriptor instead.
 func (*TokenChanges) Descriptor() ([]byte, []int) {
-	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{16}
+	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *TokenChanges) GetGiven() []*Token {
@@ -1230,7 +1335,13 @@ const file_kvnode_proto_kvnodepb_proto_rawDesc = "" +
 	"\vage_seconds\x18\x01 \x01(\x04R\n" +
 	"ageSeconds\"L\n" +
 	"\x14RecordBackupResponse\x124\n" +
-	"\x06header\x18\x01 \x01(\v2\x1c.etcdserverpb.ResponseHeaderR\x06header\"b\n" +
+	"\x06header\x18\x01 \x01(\v2\x1c.etcdserverpb.ResponseHeaderR\x06header\":\n" +
+	"\x12EndSessionsRequest\x12\x12\n" +
+	"\x04user\x18\x01 \x01(\tR\x04user\x12\x10\n" +
+	"\x03all\x18\x02 \x01(\bR\x03all\"a\n" +
+	"\x13EndSessionsResponse\x124\n" +
+	"\x06header\x18\x01 \x01(\v2\x1c.etcdserverpb.ResponseHeaderR\x06header\x12\x14\n" +
+	"\x05ended\x18\x02 \x01(\x03R\x05ended\"b\n" +
 	"\vSessionOpen\x12\x18\n" +
 	"\asession\x18\x01 \x01(\x04R\asession\x12\x18\n" +
 	"\agateway\x18\x02 \x01(\bR\agateway\x12\x1f\n" +
@@ -1250,7 +1361,9 @@ const file_kvnode_proto_kvnodepb_proto_rawDesc = "" +
 	"\tPublisher\x12<\n" +
 	"\aPublish\x12\x18.kvnodepb.PublishRequest\x1a\x17.kvnodepb.BatchResponse2R\n" +
 	"\aBackups\x12G\n" +
-	"\x06Record\x12\x1d.kvnodepb.RecordBackupRequest\x1a\x1e.kvnodepb.RecordBackupResponseb\x06proto3"
+	"\x06Record\x12\x1d.kvnodepb.RecordBackupRequest\x1a\x1e.kvnodepb.RecordBackupResponse2N\n" +
+	"\bSessions\x12B\n" +
+	"\x03End\x12\x1c.kvnodepb.EndSessionsRequest\x1a\x1d.kvnodepb.EndSessionsResponseb\x06proto3"
 
 var (
 	file_kvnode_proto_kvnodepb_proto_rawDescOnce sync.Once
@@ -1264,7 +1377,7 @@ func file_kvnode_proto_kvnodepb_proto_rawDescGZIP() []byte {
 	return file_kvnode_proto_kvnodepb_proto_rawDescData
 }
 
-var file_kvnode_proto_kvnodepb_proto_msgTypes = make([]protoimpl.MessageInfo, 17)
+var file_kvnode_proto_kvnodepb_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
 var file_kvnode_proto_kvnodepb_proto_goTypes = []any{
 	(*Hello)(nil),                       // 0: kvnodepb.Hello
 	(*HelloOk)(nil),                     // 1: kvnodepb.HelloOk
@@ -1279,37 +1392,42 @@ var file_kvnode_proto_kvnodepb_proto_goTypes = []any{
 	(*MemberListResponse)(nil),          // 10: kvnodepb.MemberListResponse
 	(*RecordBackupRequest)(nil),         // 11: kvnodepb.RecordBackupRequest
 	(*RecordBackupResponse)(nil),        // 12: kvnodepb.RecordBackupResponse
-	(*SessionOpen)(nil),                 // 13: kvnodepb.SessionOpen
-	(*SessionClose)(nil),                // 14: kvnodepb.SessionClose
-	(*Token)(nil),                       // 15: kvnodepb.Token
-	(*TokenChanges)(nil),                // 16: kvnodepb.TokenChanges
-	(*etcdserverpb.PutRequest)(nil),     // 17: etcdserverpb.PutRequest
-	(*etcdserverpb.TxnRequest)(nil),     // 18: etcdserverpb.TxnRequest
-	(*etcdserverpb.ResponseHeader)(nil), // 19: etcdserverpb.ResponseHeader
+	(*EndSessionsRequest)(nil),          // 13: kvnodepb.EndSessionsRequest
+	(*EndSessionsResponse)(nil),         // 14: kvnodepb.EndSessionsResponse
+	(*SessionOpen)(nil),                 // 15: kvnodepb.SessionOpen
+	(*SessionClose)(nil),                // 16: kvnodepb.SessionClose
+	(*Token)(nil),                       // 17: kvnodepb.Token
+	(*TokenChanges)(nil),                // 18: kvnodepb.TokenChanges
+	(*etcdserverpb.PutRequest)(nil),     // 19: etcdserverpb.PutRequest
+	(*etcdserverpb.TxnRequest)(nil),     // 20: etcdserverpb.TxnRequest
+	(*etcdserverpb.ResponseHeader)(nil), // 21: etcdserverpb.ResponseHeader
 }
 var file_kvnode_proto_kvnodepb_proto_depIdxs = []int32{
-	17, // 0: kvnodepb.PutBatch.puts:type_name -> etcdserverpb.PutRequest
-	18, // 1: kvnodepb.TxnBatch.txns:type_name -> etcdserverpb.TxnRequest
-	19, // 2: kvnodepb.BatchResponse.header:type_name -> etcdserverpb.ResponseHeader
+	19, // 0: kvnodepb.PutBatch.puts:type_name -> etcdserverpb.PutRequest
+	20, // 1: kvnodepb.TxnBatch.txns:type_name -> etcdserverpb.TxnRequest
+	21, // 2: kvnodepb.BatchResponse.header:type_name -> etcdserverpb.ResponseHeader
 	4,  // 3: kvnodepb.BatchResponse.refused:type_name -> kvnodepb.Refusal
-	17, // 4: kvnodepb.PublishRequest.puts:type_name -> etcdserverpb.PutRequest
+	19, // 4: kvnodepb.PublishRequest.puts:type_name -> etcdserverpb.PutRequest
 	7,  // 5: kvnodepb.PublishRequest.guards:type_name -> kvnodepb.Guard
 	8,  // 6: kvnodepb.PublishRequest.excluded:type_name -> kvnodepb.KeyPattern
-	19, // 7: kvnodepb.MemberListResponse.header:type_name -> etcdserverpb.ResponseHeader
+	21, // 7: kvnodepb.MemberListResponse.header:type_name -> etcdserverpb.ResponseHeader
 	9,  // 8: kvnodepb.MemberListResponse.members:type_name -> kvnodepb.Member
-	19, // 9: kvnodepb.RecordBackupResponse.header:type_name -> etcdserverpb.ResponseHeader
-	15, // 10: kvnodepb.TokenChanges.given:type_name -> kvnodepb.Token
-	15, // 11: kvnodepb.TokenChanges.used:type_name -> kvnodepb.Token
-	15, // 12: kvnodepb.TokenChanges.over:type_name -> kvnodepb.Token
-	6,  // 13: kvnodepb.Publisher.Publish:input_type -> kvnodepb.PublishRequest
-	11, // 14: kvnodepb.Backups.Record:input_type -> kvnodepb.RecordBackupRequest
-	5,  // 15: kvnodepb.Publisher.Publish:output_type -> kvnodepb.BatchResponse
-	12, // 16: kvnodepb.Backups.Record:output_type -> kvnodepb.RecordBackupResponse
-	15, // [15:17] is the sub-list for method output_type
-	13, // [13:15] is the sub-list for method input_type
-	13, // [13:13] is the sub-list for extension type_name
-	13, // [13:13] is the sub-list for extension extendee
-	0,  // [0:13] is the sub-list for field type_name
+	21, // 9: kvnodepb.RecordBackupResponse.header:type_name -> etcdserverpb.ResponseHeader
+	21, // 10: kvnodepb.EndSessionsResponse.header:type_name -> etcdserverpb.ResponseHeader
+	17, // 11: kvnodepb.TokenChanges.given:type_name -> kvnodepb.Token
+	17, // 12: kvnodepb.TokenChanges.used:type_name -> kvnodepb.Token
+	17, // 13: kvnodepb.TokenChanges.over:type_name -> kvnodepb.Token
+	6,  // 14: kvnodepb.Publisher.Publish:input_type -> kvnodepb.PublishRequest
+	11, // 15: kvnodepb.Backups.Record:input_type -> kvnodepb.RecordBackupRequest
+	13, // 16: kvnodepb.Sessions.End:input_type -> kvnodepb.EndSessionsRequest
+	5,  // 17: kvnodepb.Publisher.Publish:output_type -> kvnodepb.BatchResponse
+	12, // 18: kvnodepb.Backups.Record:output_type -> kvnodepb.RecordBackupResponse
+	14, // 19: kvnodepb.Sessions.End:output_type -> kvnodepb.EndSessionsResponse
+	17, // [17:20] is the sub-list for method output_type
+	14, // [14:17] is the sub-list for method input_type
+	14, // [14:14] is the sub-list for extension type_name
+	14, // [14:14] is the sub-list for extension extendee
+	0,  // [0:14] is the sub-list for field type_name
 }
 
 func init() { file_kvnode_proto_kvnodepb_proto_init() }
@@ -1323,9 +1441,9 @@ func file_kvnode_proto_kvnodepb_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvnode_proto_kvnodepb_proto_rawDesc), len(file_kvnode_proto_kvnodepb_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   17,
+			NumMessages:   19,
 			NumExtensions: 0,
-			NumServices:   2,
+			NumServices:   3,
 		},
 		GoTypes:           file_kvnode_proto_kvnodepb_proto_goTypes,
 		DependencyIndexes: file_kvnode_proto_kvnodepb_proto_depIdxs,

@@ -348,3 +348,15 @@ cdef int auth_execute(const kv_store *ops, void *txn, int kind, kv_slice body, u
             log.exception("cannot apply a change to users or roles")
             return REC_FAILED
     return REC_OK
+
+
+cdef int64_t user_number(const kv_store *ops, void *txn, kv_slice name) except -1 nogil:
+    with gil:
+        if not 0 < name.n <= NAME_BYTES_MAX:
+            return USER_NOBODY
+        return User(b"", auth_tree(ops, txn).get(USER + name.p[:name.n]) or b"").number
+
+
+cdef bint user_exists(const kv_store *ops, void *txn, uint32_t number) except -1 nogil:
+    with gil:
+        return auth_tree(ops, txn).get(NUMBER + big(number)) is not None

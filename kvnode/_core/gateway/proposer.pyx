@@ -495,8 +495,11 @@ cdef class Proposer:
 
     # --- results --------------------------------------------------------------------------------
 
-    def on_results(self, const unsigned char[::1] data not None) -> None:
-        """Turns the applier's result groups into responses, which the next flush sends."""
+    def on_results(self, const unsigned char[::1] data not None, uint64_t last_resent=0) -> None:
+        """Turns the applier's result groups into responses, which the next flush sends.
+
+        Proposals up to the number `last_resent` may be in the log more than once.
+        """
         cdef kv_rd r, rr
         cdef ResultGroup g
         cdef Result q
@@ -518,8 +521,12 @@ cdef class Proposer:
             refs = s.many if s.many != NULL else &s.one
             i = 0
             code = g.code
-            if s.sequence and g.state == STATE_REFUSED and code == CODE_OUTCOME_UNKNOWN:
+            if s.sequence and code == CODE_OUTCOME_UNKNOWN:
                 self.session_ended = True
+                code = CODE_UNAVAILABLE
+            elif g.state == STATE_REFUSED and s.proposal <= last_resent:
+                # A refusal tells the client that its attempt executed nothing. But an earlier copy
+                # may have been executed before its outcome was evicted.
                 code = CODE_UNAVAILABLE
             res_results(&g, &rr, &left)
             while res_next(&rr, &left, &q) == ENV_ITEM and i < s.count:

@@ -21,6 +21,7 @@ cdef enum:
     KIND_LEASE_CHECKPOINT = 21        # etcdserverpb.LeaseCheckpointRequest
     KIND_QUARANTINE = 22              # etcdserverpb.AlarmRequest
     KIND_TOKENS = 23                  # kvnodepb.TokenChanges
+    KIND_END_SESSIONS = 24            # kvnodepb.EndSessionsRequest
     KIND_STATUS = 32                  # etcdserverpb.StatusRequest
     KIND_DEFRAG = 33                  # etcdserverpb.DefragmentRequest
     KIND_LEASE_KEEP_ALIVE = 34        # etcdserverpb.LeaseKeepAliveRequest
@@ -79,7 +80,7 @@ cdef enum:
     CODE_STOPPED = 18
     CODE_CORRUPT = 19
     CODE_MALFORMED = 20
-    CODE_KEY_TOO_LONG = 21
+    CODE_RESERVED = 21
     CODE_UNKNOWN_KIND = 22
     CODE_UNKNOWN_FLAGS = 23
     CODE_OUTCOME_UNKNOWN = 24

@@ -215,6 +215,8 @@ ETCD_FLUSH_TIME = Histogram(
     "etcd_debugging_snap_save_total_duration_seconds", "Time of a flush.", first=0.001, buckets=14)
 MEMTABLES = Gauge("kvnode_memtables", "Memtables with changes: the active and frozen ones.")
 MEMTABLE_BYTES = Gauge("kvnode_memtable_bytes", "Memory of those tables.")
+SESSIONS = Gauge("kvnode_sessions", "Sessions of native clients and of gateways.")
+OUTCOME_BYTES = Gauge("kvnode_session_outcome_bytes", "Outcomes stored in clients' sessions.")
 FLUSH_TIME = Histogram(
     "kvnode_memtable_flush_duration_seconds", "Time to flush a memtable.", first=0.001, buckets=14)
 FLUSH_FAILURES = Counter(

@@ -13,6 +13,7 @@ class Machine:
     stored_bytes: Final[int]
     state_hash: Final[int]
     session_count: Final[int]
+    outcome_bytes: Final[int]
     repeated_groups: Final[int]
     lease_events: Final[bytes]
     alarms: Final[list[tuple[int, int]]]
@@ -24,7 +25,7 @@ class Machine:
         cluster_id: int,
         *,
         window: bool = True,
-        sessions_per_user: int = ...,
+        session_limits: tuple[int, int, int, int, int] = ...,
         format: int = ...,
         work_max: int = ...,
         block_max: int = ...,

@@ -47,7 +47,7 @@ from libc.stdint cimport int64_t, uint32_t
 from libc.stdlib cimport free, realloc
 from libc.string cimport memset, strlen
 
-from kvnode._core.auth.grants cimport grants_set_epoch
+from kvnode._core.auth.grants cimport grants_need, grants_set_epoch
 from kvnode._core.auth.users cimport EPOCH_FIRST
 from kvnode._core.bytes.buf cimport (
     kv_buf_clear, kv_buf_free, kv_buf_trim, kv_get_bytes, kv_load_u32, kv_load_u64, kv_put_bytes,
@@ -67,11 +67,11 @@ from kvnode._core.mvcc.ranges cimport AT_LIMIT_BIT, Heads, read_heads, read_numb
 from kvnode._core.mvcc.records cimport REC_CORRUPT, check_memory, exists, must, raise_for
 from kvnode._core.mvcc.txn_executor cimport too_large
 from kvnode._core.mvcc.writer cimport (
-    EVENT_COMPACT, EVENT_MALFORMED, EVENT_OUTCOME, EVENT_REPEATED, Writer, fold_event,
+    EVENT_COMPACT, EVENT_MALFORMED, EVENT_REPEATED, Writer, fold_event,
 )
 from kvnode._core.shared.codes cimport (
     CODE_MALFORMED, CODE_OK, CODE_OUTCOME_UNKNOWN, CODE_PERMISSION_DENIED,
-    KIND_LEASE_GRANT, USER_NODE,
+    KIND_LEASE_GRANT, NEED_USER, USER_NODE,
 )
 from kvnode._core.shared.meters cimport Counter, Gauge, Histogram, meter_now_ns
 from kvnode._core.shared.request_meters cimport (
@@ -82,18 +82,16 @@ from kvnode._core.state.requests cimport (
     ALARM_CORRUPT, ALARM_ONE_MEMBER, Alarm, alarms_changed, exec_free, exec_init, exec_request,
 )
 from kvnode._core.state.sessions cimport (
-    SESSION_CLIENT, SESSION_WINDOW, Session, session_admits, session_find, session_keep,
-    session_outcome, session_touch, sessions_count, sessions_flush, sessions_load,
+    SESSION_CLIENT, SESSION_WINDOW, Session, SessionLimits, session_admits, session_find,
+    session_keep, session_outcome, session_touch, sessions_count, sessions_flush, sessions_load,
 )
 from kvnode._core.storage.store cimport TREE_LEASES, TREE_META
 from kvnode._core.storage.store_txn cimport ReadTxn
 
 from kvnode._core.raft.configuration import is_replacement
 from kvnode._core.shared import metrics
+from kvnode.base import limits
 from kvnode.base.errors import ConfigError, CorruptionError, DiskError, NewerFormatError
-from kvnode.base.limits import BLOCK_ENTRIES_MAX, REQUEST_WORK_MAX, SESSIONS_PER_USER_MAX
-from kvnode.base.limits import REVISION_BUMP
-from kvnode.base.limits import SESSION_WINDOW as WINDOW_OF_LIMITS
 from kvnode.base.versions import FORMAT
 
 cdef Counter PUTS = metrics.PUTS
@@ -103,7 +101,10 @@ cdef Gauge REVISION = metrics.REVISION
 cdef Gauge COMPACT_REVISION = metrics.COMPACT_REVISION
 cdef Histogram LEASE_TTL = metrics.LEASE_TTL
 
-assert WINDOW_OF_LIMITS == SESSION_WINDOW
+assert limits.SESSION_WINDOW == SESSION_WINDOW
+SESSION_LIMITS = (
+    limits.SESSIONS_PER_USER_MAX, limits.SESSIONS_MAX, limits.OUTCOME_BYTES_PER_SESSION_MAX,
+    limits.OUTCOME_BYTES_PER_USER_MAX, limits.OUTCOME_BYTES_TOTAL_MAX)
 
 cdef enum:
     ENTRY_HEAD_BYTES = 24
@@ -204,6 +205,9 @@ cdef int execute_once(Loop *m, const Group *g, kv_buf *out) except -1 nogil:
     """Executes a group unless its session has done so before. Returns CODE_* for the group."""
     cdef Session *s = session_find(&m.x.sessions, g.session)
     cdef kv_slice outcome
+    if s == NULL and g.flags & FLAG_CLIENT_SESSION:     # it may have ended with its user's login
+        return (grants_need(&m.x.grants, m.x.w.ops, m.x.w.txn, g.user, NEED_USER)
+                or CODE_OUTCOME_UNKNOWN)
     if s == NULL:
         return CODE_OUTCOME_UNKNOWN
     # A gateway's session carries the requests of many users.
@@ -219,8 +223,7 @@ cdef int execute_once(Loop *m, const Group *g, kv_buf *out) except -1 nogil:
     s = session_find(&m.x.sessions, g.session)      # a request may have closed or moved it
     if s != NULL:
         session_touch(&m.x.sessions, s, g.lowest, m.x.index)
-        session_keep(s, g.sequence, kv_slice(m.outcome.p, m.outcome.n))
-        fold_event(&m.x.w.hash, EVENT_OUTCOME, s.id, g.sequence, s.lowest, m.outcome.p, m.outcome.n)
+        session_keep(&m.x.sessions, s, g.sequence, kv_slice(m.outcome.p, m.outcome.n), &m.x.w.hash)
     return CODE_OK
 
 
@@ -276,7 +279,7 @@ cdef int apply_batch(Loop *m, const uint8_t *p, size_t n) except -1 nogil:
 cdef int apply_configuration(Loop *m, const uint8_t *p, size_t n) except -1 with gil:
     """After a recovery, skips the revisions that clients may have seen in writes that are lost."""
     if is_replacement(p[:n]):
-        m.x.w.revision += <int64_t>REVISION_BUMP
+        m.x.w.revision += <int64_t>limits.REVISION_BUMP
         m.x.w.compacted = m.x.w.revision
         m.x.compact_dirty = True
         m.x.budget.stored = 0
@@ -448,12 +451,15 @@ cdef class Machine:
 
     def __cinit__(self, Store store not None, unsigned long long member_id,
                   unsigned long long cluster_id, *, bint window=True,
-                  unsigned int sessions_per_user=SESSIONS_PER_USER_MAX,
-                  unsigned char format=FORMAT, uint64_t work_max=REQUEST_WORK_MAX,
-                  int64_t block_max=BLOCK_ENTRIES_MAX):
+                  session_limits=SESSION_LIMITS,
+                  unsigned char format=FORMAT, uint64_t work_max=limits.REQUEST_WORK_MAX,
+                  int64_t block_max=limits.BLOCK_ENTRIES_MAX):
         cdef Loop *m = &self.loop
         self.store = store
-        exec_init(&m.x, &store.ops, sessions_per_user)
+        exec_init(&m.x, &store.ops)
+        m.x.sessions.limits = SessionLimits(
+            session_limits[0], session_limits[1], session_limits[2], session_limits[3],
+            session_limits[4])
         m.x.head = RespHeader(cluster_id, member_id, 0, 0)
         m.window = window
         m.format = format
@@ -619,6 +625,11 @@ cdef class Machine:
     @property
     def session_count(self):
         return sessions_count(&self.loop.x.sessions)
+
+    @property
+    def outcome_bytes(self):
+        """The size of the outcomes in the sessions of clients."""
+        return self.loop.x.sessions.clients.size
 
     @property
     def alarms(self):

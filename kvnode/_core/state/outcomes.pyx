@@ -19,8 +19,8 @@ from kvnode._core.codec.kv_messages cimport (
 )
 from kvnode._core.codec.lease_messages cimport put_lease_response
 from kvnode._core.shared.codes cimport (
-    CODE_APPLIED, CODE_OK, KIND_DELETE_RANGE, KIND_LEASE_GRANT, KIND_PUT, KIND_PUT_BATCH,
-    KIND_PUBLISH, KIND_TXN, KIND_TXN_BATCH,
+    CODE_APPLIED, CODE_OK, KIND_DELETE_RANGE, KIND_END_SESSIONS, KIND_LEASE_GRANT, KIND_PUT,
+    KIND_PUT_BATCH, KIND_PUBLISH, KIND_TXN, KIND_TXN_BATCH,
 )
 
 cdef enum:
@@ -68,7 +68,7 @@ cdef bint skip_request(kv_rd *r) noexcept nogil:
         return 0
     if code != CODE_OK or partial:
         return 1
-    if kind == KIND_DELETE_RANGE:
+    if kind in (KIND_DELETE_RANGE, KIND_END_SESSIONS):
         kv_get_varint(r)
     elif kind == KIND_LEASE_GRANT:
         kv_get_varint(r)
@@ -143,7 +143,7 @@ cdef void put_response(kv_rd *r, uint64_t kind, const RespHeader *h, kv_buf *out
         skip_txn(&ahead, 0, &changed)
         seen = h.revision - changed
         put_txn(r, h, &seen, h.revision, out)
-    elif kind == KIND_DELETE_RANGE:
+    elif kind in (KIND_DELETE_RANGE, KIND_END_SESSIONS):    # their responses have the same fields
         put_delete_response(out, h, <int64_t>kv_get_varint(r), NULL, 0)
     elif is_batch(kind):
         put_batch(r, h, out)

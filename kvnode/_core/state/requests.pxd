@@ -49,7 +49,7 @@ ctypedef struct Exec:
     uint64_t freed                # freeing: reads below this revision may miss records
     uint64_t pass_limit           # freeing: the revision at which the current pass ends
 
-cdef void exec_init(Exec *x, const kv_store *ops, uint32_t sessions_per_user) noexcept nogil
+cdef void exec_init(Exec *x, const kv_store *ops) noexcept nogil
 cdef void exec_free(Exec *x) noexcept nogil
 # Sets no_space and corrupt from x.alarms.
 cdef void alarms_changed(Exec *x) noexcept nogil

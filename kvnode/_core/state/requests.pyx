@@ -12,6 +12,7 @@ Outcome of one request, all varints:
 
     code, kind << 1 | partial, header revision; nothing more if code != 0 or partial; else by kind
     DELETE_RANGE    deleted
+    END_SESSIONS    ended
     LEASE_GRANT     id, TTL
     TXN             succeeded, n, then n times the kind of the operation followed by
                     DELETE_RANGE: deleted; TXN: succeeded, n, ... again
@@ -36,10 +37,13 @@ from libc.string cimport memcpy, memset
 from kvnode._core.auth.grants cimport (
     grants_free, grants_init, grants_on, grants_request, grants_set_epoch,
 )
-from kvnode._core.auth.users cimport EPOCH_FIRST, auth_execute
+from kvnode._core.auth.users cimport EPOCH_FIRST, auth_execute, user_exists, user_number
 from kvnode._core.bytes.buf cimport (
     kv_arena_free, kv_arena_reset, kv_buf_free, kv_buf_trim, kv_put_bytes, kv_put_varint, kv_rd,
     kv_rd_init, kv_slice,
+)
+from kvnode._core.bytes.protobuf_fields cimport (
+    Fields, decode_status, fields_of, next_field, read_bool, read_bytes,
 )
 from kvnode._core.codec.request_checks cimport (
     check_delete_range, check_publication, check_put, check_range, check_request, check_txn,
@@ -64,7 +68,9 @@ from kvnode._core.mvcc.writer cimport (
 )
 from kvnode._core.shared.codes cimport *
 from kvnode._core.state.outcomes cimport put_response
-from kvnode._core.state.sessions cimport session_close, session_open, sessions_free, splice
+from kvnode._core.state.sessions cimport (
+    session_close, session_open, sessions_end, sessions_free, splice,
+)
 
 cdef enum:
     # AlarmRequest.action
@@ -76,14 +82,13 @@ cdef enum:
 cdef int64_t TXN_OPS_UNBOUNDED = <int64_t>1 << 40
 
 
-cdef void exec_init(Exec *x, const kv_store *ops, uint32_t sessions_per_user) noexcept nogil:
+cdef void exec_init(Exec *x, const kv_store *ops) noexcept nogil:
     memset(x, 0, sizeof(Exec))
     writer_init(&x.w, ops)
     grants_init(&x.grants)
     grants_set_epoch(&x.grants, EPOCH_FIRST)
     x.txn.w = &x.w
     x.txn.budget = &x.budget
-    x.sessions.per_user_max = sessions_per_user
 
 
 cdef void exec_free(Exec *x) noexcept nogil:
@@ -313,6 +318,32 @@ cdef int do_session(Exec *x, int kind, uint32_t user, kv_slice body) except -1 n
     return code or session_close(&x.sessions, r.session, user, &x.w.hash)
 
 
+cdef bint is_chosen(void *chosen, uint32_t user) except -1 nogil:
+    return chosen == NULL or user == (<uint32_t *>chosen)[0]
+
+
+cdef bint is_gone(void *x, uint32_t user) except -1 nogil:
+    return user != USER_NOBODY and not user_exists((<Exec *>x).w.ops, (<Exec *>x).w.txn, user)
+
+
+cdef int do_end_sessions(Exec *x, kv_slice body) except -1 nogil:
+    """Alarms do not block this request, because it frees space."""
+    cdef Fields f = fields_of(body.p, body.n)
+    cdef kv_slice name = kv_slice(NULL, 0)
+    cdef bint everyone = False
+    while next_field(&f):
+        read_bytes(&f, 1, &name)
+        read_bool(&f, 2, &everyone)
+    if decode_status(&f) or (everyone and name.n):
+        return CODE_MALFORMED
+    cdef uint32_t user = user_number(x.w.ops, x.w.txn, name)
+    if user == USER_NOBODY and not everyone:
+        return CODE_USER_NOT_FOUND
+    kv_put_varint(
+        &x.tail, sessions_end(&x.sessions, is_chosen, NULL if everyone else &user, &x.w.hash))
+    return CODE_OK
+
+
 cdef int do_lease_grant(Exec *x, kv_slice body) except -1 nogil:
     cdef LeaseReq r
     cdef int code = decode_lease_grant(body.p, body.n, &r) or alarm_code(x, True)
@@ -344,6 +375,9 @@ cdef int do_auth(Exec *x, int kind, kv_slice body) except -1 nogil:
     if code == CODE_OK:
         grants_set_epoch(&x.grants, epoch)
         fold_event(&x.w.hash, EVENT_AUTH, kind, epoch, 0, body.p, body.n)
+        if kind in (KIND_USER_DELETE, KIND_USER_CHANGE_PASSWORD, KIND_AUTH_DISABLE):
+            # These retire user numbers, and nobody can resume the sessions of those.
+            sessions_end(&x.sessions, is_gone, x, &x.w.hash)
     return code
 
 
@@ -372,6 +406,8 @@ cdef int dispatch(Exec *x, int kind, kv_slice body, uint32_t user, kv_buf *out) 
         code = do_compact(x, body)
     elif kind in (KIND_SESSION_OPEN, KIND_SESSION_CLOSE):
         code = do_session(x, kind, user, body)
+    elif kind == KIND_END_SESSIONS:
+        code = do_end_sessions(x, body)
     elif kind == KIND_LEASE_GRANT:
         code = do_lease_grant(x, body)
     elif kind == KIND_LEASE_REVOKE:

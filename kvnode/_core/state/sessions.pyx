@@ -23,14 +23,18 @@ Example: session 7 of user 1, sequence 1 answered with outcome 00 02 02 (a put a
 Invariants:
 1. Every stored outcome has lowest <= sequence < lowest + SESSION_WINDOW.
 2. Sessions depend only on the log. last_index is a log index, not a time.
-3. Each user has at most per_user_max client sessions. The same limit applies to all gateway
-   sessions together; every start of a gateway adds one. At the limit, the least recently used
-   session is evicted (by last_index, then id).
+3. The number of sessions is bounded per user and in total. So are the bytes of outcomes, also per
+   session. All gateways together count as one more user, outside the totals and without a limit per
+   session.
 4. After each flush, memory and the tree agree.
+5. `lowest` rises above every outcome that is dropped, so its sequence can't be executed again.
 
-Sessions have no timeout. They end only by being closed or evicted.
+At a limit, the owner's least recently used session (by last_index, then id) is evicted, or loses
+its outcomes. At a total, the owner is the user who holds most, so no user can push out a smaller
+one. Sessions have no timeout.
 """
 
+from libc.stdint cimport UINT64_MAX
 from libc.string cimport memcpy, memmove, memset
 
 from kvnode._core.bytes.buf cimport (
@@ -41,7 +45,7 @@ from kvnode._core.bytes.buf cimport (
 from kvnode._core.mvcc.records cimport (
     REC_CORRUPT, SCRATCH_KEEP, check_memory, exists, id_key, must, raise_for,
 )
-from kvnode._core.mvcc.writer cimport EVENT_CLOSE, EVENT_EVICT, EVENT_OPEN, fold_event
+from kvnode._core.mvcc.writer cimport EVENT_CLOSE, EVENT_EVICT, EVENT_OPEN, EVENT_OUTCOME, fold_event
 from kvnode._core.shared.codes cimport (
     CODE_MALFORMED, CODE_OK, CODE_OUTCOME_UNKNOWN, CODE_PERMISSION_DENIED, CODE_WINDOW_EXCEEDED,
 )
@@ -51,6 +55,8 @@ from kvnode._core.storage.store cimport TREE_SESSIONS, Scan, scan_close, scan_ne
 cdef enum:
     RECORD_VERSION = 1
     ITEM_HEAD_BYTES = 12          # an outcome's sequence and length
+
+cdef uint64_t GATEWAYS = <uint64_t>1 << 32      # an owner, above all users
 
 
 cdef uint8_t *splice(kv_buf *b, size_t at, size_t old, size_t new) except NULL nogil:
@@ -71,57 +77,146 @@ cdef void sessions_free(Sessions *all) noexcept nogil:
     for i in range(sessions_count(all)):
         kv_buf_free(&nth(all, i).outcomes)
     kv_buf_free(&all.table)
+    kv_buf_free(&all.owners)
     kv_buf_free(&all.dirty)
     kv_buf_free(&all.record)
 
 
-cdef size_t position(const Sessions *all, uint64_t id) noexcept nogil:
-    """Returns the position of the first session whose id is >= `id`."""
-    cdef size_t low = 0, high = sessions_count(all), mid
+cdef size_t offset_of(const kv_buf *rows, size_t row_bytes, uint64_t id) noexcept nogil:
+    """Returns the offset of the first row whose id is >= `id`. Each row starts with its id."""
+    cdef size_t low = 0, high = rows.n // row_bytes, mid
     while low < high:
         mid = (low + high) // 2
-        if nth(all, mid).id < id:
+        if kv_load_u64(rows.p + mid * row_bytes) < id:
             low = mid + 1
         else:
             high = mid
-    return low
+    return low * row_bytes
+
+
+cdef inline void *find_row(const kv_buf *rows, size_t row_bytes, uint64_t id) noexcept nogil:
+    cdef size_t at = offset_of(rows, row_bytes, id)
+    return rows.p + at if at < rows.n and kv_load_u64(rows.p + at) == id else NULL
+
+
+cdef void *add_row(kv_buf *rows, size_t row_bytes, uint64_t id) except NULL nogil:
+    cdef uint8_t *row = splice(rows, offset_of(rows, row_bytes, id), 0, row_bytes)
+    memset(row, 0, row_bytes)
+    kv_store_u64(row, id)
+    return row
 
 
 cdef Session *session_find(const Sessions *all, uint64_t id) noexcept nogil:
-    cdef size_t i = position(all, id)
-    return nth(all, i) if i < sessions_count(all) and nth(all, i).id == id else NULL
+    return <Session *>find_row(&all.table, sizeof(Session), id)
 
 
-cdef Session *add(Sessions *all, uint64_t id) except NULL nogil:
-    cdef size_t at = position(all, id) * sizeof(Session)
-    cdef Session *s = <Session *>splice(&all.table, at, 0, sizeof(Session))
-    memset(s, 0, sizeof(Session))
-    s.id = id
-    return s
+cdef inline void mark_dirty(Sessions *all, Session *s) noexcept nogil:
+    if not s.dirty:
+        s.dirty = True
+        kv_put_u64(&all.dirty, s.id)
+
+
+cdef int release(Sessions *all, Session *s, int event, uint64_t *state_hash) except -1 nogil:
+    """Ends a session. The caller removes its row."""
+    fold_event(state_hash, event, s.id, 0, 0, NULL, 0)
+    account(all, s, -1, -held(s))
+    mark_dirty(all, s)
+    kv_buf_free(&s.outcomes)
 
 
 cdef int remove(Sessions *all, Session *s, int event, uint64_t *state_hash) except -1 nogil:
-    fold_event(state_hash, event, s.id, 0, 0, NULL, 0)
-    kv_put_u64(&all.dirty, s.id)
-    kv_buf_free(&s.outcomes)
+    release(all, s, event, state_hash)
     splice(&all.table, <uint8_t *>s - all.table.p, sizeof(Session), 0)
 
 
-# --- open and close -------------------------------------------------------------------------------
+# --- usage and limits -----------------------------------------------------------------------------
 
-cdef Session *to_evict(const Sessions *all, uint32_t user, uint8_t flags) noexcept nogil:
-    """Returns the session that a new one replaces, or NULL below the limit (invariant 3)."""
+cdef inline uint64_t owner_of(uint32_t user, uint8_t flags) noexcept nogil:
+    return user if flags & SESSION_CLIENT else GATEWAYS
+
+
+cdef inline int64_t held(const Session *s) noexcept nogil:
+    return s.outcomes.n - s.start
+
+
+cdef inline Usage usage_of(const Sessions *all, uint64_t owner) noexcept nogil:
+    cdef Usage *found = <Usage *>find_row(&all.owners, sizeof(Usage), owner)
+    return found[0] if found != NULL else Usage(owner, 0, 0)
+
+
+cdef int account(Sessions *all, const Session *s, int sessions, int64_t size) except -1 nogil:
+    """Adds to the usage of the session's owner."""
+    cdef uint64_t owner = owner_of(s.user, s.flags)
+    cdef Usage *usage = <Usage *>find_row(&all.owners, sizeof(Usage), owner)
+    if usage == NULL:
+        usage = <Usage *>add_row(&all.owners, sizeof(Usage), owner)
+    usage.sessions += sessions
+    usage.size += size
+    if usage.sessions == 0:
+        splice(&all.owners, <uint8_t *>usage - all.owners.p, sizeof(Usage), 0)
+    if owner != GATEWAYS:
+        all.clients.sessions += sessions
+        all.clients.size += size
+
+
+cdef uint64_t largest_user(const Sessions *all, bint by_size) noexcept nogil:
+    """Returns the user with most sessions or bytes. Among equals, the lowest number wins."""
+    cdef const Usage *rows = <const Usage *>all.owners.p
+    cdef int64_t amount, most = 0
+    cdef uint64_t user = 0
+    cdef size_t i
+    for i in range(all.owners.n // sizeof(Usage)):
+        amount = rows[i].size if by_size else rows[i].sessions
+        if amount > most and rows[i].owner != GATEWAYS:
+            most, user = amount, rows[i].owner
+    return user
+
+
+cdef Session *least_recent(const Sessions *all, uint64_t owner, bint with_outcomes) noexcept nogil:
     cdef Session *oldest = NULL
     cdef Session *s
-    cdef size_t i, peers = 0
+    cdef size_t i
     for i in range(sessions_count(all)):
         s = nth(all, i)
-        if s.flags == flags and (s.user == user or flags != SESSION_CLIENT):
-            peers += 1
-            if oldest == NULL or s.last_index < oldest.last_index:
-                oldest = s
-    return oldest if peers >= all.per_user_max else NULL
+        if (owner_of(s.user, s.flags) == owner and (s.count or not with_outcomes)
+                and (oldest == NULL or s.last_index < oldest.last_index)):
+            oldest = s
+    return oldest
 
+
+cdef int make_room(Sessions *all, uint64_t owner, uint64_t *state_hash) except -1 nogil:
+    """Evicts a session, if another one of `owner` would exceed a limit."""
+    if usage_of(all, owner).sessions < all.limits.sessions_per_user:
+        if owner == GATEWAYS or all.clients.sessions < all.limits.sessions:
+            return 0
+        owner = largest_user(all, False)
+    remove(all, least_recent(all, owner, False), EVENT_EVICT, state_hash)
+
+
+cdef int evict_outcomes(Sessions *all, Session *s, uint64_t last,
+                        uint64_t *state_hash) except -1 nogil:
+    """Drops the outcomes up to the sequence `last`."""
+    if last == UINT64_MAX:                  # `lowest` can't rise above it
+        return remove(all, s, EVENT_EVICT, state_hash)
+    raise_lowest(all, s, last + 1)
+    fold_event(state_hash, EVENT_EVICT, s.id, s.lowest, 0, NULL, 0)
+
+
+cdef int enforce_limits(Sessions *all, Session *s, uint64_t *state_hash) except -1 nogil:
+    """Evicts outcomes after `s` has grown."""
+    cdef uint64_t id = s.id, owner = owner_of(s.user, s.flags)
+    while s != NULL and owner != GATEWAYS and held(s) > all.limits.bytes_per_session:
+        evict_outcomes(all, s, kv_load_u64(s.outcomes.p + s.start), state_hash)
+        s = session_find(all, id)
+    while usage_of(all, owner).size > all.limits.bytes_per_user:
+        s = least_recent(all, owner, True)
+        evict_outcomes(all, s, s.highest, state_hash)
+    while all.clients.size > all.limits.bytes:
+        s = least_recent(all, largest_user(all, True), True)
+        evict_outcomes(all, s, s.highest, state_hash)
+
+
+# --- open and close -------------------------------------------------------------------------------
 
 cdef int session_open(Sessions *all, uint64_t id, uint32_t user, bint gateway, uint64_t index,
                       uint64_t *state_hash) except -1 nogil:
@@ -131,12 +226,11 @@ cdef int session_open(Sessions *all, uint64_t id, uint32_t user, bint gateway, u
         return CODE_MALFORMED
     if s != NULL:
         return CODE_OK if s.user == user and s.flags == flags else CODE_PERMISSION_DENIED
-    s = to_evict(all, user, flags)
-    if s != NULL:
-        remove(all, s, EVENT_EVICT, state_hash)
-    s = add(all, id)
+    make_room(all, owner_of(user, flags), state_hash)
+    s = <Session *>add_row(&all.table, sizeof(Session), id)
     s.user = user
     s.flags = flags
+    account(all, s, 1, 0)
     session_touch(all, s, 1, index)
     fold_event(state_hash, EVENT_OPEN, id, user, gateway, NULL, 0)
     return CODE_OK
@@ -150,6 +244,23 @@ cdef int session_close(Sessions *all, uint64_t id, uint32_t user,
             return CODE_PERMISSION_DENIED
         remove(all, s, EVENT_CLOSE, state_hash)
     return CODE_OK
+
+
+cdef int64_t sessions_end(Sessions *all, UserFilter selects, void *context,
+                          uint64_t *state_hash) except -1 nogil:
+    cdef size_t i, kept = 0, before = sessions_count(all)
+    cdef Session *s
+    for i in range(before):
+        s = nth(all, i)
+        if s.flags & SESSION_CLIENT and selects(context, s.user):
+            release(all, s, EVENT_CLOSE, state_hash)
+            continue
+        if kept < i:
+            nth(all, kept)[0] = s[0]
+            memset(s, 0, sizeof(Session))   # after an error, its outcomes must be freed only once
+        kept += 1
+    all.table.n = kept * sizeof(Session)
+    return before - kept
 
 
 # --- the window -----------------------------------------------------------------------------------
@@ -187,18 +298,23 @@ cdef bint session_outcome(Session *s, uint64_t sequence, kv_slice *outcome) noex
     return True
 
 
-cdef void session_touch(Sessions *all, Session *s, uint64_t lowest, uint64_t index) noexcept nogil:
-    s.last_index = index
+cdef int raise_lowest(Sessions *all, Session *s, uint64_t lowest) except -1 nogil:
+    cdef int64_t before = held(s)
     s.lowest = max(s.lowest, lowest)
     while s.count and kv_load_u64(s.outcomes.p + s.start) < s.lowest:
         s.start += item_size(s, s.start)
         s.count -= 1
-    if not s.dirty:
-        s.dirty = True
-        kv_put_u64(&all.dirty, s.id)
+    if held(s) != before:
+        account(all, s, 0, held(s) - before)
+    mark_dirty(all, s)
 
 
-cdef int session_keep(Session *s, uint64_t sequence, kv_slice outcome) except -1 nogil:
+cdef int session_touch(Sessions *all, Session *s, uint64_t lowest, uint64_t index) except -1 nogil:
+    s.last_index = index
+    raise_lowest(all, s, lowest)
+
+
+cdef int insert_item(Session *s, uint64_t sequence, kv_slice outcome) except -1 nogil:
     cdef size_t at, old = 0
     if find_item(s, sequence, &at):         # only when a test has switched the window off
         old = item_size(s, at)
@@ -210,6 +326,15 @@ cdef int session_keep(Session *s, uint64_t sequence, kv_slice outcome) except -1
     if outcome.n:
         memcpy(d + ITEM_HEAD_BYTES, outcome.p, outcome.n)
     s.highest = max(s.highest, sequence)
+
+
+cdef int session_keep(Sessions *all, Session *s, uint64_t sequence, kv_slice outcome,
+                      uint64_t *state_hash) except -1 nogil:
+    cdef int64_t before = held(s)
+    insert_item(s, sequence, outcome)
+    account(all, s, 0, held(s) - before)
+    fold_event(state_hash, EVENT_OUTCOME, s.id, sequence, s.lowest, outcome.p, outcome.n)
+    enforce_limits(all, s, state_hash)
 
 
 # --- the tree -------------------------------------------------------------------------------------
@@ -278,14 +403,19 @@ cdef bint decode(Session *s, kv_slice record) except -1 nogil:
         outcome.p = kv_get_bytes(&r, outcome.n)
         if r.bad or session_admits(s, sequence, 0) != CODE_OK or outcome_requests(outcome) < 0:
             return False
-        session_keep(s, sequence, outcome)
-    s.highest = max(s.highest, highest)     # set last, so that session_keep need not search
+        insert_item(s, sequence, outcome)
+    s.highest = max(s.highest, highest)     # set last, so that insert_item need not search
     return kv_rd_left(&r) == 0 and s.count == n
 
 
 cdef int sessions_load(Sessions *all, const kv_store *ops, void *txn) except -1 nogil:
     cdef Scan scan = scan_open(ops, txn, TREE_SESSIONS, kv_slice(NULL, 0))
+    cdef Session *s
     while scan_next(&scan):
-        if scan.key.n != 8 or not decode(add(all, kv_load_be64(scan.key.p)), scan.value):
+        if scan.key.n != 8:
             raise_for(REC_CORRUPT)
+        s = <Session *>add_row(&all.table, sizeof(Session), kv_load_be64(scan.key.p))
+        if not decode(s, scan.value):
+            raise_for(REC_CORRUPT)
+        account(all, s, 1, held(s))
     must(scan_close(&scan))

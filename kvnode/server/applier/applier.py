@@ -176,6 +176,8 @@ class Applier:
         self.publish_quota()
         self.publish_tables()
         machine, keep_from = self.state.machine, self.opened.flusher.index
+        metrics.SESSIONS.set(machine.session_count)
+        metrics.OUTCOME_BYTES.set(machine.outcome_bytes)
         if self.defrag.builder is not None:
             keep_from = min(keep_from, self.defrag.builder.keep_from)
         with self.opened.store.begin_read() as txn:

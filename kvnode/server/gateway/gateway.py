@@ -373,7 +373,7 @@ class Gateway:
             self.on_database_changed()
             self.proposals.on_results(message.payload)
             if self.proposer.session_ended:
-                log.warning("the gateway is restarting: its session was evicted by newer sessions")
+                log.warning("the gateway is restarting: its session or outcomes were evicted")
                 self.failed = True
                 self.loop.stop()
             if self.watching.watches.idle:

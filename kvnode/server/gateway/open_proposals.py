@@ -74,6 +74,8 @@ class OpenProposals:
     """The number of the open marker."""
     suspects: set[int] = field(default_factory=set)
     """The proposals that were last sent before the marker."""
+    last_resent: int = 0
+    """The highest number of a proposal that was sent more than once."""
 
     def send_queued(self) -> None:
         """Send the queued writes to consensus."""
@@ -92,7 +94,7 @@ class OpenProposals:
     def on_results(self, results: bytes) -> None:
         """Handle a RESULTS frame from the applier."""
         self.progress_at = self.turns.loop.time()
-        self.proposer.on_results(results)
+        self.proposer.on_results(results, self.last_resent)
 
     def forget_finished(self) -> None:
         for number in self.proposer.take_finished():
@@ -112,6 +114,7 @@ class OpenProposals:
         if proposal := self.open.get(number):
             proposal.repeated = True
             proposal.sent_at = self.turns.loop.time()
+            self.last_resent = max(self.last_resent, number)
             self.consensus.send(Frame.PROPOSE, proposal.batch)
 
     def on_refused(self, payload: bytes) -> None:

@@ -53,7 +53,7 @@ class Client:
 def last_result(pair: Pair) -> GroupResult:
     """Replays the log on a new machine and returns the result of the last group."""
     index, term, groups = pair.entries[-1]
-    fresh = Pair(MemStore(), window=pair.window, sessions_max=pair.sessions_max)
+    fresh = Pair(MemStore(), window=pair.window, **pair.limits._asdict())
     for entry in pair.entries[:-1]:
         fresh.machine.apply(encode_entry(*entry))
     ((_, data),) = fresh.machine.apply(encode_entry(index, term, groups))
@@ -179,7 +179,7 @@ def test_reopened_session_remembers_only_the_group_that_reopened_it() -> None:
 
 
 def test_longest_idle_session_of_a_user_is_evicted() -> None:
-    pair = Pair(MemStore(), sessions_max=3)
+    pair = Pair(MemStore(), sessions_per_user=3)
     clients = {id_: Client(pair, id_) for id_ in (5, 3, 9)}
     other = Client(pair, 100, user=2)
     gateway = Client(pair, 200, user=1, gateway=True)
@@ -195,8 +195,8 @@ def test_longest_idle_session_of_a_user_is_evicted() -> None:
 
 
 def test_sessions_of_exited_gateways_are_evicted() -> None:
-    """Without eviction, no gateway could start after sessions_max restarts."""
-    pair = Pair(MemStore(), sessions_max=2)
+    """Without eviction, no gateway could start after sessions_per_user restarts."""
+    pair = Pair(MemStore(), sessions_per_user=2)
     gone, used = Client(pair, 1, gateway=True), Client(pair, 2, gateway=True)
     assert gone.send(Put(b"k"), sequence=1).state == 0
     assert used.send(Put(b"k"), sequence=1).state == 0
