@@ -22,7 +22,9 @@ from kvnode.api.errors import Refused, refusal
 from kvnode.api.node import Node
 from kvnode.api.service import RPCS
 from kvnode.base.codes import Code, Grpc
+from kvnode.base.errors import AppliedError
 from kvnode.base.sources import Peer
+from kvnode.proto.rpc_pb2 import CompactionResponse
 
 Handler = Callable[..., Message | None]
 
@@ -82,7 +84,8 @@ class Reply:
             self.refuse(refused)
         except Exception as error:
             connection_errors.report(error)
-            self.refuse(Refused(Grpc.INTERNAL, "kvnode: the handler failed, see the node's log"))
+            text = "kvnode: the handler failed, see the node's log"
+            self.refuse(Refused(Grpc.INTERNAL, text, Code.UNAVAILABLE, text))   # it may have run
 
     def then(self, step: Handler) -> Callable[..., None]:
         """Return a `done(code, *results)` callback that runs `step(*results)` if the code is OK
@@ -100,6 +103,9 @@ class Reply:
         """End a unary call with an encoded response, or with an error code and its detail."""
         if code == Code.OK:
             self.end(body)
+        elif code == Code.APPLIED:      # the body has only a header, like this message
+            revision = CompactionResponse.FromString(body).header.revision
+            self.finish(Code.APPLIED.status[0], str(AppliedError(revision)))
         else:
             self.refuse(refusal(code, body.decode(errors="replace")))
 

@@ -28,6 +28,7 @@ from kvnode.api.errors import Refused
 from kvnode.api.http.site import AsyncCall, Caller, invoke
 from kvnode.api.service import RPCS
 from kvnode.base.codes import Grpc
+from kvnode.base.errors import AppliedError
 from kvnode.proto import kv_pb2 as kvpb
 from kvnode.proto import rpc_pb2 as rpcpb
 from kvnode.proto import v3election_pb2 as electionpb
@@ -185,7 +186,14 @@ class Contender:
         own = electionpb.LeaderKey(name=request.name, key=key, lease=lease)
         put = {"request_put": {"key": key, "value": value, "lease": lease}}
         oldest = {"request_range": _first(request.name)}
-        txn = await self._if_created(own, [put, oldest], [{"request_range": {"key": key}}, oldest])
+        branches = [put, oldest], [{"request_range": {"key": key}}, oldest]
+        while True:
+            try:
+                txn = await self._if_created(own, *branches)
+                break
+            except Refused as refused:      # if only its response is lost, the next finds the key
+                if AppliedError.maybe_of_text(refused.text) is None:
+                    raise
         existing = txn.responses[0].response_range.kvs
         own.rev = txn.header.revision if txn.succeeded else existing[0].create_revision
         return Place(own, txn)

@@ -94,6 +94,9 @@ class NativeReply(Reply):
             self.open = False
             self.done(code, response)
 
+    def settle(self, code: int, body: bytes) -> None:
+        self.end(body, code)
+
     def refuse(self, refused: Refused) -> None:
         self.end(refused.detail.encode(), refused.code)
 

@@ -13,6 +13,7 @@ from itertools import count
 from pathlib import Path
 from typing import Any, NamedTuple
 
+import grpc
 import pytest
 
 from kvnode import (
@@ -29,6 +30,7 @@ from kvnode import (
 from kvnode.base.failpoint import FOLDER_VARIABLE, VARIABLE
 from kvnode.cli.main import run
 from kvnode.client.messages import txn_request
+from kvnode.proto.v3lock_pb2 import LockRequest
 from tests.support.cluster import Cluster, serving
 from tests.support.console import Console
 from tests.support.node import Node
@@ -264,6 +266,28 @@ def test_grpc_reports_a_result_that_died_with_the_applier(tmp_path: Path, kind: 
                 revision = WRITES[kind].send(client, "k").revision
         assert caught.value.revision == client.range("k").revision == revision + ("put" in kind)
         assert caught.value.succeeded is (None if "put" in kind else False)
+
+
+def test_the_lock_service_carries_on_after_a_lost_result(tmp_path: Path) -> None:
+    env = {VARIABLE: "applier:committed:20", FOLDER_VARIABLE: str(tmp_path)}
+    with Node(tmp_path / "data", env=env) as node, connect("grpc", node.port) as client, \
+            grpc.insecure_channel(node.address) as channel:
+        lease = client.grant(600).id
+        for number in range(20):
+            request = LockRequest(name=b"lock%d" % number, lease=lease).SerializeToString()
+            channel.unary_unary("/v3lockpb.Lock/Lock")(request, timeout=WAIT_SECONDS)
+        assert (tmp_path / env[VARIABLE]).exists()
+        assert [kv.version for kv in client.range("lock", prefix=True).kvs] == [1] * 20
+
+
+@pytest.mark.parametrize("protocol", ["grpc", "native"])
+def test_an_alarm_whose_result_is_lost(tmp_path: Path, protocol: str) -> None:
+    env = {VARIABLE: "applier:committed:20", FOLDER_VARIABLE: str(tmp_path)}
+    with Node(tmp_path / "data", env=env) as node, \
+            connect(protocol, port_of(node, protocol)) as client, \
+            pytest.raises(AppliedError, match=r"lost: revision 2$"):
+        for _ in range(20):
+            client.alarms("ACTIVATE", "NOSPACE", 1)
 
 
 @pytest.mark.parametrize("lost", ["request", "response"])
