@@ -97,7 +97,8 @@ class AppliedError(PeerError):
     """A write was executed once, but its response is lost. Don't repeat it.
 
     `revision` is what the response's `revision` would have been. For a transaction, `succeeded`
-    says whether its conditions held, and so which branch was executed. Otherwise it is None.
+    says whether its conditions held, and so which branch was executed. It is None for other writes,
+    and for a transaction with a `guard`.
     """
 
     def __init__(self, revision: int, succeeded: bool | None = None) -> None:

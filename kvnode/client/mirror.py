@@ -35,7 +35,6 @@ PAUSE_SECONDS = 5.0
 """The pause after an error. Even a refusal is retried, because permissions may be restored."""
 
 T = TypeVar("T")
-log = logging.getLogger("kvnode")
 
 
 class MirrorView(Mapping[Data, bytes]):
@@ -204,14 +203,14 @@ class AsyncMirror(MirrorView, AsyncResource):
                         self._apply(events, events[-1].kv.mod_revision)
             except CompactedError:
                 pass
-            except StoreReplacedError as error:
-                log.warning("the mirror of %r reloads: %s", self._key, error)
             except Exception as error:      # this includes the errors of a token function
                 self._started.set()
-                if logged != str(error):
+                if is_new := logged != str(error):
                     logged = str(error)
-                    log.warning("the mirror of %r is not current: %s", self._key, error)
-                await asyncio.sleep(PAUSE_SECONDS)
+                    logging.getLogger("kvnode").warning(
+                        "the mirror of %r is not current: %s", self._key, error)
+                if not (is_new and isinstance(error, StoreReplacedError)):
+                    await asyncio.sleep(PAUSE_SECONDS)
             loaded = None
 
     async def _load(self, timeout: float | None = None) -> Header:

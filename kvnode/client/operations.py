@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator, Coroutine, Iterable, Mapping, Sequenc
 from typing import Any, Protocol, SupportsInt
 
 from kvnode.base.codes import Kind
-from kvnode.base.errors import LockLostError
+from kvnode.base.errors import AppliedError, LockLostError
 from kvnode.client import messages, results
 from kvnode.client.arguments import public
 from kvnode.client.link import Link
@@ -80,7 +80,12 @@ class Operations:
     async def _guarded(self, guard: Guard, operation: bytes, timeout: float | None) -> Any:
         """Executes one operation only if a lock is held, and returns its result."""
         body = messages.txn_request([guard.condition], [operation])
-        response = await self._request(Kind.TXN, body, timeout)
+        try:
+            response = await self._request(Kind.TXN, body, timeout)
+        except AppliedError as applied:     # its `succeeded` is about the guard, not the operation
+            if applied.succeeded:
+                raise AppliedError(applied.revision) from None
+            raise LockLostError(guard.name) from None
         if not response.succeeded:
             raise LockLostError(guard.name)
         response.responses[0].header = response.header

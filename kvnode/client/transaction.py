@@ -12,7 +12,7 @@ from __future__ import annotations
 from typing import SupportsInt
 
 from kvnode.base.codes import Code, Kind
-from kvnode.base.errors import RequestError
+from kvnode.base.errors import AppliedError, RequestError
 from kvnode.client import conditions
 from kvnode.client.arguments import public
 from kvnode.client.link import Link
@@ -75,6 +75,10 @@ class AsyncTransaction(ClientPart):
             conditions.delete(key) if value is None else conditions.put(key, value, lease=lease)
             for key, (value, lease) in self._written.items()
         ]
-        response = await self._link.request(Kind.TXN, txn_request(unchanged, writes), self._timeout)
+        body = txn_request(unchanged, writes)
+        try:
+            response = await self._link.request(Kind.TXN, body, self._timeout)
+        except AppliedError as applied:
+            response = applied
         if not response.succeeded:
             raise Conflict

@@ -307,6 +307,15 @@ def test_recipes_carry_on(node: Node, store: Client, protocol: str, lost: str) -
             assert not store.range(f"{name}/", prefix=True).kvs
 
 
+def test_a_guard_is_not_taken_for_the_conditions(node: Node, store: Client) -> None:
+    with LosingRelay(node.zmq_port) as relay, connect("native", relay.address) as client, \
+            store.lock("guard") as guard:
+        relay.lose("response")
+        with pytest.raises(AppliedError) as caught:
+            client.txn(version("warm") == 0, then=[put("k", "")], otherwise=[get("k")], guard=guard)
+    assert caught.value.succeeded is None
+
+
 @pytest.mark.parametrize(("protocol", "words", "said"), [
     ("native", "put KEY new --prev-kv", "was executed, but its response is lost: revision"),
     ("native", "del KEY --prev-kv", "don't repeat the command"),
