@@ -14,7 +14,7 @@ from kvnode.base.codes import Kind
 from kvnode.base.errors import AppliedError, LockLostError
 from kvnode.client import messages, results
 from kvnode.client.arguments import public
-from kvnode.client.link import Link
+from kvnode.client.link import ConnectionLost, Link
 from kvnode.client.messages import (
     Condition,
     Data,
@@ -65,17 +65,26 @@ class Operations:
         return results.decode(kind, await self._call(kind, body, timeout))
 
     async def _stream(self, kind: Kind, body: bytes) -> AsyncIterator[bytes]:
-        try:
-            async with asyncio.timeout(self._timeout):
-                stream = await self._link.stream(kind)
-        except TimeoutError:
-            raise self._link.timeout_error(in_doubt=False) from None
-        try:
-            stream.send(body)
-            while (part := await stream.receive()) is not None:
-                yield part
-        finally:
-            stream.close()
+        """Yields the parts of a response. It tries another member until the first has arrived."""
+        deadline = None if self._timeout is None else self._link.loop.time() + self._timeout
+        started = False
+        while True:
+            try:
+                async with asyncio.timeout_at(deadline):
+                    stream = await self._link.stream(kind)
+            except TimeoutError:
+                raise self._link.timeout_error(in_doubt=False) from None
+            try:
+                stream.send(body)
+                while (part := await stream.receive()) is not None:
+                    started = True
+                    yield part
+                return
+            except ConnectionLost as error:
+                if started or error.code:
+                    raise
+            finally:
+                stream.close()
 
     async def _guarded(self, guard: Guard, operation: bytes, timeout: float | None) -> Any:
         """Executes one operation only if a lock is held, and returns its result."""

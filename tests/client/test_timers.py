@@ -55,6 +55,28 @@ def test_a_frozen_first_address_is_left(url: str, members: list[SlowLink]) -> No
         client.put("k")
 
 
+@pytest.mark.slow(seconds=10)
+def test_a_stream_starts_on_another_address(url: str, members: list[SlowLink]) -> None:
+    with Client(url.replace("127.0.0.1", "members"), timeout=60) as client:
+        client.put("k")
+        members[0].freeze()
+        assert list(client.range_stream("k"))
+
+
+@pytest.mark.slow(seconds=30)
+def test_a_member_that_freezes_in_a_long_response_is_left(
+    url: str, members: list[SlowLink]
+) -> None:
+    with Client(url.replace("127.0.0.1", "members"), timeout=60) as client:
+        client.put("long", bytes(1_000_000))
+        members[0].down.bytes_per_second = 1e5
+        pending = client.submit(Kind.RANGE, messages.range_request("long"))
+        while members[0].down.bytes < 50_000:
+            client.poll(0.01)
+        members[0].freeze()
+        assert len(client.wait(pending)) > 1_000_000
+
+
 @pytest.mark.slow(seconds=20)
 def test_a_lock_outlives_a_frozen_address(url: str, members: list[SlowLink]) -> None:
     lost: list[object] = []
