@@ -13,6 +13,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"kvnode"
+	"kvnode/kvnodepb"
 )
 
 func must[T any](value T, err error) T {
@@ -60,6 +61,16 @@ func TestOtherRequests(t *testing.T) {
 	wantError(t, err, kvnode.ErrCompacted)
 	_, err = client.Put(ctx, &pb.PutRequest{Key: key, Value: make([]byte, 70<<20)})
 	wantError(t, err, kvnode.ErrRequestTooLarge)
+}
+
+func TestPublish(t *testing.T) {
+	client, ctx, key := connect(t, node)
+	value := make([]byte, 1<<20)
+	puts := []*pb.PutRequest{{Key: key, Value: value}, {Key: []byte("second"), Value: value}}
+	r := must(client.Publish(ctx, &kvnodepb.PublishRequest{Puts: puts}))
+	if r.Applied != 2 || r.FirstRevision != r.LastRevision {
+		t.Fatal(r)
+	}
 }
 
 func TestManyGoroutines(t *testing.T) {

@@ -31,6 +31,13 @@ testClient('other requests', async (client, key) => {
   await assert.rejects(client.request('RANGE', { key, revision }), { code: Code.COMPACTED });
 });
 
+testClient('publish', async (client, key) => {
+  const value = Buffer.alloc(1 << 20, 'v');
+  const done = await client.request('PUBLISH', { puts: [{ key, value }, { key: 'second', value }] });
+  assert.equal(done.first_revision, done.last_revision);
+  assert.deepEqual((await client.get(key)).value, value);
+});
+
 testClient('wrong arguments', async (client, key) => {
   await assert.rejects(client.put(key, 8080), TypeError);
   await assert.rejects(client.request('RANGE', { key, rangeEnd: 'z' }), TypeError);
