@@ -21,7 +21,7 @@ Payloads:
     JOIN_REQUEST     ChangeMember, from a node that is not a member yet (server/auto_join)
     REPORT           Report, to the leader
     VERDICT          Verdict, from the leader
-    DISK_FULL        empty. It is repeated for as long as the sender's disk is full.
+    DISK_FULL        DiskFull. It is repeated for as long as the sender's disk is full.
     STARTED          Started, until the receiver has recorded it (server/consensus/starts)
     START_ACCEPTED   StartAccepted
 """
@@ -164,6 +164,12 @@ class Forwarded(Payload, layout="QQ*"):
     number: int
     kind: int
     payload: bytes
+
+
+class DiskFull(Payload, layout="Q"):
+    """The sender has no space for new data."""
+
+    room_bytes: int     # the largest snapshot that it could take, or 0 while its log has room
 
 
 class Ping(Payload, layout="Q*"):

@@ -25,6 +25,7 @@ from kvnode.storage.files import DiskFullError, fsync_dir
 from kvnode.storage.flushed import seal
 from kvnode.storage.log import spares
 from kvnode.storage.quarantine import read_mark
+from kvnode.storage.reserve_file import ReserveFile
 from kvnode.storage.store import lock_writer, open_for_write
 
 
@@ -53,7 +54,7 @@ def defragment(data_dir: str) -> tuple[int, int]:
 
 
 def _make_room(paths: Layout, size: int) -> None:
-    """Gives up the log's spare segments if the copy needs their space. Errors: DiskFullError."""
+    """Gives up the reserve file and spare segments if the copy needs it. Errors: DiskFullError."""
     root, purpose = Path(paths.state), "a defragmented copy of the database"
     try:
         require_space(root, size, purpose)
@@ -61,6 +62,7 @@ def _make_room(paths: Layout, size: int) -> None:
         for path in Path(paths.wal).glob(f"{spares.PREFIX}*"):
             path.unlink()
         os.sync()       # ext4 reuses freed blocks only after a commit of its journal
+        ReserveFile(paths.member).make_room_for_copy(size)
         require_space(root, size, purpose)
 
 

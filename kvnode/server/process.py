@@ -24,7 +24,7 @@ EXIT_FATAL = 78
 """A restart can't help: the configuration is wrong or the data is damaged."""
 
 EXIT_NO_SPACE = 79
-"""The disk is full. The child is restarted and waits for space."""
+"""The disk is full. The child is restarted after a pause."""
 
 EXIT_AGAIN = 80
 """The applier is entering or leaving quarantine, and must be restarted."""

@@ -79,6 +79,7 @@ from kvnode.server.service_manager import ServiceManager
 from kvnode.storage.layout import refuse_other_format
 from kvnode.storage.quarantine import write_mark
 from kvnode.storage.reader_tables import create_files, names_of
+from kvnode.storage.reserve_file import START_BYTES, ReserveFile
 
 log = logging.getLogger("supervisor")
 
@@ -175,6 +176,10 @@ class Supervisor:
         if config.wal_dir:
             refuse_etcd_dir(config.wal_dir, "wal-dir")
         self.lock_fd = open_data_dir(self.data)
+        member = os.path.join(self.data, "member")
+        private_folder(member)
+        self.reserve = ReserveFile(member)
+        self.reserve.give_up(START_BYTES)
         self.run_folder = run_folder(self.data)
         private_folder(self.run_folder)
         for leftover in list(os.scandir(self.run_folder)):
@@ -183,8 +188,7 @@ class Supervisor:
         self.tables = create_files()
         run = short_path(os.open(self.run_folder, os.O_PATH))
         self.layout = Layout(self.data, run, counters, tuple(names_of(self.tables)))
-        for folder in (self.layout.member, self.layout.state):
-            private_folder(folder)
+        private_folder(self.layout.state)
         # Before the identity and the log change, so that the other version can still start.
         refuse_other_format(self.layout.state)
         check_certificates(config)
@@ -348,7 +352,8 @@ class Supervisor:
             self.stopping = True
             return
         now = time.monotonic()
-        pause = child.back_off(now) if child.role in EXPOSED and status not in NO_FAILURES else 0
+        waits = status == EXIT_NO_SPACE or (child.role in EXPOSED and status not in NO_FAILURES)
+        pause = child.back_off(now) if waits else 0
         child.start_at = now + pause
         if child.role in EXPOSED or status == EXIT_NO_SPACE:
             self.heartbeats.excuse(child.title)     # restarting the whole node would not help
@@ -453,6 +458,7 @@ class Supervisor:
             self.start(child)
             failpoint.hit("started")
         while not self.stopping:
+            self.reserve.grow()
             seconds = min(self.restart_due(), self.check_progress())
             # Take one event per turn, because a restarted child reuses descriptor numbers.
             if not (events := self.poll.poll(seconds, maxevents=1)):

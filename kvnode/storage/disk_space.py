@@ -66,6 +66,11 @@ class DiskSpace:
         """
         return min(self.reserve, max(copy_bytes, self.reserve // _COPY_PART))
 
+    def copy_bytes_max(self, more_bytes: int = 0) -> int:
+        """Returns the size of the largest copy that leaves its margin, with `more_bytes` free."""
+        free, reserve = self.free() + more_bytes, self.reserve
+        return max(0, free - reserve, min(free // 2, free - reserve // _COPY_PART))
+
     def fits(self, copy_bytes: int) -> bool:
         """Returns whether a copy of the database fits."""
         return self.free() >= copy_bytes + self.margin(copy_bytes)

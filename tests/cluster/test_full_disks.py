@@ -83,3 +83,31 @@ def test_a_quorum_keeps_its_room_to_delete(cluster: Cluster) -> None:
         assert deleted.deleted == stored
         client.compact(deleted.header.revision, physical=True)
     assert_recovers(cluster)
+
+
+@pytest.mark.slow(seconds=90)
+def test_a_member_that_has_filled_its_disk_catches_up_after_a_compaction(tmp_path: Path) -> None:
+    """The others have larger disks. The member could never apply their puts before their delete."""
+    if reason := why_not("mount"):
+        pytest.skip(reason)
+    with small_disk(tmp_path, 128) as disk, serving(
+        Cluster(tmp_path, 3, "--wal-segment-bytes=4MiB", folders={0: disk / "data"})
+    ) as cluster:
+        small, large, _ = cluster.nodes
+        with Client(large.endpoint, timeout=60) as client:
+            for number in range(150):
+                client.put(b"k/%d" % number, bytes(MIB))
+            assert_refuses(small, FULL)
+            small.kill()
+            fill(disk, 0)
+            small.begin()       # This start is too early, and must not use up the reserve.
+            small.wait_line("is the leader")
+            small.kill()
+            client.compact(client.delete(b"k/", prefix=True).header.revision, physical=True)
+            client.put(b"last", b"kept")
+        (disk / "more").mkdir()
+        fill(disk / "more", 0)
+        small.start()
+        with Client(small.endpoint, timeout=60) as client:
+            assert client.get(b"last").value == b"kept"
+        assert_recovers(cluster)

@@ -8,7 +8,7 @@ from __future__ import annotations
 import os
 import signal
 from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from shutil import disk_usage
 
@@ -24,7 +24,8 @@ from kvnode.client.client import Client
 from kvnode.client.messages import delete_range_request
 from kvnode.client.results import decode
 from kvnode.storage.disk_space import Shortage
-from kvnode.storage.files import DiskFullError
+from kvnode.storage.files import DiskFullError, write_durably
+from kvnode.storage.reserve_file import START_BYTES, ReserveFile
 from kvnode.storage.store import flushed_index, open_for_write
 from tests.faults.cut_disk import CutDisk, available
 from tests.faults.disk_faults import fill, small_disk, why_not
@@ -173,6 +174,43 @@ def test_a_restart_while_a_table_waits_for_space(disk: Path, end: str) -> None:
         filler.unlink()
         put_within(client, 60)
     node.fsck()
+
+
+@pytest.mark.slow(seconds=15)
+def test_a_node_serves_after_each_restart_on_a_disk_without_a_free_byte(disk: Path) -> None:
+    """Another program takes every byte that becomes free."""
+    node = Node(disk / "data", "--wal-segment-bytes=1MiB", "--flush-interval=3600s")
+    reserve = node.data_dir / "member" / "reserve"
+    with node, Client(node.endpoint, timeout=60) as client:
+        client.put_batch([(b"k/%d" % number, VALUE) for number in range(50)])
+        for restart in ("first", "second", "applier"):
+            (disk / restart).mkdir()
+            if restart == "applier":
+                fill(disk / restart, 0)
+                wait_restarted(node, "applier", node.kill_process("applier"))
+            else:
+                node.kill()
+                fill(disk / restart, 0)
+                node.start()
+            assert count(client) == 50
+            assert is_refused(lambda: client.put(b"new", VALUE))
+        (disk / "first" / "filler").unlink()
+        put_within(client, 60)
+        wait_until("the reserve is back", lambda: reserve.stat().st_size == 4 * MIB)
+    node.fsck()
+
+
+def test_the_reserve_file_has_space_for_any_number_of_starts(disk: Path) -> None:
+    reserve = ReserveFile(disk)
+    reserve.grow()
+    assert reserve.size() == 4 * MIB
+    for start in range(40):
+        with (disk / "filler").open("ab", buffering=0) as filler, suppress(OSError):
+            while filler.write(bytes(MIB)):
+                pass
+        reserve.give_up(START_BYTES)
+        write_durably(disk / "identity", b"%d" % start)
+        reserve.grow()
 
 
 def test_an_entry_that_fits_nowhere_waits_for_space(disk: Path) -> None:

@@ -24,7 +24,6 @@ import logging
 import os
 import signal
 import sys
-import time
 from collections.abc import Collection
 from dataclasses import astuple
 from functools import partial
@@ -73,7 +72,6 @@ REPORT_BYTES = 16 * MIB
 IDLE_SECONDS = 1.0
 BATCH_BYTES_MAX = 8 * MIB
 BATCH_PART = 16             # of the memory for tables, so that a batch normally fits
-OPEN_BYTES = MIB            # the database is opened once this much of its disk is free
 SPACE_POLL_SECONDS = 0.2
 
 
@@ -367,14 +365,6 @@ class Applier:
         self.publish_quota()
 
 
-def wait_for_space(space: DiskSpace) -> None:
-    """Blocks until the disk has space for the small files that a start writes."""
-    if space.free() < OPEN_BYTES:
-        log.error(space.text())
-    while space.free() < OPEN_BYTES:
-        time.sleep(SPACE_POLL_SECONDS)
-
-
 def serve(start: Start, loop: Loop, applier: Applier | quarantine.Quarantined) -> None:
     """Runs the event loop until SIGTERM."""
     loop.on_signal(applier.stop, signal.SIGTERM)
@@ -392,7 +382,6 @@ def main(start: Start) -> None:
     if mark := quarantine.check(outside):
         serve(start, loop, quarantine.Quarantined(loop, outside, mark))
         return
-    wait_for_space(space)
     applier = None
     try:
         applier = Applier(start, loop, outside)

@@ -99,10 +99,10 @@ class Consensus:
         self.applier = applier = ApplierLink(server, loop, config.buffers.queue)
         self.members = members = MemberLinks(loop, outside.peers, node.report_gone)
         self.handover = Handover(node, loop)
-        self.disk = DiskWatch(wal, outside.space(), counters, node, members)
         self.snapshots = SnapshotTransfers(
             start, loop, node, wal, members, applier, counters, outside.snapshots()
         )
+        self.disk = DiskWatch(wal, outside.space(), counters, node, members, self.snapshots)
         self.liveness = LivenessWatch(config, loop, node, members)
         self.kept = KeptLog(node, wal, members, self.snapshots, self.disk)
         self.leases = LeaseKeeper(

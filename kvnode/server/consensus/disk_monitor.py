@@ -7,6 +7,7 @@ Invariants:
   1. Writes are refused on a member whose disk is full, and on all members once the voters that
      have space are no quorum. So a quorum can always delete and compact.
   2. A follower whose log has no room drops new entries, as a network might, and keeps running.
+  3. Such a follower gets a snapshot instead, as soon as the leader's database fits on its disk.
 """
 
 from __future__ import annotations
@@ -14,11 +15,12 @@ from __future__ import annotations
 import logging
 
 from kvnode._core.consensus.proposals import REMOTE, Proposal, Proposals
-from kvnode._core.net.peer_header import Incoming
 from kvnode._core.shared.counters import LOG_SHORTAGE, QUORUM_SHORTAGE, SHORTAGE, SharedCounters
-from kvnode.net.peer_frames import PeerFrame
+from kvnode.base.ids import MemberID
+from kvnode.net.peer_frames import DiskFull, PeerFrame
 from kvnode.raft.node import Node
-from kvnode.server.consensus.member_links import PING_SECONDS, MemberLinks
+from kvnode.server.consensus.member_links import PING_SECONDS, MemberLinks, decoding
+from kvnode.server.consensus.snapshots import SnapshotTransfers
 from kvnode.storage.disk_space import DATABASE_FULL_TEXT, DiskSpace, Shortage
 from kvnode.storage.log.log import Log
 
@@ -37,18 +39,20 @@ class DiskWatch:
     """`has_ample_space` means that up to UNCHECKED_BYTES are accepted without a space check."""
 
     def __init__(
-        self, wal: Log, space: DiskSpace, counters: SharedCounters, node: Node, members: MemberLinks
+        self, wal: Log, space: DiskSpace, counters: SharedCounters, node: Node,
+        members: MemberLinks, snapshots: SnapshotTransfers,
     ) -> None:
         self.wal = wal
         self.space = space
         self.counters = counters
         self.node = node
         self.members = members
+        self.snapshots = snapshots
         self.shortage = Shortage.NONE       # of this member, on either disk
         self.full_peers: dict[int, int] = {}    # for how many more ticks each counts as full
         self.needed_bytes = wal.segment_bytes // ELECTIONS_PART     # for the latest entries
         self.slow = self.has_ample_space = False
-        members.handlers[PeerFrame.DISK_FULL] = self.on_peer_full
+        members.handlers[PeerFrame.DISK_FULL] = decoding(DiskFull.decode, self.on_peer_full)
 
     def on_tick(self) -> None:
         """Check the disk, and tell the gateways and the other members."""
@@ -57,8 +61,10 @@ class DiskWatch:
         if not self.has_ample_space:
             self.wal.spares.trim()
         if self.shortage:
+            is_stuck = self.counters.get(LOG_SHORTAGE) == Shortage.ALL
+            full = DiskFull(self.snapshots.folder.room_bytes() if is_stuck else 0).encode()
             for member in self.members.last_seen.keys() - {self.node.id}:
-                self.members.send(member, PeerFrame.DISK_FULL, b"", urgent=True)
+                self.members.send(member, PeerFrame.DISK_FULL, full, urgent=True)
         self.full_peers = {m: left - 1 for m, left in self.full_peers.items() if left}
         self.check_quorum()
 
@@ -91,10 +97,14 @@ class DiskWatch:
         self.shortage = shortage
         self.has_ample_space = free >= 2 * reserve and not shortage
 
-    def on_peer_full(self, frame: Incoming) -> None:
-        if frame.sender in self.members.last_seen:
-            self.full_peers[frame.sender] = FULL_TICKS
+    def on_peer_full(self, member: int, full: DiskFull) -> None:
+        if member in self.members.last_seen:
+            self.full_peers[member] = FULL_TICKS
             self.check_quorum()
+        progress = self.node.progress.get(MemberID(member))
+        lags = progress is not None and progress.match < self.node.log.committed
+        if lags and 0 < self.snapshots.database_bytes <= full.room_bytes:
+            self.node.offer_snapshot(MemberID(member))
 
     def check_quorum(self) -> None:
         """Make the gateways refuse writes if the voters that have space are no quorum."""

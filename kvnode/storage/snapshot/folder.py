@@ -11,6 +11,7 @@ from pathlib import Path
 
 from kvnode.base.errors import CorruptionError
 from kvnode.storage.layout import has_snapshot
+from kvnode.storage.reserve_file import ReserveFile
 from kvnode.storage.snapshot.file_format import FileName
 from kvnode.storage.snapshot.receive import IncomingThread, remove_obsolete
 from kvnode.storage.snapshot.send import FOLDER, OutgoingFile, remove_outgoing
@@ -42,6 +43,10 @@ class SnapshotFolder:
     def incoming(self) -> IncomingThread:
         """Starts the thread that stores received chunks."""
         return IncomingThread(self.root, self.cluster)
+
+    def room_bytes(self) -> int:
+        """Returns the size of the largest snapshot that could be received."""
+        return ReserveFile(self.root.parent).copy_bytes_max()
 
     def is_ready(self, index: int, term: int) -> bool:
         """Returns whether this snapshot was received and can be installed."""

@@ -35,9 +35,10 @@ from kvnode.base.errors import CorruptionError, DecodeError, DiskError
 from kvnode.base.failpoint import hit
 from kvnode.base.limits import MIB
 from kvnode.storage import files
-from kvnode.storage.disk_space import require_space
+from kvnode.storage.disk_space import DiskSpace, require_space
 from kvnode.storage.flushed import FLUSHED, seal
 from kvnode.storage.layout import DATA, INCOMING, RECEIVED, incoming_folder, remove_folder
+from kvnode.storage.reserve_file import ReserveFile
 from kvnode.storage.snapshot.file_format import TAIL_BYTES, FileName, Tail, decode_tail
 from kvnode.storage.store import map_bytes
 from kvnode.storage.worker import Worker
@@ -75,6 +76,7 @@ class IncomingFolder:
             if folder != self.path or not resume:
                 remove_folder(folder)
         if not resume:
+            ReserveFile(self.root.parent).make_room_for_copy(self.name.size)
             require_space(self.root, self.name.size, "the snapshot being sent to this member")
             self.path.mkdir(mode=0o700)
             self._save_progress(0)
@@ -86,6 +88,8 @@ class IncomingFolder:
         self._durable = min(progress[-1] if resume else 0, os.fstat(self._fd).st_size)
         self.received = self._durable
         os.ftruncate(self._fd, self.received)
+        if DiskSpace(str(self.root)).low():     # A flush that waits for space would take it.
+            os.posix_fallocate(self._fd, 0, self.name.size)
 
     def _save_progress(self, received: int) -> None:
         text = f"{self.name.file} {self.name.size} {received}\n"
