@@ -102,10 +102,11 @@ def test_a_read_only_txn_needs_permission_for_both_branches(node: Node) -> None:
 
 
 def test_a_batch_of_range_compares_is_cut_short(node: Node) -> None:
-    body = PutBatch((Txn((ALL_EXIST,) * 128),)).encode() * 8000
+    body = PutBatch((Txn((ALL_EXIST,) * 128),)).encode() * 4000
     with log_in(node, "reader") as reader:
         response = BatchResponse.FromString(reader.ask(Kind.TXN_BATCH, body).body)
-    assert [refusal.code for refusal in response.refused] == [Code.TOO_MUCH_WORK] * 8000
+        assert reader.ask(Kind.TXN_BATCH, body * 2).code == Code.TOO_MUCH_WORK
+    assert [refusal.code for refusal in response.refused] == [Code.TOO_MUCH_WORK] * 4000
 
 
 def test_flags_apply_inside_a_batch(node: Node) -> None:

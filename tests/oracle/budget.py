@@ -5,6 +5,7 @@ The costs are written out as numbers, so that a change to the log format fails a
 
 from __future__ import annotations
 
+from collections import Counter
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -25,10 +26,19 @@ class Budget:
     stored_max: int = 0
     stored: int = 0
     costs: list[int] = field(default_factory=list)   # of the current request's operations
+    never_free: int = 0
+    writeless: bool = False
+    shared: bool = False    # by the items of a batch
+    long_keys: Counter[int] = field(default_factory=Counter)    # planned puts, by hash
+
+    def reset(self) -> None:
+        self.costs, self.never_free, self.long_keys = [], 0, Counter()
+        self.writeless = self.shared = False
 
     @property
     def exhausted(self) -> bool:
-        return self.work_max > 0 and sum(sorted(self.costs)[:-1]) > self.work_max
+        limit = self.work_max // 8 if self.writeless else self.work_max
+        return self.work_max > 0 and sum(sorted(self.costs)[:-1]) + self.never_free > limit
 
 
 def read_cost(size: int) -> int:
@@ -68,6 +78,6 @@ def range_cost(req: Range, visits: list[Visit]) -> int:
         read = []
     elif in_key_order and req.limit > 0:
         read = read[: req.limit]
-    history = 256 * sum(0 < req.revision < visit.changed for visit in visits)
+    history = 1024 * sum(0 < req.revision < visit.changed for visit in visits)
     passes = 32 if req.target == 4 else 1
     return scan_cost(req.end, visits) + history + passes * records_cost(read)

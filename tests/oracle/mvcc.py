@@ -150,6 +150,12 @@ def check_txn(req: Txn, max_ops: int) -> None:
     check_duplicates(req.failure)
 
 
+def has_write(op: Put | Range | Delete | Txn) -> bool:
+    if isinstance(op, Txn):
+        return any(map(has_write, op.success + op.failure))
+    return not isinstance(op, Range)
+
+
 def has_put(req: Txn) -> bool:
     return any(
         isinstance(op, Put) or (isinstance(op, Txn) and has_put(op))
@@ -317,6 +323,11 @@ class Mvcc:
             if not self.latest(req.key) or any(in_range(req.key, d.key, d.end) for d in deletes):
                 raise Refused(Code.KEY_NOT_FOUND)
             work += len(deletes)
+        if len(req.key) > 510:
+            start = req.key[:510]
+            listed = [v for v in self.visits(start + b"\0", b"\0") if v.key.startswith(start)]
+            work += (len(listed) + self.budget.long_keys[crc32c(start) % 1024]) // 2
+            self.budget.long_keys[crc32c(start) % 1024] += not self.budget.shared
         self.charge_work(work)
         return size
 
@@ -407,6 +418,8 @@ class Mvcc:
     def batch(self, req: PutBatch) -> tuple[bytes, bytes]:
         """Executes a PUT_BATCH or TXN_BATCH, whose items are refused individually."""
         self.check_alarms(writes=req.kind == Kind.PUT_BATCH)
+        self.budget.shared = True
+        self.budget.writeless = not any(map(has_write, req.items))
         before, applied, refused = self.revision, 0, []
         for index, item in enumerate(req.items):
             try:
@@ -506,7 +519,10 @@ class Mvcc:
                     raise Refused(Code.COMPACTED)
                 unwritten = (sum if op.end else max)([0, *map(read_cost, put_sizes)])
                 visits = self.visits(op.key, op.end, op.revision)
-                self.charge_work(range_cost(op, visits) + unwritten)
+                cost = range_cost(op, visits) + unwritten
+                if op.target == 4 or 0 < op.revision < self.revision:
+                    self.budget.never_free, cost = self.budget.never_free + cost, 0
+                self.charge_work(cost)
         return taken
 
     def compare(self, c: Compare) -> bool:

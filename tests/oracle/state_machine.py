@@ -215,7 +215,7 @@ class StateMachine:
 
     def dispatch(self, group: Group, request: Request) -> tuple[bytes, bytes]:
         mvcc = self.mvcc
-        mvcc.budget.costs.clear()
+        mvcc.budget.reset()
         mvcc.budget.stored_max = group.stored_max
         own = group.session == 0 or group.user == USER_NODE
         refusal = Code.OK if own else self.users.may(group.user, request)

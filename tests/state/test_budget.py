@@ -8,6 +8,7 @@ import pytest
 
 from kvnode._core.state.machine import Machine
 from kvnode.base.codes import Code, Kind
+from kvnode.base.limits import VALIDATION_STEPS_MAX, WRITELESS_BYTES_MAX
 from kvnode.proto.kvnodepb_pb2 import BatchResponse
 from tests.ext.memory_store import MemStore
 from tests.oracle.requests import (
@@ -17,13 +18,15 @@ from tests.oracle.requests import (
     Group,
     LeaseGrant,
     LeaseRevoke,
+    Poison,
     Put,
     PutBatch,
     Range,
     Request,
     Txn,
+    sub,
 )
-from tests.support.state_machine import LogMaker, Pair, run
+from tests.support.state_machine import LONG, LogMaker, Pair, run
 
 KEYS, WORK_MAX, LEASE = 6000, 5000, 7
 ALL_KEYS = Compare(b"a/", target=0, result=3, number=9, end=b"a0")
@@ -53,7 +56,11 @@ def machine() -> Machine:
     Txn((Compare(b"big", target=3, result=3),) * 10, (MARK,)),
     Txn((), (MARK, *[Range(b"big")] * 10)),
     Txn((), (Put(b"new", bytes(100_000)), *[Range(b"new")] * 10)),
-], ids=["compares", "nested", "counts", "history", "deletes", "values", "gets", "own put"])
+    Txn((), (MARK, Range(b"a/", b"a/0100", target=4, limit=1))),
+    Txn((), (MARK, Range(b"a/", b"a/0100", revision=1, count_only=True))),
+    Txn((), tuple(Put(LONG + b"%d" % n) for n in range(90))),
+], ids=["compares", "nested", "counts", "history", "deletes", "values", "gets", "own put",
+        "one sort", "one old range", "long keys"])
 def test_too_much_work_is_refused_without_effect(machine: Machine, txn: Txn) -> None:
     before = machine.revision, machine.state_hash, machine.stored_bytes
     assert run(machine, txn)[0] == Code.TOO_MUCH_WORK
@@ -80,6 +87,34 @@ def test_a_batch_refuses_its_remaining_items(machine: Machine) -> None:
     assert response.applied == 2
     assert [(r.index, r.code) for r in response.refused] == [
         (2, Code.TOO_MUCH_WORK), (3, Code.TOO_MUCH_WORK)]
+
+
+def test_a_batch_without_writes_gets_less(machine: Machine) -> None:
+    reads = (Txn((Compare(b"k", 0, 0),)),) * 100
+    for last, applied in ((Txn(), 20), (Txn((), (), (MARK,)), 101)):
+        _, body = run(machine, PutBatch((*reads, last), Kind.TXN_BATCH))
+        assert BatchResponse.FromString(body).applied == applied
+
+
+def test_long_keys_cost_more_only_if_they_start_alike(machine: Machine) -> None:
+    assert run(machine, Txn((), tuple(Put(b"%d" % n + LONG) for n in range(90))))[0] == Code.OK
+    for n in range(200):
+        run(machine, Put(LONG + b"%d" % n))
+    assert run(machine, Txn((), tuple(Put(LONG + b"%d" % n) for n in range(40))))[0] == (
+        Code.TOO_MUCH_WORK)
+
+
+def test_validation_has_a_bound_too(machine: Machine) -> None:
+    nested = Txn((), (Delete(b"k" * 12_800),) * 200)
+    for _ in range(60):
+        nested = Txn((), (nested,))
+    items = sub(1, b"") * (VALIDATION_STEPS_MAX + 1)
+    for request in (
+        Txn((), (MARK,), (nested,)), Poison(Kind.TXN_BATCH, items), Poison(Kind.PUT_BATCH, items),
+        Poison(Kind.PUBLISH, sub(4, b"") * (VALIDATION_STEPS_MAX + 1)),
+        Poison(Kind.TXN_BATCH, sub(9, bytes(WRITELESS_BYTES_MAX))),
+    ):
+        assert run(machine, request)[0] == Code.TOO_MUCH_WORK
 
 
 def test_deleted_keys_count_until_they_are_compacted(machine: Machine) -> None:

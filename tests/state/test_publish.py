@@ -95,10 +95,20 @@ def test_guards_cover_any_number_of_keys_but_patterns_cost_work() -> None:
     store = MemStore()
     run(Machine(store, 1, 1), Publish(tuple(Put(b"a%d" % n) for n in range(2000))))
     machine = Machine(store, 1, 1, work_max=500)
-    request = Publish(PUT, (), 2, (Guard(b"a", b"b", 2000),), (b"*x",) * 32)
-    assert run(machine, replace(request, excluded=(b"*x",) * 64))[0] == Code.TOO_MUCH_WORK
+    request = Publish(PUT, (), 2, (Guard(b"a", b"b", 2000),), (b"*x",))
+    for costly in ((b"*x",) * 2, (b"*x*",)):
+        assert run(machine, replace(request, excluded=costly))[0] == Code.TOO_MUCH_WORK
     assert run(machine, replace(request, guards=(Guard(b"x"),) * 50))[0] == Code.TOO_MUCH_WORK
+    assert run(machine, replace(request, puts=()))[0] == Code.TOO_MUCH_WORK, "a reader gets less"
+    assert run(machine, replace(request, puts=(), excluded=()))[0] == Code.OK
     assert run(machine, request)[0] == Code.OK
+
+
+def test_matching_stops_inside_a_long_key(machine: Machine) -> None:
+    """To the end, it would compare a terabyte."""
+    run(machine, Put(b"k" * 2 * MIB))
+    request = Publish((), (), 2, (Guard(b"k", b"l", 1),), (b"*" + b"k" * MIB + b"x*",))
+    assert run(machine, request)[0] == Code.TOO_MUCH_WORK
 
 
 def test_only_puts_need_space(machine: Machine) -> None:

@@ -37,7 +37,7 @@ from kvnode._core.codec.publication cimport (
     Guard, Publication, decode_publication, next_delete, next_guard, next_put,
 )
 from kvnode._core.codec.txn_check cimport keyset_add, new_keyset
-from kvnode._core.lease.leases cimport visit_lease_keys
+from kvnode._core.lease.leases cimport Attachment, visit_lease_keys
 from kvnode._core.mvcc.records cimport REC_OK
 from kvnode._core.shared.codes cimport *
 
@@ -49,6 +49,20 @@ cdef enum:
     READ = 0                         # authpb.Permission.Type
     WRITE = 1
     READWRITE = 2
+    KNOWN_LEASES = 64                # per user
+    KNOWN_KEYS_MIN = 64              # a lease with fewer keys is not worth remembering
+
+# The user may write all keys of this lease that were attached before `at`. Keys that are attached
+# later have a higher revision, so this stays true until the epoch changes.
+cdef struct KnownLease:
+    int64_t id
+    Attachment at
+
+# What the cache holds for a user.
+cdef struct Cached:
+    Rights rights
+    size_t oldest                    # the entry of `leases` that is replaced next
+    KnownLease leases[KNOWN_LEASES]
 
 # The context of one permission check.
 cdef struct Check:
@@ -61,6 +75,7 @@ cdef struct LeaseCheck:
     const Rights *rights
     bint write
     int code
+    size_t keys                      # visited so far
 
 cdef Rights UNRESTRICTED = Rights(exists=True, root=True, spans=NULL, reads=0, writes=0)
 cdef Rights NO_USER = Rights(exists=False, root=False, spans=NULL, reads=0, writes=0)
@@ -117,14 +132,15 @@ cdef list merged_spans(list permissions, int access):
 
 
 cdef Rights *new_rights(bint root, list permissions) except NULL:
-    """Allocates one block that holds the Rights, then its spans, then their keys."""
+    """Allocates one block that holds a Cached, then its spans, then their keys."""
     reads, writes = merged_spans(permissions, READ), merged_spans(permissions, WRITE)
     cdef bytes keys = b"".join([begin + end for begin, end in reads + writes])
-    cdef size_t i, keys_at = sizeof(Rights) + (len(reads) + len(writes)) * sizeof(Span)
+    cdef size_t i, keys_at = sizeof(Cached) + (len(reads) + len(writes)) * sizeof(Span)
     cdef Rights *r = <Rights *> malloc(keys_at + len(keys))
     if r == NULL:
         raise MemoryError
-    r[0] = Rights(True, root, <Span *> (r + 1), len(reads), len(writes))
+    memset(r, 0, sizeof(Cached))
+    r[0] = Rights(True, root, <Span *> (<Cached *> r + 1), len(reads), len(writes))
     cdef uint8_t *at = <uint8_t *> r + keys_at
     memcpy(at, <const uint8_t *> keys, len(keys))
     for i, (begin, end) in enumerate(reads + writes):
@@ -221,18 +237,41 @@ def permits(list permissions, bytes key, bytes end, bint write):
 
 cdef bint permits_attached(void *context, kv_slice key) noexcept nogil:
     cdef LeaseCheck *check = <LeaseCheck *> context
+    check.keys += 1
     check.code = check_keys(check.rights, key, NO_END, check.write)
     return check.code == CODE_OK
 
 
-cdef int check_lease(Check *c, int64_t lease, bint write) noexcept nogil:
+cdef int check_lease(Check *c, int64_t lease, Attachment *at, LeaseCheck *check) noexcept nogil:
     """Stops at the first forbidden key, so a user without access causes almost no work."""
-    cdef LeaseCheck check = LeaseCheck(c.rights, write, CODE_OK)
+    check.rights = c.rights
     if c.rights.root:
         return CODE_OK
-    if visit_lease_keys(c.ops, c.txn, lease, permits_attached, &check) != REC_OK:
+    if visit_lease_keys(c.ops, c.txn, lease, at, permits_attached, check) != REC_OK:
         return CODE_CORRUPT
     return check.code
+
+
+cdef int check_logged_lease(Check *c, int64_t lease) noexcept nogil:
+    """Checks write access, but only to the keys that were attached since the last check.
+
+    Otherwise each put would visit all keys of its lease. The state must never go back between
+    calls, which holds in the log but not for a gateway's snapshots.
+    """
+    cdef Cached *cached = <Cached *> c.rights
+    cdef LeaseCheck check = LeaseCheck(NULL, WRITE, CODE_OK, 0)
+    cdef Attachment at = Attachment(0, 0)
+    cdef size_t i
+    if c.rights.root or lease == 0:
+        return CODE_OK
+    for i in range(KNOWN_LEASES):
+        if cached.leases[i].id == lease:
+            return check_lease(c, lease, &cached.leases[i].at, &check)
+    cdef int code = check_lease(c, lease, &at, &check)
+    if check.keys >= KNOWN_KEYS_MIN:
+        cached.leases[cached.oldest] = KnownLease(lease, at)
+        cached.oldest = (cached.oldest + 1) % KNOWN_LEASES
+    return code
 
 
 cdef bint is_new_lease(Grants *g, int64_t lease) noexcept nogil:
@@ -248,7 +287,7 @@ cdef int check_put(Check *c, const PutReq *q) noexcept nogil:
     cdef int code = check_keys(c.rights, q.key, NO_END, WRITE)
     # A user who may not revoke the lease must not attach a key to it.
     if code == CODE_OK and q.lease and is_new_lease(c.g, q.lease):
-        code = check_lease(c, q.lease, WRITE)
+        code = check_logged_lease(c, q.lease)
     return check_keys(c.rights, q.key, NO_END, READ) if code == CODE_OK and q.prev_kv else code
 
 
@@ -324,7 +363,7 @@ cdef int check_body(Check *c, int kind, kv_slice body) noexcept nogil:
     if kind == KIND_DELETE_RANGE:
         return decode_delete_range(body.p, body.n, &delete) or check_delete(c, &delete)
     if kind == KIND_LEASE_REVOKE:
-        return decode_lease(body.p, body.n, &lease) or check_lease(c, lease.id, WRITE)
+        return decode_lease(body.p, body.n, &lease) or check_logged_lease(c, lease.id)
     if kind == KIND_PUBLISH:
         return check_publication(c, body)
     if kind in (KIND_PUT_BATCH, KIND_TXN_BATCH):
@@ -358,7 +397,9 @@ cdef int grants_keys(Grants *g, const kv_store *ops, void *txn, uint32_t user, k
 cdef int grants_lease(Grants *g, const kv_store *ops, void *txn, uint32_t user, int64_t lease,
                       bint write) noexcept nogil:
     cdef Check c = Check(g, ops, txn, NULL)
-    return identify(&c, user) or check_lease(&c, lease, write)
+    cdef LeaseCheck check = LeaseCheck(NULL, write, CODE_OK, 0)
+    cdef Attachment at = Attachment(0, 0)
+    return identify(&c, user) or check_lease(&c, lease, &at, &check)
 
 
 cdef int grants_request(Grants *g, const kv_store *ops, void *txn, uint32_t user, int kind,

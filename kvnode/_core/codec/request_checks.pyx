@@ -2,6 +2,9 @@
 
 Callers: the gateway and `state.requests`. Conditions that depend on the state, such as whether a
 lease exists, are checked by the state machine.
+
+Validation precedes the budget, so it has a bound of its own, in steps. An item of a batch, a guard,
+a compare and an operation are one step each. A write is checked again at every level around it.
 """
 
 from kvnode._core.bytes.buf cimport kv_arena_reset, kv_slice, kv_slice_cmp
@@ -18,9 +21,14 @@ from kvnode._core.codec.publication cimport (
 from kvnode._core.codec.txn_check cimport KeySet, check_intervals, keyset_add, new_keyset
 from kvnode._core.shared.codes cimport *
 
-from kvnode.base.limits import PUBLISH_CHANGES_MAX
+from kvnode.base.limits import PUBLISH_CHANGES_MAX, VALIDATION_STEPS_MAX, WRITELESS_BYTES_MAX
+
+cdef enum:
+    KEY_BYTES_PER_STEP = 128
 
 cdef size_t changes_max = PUBLISH_CHANGES_MAX
+cdef size_t steps_max = VALIDATION_STEPS_MAX
+cdef size_t writeless_max = WRITELESS_BYTES_MAX
 
 
 cdef int check_put(const PutReq *r) noexcept nogil:
@@ -73,8 +81,26 @@ cdef int check_level(const TxnReq *r, int64_t max_ops) noexcept nogil:
     return code
 
 
+cdef size_t branch_steps(const Op *ops, size_t n, size_t depth) noexcept nogil:
+    cdef size_t i, steps = 0
+    for i in range(n):
+        if ops[i].kind == OP_PUT:
+            steps += depth * (1 + ops[i].body.put_req.key.n // KEY_BYTES_PER_STEP)
+        elif ops[i].kind == OP_DELETE_RANGE:
+            steps += depth * (1 + ops[i].body.delete_req.key.n // KEY_BYTES_PER_STEP)
+        else:
+            steps += txn_steps(ops[i].body.txn_req, depth + 1) if ops[i].kind == OP_TXN else 1
+    return steps
+
+
+cdef size_t txn_steps(const TxnReq *r, size_t depth) noexcept nogil:
+    return (1 + r.compare_n + branch_steps(r.success, r.success_n, depth)
+            + branch_steps(r.failure, r.failure_n, depth))
+
+
 cdef int check_txn(const TxnReq *r, int64_t max_ops, kv_arena *arena) noexcept nogil:
     return (check_level(r, max_ops)
+            or (CODE_TOO_MUCH_WORK if txn_steps(r, 1) > steps_max else CODE_OK)
             or check_intervals(r.success, r.success_n, arena)
             or check_intervals(r.failure, r.failure_n, arena))
 
@@ -110,6 +136,7 @@ cdef int check_txn_batch(const uint8_t *p, size_t n, int64_t max_ops, size_t max
     cdef Fields f = fields_of(p, n)
     cdef TxnReq txn
     cdef int code, limit_code = CODE_OK
+    cdef size_t steps = 0
     while next_repeated(&f, 1):
         if f.data.n > max_bytes:
             return CODE_REQUEST_TOO_LARGE
@@ -120,6 +147,11 @@ cdef int check_txn_batch(const uint8_t *p, size_t n, int64_t max_ops, size_t max
         if check_level(&txn, max_ops) == CODE_TOO_MANY_OPS:
             limit_code = CODE_TOO_MANY_OPS
         add_txn(shape, &txn)
+        steps += txn_steps(&txn, 1)
+        if steps > steps_max:
+            return CODE_TOO_MUCH_WORK
+    if shape.writes == 0 and n > writeless_max:
+        return CODE_TOO_MUCH_WORK
     return decode_status(&f) or limit_code
 
 
@@ -127,8 +159,10 @@ cdef int check_put_batch(const uint8_t *p, size_t n) noexcept nogil:
     cdef Fields f = fields_of(p, n)
     cdef PutReq put
     cdef int code = CODE_OK
+    cdef size_t steps = 0
     while code == CODE_OK and next_repeated(&f, 1):
-        code = decode_put(f.data.p, f.data.n, &put)
+        steps += 1
+        code = CODE_TOO_MUCH_WORK if steps > steps_max else decode_put(f.data.p, f.data.n, &put)
     return code or decode_status(&f)
 
 
@@ -158,6 +192,8 @@ cdef int check_publication(const Publication *p, kv_arena *arena) noexcept nogil
     cdef int code = CODE_OK
     if puts.count + deletes.count > changes_max:
         return CODE_TOO_MANY_OPS
+    if p.guards.count > steps_max:
+        return CODE_TOO_MUCH_WORK
     if p.revision < 0 or (p.revision == 0 and p.guards.count):
         return CODE_MALFORMED
     cdef KeySet keys = new_keyset(arena, puts.count + deletes.count)
@@ -175,6 +211,8 @@ cdef int inspect_publication(kv_slice body, size_t max_put_bytes, kv_arena *aren
     cdef int code = decode_publication(body, &p) or check_publication(&p, arena)
     shape.writes += p.puts.count + p.deletes.count
     shape.scans += p.guards.count
+    if code == CODE_OK and shape.writes == 0 and body.n > writeless_max:
+        return CODE_TOO_MUCH_WORK
     while code == CODE_OK and next_put(&p.puts, &put):
         if put.key.n + put.value.n > max_put_bytes:
             return CODE_REQUEST_TOO_LARGE

@@ -1,6 +1,6 @@
 """Declarations of leases.pyx. Functions return REC_* (records.pxd) unless they raise."""
 
-from libc.stdint cimport int64_t, uint64_t
+from libc.stdint cimport int64_t, uint32_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_slice
 from kvnode._core.mvcc.writer cimport Writer
@@ -36,10 +36,15 @@ cdef int lease_put(const Writer *w, int64_t id, const Lease *lease) noexcept nog
 cdef int decode_lease_record(kv_slice key, kv_slice value, int64_t *id,
                              Lease *lease) noexcept nogil
 
-# Calls `visit` for each attached key until it returns False. The keys point into the store.
+# Calls `visit` for each attached key, in the order of their revisions, until it returns False. It
+# starts at *at, and leaves there the last revision that it visited. The keys point into the store.
+ctypedef struct Attachment:
+    uint64_t main
+    uint32_t sub
+
 ctypedef bint (*KeyVisitor)(void *context, kv_slice key) noexcept nogil
-cdef int visit_lease_keys(const kv_store *ops, void *txn, int64_t id, KeyVisitor visit,
-                          void *context) noexcept nogil
+cdef int visit_lease_keys(const kv_store *ops, void *txn, int64_t id, Attachment *at,
+                          KeyVisitor visit, void *context) noexcept nogil
 
 # Appends the attached keys to `keys` in byte order (see push_key), and sets *count. `list` is
 # scratch space. Returns REC_CORRUPT if an entry does not point to a live record.

@@ -100,10 +100,10 @@ cdef int key_of_entry(const kv_store *ops, void *txn, kv_slice entry, kv_slice *
     return REC_CORRUPT if rc == REC_OK and rec.flags & REC_TOMBSTONE else required(rc)
 
 
-cdef int visit_lease_keys(const kv_store *ops, void *txn, int64_t id, KeyVisitor visit,
-                          void *context) noexcept nogil:
+cdef int visit_lease_keys(const kv_store *ops, void *txn, int64_t id, Attachment *at,
+                          KeyVisitor visit, void *context) noexcept nogil:
     cdef uint8_t space[LEASE_KEY_BYTES]
-    cdef Scan scan = scan_open(ops, txn, TREE_LEASE_KEYS, lease_entry(space, id, 0, 0))
+    cdef Scan scan = scan_open(ops, txn, TREE_LEASE_KEYS, lease_entry(space, id, at.main, at.sub))
     cdef kv_slice key
     cdef int rc = REC_OK
     while rc == REC_OK and scan_next(&scan):
@@ -112,6 +112,7 @@ cdef int visit_lease_keys(const kv_store *ops, void *txn, int64_t id, KeyVisitor
         elif kv_load_be64(scan.key.p) != <uint64_t>id:
             break
         else:
+            at[0] = Attachment(kv_load_be64(scan.key.p + 8), kv_load_be32(scan.key.p + 16))
             rc = key_of_entry(ops, txn, scan.key, &key)
             if rc == REC_OK and not visit(context, key):
                 break
@@ -126,8 +127,9 @@ cdef bint list_key(void *list, kv_slice key) noexcept nogil:
 cdef int lease_keys(const kv_store *ops, void *txn, int64_t id, kv_buf *keys, kv_buf *list,
                     uint64_t *count) noexcept nogil:
     cdef size_t i
+    cdef Attachment at = Attachment(0, 0)
     kv_buf_clear(list)
-    cdef int rc = visit_lease_keys(ops, txn, id, list_key, list)
+    cdef int rc = visit_lease_keys(ops, txn, id, &at, list_key, list)
     count[0] = list.n // sizeof(kv_slice)
     if count[0] > 1:
         qsort(list.p, count[0], sizeof(kv_slice), compare_slices)

@@ -3,7 +3,7 @@
 The costs are part of the log format. Changing one needs a new FORMAT (base/versions).
 """
 
-from libc.stdint cimport int64_t, uint64_t
+from libc.stdint cimport int64_t, uint32_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_slice
 from kvnode._core.codec.kv_messages cimport DeleteReq, PutReq, RangeReq
@@ -16,17 +16,23 @@ cdef enum:
     COST_SCAN = 1024          # starting a scan; high because compacted tombstones are not counted
     COST_READ = 16            # reading a record, besides its bytes
     COST_WRITE = 32           # writing a record, besides its bytes
-    COST_HISTORY = 256        # finding an older version of a key
+    COST_HISTORY = 1024       # finding an older version of a key
     READ_BYTES_PER_UNIT = 128
     WRITE_BYTES_PER_UNIT = 32
     READS_PER_SORTED_VALUE = 32
     RECORD_OVERHEAD_BYTES = 64
+    LISTED_KEYS_PER_UNIT = 2  # putting a long key copies the list of those with the same start
+    WRITELESS_PART = 8        # a request without writes gets this fraction of the budget
+    START_HASHES = 1024
 
 ctypedef struct Budget:
     uint64_t work_max         # per request; 0: no bounds, for the replay of etcd's log
     uint64_t work             # of the current request
     uint64_t largest          # the work of its most expensive operation
     bint shared               # by the items of a batch
+    bint writeless            # the request can't write, so any reader may send it
+    bint has_long_keys
+    uint32_t long_keys[START_HASHES]      # its puts so far, by a hash of the key's start
     uint64_t stored_max       # from the current group; 0: no quota
     uint64_t stored           # logical bytes put since the last compaction
 
@@ -49,17 +55,25 @@ cdef inline uint64_t step_cost(const IndexIter *it, int64_t compacted) noexcept 
         return 0
     return read_cost(it.key.n) if it.key.n > SHORT_KEY_MAX else 1
 
-cdef inline bint exhausted(const Budget *b) noexcept nogil:
-    return b.work_max != 0 and b.work - b.largest > b.work_max
+cdef inline uint64_t work_limit(const Budget *b) noexcept nogil:
+    return b.work_max // WRITELESS_PART if b.writeless else b.work_max
 
+cdef inline bint exhausted(const Budget *b) noexcept nogil:
+    return b.work_max != 0 and b.work - b.largest > work_limit(b)
+
+# Starts a request.
+cdef void reset_work(Budget *b) noexcept nogil
 # Counts the work of one operation. Returns CODE_OK or CODE_TOO_MUCH_WORK.
 cdef int charge_work(Budget *b, uint64_t work) noexcept nogil
+# The same for work that is never free, because it takes far more than one pass over the keys.
+cdef int charge_fully(Budget *b, uint64_t work) noexcept nogil
 # Counts logical bytes, or returns CODE_NO_SPACE. This must be the last check before the writes.
 cdef int charge_space(Budget *b, uint64_t size) noexcept nogil
 # Checks a put against the state, charges its work, and adds its logical bytes to *stored.
 cdef int admit_put(Writer *w, Budget *b, const PutReq *r, uint64_t *stored) except -1 nogil
 
 # These measure a checked operation against the current state, without executing it.
-cdef int measure_put(Writer *w, const PutReq *r, PutCost *cost) except -1 nogil
+cdef int measure_put(Writer *w, Budget *b, const PutReq *r, PutCost *cost) except -1 nogil
 cdef int64_t delete_cost(Writer *w, const DeleteReq *r) except -1 nogil
-cdef int64_t range_cost(Writer *w, const RangeReq *r) except -1 nogil
+# It stops early above work_max, unless that is 0.
+cdef int64_t range_cost(Writer *w, const RangeReq *r, uint64_t work_max) except -1 nogil

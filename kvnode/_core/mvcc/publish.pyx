@@ -8,18 +8,19 @@ key can make up for the deleted one, because it would have a newer mod revision.
 Invariants:
 1. All checks precede the first write. The keys differ, so no write affects another's check.
 2. Ranges of guards don't overlap, so together they are one scan, which the budget does not count.
+3. Patterns are charged for the bytes that they examine, and matching stops at the bound.
 """
 
-from libc.stdint cimport int64_t, uint8_t, uint64_t
-from libc.string cimport memcmp
+from libc.stdint cimport INT64_MAX, int64_t, uint8_t, uint64_t
+from libc.string cimport memchr, memcmp
 
-from kvnode._core.bytes.buf cimport kv_slice, kv_slice_cmp
+from kvnode._core.bytes.buf cimport kv_slice
 from kvnode._core.codec.kv_messages cimport DeleteReq, PutReq
 from kvnode._core.codec.publication cimport (
     Guard, Items, KeyPattern, next_delete, next_guard, next_put,
 )
 from kvnode._core.mvcc.budget cimport (
-    COST_LOOKUP, READ_BYTES_PER_UNIT, admit_put, charge_space, charge_work, write_cost,
+    COST_LOOKUP, admit_put, charge_fully, charge_space, charge_work, work_limit, write_cost,
 )
 from kvnode._core.mvcc.key_index cimport (
     IndexIter, Meta, index_get, iter_close, iter_init, iter_next, meta_live,
@@ -27,30 +28,50 @@ from kvnode._core.mvcc.key_index cimport (
 from kvnode._core.mvcc.records cimport exists
 from kvnode._core.mvcc.writer cimport read_value, write_delete, write_put
 from kvnode._core.shared.codes cimport (
-    CODE_CONFLICT, CODE_FUTURE_REV, CODE_OK, CODE_REQUEST_TOO_LARGE,
+    CODE_CONFLICT, CODE_FUTURE_REV, CODE_OK, CODE_REQUEST_TOO_LARGE, CODE_TOO_MUCH_WORK,
 )
 
 from kvnode.base.limits import PUBLISH_BYTES_MAX
 
-cdef extern from "<string.h>":
-    void *memmem(const void *text, size_t text_n, const void *part, size_t part_n) noexcept nogil
-
-# The work of matching one key against the patterns. These are part of the log format.
+# The work of matching patterns, in ticks. These are part of the log format.
 cdef enum:
-    FREE_PARTS = 64
-    PARTS_PER_UNIT = 8
+    TICKS_PER_UNIT = 8
+    TICKS_PER_PATTERN = 1     # comparing its first and last part with a key
+    TICKS_PER_TRY = 2         # finding a place where another part may start, and comparing it
+    BYTES_PER_TICK = 64
 
 cdef uint64_t bytes_max = PUBLISH_BYTES_MAX
 
 
 # --- guards ---------------------------------------------------------------------------------------
 
-cdef bint matches(const KeyPattern *pattern, kv_slice key) noexcept nogil:
+cdef const uint8_t *find(const uint8_t *at, const uint8_t *end, kv_slice part,
+                         int64_t *ticks_left) noexcept nogil:
+    """Returns the end of the part's first occurrence, or NULL. Unlike memmem, it knows its cost."""
+    cdef const uint8_t *start
+    cdef size_t places
+    if part.n == 0:
+        ticks_left[0] -= TICKS_PER_TRY
+        return at
+    while <size_t>(end - at) >= part.n and ticks_left[0] >= 0:
+        places = end - at - part.n + 1
+        start = <const uint8_t *>memchr(at, part.p[0], places)
+        if start != NULL:
+            places = start - at + 1
+        ticks_left[0] -= TICKS_PER_TRY + (places + part.n) // BYTES_PER_TICK
+        if start != NULL and memcmp(start, part.p, part.n) == 0:
+            return start + part.n
+        at += places
+    return NULL
+
+
+cdef bint matches(const KeyPattern *pattern, kv_slice key, int64_t *ticks_left) noexcept nogil:
     """The earliest place of a part leaves most room for the rest, so there is no backtracking."""
     cdef kv_slice first = pattern.parts[0], last = pattern.parts[pattern.parts_n - 1]
     cdef size_t i
+    ticks_left[0] -= TICKS_PER_PATTERN + min(first.n + last.n, key.n) // BYTES_PER_TICK
     if pattern.parts_n == 1:
-        return kv_slice_cmp(first, key) == 0
+        return first.n == key.n and memcmp(key.p, first.p, key.n) == 0
     if key.n < first.n + last.n:
         return False
     cdef const uint8_t *at = key.p + first.n
@@ -58,55 +79,52 @@ cdef bint matches(const KeyPattern *pattern, kv_slice key) noexcept nogil:
     if memcmp(key.p, first.p, first.n) or memcmp(end, last.p, last.n):
         return False
     for i in range(1, pattern.parts_n - 1):
-        at = <const uint8_t *>memmem(at, end - at, pattern.parts[i].p, pattern.parts[i].n)
+        at = find(at, end, pattern.parts[i], ticks_left)
         if at == NULL:
             return False
-        at += pattern.parts[i].n
     return True
 
 
-cdef bint covers(const Publication *p, const Guard *guard, const IndexIter *it) noexcept nogil:
-    """Returns whether the guard applies to this live key."""
+cdef bint covers(const Publication *p, const Guard *guard, const IndexIter *it,
+                 int64_t *ticks_left) noexcept nogil:
+    """Returns whether the guard applies to this live key. Meaningless if the ticks run out."""
     cdef size_t i
     if guard.range_end.n == 0:
         return True
     if it.meta.lease or (guard.allow_new and <int64_t>it.meta.create > p.revision):
         return False
     for i in range(p.excluded_n):
-        if matches(&p.excluded[i], it.key):
+        if matches(&p.excluded[i], it.key, ticks_left):
             return False
     return True
 
 
-cdef int check_guard(Writer *w, Budget *budget, const Publication *p, const Guard *guard,
-                     uint64_t match_cost) except -1 nogil:
+cdef int check_guard(Writer *w, const Publication *p, const Guard *guard,
+                     int64_t *ticks_left) except -1 nogil:
     cdef int64_t count = 0
-    cdef int code = charge_work(budget, COST_LOOKUP)
+    cdef int code = CODE_OK
     cdef IndexIter it
     iter_init(&it, w.ops, w.txn, guard.key, guard.range_end)
     while code == CODE_OK and exists(iter_next(&it)):
-        if not meta_live(&it.meta):
-            continue
-        code = charge_work(budget, match_cost * (1 + it.key.n // READ_BYTES_PER_UNIT))
-        if code == CODE_OK and covers(p, guard, &it):
+        if meta_live(&it.meta) and covers(p, guard, &it, ticks_left):
             count += 1
             if <int64_t>it.meta.mod_main > p.revision:
                 code = CODE_CONFLICT
+        if ticks_left[0] < 0:
+            code = CODE_TOO_MUCH_WORK
     iter_close(&it)
     return code or (CODE_OK if count == guard.count else CODE_CONFLICT)
 
 
 cdef int check_guards(Writer *w, Budget *budget, const Publication *p) except -1 nogil:
+    cdef int64_t ticks = work_limit(budget) * TICKS_PER_UNIT if budget.work_max else INT64_MAX
+    cdef int64_t ticks_left = ticks
     cdef Items guards = p.guards
     cdef Guard guard
-    cdef size_t i, parts = 0
-    cdef int code = CODE_OK
-    for i in range(p.excluded_n):
-        parts += p.excluded[i].parts_n
-    cdef uint64_t match_cost = (parts - FREE_PARTS) // PARTS_PER_UNIT if parts > FREE_PARTS else 0
+    cdef int code = charge_fully(budget, guards.count * COST_LOOKUP)
     while code == CODE_OK and next_guard(&guards, &guard):
-        code = check_guard(w, budget, p, &guard, match_cost)
-    return code
+        code = check_guard(w, p, &guard, &ticks_left)
+    return charge_fully(budget, (ticks - ticks_left) // TICKS_PER_UNIT) or code
 
 
 # --- changes --------------------------------------------------------------------------------------
@@ -150,6 +168,7 @@ cdef int publish(Writer *w, Budget *budget, const Publication *p) except -1 nogi
     cdef PutReq put
     if p.revision > w.revision:
         return CODE_FUTURE_REV
+    budget.writeless = puts.count + deletes.count == 0
     cdef int code = check_guards(w, budget, p) or check_changes(w, budget, p)
     if code != CODE_OK:
         return code

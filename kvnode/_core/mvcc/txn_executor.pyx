@@ -23,12 +23,12 @@ from kvnode._core.bytes.buf cimport (
     kv_buf_clear, kv_put_bytes, kv_put_u8, kv_put_varint, kv_slice, kv_slice_cmp,
 )
 from kvnode._core.codec.kv_messages cimport (
-    OP_DELETE_RANGE, OP_PUT, OP_RANGE, OP_TXN, DeleteReq, Op, PutReq, RangeReq, RespHeader,
-    op_close, op_open, txn_begin,
+    OP_DELETE_RANGE, OP_PUT, OP_RANGE, OP_TXN, SORT_BY_VALUE, DeleteReq, Op, PutReq, RangeReq,
+    RespHeader, op_close, op_open, txn_begin,
 )
 from kvnode._core.mvcc.budget cimport (
-    COST_LOOKUP, PutCost, charge_space, charge_work, delete_cost, measure_put, range_cost,
-    read_cost, start_cost,
+    COST_LOOKUP, PutCost, charge_fully, charge_space, charge_work, delete_cost, measure_put,
+    range_cost, read_cost, start_cost,
 )
 from kvnode._core.mvcc.compares cimport CompareRun, CompareView, check_range_op, compare_step
 from kvnode._core.mvcc.records cimport check_memory, must
@@ -60,7 +60,7 @@ cdef int charge(TxnRun *t, uint64_t work) except -1 nogil:
     """
     cdef int code = charge_work(t.budget, work)
     if t.deferred != NULL and 0 < t.budget.work_max < t.budget.work:
-        code = charge_work(t.budget, range_cost(t.w, t.deferred) + t.deferred_work)
+        code = charge_work(t.budget, range_cost(t.w, t.deferred, 0) + t.deferred_work)
         t.deferred = NULL
     return code
 
@@ -87,7 +87,7 @@ cdef int prepare_put(TxnRun *t, const PutReq *r) except -1 nogil:
     cdef int code = put_prepare(t.w, r)
     if code != CODE_OK:
         return code
-    measure_put(t.w, r, &cost)
+    measure_put(t.w, t.budget, r, &cost)
     if r.ignore_value or r.ignore_lease:
         if deleted_before(t, r.key):
             return CODE_KEY_NOT_FOUND
@@ -104,12 +104,15 @@ cdef int prepare_range(TxnRun *t, const RangeReq *r) except -1 nogil:
     cdef int code = check_range_op(r, t.w.revision, t.w.compacted)
     if code != CODE_OK:
         return code
+    if r.sort_target == SORT_BY_VALUE or 0 < r.revision < t.w.revision:
+        charge_fully(t.budget, range_cost(t.w, r, t.budget.work_max) + unwritten)
+        return charge(t, 0)
     # A batch can't defer, because its next item would measure the Range after this one's writes.
     if r.range_end.n and (r.count_only or r.limit > 0) and not (t.deferred or t.budget.shared):
         t.deferred = r
         t.deferred_work = unwritten
         return charge(t, 0)
-    return charge(t, range_cost(t.w, r) + unwritten)
+    return charge(t, range_cost(t.w, r, 0) + unwritten)
 
 
 cdef int prepare_delete(TxnRun *t, const DeleteReq *r) except -1 nogil:

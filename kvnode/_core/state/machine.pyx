@@ -619,6 +619,11 @@ cdef class Machine:
         return self.loop.x.budget.stored
 
     @property
+    def last_work(self):
+        """The units that the last request was charged (mvcc/budget)."""
+        return self.loop.x.budget.work
+
+    @property
     def state_hash(self):
         return self.loop.x.w.hash
 

@@ -46,7 +46,8 @@ from kvnode._core.bytes.protobuf_fields cimport (
     Fields, decode_status, fields_of, next_field, read_bool, read_bytes,
 )
 from kvnode._core.codec.request_checks cimport (
-    check_delete_range, check_publication, check_put, check_range, check_request, check_txn,
+    Shape, check_delete_range, check_publication, check_put, check_range, check_txn,
+    inspect_request,
 )
 from kvnode._core.codec.kv_messages cimport (
     AlarmReq, BatchIter, CompactReq, DeleteReq, PutReq, RangeReq, SessionReq, TxnReq, alarm_add,
@@ -58,7 +59,7 @@ from kvnode._core.codec.lease_messages cimport (
 )
 from kvnode._core.codec.publication cimport Publication, decode_publication
 from kvnode._core.lease.leases cimport lease_checkpoint, lease_grant, lease_revoke
-from kvnode._core.mvcc.budget cimport admit_put, charge_space, exhausted
+from kvnode._core.mvcc.budget cimport admit_put, charge_space, exhausted, reset_work
 from kvnode._core.mvcc.publish cimport publish
 from kvnode._core.mvcc.records cimport SCRATCH_KEEP, check_memory, must
 from kvnode._core.mvcc.txn_executor cimport txn_has_put, txn_run
@@ -218,7 +219,10 @@ cdef int do_batch(Exec *x, int kind, kv_slice body) except -1 nogil:
     cdef uint64_t count = 0, refused = 0
     cdef kv_slice item
     cdef BatchIter it
-    cdef int code = check_request(kind, body.p, body.n, TXN_OPS_UNBOUNDED, &x.arena)
+    cdef Shape shape = Shape(0, 0, 0, 0)
+    cdef int code = inspect_request(
+        kind, body.p, body.n, TXN_OPS_UNBOUNDED, body.n, &x.arena, &shape)
+    x.budget.writeless = kind == KIND_TXN_BATCH and shape.writes == 0
     check_memory(x.arena.err)
     code = code or alarm_code(x, kind != KIND_TXN_BATCH)
     if code != CODE_OK:
@@ -434,8 +438,7 @@ cdef int exec_request(Exec *x, const Request *q, uint32_t user, bint internal, k
                       kv_buf *outcome) except -1 nogil:
     cdef size_t at = out.n if out != NULL else 0
     cdef int code = CODE_OK
-    x.budget.work = x.budget.largest = 0
-    x.budget.shared = False
+    reset_work(&x.budget)
     if grants_on(&x.grants) and not internal:
         code = grants_request(&x.grants, x.w.ops, x.w.txn, user, q.kind, q.body)
     code = code or dispatch(x, q.kind, q.body, user, out)

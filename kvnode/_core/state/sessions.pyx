@@ -45,7 +45,9 @@ from kvnode._core.bytes.buf cimport (
 from kvnode._core.mvcc.records cimport (
     REC_CORRUPT, SCRATCH_KEEP, check_memory, exists, id_key, must, raise_for,
 )
-from kvnode._core.mvcc.writer cimport EVENT_CLOSE, EVENT_EVICT, EVENT_OPEN, EVENT_OUTCOME, fold_event
+from kvnode._core.mvcc.writer cimport (
+    EVENT_CLOSE, EVENT_EVICT, EVENT_OPEN, EVENT_OUTCOME, fold_event,
+)
 from kvnode._core.shared.codes cimport (
     CODE_MALFORMED, CODE_OK, CODE_OUTCOME_UNKNOWN, CODE_PERMISSION_DENIED, CODE_WINDOW_EXCEEDED,
 )
