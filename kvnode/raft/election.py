@@ -23,6 +23,7 @@ from kvnode.raft.state import Raft
 
 STAGGER_TICKS = 2       # between the early campaigns of two voters
 RECONNECT_TICKS = 6     # a leader tries to reconnect within half a second
+SILENT_CHECKS_MAX = 5   # a congested link loses heartbeats for a while, but still delivers entries
 
 
 def maybe_campaign(r: Raft) -> bool:
@@ -232,6 +233,7 @@ def check_quorum(r: Raft) -> None:
         r.become_follower(r.term, NO_MEMBER)
         return
     for progress in r.progress.values():
-        if not progress.recent_active and progress.state == REPLICATE:
+        progress.silent_checks = 0 if progress.recent_active else progress.silent_checks + 1
+        if progress.silent_checks >= SILENT_CHECKS_MAX and progress.state == REPLICATE:
             progress.become_probe()   # stop pipelining, and stop keeping entries in memory for it
         progress.recent_active = False

@@ -13,6 +13,7 @@ cdef class Progress:
     cdef public bint paused             # a probe is unanswered, or the window is full
     cdef public uint64_t pending_snapshot   # index of the snapshot being sent; 0 if not chosen yet
     cdef public bint recent_active      # it has responded since the last quorum check
+    cdef public uint64_t silent_checks  # quorum checks in a row without a response
     cdef public uint64_t sent_commit    # the last commit index sent to it
     cdef public uint64_t known_commit   # the commit index that it has reported
     cdef public uint64_t acked_round    # the newest read round that it has responded to

@@ -11,6 +11,7 @@ class Progress:
     paused: bool
     pending_snapshot: int
     recent_active: bool
+    silent_checks: int
     sent_commit: int
     known_commit: int
     acked_round: int
