@@ -86,6 +86,7 @@ class Gateway:
         self.failed = False
         self.applier_ready = False   # the current applier has sent its first HEAD
         self.leader_known = False    # the current consensus has sent its first LEADER
+        self.last_leader = Leader(0, 0)
         self.will_flush = False      # a turn is running and has not flushed HTTP/2 yet
         self.turns = turns = Turns(loop, self.turn)
         self.cluster = cluster = Cluster(start, counters)
@@ -328,7 +329,7 @@ class Gateway:
         elif kind == Frame.REFUSED:
             self.proposals.on_refused(payload)
         elif kind == Frame.LEADER:
-            self.on_leader(Leader.decode(payload).member)
+            self.on_leader(Leader.decode(payload))
         elif kind == Frame.MEMBERS:
             self.cluster.on_members(payload)
             self.proposer.write_format(self.cluster.format)
@@ -339,14 +340,15 @@ class Gateway:
         elif kind in LEASE_RESPONSES:
             self.keep_alives.calls.on_response(payload)
 
-    def on_leader(self, leader: int) -> None:
+    def on_leader(self, leader: Leader) -> None:
         """Record the leader, and resend the requests that the previous one may have lost."""
-        self.cluster.reported_leader = leader
-        if leader:
+        self.cluster.reported_leader = leader.member
+        if leader.member:
             self.http2.set_leader(True)     # accept watches again immediately
-        if leader and self.leader_known:
-            self.proposals.send_again()
-            self.keep_alives.send_again()
+            if self.leader_known:
+                self.proposals.on_leader(is_new=leader != self.last_leader)
+                self.keep_alives.send_again()
+            self.last_leader = leader
         self.leader_known = True
 
     # --- the applier ----------------------------------------------------------------------------

@@ -2,7 +2,7 @@
 
 A proposal or its result can be lost, so it is sent again when:
   - the gateway reconnects to consensus (`Gateway.on_consensus_up`);
-  - the leader changes (`Gateway.on_leader`);
+  - the leader changes (`on_leader`);
   - an applier sends its first HEAD frame, or has installed a snapshot (`Gateway.on_applier`);
   - another member leads, and a marker has overtaken it (`tick`);
   - a resent copy is refused because the disk is full (`on_refused`).
@@ -109,6 +109,13 @@ class OpenProposals:
         for number in self.open:
             self._resend(number)
 
+    def on_leader(self, is_new: bool) -> None:
+        """Resend what may be lost. If the same leader is back, it may only have been slow."""
+        if is_new:
+            self.send_again()
+        elif self.open:
+            self._send_marker()
+
     def _resend(self, number: int) -> None:
         self.suspects.discard(number)
         if proposal := self.open.get(number):
@@ -167,14 +174,20 @@ class OpenProposals:
         self.stuck = stuck
 
     def _maybe_send_marker(self, now: float) -> None:
-        """Send a marker if a result is overdue. An open one is repeated, since it may be lost."""
+        """Send a marker if a result is overdue."""
         overdue = [one for one in self.open.values() if now - one.sent_at > one.resend_after]
         for proposal in overdue:
             proposal.sent_at = now
             proposal.resend_after = min(2 * proposal.resend_after, REPEAT_SECONDS_MAX)
-        if overdue and self.marker is not None:
+        if overdue:
+            self._send_marker()
+
+    def _send_marker(self) -> None:
+        """Send a new marker, or repeat the open one, which may be lost."""
+        if self.marker is not None:
             self._resend(self.marker)
-        elif overdue:
+        else:
+            now = self.turns.loop.time()
             self.suspects = set(self.open)
             self.marker, batch = self.proposer.take_marker()
             self.open[self.marker] = Proposal(batch, now, now, clients_wait=False)

@@ -72,3 +72,12 @@ def test_slow_proposal_is_sent_once(caplog: pytest.LogCaptureFixture) -> None:
     markers = follower.times_of(b"marker")      # they may be lost too
     assert max(b - a for a, b in itertools.pairwise([*markers, 100])) <= REPEAT_SECONDS_MAX + 1
     assert "slow link" in caplog.text and "disk" not in caplog.text
+
+
+def test_a_leader_that_is_back_gets_only_what_it_has_missed() -> None:
+    follower = Follower()
+    slow = follower.propose(b"slow")
+    follower.propose(b"lost")
+    follower.proposals.on_leader(is_new=False)
+    follower.finish(slow, follower.proposals.marker)
+    assert [batch for _, batch in follower.sent] == [b"slow", b"lost", b"marker", b"lost"]
