@@ -28,7 +28,8 @@ from tests.support.node import Node
 from tests.support.switch import Speed
 
 MB = 1_000_000
-ONCE = 1.25         # times the data: this leaves room for keys, headers and heartbeats
+ONCE = 1.2          # times the data: this leaves room for keys and headers
+HEARTBEATS = 10_000     # bytes per second, with pings and keep-alives
 TIMEOUT = 150.0
 NAMES = {f"n{m}.test": [Net.address(m)] for m in range(4)}
 
@@ -55,11 +56,12 @@ def sent_once(net: Net, cluster: Cluster, size: int, entrance: Node) -> Iterator
     term, before = cluster.status(leader).raftTerm, [net.received_bytes(m) for m in range(3)]
     yield
     cluster.settle()
+    seconds = time.monotonic() - begun
     times = [(net.received_bytes(m) - before[m]) / size - (node is entrance is not leader)
              for m, node in enumerate(cluster.nodes)]
-    print(f"\n{size / MB:g} MB took {time.monotonic() - begun:.1f} s, and arrived "
+    print(f"\n{size / MB:g} MB took {seconds:.1f} s, and arrived "
           f"{', '.join(f'{one:.2f}' for one in times)} times")
-    assert max(times) < ONCE
+    assert max(times) < ONCE + seconds * HEARTBEATS / size
     assert cluster.status(leader).raftTerm == term
     assert not [line for node in cluster.nodes for line in list(node.tail) if "the disk" in line]
 
@@ -180,6 +182,10 @@ def test_slow_dns(net: Net, tmp_path: Path) -> None:
 
 def test_slow_dns_with_tls(net: Net, tmp_path: Path) -> None:
     form_and_grow(net, tmp_path, "https", 2.5)
+
+
+def test_dns_that_is_slower_than_a_handshake_may_be(net: Net, tmp_path: Path) -> None:
+    form_and_grow(net, tmp_path, "https", 7)
 
 
 def test_no_reverse_dns_and_a_long_round_trip(net: Net, tmp_path: Path) -> None:

@@ -27,13 +27,13 @@ def test_under_network_faults(name: str) -> None:
     print(inside(FAULTS, name))
 
 
-@pytest.mark.slow(seconds=90)
+@pytest.mark.slow(seconds=100)
 @pytest.mark.parametrize("name", names_in(SLOW))
 def test_slow_but_healthy(name: str) -> None:
     print(inside(SLOW, name))
 
 
-@pytest.mark.slow(seconds=150)
+@pytest.mark.slow(seconds=100)
 @pytest.mark.parametrize(("file", "name"), [
     (FAULTS, "test_full_partitions_with_tls"),
     (FAULTS, "test_one_way_partitions"),

@@ -176,6 +176,10 @@ class Net:
         else:
             self._switch.kill()
             self._switch.wait()
+        # Large packets save the switch work, but a few of them would fill a slow link's queue.
+        mtu = 9000 if min(members, clients).mbit_per_second >= 50 else 1500
+        for _, prefix in (*self.hosts, (HUB, ())):
+            run(*prefix, "ip", "link", "set", "wire", "mtu", str(mtu))
         given = {"devices": self._devices, "hub": HUB, "members": members, "clients": clients}
         self._switch = subprocess.Popen(    # it ends with the PID namespace
             [sys.executable, "-m", "tests.support.switch", json.dumps(given)],
@@ -188,7 +192,7 @@ class Net:
             fcntl.ioctl(device, _TUNSETIFF, struct.pack("16sH22x", b"wire", _TUN_WITHOUT_HEADER))
             if prefix:
                 run("ip", "link", "set", "wire", "netns", prefix[-1])
-            run(*prefix, "ip", "link", "set", "wire", "mtu", "9000", "up")
+            run(*prefix, "ip", "link", "set", "wire", "up")
             for half in ("10.99.0.0/25", "10.99.0.128/25"):     # these beat the bridge's /24
                 run(*prefix, "ip", "route", "add", half, "dev", "wire", "src", address)
 

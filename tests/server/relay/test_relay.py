@@ -26,6 +26,7 @@ from kvnode.net.listening import open_sockets
 from kvnode.net.peer_endpoints import PeerEndpoints, open_requests, router_path
 from kvnode.net.peer_frames import PeerFrame
 from kvnode.net.peer_sockets import PeerNet, fetch_cluster
+from kvnode.net.resolver import Answer
 from kvnode.server.relay import pipe, relay
 from tests.support.authority import CLIENT, Authority, Certificate, client_context
 from tests.support.config import load
@@ -301,6 +302,36 @@ def test_joining_member_uses_tls(ca: Authority, nets: Nets) -> None:
     flags = ca.peer_flags()
     nets.start(1, *flags)
     assert fetch_cluster(nets.urls[1], 0.05, nets.endpoints(2, *flags)) is None
+
+
+def test_a_name_is_checked_without_waiting_for_reverse_dns(
+    ca: Authority, nets: Nets, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Later, the last answer replaces a lookup that hangs."""
+    answers, over = [Answer(["127.0.0.1"])], threading.Event()
+
+    def hang(_: str) -> Answer:
+        over.wait()
+        return Answer(())
+
+    monkeypatch.setattr(relay, "FRESH_SECONDS", 0.01)
+    monkeypatch.setattr(relay, "names_of", hang)
+    monkeypatch.setattr(relay, "addresses_of", lambda one: answers.pop() if answers else hang(one))
+    nets.open.callback(over.set)
+    nets.start(1, *ca.peer_flags())
+    named = ca.member("named", hosts=("n7.example",))
+    for _ in range(2):
+        assert probe(nets.port(1), ca.root.cert, named, GREETING) == b"\xff"
+
+
+def test_a_refusal_for_lack_of_dns_says_so(
+    ca: Authority, nets: Nets, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(relay, "addresses_of", lambda _: Answer((), "no response"))
+    nets.start(1, *ca.peer_flags())
+    named = ca.member("named", hosts=("n7.example",))
+    assert probe(nets.port(1), ca.root.cert, named, GREETING) == b""
+    assert "DNS did not say" in caplog.text and "skip" not in caplog.text
 
 
 def test_self_signed_certificates(nets: Nets) -> None:
