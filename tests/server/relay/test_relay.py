@@ -230,7 +230,7 @@ def test_traffic_is_encrypted(
         def shutdown(self, how: int) -> None:
             self.sock.shutdown(how)
 
-    monkeypatch.setattr(Relay, "_pass_on", lambda self, a, b: pass_on(self, Tap(a), b))  # type: ignore[arg-type]
+    monkeypatch.setattr(Relay, "_pass_on", lambda self, a, *more: pass_on(self, Tap(a), *more))  # type: ignore[arg-type]
     secret = b"/registry/secrets/" + bytes(range(65, 91))
     with Relay(nets.port(2)) as tap:
         flags = ca.peer_flags()
