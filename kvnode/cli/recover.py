@@ -7,7 +7,7 @@ import sys
 from kvnode.base.errors import KvnodeError
 from kvnode.base.limits import REVISION_BUMP
 from kvnode.cli.fault import EXIT_ARGS, EXIT_INTERRUPTED, Fault
-from kvnode.cli.flags import Args, command, switch
+from kvnode.cli.flags import Args, Flag, command, switch
 from kvnode.cli.printing import report, write_line
 
 
@@ -15,6 +15,8 @@ from kvnode.cli.printing import report, write_line
     "DATA-DIR...",
     switch("yes y", "Do not ask for confirmation"),
     switch("force", "Recover even if the given members form a quorum"),
+    Flag("founding-configmap", "Record the removed members in this Kubernetes ConfigMap, so that "
+         "they don't serve", metavar="NAME"),
 )
 def recover(args: Args) -> None:
     """Makes the most up-to-date stopped member the only member of its cluster.
@@ -25,7 +27,7 @@ def recover(args: Args) -> None:
     Writes that only the lost members had are lost. The revision is raised and compacted, so that
     watchers notice.
     """
-    from kvnode.server import quorum_recovery
+    from kvnode.server import founding_record, quorum_recovery
 
     if not args.positional:
         raise Fault("a data directory is needed", EXIT_ARGS, "give those of all surviving members")
@@ -80,6 +82,9 @@ def recover(args: Args) -> None:
             raise Fault("nothing was changed", EXIT_INTERRUPTED, "pass --yes to confirm") from None
         if reply.strip().lower() not in ("y", "yes"):
             raise Fault("nothing was changed", EXIT_INTERRUPTED)
+    if args.founding_configmap:
+        for member in set(voters) - {best.member}:
+            founding_record.remove_member(args.founding_configmap, member)
     index = quorum_recovery.recover(best, others)
     write_line(
         f"Recovered: entry {index} makes member {best.member:x} the only one. Start it on "

@@ -18,9 +18,10 @@ Invariants:
      that was added but never started.
   5. A request names the member to remove by its ID, so a late request can't remove the successor.
   6. A directory that has an identity starts even if the record can't be reached, unless the record
-     named another cluster when it was last read.
-  7. Only one cluster serves. A member waits while the record names another cluster, or while
-     another cluster responds at a member's URL. Only a restore replaces the cluster in the record.
+     refused it when it was last read.
+  7. Only one cluster serves. A member waits while the record names another cluster or says that a
+     recovery has removed it, and while another cluster responds at a member's URL. Only a restore
+     or a recovery replaces a value in the record.
 """
 
 from __future__ import annotations
@@ -83,8 +84,8 @@ def open_member(config: Config, layout: Layout) -> Identity:
     identity = open_identity(config, layout, wait_for_identity if waits else create_identity)
     if config.founding_configmap:
         _directory_id_path(layout).unlink(missing_ok=True)
-        _retry(partial(check_cluster, config, layout, identity.cluster),
-               f"this member has the data of cluster {identity.cluster:x}, and does not serve")
+        _retry(partial(check_may_serve, config, layout, identity),
+               f"member {identity.member:x} of cluster {identity.cluster:x} does not serve")
     return identity
 
 
@@ -124,14 +125,14 @@ def _other_members(config: Config, layout: Layout) -> list[View]:
     return [view for view in fetch_views(config, layout, urls) if view.table.holder_of([view.url])]
 
 
-def check_cluster(config: Config, layout: Layout, cluster: int) -> None:
-    """Raises NotYetError unless a directory of this cluster may serve (invariants 6 and 7)."""
-    configmap, refused = config.founding_configmap, Path(layout.member, "other-cluster")
-    try:    # This also writes a record that was deleted.
-        if _claim_cluster(config, cluster):
+def check_may_serve(config: Config, layout: Layout, identity: Identity) -> None:
+    """Raises NotYetError unless this directory may serve (invariants 6 and 7)."""
+    cluster, refused = identity.cluster, Path(layout.member, "refused-by-record")
+    try:
+        if not (why := _refusal_by_record(config.founding_configmap, identity)):
             remove_durably(refused)
         elif not refused.exists():
-            write_durably(refused, b"")
+            write_durably(refused, why.encode())
     except PeerError as error:
         log.warning(str(error))
     others = [view for view in _other_members(config, layout) if view.cluster != cluster]
@@ -141,12 +142,21 @@ def check_cluster(config: Config, layout: Layout, cluster: int) -> None:
                     PeerFrame.CLUSTER, PAUSE_SECONDS, PeerEndpoints(layout.run))
     if refused.exists():
         raise NotYetError(
-            f"cluster ID mismatch: the ConfigMap {configmap} names another cluster, as it does "
-            "after a restore. Delete this member's volume, and it joins that cluster. To keep this "
+            f"{refused.read_text()}. Delete this member's volume, and it joins again. To keep its "
             "data instead, see docs/deploy.md#a-forgotten-claim")
     if others:
         raise NotYetError(f"cluster ID mismatch: {others[0].url} serves cluster "
                           f"{others[0].cluster:x}. Stop that member, and delete its volume")
+
+
+def _refusal_by_record(configmap: str, identity: Identity) -> str:
+    """Returns why the record excludes this member, or "". Writes a record that was deleted."""
+    if not founding_record.claim_cluster(configmap, identity.cluster):
+        return (f"cluster ID mismatch: the ConfigMap {configmap} names another cluster, as it does "
+                "after a restore")
+    if not founding_record.claim_member(configmap, identity.member):
+        return f"the ConfigMap {configmap} says that the cluster was recovered without this member"
+    return ""
 
 
 # --- founding -------------------------------------------------------------------------------------
@@ -165,18 +175,14 @@ def found(config: Config, layout: Layout, views: Iterable[View]) -> Identity:
     identity = found_cluster(replace(config, initial_cluster_token=uid))
     for view in views:
         if view.cluster != identity.cluster:    # It is older than the record.
-            _claim_cluster(config, view.cluster)
+            founding_record.claim_cluster(configmap, view.cluster)
             raise refusal
         if has_started(view.table, identity.member):
             raise refusal
-    if not _claim_cluster(config, identity.cluster):    # For example, --initial-cluster has grown.
-        raise refusal
+    if not founding_record.claim_cluster(configmap, identity.cluster):
+        raise refusal       # For example, --initial-cluster has grown.
     log.info(f"this member is a founder of the new cluster {identity.cluster:x}")
     return identity
-
-
-def _claim_cluster(config: Config, cluster: int) -> bool:
-    return founding_record.claim_cluster(config.founding_configmap, cluster)
 
 
 def _directory_id_path(layout: Layout) -> Path:

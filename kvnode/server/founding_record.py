@@ -1,12 +1,13 @@
 """The record that a cluster was founded, kept in a Kubernetes ConfigMap.
 
-Callers: server/auto_join, and cli/snapshot after a restore.
+Callers: server/auto_join, and the commands that restore or recover a cluster.
 
 The members create the ConfigMap themselves. It belongs to no release and to no volume, so it
 outlives an upgrade, a rollback, an uninstall and the loss of all volumes. Its data:
 
     cluster        the ID of the only cluster whose members may serve
     founder.NAME   the random ID of the data directory that may be the founder NAME
+    member.ID      ID, or "removed-ID" after the cluster was recovered without this member
 
 Each value is written with server-side apply, by a field manager that is named after the value. The
 API server then accepts the same value again and refuses any other, in one atomic step. Unlike a
@@ -54,6 +55,16 @@ def claim(configmap: str, key: str, value: str, force: bool = False) -> str | No
 def claim_cluster(configmap: str, cluster: int, force: bool = False) -> bool:
     """Like `claim`, for the cluster's ID. Returns whether the record now names this cluster."""
     return claim(configmap, "cluster", f"{cluster:x}", force) is not None
+
+
+def claim_member(configmap: str, member: int) -> bool:
+    """Like `claim`. Returns False if `remove_member` was called for this member."""
+    return claim(configmap, f"member.{member:x}", f"{member:x}") is not None
+
+
+def remove_member(configmap: str, member: int) -> None:
+    """Keeps a member from starting again. The errors are those of `claim`."""
+    claim(configmap, f"member.{member:x}", f"removed-{member:x}", force=True)
 
 
 def _patch(resource: str, body: object) -> tuple[int, dict]:

@@ -5,6 +5,7 @@ pytest does not collect this file. test_chart_pods runs each test in its own net
 
 from __future__ import annotations
 
+import json
 import re
 import threading
 from collections.abc import Iterator
@@ -30,6 +31,8 @@ VALUES = {
     "backup": {"to": "/backups", "claim": "backups"},
 }
 FOUNDED = "the cluster was founded before (see the ConfigMap kvnode-founding)"
+RECOVER = ("kvnode", "recover", "--yes", "/var/lib/kvnode/data", "--founding-configmap",
+           "kvnode-founding")
 
 
 @pytest.fixture
@@ -162,7 +165,7 @@ def test_two_lost_volumes(pods: Pods, client: Client) -> None:
     check_waiting(pods, [0, 1], f"https://{pods.hosts[2]}:2380 has no leader")
     assert pods.members[2].passes("livenessProbe")
     with maintenance(pods, 2) as pod:
-        pods.exec(pod, "kvnode", "recover", "--yes", "/var/lib/kvnode/data")
+        pods.exec(pod, *RECOVER)
     assert len(voters(client)) == 3
     assert client.get("last") and client.auth_status().enabled
 
@@ -200,6 +203,26 @@ def test_a_restore_with_forgotten_claims(pods: Pods, client: Client) -> None:
     pods.start(1, 2)
     pods.wait_ready()
     assert len(voters(client)) == 3
+
+
+def test_a_recovery_with_forgotten_claims_is_undone(pods: Pods, client: Client) -> None:
+    with stopped(pods, 0) as pod:
+        pods.exec(pod, *RECOVER)
+    pods.start(1, 2)
+    data = {}
+    for number in (1, 2):
+        pods.members[number].wait_line("the cluster was recovered without this member")
+        assert not pods.members[number].passes("readinessProbe")
+        log = "".join(pods.members[number].tail)
+        member, cluster = re.findall(r"member (\w+) of cluster (\w+) does not serve", log)[0]
+        data |= {"cluster": cluster, f"member.{member}": member}
+    pods.delete(1, 2)
+    pods.lose(0)
+    pods.namespace.kubectl(
+        "patch", "configmap", "kvnode-founding", "--patch", json.dumps({"data": data}))
+    pods.start(0, 1, 2)
+    pods.wait_ready()
+    assert len(voters(client)) == 3 and client.get("first")
 
 
 def test_resizing_and_founding_again(pods: Pods) -> None:

@@ -137,13 +137,22 @@ def test_after_a_restore_the_old_members_do_not_serve(
     for claim in (record.claim, unreachable):
         monkeypatch.setattr(founding_record, "claim", claim)
         with pytest.raises(NotYetError, match="names another cluster"):
-            auto_join.check_cluster(*member, old.cluster)
+            auto_join.check_may_serve(*member, old)
     assert record.data["cluster"] == "7"
 
     record.data["cluster"] = f"{old.cluster:x}"     # The operator chooses the old data.
     for claim in (record.claim, unreachable):
         monkeypatch.setattr(founding_record, "claim", claim)
-        auto_join.check_cluster(*member, old.cluster)
+        auto_join.check_may_serve(*member, old)
+
+
+def test_after_a_recovery_only_the_survivor_serves(tmp_path: Path) -> None:
+    members = [node(tmp_path / str(number), number) for number in range(2)]
+    survivor, removed = (auto_join.open_member(*member) for member in members)
+    founding_record.remove_member("record", removed.member)
+    auto_join.check_may_serve(*members[0], survivor)
+    with pytest.raises(NotYetError, match="recovered without this member"):
+        auto_join.check_may_serve(*members[1], removed)
 
 
 def test_a_member_does_not_serve_next_to_another_cluster(
@@ -154,7 +163,7 @@ def test_a_member_does_not_serve_next_to_another_cluster(
     monkeypatch.setattr(auto_join, "fetch_views", lambda *_: [view_of(own)._replace(cluster=7)])
     monkeypatch.setattr(auto_join, "PAUSE_SECONDS", 0)
     with pytest.raises(NotYetError, match="serves cluster 7"):
-        auto_join.check_cluster(*member, own.cluster)
+        auto_join.check_may_serve(*member, own)
 
 
 def test_only_an_empty_directory_needs_the_record(

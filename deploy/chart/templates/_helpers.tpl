@@ -129,7 +129,7 @@ env (more variables) and claim (a member's volume).
 {{- $secrets := dict "client" $root.Values.tls.clientSecret -}}
 {{ include "kvnode.pod" $root }}
 restartPolicy: Never
-{{- /* A restore on a member's volume writes the founding record. */}}
+{{- /* A restore or recovery on a member's volume writes the founding record. */}}
 automountServiceAccountToken: {{ not (empty .claim) }}
 {{- with $backup.serviceAccountName | default (and .claim (include "kvnode.name" $root)) }}
 serviceAccountName: {{ quote . }}

@@ -24,6 +24,6 @@ roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }}}
 subjects:
   - {kind: ServiceAccount, name: {{ $name }}, namespace: {{ quote .Release.Namespace }}}
   {{- if and .Values.maintenance .Values.backup.serviceAccountName }}
-  # A restore names the new cluster in the ConfigMap.
+  # A restore or recovery writes the ConfigMap.
   - {kind: ServiceAccount, name: {{ quote .Values.backup.serviceAccountName }}, namespace: {{ quote .Release.Namespace }}}
   {{- end }}
