@@ -1,6 +1,7 @@
 package kvnode
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -85,7 +86,8 @@ func (w *watch) checkStore(ctx context.Context, conn *connection, header *pb.Res
 		return nil
 	}
 	// The member may just lag. A linearizable read returns the store's revision.
-	body, _ := proto.Marshal(&pb.RangeRequest{Key: w.create.Key, CountOnly: true})
+	key := cmp.Or(string(w.create.Key), "\x00") // Only a watch may start at the empty key.
+	body, _ := proto.Marshal(&pb.RangeRequest{Key: []byte(key), CountOnly: true})
 	r, err := conn.call(ctx, request{kind: kindRange, body: body, patience: 1})
 	var now pb.RangeResponse
 	if err == nil {

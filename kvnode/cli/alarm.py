@@ -6,7 +6,7 @@ from kvnode.cli.fault import EXIT_ARGS, Fault, partly_done
 from kvnode.cli.flags import Args, positional
 from kvnode.cli.session import client_command, request
 from kvnode.client.client import Client
-from kvnode.client.results import AlarmResult, Header
+from kvnode.client.results import Alarm, AlarmResult, Header
 
 
 def _lines(response: AlarmResult) -> list[str]:
@@ -24,7 +24,7 @@ def list_command(args: Args) -> None:
 def disarm(args: Args) -> None:
     """Disarms all alarms."""
     def disarm_all(client: Client) -> AlarmResult:
-        disarmed = []
+        disarmed: list[Alarm] = []
         for active in client.alarms().alarms:
             with partly_done(f"{len(disarmed)} of the alarms were disarmed"):
                 disarmed += client.alarms("DEACTIVATE", active.alarm, active.member_id).alarms

@@ -85,8 +85,13 @@ def _execute(command: list[str], lost: threading.Event, **variables: str) -> Non
     # After a signal the command may still be running, so the lock must last for its TTL.
     _on_termination(signal.SIG_DFL)
     sys.stdout.flush()
+
+    def end_if_lost() -> None:
+        lost.wait()
+        process.terminate()
+
     with subprocess.Popen(command, env=os.environ | variables) as process:
-        threading.Thread(target=lambda: lost.wait() and process.terminate(), daemon=True).start()
+        threading.Thread(target=end_if_lost, daemon=True).start()
     if lost.is_set():
         raise Fault("the lock was lost while the command ran", hint=_LOST)
     if process.returncode:

@@ -290,7 +290,8 @@ class AsyncWatch(AsyncResource, AsyncIterator[Event]):
 
     async def _read_header(self, timeout: float | None) -> Header:
         """Returns the header of a linearizable read."""
-        probe = range_request(self._key, count_only=True)
+        key = self._key or (b"\0" if self._range_end else b"")      # a range may start at ""
+        probe = range_request(key, count_only=True)
         return self._note((await self._link.request(Kind.RANGE, probe, timeout)).header)
 
     def _note(self, header: Header) -> Header:

@@ -268,6 +268,18 @@ def test_grpc_reports_a_result_that_died_with_the_applier(tmp_path: Path, kind: 
         assert caught.value.succeeded is (None if "put" in kind else False)
 
 
+@pytest.mark.slow(seconds=20)
+@pytest.mark.parametrize("mib", [200, 300], ids=["for the gateway", "for the applier"])
+@pytest.mark.parametrize("protocol", ["grpc", "native"])
+def test_the_response_is_too_large(node: Node, protocol: str, mib: int) -> None:
+    with connect(protocol, port_of(node, protocol)) as client:
+        for number in range(4):
+            client.put(f"large/{number}", bytes(1 << 20))
+        with pytest.raises(AppliedError) as caught:
+            client.txn(then=[put("k", ""), *[get("large/", prefix=True)] * (mib // 4)])
+        assert caught.value.succeeded and caught.value.revision == client.get("k").mod_revision
+
+
 def test_the_lock_service_carries_on_after_a_lost_result(tmp_path: Path) -> None:
     env = {VARIABLE: "applier:committed:20", FOLDER_VARIABLE: str(tmp_path)}
     with Node(tmp_path / "data", env=env) as node, connect("grpc", node.port) as client, \

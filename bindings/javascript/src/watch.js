@@ -98,9 +98,10 @@ export class Watch {
     if (cluster_id !== (this.#cluster ||= cluster_id)) return replaced('its cluster ID has changed');
     if (revision >= seen) return;
     // The member may just lag. A linearizable read returns the store's revision.
+    const key = this.#wanted.key.length > 0 ? this.#wanted.key : '\0'; // A read needs a key.
     this.#link.add({
       kind: KINDS.RANGE,
-      body: encode('RangeRequest', { key: this.#wanted.key, count_only: true }),
+      body: encode('RangeRequest', { key, count_only: true }),
       deliver: bytes => {
         if (decode('RangeResponse', bytes).header.revision < seen) replaced('its revision went back');
       },
