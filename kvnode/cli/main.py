@@ -44,6 +44,7 @@ COMMANDS = {
     "compaction": ("Key-value", "kv", "compaction", "Compacts the event history"),
     "ui": ("Key-value", "ui", "ui", "Shows keys, their history and the cluster in a browser"),
     "lease": ("Key-value", "lease", "lease", "Grants, revokes, lists and renews leases"),
+    "validate": ("Pipelines", "pipeline", "validate", "Checks files without a server"),
     "diff": ("Pipelines", "pipeline", "diff", "Compares files or another store with a prefix"),
     "import": ("Pipelines", "pipeline", "import_command", "Publishes that difference atomically"),
     "history": ("Pipelines", "pipeline", "history", "Lists the revisions that changed a prefix"),

@@ -1,4 +1,4 @@
-"""The commands `diff`, `import`, `history`, `revert`, `rollback` and `export`.
+"""The commands `validate`, `diff`, `import`, `history`, `revert`, `rollback` and `export`.
 
 `kvnode.pipeline` is imported only when a command runs, because it needs the `import` extra.
 """
@@ -26,13 +26,14 @@ from kvnode.cli.fault import (
     EXIT_UNKNOWN,
     Fault,
 )
-from kvnode.cli.flags import Args, Flag, choice, number, positional, switch
+from kvnode.cli.flags import Args, Flag, choice, command, number, positional, switch
+from kvnode.cli.printing import report, write_line
 from kvnode.cli.session import GLOBAL, client_command, connect, output
 
 if TYPE_CHECKING:
     from kvnode.cli.pipeline_output import Display
     from kvnode.client.client import Client
-    from kvnode.pipeline import Plan, Result
+    from kvnode.pipeline import Files, Plan, Result
 
 _CALL_SECONDS = 30.0
 _NOT_IN_UNDO = ("password", "auth_jwt_token", "write_out")
@@ -45,24 +46,46 @@ def _parse_max_deletes(text: str) -> str:
     return text
 
 
+def _parse_documents(text: str) -> str | list[int]:
+    if not re.fullmatch(r"all|[0-9]+(,[0-9]+)*", text):
+        raise ValueError("must be all, or numbers such as 1,3")
+    return text if text == "all" else [*map(int, text.split(","))]
+
+
+_PREFIX = Flag("prefix", "The folder of keys to work on, such as /shop/", parse=os.fsencode)
 _TARGET_FLAGS = (
-    Flag("prefix", "The folder of keys to work on, such as /shop/", parse=os.fsencode),
+    _PREFIX,
     Flag("exclude", "Keys below the prefix that belong to others, such as 'team/**'; "
          "comma-separated or repeated", None, "PATTERNS", repeats=True),
     switch("progress", "Show a progress bar  [on a terminal]", None),
     switch("no-progress", "Do not show a progress bar"),
 )
+_LISTS = choice("lists", "A list is one json value, or has numbered keys  [json]",
+                ("json", "numbered"))
+_FILE_FLAGS = (
+    Flag("format", "jsonl, yaml, json, toml, env, properties, manifests, files, consul or etcdctl"
+         "  [by extension and content]", None, "WORD"),
+    _LISTS,
+    number("json-depth", "A map or list this deep in its file is one JSON value", None, 0),
+    switch("no-file-names", "Leave the names of files and folders out of the keys"),
+    Flag("empty-map", "The value of an empty map  [{}]", None),
+    Flag("documents", "The documents to read from a file that has several: all, or numbers such "
+         "as 1,3", None, "LIST", parse=_parse_documents),
+    Flag("ignore", "Files to leave out, as in .gitignore; comma-separated or repeated", None,
+         "PATTERNS", repeats=True),
+    switch("strip-newline", "With --format files, drop the newline at the end of each file"),
+    switch("allow-encrypted", "Publish encrypted files and Git LFS pointers as they are"),
+    switch("allow-links", "Follow links that lead out of the source"),
+    switch("override", "Merge later files over earlier ones, as Helm does"),
+    Flag("schema", "A JSON Schema that the whole source must match", None, "FILE"),
+    number("max-record-bytes", f"Maximum size of a key plus its value  [{REQUEST_BYTES_DEFAULT}]",
+           REQUEST_BYTES_DEFAULT, 1, REQUEST_BYTES_CEILING),
+)
 _SOURCE_FLAGS = (
     switch("prune", "Delete the keys that the source lacks, unless they are leased or excluded"),
     switch("skip-existing", "Keep the value of each key that exists"),
-    Flag("format", "jsonl, yaml, json, toml, env, properties, manifests, files, consul or etcdctl"
-         "  [by extension and content]", None, "WORD"),
-    switch("strip-newline", "With --format files, drop the newline at the end of each file"),
-    switch("allow-encrypted", "Publish encrypted files and Git LFS pointers as they are"),
-    switch("override", "If a key is given twice, let the later value win"),
+    *_FILE_FLAGS,
     choice("on-error", "What to do with an invalid record: fail or skip  [fail]", ("fail", "skip")),
-    number("max-record-bytes", f"Maximum size of a key plus its value  [{REQUEST_BYTES_DEFAULT}]",
-           REQUEST_BYTES_DEFAULT, 1, REQUEST_BYTES_CEILING),
     Flag("from", "Read from the store at these endpoints instead of from files", None, "URLS"),
     Flag("from-prefix", "Where the keys are in that store  [--prefix]", None, parse=os.fsencode),
     Flag("from-user", "User for that store", "", "NAME[:PASSWORD]"),
@@ -85,6 +108,27 @@ _WRITE_FLAGS = (
     number("max-rate", "With --no-atomic, the maximum changes per second", None, 1),
     Flag("save-previous", "Export the prefix to this file before the first write", None, "FILE"),
 )
+
+
+@command("[PATH|-]...", _PREFIX, *_FILE_FLAGS)
+def validate(args: Args) -> None:
+    """Checks a source as `kvnode import` would, without a server.
+
+    kvnode validate config/ --schema config.schema.json
+    kvnode validate dashboards/ --format files
+
+    With --format files, it also checks the syntax of each file, by its extension.
+
+    Exit status: 0 valid; 1 the schema is not usable; 3 invalid; 6 a file can't be read.
+    """
+    from kvnode import pipeline
+
+    with _source_faults():
+        found = pipeline.validate(_files(args), prefix=args.prefix, schema=args.schema,
+                                  override=args.override, max_record_bytes=args.max_record_bytes)
+    for warning in found.warnings:
+        report(f"Warning: {warning}")
+    write_line(f"valid; {found.keys:,} key{'s' * (found.keys != 1)}")
 
 
 @client_command("[PATH|-]...", *_TARGET_FLAGS, *_SOURCE_FLAGS, *_SAFEGUARD_FLAGS, _SHOW_VALUES)
@@ -195,6 +239,7 @@ def history(args: Args) -> None:
     "", *_TARGET_FLAGS,
     Flag("format", "jsonl, yaml, json or files  [by extension, or jsonl]", None, "WORD"),
     Flag("output o", "File to write, or a new folder for --format files  [-]", "-", "PATH"),
+    _LISTS,
     number("rev", "The revision to export  [the current one]", 0, 0),
 )
 def export(args: Args) -> None:
@@ -213,7 +258,7 @@ def export(args: Args) -> None:
         display.exported(pipeline.export(
             client, sys.stdout.buffer if args.output == "-" else args.output, prefix=args.prefix,
             format=args.format, revision=args.rev, exclude=_patterns(args),
-            progress=display.progress))
+            lists=args.lists or "json", progress=display.progress))
 
 
 @contextmanager
@@ -252,23 +297,40 @@ def _plan_import(args: Args, client: Client, display: Display) -> Plan:
             source = pipeline.Store(stack.enter_context(_connect_source(args)), args.from_prefix)
         elif args.from_prefix is not None:
             raise Fault("--from-prefix needs --from", EXIT_ARGS)
-        elif not args.positional and not _has_piped_input():
-            raise Fault("no source is given", EXIT_ARGS, "name a file or a folder, or use --from")
         else:
-            source = pipeline.Files(*args.positional or ["-"], format=args.format,
-                                    strip_newline=args.strip_newline,
-                                    allow_encrypted=args.allow_encrypted)
-        try:
+            source = _files(args)
+        with _source_faults():
             plan = pipeline.plan(
                 client, source, prefix=args.prefix, prune=args.prune, exclude=_patterns(args),
-                skip_existing=args.skip_existing, override=args.override,
+                skip_existing=args.skip_existing, override=args.override, schema=args.schema,
                 skip_invalid=args.on_error == "skip", max_record_bytes=args.max_record_bytes,
                 progress=display.progress)
-        except pipeline.SourceError as error:
-            unreadable = any(problem.unreadable for problem in error.problems)
-            raise Fault(str(error), EXIT_IO if unreadable else EXIT_INPUT) from None
     display.remarks(plan)
     return plan
+
+
+def _files(args: Args) -> Files:
+    from kvnode.pipeline import Files
+
+    if not args.positional and not _has_piped_input():
+        raise Fault("no source is given", EXIT_ARGS, "name a file or a folder")
+    return Files(
+        *args.positional or ["-"], format=args.format, strip_newline=args.strip_newline,
+        allow_encrypted=args.allow_encrypted, allow_links=args.allow_links, lists=args.lists,
+        json_depth=args.json_depth, file_names=False if args.no_file_names else None,
+        empty_map=args.empty_map, documents=args.documents,
+        ignore=args.ignore.split(",") if args.ignore else ())
+
+
+@contextmanager
+def _source_faults() -> Iterator[None]:
+    from kvnode.pipeline import SourceError
+
+    try:
+        yield
+    except SourceError as error:
+        unreadable = any(problem.unreadable for problem in error.problems)
+        raise Fault(str(error), EXIT_IO if unreadable else EXIT_INPUT) from None
 
 
 def _has_piped_input() -> bool:

@@ -18,6 +18,7 @@ from kvnode.pipeline.keys import printable
 _SIGNS = {"added": "+", "changed": "~", "deleted": "-"}
 _COLOURS = {"+": 32, "~": 33, "-": 31}
 _HISTORY_KEYS = 3
+_DIFF_PAIRS_MAX = 250_000       # of lines; in the worst case, difflib takes cubic time
 
 
 class Display:
@@ -87,7 +88,7 @@ class Display:
 
     def _write_result(self, result: Result, undo_command: str | None) -> None:
         if self._as_json:
-            write_line(json.dumps({
+            write_line(_json({
                 "revision": result.revision, "previous_revision": result.previous_revision,
                 "revisions": result.revisions, **_counts(result), "unchanged": result.unchanged,
                 "unknown": result.unknown, "undo": undo_command,
@@ -105,7 +106,7 @@ class Display:
         """Prints each revision with its first keys."""
         self.remove_bar()
         if self._as_json:
-            write_line(json.dumps({"compacted": history.compacted, "revisions": [
+            write_line(_json({"compacted": history.compacted, "revisions": [
                 {"revision": one.revision, **_counts(one), "first_keys": _first_keys(one)}
                 for one in history.revisions]}))
             return
@@ -146,8 +147,16 @@ def _value_lines(change: Change) -> Iterator[tuple[str, str]]:
         lines = [] if value is None else value.splitlines(keepends=True) or [b""]
         return [f'"{printable(line)}"' for line in lines]
 
-    lines = unified_diff(quoted_lines(change.previous), quoted_lines(change.value))
-    for line in islice(lines, 3, None):     # after the file names and the first position
+    old, new = quoted_lines(change.previous), quoted_lines(change.value)
+    if len(old) * len(new) > _DIFF_PAIRS_MAX:
+        same = len(os.path.commonprefix([old, new]))  # noqa: RUF071
+        old, new = old[same:], new[same:]
+        while old and new and old[-1] == new[-1]:
+            del old[-1], new[-1]
+        if len(old) * len(new) > _DIFF_PAIRS_MAX:
+            yield from (*(("-", line) for line in old), *(("+", line) for line in new))
+            return
+    for line in islice(unified_diff(old, new), 3, None):    # after the names and the first position
         yield (" ", "...") if line.startswith("@") else (line[0], line[1:])
 
 
@@ -159,8 +168,13 @@ def _write_json_diff(plan: Plan, show_values: bool) -> None:
         row = {"action": change.action, **_field("key", change.key)}
         if show_values:
             row |= _field("previous", change.previous) | _field("value", change.value)
-        write_line(json.dumps(row) + ("," if number < plan.summary.total else ""))
+        write_line(_json(row) + ("," if number < plan.summary.total else ""))
     write_line("]}")
+
+
+def _json(value: object) -> str:
+    """Some CI runners obey ##[...] anywhere in a line."""
+    return json.dumps(value).replace("##", "#\\u0023")
 
 
 def _field(name: str, data: bytes | None) -> dict[str, str]:

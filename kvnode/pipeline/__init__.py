@@ -7,7 +7,8 @@ It is an ordinary client of kvnode or etcd, and keeps no state. See docs/pipelin
 
 The data flows through these modules:
 
-    sources, files, formats/   read and parse the source
+    sources, finding, files    find and read the files of a source
+    formats/, shape, schema    parse them, turn them into keys, and check them
     collector, spool           check and sort its records, in bounded memory
     store_reader, comparison   read the store at one revision, and find the changes
     reversal                   or find the changes that undo some revisions
@@ -34,11 +35,11 @@ from kvnode.pipeline.exports import Exported, export
 from kvnode.pipeline.files import Files
 from kvnode.pipeline.plans import Plan, plan, plan_revert, plan_rollback
 from kvnode.pipeline.revisions import History, Revision, compare_revisions, history
-from kvnode.pipeline.sources import Store
+from kvnode.pipeline.sources import Store, Validated, validate
 
 __all__ = [
     "Change", "ConflictError", "Exported", "Files", "History", "PartialWriteError", "PipelineError",
     "Plan", "Problem", "Result", "Revision", "SourceError", "Store", "Summary",
-    "UnknownOutcomeError", "compare_revisions", "export", "history", "plan", "plan_revert",
-    "plan_rollback",
+    "UnknownOutcomeError", "Validated", "compare_revisions", "export", "history", "plan",
+    "plan_revert", "plan_rollback", "validate",
 ]

@@ -10,20 +10,25 @@ import os
 import sys
 from bisect import bisect_right
 from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from operator import attrgetter
 from pathlib import Path
+from typing import Literal
 
 import msgspec
 
 from kvnode.base.limits import PIPELINE_RUN_BYTES
 from kvnode.pipeline.errors import PipelineError, Problem, SourceError, place
+from kvnode.pipeline.formats.tree import DocumentError, Entry, Layers, Map
 from kvnode.pipeline.keys import key_below, printable
 from kvnode.pipeline.progress import Progress, no_progress
 from kvnode.pipeline.spool import Spool
 
 _RECORD_OVERHEAD_BYTES = 170    # of a record's Python objects
 _EXCERPT_BYTES = 64 << 10
+# The records of a source may be this many times its size, plus a fixed number of bytes.
+_EXPANSION_FACTOR, _EXPANSION_BYTES = 100, 8 << 20
 
 key_of = attrgetter("key")
 
@@ -65,15 +70,22 @@ class Collector:
     def __init__(
         self, prefix: bytes, progress: Progress = no_progress, *, override: bool = False,
         skip_invalid: bool = False, record_bytes_max: int = sys.maxsize,
+        checks_files: bool = False, for_schema: bool = False,
     ) -> None:
         self.prefix = prefix
         self.override = override
+        self.checks_files = checks_files or for_schema      # also those that are one value
         self.contents = Contents()
+        self.file_names: list[str] = []
+        self.file = -1              # the number of the file that records and problems belong to
+        self.layers = Layers()      # all documents, if they are to be merged or checked
+        self.kinds: dict[int, Literal["tree", "json"]] = {}
+        """The files that are in `layers`, and those whose values are JSON."""
         self._progress = progress
         self._skip_invalid = skip_invalid
         self._record_bytes_max = record_bytes_max
-        self._file_names: list[str] = []
-        self._file = -1
+        self._keeps_layers = override or for_schema
+        self._allowance_bytes = _EXPANSION_BYTES
         self._run: list[Record] = []
         self._run_bytes = 0
         self._spool = Spool(list[Record])
@@ -81,9 +93,33 @@ class Collector:
 
     def begin(self, file_name: str) -> None:
         """Starts the next file."""
-        self._file_names.append(file_name)
-        self._file += 1
+        self.file_names.append(file_name)
+        self.file = len(self.file_names) - 1
         self._progress("reading", self._spool.item_count + len(self._run), None)
+
+    @contextmanager
+    def parsing(self, data: bytes) -> Iterator[None]:
+        """Allows `charge` for a file of this size, and reports an error that ends its reading."""
+        self._allowance_bytes += _EXPANSION_FACTOR * len(data)
+        try:
+            yield
+        except DocumentError as error:
+            self.reject(*error.args)
+        except RecursionError:
+            self.reject(1, "the document is nested too deeply")
+
+    def charge(self, size: int, line: int) -> None:
+        """Counts bytes that a file has only once, but its records repeat. Errors: DocumentError."""
+        self._allowance_bytes -= size
+        if self._allowance_bytes < 0:
+            self._allowance_bytes = 0
+            raise DocumentError(line, "long names or aliases make the document too large")
+
+    def add_layer(self, layer: Map) -> None:
+        """Adds the tree of the current file to `layers`, if they are needed."""
+        if self._keeps_layers:
+            self.kinds[self.file] = "tree"
+            self.layers.add(layer)
 
     def add(self, name: bytes, value: bytes, line: int = 0, column: int = 0) -> None:
         """Adds a record by its name below the prefix."""
@@ -98,7 +134,7 @@ class Collector:
             self.reject(line, f"key and value have {size} bytes; at most {self._record_bytes_max} "
                         "are allowed (--max-record-bytes, and the node's --max-request-bytes)")
         else:
-            self._run.append(Record(key, value, self._file, line, column))
+            self._run.append(Record(key, value, self.file, line, column))
             self._run_bytes += size + _RECORD_OVERHEAD_BYTES
             if self._run_bytes > PIPELINE_RUN_BYTES:
                 self._end_run()
@@ -106,7 +142,15 @@ class Collector:
     def reject(self, line: int, reason: str, text: bytes = b"") -> None:
         """Reports an invalid record. `reason` must not show its value."""
         kept = text[:_EXCERPT_BYTES].decode(errors="replace").strip() if self._skip_invalid else ""
-        self.contents.problems.append(Problem(self._file_names[-1], line, reason, kept))
+        self.contents.problems.append(Problem(self.file_names[self.file], line, reason, kept))
+
+    def reject_duplicate(self, what: str, earlier: Record | Entry, later: Record | Entry) -> None:
+        """Reports a key or a name that is given twice."""
+        places = (place(self.file_names[one.file], one.line, one.column)
+                  for one in (earlier, later))
+        self.contents.problems.append(Problem(
+            self.file_names[later.file], later.line, f"{what} is given twice, at "
+            f"{' and '.join(places)}; remove one, or let the later one win with --override"))
 
     def unreadable(self, path: str, reason: str) -> None:
         """Reports a file or folder that cannot be read."""
@@ -114,7 +158,7 @@ class Collector:
 
     def warn(self, line: int, text: str) -> None:
         """Reports something about input that is accepted."""
-        self.contents.warnings.append(f"{place(self._file_names[-1], line)}: {text}")
+        self.contents.warnings.append(str(Problem(self.file_names[self.file], line, text)))
 
     def finish(self) -> Contents:
         """Returns all that was collected. Errors: SourceError."""
@@ -147,14 +191,9 @@ class Collector:
 
     def _on_duplicate(self, earlier: Record, later: Record) -> Record:
         """Returns the record to keep for a key that is given twice."""
-        if self.override:
-            return later
-        places = (place(self._file_names[one.file], one.line, one.column)
-                  for one in (earlier, later))
-        self.contents.problems.append(Problem(
-            self._file_names[later.file], later.line,
-            f"the key {printable(later.key)} is given twice, at {' and '.join(places)}; "
-            "remove one, or let the later one win with --override"))
+        if self.override:       # the records of merged documents are added after all others
+            return later if later.file >= earlier.file else earlier
+        self.reject_duplicate(f"the key {printable(later.key)}", earlier, later)
         return earlier
 
 

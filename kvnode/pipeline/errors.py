@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
@@ -50,7 +51,7 @@ class Problem:
     """Whether the file or folder could not be read at all. That is never skipped."""
 
     def __str__(self) -> str:
-        return f"{place(self.source, self.line)}: {self.reason}"
+        return f"{place(self.source, self.line)}: {one_line(self.reason)}"
 
 
 class SourceError(PipelineError):
@@ -80,5 +81,13 @@ def check_revision(name: str, revision: int) -> None:
 
 def place(source: str, line: int, column: int = 0) -> str:
     """Returns FILE:LINE:COLUMN, without the numbers that are 0. An odd name gets quotes."""
-    name = source if source.isprintable() and source else ascii(source)
+    name = source if re.match(r"[\w./<]", source) and source.isprintable() else ascii(source)
+    name = one_line(name)
     return ":".join(str(part) for part in (name, line, column) if part)
+
+
+def one_line(text: str) -> str:
+    """Escapes whatever a terminal would hide or obey, and a CI runner's ##[...] commands."""
+    if not text.isprintable():
+        text = "".join(char if char.isprintable() else ascii(char)[1:-1] for char in text)
+    return re.sub(r"##(?=(vso|teamcity)?\[)", r"#\\x23", text) if "##" in text else text

@@ -6,25 +6,24 @@ same keys and values. If a format cannot promise that, the export fails before i
 
 from __future__ import annotations
 
-import json
 import os
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Any, BinaryIO
-
-import yaml
+from typing import BinaryIO
 
 from kvnode.base.folders import names_in
 from kvnode.client.client import Client
 from kvnode.client.messages import Data
 from kvnode.pipeline.collector import Collector, Record
 from kvnode.pipeline.errors import PipelineError
-from kvnode.pipeline.files import PathName, is_bookkeeping
+from kvnode.pipeline.files import PathName
+from kvnode.pipeline.finding import is_bookkeeping
 from kvnode.pipeline.formats import detection
 from kvnode.pipeline.formats.jsonl import encode_line
+from kvnode.pipeline.formats.writing import encode_document
 from kvnode.pipeline.keys import Exclusions, as_folder, key_below, printable
 from kvnode.pipeline.progress import Progress, no_progress
 from kvnode.pipeline.sources import Store, read_store
@@ -49,7 +48,8 @@ class Exported:
 
 def export(
     client: Client, output: PathName | BinaryIO, *, prefix: Data = "", format: str | None = None,
-    revision: int = 0, exclude: Data | Iterable[Data] = (), progress: Progress = no_progress,
+    revision: int = 0, exclude: Data | Iterable[Data] = (), lists: str = "json",
+    progress: Progress = no_progress,
 ) -> Exported:
     """Writes the keys under a prefix, except those with a lease.
 
@@ -57,6 +57,7 @@ def export(
         read it. For the format `files` it is a folder, which must be new or empty.
     format: jsonl, yaml, json or files. The default follows the path's extension, or is jsonl.
     revision: the revision to export, or 0 for the current one.
+    lists: how the keys hold lists, as for `Files`. YAML and JSON get them back as lists.
     exclude, progress: as for `plan`.
 
     Errors: PipelineError if the format cannot hold a key; OSError; the client's errors.
@@ -65,6 +66,8 @@ def export(
     format = format or detection.by_name(path) or "jsonl"
     if format not in FORMATS:
         raise PipelineError(f"cannot export as {format}; use --format {', '.join(FORMATS)}")
+    if lists not in ("json", "numbered"):
+        raise PipelineError("--lists must be json or numbered")
     if format == "files" and (not path or (os.path.exists(path) and names_in(path))):
         raise PipelineError("--format files needs a new or empty folder as its --output")
     prefix = as_folder(prefix)
@@ -82,7 +85,7 @@ def export(
             if format == "jsonl":
                 file.writelines(encode_line(prefix, one.key, one.value) for one in records)
             else:
-                file.write(_encode_document(records, prefix, format))
+                file.write(encode_document(records, prefix, format, lists == "numbered"))
     return Exported(revision, contents.records.item_count, contents.leased)
 
 
@@ -123,7 +126,7 @@ def _check_tree(
             faults.append("... and more")
             break
         if fault:
-            faults.append(f"{printable(key)}: {fault}")
+            faults.append(f"the key {printable(key)}: {fault}")
         shorter.append(key)
     if faults:
         raise PipelineError("\n".join(
@@ -146,19 +149,6 @@ def _file_fault(name: bytes, value: bytes) -> str:
                 or os.path.basename(part) != part or len(part) > _FILE_NAME_BYTES_MAX):
             return f'"{printable(part)}" cannot be the name of a file'
     return ""
-
-
-def _encode_document(records: Iterable[Record], prefix: bytes, format: str) -> bytes:
-    root: dict[str, Any] = {}
-    for record in records:
-        *folders, name = record.key.removeprefix(prefix).decode().split("/")
-        parent = root
-        for folder in folders:
-            parent = parent.setdefault(folder, {})
-        parent[name] = record.value.decode()
-    if format == "json":
-        return json.dumps(root, ensure_ascii=False, indent=2).encode() + b"\n"
-    return yaml.dump(root, Dumper=yaml.CSafeDumper, allow_unicode=True, encoding="utf-8")
 
 
 def _write_folder(records: Iterable[Record], prefix: bytes, folder: Path) -> None:

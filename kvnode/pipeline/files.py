@@ -1,24 +1,16 @@
-"""Finds the files of a source, and passes each one to the reader of its format.
-
-A folder is read in sorted order, its files before its subfolders. Links are followed. Whatever
-cannot be read is an error, because a prune would take its keys for deleted.
-"""
+"""Reads the files of a source: each one with the reader of its format."""
 
 from __future__ import annotations
 
 import os
-import re
-import stat
 import sys
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Iterable
 from itertools import chain
-from pathlib import Path
-from typing import BinaryIO
+from typing import BinaryIO, TypeVar
 
-from kvnode.base.folders import LOST_AND_FOUND
 from kvnode.pipeline.collector import Collector
-from kvnode.pipeline.errors import PipelineError, check_switches, place
+from kvnode.pipeline.errors import PipelineError, check_switches
+from kvnode.pipeline.finding import Finder, reporting
 from kvnode.pipeline.formats import (
     assignments,
     detection,
@@ -27,19 +19,20 @@ from kvnode.pipeline.formats import (
     jsonl,
     manifests,
     stand_ins,
+    tree,
 )
+from kvnode.pipeline.formats.flattening import flatten
 from kvnode.pipeline.formats.resources import Resources
+from kvnode.pipeline.shape import OPTIONS_FILE, Shape, combine, ignoring, make_shape
 
 PathName = str | os.PathLike[str]
+T = TypeVar("T")
 
 _STDIN = "-"
 _BUFFER_BYTES = 256 << 10
-_DOCUMENTS = {
-    "yaml": documents.read_yaml, "json": documents.read_json, "toml": documents.read_toml,
-    "env": assignments.read_env, "properties": assignments.read_properties,
-}
+_TREES = ("yaml", "json", "toml")
 _DUMPS = {"consul": dumps.read_consul, "etcdctl": dumps.read_etcdctl}
-FORMATS = ("jsonl", *_DOCUMENTS, "manifests", "files", *_DUMPS)
+FORMATS = ("jsonl", *_TREES, "env", "properties", "manifests", "files", *_DUMPS)
 
 
 class Files:
@@ -49,17 +42,35 @@ class Files:
         default, each file's extension and content decide.
     strip_newline: for the format `files`, drop one newline at the end of each value.
     allow_encrypted: read encrypted files and pointers, such as those of Git LFS, as they are.
+    allow_links: follow links that lead out of the source.
+
+    The other options shape the keys. A file .kvnode.yml in the source's folder may set them too.
+
+    lists: "json" makes a list one value, which is the default. "numbered" gives each item a key.
+    json_depth: a map or list that is this deep in its document becomes one JSON value.
+    file_names: False leaves the names of files and folders out of the keys.
+    empty_map: the value of an empty map, instead of {}.
+    documents: which documents of a file that has several to read: their numbers from 1, or "all".
+    ignore: gitignore patterns of files and folders to leave out.
     """
 
     def __init__(
         self, *paths: PathName, format: str | None = None, strip_newline: bool = False,
-        allow_encrypted: bool = False,
+        allow_encrypted: bool = False, allow_links: bool = False, lists: str | None = None,
+        json_depth: int | None = None, file_names: bool | None = None, empty_map: str | None = None,
+        documents: str | list[int] | None = None, ignore: str | Iterable[str] = (),
     ) -> None:
-        check_switches(strip_newline=strip_newline, allow_encrypted=allow_encrypted)
+        check_switches(strip_newline=strip_newline, allow_encrypted=allow_encrypted,
+                       allow_links=allow_links)
         self.paths = [os.fspath(path) for path in paths]
         self.format = format
         self.strip_newline = strip_newline
         self.allow_encrypted = allow_encrypted
+        self.allow_links = allow_links
+        self.shape = make_shape({
+            "lists": lists, "json-depth": json_depth, "file-names": file_names,
+            "empty-map": empty_map, "documents": documents,
+            "ignore": [ignore] if isinstance(ignore, str) else list(ignore)})
         if format not in (None, *FORMATS):
             raise PipelineError(f"unknown format {format}; use one of {', '.join(FORMATS)}")
         if strip_newline and format != "files":
@@ -70,118 +81,74 @@ class Files:
 
 def read_files(files: Files, out: Collector) -> None:
     """Passes all records of the files to `out`."""
-    reader = _FileReader(files, out)
-    for path in files.paths:
-        reader.read_path(path)
+    finder = Finder(files.paths, files.format == "files", files.allow_links, out)
+    folders = {path: path if os.path.isdir(path) else os.path.dirname(path)
+               for path in finder.paths if path != _STDIN}
+    shape, ignored = files.shape, {}
+    for folder in dict.fromkeys(folders.values()):
+        path, options = os.path.join(folder, OPTIONS_FILE), Shape()
+        try:
+            if os.path.lexists(path) and finder.may_name(path):
+                options = _read_options(path)
+            shape = combine(shape, options)
+        except (PipelineError, OSError) as error:
+            out.unreadable(path, str(error))
+        ignored[folder] = options.ignore + files.shape.ignore
+    reader = _FileReader(files, shape, out)
+    for path in finder.paths:
+        if path == _STDIN:
+            out.contents.piped = True
+            reader.read(sys.stdin.buffer, "<stdin>", "")
+            continue
+        if os.path.isdir(path):
+            for found in finder.files_in(path, ignoring(ignored[path])):
+                reader.read_file(found, os.path.relpath(found, path).replace(os.sep, "/"))
+        else:
+            out.contents.piped |= not os.path.isfile(path)
+            reader.read_file(path, os.path.basename(path) if files.format == "files" else "")
         out.contents.paths.append(os.path.realpath(path))
+    if out.override and files.format != "files":
+        with out.parsing(b""):
+            flatten(out.layers.root, shape, out)
 
 
-def is_bookkeeping(name: str) -> bool:
-    """Returns whether a name in a folder belongs to git, the file system or Kubernetes."""
-    return name in (".git", LOST_AND_FOUND) or name.startswith("..")
-
-
-def _is_submodule(folder: str) -> bool:
-    """Returns whether a .gitmodules file above a folder lists it."""
-    for parent in Path(folder).parents:
-        with suppress(OSError):
-            listed = re.findall(rb'(?m)^[ \t]*path[ \t]*=[ \t]*"?([^"\r\n]*)',
-                                (parent / ".gitmodules").read_bytes())
-            return os.fsencode(os.path.relpath(folder, parent)) in map(bytes.strip, listed)
-    return False
+def _read_options(path: str) -> Shape:
+    """Errors: PipelineError, OSError."""
+    root = documents.read_settings(path, "yaml")
+    options = tree.plain(root, tree.parse_literal)
+    if (entry := root.entries.get("empty-map")) and isinstance(entry.value, tree.Literal):
+        options["empty-map"] = entry.value.text     # `true` needs no quotes
+    return make_shape(options)
 
 
 class _FileReader:
-    def __init__(self, files: Files, out: Collector) -> None:
+    def __init__(self, files: Files, shape: Shape, out: Collector) -> None:
         self._files = files
-        self._format = files.format
+        self._shape = shape
         self._out = out
         self._resources = Resources()
 
-    def read_path(self, path: str) -> None:
-        if path == _STDIN:
-            self._out.contents.piped = True
-            self._read(sys.stdin.buffer, "<stdin>", "")
-        elif os.path.isdir(path):
-            self._read_folder(path)
-        else:
-            self._out.contents.piped |= not os.path.isfile(path)
-            self._read_file(path, os.path.basename(path) if self._format == "files" else "")
+    def read_file(self, path: str, name: str) -> None:
+        with reporting(path, self._out), open(path, "rb", _BUFFER_BYTES) as file:
+            self.read(file, path, name)
 
-    def _read_folder(self, folder: str) -> None:
-        left_out: list[str] = []
-        paths = list(self._walk(folder, (), left_out))
-        for path in paths:
-            self._read_file(path, os.path.relpath(path, folder).replace(os.sep, "/"))
-        if left_out and not paths:
-            self._out.unreadable(folder, f"no file ends in {', '.join(detection.EXTENSIONS)}; "
-                                 "--format files stores each file as one value")
-        elif left_out:
-            names = ", ".join(place(path, 0) for path in left_out[:3])
-            names += ", ..." if len(left_out) > 3 else ""
-            self._out.contents.warnings.append(
-                f"{len(left_out)} left out (hidden, or unknown extension): {names}")
-
-    def _walk(self, folder: str, parents: tuple[str, ...], left_out: list[str]) -> Iterator[str]:
-        """Yields the files to read, and adds the others to `left_out`."""
-        real_path = os.path.realpath(folder)
-        if real_path in parents:
-            self._out.unreadable(folder, "this link makes a loop; remove it")
-            return
-        takes_all = self._format == "files"
-        names, subfolders = [], []
-        with self._reporting(folder):
-            names = sorted(name for name in os.listdir(folder) if not is_bookkeeping(name))
-            if not names and _is_submodule(real_path):
-                self._out.unreadable(folder, "this git submodule is not checked out; "
-                                     "run `git submodule update --init`")
-        for name in names:
-            path = os.path.join(folder, name)
-            # A folder named .env is usually a Python environment.
-            hidden = name.startswith(".") and (name != ".env" or os.path.isdir(path))
-            with self._reporting(path):
-                if hidden and not takes_all:
-                    left_out.append(path)
-                elif stat.S_ISDIR(mode := os.stat(path).st_mode):
-                    subfolders.append(path)
-                elif not (takes_all or detection.by_name(name)):
-                    left_out.append(path)
-                elif stat.S_ISREG(mode):
-                    yield path
-                else:
-                    self._out.unreadable(path, "not a regular file")
-        for path in subfolders:
-            yield from self._walk(path, (*parents, real_path), left_out)
-
-    @contextmanager
-    def _reporting(self, path: str) -> Iterator[None]:
-        try:
-            yield
-        except OSError as error:
-            if error.filename != path:      # such as a full disk under the spool
-                raise
-            missing = "a link to nothing" if os.path.islink(path) else "no such file or folder"
-            self._out.unreadable(
-                path, missing if isinstance(error, FileNotFoundError) else str(error.strerror))
-
-    def _read_file(self, path: str, name: str) -> None:
-        with self._reporting(path), open(path, "rb", _BUFFER_BYTES) as file:
-            self._read(file, path, name)
-
-    def _read(self, file: BinaryIO, path: str, name: str) -> None:
+    def read(self, file: BinaryIO, path: str, name: str) -> None:
         """Reads one file. `name` is its place below the prefix, including its extension."""
-        out = self._out
+        out, files = self._out, self._files
         out.begin(path)
-        first_line = file.readline()
-        format = self._format or detection.by_name(path) or detection.by_first_line(first_line)
-        data = first_line if format in (None, "jsonl") else first_line + file.read()
-        if not self._files.allow_encrypted and (reason := stand_ins.explain(data)):
+        data = file.readline()
+        format = files.format or detection.by_name(path) or detection.by_first_line(data)
+        if format not in (None, "jsonl"):
+            data += file.read()
+        if not files.allow_encrypted and (reason := stand_ins.explain(data)):
             out.unreadable(path, f"this file is {reason}, or add --allow-encrypted to publish it "
                            "as it is")
         elif format is None:
             out.unreadable(path, f"the format is unknown; give --format ({', '.join(FORMATS)})")
         elif format == "files":
-            if self._files.strip_newline and data.endswith(b"\n"):
+            if out.checks_files:
+                self._check_whole_file(data.removeprefix(detection.BOM), path, name)
+            if files.strip_newline and data.endswith(b"\n"):
                 data = data[:-1].removesuffix(b"\r")
             out.add(os.fsencode(name), data)
         elif data.startswith(detection.UTF16_BOMS):
@@ -190,15 +157,74 @@ class _FileReader:
             jsonl.read_jsonl(chain([data.removeprefix(detection.BOM)], file), out)
         else:
             data = data.removeprefix(detection.BOM)
-            self._parse(data, format, name)
+            with out.parsing(data):
+                self._parse(data, format, name)
 
     def _parse(self, data: bytes, format: str, name: str) -> None:
-        if not self._format and format in ("yaml", "json"):
+        out = self._out
+        if not self._files.format and format in ("yaml", "json"):
             format = detection.by_content(data) or format
+        stem = name.rpartition(".")[0].removesuffix("/")
+        if self._shape.file_names is False:
+            stem = ""
+        folder = os.fsencode(stem + "/") if stem else b""
         if format == "manifests":
-            manifests.read_manifests(data, self._resources, self._out)
+            out.kinds[out.file] = "json"
+            manifests.read_manifests(data, self._resources, out)
         elif format in _DUMPS:
-            _DUMPS[format](data, self._out)
+            _DUMPS[format](data, out)
+        elif format == "env":
+            assignments.read_env(data, folder, out)
+        elif format == "properties":
+            for line, part in self._chosen(assignments.split_properties(data)):
+                assignments.read_properties(part, folder, out, line)
         else:
-            stem = name.rpartition(".")[0].removesuffix("/")
-            _DOCUMENTS[format](data, os.fsencode(stem + "/") if stem else b"", self._out)
+            roots = documents.parse(data, format, out)
+            for _, root in self._chosen([(root.line, root) for root in roots]):
+                self._add_document(root, stem.split("/") if stem else [])
+
+    def _chosen(self, parts: list[tuple[int, T]]) -> list[tuple[int, T]]:
+        """Returns the documents to read. Each comes with its first line."""
+        numbers = self._shape.documents
+        if len(parts) < 2 or numbers == "all":
+            return parts
+        if numbers is None:
+            raise tree.DocumentError(
+                parts[1][0], f"another document follows the one in line {parts[0][0]}; choose "
+                "with --documents, such as --documents 1, or use --format files")
+        if max(numbers) > len(parts):
+            raise tree.DocumentError(
+                1, f"--documents names {max(numbers)}, but this file has only {len(parts)}")
+        return [parts[number - 1] for number in dict.fromkeys(numbers)]
+
+    def _add_document(self, root: tree.Entry, names: list[str]) -> None:
+        out = self._out
+        if tree.is_null(root.value):
+            return
+        if not isinstance(root.value, tree.Map) or (type(root.value) is tree.List and not names):
+            out.reject(root.line, "expected a map of names and values; "
+                       "--format files stores a whole file as one value")
+        elif self._shape.json_depth == 0 and not names:
+            out.reject(root.line, "--json-depth 0 needs a folder, whose file names are the keys")
+        else:
+            out.add_layer(layer := tree.below(names, root))
+            if not out.override:    # otherwise later layers may still change it
+                flatten(layer, self._shape, out)
+
+    def _check_whole_file(self, data: bytes, path: str, name: str) -> None:
+        """Parses a file by its extension, only to find its faults and to show it to a schema."""
+        format, scratch = detection.by_name(path), Collector(b"")
+        scratch.begin(path)
+        scratch.file_names, scratch.file = self._out.file_names, self._out.file
+        with scratch.parsing(data):
+            if format in _TREES:
+                roots = documents.parse(data, format, scratch, any_tags=True)
+                if len(roots) == 1:
+                    self._out.add_layer(tree.below(name.split("/"), roots[0]))
+            elif format == "env":
+                assignments.read_env(data, b"", scratch)
+            elif format == "properties":
+                assignments.read_properties(data, b"", scratch)
+            elif format == "jsonl":
+                jsonl.check_syntax(data, scratch)
+        self._out.contents.problems += scratch.contents.problems

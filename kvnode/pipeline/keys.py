@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterable
 
 from kvnode.client.messages import Data, as_bytes
-from kvnode.pipeline.errors import PipelineError
+from kvnode.pipeline.errors import PipelineError, one_line
 
 
 def as_folder(prefix: Data) -> bytes:
@@ -27,10 +27,7 @@ def key_below(prefix: bytes, name: bytes) -> bytes:
 
 def printable(data: bytes) -> str:
     """Returns bytes as one line of text. It escapes whatever a terminal would hide or obey."""
-    text = data.replace(b"\\", b"\\\\").decode(errors="backslashreplace")
-    if text.isprintable():
-        return text
-    return "".join(char if char.isprintable() else ascii(char)[1:-1] for char in text)
+    return one_line(data.replace(b"\\", b"\\\\").decode(errors="backslashreplace"))
 
 
 class Exclusions:

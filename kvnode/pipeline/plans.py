@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import sys
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from dataclasses import replace
@@ -14,7 +13,7 @@ from kvnode.base.limits import REQUEST_BYTES_DEFAULT
 from kvnode.client.client import Client
 from kvnode.client.messages import Data
 from kvnode.pipeline.changes import Change, Result, Summary
-from kvnode.pipeline.collector import Collector, Contents
+from kvnode.pipeline.collector import Contents
 from kvnode.pipeline.comparison import Comparison, Target
 from kvnode.pipeline.deletions import MaxDeletes, check_limit, check_prune
 from kvnode.pipeline.errors import (
@@ -31,6 +30,7 @@ from kvnode.pipeline.keys import Exclusions, as_folder, printable
 from kvnode.pipeline.progress import Progress, no_progress
 from kvnode.pipeline.reversal import Reversal, Revisions, read_steps
 from kvnode.pipeline.saved_copy import SavedCopy
+from kvnode.pipeline.schema import Schema
 from kvnode.pipeline.sources import Source, Store, read_source
 from kvnode.pipeline.store_reader import StoreReader
 from kvnode.pipeline.writer import Writer, check_atomic_size
@@ -42,7 +42,7 @@ def plan(
     client: Client, source: Source, *, prefix: Data = "", prune: bool = False,
     exclude: Data | Iterable[Data] = (), skip_existing: bool = False, override: bool = False,
     skip_invalid: bool = False, max_record_bytes: int = REQUEST_BYTES_DEFAULT, revision: int = 0,
-    progress: Progress = no_progress,
+    schema: Schema | None = None, progress: Progress = no_progress,
 ) -> Plan:
     """Reads a whole source, and compares it with a prefix of the store. It writes nothing.
 
@@ -52,16 +52,16 @@ def plan(
     prune: delete the keys under the prefix that the source lacks, except leased keys.
     exclude: patterns of keys that prune leaves alone, such as "team/**".
     skip_existing: keep the value of each key that exists.
-    override: if the source gives a key twice, the later value wins.
+    override: later files are layers over earlier ones, as in Helm. The later value of a key wins.
     skip_invalid: leave out invalid records, and list them in `Plan.skipped`.
     max_record_bytes: a larger key plus value is invalid, unless it comes from a store.
     revision: compare with this revision instead of the current one.
+    schema: a JSON Schema that the whole source must match, or the path of one.
     progress: called with a stage's name, the keys done, and their total or None.
 
     Errors: SourceError with all faults of the source, PipelineError, and the client's errors.
     """
-    check_switches(prune=prune, skip_existing=skip_existing, override=override,
-                   skip_invalid=skip_invalid)
+    check_switches(prune=prune, skip_existing=skip_existing, skip_invalid=skip_invalid)
     prefix = as_folder(prefix)
     if prune and not prefix:
         raise PipelineError("--prune needs a --prefix, or it could delete any key of the store")
@@ -69,12 +69,13 @@ def plan(
         raise PipelineError("--prune would delete the keys of skipped records, so it cannot be "
                             "used with --on-error skip")
     target = Target(prefix, Exclusions(prefix, exclude), prune, skip_existing)
-    collector = Collector(
-        prefix, progress, override=override, skip_invalid=skip_invalid,
-        record_bytes_max=sys.maxsize if isinstance(source, Store) else max_record_bytes)
-    read_source(source, target.exclusions, collector)
-    contents = collector.finish()
-    del collector       # frees its temporary file
+    contents = read_source(source, target.exclusions, prefix, progress, override=override,
+                           skip_invalid=skip_invalid, max_record_bytes=max_record_bytes,
+                           schema=schema)
+    if prefix and contents.records.item_count and all(
+            record.key.startswith(2 * prefix) for record in contents.records):
+        contents.warnings.append(f"all keys go to {printable(2 * prefix)}, because the names in "
+                                 "the source already start with the prefix")
     return Plan(client, contents, target, revision, progress)
 
 

@@ -159,5 +159,5 @@ class Reversal(Comparison):
             if len(self._conflicts) < _NAMED_KEYS_MAX:
                 what = ("changed between the revisions" if step.disturbed
                         else f"changed at revision {written_at}" if stored else "deleted")
-                self._conflicts.append(f"{printable(key)}: {what}")
+                self._conflicts.append(f"the key {printable(key)}: {what}")
         self._add(changes)

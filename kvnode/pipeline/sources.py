@@ -3,15 +3,20 @@
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
+from kvnode.base.limits import REQUEST_BYTES_DEFAULT
 from kvnode.client.client import Client
 from kvnode.client.messages import Data, as_bytes, prefix_range
-from kvnode.pipeline.collector import Collector
+from kvnode.pipeline.collector import Collector, Contents
+from kvnode.pipeline.errors import check_switches
 from kvnode.pipeline.files import Files, PathName, read_files
 from kvnode.pipeline.keys import Exclusions, as_folder
+from kvnode.pipeline.progress import Progress, no_progress
+from kvnode.pipeline.schema import Schema, check_schema, load_schema
 from kvnode.pipeline.store_reader import StoreReader
 
 
@@ -33,8 +38,48 @@ Source = (
 )
 
 
-def read_source(source: Source, exclusions: Exclusions, out: Collector) -> None:
-    """Passes all records of a source to `out`."""
+def read_source(
+    source: Source, exclusions: Exclusions, prefix: bytes, progress: Progress, *, override: bool,
+    max_record_bytes: int, schema: Schema | None, skip_invalid: bool = False,
+    checks_files: bool = False,
+) -> Contents:
+    """Reads and checks a whole source. Errors: SourceError, PipelineError, OSError."""
+    check_switches(override=override, skip_invalid=skip_invalid)
+    validator = None if schema is None else load_schema(schema)
+    out = Collector(
+        prefix, progress, override=override, skip_invalid=skip_invalid, checks_files=checks_files,
+        record_bytes_max=sys.maxsize if isinstance(source, Store) else max_record_bytes,
+        for_schema=schema is not None)
+    _read(source, exclusions, out)
+    contents = out.finish()
+    if validator is not None:
+        check_schema(validator, out)
+    return contents
+
+
+@dataclass(frozen=True)
+class Validated:
+    """A valid source has so many `keys`. `warnings` are remarks on input that was accepted."""
+
+    keys: int
+    warnings: list[str]
+
+
+def validate(
+    source: Source, *, prefix: Data = "", schema: Schema | None = None, override: bool = False,
+    max_record_bytes: int = REQUEST_BYTES_DEFAULT, progress: Progress = no_progress,
+) -> Validated:
+    """Checks a source without a server. With the format `files`, it parses each file by extension.
+
+    The parameters are those of `plan`. Errors: SourceError with all faults, PipelineError, OSError.
+    """
+    prefix = as_folder(prefix)
+    contents = read_source(source, Exclusions(prefix, ()), prefix, progress, override=override,
+                           max_record_bytes=max_record_bytes, schema=schema, checks_files=True)
+    return Validated(contents.records.item_count, contents.warnings)
+
+
+def _read(source: Source, exclusions: Exclusions, out: Collector) -> None:
     if isinstance(source, Store):
         read_store(source, exclusions, out)
     elif isinstance(source, Files):

@@ -27,6 +27,7 @@ CONDA = {
     "kubectl": "kubernetes-client",
     "kubeadm": "kubernetes-server",
     "prometheus": "prometheus",
+    "traefik": "traefik",
     "actionlint": "actionlint",
 }
 """The conda-forge package of each program. It is installed into CACHE."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -23,7 +24,7 @@ def test_examples_print_the_documented_output(page: str, tmp_path: Path) -> None
     blocks = CONSOLE.findall(text)
     last = max(number for number, block in enumerate(blocks) if "kvnode import" in block)
     steps = re.split(r"^\$ ", "".join(blocks[: last + 1]), flags=re.M)[1:]
-    (tmp_path / "examples").symlink_to(ROOT / "examples")
+    shutil.copytree(ROOT / "examples", tmp_path / "examples")
     (tmp_path / ".venv").symlink_to(sys.prefix)
     with Node(tmp_path / "data") as node:
         variables = {"KVNODE_ENDPOINTS": node.address,

@@ -53,7 +53,7 @@ def test_a_key_that_has_changed_since_refuses_it(
     store.client.txn(then=[put(f"/p/{key}", value) if value else delete(f"/p/{key}")])
     with pytest.raises(ConflictError):
         plan.apply(atomic=atomic)
-    assert f"\n/p/{key}: " in store.refused(f"revert {revision}")
+    assert f"\nthe key /p/{key}: " in store.refused(f"revert {revision}")
     store.run(f"revert {revision} --prefix /p/ --exclude {key}")
     assert store.contents().get(f"/p/{key}") == value and store.revision == revision + 2
 

@@ -7,6 +7,8 @@ from __future__ import annotations
 
 import io
 import re
+from collections.abc import Iterator
+from itertools import accumulate, chain
 
 import javaproperties
 from dotenv.parser import parse_stream
@@ -15,6 +17,10 @@ from kvnode.pipeline.collector import Collector
 
 _NOT_PROPERTIES = re.compile(rb"\0|^<{7} ", re.MULTILINE)
 """The parser accepts any bytes, and would make keys of these."""
+_SPRING_PROFILE = re.compile(rb"^spring\.config\.activate\.", re.MULTILINE)
+_SPRING_SEPARATOR = re.compile(rb"^[#!]---\r?$", re.MULTILINE)
+_LONG_SPACE = re.compile(r"[^\S\r\n]{500}")
+"""The time that the parser of .env takes grows with the square of a run of spaces."""
 
 
 def read_env(data: bytes, folder: bytes, out: Collector) -> None:
@@ -22,7 +28,11 @@ def read_env(data: bytes, folder: bytes, out: Collector) -> None:
     def encode(text: str) -> bytes:
         return text.encode(errors="surrogateescape")
 
-    for binding in parse_stream(io.StringIO(data.decode(errors="surrogateescape"))):
+    whole = data.decode(errors="surrogateescape")
+    if spaces := _LONG_SPACE.search(whole):
+        out.reject(whole.count("\n", 0, spaces.start()) + 1, "500 or more spaces in a row")
+        return
+    for binding in parse_stream(io.StringIO(whole)):
         text, line = binding.original
         line += text.removesuffix(text.lstrip()).count("\n")    # it includes earlier blank lines
         if binding.key is not None and binding.value is not None:
@@ -31,28 +41,44 @@ def read_env(data: bytes, folder: bytes, out: Collector) -> None:
             out.reject(line, "expected NAME=VALUE; check the = and the quotes", encode(text))
 
 
-def read_properties(data: bytes, folder: bytes, out: Collector) -> None:
-    """Reads a .properties file into keys below `folder`. Like Java, it tries UTF-8 first."""
+def split_properties(data: bytes) -> list[tuple[int, bytes]]:
+    """Returns the first line and the text of each document. Spring's profiles are documents."""
+    if not _SPRING_PROFILE.search(data):
+        return [(1, data)]
+    parts = _SPRING_SEPARATOR.split(data)
+    lines = accumulate((part.count(b"\n") for part in parts), initial=1)
+    return list(zip(lines, parts, strict=False))
+
+
+def read_properties(data: bytes, folder: bytes, out: Collector, line: int = 1) -> None:
+    """Reads .properties that start at `line` into keys below `folder`. It tries UTF-8 first."""
     if junk := _NOT_PROPERTIES.search(data):
         what = "binary data" if junk[0] == b"\0" else "an unresolved merge conflict"
-        out.reject(data.count(b"\n", 0, junk.start()) + 1, f"not a .properties file: {what}")
+        out.reject(data.count(b"\n", 0, junk.start()) + line, f"not a .properties file: {what}")
         return
     try:
         text = data.decode()
     except UnicodeDecodeError:
         text = data.decode("latin-1")
-    stream = io.StringIO(text, newline=None)
-    text = stream.getvalue()
-    start, line = 0, 1
-    while start < len(text):
+    for number, logical in _logical_lines(text, line):
         try:
-            # An error ends a parser, so each element gets its own.
-            element = next(javaproperties.parse(stream))
+            element = next(javaproperties.parse(logical), None)
             if isinstance(element, javaproperties.KeyValue):
                 name = element.key.encode()
-                out.add(name and folder + name, element.value.encode(), line)
+                out.add(name and folder + name, element.value.encode(), number)
         except (javaproperties.InvalidUEscapeError, UnicodeEncodeError):
-            out.reject(line, "invalid \\u escape; write a backslash as \\\\",
-                       text[start : stream.tell()].encode())
-        line += text.count("\n", start, stream.tell())
-        start = stream.tell()
+            out.reject(number, "invalid \\u escape; write a backslash as \\\\", logical.encode())
+
+
+def _logical_lines(text: str, first: int) -> Iterator[tuple[int, str]]:
+    """Joins continued lines, for which the parser needs quadratic time. Leaves out comments."""
+    parts: list[str] = []
+    for number, line in enumerate(chain(io.StringIO(text, newline=None), [""]), first):
+        line = line.removesuffix("\n").lstrip(" \t\f")
+        if not parts and line[:1] in ("", "#", "!"):
+            continue
+        if (len(line) - len(line.rstrip("\\"))) % 2:
+            parts.append(line[:-1])
+        else:
+            yield number - len(parts), "".join([*parts, line])
+            parts = []

@@ -40,7 +40,7 @@ def read_consul(data: bytes, out: Collector) -> None:
         name = entry.key.encode()
         if entry.flags:
             out.warn(line, f"the flags of {printable(name)} are dropped, because keys have none")
-        out.add(name, entry.value or b"", line)
+        _add(name, entry.value or b"", line, out)
 
 
 def read_etcdctl(data: bytes, out: Collector) -> None:
@@ -54,7 +54,12 @@ def read_etcdctl(data: bytes, out: Collector) -> None:
         if entry.lease:
             out.contents.leased += 1
         else:
-            out.add(entry.key, entry.value, line)
+            _add(entry.key, entry.value, line, out)
+
+
+def _add(key: bytes, value: bytes, line: int, out: Collector) -> None:
+    """A dump has whole keys. One that is already under the prefix stays where it is."""
+    (out.add_key if key.startswith(out.prefix) else out.add)(key, value, line)
 
 
 def _entries(

@@ -59,6 +59,8 @@ _DEPTH_MAX = 250
 
 Warn = Callable[[int, str], None]
 """Receives a line number, counted from 1, and a warning about that line."""
+Charge = Callable[[int, int], None]
+"""Receives the size that an alias repeats, and its line. It may raise an error."""
 
 
 class YamlError(ValueError):
@@ -166,24 +168,26 @@ def _go_float32_text(number: float) -> str:
 class _Reader:
     """Builds the value of one document from the parser events that `get` returns."""
 
-    def __init__(self, get: Callable[[], Any], warn: Warn) -> None:
+    def __init__(self, get: Callable[[], Any], warn: Warn, charge: Charge) -> None:
         self.get = get
         self.warn = warn
-        self.anchors: dict[str, tuple[Any, int]] = {}
-        self.nodes = self.aliased = 0
+        self.charge = charge
+        self.anchors: dict[str, tuple[Any, int, int]] = {}      # with its nodes and characters
+        self.nodes = self.aliased = self.characters = 0
 
     def value(self, event: Any, depth: int) -> Any:
         line = event.start_mark.line + 1
         if depth > _DEPTH_MAX:
             raise YamlError(f"nested deeper than {_DEPTH_MAX}", line)
-        before = self.nodes
+        before, characters_before = self.nodes, self.characters
         self.nodes += 1
         if isinstance(event, yaml.AliasEvent):
             return self.alias(event.anchor or "", line)
         if event.anchor:
-            self.anchors[event.anchor] = (None, -1)
+            self.anchors[event.anchor] = (None, -1, 0)
         result: Any
         if isinstance(event, yaml.ScalarEvent):
+            self.characters += len(event.value)
             try:
                 result = scalar(event.value, event.tag, event.implicit[0])
             except ValueError as error:
@@ -195,13 +199,14 @@ class _Reader:
         else:
             result = self.mapping(depth)
         if event.anchor:
-            self.anchors[event.anchor] = (result, self.nodes - before)
+            self.anchors[event.anchor] = (
+                result, self.nodes - before, self.characters - characters_before)
         return result
 
     def alias(self, name: str, line: int) -> Any:
         if name not in self.anchors:
             raise YamlError("unknown anchor; put a value that starts with * in quotes", line)
-        result, size = self.anchors[name]
+        result, size, characters = self.anchors[name]
         if size < 0:
             raise YamlError(f"anchor '{name}' value contains itself", line)
         self.nodes += size
@@ -209,6 +214,8 @@ class _Reader:
         part = self.aliased / self.nodes
         if self.aliased > 100 and self.nodes > 1000 and part > _alias_share_max(self.nodes):
             raise YamlError("document contains excessive aliasing", line)
+        self.characters += characters
+        self.charge(characters + size, line)
         return result
 
     def sequence(self, depth: int) -> list[Any]:
@@ -275,7 +282,9 @@ def _alias_share_max(nodes: int) -> float:
     return 0.99 - 0.89 * (nodes - _ALIAS_LOW) / (_ALIAS_HIGH - _ALIAS_LOW)
 
 
-def documents(text: bytes, warn: Warn) -> Iterator[tuple[int, Any]]:
+def documents(
+    text: bytes, warn: Warn, charge: Charge = lambda *_: None
+) -> Iterator[tuple[int, Any]]:
     """Yields (line, value) for each document, counting lines from 1. Errors: YamlError."""
     try:
         get: Callable[[], Any] = yaml.CSafeLoader(text).get_event
@@ -283,7 +292,7 @@ def documents(text: bytes, warn: Warn) -> Iterator[tuple[int, Any]]:
             if isinstance(event, yaml.DocumentStartEvent):
                 root = get()
                 line = root.start_mark.line + 1
-                yield line, _finish(_Reader(get, warn).value(root, 0), line)
+                yield line, _finish(_Reader(get, warn, charge).value(root, 0), line)
     except yaml.YAMLError as error:
         mark = getattr(error, "problem_mark", None) or getattr(error, "context_mark", None)
         reason = getattr(error, "problem", None) or str(error).splitlines()[0]

@@ -48,6 +48,15 @@ def read_jsonl(lines: Iterable[bytes], out: Collector) -> None:
                     line.value.encode() if value is UNSET else value, number)
 
 
+def check_syntax(data: bytes, out: Collector) -> None:
+    """Reports each line that is not JSON. The lines need not be records."""
+    for number, text in enumerate(data.split(b"\n"), 1):
+        try:
+            msgspec.json.decode(text.strip() or b"0", type=msgspec.Raw)
+        except (msgspec.DecodeError, UnicodeError) as error:
+            out.reject(number, _syntax_fault(text, error))
+
+
 def _syntax_fault(text: bytes, error: Exception) -> str:
     if b"\0" in text:
         return "binary data: a line of JSONL must be text"

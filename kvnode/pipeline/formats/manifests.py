@@ -14,10 +14,12 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Generator, Iterator
+from functools import cache
 from typing import Any
 
 from kvnode.pipeline.collector import Collector
 from kvnode.pipeline.formats.go_yaml import (
+    Charge,
     Warn,
     YamlError,
     documents,
@@ -27,9 +29,11 @@ from kvnode.pipeline.formats.go_yaml import (
 from kvnode.pipeline.formats.resources import Resources
 
 _SEPARATOR = re.compile(rb"^---[ \t\r]*(#.*)?(\n|\Z)", re.MULTILINE)
+_DIRECTIVES = re.compile(rb"\s*+%.*+\n(?:[ \t\r]*+(?:[%#].*+)?+\n)*+")
 _JSON_SPACES = re.compile(r"[ \t\r\n]*")
 _JSON_TOKEN = re.compile(r'([{}])|("[^"\\]*(?:\\.[^"\\]*)*")\s*(:?)')
 _LIST_DEPTH_MAX = 8
+_KIND_CHARACTERS_MAX = 320      # Kubernetes allows 253 for a group, and 63 for a version or a kind
 _UINT64_MAX, _INT64_MIN = (1 << 64) - 1, -(1 << 63)
 
 
@@ -42,20 +46,20 @@ def canonical(value: Any) -> bytes:
 
 def read_manifests(data: bytes, resources: Resources, out: Collector) -> None:
     """Reads a record from each object. `resources` learns the kinds that the objects define."""
-    for line, value in _documents(data, out.warn):
+    lines = cache(lambda: [b"", *data.split(b"\n")])
+    for line, value in _documents(data, out):
         if isinstance(value, _Fault):
-            out.reject(line, str(value), _line_text(data, line))
+            out.reject(line, str(value), b"".join(lines()[line : line + 1]))
             continue
+        text = None
         for record in _records(value, resources, 0):
+            # The items of a list inherit its kind, and a definition gives its name to many keys.
+            out.charge(len(record[0] if isinstance(record, tuple) else record), line)
             if isinstance(record, tuple):
                 out.add(*record, line)
-            else:
-                out.reject(line, record, json.dumps(value).encode())
-
-
-def _line_text(data: bytes, line: int) -> bytes:
-    lines = data.split(b"\n", line)
-    return lines[line - 1] if line <= len(lines) else b""
+            else:       # only the first fault of a list gets its text
+                text = json.dumps(value).encode() if text is None else b""
+                out.reject(line, record, text)
 
 
 # --- documents ------------------------------------------------------------------------------------
@@ -66,30 +70,34 @@ class _Fault(str):
     """The reason why a document cannot be read."""
 
 
-def _documents(data: bytes, warn: Warn) -> Iterator[tuple[int, Any]]:
+def _documents(data: bytes, out: Collector) -> Iterator[tuple[int, Any]]:
     before, fault = 0, None
     if data.lstrip().startswith(b"{"):
-        data, before, fault = yield from _json_objects(data, warn)
-    for line, value in _yaml_documents(data, before, warn):
+        data, before, fault = yield from _json_objects(data, out.warn)
+    for line, value in _yaml_documents(data, before, out):
         # Text that starts with "{" but is not valid YAML either was probably meant to be JSON.
         yield fault if fault and isinstance(value, _Fault) else (line, value)
         fault = None
 
 
-def _yaml_documents(data: bytes, before: int, warn: Warn) -> Iterator[tuple[int, Any]]:
+def _yaml_documents(data: bytes, before: int, out: Collector) -> Iterator[tuple[int, Any]]:
     """Reads YAML documents. `before` is the number of lines in the file before `data`."""
     for first, part in _split(data):
         first += before
         try:
-            for at, value in documents(part, _shifted(warn, first)):
+            for at, value in documents(part, *_shifted(out, first)):
                 if value is not None:
                     yield first + at, value
         except YamlError as error:
             yield first + error.line, _Fault(error.reason)
 
 
-def _shifted(warn: Warn, lines: int) -> Warn:
-    return lambda line, text: warn(lines + line, text)
+def _shifted(out: Collector, lines: int) -> tuple[Warn, Charge]:
+    def warn(line: int, text: str) -> None:
+        out.charge(len(text), lines + line)
+        out.warn(lines + line, text)
+
+    return warn, lambda size, line: out.charge(size, lines + line)
 
 
 def _split(data: bytes) -> Iterator[tuple[int, bytes]]:
@@ -97,13 +105,14 @@ def _split(data: bytes) -> Iterator[tuple[int, bytes]]:
 
     Like kubectl, it adds a missing final newline, so that a block scalar (`|`) there ends in one.
     """
-    begin = 0
+    begin = lines = 0
     for mark in [*_SEPARATOR.finditer(data), None]:
-        part = data[begin : mark.start() if mark else len(data)]
-        if mark and part.lstrip().startswith(b"%"):
+        if mark and _DIRECTIVES.fullmatch(data, begin, mark.start()):
             continue
-        yield data.count(b"\n", 0, begin), part if part.endswith(b"\n") else part + b"\n"
+        part = data[begin : mark.start() if mark else len(data)]
+        yield lines, part if part.endswith(b"\n") else part + b"\n"
         if mark:
+            lines += data.count(b"\n", begin, mark.end())
             begin = mark.end()
 
 
@@ -144,6 +153,7 @@ def _json_objects(
 def _warn_duplicates(text: str, line: int, warn: Warn) -> None:
     """Warns about each duplicate key in the JSON `text`, which starts at `line`."""
     objects: list[set[str]] = []
+    counted = 0
     for token in _JSON_TOKEN.finditer(text):
         brace, string, colon = token.groups()
         if brace == "{":
@@ -153,7 +163,9 @@ def _warn_duplicates(text: str, line: int, warn: Warn) -> None:
         elif colon:
             name = json.loads(string)
             if name in objects[-1]:
-                warn(line + text.count("\n", 0, token.start()), duplicate_warning(name))
+                line += text.count("\n", counted, token.start())
+                counted = token.start()
+                warn(line, duplicate_warning(name))
             objects[-1].add(name)
 
 
@@ -180,6 +192,9 @@ def _records(value: Any, resources: Resources, depth: int) -> Iterator[tuple[byt
     if not isinstance(kind, str) or not kind:
         hint = "; for records of `key` and `value`, use --format jsonl" if "key" in value else ""
         yield f"a manifest needs a `kind`{hint}"
+    elif len(kind) > _KIND_CHARACTERS_MAX or (
+            isinstance(version, str) and len(version) > _KIND_CHARACTERS_MAX):
+        yield "`kind` or `apiVersion` is too long"
     elif "items" not in value:
         yield _record(value, kind, version, resources)
     elif not isinstance(value["items"], list | None):

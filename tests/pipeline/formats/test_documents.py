@@ -21,12 +21,15 @@ VALID = [
     ("a.yml", "---\na: |\n  x\nb: !!binary aGk=\n---\n", {"a": "x\n", "b": "hi"}),
     ("a.yml", "apiVersion: 1\nx: {kind: metadata}", {"apiVersion": "1", "x/kind": "metadata"}),
     ("a.yml", "# nothing yet", {}),
+    ("a.yml", "l: [False, ~, TRUE, Null, '~', +1, .5, 1., 1e3, 0x1F, 0o17, .inf, !!int '7']\nb: ~",
+     {"l": '[false,null,true,null,"~",1,0.5,1.0,1e3,31,15,".inf",7]', "b": "~"}),
+    ("a.yml", "a: &x 1\nb: *x\nc: &x [&x 2]\nd: *x", {"a": "1", "b": "1", "c": "[2]", "d": "2"}),
     ("a.json", '{"a":8080,"b":1.10,"c":true,"d":null,"e":{"f":[1e3,"\\":",{}]}}',
      {"a": "8080", "b": "1.10", "c": "true", "d": "null", "e/f": '[1e3,"\\":",{}]'}),
     ("a.json", '{"header":{"colour":"red"}}', {"header/colour": "red"}),
     ("a.toml", 'v = 1.10\n[db]\non = true\nn = 0x10\nt = 1979-05-27T07:32:00Z\n[[s]]\nx = +1.0',
      {"v": "1.10", "db/on": "true", "db/n": "16", "db/t": "1979-05-27T07:32:00Z",
-      "s": '[{"x":"+1.0"}]'}),
+      "s": '[{"x":1.0}]'}),
     (".env", "# c\nB=1\r\nP='a${B}#c'\nexport Q=\"${B}\n2\" # c\nE=",
      {"B": "1", "P": "a${B}#c", "Q": "${B}\n2", "E": ""}),
     ("a.properties", "a=\\u00e4\r\n! c\nb.c : ä\\\n  x\nd", {"a": "ä", "b.c": "äx", "d": ""}),
@@ -54,7 +57,7 @@ def test_values_are_stored_as_written(
 @pytest.mark.parametrize(("name", "text", "lines", "reason"), [
     ("a.json", '{"a/b":1,"a":{"b":2}}', [1], "a/b is given twice, at a.json:1:2 and a.json:1:15"),
     ("a.json", '{"l":[{"x":1}],\n"a":"secret",\n"a":2}', [3], "a.json:2:1 and a.json:3:1"),
-    ("a.json", '{"l":[{"x":1,\n"x":2}]}', [2], "x is given twice, here and in line 1"),
+    ("a.json", '{"l":[{"x":1,\n"x":2}]}', [2], "x is given twice, at a.json:1:8 and a.json:2:1"),
     ("a.json", '{"a":1,\n"b":secret}', [2], "not JSON"),
     ("a.json", '{"a":"secret\\ud800"}', [1], "not a valid character"),
     ("a.json", b'{\n"a":"\xff"}', [2], "not UTF-8"),
@@ -62,9 +65,11 @@ def test_values_are_stored_as_written(
     ("a.json", "[" * 100_000, [1], "nested too deeply"),
     ("a.yml", "a: " + "[" * 100_000, [1], "nest"),
     ("a.yml", "a: &a [*a]", [1], "contains itself"),
-    ("a.yml", ALIAS_BOMB, [1], "aliases make the document too large"),
+    ("a.yml", ALIAS_BOMB, [7], "aliases make the document too large"),
     ("a.yml", "p: 1\n---\np: 2", [3], "follows the one in line 1"),
     ("a.yml", "a: 1\na: secret", [2], "a.yml:1:1 and a.yml:2:1"),
+    ("a.yml", "a: {x: 1}\nb: 1\na: {y: secret}", [3], "a is given twice, at a.yml:1:1 and a.yml:3"),
+    ("a.json", '{"a": {"x": 1},\n"a": {"y": 1}}', [2], "a is given twice"),
     ("a.yml", "a: 1\nb: secret: c", [2], "not YAML"),
     ("a.yml", "a: 1\nb: *secret", [2], "undefined alias"),
     ("a.yml", "a: 1\nb: !secret", [2], "unknown tag"),
@@ -87,9 +92,8 @@ def test_errors_name_the_line_and_show_no_value(
     assert reason in problems[0].reason and "secret" not in repr(problems)
 
 
-def test_profiles_can_be_merged_or_stored_whole() -> None:
+def test_profiles_can_be_stored_whole() -> None:
     text = b"p: 1\n---\np: 2"
-    assert pairs(read_text(text, "a.yml", override=True)) == {b"p": b"2"}
     assert pairs(read_text(text, "a.yml", format="files")) == {b"a.yml": text}
 
 

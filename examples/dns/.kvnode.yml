@@ -1,0 +1,1 @@
+json-depth: 1

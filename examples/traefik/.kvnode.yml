@@ -1,0 +1,3 @@
+lists: numbered
+empty-map: true
+file-names: false

@@ -1,0 +1,8 @@
+http:
+  middlewares:
+    compress:
+      compress: {}
+    headers:
+      headers:
+        customResponseHeaders:
+          X-Shop: open

@@ -1,0 +1,55 @@
+"""Turns a tree into records: `db: {port: 5432}` becomes the key db/port with the value 5432.
+
+A value is the text that its author wrote, so 0123, off and 1.10 stay as they are. A `Shape` decides
+what becomes of lists, deep subtrees and empty maps.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+
+from kvnode.pipeline.collector import Collector
+from kvnode.pipeline.formats.tree import Entry, List, Literal, Map, plain
+from kvnode.pipeline.shape import Shape
+
+
+def flatten(tree: Map, shape: Shape, out: Collector) -> None:
+    """Adds the records of a document, or of a tree of documents. Errors: DocumentError."""
+    _add_entries(tree, b"", 0 if tree.is_document else None, shape, out)
+
+
+def as_json(tree: Any) -> bytes:
+    """Returns a tree as compact JSON. Errors: UnicodeEncodeError."""
+    return msgspec.json.encode(plain(tree, msgspec.Raw))
+
+
+def _add_entries(tree: Map, folder: bytes, depth: int | None, shape: Shape, out: Collector) -> None:
+    """`depth` is that of `tree` in its document. It is None for the folders above documents."""
+    for entry in tree.entries.values():
+        out.file = entry.file
+        try:
+            name = entry.name.encode(errors="surrogateescape" if depth is None else "strict")
+            _add_entry(entry, folder + name, None if depth is None else depth + 1, shape, out)
+        except UnicodeEncodeError:
+            out.reject(entry.line, "a \\u escape is not a valid character")
+
+
+def _add_entry(entry: Entry, name: bytes, depth: int | None, shape: Shape, out: Collector) -> None:
+    value = entry.value
+    out.charge(len(name), entry.line)
+    if isinstance(value, Map):
+        depth = 0 if value.is_document else depth
+        too_deep = depth is not None and shape.json_depth is not None and depth >= shape.json_depth
+        if too_deep or (isinstance(value, List) and shape.lists != "numbered"):
+            value = as_json(value)
+        elif value.entries or value.is_document or isinstance(value, List):
+            _add_entries(value, name + b"/", depth, shape, out)
+            return
+        else:
+            value = "{}" if shape.empty_map is None else shape.empty_map
+            out.charge(len(value), entry.line)
+    elif isinstance(value, Literal):
+        value = value.text
+    out.add(name, value.encode() if isinstance(value, str) else value, entry.line, entry.column)

@@ -1,0 +1,118 @@
+"""The tree of a YAML, JSON or TOML document, and how layers of trees merge.
+
+    Map, List   their items are entries, which know their place     str     a string
+    Literal     a number, true, false or null                       bytes   YAML's !!binary
+
+Aliases share subtrees, so only `merge` changes a tree, and only its own copy.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple
+
+_WORDS = {spelling: word for word in ("true", "false", "null")
+          for spelling in (word, word.title(), word.upper())} | {"": "null", "~": "null"}
+_DECIMAL = re.compile(r"(?:\+|(-))?(?=\.?[0-9])(0|[1-9][0-9]*|)(\.[0-9]*)?([eE][-+]?[0-9]+)?")
+_OTHER_BASE = re.compile(r"0x[0-9a-fA-F]{1,256}|0o[0-7]{1,256}")
+
+
+class DocumentError(Exception):
+    """Ends the reading of a file. Its arguments are a line and a reason."""
+
+
+class Literal(NamedTuple):
+    """A value without quotes: as it was written, and in JSON."""
+
+    text: str
+    json: str
+
+
+class Entry(NamedTuple):
+    """An item of a map or a list. `file` numbers the files of the source."""
+
+    name: str
+    file: int
+    line: int
+    column: int
+    value: Any
+
+
+@dataclass(slots=True)
+class Map:
+    """Entries by name."""
+
+    entries: dict[str, Entry] = field(default_factory=dict)
+    is_document: bool = False
+
+
+class List(Map):
+    """Its entries are named 0, 1, and so on."""
+
+    __slots__ = ()
+
+
+def unquoted(text: str) -> Literal | str:
+    """Types a value as YAML 1.2 does. But 0123 stays a string, because parsers disagree on it."""
+    if text in _WORDS:
+        return Literal(text, _WORDS[text])
+    if number := _DECIMAL.fullmatch(text):
+        sign, whole, fraction, exponent = number.groups("")
+        return Literal(text, sign + (whole or "0") + (".0" if fraction == "." else fraction)
+                       + exponent)
+    return Literal(text, str(int(text, 0))) if _OTHER_BASE.fullmatch(text) else text
+
+
+def is_null(tree: Any) -> bool:
+    """Returns whether a tree is null in any spelling, or left empty."""
+    return isinstance(tree, Literal) and tree.json == "null"
+
+
+def plain(tree: Any, of_literal: Callable[[str], Any]) -> Any:
+    """Converts a tree to dicts and lists. `of_literal` converts the JSON of each literal."""
+    if not isinstance(tree, Map):
+        return of_literal(tree.json) if isinstance(tree, Literal) else tree
+    items = {name: plain(entry.value, of_literal) for name, entry in tree.entries.items()}
+    return list(items.values()) if isinstance(tree, List) else items
+
+
+def parse_literal(text: str) -> Any:
+    """Returns the Python value of a literal's JSON. Python refuses very long integers."""
+    return json.loads(text, parse_int=lambda digits: (int if len(digits) < 400 else float)(digits))
+
+
+def below(names: list[str], entry: Entry) -> Any:
+    """Returns a tree that has the value of `entry` at the path `names`."""
+    tree = entry.value
+    for name in reversed(names):
+        tree = Map({name: entry._replace(name=name, value=tree)})
+    return tree
+
+
+class Layers:
+    """Merges trees as Helm merges values: maps merge, null removes, and the rest replaces."""
+
+    def __init__(self) -> None:
+        self.root = Map()
+        self._removed: set[tuple[str, ...]] = set()
+
+    def add(self, layer: Map) -> None:
+        """Puts a layer on top of the earlier ones."""
+        self._merge(self.root, layer, ())
+
+    def _merge(self, into: Map, layer: Map, path: tuple[str, ...]) -> None:
+        into.is_document |= layer.is_document
+        for name, entry in layer.entries.items():
+            old = into.entries.get(name)
+            if type(entry.value) is Map:
+                if old is None or type(old.value) is not Map:
+                    old = into.entries[name] = entry._replace(value=Map())
+                self._merge(old.value, entry.value, (*path, name))
+            elif is_null(entry.value) and (old or (*path, name) in self._removed):
+                into.entries.pop(name, None)
+                self._removed.add((*path, name))
+            else:
+                into.entries[name] = entry

@@ -1,0 +1,78 @@
+"""Writes records as a YAML or JSON document that reads back the same. Caller: exports."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import Any
+
+import msgspec
+import yaml
+from msgspec import Raw
+
+from kvnode.pipeline.collector import Collector, Record
+from kvnode.pipeline.formats.documents import parse
+from kvnode.pipeline.formats.flattening import as_json
+from kvnode.pipeline.formats.tree import plain, unquoted
+
+_BRACKETS_DEEP_MAX = 40     # with the depth of its key, a value stays within what an import reads
+
+
+class _Dumper(yaml.CSafeDumper):
+    def represent_text(self, text: str) -> yaml.Node:
+        """PyYAML would leave 1e3 without quotes, but YAML 1.2 reads that as a number."""
+        style = None if isinstance(unquoted(text), str) else "'"
+        return self.represent_scalar("tag:yaml.org,2002:str", text, style)
+
+    def represent_literal(self, literal: Raw) -> yaml.Node:
+        text = bytes(literal).decode()
+        tag = self.resolve(yaml.ScalarNode, text, (True, False))  # type: ignore[no-untyped-call]
+        return self.represent_scalar(tag, text)
+
+
+_Dumper.add_representer(str, _Dumper.represent_text)
+_Dumper.add_representer(Raw, _Dumper.represent_literal)
+
+
+def encode_document(records: Iterable[Record], prefix: bytes, format: str, numbered: bool) -> bytes:
+    """Encodes records whose names form a tree. `numbered` says how they hold lists."""
+    root: dict[str, Any] = {}
+    for record in records:
+        *folders, name = record.key.removeprefix(prefix).decode().split("/")
+        parent = root
+        for folder in folders:
+            parent = parent.setdefault(folder, {})
+        parent[name] = record.value.decode() if numbered else _maybe_list(record.value)
+    if numbered:
+        root = {name: _with_lists(item) for name, item in root.items()}
+    if format == "json":
+        return msgspec.json.format(msgspec.json.encode(root)) + b"\n"
+    return yaml.dump(root, Dumper=_Dumper, allow_unicode=True, encoding="utf-8", sort_keys=False)
+
+
+def _maybe_list(value: bytes) -> Any:
+    """Returns a list if importing that gives exactly this value, or else the text."""
+    if value.startswith(b"["):
+        out = Collector(b"")
+        out.begin("")
+        with out.parsing(value), suppress(UnicodeEncodeError):
+            tree = parse(value, "json", out)[0].value
+            if as_json(tree) == value and _depth(items := plain(tree, Raw)) <= _BRACKETS_DEEP_MAX:
+                return items
+    return value.decode()
+
+
+def _depth(tree: Any) -> int:
+    if not isinstance(tree, dict | list):
+        return 0
+    return 1 + max(map(_depth, tree.values() if isinstance(tree, dict) else tree), default=0)
+
+
+def _with_lists(tree: Any) -> Any:
+    """Turns each map whose names are 0, 1, and so on into a list."""
+    if not isinstance(tree, dict):
+        return tree
+    numbers = [*map(str, range(len(tree)))]
+    if tree.keys() == set(numbers):
+        return [_with_lists(tree[number]) for number in numbers]
+    return {name: _with_lists(item) for name, item in tree.items()}

@@ -1,0 +1,98 @@
+"""Checks a whole source against a JSON Schema. Caller: sources.
+
+The schema sees one tree. Documents keep their types, and are below their file's name if their keys
+are. Any other record is a string at the path of its key. Messages never show a value.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Mapping
+from typing import Any
+
+from kvnode.base.extras import need
+from kvnode.pipeline.collector import Collector
+from kvnode.pipeline.errors import PipelineError, Problem, SourceError
+from kvnode.pipeline.formats import detection, documents
+from kvnode.pipeline.formats.tree import Entry, Literal, Map, below, parse_literal, plain
+
+Schema = str | os.PathLike[str] | Mapping[str, Any]
+
+_PROBLEMS_MAX = 100
+_RULE_CHARACTERS_MAX = 200
+_ABOUT_NAMES = ("required", "dependentRequired", "additionalProperties", "unevaluatedProperties")
+"""The rules for which the library's message shows only names."""
+
+
+def load_schema(schema: Schema) -> Any:
+    """Returns a validator. Errors: PipelineError, OSError."""
+    need("import", "jsonschema", "a schema")
+    import jsonschema
+    from referencing import Registry
+
+    rules = schema if isinstance(schema, Mapping) else _read(os.fspath(schema))
+    if not isinstance(rules.get("$schema", ""), str):
+        raise PipelineError("the schema is not valid: $schema must be a string")
+    kind = jsonschema.validators.validator_for(rules, jsonschema.Draft202012Validator)
+    try:
+        kind.check_schema(rules)
+    except jsonschema.SchemaError as error:
+        raise PipelineError(f"the schema is not valid at {error.json_path!a}") from None
+    return kind(rules, registry=Registry())     # an empty registry retrieves nothing
+
+
+def _read(path: str) -> Any:
+    format = "yaml" if detection.by_name(path) == "yaml" else "json"
+    try:
+        return plain(documents.read_settings(path, format), parse_literal)
+    except PipelineError as error:
+        raise PipelineError(f"the schema is not valid: {error}") from None
+
+
+def check_schema(validator: Any, out: Collector) -> None:
+    """Checks what a collector has finished. Errors: SourceError, PipelineError."""
+    from jsonschema.exceptions import best_match
+    from referencing.exceptions import Unresolvable
+
+    problems = []
+    try:
+        root = _whole_tree(out)
+        for error in validator.iter_errors(plain(root, parse_literal)):
+            problems.append(_problem(best_match([error]), root, out))
+            if len(problems) == _PROBLEMS_MAX:
+                break
+    except Unresolvable as error:
+        raise PipelineError(f"the schema refers to {error.ref!a}, which it does not contain; "
+                            "nothing is ever fetched, so copy that part into $defs") from None
+    except RecursionError:
+        raise PipelineError("the source is nested too deeply, or the schema has a loop") from None
+    if problems:
+        raise SourceError(sorted(problems, key=lambda problem: (problem.source, problem.line)))
+
+
+def _whole_tree(out: Collector) -> Map:
+    for record in out.contents.records:
+        if (kind := out.kinds.get(record.file)) != "tree":
+            text = record.value.decode(errors="replace")
+            entry = Entry("", record.file, record.line, 0,
+                          Literal(text, text) if kind == "json" else text)
+            name = os.fsdecode(record.key.removeprefix(out.prefix))
+            out.layers.add(below(name.split("/"), entry))
+    return out.layers.root
+
+
+def _problem(error: Any, root: Map, out: Collector) -> Problem:
+    names = [*map(str, error.absolute_path)]
+    entry = Entry("", 0, 0 if names else 1, 0, root)
+    for name in names:
+        if isinstance(entry.value, Map):    # the JSON of a manifest has no places
+            entry = entry.value.entries[name]
+    if error.validator in _ABOUT_NAMES:
+        reason = error.message
+    else:
+        reason = f"it breaks the rule {error.validator}: {json.dumps(error.validator_value)}"
+    key = out.prefix.decode(errors="replace") + "/".join(names) or "the top level"
+    source = out.file_names[entry.file] if out.file_names else "<source>"
+    return Problem(source, entry.line, f"{key} does not match the schema: "
+                   f"{reason[:_RULE_CHARACTERS_MAX]}")

@@ -1,0 +1,71 @@
+"""The options that shape the keys of a source: from flags, and from a file in its folder.
+
+That file comes with a pull request. So it can hold only these options, and none of them can reach
+outside the source or the prefix.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from typing import Annotated, Any, Literal
+
+import msgspec
+
+from kvnode.base.extras import need
+from kvnode.pipeline.errors import PipelineError
+
+OPTIONS_FILE = ".kvnode.yml"
+_WILDCARDS_MAX = 3      # matching takes the length of a path to this power
+
+
+class Shape(msgspec.Struct, rename="kebab", forbid_unknown_fields=True, frozen=True):
+    """`Files` describes the fields. None means that an option is not set."""
+
+    lists: Literal["json", "numbered"] | None = None
+    json_depth: Annotated[int, msgspec.Meta(ge=0)] | None = None
+    file_names: bool | None = None
+    empty_map: str | None = None
+    documents: Literal["all"] | tuple[Annotated[int, msgspec.Meta(ge=1)], ...] | None = None
+    ignore: tuple[str, ...] = ()
+
+
+def make_shape(options: Any) -> Shape:
+    """Checks options that are named as in the file. Errors: PipelineError."""
+    try:
+        shape = msgspec.convert(options, Shape)
+    except msgspec.ValidationError as error:
+        known = ", ".join(Shape.__struct_encode_fields__)
+        raise PipelineError(f"invalid option: {error} (the options are {known})") from None
+    if shape.documents == ():
+        raise PipelineError("invalid option: documents must name at least one")
+    ignoring(shape.ignore)
+    return shape
+
+
+def combine(first: Shape, second: Shape) -> Shape:
+    """Returns the options of both, except those for files to ignore. Errors: PipelineError."""
+    options = {}
+    for field in msgspec.structs.fields(Shape):
+        one, other = getattr(first, field.name), getattr(second, field.name)
+        if field.name != "ignore" and other is not None:
+            if one not in (None, other):
+                raise PipelineError(f"{field.encode_name} is set differently by a flag or another "
+                                    f"{OPTIONS_FILE}; remove one")
+            options[field.name] = other
+    return msgspec.structs.replace(first, **options)
+
+
+def ignoring(patterns: tuple[str, ...]) -> Callable[[str], bool]:
+    """Returns a test for paths below a source folder. Errors: PipelineError."""
+    if not patterns:
+        return lambda _: False
+    need("import", "pathspec", "ignoring files")
+    from pathspec import GitIgnoreSpec
+
+    if any(len(re.findall(r"\*\*(?![^/])|\*", one)) > _WILDCARDS_MAX for one in patterns):
+        raise PipelineError(f"a pattern to ignore may have at most {_WILDCARDS_MAX} wildcards")
+    try:
+        return GitIgnoreSpec.from_lines(patterns).match_file
+    except (ValueError, re.error) as error:
+        raise PipelineError(f"invalid pattern to ignore: {error}") from None
