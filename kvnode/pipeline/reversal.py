@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from functools import cache
 from itertools import chain, groupby
+from typing import Any
 
 import msgspec
 
@@ -88,7 +89,8 @@ def _ranges(revisions: Revisions) -> list[range]:
     """Returns at least one range. None is empty."""
     ranges = []
     is_many = isinstance(revisions, Iterable) and not isinstance(revisions, range | str | bytes)
-    for one in revisions if is_many else [revisions]:  # type: ignore[union-attr]
+    given: Any = revisions if is_many else [revisions]
+    for one in given:
         if not isinstance(one, range):
             check_revision("a revision", one)
             one = range(one, one + 1)
@@ -153,7 +155,8 @@ class Reversal(Comparison):
                 continue
             if _state(stored) == step.after and not step.disturbed:
                 value, lease = wanted or (None, 0)
-                changes.append(Change(key, value, stored and stored.value, written_at, lease))
+                previous = stored.value if stored else None
+                changes.append(Change(key, value, previous, written_at, lease))
                 continue
             self._conflict_count += 1
             if len(self._conflicts) < _NAMED_KEYS_MAX:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import socket
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -13,7 +12,7 @@ from itertools import count
 from typing import Any
 from unittest.mock import patch
 
-from kvnode import Client, RequestError, UncertainError
+from kvnode import Client, RequestError, UnavailableError, UncertainError
 from tests.pipeline.store import StoreUnderTest
 from tests.support.relay import Relay
 
@@ -38,23 +37,19 @@ class Loss:
 
 
 class _DroppingRelay(Relay):
+    """Holds back one direction until `released` is set, and then drops it with its connection."""
+
     def __init__(self, port: int) -> None:
         self.drops = ""     # "request" or "response"
-        self.dropped = threading.Event()
+        self.dropped, self.released = threading.Event(), threading.Event()
         super().__init__(port)
 
-    def _pass_on(self, source: socket.socket, target: socket.socket) -> None:
-        direction = "response" if source.getpeername()[1] == self.port else "request"
-        with suppress(OSError):
-            while data := source.recv(1 << 16):
-                if self.drops == direction:
-                    self.dropped.set()
-                else:
-                    target.sendall(data)
-        self._open.discard(source)
-        with suppress(OSError):
-            target.shutdown(socket.SHUT_RDWR)
-        source.close()
+    def _lets_through(self, data: bytes, from_client: bool) -> bool:
+        if self.released.is_set() or self.drops != ("request" if from_client else "response"):
+            return True
+        self.dropped.set()
+        self.released.wait(WAIT_SECONDS)
+        return False
 
 
 @contextmanager
@@ -69,6 +64,7 @@ def losing(store: StoreUnderTest, loss: Loss, method: str = "") -> Iterator[str]
         if loss.member:
             relay.refuses = True
             client.timeout = 0.05
+        relay.released.set()
         relay.cut()
 
     def write(client: Client, *args: Any, **options: Any) -> Any:
@@ -82,6 +78,8 @@ def losing(store: StoreUnderTest, loss: Loss, method: str = "") -> Iterator[str]
             if loss.what == "nothing":
                 response = send(client, *args, **options)
                 go_on(client)
+                with suppress(UnavailableError):    # or the next write could get lost in the cut
+                    client.get("none")
                 return response
             client.delete("none")       # opens the native session
             with store.client.watch("", prefix=True) as watch, ThreadPoolExecutor() as pool:
@@ -95,7 +93,6 @@ def losing(store: StoreUnderTest, loss: Loss, method: str = "") -> Iterator[str]
                     with suppress(TimeoutError):
                         watch.take(0.005)
                 go_on(client)
-                relay.drops = ""
                 return sent.result()
 
     scheme, _, port = store.url.split(":")
