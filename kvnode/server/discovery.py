@@ -25,7 +25,7 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING, NamedTuple
 
 from kvnode.base.config import Config
-from kvnode.base.errors import ConfigError, UnavailableError
+from kvnode.base.errors import ConfigError, UnavailableError, UncertainError
 from kvnode.base.ports import SCHEMES, Address, has_tls, parse_url
 from kvnode.net import srv
 
@@ -119,7 +119,7 @@ def by_service(config: Config) -> list[Found]:
                 if found := register(client, config):
                     return found
                 pause = POLL_SECONDS
-            except UnavailableError as error:
+            except (UnavailableError, UncertainError) as error:     # `register` reads first
                 log.warning(f"the discovery service does not respond: {error}")
                 pause = min(2 * pause, PAUSE_SECONDS_MAX)
             time.sleep(pause)
@@ -128,7 +128,7 @@ def by_service(config: Config) -> list[Found]:
 def register(client: Client, config: Config) -> list[Found]:
     """Registers this member if necessary. Returns all members, or [] while some are missing.
 
-    Errors: ConfigError, UnavailableError.
+    Errors: ConfigError, UnavailableError, UncertainError.
     """
     place = f"/_etcd/registry/{config.discovery_token}"
     urls = config.initial_advertise_peer_urls

@@ -27,10 +27,12 @@ from kvnode import (
     put,
     version,
 )
+from kvnode.base.config import Config
 from kvnode.base.failpoint import FOLDER_VARIABLE, VARIABLE
 from kvnode.cli.main import run
 from kvnode.client.messages import txn_request
 from kvnode.proto.v3lock_pb2 import LockRequest
+from kvnode.server.discovery import by_service
 from tests.support.cluster import Cluster, serving
 from tests.support.console import Console
 from tests.support.node import Node
@@ -317,6 +319,15 @@ def test_recipes_carry_on(node: Node, store: Client, protocol: str, lost: str) -
                 assert leadership.held and key.value == b"second"
                 assert key.create_revision == leadership.revision
             assert not store.range(f"{name}/", prefix=True).kvs
+
+
+def test_discovery_carries_on(node: Node, store: Client) -> None:
+    store.put("/_etcd/registry/token/_config/size", "1")
+    with LosingRelay(node.port) as relay:
+        relay.lose("response", skip=2)      # two reads precede the registration
+        config = Config(discovery_token="token", discovery_endpoints=(relay.address,),
+                        initial_advertise_peer_urls=("http://127.0.0.1:2380",))
+        assert len(by_service(config)) == 1 and not relay.armed
 
 
 def test_a_guard_is_not_taken_for_the_conditions(node: Node, store: Client) -> None:
