@@ -120,8 +120,9 @@ class _PeerSockets:
             view = memoryview(payload)
             ends = range(size % PART_BYTES or PART_BYTES, size, PART_BYTES)
             with contextlib.suppress(zmq.Again):
-                for part in (header, *(view[max(0, end - PART_BYTES) : end] for end in ends)):
-                    io.socket.send(part, _MORE)
+                io.socket.send(header, _MORE)
+                for end in ends:
+                    io.socket.send(view[max(0, end - PART_BYTES) : end], _MORE)
                 sent = io.socket.send(payload[-PART_BYTES:], zmq.NOBLOCK, copy=False, track=True)
                 assert sent is not None     # it is tracked
                 held.append((sent, size))
