@@ -1,6 +1,6 @@
 """Fetches and builds pinned versions of third-party clients, and caches them in build/clients.
 
-The sources are in tests/ecosystem/{go,coredns,python,node,java,rust}. The tests in this folder and
+The sources are in tests/ecosystem/{go,go_old,coredns,python,node,java,rust}. The tests in this folder and
 tests/faults/test_clientv3_kill.py run the results.
 
 Invariants:
@@ -118,6 +118,27 @@ def go(module: str, program: str) -> Path:
         build([compiler, "build", "-o", str(folder / name), f"./{program}"], source)
 
     return cached(name, source, version, make, ("go.mod", "go.sum", program, "main.go")) / name
+
+
+def old_go(client: str) -> Path:
+    """Builds the main cases of go/suite with the older client that go_old/`client`.mod pins."""
+    compiler = tool("go", "/usr/local/go/bin")
+    pins, suite = HERE / "go_old", HERE / "go" / "suite"
+    version = build([compiler, "version"], HERE) + _checksum(suite, (), "")
+
+    def make(folder: Path) -> None:
+        for kind in ("mod", "sum"):
+            shutil.copy(pins / f"{client}.{kind}", folder / f"go.{kind}")
+        for name in ("main", "kv", "lease", "watch", "concurrency", "users"):
+            text = (suite / f"{name}.go").read_text()
+            if client.startswith("3.4."):   # the packages have moved since
+                text = text.replace("etcd/client/v3", "etcd/clientv3")
+                text = text.replace("etcd/api/v3/", "etcd/etcdserver/api/")
+            (folder / f"{name}.go").write_text(text)
+        fetch([compiler, "mod", "download"], folder)
+        build([compiler, "build", "-o", "suite", "."], folder)
+
+    return cached(f"go-{client}", pins, version, make, (f"{client}.mod", f"{client}.sum")) / "suite"
 
 
 def python(name: str) -> Path:

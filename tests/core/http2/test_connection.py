@@ -271,6 +271,19 @@ def test_max_concurrent_streams() -> None:
     assert server.upcalls() == ["open"] * 3 and not pair.answers[stream].ended
 
 
+def test_the_refusal_of_go_client_3_5_0_is_explained(
+    server: Server, pair: Pair, caplog: pytest.LogCaptureFixture
+) -> None:
+    def reset(authority: str) -> int | None:
+        stream = pair.open("/t.T/Chat", **{":authority": authority})
+        pair.run()
+        return pair.answers[stream].reset
+
+    assert reset("a b") == h2.errors.ErrorCodes.PROTOCOL_ERROR and not caplog.messages
+    assert reset("#initially=[http://127.0.0.1:2379]") == h2.errors.ErrorCodes.PROTOCOL_ERROR
+    assert "client 3.5.1 or newer" in caplog.text and server.upcalls() == []
+
+
 # --- closing calls and connections ----------------------------------------------------------------
 
 

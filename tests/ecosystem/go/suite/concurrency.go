@@ -48,12 +48,7 @@ func init() {
 		t.true("header", mutex.Header().Revision > 0)
 		done := must(t.Txn(t).If(mutex.IsOwner()).Then(clientv3.OpPut(t.key("a"), "")).Commit())
 		t.true("owner", done.Succeeded)
-		other := t.session()
-		defer other.Close()
-		t.refused(concurrency.NewMutex(other, t.key("lock")).TryLock(t), concurrency.ErrLocked)
 		t.ok(mutex.Unlock(t))
-		t.ok(concurrency.NewMutex(other, t.key("lock")).TryLock(t))
-		t.refused(mutex.Unlock(t), concurrency.ErrLockReleased)
 	})
 	add("mutex/contended", contended)
 	add("mutex/owner-dies", func(t *T) {

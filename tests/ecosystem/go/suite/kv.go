@@ -85,19 +85,6 @@ func init() {
 		_, err := t.Put(t, t.key("a"), strings.Repeat("v", 1600<<10))
 		t.refused(err, rpctypes.ErrRequestTooLarge)
 	})
-	add("kv/stream", func(t *T) {
-		for i := range 300 {
-			must(t.Put(t, t.key(fmt.Sprintf("%03d", i)), strings.Repeat("x", 2000)))
-		}
-		whole := must(t.Get(t, t.prefix, clientv3.WithPrefix()))
-		streamed := must(clientv3.GetStreamToGetResponse(
-			must(t.GetStream(t, t.prefix, clientv3.WithPrefix()))))
-		t.equal("count and more", []any{streamed.Count, streamed.More}, []any{whole.Count, whole.More})
-		t.equal("keys", len(streamed.Kvs), 300)
-		for i, kv := range streamed.Kvs {
-			t.equal("key", kv.String(), whole.Kvs[i].String())
-		}
-	})
 	add("kv/txn", txn)
 	add("kv/txn-compares", compares)
 	add("kv/txn-refused", func(t *T) {

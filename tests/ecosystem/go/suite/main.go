@@ -129,8 +129,10 @@ func (t *T) dial() *clientv3.Client {
 }
 
 func config(endpoint string) clientv3.Config {
+	quiet := zap.NewProductionConfig()
+	quiet.Level.SetLevel(zap.FatalLevel)
 	return clientv3.Config{
-		Endpoints: []string{endpoint}, DialTimeout: 5 * time.Second, Logger: zap.NewNop(),
+		Endpoints: []string{endpoint}, DialTimeout: 5 * time.Second, LogConfig: &quiet,
 		TLS: certificates(),
 	}
 }
