@@ -16,13 +16,14 @@ from __future__ import annotations
 import asyncio
 import socket
 import ssl
+import threading
 import time
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
+from functools import partial
 from ipaddress import ip_address
 from typing import Any
-from weakref import WeakValueDictionary
 
 from cryptography import x509
 from OpenSSL import SSL, crypto
@@ -123,23 +124,43 @@ def _output(tls: SSL.Connection) -> bytes:
 
 
 class HandshakeThreads:
-    """Runs the handshakes of one loop. Each address gets one thread at a time."""
+    """Runs the handshakes of one loop. Each address gets one thread at a time.
+
+    A thread starts an address's next step itself. Going through the loop took four turns per step.
+    """
 
     def __init__(self) -> None:
         self.threads = ThreadPoolExecutor(HANDSHAKE_THREADS, "handshakes")  # started on demand
-        self.free = asyncio.Semaphore(HANDSHAKE_THREADS)
-        self.turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+        self.lock = threading.Lock()
+        self.waiting: dict[str, dict[Future[bool], Callable[[], bool]]] = {}
+        """The steps of each address that has a thread or waits for one, oldest first."""
 
-    async def step(self, handshake: Handshake, data: bytes, source: str) -> bool:
-        """Returns `handshake.step(data)`. `source` is the other side's `source_of`."""
-        async with self.turns.setdefault(source, asyncio.Lock()), self.free:
-            result = asyncio.wrap_future(self.threads.submit(handshake.step, data))
+    async def run(self, step: Callable[[], bool], source: str) -> bool:
+        """Returns `step()`. `source` is the other side's `source_of`."""
+        result: Future[bool] = Future()
+        with self.lock:
+            if source not in self.waiting:
+                self.threads.submit(self._run_next, source)
+            steps = self.waiting.setdefault(source, {})
+            steps[result] = step
+        try:
+            return await asyncio.wrap_future(result)
+        finally:
+            with self.lock:
+                steps.pop(result, None)
+
+    def _run_next(self, source: str) -> None:
+        with self.lock:
+            if not (steps := self.waiting[source]):
+                del self.waiting[source]
+                return
+            step = steps.pop(result := next(iter(steps)))
+        if result.set_running_or_notify_cancel():
             try:
-                await asyncio.wait([result])
-            except asyncio.CancelledError:      # a thread can't be interrupted
-                await asyncio.gather(result, return_exceptions=True)
-                raise
-            return result.result()
+                result.set_result(step())
+            except Exception as error:
+                result.set_exception(error)
+        self.threads.submit(self._run_next, source)     # after the other addresses
 
 
 class Handshake:
@@ -168,6 +189,12 @@ class Handshake:
 
     def step(self, data: bytes) -> bool:
         """Handles received bytes. Returns whether the handshake is finished. Errors: TlsError."""
+        if finished := self._advance(data):
+            self._read_certificates()
+        return finished
+
+    def _advance(self, data: bytes) -> bool:
+        """The costly part of `step`. A thread must wait for the GIL after each call of OpenSSL."""
         allowed, rest = data[:self.allowance_bytes], data[self.allowance_bytes:]
         self.allowance_bytes -= len(allowed)
         try:
@@ -188,19 +215,18 @@ class Handshake:
             raise TlsError(reason, REMEDIES.get(reason, "")) from None
         if rest:
             self.tls.bio_write(rest)
-        try:
-            self._read_certificates()
-        except UNREADABLE as error:
-            raise CertificateError(f"its certificate can't be read: {error}",
-                                   "reissue it with a current tool") from None
         return True
 
     def _read_certificates(self) -> None:
-        if own := self.tls.get_peer_certificate(as_cryptography=True):
-            more = self.tls.get_peer_cert_chain(as_cryptography=True) or ()
-            self.sent = [own, *(one for one in more if one != own)]
-            self.certificate = names_of(own)
-            self.path = self.tls.get_verified_chain(as_cryptography=True) or []
+        try:
+            if own := self.tls.get_peer_certificate(as_cryptography=True):
+                more = self.tls.get_peer_cert_chain(as_cryptography=True) or ()
+                self.sent = [own, *(one for one in more if one != own)]
+                self.certificate = names_of(own)
+                self.path = self.tls.get_verified_chain(as_cryptography=True) or []
+        except UNREADABLE as error:
+            raise CertificateError(f"its certificate can't be read: {error}",
+                                   "reissue it with a current tool") from None
 
     async def run(
         self, sock: socket.socket, threads: HandshakeThreads,
@@ -216,8 +242,9 @@ class Handshake:
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         async with asyncio.timeout(HANDSHAKE_SECONDS):
             while True:
+                step = partial(self._advance, data)
                 try:
-                    finished = await threads.step(self, data, source) if data else self.step(data)
+                    finished = await threads.run(step, source) if data else step()
                 except TlsError:
                     with suppress(OSError):
                         sock.send(self.output())
@@ -225,7 +252,7 @@ class Handshake:
                 if data := self.output():
                     await loop.sock_sendall(sock, data)
                 if finished:
-                    return
+                    return self._read_certificates()
                 if not (data := await loop.sock_recv(sock, RECORD_BYTES)):
                     raise ConnectionResetError("the connection was closed in the TLS handshake")
                 before_step()

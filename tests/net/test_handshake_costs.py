@@ -68,7 +68,7 @@ class Endless(Handshake):
         super().__init__(new_context())
         self.began, self.end = threading.Semaphore(0), threading.Event()
 
-    def step(self, data: bytes) -> bool:
+    def _advance(self, data: bytes) -> bool:
         if data:
             self.began.release()
             assert self.end.wait(20)
@@ -98,10 +98,9 @@ def test_costly_handshakes_hold_up_neither_the_loop_nor_other_addresses(tmp_path
             await asyncio.sleep(0)
         sides = zip(both_sides(ca, ca.member()), connect("127.0.0.1"), strict=True)
         await asyncio.gather(*(handshake.run(end, threads) for handshake, end in sides))
-        assert not endless.began.acquire(blocking=False)
+        assert not endless.began.acquire(blocking=False) and not threads.waiting["127.0.0.2"]
         endless.end.set()
         await asyncio.wait(strangers)
-        assert not any(lock.locked() for lock in threads.turns.values())
 
     with socket.create_server(("127.0.0.1", 0)) as port, ExitStack() as opened:
         uvloop.run(run(port, opened))
