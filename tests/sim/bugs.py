@@ -203,6 +203,8 @@ def older_copy_not_refused(patch: Patch) -> None:
 def higher_start_count_not_refused(patch: Patch) -> None:
     """A copy is accepted once it has been started more often than the original."""
     patch.setattr(starts, "Started", HigherCount)
+    # Few seeds have such a copy, so inject no other fault.
+    patch.setattr(faults.Faults, "plan", lambda self: self.schedule(self.old_disk, 2))
 
 
 def start_counts_not_recorded(patch: Patch) -> None:
@@ -540,6 +542,7 @@ BUGS: list[Callable[[Patch], None]] = [
 # flag is stored before that commit index is sent. Until then, no other member can commit.
 HARMLESS: list[Callable[[Patch], None]] = [sole_voter_flag_cleared_late]
 OPTIONS: dict[Callable[[Patch], None], dict[str, Any]] = {
+    higher_start_count_not_refused: {"founders": 3, "faulty_us": 20 * SECOND},
     watch_response_lost: {"faulty_us": 20 * SECOND},    # caught only at the end of a run
     watch_resumed_one_late: {"faulty_us": 20 * SECOND},
     sole_voter_reads_without_waiting: {"founders": 1},

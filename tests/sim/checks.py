@@ -190,8 +190,8 @@ class Checks:
         if kind == APPEND_RESPONSE and message.index > upto:
             self.fail(f"{member.id} acknowledges {message.index} in quarantine, beyond {upto}")
 
-    def on_frame(self, member: Member, source: Member, count: int) -> None:
-        """Checks a Raft message that `member` has accepted.
+    def on_frame(self, member: Member, source: Member, count: int, is_raft: bool) -> None:
+        """Checks a Raft message or a start that `member` has accepted.
 
         A member must refuse an older copy of a data directory once it has applied a later start of
         that directory. Before then it can't detect the copy, so the simulator removes the copy.
@@ -203,7 +203,8 @@ class Checks:
         if not Started(count, False, source.history).includes(known):
             self.fail(f"{member.id} accepts a frame from start {starts_of(count)} of {source.id}, "
                       f"although it has applied a different start {starts_of(known)}")
-        raise Crashed(lambda: self.sim.on_stale(source, "undetected"))
+        if is_raft:
+            raise Crashed(lambda: self.sim.on_stale(source, "undetected"))
 
     def stale(self, member: Member) -> None:
         """Removes a member with an undetectable old disk before it votes or acknowledges."""

@@ -239,7 +239,7 @@ class Faults:
             member.crash(power=False)
             member.disk, member.database = image
             member.history = history
-            for _ in range(self.world.between(0, 3)):   # The copy was started, and reached nobody.
+            for _ in range(2 * self.world.between(0, 3)):   # starts that reached nobody
                 member.add_start()
             member.folder.empty()
             member.stale = True

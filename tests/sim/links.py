@@ -13,7 +13,7 @@ from kvnode._core.net.peer_header import Header, Incoming, decode_header
 from kvnode._core.raft.codec import decode_message
 from kvnode.base.ids import MemberID
 from kvnode.net.link import GONE, Message, Peer
-from kvnode.net.peer_frames import PeerFrame
+from kvnode.net.peer_frames import PeerFrame, StartAccepted
 from kvnode.net.senders import Refusal, Senders
 
 if TYPE_CHECKING:
@@ -98,6 +98,9 @@ class Net:
         if kind == PeerFrame.MESSAGE:
             message = decode_message(payload)
             member.sim.checks.on_message(member, message, payload)
+        elif kind == PeerFrame.START_ACCEPTED:
+            started, source = StartAccepted.decode(payload), member.sim.members[MemberID(to)]
+            member.sim.checks.on_frame(member, source, started.incarnation, is_raft=False)
         self._transmit(MemberID(to), kind, payload)
         member.point("send")
         return True
@@ -127,7 +130,7 @@ class Net:
         if verdict.kind == PeerFrame.REFUSED:
             raise self.member.sim.violated(f"{source.id} refuses {self.member.id}: {payload!r}")
         if verdict.kind == PeerFrame.MESSAGE:
-            self.member.sim.checks.on_frame(self.member, source, verdict.incarnation)
+            self.member.sim.checks.on_frame(self.member, source, verdict.incarnation, is_raft=True)
         self.inbox.append(Incoming(verdict.sender, verdict.kind, payload, b""))
         self.member.loop.ready(NET)
 

@@ -122,7 +122,7 @@ class Starts:
         """Return whether each other member has responded, or has had its time."""
         start = self.start
         # A member that has just joined has no configuration yet.
-        members = {*self.node.configuration.members()} or {row.id for row in start.founders}
+        members = set[int](self.node.configuration.members() or (row.id for row in start.founders))
         # Until one responds, this member's own network or DNS may be what is slow.
         waited = self.loop.now - self.since if self.checked or self.node.sole else 0
         timeouts = waited * 1000 / start.config.election_timeout
