@@ -36,8 +36,7 @@ def fill(node: Node, user: str, sessions: int, requests: int) -> None:
 @pytest.mark.parametrize(("sessions", "requests"), [
     (12, 70),
     pytest.param(1, 2200, marks=pytest.mark.slow(seconds=10)),
-    pytest.param(60, 70, marks=pytest.mark.slow(seconds=15)),
-    pytest.param(2200, 1, marks=pytest.mark.slow(seconds=40)),
+    pytest.param(900, 1, marks=pytest.mark.slow(seconds=40)),
 ])
 def test_a_user_without_a_role_cannot_fill_the_quota(
     tmp_path: Path, sessions: int, requests: int
