@@ -90,6 +90,8 @@ def _problem(error: Any, root: Map, out: Collector) -> Problem:
             entry = entry.value.entries[name]
     if error.validator in _ABOUT_NAMES:
         reason = error.message
+    elif error.validator is None:
+        reason = "it has a part that the schema forbids with `false`"
     else:
         reason = f"it breaks the rule {error.validator}: {json.dumps(error.validator_value)}"
     key = out.prefix.decode(errors="replace") + "/".join(names) or "the top level"
