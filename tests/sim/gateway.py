@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from kvnode._core.codec.envelope import build_batch
 from kvnode._core.shared.counters import COMMIT, SOLE
-from kvnode.base.codes import USER_NODE, Kind
+from kvnode.base.codes import USER_NODE, Code, Kind
 from kvnode.base.versions import FORMAT
 from kvnode.net.frames import (
     BarrierOk,
@@ -163,6 +163,9 @@ class Gateway(Party):
                 code, body = result.code, b""
                 if result.results:
                     code, _, body = result.results[0]
+                elif code == Code.INVALID_AUTH_TOKEN:
+                    # The session has ended with its user's login, and its outcomes are gone.
+                    code = REFUSED_AT_THE_GATE
                 waiting[1](code, body)
 
     # --- reads ----------------------------------------------------------------------------------
