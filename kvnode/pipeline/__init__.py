@@ -22,15 +22,8 @@ for _package in ("msgspec", "yaml", "dotenv", "javaproperties"):
     need("import", _package, "a configuration pipeline")
 
 # ruff: noqa: E402
-from kvnode.pipeline.changes import Change, Result, Summary
-from kvnode.pipeline.errors import (
-    ConflictError,
-    PartialWriteError,
-    PipelineError,
-    Problem,
-    SourceError,
-    UnknownOutcomeError,
-)
+from kvnode.pipeline.changes import Change, PartialWriteError, Result, Summary, UnknownOutcomeError
+from kvnode.pipeline.errors import ConflictError, PipelineError, Problem, SourceError
 from kvnode.pipeline.exports import Exported, export
 from kvnode.pipeline.files import Files
 from kvnode.pipeline.plans import Plan, plan, plan_revert, plan_rollback

@@ -7,6 +7,7 @@ from typing import Literal
 
 import msgspec
 
+from kvnode.base.errors import KvnodeError, UncertainError
 from kvnode.pipeline.keys import printable
 
 Action = Literal["added", "changed", "deleted"]
@@ -76,3 +77,19 @@ def count_changes(summary: Summary, changes: list[Change]) -> None:
     summary.deleted += deleted
     room = FIRST_KEYS_MAX - len(summary.first_keys)
     summary.first_keys += [(change.action, change.key) for change in changes[:room]]
+
+
+class PartialWriteError(KvnodeError):
+    """Only some of the changes were written. `result` counts them."""
+
+    def __init__(self, text: str, result: Result) -> None:
+        super().__init__(text)
+        self.result = result
+
+
+class UnknownOutcomeError(UncertainError):
+    """Some changes may or may not have been written. `result.unknown` is their number."""
+
+    def __init__(self, text: str, result: Result) -> None:
+        super().__init__(text)
+        self.result = result

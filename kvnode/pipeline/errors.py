@@ -4,12 +4,8 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
 
-from kvnode.base.errors import CallerError, KvnodeError, UncertainError
-
-if TYPE_CHECKING:
-    from kvnode.pipeline.changes import Result
+from kvnode.base.errors import CallerError
 
 
 class PipelineError(CallerError):
@@ -18,22 +14,6 @@ class PipelineError(CallerError):
 
 class ConflictError(PipelineError):
     """Someone else changed the compared keys."""
-
-
-class PartialWriteError(KvnodeError):
-    """Only some of the changes were written. `result` counts them."""
-
-    def __init__(self, text: str, result: Result) -> None:
-        super().__init__(text)
-        self.result = result
-
-
-class UnknownOutcomeError(UncertainError):
-    """Some changes may or may not have been written. `result.unknown` is their number."""
-
-    def __init__(self, text: str, result: Result) -> None:
-        super().__init__(text)
-        self.result = result
 
 
 @dataclass(frozen=True, slots=True)

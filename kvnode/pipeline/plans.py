@@ -12,18 +12,11 @@ from kvnode.base.errors import reason_of
 from kvnode.base.limits import REQUEST_BYTES_DEFAULT
 from kvnode.client.client import Client
 from kvnode.client.messages import Data
-from kvnode.pipeline.changes import Change, Result, Summary
+from kvnode.pipeline.changes import Change, PartialWriteError, Result, Summary, UnknownOutcomeError
 from kvnode.pipeline.collector import Contents
 from kvnode.pipeline.comparison import Comparison, Target
 from kvnode.pipeline.deletions import MaxDeletes, check_limit, check_prune
-from kvnode.pipeline.errors import (
-    ConflictError,
-    PartialWriteError,
-    PipelineError,
-    UnknownOutcomeError,
-    check_revision,
-    check_switches,
-)
+from kvnode.pipeline.errors import ConflictError, PipelineError, check_revision, check_switches
 from kvnode.pipeline.exports import private_file
 from kvnode.pipeline.files import PathName
 from kvnode.pipeline.keys import Exclusions, as_folder, printable
