@@ -435,10 +435,12 @@ def _fit_memory(config: Config, settings: Mapping[str, Any]) -> Config:
             "--memory-limit-bytes overrides the limit that the node assumes"
         )
     buffers = config.buffers
-    defaults = {"memtable-bytes": buffers.memtable, "max-all-clients-bytes": buffers.clients,
-                "max-client-bytes": buffers.client}
-    unset = defaults.keys() - settings.keys()
-    return dataclasses.replace(config, **{name.replace("-", "_"): defaults[name] for name in unset})
+    return dataclasses.replace(
+        config,
+        memtable_bytes=settings.get("memtable-bytes", buffers.memtable),
+        max_client_bytes=settings.get("max-client-bytes", buffers.client),
+        max_all_clients_bytes=settings.get("max-all-clients-bytes", buffers.clients),
+    )
 
 
 def _native_urls(config: Config, explicit: bool) -> tuple[str, ...]:

@@ -19,9 +19,7 @@ Invariants:
 docs/protocol.md specifies the messages.
 """
 
-from contextlib import suppress
 from functools import partial
-from socket import socket as PythonSocket
 
 from libc.errno cimport EAGAIN
 from libc.stdint cimport uintptr_t
@@ -386,17 +384,11 @@ cdef class Conns(ResponseWriter):
         """Returns whether this connection can still get responses."""
         return self.find(number, generation) != NULL
 
-    def peer(self, uint32_t number, uint32_t generation):
-        """Returns the client's address as `getpeername` does, or None if it is gone."""
+    def descriptor(self, uint32_t number, uint32_t generation) -> int:
+        """Returns the client's TCP socket, or -1 if it is gone. Use it at once."""
         cdef NativeSocket client = self.socket_of[number]
         self.sockets.poll()
-        if self.conns[number].generation == generation and client.fd >= 0:
-            with suppress(OSError):
-                borrowed = PythonSocket(fileno=client.fd)
-                try:
-                    return borrowed.getpeername()
-                finally:
-                    borrowed.detach()
+        return client.fd if self.conns[number].generation == generation else -1
 
     def evict(self, uint32_t number) -> None:
         """Disconnects a client, because the gateway is out of memory."""

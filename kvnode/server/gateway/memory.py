@@ -102,12 +102,13 @@ class MemoryGuard:
             self.tick()
             schedule()
 
+        timer = loop.call_soon(on_timer)
+
         def schedule() -> None:
             nonlocal timer
             timer.cancel()
             timer = loop.call_later(seconds_to_next(self.pause_seconds(), loop), on_timer)
 
-        timer = loop.call_soon(on_timer)
         self.on_busy = schedule
 
     def pause_seconds(self) -> float:

@@ -5,6 +5,7 @@ Caller: server/gateway/native_port.
 
 from __future__ import annotations
 
+import socket
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -41,6 +42,15 @@ def _guarded(
     return guarded(work, partial(conns.reject, conn, generation, Code.UNAVAILABLE, text))
 
 
+def _peer_of(descriptor: int) -> Peer:
+    """Return the address at the other end of one of libzmq's sockets."""
+    try:
+        with socket.fromfd(descriptor, socket.AF_INET6, socket.SOCK_STREAM) as copy:
+            return tuple(copy.getpeername())
+    except OSError:
+        return None
+
+
 @dataclass
 class Handshake:
     """Handles one HELLO: checks the version, logs the user in, and resumes or opens a session."""
@@ -74,7 +84,7 @@ class Handshake:
             # The client can request the status. For anything else it must log in again later.
             self.find_session(USER_INVALID)
         else:
-            self.peer = self.conns.peer(self.conn, self.generation)
+            self.peer = _peer_of(self.conns.descriptor(self.conn, self.generation))
             self.member.barrier(self.guarded(self.log_in))
 
     def log_in(self, code: int) -> None:
