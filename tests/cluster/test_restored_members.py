@@ -12,9 +12,9 @@ import pytest
 from kvnode.cli.snapshot import restore
 from kvnode.client.client import Client
 from kvnode.etcd_files.saving import save
-from tests.etcd_files.test_files import database
 from tests.fuzz.fuzz_bolt_reader import with_checksum
 from tests.support.cluster import Cluster, MemberNode, serving
+from tests.support.etcd_databases import database
 from tests.support.http_requests import ask
 from tests.support.membership import wait
 from tests.support.metrics import values

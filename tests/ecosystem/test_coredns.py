@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import json
-import socket
-import struct
 import subprocess
 import time
 from collections.abc import Iterator
@@ -16,54 +14,16 @@ from kvnode.proto import rpc_pb2 as pb
 from tests.ecosystem import programs
 from tests.ecosystem.conftest import Target
 from tests.ecosystem.suite import Result, add_result, need
+from tests.support.dns_client import NXDOMAIN, SRV, TXT, A, ask
 from tests.support.process import free_ports
 from tests.support.watch_stream import Kv, dial
 
-A, TXT, SRV, NXDOMAIN = 1, 16, 33, 3
 ANSWER_SECONDS_MAX = 30.0
 RECORDS = {
     "/skydns/test/node/web/x1": {"host": "10.0.0.1", "port": 8080, "ttl": 60},
     "/skydns/test/node/web/x2": {"host": "10.0.0.2", "port": 8081, "ttl": 60},
     "/skydns/test/node/note": {"text": "first", "ttl": 60},
 }
-
-
-def _name(data: bytes, at: int) -> tuple[str, int]:
-    """Decodes the DNS name at offset `at` and returns it with its end offset."""
-    labels, end = [], 0
-    while data[at]:
-        if data[at] >= 0xC0:
-            end = end or at + 2
-            at = struct.unpack_from(">H", data, at)[0] & 0x3FFF
-            continue
-        labels.append(data[at + 1 : at + 1 + data[at]].decode())
-        at += data[at] + 1
-    return ".".join(labels), end or at + 1
-
-
-def ask(port: int, name: str, kind: int) -> tuple[int, list[str]]:
-    """Queries a DNS server on loopback and returns the status and the answers as text."""
-    labels = b"".join(bytes((len(part),)) + part.encode() for part in name.split("."))
-    query = struct.pack(">6H", 7, 0x0100, 1, 0, 0, 0) + labels + b"\0" + struct.pack(">2H", kind, 1)
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
-        sock.settimeout(2)
-        sock.sendto(query, ("127.0.0.1", port))
-        data = sock.recv(4096)
-    status, count = data[3] & 15, struct.unpack_from(">H", data, 6)[0]
-    at, answers = len(query), []
-    for _ in range(count):
-        _, at = _name(data, at)
-        found, _, _, size = struct.unpack_from(">HHIH", data, at)
-        at += 10
-        if found == A:
-            answers.append(socket.inet_ntoa(data[at : at + 4]))
-        elif found == TXT:
-            answers.append(data[at + 1 : at + 1 + data[at]].decode())
-        elif found == SRV:
-            _, _, port_there = struct.unpack_from(">3H", data, at)
-            answers.append(f"{_name(data, at + 6)[0]}:{port_there}")
-        at += size
-    return status, sorted(answers)
 
 
 @pytest.fixture

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import gzip
 import random
-import struct
 from pathlib import Path
 
 import pytest
@@ -29,23 +28,10 @@ from kvnode.storage import scrub
 from tests.fuzz import fuzz_bolt_reader
 from tests.fuzz.fuzz_bolt_reader import opened, with_checksum
 from tests.oracle.requests import Delete, Group
+from tests.support.etcd_databases import META, database, record
 from tests.support.etcd_logs import log_of, varint
 from tests.support.paths import DATA
 from tests.support.state_machine import LogMaker, Pair, contents, encode_entry
-
-META = {b"consistent_index": b"\0" * 7 + b"\5", b"term": b"\0" * 7 + b"\2"}
-
-
-def record(main: int, key: bytes, value: bytes) -> tuple[bytes, bytes]:
-    kv = rpcpb.RangeResponse().kvs.add(
-        key=key, value=value, create_revision=main, mod_revision=main, version=1
-    )
-    return struct.pack(">QcQ", main, b"_", 0), kv.SerializeToString()
-
-
-def database(keys: int = 40, version: bytes = b"3.7.0") -> bytes:
-    records = [record(2 + i, b"key%d" % i, bytes(50)) for i in range(keys)]
-    return build({b"key": records, b"meta": sorted({**META, b"storageVersion": version}.items())})
 
 
 def test_buckets_survive_a_round_trip(tmp_path: Path) -> None:

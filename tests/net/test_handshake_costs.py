@@ -19,8 +19,8 @@ from kvnode.base.sources import host_of, source_of
 from kvnode.net import tls
 from kvnode.net.certificates import PeerCertificates
 from kvnode.net.tls import CertificateError, Handshake, HandshakeThreads, TlsTransport, new_context
-from tests.net.test_trust import shake
 from tests.support.authority import Authority, Certificate
+from tests.support.chains import shake
 from tests.support.config import load
 
 

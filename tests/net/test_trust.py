@@ -23,7 +23,7 @@ from kvnode.net.certificates import Certificates, PeerCertificates, check
 from kvnode.net.tls import CertificateError, Handshake, TlsError, new_context
 from kvnode.server.supervisor import check_certificates
 from tests.support.authority import SERVER, Authority, Certificate
-from tests.support.chains import Chains, key_usage, make_chains
+from tests.support.chains import Chains, key_usage, make_chains, shake
 from tests.support.config import load
 from tests.support.etcd import Etcd, find, why_missing
 from tests.support.node import Node
@@ -42,11 +42,6 @@ def flags(own: Certificate, trusted: Path, prefix: str = "") -> list[str]:
 def accepted(chains: Chains, accepts: Callable[[Certificate], bool]) -> set[str]:
     cases = chains.good | chains.only_go | chains.bad
     return {name for name, own in cases.items() if accepts(own)}
-
-
-def shake(client: Handshake, server: Handshake) -> None:
-    while not all([client.step(server.output()), server.step(client.output())]):
-        pass
 
 
 def members(chains: Chains) -> PeerCertificates:

@@ -16,8 +16,8 @@ import pytest
 from tests.deploy.programs import program
 from tests.ecosystem import programs
 from tests.ecosystem.suite import need
-from tests.ecosystem.test_coredns import SRV, A, ask
 from tests.pipeline.store import StoreUnderTest
+from tests.support.dns_client import SRV, A, ask
 from tests.support.node import ROOT
 from tests.support.process import free_ports
 

@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 from cryptography import x509
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
+from kvnode.net.tls import Handshake
 from tests.support.authority import Authority, Certificate
 
 ANY = ExtendedKeyUsageOID.ANY_EXTENDED_KEY_USAGE
@@ -151,3 +152,8 @@ def make_chains(folder: Path) -> Chains:
     trusted = folder / "trusted.pem"
     trusted.write_bytes(b"".join(one.cert.read_bytes() for one in m.trusted))
     return Chains(trusted, m.leaf(root), m.leaf(root, hosts=("n7.example",)), good, only_go, bad)
+
+
+def shake(client: Handshake, server: Handshake) -> None:
+    while not all([client.step(server.output()), server.step(client.output())]):
+        pass

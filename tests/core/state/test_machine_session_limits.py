@@ -9,7 +9,6 @@ import pytest
 
 from kvnode.base.codes import Code, Kind
 from kvnode.proto import rpc_pb2 as pb
-from tests.core.state.test_machine_sessions import Client
 from tests.ext.memory_store import MemStore
 from tests.oracle.requests import (
     Alarm,
@@ -20,6 +19,7 @@ from tests.oracle.requests import (
     SessionOpen,
     UserChange,
 )
+from tests.support.session_client import Client
 from tests.support.state_machine import Pair, contents
 
 REFUSED = PutBatch((Put(b""),) * 40)        # its outcome takes 98 bytes

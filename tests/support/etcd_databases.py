@@ -1,0 +1,22 @@
+"""Builds small databases in etcd's format."""
+
+from __future__ import annotations
+
+import struct
+
+from kvnode._core.etcd_files.bolt_writer import build
+from kvnode.proto import rpc_pb2 as rpcpb
+
+META = {b"consistent_index": b"\0" * 7 + b"\5", b"term": b"\0" * 7 + b"\2"}
+
+
+def record(main: int, key: bytes, value: bytes) -> tuple[bytes, bytes]:
+    kv = rpcpb.RangeResponse().kvs.add(
+        key=key, value=value, create_revision=main, mod_revision=main, version=1
+    )
+    return struct.pack(">QcQ", main, b"_", 0), kv.SerializeToString()
+
+
+def database(keys: int = 40, version: bytes = b"3.7.0") -> bytes:
+    records = [record(2 + i, b"key%d" % i, bytes(50)) for i in range(keys)]
+    return build({b"key": records, b"meta": sorted({**META, b"storageVersion": version}.items())})
