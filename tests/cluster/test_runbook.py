@@ -40,7 +40,7 @@ LOST_ID, HEALTHY_ID, DATA_DIR = "2f5225878c2ecb2d", "8e9e05c52164694d", "/var/li
 END_JOBS = "trap 'kill $(jobs -p) 2>/dev/null || true' EXIT\n"
 SECONDS_MAX = 120
 
-slow = pytest.mark.slow(seconds=30)
+slow = pytest.mark.slow(seconds=40)
 
 
 def flag(node: MemberNode, name: str, value: str | None = None) -> str:
