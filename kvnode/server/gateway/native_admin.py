@@ -26,6 +26,7 @@ from kvnode.base.clock import random_u64
 from kvnode.base.codes import NEEDS, REQUESTS, USER_INVALID, USER_NOBODY, USER_OLD, Code, Kind, Need
 from kvnode.base.limits import SESSION_WINDOW
 from kvnode.base.protocol import VERSION, Limit
+from kvnode.base.sources import Peer
 from kvnode.net.native import ITEM_BYTES
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.server.gateway.keepalives import FRAME_OF
@@ -42,8 +43,9 @@ def _guarded(
     return guarded(work, partial(conns.reject, conn, generation, Code.UNAVAILABLE, text))
 
 
-def _peer_of(descriptor: int) -> Peer:
-    """Return the address at the other end of one of libzmq's sockets."""
+def _peer_of(conns: Conns, conn: int, generation: int) -> Peer:
+    """Return a client's address, or None if it is gone."""
+    descriptor = conns.descriptor(conn, generation)
     try:
         with socket.fromfd(descriptor, socket.AF_INET6, socket.SOCK_STREAM) as copy:
             return tuple(copy.getpeername())
@@ -84,7 +86,7 @@ class Handshake:
             # The client can request the status. For anything else it must log in again later.
             self.find_session(USER_INVALID)
         else:
-            self.peer = _peer_of(self.conns.descriptor(self.conn, self.generation))
+            self.peer = _peer_of(self.conns, self.conn, self.generation)
             self.member.barrier(self.guarded(self.log_in))
 
     def log_in(self, code: int) -> None:
@@ -223,7 +225,7 @@ class ZmqAdmin:
                 self.leases.submit(kind, body, respond, user)
             elif kind in NATIVE_HANDLERS:
                 serve_native(self.member, kind, body, respond, user,
-                             partial(self.conns.peer, conn, generation))
+                             partial(_peer_of, self.conns, conn, generation))
             elif kind == Kind.SESSION_CLOSE:
                 self.member.requests.propose(kind, body, respond, user)
             else:
