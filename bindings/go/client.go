@@ -186,8 +186,9 @@ func (c *call) attempt(ctx context.Context, conn *connection) (body []byte, err 
 	if context.Cause(conn.alive) == errTooSlow {
 		c.patience *= 2
 	}
-	if code == ErrOutcomeUnknown { // The next HELLO opens a new session.
-		err = connectionLost(errors.New("the session has ended"))
+	if code == ErrOutcomeUnknown { // The next HELLO opens a new session, if this one has ended.
+		c.releaseSequence()
+		err = connectionLost(errors.New("the session or the sequence is gone"))
 	}
 	return response.body, err
 }

@@ -70,7 +70,8 @@ class Rule(Enum):
         "Report this as an outcome of its own, with the revision: neither as a refusal nor as "
         "unknown.")
     NEW_SESSION = "Sessions", 6, (
-        "If it was the only attempt, the write can be sent in a new session.")
+        "If it was the only attempt, the write can be sent with a new sequence.")
+    EVICTED = "Sessions", 6, "Never resend that sequence"
     MAYBE = "Sessions", 7, (
         "After a code marked *maybe*, the write may have been executed. Resend it with the same "
         "sequence to find out.")

@@ -189,7 +189,12 @@ export class Link {
     const error = new KvnodeError(code, detail);
     if (request.kind.write && !MAYBE.has(code)) request.attemptsInDoubt -= 1;
     const needsLogin = code === Code.USER_EMPTY && this.#login.user;
-    if (RETRY.has(code) || needsLogin || code === Code.OUTCOME_UNKNOWN) {
+    const evicted = code === Code.OUTCOME_UNKNOWN && request.attemptsInDoubt === 0;
+    if (evicted) { // The session may still exist, and would refuse this sequence again.
+      this.#openSequences.delete(request.sequence);
+      request.sequence = 0n;
+    }
+    if (RETRY.has(code) || needsLogin || evicted) {
       // The next HELLO renews the login or the session, if that is needed.
       this.#lastFailure = error.message;
       this.#connection.leave();

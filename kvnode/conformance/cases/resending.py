@@ -83,13 +83,7 @@ async def idle_session_ends(trial: Trial) -> None:
     await trial.connect(Rule.NEW_SESSION)
     await trial.put_and_get()
     await _end_session(trial)
-    put = trial.start_put()
-    reply = await trial.reply(put.id)
-    if "error" in reply:    # The binding may leave the retry to its caller.
-        trial.compare(reply, code=Code.OUTCOME_UNKNOWN)
-    else:
-        await trial.stored(put.key, put.value)
-    await trial.put_and_get()
+    await _done_or_unknown(trial)
 
 
 async def busy_session_ends(trial: Trial) -> None:
@@ -103,6 +97,44 @@ async def busy_session_ends(trial: Trial) -> None:
         trial.proxy.cut()
     await trial.expect(put.id, code=Code.OUTCOME_UNKNOWN)
     await trial.stored(put.key, put.value)
+    await trial.put_and_get()
+
+
+async def evicted_sequence(trial: Trial) -> None:
+    """A limit evicts the sequence of a put before it arrives. The session stays."""
+    await trial.connect(Rule.EVICTED)
+    await trial.put_and_get()
+    trial.inject(await _evicting(trial, sequence=2))
+    await _done_or_unknown(trial)
+
+
+async def evicted_outcome(trial: Trial) -> None:
+    """A limit evicts the outcome of a put whose response was lost. The session stays."""
+    await trial.connect(Rule.EVICTED)
+    await trial.put_and_get()
+    trial.inject(lost := Once(is_response(Kind.PUT), faults.drop_and_cut))
+    trial.inject(when(lambda _: bool(lost.message), await _evicting(trial, sequence=2)))
+    put = trial.start_put()
+    await trial.expect(put.id, code=Code.OUTCOME_UNKNOWN)
+    await trial.stored(put.key, put.value)
+    await trial.put_and_get()
+
+
+async def _evicting(trial: Trial, sequence: int) -> Fault:
+    """Refuses each attempt with this sequence of the first session."""
+    session = await trial.session()
+    return when(lambda message: message.frame.session == session
+                and any(one.sequence == sequence for one in message.frame.requests),
+                faults.refuse(Code.OUTCOME_UNKNOWN))
+
+
+async def _done_or_unknown(trial: Trial) -> None:
+    put = trial.start_put()
+    reply = await trial.reply(put.id)
+    if "error" in reply:    # The binding may leave the retry to its caller.
+        trial.compare(reply, code=Code.OUTCOME_UNKNOWN)
+    else:
+        await trial.stored(put.key, put.value)
     await trial.put_and_get()
 
 
