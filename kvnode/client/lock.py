@@ -11,12 +11,14 @@ Invariants:
      that loses its lease while waiting starts again.
   2. Each lock object has its own lease, so two objects in one program also exclude each other.
   3. The holder watches its key. If someone deletes the key, the lock is lost for good.
+  4. A write's condition is false once the write has been executed. Over gRPC, an attempt that was
+     resent may still be executed much later, and must not undo a later value.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Callable
+from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import suppress
 from typing import Any, Literal, Self
 
@@ -30,7 +32,7 @@ from kvnode.base.errors import (
     UncertainError,
 )
 from kvnode.client.arguments import public
-from kvnode.client.conditions import create_revision, put
+from kvnode.client.conditions import create_revision, mod_revision, put
 from kvnode.client.lease import AsyncLease
 from kvnode.client.link import not_done
 from kvnode.client.messages import (
@@ -201,12 +203,13 @@ class AsyncLock(ClientPart):
             self._link, self._ttl, 0, self._on_lease_lost, self._watches.timeout)
         await self._lease.open()
         self.key = b"%b/%x" % (self.name, self._lease.id)
+        write = put(self.key, self.value, lease=self._lease.id)
+        reads = [op_range(range_request(self.key, keys_only=True)),
+                 op_range(oldest_request(self.name))]
         try:
-            _, own, oldest = (await self._txn([], [
-                put(self.key, self.value, lease=self._lease.id),
-                op_range(range_request(self.key, keys_only=True)),
-                op_range(oldest_request(self.name)),
-            ], self._watches.timeout)).responses
+            *_, own, oldest = (await self._txn(
+                [create_revision(self.key) == 0], [write, *reads], reads, self._watches.timeout,
+            )).responses
         except AppliedError as applied:
             return applied.revision, False
         assert isinstance(own, RangeResult) and isinstance(oldest, RangeResult)
@@ -259,10 +262,11 @@ class AsyncLock(ClientPart):
             self._on_lost(self)
 
     async def _txn(
-        self, conditions: list[bytes], operations: list[bytes], timeout: float | None = None
+        self, conditions: list[bytes], then: list[bytes], otherwise: Sequence[bytes] = (),
+        timeout: float | None = None,
     ) -> TxnResult:
-        """Executes a transaction that is safe to repeat."""
-        body = txn_request(conditions, operations)
+        """Executes a transaction that is safe to repeat (invariant 4)."""
+        body = txn_request(conditions, then, otherwise)
         return await self._link.request(Kind.TXN, body, timeout, repeats=True)
 
 
@@ -276,11 +280,16 @@ class AsyncLeadership(AsyncLock):
         Errors: LockLostError if this program is no longer the leader. UnavailableError if no member
         responds in time. UncertainError if the value may have been changed.
         """
-        if self._lease is None:
-            raise LockLostError(self.name)
-        write = put(self.key, value, lease=self._lease.id)
-        if not (await self._txn([self.condition], [write], self._watches.timeout)).succeeded:
-            raise LockLostError(self.name)
+        held, key, timeout = self.condition, self.key, self._watches.timeout
+        assert self._lease is not None
+        write = put(key, value, lease=self._lease.id)
+        while True:
+            found = await self._link.request(Kind.RANGE, range_request(key), timeout)
+            if not found.kvs or found.kvs[0].create_revision != self.revision:
+                raise LockLostError(self.name)
+            unchanged = mod_revision(key) == found.kvs[0].mod_revision
+            if (await self._txn([held, unchanged], [write], timeout=timeout)).succeeded:
+                break
         self.value = as_bytes(value)
 
 
