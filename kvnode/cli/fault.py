@@ -17,6 +17,7 @@ EXIT_INTERRUPTED = 5
 EXIT_IO = 6
 EXIT_UNKNOWN = 7
 EXIT_PARTIAL = 8
+EXIT_APPLIED = 9
 EXIT_ARGS = 128
 
 _HINTS = {
@@ -54,6 +55,13 @@ def partly_done(what: str) -> Iterator[None]:
     except UnavailableError as error:
         text = str(error).replace("nothing was changed", what)
         raise Fault(text, hint=hint_for(error)) from None
+
+
+def status_for(error: Exception) -> int:
+    """Returns the exit status after an error from the client."""
+    if isinstance(error, AppliedError):
+        return EXIT_APPLIED
+    return EXIT_UNKNOWN if isinstance(error, UncertainError) else EXIT_ERROR
 
 
 def hint_for(error: Exception) -> str:

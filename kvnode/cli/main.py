@@ -11,7 +11,7 @@ standard output. Errors go to standard error, with the cause and the next step.
     0 done   1 refused or no response   2 a lease request failed   3 bad txn or watch input
     4 unsupported value of a flag   5 interrupted   6 input or output failed   128 wrong arguments
 
-Commands that write in several steps add 7, unknown whether it was written, and 8, partly written.
+Commands that write add 7 (outcome unknown), 8 (partly written) and 9 (written, response lost).
 `diff` follows diff(1) instead: 1 means different, so every error is 2.
 """
 
@@ -25,11 +25,11 @@ from contextlib import suppress
 from kvnode.base.errors import KvnodeError
 from kvnode.cli.fault import (
     EXIT_DIFF_FAILED,
-    EXIT_ERROR,
     EXIT_INTERRUPTED,
     EXIT_IO,
     Fault,
     hint_for,
+    status_for,
 )
 from kvnode.cli.flags import Command, by_spelling, columns
 from kvnode.cli.printing import discard_output, report
@@ -130,7 +130,7 @@ def run(arguments: Sequence[str]) -> int:
         what = f"{error.filename}: {error.strerror}" if error.filename else str(error)
         status = _fail(what, "", EXIT_IO)
     except KvnodeError as error:
-        status = _fail(str(error), hint_for(error), EXIT_ERROR)
+        status = _fail(str(error), hint_for(error), status_for(error))
     except Exception:
         if name != "diff":
             raise

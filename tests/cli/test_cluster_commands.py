@@ -147,7 +147,7 @@ def test_membership_changes(ctl: Run, nodes: list[FakeNode]) -> None:
 def test_a_change_is_sent_once(ctl: Run, nodes: list[FakeNode]) -> None:
     nodes[0].drop_answers = 1
     done = ctl("member", "remove", "7", "--command-timeout", "1500ms")
-    assert (done.status, len(store(nodes).changes)) == (1, 1)
+    assert (done.status, len(store(nodes).changes)) == (7, 1)
     assert "the request may have been executed" in done.err
 
 

@@ -27,9 +27,11 @@ from kvnode import (
     put,
     version,
 )
+from kvnode.base.codes import Kind
 from kvnode.base.config import Config
 from kvnode.base.failpoint import FOLDER_VARIABLE, VARIABLE
 from kvnode.cli.main import run
+from kvnode.client.grpc_link import GrpcLink
 from kvnode.client.messages import txn_request
 from kvnode.proto.v3lock_pb2 import LockRequest
 from kvnode.server.discovery import by_service
@@ -339,23 +341,23 @@ def test_a_guard_is_not_taken_for_the_conditions(node: Node, store: Client) -> N
     assert caught.value.succeeded is None
 
 
-@pytest.mark.parametrize(("protocol", "words", "said"), [
-    ("native", "put KEY new --prev-kv", "was executed, but its response is lost: revision"),
-    ("native", "del KEY --prev-kv", "don't repeat the command"),
-    ("native", "role add KEY", "may have been executed"),
-    ("grpc", "put KEY new", "may have been executed"),
-    ("grpc", "lease grant 600", "check whether the change was made"),
+@pytest.mark.parametrize(("protocol", "words", "status", "said"), [
+    ("native", "put KEY new --prev-kv", 9, "was executed, but its response is lost: revision"),
+    ("native", "del KEY --prev-kv", 9, "don't repeat the command"),
+    ("native", "role add KEY", 7, "may have been executed"),
+    ("grpc", "put KEY new", 7, "may have been executed"),
+    ("grpc", "lease grant 600", 7, "check whether the change was made"),
 ])
 def test_commands_say_what_happened(
     node: Node, store: Client, capsys: pytest.CaptureFixture[str], protocol: str, words: str,
-    said: str,
+    status: int, said: str,
 ) -> None:
     store.put(key := str(next(_numbers)))
     with LosingRelay(port_of(node, protocol)) as relay:
         relay.lose("response")
         url = url_of(relay.address, protocol)
         assert run([*words.replace("KEY", key).split(), "--endpoints", url,
-                    f"--command-timeout={WAIT_SECONDS}s"]) == 1
+                    f"--command-timeout={WAIT_SECONDS}s"]) == status
     printed = capsys.readouterr().err
     assert said in printed and "nothing was changed" not in printed
 
@@ -368,3 +370,24 @@ def test_the_console_shows_a_conflict_whose_response_is_lost(node: Node, store: 
         saved = console.post("save", path=key, value="bWluZQ==", seen=0)
         assert not relay.armed
     assert not saved["done"] and saved["key"]["value"] == "dGhlaXJz"
+
+
+@pytest.mark.parametrize("delayed", [0, 1], ids=["the key's creation", "a proclamation"])
+def test_a_delayed_attempt_does_not_undo_a_later_proclamation(
+    node: Node, store: Client, monkeypatch: pytest.MonkeyPatch, delayed: int
+) -> None:
+    """Over gRPC, a frozen member may execute an attempt long after the client has resent it."""
+    call, sent, name = GrpcLink.call, [], str(next(_numbers))
+
+    def recording(link: GrpcLink, kind: Kind, body: bytes, *rest: Any, **named: Any) -> Any:
+        if kind is Kind.TXN:
+            sent.append(body)
+        return call(link, kind, body, *rest, **named)
+
+    monkeypatch.setattr(GrpcLink, "call", recording)
+    with connect("grpc", node.port) as client, client.election(name).lead("first") as leadership, \
+            grpc.insecure_channel(node.address) as channel:
+        leadership.proclaim("second")
+        leadership.proclaim("third")
+        channel.unary_unary("/etcdserverpb.KV/Txn")(sent[delayed], timeout=WAIT_SECONDS)
+        assert store.election(name).leader().value == b"third"
