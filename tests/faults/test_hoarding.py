@@ -13,15 +13,17 @@ import time
 import urllib.request
 from collections.abc import Iterator
 from concurrent.futures import ProcessPoolExecutor
+from contextlib import closing
 from multiprocessing import get_context
 
 import grpc
 import pytest
 
-from kvnode.base.codes import Kind
+from kvnode.base.codes import Code, Kind
 from kvnode.client.client import Client
 from kvnode.client.messages import range_request
 from kvnode.proto import rpc_pb2 as pb
+from tests.support.binding import MESSAGE, PIECE, Binding
 from tests.support.bystander import MIB, GrpcBystander
 from tests.support.hoarder import (
     GRPC,
@@ -119,6 +121,12 @@ def test_native_client_that_ignores_errors_is_disconnected(small: Node) -> None:
     hoarder.push(30)
     assert hoarder.ended
     assert disconnected_clients(small) > before
+
+
+def test_pieces_cannot_exceed_the_credit(small: Node) -> None:
+    with closing(Binding(small.endpoint)) as binding:
+        binding.send(PIECE, b"a", binding.hello().credit_bytes + MESSAGE.size + 1)
+        assert binding.error()[0] == Code.MALFORMED
 
 
 class Frames:

@@ -130,6 +130,9 @@ ETCD_PORT = {
 NATIVE_PORT = {
     "unread pings": Crowd(1, native, lambda: message(5, bytes(32 * MIB)) * 8),
     "unfinished frames": Crowd(16, native, lambda: frame(bytes(60 * MIB))[:-1]),
+    "unfinished pieces": Crowd(16, native, lambda: message(14, bytes(16384), 64 * MIB) * 4000),
+    "unfinished pieces, many clients": Crowd(
+        400, native, lambda: message(14, bytes(16384), 64 * MIB) * 130),
     "endless empty frames": Crowd(16, native, lambda: frame(b"", MORE) * 16 * MIB),
     "handshake properties": Crowd(16, before_zmtp, many_properties),
     "repeated HELLOs": Crowd(16, native, lambda: message(1, b"\x08\1\x10\1\x3a\1u") * MIB),

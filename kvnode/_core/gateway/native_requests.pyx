@@ -26,12 +26,12 @@ from kvnode._core.net.zmq_functions cimport ZMQ_DONTWAIT_, zmq_msg
 from kvnode._core.shared.codes cimport *
 
 from kvnode._core.shared import connection_errors, metrics
-from kvnode.base.limits import ENTRY_BYTES_MAX
 
 cdef enum:
     DRAIN_BYTES = 4194304
     CHECK_ITEMS = 1024         # memory is checked after this many items of a message
     RECEIVING_US = 100000      # the shortest time between two RECEIVING messages
+    SPARED_BYTES = 65536       # this much of a long message is collected even without free memory
     COSTLY_BYTES = 262144      # open requests of this size are too costly to resend on a guess
 
 
@@ -172,9 +172,12 @@ cdef class NativeRequests:
         cdef Conns t = self.conns
         if c.long_in.n == 0:
             c.long_in_size = size
-        if size != c.long_in_size or c.long_in.n + n > size or size > ENTRY_BYTES_MAX:
+        if size != c.long_in_size or c.long_in.n + n > size or size > c.credit + HEADER_BYTES:
             return t.fail(c, CODE_MALFORMED, b"the count of a PIECE must be the length of the "
                           b"whole message, which must fit into the credit")
+        t.accounts.check()                       # a small piece can make the whole buffer move
+        if t.accounts.exhausted and c.long_in.n > SPARED_BYTES:
+            return t.fail(c, CODE_TOO_MANY_REQUESTS, b"the gateway is out of memory")
         kv_put_bytes(&c.long_in, p, n)
         if c.long_in.err:
             raise MemoryError
