@@ -1,3 +1,3 @@
-lists: numbered
+lists: padded
 empty-map: true
 file-names: false

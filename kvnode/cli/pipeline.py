@@ -60,8 +60,8 @@ _TARGET_FLAGS = (
     switch("progress", "Show a progress bar  [on a terminal]", None),
     switch("no-progress", "Do not show a progress bar"),
 )
-_LISTS = choice("lists", "A list is one json value, or has numbered keys  [json]",
-                ("json", "numbered"))
+_LISTS = choice("lists", "A list is one json value, or has numbered keys, or padded "
+                "ones that sort as its items do  [json]", ("json", "numbered", "padded"))
 _FILE_FLAGS = (
     Flag("format", "jsonl, yaml, json, toml, env, properties, manifests, files, consul or etcdctl"
          "  [by extension and content]", None, "WORD"),

@@ -7,6 +7,8 @@ from dataclasses import dataclass, field
 
 from kvnode.base.errors import CallerError
 
+_NAME_CHARACTERS_MAX = 250
+
 
 class PipelineError(CallerError):
     """A pipeline refused to continue, and wrote nothing. The message says why, and what to do."""
@@ -61,8 +63,10 @@ def check_revision(name: str, revision: int) -> None:
 
 def place(source: str, line: int, column: int = 0) -> str:
     """Returns FILE:LINE:COLUMN, without the numbers that are 0. An odd name gets quotes."""
-    name = source if re.match(r"[\w./<]", source) and source.isprintable() else ascii(source)
-    name = one_line(name)
+    if len(source) > _NAME_CHARACTERS_MAX:      # each problem of a file repeats it
+        source = "..." + source[-_NAME_CHARACTERS_MAX:]
+    is_plain = re.match(r"[\w./<]", source) and source.isprintable() and ": " not in source
+    name = one_line(source if is_plain else ascii(source))
     return ":".join(str(part) for part in (name, line, column) if part)
 
 

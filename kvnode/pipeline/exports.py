@@ -66,8 +66,8 @@ def export(
     format = format or detection.by_name(path) or "jsonl"
     if format not in FORMATS:
         raise PipelineError(f"cannot export as {format}; use --format {', '.join(FORMATS)}")
-    if lists not in ("json", "numbered"):
-        raise PipelineError("--lists must be json or numbered")
+    if lists not in ("json", "numbered", "padded"):
+        raise PipelineError("--lists must be json, numbered or padded")
     if format == "files" and (not path or (os.path.exists(path) and names_in(path))):
         raise PipelineError("--format files needs a new or empty folder as its --output")
     prefix = as_folder(prefix)
@@ -85,7 +85,7 @@ def export(
             if format == "jsonl":
                 file.writelines(encode_line(prefix, one.key, one.value) for one in records)
             else:
-                file.write(encode_document(records, prefix, format, lists == "numbered"))
+                file.write(encode_document(records, prefix, format, lists))
     return Exported(revision, contents.records.item_count, contents.leased)
 
 

@@ -47,6 +47,7 @@ class Files:
     The other options shape the keys. A file .kvnode.yml in the source's folder may set them too.
 
     lists: "json" makes a list one value, which is the default. "numbered" gives each item a key.
+        So does "padded", but with numbers of equal width, so that the keys sort as the items do.
     json_depth: a map or list that is this deep in its document becomes one JSON value.
     file_names: False leaves the names of files and folders out of the keys.
     empty_map: the value of an empty map, instead of {}.

@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import json
 import os
-from collections.abc import Mapping
+import re
+from collections.abc import Iterator, Mapping
 from typing import Any
 
 from kvnode.base.extras import need
 from kvnode.pipeline.collector import Collector
-from kvnode.pipeline.errors import PipelineError, Problem, SourceError
+from kvnode.pipeline.errors import PipelineError, Problem, SourceError, place
 from kvnode.pipeline.formats import detection, documents
 from kvnode.pipeline.formats.tree import Entry, Literal, Map, below, parse_literal, plain
 
@@ -39,7 +40,27 @@ def load_schema(schema: Schema) -> Any:
         kind.check_schema(rules)
     except jsonschema.SchemaError as error:
         raise PipelineError(f"the schema is not valid at {error.json_path!a}") from None
+    kind = jsonschema.validators.extend(kind, {"uniqueItems": _unique_items})
+    # With $schema, a reference to the top would switch back to the library's own rules.
+    rules = {name: rule for name, rule in rules.items() if name != "$schema"}
     return kind(rules, registry=Registry())     # an empty registry retrieves nothing
+
+
+def _unique_items(_validator: Any, wanted: bool, items: Any, _schema: Any) -> Iterator[Any]:
+    """The library compares each map of a list with all others, which takes quadratic time."""
+    from jsonschema import ValidationError
+
+    if wanted and isinstance(items, list) and len({*map(_comparable, items)}) < len(items):
+        yield ValidationError("an item is repeated")
+
+
+def _comparable(value: Any) -> str:
+    """Returns the same text for values that are equal in JSON."""
+    if isinstance(value, dict):
+        return "{" + ",".join(f"{one!r}:{_comparable(value[one])}" for one in sorted(value)) + "}"
+    if isinstance(value, list):
+        return "[" + ",".join(map(_comparable, value)) + "]"
+    return repr(int(value) if isinstance(value, float) and value.is_integer() else value)
 
 
 def _read(path: str) -> Any:
@@ -67,11 +88,16 @@ def check_schema(validator: Any, out: Collector) -> None:
                             "nothing is ever fetched, so copy that part into $defs") from None
     except RecursionError:
         raise PipelineError("the source is nested too deeply, or the schema has a loop") from None
+    except OverflowError:
+        raise PipelineError("the source has a number that is too large for the schema") from None
     if problems:
         raise SourceError(sorted(problems, key=lambda problem: (problem.source, problem.line)))
 
 
 def _whole_tree(out: Collector) -> Map:
+    """Errors: SourceError if the tree would lack a key of the source."""
+    if out.override:    # what a later layer has replaced has no keys
+        out.layers.replaced.clear()
     for record in out.contents.records:
         if (kind := out.kinds.get(record.file)) != "tree":
             text = record.value.decode(errors="replace")
@@ -79,6 +105,14 @@ def _whole_tree(out: Collector) -> Map:
                           Literal(text, text) if kind == "json" else text)
             name = os.fsdecode(record.key.removeprefix(out.prefix))
             out.layers.add(below(name.split("/"), entry))
+    hidden = [
+        Problem(out.file_names[new.file], new.line, f"{new.name} is also set at "
+                f"{place(out.file_names[old.file], old.line)}, and a schema cannot check both; "
+                "remove one")
+        for old, new in out.layers.replaced
+        if not out.override or isinstance(old.value, Map) or isinstance(new.value, Map)]
+    if hidden:
+        raise SourceError(hidden)
     return out.layers.root
 
 
@@ -88,6 +122,9 @@ def _problem(error: Any, root: Map, out: Collector) -> Problem:
     for name in names:
         if isinstance(entry.value, Map):    # the JSON of a manifest has no places
             entry = entry.value.entries[name]
+    if error.validator == "additionalProperties" and isinstance(entry.value, Map):
+        extras = (one for one in entry.value.entries.values() if _is_unexpected(one.name, error))
+        entry = next(extras, entry)
     if error.validator in _ABOUT_NAMES:
         reason = error.message
     elif error.validator is None:
@@ -98,3 +135,8 @@ def _problem(error: Any, root: Map, out: Collector) -> Problem:
     source = out.file_names[entry.file] if out.file_names else "<source>"
     return Problem(source, entry.line, f"{key} does not match the schema: "
                    f"{reason[:_RULE_CHARACTERS_MAX]}")
+
+
+def _is_unexpected(name: str, error: Any) -> bool:
+    return name not in error.schema.get("properties", ()) and not any(
+        re.search(pattern, name) for pattern in error.schema.get("patternProperties", ()))

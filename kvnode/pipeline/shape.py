@@ -7,6 +7,7 @@ outside the source or the prefix.
 from __future__ import annotations
 
 import re
+import time
 from collections.abc import Callable
 from typing import Annotated, Any, Literal
 
@@ -17,12 +18,14 @@ from kvnode.pipeline.errors import PipelineError
 
 OPTIONS_FILE = ".kvnode.yml"
 _WILDCARDS_MAX = 3      # matching takes the length of a path to this power
+_PATTERNS_MAX = 500
+_MATCHING_SECONDS, _SECONDS_PER_PATH = 2.0, 0.005   # of CPU time; far more than real patterns take
 
 
 class Shape(msgspec.Struct, rename="kebab", forbid_unknown_fields=True, frozen=True):
     """`Files` describes the fields. None means that an option is not set."""
 
-    lists: Literal["json", "numbered"] | None = None
+    lists: Literal["json", "numbered", "padded"] | None = None
     json_depth: Annotated[int, msgspec.Meta(ge=0)] | None = None
     file_names: bool | None = None
     empty_map: str | None = None
@@ -57,15 +60,29 @@ def combine(first: Shape, second: Shape) -> Shape:
 
 
 def ignoring(patterns: tuple[str, ...]) -> Callable[[str], bool]:
-    """Returns a test for paths below a source folder. Errors: PipelineError."""
+    """Returns a test for paths below a source folder. Errors, also of the test: PipelineError."""
     if not patterns:
         return lambda _: False
     need("import", "pathspec", "ignoring files")
     from pathspec import GitIgnoreSpec
 
+    if len(patterns) > _PATTERNS_MAX:
+        raise PipelineError(f"there may be at most {_PATTERNS_MAX} patterns to ignore")
     if any(len(re.findall(r"\*\*(?![^/])|\*", one)) > _WILDCARDS_MAX for one in patterns):
         raise PipelineError(f"a pattern to ignore may have at most {_WILDCARDS_MAX} wildcards")
     try:
-        return GitIgnoreSpec.from_lines(patterns).match_file
+        spec = GitIgnoreSpec.from_lines(patterns)
     except (ValueError, re.error) as error:
         raise PipelineError(f"invalid pattern to ignore: {error}") from None
+    seconds_left = _MATCHING_SECONDS
+
+    def ignores(path: str) -> bool:
+        nonlocal seconds_left
+        begun = time.thread_time()
+        matches = spec.match_file(path)
+        seconds_left += _SECONDS_PER_PATH - (time.thread_time() - begun)
+        if seconds_left < 0:
+            raise PipelineError("the patterns to ignore take too long; use fewer wildcards")
+        return matches
+
+    return ignores

@@ -59,11 +59,15 @@ def test_traefik(store: StoreUnderTest) -> None:
 
     def expect(port: int) -> None:
         files = wait_for(lambda: seen("file"), lambda found: f":{port}" in str(found))
-        assert files["routers"]["shop@"]["status"] == "enabled" and len(files["middlewares"]) == 2
+        assert files["routers"]["shop@"]["status"] == "enabled" and len(files["middlewares"]) == 14
         assert "tls" in files["routers"]["shop@"]
         wait_for(lambda: seen("etcd"), files.__eq__)
 
     shutil.copytree(ROOT / "examples/traefik", "traefik")
+    many = {"service": "shop", "rule": "Host(`a`)", "middlewares": [*"abcdefghijkl"]}
+    Path("traefik/order.yml").write_text(json.dumps({"http": {
+        "routers": {"many": many},
+        "middlewares": {name: {"compress": {}} for name in many["middlewares"]}}}))
     shutil.copytree("traefik", "files", ignore=shutil.ignore_patterns(".kvnode.yml"))
     command = "import traefik --prefix traefik/ --prune"
     store.run(command)

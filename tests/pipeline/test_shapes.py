@@ -98,6 +98,26 @@ def test_the_user_chooses_the_documents(name: str) -> None:
     assert "only 3" in read(Files(name, documents=[4])).problems[0].reason
 
 
+@pytest.mark.parametrize("rest", [
+    "#--- \nspring.config.activate.on-profile=dev", "#---\nspring.profiles=dev",
+    "!---\r\n  spring.config.activate.on-profile: dev"])
+def test_other_spellings_of_a_profile(rest: str) -> None:
+    write_files(".", {"a.properties": f"p=1\n{rest}\np=2"})
+    assert keys("a.properties", documents=[1]) == {"p": "1"}
+
+
+@on_one_store
+def test_padded_numbers_sort_as_the_items_do(store: StoreUnderTest) -> None:
+    lists = {"long": [*"abcdefghijk"], "short": [*"abcdefghij"]}
+    write_files(".", {"a.json": json.dumps(lists)})
+    found = keys("a.json", lists="padded")
+    assert [*found.values()] == lists["long"] + lists["short"]
+    assert found["long/00"] == found["short/0"] == "a"
+    store.run("import a.json --lists padded")
+    store.run("export --lists padded -o out.json")
+    assert json.loads(Path("out.json").read_text()) == lists
+
+
 @on_one_store
 def test_a_dump_has_whole_keys(store: StoreUnderTest) -> None:
     store.put({"traefik/a": "1"})

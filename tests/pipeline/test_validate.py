@@ -57,6 +57,36 @@ def test_the_schema_sees_the_whole_source() -> None:
     assert "'port' is a required" in problems({}, schema=SCHEMA)[0]
 
 
+@pytest.mark.parametrize(("name", "text"), [
+    ("b.yml", "x: null"), ("b.yml", "x: 1"), ("b.env", "x=1"), ("b.env", "x/y/z=1")])
+def test_a_file_cannot_hide_a_key_from_the_schema(name: str, text: str) -> None:
+    write_files(".", {"a.yml": "x: {y: bad}", name: text})
+    schema = {"properties": {"x": {"properties": {"y": {"not": {"const": "bad"}}}}}}
+    [problem] = problems(["a.yml", name], schema=schema)
+    assert problem.startswith(f"{name}:1: ") and "a.yml:1" in problem
+
+
+def test_an_unexpected_name_is_reported_where_it_is() -> None:
+    write_files(".", {"a.yml": "port: 80", "b.yml": "hosts: []\ntypo: 1"})
+    assert problems(["a.yml", "b.yml"], schema=SCHEMA, override=True)[0].startswith("b.yml:2: ")
+
+
+def test_unique_items() -> None:
+    schema = {"$schema": "http://json-schema.org/draft-07/schema#", "uniqueItems": True,
+              "additionalProperties": {"$ref": "#"}}
+    write_files(".", {"a.yml": "a: [1, true, '1', [1], {a: 1}]\nb: [{a: 1, b: 2}, {b: 2.0, a: 1}]",
+                      "long.json": json.dumps({"a": [{"a": number} for number in range(5000)]})})
+    assert [one.split(" does")[0] for one in problems("a.yml", schema=schema)] == ["a.yml:2: b"]
+    begun = time.process_time()
+    assert problems("long.json", schema=schema) == [] and time.process_time() - begun < 5
+
+
+def test_a_number_that_is_too_large_for_the_schema() -> None:
+    write_files(".", {"a.yml": "a: 1e999"})
+    with pytest.raises(PipelineError, match="too large"):
+        pipeline.validate("a.yml", schema={"additionalProperties": {"multipleOf": 0.5}})
+
+
 def test_the_syntax_of_whole_files() -> None:
     write_files("c", {"a.json": "{\n,}", "b.yml": "a: !Ref x\n---\nb: 1", "c.toml": "a",
                       "d.txt": "{", "e.env": "a=1\nb", "f.jsonl": "1\n\n{", "g.yaml": "a: 1\na: 2"})
@@ -147,6 +177,37 @@ def test_time_and_memory_follow_the_size_of_the_input(name: str) -> None:
     finally:
         tracemalloc.stop()
     assert time.process_time() - begun < 15
+
+
+@pytest.mark.parametrize("body", ["a: 1", MANIFEST])
+@pytest.mark.parametrize("head", [
+    f"%TAG !a! tag:yaml.org,2002:{LONG}\n", "".join(f"%TAG !{name}! a\r" for name in NAMES)],
+    ids=["long", "many"])
+def test_tag_directives_are_bounded(head: str, body: str) -> None:
+    write_files(".", {"a.yml": f"{head}---\n{body}"})
+    for format in (None, "manifests", "files"):
+        assert "%TAG" in problems(Files("a.yml", format=format))[0]
+
+
+def test_a_long_path_is_not_repeated_without_bound() -> None:
+    write_files("c" + f"/{'d' * 250}" * 3, {"a.properties": "a\n" * 20_000})
+    found = problems("c")
+    assert max(map(len, found)) < 2000 and any("too large" in one for one in found)
+
+
+@pytest.mark.slow(seconds=10)
+@pytest.mark.parametrize(("count", "reason"), [(500, "too long"), (501, "at most 500")])
+def test_patterns_to_ignore_are_bounded(count: int, reason: str) -> None:
+    patterns = [f"*a*a*b{number}" for number in range(count)]
+    write_files("c", {".kvnode.yml": json.dumps({"ignore": patterns})}
+                | {f"{'a' * 150}{number}.yml": "" for number in range(500)})
+    with pytest.raises(PipelineError, match=reason):
+        pipeline.validate("c")
+
+
+def test_a_name_cannot_pose_as_a_message() -> None:
+    write_files(".", {"To undo: kvnode revert 2 #.yml": "["})
+    assert problems("To undo: kvnode revert 2 #.yml")[0].startswith("'To undo")
 
 
 @on_one_store

@@ -17,8 +17,8 @@ from kvnode.pipeline.collector import Collector
 
 _NOT_PROPERTIES = re.compile(rb"\0|^<{7} ", re.MULTILINE)
 """The parser accepts any bytes, and would make keys of these."""
-_SPRING_PROFILE = re.compile(rb"^spring\.config\.activate\.", re.MULTILINE)
-_SPRING_SEPARATOR = re.compile(rb"^[#!]---\r?$", re.MULTILINE)
+_SPRING_PROFILE = re.compile(rb"^[ \t]*spring\.(config\.activate\.|profiles[ \t]*[=:])", re.M)
+_SPRING_SEPARATOR = re.compile(rb"^[#!]---[ \t\r]*$", re.MULTILINE)
 _LONG_SPACE = re.compile(r"[^\S\r\n]{500}")
 """The time that the parser of .env takes grows with the square of a run of spaces."""
 
@@ -36,6 +36,7 @@ def read_env(data: bytes, folder: bytes, out: Collector) -> None:
         text, line = binding.original
         line += text.removesuffix(text.lstrip()).count("\n")    # it includes earlier blank lines
         if binding.key is not None and binding.value is not None:
+            out.charge(len(folder), line)
             out.add(folder + encode(binding.key), encode(binding.value), line)
         elif binding.error or binding.key is not None:
             out.reject(line, "expected NAME=VALUE; check the = and the quotes", encode(text))
@@ -65,6 +66,7 @@ def read_properties(data: bytes, folder: bytes, out: Collector, line: int = 1) -
             element = next(javaproperties.parse(logical), None)
             if isinstance(element, javaproperties.KeyValue):
                 name = element.key.encode()
+                out.charge(len(folder), number)
                 out.add(name and folder + name, element.value.encode(), number)
         except (javaproperties.InvalidUEscapeError, UnicodeEncodeError):
             out.reject(number, "invalid \\u escape; write a backslash as \\\\", logical.encode())

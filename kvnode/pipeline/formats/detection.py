@@ -11,6 +11,8 @@ from contextlib import suppress
 import msgspec
 import yaml
 
+from kvnode.pipeline.formats.yaml_events import event_reader
+
 BOM = codecs.BOM_UTF8
 UTF16_BOMS = codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE
 EXTENSIONS = {
@@ -61,7 +63,7 @@ def _top_level_names(data: bytes) -> Iterator[set[str]]:
     names: set[str] = set()
     depth = nodes = 0
     with suppress(yaml.YAMLError, UnicodeError):    # the format's reader reports it
-        for event in yaml.parse(data, yaml.CSafeLoader):
+        for event in iter(event_reader(data), None):
             if depth > _DEPTH_MAX:
                 return
             if depth == 0:

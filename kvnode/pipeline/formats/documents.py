@@ -24,6 +24,7 @@ import yaml
 from kvnode.pipeline.collector import Collector
 from kvnode.pipeline.errors import PipelineError
 from kvnode.pipeline.formats.tree import DocumentError, Entry, List, Map, is_null, unquoted
+from kvnode.pipeline.formats.yaml_events import event_reader
 
 _JSON_STRING = re.compile(r'"[^"\\]*(?:\\.[^"\\]*)*"\s*(:?)')
 _TOML_NAME = re.compile(r"""(?:^|[\[.{,])\s*("[^"]*"|'[^']*'|[\w-]+)\s*(?=[=.\]])""")
@@ -169,13 +170,13 @@ class _YamlParser:
         self._data = data
         self._out = out
         self._any_tags = any_tags
-        self._next: Any = yaml.CSafeLoader(data).get_event
         self._anchors: dict[str, tuple[Any, int]] = {}      # the tree, or None while it is open
         self._bytes = 0     # of all nodes so far, with aliases expanded
 
     def documents(self) -> list[Entry]:
         roots = []
         try:
+            self._next = event_reader(self._data)
             while not isinstance(event := self._next(), yaml.StreamEndEvent):
                 if isinstance(event, yaml.DocumentStartEvent):
                     self._anchors.clear()

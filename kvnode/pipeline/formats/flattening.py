@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 
 from kvnode.pipeline.collector import Collector
-from kvnode.pipeline.formats.tree import Entry, List, Literal, Map, plain
+from kvnode.pipeline.formats.tree import Entry, List, Literal, Map, item_names, plain
 from kvnode.pipeline.shape import Shape
 
 
@@ -27,10 +27,11 @@ def as_json(tree: Any) -> bytes:
 
 def _add_entries(tree: Map, folder: bytes, depth: int | None, shape: Shape, out: Collector) -> None:
     """`depth` is that of `tree` in its document. It is None for the folders above documents."""
-    for entry in tree.entries.values():
+    names = item_names(len(tree.entries), shape.lists) if isinstance(tree, List) else tree.entries
+    for text, entry in zip(names, tree.entries.values(), strict=True):
         out.file = entry.file
         try:
-            name = entry.name.encode(errors="surrogateescape" if depth is None else "strict")
+            name = text.encode(errors="surrogateescape" if depth is None else "strict")
             _add_entry(entry, folder + name, None if depth is None else depth + 1, shape, out)
         except UnicodeEncodeError:
             out.reject(entry.line, "a \\u escape is not a valid character")
@@ -42,7 +43,7 @@ def _add_entry(entry: Entry, name: bytes, depth: int | None, shape: Shape, out: 
     if isinstance(value, Map):
         depth = 0 if value.is_document else depth
         too_deep = depth is not None and shape.json_depth is not None and depth >= shape.json_depth
-        if too_deep or (isinstance(value, List) and shape.lists != "numbered"):
+        if too_deep or (isinstance(value, List) and shape.lists in (None, "json")):
             value = as_json(value)
         elif value.entries or value.is_document or isinstance(value, List):
             _add_entries(value, name + b"/", depth, shape, out)

@@ -35,6 +35,8 @@ from typing import Any
 
 import yaml
 
+from kvnode.pipeline.formats.yaml_events import event_reader
+
 _PREFIX = "tag:yaml.org,2002:"
 _TRUE = ("y", "Y", "yes", "Yes", "YES", "true", "True", "TRUE", "on", "On", "ON")
 _FALSE = ("n", "N", "no", "No", "NO", "false", "False", "FALSE", "off", "Off", "OFF")
@@ -287,7 +289,7 @@ def documents(
 ) -> Iterator[tuple[int, Any]]:
     """Yields (line, value) for each document, counting lines from 1. Errors: YamlError."""
     try:
-        get: Callable[[], Any] = yaml.CSafeLoader(text).get_event
+        get = event_reader(text)
         while not isinstance(event := get(), yaml.StreamEndEvent):
             if isinstance(event, yaml.DocumentStartEvent):
                 root = get()

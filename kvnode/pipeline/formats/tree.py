@@ -55,6 +55,12 @@ class List(Map):
     __slots__ = ()
 
 
+def item_names(count: int, lists: str | None) -> list[str]:
+    """Returns the names of a list's items in keys. Padded numbers sort as the items do."""
+    width = len(str(count - 1)) if lists == "padded" else 0
+    return [str(number).zfill(width) for number in range(count)]
+
+
 def unquoted(text: str) -> Literal | str:
     """Types a value as YAML 1.2 does. But 0123 stays a string, because parsers disagree on it."""
     if text in _WORDS:
@@ -97,6 +103,8 @@ class Layers:
 
     def __init__(self) -> None:
         self.root = Map()
+        self.replaced: list[tuple[Entry, Entry]] = []
+        """Each entry that is no longer in `root`, with the one that took its place."""
         self._removed: set[tuple[str, ...]] = set()
 
     def add(self, layer: Map) -> None:
@@ -107,6 +115,8 @@ class Layers:
         into.is_document |= layer.is_document
         for name, entry in layer.entries.items():
             old = into.entries.get(name)
+            if old and not (type(old.value) is type(entry.value) is Map):
+                self.replaced.append((old, entry))
             if type(entry.value) is Map:
                 if old is None or type(old.value) is not Map:
                     old = into.entries[name] = entry._replace(value=Map())

@@ -13,7 +13,7 @@ from msgspec import Raw
 from kvnode.pipeline.collector import Collector, Record
 from kvnode.pipeline.formats.documents import parse
 from kvnode.pipeline.formats.flattening import as_json
-from kvnode.pipeline.formats.tree import plain, unquoted
+from kvnode.pipeline.formats.tree import item_names, plain, unquoted
 
 _BRACKETS_DEEP_MAX = 40     # with the depth of its key, a value stays within what an import reads
 
@@ -34,9 +34,10 @@ _Dumper.add_representer(str, _Dumper.represent_text)
 _Dumper.add_representer(Raw, _Dumper.represent_literal)
 
 
-def encode_document(records: Iterable[Record], prefix: bytes, format: str, numbered: bool) -> bytes:
-    """Encodes records whose names form a tree. `numbered` says how they hold lists."""
+def encode_document(records: Iterable[Record], prefix: bytes, format: str, lists: str) -> bytes:
+    """Encodes records whose names form a tree. `lists` says how they hold lists."""
     root: dict[str, Any] = {}
+    numbered = lists != "json"
     for record in records:
         *folders, name = record.key.removeprefix(prefix).decode().split("/")
         parent = root
@@ -44,7 +45,7 @@ def encode_document(records: Iterable[Record], prefix: bytes, format: str, numbe
             parent = parent.setdefault(folder, {})
         parent[name] = record.value.decode() if numbered else _maybe_list(record.value)
     if numbered:
-        root = {name: _with_lists(item) for name, item in root.items()}
+        root = {name: _with_lists(item, lists) for name, item in root.items()}
     if format == "json":
         return msgspec.json.format(msgspec.json.encode(root)) + b"\n"
     return yaml.dump(root, Dumper=_Dumper, allow_unicode=True, encoding="utf-8", sort_keys=False)
@@ -68,11 +69,11 @@ def _depth(tree: Any) -> int:
     return 1 + max(map(_depth, tree.values() if isinstance(tree, dict) else tree), default=0)
 
 
-def _with_lists(tree: Any) -> Any:
+def _with_lists(tree: Any, lists: str) -> Any:
     """Turns each map whose names are 0, 1, and so on into a list."""
     if not isinstance(tree, dict):
         return tree
-    numbers = [*map(str, range(len(tree)))]
+    numbers = item_names(len(tree), lists)
     if tree.keys() == set(numbers):
-        return [_with_lists(tree[number]) for number in numbers]
-    return {name: _with_lists(item) for name, item in tree.items()}
+        return [_with_lists(tree[number], lists) for number in numbers]
+    return {name: _with_lists(item, lists) for name, item in tree.items()}
