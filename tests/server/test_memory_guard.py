@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import asyncio
 import socket
+from contextlib import closing
 
 import pytest
 
 from kvnode._core.gateway.memory_accounts import Accounts, Holder
 from kvnode._core.gateway.native_sockets import NativeSockets
 from kvnode.base.limits import KIB, MIB
-from kvnode.server.gateway.memory import MemoryGuard, ProcessMemory
+from kvnode.server.gateway.memory import FILL_BYTES_PER_SECOND, MemoryGuard, ProcessMemory
+from kvnode.server.gateway.turns import QUIET_SECONDS
 
 LIMIT = 100 * MIB
 
@@ -108,3 +111,19 @@ def test_memory_that_clients_have_left_is_returned() -> None:
     process.connect("honest", 2 * MIB, 2 * MIB)
     process.run(10)
     assert list(process.costs) == ["honest"]
+
+
+def test_a_small_limit_is_checked_often_only_while_libzmq_has_connections() -> None:
+    process = Process()
+    guard = process.guard
+    with socket.socket() as own, closing(asyncio.new_event_loop()) as loop:
+        guard.run(loop)
+        loop.run_until_complete(asyncio.sleep(0))
+        assert guard.planned_seconds == QUIET_SECONDS
+        process.events.append((own.fileno(), True))
+        guard.sockets.poll()
+        guard.hurry()
+        assert guard.planned_seconds * FILL_BYTES_PER_SECOND <= LIMIT
+        process.events.append((own.fileno(), False))
+        guard.sockets.poll()
+    assert guard.pause_seconds() == QUIET_SECONDS

@@ -140,6 +140,11 @@ cdef class NativeSockets:
         self.open = {}
         self.silent = set()
 
+    @property
+    def count(self) -> int:
+        """The number of connections at the last `poll`."""
+        return len(self.open)
+
     cpdef int poll(self) except -1:
         """Handles the monitor's events, and ends the connections for which there is no room."""
         cdef NativeSocket s

@@ -185,6 +185,7 @@ class Gateway:
             self.accounts, limit, self.native.sockets, self.native.discard, self.turns.soon,
             memory.ProcessMemory(spare=limit // 16))
         guard.run(self.loop)
+        self.native.on_connections = guard.hurry
         self.start.heartbeats.keep_beating(f"gateway-{self.start.number}", self.loop.call_later)
         self.turns.every(TICK_SECONDS, self.tick)
 

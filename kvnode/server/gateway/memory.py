@@ -92,7 +92,8 @@ class MemoryGuard:
         self.fine_at = self.evicted_at = self.near_peak_at = 0.0
         self.charged_peak = 0
         self.busy_until = 0.0
-        self.on_busy: Callable[[], object] = lambda: None
+        self.planned_seconds = 0.0      # the pause before the next tick
+        self.schedule: Callable[[], object] = lambda: None
         accounts.measure = self.measure
 
     def run(self, loop: asyncio.AbstractEventLoop) -> None:
@@ -107,23 +108,30 @@ class MemoryGuard:
         def schedule() -> None:
             nonlocal timer
             timer.cancel()
-            timer = loop.call_later(seconds_to_next(self.pause_seconds(), loop), on_timer)
+            self.planned_seconds = self.pause_seconds()
+            timer = loop.call_later(seconds_to_next(self.planned_seconds, loop), on_timer)
 
-        self.on_busy = schedule
+        self.schedule = schedule
 
     def pause_seconds(self) -> float:
         """Return the time between ticks. It is too short for libzmq to fill the free memory."""
         if self.now() < self.busy_until:
             return TICK_SECONDS
+        if not self.sockets.count:
+            return QUIET_SECONDS
         seconds = QUIET_SECONDS
         while seconds * FILL_BYTES_PER_SECOND > self.limit - self.used and seconds > TICK_SECONDS:
             seconds /= 2
         return max(seconds, TICK_SECONDS)
 
+    def hurry(self) -> None:
+        """Bring the next tick forward if the pause has become shorter."""
+        if self.pause_seconds() < self.planned_seconds:
+            self.schedule()
+
     def stay_busy(self) -> None:
-        was_quiet, self.busy_until = self.now() >= self.busy_until, self.now() + BUSY_SECONDS
-        if was_quiet:
-            self.on_busy()
+        self.busy_until = self.now() + BUSY_SECONDS
+        self.hurry()
 
     def measure(self) -> None:
         """Update `exhausted`. This also runs in the middle of long turns, during which libzmq goes

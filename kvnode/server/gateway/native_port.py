@@ -30,7 +30,7 @@ from kvnode.net.router import binding
 from kvnode.net.zmq_library import functions
 from kvnode.server.gateway.native_keys import ZmqKeys
 from kvnode.server.gateway.open_proposals import OWN_OPEN_MAX
-from kvnode.server.gateway.turns import Turns
+from kvnode.server.gateway.turns import Hook, Turns
 
 SWEEP_SECONDS = 1.0
 SILENT_SECONDS = 0.001      # a handshake costs libzmq up to 30 times its size, so look often
@@ -59,6 +59,8 @@ class ZmqServer:
         self.accounts = http2.accounts
         self.sockets = NativeSockets(self.accounts, self.socket_events, keys is not None)
         self.watching_silent = False
+        self.on_connections: Hook = lambda: None
+        """Called soon after a connection has opened, and possibly more often."""
         self.conns = Conns(functions(), self.socket.underlying, self.sockets)
         writers.add(self.conns)
         streams = NativeStreams(http2, self.conns)
@@ -160,6 +162,7 @@ class ZmqServer:
     def watch_silent(self) -> None:
         """Check the connections that have got no message yet, for as long as there are any."""
         self.sockets.check_silent()
+        self.on_connections()
         count = len(self.sockets.silent)
         self.watching_silent = count > 0
         if count:
