@@ -53,6 +53,25 @@ def test_a_large_write_becomes_late_only_without_a_leader(tmp_path: Path) -> Non
             assert client.answer(1).code == Code.OK
 
 
+@pytest.mark.slow(seconds=15)
+def test_a_gateway_that_reads_nobody_keeps_its_large_writers(tmp_path: Path) -> None:
+    """With so little memory, one write of 4 MB stops the reading until it has been replicated."""
+    flags = "--election-timeout=3000", "--memory-limit-bytes=160MiB"
+    with serving(Cluster(tmp_path, 2, *flags)) as cluster:
+        leader, (follower,) = cluster.leader(), cluster.followers()
+        with closing(Binding(leader.endpoint)) as first, closing(Binding(leader.endpoint)) as unread:
+            first.hello()
+            unread.hello()
+            follower.signal_processes(signal.SIGSTOP, "consensus")
+            try:
+                first.request(*((n, Kind.PUT, 0, put(b"k", bytes(10**6))) for n in range(4)))
+                assert first.receive()[0] == Opcode.RECEIVING
+                unread.request((1, Kind.PUT, 0, put(b"k", bytes(300_000))))
+                assert unread.receive()[0] == Opcode.RECEIVING
+            finally:
+                follower.signal_processes(signal.SIGCONT, "consensus")
+
+
 @pytest.mark.slow(seconds=20)
 def test_client_survives_failover_and_reports_a_lost_quorum(
     cluster: Cluster,

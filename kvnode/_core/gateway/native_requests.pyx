@@ -63,6 +63,21 @@ cdef class NativeRequests:
         self.max_request = max_request_bytes
         self.leader = leader
 
+    def reassure_writers(self) -> None:
+        """Sends RECEIVING to the clients with large requests, whether read or not.
+
+        Call it while no PING is read. They would take the silence for a dead member, and resend.
+        """
+        cdef Conns t = self.conns
+        cdef NativeSocket s
+        if not self.leader():
+            return
+        for c in t.conns:
+            if c.used and c.accepted:
+                s = t.socket_of[c.number]
+                if <int64_t> (c.inflight + c.long_in.n) + s.read - s.delivered >= COSTLY_BYTES:
+                    t.send_plain(c, OP_RECEIVING, b"")
+
     def drain(self, uint64_t now_us, int most=4096, int64_t pending_max=INT64_MAX) -> int:
         """Processes up to `most` messages, or about DRAIN_BYTES, and returns their number.
 

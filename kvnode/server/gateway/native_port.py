@@ -141,6 +141,8 @@ class ZmqServer:
 
     def sweep(self) -> None:
         self.sockets.recount()
+        if self.overloaded:
+            self.messages.reassure_writers()
         self.on_monitor()
 
     def on_monitor(self) -> None:
