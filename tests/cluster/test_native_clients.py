@@ -6,7 +6,7 @@ import os
 import signal
 import time
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
@@ -54,12 +54,29 @@ def test_a_large_write_becomes_late_only_without_a_leader(tmp_path: Path) -> Non
 
 
 @pytest.mark.slow(seconds=15)
+def test_writes_that_are_large_together_do_not_become_late(tmp_path: Path) -> None:
+    with serving(Cluster(tmp_path, 2, "--election-timeout=3000")) as cluster, ExitStack() as stack:
+        leader, (follower,) = cluster.leader(), cluster.followers()
+        clients = [stack.enter_context(closing(Binding(leader.endpoint))) for _ in range(3)]
+        for client in clients:
+            client.hello()
+        follower.signal_processes(signal.SIGSTOP, "consensus")
+        stack.callback(follower.signal_processes, signal.SIGCONT, "consensus")
+        responses = Opcode.PONG, Opcode.RECEIVING, Opcode.PONG
+        for client, size, response in zip(clients, (150_000, 150_000, 10), responses, strict=True):
+            client.request((1, Kind.PUT, 0, put(b"k", bytes(size))))
+            client.send(Opcode.PING)
+            assert client.receive()[0] == response
+
+
+@pytest.mark.slow(seconds=15)
 def test_a_gateway_that_reads_nobody_keeps_its_large_writers(tmp_path: Path) -> None:
     """With so little memory, one write of 4 MB stops the reading until it has been replicated."""
     flags = "--election-timeout=3000", "--memory-limit-bytes=160MiB"
     with serving(Cluster(tmp_path, 2, *flags)) as cluster:
         leader, (follower,) = cluster.leader(), cluster.followers()
-        with closing(Binding(leader.endpoint)) as first, closing(Binding(leader.endpoint)) as unread:
+        with (closing(Binding(leader.endpoint)) as first,
+              closing(Binding(leader.endpoint)) as unread):
             first.hello()
             unread.hello()
             follower.signal_processes(signal.SIGSTOP, "consensus")

@@ -33,6 +33,7 @@ cdef enum:
     RECEIVING_US = 100000      # the shortest time between two RECEIVING messages
     SPARED_BYTES = 65536       # this much of a long message is collected even without free memory
     COSTLY_BYTES = 262144      # open requests of this size are too costly to resend on a guess
+    CHEAP_BYTES = 1024         # a client with less may resend it, whatever the others have open
 
 
 cdef bytes error_for_req():
@@ -45,7 +46,8 @@ cdef bytes error_for_req():
 cdef class NativeRequests:
     """Turns the messages on the socket of `conns` into requests.
 
-    `leader()` returns 0 unless this member works and has a leader.
+    `leader()` returns 0 unless this member works and has a leader. `is_moving()` returns whether
+    the open writes have made progress lately.
     """
 
     cdef:
@@ -53,29 +55,38 @@ cdef class NativeRequests:
         Proposer proposer
         NativeStreams streams
         uint64_t max_request
-        object leader
+        object leader, is_moving
 
     def __cinit__(self, Conns conns not None, NativeStreams streams not None,
-                  Proposer proposer not None, *, max_request_bytes, leader):
+                  Proposer proposer not None, *, max_request_bytes, leader, is_moving):
         self.conns = conns
         self.streams = streams
         self.proposer = proposer
         self.max_request = max_request_bytes
         self.leader = leader
+        self.is_moving = is_moving
+
+    cdef bint should_wait(self, int64_t size) except -1:
+        """Returns whether a client should not resend its `size` bytes of pending requests.
+
+        They may be crossing a slow link between members, where copies would only add to the queue.
+        """
+        if size < CHEAP_BYTES or not self.leader():
+            return False
+        return size >= COSTLY_BYTES or (
+            self.proposer.held_bytes() >= COSTLY_BYTES and self.is_moving())
 
     def reassure_writers(self) -> None:
-        """Sends RECEIVING to the clients with large requests, whether read or not.
+        """Sends RECEIVING to the clients that should wait, whether their requests are read or not.
 
         Call it while no PING is read. They would take the silence for a dead member, and resend.
         """
         cdef Conns t = self.conns
         cdef NativeSocket s
-        if not self.leader():
-            return
         for c in t.conns:
             if c.used and c.accepted:
                 s = t.socket_of[c.number]
-                if <int64_t> (c.inflight + c.long_in.n) + s.read - s.delivered >= COSTLY_BYTES:
+                if self.should_wait(<int64_t> (c.inflight + c.long_in.n) + s.read - s.delivered):
                     t.send_plain(c, OP_RECEIVING, b"")
 
     def drain(self, uint64_t now_us, int most=4096, int64_t pending_max=INT64_MAX) -> int:
@@ -164,8 +175,7 @@ cdef class NativeRequests:
         elif h.opcode == OP_PIECE:
             self.on_piece(c, h.count, p, n)
         elif h.opcode == OP_PING:
-            if c.inflight >= COSTLY_BYTES and self.leader():
-                # They may be crossing a slow link between members. PONGs would make them late.
+            if self.should_wait(c.inflight):     # PONGs would make its requests late
                 t.send_plain(c, OP_RECEIVING, b"")
             elif not c.blocked:                  # a PONG must not overtake responses
                 t.send_plain(c, OP_PONG, p[:n])

@@ -154,7 +154,7 @@ class Gateway:
         self.native = ZmqServer(
             start.listeners, turns, self.pump, writers, proposer, http2, config.max_request_bytes,
             ZmqKeys(config.zmq_key_file, config.zmq_allowed_keys_file)
-            if config.zmq_key_file else None, cluster.leader,
+            if config.zmq_key_file else None, cluster.leader, self.proposals.is_moving,
         )
         self.admin = ZmqAdmin(
             self.native.conns, member, self.keep_alives.calls, admission, accounts, batch_max

@@ -43,7 +43,7 @@ class ZmqServer:
     def __init__(
         self, listeners: dict[str, int], turns: Turns, pump: Callable[[], None],
         writers: ResponseWriters, proposer: Proposer, http2: Http2, max_request_bytes: int,
-        keys: ZmqKeys | None, leader: Callable[[], int],
+        keys: ZmqKeys | None, leader: Callable[[], int], is_moving: Callable[[], bool],
     ) -> None:
         """`listeners` maps URLs to descriptors. `pump` runs a turn without reading this socket.
         Native streams are local calls of `http2`. Without `keys`, any client may connect."""
@@ -66,7 +66,8 @@ class ZmqServer:
         streams = NativeStreams(http2, self.conns)
         writers.add(streams)
         self.messages = NativeRequests(
-            self.conns, streams, proposer, max_request_bytes=max_request_bytes, leader=leader
+            self.conns, streams, proposer, max_request_bytes=max_request_bytes, leader=leader,
+            is_moving=is_moving,
         )
         turns.on_serving.append(self.serve)
         turns.on_drain.append(self.leave)

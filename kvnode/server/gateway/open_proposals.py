@@ -44,6 +44,7 @@ FULL_SECONDS = 0.2
 REPEAT_SECONDS = 2.0
 REPEAT_SECONDS_MAX = 8.0   # once the window is full, a lost proposal blocks all later ones
 STUCK_SECONDS = 1.0
+MOVING_SECONDS = 10.0      # with no result for this long, clients had better try another member
 
 
 @dataclass(slots=True)
@@ -95,6 +96,10 @@ class OpenProposals:
         """Handle a RESULTS frame from the applier."""
         self.progress_at = self.turns.loop.time()
         self.proposer.on_results(results, self.last_resent)
+
+    def is_moving(self) -> bool:
+        """Return whether a result has arrived lately, or the wait for one has just begun."""
+        return self.turns.loop.time() - self.progress_at < MOVING_SECONDS
 
     def forget_finished(self) -> None:
         for number in self.proposer.take_finished():
