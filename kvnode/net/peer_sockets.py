@@ -14,8 +14,8 @@ Invariants:
      it still holds. Both bounds are above Raft's window, so a slow link drops no entry.
   4. A peer URL comes from the log, so it must never stop this member. A URL that can't be used
      is logged and skipped. libzmq gets no host names, because its thread would block in DNS.
-  5. A member that lags can respond to members that were added meanwhile, because each PING has its
-     sender's URLs. Otherwise it could never catch up while one of those is the leader.
+  5. A member that lags can respond to members that were added or moved meanwhile, because each PING
+     has its sender's URLs. Otherwise it could never catch up while one of those is the leader.
      Such a newcomer is forgotten when its PINGs stop, so made-up ones don't keep the slots.
   6. A connection that moves PART_BYTES in DEAD_MS stays open. libzmq sees life only in complete
      parts of a message, so a large payload is sent in parts.
@@ -83,6 +83,7 @@ class _PeerSockets:
         self.rounds = 0        # calls of `ping` while the peer was not connected
         self._endpoints = endpoints
         self._dialed: dict[str, str] = {}     # the current endpoint of each named URL
+        self._open: set[bytes] = set()        # the endpoints with an established connection
         self.urgent = SocketIO(library, self._socket(context))
         self.bulk = SocketIO(library, self._socket(context))
         self.urgent.series = self.bulk.series = self.series = meters.peer_series(member)
@@ -151,8 +152,14 @@ class _PeerSockets:
             (event,) = _EVENT.unpack_from(parts[0])
             if event == zmq.EVENT_HANDSHAKE_SUCCEEDED:
                 self.lost_us = 0
+                self._open.add(parts[1])
                 self._set_reached(True)
-            elif self.reached:
+                continue
+            self._open.discard(parts[1])
+            if 0 < len(self._open) < len(self.urls):
+                continue                # another URL still works
+            self._open.clear()          # `dial` closes a connection without an event
+            if self.reached:
                 metrics.PEER_DISCONNECTS.add(1, self.series)
                 self._set_reached(False)
                 self.lost_us = monotonic_us()
@@ -163,7 +170,7 @@ class _PeerSockets:
         return refused
 
     def _set_reached(self, reached: bool) -> None:
-        self.reached = reached      # the urgent connection is established
+        self.reached = reached      # an urgent connection is established
         metrics.PEER_ACTIVE.set(reached, self.series)
 
     def close(self) -> None:
@@ -247,9 +254,9 @@ class PeerNet(PeerLinks):
 
     def set_members(self, urls: Mapping[int, Sequence[str]]) -> None:
         """Connects to these peer URLs, by member id, and disconnects from former members."""
-        self._urls = urls
         self._newcomers = {m: u for m, u in self._newcomers.items()
-                           if m not in urls and m not in self._senders.removed}
+                           if urls.get(m) == self._urls.get(m) and m not in self._senders.removed}
+        self._urls = urls
         wanted = {m: tuple(u) for m, u in {**urls, **self._newcomers}.items()
                   if m != self.member and u}
         for member in [m for m, s in self._peers.items() if wanted.get(m) != s.urls]:
@@ -346,16 +353,25 @@ class PeerNet(PeerLinks):
             self.set_members(self._urls)
 
     def on_ping(self, frame: Incoming) -> None:
-        """Echoes a PING, and connects to its sender if that is unknown (invariant 5)."""
+        """Echoes a PING, and connects to its sender if that is new or has moved (invariant 5)."""
         ping = Ping.decode(frame.payload)
         self._missed_pings.pop(frame.sender, None)
-        if frame.sender not in self._peers and len(self._peers) < MEMBERS_MAX:
+        if frame.sender not in (*self._newcomers, *self.reached()):
             for row in decode_members(ping.table):
-                if row.id == frame.sender and row.peer_urls:
-                    self._newcomers[row.id] = row.peer_urls
+                if row.id == frame.sender and (urls := self._urls_to_try(row)):
+                    self._newcomers[row.id] = urls
                     self.set_members(self._urls)
                     break
         self.send(frame.sender, PeerFrame.PONG, Ping(ping.sent_us).encode(), urgent=True)
+
+    def _urls_to_try(self, sender: Member) -> tuple[str, ...]:
+        """Returns the URLs for the sender of a PING, or () if the PING changes nothing."""
+        if sender.id not in self._peers:
+            return sender.peer_urls if len(self._peers) < MEMBERS_MAX else ()
+        # The table's URLs stay, because the sender may be the one that lags.
+        taken = {url for urls in self._urls.values() for url in urls}
+        new = [url for url in sender.peer_urls if url not in taken]
+        return (*self._urls[sender.id], *new) if new else ()
 
     def on_pong(self, frame: Incoming) -> None:
         """Records a round-trip time."""

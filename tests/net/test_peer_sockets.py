@@ -319,3 +319,33 @@ def test_broken_connection_to_a_listening_peer_is_not_reported_as_gone() -> None
     assert not net.gone
     net.close()
     listener.close()
+
+
+def test_a_member_that_lags_finds_one_that_has_moved(
+    pair: tuple[PeerNet, PeerNet, dict[int, list[str]]],
+) -> None:
+    one, two, urls = pair
+    one.set_members({1: urls[1], 2: ["http://127.0.0.1:1"]})
+
+    def has_found() -> bool:
+        two.receive()
+        two.ping()
+        for frame in one.receive():
+            one.on_ping(frame)
+        return one.reached() == [2]
+
+    wait_until("the connection", has_found)
+
+
+def test_a_member_stays_reached_while_one_of_its_urls_works(
+    pair: tuple[PeerNet, PeerNet, dict[int, list[str]]],
+) -> None:
+    """Raft talks only to members that are reached (server/consensus/starts)."""
+    one, _, urls = pair
+    with socket.create_server(("127.0.0.1", 0)) as broken:
+        broken.settimeout(SECONDS_MAX)
+        one.set_members({2: [*urls[2], f"http://127.0.0.1:{broken.getsockname()[1]}"]})
+        wait_until("the connection", lambda: not one.receive() and one.reached() == [2])
+        for _ in range(6):
+            broken.accept()[0].close()
+            assert not one.receive() and one.reached() == [2] and not one.gone
