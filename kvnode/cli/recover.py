@@ -46,7 +46,8 @@ def recover(args: Args) -> None:
         ids = ", ".join(f"{s.path} is member {s.member:x} of cluster {s.cluster:x}" for s in usable)
         raise Fault(f"these are not different members of one cluster: {ids}", EXIT_ARGS)
     voters = best.voters or (best.member,)
-    here = present.intersection(voters)
+    old = [s for s in usable if s.is_old_copy(usable)]
+    here = present.intersection(voters) - {s.member for s in old}
     is_quorum = len(here) > len(voters) // 2
     if is_quorum and not args.force:
         raise Fault(
@@ -60,6 +61,9 @@ def recover(args: Args) -> None:
             f"{s.path}: member {s.member:x} ({s.name}), log ends at entry {s.last_index} "
             f"of term {s.last_term}, known committed {s.commit}: {mark}"
         )
+    for s in old:
+        write_line(f"{s.path} is an older copy: it may lack writes that member {s.member:x} has "
+                   "acknowledged, so that member counts as absent.")
     absent = [f"{member:x}" for member in voters if member not in here]
     write_line(f"\nAbsent: {len(absent)} of {len(voters)} voters ({', '.join(absent) or 'none'}).")
     write_line("Lost: no acknowledged write, because these members are a quorum." if is_quorum else

@@ -40,6 +40,8 @@ from kvnode._core.raft.types import ENTRY_CONFIGURATION
 from kvnode.base.errors import CallerError
 from kvnode.base.ids import MemberID
 from kvnode.base.limits import MIB
+from kvnode.net.peer_frames import Started, incarnation_after
+from kvnode.server.consensus.starts import StartFiles
 from kvnode.server.data_directory import lock_log, log_folder, open_data_dir, refuse_etcd_dir
 from kvnode.server.identity import fence
 from kvnode.server.process import Layout
@@ -86,6 +88,13 @@ class Survivor(NamedTuple):
     last_index: int
     commit: int
     voters: tuple[int, ...]
+    starts: bytes
+    known_starts: dict[int, int]
+
+    def is_old_copy(self, others: Iterable[Survivor]) -> bool:
+        """Returns whether one of the others knows of a start that this directory lacks."""
+        own = Started(incarnation_after(self.starts), False, self.starts)
+        return not all(own.includes(other.known_starts.get(self.member, 0)) for other in others)
 
 
 @contextmanager
@@ -129,7 +138,8 @@ def read_survivor(path: str) -> Survivor:
     """Reads a stopped member's directory. Errors: KvnodeError if it can't be used."""
     try:
         with stopped_log(path) as wal:
-            raw = json.loads(Path(Layout(path, "").identity).read_text())
+            layout = Layout(path, "")
+            raw = json.loads(Path(layout.identity).read_text())
             name, member, cluster = raw["name"], int(raw["member"], 16), int(raw["cluster"], 16)
             if raw.get("fenced"):
                 raise CallerError(f"it is fenced: {raw['fenced']}; {_USE_SNAPSHOT}")
@@ -139,7 +149,8 @@ def read_survivor(path: str) -> Survivor:
             last_term = wal.term(wal.last_index) or wal.state.snapshot_term
             voters = decode_configuration(wal.state.configuration).all_voters()
             return Survivor(
-                path, name, member, cluster, last_term, wal.last_index, wal.state.commit, voters)
+                path, name, member, cluster, last_term, wal.last_index, wal.state.commit, voters,
+                bytes.fromhex(raw["starts"]), StartFiles(layout).load())
     except (OSError, KeyError, ValueError) as error:
         raise CallerError(f"it is not a member's data directory ({error})") from None
 
