@@ -177,7 +177,8 @@ def _refuse_if_started(
             f"member {member:x} has already been bootstrapped, but {config.data_dir} is empty, so "
             "its votes and acknowledged writes are missing. Restore its former directory, or run "
             f"`kvnode member remove {member:x}`, `kvnode member add {name} --peer-urls={urls}`, "
-            "and start with --initial-cluster-state existing"
+            "and start with --initial-cluster-state existing. To found a new cluster instead, give "
+            "all members another --initial-cluster-token"
         )
 
 

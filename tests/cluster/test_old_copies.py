@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shutil
 import signal
+import subprocess
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -17,7 +18,7 @@ from kvnode.server.process import Layout
 from tests.support.cluster import Cluster
 from tests.support.linear import wait_until
 from tests.support.membership import remove
-from tests.support.node import Node
+from tests.support.node import CLI, Node
 
 OLD = "is an older copy: it was started"
 
@@ -154,6 +155,46 @@ def test_a_copy_that_only_the_leader_can_expose_stays_refused(
     assert old.wait_end() == 1
     cluster.kill()
     refuse(old, "is fenced: this member acknowledged entry", other)
+
+
+@pytest.mark.slow(seconds=20)
+def test_recover_does_not_count_an_old_copy_for_a_quorum(cluster: Cluster, tmp_path: Path) -> None:
+    _, b, c = cluster.nodes
+    copy = copy_of(c, tmp_path / "copy")
+    c.start()
+    ident = str(cluster.status(c).header.member_id)
+    wait_until("b knows of the start", lambda: cluster.starts(b).get(ident) == 2)
+    b.stop()
+    put(c, b"new")
+    printed = subprocess.check_output(
+        [*CLI, "recover", copy, b.data_dir, "--yes", "--force"], text=True, env=b.env, timeout=60)
+    assert f"{copy} is an older copy" in printed
+    assert "Lost: any writes that they acknowledged" in printed
+
+
+@pytest.mark.slow(seconds=20)
+def test_a_directory_of_an_earlier_cluster_fences_only_itself(
+    cluster: Cluster, tmp_path: Path
+) -> None:
+    """The cluster is founded again with the same flags, so it has the same ids."""
+    a, b, c = cluster.nodes
+
+    def all_know_each_other() -> bool:
+        return all(list(cluster.starts(node).values()) == [1] * 3 for node in cluster.nodes)
+
+    wait_until("the starts are known", all_know_each_other)
+    copy = copy_of(c, tmp_path / "copy")
+    cluster.kill()
+    for node in cluster.nodes:
+        shutil.rmtree(node.data_dir)
+    cluster.start()
+    wait_until("the starts are known", all_know_each_other)
+    c.stop()
+    put_back(c, copy)
+    c.argv += ["--heartbeat-interval", "2000", "--election-timeout", "20000"]   # it speaks last
+    refuse(c, OLD)
+    put(a, b"new")
+    assert get(b) == b"new"
 
 
 @pytest.mark.slow(seconds=20)

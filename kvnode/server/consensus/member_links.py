@@ -1,7 +1,7 @@
 """Connections to the other members, and the dispatch of their frames to registered handlers.
 
 The peer sockets (net/peer_sockets) are created only when the cluster gets a second member,
-unless other nodes may ask to join (--auto-join).
+unless other nodes may ask to join (--auto-join), or removed members may return.
 
 A handler decodes and checks its frame before it changes anything. If it raises PeerError, the frame
 is reported and dropped. Any other exception is a broken invariant, and ends the process.

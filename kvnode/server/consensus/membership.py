@@ -182,7 +182,13 @@ class Membership:
             self.end(older_copy_text(own.id, self.start.incarnation, own.starts), EXIT_FATAL)
 
     def connect(self) -> None:
-        """Update the peer sockets to match the table."""
+        """Update the peer sockets to match the table.
+
+        After a recovery, this waits until the table shows who was removed. Those members may have
+        a leader of their own. The port then stays open, so that they learn of their removal.
+        """
+        if self.node.configuration.members() == (self.start.member,) and self.table_lags():
+            return
         table = self.table.members
         # A member that a joint change removes from the table votes until the joint phase ends.
         removed = self.table.removed - {*self.node.configuration.members()}
@@ -190,9 +196,13 @@ class Membership:
             self.starts.known.pop(member, None)
         self.starts.learn({m.id: m.starts for m in table.values()})
         urls = {m.id: m.peer_urls for m in table.values()}
-        self.members.set_members(urls, listen=self.start.config.auto_join)
+        self.members.set_members(urls, listen=self.start.config.auto_join or bool(removed))
         if self.members.net is not None:
             self.members.net.set_known(removed, self.starts.known, self.table.format)
+
+    def table_lags(self) -> bool:
+        """Return whether Raft's configuration has a change that the table does not have yet."""
+        return self.node.configuration_index > self.table_index
 
     def send_table(self, peer: Peer) -> None:
         members = Members(self.table_index, self.table.encode())
@@ -211,6 +221,11 @@ class Membership:
         """Stop, because another member reports that this one no longer belongs to the cluster."""
         if frame.route:     # a real refusal returns on the connection that this member opened
             raise PeerError("it refuses a frame that this member has not sent")
+        if frame.sender not in self.node.configuration.members() and self.table_lags():
+            return          # It may have been removed itself. Otherwise it will refuse again.
+        if frame.kind == PeerFrame.OLD_COPY and frame.sender in self.members.admitted:
+            raise PeerError("it has recorded this start, but now calls it an older copy: check "
+                            "whether its data directory was replaced")
         self.end(frame.payload[:300].decode(errors="replace"), status)
 
     def end(self, why: str, status: int = EXIT_REMOVED) -> None:
@@ -313,7 +328,7 @@ class Membership:
         if not self.leads():
             return bool(node.leader) and self.forward(request, node.leader)
         uncommitted = node.pending_configuration_index > node.log.committed
-        if uncommitted or node.configuration_index > self.table_index or self.in_log:
+        if uncommitted or self.table_lags() or self.in_log:
             return False   # invariant 1
         code = self.try_change(request)
         if code is not None and code != Code.OK:

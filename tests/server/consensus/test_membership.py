@@ -7,13 +7,19 @@ from types import SimpleNamespace
 from typing import Any
 from unittest.mock import Mock
 
+import pytest
+
+from kvnode._core.net.peer_header import Incoming
 from kvnode._core.raft.configuration import Configuration
 from kvnode.base.config import Config
+from kvnode.base.errors import PeerError
 from kvnode.base.ids import MemberID
 from kvnode.net.frames import Members
 from kvnode.net.members import Member
+from kvnode.net.peer_frames import PeerFrame
 from kvnode.server.consensus.membership import Membership
 from kvnode.server.consensus.starts import Starts
+from kvnode.server.process import Founder
 from kvnode.state.members import MemberTable
 
 IDS = tuple(map(MemberID, (1, 2, 3)))
@@ -45,3 +51,45 @@ def test_start_count_of_a_leaving_member_is_kept_until_the_joint_change_ends() -
         (frozenset(), {1: 10, 2: 20, 3: 30}),
         (frozenset({3}), {1: 10, 2: 20}),
     ]
+
+
+def restarted(*configuration: int) -> Any:
+    """Returns the membership of founder 3 before its applier has reported a table."""
+    links = Mock(handlers={}, admitted=set())
+    node = Mock(configuration=Configuration(tuple(map(MemberID, configuration))),
+                configuration_index=7)
+    start = Mock(config=Config(), member=3, founders=[Founder(id, "", ()) for id in IDS])
+    return Membership(start, Mock(), node, Mock(), [], links, Mock(known={}), Mock())
+
+
+def refuse(membership: Any, sender: int, kind: PeerFrame) -> None:
+    membership.members.handlers[kind](Incoming(sender, kind, b"why", b""))
+
+
+def test_a_recovered_member_connects_only_when_it_knows_whom_it_has_removed() -> None:
+    """The old members may have a leader of their own, whose entries must not reach this log."""
+    membership = restarted(3)
+    membership.connect()
+    membership.members.set_members.assert_not_called()
+    table = MemberTable.of([Member(3, "", ())])._replace(removed=frozenset(IDS[:2]))
+    membership.on_table(Members(7, table.encode()).encode())
+    membership.members.set_members.assert_called_once_with({3: ()}, listen=True)
+
+
+@pytest.mark.parametrize("kind", [PeerFrame.REMOVED, PeerFrame.OLD_COPY])
+def test_a_former_member_cannot_fence_a_member_that_replays_its_log(kind: PeerFrame) -> None:
+    membership = restarted(3, 4)
+    refuse(membership, 1, kind)
+    assert not membership.ending
+    refuse(membership, 4, kind)
+    assert membership.ending
+
+
+def test_a_member_that_has_recorded_this_start_cannot_call_it_a_copy() -> None:
+    membership = restarted(*IDS)
+    membership.members.admitted.add(1)
+    with pytest.raises(PeerError, match="has recorded this start"):
+        refuse(membership, 1, PeerFrame.OLD_COPY)
+    assert not membership.ending
+    refuse(membership, 1, PeerFrame.REMOVED)
+    assert membership.ending
