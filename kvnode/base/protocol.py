@@ -12,7 +12,7 @@ therefore needs a new opcode or kind, which an older receiver refuses.
 from __future__ import annotations
 
 import struct
-from enum import IntEnum, IntFlag
+from enum import IntEnum, IntFlag, unique
 from typing import NamedTuple
 
 from kvnode.base.codes import Kind
@@ -189,6 +189,7 @@ BODIES: dict[Kind, Body] = {
 }
 
 
+@unique
 class Limit(IntEnum):
     """Fixed numbers of the protocol."""
 
@@ -198,18 +199,18 @@ class Limit(IntEnum):
     HELLO_MS = 5_000
     SILENT_MS = 60_000
     CREDIT_BYTES = 64 << 20
-    HELLO_BYTES = 16 << 10
     PING_BYTES = 1024
 
 
 LIMITS = {
     Limit.PART_BYTES: "largest body of one response in a stream",
-    Limit.PIECE_BYTES: "a longer message is sent in pieces of this size",
+    Limit.PIECE_BYTES: (
+        "a longer message is sent in pieces of this size; also the most that a client may send "
+        "before HELLO_OK"),
     Limit.HEARTBEAT_MS: "the value of heartbeat_ms in HelloOk",
     Limit.HELLO_MS: "a connection is closed if no HELLO arrives within this time",
     Limit.SILENT_MS: "a connection is closed after this much silence, unless a response is due",
     Limit.CREDIT_BYTES: "credit_bytes in HelloOk, unless the node has less memory for a client",
-    Limit.HELLO_BYTES: "most that a client may send before HELLO_OK, and the largest HELLO",
     Limit.PING_BYTES: "largest body of a PING",
 }
 

@@ -20,8 +20,8 @@ def test_any_bytes_are_decoded_or_refused(kind: type[Payload]) -> None:
     with pytest.raises(DecodeError):
         kind.decode(b"\1")
     rng, accepted = random.Random(1), 0
-    for size in [*range(50)] * 30:
-        words = [rng.choice((0, 1, 2, 2**64 - 1)).to_bytes(8, "little") for _ in range(7)]
+    for size in [*range(64)] * 30:
+        words = [rng.choice((0, 1, 2, 2**64 - 1)).to_bytes(8, "little") for _ in range(8)]
         try:
             payload = kind.decode(b"".join(words)[:size])
         except DecodeError:

@@ -45,7 +45,6 @@ cdef enum:
     HELLO_MS = 5000
     SILENT_MS = 60000
     CREDIT_BYTES = 67108864
-    HELLO_BYTES = 16384
     PING_BYTES = 1024
 
 cdef packed struct Header:

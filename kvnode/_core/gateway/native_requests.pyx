@@ -14,7 +14,7 @@ from libc.stdint cimport INT64_MAX, int64_t, uint8_t, uint32_t, uint64_t
 from kvnode._core.bytes.buf cimport kv_buf, kv_buf_free, kv_buf_init, kv_load_u32, kv_put_bytes
 from kvnode._core.codec.native cimport (
     HEADER_BYTES, ITEM_BYTES, OP_CANCEL, OP_GOODBYE, OP_HELLO, OP_PING, OP_PONG, OP_REQUESTS,
-    HELLO_BYTES, PING_BYTES, OP_ERROR, OP_TAKEN, OP_UNKNOWN, OP_PIECE, OP_RECEIVING, Header, Item,
+    PIECE_BYTES, PING_BYTES, OP_ERROR, OP_TAKEN, OP_UNKNOWN, OP_PIECE, OP_RECEIVING, Header, Item,
     read_header, write_header,
 )
 from kvnode._core.gateway.native_connections cimport Conn, Conns, event_cost
@@ -162,7 +162,7 @@ cdef class NativeRequests:
                           b"whose first bytes are KVN1")
         p += HEADER_BYTES
         n -= HEADER_BYTES
-        if h.opcode == OP_HELLO and n > HELLO_BYTES or h.opcode == OP_PING and n > PING_BYTES:
+        if h.opcode == OP_HELLO and n > PIECE_BYTES or h.opcode == OP_PING and n > PING_BYTES:
             t.fail(c, CODE_MALFORMED, b"a HELLO or PING is too large")
         elif h.opcode == OP_HELLO and t.accounts.exhausted:
             t.fail(c, CODE_TOO_MANY_REQUESTS, b"the gateway is out of memory")

@@ -9,13 +9,13 @@ server/gateway/native_port.
 Invariants:
   1. A descriptor is used only right after `poll`. libzmq reports a connection's end before it
      closes the descriptor, so the number can't belong to one of this thread's files by then.
-  2. A connection is ended if it sends more than HELLO_BYTES before it gets a message, or if twice
+  2. A connection is ended if it sends more than PIECE_BYTES before it gets a message, or if twice
      its credit is undelivered.
   3. A closed connection's last messages carry a descriptor that may have a new owner. So only the
      kernel's counts can lift a limit.
 """
 
-from kvnode._core.codec.native cimport CREDIT_BYTES, HELLO_BYTES, HELLO_MS
+from kvnode._core.codec.native cimport CREDIT_BYTES, HELLO_MS, PIECE_BYTES
 from kvnode._core.shared.meters cimport meter_now_ns
 
 from kvnode._core.shared import metrics
@@ -101,7 +101,7 @@ cdef class NativeSocket:
         if self.delivered and self in silent and kv_tcp_written(self.fd) - self.answered_req > (
                 CURVE_HANDSHAKE_BYTES if self.table.encrypted else PLAIN_HANDSHAKE_BYTES):
             silent.remove(self)
-        if held > UNDELIVERED_MAX or self.read > HELLO_BYTES and self in silent:
+        if held > UNDELIVERED_MAX or self.read > PIECE_BYTES and self in silent:
             metrics.CLIENTS_ENDED.add()
             log.warning("a native client was disconnected: it sent %s", "more than its credit"
                         if self not in silent else "too much before its HELLO was accepted")
