@@ -116,7 +116,7 @@ def test_client_survives_failover_and_reports_a_lost_quorum(
             time.sleep(0.05)
         message = r"nothing was changed.*this member sees no leader"
         with pytest.raises(UnavailableError, match=message):
-            client.get("k", timeout=2)
+            client.get("k")
         with pytest.raises((UnavailableError, UncertainError)):
             client.put("k", "3", timeout=0.5)
         assert client.get("k", serializable=True).value == b"2"

@@ -104,7 +104,9 @@ def test_every_rpc(pair: tuple[Server, Server], name: str) -> None:
         if "reflection" in path or "kvnodepb" in path:      # etcd has none of these
             # Publish accepts larger messages, so it gets as far as their content.
             refusal = "INVALID_ARGUMENT" if path.endswith("/Publish") else "RESOURCE_EXHAUSTED"
-            assert got in ("INTERNAL", refusal, "OK"), path
+            # Sessions/End may take the bytes for the name of a user, who does not exist.
+            valid = "FAILED_PRECONDITION" if path.endswith("/End") else "OK"
+            assert got in ("INTERNAL", refusal, valid, "OK"), path
         elif got != (expected := theirs.status(path, BODIES[name])):
             differ[path] = (got, expected)
     assert differ == {}
