@@ -240,6 +240,7 @@ class Faults:
             member.disk, member.database = image
             member.history = history
             for _ in range(2 * self.world.between(0, 3)):   # starts that reached nobody
+                member.starts += 1      # or this start would have the original's last number
                 member.add_start()
             member.folder.empty()
             member.stale = True
