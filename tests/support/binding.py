@@ -78,6 +78,12 @@ class Binding:
         assert magic == b"KVN1"
         return opcode, count, message[MESSAGE.size :]
 
+    def next_reply(self) -> tuple[int, int, bytes]:
+        """Like `receive`, but skips RECEIVING, which a busy gateway may send at any time."""
+        while (message := self.receive())[0] == RECEIVING:
+            pass
+        return message
+
     def hello(self, session: int = 0, want: bool = False, **who: str) -> kvnodepb.HelloOk:
         """Sends HELLO and adopts the session in the response."""
         said = kvnodepb.Hello(
@@ -97,14 +103,14 @@ class Binding:
 
     def error(self) -> tuple[int, bytes]:
         """Returns the code and text of the next message, which must be an ERROR."""
-        opcode, _, body = self.receive()
+        opcode, _, body = self.next_reply()
         assert opcode == ERROR, (opcode, body)
         return int.from_bytes(body[:4], "little"), body[4:]
 
     def answer(self, number: int) -> Response:
         """Waits for the next response to the request with this id."""
         while not self.answers[number]:
-            opcode, count, body = self.receive()
+            opcode, count, body = self.next_reply()
             assert opcode == RESPONSES, (opcode, body)
             for _ in range(count):
                 found, size, code, state, _, _ = RESPONSE.unpack_from(body)
