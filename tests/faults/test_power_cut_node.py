@@ -2,8 +2,8 @@
 
 In each round, a node on a loop-mounted ext4 (cut_disk) serves writers and long reads. The harness
 forces early writeback of random database pages, especially the meta pages. At a random moment the
-disk drops all unsynced data, every process is killed, and the disk is remounted. `KINDS` lists the
-situations in which the power is cut.
+disk keeps only random sectors of the unsynced data, every process is killed, and the disk is
+remounted. `KINDS` lists the situations in which the power is cut.
 
 The node is then restarted and compared with its earlier responses (cut_load). Some rounds also run
 `kvnode verify`, and replay the log up to an index whose state hash was read before the cut.
@@ -59,6 +59,11 @@ opening   the applier was killed before it had opened the database
 defrag    a new generation is being built, or has just been switched to
 """
 KINDS_AT_POINTS = ("crashed", "stopped")
+MISSING_SYNCS = {      # the arguments of `without_sync`
+    "no sync of the database": ("/data.mdb", False),
+    "no sync of the log": ("/wal/", False),
+    "the log stays in the device's cache": ("/wal/", True),
+}
 EARLY_CUT = {"KVNODE_TEST_EARLY_CUT": "1"}
 
 
@@ -248,7 +253,7 @@ class Bench:
                 raise Wrong(str(error)) from None
 
     def cut(self, kind: str) -> None:
-        self.disk.cut()
+        self.disk.tear(self.rng)
         self.cuts[kind] += 1
         self.node.kill()
         self.unload()
@@ -309,7 +314,7 @@ class Bench:
             f"{self.acknowledged}, lost 0, wrong 0, half 0, unopenable 0; unanswered "
             f"{sum(m.unknown for m in models)}, answered from the window "
             f"{sum(m.repeated for m in models)}, refused {sum(m.refused for m in models)}, state "
-            f"hashes compared {self.hashes}, long reads {self.served}"
+            f"hashes compared {self.hashes}, long reads {self.served}, torn writes {self.disk.torn}"
         )
 
     def close(self) -> None:
@@ -359,16 +364,17 @@ def test_a_cut_after_each_failpoint(disk: CutDisk, tmp_path: Path, kind: str) ->
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("bug", ["no sync", "early cut"])
+@pytest.mark.parametrize("bug", [*MISSING_SYNCS, "early cut"])
 def test_the_harness_catches_a_broken_node(disk: CutDisk, tmp_path: Path, bug: str) -> None:
-    """Flushes do not sync the database, or the log is cut as soon as its entries are applied."""
+    """A sync is missing, or the log is cut as soon as its entries are applied."""
     bench = Bench(disk, tmp_path, 5_000, seed=7)
     try:
         bench.preload()
-        bench.node.env |= without_sync(tmp_path) if bug == "no sync" else EARLY_CUT
+        no_sync = bug in MISSING_SYNCS
+        bench.node.env |= without_sync(tmp_path, *MISSING_SYNCS[bug]) if no_sync else EARLY_CUT
         with pytest.raises(Wrong) as caught:
             # No round is thorough, because a torn database could crash this process.
-            bench.run(15, 1, 16, ["plain"] if bug == "no sync" else ["before"])
+            bench.run(25, 1, 26, ["plain"] if "database" in bug else ["before"])
     finally:
         bench.close()
     print(f"\n{bug}: {caught.value}")

@@ -1,8 +1,9 @@
 """After a power cut, the database opens with exactly the state of a flush, and none is lost.
 
 Each round starts the writer, and compares its state with the model. The writer then runs with early
-writeback of random and meta pages until the power is cut. Some rounds first stop the writer
-cleanly, or crash it and let another take over its tables. Others cut before the first flush.
+writeback of random and meta pages until the power is cut, which tears what was not synced. Some
+rounds first stop the writer cleanly, or crash it and let another take over its tables. Others cut
+before the first flush.
 """
 
 from __future__ import annotations
@@ -18,7 +19,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.faults.cut_disk import CutDisk, available, without_sync
+from tests.faults.cached_device import SECTOR
+from tests.faults.cut_disk import CutDisk, available, run, without_sync
 from tests.faults.cut_writer import Model
 from tests.support.paths import ROOT
 
@@ -86,7 +88,7 @@ class Bench:
                 return
 
     def cut(self) -> None:
-        self.disk.cut()
+        self.disk.tear(self.rng)
         self.kill()
         self.disk.unmount()
         self.disk.mount()
@@ -173,9 +175,29 @@ def test_a_few_cuts(disk: CutDisk) -> None:
 def test_forty_cuts(disk: CutDisk) -> None:
     saved = rounds(Bench(disk, SEED + 1), 40)
     print(f"40 power cuts, {saved} durable transactions, lost 0, wrong 0, unopenable 0")
-    assert saved > 400
+    assert saved > 400 and disk.torn > 0
 
 
 @pytest.mark.slow
-def test_the_harness_catches_a_missing_sync(disk: CutDisk, tmp_path: Path) -> None:
-    assert caught(Bench(disk, SEED + 2, without_sync(tmp_path)), 15) > 0
+@pytest.mark.parametrize("written", [False, True], ids=["no sync", "no flush of the device"])
+def test_the_harness_catches_a_missing_sync(disk: CutDisk, tmp_path: Path, written: bool) -> None:
+    assert caught(Bench(disk, SEED + 2, without_sync(tmp_path, "/data.mdb", written)), 40) > 0
+
+
+def test_the_disk_tears_and_reorders_only_what_was_not_synced(disk: CutDisk) -> None:
+    path, size = disk.path / "file", 256 * SECTOR
+    path.write_bytes(b"o" * 2 * size)
+    run("sync", "-f", str(path))
+    with path.open("r+b", buffering=0) as file:
+        file.write(b"s" * size)
+        os.fdatasync(file.fileno())
+        file.write(b"n" * size)
+    disk.tear(random.Random(SEED))
+    disk.unmount()
+    disk.mount()
+    data = path.read_bytes()
+    assert data[:size] == b"s" * size
+    assert {data[at : at + SECTOR] for at in range(size, 2 * size, SECTOR)} == {
+        b"o" * SECTOR, b"n" * SECTOR}
+    pages = [data[at : at + 4096] for at in range(size, 2 * size, 4096)]
+    assert any(b"on" in page for page in pages), "a later sector survives without an earlier one"
