@@ -347,7 +347,7 @@ cdef class Conns(ResponseWriter):
         # A closed connection's last messages carry a descriptor that may have a new owner. So a
         # fault counts only if the ROUTER still knows the sender.
         socket.faults += self.drop_with_error(c, code, text)
-        if socket.faults > FAULTS_MAX:
+        if socket.faults > FAULTS_MAX and not socket.ended:
             metrics.CLIENTS_ENDED.add()
             socket.end()
         return 0
@@ -371,8 +371,11 @@ cdef class Conns(ResponseWriter):
             self.ended.push_back(key_of(c))
         self.accounts.count_out(c.account, -c.charged)
         self.holder_of[c.number].close()
-        if kv_count(&c.queued, 0) > STREAMS_BYTES:
-            self.socket_of[c.number].end()       # no account is left to charge for these bytes
+        cdef NativeSocket socket = self.socket_of[c.number]
+        if kv_count(&c.queued, 0) > STREAMS_BYTES and not socket.ended:
+            socket.end()                         # no account is left to charge for these bytes
+            if socket.fd >= 0:
+                metrics.CLIENTS_ENDED.add()
 
     cdef void disconnect(self, Conn *c) noexcept:
         """Drops a connection and shuts down its TCP socket, so that libzmq frees its buffers."""
@@ -404,6 +407,7 @@ cdef class Conns(ResponseWriter):
             if self.sockets.emptied and (<NativeSocket> self.socket_of[c.number]).fd < 0:
                 self.drop(c)
             elif c.used and c.blocked and now_us > c.blocked_us + 1000 * SILENT_MS:
+                metrics.CLIENTS_ENDED.add()
                 self.disconnect(c)
             elif c.used and not c.inflight and now_us > c.seen_us + timeout_us:
                 # Without the error, a client that only reads a stream would never notice.

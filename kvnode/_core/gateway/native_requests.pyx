@@ -118,6 +118,7 @@ cdef class NativeRequests:
             total += size
             c = t.conn_of(&ident, &body)
             if c != NULL and <int64_t> (c.inflight + c.long_in.n) + size > pending_max:
+                metrics.CLIENTS_ENDED.add()
                 t.disconnect(c)
             elif c != NULL:
                 try:
